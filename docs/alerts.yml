@@ -1,4 +1,4 @@
-# Alert rules for Prometheus, for one cluster whose metrics ports are scraped by the job `everlog`.
+# Prometheus alerting rules for one cluster whose metrics ports are scraped by the job `everlog`.
 groups:
   - name: everlog
     rules:
@@ -7,41 +7,41 @@ groups:
         for: 1m
         labels: { severity: critical }
         annotations:
-          summary: "Start {{ $labels.instance }} again, or replace it."
+          summary: "{{ $labels.instance }} is down. Restart or replace it."
       - alert: EverlogNodeNotReady
-        expr: everlog_check_failing{check=~"started|formed|namespaces|applied"} == 1
+        expr: everlog_check_failing{check=~"started|bootstrapped|namespaces|applied"} == 1
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "/readyz of {{ $labels.instance }} says why."
+          summary: "{{ $labels.instance }} is not ready. Its /readyz endpoint reports the reason."
       - alert: EverlogShardWithoutLeader
         expr: everlog_cluster_check_failing{check="leaders"} == 1
         for: 1m
         labels: { severity: critical }
         annotations:
-          summary: "{{ $labels.instance }} reaches no leader of some shards. Start the other nodes, or see `everlog cluster recover`."
+          summary: "{{ $labels.instance }} cannot reach the leader of some shards. Start the other nodes, or see `everlog cluster recover`."
       - alert: EverlogUnderReplicated
         expr: max(everlog_cluster_check_failing{check="replicas"}) == 1
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: "Shards have fewer replicas than they should. `everlog cluster status` names them."
-      - alert: EverlogExpiring
+          summary: "Some shards are under-replicated. `everlog cluster status` lists them."
+      - alert: EverlogCredentialExpiring
         expr: everlog_expiry_timestamp_seconds - time() < 30 * 86400
         labels: { severity: warning }
         annotations:
-          summary: "Replace the {{ $labels.kind }} `{{ $labels.name }}` of {{ $labels.instance }}: it expires within 30 days."
+          summary: "The {{ $labels.kind }} `{{ $labels.name }}` of {{ $labels.instance }} expires within 30 days. Replace it."
       - alert: EverlogDataDamaged
         expr: store_damaged == 1
         labels: { severity: critical }
         annotations:
-          summary: "{{ $labels.instance }} has damaged data that awaits repair. See `everlog cluster status`."
+          summary: "{{ $labels.instance }} has damaged data that is not repaired yet. See `everlog cluster status`."
       - alert: EverlogNodeRecovering
         expr: everlog_check_failing{check="recovered"} == 1
         for: 1m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} has lost data, and has no vote until it is filled. Stop no other node."
+          summary: "{{ $labels.instance }} has lost state, and does not vote until it has caught up. Do not stop another node."
       - alert: EverlogNodeOutOfService
         expr: everlog_check_failing{check=~"member|joined"} == 1
         for: 1h
@@ -53,72 +53,72 @@ groups:
         for: 6h
         labels: { severity: warning }
         annotations:
-          summary: "Finish the upgrade, or go back. `everlog cluster status` names each node's version."
-      - alert: EverlogReplicaBehind
+          summary: "Nodes run different versions. Finish or roll back the upgrade; `everlog cluster status` lists the versions."
+      - alert: EverlogReplicaLagging
         expr: max by (peer) (raft_peer_lag) > 10000
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: "Node {{ $labels.peer }} does not keep up. Look at its disk and network."
-      - alert: EverlogReplicasDiffer
-        expr: increase(everlog_rows_differ_total[1h]) > 0
+          summary: "Node {{ $labels.peer }} is lagging. Check its disk and network."
+      - alert: EverlogReplicasDiverged
+        expr: increase(everlog_replica_divergences_total[1h]) > 0
         labels: { severity: critical }
         annotations:
-          summary: "Members wrote different rows. Keep the logs and report it."
-      - alert: EverlogSetApart
-        expr: everlog_set_apart > 0
+          summary: "Replicas have diverged. Save the logs and report a bug."
+      - alert: EverlogEntityQuarantined
+        expr: everlog_quarantined_entities > 0
         labels: { severity: critical }
         annotations:
-          summary: "Something is out of service. See `everlog cluster apart`."
+          summary: "A workflow or another entity is quarantined. See `everlog cluster quarantine list`."
       - alert: EverlogDiskFilling
         expr: disk_free_bytes / disk_size_bytes < 0.2
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: "Make room on {{ $labels.instance }}."
-      - alert: EverlogRefusingNewWork
+          summary: "{{ $labels.instance }} has less than 20 % free disk space."
+      - alert: EverlogRejectingNewWork
         expr: rejecting_new_work == 1
         labels: { severity: critical }
         annotations:
-          summary: "The disks are nearly full. Make room."
-      - alert: EverlogDiskTrouble
+          summary: "New work is rejected because disks are nearly full. Free disk space."
+      - alert: EverlogDiskUnhealthy
         expr: everlog_check_failing{check="disk"} == 1
         labels: { severity: critical }
         annotations:
-          summary: "The disk of {{ $labels.instance }} hangs, fails or is full."
-      - alert: EverlogClockWrong
-        expr: everlog_unhealthy_to_lead{kind="clock"} == 1
+          summary: "The disk of {{ $labels.instance }} is hung, failing or full."
+      - alert: EverlogClockSkew
+        expr: everlog_node_unhealthy{kind="clock"} == 1
         for: 2m
         labels: { severity: warning }
         annotations:
-          summary: "Set the clock of {{ $labels.instance }}, unless it reaches no majority to compare it with."
-      - alert: EverlogFilesRunningOut
+          summary: "The clock of {{ $labels.instance }} is skewed, or the node cannot reach a quorum to compare it with."
+      - alert: EverlogHighFileDescriptorUsage
         expr: process_open_fds{job="everlog"} / process_max_fds > 0.7
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "Raise the limit of open files of {{ $labels.instance }}."
+          summary: "{{ $labels.instance }} uses over 70 % of its file descriptors. Raise its open file limit."
       - alert: EverlogBackupOverdue
         expr: time() - max(backup_last_success_timestamp_seconds) > 2 * max(backup_interval_seconds)
         for: 15m
         labels: { severity: critical }
         annotations:
-          summary: "The log of the leader of shard 0 says why no backup is made."
+          summary: "The scheduled backup is overdue. Check the log of the leader of shard 0."
       - alert: EverlogCallsFailing
         expr: sum(rate(service_errors[5m])) / sum(rate(service_requests{service_name="frontend"}[5m])) > 0.05
         for: 5m
         labels: { severity: critical }
         annotations:
-          summary: "More than 5 % of the calls fail by a fault of the cluster."
+          summary: "More than 5 % of calls fail with server-side errors."
       - alert: EverlogQueueWithoutWorkers
         expr: sum by (namespace, taskqueue) (everlog_backlog_without_workers) > 0
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "Start workers for {{ $labels.taskqueue }}."
-      - alert: EverlogWorkersBehind
+          summary: "Task queue {{ $labels.taskqueue }} has a backlog and no pollers. Start workers."
+      - alert: EverlogTaskBacklogOld
         expr: approximate_backlog_age_seconds > 300 unless everlog_backlog_without_workers > 0
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "Add workers for {{ $labels.taskqueue }}."
+          summary: "Tasks in {{ $labels.taskqueue }} wait for more than five minutes. Add workers."

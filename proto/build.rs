@@ -1,10 +1,9 @@
 //! Generates the messages of the public API, the code of our own cluster protocol, and the descriptors that
 //! reflection and the HTTP API read.
 //!
-//! No `.proto` file of the public API is copied here, and no `protoc` is needed: the sources are those that the
-//! crate `temporalio-protos` carries, where cargo put them. That crate itself is never compiled. It has all messages of
-//! the API too, with those of other services, and with code that the official SDK needs; to compile them took more
-//! time than anything else here.
+//! The API's `.proto` files are not vendored, and `protoc` is not needed: they are read from the crate
+//! `temporalio-protos` in cargo's registry directory. That crate is never compiled. It includes other services and code
+//! for the official SDK, and compiling it took longer than anything else here.
 
 use std::{
     collections::BTreeMap,
@@ -24,7 +23,7 @@ use tonic_prost_build::Config;
 
 /// The crate that carries the sources of the public API.
 const PROTOS: &str = "temporalio-protos";
-/// What is served, and what may be inside an error.
+/// The served services and the error detail types.
 const PUBLIC: [&str; 6] = [
     "temporal/api/workflowservice/v1/service.proto",
     "temporal/api/operatorservice/v1/service.proto",
@@ -33,14 +32,14 @@ const PUBLIC: [&str; 6] = [
     "google/rpc/status.proto",
     "events.proto",
 ];
-/// The packages whose messages are in `api`, `events` and `rpc`. Those of protobuf itself are known by `prost-types`;
-/// the rest describes options of the files.
+/// The packages generated as `api`, `events` and `rpc`. `prost-types` provides protobuf's well-known types; the
+/// remaining packages only define options.
 const GENERATED: [&str; 4] = ["temporal.api.", "everlog.events.", "google.rpc", "google.protobuf"];
-/// What carries the values of users, or any message.
+/// Message types that carry user data or an arbitrary message.
 const VALUES: [&str; 3] =
     [".temporal.api.common.v1.Payload", ".temporal.api.failure.v1.Failure", ".google.protobuf.Any"];
 const SEARCH_ATTRIBUTES: &str = ".temporal.api.common.v1.SearchAttributes";
-/// The documents of the API that its authors publish.
+/// The OpenAPI documents published with the API.
 const OPENAPI: [&str; 2] = ["openapiv2.json", "openapiv3.yaml"];
 
 type Messages<'a> = BTreeMap<String, &'a DescriptorProto>;
@@ -49,7 +48,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     println!("cargo:rerun-if-changed=build.rs");
     println!("cargo:rerun-if-changed=cluster.proto");
     println!("cargo:rerun-if-changed=events.proto");
-    // It names the version of the sources.
+    // The manifest pins the version of the sources.
     println!("cargo:rerun-if-changed=Cargo.toml");
     let out = PathBuf::from(env::var("OUT_DIR")?);
 
@@ -89,7 +88,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// All messages by their names, which begin with a dot.
+/// All messages by fully qualified name, with a leading dot.
 fn messages(descriptors: &FileDescriptorSet) -> Messages<'_> {
     let mut messages = BTreeMap::new();
     for file in &descriptors.file {
@@ -100,12 +99,12 @@ fn messages(descriptors: &FileDescriptorSet) -> Messages<'_> {
     messages
 }
 
-/// The messages that have, at any depth, a field of a type that is looked for. In order.
-fn leading<'a>(messages: &'a Messages<'_>, is_looked_for: impl Fn(&str) -> bool) -> Vec<&'a String> {
+/// The sorted names of the messages that contain a field of a matching type, at any depth.
+fn containing<'a>(messages: &'a Messages<'_>, is_target: impl Fn(&str) -> bool) -> Vec<&'a String> {
     let mut found: Vec<&String> = Vec::new();
     loop {
         let more = messages.iter().filter(|(name, message)| {
-            let leads = |to: &str| is_looked_for(to) || found.iter().any(|known| *known == to);
+            let leads = |to: &str| is_target(to) || found.iter().any(|known| *known == to);
             !found.contains(name) && message.field.iter().any(|field| leads(field.type_name()))
         });
         let more: Vec<&String> = more.map(|(name, _)| name).collect();
@@ -118,19 +117,19 @@ fn leading<'a>(messages: &'a Messages<'_>, is_looked_for: impl Fn(&str) -> bool)
     found
 }
 
-/// Which messages have maps in them, at any depth, and in which fields: a table for `src/maps.rs`.
+/// Generates the table for `src/maps.rs`: the messages that contain maps at any depth, and the fields leading to them.
 fn maps(messages: &Messages<'_>) -> String {
     let is_map = |name: &str| {
         let options = |message: &&DescriptorProto| message.options.as_ref().is_some_and(|o| o.map_entry());
         messages.get(name).is_some_and(options)
     };
-    let counts = leading(messages, is_map);
+    let names = containing(messages, is_map);
     let mut table = "static MESSAGES: &[Message] = &[\n".to_owned();
-    for name in &counts {
+    for name in &names {
         let _ = write!(table, "Message {{ name: {:?}, fields: &[", &name[1..]);
         for field in &messages[*name].field {
             let (is_map, leads_to) =
-                (is_map(field.type_name()), counts.iter().position(|known| *known == field.type_name()));
+                (is_map(field.type_name()), names.iter().position(|known| *known == field.type_name()));
             if is_map || leads_to.is_some() {
                 let number = field.number();
                 let _ =
@@ -142,19 +141,20 @@ fn maps(messages: &Messages<'_>) -> String {
     table + "];\n"
 }
 
-/// Which messages have payloads or failures in them, at any depth, and in which fields: a table for `src/values.rs`.
+/// Generates the table for `src/values.rs`: the messages that contain payloads or failures at any depth, and the fields
+/// leading to them.
 fn values(messages: &Messages<'_>) -> String {
-    let mut counts = leading(messages, |name| VALUES.contains(&name));
-    counts.extend(messages.keys().filter(|name| VALUES.contains(&name.as_str())));
-    counts.sort();
-    counts.dedup();
-    // The server reads them.
-    counts.retain(|name| *name != SEARCH_ATTRIBUTES);
+    let mut names = containing(messages, |name| VALUES.contains(&name));
+    names.extend(messages.keys().filter(|name| VALUES.contains(&name.as_str())));
+    names.sort();
+    names.dedup();
+    // The server must be able to read search attributes.
+    names.retain(|name| *name != SEARCH_ATTRIBUTES);
     let mut table = "static MESSAGES: &[Message] = &[\n".to_owned();
-    for name in &counts {
+    for name in &names {
         let _ = write!(table, "Message {{ name: {:?}, fields: &[", &name[1..]);
         for field in &messages[*name].field {
-            if let Some(leads_to) = counts.iter().position(|known| *known == field.type_name()) {
+            if let Some(leads_to) = names.iter().position(|known| *known == field.type_name()) {
                 let _ = write!(table, "({}, {leads_to}), ", field.number());
             }
         }
@@ -173,22 +173,22 @@ fn collect<'a>(scope: &str, message: &'a DescriptorProto, into: &mut BTreeMap<St
 
 /// The directory of the crate that carries the sources.
 fn sources() -> Result<PathBuf, Box<dyn Error>> {
-    // The answer tells of all packages of the workspace, of which a build has only fetched those that it needs.
-    let mut asked = metadata(true)?;
-    if !asked.status.success() {
-        asked = metadata(false)?;
+    // The metadata covers the whole workspace, but a build fetches only the packages it needs, so offline may fail.
+    let mut output = metadata(true)?;
+    if !output.status.success() {
+        output = metadata(false)?;
     }
-    if !asked.status.success() {
-        return Err(String::from_utf8_lossy(&asked.stderr).into());
+    if !output.status.success() {
+        return Err(String::from_utf8_lossy(&output.stderr).into());
     }
-    let metadata: serde_json::Value = serde_json::from_slice(&asked.stdout)?;
+    let metadata: serde_json::Value = serde_json::from_slice(&output.stdout)?;
     let packages = metadata["packages"].as_array().ok_or("cargo names no packages")?;
     let found = packages.iter().find(|package| package["name"] == PROTOS).ok_or("no such package")?;
     let manifest = found["manifest_path"].as_str().ok_or("a package without a manifest")?;
     Ok(Path::new(manifest).parent().ok_or("a manifest without a directory")?.to_owned())
 }
 
-/// Asks cargo where its packages are.
+/// Runs `cargo metadata`.
 fn metadata(offline: bool) -> Result<Output, Box<dyn Error>> {
     let manifest = Path::new(&env::var("CARGO_MANIFEST_DIR")?).join("Cargo.toml");
     let mut command = Command::new(env::var("CARGO")?);

@@ -1,11 +1,11 @@
-//! A model chooses a tool that takes long. The tool goes on from its last heartbeat, and stops when it is cancelled.
+//! An agent loop with a long-running tool, which resumes from its last heartbeat and stops when it is cancelled.
 //!
 //! Prints: `Ok(["short", "3 pages read"])`
 //! Prints: `Err(Cancelled)`
 
 use everlog_client::prelude::*;
 
-/// How many pages the model wants read next; none if it knows enough.
+/// The number of pages that the model wants to read next; `None` if it knows enough.
 #[activity(start_to_close = "1m", retry(max = 5))]
 async fn think(notes: Vec<String>) -> Result<Option<u32>> {
     Ok((notes.len() == 1).then(|| if notes[0] == "short" { 3 } else { 10_000 }))

@@ -1,4 +1,4 @@
-//! A person signs within a time limit, and is reminded meanwhile. An update rejects everybody else.
+//! Human approval with a deadline and reminders. An update validator rejects other signers.
 //!
 //! Prints: `mallory may not sign`
 //! Prints: `signed: true`

@@ -1,4 +1,4 @@
-//! Any number of items, a hundred at a time. The second argument is their number.
+//! Processes any number of items, a hundred at a time. The second argument is the number of items.
 //!
 //! Prints: `the sum is 359400`
 

@@ -1,4 +1,4 @@
-//! Fifty child workflows side by side. One fails, and the others go on.
+//! Fifty concurrent child workflows. One fails, and the others complete.
 //!
 //! Prints: `["page 13 is torn"]`
 

@@ -1,4 +1,4 @@
-//! The server keeps values and the texts of errors that it cannot read. Needs the feature `encryption`.
+//! End-to-end encryption of payloads and failure messages. Needs the `encryption` feature.
 //!
 //! Prints: `the card 4000-1234 is declined`
 //! Prints: `readable without the key: false`
@@ -20,8 +20,8 @@ async fn main() -> Result<()> {
     let handle = client.start(pay, "4000-1234").await?;
     let worker = Worker::new(&client, "encryption").workflow(pay);
     println!("{:?}", worker.run_during(handle.result()).await?);
-    let stranger = Client::connect(address).await?;
-    let seen = codec::to_bytes(&stranger.handle_untyped(handle.id()).history().await?);
+    let keyless = Client::connect(address).await?;
+    let seen = codec::to_bytes(&keyless.handle_untyped(handle.id()).history().await?);
     println!("readable without the key: {}", String::from_utf8_lossy(&seen).contains("4000-1234"));
     Ok(())
 }

@@ -1,4 +1,5 @@
-//! Mistakes in helper functions, which the compiler cannot see. The worker names each, and no workflow ends wrongly.
+//! Non-determinism in helper functions, which the compile-time lint cannot see. The worker reports each mistake, and no
+//! workflow closes with a wrong result.
 //!
 //! Prints: `clock: non-deterministic workflow`
 //! Prints: `hash map: non-deterministic workflow`
@@ -33,20 +34,20 @@ async fn mistaken(cx: &Cx, mistake: String) -> Result<String> {
 async fn main() -> Result<()> {
     let address = std::env::args().nth(1).unwrap_or("127.0.0.1:7233".into());
     let client = Client::connect(address).queue("mistakes").await?;
-    let (tell, mut troubles) = tokio::sync::mpsc::unbounded_channel();
-    // Without a cache each task is a replay, as the first one after a deployment is.
+    let (sender, mut errors) = tokio::sync::mpsc::unbounded_channel();
+    // Without a cache every task is a replay, like the first task after a deployment.
     let worker = Worker::new(&client, "mistakes").workflow(mistaken).activity(echo).cached_runs(0);
     let scenario = async {
         for mistake in ["clock", "hash map", "runtime", "foreign future", "blocking"] {
             let handle = client.start(mistaken, mistake).await?;
-            let mut trouble = String::new();
-            while !trouble.contains(handle.id()) {
-                trouble = troubles.recv().await.ok_or(Error::new("the worker is gone"))?;
+            let mut error = String::new();
+            while !error.contains(handle.id()) {
+                error = errors.recv().await.ok_or(Error::new("the worker is gone"))?;
             }
-            println!("{mistake}: {}", trouble.split_once(": ").unwrap_or_default().1);
-            handle.terminate("it cannot go on").await?;
+            println!("{mistake}: {}", error.split_once(": ").unwrap_or_default().1);
+            handle.terminate("it cannot make progress").await?;
         }
         Ok(())
     };
-    worker.on_trouble(move |trouble| drop(tell.send(trouble.to_owned()))).run_during(scenario).await?
+    worker.on_error(move |error| drop(sender.send(error.to_owned()))).run_during(scenario).await?
 }

@@ -1,22 +1,22 @@
-//! Asks until a job is done, for months if need be. A history that grows long is cut into runs.
+//! Polls until a job is done, for months if necessary. Continue-as-new keeps the history short.
 //!
-//! Prints: `done after 5 looks`
+//! Prints: `done after 5 polls`
 
 use everlog_client::prelude::*;
 
 #[activity(start_to_close = "10s")]
-async fn is_done(looks: u64) -> Result<bool> {
-    Ok(looks >= 5)
+async fn is_done(polls: u64) -> Result<bool> {
+    Ok(polls >= 5)
 }
 
 #[workflow]
-async fn watch(cx: &Cx, pause: Duration, mut looks: u64) -> Result<u64> {
-    while !cx.call(is_done, looks).await? {
+async fn watch(cx: &Cx, pause: Duration, mut polls: u64) -> Result<u64> {
+    while !cx.call(is_done, polls).await? {
         cx.sleep(pause).await?;
-        looks += 1;
-        cx.continue_as_new_if_long(watch, (pause, looks)).await;
+        polls += 1;
+        cx.continue_as_new_if_long(watch, (pause, polls)).await;
     }
-    Ok(looks)
+    Ok(polls)
 }
 
 #[tokio::main]
@@ -25,6 +25,6 @@ async fn main() -> Result<()> {
     let client = Client::connect(address).queue("polling").await?;
     let worker = Worker::new(&client, "polling").workflow(watch).activity(is_done);
     let handle = client.start(watch, (Duration::from_millis(50), 1)).await?;
-    println!("done after {} looks", worker.run_during(handle.result()).await??);
+    println!("done after {} polls", worker.run_during(handle.result()).await??);
     Ok(())
 }

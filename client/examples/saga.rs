@@ -1,4 +1,4 @@
-//! An order takes three steps. If one fails, those before it are undone in reverse.
+//! A saga: an order has three steps. If one fails, the earlier ones are compensated in reverse order.
 //!
 //! Prints: `undone: payment`
 //! Prints: `undone: stock`
@@ -33,7 +33,7 @@ async fn order(cx: &Cx, town: String) -> Result<usize, CallError<NoCourier>> {
         match call.wait_cancelled().await {
             Ok(step) => done.push(step),
             Err(error) => {
-                // Shielded: an order that somebody cancels is undone as well.
+                // Shielded, so that a cancelled order is compensated too.
                 for step in done.iter().rev() {
                     cx.shielded(async { cx.call(undo, step).await }).await?;
                 }

@@ -1,4 +1,4 @@
-//! Workflows are found by their search attributes, which the start and the workflow itself set.
+//! Lists workflows by search attributes, set at the start and by the workflow itself.
 //!
 //! Prints: `Some(30) Some("fragile")`
 

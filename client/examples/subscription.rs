@@ -40,7 +40,7 @@ enum PayError {
     Away,
 }
 
-/// Stands for the payment provider, which knows keys of charges that it has seen.
+/// A stand-in for a payment provider that deduplicates charges by idempotency key.
 struct Bank;
 
 impl Bank {
@@ -70,7 +70,7 @@ async fn subscription(cx: &Cx, mut sub: Subscription) -> Result<u64, Subscriptio
     'paying: loop {
         match cx.call(charge, (sub.customer.clone(), sub.cents)).await {
             Ok(()) => sub.charges += 1,
-            Err(CallError::App(PayError::Declined)) => tell(cx, &sub, "Please renew your card.").await?,
+            Err(CallError::App(PayError::Declined)) => notify(cx, &sub, "Please renew your card.").await?,
             Err(error) => return Err(error.into()),
         }
         let mut due = cx.sleep(sub.period);
@@ -86,11 +86,11 @@ async fn subscription(cx: &Cx, mut sub: Subscription) -> Result<u64, Subscriptio
         }
         cx.continue_as_new_if_long(subscription, &sub).await;
     }
-    tell(cx, &sub, "We are sorry to see you go.").await?;
+    notify(cx, &sub, "We are sorry to see you go.").await?;
     Ok(sub.charges)
 }
 
-async fn tell(cx: &Cx, sub: &Subscription, text: &str) -> Result<(), SubscriptionError> {
+async fn notify(cx: &Cx, sub: &Subscription, text: &str) -> Result<(), SubscriptionError> {
     let sent = cx.call(mail, (sub.customer.clone(), text.to_owned())).await;
     sent.map_err(|error| SubscriptionError::Mail(error.to_string()))
 }

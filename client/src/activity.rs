@@ -1,17 +1,17 @@
-//! Activities: the steps of a workflow that touch the world.
+//! Activities: the steps of a workflow that have side effects.
 //!
-//! An activity is an ordinary `async fn` on an ordinary runtime; nothing is forbidden in it. It runs **at
-//! least once**: a worker may die after the charge and before the report. What must not happen twice is
-//! given [`Acx::idempotency_key`], which is the same for every attempt.
+//! An activity is an ordinary `async fn` on an ordinary runtime, with no determinism constraints. It runs **at least
+//! once**: a worker may crash after the side effect and before it reports the result. To make a side effect idempotent,
+//! pass it [`Acx::idempotency_key`], which is the same for every attempt.
 
 mod acx;
-mod alone;
 mod options;
+mod testing;
 
 pub use acx::Acx;
-pub(crate) use acx::{Beats, Deps, Stop, Task};
-pub use alone::{Alone, RunAlone};
+pub(crate) use acx::{Deps, HeartbeatState, Stop, Task};
 pub use options::ActivityOptions;
+pub use testing::{ActivityTest, TestActivity};
 
 use std::future::Future;
 use std::pin::Pin;
@@ -25,40 +25,40 @@ use crate::codec::{self, CodecError};
 use crate::error::AppError;
 use crate::failure;
 
-/// An activity. `#[activity]` implements it for a unit type with the function's name.
+/// An activity definition. `#[activity]` implements it for a unit type with the function's name.
 pub trait Activity: Copy + 'static {
     /// The function's arguments after the context: `()`, the only one, or a tuple.
     type Input: Send + 'static;
-    /// What it returns.
+    /// The result type.
     type Output: Serialize + DeserializeOwned + 'static;
-    /// What it fails with.
+    /// The error type.
     type Error: AppError;
-    /// Its name on the wire.
+    /// The activity type name.
     const NAME: &'static str;
 
-    /// The options that its attribute gives.
+    /// The default options, from the `#[activity(..)]` attribute.
     fn options(&self) -> ActivityOptions;
-    /// The arguments as payloads, one each.
+    /// Encodes the arguments, one payload each.
     fn encode(input: &Self::Input) -> Result<Payloads, CodecError>;
-    /// The arguments from payloads.
+    /// Decodes the arguments.
     fn decode(payloads: Option<&Payloads>) -> Result<Self::Input, CodecError>;
-    /// The body.
+    /// Runs the activity function.
     fn run(
         acx: Acx,
         input: Self::Input,
     ) -> impl Future<Output = Result<Self::Output, Self::Error>> + Send + 'static;
 }
 
-/// What came of one attempt.
+/// The outcome of one attempt.
 #[derive(Debug)]
 pub(crate) enum Outcome {
     Completed(Payloads),
     Failed(Box<Failure>),
-    /// The activity passed on the cancellation that it was told of.
+    /// The activity confirmed a requested cancellation.
     Cancelled,
 }
 
-/// An activity, its types forgotten.
+/// A type-erased activity.
 pub(crate) struct Definition {
     pub(crate) run: Box<RunAny>,
 }
@@ -69,7 +69,7 @@ pub(crate) fn definition<A: Activity>() -> Definition {
     definition_with::<A, _>(A::run)
 }
 
-/// The activity with another body.
+/// The definition of `A` with its function replaced by `body`.
 pub(crate) fn definition_with<A: Activity, F>(
     body: impl Fn(Acx, A::Input) -> F + Send + Sync + 'static,
 ) -> Definition

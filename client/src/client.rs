@@ -1,7 +1,7 @@
-//! The client: starts workflows, talks to them, and waits for them.
+//! The client: starts, signals, queries and updates workflows, and waits for their results.
 //!
-//! Every call that changes something carries an id that is made once, when its builder is made. So the
-//! client may repeat a call whose answer was lost, on another node if need be, and it happens once.
+//! Mutating requests carry a request id that is generated once, when the builder is created. That makes them
+//! idempotent, so the client can retry after a lost response, on another node if necessary.
 
 mod activity;
 mod connect;
@@ -35,9 +35,9 @@ use crate::codec::Argument;
 use crate::error::{ClientError, Error};
 use crate::workflow::Workflow;
 
-/// The task queue of clients and workers that name none.
+/// The default task queue of clients.
 pub const DEFAULT_QUEUE: &str = "default";
-/// Some servers change the schema of a database for it.
+/// Generous, because some servers migrate a database schema to add an attribute.
 const ADD_ATTRIBUTE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A connection to a cluster. Cheap to clone.
@@ -48,14 +48,14 @@ pub struct Client {
 }
 
 impl Client {
-    /// Connects to a node, or to whichever of several nodes answers: `"http://127.0.0.1:7233"`, or
-    /// `["http://a:7233", "http://b:7233"]`. When a node dies, calls go to the next.
+    /// Connects to one node or to a list of nodes: `"http://127.0.0.1:7233"`, or `["http://a:7233", "http://b:7233"]`.
+    /// If a node is unavailable, calls fail over to the next.
     #[doc = example!(r#"let client = Client::connect(["http://a:7233", "http://b:7233"]).await?;"#)]
     pub fn connect(addresses: impl Into<Addresses>) -> Connect {
         Connect::new(addresses.into())
     }
 
-    /// Starts a workflow. See [`Start`] for its options; `.await` sends it.
+    /// Starts a workflow. See [`Start`] for the options; `.await` sends the request.
     #[doc = example!("let paid = client.start(order, 500).await?.result().await?;")]
     pub fn start<W: Workflow>(
         &self,
@@ -65,12 +65,12 @@ impl Client {
         Start::new(self, W::NAME, input.with(W::encode))
     }
 
-    /// The same connection, whose workflows start on another queue.
+    /// The same connection with a different default task queue.
     pub(crate) fn on_queue(&self, queue: &str) -> Self {
         Self { queue: queue.into(), ..self.clone() }
     }
 
-    /// Starts a workflow whose arguments are payloads already.
+    /// Starts a workflow with already encoded arguments.
     pub(crate) fn start_encoded(
         &self,
         name: &str,
@@ -79,39 +79,38 @@ impl Client {
         Start::new(self, name, input)
     }
 
-    /// Starts a workflow by name, for example one that a worker in another language has. It takes one
-    /// argument.
+    /// Starts a workflow by type name, with one argument; for example one implemented in another language.
     #[doc = example!(r#"let handle = client.start_named("Greeting", "Ada").queue("python").await?;"#)]
     pub fn start_named(&self, name: &str, input: impl serde::Serialize) -> Start<serde_json::Value, Error> {
         self.start_encoded(name, crate::codec::encode_one(&input))
     }
 
-    /// The current run of a workflow that was started elsewhere.
+    /// A typed handle to the current run of an existing workflow.
     #[doc = example!(r#"let paid = client.handle::<order>("order-7").result().await?;"#)]
     pub fn handle<W: Workflow>(&self, id: impl Into<String>) -> Handle<W::Output, W::Error> {
         Handle::new(self, id.into(), None)
     }
 
-    /// The current run of a workflow whose types are not known.
+    /// An untyped handle to the current run of an existing workflow.
     #[doc = example!(r#"client.handle_untyped("order-7").cancel().await?;"#)]
     pub fn handle_untyped(&self, id: impl Into<String>) -> Handle<serde_json::Value, Error> {
         Handle::new(self, id.into(), None)
     }
 
-    /// An activity that was left open, by its [`Acx::token`](crate::Acx::token).
+    /// A handle for completing an activity asynchronously, given its [`Acx::token`](crate::Acx::token).
     #[doc = example!("client.activity(token).complete(true).await?;")]
     pub fn activity(&self, token: impl Into<String>) -> OpenActivity {
         OpenActivity::new(self, token.into())
     }
 
-    /// The workflows that a filter matches, such as `WorkflowType = 'subscription' AND ExecutionStatus =
+    /// Lists the workflows that match a list filter, such as `WorkflowType = 'subscription' AND ExecutionStatus =
     /// 'Running'`. An empty filter matches all.
     #[doc = example!(r#"let open = client.list("ExecutionStatus = 'Running'").collect().await?;"#)]
     pub fn list(&self, filter: impl Into<String>) -> List {
         List::new(self, filter.into())
     }
 
-    /// How many workflows a filter matches.
+    /// Counts the workflows that match a list filter.
     #[doc = example!(r#"let failed = client.count("ExecutionStatus = 'Failed'").await?;"#)]
     pub async fn count(&self, filter: impl Into<String>) -> Result<u64, ClientError> {
         let request =
@@ -120,10 +119,10 @@ impl Client {
         Ok(response.count.unsigned_abs())
     }
 
-    /// Makes a search attribute known to the namespace. One that it knows already stays as it is.
+    /// Registers a custom search attribute in the namespace. An existing attribute is left unchanged.
     ///
     /// # Errors
-    /// If the name is reserved, or the namespace has as many attributes as it may.
+    /// If the name is reserved, or the namespace has reached its limit of search attributes.
     #[doc = example!(r#"client.add_search_attribute("Region", AttributeType::Keyword).await?;"#)]
     pub async fn add_search_attribute(&self, name: &str, kind: AttributeType) -> Result<(), ClientError> {
         let request = AddSearchAttributesRequest {
@@ -135,7 +134,7 @@ impl Client {
         Ok(self.operator_service().add_search_attributes(request).await.map(drop)?)
     }
 
-    /// Starts a workflow again and again; `.await` creates the schedule, and [`Schedule`] has its options.
+    /// Creates a schedule that starts a workflow periodically. See [`Schedule`] for the options; `.await` creates it.
     #[doc = example!(r#"client.schedule("rent", order, 500).cron("0 9 1 * *").await?;"#)]
     pub fn schedule<W: Workflow>(
         &self,
@@ -146,14 +145,14 @@ impl Client {
         Schedule::new(self, id.into(), W::NAME, input.with(W::encode))
     }
 
-    /// A schedule that was created elsewhere.
+    /// A handle to an existing schedule.
     #[doc = example!(r#"client.schedule_handle("rent").trigger().await?;"#)]
     pub fn schedule_handle(&self, id: impl Into<String>) -> ScheduleHandle {
         ScheduleHandle::new(self, id.into())
     }
 
-    /// The whole API of the server, with the messages of [`api`](crate::api), for all that has no words here. Calls go
-    /// to one node, are not repeated, and no [`PayloadCodec`](crate::codec::PayloadCodec) is applied.
+    /// The raw gRPC `WorkflowService`, with the messages of [`api`](crate::api), for methods that this crate does not
+    /// wrap. Calls go to one node, are not retried, and bypass any [`PayloadCodec`](crate::codec::PayloadCodec).
     #[doc = example!(
         "use everlog_client::api::workflowservice::v1::GetClusterInfoRequest;",
         "let info = client.service().get_cluster_info(GetClusterInfoRequest {}).await?;"
@@ -162,7 +161,7 @@ impl Client {
         self.pool.preferred_stub()
     }
 
-    /// The API for operators: search attributes, namespaces, Nexus endpoints. See [`Client::service`].
+    /// The raw gRPC `OperatorService`: search attributes, namespaces, Nexus endpoints. See [`Client::service`].
     #[doc = example!(
         "use everlog_client::api::operatorservice::v1::ListNexusEndpointsRequest;",
         "client.operator_service().list_nexus_endpoints(ListNexusEndpointsRequest::default()).await?;"
@@ -177,7 +176,7 @@ impl Client {
         &self.pool.namespace
     }
 
-    /// The task queue on which workflows are started unless they name another.
+    /// The default task queue for workflows that this client starts.
     #[doc = example!("let worker = Worker::new(&client, client.queue());")]
     pub fn queue(&self) -> &str {
         &self.queue

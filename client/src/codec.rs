@@ -1,9 +1,8 @@
-//! Values on the wire.
+//! Payload conversion and payload codecs.
 //!
-//! A value travels as JSON with the metadata `encoding: json/plain`, which is what the official SDKs
-//! of every language write by default. So a workflow in Rust can call an activity in Python, and the
-//! web interface can show both. Nothing (`()`, or `None`) is `binary/null`, as theirs is. A value in a
-//! [`Protobuf`] travels as `binary/protobuf`.
+//! Values are encoded as JSON with the metadata `encoding: json/plain`, the default of all official SDKs. A Rust
+//! workflow can therefore call a Python activity, and the Web UI can display both. `()` and `None` are encoded as
+//! `binary/null`, as in those SDKs. A value wrapped in [`Protobuf`] is encoded as `binary/protobuf`.
 
 mod chain;
 #[cfg(feature = "compression")]
@@ -29,18 +28,18 @@ const ENCODING: &str = "encoding";
 const JSON: &[u8] = b"json/plain";
 const JSON_PROTOBUF: &[u8] = b"json/protobuf";
 const NULL: &[u8] = b"binary/null";
-/// Metadata of a payload that codecs leave as it is.
+/// Metadata key that exempts a payload from codecs.
 const CLEAR: &str = "everlog-clear";
 
-/// A value could not be turned into a payload, or a payload into the expected type.
+/// An error converting between a value and a payload.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum CodecError {
-    /// The value rejected to be serialised.
+    /// Serialization failed.
     #[error("cannot encode a value of type {type_name}: {reason}")]
     Encode {
         /// The Rust type.
         type_name: &'static str,
-        /// What serde said.
+        /// The serde error message.
         reason: String,
     },
     /// The payload does not hold a value of the expected type.
@@ -48,10 +47,10 @@ pub enum CodecError {
     Decode {
         /// The Rust type.
         type_name: &'static str,
-        /// What serde said.
+        /// The serde error message.
         reason: String,
     },
-    /// The payload is in an encoding that this crate does not read.
+    /// The payload has an unsupported encoding.
     #[error("cannot read a payload with the encoding {0:?}")]
     Encoding(String),
     /// A [`PayloadCodec`] failed.
@@ -59,38 +58,38 @@ pub enum CodecError {
     Payload(String),
 }
 
-/// Changes payloads on their way to the cluster, and changes them back on the way from there: encrypts or compresses
-/// them, for example. See [`Connect::codec`](crate::client::Connect::codec).
+/// Transforms payloads sent to the cluster and reverses that for payloads received, for example to encrypt or compress
+/// them. See [`Connect::codec`](crate::client::Connect::codec).
 ///
-/// It has all that programs say: arguments and results, messages, heartbeats, memos, and the texts of errors. The names
-/// of things and search attributes stay as they are, since the cluster reads them.
+/// A codec applies to all user data: arguments, results, signals, updates, queries, heartbeat details, memos and
+/// failure messages. Ids, type names and search attributes are not encoded, because the server must read them.
 pub trait PayloadCodec: Send + Sync + 'static {
-    /// The payload as the cluster gets it. Its metadata should say, under `encoding`, that it was changed.
+    /// Encodes a payload for the server. The `encoding` metadata of the result should identify the codec.
     fn encode(&self, payload: Payload) -> Result<Payload, CodecError>;
 
-    /// The payload as it was. One that this codec has not changed stays as it is: it may be older than the codec.
+    /// Decodes a payload. Must return payloads that it did not encode unchanged: they may predate the codec.
     fn decode(&self, payload: Payload) -> Result<Payload, CodecError>;
 }
 
-/// A payload, or a history, as bytes, such as for encryption.
+/// Serializes a protobuf message, such as a payload or a history.
 #[doc = example!(r#"std::fs::write("order.history", codec::to_bytes(&handle.history().await?))?;"#)]
 pub fn to_bytes(message: &impl prost::Message) -> Vec<u8> {
     message.encode_to_vec()
 }
 
-/// What [`to_bytes`] made into bytes.
+/// Deserializes the output of [`to_bytes`].
 #[doc = example!(r#"let history: History = codec::from_bytes(&std::fs::read("order.history")?)?;"#)]
 pub fn from_bytes<M: prost::Message + Default>(bytes: &[u8]) -> Result<M, CodecError> {
     Ok(M::decode(bytes)?)
 }
 
-/// What may be given where a workflow or an activity takes a `T`: the value, a reference to it, or text for a `String`.
+/// A value accepted where a workflow or activity takes a `T`: a `T`, a `&T`, or a `&str` for a `String`.
 #[diagnostic::on_unimplemented(
-    message = "`{Self}` is not what is expected here, which is `{T}`",
+    message = "expected an argument of type `{T}`, found `{Self}`",
     note = "the arguments of a workflow or an activity are one value, or a tuple if there are several"
 )]
 pub trait Argument<T> {
-    /// Hands the value on.
+    /// Calls `read` with the value.
     fn with<R>(self, read: impl FnOnce(&T) -> R) -> R;
 }
 
@@ -125,7 +124,7 @@ pub fn encode<T: Serialize + ?Sized>(value: &T) -> Result<Payload, CodecError> {
     Ok(Payload { metadata: [(ENCODING.to_owned(), encoding.to_vec())].into(), data, ..Default::default() })
 }
 
-/// Encodes the names and numbers in a marker. The official SDKs read them before any codec is asked.
+/// Encodes marker metadata, exempt from codecs: the official SDKs read it before they apply any.
 pub(crate) fn encode_clear(value: &impl Serialize) -> Result<Payloads, CodecError> {
     let mut payload = encode(value)?;
     payload.metadata.insert(CLEAR.to_owned(), b"true".to_vec());
@@ -141,7 +140,7 @@ fn encoding(payload: &Payload) -> &[u8] {
     payload.metadata.get(ENCODING).map_or(&[], Vec::as_slice)
 }
 
-/// Encodes the value of a search attribute. A time is written as the server reads it.
+/// Encodes the value of a search attribute. A `SystemTime` becomes RFC 3339 text, as the server expects.
 pub(crate) fn encode_attribute<T: Serialize + ?Sized>(value: &T) -> Result<Payload, CodecError> {
     let mut payload = encode(value)?;
     if let Ok(time) = serde_json::from_slice::<SystemTime>(&payload.data) {
@@ -172,8 +171,8 @@ pub fn encode_one<T: Serialize + ?Sized>(value: &T) -> Result<Payloads, CodecErr
     Ok(Payloads { payloads: vec![encode(value)?] })
 }
 
-/// Decodes the value at `index` of a list. A value that is absent reads as `null`, so that an
-/// optional argument can be added to a signature that is already in use.
+/// Decodes the value at `index` of a list. A missing value decodes as `null`, so that an optional argument can be added
+/// to a signature that is already in use.
 #[doc = example!(r#"let second: Option<u32> = codec::decode_at(Some(&codec::encode_one("tea")?), 1)?;"#)]
 pub fn decode_at<T: DeserializeOwned>(payloads: Option<&Payloads>, index: usize) -> Result<T, CodecError> {
     match payloads.and_then(|list| list.payloads.get(index)) {
@@ -196,14 +195,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_value_comes_back_as_it_went() {
+    fn a_value_round_trips() {
         let payload = encode(&vec![1, 2, 3]).unwrap();
         assert_eq!(payload.metadata[ENCODING], JSON);
         assert_eq!(decode::<Vec<u8>>(&payload).unwrap(), [1, 2, 3]);
     }
 
     #[test]
-    fn nothing_is_written_as_the_official_sdks_write_it() {
+    fn null_is_encoded_as_in_the_official_sdks() {
         let payload = encode(&()).unwrap();
         assert_eq!(payload.metadata[ENCODING], NULL);
         assert!(payload.data.is_empty());

@@ -1,13 +1,11 @@
-//! What can go wrong, as types.
+//! Error types.
 //!
-//! Three places need an error of their own. A call to the server fails with [`ClientError`]. A call
-//! from a workflow to an activity fails with [`CallError`], which keeps the activity's own error typed.
-//! And a workflow or activity that has no error type of its own returns [`Error`], into which `?` turns
-//! any error.
+//! A request to the server fails with [`ClientError`]. A call from a workflow to an activity fails with [`CallError`],
+//! which preserves the type of the activity's error. A workflow or activity without an error type of its own returns
+//! [`Error`], into which `?` converts any error.
 //!
-//! Cancellation is an error value, [`Cancelled`], never a hidden unwinding: a workflow sees it, cleans
-//! up, and passes it on. The engine recognises it however deep it sits in the chain of sources, and then
-//! closes the workflow as cancelled rather than failed.
+//! Cancellation is an ordinary error value, [`Cancelled`]: a workflow receives it, cleans up, and propagates it. The
+//! engine detects it anywhere in the source chain, and then closes the workflow as cancelled rather than failed.
 
 mod app;
 mod call;
@@ -19,11 +17,11 @@ pub use client::{ClientError, ResultError, UpdateError};
 
 use serde::{Deserialize, Serialize};
 
-/// The workflow or activity was asked to stop.
+/// Cancellation of the workflow or activity was requested.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Cancelled;
 
-/// The time of [`Cx::timeout`](crate::Cx::timeout) has passed.
+/// The error of an expired [`Cx::timeout`](crate::Cx::timeout).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[error("timed out")]
 pub struct Elapsed;
@@ -35,7 +33,7 @@ impl std::fmt::Display for Cancelled {
 }
 
 impl std::error::Error for Cancelled {
-    /// A marker, so that cancellation is still found below an error that is transparent about it.
+    /// Returns a marker, so that cancellation is detected even through an `#[error(transparent)]` wrapper.
     fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
         Some(&CancelledMarker)
     }

@@ -1,6 +1,6 @@
-//! The frame around the examples in the documentation.
+//! Shared scaffolding for documentation examples.
 
-/// An example, a line for each argument. It is compiled among the names that all examples share.
+/// Builds a doc example with one line per argument. It compiles in a hidden function that declares common names.
 macro_rules! example {
     ($($line:literal),+) => {
         concat!(

@@ -1,4 +1,4 @@
-//! Errors as the wire's `Failure`, and back.
+//! Conversions between Rust errors and the API's `Failure`.
 
 use everlog_proto::api::common::v1::{Payload, Payloads};
 use everlog_proto::api::enums::v1::TimeoutType;
@@ -9,14 +9,14 @@ use everlog_proto::api::failure::v1::{
 
 use crate::error::{AppError, CallError, RemoteError, TimeoutKind};
 
-/// What failures written by this crate name as their source.
+/// The `source` field of failures created by this crate.
 const SOURCE: &str = "everlog-rust";
-/// Causes below a failure. Servers reject messages that are nested too deep.
+/// Maximum depth of a failure's cause chain. Servers reject messages that are nested too deeply.
 const CAUSES_MAX: usize = 20;
 /// The failure type of a panic.
 pub(crate) const PANIC: &str = "Panic";
 
-/// The failure that says what `error` says.
+/// Converts an error into an application failure.
 pub(crate) fn of_error<E: AppError>(error: &E) -> Failure {
     let details = error.details().map(|payload| Payloads { payloads: vec![payload] });
     let cause = error.caused_by().and_then(|cause| of_cause(cause, CAUSES_MAX));
@@ -29,12 +29,12 @@ fn of_cause(error: RemoteError, levels: usize) -> Option<Box<Failure>> {
     Some(Box::new(Failure { cause, ..application(error.message, error.kind, !error.retryable, None) }))
 }
 
-/// An application failure without a value.
+/// An application failure without details.
 pub(crate) fn plain(message: impl Into<String>, kind: &str, retryable: bool) -> Failure {
     application(message.into(), kind.to_owned(), !retryable, None)
 }
 
-/// The failure of something that was cancelled.
+/// A cancellation failure.
 pub(crate) fn cancelled(details: Option<Payloads>) -> Failure {
     Failure {
         message: "cancelled".into(),
@@ -47,7 +47,7 @@ pub(crate) fn cancelled(details: Option<Payloads>) -> Failure {
     }
 }
 
-/// The failure of an attempt, or a workflow, that took too long.
+/// A start-to-close timeout failure.
 pub(crate) fn timed_out(message: &str) -> Failure {
     Failure {
         message: message.into(),
@@ -60,18 +60,18 @@ pub(crate) fn timed_out(message: &str) -> Failure {
     }
 }
 
-/// What a caught panic said.
+/// The message of a caught panic.
 pub(crate) fn panic_message(payload: &(dyn std::any::Any + Send)) -> String {
     if let Some(text) = payload.downcast_ref::<&str>() {
         (*text).to_owned()
     } else if let Some(text) = payload.downcast_ref::<String>() {
         text.clone()
     } else {
-        "a value that is not a message".to_owned()
+        "a panic payload that is not a string".to_owned()
     }
 }
 
-/// What a failure of a call means to the caller.
+/// Converts the failure of a call into the error that the workflow sees.
 pub(crate) fn to_call_error<E: AppError>(failure: Option<&Failure>) -> CallError<E> {
     let Some(failure) = failure else {
         return CallError::Other(remote(&Failure::default()));
@@ -106,7 +106,7 @@ pub(crate) fn to_call_error<E: AppError>(failure: Option<&Failure>) -> CallError
     }
 }
 
-/// A failure, reduced to what a program can use.
+/// Converts a failure into an untyped error.
 pub(crate) fn remote(failure: &Failure) -> RemoteError {
     let (kind, retryable) = match &failure.failure_info {
         Some(FailureInfo::ApplicationFailureInfo(info)) => (info.r#type.clone(), !info.non_retryable),

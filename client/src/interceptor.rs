@@ -1,4 +1,4 @@
-//! What passes between programs and the cluster, seen and changed in one place.
+//! Interceptors: hooks into the client and its workers.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -12,8 +12,8 @@ use everlog_proto::api::workflowservice::v1::{
 
 use crate::activity::{Acx, Outcome};
 
-/// Sees what a client and its workers do, such as for metrics, traces or rules of a company. Each method does nothing
-/// unless it is written. See [`Connect::interceptor`](crate::client::Connect::interceptor).
+/// Hooks into a client and its workers, for example for metrics, tracing or policy enforcement. Every method defaults
+/// to a no-op. See [`Connect::interceptor`](crate::client::Connect::interceptor).
 ///
 /// ```
 /// # use std::sync::atomic::{AtomicU64, Ordering};
@@ -25,24 +25,24 @@ use crate::activity::{Acx, Outcome};
 /// impl Interceptor for Failures {
 ///     fn activity<'a>(&'a self, _: &'a Acx, attempt: Attempt<'a>) -> Attempt<'a> {
 ///         Box::pin(async move {
-///             let ended = attempt.await;
-///             self.0.fetch_add(u64::from(ended.has_failed()), Ordering::Relaxed);
-///             ended
+///             let outcome = attempt.await;
+///             self.0.fetch_add(u64::from(outcome.has_failed()), Ordering::Relaxed);
+///             outcome
 ///         })
 ///     }
 /// }
 /// ```
 pub trait Interceptor: Send + Sync + 'static {
-    /// A client is about to send a request, which may be changed: a field of its header goes along to all that the
-    /// workflow starts.
+    /// Called before the client sends a request, which the interceptor may modify. Header fields of a start are
+    /// propagated to everything that the workflow starts.
     fn request(&self, _request: Request<'_>) {}
 
-    /// An attempt of an activity is about to run. What is returned runs in its place, and must end as the attempt ends.
+    /// Wraps an activity attempt. The returned future runs instead of `attempt` and must resolve to its outcome.
     fn activity<'a>(&'a self, _acx: &'a Acx, attempt: Attempt<'a>) -> Attempt<'a> {
         attempt
     }
 
-    /// A worker has ended a workflow task.
+    /// Called after the worker has processed a workflow task.
     fn workflow_task(&self, _task: &WorkflowTask<'_>) {}
 }
 
@@ -60,29 +60,29 @@ impl<I: Interceptor> Interceptor for Arc<I> {
     }
 }
 
-/// A request of a client, as the cluster will get it.
+/// An outgoing client request.
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum Request<'a> {
-    /// A workflow is started, perhaps with a signal or an update.
+    /// A workflow start, possibly with a signal or an update.
     Start(&'a mut StartWorkflowExecutionRequest),
-    /// A signal is sent.
+    /// A signal.
     Signal(&'a mut SignalWorkflowExecutionRequest),
-    /// An update is sent.
+    /// An update.
     Update(&'a mut UpdateWorkflowExecutionRequest),
-    /// A workflow is asked.
+    /// A query.
     Query(&'a mut QueryWorkflowRequest),
 }
 
 /// An attempt of an activity, which runs when it is awaited.
-pub type Attempt<'a> = Pin<Box<dyn Future<Output = Ended> + Send + 'a>>;
+pub type Attempt<'a> = Pin<Box<dyn Future<Output = AttemptOutcome> + Send + 'a>>;
 
-/// How an attempt has ended.
+/// The outcome of an activity attempt.
 #[derive(Debug)]
-pub struct Ended(pub(crate) Outcome);
+pub struct AttemptOutcome(pub(crate) Outcome);
 
-impl Ended {
-    /// Whether it has returned an error. A cancellation that was asked for is none.
+impl AttemptOutcome {
+    /// Whether the attempt returned an error. A requested cancellation does not count as one.
     #[doc = example!(
         "async fn succeeds(attempt: everlog_client::interceptor::Attempt<'_>) -> bool {",
         "    !attempt.await.has_failed()",
@@ -93,19 +93,19 @@ impl Ended {
     }
 }
 
-/// A workflow task that has ended.
+/// A processed workflow task.
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct WorkflowTask<'a> {
     /// The workflow id.
     pub workflow_id: &'a str,
-    /// The run.
+    /// The run id.
     pub run_id: &'a str,
-    /// The name of the workflow.
+    /// The workflow type name.
     pub workflow_type: &'a str,
-    /// How long the worker took for it, with the replay if there was one.
+    /// The processing time, including any replay.
     pub took: Duration,
-    /// Why it has failed, if it has. It will be tried again.
+    /// The error, if the task failed. A failed task is retried.
     pub error: Option<&'a str>,
 }
 
@@ -130,7 +130,7 @@ impl Interceptors {
     }
 
     pub(crate) async fn activity(&self, acx: &Acx, attempt: impl Future<Output = Outcome> + Send) -> Outcome {
-        let attempt: Attempt<'_> = Box::pin(async { Ended(attempt.await) });
+        let attempt: Attempt<'_> = Box::pin(async { AttemptOutcome(attempt.await) });
         let all =
             self.0.iter().rev().fold(attempt, |attempt, interceptor| interceptor.activity(acx, attempt));
         all.await.0

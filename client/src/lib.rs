@@ -1,9 +1,8 @@
 //! Client and worker of Everlog: durable workflows as plain async functions.
 //!
-//! A **workflow** is an `async fn` whose progress survives the death of its process: a worker that comes
-//! after runs it again from the top, and the cluster's record of what happened takes the place of every
-//! step that was already done. An **activity** is an `async fn` that touches the world. A **client**
-//! starts workflows, sends them messages, asks them questions, and waits for their results.
+//! A **workflow** is an `async fn` whose progress survives the crash of its process: another worker replays it from the
+//! beginning, and takes the result of every completed step from the event history. An **activity** is an `async fn`
+//! with side effects. A **client** starts, signals, updates and queries workflows, and waits for their results.
 //!
 //! ```no_run
 //! use everlog_client::prelude::*;
@@ -15,7 +14,7 @@
 //!
 //! #[workflow]
 //! async fn hello(cx: &Cx, name: String) -> Result<String> {
-//!     cx.sleep(Duration::from_secs(60)).await?; // a year would do as well
+//!     cx.sleep(Duration::from_secs(60)).await?; // durable: it could be a year
 //!     Ok(cx.call(greet, name).await?)
 //! }
 //!
@@ -29,41 +28,39 @@
 //! # }
 //! ```
 //!
-//! # What a workflow may do
+//! # Determinism
 //!
-//! It may do whatever comes out the same each time it is run: compute, branch, loop, call functions. The
-//! world it reaches through [`Cx`] only. Clocks, random numbers, hash maps, files, threads and async
-//! runtimes are rejected by `#[workflow]` where the compiler can see them, and by the engine where it
-//! cannot: it compares each command of a replay with the history, and the input of each activity. A field that an
-//! input has gained since is no difference; for any other change there is [`Cx::patched`]. [`Replayer`] tests recorded
-//! histories against today's code.
+//! Workflow code must be deterministic: it may compute, branch, loop and call functions, but it interacts with the
+//! outside only through [`Cx`]. `#[workflow]` rejects clocks, random numbers, hash maps, files, threads and async
+//! runtimes at compile time where it can see them. The engine catches the rest during replay, by comparing each command
+//! and each activity input with the history. Adding a field to an input is compatible; for any other change use
+//! [`Cx::patched`]. [`Replayer`] tests recorded histories against the current code.
 //!
-//! A workflow may compute for two seconds between two awaits. One that blocks its thread for longer fails its task, and
-//! another thread goes on with the others. When sixteen threads are blocked for good, the worker ends with
-//! [`WorkerError::Blocked`].
+//! A workflow may compute for up to two seconds between awaits (deadlock detection). If it blocks its thread for
+//! longer, its task fails and a new thread takes over the other workflows. When more than 16 threads are blocked, the
+//! worker stops with [`WorkerError::Blocked`].
 //!
-//! A task that fails is written to the program's error output if no `tracing` subscriber is set up.
+//! Failed workflow tasks are reported on stderr if no `tracing` subscriber is installed.
 //!
 //! # Semantics in short
 //!
 //! | | |
 //! | --- | --- |
-//! | a durable future begins | when it is built, not when it is first awaited |
-//! | a durable future that is dropped unfinished | is cancelled; `.detach()` lets a call go on with the workflow |
-//! | `select!`, `join!`, `cx.join_all` | poll in the order of the source, after each single event |
-//! | cancellation of the workflow | `Err(Cancelled)` from the next await; `cx.shielded(..)` for cleaning up |
+//! | a durable future starts | when it is created, not when it is first awaited |
+//! | a durable future that is dropped unfinished | is cancelled; `.detach()` keeps a call running |
+//! | `select!`, `join!`, `cx.join_all` | poll in source order, after each history event |
+//! | cancellation of the workflow | `Err(Cancelled)` from the next await; `cx.shielded(..)` for cleanup |
 //! | .. while it awaits an activity that heartbeats | the same, when the activity has stopped |
-//! | an error | closes the workflow as failed, or as cancelled if it stems from [`Cancelled`] |
-//! | a panic in a workflow | fails the task, which is tried again; the workflow stays open |
-//! | a panic in an activity | fails the attempt, which is tried again |
+//! | an error | closes the workflow as failed, or as cancelled if it was caused by [`Cancelled`] |
+//! | a panic in a workflow | fails the workflow task, which is retried; the workflow stays open |
+//! | a panic in an activity | fails the attempt, which is retried |
 //! | an activity | runs at least once; `acx.idempotency_key()` is the same for every attempt |
-//! | a message | is received once, in order, and goes along with `continue_as_new` |
-//! | a call of the client | is repeated on another node while that is safe, and takes effect once |
+//! | a signal | is received once, in order; unread signals carry over `continue_as_new` |
+//! | a client request | is retried on another node when that is safe, and is idempotent |
 //!
-//! The examples share an activity `charge` and a workflow `order`, each from cents to cents.
+//! The examples share an activity `charge` and a workflow `order`; each takes and returns an amount in cents.
 //!
-//! The protocol is the gRPC API of Temporal, so that SDKs of other languages can have a part in the same
-//! workflows.
+//! The protocol is Temporal's gRPC API, so workers built with other SDKs can take part in the same workflows.
 
 extern crate self as everlog_client;
 
@@ -120,31 +117,30 @@ pub use worker::{Worker, WorkerError};
 pub use workflow::Cx;
 
 pub mod prelude {
-    //! What a program that uses this crate needs.
+    //! Commonly used types and macros.
     pub use std::time::Duration;
 
     pub use serde::{Deserialize, Serialize};
 
     pub use crate::AppError;
-    pub use crate::activity::RunAlone as _;
+    pub use crate::activity::TestActivity as _;
     pub use crate::error::{CallError, Cancelled, ClientError, Error, Result, ResultError, UpdateError};
     pub use crate::workflow::ParentClosePolicy;
     pub use crate::{Acx, Client, Cx, Retry, Worker, activity, join, select, workflow};
 }
 
-/// A random identifier, such as for a workflow or a request. Never call it in a workflow, which has
-/// [`Cx::uuid`].
+/// Generates a random UUID, for example for a workflow id or request id. In workflows, use [`Cx::uuid`] instead.
 #[doc = example!(r#"client.start(order, 500).id(format!("order-{}", everlog_client::new_id())).await?;"#)]
 pub fn new_id() -> String {
     uuid::Uuid::new_v4().to_string()
 }
 
-/// Writes to the error output if no subscriber of `tracing` is set up: the workflow would only seem to hang.
-pub(crate) fn print_if_unheard(trouble: &str) {
+/// Writes to stderr if no `tracing` subscriber is installed; otherwise a failing workflow would appear to hang.
+pub(crate) fn print_if_no_subscriber(message: &str) {
     use std::io::Write as _;
     if !tracing::dispatcher::has_been_set() {
-        // Without an error output nobody can be told.
-        let _ = writeln!(std::io::stderr(), "{trouble}");
+        // There is nowhere to report a failure to write to stderr.
+        let _ = writeln!(std::io::stderr(), "{message}");
     }
 }
 
@@ -156,7 +152,7 @@ pub(crate) const SDK_VERSION: &str = env!("CARGO_PKG_VERSION");
 pub mod __private {
     //! For the expansion of macros only.
 
-    /// The outcome of a call as that of the workflow.
+    /// Converts the error of a call into the workflow's error type.
     #[doc(hidden)]
     pub fn returned<T, E, F: From<E>>(outcome: Result<T, E>) -> Result<T, F> {
         outcome.map_err(F::from)

@@ -1,33 +1,32 @@
-//! A small generator whose numbers never change.
+//! A deterministic pseudo-random number generator with a stable output sequence.
 //!
-//! Workflows draw from it, and a workflow that is replayed next year must draw the same numbers. So it
-//! is written down here (SplitMix64, Steele, Lea and Flood 2014) instead of being taken from a library
-//! that may improve. It is not for secrets.
+//! A workflow replayed years later must draw the same numbers, so the algorithm (SplitMix64; Steele, Lea and Flood
+//! 2014) is implemented here rather than taken from a library that may change it. It is not cryptographically secure.
 
-/// A sequence of numbers that a seed determines.
+/// A seeded SplitMix64 generator whose output never changes between releases. Not cryptographically secure.
 #[derive(Debug, Clone)]
 pub struct Random {
     state: u64,
 }
 
 impl Random {
-    /// The sequence that belongs to `seed`.
+    /// Creates a generator from a seed.
     #[doc = example!("let mut dice = Random::from_seed(cx.random());")]
     pub fn from_seed(seed: u64) -> Self {
         Self { state: seed }
     }
 
-    /// A sequence that belongs to a text, such as a run id.
+    /// Creates a generator seeded by a string, such as a run id.
     #[doc = example!("let group = Random::from_text(&cx.info().workflow_id).below(10);")]
     pub fn from_text(text: &str) -> Self {
-        // FNV-1a, then one step of the generator, which spreads similar texts apart.
+        // FNV-1a, then one generator step to decorrelate similar strings.
         let hash = text.bytes().fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
             (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)
         });
         Self::from_seed(Self::from_seed(hash).next_u64())
     }
 
-    /// A sequence that nobody can foresee. Never for workflows.
+    /// Creates a generator seeded by the operating system. Never use it in workflows.
     pub(crate) fn from_entropy() -> Self {
         Self::from_seed(uuid::Uuid::new_v4().as_u64_pair().0)
     }
@@ -42,19 +41,19 @@ impl Random {
         z ^ (z >> 31)
     }
 
-    /// A number from 0 up to, but not including, 1.
+    /// A number in `[0, 1)`.
     #[doc = example!("cx.sleep(MINUTE.mul_f64(Random::from_seed(cx.random()).unit())).await?;")]
     pub fn unit(&mut self) -> f64 {
         (self.next_u64() >> 11) as f64 / (1_u64 << 53) as f64
     }
 
-    /// A number from 0 up to, but not including, `bound`. A bound of 0 gives 0.
+    /// A number in `[0, bound)`, or 0 if `bound` is 0.
     #[doc = example!("let eyes = Random::from_seed(7).below(6) + 1;")]
     pub fn below(&mut self, bound: u64) -> u64 {
         ((u128::from(self.next_u64()) * u128::from(bound)) >> 64) as u64
     }
 
-    /// Sixteen bytes, as an identifier of version 4.
+    /// A version 4 UUID.
     #[doc = example!(r#"let same_each_time = Random::from_text("order-7").uuid();"#)]
     pub fn uuid(&mut self) -> uuid::Uuid {
         let (high, low) = (u128::from(self.next_u64()), u128::from(self.next_u64()));
@@ -67,7 +66,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_numbers_of_a_seed_are_fixed_for_ever() {
+    fn output_matches_the_reference_implementation() {
         let mut random = Random::from_seed(1_234_567);
         // The first outputs of the published reference implementation for this seed.
         assert_eq!(random.next_u64(), 6_457_827_717_110_365_317);

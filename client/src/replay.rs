@@ -1,18 +1,19 @@
-//! The replay engine: how a workflow that is an ordinary `async fn` survives the loss of its process.
+//! The replay engine, which rebuilds the state of a workflow from its event history.
 //!
-//! The history of a run is the only truth. To bring a workflow to where it was, the engine calls the
-//! function again from its first line and feeds it the history: wherever the code asks for an effect, the
-//! history says what came of it. When the history is used up, the code runs on, and what it asks for now
-//! leaves as commands. So a run can be moved to any worker at any `await`.
+//! The history of a run is the only source of truth. To restore a workflow, the engine calls the function from the
+//! beginning and resolves each effect that the code requests from the history. When the history is exhausted, the code
+//! continues, and its new requests become commands. A run can therefore move to any worker at any `await`.
 //!
-//! That works only if the code asks for the same effects in the same order each time. Three rules see to
-//! that. Events are applied **one at a time**, and the workflow is polled after each, so that which branch
-//! of a `select!` wins follows from the history and never from chance. A command takes its id when its
-//! future is **built**. And every command that the code produces while it is replayed is **compared** with
-//! the event that it left in the history; the first difference is reported with the number of that event.
+//! This requires the code to request the same effects in the same order every time. Three rules ensure that:
 //!
-//! The engine does no input or output, knows no clock, and is not asynchronous: `run::Run` takes events
-//! and returns commands. Threads, caches and the network belong to the worker.
+//! 1. Events are applied **one at a time** and the workflow is polled after each, so the history determines which
+//!    branch of a `select!` wins.
+//! 2. A command gets its id when its future is **created**.
+//! 3. Every command produced during replay is **compared** with its history event. The first mismatch is reported as a
+//!    non-determinism error, with the event id.
+//!
+//! The engine is sans-IO and synchronous, and reads no clock: `run::Run` takes events and returns commands. Threads,
+//! caches and the network belong to the worker.
 
 pub(crate) mod check;
 pub(crate) mod command;
@@ -37,11 +38,11 @@ pub use history::HistoryError;
 pub use json::to_json;
 pub use replayer::{ReplayError, Replayer, Report};
 
-/// Why a workflow task could not be completed. Nothing of this closes the workflow: the task is
-/// reported as failed, and tried again until the code or the worker has been mended.
+/// The failure of a workflow task. It does not close the workflow: the task is retried until the code or the worker is
+/// fixed.
 #[derive(Debug, thiserror::Error)]
 pub enum TaskError {
-    /// The code asks for something else than the history says.
+    /// Non-determinism: the code produced commands that differ from the history.
     #[error("{0}")]
     Divergence(Box<Divergence>),
     /// The workflow panicked.
@@ -65,27 +66,25 @@ pub enum TaskError {
         /// The last durable call.
         after: String,
     },
-    /// The workflow wakes itself for ever.
+    /// The workflow keeps waking itself without any event.
     #[error("the workflow woke itself {0} times without an event")]
     Spinning(u32),
-    /// One poll took longer than a workflow may block its thread.
-    #[error("the workflow blocked its thread for {0:?}. Do work that takes time in an activity")]
+    /// One poll exceeded the deadlock detection timeout.
+    #[error("the workflow blocked its thread for {0:?}. Move long-running work to an activity")]
     Blocked(std::time::Duration),
-    /// Another workflow was to go on, and cannot be given the messages that are unread.
-    #[error(
-        "more messages are unread than a next run can be given. Receive them before the workflow continues as {0:?}"
-    )]
+    /// Continue-as-new to another workflow type failed because too many signals are unread to carry over.
+    #[error("too many signals are unread to carry over. Receive them before the workflow continues as {0:?}")]
     Backlog(String),
-    /// What the task produced is more than the server takes at once.
-    #[error("the commands of one workflow task are too large together: {0}")]
+    /// The task's commands exceed the server's message size limit.
+    #[error("the commands of one workflow task exceed the message size limit: {0}")]
     TooLarge(String),
-    /// The input of the workflow is not what its signature says.
-    #[error("the workflow's input does not fit its signature: {0}")]
+    /// The workflow's input does not match its signature.
+    #[error("the workflow's input does not match its signature: {0}")]
     Input(#[from] crate::codec::CodecError),
     /// No workflow of this name is registered.
     #[error("no workflow named {0:?} is registered with this worker")]
     UnknownWorkflow(String),
-    /// The history itself cannot be understood.
+    /// The history is malformed or unsupported.
     #[error(transparent)]
     History(#[from] HistoryError),
 }

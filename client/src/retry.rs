@@ -1,8 +1,8 @@
-//! How often to try again.
+//! Retry policies and backoff.
 //!
-//! [`Retry`] is the policy that travels to the server for an activity or a workflow. [`Backoff`] is what
-//! this crate itself does when the server does not answer: waits grow, and each is random between half
-//! and the whole, so that a thousand workers do not come back at the same instant.
+//! [`Retry`] is the retry policy sent to the server for an activity or a workflow. [`Backoff`] paces this crate's own
+//! requests: exponential backoff with equal jitter (each delay is between half and all of the interval), so that
+//! workers do not reconnect all at once.
 
 use std::time::Duration;
 
@@ -11,8 +11,8 @@ use everlog_proto::api::common::v1::RetryPolicy;
 use crate::random::Random;
 use crate::time::to_wire;
 
-/// When the server tries a failed activity or workflow again. What is not said is the server's default:
-/// one second, doubled each time, at most 100 seconds, for ever.
+/// The retry policy of an activity or workflow. Unset fields use the server's defaults: an initial interval of one
+/// second, a backoff coefficient of 2, a maximum interval of 100 times the initial one, and unlimited attempts.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Retry {
     initial: Option<Duration>,
@@ -35,35 +35,35 @@ impl Retry {
         Self::new().max(1)
     }
 
-    /// At most so many attempts; 0 is no limit.
+    /// Sets the maximum number of attempts; 0 means unlimited.
     #[doc = example!("cx.call(charge, 500).retry(Retry::new().max(5)).await?;")]
     pub fn max(mut self, attempts: u32) -> Self {
         self.max_attempts = attempts;
         self
     }
 
-    /// The wait before the second attempt.
+    /// Sets the initial interval: the delay before the second attempt.
     #[doc = example!("cx.call(charge, 500).retry(Retry::new().initial(MINUTE)).await?;")]
     pub fn initial(mut self, interval: Duration) -> Self {
         self.initial = Some(interval);
         self
     }
 
-    /// The longest wait between two attempts.
+    /// Sets the maximum interval between two attempts.
     #[doc = example!("cx.call(charge, 500).retry(Retry::new().max_interval(10 * MINUTE)).await?;")]
     pub fn max_interval(mut self, interval: Duration) -> Self {
         self.max_interval = Some(interval);
         self
     }
 
-    /// The factor by which each wait is longer than the one before.
+    /// Sets the backoff coefficient, by which the interval grows after each attempt.
     #[doc = example!("cx.call(charge, 500).retry(Retry::new().backoff(1.5)).await?;")]
     pub fn backoff(mut self, factor: f64) -> Self {
         self.backoff = Some(factor);
         self
     }
 
-    /// A failure type that is not tried again.
+    /// Adds a non-retryable failure type.
     #[doc = example!(r#"cx.call(charge, 500).retry(Retry::new().never("Declined")).await?;"#)]
     pub fn never(mut self, kind: impl Into<String>) -> Self {
         self.never.push(kind.into());
@@ -80,8 +80,8 @@ impl Retry {
         }
     }
 
-    /// Whether and when attempt `attempt + 1` may follow, by the server's own rule. Local activities
-    /// are retried by the worker, so it has to know.
+    /// The delay before attempt `attempt + 1`, or `None` if there is none. Mirrors the server's rule, because the
+    /// worker retries local activities itself.
     pub(crate) fn next_delay(&self, attempt: u32, kind: &str) -> Option<Duration> {
         if (self.max_attempts > 0 && attempt >= self.max_attempts) || self.never.iter().any(|n| n == kind) {
             return None;
@@ -93,7 +93,7 @@ impl Retry {
     }
 }
 
-/// The waits between attempts to reach the server.
+/// Exponential backoff with jitter for requests to the server.
 #[derive(Debug)]
 pub(crate) struct Backoff {
     next: Duration,
@@ -106,7 +106,7 @@ impl Backoff {
         Self { next: first, max, random: Random::from_entropy() }
     }
 
-    /// The next wait.
+    /// The next delay.
     pub(crate) fn wait(&mut self) -> Duration {
         let whole = self.next;
         self.next = (whole * 2).min(self.max);
@@ -120,7 +120,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn waits_grow_to_the_bound_and_never_past_it() {
+    fn backoff_grows_to_the_maximum_and_never_past_it() {
         let (first, max) = (Duration::from_millis(100), Duration::from_secs(1));
         let mut backoff = Backoff::new(first, max);
         let waits: Vec<_> = (0..20).map(|_| backoff.wait()).collect();

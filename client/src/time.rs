@@ -4,7 +4,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use prost_types::{Duration as WireDuration, Timestamp};
 
-/// The longest duration that the wire carries; longer ones are cut to it. About 290 years.
+/// The longest duration sent to the server, about 290 years. Longer ones are clamped.
 const DURATION_SECONDS_MAX: u64 = i64::MAX as u64 / 1_000_000_000;
 
 pub(crate) fn to_wire(duration: Duration) -> WireDuration {

@@ -1,21 +1,21 @@
-//! The worker: asks the cluster for tasks, runs workflows and activities, and reports what came of them.
+//! The worker: polls task queues, runs workflows and activities, and reports their results.
 //!
-//! A worker keeps nothing that would be missed. It may be killed at any moment; the cluster then gives its
-//! tasks to another one. What it caches, the state of workflows it has run lately, only saves replays.
+//! A worker holds no durable state. It may be killed at any time; the server then dispatches its tasks to another
+//! worker. Its cache of recent workflow runs only avoids replays.
 //!
-//! Workflows run on threads of their own, without an async runtime, so that code that would not survive a
-//! replay fails at once (see [`replay`](crate::replay)). Activities run on the runtime of the caller.
+//! Workflows run on dedicated threads without an async runtime, so that code that needs one fails immediately instead
+//! of in a later [`replay`](crate::replay). Activities run on the caller's runtime.
 
 mod activities;
 mod cache;
 mod heartbeat;
-mod lane;
 mod locals;
 mod operations;
 mod poll;
 mod registry;
 mod scaling;
 mod shared;
+mod threads;
 mod workflows;
 
 use std::future::Future;
@@ -37,14 +37,14 @@ use crate::error::{ClientError, Error};
 use crate::retry::Backoff;
 use crate::workflow::Workflow;
 use cache::Capacity;
-use lane::{LEFT_BEHIND_MAX, Lanes};
 pub use registry::Registry;
 use scaling::Scaling;
-use shared::{EndWithMe, Phase, Shared, Slots};
+use shared::{AbortOnDrop, Phase, Shared, Slots};
+use threads::{ABANDONED_MAX, ThreadPool};
 
 const CONCURRENT_DEFAULT: usize = 100;
 const CONCURRENT_MAX: usize = 1_000_000;
-/// Workflow tasks come from two queues, and neither may keep the other waiting.
+/// One slot each for the normal and the sticky queue, so that neither starves the other.
 const WORKFLOW_SLOTS_MIN: usize = 2;
 const CACHE_DEFAULT: Capacity = Capacity { runs: 1_000, bytes: 256 << 20 };
 const STICKY_TIMEOUT_DEFAULT: Duration = Duration::from_secs(10);
@@ -56,19 +56,19 @@ const ACTIVITY_POLLERS: usize = 5;
 const OPERATION_POLLERS: usize = 2;
 const START_WAIT: Duration = Duration::from_millis(200);
 const START_WAIT_MAX: Duration = Duration::from_secs(5);
-/// How long activities get to notice that the worker gives them up.
+/// Time for activities to react to cancellation after the shutdown grace period.
 const CANCEL_GRACE: Duration = Duration::from_secs(1);
 const SHUTDOWN_CALL_MAX: Duration = Duration::from_secs(2);
 
-/// A worker that is being set up; [`Worker::run_until`] runs it.
+/// A builder for a worker; [`Worker::run`] and [`Worker::run_until`] run it.
 pub struct Worker {
     client: Client,
     queue: String,
     registry: Registry,
-    /// It was given, and may get more.
+    /// The registry came from the caller, who may add to it later.
     is_shared: bool,
-    /// What was registered a second time.
-    twice: Option<String>,
+    /// A description of a duplicate registration, if there was one.
+    duplicate: Option<String>,
     workflow_slots: usize,
     activity_slots: usize,
     version: Option<Version>,
@@ -79,15 +79,15 @@ pub struct Worker {
     workflow_pollers: Option<usize>,
     activity_pollers: Option<usize>,
     grace: Duration,
-    on_trouble: Option<OnTrouble>,
+    on_error: Option<OnError>,
 }
 
-/// The version of the code that a worker runs.
+/// The worker deployment version.
 #[derive(Debug, Clone)]
 struct Version {
     deployment: String,
     build_id: String,
-    /// Its workflows stay with it.
+    /// Workflows stay on the version they started on.
     is_pinned: bool,
 }
 
@@ -105,10 +105,10 @@ impl Version {
     }
 }
 
-/// Whoever wants to know of trouble.
-type OnTrouble = Arc<dyn Fn(&str) + Send + Sync>;
+/// The callback set by [`Worker::on_error`].
+type OnError = Arc<dyn Fn(&str) + Send + Sync>;
 
-/// Why a worker stopped although nobody asked it to.
+/// The reason a worker failed to start or stopped unexpectedly.
 #[derive(Debug, thiserror::Error)]
 pub enum WorkerError {
     /// The namespace does not exist, or this client may not use it.
@@ -117,21 +117,19 @@ pub enum WorkerError {
     /// Nothing was registered.
     #[error("the worker has neither workflows nor activities")]
     Empty,
-    /// The operating system gave no thread.
+    /// A thread could not be spawned.
     #[error("cannot start a thread: {0}")]
     Thread(#[from] std::io::Error),
     /// Two workflows, activities or dependencies were registered under one name.
     #[error("{0} is registered twice")]
-    Twice(String),
-    /// Too many workflows block their threads for good. The process has to be started anew.
-    #[error(
-        "more than {LEFT_BEHIND_MAX} workflows block their threads; this process can run no more of them"
-    )]
+    Duplicate(String),
+    /// Too many workflows are blocking their threads. The process must be restarted.
+    #[error("more than {ABANDONED_MAX} workflows are blocking their threads; restart the worker process")]
     Blocked,
 }
 
 impl Worker {
-    /// A worker for a task queue.
+    /// Creates a worker for a task queue.
     #[doc = example!(r#"Worker::new(&client, "orders").workflow(order).activity(charge).run().await?;"#)]
     pub fn new(client: &Client, queue: impl Into<String>) -> Self {
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
@@ -140,7 +138,7 @@ impl Worker {
             queue: queue.into(),
             registry: Registry::new(),
             is_shared: false,
-            twice: None,
+            duplicate: None,
             workflow_slots: CONCURRENT_DEFAULT,
             activity_slots: CONCURRENT_DEFAULT,
             version: None,
@@ -151,11 +149,11 @@ impl Worker {
             workflow_pollers: None,
             activity_pollers: None,
             grace: GRACE_DEFAULT,
-            on_trouble: None,
+            on_error: None,
         }
     }
 
-    /// Runs the workflows and activities in a registry, also those that are added to it later.
+    /// Uses a shared registry, including workflows and activities that are added to it later.
     #[doc = example!("worker.registry(&registry).run().await?;")]
     pub fn registry(mut self, registry: &Registry) -> Self {
         self.registry = registry.clone();
@@ -163,22 +161,22 @@ impl Worker {
         self
     }
 
-    /// Runs this workflow.
+    /// Registers a workflow.
     #[doc = example!("worker.workflow(order).run().await?;")]
     pub fn workflow<W: Workflow>(self, workflow: impl FnOnce() -> W) -> Self {
         let is_new = self.registry.workflow(workflow);
-        self.once(is_new, || format!("a workflow named {:?}", W::NAME))
+        self.check_new(is_new, || format!("a workflow named {:?}", W::NAME))
     }
 
-    /// Runs this activity.
+    /// Registers an activity.
     #[doc = example!("worker.activity(charge).run().await?;")]
     pub fn activity<A: Activity>(self, activity: impl FnOnce() -> A) -> Self {
         let is_new = self.registry.activity(activity);
-        self.once(is_new, || format!("an activity named {:?}", A::NAME))
+        self.check_new(is_new, || format!("an activity named {:?}", A::NAME))
     }
 
-    /// Carries out a Nexus operation, whose result is what `handle` returns. An error that allows another attempt is
-    /// tried again by the cluster.
+    /// Registers a synchronous Nexus operation, whose result is the return value of `handle`. The server retries
+    /// retryable errors.
     #[doc = example!(
         r#"let worker = worker.operation("shop", "price", |_, item: String| async move { Ok(item.len()) });"#
     )]
@@ -194,11 +192,12 @@ impl Worker {
         F: Future<Output = Result<Out, Error>> + Send + 'static,
     {
         let is_new = self.registry.operation(service, name, operations::immediate(handle));
-        self.once(is_new, || format!("an operation named {name:?} of {service:?}"))
+        self.check_new(is_new, || format!("an operation named {name:?} of {service:?}"))
     }
 
-    /// Carries out a Nexus operation by a workflow with one argument, whose id follows from its input. While a workflow
-    /// with that id is running, another operation with it fails, with the kind `AlreadyStarted`.
+    /// Registers an asynchronous Nexus operation backed by a workflow with one argument. `id` derives the workflow id
+    /// from the input. While that workflow is running, other operations with the same id fail with the kind
+    /// `AlreadyStarted`.
     #[doc = example!(
         "let worker = worker.workflow(order);",
         r#"let worker = worker.workflow_operation("shop", "order", order, |cents| format!("order-{cents}"));"#
@@ -214,56 +213,56 @@ impl Worker {
         W::Input: DeserializeOwned + Send + Sync,
     {
         let is_new = self.registry.operation(service, name, operations::by_workflow::<W>(id));
-        self.once(is_new, || format!("an operation named {name:?} of {service:?}"))
+        self.check_new(is_new, || format!("an operation named {name:?} of {service:?}"))
     }
 
-    /// Gives activities something they need, such as a connection: `acx.dep::<T>()` finds it by its type.
+    /// Registers a dependency of activities, such as a connection pool. `acx.dep::<T>()` looks it up by type.
     #[doc = example!(
         "struct Bank;",
         "worker.activity(charge).dep(Bank).run().await?;"
     )]
     pub fn dep<T: Send + Sync + 'static>(self, value: T) -> Self {
         let is_new = self.registry.dep(value);
-        self.once(is_new, || format!("a dependency of type {}", std::any::type_name::<T>()))
+        self.check_new(is_new, || format!("a dependency of type {}", std::any::type_name::<T>()))
     }
 
-    fn once(mut self, is_new: bool, what: impl FnOnce() -> String) -> Self {
+    fn check_new(mut self, is_new: bool, what: impl FnOnce() -> String) -> Self {
         if !is_new {
-            self.twice = Some(what());
+            self.duplicate = Some(what());
         }
         self
     }
 
-    /// How many activities, and how many workflow tasks, run at the same time.
+    /// Sets both [`Worker::max_workflow_tasks`] and [`Worker::max_activities`].
     #[doc = example!("worker.max_concurrent(500).run().await?;")]
     pub fn max_concurrent(self, count: usize) -> Self {
         self.max_workflow_tasks(count).max_activities(count)
     }
 
-    /// How many workflow tasks run at the same time; 100 if nothing is said, and 2 at least.
+    /// Sets the maximum number of concurrent workflow tasks. Defaults to 100; at least 2.
     #[doc = example!("worker.max_workflow_tasks(20).run().await?;")]
     pub fn max_workflow_tasks(mut self, count: usize) -> Self {
         self.workflow_slots = count.clamp(WORKFLOW_SLOTS_MIN, CONCURRENT_MAX);
         self
     }
 
-    /// How many activities run at the same time; 100 if nothing is said.
+    /// Sets the maximum number of concurrent activities. Defaults to 100.
     #[doc = example!("worker.max_activities(4).run().await?;")]
     pub fn max_activities(mut self, count: usize) -> Self {
         self.activity_slots = count.clamp(1, CONCURRENT_MAX);
         self
     }
 
-    /// How many Nexus requests are handled at the same time; 100 if nothing is said.
+    /// Sets the maximum number of concurrent Nexus tasks. Defaults to 100.
     #[doc = example!("worker.max_operations(10).run().await?;")]
     pub fn max_operations(mut self, count: usize) -> Self {
         self.operation_slots = count.clamp(1, CONCURRENT_MAX);
         self
     }
 
-    /// Says which version of which deployment this worker is. The cluster gives it tasks when that version is made the
-    /// current one (`temporal worker deployment set-current-version`). Workflows move on to the next version then,
-    /// unless they are [`pinned`](Worker::pinned).
+    /// Sets the worker deployment version. The worker receives tasks once that version is made current (`temporal
+    /// worker deployment set-current-version`). Workflows auto-upgrade to the current version unless they are
+    /// [`pinned`](Worker::pinned).
     #[doc = example!(r#"worker.version("billing", "1.4.0").run().await?;"#)]
     pub fn version(mut self, deployment: impl Into<String>, build_id: impl Into<String>) -> Self {
         let is_pinned = self.version.is_some_and(|version| version.is_pinned);
@@ -271,7 +270,7 @@ impl Worker {
         self
     }
 
-    /// Workflows stay with the version on which they began. Call it after [`Worker::version`].
+    /// Pins workflows to the version they started on. Call it after [`Worker::version`].
     #[doc = example!(r#"worker.version("billing", "1.4.0").pinned().run().await?;"#)]
     pub fn pinned(mut self) -> Self {
         if let Some(version) = &mut self.version {
@@ -280,41 +279,39 @@ impl Worker {
         self
     }
 
-    /// How many workflows are kept between their tasks; 1,000 if nothing is said. 0 replays the whole history for each
-    /// task.
+    /// Sets the maximum number of cached workflow runs. Defaults to 1,000. With 0, every task replays the whole
+    /// history.
     #[doc = example!("worker.cached_runs(10_000).run().await?;")]
     pub fn cached_runs(mut self, count: usize) -> Self {
         self.cache.runs = count;
         self
     }
 
-    /// How many bytes the histories of these workflows may have together; 256 MiB if nothing is said. All that a
-    /// workflow knows has come through its history. Each thread has an equal share, and keeps its last workflow
-    /// whatever its size.
+    /// Sets the maximum total history size of the cached runs, in bytes, as a proxy for their memory use. Defaults to
+    /// 256 MiB. Each workflow thread gets an equal share, and keeps one run regardless of its size.
     #[doc = example!("worker.cached_bytes(64 << 20).run().await?;")]
     pub fn cached_bytes(mut self, bytes: usize) -> Self {
         self.cache.bytes = bytes;
         self
     }
 
-    /// How long a task waits for the worker that keeps its workflow, before any worker may have it; ten
-    /// seconds if nothing is said. Less brings the workflows of a dead worker back sooner, more spares
-    /// replays while a worker is busy.
+    /// Sets the schedule-to-start timeout of the sticky queue, after which any worker may receive the task. Defaults to
+    /// 10 seconds. A shorter timeout recovers sooner from a crashed worker; a longer one avoids replays under load.
     #[doc = example!("worker.sticky_timeout(Duration::from_secs(2)).run().await?;")]
     pub fn sticky_timeout(mut self, timeout: Duration) -> Self {
         self.sticky_timeout = timeout;
         self
     }
 
-    /// How many threads run workflows.
+    /// Sets the number of workflow threads. Defaults to the number of cores, at most 4.
     #[doc = example!("worker.threads(8).run().await?;")]
     pub fn threads(mut self, count: usize) -> Self {
         self.threads = count.max(1);
         self
     }
 
-    /// How many requests for tasks wait at the cluster at the same time, each kind up to half of its slots. If nothing
-    /// is said, they follow the backlog: from 6 and 5 up to 64 for each queue.
+    /// Sets a fixed number of concurrent workflow and activity pollers, each capped at half of its slots. By default
+    /// the pollers autoscale with the backlog, from 6 (workflow) and 5 (activity) up to 64 per queue.
     #[doc = example!("worker.pollers(3, 2).run().await?;")]
     pub fn pollers(mut self, workflow: usize, activity: usize) -> Self {
         self.workflow_pollers = Some(workflow);
@@ -322,37 +319,37 @@ impl Worker {
         self
     }
 
-    /// How long running activities get to finish after the worker was told to stop.
+    /// Sets the graceful shutdown period, after which running activities are cancelled. Defaults to 10 seconds.
     #[doc = example!("worker.grace(MINUTE).run().await?;")]
     pub fn grace(mut self, grace: Duration) -> Self {
         self.grace = grace;
         self
     }
 
-    /// Hears, in words for people, of each workflow task that fails, and of each activity that is not registered.
-    /// Both are tried again for ever, so without somebody who looks their workflows only seem to hang.
-    #[doc = example!(r#"worker.on_trouble(|trouble| eprintln!("alarm: {trouble}")).run().await?;"#)]
-    pub fn on_trouble(mut self, hear: impl Fn(&str) + Send + Sync + 'static) -> Self {
-        self.on_trouble = Some(Arc::new(hear));
+    /// Sets a callback that receives a readable message for each failed workflow task and each unregistered activity.
+    /// Both are retried indefinitely, so without monitoring their workflows appear to hang.
+    #[doc = example!(r#"worker.on_error(|error| eprintln!("alert: {error}")).run().await?;"#)]
+    pub fn on_error(mut self, callback: impl Fn(&str) + Send + Sync + 'static) -> Self {
+        self.on_error = Some(Arc::new(callback));
         self
     }
 
-    /// Runs until the process is asked to end (SIGINT or SIGTERM), and then as [`Worker::run_until`] says.
+    /// Runs until SIGINT or SIGTERM, then shuts down gracefully as [`Worker::run_until`] does.
     #[doc = example!("worker.workflow(order).activity(charge).run().await?;")]
     pub async fn run(self) -> Result<(), WorkerError> {
-        self.run_until(asked_to_end()?).await
+        self.run_until(shutdown_signal()?).await
     }
 
-    /// Runs until `stop` is ready, then takes no new tasks, finishes those it has, and returns. A
-    /// cluster that does not answer is no reason to return: the worker waits for it to come back.
+    /// Runs until `stop` is ready, then stops polling, finishes the tasks in flight, and returns. If the cluster is
+    /// unavailable, the worker keeps retrying.
     ///
-    /// If the future is dropped instead, everything ends at once, as if the process had died.
+    /// Dropping the future instead aborts all tasks immediately, as a crash would.
     #[doc = example!("worker.run_until(tokio::time::sleep(MINUTE)).await?;")]
     pub async fn run_until(self, stop: impl Future<Output = ()>) -> Result<(), WorkerError> {
         self.run_during(stop).await
     }
 
-    /// [`Worker::run_until`] for a future with a value, which it returns.
+    /// Like [`Worker::run_until`], but returns the output of `stop`.
     #[doc = example!("let paid = worker.run_during(handle.result()).await??;")]
     pub async fn run_during<T>(self, stop: impl IntoFuture<Output = T>) -> Result<T, WorkerError> {
         let mut kinds = self.registry.kinds();
@@ -362,18 +359,18 @@ impl Worker {
         if kinds.is_empty() {
             return Err(WorkerError::Empty);
         }
-        if let Some(twice) = self.twice {
-            return Err(WorkerError::Twice(twice));
+        if let Some(duplicate) = self.duplicate {
+            return Err(WorkerError::Duplicate(duplicate));
         }
         let mut stop = std::pin::pin!(stop.into_future());
-        let ends_polls = tokio::select! {
+        let completes_polls = tokio::select! {
             checked = self.check_namespace() => checked?,
             value = &mut stop => return Ok(value),
         };
         let grace = self.grace;
         let (workflow_pollers, activity_pollers) = (self.workflow_pollers, self.activity_pollers);
-        let shared = self.into_shared(ends_polls)?;
-        let _guard = EndWithMe(Arc::clone(&shared));
+        let shared = self.into_shared(completes_polls)?;
+        let _guard = AbortOnDrop(Arc::clone(&shared));
         let mut pollers = JoinSet::new();
         let each = |min, fixed, slots: &Slots| {
             let scaling = Arc::new(Scaling::new(min, fixed, slots.count));
@@ -403,20 +400,20 @@ impl Worker {
                 pollers.spawn(poll::operations(shared, scaling, at));
             }
         }
-        tracing::info!(queue = shared.queue, identity = shared.client.pool.identity, "the worker runs");
+        tracing::info!(queue = shared.queue, identity = shared.client.pool.identity, "worker started");
         let outcome = tokio::select! {
             value = stop => Ok(value),
-            () = shared.lanes.are_blocked() => Err(WorkerError::Blocked),
+            () = shared.threads.wait_too_many_blocked() => Err(WorkerError::Blocked),
         };
-        tracing::info!(queue = shared.queue, "the worker stops");
+        tracing::info!(queue = shared.queue, "worker stopping");
         shared.phase.send_replace(Phase::Stopping);
-        tokio::join!(shared.say_goodbye(&kinds), async { while pollers.join_next().await.is_some() {} });
+        tokio::join!(shared.notify_shutdown(&kinds), async { while pollers.join_next().await.is_some() {} });
         shared.drain(grace).await;
         outcome
     }
 
-    /// Waits for the cluster, and asks whether the namespace is there. Says whether the cluster ends the
-    /// polls of a worker that takes its leave.
+    /// Waits for the cluster and checks that the namespace exists. Returns whether the server completes a worker's
+    /// outstanding polls when it shuts down.
     async fn check_namespace(&self) -> Result<bool, WorkerError> {
         let mut backoff = Backoff::new(START_WAIT, START_WAIT_MAX);
         loop {
@@ -436,14 +433,14 @@ impl Worker {
                 Some(
                     Code::NotFound | Code::PermissionDenied | Code::Unauthenticated | Code::InvalidArgument,
                 ) => return Err(WorkerError::Start(error)),
-                _ => tracing::warn!(%error, "the worker waits for the cluster"),
+                _ => tracing::warn!(%error, "cluster unavailable; the worker keeps retrying"),
             }
             tokio::time::sleep(backoff.wait()).await;
         }
     }
 
-    fn into_shared(self, ends_polls: bool) -> Result<Arc<Shared>, WorkerError> {
-        let lanes = Lanes::start(self.registry.clone(), self.threads, self.cache)?;
+    fn into_shared(self, completes_polls: bool) -> Result<Arc<Shared>, WorkerError> {
+        let threads = ThreadPool::start(self.registry.clone(), self.threads, self.cache)?;
         let instance = uuid::Uuid::new_v4().simple().to_string();
         let sticky_queue = (self.cache.runs > 0).then(|| format!("{}-{instance}", self.queue));
         Ok(Arc::new(Shared {
@@ -452,21 +449,21 @@ impl Worker {
             sticky_queue,
             sticky_timeout: self.sticky_timeout,
             instance,
-            ends_polls,
-            lanes,
+            completes_polls,
+            threads,
             registry: self.registry,
             version: self.version,
             workflow_slots: Slots::new(self.workflow_slots),
             activity_slots: Slots::new(self.activity_slots),
             operation_slots: Slots::new(self.operation_slots),
             phase: watch::Sender::new(Phase::Running),
-            on_trouble: self.on_trouble,
+            on_error: self.on_error,
         }))
     }
 }
 
-/// Returns when the process is asked to end.
-fn asked_to_end() -> std::io::Result<impl Future<Output = ()>> {
+/// Resolves on SIGINT or SIGTERM.
+fn shutdown_signal() -> std::io::Result<impl Future<Output = ()>> {
     #[cfg(unix)]
     let mut terminate = tokio::signal::unix::signal(tokio::signal::unix::SignalKind::terminate())?;
     Ok(async move {
@@ -481,8 +478,8 @@ fn asked_to_end() -> std::io::Result<impl Future<Output = ()>> {
 }
 
 impl Shared {
-    /// Tells the cluster not to keep tasks for this worker any more, and to end its polls.
-    async fn say_goodbye(&self, kinds: &[TaskQueueType]) {
+    /// Sends `ShutdownWorker`, so that the server stops using the sticky queue and completes outstanding polls.
+    async fn notify_shutdown(&self, kinds: &[TaskQueueType]) {
         let request = ShutdownWorkerRequest {
             namespace: self.client.namespace().to_owned(),
             sticky_task_queue: self.sticky_queue.clone().unwrap_or_default(),
@@ -495,15 +492,15 @@ impl Shared {
         };
         let plan = Plan::slow(SHUTDOWN_CALL_MAX, SHUTDOWN_CALL_MAX);
         if let Err(error) = rpc!(self.client.pool, plan, shutdown_worker, request) {
-            tracing::debug!(%error, "the cluster did not take leave of this worker");
+            tracing::debug!(%error, "ShutdownWorker failed");
         }
     }
 
-    /// Waits for what is running; what takes longer than `grace` is told to stop, and then dropped.
+    /// Waits for running tasks. Those that exceed `grace` are cancelled, and then dropped.
     async fn drain(&self, grace: Duration) {
         let idle = async {
             for slots in [&self.workflow_slots, &self.activity_slots, &self.operation_slots] {
-                slots.are_free().await;
+                slots.wait_idle().await;
             }
         };
         tokio::pin!(idle);

@@ -1,9 +1,8 @@
-//! Workflows: what `#[workflow]` makes of an `async fn`, and what such a function may do.
+//! Workflow definitions and the API available to workflow code.
 //!
-//! A workflow talks to the world only through [`Cx`]. Every method of `Cx` that reaches out returns a
-//! future that the engine can replay. Such a future takes effect when it is **built**, not when it is
-//! first awaited, so two calls that are built one after the other run at the same time; and a future
-//! that is dropped before it is finished is **cancelled** (`detach` keeps it).
+//! A workflow interacts with the outside only through [`Cx`], whose methods return durable futures that the engine can
+//! replay. A durable future takes effect when it is **created**, not when it is first awaited, so two calls created one
+//! after the other run concurrently. A future that is dropped unfinished is **cancelled**, unless it is detached.
 
 mod awaited;
 mod call;
@@ -47,26 +46,26 @@ use crate::error::AppError;
 use crate::failure;
 use crate::replay::run::{Definition, RunFailure};
 
-/// A workflow. `#[workflow]` implements it for a unit type with the function's name.
+/// A workflow definition. `#[workflow]` implements it for a unit type with the function's name.
 pub trait Workflow: Copy + 'static {
     /// The function's arguments after the context: `()`, the only one, or a tuple.
     type Input: 'static;
-    /// What it returns.
+    /// The result type.
     type Output: Serialize + DeserializeOwned + 'static;
-    /// What it fails with.
+    /// The error type.
     type Error: AppError;
-    /// Its name on the wire.
+    /// The workflow type name.
     const NAME: &'static str;
 
-    /// The arguments as payloads, one each.
+    /// Encodes the arguments, one payload each.
     fn encode(input: &Self::Input) -> Result<Payloads, CodecError>;
-    /// The arguments from payloads.
+    /// Decodes the arguments.
     fn decode(payloads: Option<&Payloads>) -> Result<Self::Input, CodecError>;
-    /// The body.
+    /// Runs the workflow function.
     fn run(cx: Cx, input: Self::Input) -> impl Future<Output = Result<Self::Output, Self::Error>> + 'static;
 }
 
-/// A workflow, its types forgotten.
+/// Erases the types of a workflow.
 pub(crate) fn definition<W: Workflow>() -> Definition {
     Definition {
         name: W::NAME,

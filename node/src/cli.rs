@@ -1,8 +1,7 @@
-//! The command line.
+//! The command-line interface.
 //!
-//! A command either runs a node (`dev`, `server`) or asks one (`cluster`); `config` shows what a node
-//! would run with, and `replay` checks a worker. Every failure is one line on the standard error and a
-//! non-zero exit code.
+//! A command either runs a node (`dev`, `server`) or calls one (`cluster`); `config` prints the effective
+//! configuration, and `replay` tests a worker. Every failure is one line on standard error and a non-zero exit code.
 
 use std::io::Write as _;
 use std::path::PathBuf;
@@ -10,12 +9,12 @@ use std::process::ExitCode;
 
 use clap::{Args, Parser, Subcommand};
 
-use crate::server::Application as _;
-use crate::server::application::Everlog;
 use everlog_common::config::{self, Config};
+use everlog_node::server::Application as _;
+use everlog_node::server::application::Everlog;
 
-/// Prints a line for whoever runs a command. A reader that has seen enough, such as `head`, is no reason to panic.
-macro_rules! say {
+/// Like `println!`, but does not panic on a closed pipe, as with `everlog ... | head`.
+macro_rules! outln {
     ($($text:tt)*) => { $crate::cli::print(format_args!("{}\n", format_args!($($text)*))) };
 }
 
@@ -27,20 +26,20 @@ mod cluster;
 mod cursor_file;
 #[cfg(feature = "demo")]
 mod demo;
-pub mod dev;
+mod dev;
 mod events;
 mod join;
 mod key;
 mod log;
 mod migrate;
-mod official;
 mod operator;
 mod reload;
 mod replay;
 mod server;
+mod temporal_compat;
 
 pub(crate) use log::start_log;
-pub(crate) use server::{run_node, runtime, signalled, stdin_ended};
+pub(crate) use server::{run_node, runtime, signalled, stdin_closed};
 
 /// Durable execution in one binary, without a database.
 #[derive(Debug, Parser)]
@@ -52,43 +51,43 @@ struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Run a node, or a small cluster on this machine, to develop against.
+    /// Run a development server: one node, or a small local cluster.
     Dev(dev::Options),
-    /// See workflows survive: three nodes, two workers, a hundred subscriptions, and kill -9.
+    /// Run a fault-tolerance demo: three nodes, two workers, a hundred workflows, and kill -9.
     #[cfg(feature = "demo")]
     Demo(everlog_demo::Options),
-    /// A worker of the demo, which starts it.
+    /// Run a demo worker. Started by `everlog demo`.
     #[cfg(feature = "demo")]
     #[command(hide = true)]
     DemoWorker(everlog_demo::WorkerOptions),
     /// Run one node of a cluster.
     Server(server::Options),
-    /// Ask or change a running cluster.
+    /// Inspect and manage a running cluster.
     Cluster(cluster::Options),
-    /// Make, list or check backups.
+    /// Create, list and verify backups.
     Backup {
         #[command(flatten)]
         keys: everlog_common::encryption::Encryption,
         #[command(subcommand)]
         command: backup::Command,
     },
-    /// Make the first node of a new cluster from a backup.
+    /// Restore a backup as the first node of a new cluster.
     Restore(backup::Restore),
-    /// Make a certificate, and an authority that signs it.
+    /// Issue a TLS certificate, creating a certificate authority (CA) if needed.
     Cert(cert::Options),
-    /// Make, list or revoke API keys.
+    /// Create, list and revoke API keys.
     Key(key::Options),
-    /// Show who did what.
+    /// Print the audit log.
     Audit(audit::Options),
-    /// Follow the starts, ends, failures, signals and schedule actions of a namespace.
+    /// Stream a namespace's event log: workflow starts, closes, failures, signals and schedule actions.
     Events(events::Options),
-    /// Bring running and closed workflows from another server, or from files.
+    /// Import running and closed workflows from another server or from files.
     Import(migrate::Import),
-    /// Write workflows to files.
+    /// Export workflows to files.
     Export(migrate::Export),
-    /// Check that a worker still replays recorded histories.
+    /// Replay recorded histories against a worker to detect nondeterminism.
     Replay(replay::Options),
-    /// Show or check a configuration.
+    /// Print or validate the configuration.
     Config {
         #[command(subcommand)]
         command: ConfigCommand,
@@ -97,19 +96,19 @@ enum Command {
 
 #[derive(Debug, Subcommand)]
 enum ConfigCommand {
-    /// Print the configuration that would be used, with every default.
+    /// Print the effective configuration, including defaults.
     Show(Layers),
-    /// Say whether the configuration is valid.
+    /// Validate the configuration.
     Validate(Layers),
 }
 
-/// Where a configuration comes from.
+/// The sources of the configuration.
 #[derive(Debug, Args)]
 pub(crate) struct Layers {
-    /// The configuration file, in TOML.
+    /// Path to the TOML configuration file.
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
-    /// Set one key, as in `raft.shards=4`; may be repeated and wins over the file and the environment.
+    /// Set a configuration key, such as `raft.shards=4`. Overrides the file and the environment. Can be repeated.
     #[arg(long = "set", value_name = "KEY=VALUE")]
     set: Vec<String>,
 }
@@ -121,9 +120,9 @@ impl Layers {
     }
 }
 
-/// Runs the command line.
-pub fn main() -> ExitCode {
-    let cli = Cli::parse_from(official::translated(std::env::args_os().collect()));
+/// Parses the arguments and runs the command.
+pub(crate) fn main() -> ExitCode {
+    let cli = Cli::parse_from(temporal_compat::translate_args(std::env::args_os().collect()));
     let outcome = match cli.command {
         Command::Dev(options) => dev::run(options),
         #[cfg(feature = "demo")]
@@ -146,13 +145,13 @@ pub fn main() -> ExitCode {
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            complain(&format!("{error:#}"));
+            print_error(&format!("{error:#}"));
             ExitCode::FAILURE
         }
     }
 }
 
-pub(crate) fn complain(what: &str) {
+pub(crate) fn print_error(what: &str) {
     let _ = writeln!(std::io::stderr(), "everlog: {what}");
 }
 
@@ -166,9 +165,9 @@ fn show(command: ConfigCommand) -> anyhow::Result<()> {
         ConfigCommand::Show(layers) => print(format_args!("{}", layers.load(&[])?.to_toml()?)),
         ConfigCommand::Validate(layers) => {
             for warning in Everlog::default().check(&layers.load(&[])?)? {
-                complain(&warning);
+                print_error(&warning);
             }
-            say!("the configuration is valid");
+            outln!("the configuration is valid");
         }
     }
     Ok(())

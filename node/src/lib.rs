@@ -1,17 +1,21 @@
-//! The shells around the engine: everything with an effect.
+//! An Everlog node: the I/O around the pure engine.
 //!
-//! The engine decides and has no effects; this crate has the effects and decides nothing. The modules are the way of
-//! a request: it comes in through [`api`], a shell ([`runtime`]) hands it to the engine, and [`consensus`] makes the
-//! answer durable. [`server`] is the life of the process around them, [`cli`] starts it, and all use [`base`].
+//! The modules are layers, and each uses only those listed before it:
 //!
-//! A room uses those below it only, and `cargo x tidy` checks that.
+//! 1. `net`: listeners and connection limits.
+//! 2. [`storage`]: opening the store, its encryption key, and free disk space.
+//! 3. [`runtime`]: the drivers of shards and task queues, the replicated state machine, routing and RPC.
+//! 4. [`services`]: features that span shards, such as visibility, batches and retention.
+//! 5. [`admin`]: membership, backups, quarantine and imports.
+//! 6. [`server`]: startup, wiring and shutdown.
+//!
+//! Raft is in `everlog-raft`, the public API in `everlog-api`, and the command line (`cli/`) in the binary crate.
 
-// A reader that goes away is no reason to panic: `cli::say` prints.
 #![warn(clippy::print_stdout, clippy::print_stderr)]
 
 pub mod admin;
-pub mod cli;
 mod net;
 pub mod runtime;
 pub mod server;
 pub mod services;
+pub mod storage;

@@ -1,8 +1,8 @@
 //! Listeners and their connection limits.
 
 pub(crate) mod connections;
-pub(crate) mod edge;
 pub(crate) mod grpc;
+pub(crate) mod guard;
 pub(crate) mod http;
 pub(crate) mod open_files;
 pub(crate) mod port;

@@ -1,21 +1,26 @@
-//! The engine with effects: each shell feeds a part of it and carries out what it decides.
+//! Drivers for the engine's sans-IO state machines, and the plumbing between them.
 //!
-//! [`everlog`] puts them together. [`shard`] and [`matching`] are tasks with an inbox; [`state_machine`] applies committed
-//! entries. The others reach over several shards or nodes: they ask [`router`] where a key lives, and [`rpc`] is
-//! the language between nodes. [`context`] holds what all of them share.
+//! A [`shard`] driver feeds one shard and proposes its entries; the [`state_machine`] applies them on every replica.
+//! The [`matching`] driver owns the task queues of this node. Whatever crosses shards asks the [`router`] for a leader
+//! and sends it a typed [`rpc`]. The [`context`] bundles the handles that all of them need.
 
-pub mod ask;
+pub mod audit_buffer;
 pub mod barrier;
 pub mod cluster;
 pub mod context;
-pub mod deployments;
-pub mod forwarded_polls;
 pub mod history;
+pub mod limits;
+pub mod mailbox;
 pub mod matching;
 pub mod messenger;
 pub mod metrics;
 pub mod nexus;
+pub mod retry;
 pub mod router;
 pub mod rpc;
+pub mod scan;
+pub mod schedule_calls;
 pub mod shard;
+pub mod slots;
 pub mod state_machine;
+pub mod time_skipping;

@@ -1,10 +1,14 @@
-//! Features that span shards.
+//! Features that span shards. Each sends RPCs to shard leaders and merges their replies, or runs as a background task.
+//!
+//! A service owns its request types and registers their handlers at startup. Services may use each other, but never
+//! in a cycle; `cargo x tidy` checks that.
 
 pub mod audit;
 pub mod batches;
+pub mod deletion;
+pub mod deployments;
 pub mod event_log;
 pub mod retention;
-pub mod time_skipping;
 pub mod usage;
 pub mod visibility;
 pub mod workers;

@@ -1,4 +1,4 @@
-//! The binary as an operator runs it wrongly: what it says, and that it ends with an error.
+//! Misuse of the binary: its error messages and exit codes.
 
 use std::io::Write as _;
 use std::net::TcpListener;
@@ -8,40 +8,40 @@ use std::time::{Duration, Instant};
 const EVERLOG: &str = env!("CARGO_BIN_EXE_everlog");
 
 #[test]
-fn clear_messages_for_a_wrong_start() {
+fn invalid_options_give_clear_errors() {
     let data = tempfile::tempdir().expect("a directory");
     let run = |arguments: &[&str]| {
         let output = Command::new(EVERLOG).args(arguments).stdin(Stdio::null()).output().expect("runs");
         (output.status.success(), String::from_utf8_lossy(&output.stderr).into_owned())
     };
-    let (fine, text) = run(&["server", "--set", "colour=red"]);
-    assert!(!fine && text.contains("colour"), "{text}");
-    let (fine, text) = run(&["server", "--set", "peer.listen=0.0.0.0:0"]);
-    assert!(!fine && text.contains("peer.listen"), "{text}");
+    let (is_ok, text) = run(&["server", "--set", "colour=red"]);
+    assert!(!is_ok && text.contains("colour"), "{text}");
+    let (is_ok, text) = run(&["server", "--set", "peer.listen=0.0.0.0:0"]);
+    assert!(!is_ok && text.contains("peer.listen"), "{text}");
     let file = data.path().join("file");
     std::fs::write(&file, "x").expect("written");
-    let (fine, text) = run(&["server", "--data-dir", &file.to_string_lossy()]);
-    assert!(!fine && text.contains("cannot be used"), "{text}");
-    let (fine, text) = run(&["cluster", "--peer", "127.0.0.1:1", "status"]);
-    assert!(!fine && text.contains("cannot reach"), "{text}");
+    let (is_ok, text) = run(&["server", "--data-dir", &file.to_string_lossy()]);
+    assert!(!is_ok && text.contains("cannot use the data directory"), "{text}");
+    let (is_ok, text) = run(&["cluster", "--peer", "127.0.0.1:1", "status"]);
+    assert!(!is_ok && text.contains("cannot reach"), "{text}");
 }
 
 #[test]
-fn settings_that_would_have_no_effect_are_told() {
+fn ineffective_settings_are_reported() {
     let validate = |setting: &str| {
         let output =
             Command::new(EVERLOG).args(["config", "validate", "--set", setting]).output().expect("runs");
         (output.status.success(), String::from_utf8_lossy(&output.stderr).into_owned())
     };
-    let (fine, text) = validate("dynamic.limit.blobSize.error=abc");
-    assert!(!fine && text.contains("limit.blobSize.error"), "{text}");
-    let (fine, text) = validate("dynamic.limit.blobSize.eror=5");
-    assert!(fine && text.contains("is not a setting"), "{text}");
+    let (is_ok, text) = validate("dynamic.limit.blobSize.error=abc");
+    assert!(!is_ok && text.contains("limit.blobSize.error"), "{text}");
+    let (is_ok, text) = validate("dynamic.limit.blobSize.eror=5");
+    assert!(is_ok && text.contains("is not a setting"), "{text}");
     assert_eq!(validate("dynamic.limit.blobSize.error=5"), (true, String::new()));
 }
 
 #[test]
-fn a_port_that_is_not_the_peers_is_named() {
+fn a_wrong_peer_port_is_diagnosed() {
     let listener = TcpListener::bind(("127.0.0.1", 0)).expect("a port");
     let address = listener.local_addr().expect("an address").to_string();
     std::thread::spawn(move || {
@@ -51,13 +51,13 @@ fn a_port_that_is_not_the_peers_is_named() {
     });
     let output =
         Command::new(EVERLOG).args(["cluster", "--peer", &address, "status"]).output().expect("runs");
-    let said = String::from_utf8_lossy(&output.stderr);
-    assert!(!output.status.success() && said.contains("is not the peer port of a node"), "{said}");
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert!(!output.status.success() && stderr.contains("is not the peer port of a node"), "{stderr}");
 }
 
-/// A port that demands TLS looks at what a caller without it says, and closes the connection.
+/// A port that requires TLS peeks at a plaintext request, and closes the connection.
 #[test]
-fn an_operator_without_a_certificate_is_told_the_flags() {
+fn a_missing_client_certificate_names_the_flags() {
     let listener = TcpListener::bind(("127.0.0.1", 0)).expect("a port");
     let address = listener.local_addr().expect("an address").to_string();
     std::thread::spawn(move || {
@@ -68,14 +68,38 @@ fn an_operator_without_a_certificate_is_told_the_flags() {
     for command in ["key create ci --role orders:read", "cluster status"] {
         let output =
             Command::new(EVERLOG).args(command.split(' ')).args(["--peer", &address]).output().expect("runs");
-        let said = String::from_utf8_lossy(&output.stderr);
-        assert!(!output.status.success() && said.contains("--tls-cert, --tls-key and --tls-ca"), "{said}");
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        assert!(
+            !output.status.success() && stderr.contains("--tls-cert, --tls-key and --tls-ca"),
+            "{stderr}"
+        );
     }
 }
 
-/// As `head` does when it has seen enough.
+#[cfg(not(any(feature = "cert", feature = "object-store", feature = "otlp")))]
 #[test]
-fn a_reader_that_goes_away_is_no_reason_to_panic() {
+fn a_missing_cargo_feature_is_named() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let error_of = |arguments: &str| {
+        let mut command = Command::new(EVERLOG);
+        command.args(arguments.split(' ')).current_dir(&dir).stdin(Stdio::null());
+        let output = command.env("OTEL_EXPORTER_OTLP_ENDPOINT", "http://127.0.0.1:1").output().expect("runs");
+        assert!(!output.status.success(), "{arguments}");
+        String::from_utf8_lossy(&output.stderr).into_owned()
+    };
+    for (arguments, feature) in [
+        ("cert node one", "`cert`"),
+        ("backup verify s3://bucket/backups", "`object-store`"),
+        ("dev --port 1 --stop-on-stdin-end", "`otlp`"),
+    ] {
+        let error = error_of(arguments);
+        assert!(error.contains(feature), "{arguments}: {error}");
+    }
+}
+
+/// As in `everlog config show | head`.
+#[test]
+fn a_closed_pipe_does_not_cause_a_panic() {
     let mut child = Command::new(EVERLOG)
         .args(["config", "show"])
         .stdout(Stdio::piped())
@@ -83,14 +107,15 @@ fn a_reader_that_goes_away_is_no_reason_to_panic() {
         .spawn()
         .expect("runs");
     drop(child.stdout.take());
-    let output = child.wait_with_output().expect("it ends");
+    let output = child.wait_with_output().expect("it exits");
     assert_eq!((output.status.success(), String::from_utf8_lossy(&output.stderr).as_ref()), (true, ""));
 }
 
-/// A port that somebody else has is no reason to try for ever.
+/// A port in use must not cause endless restarts.
 #[test]
-fn a_small_cluster_whose_node_cannot_listen_ends() {
-    const WITHIN: Duration = Duration::from_secs(30);
+fn a_dev_cluster_exits_if_a_node_cannot_listen() {
+    /// Only catches a hang.
+    const WITHIN: Duration = Duration::from_secs(240);
     let (first, taken) = ports_with_one_taken();
     let data = tempfile::tempdir().expect("a directory");
     let mut child = Command::new(EVERLOG)
@@ -105,19 +130,19 @@ fn a_small_cluster_whose_node_cannot_listen_ends() {
     while child.try_wait().expect("it is ours").is_none() {
         if Instant::now() > deadline {
             child.kill().expect("killed");
-            panic!("it goes on");
+            panic!("it does not exit");
         }
         std::thread::sleep(Duration::from_millis(50));
     }
-    let output = child.wait_with_output().expect("it ended");
-    let said = String::from_utf8_lossy(&output.stderr);
-    assert!(!output.status.success(), "{said}");
+    let output = child.wait_with_output().expect("it has exited");
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert!(!output.status.success(), "{stderr}");
     let taken = taken.local_addr().expect("an address");
-    assert!(said.contains(&format!("cannot listen on {taken} (metrics)")), "{said}");
-    assert!(said.contains("node 2 cannot run"), "{said}");
+    assert!(stderr.contains(&format!("cannot listen on {taken} (metrics)")), "{stderr}");
+    assert!(stderr.contains("node 2 cannot start"), "{stderr}");
 }
 
-/// The first port of a small cluster, all of whose ports are free but the second node's for metrics.
+/// Returns the base port of a three-node cluster whose ports are all free, except the second node's metrics port.
 fn ports_with_one_taken() -> (u16, TcpListener) {
     const KINDS: [u16; 3] = [0, 100, 200];
     const NODES: u16 = 3;

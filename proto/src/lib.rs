@@ -1,8 +1,7 @@
-//! One place for every message that crosses a wire.
+//! Generated protobuf messages and gRPC services.
 //!
-//! `api` are the messages of the public API, with the feature `clients` the clients of its services too. With the
-//! feature `cluster` there is also the protocol that the nodes of a cluster speak among themselves. `events`
-//! is the service that Everlog adds to the API: the event log.
+//! `api` has the messages of Temporal's API, and with the `clients` feature its gRPC clients. `cluster`, with the
+//! feature of that name, is the protocol between nodes. `events` is Everlog's addition to the API: the event log.
 
 mod maps;
 mod payload;
@@ -19,7 +18,7 @@ pub use raw::Raw;
 pub use values::{Value, change_values};
 
 mod public {
-    //! What the public API consists of, a module for each part of a package's name.
+    //! The generated public API, with one module per package segment.
     #![allow(clippy::all, unreachable_pub)]
     include!(concat!(env!("OUT_DIR"), "/public.rs"));
 }
@@ -35,7 +34,7 @@ pub const OPENAPI_V3_YAML_GZ: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/
 
 #[cfg(feature = "cluster")]
 pub mod cluster {
-    //! What the nodes of a cluster say to each other.
+    //! The protocol between the nodes of a cluster.
     #![allow(clippy::all, unreachable_pub)]
     include!(concat!(env!("OUT_DIR"), "/everlog.cluster.v1.rs"));
 }

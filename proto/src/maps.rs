@@ -1,7 +1,7 @@
-//! Messages as the same bytes everywhere.
+//! Deterministic protobuf encoding.
 //!
-//! Maps in messages are hash maps, so one message has many encodings, and each process finds another. Replicas
-//! must write the same bytes. Here the entries of each map are put in the order of their bytes.
+//! prost stores map fields in hash maps, so the encoding of a message differs between processes. Replicas must write
+//! identical bytes, so this module sorts the encoded entries of each map.
 
 use std::ops::Range;
 
@@ -12,7 +12,7 @@ use prost::{
 
 include!(concat!(env!("OUT_DIR"), "/maps.rs"));
 
-/// A message with maps in it, at any depth. The others are not in the table.
+/// A message that contains maps, at any depth. Other messages are not in the table.
 struct Message {
     name: &'static str,
     fields: &'static [Field],
@@ -22,11 +22,11 @@ struct Message {
 struct Field {
     number: u32,
     is_map: bool,
-    /// What it leads to, by its place in the table.
+    /// The table index of the field's message type.
     message: Option<usize>,
 }
 
-/// Encodes a message. Equal messages have equal bytes, but for what is inside an `Any`.
+/// Encodes a message deterministically: equal messages give equal bytes, except inside an `Any`.
 pub fn encode_ordered<M: prost::Message + Name>(message: &M) -> Vec<u8> {
     let mut bytes = message.encode_to_vec();
     if let Ok(found) = MESSAGES.binary_search_by(|known| known.name.cmp(&M::full_name())) {
@@ -35,7 +35,7 @@ pub fn encode_ordered<M: prost::Message + Name>(message: &M) -> Vec<u8> {
     bytes
 }
 
-/// Puts the entries of all maps in order. The entries of a map follow each other.
+/// Sorts the entries of all maps in place. The entries of one map are contiguous.
 fn order(message: &Message, bytes: &mut [u8]) {
     let mut entries: Vec<Range<usize>> = Vec::new();
     let (mut of, mut at) = (0, 0);
@@ -57,7 +57,7 @@ fn order(message: &Message, bytes: &mut [u8]) {
     sort(bytes, &entries);
 }
 
-/// The number of the field that begins here, where its content begins, and where it ends. None at the end.
+/// Parses the field at offset `at`: its number, and the start and end offsets of its body. `None` at the end.
 pub(crate) fn next_field(bytes: &[u8], at: usize) -> Option<(u32, usize, usize)> {
     let mut rest = bytes.get(at..).filter(|rest| !rest.is_empty())?;
     let (number, wire_type) = decode_key(&mut rest).ok()?;
@@ -76,7 +76,7 @@ pub(crate) fn next_field(bytes: &[u8], at: usize) -> Option<(u32, usize, usize)>
     Some((number, body, end))
 }
 
-/// Puts neighbouring entries in the order of their bytes.
+/// Sorts adjacent entries by their bytes.
 fn sort(bytes: &mut [u8], entries: &[Range<usize>]) {
     if entries.is_sorted_by_key(|entry| &bytes[entry.clone()]) {
         return;
@@ -100,7 +100,7 @@ mod tests {
         workflowservice::v1::StartBatchOperationRequest,
     };
 
-    /// Each call makes maps with an order of their own.
+    /// Each call creates maps with a different iteration order.
     fn event() -> HistoryEvent {
         let payload = |data: &str| Payload {
             metadata: (0..9).map(|key| (format!("key-{key}"), vec![key; usize::from(key)])).collect(),

@@ -1,4 +1,4 @@
-//! How a payload reads in logs and tests: its data alone, in Base64, and of long data only the beginning.
+//! `Debug` for `Payload`: only its data, in Base64, truncated if it is long.
 
 use std::fmt;
 

@@ -1,4 +1,4 @@
-//! A gRPC codec that leaves messages as they are, for calls that are passed on or put together by hand.
+//! A pass-through gRPC codec, for calls that are forwarded or assembled manually.
 
 use prost::bytes::{Buf as _, BufMut as _, Bytes};
 use tonic::{

@@ -1,7 +1,7 @@
-//! The values of users inside of messages: payloads, and the failures that may have some.
+//! A visitor over the user data in messages: payloads and failures.
 //!
-//! A message that has any is encoded, and its bytes are gone through with a table of the fields that lead to values.
-//! Only who changes values pays for that.
+//! A message that may contain any is encoded, and its bytes are walked with a generated table of the fields that lead
+//! to them. Only callers that transform values pay this cost.
 
 use prost::{
     DecodeError, Message as _, Name,
@@ -16,25 +16,25 @@ use crate::{
 
 include!(concat!(env!("OUT_DIR"), "/values.rs"));
 
-/// A message with values in it, at any depth. The others are not in the table.
+/// A message that contains values, at any depth. Other messages are not in the table.
 struct Message {
     name: &'static str,
-    /// The numbers of the fields that lead to values, and where their types are in the table.
+    /// The numbers of the fields that lead to values, with the table indexes of their types.
     fields: &'static [(u32, usize)],
 }
 
 /// A value in a message.
 pub enum Value<'a> {
-    /// Data of any kind.
+    /// A payload.
     Payload(&'a mut Payload),
-    /// What was inside has been changed before.
+    /// A failure. The values nested in it have already been visited.
     Failure(&'a mut Failure),
 }
 
-/// Changes the values in a message, at any depth, but for search attributes.
+/// Calls `change` on every value in a message, at any depth, except search attributes.
 ///
 /// # Errors
-/// Those of `change`. The message then stays as it was.
+/// The first error of `change`. The message is then unchanged.
 pub fn change_values<M, E>(
     message: &mut M,
     change: &mut dyn FnMut(Value<'_>) -> Result<(), E>,
@@ -52,7 +52,7 @@ fn find(name: &str) -> Option<&'static Message> {
     MESSAGES.binary_search_by(|known| known.name.cmp(name)).ok().map(|found| &MESSAGES[found])
 }
 
-/// The message with other values.
+/// Re-encodes a message with its values changed.
 fn rewrite<E: From<DecodeError>>(
     message: &Message,
     bytes: &[u8],
@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn failures_and_packed_messages_are_gone_through() {
+    fn failures_and_packed_messages_are_visited() {
         let details = |data: &str| Some(Payloads { payloads: vec![payload(data)] });
         let cause = |data: &str| Failure {
             failure_info: Some(FailureInfo::CanceledFailureInfo(CanceledFailureInfo {

@@ -1,14 +1,14 @@
-//! What the log costs: acknowledged appends a second with so many waiting, beside a bare append-and-fdatasync
-//! loop on the same disk in the same run, and the processor time of a record.
+//! Benchmark of the write-ahead log: acknowledged appends per second and CPU time per record at several levels of
+//! concurrency, compared with a bare append-and-fdatasync loop on the same disk.
 //!
 //! ```text
 //! cargo run --profile dist -p everlog-raft-store --example wal_bench [directory] [seconds]
 //! ```
 //!
-//! The log is used as openraft uses it: an append of one entry to one of sixteen groups, acknowledged through
-//! its callback. Each waiter appends its next entry when its last is acknowledged. The bare loop writes the
-//! records of all waiters to the end of a file and syncs it once. Rounds of both alternate, so that both see
-//! the same disk; of each, the median counts.
+//! The log is used as openraft uses it: each append adds one entry to one of sixteen groups and is acknowledged through
+//! a callback. Each waiter appends its next entry when the previous one is acknowledged. The bare loop writes the
+//! records of all waiters to the end of a file and syncs once. Rounds of the two alternate, so that both see the same
+//! disk conditions; the median round is reported.
 
 use std::{
     fs::{self, File},
@@ -35,7 +35,7 @@ const WAITING: [usize; 4] = [1, 16, 256, 1024];
 const GROUPS: usize = 16;
 const PAYLOAD_BYTES: usize = 300;
 const ROUNDS: usize = 5;
-/// What is asked for: so much of the bare loop at 256 waiting, so much processor time a record at 1,024.
+/// Targets: the throughput relative to the bare loop with 256 waiters, and the CPU time per record with 1,024.
 const RATIO_MIN: f64 = 0.5;
 const CPU_MICROS_MAX: f64 = 3.0;
 
@@ -50,7 +50,7 @@ fn main() -> ExitCode {
         dir.display()
     );
     println!(
-        "waiting | log, appends/s | bare loop, appends/s | ratio | log, cpu us a record | bare, cpu us a record | records a sync"
+        "waiting | log, appends/s | bare loop, appends/s | ratio | log, cpu us / record | bare, cpu us / record | records / sync"
     );
     let mut missed = Vec::new();
     for waiting in WAITING {
@@ -63,16 +63,16 @@ fn main() -> ExitCode {
         let ratio = log.per_second / bare.per_second;
         println!(
             "{waiting:7} | {:14.0} | {:20.0} | {ratio:5.2} | {:20.2} | {:21.2} | {:14.1}",
-            log.per_second, bare.per_second, log.cpu_micros, bare.cpu_micros, log.records_a_sync
+            log.per_second, bare.per_second, log.cpu_micros, bare.cpu_micros, log.records_per_sync
         );
         if waiting == 256 && ratio < RATIO_MIN {
             missed.push(format!(
-                "{ratio:.2} of the bare loop at 256 waiting, at least {RATIO_MIN} is asked for"
+                "{ratio:.2} of the bare loop at 256 waiting, at least {RATIO_MIN} is required"
             ));
         }
         if waiting == 1024 && log.cpu_micros > CPU_MICROS_MAX {
             missed.push(format!(
-                "{:.2} us a record at 1,024 waiting, at most {CPU_MICROS_MAX} are asked for",
+                "{:.2} us / record at 1,024 waiting, at most {CPU_MICROS_MAX} are allowed",
                 log.cpu_micros
             ));
         }
@@ -88,16 +88,16 @@ fn main() -> ExitCode {
 struct Measured {
     per_second: f64,
     cpu_micros: f64,
-    records_a_sync: f64,
+    records_per_sync: f64,
 }
 
-/// The round whose rate is in the middle.
+/// The round with the median throughput.
 fn median(mut rounds: Vec<Measured>) -> Measured {
     rounds.sort_by(|one, other| one.per_second.total_cmp(&other.per_second));
     rounds[rounds.len() / 2]
 }
 
-/// Appends the records of all who wait to a file, syncs, and begins again.
+/// The baseline: repeatedly appends one record per waiter to a file and syncs it.
 fn bare_loop(dir: &Path, waiting: usize, round: Duration) -> Measured {
     fs::create_dir_all(dir).expect("a directory");
     let path = dir.join("bare");
@@ -111,11 +111,11 @@ fn bare_loop(dir: &Path, waiting: usize, round: Duration) -> Measured {
         syncs += 1;
     }
     let measured = measured(waiting * syncs, syncs as u64, began, cpu);
-    fs::remove_file(path).expect("it goes");
+    fs::remove_file(path).expect("it is removed");
     measured
 }
 
-/// Waiters that append and wait, all on one thread, as openraft's cores share few.
+/// One round against the log. All waiters run on one thread, since openraft's tasks also share few threads.
 fn log_round(dir: &Path, waiting: usize, round: Duration) -> Measured {
     let dir = dir.join("store");
     let _ = fs::remove_dir_all(&dir);
@@ -142,7 +142,7 @@ fn log_round(dir: &Path, waiting: usize, round: Duration) -> Measured {
             })
             .collect();
         for waiter in waiters {
-            waiter.await.expect("it ends");
+            waiter.await.expect("no panic");
         }
         let after = store.metrics();
         let records = (after.log_records - before.log_records) as usize;
@@ -151,7 +151,7 @@ fn log_round(dir: &Path, waiting: usize, round: Duration) -> Measured {
     drop(groups);
     store.close().expect("it closes");
     drop(store);
-    fs::remove_dir_all(&dir).expect("it goes");
+    fs::remove_dir_all(&dir).expect("it is removed");
     measured
 }
 
@@ -170,24 +170,24 @@ async fn append(group: &Mutex<Appender>, payload: &Bytes) {
         let entry = EntryOf::<Types> { log_id, payload: EntryPayload::Normal(Payload::new(payload.clone())) };
         let appended =
             futures::FutureExt::now_or_never(appender.log.append([entry], IOFlushed::signal(sender)));
-        appended.expect("there is room").expect("it is left with the writer");
+        appended.expect("the queue has capacity").expect("it is queued");
     }
-    durable.await.expect("told").expect("durable");
+    durable.await.expect("the callback runs").expect("durable");
 }
 
 fn measured(records: usize, syncs: u64, began: Instant, cpu_before: f64) -> Measured {
     Measured {
         per_second: records as f64 / began.elapsed().as_secs_f64(),
         cpu_micros: (cpu_micros() - cpu_before) / records as f64,
-        records_a_sync: records as f64 / syncs.max(1) as f64,
+        records_per_sync: records as f64 / syncs.max(1) as f64,
     }
 }
 
-/// Processor time of this process, all threads, user and system.
+/// User and system CPU time of all threads of this process, in microseconds.
 fn cpu_micros() -> f64 {
     /// Clock ticks of the kernel's accounting, the same on every Linux.
     const MICROS_PER_TICK: f64 = 10_000.0;
-    let stat = fs::read_to_string("/proc/self/stat").expect("the process knows its figures");
+    let stat = fs::read_to_string("/proc/self/stat").expect("/proc/self/stat is readable");
     let fields: Vec<&str> = stat.rsplit(')').next().unwrap_or_default().split_whitespace().collect();
     let ticks = |at: usize| fields[at].parse::<f64>().expect("a number");
     // The name in parentheses is the second field, utime and stime the fourteenth and fifteenth.

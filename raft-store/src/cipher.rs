@@ -1,7 +1,7 @@
-//! Authenticated encryption of single messages: AES-256-GCM.
+//! Authenticated encryption of single messages with AES-256-GCM.
 //!
-//! Each message has a key of its own, which HKDF derives from a random salt. So no nonce must be counted or
-//! kept across a crash, and one key serves for 2^48 messages.
+//! Each message is encrypted with its own key, which HKDF derives from the master key and a random salt. No nonce
+//! counter has to survive a crash, and one master key is safe for 2^48 messages.
 //!
 //! ```text
 //! salt, 16 bytes | ciphertext | tag, 16 bytes
@@ -17,17 +17,18 @@ use ring::{
 
 const SALT_BYTES: usize = 16;
 
-/// 256 secret bits.
+/// A 256-bit master key.
 #[derive(Clone, Copy)]
 pub struct Key(pub [u8; 32]);
 
 impl Key {
-    /// A message grows by so many bytes.
+    /// Bytes that encryption adds to a message: the salt and the tag.
     pub const OVERHEAD_BYTES: usize = SALT_BYTES + 16;
 
-    /// `context` is not stored, and must be the same for [`open`](Self::open). It binds the message to its place.
+    /// Encrypts a message. `context` is associated data: it is not stored, and [`open`](Self::open) must be given the
+    /// same value. It binds the message to its position.
     pub fn seal(&self, context: &[u8], message: &[u8]) -> io::Result<Vec<u8>> {
-        let failed = |_| io::Error::other("a message cannot be encrypted");
+        let failed = |_| io::Error::other("cannot encrypt a message");
         let mut sealed = Vec::with_capacity(message.len() + Self::OVERHEAD_BYTES);
         sealed.resize(SALT_BYTES, 0);
         SystemRandom::new().fill(&mut sealed).map_err(failed)?;
@@ -40,7 +41,7 @@ impl Key {
         Ok(sealed)
     }
 
-    /// None if the key, the context or any bit is another one.
+    /// Decrypts a message. Returns `None` if the key or the context differs, or if the message was modified.
     pub fn open(&self, context: &[u8], sealed: &[u8]) -> Option<Vec<u8>> {
         let (salt, rest) = sealed.split_at_checked(SALT_BYTES)?;
         let ((key, nonce), mut message) = (self.derive(salt).ok()?, rest.to_vec());

@@ -1,7 +1,7 @@
-//! How what we persist is encoded.
+//! Encoding of log entries and of Raft metadata.
 //!
-//! An entry is written by hand: its payload is bytes already, and it is on the path of every answer. The
-//! rest is small and rare, and is bincode behind a version.
+//! Entries use a hand-written format, because their payload is already bytes and they are on the path of every request.
+//! Everything else is small and rare, and is stored as a version byte followed by bincode.
 
 use bincode::Options as _;
 use bytes::Bytes;
@@ -18,7 +18,7 @@ use crate::{
 };
 
 const VERSION: u8 = 1;
-/// Nothing that goes through here is larger: votes, log ids, memberships, notes.
+/// Maximum size of a bincode value: a vote, log id, membership, watermark or checksum.
 const BYTES_MAX: u64 = 1 << 20;
 
 const BLANK: u8 = 0;
@@ -28,9 +28,9 @@ const ENCRYPTED: u8 = 3;
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Error {
-    #[error("a record of version {0}, which this release can't read")]
+    #[error("a record of format version {0}, which this release cannot read")]
     Version(u8),
-    #[error("a record that doesn't decode: {0}")]
+    #[error("a malformed record: {0}")]
     Malformed(String),
 }
 
@@ -50,7 +50,7 @@ pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Error> {
     options().deserialize(versioned(bytes)?).map_err(malformed)
 }
 
-/// Writes what an entry's record doesn't say already: version, kind, the leader's node, the payload.
+/// Encodes the fields of an entry that the record header lacks: version, kind, the leader's node id and the payload.
 pub(crate) fn encode_entry(
     head: &Head,
     entry: &EntryOf<Types>,
@@ -65,7 +65,7 @@ pub(crate) fn encode_entry(
         EntryPayload::Blank => put(BLANK),
         EntryPayload::Normal(payload) => {
             let sealed = key
-                .map(|key| key.seal(&place(head), &payload.bytes))
+                .map(|key| key.seal(&associated_data(head), &payload.bytes))
                 .transpose()
                 .map_err(|error| Error::Malformed(error.to_string()))?;
             put(if sealed.is_some() { ENCRYPTED } else { NORMAL });
@@ -88,20 +88,20 @@ pub(crate) fn decode_entry(head: &Head, body: &[u8], key: Option<Key>) -> Result
     let payload = match kind {
         BLANK if rest.is_empty() => EntryPayload::Blank,
         ENCRYPTED => {
-            let opened = key.and_then(|key| key.open(&place(head), rest));
+            let opened = key.and_then(|key| key.open(&associated_data(head), rest));
             EntryPayload::Normal(Payload::new(
-                opened.ok_or_else(|| Error::Malformed("it has another key".to_owned()))?,
+                opened.ok_or_else(|| Error::Malformed("it was encrypted with a different key".to_owned()))?,
             ))
         }
         NORMAL if key.is_none() => EntryPayload::Normal(Payload::new(Bytes::copy_from_slice(rest))),
         MEMBERSHIP => EntryPayload::Membership(options().deserialize(rest).map_err(malformed)?),
-        _ => return Err(Error::Malformed(format!("an entry of kind {kind}"))),
+        _ => return Err(Error::Malformed(format!("unknown entry kind {kind}"))),
     };
     Ok(EntryOf::<Types> { log_id: LogIdOf::<Types> { leader_id, index: head.index }, payload })
 }
 
-/// An encrypted payload is bound to it.
-fn place(head: &Head) -> Vec<u8> {
+/// The associated data that binds an encrypted payload to its position in the log.
+fn associated_data(head: &Head) -> Vec<u8> {
     [head.group, head.term, head.index].map(u64::to_le_bytes).concat()
 }
 
@@ -130,7 +130,7 @@ mod tests {
     use super::*;
     use crate::{tests::golden::check, types::Member, wal::record::Kind};
 
-    /// One of every kind.
+    /// One payload of every kind.
     fn payloads() -> [EntryPayload<Payload, u64, Member>; 3] {
         let member = Member { peer_address: "peer:1".to_owned(), api_address: "api:2".to_owned() };
         let nodes: BTreeMap<u64, Member> = [(1, member.clone()), (2, member)].into();
@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_malformed_is_an_error() {
+    fn malformed_records_are_errors() {
         let head = Head { group: 1, kind: Kind::Entry, term: 3, index: 9 };
         for body in [&[][..], &[9, 1], &[1, 7, 0, 0, 0, 0, 0, 0, 0, 0], &[1, 1, 0]] {
             assert!(decode_entry(&head, body, None).is_err(), "{body:?}");
@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn entries_and_notes_are_what_they_were() {
+    fn entries_and_metadata_match_the_golden_file() {
         let leader_id = openraft::impls::leader_id_adv::LeaderId { term: 3, node_id: 2 };
         let log_id = LogIdOf::<Types> { leader_id, index: 9 };
         let head = Head { group: 1, kind: Kind::Entry, term: 3, index: 9 };
@@ -163,7 +163,7 @@ mod tests {
             encode_entry(&head, &EntryOf::<Types> { log_id, payload }, None, &mut body).expect("it encodes");
             bodies.push(body);
         }
-        // What a vote, a mark and the table's note of the last entry are made of.
+        // The values stored in vote records, purge records and watermarks.
         let vote = VoteOf::<Types>::new_committed(3, 2);
         bodies.push(encode(&vote).expect("it encodes"));
         bodies.push(encode(&Some(log_id)).expect("it encodes"));
@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn an_encrypted_entry_of_old_is_read() {
+    fn the_golden_encrypted_entry_is_readable() {
         let leader_id = openraft::impls::leader_id_adv::LeaderId { term: 3, node_id: 2 };
         let log_id = LogIdOf::<Types> { leader_id, index: 9 };
         let head = Head { group: 1, kind: Kind::Entry, term: 3, index: 9 };

@@ -1,15 +1,15 @@
-//! The durable record of damage that was found while the store was open.
+//! The durable record of corruption that was detected while the store was open.
 //!
-//! Every reader that meets bad bytes reports them here: foreground reads, compaction, snapshots, backups and the
-//! [scrub](crate::scrub). The record is a small file beside the SSTables, so the next start knows without meeting the
-//! same bytes again.
+//! Every reader that finds bad bytes reports them here: foreground reads, compaction, snapshots, backups and the
+//! [scrub](crate::scrub). The record is a small file next to the SSTables, so the next start knows about the damage
+//! without reading the same bytes again.
 //!
-//! Damage is *latent* if only background work has met it. Checksums keep bad bytes from ever being served, so the store
-//! goes on until it can be replaced. Damage is *fatal* if a foreground read needed those bytes, or if the rows are
-//! readable and wrong: the store stops, and does not open again.
+//! Damage is *latent* if only background work has found it. Checksums keep bad bytes from being served, so the store
+//! keeps running until it can be replaced. Damage is *fatal* if a foreground read needed those bytes, or if the rows
+//! are readable but wrong: the store stops and does not open again.
 //!
-//! A start verifies the file that the record names and forgets the record if the file is whole, since the read error
-//! may have been transient, or an operator may have put the file back.
+//! At startup the store verifies the file that the record names, and clears the record if the file is intact: the read
+//! error may have been transient, or an operator may have restored the file.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -18,7 +18,7 @@ use bytes::Bytes;
 use crate::{
     Error,
     disk::Disk,
-    table::{OrderedTable, Row, table_set::DIR},
+    lsm::{OrderedTable, Row, table_set::DIR},
 };
 
 const NAME: &str = "damage";
@@ -27,10 +27,10 @@ const NEW_PATH: &str = "sorted/new-damage";
 /// The name of sled's directory in a record.
 pub(crate) const SLED: &str = "tables";
 
-/// One piece of damage.
+/// One instance of damage.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Damage {
-    /// The damaged file. Empty if no checksum shows the damage: only other members can tell that the rows are wrong.
+    /// The damaged file. Empty if no checksum shows the damage, and only a comparison with other members revealed it.
     pub(crate) file: String,
     pub(crate) is_fatal: bool,
     pub(crate) why: String,
@@ -43,7 +43,7 @@ impl Damage {
         format!("{severity}\n{}\n{}\n", self.file, self.why)
     }
 
-    /// A record that is itself unreadable is fatal damage to no known file.
+    /// Parses a record. An unreadable record counts as fatal damage to an unknown file.
     fn decode(text: &str) -> Damage {
         let mut lines = text.splitn(3, '\n');
         let mut line = || lines.next().unwrap_or_default().trim_end().to_owned();
@@ -89,7 +89,7 @@ impl DamageRecord {
         self.record(Damage { file: file.to_owned(), is_fatal: false, why: error.to_string() });
     }
 
-    /// Records that the store cannot do without the bytes that a reader has just reported.
+    /// Makes the most recently reported damage fatal, because the store cannot continue without those bytes.
     pub(crate) fn escalate(&self, error: &Error) {
         let latest = self.latest.lock().unwrap_or_else(PoisonError::into_inner).clone();
         if let Some(file) = latest {
@@ -97,7 +97,7 @@ impl DamageRecord {
         }
     }
 
-    /// Records that the store cannot go on.
+    /// Records fatal damage.
     pub(crate) fn found_fatal(&self, file: &str, error: &Error) {
         self.record(Damage { file: file.to_owned(), is_fatal: true, why: error.to_string() });
     }
@@ -124,7 +124,7 @@ impl DamageRecord {
         *known = Some(damage);
     }
 
-    /// Forgets the damage, which is gone or was accepted.
+    /// Clears the record, after the damage has disappeared or was accepted by a salvage.
     pub(crate) fn clear(&self) -> Result<(), Error> {
         let mut known = self.lock();
         if known.is_some() {
@@ -139,7 +139,7 @@ impl DamageRecord {
     }
 }
 
-/// An ordered table that records the damage that its readers meet.
+/// A wrapper of the base table that records any damage its readers find.
 pub(crate) struct RecordingTable {
     pub(crate) table: Arc<dyn OrderedTable>,
     pub(crate) damage: Arc<DamageRecord>,
@@ -164,10 +164,10 @@ impl OrderedTable for RecordingTable {
         &self,
         from: &[u8],
         to: &[u8],
-        most: usize,
+        limit: usize,
         backward: bool,
     ) -> Result<Vec<(Vec<u8>, Bytes)>, Error> {
-        self.checked(self.table.range(from, to, most, backward))
+        self.checked(self.table.range(from, to, limit, backward))
     }
 
     fn write(&self, rows: &[Row]) -> Result<(), Error> {

@@ -1,11 +1,11 @@
-//! The file operations that durability rests on, few enough to be simulated.
+//! The file system interface, kept small enough to simulate.
 //!
-//! Everything that this crate writes itself goes through a [`Disk`]: the log, the checkpoint journal, the
-//! snapshots. So a test can cut the power between any two of these operations, lose what was not synced,
-//! and look at what is left (`sim`). The trait says what a file system promises and no more: a write is
-//! durable after `sync_data` of its file, a name after `sync_dir` of its directory, and neither before.
+//! Everything that this crate writes itself goes through a [`Disk`]: the log, SSTables and snapshots. A test can
+//! therefore cut the power between any two operations, drop the unsynced writes and inspect the result (`sim`). The
+//! trait promises only what POSIX does: a write is durable after `sync_data` on its file, and a name after `sync_dir`
+//! on its directory.
 //!
-//! Names are relative to the disk's root, at most one directory deep, written `dir/file`.
+//! Names are relative to the root of the disk and at most one directory deep, written `dir/file`.
 
 use std::{
     any::Any,
@@ -16,61 +16,66 @@ use std::{
     sync::Arc,
 };
 
+mod data;
 pub(crate) mod encrypted;
 #[cfg(any(test, feature = "testing"))]
 pub mod sim;
 pub(crate) mod watched;
 
-/// A long write in the background is synced as it goes. The log shares the disk, and waits for one such piece at most.
+pub use data::DataDisk;
+
+/// Background writers sync after this many bytes, so that a log sync on the same disk never queues after more.
 pub(crate) const SYNC_EVERY_BYTES: u64 = 1 << 20;
 
-/// Held for as long as nobody else may use the directory.
+/// An exclusive lock on the data directory, released on drop.
 pub type Lock = Box<dyn Any + Send + Sync>;
 
-/// A tree of files.
+/// A directory tree.
 pub trait Disk: Send + Sync + 'static {
-    /// Where it is, for messages.
+    /// The location of the disk, for messages.
     fn describe(&self) -> String;
-    /// Makes a directory durably, if it is not there.
+    /// Creates a directory durably, unless it exists.
     fn create_dir(&self, dir: &str) -> io::Result<()>;
-    /// Opens a file for reading and writing, and creates it if it is not there.
+    /// Opens a file for reading and writing, creating it if necessary.
     fn open(&self, name: &str) -> io::Result<Arc<dyn DiskFile>>;
     /// The names of the files in a directory, sorted.
     fn list(&self, dir: &str) -> io::Result<Vec<String>>;
     fn remove(&self, name: &str) -> io::Result<()>;
-    /// Gives a file another name in the same directory, in place of whatever had it.
+    /// Renames a file within its directory, replacing any file of that name.
     fn rename(&self, from: &str, to: &str) -> io::Result<()>;
     /// Makes creations, renames and removals in a directory durable.
     fn sync_dir(&self, dir: &str) -> io::Result<()>;
-    /// How much more can be written, as far as that is known.
+    /// Free space in bytes, or `u64::MAX` if it is unknown.
     fn free_bytes(&self) -> u64 {
         u64::MAX
     }
 
-    /// Locks the whole disk against other processes; `WouldBlock` if one of them has it.
+    /// Locks the whole disk against other processes. Fails with `WouldBlock` if another process holds the lock.
     fn lock(&self, name: &str) -> io::Result<Lock>;
 }
 
 /// An open file.
 pub trait DiskFile: Send + Sync + 'static {
-    /// Writes all of `bytes`, and makes the file longer if it must be.
+    /// Writes all of `bytes`, extending the file if necessary.
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()>;
-    /// Fills the buffer as far as the file goes, and says how far.
+    /// Reads until the buffer is full or the file ends, and returns the number of bytes read.
     fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<usize>;
-    /// Fills the whole buffer if that needs no wait for the disk, and says whether it did.
+    /// Fills the whole buffer from the page cache without blocking. Returns whether that was possible.
     fn read_cached(&self, _offset: u64, _buffer: &mut [u8]) -> bool {
         false
     }
 
+    /// The length of the file.
     fn bytes(&self) -> io::Result<u64>;
+    /// Truncates or extends the file.
     fn set_bytes(&self, bytes: u64) -> io::Result<()>;
-    /// Makes everything written so far durable, and the length with it.
+    /// Makes all earlier writes and the file's length durable.
     fn sync_data(&self) -> io::Result<()>;
     /// Asks the system to drop a range from its page cache, so that the next read comes from the device.
     fn evict(&self, _offset: u64, _bytes: u64) {}
 
-    /// Makes the file `to` bytes long by writing zeros, so that its blocks exist: overwriting them later
-    /// can't run out of space, and a sync of it has no metadata to write.
+    /// Extends the file to `to` bytes by writing zeros. Its blocks are then allocated, so overwriting them cannot run
+    /// out of space, and syncing them writes no metadata.
     fn preallocate(&self, from: u64, to: u64) -> io::Result<()> {
         const PIECE_BYTES: usize = 1 << 20;
         let zeros = vec![0; PIECE_BYTES.min((to.saturating_sub(from)) as usize)];
@@ -84,18 +89,19 @@ pub trait DiskFile: Send + Sync + 'static {
     }
 }
 
-/// Whether a failed write can succeed later, when somebody has made room.
+/// Whether the disk or the quota is full, so that the write can succeed once space is freed.
 pub(crate) fn is_full(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
 
-/// The operating system's files.
+/// A directory of the operating system's file system.
 #[derive(Debug)]
 pub struct OsDisk {
     root: PathBuf,
 }
 
 impl OsDisk {
+    /// Opens the directory `root`, creating it durably if necessary.
     pub fn open(root: &Path) -> io::Result<OsDisk> {
         fs::create_dir_all(root)?;
         if let Some(parent) = root.parent().filter(|parent| !parent.as_os_str().is_empty()) {
@@ -200,7 +206,7 @@ impl DiskFile for OsFile {
 
     fn evict(&self, offset: u64, bytes: u64) {
         if let Some(bytes) = std::num::NonZeroU64::new(bytes) {
-            // It is only advice.
+            // The call is only advisory.
             let _ = rustix::fs::fadvise(&self.0, offset, Some(bytes), rustix::fs::Advice::DontNeed);
         }
     }

@@ -1,7 +1,8 @@
-//! Makes a store the first member of a new cluster, while no Raft group runs on it.
+//! Turns a stopped store into the only member of a new cluster, like etcd's `--force-new-cluster`.
 //!
-//! The rows come from a backup, or from the store's own log. Then they count as a snapshot that lies behind the whole
-//! log, and whose only voter is this node. So the log begins anew, and every later member gets the snapshot.
+//! The rows come from a backup or from the store's own log. They are then treated as an installed snapshot that covers
+//! the whole log and has this node as its only voter. The log restarts after it, and every member that joins later
+//! receives the snapshot.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -19,26 +20,26 @@ use openraft::{
 use crate::{Batch, Member, Payload, StateMachine, Types};
 
 impl StateMachine {
-    /// The last entry that this store has of the group, as rows or in its log.
+    /// The last entry of the group that this store has, either applied or in its log.
     pub fn last_entry(&self) -> Option<LogIdOf<Types>> {
-        self.mark.applied.max(self.log.last()).filter(|_| !self.mark.is_hollow)
+        self.watermark.applied.max(self.log.last()).filter(|_| !self.watermark.is_metadata_only)
     }
 
-    /// An entry that is known to be committed, with or without its rows.
+    /// The last entry known to be committed, whether or not this store has its rows.
     pub fn committed(&self) -> Option<LogIdOf<Types>> {
-        self.mark.applied
+        self.watermark.applied
     }
 
-    /// Writes rows that no entry of this log wrote. They may belong to any group.
+    /// Writes rows that do not come from a log entry. They may belong to any group.
     pub async fn import(&mut self, write: impl FnOnce(&mut Batch)) -> io::Result<()> {
-        self.tables.room().await?;
+        self.tables.wait_for_capacity().await?;
         let mut batch = Batch::new(self.tables.clone());
         write(&mut batch);
-        self.tables.commit(self.group, batch, self.mark.clone());
+        self.tables.commit(self.group, batch, self.watermark.clone());
         Ok(())
     }
 
-    /// Takes the rows that another store has of the group. Follows [`apply_log`](Self::apply_log) of both.
+    /// Replaces the group's rows with those of another store. Call [`apply_log`](Self::apply_log) on both first.
     pub async fn copy_from(&mut self, other: &mut StateMachine) -> io::Result<()> {
         let theirs = other.get_current_snapshot().await?.ok_or(io::ErrorKind::NotFound)?;
         self.install_snapshot(&self.meta(), theirs.snapshot).await
@@ -47,23 +48,23 @@ impl StateMachine {
     /// Applies the rest of the log, committed or not: any entry of it may have been acknowledged.
     pub async fn apply_log(&mut self) -> io::Result<()> {
         let Some(last) = self.log.extent().1 else { return Ok(()) };
-        for index in self.mark.index().map_or(0, |applied| applied + 1)..=last {
+        for index in self.watermark.index().map_or(0, |applied| applied + 1)..=last {
             let entries = self.log.try_get_log_entries(index..=index).await?;
             self.apply(stream::iter(entries.into_iter().map(|entry| Ok((entry, None))))).await?;
         }
         Ok(())
     }
 
-    /// Applies a last payload, and makes this node the only voter. Follows [`apply_log`](Self::apply_log).
+    /// Applies an optional last payload and makes this node the only voter. Call [`apply_log`](Self::apply_log) first.
     pub async fn force_new_cluster(
         &mut self,
         last: Option<Payload>,
         me: u64,
         member: Member,
     ) -> io::Result<()> {
-        // A salvaged log may have lost its votes, and no term may come before that of the rows.
+        // A salvaged log may have lost its votes, and the term must not be lower than that of the rows.
         let vote =
-            VoteOf::<Types>::new(self.mark.applied.map_or(0, |applied| applied.leader_id.term) + 1, me);
+            VoteOf::<Types>::new(self.watermark.applied.map_or(0, |applied| applied.leader_id.term) + 1, me);
         if self.log.vote().is_none_or(|saved| saved < vote) {
             self.log.save_vote(&vote).await?;
         }
@@ -71,9 +72,9 @@ impl StateMachine {
         let alone = EntryPayload::Membership(alone.map_err(io::Error::other)?);
         for payload in last.map(EntryPayload::Normal).into_iter().chain([alone]) {
             let first = LogIdOf::<Types> { leader_id: LeaderId { term: 0, node_id: me }, index: 0 };
-            let mut log_id = self.mark.applied.unwrap_or(first);
+            let mut log_id = self.watermark.applied.unwrap_or(first);
             log_id.index += 1;
-            self.mark.installed = Some(log_id.index);
+            self.watermark.installed = Some(log_id.index);
             self.apply(stream::iter([Ok((EntryOf::<Types> { log_id, payload }, None))])).await?;
         }
         Ok(())

@@ -1,10 +1,10 @@
-//! One group's view of the log, as openraft wants it.
+//! One Raft group's view of the shared log: the implementation of openraft's `RaftLogStorage`.
 //!
-//! Entries are readable as soon as they are appended, durable when the writer says so. The newest stay in
-//! memory, with whatever their proposer attached; of older ones only the place is known.
+//! An entry is readable as soon as it is appended, and durable when the log writer calls back. The newest entries are
+//! cached in memory with the value that their proposer attached; for older ones only the location is kept.
 //!
-//! Memory and log change together, under the group's lock: records enter the queue in the order in which
-//! the group changed, so what a restart finds is a state that the group once was in.
+//! Invariant: the in-memory state and the log change together, under the group's lock. Records therefore enter the
+//! queue in the order of the changes, and recovery always finds a state that the group has been in.
 
 mod entries;
 
@@ -29,33 +29,34 @@ use crate::{
     codec::{decode, decode_entry, encode, encode_entry},
     types::Types,
     wal::{
-        Batch, Place, Recovered, Wal,
+        Batch, Location, Recovered, Wal,
         record::{self, Head, Kind},
     },
 };
 use entries::Entries;
 
-/// A restart learns what is committed from the log up to so many entries late. The leader knows the rest.
+/// The commit index is logged at most once per this many entries. After a restart the leader supplies the exact value.
 const COMMITTED_HINT_EVERY: u64 = 64;
-/// What is read at once from a segment, when older entries are wanted.
+/// Maximum size of one read from a segment.
 const READ_BYTES_MAX: u64 = 1 << 20;
-/// Records of other groups between two of ours that are read over rather than skipped.
+/// Largest gap of other groups' records that a read spans instead of splitting in two.
 const READ_GAP_BYTES_MAX: u64 = 64 << 10;
 
+/// The Raft log of one group. Cheap to clone.
 #[derive(Clone)]
 pub struct LogStore {
     group: u64,
     wal: Wal,
     key: Option<Key>,
     log: Arc<Mutex<GroupLog>>,
-    /// Set when entries were purged, so that somebody looks for segments that can go.
+    /// Set when entries were purged, to trigger garbage collection of segments.
     purged: Arc<AtomicBool>,
 }
 
 struct GroupLog {
     vote: Option<VoteOf<Types>>,
     committed: Option<LogIdOf<Types>>,
-    /// What the log itself says of `committed`.
+    /// The last commit index that was written to the log.
     hinted: u64,
     purged: Option<LogIdOf<Types>>,
     last: Option<LogIdOf<Types>>,
@@ -71,13 +72,13 @@ impl LogStore {
         key: Option<Key>,
     ) -> Result<LogStore, Error> {
         let damaged = |error: crate::codec::Error| Error::Damaged { group, what: error.to_string() };
-        let standing = &recovered.standing;
+        let meta = &recovered.meta;
         let purged_id: Option<LogIdOf<Types>> =
-            standing.purged.as_ref().map(|(_, log_id)| decode(log_id)).transpose().map_err(damaged)?;
+            meta.purged.as_ref().map(|(_, log_id)| decode(log_id)).transpose().map_err(damaged)?;
         let committed: Option<LogIdOf<Types>> =
-            standing.committed.as_ref().map(|(_, log_id)| decode(log_id)).transpose().map_err(damaged)?;
+            meta.committed.as_ref().map(|(_, log_id)| decode(log_id)).transpose().map_err(damaged)?;
         let log = GroupLog {
-            vote: standing.vote.as_deref().map(decode).transpose().map_err(damaged)?,
+            vote: meta.vote.as_deref().map(decode).transpose().map_err(damaged)?,
             hinted: committed.map_or(0, |log_id| log_id.index),
             committed,
             purged: purged_id,
@@ -85,10 +86,10 @@ impl LogStore {
             entries: Entries::new(recovered.first(), recovered.entries.into_values()),
         };
         let store = LogStore { group, wal, key, log: Arc::new(Mutex::new(log)), purged };
-        let last_place = store.lock().entries.places().last().copied();
-        if let Some(place) = last_place {
+        let last_location = store.lock().entries.locations().last().copied();
+        if let Some(location) = last_location {
             let index = store.lock().entries.end() - 1;
-            let last = store.read(index, &[place])?.pop().map(|entry| entry.log_id);
+            let last = store.read(index, &[location])?.pop().map(|entry| entry.log_id);
             store.lock().last = last;
         }
         Ok(store)
@@ -102,7 +103,7 @@ impl LogStore {
         Head { group: self.group, kind, term, index }
     }
 
-    /// The index before the first entry and that of the last, as far as there are any.
+    /// The last purged index and the last index.
     pub(crate) fn extent(&self) -> (Option<u64>, Option<u64>) {
         let log = self.lock();
         (log.purged.map(|log_id| log_id.index), log.last.map(|log_id| log_id.index))
@@ -116,43 +117,52 @@ impl LogStore {
         self.lock().last
     }
 
-    /// The oldest segment that holds an entry of this group, and the bytes of all entries.
-    pub(crate) fn needs(&self) -> (Option<u64>, u64) {
+    /// The oldest segment that holds an entry of this group, and the total size of its entries in bytes.
+    pub(crate) fn live(&self) -> (Option<u64>, u64) {
         let log = self.lock();
-        let written = log.entries.places().filter(|place| place.is_written());
-        let oldest = written.map(|place| place.segment).min();
-        (oldest, log.entries.places().map(|place| u64::from(place.bytes)).sum())
+        let written = log.entries.locations().filter(|location| location.is_written());
+        let oldest = written.map(|location| location.segment).min();
+        (oldest, log.entries.locations().map(|location| u64::from(location.bytes)).sum())
     }
 
-    /// The last entry that is in a segment before this one.
+    /// The index of the last entry that is stored in a segment before this one.
     pub(crate) fn last_before(&self, segment: u64) -> Option<u64> {
         let log = self.lock();
-        let is_old = |place: &Place| place.is_written() && place.segment < segment;
-        let behind = log.entries.places().rev().position(is_old)?;
-        Some(log.entries.end() - 1 - behind as u64)
+        let is_old = |location: &Location| location.is_written() && location.segment < segment;
+        let from_end = log.entries.locations().rev().position(is_old)?;
+        Some(log.entries.end() - 1 - from_end as u64)
     }
 
-    /// Copies entries forward that are in an old segment, a piece at a time. False when there are none left.
+    /// Relocates one batch of entries from an old segment to the end of the log. Returns false if none are left.
     ///
-    /// The group is locked while the copies are queued, so that nothing is copied behind its own truncation, but not
-    /// while they are read: Raft needs the lock to answer heartbeats.
+    /// The group is locked while the copies are queued, so that no entry is copied after its truncation. It is not
+    /// locked while they are read, because Raft needs the lock to answer heartbeats.
     pub(crate) fn move_from(&self, segment: u64) -> Result<bool, Error> {
         let mut bytes = 0;
-        let mut fits = |place: &Place| {
+        let mut fits = |location: &Location| {
             let before = bytes;
-            bytes += u64::from(place.bytes);
+            bytes += u64::from(location.bytes);
             before < READ_BYTES_MAX
         };
-        let is_old = |(_, place): &(u64, Place)| place.segment == segment;
-        let places: Vec<_> =
-            self.lock().entries.numbered().filter(is_old).take_while(|(_, place)| fits(place)).collect();
-        if places.is_empty() {
+        let is_old = |(_, location): &(u64, Location)| location.segment == segment;
+        let locations: Vec<_> = self
+            .lock()
+            .entries
+            .numbered()
+            .filter(is_old)
+            .take_while(|(_, location)| fits(location))
+            .collect();
+        if locations.is_empty() {
             return Ok(false);
         }
-        let read = |(index, place): (u64, Place)| Ok((index, self.wal.read(&place, place.bytes as usize)?));
-        let mut records = places.into_iter().map(read).collect::<Result<Vec<_>, Error>>()?;
+        let read = |(index, location): (u64, Location)| {
+            Ok((index, self.wal.read(&location, location.bytes as usize)?))
+        };
+        let mut records = locations.into_iter().map(read).collect::<Result<Vec<_>, Error>>()?;
         let mut log = self.lock();
-        records.retain(|(index, _)| log.entries.slot(*index).is_some_and(|place| place.segment == segment));
+        records.retain(|(index, _)| {
+            log.entries.slot(*index).is_some_and(|location| location.segment == segment)
+        });
         if records.is_empty() {
             return Ok(true);
         }
@@ -161,7 +171,7 @@ impl LogStore {
         for (index, content) in &records {
             let entry = record::read(content).filter(|entry| self.is_entry(entry, *index));
             let entry =
-                entry.ok_or_else(|| self.unreadable(&Place { segment, ..Place::default() }, *index))?;
+                entry.ok_or_else(|| self.unreadable(&Location { segment, ..Location::default() }, *index))?;
             let head = self.head(Kind::Moved, entry.head.term, *index);
             moved.push((*index, batch.put(&head, |out| out.extend_from_slice(entry.body)) as u32));
         }
@@ -176,25 +186,24 @@ impl LogStore {
         Ok(true)
     }
 
-    /// Lets go of what proposers attached to entries that are applied.
+    /// Drops the values that proposers attached to applied entries.
     pub(crate) fn release(&self, applied: u64) {
         self.lock().entries.release(applied);
     }
 
-    /// Lets go of entries that are kept in memory for followers that are close: those read from the disk what
-    /// is older than the last checkpoint.
-    pub(crate) fn forget(&self) {
+    /// Empties the entry cache. Called after a checkpoint; followers then read older entries from disk.
+    pub(crate) fn clear_cache(&self) {
         self.lock().entries.evict(0);
     }
 
-    /// Leaves a record with the writer that nobody waits for.
-    fn leave(&self, head: &Head, body: &[u8]) {
+    /// Queues a record without waiting for it to become durable.
+    fn submit(&self, head: &Head, body: &[u8]) {
         let mut batch = self.wal.batch();
         batch.put(head, |out| out.extend_from_slice(body));
         batch.submit(None);
     }
 
-    /// A hint of what is committed, from time to time and never ahead of the entries.
+    /// Logs the commit index if it is due, and never ahead of the entries.
     fn hint(&self, log: &mut GroupLog, batch: &mut Batch<'_>) -> Result<(), io::Error> {
         let Some(committed) = log.committed else { return Ok(()) };
         let is_due = committed.index >= log.hinted + COMMITTED_HINT_EVERY;
@@ -207,21 +216,21 @@ impl LogStore {
         Ok(())
     }
 
-    /// Reads entries that follow each other from their places.
-    fn read(&self, first: u64, places: &[Place]) -> Result<Vec<EntryOf<Types>>, Error> {
-        let mut found = Vec::with_capacity(places.len());
-        while found.len() < places.len() {
-            let left = &places[found.len()..];
+    /// Reads consecutive entries from their locations.
+    fn read(&self, first: u64, locations: &[Location]) -> Result<Vec<EntryOf<Types>>, Error> {
+        let mut found = Vec::with_capacity(locations.len());
+        while found.len() < locations.len() {
+            let left = &locations[found.len()..];
             let (count, bytes) = readable_at_once(left);
             let content = self.wal.read(&left[0], bytes as usize)?;
-            for place in &left[..count] {
+            for location in &left[..count] {
                 let index = first + found.len() as u64;
-                let at = (place.offset - left[0].offset) as usize;
+                let at = (location.offset - left[0].offset) as usize;
                 let entry =
                     content.get(at..).and_then(record::read).filter(|entry| self.is_entry(entry, index));
-                let entry = entry.ok_or_else(|| self.unreadable(place, index))?;
+                let entry = entry.ok_or_else(|| self.unreadable(location, index))?;
                 let decoded = decode_entry(&entry.head, entry.body, self.key);
-                found.push(decoded.map_err(|error| self.wal.damaged(place, &error.to_string()))?);
+                found.push(decoded.map_err(|error| self.wal.damaged(location, &error.to_string()))?);
             }
         }
         Ok(found)
@@ -232,20 +241,20 @@ impl LogStore {
         is_kind && (record.head.group, record.head.index) == (self.group, index)
     }
 
-    fn unreadable(&self, place: &Place, index: u64) -> Error {
-        self.wal.damaged(place, &format!("entry {index} of group {} is unreadable", self.group))
+    fn unreadable(&self, location: &Location, index: u64) -> Error {
+        self.wal.damaged(location, &format!("entry {index} of group {} is unreadable", self.group))
     }
 }
 
-/// How many of these places are worth one read, and its size.
-fn readable_at_once(places: &[Place]) -> (usize, u64) {
-    let first = places[0];
+/// The number of leading locations that one read should cover, and the size of that read.
+fn readable_at_once(locations: &[Location]) -> (usize, u64) {
+    let first = locations[0];
     let mut end = first.offset + u64::from(first.bytes);
     let mut count = 1;
-    for place in &places[1..] {
-        let next_end = place.offset + u64::from(place.bytes);
-        let is_near = place.segment == first.segment
-            && (end..=end + READ_GAP_BYTES_MAX).contains(&place.offset)
+    for location in &locations[1..] {
+        let next_end = location.offset + u64::from(location.bytes);
+        let is_near = location.segment == first.segment
+            && (end..=end + READ_GAP_BYTES_MAX).contains(&location.offset)
             && next_end - first.offset <= READ_BYTES_MAX;
         if !is_near {
             break;
@@ -272,13 +281,13 @@ impl RaftLogReader<Types> for LogStore {
             Bound::Unbounded => u64::MAX,
         };
         loop {
-            let (first, places, cached) = self.lock().entries.get(from, to);
-            match self.read(first, &places) {
+            let (first, locations, cached) = self.lock().entries.get(from, to);
+            match self.read(first, &locations) {
                 Ok(mut found) => {
                     found.extend(cached);
                     return Ok(found);
                 }
-                // What was purged meanwhile may be gone; that is no damage.
+                // The segment may have been removed by a concurrent purge, which is not damage.
                 Err(_) if self.lock().entries.first() > first => {}
                 Err(error) => return Err(error.into()),
             }
@@ -317,7 +326,7 @@ impl RaftLogStorage<Types> for LogStore {
         Ok(())
     }
 
-    /// Kept in memory. The log hears of it with a later append, and never for its own sake.
+    /// Updates only memory. The value is logged with a later append, and never causes a sync of its own.
     async fn save_committed(&mut self, committed: Option<LogIdOf<Types>>) -> Result<(), io::Error> {
         self.lock().committed = committed;
         Ok(())
@@ -332,7 +341,7 @@ impl RaftLogStorage<Types> for LogStore {
         I: IntoIterator<Item = EntryOf<Types>> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
-        self.wal.room().await;
+        self.wal.wait_for_capacity().await;
         let mut log = self.lock();
         let first = log.entries.end();
         let ticket = log.entries.ticket();
@@ -341,7 +350,7 @@ impl RaftLogStorage<Types> for LogStore {
             let log_id = entry.log_id;
             if log_id.index != log.entries.end() && !log.entries.begin_at(log_id.index) {
                 return Err(io::Error::other(format!(
-                    "entry {} can't follow entry {} of group {}",
+                    "entry {} cannot follow entry {} of group {}",
                     log_id.index,
                     log.entries.end().wrapping_sub(1),
                     self.group
@@ -360,9 +369,9 @@ impl RaftLogStorage<Types> for LogStore {
         let cached_bytes_max = self.wal.options().cached_bytes_max;
         let shared = self.log.clone();
         batch.submit(Some(Box::new(move |outcome| {
-            let outcome = outcome.map(|place| {
+            let outcome = outcome.map(|location| {
                 let mut log = shared.lock().unwrap_or_else(PoisonError::into_inner);
-                log.entries.written(first, count, place, ticket);
+                log.entries.written(first, count, location, ticket);
                 log.entries.evict(cached_bytes_max);
             });
             callback.io_completed(outcome);
@@ -370,20 +379,20 @@ impl RaftLogStorage<Types> for LogStore {
         Ok(())
     }
 
-    /// Not waited for: whatever is appended next becomes durable after this, and if nothing does, nobody
-    /// was told that the entries are gone.
+    /// Does not wait for durability. Any later append becomes durable after the truncation; without one, nothing has
+    /// been acknowledged that depends on it.
     async fn truncate_after(&mut self, last: Option<LogIdOf<Types>>) -> Result<(), io::Error> {
         let from = last.map_or(0, |last| last.index + 1);
         let mut log = self.lock();
         if from < log.entries.end() {
             log.entries.truncate(from);
             log.last = last.or(log.purged);
-            self.leave(&self.head(Kind::Truncate, 0, from), &[]);
+            self.submit(&self.head(Kind::Truncate, 0, from), &[]);
         }
         Ok(())
     }
 
-    /// Not waited for: entries that come back after a power cut are purged again.
+    /// Does not wait for durability. Entries that reappear after a power cut are purged again.
     async fn purge(&mut self, log_id: LogIdOf<Types>) -> Result<(), io::Error> {
         let body = encode(&log_id)?;
         let mut log = self.lock();
@@ -395,7 +404,7 @@ impl RaftLogStorage<Types> for LogStore {
         if log.last.is_none_or(|last| last.index <= log_id.index) {
             log.last = Some(log_id);
         }
-        self.leave(&self.head(Kind::Purge, log_id.leader_id.term, log_id.index), &body);
+        self.submit(&self.head(Kind::Purge, log_id.leader_id.term, log_id.index), &body);
         self.purged.store(true, Ordering::Release);
         Ok(())
     }

@@ -1,20 +1,20 @@
-//! Where rows and our own records stand in the one ordered table, so that they don't mix.
+//! Key layout of the base table. A one-byte prefix separates the rows of state machines from the store's metadata.
 //!
 //! ```text
-//! c            what all rows of machines come to
-//! a group      how far the rows of a group reflect its log
-//! u key        a row of the machine
+//! c            the checksum of all rows
+//! a group      the watermark of a group
+//! u key        a row of a state machine
 //! ```
 //!
-//! What a table implementation adds below this (pieces of large values) is its own business.
+//! An implementation of the base table may add its own structures below this, such as chunks of large values.
 
-use crate::table::KeyRange;
+use crate::lsm::KeyRange;
 
 const APPLIED: u8 = b'a';
 const USER: u8 = b'u';
 pub(crate) const CHECKSUM: &[u8] = b"c";
 
-/// A row of the machine.
+/// The stored key of a state machine's row.
 pub(crate) fn user(key: &[u8]) -> Vec<u8> {
     let mut stored = Vec::with_capacity(1 + key.len());
     stored.push(USER);
@@ -34,7 +34,7 @@ pub(crate) fn all_applied() -> KeyRange {
     all(APPLIED)
 }
 
-/// The group of a key that [`applied`] made.
+/// Extracts the group from a key built by [`applied`].
 pub(crate) fn group(stored: &[u8]) -> Option<u64> {
     stored.get(1..)?.try_into().ok().map(u64::from_be_bytes)
 }

@@ -1,12 +1,21 @@
-//! Durable bytes for the many Raft groups of one node.
+//! Storage for all Raft groups of one node: a write-ahead log and an LSM tree.
 //!
-//! Two things are kept. The *log* ([`wal`]) is ours: one append-only sequence of segments for all groups, written and
-//! synced once for everybody who waits. What was acknowledged is in it. The *tables* ([`table`]) are what committed
-//! entries were folded into: ordered rows, in memory until a checkpoint writes them into sorted files, and in sled when
-//! they have come to rest. They can always be rebuilt from the log, so they are never on the path of an answer.
+//! - The *log* ([`wal`]) is one append-only sequence of segments that all groups share. It uses group commit: one write
+//!   and one sync cover all waiting appends.
+//! - The *tables* ([`lsm`]) hold the ordered rows that result from applying committed entries. They form an LSM tree:
+//!   memtables, SSTables with Bloom filters, size-tiered compaction, and sled as the last level. The Raft log is its
+//!   write-ahead log.
 //!
-//! This crate does not know what the bytes mean. It hands committed payloads to a [`Machine`] and writes
-//! the rows that the machine names.
+//! # Invariants
+//!
+//! - An append or vote is acknowledged only after it is synced.
+//! - The rows of a group always reflect exactly one applied index, also after a power cut.
+//! - A log segment is deleted only when its entries are durable in the tables or were copied forward. Replay rebuilds
+//!   everything else, so no request waits for a write to the tables.
+//! - Everything read from disk is checksummed. Damage is reported and never served.
+//!
+//! This crate does not interpret payloads. It passes committed ones to a [`Machine`] and stores the rows that the
+//! machine writes.
 
 mod cipher;
 mod codec;
@@ -15,13 +24,13 @@ pub mod disk;
 mod force_new_cluster;
 mod group;
 mod keys;
+pub mod lsm;
 mod mutant;
 mod running_hash;
 mod scrub;
 mod snapshot;
 mod state;
 mod store;
-pub mod table;
 #[cfg(test)]
 mod tests;
 mod types;
@@ -32,56 +41,61 @@ use std::sync::Arc;
 pub use cipher::Key;
 pub use disk::watched::{Wait, Waits, blocking};
 pub use group::LogStore;
+pub use lsm::{Batch, Deferred, KeyRange, Tables, Value, View, checkpoint::CheckpointOptions};
 pub use running_hash::{RunningHash, SpanHash};
 pub use snapshot::{SnapshotData, SnapshotWriter};
 pub use state::{SnapshotBuilder, StateMachine};
 pub use store::{Options, Salvaged, Store, StoreMetrics};
-pub use table::{Batch, Deferred, KeyRange, Tables, Value, View, checkpoint::CheckpointOptions};
 pub use types::{Machine, Member, Payload, Types};
 pub use wal::{WalOptions, record::RECORD_BYTES_MAX};
 
-/// Why the store cannot go on, or cannot begin.
+/// An error that prevents the store from opening or from continuing.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error("{path}: {error}")]
     Io { path: String, error: std::io::Error },
     #[error("another process uses the data directory {0}")]
     Locked(String),
-    /// A record that was once good is not readable any more. Nothing is cut: the node must not vote as if
-    /// it knew what it lost.
+    /// A record that was once valid is unreadable. The log is not truncated, because the node must not vote without
+    /// entries that it may have acknowledged.
     #[error("the log is damaged: segment {segment} at byte {offset}: {what}")]
     Corrupt { segment: String, offset: u64, what: String },
-    /// The same in the last write, which an operator may decide to do without.
+    /// Corruption within the last write, which an operator may decide to discard.
     #[error("the log is damaged: the last write, in segment {segment} at byte {offset}, is unreadable")]
     DamagedEnd { segment: String, offset: u64 },
-    /// Entries that must be there are not.
+    /// An entry is missing from the log.
     #[error(
         "the log is damaged: group {group} has lost entry {index}, which was committed or is followed by others"
     )]
     Missing { group: u64, index: u64 },
-    /// What the log says of a group can't be read by this release.
+    /// A record of a group cannot be decoded by this release.
     #[error("the log of group {group} holds {what}")]
     Damaged { group: u64, what: String },
+    /// An SSTable or the base table is unreadable.
     #[error("the tables are damaged: {0}")]
     Tables(String),
-    /// They can be read, and don't hold what they held.
-    #[error("the tables hold other rows than were written: {0}")]
+    /// The tables are readable, but their rows differ from those that were written.
+    #[error("the tables differ from what was written: {0}")]
     RowsLost(String),
     /// Fatal damage that was recorded before this start, and is still there.
     #[error("{0}")]
     Recorded(String),
-    #[error("the file system of {0} has no synchronous files, so a power cut may damage the tables")]
+    /// The file system does not support `chattr +S`; see [`Options::unsafe_tables`].
+    #[error(
+        "the file system of {0} does not support synchronous files, so a power cut may damage the tables"
+    )]
     NotWrittenThrough(String),
-    /// The log has them, so nothing is lost: the next start begins with them.
+    /// The final checkpoint failed. Nothing is lost: the next start replays the changes from the log.
     #[error("the last changes could not be written to the tables: {0}")]
     Checkpoint(Arc<Error>),
-    #[error("a snapshot was not read for too long; it has to be asked for again")]
+    /// A [`View`] was idle for too long, or the store is closing.
+    #[error("the snapshot expired because it was not read for too long; request it again")]
     SnapshotGone,
     #[error("the store is closed")]
     Closed,
-    #[error("the {0} thread died")]
-    ThreadDied(&'static str),
-    #[error("group {0} is open already")]
+    #[error("the {0} thread panicked")]
+    ThreadPanicked(&'static str),
+    #[error("group {0} is already open")]
     GroupOpen(u64),
 }
 
@@ -91,7 +105,7 @@ impl Error {
         move |error| Error::Io { path, error }
     }
 
-    /// Whether the directory has lost something that it held. What is left can't be trusted then.
+    /// Whether stored data is lost or corrupt, so that the data directory cannot be trusted.
     pub fn is_damage(&self) -> bool {
         use Error::{Corrupt, Damaged, DamagedEnd, Missing, Recorded, RowsLost, Tables};
         matches!(
@@ -106,7 +120,7 @@ impl Error {
         )
     }
 
-    /// Whether it is only room on the disk that is missing.
+    /// Whether the only cause is a full disk.
     pub fn is_full(&self) -> bool {
         match self {
             Error::Io { error, .. } => disk::is_full(error),
@@ -116,14 +130,14 @@ impl Error {
     }
 }
 
-/// Why an open store doesn't do what it should.
+/// A condition that keeps an open store from accepting writes.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Trouble {
+pub struct StoreFault {
     pub why: String,
-    /// Room is missing on the disk.
+    /// The disk is full.
     pub is_full: bool,
-    /// It passes when somebody has made room. Otherwise only a new start can tell what the disk holds.
-    pub may_pass: bool,
+    /// The fault clears once space is freed. Otherwise only a restart can determine the state of the disk.
+    pub is_transient: bool,
 }
 
 impl From<Error> for std::io::Error {

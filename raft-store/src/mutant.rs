@@ -1,22 +1,22 @@
-//! Bugs that are planted on purpose, to prove that the power-cut tests would find them.
+//! Mutants: injected bugs that show that the power-cut tests can detect them.
 //!
-//! Only the test program of this crate has them. Elsewhere every question here is answered by a constant
-//! `false`, so that the path of a write has no branch for them.
+//! They exist only in this crate's test binary. In other builds [`is`] is a constant `false`, so the write path has no
+//! branch for them.
 
-/// A mistake that the store makes when it is told to.
+/// A bug that can be injected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Bug {
     /// The log is written and not synced.
     NoSync,
     /// A write is acknowledged before its sync.
     EarlyAck,
-    /// A new segment's name is not synced.
+    /// The directory is not synced after a segment is created.
     NoDirSync,
     /// A checkpoint does not wait until its rows are durable.
     NoTableFlush,
     /// A new segment does not repeat the votes of the groups.
     ForgottenVote,
-    /// Segments go before it is durable that their entries were purged.
+    /// Segments are deleted before the purge of their entries is durable.
     EarlyPurge,
 }
 
@@ -31,7 +31,7 @@ pub(crate) fn is(bug: Bug) -> bool {
     use std::sync::LazyLock;
 
     static CHOSEN: LazyLock<Option<Bug>> = LazyLock::new(|| {
-        let name = std::env::var("EVERLOG_PLANTED").ok()?;
+        let name = std::env::var("EVERLOG_MUTANT").ok()?;
         let bugs = [
             Bug::NoSync,
             Bug::EarlyAck,
@@ -41,7 +41,7 @@ pub(crate) fn is(bug: Bug) -> bool {
             Bug::EarlyPurge,
         ];
         let bug = bugs.into_iter().find(|bug| format!("{bug:?}") == name);
-        Some(bug.unwrap_or_else(|| panic!("there is no planted bug {name}; there are {bugs:?}")))
+        Some(bug.unwrap_or_else(|| panic!("unknown mutant {name}; expected one of {bugs:?}")))
     });
     *CHOSEN == Some(bug)
 }

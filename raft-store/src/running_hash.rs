@@ -1,30 +1,30 @@
-//! What a group's entries have written, as a few numbers that members can compare.
+//! Hashes of the rows that a group's entries write, which members compare to detect divergence.
 //!
-//! Members that apply the same entries write the same rows. So the writes of every eighth entry are hashed, and those
-//! of 64 entries that follow each other make one hash, which is the same on all members, whenever each of them
-//! gets there. Who has applied only a part of them, behind a start or a snapshot, has no hash for them.
-//! A run's state is one row that each change writes anew, so a difference that is there once is found with one of
-//! the changes that follow.
+//! Members that apply the same entries must write the same rows. The writes of every eighth entry are hashed, and the
+//! hashes within a *span* of 64 consecutive entries are combined. The result does not depend on when a member applies
+//! the span. A member that applied only part of a span, after a restart or a snapshot, has no hash for it. Sampling
+//! suffices because the state of a run is one row that every change rewrites: a divergence persists until a sampled
+//! entry exposes it.
 
 use std::{
     collections::VecDeque,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
-/// Encoding rows that would be replaced before the next checkpoint costs something.
+/// The sampling interval. Hashing has to encode rows that would otherwise be replaced before the next checkpoint.
 const HASHED_EVERY: u64 = 8;
 const SPAN_ENTRIES: u64 = 64;
-/// Those of some 130,000 entries.
+/// Covers about 130,000 entries.
 const SPANS_KEPT: usize = 2048;
 
-/// What the entries from `SPAN_ENTRIES * span` on have written.
+/// The hash of the writes of one span: the 64 entries from index `64 * span`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SpanHash {
     pub span: u64,
     pub hash: u64,
 }
 
-/// The latest hashes of a group. A cheap handle.
+/// The most recent span hashes of a group. Cheap to clone.
 #[derive(Clone, Debug, Default)]
 pub struct RunningHash {
     state: Arc<Mutex<Spans>>,
@@ -32,7 +32,7 @@ pub struct RunningHash {
 
 #[derive(Debug, Default)]
 struct Spans {
-    /// Only if it was followed from its first entry on.
+    /// The incomplete span, if it was observed from its first entry.
     current: Option<SpanHash>,
     /// Oldest first.
     complete: VecDeque<SpanHash>,
@@ -43,7 +43,7 @@ impl RunningHash {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// An entry is about to be applied. `written` is asked for the hash of what it writes if that counts.
+    /// Adds an entry that is being applied. Calls `written` for the hash of its writes only if the entry is sampled.
     pub(crate) fn take(&self, index: u64, written: impl FnOnce() -> u64) {
         let hash = if index.is_multiple_of(HASHED_EVERY) { written() } else { 0 };
         let mut state = self.lock();
@@ -63,7 +63,7 @@ impl RunningHash {
         }
     }
 
-    /// The entries that follow are not those behind the last one.
+    /// Discards the incomplete span, because the next entry will not follow the previous one.
     pub(crate) fn interrupt(&self) {
         self.lock().current = None;
     }
@@ -85,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn whoever_applied_all_of_a_span_has_its_hash() {
+    fn only_a_fully_applied_span_has_a_hash() {
         let all = followed(0..200, |index| index);
         assert_eq!(all.iter().map(|complete| complete.span).collect::<Vec<_>>(), [0, 1, 2]);
         assert_eq!(followed(1..200, |index| index), all[1..]);
@@ -95,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn a_snapshot_interrupts_a_span_and_old_ones_are_forgotten() {
+    fn a_snapshot_interrupts_a_span_and_old_ones_are_dropped() {
         let running = RunningHash::default();
         (0..10).for_each(|index| running.take(index, || index));
         running.interrupt();

@@ -1,9 +1,10 @@
 //! The background scrub: reads every stored byte and verifies its checksum, so that bit rot is found while other
 //! members still have good copies.
 //!
-//! A pass covers the log, the SSTables and the rows in sled. One begins after each start, and then every half
-//! [period](crate::Options::scrub_period). It reads [`BYTES_PER_SECOND_MIN`], or as much more as it takes to end within
-//! that half. So no byte goes unread for a whole period. Findings go to the [damage record](crate::damage).
+//! A pass covers the log, the SSTables and the rows in sled. One starts shortly after the store opens, and then every
+//! half [period](crate::Options::scrub_period). It reads at [`BYTES_PER_SECOND_MIN`], or faster if that is needed to
+//! finish within the half period, so every byte is read at least once per period. Findings are written to the [damage
+//! record](crate::damage).
 
 use std::{
     sync::{
@@ -16,12 +17,12 @@ use std::{
 
 use crate::{
     damage::{DamageRecord, SLED},
-    table::{Tables, migrate::Settler},
+    lsm::{Tables, migrate::Migrator},
     wal::{Wal, segment},
 };
 
 const BYTES_PER_SECOND_MIN: u64 = 4 << 20;
-/// A start has other work to do first.
+/// Delay of the first pass, to keep it out of the way of startup.
 const FIRST_PASS_AFTER: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Default)]
@@ -35,7 +36,7 @@ pub(crate) struct ScrubMetrics {
 pub(crate) struct Scrub {
     pub(crate) wal: Wal,
     pub(crate) tables: Tables,
-    pub(crate) settler: Arc<Settler>,
+    pub(crate) migrator: Arc<Migrator>,
     pub(crate) damage: Arc<DamageRecord>,
     pub(crate) metrics: Arc<ScrubMetrics>,
     pub(crate) period: Duration,
@@ -53,7 +54,7 @@ impl Scrub {
 
     fn run(mut self) -> Result<(), Closed> {
         let tables = self.tables.clone();
-        let _working = tables.working("scrub");
+        let _guard = tables.panic_guard("scrub");
         let mut next = Instant::now() + FIRST_PASS_AFTER.min(self.period / 2);
         loop {
             self.sleep_until(next)?;
@@ -66,9 +67,9 @@ impl Scrub {
     }
 
     fn pass(&mut self) -> Result<(), Closed> {
-        let names: Vec<String> = self.tables.sorted().iter().map(|table| table.name().to_owned()).collect();
-        let sorted_bytes: u64 = self.tables.sorted().iter().map(|table| table.bytes()).sum();
-        let stored = self.wal.extent().bytes + sorted_bytes + self.sled_bytes;
+        let names: Vec<String> = self.tables.sstables().iter().map(|table| table.name().to_owned()).collect();
+        let sstable_bytes: u64 = self.tables.sstables().iter().map(|table| table.bytes()).sum();
+        let stored = self.wal.extent().bytes + sstable_bytes + self.sled_bytes;
         let rate = (stored as f64 / (self.period / 2).as_secs_f64()).max(BYTES_PER_SECOND_MIN as f64);
         let pace = |bytes: u64| {
             self.metrics.bytes.fetch_add(bytes, Ordering::Relaxed);
@@ -84,20 +85,20 @@ impl Scrub {
                 pace(next - std::mem::replace(&mut offset, next))?;
             }
         }
-        // By name: a handle would keep a table on the disk that compaction has read and replaced meanwhile.
+        // Look tables up by name: a handle would keep the file of a compacted table on disk.
         for name in &names {
             let mut block = 0;
-            while let Some(table) = self.tables.sorted().iter().find(|table| table.name() == name).cloned()
+            while let Some(table) = self.tables.sstables().iter().find(|table| table.name() == name).cloned()
                 && let Ok(Some((next, bytes))) = table.verify(block)
             {
                 block = next;
                 pace(bytes)?;
             }
         }
-        self.settler.scrubber.begin_again();
+        self.migrator.scrubber.restart();
         let mut sled_bytes = 0;
         loop {
-            match self.settler.verify() {
+            match self.migrator.verify() {
                 Ok(Some(bytes)) => {
                     sled_bytes += bytes;
                     pace(bytes)?;

@@ -1,9 +1,9 @@
-//! Snapshots of a group: its rows at one applied index, as a [sorted table](crate::table::sstable).
+//! Raft snapshots: the rows of a group at one applied index, received into an [SSTable](crate::lsm::sstable).
 //!
-//! The tables themselves are what a snapshot would be, so "building" one only makes them durable. When a member
-//! needs the rows, they are streamed from a view that is pinned, while applies go on. The receiver verifies each chunk
-//! and writes its rows into an SSTable, which then is that member's table for the group: laid over all others, and
-//! clearing what they had. So all of it is installed or nothing, and no row is written again.
+//! The tables already hold the state, so building a snapshot only takes a checkpoint. When a member needs the rows,
+//! they are streamed from a pinned view while applies continue. The receiver verifies each chunk and writes the rows
+//! into an SSTable, which it then ingests as its newest table, with range tombstones over the group's key ranges.
+//! Installation is therefore atomic and does not rewrite any row.
 //!
 //! ```text
 //! chunk    crc32c of the rest of this and all earlier chunks u32 | LZ4( ( bytes u32 | key | bytes u32 | value )* )
@@ -23,20 +23,20 @@ use bytes::Bytes;
 
 use crate::{
     Error,
-    table::{
-        KeyRange, Mark, Tables, View,
+    lsm::{
+        KeyRange, Tables, View, Watermark,
         checkpoint::Flusher,
-        sstable::{About, SsTable, Writer},
+        sstable::{Properties, SsTable, Writer},
         table_set::{NewFile, TableSet},
     },
 };
 
 /// A chunk ends with the row that crosses this size.
 const CHUNK_BYTES: usize = 256 << 10;
-/// A snapshot must leave this fraction of its own size free on the receiver's disk.
-const SPARE_PART: u64 = 4;
+/// Receiving a snapshot must leave free space of its size divided by this.
+const HEADROOM_DIVISOR: u64 = 4;
 
-/// How many snapshots went out and came in.
+/// Counts of snapshots sent and installed.
 #[derive(Debug, Default)]
 pub(crate) struct SnapshotMetrics {
     pub(crate) written: AtomicU64,
@@ -50,10 +50,10 @@ pub struct SnapshotData {
 }
 
 enum SnapshotContent {
-    /// Nobody was meant to read it.
+    /// The result of `build_snapshot`, which openraft never reads.
     Unreadable,
-    Hollow,
-    /// The rows are where they were, and stay there until this is let go.
+    MetadataOnly,
+    /// The rows stay in the tables, pinned until this value is dropped.
     Pinned(Source),
     Received(Arc<NewFile>),
 }
@@ -70,14 +70,15 @@ impl SnapshotData {
         SnapshotData::with(SnapshotContent::Unreadable)
     }
 
-    /// A snapshot without the rows, for a node that is no member of the group. It removes the rows that the node has.
-    /// Entries write none until a whole snapshot is installed.
-    pub fn hollow() -> SnapshotData {
-        SnapshotData::with(SnapshotContent::Hollow)
+    /// A snapshot of only the applied index and the membership, for a node that is not a member of the group.
+    /// Installing it deletes the node's rows of the group, and entries write no rows until a full snapshot is
+    /// installed.
+    pub fn metadata_only() -> SnapshotData {
+        SnapshotData::with(SnapshotContent::MetadataOnly)
     }
 
-    pub(crate) fn is_hollow(&self) -> bool {
-        matches!(*self.content, SnapshotContent::Hollow)
+    pub(crate) fn is_metadata_only(&self) -> bool {
+        matches!(*self.content, SnapshotContent::MetadataOnly)
     }
 
     pub(crate) fn pinned(mut source: Source) -> SnapshotData {
@@ -89,16 +90,16 @@ impl SnapshotData {
         SnapshotData { content: Arc::new(content) }
     }
 
-    /// An estimate of its size, without reading anything. Only rows in SSTables count.
+    /// An estimate of the size in bytes, computed without I/O. Counts only rows in SSTables.
     pub fn estimated_bytes(&self) -> u64 {
         let SnapshotContent::Pinned(source) = &*self.content else { return 0 };
-        source.ranges.iter().map(|range| source.view.sorted_bytes(range)).sum()
+        source.ranges.iter().map(|range| source.view.sstable_bytes(range)).sum()
     }
 
     /// Reads the rows and passes them to `send`, a chunk at a time. Call it on a thread that may block.
     pub fn stream(&self, mut send: impl FnMut(Bytes) -> io::Result<()>) -> io::Result<()> {
         let SnapshotContent::Pinned(source) = &*self.content else {
-            return Err(io::Error::other("this snapshot is not for reading"));
+            return Err(io::Error::other("this snapshot has no rows to stream"));
         };
         let (mut chunk, mut rows) = (Chunk::default(), 0_u64);
         for range in &source.ranges {
@@ -114,7 +115,7 @@ impl SnapshotData {
         }
         send(chunk.take())?;
         source.metrics.written.fetch_add(1, Ordering::Relaxed);
-        tracing::info!(group = source.group, rows, "wrote a snapshot to a member that is behind");
+        tracing::info!(group = source.group, rows, "sent a snapshot to a lagging member");
         Ok(())
     }
 }
@@ -123,7 +124,7 @@ impl fmt::Debug for SnapshotData {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match *self.content {
             SnapshotContent::Unreadable => "SnapshotData(unreadable)",
-            SnapshotContent::Hollow => "SnapshotData(hollow)",
+            SnapshotContent::MetadataOnly => "SnapshotData(metadata only)",
             SnapshotContent::Pinned(_) => "SnapshotData(pinned)",
             SnapshotContent::Received(_) => "SnapshotData(received)",
         })
@@ -175,7 +176,7 @@ pub struct SnapshotWriter {
 impl SnapshotWriter {
     /// Fails if the disk lacks the space for a snapshot of the expected size.
     pub(crate) fn new(table_set: Arc<TableSet>, expected_bytes: u64) -> io::Result<SnapshotWriter> {
-        check_space(&table_set, expected_bytes.saturating_add(expected_bytes / SPARE_PART))?;
+        check_space(&table_set, expected_bytes.saturating_add(expected_bytes / HEADROOM_DIVISOR))?;
         let file = table_set.new_file()?;
         Ok(SnapshotWriter { table_set, table: file.writer(), file, crc: 0, bytes: 0, is_complete: false })
     }
@@ -189,7 +190,7 @@ impl SnapshotWriter {
         }
         // The expected size was an estimate.
         self.bytes += chunk.len() as u64;
-        check_space(&self.table_set, self.bytes / SPARE_PART)?;
+        check_space(&self.table_set, self.bytes / HEADROOM_DIVISOR)?;
         let rows = lz4_flex::block::decompress_size_prepended(compressed).map_err(|_| damaged())?;
         self.is_complete = rows.is_empty();
         let mut rows = &rows[..];
@@ -200,7 +201,7 @@ impl SnapshotWriter {
         Ok(())
     }
 
-    /// The snapshot, if all of its chunks have arrived.
+    /// Completes the snapshot. Fails with `InvalidData` if the last chunk has not arrived.
     pub fn finish(self) -> io::Result<SnapshotData> {
         Ok(SnapshotData::with(SnapshotContent::Received(self.into_file()?)))
     }
@@ -209,7 +210,7 @@ impl SnapshotWriter {
         if !self.is_complete {
             return Err(damaged());
         }
-        self.table.finish(About::default())?;
+        self.table.finish(Properties::default())?;
         Ok(Arc::new(self.file))
     }
 }
@@ -217,7 +218,8 @@ impl SnapshotWriter {
 fn check_space(table_set: &TableSet, needed: u64) -> io::Result<()> {
     let free = table_set.free_bytes();
     if free < needed {
-        let why = format!("the snapshot needs {needed} bytes of free disk space, and there are {free}");
+        let why =
+            format!("the snapshot needs {needed} bytes of free disk space, but only {free} are available");
         return Err(io::Error::new(io::ErrorKind::StorageFull, why));
     }
     Ok(())
@@ -229,26 +231,26 @@ pub(crate) struct Installation<'a> {
     pub(crate) metrics: &'a SnapshotMetrics,
     pub(crate) group: u64,
     pub(crate) ranges: Vec<KeyRange>,
-    pub(crate) mark: Mark,
+    pub(crate) watermark: Watermark,
 }
 
 impl Installation<'_> {
     pub(crate) fn run(self, snapshot: &SnapshotData) -> Result<(), Error> {
         let failed = Error::io("a snapshot");
-        let file = self.own(snapshot).map_err(failed)?;
+        let file = self.local_file(snapshot).map_err(failed)?;
         check(self.ranges.clone(), &file.open()?)?;
-        let cleared = if self.tables.is_hollow(self.group) { Vec::new() } else { self.ranges };
-        self.flusher.install(self.tables, &file, cleared, self.group, &self.mark)?;
-        self.metrics.installed.fetch_add(u64::from(!self.mark.is_hollow), Ordering::Relaxed);
+        let cleared = if self.tables.is_metadata_only(self.group) { Vec::new() } else { self.ranges };
+        self.flusher.install(self.tables, &file, cleared, self.group, &self.watermark)?;
+        self.metrics.installed.fetch_add(u64::from(!self.watermark.is_metadata_only), Ordering::Relaxed);
         Ok(())
     }
 
-    /// The snapshot as a file of this store.
-    fn own(&self, snapshot: &SnapshotData) -> io::Result<Arc<NewFile>> {
+    /// Returns the snapshot as a file of this store, copying it if it belongs to another.
+    fn local_file(&self, snapshot: &SnapshotData) -> io::Result<Arc<NewFile>> {
         match &*snapshot.content {
-            SnapshotContent::Hollow => {
+            SnapshotContent::MetadataOnly => {
                 let file = self.flusher.table_set.new_file()?;
-                file.writer().finish(About::default())?;
+                file.writer().finish(Properties::default())?;
                 Ok(Arc::new(file))
             }
             SnapshotContent::Received(file) if self.flusher.table_set.has(file) => Ok(file.clone()),
@@ -261,7 +263,7 @@ impl Installation<'_> {
     }
 }
 
-/// Checks that a table has rows of one group alone: none before, between or after its ranges.
+/// Checks that all rows of a table are within the group's key ranges.
 fn check(mut ranges: Vec<KeyRange>, table: &SsTable) -> Result<(), Error> {
     ranges.sort_by(|one, other| one.from.cmp(&other.from));
     let mut from = Vec::new();

@@ -1,4 +1,5 @@
-//! One group's state machine: committed entries into rows, rows into snapshots and back.
+//! The implementation of openraft's `RaftStateMachine`: applies a group's committed entries to the tables, and builds
+//! and installs its snapshots.
 
 use std::{
     io,
@@ -20,15 +21,16 @@ use openraft::{
 
 use crate::{
     group::LogStore,
+    lsm::{Batch, Tables, Watermark, checkpoint::Flusher},
     running_hash::RunningHash,
     snapshot::{Installation, SnapshotData, SnapshotMetrics, Source},
-    table::{Batch, Mark, Tables, checkpoint::Flusher},
     types::{Machine, Types},
 };
 
-/// A long run of applies yields so often: heartbeats run on the same threads.
+/// A long series of applies yields at this interval, because heartbeats run on the same threads.
 const YIELD_EVERY: Duration = Duration::from_millis(2);
 
+/// The Raft state machine of one group.
 pub struct StateMachine {
     pub(crate) group: u64,
     pub(crate) machine: Arc<dyn Machine>,
@@ -36,7 +38,7 @@ pub struct StateMachine {
     pub(crate) tables: Tables,
     pub(crate) flusher: Arc<Flusher>,
     pub(crate) metrics: Arc<SnapshotMetrics>,
-    pub(crate) mark: Mark,
+    pub(crate) watermark: Watermark,
     pub(crate) running_hash: RunningHash,
     /// The index of the last snapshot.
     pub(crate) snapshot: Arc<AtomicU64>,
@@ -44,12 +46,15 @@ pub struct StateMachine {
 
 impl StateMachine {
     pub(crate) fn meta(&self) -> SnapshotMetaOf<Types> {
-        meta(&self.mark)
+        meta(&self.watermark)
     }
 }
 
-pub(crate) fn meta(mark: &Mark) -> SnapshotMetaOf<Types> {
-    SnapshotMetaOf::<Types> { last_log_id: mark.applied, last_membership: (*mark.membership).clone() }
+pub(crate) fn meta(watermark: &Watermark) -> SnapshotMetaOf<Types> {
+    SnapshotMetaOf::<Types> {
+        last_log_id: watermark.applied,
+        last_membership: (*watermark.membership).clone(),
+    }
 }
 
 impl RaftStateMachine<Types> for StateMachine {
@@ -59,7 +64,7 @@ impl RaftStateMachine<Types> for StateMachine {
     async fn applied_state(
         &mut self,
     ) -> Result<(Option<LogIdOf<Types>>, StoredMembershipOf<Types>), io::Error> {
-        Ok((self.mark.applied, (*self.mark.membership).clone()))
+        Ok((self.watermark.applied, (*self.watermark.membership).clone()))
     }
 
     async fn apply<S>(&mut self, mut entries: S) -> Result<(), io::Error>
@@ -73,33 +78,33 @@ impl RaftStateMachine<Types> for StateMachine {
                 yielded = Instant::now();
             }
             let (entry, responder) = next?;
-            self.tables.room().await?;
+            self.tables.wait_for_capacity().await?;
             let log_id = entry.log_id;
             let mut batch = Batch::new(self.tables.clone());
             let reply = match entry.payload {
                 EntryPayload::Blank => Bytes::new(),
-                EntryPayload::Normal(_) if self.mark.is_hollow => Bytes::new(),
+                EntryPayload::Normal(_) if self.watermark.is_metadata_only => Bytes::new(),
                 EntryPayload::Normal(payload) => {
                     let term = log_id.leader_id.term;
-                    // A panic would end the library's task in silence: the group would look alive.
+                    // A panic would silently end openraft's task, and the group would still appear healthy.
                     let apply = || self.machine.apply(self.group, log_id.index, term, &payload, &mut batch);
                     catch_unwind(AssertUnwindSafe(apply))
-                        .map_err(|_| io::Error::other(format!("entry {} does not apply", log_id.index)))?
+                        .map_err(|_| io::Error::other(format!("cannot apply entry {}", log_id.index)))?
                 }
                 EntryPayload::Membership(membership) => {
-                    self.mark.membership = Arc::new(StoredMembership::new(Some(log_id), membership));
+                    self.watermark.membership = Arc::new(StoredMembership::new(Some(log_id), membership));
                     Bytes::new()
                 }
             };
             self.running_hash.take(log_id.index, || batch.hash());
-            self.mark.applied = Some(log_id);
-            self.tables.commit(self.group, batch, self.mark.clone());
+            self.watermark.applied = Some(log_id);
+            self.tables.commit(self.group, batch, self.watermark.clone());
             self.machine.applied(self.group, log_id.index);
             if let Some(responder) = responder {
                 responder.send(reply);
             }
         }
-        if let Some(applied) = self.mark.index() {
+        if let Some(applied) = self.watermark.index() {
             self.log.release(applied);
         }
         Ok(())
@@ -107,7 +112,7 @@ impl RaftStateMachine<Types> for StateMachine {
 
     async fn get_snapshot_builder(&mut self) -> SnapshotBuilder {
         let (tables, snapshot) = (self.tables.clone(), self.snapshot.clone());
-        SnapshotBuilder { group: self.group, tables, mark: self.mark.clone(), snapshot }
+        SnapshotBuilder { group: self.group, tables, watermark: self.watermark.clone(), snapshot }
     }
 
     async fn install_snapshot(
@@ -115,34 +120,37 @@ impl RaftStateMachine<Types> for StateMachine {
         meta: &SnapshotMetaOf<Types>,
         snapshot: SnapshotData,
     ) -> Result<(), io::Error> {
-        let mark = Mark {
+        let watermark = Watermark {
             applied: meta.last_log_id,
             membership: Arc::new(meta.last_membership.clone()),
             installed: meta.last_log_id.map(|log_id| log_id.index),
-            is_hollow: snapshot.is_hollow(),
+            is_metadata_only: snapshot.is_metadata_only(),
         };
         let (tables, flusher, metrics) = (self.tables.clone(), self.flusher.clone(), self.metrics.clone());
-        let (group, ranges, installed) = (self.group, self.machine.ranges(self.group), mark.clone());
+        let (group, ranges, installed) = (self.group, self.machine.ranges(self.group), watermark.clone());
         let work = move || {
             let (tables, flusher, metrics) = (&tables, &*flusher, &*metrics);
-            Installation { tables, flusher, metrics, group, ranges, mark }.run(&snapshot)
+            Installation { tables, flusher, metrics, group, ranges, watermark }.run(&snapshot)
         };
         tokio::task::spawn_blocking(work).await.map_err(io::Error::other)??;
         self.snapshot.store(installed.index().unwrap_or_default(), Ordering::Relaxed);
-        self.mark = installed;
+        self.watermark = installed;
         self.running_hash.interrupt();
         self.machine.restored(self.group);
         Ok(())
     }
 
-    /// The rows as they are now. They are read only if they are streamed; nothing of this group is
-    /// applied before this returns, so they are those of one index.
+    /// Pins the current rows; they are read only if the snapshot is streamed. No entry of this group is applied during
+    /// the call, so the rows reflect exactly one index.
     async fn get_current_snapshot(&mut self) -> Result<Option<SnapshotOf<Types, SnapshotData>>, io::Error> {
-        if self.mark.applied.is_none() {
+        if self.watermark.applied.is_none() {
             return Ok(None);
         }
-        if self.mark.is_hollow {
-            return Ok(Some(SnapshotOf::<Types, _> { meta: self.meta(), snapshot: SnapshotData::hollow() }));
+        if self.watermark.is_metadata_only {
+            return Ok(Some(SnapshotOf::<Types, _> {
+                meta: self.meta(),
+                snapshot: SnapshotData::metadata_only(),
+            }));
         }
         let snapshot = SnapshotData::pinned(Source {
             group: self.group,
@@ -154,22 +162,23 @@ impl RaftStateMachine<Types> for StateMachine {
     }
 }
 
-/// "Builds" a snapshot by making the tables durable, at least up to the index at which it was asked for. If the last
-/// checkpoint has most of what came since the last snapshot, it is good enough.
+/// Builds a snapshot by making the tables durable up to the index at which it was requested. Reuses the last checkpoint
+/// if that covers more than half of the entries since the previous snapshot.
 pub struct SnapshotBuilder {
     group: u64,
     tables: Tables,
-    mark: Mark,
+    watermark: Watermark,
     snapshot: Arc<AtomicU64>,
 }
 
 impl SnapshotBuilder {
-    fn last_checkpoint(&self) -> Option<Mark> {
-        let durable = self.tables.durable_mark(self.group)?;
-        let mark = if durable.index() < self.mark.index() { durable } else { self.mark.clone() };
+    fn last_checkpoint(&self) -> Option<Watermark> {
+        let durable = self.tables.durable_watermark(self.group)?;
+        let watermark =
+            if durable.index() < self.watermark.index() { durable } else { self.watermark.clone() };
         let before = self.snapshot.load(Ordering::Relaxed);
-        let is_most = 2 * mark.index()?.checked_sub(before)? > self.mark.index()? - before;
-        is_most.then_some(mark)
+        let is_most = 2 * watermark.index()?.checked_sub(before)? > self.watermark.index()? - before;
+        is_most.then_some(watermark)
     }
 }
 
@@ -177,17 +186,17 @@ impl RaftSnapshotBuilder<Types> for SnapshotBuilder {
     type SnapshotData = SnapshotData;
 
     async fn build_snapshot(&mut self) -> Result<SnapshotOf<Types, SnapshotData>, io::Error> {
-        let mark = match self.last_checkpoint() {
-            Some(mark) => mark,
+        let watermark = match self.last_checkpoint() {
+            Some(watermark) => watermark,
             None => {
                 let tables = self.tables.clone();
                 tokio::task::spawn_blocking(move || tables.checkpoint())
                     .await
                     .map_err(io::Error::other)??;
-                self.mark.clone()
+                self.watermark.clone()
             }
         };
-        self.snapshot.store(mark.index().unwrap_or_default(), Ordering::Relaxed);
-        Ok(SnapshotOf::<Types, _> { meta: meta(&mark), snapshot: SnapshotData::unreadable() })
+        self.snapshot.store(watermark.index().unwrap_or_default(), Ordering::Relaxed);
+        Ok(SnapshotOf::<Types, _> { meta: meta(&watermark), snapshot: SnapshotData::unreadable() })
     }
 }

@@ -1,7 +1,11 @@
-//! A node's store: the log, the tables, and the groups that live on both.
+//! The store of a node: opens and recovers the log and the LSM tree, runs their background threads, and hands out the
+//! storage of each Raft group.
+//!
+//! Five threads work in the background: the log writer, the segment preallocator, the checkpointer, the compactor and
+//! the scrub. A file lock keeps other processes out of the directory.
 
+mod gc;
 mod salvage;
-mod tidy;
 
 use std::{
     collections::BTreeMap,
@@ -24,26 +28,26 @@ use openraft::{
 pub use salvage::Salvaged;
 
 use crate::{
-    Error, Key, Trouble,
+    Error, Key, StoreFault,
     damage::{self, Damage, DamageRecord, RecordingTable},
     disk::{
         Disk, Lock, OsDisk,
         watched::{Waits, WatchedDisk, WatchedTable},
     },
     group::LogStore,
-    running_hash::{RunningHash, SpanHash},
-    scrub::{Scrub, ScrubMetrics},
-    snapshot::{SnapshotMetrics, SnapshotWriter},
-    state::{self, StateMachine},
-    table::{
+    lsm::{
         OrderedTable, Tables,
         checkpoint::{self, CheckpointOptions, Checkpointer, Flusher},
         compaction::Compactor,
-        migrate::Settler,
+        migrate::Migrator,
         sled_table::SledTable,
         sstable::SsTable,
         table_set::TableSet,
     },
+    running_hash::{RunningHash, SpanHash},
+    scrub::{Scrub, ScrubMetrics},
+    snapshot::{SnapshotMetrics, SnapshotWriter},
+    state::{self, StateMachine},
     types::{Machine, Types},
     wal::{self, Recovered, Wal, WalMetrics, WalOptions},
 };
@@ -51,18 +55,20 @@ use crate::{
 const TABLES_DIR: &str = damage::SLED;
 const LOCK_FILE: &str = "lock";
 
+/// The configuration of a [`Store`].
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
     pub wal: WalOptions,
     pub checkpoint: CheckpointOptions,
-    /// Memory that sled uses for pages.
+    /// Size of sled's page cache, in bytes.
     pub cache_bytes: u64,
-    /// Open the tables also where a power cut may damage them, since the file system has no synchronous files.
+    /// Opens the tables even if the file system lacks synchronous files, so that a power cut may damage them.
     pub unsafe_tables: bool,
-    /// Somebody can do without the end of the log: if it is damaged it is cut off, and what was applied need not
-    /// be in the log.
-    pub may_lack_end: bool,
-    /// Encrypts entries and rows. A store has the same key, or none, for all its life; another one looks like damage.
+    /// Tolerates the loss of the log's tail, for example because other members have it: a damaged last write is
+    /// truncated, and the tables may be ahead of the log.
+    pub allow_tail_loss: bool,
+    /// Encrypts entries and rows. The key of a store can never be added, removed or changed; a wrong key is reported as
+    /// damage.
     pub key: Option<Key>,
     /// The scrub reads every stored byte at least once in this time.
     pub scrub_period: Duration,
@@ -76,7 +82,7 @@ impl Default for Options {
             checkpoint,
             cache_bytes: 16 << 20,
             unsafe_tables: false,
-            may_lack_end: false,
+            allow_tail_loss: false,
             key: None,
             scrub_period: Duration::from_secs(24 * 3600),
         }
@@ -92,17 +98,17 @@ struct Inner {
     wal: Wal,
     tables: Tables,
     flusher: Arc<Flusher>,
-    settler: Arc<Settler>,
+    migrator: Arc<Migrator>,
     damage: Arc<DamageRecord>,
     scrubbed: Arc<ScrubMetrics>,
     snapshots: Arc<SnapshotMetrics>,
     running_hashes: Mutex<BTreeMap<u64, RunningHash>>,
-    /// Groups that are in the log and not opened yet.
+    /// Groups that were recovered from the log and are not yet open.
     recovered: Mutex<BTreeMap<u64, Recovered>>,
     groups: Mutex<BTreeMap<u64, LogStore>>,
     /// Set when entries were purged.
     purged: Arc<AtomicBool>,
-    may_lack_end: bool,
+    allow_tail_loss: bool,
     key: Option<Key>,
     /// The checkpointer, the compactor and the scrub.
     threads: Mutex<Vec<JoinHandle<()>>>,
@@ -111,15 +117,15 @@ struct Inner {
     _lock: Lock,
 }
 
-/// Figures of the store, as they stand.
+/// A point-in-time copy of the store's counters and gauges.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct StoreMetrics {
     pub log_records: u64,
-    /// Writes, each of which is synced once.
+    /// Group commits: writes that are each followed by one sync.
     pub log_batches: u64,
     pub log_syncs: u64,
     pub log_bytes: u64,
-    /// Records that were copied forward so that an old segment could go.
+    /// Records that were copied forward so that an old segment could be deleted.
     pub log_moved: u64,
     pub log_segments: u64,
     pub memtable_bytes: u64,
@@ -127,13 +133,13 @@ pub struct StoreMetrics {
     pub checkpoints_failed: u64,
     pub checkpoint_rows: u64,
     pub checkpoint_bytes: u64,
-    /// Sorted tables, and the bytes of their files.
-    pub sorted_tables: u64,
-    pub sorted_bytes: u64,
+    /// The number of SSTables, and their total size in bytes.
+    pub sstables: u64,
+    pub sstable_bytes: u64,
     /// Bytes that compaction has written.
-    pub merged_bytes: u64,
-    /// Rows that have come to rest in sled.
-    pub settled_rows: u64,
+    pub compacted_bytes: u64,
+    /// Rows that were migrated into sled.
+    pub migrated_rows: u64,
     /// Bytes that the scrub has verified, its complete passes, and the Unix time in seconds at which the last one
     /// ended.
     pub scrubbed_bytes: u64,
@@ -146,32 +152,38 @@ pub struct StoreMetrics {
 }
 
 impl Store {
-    /// Opens the store of a directory, alone.
+    /// Opens and recovers the store in a directory, creating it if necessary.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::Locked`] if another process uses the directory, an error for which [`Error::is_damage`] holds if data
+    /// is corrupt, or an I/O error.
     pub fn open(dir: &Path, options: Options) -> Result<Store, Error> {
         let (disk, lock, base) = open_files(dir, &options)?;
         let sled_bytes = std::fs::metadata(dir.join(TABLES_DIR).join("db")).map_or(0, |file| file.len());
         Store::assemble(disk, lock, base, sled_bytes, options)
     }
 
-    /// The same over any disk and any durable map.
+    /// Like [`open`](Self::open), on any disk and base table.
     pub fn over(disk: Arc<dyn Disk>, base: Arc<dyn OrderedTable>, options: Options) -> Result<Store, Error> {
         let lock = lock(&*disk)?;
         Store::assemble(disk, lock, base, 0, options)
     }
 
-    /// Makes a damaged store open again by dropping what is unreadable and accepting the rest as it is.
-    /// Afterwards the store must be opened with [`Options::may_lack_end`], and must
-    /// not go on as a replica beside others: its rows may differ from theirs.
+    /// Makes a damaged store usable by dropping what is unreadable and accepting the rest. Afterwards the store must be
+    /// opened with [`Options::allow_tail_loss`], and must not rejoin its cluster: its rows may differ from those of
+    /// other replicas.
     ///
     /// # Errors
     ///
-    /// If a whole SSTable, its directory block, or sled's file is unreadable. Nothing can be said of the rows then.
+    /// Fails if a whole SSTable, its meta block or sled's file is unreadable, since the extent of the loss is then
+    /// unknown.
     pub fn salvage(dir: &Path, options: Options) -> Result<Salvaged, Error> {
         let (disk, _lock, base) = open_files(dir, &options)?;
         salvage::salvage(&disk, base, &options)
     }
 
-    /// The same over any disk and any durable map.
+    /// Like [`salvage`](Self::salvage), on any disk and base table.
     #[cfg(test)]
     pub(crate) fn salvage_over(
         disk: Arc<dyn Disk>,
@@ -189,8 +201,9 @@ impl Store {
         mut options: Options,
     ) -> Result<Store, Error> {
         if options.key.is_some() {
-            // sled must compare the keys of rows, which hold ids and search attributes. So it gets none.
-            options.checkpoint.sorted_bytes_max = u64::MAX;
+            // sled has to compare keys, which contain ids and search attributes. Encrypted rows therefore stay in
+            // SSTables.
+            options.checkpoint.sstable_bytes_max = u64::MAX;
         }
         let waits = Waits::default();
         let disk: Arc<dyn Disk> = Arc::new(WatchedDisk { disk, waits: waits.clone() });
@@ -198,33 +211,34 @@ impl Store {
         let damage = Arc::new(DamageRecord::open(disk.clone())?);
         let base: Arc<dyn OrderedTable> = Arc::new(RecordingTable { table: base, damage: damage.clone() });
         let table_set = Arc::new(TableSet::new(disk.clone(), options.key, damage.clone())?);
-        let settler = Arc::new(Settler::open(&*disk, base.clone())?);
-        let sorted = table_set.open_all(settler.scrubber.last().0)?;
-        let is_settling = settler.resume(sorted.first())?;
-        settler.scrubber.opened(&*base, is_settling)?;
+        let migrator = Arc::new(Migrator::open(&*disk, base.clone())?);
+        let sstables = table_set.open_all(migrator.scrubber.last().0)?;
+        let is_migrating = migrator.resume(sstables.first())?;
+        migrator.scrubber.opened(&*base, is_migrating)?;
         if let Some(known) = damage.known() {
-            if !persists(&known, &sorted, &settler, &*base) {
+            if !persists(&known, &sstables, &migrator, &*base) {
                 damage.clear()?;
             } else if known.is_fatal {
                 return Err(Error::Recorded(known.why));
             }
         }
-        let marks = match sorted.last() {
-            Some(newest) => newest.about().marks.clone(),
-            None => checkpoint::read_marks(&*base)?,
+        let watermarks = match sstables.last() {
+            Some(newest) => newest.properties().watermarks.clone(),
+            None => checkpoint::read_watermarks(&*base)?,
         };
-        let last = sorted.last().map_or(settler.scrubber.last().0, |newest| newest.about().last);
-        let (wal, recovered) = wal::open(disk, options.wal, options.may_lack_end)?;
-        let is_base_used = settler.scrubber.last().0 > 0 || is_settling;
+        let last = sstables.last().map_or(migrator.scrubber.last().0, |newest| newest.properties().last);
+        let (wal, recovered) = wal::open(disk, options.wal, options.allow_tail_loss)?;
+        let is_base_used = migrator.scrubber.last().0 > 0 || is_migrating;
         let memtable_bytes_max = options.checkpoint.memtable_bytes_max;
-        let tables = Tables::new(base, is_base_used, sorted, marks, memtable_bytes_max, damage.clone());
+        let tables =
+            Tables::new(base, is_base_used, sstables, watermarks, memtable_bytes_max, damage.clone());
         let barrier = wal.clone();
         let flusher = Arc::new(Flusher::new(table_set.clone(), last, Box::new(move || barrier.barrier())));
         let inner = Arc::new(Inner {
             wal,
             tables: tables.clone(),
             flusher: flusher.clone(),
-            settler: settler.clone(),
+            migrator: migrator.clone(),
             damage: damage.clone(),
             scrubbed: Arc::default(),
             snapshots: Arc::default(),
@@ -232,26 +246,25 @@ impl Store {
             recovered: Mutex::new(recovered),
             groups: Mutex::default(),
             purged: Arc::default(),
-            may_lack_end: options.may_lack_end,
+            allow_tail_loss: options.allow_tail_loss,
             key: options.key,
             threads: Mutex::default(),
             waits,
             _lock: lock,
         });
         let weak = Arc::downgrade(&inner);
-        let mut quiet = tidy::Quiet::new(options.checkpoint.every);
-        let tidy = Box::new(move |is_wanted| {
+        let mut idle = gc::IdleDetector::new(options.checkpoint.every);
+        let gc = Box::new(move |is_wanted| {
             if let Some(inner) = weak.upgrade() {
-                inner.shrink_if_quiet(&mut quiet);
-                inner.tidy(is_wanted);
+                inner.shrink_if_idle(&mut idle);
+                inner.gc(is_wanted);
             }
         });
-        let checkpointer =
-            Checkpointer { tables: tables.clone(), flusher, options: options.checkpoint, tidy };
+        let checkpointer = Checkpointer { tables: tables.clone(), flusher, options: options.checkpoint, gc };
         let scrub = Scrub {
             wal: inner.wal.clone(),
             tables: tables.clone(),
-            settler: settler.clone(),
+            migrator: migrator.clone(),
             damage,
             metrics: inner.scrubbed.clone(),
             period: options.scrub_period,
@@ -260,9 +273,9 @@ impl Store {
         let compactor = Compactor {
             tables,
             table_set,
-            settler,
+            migrator,
             options: options.checkpoint,
-            is_settling,
+            is_migrating,
             reclaimed: Instant::now(),
         };
         let checkpointer = checkpointer.start().map_err(Error::io("the checkpointing thread"))?;
@@ -272,7 +285,11 @@ impl Store {
         Ok(Store { inner })
     }
 
-    /// The log and the state machine of one group. Each group is opened once.
+    /// Opens the log and the state machine of a group.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::GroupOpen`] on a second call for the same group, or a damage error if the log and the tables disagree.
     pub fn group(&self, group: u64, machine: Arc<dyn Machine>) -> Result<(LogStore, StateMachine), Error> {
         let inner = &self.inner;
         let mut groups = inner.groups();
@@ -282,11 +299,11 @@ impl Store {
         let mut recovered_groups = inner.recovered();
         let recovered = recovered_groups.remove(&group).unwrap_or_default();
         let log = LogStore::new(group, inner.wal.clone(), recovered, inner.purged.clone(), inner.key)?;
-        let mark = inner.tables.mark(group).unwrap_or_default();
-        // What was applied was committed, so rows may be ahead of a log that lost its end: the library lets the log
-        // begin behind them.
-        let may_be_ahead = if inner.may_lack_end { mark.index() } else { mark.installed };
-        check(group, &log, mark.index(), may_be_ahead)?;
+        let watermark = inner.tables.watermark(group).unwrap_or_default();
+        // Applied entries were committed, so the rows may be ahead of a log that lost its tail. openraft then restarts
+        // the log after them.
+        let may_be_ahead = if inner.allow_tail_loss { watermark.index() } else { watermark.installed };
+        check(group, &log, watermark.index(), may_be_ahead)?;
         groups.insert(group, log.clone());
         let state = StateMachine {
             group,
@@ -295,21 +312,22 @@ impl Store {
             tables: inner.tables.clone(),
             flusher: inner.flusher.clone(),
             metrics: inner.snapshots.clone(),
-            snapshot: Arc::new(AtomicU64::new(mark.index().unwrap_or_default())),
-            mark,
+            snapshot: Arc::new(AtomicU64::new(watermark.index().unwrap_or_default())),
+            watermark,
             running_hash: inner.running_hashes().entry(group).or_default().clone(),
         };
         Ok((log, state))
     }
 
-    /// To be called when all groups have been opened and have applied what the tables lacked: a node that is killed
-    /// again soon, and again, would otherwise have more to apply at each start, and in the end do nothing else.
+    /// Requests a checkpoint. Call it once all groups have replayed their logs: otherwise a node in a crash loop would
+    /// have more to replay at each start, and would eventually do nothing else.
     pub fn opened(&self) {
         self.inner.tables.checkpoint_soon();
     }
 
-    /// The groups of which there is anything in the log or in the tables.
-    pub fn groups_on_disk(&self) -> Vec<u64> {
+    /// The groups that have data in the log or in the tables.
+    #[cfg(test)]
+    pub(crate) fn groups_on_disk(&self) -> Vec<u64> {
         let mut groups: Vec<u64> = self.inner.recovered().keys().copied().collect();
         groups.extend(self.inner.groups().keys());
         groups.extend(self.inner.tables.durable().keys());
@@ -324,14 +342,14 @@ impl Store {
 
     /// The last entry that a group has applied, and its members at that entry.
     pub fn position(&self, group: u64) -> SnapshotMetaOf<Types> {
-        state::meta(&self.inner.tables.mark(group).unwrap_or_default())
+        state::meta(&self.inner.tables.watermark(group).unwrap_or_default())
     }
 
-    /// The term of an entry, and its bytes if a shard proposed it.
+    /// The term of an entry, and its payload unless it is a blank or membership entry.
     ///
     /// # Errors
     ///
-    /// `NotFound` if the log does not have it.
+    /// `NotFound` if the log does not have the entry.
     pub async fn entry(&self, group: u64, index: u64) -> io::Result<(u64, Option<Bytes>)> {
         let mut log = self.inner.groups().get(&group).cloned().ok_or(io::ErrorKind::NotFound)?;
         let entry = log.try_get_log_entries(index..=index).await?.pop().ok_or(io::ErrorKind::NotFound)?;
@@ -342,56 +360,56 @@ impl Store {
         Ok((entry.log_id.leader_id.term, bytes))
     }
 
-    /// What the entries of a group have written, from a span on, for comparison with other members.
+    /// The hashes of a group's writes from span `since` on, for comparison with other members.
     pub fn span_hashes(&self, group: u64, since: u64) -> Vec<SpanHash> {
         self.inner.running_hashes().get(&group).map(|running| running.since(since)).unwrap_or_default()
     }
 
-    /// The greatest vote that a group has saved, and the last entry that it has in its log or in its rows. Neither
-    /// waits for the group, which may hang with the disk.
+    /// The last saved vote of a group, and its last entry in the log or the tables. Does not go through the group's
+    /// Raft task, which may be blocked on the disk.
     pub fn hard_state(&self, group: u64) -> (Option<VoteOf<Types>>, Option<LogIdOf<Types>>) {
         let log = self.inner.groups().get(&group).cloned();
         let (vote, last) = log.map(|log| (log.vote(), log.last())).unwrap_or_default();
-        (vote, last.max(self.inner.tables.mark(group).and_then(|mark| mark.applied)))
+        (vote, last.max(self.inner.tables.watermark(group).and_then(|watermark| watermark.applied)))
     }
 
-    /// Known damage, if there is any. Unless [`trouble`](Self::trouble) says otherwise the store goes on, and serves no
-    /// damaged byte; it should be replaced from a good copy.
+    /// A description of known damage. Unless there is also a [`fault`](Self::fault), the store keeps running and serves
+    /// no damaged data, but it should be replaced from a good copy.
     pub fn damage(&self) -> Option<String> {
         self.inner.damage.known().map(|known| known.why)
     }
 
-    /// Reads all rows now, at full speed, and fails at the first damage. Nothing may be applied meanwhile.
+    /// Verifies all rows without rate limit, and fails at the first damage. No entry may be applied concurrently.
     pub fn verify(&self) -> Result<(), Error> {
-        for table in self.inner.tables.sorted().iter() {
+        for table in self.inner.tables.sstables().iter() {
             (0..table.blocks()).try_for_each(|block| table.block(block).map(drop))?;
         }
-        self.inner.settler.scrubber.begin_again();
-        while self.inner.settler.verify()?.is_some() {}
+        self.inner.migrator.scrubber.restart();
+        while self.inner.migrator.verify()?.is_some() {}
         self.damage().map_or(Ok(()), |why| Err(Error::Recorded(why)))
     }
 
-    /// By group, if the log takes more than it should: its last entry that should go, once it is in a snapshot.
+    /// If the log exceeds its size limit: for each group, the last index that should be snapshotted and purged.
     pub fn log_excess(&self) -> BTreeMap<u64, u64> {
         let Some(kept) = self.inner.wal.oldest_within_bounds() else { return BTreeMap::new() };
         let groups = self.inner.groups();
         groups.iter().filter_map(|(group, log)| Some((*group, log.last_before(kept)?))).collect()
     }
 
-    /// Whether the log has written all that was left with it: a simulated clock may move on.
-    #[cfg(test)]
-    pub(crate) fn rests(&self) -> bool {
-        self.inner.wal.rests()
+    /// Whether the log writer has nothing left to write, so that a simulated clock may advance.
+    #[cfg(any(test, feature = "testing"))]
+    pub fn is_idle(&self) -> bool {
+        self.inner.wal.is_idle()
     }
 
-    /// A file to receive a snapshot into, if the disk has space for one of this size.
+    /// Starts receiving a snapshot. Fails with `StorageFull` if the disk lacks the space for `expected_bytes`.
     pub fn receive_snapshot(&self, expected_bytes: u64) -> io::Result<SnapshotWriter> {
         SnapshotWriter::new(self.inner.flusher.table_set.clone(), expected_bytes)
     }
 
     pub fn metrics(&self) -> StoreMetrics {
         let (wal, made) = (self.inner.wal.metrics(), self.inner.tables.checkpoint_metrics());
-        let (read, sorted) = (WalMetrics::read, self.inner.tables.sorted());
+        let (read, sstables) = (WalMetrics::read, self.inner.tables.sstables());
         StoreMetrics {
             log_records: read(&wal.records),
             log_batches: read(&wal.batches),
@@ -404,10 +422,10 @@ impl Store {
             checkpoints_failed: read(&made.failed),
             checkpoint_rows: read(&made.rows),
             checkpoint_bytes: read(&made.bytes),
-            sorted_tables: sorted.len() as u64,
-            sorted_bytes: sorted.iter().map(|table| table.bytes()).sum(),
-            merged_bytes: read(&made.merged_bytes),
-            settled_rows: read(&made.settled_rows),
+            sstables: sstables.len() as u64,
+            sstable_bytes: sstables.iter().map(|table| table.bytes()).sum(),
+            compacted_bytes: read(&made.compacted_bytes),
+            migrated_rows: read(&made.migrated_rows),
             scrubbed_bytes: read(&self.inner.scrubbed.bytes),
             scrub_passes: read(&self.inner.scrubbed.passes),
             scrub_ended: read(&self.inner.scrubbed.ended),
@@ -417,52 +435,52 @@ impl Store {
         }
     }
 
-    /// Waits until everything is durable that was appended to the log before.
+    /// Blocks until all earlier appends are durable.
     pub fn sync_log(&self) -> Result<(), Error> {
         self.inner.wal.barrier()
     }
 
-    /// Why the store can't go on as it should, if it can't.
-    pub fn trouble(&self) -> Option<Trouble> {
-        self.inner.wal.trouble().or_else(|| self.inner.tables.trouble())
+    /// The fault that currently keeps the store from accepting writes, if any.
+    pub fn fault(&self) -> Option<StoreFault> {
+        self.inner.wal.fault().or_else(|| self.inner.tables.fault())
     }
 
-    /// What the store waits for the disk to do.
+    /// The in-flight disk operations.
     pub fn waits(&self) -> Waits {
         self.inner.waits.clone()
     }
 
-    /// From now on a full disk is not waited for: what needs room on it fails, so that everybody who waits
-    /// for the log can end.
-    pub fn lose_timeout(&self) {
-        self.inner.wal.lose_timeout();
+    /// Makes writes fail instead of waiting when the disk is full, so that tasks blocked on the log can exit.
+    pub fn stop_waiting_for_space(&self) {
+        self.inner.wal.stop_waiting_for_space();
     }
 
-    /// Makes everything durable and stops the threads. Groups must have been shut down before. A store that
-    /// is only dropped loses nothing either, but has to apply more of its log when it is opened again.
+    /// Takes a final checkpoint and stops the threads. All groups must be shut down first. Dropping the store without
+    /// closing it loses nothing, but the next start replays more of the log.
     pub fn close(&self) -> Result<(), Error> {
-        self.inner.wal.lose_timeout();
+        self.inner.wal.stop_waiting_for_space();
         let checkpointed = self.inner.tables.last_checkpoint();
         let stopped = self.inner.stop();
         checkpointed.and(stopped)
     }
 }
 
-/// The threads end first, and with them the last who might write; then the lock goes.
+/// Joins the threads before the lock is released, so that nothing is written without it.
 impl Drop for Store {
     fn drop(&mut self) {
         if let Err(error) = self.inner.stop() {
-            tracing::warn!(%error, "the store was left in trouble");
+            tracing::warn!(%error, "the store did not shut down cleanly");
         }
     }
 }
 
-/// Log and tables of a group must fit together. The log may hold less than the tables only where a snapshot
-/// was installed; the tables may hold less than the log, but nothing that was purged.
+/// Checks that a group's log and tables are consistent. The log may end before the applied index only after an
+/// installed snapshot, and the tables must cover every purged entry.
 fn check(group: u64, log: &LogStore, applied: Option<u64>, installed: Option<u64>) -> Result<(), Error> {
     let (purged, last) = log.extent();
     if purged > applied {
-        let what = format!("those of group {group} end at {applied:?}, its log begins at {purged:?}");
+        let what =
+            format!("group {group} is applied up to {applied:?}, but its log is purged up to {purged:?}");
         return Err(Error::RowsLost(what));
     }
     let reached = last.max(installed);
@@ -472,13 +490,13 @@ fn check(group: u64, log: &LogStore, applied: Option<u64>, installed: Option<u64
     Ok(())
 }
 
-/// Whether recorded damage is still there. Opening the log verifies all of it, so a segment needs no check here.
-fn persists(known: &Damage, sorted: &[Arc<SsTable>], settler: &Settler, base: &dyn OrderedTable) -> bool {
+/// Whether recorded damage still exists. Segments need no check here, because opening the log verifies all of them.
+fn persists(known: &Damage, sstables: &[Arc<SsTable>], migrator: &Migrator, base: &dyn OrderedTable) -> bool {
     match known.file.as_str() {
         "" => true,
-        damage::SLED => settler.scrubber.verify_all(base).is_err(),
+        damage::SLED => migrator.scrubber.verify_all(base).is_err(),
         file => {
-            let table = sorted.iter().find(|table| table.name() == file);
+            let table = sstables.iter().find(|table| table.name() == file);
             table.is_some_and(|table| (0..table.blocks()).any(|block| table.block(block).is_err()))
         }
     }
@@ -516,12 +534,12 @@ impl Inner {
     }
 
     fn stop(&self) -> Result<(), Error> {
-        self.wal.lose_timeout();
+        self.wal.stop_waiting_for_space();
         self.tables.close();
         let threads = std::mem::take(&mut *self.threads());
         let ended: Vec<_> = threads.into_iter().map(JoinHandle::join).collect();
         if ended.iter().any(Result::is_err) {
-            return Err(Error::ThreadDied("checkpointing, compaction or scrub"));
+            return Err(Error::ThreadPanicked("checkpointing, compaction or scrub"));
         }
         self.wal.close()
     }

@@ -1,13 +1,13 @@
-//! Tests of the store as a whole: as openraft uses it, and as disks treat it.
+//! Tests of the whole store: through openraft's interfaces, and under disk faults.
 
 mod cluster;
 mod damage;
 pub(crate) mod golden;
 mod log;
+mod lsm;
 mod power_cut;
 mod scrub;
 mod snapshots;
 mod suite;
 mod support;
-mod tables;
 mod watched;

@@ -1,14 +1,14 @@
-//! The types that openraft is used with, fixed once.
+//! The type configuration for openraft, and the interface to the application's state machine.
 
 use std::{any::Any, fmt, sync::Arc};
 
 use bytes::Bytes;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use crate::table::{Batch, KeyRange};
+use crate::lsm::{Batch, KeyRange};
 
 openraft::declare_raft_types!(
-    /// What every group of a node has in common.
+    /// The openraft type configuration of all groups.
     #[derive(Serialize, Deserialize)]
     pub Types:
         D = Payload,
@@ -18,12 +18,12 @@ openraft::declare_raft_types!(
         LeaderId = openraft::impls::leader_id_adv::LeaderId<u64, u64>,
 );
 
-/// What an entry carries.
+/// The application data of a log entry.
 #[derive(Clone, Default)]
 pub struct Payload {
     pub bytes: Bytes,
-    /// What the proposer has computed already. It stays with the entry for as long as the entry is in
-    /// memory, is never written, and may be missing at any time.
+    /// A value that the proposer has already computed, to save work in the apply. It is never stored, and may be absent
+    /// at any time.
     pub prepared: Option<Arc<dyn Any + Send + Sync>>,
 }
 
@@ -66,7 +66,7 @@ impl<'de> Deserialize<'de> for Payload {
     }
 }
 
-/// How a member of a group is reached.
+/// The addresses of a group member.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Member {
     pub peer_address: String,
@@ -79,19 +79,21 @@ impl fmt::Display for Member {
     }
 }
 
-/// What committed entries mean. Called for one group at a time, in log order.
+/// The application's state machine. Within a group, calls are sequential and in log order.
 pub trait Machine: Send + Sync + 'static {
-    /// Folds one entry into rows. The rows and the fact that the entry is applied become visible, and
-    /// later durable, together. An entry that cannot be applied is a bug: panic, and the group applies
-    /// nothing more. It is seen to have stopped when its next entry is to be applied.
+    /// Applies one committed entry and returns the reply. The writes to `batch` and the new applied index become
+    /// visible together, and later durable together.
+    ///
+    /// An entry that cannot be applied is a bug: panic, and the group applies nothing more. Raft notices that when the
+    /// next entry is to be applied.
     fn apply(&self, group: u64, index: u64, term: u64, payload: &Payload, batch: &mut Batch) -> Bytes;
 
-    /// The keys that belong to a group: what a snapshot of it contains.
+    /// The key ranges of a group, which define the content of its snapshots.
     fn ranges(&self, group: u64) -> Vec<KeyRange>;
 
-    /// An entry's rows are visible to everybody.
+    /// Called after the rows of an entry have become visible.
     fn applied(&self, _group: u64, _index: u64) {}
 
-    /// The rows of a group were replaced by a snapshot's.
+    /// Called after a snapshot has replaced the rows of a group.
     fn restored(&self, _group: u64) {}
 }

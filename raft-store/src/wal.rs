@@ -1,18 +1,23 @@
-//! The log of all groups: one sequence of segments, one writer, one sync for everybody who waits.
+//! The write-ahead log that all groups share: a sequence of preallocated segments, written with group commit.
 //!
-//! Whoever appends leaves records with the writer and goes on. The writer takes all that has come in,
-//! writes it once, syncs once, and then tells everyone in order. While the disk syncs, the next batch
-//! gathers: the slower the disk, the larger the batches. Votes, truncations and purges take the same way,
-//! so what is on disk is always a prefix of what was asked for.
+//! An append queues its records and returns. A single writer thread takes everything in the queue, writes it at once,
+//! syncs once, and then runs the callbacks in order. The next batch accumulates during the sync, so a slower disk gets
+//! larger batches.
 //!
-//! After a failed write or sync nobody can say what the disk holds, so the log is closed for ever and
-//! every further append fails. The process ends and starts again from what is there.
+//! # Invariants
+//!
+//! - A callback reports success only after the sync.
+//! - Votes, truncations and purges go through the same queue as entries, so the log on disk is always a prefix of the
+//!   submitted records.
+//! - Every segment starts with the metadata of all groups, so older segments can be deleted.
+//! - After a failed write or sync the content of the disk is unknown. The log then rejects all further appends, and the
+//!   process has to restart and recover.
 
 mod open;
+mod prealloc;
 mod queue;
 pub(crate) mod record;
 pub(crate) mod segment;
-mod spare;
 mod writer;
 
 use std::{
@@ -27,31 +32,32 @@ use std::{
 pub(crate) use open::open;
 pub(crate) use queue::Batch;
 use queue::Rejection;
-pub(crate) use segment::Place;
+pub(crate) use segment::Location;
 use segment::Segment;
-use writer::Standing;
+use writer::GroupMeta;
 
-use crate::{Error, Trouble, disk::Disk};
+use crate::{Error, StoreFault, disk::Disk};
 
-/// Of the first segment, since a node starts often, and of the one in which a quiet log goes on.
+/// The size of the first segment, which keeps a first start fast, and of the segment in which an idle log continues.
 pub(crate) const SMALL_SEGMENT_BYTES: u64 = 4 << 20;
 
 /// Bytes of a segment that are verified at once, unless a record is larger.
 const VERIFY_BYTES: u64 = 1 << 20;
 
-/// How the log is cut and gathered.
+/// The size limits of the log.
 #[derive(Clone, Copy, Debug)]
 pub struct WalOptions {
-    /// A segment is preallocated with so many bytes; a larger batch makes a larger segment.
+    /// The preallocated size of a segment, in bytes. A segment is extended if a single batch needs more.
     pub segment_bytes: u64,
-    /// When so much waits to be written, who appends waits too.
+    /// Appends wait while this many bytes are queued.
     pub batch_bytes_max: usize,
-    /// Bytes of recent entries that each group keeps in memory besides those that are not durable yet.
+    /// Bytes of recent entries that each group caches. Entries that are not yet durable are always kept.
     pub cached_bytes_max: usize,
-    /// Segments beyond so many bytes, with the one that is made ahead, are too many: their entries should be purged.
+    /// The target size of the log in bytes, including the preallocated segment. Entries in older segments should be
+    /// purged.
     pub log_bytes_max: u64,
-    /// Segments that are kept in any case. With more than this, and four times more than what is needed
-    /// of them, the needed entries of the oldest are copied forward so that it can go.
+    /// Live entries are copied forward only if there are more segments than this, and the log is over four times their
+    /// size.
     pub segments_min: usize,
 }
 
@@ -67,7 +73,7 @@ impl Default for WalOptions {
     }
 }
 
-/// What the log has done so far.
+/// Counters since the log was opened.
 #[derive(Debug, Default)]
 pub(crate) struct WalMetrics {
     pub(crate) records: AtomicU64,
@@ -84,22 +90,22 @@ pub(crate) struct Extent {
     pub(crate) bytes: u64,
 }
 
-/// What is found of a group when the log is opened.
+/// The recovered state of a group.
 #[derive(Debug, Default)]
 pub(crate) struct Recovered {
-    pub(crate) standing: Standing,
-    /// By index: where the entry is.
-    pub(crate) entries: BTreeMap<u64, Place>,
+    pub(crate) meta: GroupMeta,
+    /// The location of each entry, by log index.
+    pub(crate) entries: BTreeMap<u64, Location>,
 }
 
 impl Recovered {
     /// The index at which the entries begin.
     pub(crate) fn first(&self) -> u64 {
-        self.standing.purged.as_ref().map_or(0, |(index, _)| index + 1)
+        self.meta.purged.as_ref().map_or(0, |(index, _)| index + 1)
     }
 }
 
-/// A cheap handle to the log.
+/// A handle to the log. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Wal {
     shared: Arc<Shared>,
@@ -110,12 +116,12 @@ struct Shared {
     segments: Mutex<BTreeMap<u64, Arc<Segment>>>,
     metrics: WalMetrics,
     queue: queue::Queue,
-    spares: Arc<spare::Spares>,
+    preallocator: Arc<prealloc::Preallocator>,
     options: WalOptions,
     threads: Mutex<Vec<JoinHandle<()>>>,
-    /// The log goes on in this segment, made small, and those before it are too many.
+    /// The small segment in which an idle log continues. All earlier segments count as excess.
     shrunk_to: AtomicU64,
-    /// The segment that is written to, and the offset at which its durable records end.
+    /// The active segment, and the end offset of its durable records.
     durable_end: Mutex<(u64, u64)>,
 }
 
@@ -123,7 +129,7 @@ impl Shared {
     fn new(
         disk: Arc<dyn Disk>,
         segments: BTreeMap<u64, Arc<Segment>>,
-        spares: Arc<spare::Spares>,
+        preallocator: Arc<prealloc::Preallocator>,
         options: WalOptions,
     ) -> Shared {
         Shared {
@@ -131,7 +137,7 @@ impl Shared {
             segments: Mutex::new(segments),
             metrics: WalMetrics::default(),
             queue: queue::Queue::new(options.batch_bytes_max),
-            spares,
+            preallocator,
             options,
             threads: Mutex::default(),
             shrunk_to: AtomicU64::new(0),
@@ -161,54 +167,58 @@ impl Wal {
         &self.shared.options
     }
 
-    #[cfg(test)]
-    pub(crate) fn rests(&self) -> bool {
-        self.shared.queue.rests()
+    #[cfg(any(test, feature = "testing"))]
+    pub(crate) fn is_idle(&self) -> bool {
+        self.shared.queue.is_idle()
     }
 
-    /// Waits while more waits to be written than should.
-    pub(crate) async fn room(&self) {
-        self.shared.queue.room().await;
+    /// Backpressure: waits while the queue is full.
+    pub(crate) async fn wait_for_capacity(&self) {
+        self.shared.queue.wait_for_capacity().await;
     }
 
-    /// Opens the queue for records that stay together.
+    /// Starts a batch of records that are queued contiguously.
     pub(crate) fn batch(&self) -> Batch<'_> {
         self.shared.queue.open()
     }
 
-    /// Waits until everything is durable that was left with the writer before.
+    /// Blocks until all previously queued records are durable.
     pub(crate) fn barrier(&self) -> Result<(), Error> {
         let (sender, durable) = std::sync::mpsc::sync_channel(1);
-        let told = move |outcome: std::io::Result<Place>| {
+        let callback = move |outcome: std::io::Result<Location>| {
             let _ = sender.send(outcome.map(|_| ()));
         };
-        self.shared.queue.open().submit(Some(Box::new(told)));
+        self.shared.queue.open().submit(Some(Box::new(callback)));
         let closed = || Err(std::io::Error::other("the log is closed"));
         durable.recv().unwrap_or_else(|_| closed()).map_err(Error::io(segment::DIR))
     }
 
-    /// Why the log takes nothing more, or why it can't grow at the moment.
-    pub(crate) fn trouble(&self) -> Option<Trouble> {
+    /// The fault that has closed the log, or that currently keeps it from growing.
+    pub(crate) fn fault(&self) -> Option<StoreFault> {
         if let Some(Rejection { why, kind }) = self.shared.queue.rejects() {
             let is_full = kind == std::io::ErrorKind::StorageFull;
-            return Some(Trouble { why, is_full, may_pass: false });
+            return Some(StoreFault { why, is_full, is_transient: false });
         }
-        if let Some(why) = self.shared.spares.died() {
-            return Some(Trouble { why, is_full: false, may_pass: false });
+        if let Some(why) = self.shared.preallocator.panicked() {
+            return Some(StoreFault { why, is_full: false, is_transient: false });
         }
-        self.shared.spares.short().map(|why| Trouble { why, is_full: true, may_pass: true })
+        self.shared.preallocator.out_of_space().map(|why| StoreFault {
+            why,
+            is_full: true,
+            is_transient: true,
+        })
     }
 
-    /// From now on a full disk is not waited for: what needs room fails.
-    pub(crate) fn lose_timeout(&self) {
-        self.shared.spares.lose_timeout();
+    /// Makes writes fail instead of waiting when the disk is full.
+    pub(crate) fn stop_waiting_for_space(&self) {
+        self.shared.preallocator.stop_waiting_for_space();
     }
 
-    /// The bytes of records from one place on, as far as they follow each other in one segment.
-    pub(crate) fn read(&self, from: &Place, bytes: usize) -> Result<Vec<u8>, Error> {
+    /// Reads up to `bytes` bytes of one segment, starting at a location.
+    pub(crate) fn read(&self, from: &Location, bytes: usize) -> Result<Vec<u8>, Error> {
         let path = || segment::path(from.segment);
         let segment = self.shared.segments().get(&from.segment).cloned();
-        let gone = || self.damaged(from, "the segment of an entry is gone");
+        let gone = || self.damaged(from, "the segment of an entry is missing");
         let mut content = vec![0; bytes];
         let read = segment.ok_or_else(gone)?.file.read_at(from.offset, &mut content);
         content.truncate(read.map_err(Error::io(path()))?);
@@ -219,8 +229,8 @@ impl Wal {
         self.shared.segments().keys().copied().collect()
     }
 
-    /// Verifies a piece of a segment, and returns the offset of the next piece. `None` at the end, or if the segment is
-    /// gone. The first piece begins at 0.
+    /// Verifies a chunk of a segment, starting with offset 0. Returns the offset of the next chunk, or `None` at the
+    /// end or if the segment was deleted.
     pub(crate) fn verify(&self, number: u64, offset: u64) -> Result<Option<u64>, Error> {
         let (current, durable) = *self.shared.durable_end();
         let segment = self.shared.segments().get(&number).cloned();
@@ -233,17 +243,13 @@ impl Wal {
             content.truncate(read);
             Ok::<_, Error>(content)
         };
-        let bad = |what| self.damaged(&Place { segment: number, offset, bytes: 0 }, what);
+        let bad = |what| self.damaged(&Location { segment: number, offset, bytes: 0 }, what);
         if offset >= end {
             return Ok(None);
         }
         if offset == 0 {
             let is_good = segment::is_header(&read(0, segment::HEADER_BYTES)?, number);
-            return if is_good {
-                Ok(Some(segment::HEADER_BYTES))
-            } else {
-                Err(bad("the header has changed"))
-            };
+            return if is_good { Ok(Some(segment::HEADER_BYTES)) } else { Err(bad("the header is corrupt")) };
         }
         let first = record::claimed_size(&read(offset, record::HEADER_BYTES as u64)?).unwrap_or_default();
         let content = read(offset, VERIFY_BYTES.max(first.min(record::RECORD_BYTES_MAX) as u64))?;
@@ -257,18 +263,18 @@ impl Wal {
         // Only zeros may follow the last record of a finished segment.
         for from in (offset..end).step_by(VERIFY_BYTES as usize) {
             if number == current || read(from, VERIFY_BYTES)?.iter().any(|byte| *byte != 0) {
-                return Err(bad("a record has changed"));
+                return Err(bad("a record is corrupt"));
             }
         }
         Ok(None)
     }
 
-    pub(crate) fn damaged(&self, place: &Place, what: &str) -> Error {
-        let segment = segment::path(place.segment);
-        Error::Corrupt { segment, offset: place.offset, what: what.to_owned() }
+    pub(crate) fn damaged(&self, location: &Location, what: &str) -> Error {
+        let segment = segment::path(location.segment);
+        Error::Corrupt { segment, offset: location.offset, what: what.to_owned() }
     }
 
-    /// What there is of the log.
+    /// The current segments.
     pub(crate) fn extent(&self) -> Extent {
         let segments = self.shared.segments();
         Extent {
@@ -278,7 +284,7 @@ impl Wal {
         }
     }
 
-    /// The first segment that the log may keep, if it has too many.
+    /// If the log exceeds its target size: the oldest segment that it may keep.
     pub(crate) fn oldest_within_bounds(&self) -> Option<u64> {
         let options = self.options();
         let segments = self.shared.segments();
@@ -288,20 +294,21 @@ impl Wal {
             left = left.saturating_sub(segment.bytes);
             fits
         });
-        // The one that is written to stays in any case.
+        // The active segment is always kept.
         let shrunk_to = self.shared.shrunk_to.load(Ordering::Acquire);
         let kept = kept.filter(|segment| segment.number >= shrunk_to).count().max(1);
         segments.keys().nth(segments.len().checked_sub(kept).filter(|excess| *excess > 0)?).copied()
     }
 
-    /// Goes on in a small segment, so that all others can go. False until that one is made: the writer must not wait.
+    /// Switches to a small segment so that all others can be deleted. Returns false until that segment is preallocated,
+    /// because the writer must not wait for it.
     pub(crate) fn shrink(&self) -> bool {
-        let Some(next) = self.shared.spares.want_small() else { return false };
+        let Some(next) = self.shared.preallocator.request_small() else { return false };
         self.shared.shrunk_to.store(next, Ordering::Release);
         self.barrier().is_ok()
     }
 
-    /// Removes the segments before `needed`, but never the one that is written to.
+    /// Deletes the segments before `needed`, except the active one.
     pub(crate) fn drop_before(&self, needed: u64) -> Result<usize, Error> {
         let mut dropped = 0;
         loop {
@@ -318,27 +325,27 @@ impl Wal {
                     _ => return Ok(dropped),
                 }
             };
-            // One after the other: a gap between segments would look like damage.
+            // Sync each deletion: a gap between segments would look like damage.
             let removed = self.shared.disk.remove(&oldest);
             removed.and_then(|()| self.shared.disk.sync_dir(segment::DIR)).map_err(Error::io(oldest))?;
             dropped += 1;
         }
     }
 
-    /// Waits until everything that was left with the writer is written, then ends its threads.
+    /// Writes all queued records and joins the threads.
     pub(crate) fn close(&self) -> Result<(), Error> {
         if self.shared.queue.is_closing() {
             return Ok(());
         }
-        // Nobody knows when there will be room again.
-        self.lose_timeout();
+        // A full disk must not block the shutdown.
+        self.stop_waiting_for_space();
         let written = self.barrier();
         self.shared.queue.close();
-        self.shared.spares.close();
+        self.shared.preallocator.close();
         let threads = std::mem::take(&mut *self.shared.threads());
         for thread in threads {
             if thread.join().is_err() {
-                return Err(Error::ThreadDied("log's"));
+                return Err(Error::ThreadPanicked("log"));
             }
         }
         written

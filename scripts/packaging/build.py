@@ -1,8 +1,10 @@
 #!/usr/bin/env python3
 """Packs a built `everlog` as a Debian package, a wheel and an npm package.
 
-Needs Python 3.11, binutils and dpkg-deb. The packages ask for the processor and the glibc that the binary
-asks for, so build it on the oldest system that it shall run on.
+Needs Python 3.11, binutils and dpkg-deb. The packages require the architecture and the glibc version that the
+binary requires, so build it on the oldest system that it must run on:
+
+    cargo build --profile dist --package everlog-node --features full
 """
 
 import argparse
@@ -30,7 +32,7 @@ SUMMARY = "Server for durable workflows that speaks the API of Temporal"
 BINARY_MAX_BYTES = 40_000_000
 # ELF's number of a processor, and its names for Debian, Python and npm.
 PROCESSORS = {62: ("amd64", "x86_64", "x64"), 183: ("arm64", "aarch64", "arm64")}
-# What manylinux allows and `Depends` covers.
+# The libraries that manylinux allows and `Depends` covers.
 LIBRARIES = re.compile(r"(lib(c|m|dl|rt|pthread|gcc_s)|ld-linux-.+)\.so\.\d")
 
 
@@ -54,16 +56,18 @@ def strip(source, path):
         sys.exit(f"the stripped binary has {len(data):,} bytes; the limit is {BINARY_MAX_BYTES:,}")
     if run(path, "--version").split()[:2] != ["everlog", VERSION]:
         sys.exit(f"{source} is not everlog {VERSION}")
+    if b"built without the Cargo feature" in data:
+        sys.exit(f"{source} lacks optional features; build it with `--features full`")
     headers = run("objdump", "--private-headers", path)
     for library in re.findall(r"NEEDED\s+(\S+)", headers):
         if not LIBRARIES.fullmatch(library):
-            sys.exit(f"the binary needs {library}, which the packages do not ask for")
+            sys.exit(f"the binary needs {library}, which the packages do not depend on")
     glibc_minor = max(map(int, re.findall(r"GLIBC_2\.(\d+)", headers)))
     return Binary(path, glibc_minor, *PROCESSORS[int.from_bytes(data[18:20], "little")])
 
 
 def fill(tree, files):
-    """Writes texts and copies of files below `tree`. Programs stay programs."""
+    """Writes texts and copies of files below `tree`. The executable bit is kept."""
     for name, source in files.items():
         path = tree / name
         path.parent.mkdir(parents=True, exist_ok=True)

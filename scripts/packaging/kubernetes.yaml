@@ -1,15 +1,15 @@
-# Three nodes. Name your image below, apply the file, and form the cluster once:
+# Three nodes. Name your image below, apply the file, and bootstrap the cluster once:
 #
 #     kubectl exec everlog-0 -- everlog cluster init
 #
-# No pod does that by itself: it cannot tell the first day from the day when all volumes are lost.
+# No pod does that automatically: it cannot distinguish a new cluster from one that has lost all its volumes.
 apiVersion: v1
 kind: ConfigMap
 metadata:
   name: everlog
 data:
   # Do not add pods here when you scale.
-  founders: |
+  initial-peers: |
     [
         { id = 1, peer = "everlog-0.everlog-peers:7333", api = "everlog-0.everlog-peers:7233" },
         { id = 2, peer = "everlog-1.everlog-peers:7333", api = "everlog-1.everlog-peers:7233" },
@@ -23,13 +23,13 @@ data:
     peer.listen = "0.0.0.0:7333"
     metrics.listen = "0.0.0.0:7433"
     log.format = "json"
-  # With an empty volume, a founder recovers under its number, and a later pod replaces the dead node of its name.
+  # With an empty volume, an initial member recovers under its id, and a later pod replaces the dead node of its name.
   start: |
     set -eu
     server="everlog server --config /etc/everlog/everlog.toml --name $POD"
     ordinal=${POD##*-}
     if [ "$ordinal" -lt 3 ]; then
-        exec $server --node-id $((ordinal + 1)) --set "peers=$(cat /etc/everlog/founders)"
+        exec $server --node-id $((ordinal + 1)) --set "peers=$(cat /etc/everlog/initial-peers)"
     fi
     exec $server --join everlog-0.everlog-peers:7333,everlog-1.everlog-peers:7333,everlog-2.everlog-peers:7333 \
         --set "peer.advertise=$POD.everlog-peers:7333" --set "api.advertise=$POD.everlog-peers:7233"
@@ -41,7 +41,7 @@ metadata:
 spec:
   replicas: 3
   serviceName: everlog-peers
-  # No pod gets ready alone.
+  # A pod is not ready without a quorum.
   podManagementPolicy: Parallel
   minReadySeconds: 10
   selector:
@@ -158,7 +158,7 @@ spec:
     matchLabels: { app: everlog }
   policyTypes: [Ingress]
   ingress:
-    # Whoever reaches the peer port is a node and an operator.
+    # Without TLS, any caller of the peer port has the rights of a node and an operator.
     - ports: [{ port: 7333 }]
       from:
         - podSelector:

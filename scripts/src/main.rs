@@ -1,11 +1,10 @@
-//! `cargo x`: every chore of the project, so that a newcomer and a build machine type the same words.
+//! `cargo x`: the development tasks that plain Cargo does not cover (the xtask pattern). Developers and CI run the same
+//! commands.
 //!
-//! A chore is a function from its arguments to a [`Tally`]: how many tests passed and how many failed.
-//! `cargo x ci` runs all that a change must pass, one after the other, and ends with one line that
-//! counts every test that ran. A part that ran nothing counts as a failure, because a silent part is
-//! how a test suite rots.
+//! A task is a function from its arguments to a [`Tally`]. The last line of output is always
+//! `N passed, N failed, N skipped`, and the exit code is non-zero if anything failed.
 
-// Nothing is reachable from outside a program, so here the lint says nothing.
+// A binary exports nothing, so this lint has nothing to report.
 #![allow(unreachable_pub)]
 
 use std::{env, process::ExitCode};
@@ -24,91 +23,54 @@ mod tasks;
 mod tools;
 mod workspace;
 
-/// One word after `cargo x`.
-struct Task {
-    name: &'static str,
-    about: &'static str,
-    run: fn(&Workspace, &[String]) -> Result<Tally>,
-}
+type Run = fn(&Workspace, &[String]) -> Result<Tally>;
 
-const CHORES: &[Task] = &[
-    Task { name: "test", about: "the tests that need nothing but Rust", run: tasks::test::run },
-    Task { name: "ci", about: "everything a change must pass [--full]", run: tasks::test::run_all },
-    Task { name: "fmt", about: "format the sources (--check: only say what differs)", run: tasks::fmt::run },
-    Task {
-        name: "lint",
-        about: "formatting, clippy and cargo doc, warnings rejected",
-        run: tasks::lint::run,
-    },
-    Task {
-        name: "tidy",
-        about: "what no compiler checks: banned words, long files, layers",
-        run: tasks::tidy::run,
-    },
-    Task { name: "purity", about: "the engine performs no effect", run: tasks::purity::run },
-    Task { name: "deny", about: "licences, sources and known faults of dependencies", run: tasks::deny::run },
-    Task { name: "unit", about: "unit and scenario tests of all crates", run: tasks::unit::run },
-    Task { name: "power-cut", about: "the log survives a loss of power", run: tasks::power_cut::run },
-    Task { name: "sim", about: "seeded simulation [--seeds N] [--seed S]", run: tasks::sim::run },
-    Task { name: "planted", about: "each planted bug is caught", run: tasks::mutant::run },
-    Task {
-        name: "cluster",
-        about: "three processes, killed and stopped [TEST ...]",
-        run: tasks::cluster::run,
-    },
-    Task { name: "chaos", about: "all features while leaders die [--seconds N]", run: tasks::chaos::run },
-    Task {
-        name: "fuzz",
-        about: "extreme requests, and three nodes [--seconds N] [--seed S]",
-        run: tasks::fuzz::run,
-    },
-    Task { name: "client", about: "the Rust client against three nodes [TEST ...]", run: tasks::client::run },
-    Task {
-        name: "conformance",
-        about: "the official SDK, the CLI and Temporal",
-        run: tasks::conformance::run,
-    },
-    Task {
-        name: "upgrade",
-        about: "a rolling upgrade to a second binary, and back",
-        run: tasks::upgrade::run,
-    },
-    Task { name: "ui", about: "the Web UI with a browser [--only CASE]", run: tasks::ui::run },
-    Task {
-        name: "bench-wal",
-        about: "the log beside a bare loop [DIRECTORY] [SECONDS]",
-        run: tasks::bench_wal::run,
-    },
-    Task { name: "bench", about: "speed, beside the peers (--help)", run: tasks::bench::run },
+/// The name, summary and function of each subcommand.
+const TASKS: &[(&str, &str, Run)] = &[
+    ("ci", "everything a change must pass [--full]", tasks::ci::run),
+    ("fmt", "format the sources [--check]", tasks::fmt::run),
+    ("lint", "rustfmt, clippy, rustdoc and actionlint, with warnings as errors", tasks::lint::run),
+    ("tidy", "repository rules: vocabulary, file sizes, dependency layers", tasks::tidy::run),
+    ("purity", "the engine has no side effects", tasks::purity::run),
+    ("features", "all Cargo commands share one build of each dependency", tasks::features::run),
+    ("deny", "licences, sources and advisories of dependencies", tasks::deny::run),
+    ("power-cut", "power-loss tests on real files [CUTS [SEED]]", tasks::power_cut::run),
+    ("sim", "deterministic simulation [--release] [--seeds N] [--seed S]", tasks::sim::run),
+    ("mutants", "every injected bug is caught [NAME ...]", tasks::mutants::run),
+    ("cluster", "process tests: crashes, partitions, disk faults [TEST ...]", tasks::cluster::run),
+    ("chaos", "a mixed workload while leaders are killed [--seconds N]", tasks::chaos::run),
+    ("fuzz", "fuzz the API of three nodes [--seconds N] [--seed S]", tasks::fuzz::run),
+    ("fuzz-readers", "coverage-guided fuzzing of parsers [SECONDS [TARGET ...]]", tasks::fuzz_readers::run),
+    ("client", "the tests of the Rust client against three nodes [TEST ...]", tasks::client::run),
+    ("conformance", "the official SDKs and CLI, and comparison with Temporal", tasks::conformance::run),
+    ("upgrade", "a rolling upgrade and a rollback", tasks::upgrade::run),
+    ("ui", "the Web UI in a browser [--only CASE]", tasks::ui::run),
+    ("bench-wal", "the log against a bare fdatasync loop [DIRECTORY] [SECONDS]", tasks::bench_wal::run),
+    ("bench", "end-to-end benchmarks against Temporal and Restate [--help]", tasks::bench::run),
 ];
 
 fn main() -> ExitCode {
     let mut arguments = env::args().skip(1);
-    let Some(tasks) = arguments.next().and_then(|word| CHORES.iter().find(|tasks| tasks.name == word)) else {
+    let Some((name, _, run)) = arguments.next().and_then(|word| TASKS.iter().find(|task| task.0 == word))
+    else {
         usage();
         return ExitCode::from(2);
     };
     let arguments: Vec<String> = arguments.collect();
-    match Workspace::find().and_then(|workspace| (tasks.run)(&workspace, &arguments)) {
-        Ok(tally) => {
-            for failure in &tally.failures {
-                println!("{FAILED}{failure}");
-            }
-            println!("{tally}");
-            if tally.failed() == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
-        }
-        Err(error) => {
-            eprintln!("cargo x {}: {error:#}", tasks.name);
-            println!("{}", Tally::failure(format!("{}: {error:#}", tasks.name)));
-            ExitCode::FAILURE
-        }
+    let tally = Workspace::find()
+        .and_then(|workspace| run(&workspace, &arguments))
+        .unwrap_or_else(|error| Tally::failure(format!("{name}: {error:#}")));
+    for failure in &tally.failures {
+        println!("{FAILED}{failure}");
     }
+    println!("{tally}");
+    if tally.failed() == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
 fn usage() {
-    eprintln!("usage: cargo x CHORE [ARGUMENT ...]\n");
-    for tasks in CHORES {
-        eprintln!("  {:12} {}", tasks.name, tasks.about);
+    eprintln!("usage: cargo x TASK [ARGUMENT ...]\n");
+    for (name, summary, _) in TASKS {
+        eprintln!("  {name:13} {summary}");
     }
 }
 
@@ -117,15 +79,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_guide_lists_every_chore() {
+    fn the_contributing_guide_lists_every_task() {
         let document =
-            Workspace::find().and_then(|workspace| workspace.read("CONTRIBUTING.md")).expect("it is there");
-        let (_, rest) = document.split_once("| chore | what it does |").expect("it has the table");
+            Workspace::find().and_then(|workspace| workspace.read("CONTRIBUTING.md")).expect("it exists");
+        let (_, rest) = document.split_once("| task | what it does |").expect("it has the table");
         let rows = rest.trim_start().lines().skip(1).take_while(|line| line.starts_with('|'));
-        let told: Vec<&str> = rows
-            .flat_map(|row| row.split('|').nth(1).unwrap_or_default().split('`').skip(1).step_by(2))
-            .collect();
-        let chores: Vec<&str> = CHORES.iter().map(|tasks| tasks.name).collect();
-        assert_eq!(told, chores);
+        let listed: Vec<&str> = rows.filter_map(|row| row.split('`').nth(1)).collect();
+        assert_eq!(listed, TASKS.iter().map(|task| task.0).collect::<Vec<_>>());
     }
 }

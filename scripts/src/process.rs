@@ -1,8 +1,7 @@
-//! Running other programs: output streamed as it comes, and always an end.
+//! Child processes, with streamed output and a timeout.
 //!
-//! Lines are indented, which shows whose they are and keeps the last line of `cargo x test` the only
-//! one of its form. Every program has a limit; one that exceeds it is ended together with all that it
-//! started, because a server left behind would disturb the next test.
+//! Their lines are indented, so that the summary of `cargo x` is the only unindented one. A process that exceeds its
+//! timeout is killed with all its descendants, because a leftover server would disturb the next test.
 
 use std::{
     fs,
@@ -15,34 +14,33 @@ use std::{
 
 use anyhow::{Context, Result, bail};
 
-/// How long the readers may take to hand over the last lines once the program has ended. A program
-/// that it left behind may hold the pipe open, and is not waited for.
+/// Time to read the remaining output after a process has exited. An orphaned descendant may keep the pipe open forever.
 const LAST_LINES: Duration = Duration::from_secs(5);
 
-/// Runs the command, prints its lines indented and hands each to `observe`.
-pub fn stream(command: &mut Command, limit: Duration, mut observe: impl FnMut(&str)) -> Result<ExitStatus> {
+/// Runs the command, prints its lines indented and passes each to `observe`.
+pub fn stream(command: &mut Command, timeout: Duration, mut observe: impl FnMut(&str)) -> Result<ExitStatus> {
     println!("    $ {}", shown(command));
-    watch(command, limit, |line| {
+    watch(command, timeout, |line| {
         println!("    {line}");
         observe(line);
     })
 }
 
-/// Runs the command and hands each line to `observe`, whichever stream it was written to.
-pub fn watch(command: &mut Command, limit: Duration, mut observe: impl FnMut(&str)) -> Result<ExitStatus> {
+/// Runs the command and passes each line to `observe`, whichever stream it was written to.
+pub fn watch(command: &mut Command, timeout: Duration, mut observe: impl FnMut(&str)) -> Result<ExitStatus> {
     let shown = shown(command);
     let mut child = command
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
         .spawn()
-        .with_context(|| format!("run {shown}"))?;
+        .with_context(|| format!("cannot run {shown}"))?;
     let (sender, lines) = mpsc::channel();
     forward(child.stdout.take().context("no stdout")?, sender.clone());
     forward(child.stderr.take().context("no stderr")?, sender);
-    let deadline = Instant::now() + limit;
+    let deadline = Instant::now() + timeout;
     let status = loop {
-        // Looking at the child only between lines is enough: a silent child is looked at five times a second.
+        // The child is polled between lines, and five times a second while it is silent.
         match lines.recv_timeout(Duration::from_millis(200)) {
             Ok(line) => observe(&line),
             Err(mpsc::RecvTimeoutError::Disconnected) => break wait(&mut child, deadline, &shown)?,
@@ -53,8 +51,8 @@ pub fn watch(command: &mut Command, limit: Duration, mut observe: impl FnMut(&st
             }
         }
         if Instant::now() > deadline {
-            end(&mut child);
-            bail!("{shown}: still running after {} s, ended", limit.as_secs());
+            kill_tree(&mut child);
+            bail!("{shown}: killed after a timeout of {} s", timeout.as_secs());
         }
     };
     let last = Instant::now() + LAST_LINES;
@@ -64,10 +62,15 @@ pub fn watch(command: &mut Command, limit: Duration, mut observe: impl FnMut(&st
     Ok(status)
 }
 
-/// Runs the command and gives what it wrote to stdout; fails if it fails.
+/// Whether the command can be started and exits with zero. Its output is discarded.
+pub fn succeeds(command: &mut Command) -> bool {
+    command.stdin(Stdio::null()).output().is_ok_and(|output| output.status.success())
+}
+
+/// Runs the command and returns its stdout, or an error with its stderr.
 pub fn output(command: &mut Command) -> Result<String> {
     let shown = shown(command);
-    let output = command.stdin(Stdio::null()).output().with_context(|| format!("run {shown}"))?;
+    let output = command.stdin(Stdio::null()).output().with_context(|| format!("cannot run {shown}"))?;
     if !output.status.success() {
         bail!("{shown}: {}\n{}", output.status, String::from_utf8_lossy(&output.stderr).trim());
     }
@@ -84,7 +87,7 @@ fn forward(stream: impl Read + Send + 'static, lines: mpsc::Sender<String>) {
     thread::spawn(move || {
         let mut stream = BufReader::new(stream);
         let mut line = Vec::new();
-        // Not `lines()`: one odd byte in a program's output must not end the reading.
+        // Not `lines()`: invalid UTF-8 must not stop the reader.
         while stream.read_until(b'\n', &mut line).is_ok_and(|bytes| bytes > 0) {
             let text = String::from_utf8_lossy(&line).trim_end().to_owned();
             if lines.send(text).is_err() {
@@ -101,24 +104,24 @@ fn wait(child: &mut Child, deadline: Instant, shown: &str) -> Result<ExitStatus>
             return Ok(status);
         }
         if Instant::now() > deadline {
-            end(child);
-            bail!("{shown}: closed its output and never ended");
+            kill_tree(child);
+            bail!("{shown}: closed its output but did not exit");
         }
         thread::sleep(Duration::from_millis(20));
     }
 }
 
-/// Ends a program and all its descendants.
-pub fn end(child: &mut Child) {
-    let mut doomed = descendants(child.id());
-    doomed.push(child.id());
-    let ids = doomed.iter().map(u32::to_string);
-    // A process that ended by itself meanwhile is no failure.
+/// Kills a process and all its descendants.
+pub fn kill_tree(child: &mut Child) {
+    let mut pids = descendants(child.id());
+    pids.push(child.id());
+    let ids = pids.iter().map(u32::to_string);
+    // Some may have exited already.
     let _ = Command::new("kill").arg("-KILL").args(ids).stderr(Stdio::null()).status();
     let _ = child.wait();
 }
 
-/// All processes below this one, the deepest last.
+/// All descendants of a process, parents before their children.
 fn descendants(root: u32) -> Vec<u32> {
     let parents: Vec<(u32, u32)> = fs::read_dir("/proc")
         .into_iter()
@@ -127,11 +130,11 @@ fn descendants(root: u32) -> Vec<u32> {
         .filter_map(|id| Some((id, parent_of(id)?)))
         .collect();
     let mut found = Vec::new();
-    let mut look_below = vec![root];
-    while let Some(parent) = look_below.pop() {
+    let mut pending = vec![root];
+    while let Some(parent) = pending.pop() {
         for (id, _) in parents.iter().filter(|(_, of)| *of == parent) {
             found.push(*id);
-            look_below.push(*id);
+            pending.push(*id);
         }
     }
     found
@@ -165,18 +168,18 @@ mod tests {
     }
 
     #[test]
-    fn a_program_over_its_limit_ends_with_all_it_started() {
+    fn a_timeout_kills_all_descendants() {
         let mut grandchild = None;
-        let result = stream(&mut sh("sleep 60 & echo $!; wait"), Duration::from_millis(500), |line| {
+        let result = stream(&mut sh("sleep 600 & echo $!; wait"), Duration::from_secs(3), |line| {
             grandchild = line.parse::<u32>().ok();
         });
         assert!(result.is_err());
         let grandchild = grandchild.expect("its id was printed");
         let gone = || {
-            // An ended process whose parent is gone may be a zombie until it is collected.
+            // An orphan may remain a zombie until it is reaped.
             fs::read_to_string(format!("/proc/{grandchild}/stat")).map_or(true, |stat| stat.contains(") Z "))
         };
-        let deadline = Instant::now() + Duration::from_secs(10);
+        let deadline = Instant::now() + Duration::from_secs(120);
         while !gone() {
             assert!(Instant::now() < deadline, "{grandchild} still runs");
             thread::sleep(Duration::from_millis(10));

@@ -1,4 +1,4 @@
-//! A server of ours, `everlog dev`, for a chore that needs one.
+//! Starts `everlog dev` for a task that needs a server.
 
 use std::{
     fs::{self, File},
@@ -13,25 +13,25 @@ use std::{
 
 use anyhow::{Context, Result, bail, ensure};
 
-use crate::process::end;
+use crate::process::kill_tree;
 
-pub const START_LIMIT: Duration = Duration::from_secs(90);
-/// A server whose ports are open is not yet at rest: leadership is spread after the start.
+pub const START_TIMEOUT: Duration = Duration::from_secs(90);
+/// Time for leaders to be balanced over the nodes after the start.
 pub const SETTLE: Duration = Duration::from_secs(4);
 /// Ports that a server may use, counted from its first.
 const PORTS: u16 = 500;
 
-/// A server that serves. Whoever starts it ends it.
+/// A running server. The caller must kill `process`.
 #[derive(Debug)]
 pub struct Server {
-    /// The API of each node.
+    /// The API address of each node.
     pub addresses: Vec<String>,
     /// The process of each node.
     pub pids: Vec<u32>,
     pub process: Child,
 }
 
-/// Starts it with its data and its log in a directory, and waits until it is at rest.
+/// Starts a server with its data and its log in `data`, and waits until it is ready and balanced.
 pub fn start(program: &Path, nodes: u16, port: u16, data: &Path, arguments: &[String]) -> Result<Server> {
     let log = data.join("log");
     let mut command = Command::new(program);
@@ -43,13 +43,13 @@ pub fn start(program: &Path, nodes: u16, port: u16, data: &Path, arguments: &[St
     match wait_ready(&mut server, nodes) {
         Ok(()) => Ok(server),
         Err(error) => {
-            end(&mut server.process);
+            kill_tree(&mut server.process);
             Err(error.context(fs::read_to_string(log).unwrap_or_default().trim().to_owned()))
         }
     }
 }
 
-/// It prints a line for each node, `node N pid PID api ADDRESS ...`, and then `ready`.
+/// The server prints a line for each node, `node N pid PID api ADDRESS ...`, and then `ready`.
 fn wait_ready(server: &mut Server, nodes: u16) -> Result<()> {
     let stdout = server.process.stdout.take().context("no stdout")?;
     let (sender, lines) = mpsc::channel();
@@ -59,10 +59,10 @@ fn wait_ready(server: &mut Server, nodes: u16) -> Result<()> {
             let _ = sender.send(line);
         }
     });
-    let deadline = Instant::now() + START_LIMIT;
+    let deadline = Instant::now() + START_TIMEOUT;
     loop {
         let left = deadline.saturating_duration_since(Instant::now());
-        let Ok(line) = lines.recv_timeout(left) else { bail!("it is not ready") };
+        let Ok(line) = lines.recv_timeout(left) else { bail!("the server did not become ready") };
         let words: Vec<&str> = line.split_whitespace().collect();
         if line == "ready" {
             break;
@@ -72,12 +72,12 @@ fn wait_ready(server: &mut Server, nodes: u16) -> Result<()> {
             server.addresses.push((*address).to_owned());
         }
     }
-    ensure!(server.pids.len() == usize::from(nodes), "it names {} nodes", server.pids.len());
+    ensure!(server.pids.len() == usize::from(nodes), "the server reports {} nodes", server.pids.len());
     thread::sleep(SETTLE);
     Ok(())
 }
 
-/// The first of a row of ports, none of which is in use where servers will look.
+/// The base of a port range in which all the ports that servers use are free.
 pub fn free_ports() -> Result<u16> {
     let used_offsets = [0, 1, 2, 9, 10, 11, 12, 20, 30, 100, 101, 102, 200, 201, 202];
     (20..60u16)

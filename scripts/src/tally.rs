@@ -1,35 +1,105 @@
-//! How many tests passed and which failed.
+//! Counts of passed, failed and skipped tests.
 //!
-//! Test programs say it in two dialects: the standard harness writes a `test result:` line for each
-//! program, and our own programs end with `N passed, N failed`. Both are read from their output, so that the
-//! final count is of tests that ran and not of commands that returned zero.
+//! Counts are parsed from the output of test programs, so that the total is of tests that ran rather than of commands
+//! that exited with zero. There are three formats: libtest's `test result:` line per binary, nextest's `Summary` line,
+//! and the final `N passed, N failed` of our own programs.
 
-use std::{collections::VecDeque, fmt};
+use std::{collections::VecDeque, fmt, process::Command};
 
-/// So begins the line with which a chore names a failure.
+use anyhow::Result;
+
+use crate::{process::stream, tools::BUILD_TIMEOUT};
+
+/// Prefix of the line that names a failure.
 pub const FAILED: &str = "failed: ";
 
-/// The outcome of a chore.
+/// The outcome of a task.
 #[derive(Debug, Default)]
 pub struct Tally {
     pub passed: u64,
-    /// What failed, each in a few words.
+    /// Tests that did not run: their set-up is impossible on this machine, or they belong to a longer run.
+    pub skipped: u64,
+    /// A short description of each failure.
     pub failures: Vec<String>,
-    /// A failure that a program counted without naming it.
+    /// Failures that a program counted without naming them.
     pub unnamed_failures: u64,
-    /// What the tests that failed had to say.
+    /// The output of failed tests.
     pub excerpts: Vec<Excerpt>,
 }
 
-/// The output of one failed test: its first lines and its last.
+impl Tally {
+    pub fn failure(description: impl Into<String>) -> Self {
+        Self { failures: vec![description.into()], ..Self::default() }
+    }
+
+    /// Runs a test program and counts its tests. It is a failure if none ran, or if the program fails without
+    /// counting a failed test, as after a compile error.
+    pub fn of(part: &str, command: &mut Command) -> Result<Self> {
+        let mut reader = Reader::default();
+        let status = stream(command, 2 * BUILD_TIMEOUT, |line| reader.line(line))?;
+        let mut tally = reader.finish(part);
+        if !status.success() && tally.failed() == 0 {
+            tally.failures.push(format!("{part}: failed with {status}"));
+        }
+        Ok(tally.not_empty(part))
+    }
+
+    /// Counts one check.
+    pub fn check(&mut self, holds: bool, failure: impl Into<String>) {
+        if holds {
+            self.passed += 1;
+        } else {
+            self.failures.push(failure.into());
+        }
+    }
+
+    /// Counts one check that cannot run on this machine.
+    pub fn skip(&mut self, reason: &str) {
+        println!("    skipped: {reason}");
+        self.skipped += 1;
+    }
+
+    pub fn add(&mut self, other: Self) {
+        self.passed += other.passed;
+        self.skipped += other.skipped;
+        self.failures.extend(other.failures);
+        self.unnamed_failures += other.unnamed_failures;
+        self.excerpts.extend(other.excerpts);
+    }
+
+    pub fn failed(&self) -> u64 {
+        self.failures.len() as u64 + self.unnamed_failures
+    }
+
+    pub fn ran(&self) -> u64 {
+        self.passed + self.failed()
+    }
+
+    /// Adds a failure if no test ran, so that a filter which matches nothing does not pass unnoticed.
+    pub fn not_empty(mut self, part: &str) -> Self {
+        if self.ran() == 0 {
+            self.failures.push(format!("{part}: no test ran"));
+        }
+        self
+    }
+}
+
+impl fmt::Display for Tally {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} passed, {} failed, {} skipped", self.passed, self.failed(), self.skipped)
+    }
+}
+
+/// The first and last lines of a failed test's output.
 ///
-/// A whole run writes some ten thousand lines, and whoever gets only the end of them shall see why it failed.
+/// A CI run writes thousands of lines. Excerpts are repeated at its end, so that the tail of the log explains a
+/// failure.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Excerpt {
     title: String,
     first: Vec<String>,
     last: VecDeque<String>,
-    left_out: usize,
+    omitted: usize,
 }
 
 impl Excerpt {
@@ -50,7 +120,7 @@ impl Excerpt {
         self.last.push_back(line);
         if self.last.len() > Self::LAST {
             self.last.pop_front();
-            self.left_out += 1;
+            self.omitted += 1;
         }
     }
 }
@@ -61,8 +131,8 @@ impl fmt::Display for Excerpt {
         for line in &self.first {
             writeln!(f, "    {line}")?;
         }
-        if self.left_out > 0 {
-            writeln!(f, "    [{} lines]", self.left_out)?;
+        if self.omitted > 0 {
+            writeln!(f, "    [{} lines]", self.omitted)?;
         }
         for line in &self.last {
             writeln!(f, "    {line}")?;
@@ -71,104 +141,61 @@ impl fmt::Display for Excerpt {
     }
 }
 
-impl Tally {
-    pub fn failure(what: impl Into<String>) -> Self {
-        Self { failures: vec![what.into()], ..Self::default() }
-    }
-
-    /// One check, which holds or not.
-    pub fn check(&mut self, holds: bool, what: impl Into<String>) {
-        if holds {
-            self.passed += 1;
-        } else {
-            self.failures.push(what.into());
-        }
-    }
-
-    pub fn add(&mut self, other: Self) {
-        self.passed += other.passed;
-        self.failures.extend(other.failures);
-        self.unnamed_failures += other.unnamed_failures;
-        self.excerpts.extend(other.excerpts);
-    }
-
-    pub fn failed(&self) -> u64 {
-        self.failures.len() as u64 + self.unnamed_failures
-    }
-
-    pub fn ran(&self) -> u64 {
-        self.passed + self.failed()
-    }
-
-    /// Rejects a part that ran nothing.
-    pub fn not_empty(mut self, part: &str) -> Self {
-        if self.ran() == 0 {
-            self.failures.push(format!("{part}: not a single test ran"));
-        }
-        self
-    }
-}
-
-impl fmt::Display for Tally {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} passed, {} failed", self.passed, self.failed())
-    }
-}
-
-/// What the lines of a test program add up to.
+/// A parser of test output, fed line by line.
 #[derive(Debug, Default)]
-pub struct Reader {
-    harness: Counts,
-    last_summary: Option<Counts>,
+struct Reader {
+    /// The sum over all libtest binaries.
+    libtest: Counts,
+    /// The last summary of nextest or of one of our programs. It replaces `libtest`, whose lines nextest repeats in
+    /// the output of a failed test.
+    summary: Option<Counts>,
     failures: Vec<String>,
-    /// What failed in chores, in their own words.
-    told: Vec<String>,
-    ignored: u64,
     excerpts: Vec<Excerpt>,
-    /// Whether the next lines belong to the last excerpt.
+    /// Whether the next line belongs to the last excerpt.
     is_excerpt: bool,
 }
 
-#[derive(Clone, Copy, Debug, Default, PartialEq)]
+#[derive(Clone, Copy, Debug, Default)]
 struct Counts {
     passed: u64,
     failed: u64,
+    skipped: u64,
 }
 
 impl Reader {
-    pub fn line(&mut self, line: &str) {
+    fn line(&mut self, line: &str) {
         self.excerpt(line);
         let line = line.trim();
-        if let Some(result) = line.strip_prefix("test result: ") {
-            let (counts, ignored) = harness_result(result);
-            self.harness.passed += counts.passed;
-            self.harness.failed += counts.failed;
-            self.ignored += ignored;
-        } else if let Some(name) =
-            line.strip_prefix("test ").and_then(|rest| rest.strip_suffix(" ... FAILED"))
+        let count = |word| number_before(word, line);
+        let of_libtest = line.strip_prefix("test ").and_then(|rest| rest.strip_suffix(" ... FAILED"));
+        if line.starts_with("test result: ") {
+            self.libtest.passed += count("passed");
+            self.libtest.failed += count("failed");
+            self.libtest.skipped += count("ignored");
+        } else if line.starts_with("Summary [") {
+            // Its count of skipped tests includes all that a filter excludes.
+            let ran = count("tests") + count("test");
+            self.summary =
+                Some(Counts { passed: count("passed"), failed: ran - count("passed"), skipped: 0 });
+        } else if is_our_summary(line) {
+            let (passed, failed, skipped) = (count("passed"), count("failed"), count("skipped"));
+            self.summary = Some(Counts { passed, failed, skipped });
+        } else if let Some(name) = of_libtest.or(nextest_failure(line)).or(line.strip_prefix(FAILED))
+            && !self.failures.iter().any(|known| known == name)
         {
             self.failures.push(name.to_owned());
-        } else if let Some(what) = line.strip_prefix(FAILED) {
-            // A program names it, and the chore that ran the program names it again.
-            if !self.told.iter().any(|told| told == what) {
-                self.told.push(what.to_owned());
-            }
-        } else if let Some(counts) = summary(line) {
-            self.last_summary = Some(counts);
         }
     }
 
-    /// The standard harness shows the output of a failed test below `---- its name stdout ----`; our programs
-    /// write `FAIL its name` and then lines that are indented.
+    /// A failed test's output follows `---- NAME stdout ----` in libtest, its status line in nextest, and `FAIL NAME`
+    /// in our programs.
     fn excerpt(&mut self, line: &str) {
-        let of_harness = line.strip_prefix("---- ").and_then(|rest| rest.strip_suffix(" stdout ----"));
-        if let Some(title) = of_harness.or_else(|| line.strip_prefix("FAIL ")) {
-            self.excerpts.push(Excerpt::new(title));
-            self.is_excerpt = true;
-        } else if ["failures:", "successes:", "ok   ", "known ", FAILED]
-            .iter()
-            .any(|end| line.starts_with(end))
-        {
+        const ENDS: [&str; 7] = ["failures:", "successes:", "ok   ", "known ", "PASS [", "Summary [", FAILED];
+        let of_libtest = line.strip_prefix("---- ").and_then(|rest| rest.strip_suffix(" stdout ----"));
+        if let Some(title) = of_libtest.or(nextest_failure(line.trim())).or(line.strip_prefix("FAIL ")) {
+            self.is_excerpt = self.excerpts.iter().all(|excerpt| excerpt.title != title);
+            self.excerpts.extend(self.is_excerpt.then(|| Excerpt::new(title)));
+        } else if ENDS.iter().any(|end| line.starts_with(end) || end.ends_with('[') && line.contains(end)) {
             self.is_excerpt = false;
         } else if self.is_excerpt
             && let Some(excerpt) = self.excerpts.last_mut()
@@ -177,151 +204,123 @@ impl Reader {
         }
     }
 
-    /// The excerpts of tests that failed: with `--show-output` the harness shows the others too.
-    fn of_failures(excerpts: Vec<Excerpt>, failures: &[String]) -> Vec<Excerpt> {
-        excerpts.into_iter().filter(|excerpt| failures.contains(&excerpt.title)).collect()
-    }
-
-    /// The standard harness, which may have run several programs.
-    pub fn harness(self, part: &str) -> Tally {
-        if self.ignored > 0 {
-            println!("    {} tests are marked as ignored and did not run", self.ignored);
-        }
-        let excerpts = Self::of_failures(self.excerpts, &self.failures);
-        Tally { excerpts, ..named(part, self.harness, self.failures) }
-    }
-
-    /// One program of ours; `None` if it ended without saying how it went.
-    pub fn summary(self) -> Option<Tally> {
-        let counts = self.last_summary?;
-        let unnamed_failures = counts.failed.saturating_sub(self.told.len() as u64);
-        Some(Tally { passed: counts.passed, failures: self.told, unnamed_failures, excerpts: self.excerpts })
+    fn finish(self, part: &str) -> Tally {
+        let Counts { passed, failed, skipped } = self.summary.unwrap_or(self.libtest);
+        let qualified = |name: String| if name.starts_with(part) { name } else { format!("{part}: {name}") };
+        let failures: Vec<String> = self.failures.into_iter().map(qualified).collect();
+        let unnamed_failures = failed.saturating_sub(failures.len() as u64);
+        Tally { passed, skipped, failures, unnamed_failures, excerpts: self.excerpts }
     }
 }
 
-/// Gives the failures that were named their names, and counts the others.
-fn named(part: &str, counts: Counts, names: Vec<String>) -> Tally {
-    let failures: Vec<String> = names.into_iter().map(|name| format!("{part}: {name}")).collect();
-    let unnamed_failures = counts.failed.saturating_sub(failures.len() as u64);
-    Tally { passed: counts.passed, failures, unnamed_failures, ..Tally::default() }
+/// The number in front of `word`, or zero. Of nextest's `3/57 tests`, after a cancelled run, it is the first.
+fn number_before(word: &str, line: &str) -> u64 {
+    let words: Vec<&str> = line.split([' ', ';', ',']).collect();
+    let number = |text: &str| text.split('/').next()?.parse().ok();
+    words.windows(2).filter(|pair| pair[1] == word).find_map(|pair| number(pair[0])).unwrap_or(0)
 }
 
-/// Reads `ok. 3 passed; 1 failed; 2 ignored; ...`.
-fn harness_result(text: &str) -> (Counts, u64) {
-    let (mut counts, mut ignored) = (Counts::default(), 0);
-    let words: Vec<&str> = text.split([' ', ';']).filter(|word| !word.is_empty()).collect();
-    for pair in words.windows(2) {
-        let Ok(number) = pair[0].parse::<u64>() else { continue };
-        match pair[1] {
-            "passed" => counts.passed = number,
-            "failed" => counts.failed = number,
-            "ignored" => ignored = number,
-            _ => {}
-        }
-    }
-    (counts, ignored)
+/// Whether the line is exactly `N passed, N failed`, with or without `, N skipped`.
+fn is_our_summary(line: &str) -> bool {
+    let without_numbers = line.replace(|character: char| character.is_ascii_digit(), "");
+    [" passed,  failed", " passed,  failed,  skipped"].contains(&without_numbers.as_str())
 }
 
-/// Reads a line that is exactly `N passed, N failed`.
-fn summary(line: &str) -> Option<Counts> {
-    let (passed, failed) = line.split_once(" passed, ")?;
-    let failed = failed.strip_suffix(" failed")?;
-    Some(Counts { passed: passed.parse().ok()?, failed: failed.parse().ok()? })
+/// The test named by a status line such as `FAIL [  1.5s] (3/57) BINARY NAME`.
+fn nextest_failure(line: &str) -> Option<&str> {
+    let (status, rest) = line.split_once(" [")?;
+    let is_failure = ["FAIL", "FAIL + LEAK", "TIMEOUT"].contains(&status) || status.starts_with("SIG");
+    rest.rsplit(' ').next().filter(|_| is_failure)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn read(lines: &[&str]) -> Reader {
+    fn read(lines: &[&str]) -> Tally {
         let mut reader = Reader::default();
         lines.iter().for_each(|line| reader.line(line));
-        reader
+        reader.finish("part")
+    }
+
+    fn excerpts(tally: &Tally) -> Vec<String> {
+        tally.excerpts.iter().map(Excerpt::to_string).collect()
     }
 
     #[test]
-    fn programs_of_the_standard_harness_add_up() {
+    fn libtest_binaries_add_up() {
         let tally = read(&[
-            "test shard::tests::starts ... ok",
-            "test shard::tests::stops ... FAILED",
+            "test shard::starts ... ok",
+            "test shard::stops ... FAILED",
+            "failures:",
+            "---- shard::stops stdout ----",
+            "it broke",
+            "failures:",
+            "    shard::stops",
             "test result: FAILED. 1 passed; 1 failed; 0 ignored; 0 measured; 0 filtered out; finished in 0.00s",
             "test result: ok. 41 passed; 0 failed; 2 ignored; 0 measured; 0 filtered out; finished in 1.20s",
-        ])
-        .harness("unit");
-        assert_eq!((tally.passed, tally.failed()), (42, 1));
-        assert_eq!(tally.failures, ["unit: shard::tests::stops"]);
+        ]);
+        assert_eq!(tally.to_string(), "42 passed, 1 failed, 2 skipped");
+        assert_eq!(tally.failures, ["part: shard::stops"]);
+        assert_eq!(excerpts(&tally), ["--- shard::stops\n    it broke\n"]);
+    }
+
+    #[test]
+    fn a_nextest_failure_counts_once() {
+        let tally = read(&[
+            "        FAIL [   1.500s] (1/3) everlog-node::cluster kill::one",
+            "    test kill::one ... FAILED",
+            "    test result: FAILED. 0 passed; 1 failed; 0 ignored",
+            "        PASS [   2.000s] (2/3) everlog-node::cluster kill::two",
+            "     TIMEOUT [ 600.000s] (3/3) everlog-node::cluster kill::three",
+            "     Summary [ 601.000s] 3 tests run: 1 passed (1 slow), 1 failed, 1 timed out, 1400 skipped",
+            "        FAIL [   1.500s] (1/3) everlog-node::cluster kill::one",
+        ]);
+        assert_eq!(tally.to_string(), "1 passed, 2 failed, 0 skipped");
+        assert_eq!(tally.failures, ["part: kill::one", "part: kill::three"]);
+        assert_eq!(tally.excerpts.iter().map(|excerpt| excerpt.first.len()).collect::<Vec<_>>(), [2, 0]);
     }
 
     #[test]
     fn a_failure_without_a_name_still_counts() {
-        let tally = read(&["test result: FAILED. 0 passed; 3 failed; 0 ignored"]).harness("unit");
-        assert_eq!(tally.failed(), 3);
+        assert_eq!(read(&["test result: FAILED. 0 passed; 3 failed; 0 ignored"]).failed(), 3);
     }
 
     #[test]
-    fn the_last_summary_of_our_own_programs_counts() {
-        let tally = read(&["1 passed, 0 failed", "noise", "199 passed, 1 failed"]).summary();
-        assert_eq!(tally.map(|tally| (tally.passed, tally.failed())), Some((199, 1)));
-    }
-
-    #[test]
-    fn a_failure_that_is_named_twice_counts_once() {
-        let named = [
-            "failed: conformance: one",
-            "9 passed, 1 failed",
-            "failed: conformance: one",
-            "9 passed, 1 failed",
-        ];
-        assert_eq!(read(&named).summary().map(|tally| tally.failed()), Some(1));
-        let of_two_runs = [&named[..], &["19 passed, 2 failed"]].concat();
-        assert_eq!(read(&of_two_runs).summary().map(|tally| tally.failed()), Some(2));
-    }
-
-    #[test]
-    fn a_line_that_only_resembles_a_summary_is_none() {
-        assert!(read(&["seed 7: 1 passed, 0 failed so far", "x passed, 1 failed"]).summary().is_none());
-    }
-
-    #[test]
-    fn what_a_failed_test_said_is_kept() {
-        let of_harness = read(&[
-            "test one ... ok",
-            "test two ... FAILED",
-            "successes:",
-            "---- one stdout ----",
-            "all is well",
-            "failures:",
-            "---- two stdout ----",
-            "it broke",
-            "failures:",
-            "    two",
-            "test result: FAILED. 1 passed; 1 failed; 0 ignored",
-        ]);
-        let said: Vec<String> = of_harness.harness("unit").excerpts.iter().map(Excerpt::to_string).collect();
-        assert_eq!(said, ["--- two\n    it broke\n"]);
-        let ours = read(&[
-            "ok   a  (1.0 s)",
+    fn the_last_summary_of_our_programs_counts() {
+        let tally = read(&[
+            "1 passed, 0 failed",
             "FAIL b  (1.0 s)",
-            "     --- judge",
+            "     a difference",
             "ok   c  (1.0 s)",
-            "2 passed, 1 failed",
+            "failed: part: b",
+            "199 passed, 1 failed, 4 skipped",
         ]);
-        let said: Vec<String> =
-            ours.summary().into_iter().flat_map(|tally| tally.excerpts).map(|it| it.to_string()).collect();
-        assert_eq!(said, ["--- b  (1.0 s)\n         --- judge\n"]);
+        assert_eq!(tally.to_string(), "199 passed, 1 failed, 4 skipped");
+        assert_eq!(tally.failures, ["part: b"]);
+        assert_eq!(excerpts(&tally), ["--- b  (1.0 s)\n         a difference\n"]);
+    }
+
+    #[test]
+    fn a_line_that_only_resembles_a_summary_is_ignored() {
+        assert_eq!(read(&["seed 7: 1 passed, 0 failed so far", "x passed, 1 failed"]).ran(), 0);
     }
 
     #[test]
     fn a_long_output_keeps_its_beginning_and_its_end() {
-        let mut excerpt = Excerpt::new("talks a lot");
+        let mut excerpt = Excerpt::new("verbose");
         (0..100).for_each(|line| excerpt.add(&line.to_string()));
         let shown = excerpt.to_string();
         assert!(shown.contains("    14\n    [60 lines]\n    75\n") && shown.ends_with("    99\n"), "{shown}");
     }
 
     #[test]
-    fn a_part_without_tests_fails() {
-        assert_eq!(Tally::default().not_empty("unit").failed(), 1);
-        assert_eq!(Tally { passed: 1, ..Tally::default() }.not_empty("unit").failed(), 0);
+    fn a_program_fails_without_tests_or_with_an_exit_code() -> Result<()> {
+        let failed =
+            |script| Tally::of("part", Command::new("sh").args(["-c", script])).map(|it| it.failed());
+        assert_eq!(failed("echo 1 passed, 0 failed")?, 0);
+        assert_eq!(failed("echo 1 passed, 0 failed; exit 1")?, 1);
+        assert_eq!(failed("true")?, 1);
+        Ok(())
     }
 }

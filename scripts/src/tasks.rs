@@ -1,21 +1,22 @@
-//! The chores, each in a file of its own and of the same shape: `run` does it and says how many tests ran.
+//! The tasks, one per module. Each has a function `run` that returns how many tests passed, failed and were skipped.
 
 pub mod bench;
 pub mod bench_wal;
 pub mod chaos;
+pub mod ci;
 pub mod client;
 pub mod cluster;
 pub mod conformance;
 pub mod deny;
+pub mod features;
 pub mod fmt;
 pub mod fuzz;
+pub mod fuzz_readers;
 pub mod lint;
-pub mod mutant;
+pub mod mutants;
 pub mod power_cut;
 pub mod purity;
 pub mod sim;
-pub mod test;
 pub mod tidy;
 pub mod ui;
-pub mod unit;
 pub mod upgrade;

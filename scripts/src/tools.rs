@@ -1,126 +1,133 @@
-//! Programs that the chores need: found, or made once.
+//! The programs that tasks run: ours, built by Cargo, and third-party tools, installed once into the cache.
 
 use std::{
-    path::PathBuf,
-    process::{Command, Stdio},
+    env,
+    path::{Path, PathBuf},
+    process::Command,
     time::Duration,
 };
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, ensure};
+use serde_json::Value;
 
 use crate::{
-    process::{output, stream},
+    process::{output, stream, succeeds},
     workspace::{Workspace, cache_dir},
 };
 
-/// The first build on a small machine compiles everything.
-pub const BUILD_LIMIT: Duration = Duration::from_secs(30 * 60);
+/// Long enough for a clean build on a small machine.
+pub const BUILD_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 
-/// A test that compiles in a second.
-pub const SMALL_TEST: &str = "processes";
+/// The Cargo feature that enables everything optional in the server.
+pub const FULL: &str = "--features=everlog-node/full";
 
+const ACTIONLINT_VERSION: &str = "1.7.12";
 const CARGO_DENY_VERSION: &str = "0.20.2";
+const NEXTEST_VERSION: &str = "0.9.132";
 
-/// A component of the toolchain, such as `clippy`, added where it is missing.
-pub fn component(cargo_command: &str, component: &str) -> Result<()> {
-    let present = Command::new("cargo")
-        .args([cargo_command, "--version"])
-        .stdout(Stdio::null())
-        .stderr(Stdio::null())
-        .status()
-        .is_ok_and(|status| status.success());
-    if present {
-        return Ok(());
-    }
-    let status = stream(
-        Command::new("rustup").args(["component", "add", component]),
-        Duration::from_secs(300),
-        |_| {},
-    )?;
-    if !status.success() {
-        bail!("`cargo {cargo_command}` is missing and `rustup component add {component}` failed");
-    }
+/// Builds a binary of the workspace with the profile `ci`, and returns its path.
+///
+/// The whole workspace is selected, so that all binaries share the features of their dependencies.
+pub fn ci_binary(workspace: &Workspace, name: &str) -> Result<PathBuf> {
+    binary(workspace, name, &["--profile=ci", "--workspace", FULL])
+}
+
+/// Builds the server as it is packaged, and returns its path.
+pub fn packaged_server(workspace: &Workspace) -> Result<PathBuf> {
+    binary(workspace, "everlog", &["--profile=dist", "--package=everlog-node", FULL])
+}
+
+/// Runs `cargo build --bin NAME` with further arguments, and returns the path of the binary.
+pub fn binary(workspace: &Workspace, name: &str, arguments: &[&str]) -> Result<PathBuf> {
+    let arguments = [&["build", "--bin", name], arguments].concat();
+    ensure!(
+        stream(&mut workspace.cargo(&arguments), BUILD_TIMEOUT, |_| {})?.success(),
+        "cannot build {name}"
+    );
+    artifacts(&mut workspace.cargo(&arguments))?
+        .iter()
+        .filter(|artifact| artifact["target"]["name"] == name)
+        .find_map(|artifact| artifact["executable"].as_str().map(PathBuf::from))
+        .with_context(|| format!("Cargo did not report the path of {name}"))
+}
+
+/// Runs a Cargo command, and returns its `compiler-artifact` messages: one per target, whether rebuilt or fresh.
+pub fn artifacts(cargo: &mut Command) -> Result<Vec<Value>> {
+    let messages = output(cargo.arg("--message-format=json"))?;
+    let messages = messages.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
+    Ok(messages.filter(|message| message["reason"] == "compiler-artifact").collect())
+}
+
+/// Adds a toolchain component, such as `clippy`, unless its Cargo subcommand already works.
+pub fn component(subcommand: &str, component: &str) -> Result<()> {
+    ensure!(
+        succeeds(Command::new("cargo").args([subcommand, "--version"]))
+            || succeeds(Command::new("rustup").args(["component", "add", component])),
+        "`cargo {subcommand}` is missing, and `rustup component add {component}` failed"
+    );
     Ok(())
 }
 
-/// How the server is built.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Build {
-    /// For tests: it has its assertions, and most of it was compiled for the unit tests.
-    Checked,
-    /// For campaigns: it runs fast and builds in minutes.
-    Released,
-    /// For measurements: as it is packaged.
-    Shipped,
-}
-
-/// Builds the server and says where it is.
-pub fn server_binary(workspace: &Workspace, build: Build) -> Result<PathBuf> {
-    binary(workspace, "everlog", build)
-}
-
-/// Builds the examples of the client and its side of the cross-replay, beside the server that tests run.
-pub fn client_programs(workspace: &Workspace) -> Result<()> {
-    let build = ["build", "--workspace", "--examples", "--bin", "everlog-cross-replay"];
-    if !stream(&mut workspace.cargo(build), BUILD_LIMIT, |_| {})?.success() {
-        bail!("the programs of the client do not build");
-    }
-    component("fmt", "rustfmt")
-}
-
-/// Builds a program of the workspace and says where it is.
-pub fn binary(workspace: &Workspace, name: &str, build: Build) -> Result<PathBuf> {
-    // Cargo chooses the features of dependencies by the packages and the kinds of targets that are built. For tests
-    // that is the whole workspace with a test beside the program, or half of them would be compiled once more.
-    let package = if name == "everlog" { "everlog-node" } else { name };
-    let arguments: &[&str] = match build {
-        Build::Checked => &["build", "--workspace", "--test", SMALL_TEST, "--bin", name],
-        Build::Released => &["build", "--package", package, "--bin", name, "--release"],
-        Build::Shipped => &["build", "--package", package, "--bin", name, "--profile", "dist"],
+/// The command `cargo nextest`, which is installed if it is missing.
+pub fn nextest(workspace: &Workspace) -> Result<Command> {
+    let program = match prebuilt("cargo-nextest", NEXTEST_VERSION)? {
+        Some(program) => program,
+        None => compiled("cargo-nextest", NEXTEST_VERSION)?,
     };
-    let status = stream(&mut workspace.cargo(arguments), BUILD_LIMIT, |_| {})?;
-    if !status.success() {
-        bail!("{name} does not build");
-    }
-    // Nothing is left to build: this only says where cargo put the binary.
-    let messages = output(workspace.cargo(arguments).arg("--message-format=json"))?;
-    messages
-        .lines()
-        .filter_map(|line| serde_json::from_str::<serde_json::Value>(line).ok())
-        .filter(|message| message.pointer("/target/name").is_some_and(|target| target == name))
-        .find_map(|message| Some(PathBuf::from(message.get("executable")?.as_str()?)))
-        .context("cargo did not say where the binary is")
+    let mut command = workspace.command(program);
+    command.arg("nextest");
+    Ok(command)
 }
 
-/// `cargo deny`, installed into the cache. It is only ever run for seconds, so it is compiled quickly
-/// rather than well.
+/// The path of `cargo-deny`, which is installed if it is missing.
 pub fn cargo_deny() -> Result<PathBuf> {
-    let root = cache_dir()?.join("tools").join(format!("cargo-deny-{CARGO_DENY_VERSION}"));
-    let binary = root.join("bin/cargo-deny");
-    if binary.is_file() {
-        return Ok(binary);
+    compiled("cargo-deny", CARGO_DENY_VERSION)
+}
+
+/// The path of `actionlint`, if there is a prebuilt one.
+pub fn actionlint() -> Result<Option<PathBuf>> {
+    prebuilt("actionlint", ACTIONLINT_VERSION)
+}
+
+/// A tool from the cache, from `PATH`, or from conda-forge if `micromamba` is installed.
+fn prebuilt(name: &str, version: &str) -> Result<Option<PathBuf>> {
+    let (root, program) = location(name, version)?;
+    if program.is_file() {
+        return Ok(Some(program));
     }
-    println!("    installing cargo-deny {CARGO_DENY_VERSION}, once; this takes some minutes");
+    if let Some(program) = on_path(name) {
+        return Ok(Some(program));
+    }
+    let mut install = Command::new("micromamba");
+    install.args(["create", "--yes", "--channel=conda-forge", &format!("{name}={version}"), "--prefix"]);
+    Ok(succeeds(install.arg(root)).then_some(program))
+}
+
+/// A tool from the cache, or from `cargo install`. It is not optimised, because it only ever runs for seconds.
+fn compiled(name: &str, version: &str) -> Result<PathBuf> {
+    let (root, program) = location(name, version)?;
+    if program.is_file() {
+        return Ok(program);
+    }
+    println!("    installing {name} {version}, once; this takes some minutes");
     let build = root.join("build");
-    let status = stream(
-        Command::new("cargo")
-            .args(["install", "cargo-deny", "--locked", "--version", CARGO_DENY_VERSION, "--root"])
-            .arg(&root)
-            .arg("--target-dir")
-            .arg(&build)
-            .env_remove("CARGO_BUILD_BUILD_DIR")
-            .envs([
-                ("CARGO_PROFILE_RELEASE_OPT_LEVEL", "0"),
-                ("CARGO_PROFILE_RELEASE_LTO", "off"),
-                ("CARGO_PROFILE_RELEASE_CODEGEN_UNITS", "256"),
-            ]),
-        BUILD_LIMIT,
-        |_| {},
-    )?;
-    if !status.success() || !binary.is_file() {
-        bail!("cargo-deny could not be installed");
-    }
-    // What was compiled on the way is large and never needed again; failing to remove it harms nothing.
+    let mut install = Command::new("cargo");
+    install.args(["install", name, "--locked", "--debug", "--version", version, "--root"]).arg(&root);
+    install.arg("--target-dir").arg(&build);
+    install.env_remove("CARGO_BUILD_BUILD_DIR").env("CARGO_PROFILE_DEV_DEBUG", "false");
+    ensure!(stream(&mut install, BUILD_TIMEOUT, |_| {})?.success(), "cannot install {name}");
+    // Best effort: the build directory is large and never needed again.
     let _ = std::fs::remove_dir_all(build);
-    Ok(binary)
+    Ok(program)
+}
+
+/// The directory of a tool in the cache, and the path of its program.
+fn location(name: &str, version: &str) -> Result<(PathBuf, PathBuf)> {
+    let root = cache_dir()?.join("tools").join(format!("{name}-{version}"));
+    let program = root.join("bin").join(name);
+    Ok((root, program))
+}
+
+fn on_path(name: impl AsRef<Path>) -> Option<PathBuf> {
+    env::split_paths(&env::var_os("PATH")?).map(|dir| dir.join(&name)).find(|path| path.is_file())
 }

@@ -1,10 +1,9 @@
 #!/usr/bin/env python3
-"""Judges a server against the real Temporal development server.
+"""Runs the conformance suite, which compares a server with Temporal's development server.
 
-This file needs nothing but a Python and the standard library: it makes the
-suite's own virtual environment on first use and continues inside it, so that
-one command works on a clean machine and the system's Python stays untouched.
-Try `run.py --help`.
+This file needs only Python and its standard library: it creates the suite's virtual environment on first use and
+continues inside it, so that one command works on a clean machine and the system's Python stays untouched. See `run.py
+--help`.
 """
 
 import os
@@ -21,7 +20,7 @@ def main():
     requirements = [HERE / "requirements.txt"]
     if environment.NEWEST in sys.argv:
         requirements = [environment.with_newest_sdk(*requirements)]
-    # Only those who ask for these parts need their packages.
+    # The packages of these parts are installed only when the parts are requested.
     requirements += [HERE / f"requirements-{part}.txt" for part in ("ui", "operations") if part in sys.argv]
     python = environment.ensure(*requirements)
     env = dict(os.environ, PYTHONPATH=str(HERE), PYTHONDONTWRITEBYTECODE="1")

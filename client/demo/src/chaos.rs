@@ -1,9 +1,8 @@
-//! Who is killed, and when.
+//! Fault injection: the schedule of kills.
 //!
-//! A round kills the node that leads a certain shard, and while it is down a worker; then both are started
-//! again. The next round waits until the cluster is whole, because a cluster of three promises to bear the loss
-//! of one node, not of two. What the seed decides is which shard and which worker; who leads the shard at that
-//! moment is up to the cluster.
+//! Each round kills the leader of one shard and, while that node is down, a worker; then it restarts both. The next
+//! round waits until the cluster is healthy, because three nodes tolerate the loss of only one. The seed selects the
+//! shard and the worker; the node depends on the leadership at that moment.
 
 use std::time::Duration;
 
@@ -14,32 +13,32 @@ use super::leaders::Watch;
 use super::processes::Processes;
 use super::screen::Screen;
 
-/// From the death of a node to that of a worker, and from there to their return.
+/// Consecutive delays within a round: until the worker is killed, until it restarts, and until the node restarts.
 const WORKER_DIES_AFTER: Duration = Duration::from_millis(700);
 const WORKER_RETURNS_AFTER: Duration = Duration::from_millis(800);
 const NODE_RETURNS_AFTER: Duration = Duration::from_millis(1_500);
-/// The cluster must be whole again so long after a node was started.
-const WHOLE_TIMEOUT: Duration = Duration::from_secs(60);
-const LOOK_EVERY: Duration = Duration::from_millis(50);
+/// Timeout for the cluster to become healthy after a node restarts.
+const HEALTHY_TIMEOUT: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// What was killed.
+/// The number of kills.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, serde::Serialize)]
 pub(super) struct Killed {
     pub(super) nodes: u32,
     pub(super) workers: u32,
 }
 
-/// A round of killing.
+/// One round of kills.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Round {
     after: Duration,
-    /// Positions in the lists of shards and workers.
+    /// Indexes into the lists of shards and workers.
     shard: usize,
     worker: usize,
 }
 
-/// Kills `rounds` times, spread over `time`, and returns when all are alive again.
-pub(super) async fn reign(
+/// Runs `rounds` rounds spread over `time`, and returns when the cluster is healthy again.
+pub(super) async fn run(
     processes: &mut Processes,
     watch: &Watch,
     screen: &Screen,
@@ -52,7 +51,7 @@ pub(super) async fn reign(
     let mut killed = Killed::default();
     for round in plan(seed, rounds, time, shards.len(), processes.workers.len()) {
         tokio::time::sleep_until(started + round.after).await;
-        let leader = whole(processes, watch, shards[round.shard]).await?;
+        let leader = wait_healthy(processes, watch, shards[round.shard]).await?;
         let node = usize::try_from(leader)? - 1;
         let leads = watch.leads().get(&leader).copied().unwrap_or_default();
         let pid = processes.nodes[node].kill().await?;
@@ -70,41 +69,37 @@ pub(super) async fn reign(
         tokio::time::sleep(WORKER_RETURNS_AFTER).await;
         let worker = &mut processes.workers[round.worker];
         worker.start()?;
-        screen.note(&format!(
-            "{} is started again as process {}",
-            worker.name,
-            worker.pid().unwrap_or_default()
-        ));
+        screen.note(&format!("{} restarted as process {}", worker.name, worker.pid().unwrap_or_default()));
         tokio::time::sleep(NODE_RETURNS_AFTER).await;
         let node = &mut processes.nodes[node];
         node.start()?;
-        screen.note(&format!("{} is started again as process {}", node.name, node.pid().unwrap_or_default()));
+        screen.note(&format!("{} restarted as process {}", node.name, node.pid().unwrap_or_default()));
     }
     if let Some(shard) = shards.first() {
-        whole(processes, watch, *shard).await?;
+        wait_healthy(processes, watch, *shard).await?;
     }
     Ok(killed)
 }
 
-/// Waits until all nodes serve and all shards have leaders, and says who leads one of them.
-async fn whole(processes: &mut Processes, watch: &Watch, shard: u64) -> anyhow::Result<u64> {
-    let deadline = Instant::now() + WHOLE_TIMEOUT;
+/// Waits until all nodes are ready and all shards have leaders. Returns the leader of `shard`.
+async fn wait_healthy(processes: &mut Processes, watch: &Watch, shard: u64) -> anyhow::Result<u64> {
+    let deadline = Instant::now() + HEALTHY_TIMEOUT;
     loop {
         processes.ensure_alive()?;
-        if watch.is_whole(processes.nodes.len())
+        if watch.is_healthy(processes.nodes.len())
             && let Some(leader) = watch.leader(shard)
         {
             return Ok(leader);
         }
         anyhow::ensure!(
             Instant::now() < deadline,
-            "{WHOLE_TIMEOUT:?} after the last start, not all nodes serve or not all shards have leaders"
+            "{HEALTHY_TIMEOUT:?} after the last restart, a node is not ready or a shard has no leader"
         );
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-/// The rounds, evenly spread: each begins a third into its part of the time.
+/// Spreads the rounds evenly: each starts a third of the way into its share of the time.
 fn plan(seed: u64, rounds: u32, time: Duration, shards: usize, workers: usize) -> Vec<Round> {
     let mut random = Random::from_seed(seed);
     let part = time / rounds.max(1);
@@ -122,7 +117,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_seed_decides_who_is_killed_and_rounds_are_spread() {
+    fn the_seed_selects_the_victims_and_rounds_are_spread() {
         let time = Duration::from_secs(30);
         let plan_of = |seed| plan(seed, 3, time, 16, 2);
         assert_eq!(plan_of(7), plan_of(7));

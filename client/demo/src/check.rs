@@ -1,44 +1,43 @@
-//! The judge of the demo: compares what should be with what is.
+//! The demo's checker: compares the expected outcome with the actual one.
 //!
-//! What should be is never taken from the program that is judged. Which charges are due follows from the
-//! events that the world caused and the histories keep: each period's timer that fired before the customer
-//! cancelled, at the amount that the customer last asked for before it fired. What is comes from the bank's
-//! ledger. The customers' own notes say which messages were acknowledged, and the nodes' hashes whether
-//! they all hold the same state.
+//! The expected charges are derived from external events in the histories, never from the workflow's own results: one
+//! charge for each period timer that fired before the customer cancelled, at the last amount requested before it fired.
+//! The actual charges come from the bank's ledger. The customers' own records list the acknowledged signals, and the
+//! nodes' state hashes show whether all replicas agree.
 //!
-//! Everything here is a function of the evidence, so the judge itself is tested on forged evidence.
+//! The check is a pure function of the evidence, so it is itself tested on forged evidence.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::ledger::{Charge, Entry, Record};
 use super::subscription::{Change, Summary};
 
-/// All that is known after the run.
+/// Everything collected after the run.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Evidence {
     pub(super) customers: Vec<Customer>,
     pub(super) ledger: Vec<Record>,
-    /// By shard: what each node holds.
+    /// The replicas of each shard.
     pub(super) shards: BTreeMap<u64, Vec<Replica>>,
     pub(super) nodes: usize,
-    /// How many queries were answered, and the answers that were older than earlier ones.
+    /// The number of answered queries, and the answers that were older than earlier ones.
     pub(super) queries: u64,
     pub(super) stale_answers: Vec<String>,
-    /// Processes that did not stop as they should.
-    pub(super) bad_ends: Vec<String>,
+    /// Processes that did not exit cleanly.
+    pub(super) unclean_exits: Vec<String>,
 }
 
-/// A customer's notes about a subscription, and its histories.
+/// A customer's own record of a subscription, and its histories.
 #[derive(Debug, Clone)]
 pub(super) struct Customer {
     pub(super) id: String,
     /// The amount at the start.
     pub(super) cents: u64,
-    /// What was asked for and acknowledged, in order.
-    pub(super) asked: Vec<Change>,
-    /// What the workflow returned, or why nothing.
+    /// The acknowledged signals, in order.
+    pub(super) sent: Vec<Change>,
+    /// The workflow's result or error.
     pub(super) result: Result<Summary, String>,
-    /// The first one first.
+    /// Oldest first.
     pub(super) runs: Vec<Run>,
 }
 
@@ -47,16 +46,16 @@ pub(super) struct Customer {
 pub(super) struct Run {
     pub(super) run_id: String,
     pub(super) events: usize,
-    pub(super) facts: Vec<Fact>,
-    /// What is wrong with the history itself.
-    pub(super) damage: Vec<String>,
+    pub(super) relevant: Vec<Event>,
+    /// Inconsistencies in the history itself.
+    pub(super) defects: Vec<String>,
 }
 
-/// What a history says happened, in its order.
+/// A history event that matters to the check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Fact {
-    /// A message of the customer was accepted.
-    Asked(Change),
+pub(super) enum Event {
+    /// A signal from the customer was accepted.
+    Signaled(Change),
     /// The timer of a period fired.
     Due,
     /// A charge completed.
@@ -71,11 +70,11 @@ pub(super) struct Replica {
     pub(super) hash: String,
 }
 
-/// The judgement.
+/// The result of the check.
 #[derive(Debug, Clone, Default, serde::Serialize)]
 pub(super) struct Verdict {
     pub(super) rows: Vec<Row>,
-    /// Everything that is wrong, one by one.
+    /// Every violation found.
     pub(super) faults: Vec<String>,
     pub(super) attempts: u64,
     pub(super) repeats: u64,
@@ -84,7 +83,7 @@ pub(super) struct Verdict {
     pub(super) queries: u64,
 }
 
-/// A line of the table: right if both figures are equal.
+/// A row of the result table; it passes if both numbers are equal.
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize)]
 pub(super) struct Row {
     pub(super) what: &'static str,
@@ -106,7 +105,7 @@ impl Verdict {
     }
 }
 
-/// Judges.
+/// Checks the evidence.
 pub(super) fn check(evidence: &Evidence) -> Verdict {
     let mut verdict = Verdict {
         attempts: evidence.ledger.len() as u64,
@@ -117,7 +116,7 @@ pub(super) fn check(evidence: &Evidence) -> Verdict {
         ..Verdict::default()
     };
     let due = evidence.due();
-    endings(evidence, &mut verdict);
+    results(evidence, &mut verdict);
     messages(evidence, &mut verdict);
     charges(&due, &evidence.ledger, &mut verdict);
     completions(evidence, &due, &mut verdict);
@@ -137,17 +136,17 @@ impl Evidence {
         for customer in &self.customers {
             let (mut period, mut cents, mut cancelled) = (0, customer.cents, false);
             for run in &customer.runs {
-                for fact in &run.facts {
-                    match fact {
-                        Fact::Asked(Change::Amount(new)) => cents = *new,
-                        Fact::Asked(Change::Cancel) => cancelled = true,
-                        Fact::Due if !cancelled => {
+                for event in &run.relevant {
+                    match event {
+                        Event::Signaled(Change::Amount(new)) => cents = *new,
+                        Event::Signaled(Change::Cancel) => cancelled = true,
+                        Event::Due if !cancelled => {
                             period += 1;
                             let key =
                                 Charge { workflow: customer.id.clone(), run: run.run_id.clone(), period };
                             due.insert(key, cents);
                         }
-                        Fact::Due | Fact::Charged { .. } => {}
+                        Event::Due | Event::Charged { .. } => {}
                     }
                 }
             }
@@ -156,8 +155,8 @@ impl Evidence {
     }
 }
 
-/// Every subscription ended, its history is whole, and its own account is that of its history.
-fn endings(evidence: &Evidence, verdict: &mut Verdict) {
+/// Checks that every subscription completed and that its histories are intact.
+fn results(evidence: &Evidence, verdict: &mut Verdict) {
     let mut ended = 0;
     for customer in &evidence.customers {
         match &customer.result {
@@ -165,41 +164,40 @@ fn endings(evidence: &Evidence, verdict: &mut Verdict) {
             Err(why) => verdict.fault(format!("{}: {why}", customer.id)),
         }
         for run in &customer.runs {
-            for damage in &run.damage {
-                verdict.fault(format!("{} run {}: {damage}", customer.id, run.run_id));
+            for defect in &run.defects {
+                verdict.fault(format!("{} run {}: {defect}", customer.id, run.run_id));
             }
         }
     }
-    verdict.row("subscriptions ended", evidence.customers.len(), ended);
+    verdict.row("subscriptions completed", evidence.customers.len(), ended);
 }
 
-/// Every message that was acknowledged is in the history once, in the order in which it was sent.
+/// Checks that every acknowledged signal is in the history once, in the order sent.
 fn messages(evidence: &Evidence, verdict: &mut Verdict) {
-    let (mut asked, mut found) = (0, 0);
+    let (mut sent, mut found) = (0, 0);
     for customer in &evidence.customers {
         let accepted = accepted(customer);
-        asked += customer.asked.len();
+        sent += customer.sent.len();
         found += accepted.len();
-        if accepted != customer.asked {
+        if accepted != customer.sent {
             verdict.fault(format!(
                 "{}: {:?} were acknowledged, and the history has {accepted:?}",
-                customer.id, customer.asked
+                customer.id, customer.sent
             ));
         }
     }
-    verdict.row("messages acknowledged", asked, found);
+    verdict.row("signals acknowledged", sent, found);
 }
 
-/// The messages in a customer's histories. A run rejects to take a message twice, but its successor does not
-/// know it: when the answer to a message is lost and the subscription goes on as a new run before the
-/// client asks again, the same message is legally there a second time. Customers never ask for the same
-/// thing twice in a row, so it is told by that.
+/// The signals in a customer's histories. Deduplication is per run: if a response is lost and the subscription
+/// continues as new before the client retries, the signal legitimately appears in both runs. Customers never send the
+/// same change twice in a row, which identifies such duplicates.
 fn accepted(customer: &Customer) -> Vec<Change> {
     let mut accepted: Vec<Change> = Vec::new();
     for run in &customer.runs {
         let mut first_of_run = !accepted.is_empty();
-        for fact in &run.facts {
-            let Fact::Asked(change) = fact else { continue };
+        for event in &run.relevant {
+            let Event::Signaled(change) = event else { continue };
             if !(std::mem::take(&mut first_of_run) && accepted.last() == Some(change)) {
                 accepted.push(*change);
             }
@@ -208,7 +206,7 @@ fn accepted(customer: &Customer) -> Vec<Change> {
     accepted
 }
 
-/// What the bank charged is what was due: nothing missing, nothing doubled, nothing else.
+/// Checks that the bank charged exactly what was due.
 fn charges(due: &BTreeMap<Charge, u64>, ledger: &[Record], verdict: &mut Verdict) {
     let charged = || ledger.iter().filter(|record| record.entry == Entry::Charged);
     let mut by_key: BTreeMap<&Charge, Vec<u64>> = BTreeMap::new();
@@ -255,7 +253,7 @@ fn charges(due: &BTreeMap<Charge, u64>, ledger: &[Record], verdict: &mut Verdict
     verdict.row("charges of a wrong amount", 0, wrong);
 }
 
-/// Every charge that was due completed once in its history, and each subscription counted rightly.
+/// Checks that every due charge completed once in its history, and that each subscription's totals match.
 fn completions(evidence: &Evidence, due: &BTreeMap<Charge, u64>, verdict: &mut Verdict) {
     let mut completed = 0;
     let mut counted = 0;
@@ -263,8 +261,8 @@ fn completions(evidence: &Evidence, due: &BTreeMap<Charge, u64>, verdict: &mut V
         let mut seen = BTreeSet::new();
         let mut own = Summary::default();
         for run in &customer.runs {
-            for fact in &run.facts {
-                let Fact::Charged { period, cents } = fact else { continue };
+            for event in &run.relevant {
+                let Event::Charged { period, cents } = event else { continue };
                 completed += 1;
                 own.charges += 1;
                 own.cents += cents;
@@ -272,7 +270,10 @@ fn completions(evidence: &Evidence, due: &BTreeMap<Charge, u64>, verdict: &mut V
                 if !seen.insert(*period) {
                     verdict.fault(format!("{}: period {period} completed twice", customer.id));
                 } else if due.get(&key) != Some(cents) {
-                    verdict.fault(format!("{}: period {period} completed and was not due so", customer.id));
+                    verdict.fault(format!(
+                        "{}: period {period} completed, but was not due with that amount",
+                        customer.id
+                    ));
                 }
             }
         }
@@ -283,11 +284,11 @@ fn completions(evidence: &Evidence, due: &BTreeMap<Charge, u64>, verdict: &mut V
             }
         }
     }
-    verdict.row("charges completed, by the histories", due.len(), completed);
-    verdict.row("charges counted, by the subscriptions", due.len(), counted);
+    verdict.row("charges completed in histories", due.len(), completed);
+    verdict.row("charges counted by workflows", due.len(), counted);
 }
 
-/// All nodes hold the same state of every shard.
+/// Checks that all nodes hold the same state of every shard.
 fn replicas(evidence: &Evidence, verdict: &mut Verdict) {
     let mut identical = 0;
     for (shard, replicas) in &evidence.shards {
@@ -307,18 +308,18 @@ fn replicas(evidence: &Evidence, verdict: &mut Verdict) {
     }
     verdict.row("shards identical on all nodes", evidence.shards.len(), identical);
     if evidence.shards.is_empty() {
-        verdict.fault("no node said anything about its shards");
+        verdict.fault("no node reported any shard");
     }
 }
 
-/// Queries were answered and never from the past, and the processes stopped when they were asked to.
+/// Checks that queries were answered and never stale, and that all processes exited cleanly.
 fn behaviour(evidence: &Evidence, verdict: &mut Verdict) {
     if evidence.queries == 0 {
-        verdict.fault("not a single query was answered");
+        verdict.fault("no query was answered");
     }
-    verdict.row("answers from the past", 0, evidence.stale_answers.len());
-    verdict.row("processes that stopped badly", 0, evidence.bad_ends.len());
-    verdict.faults.extend(evidence.stale_answers.iter().chain(&evidence.bad_ends).cloned());
+    verdict.row("stale query results", 0, evidence.stale_answers.len());
+    verdict.row("unclean process exits", 0, evidence.unclean_exits.len());
+    verdict.faults.extend(evidence.stale_answers.iter().chain(&evidence.unclean_exits).cloned());
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
-//! The customers: they subscribe, change their minds, ask, and cancel, through the Rust client like anybody.
+//! The simulated customers: they subscribe, change amounts, query and cancel through the ordinary Rust client.
 //!
-//! Each writes down what was acknowledged. The client repeats a call whose answer was lost, so a customer
-//! who is told nothing for [`CALL_TIMEOUT`] has met a fault.
+//! Each records what was acknowledged. The client retries after a lost response, so a call that gets no response within
+//! [`CALL_TIMEOUT`] is a fault.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -14,31 +14,30 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::check::Customer;
-use super::facts;
+use super::history;
 use super::subscription::{Change, PERIOD_QUERY, Subscription, Summary, WORKFLOW, subscription};
 
 const FIRST_CENTS: u64 = 900;
-/// Each change of an amount adds so much, so that no two amounts of a subscription are equal.
+/// Increment of each amount change, so that no two amounts of a subscription are equal.
 const STEP_CENTS: u64 = 10;
-/// Customers change their amount after a random time up to this, on average every half of it.
+/// Maximum of the uniformly random interval between amount changes.
 const CHANGE_EVERY_MAX: Duration = Duration::from_secs(12);
-/// The last customer cancels so much later than the first.
+/// Cancellations are spread over this interval.
 const CANCEL_SPREAD: Duration = Duration::from_secs(1);
-/// How long one call may take, whatever is killed meanwhile.
+/// Deadline of one call, including retries during kills.
 pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long a subscription may take to end after it was cancelled.
+/// Timeout for a subscription to complete after its cancellation.
 const END_TIMEOUT: Duration = Duration::from_secs(90);
-/// A worker may hold a workflow task so long before another worker gets it. It is short because workers are
-/// killed.
+/// The workflow task timeout. Short, because workers are killed.
 const TASK_TIMEOUT: Duration = Duration::from_secs(3);
-/// Pause between two questions of the curious customer.
-const ASK_EVERY: Duration = Duration::from_millis(250);
-const LOOK_EVERY: Duration = Duration::from_millis(20);
-const COUNT_EVERY: Duration = Duration::from_millis(300);
+/// Interval between monitoring queries.
+const QUERY_INTERVAL: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+const COUNT_INTERVAL: Duration = Duration::from_millis(300);
 
-/// What the customers see of their subscriptions while they run.
+/// Live observations of the running subscriptions.
 #[derive(Debug, Default)]
-pub(super) struct Glimpse {
+pub(super) struct Observations {
     seen: Mutex<Seen>,
 }
 
@@ -46,15 +45,15 @@ pub(super) struct Glimpse {
 struct Seen {
     /// Open subscriptions, by the last count.
     open: u64,
-    /// How many questions were answered, and the last answer that nobody has read.
+    /// The number of answered queries, and the latest answer that has not been displayed.
     queries: u64,
     answer: Option<String>,
     /// Answers that were older than earlier ones.
     stale_answers: Vec<String>,
 }
 
-impl Glimpse {
-    /// How many subscriptions are open, and what one of them said, if any did since the last time.
+impl Observations {
+    /// The number of open subscriptions, and the latest query answer since the previous call.
     pub(super) fn take(&self) -> (u64, Option<String>) {
         let mut seen = self.seen();
         (seen.open, seen.answer.take())
@@ -74,64 +73,64 @@ impl Glimpse {
     }
 }
 
-/// How the subscriptions are to be.
+/// The parameters of the subscriptions.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Terms {
+pub(super) struct Parameters {
     pub(super) count: usize,
     pub(super) trial: Duration,
     pub(super) period: Duration,
     pub(super) seed: u64,
 }
 
-/// A subscription that was cancelled, and how it ended.
+/// A cancelled subscription and its result.
 pub(super) struct Ended {
     handle: Handle<Summary, Error>,
-    asked: Vec<Change>,
+    sent: Vec<Change>,
     result: Result<Summary, String>,
 }
 
-/// One customer from the first call to the result. Cancels when `cancel` becomes true.
+/// Runs one customer from start to result. Cancels when `cancel` becomes true.
 async fn customer(
     client: Client,
-    terms: Terms,
+    parameters: Parameters,
     number: usize,
     started: watch::Sender<usize>,
     mut cancel: watch::Receiver<bool>,
 ) -> Result<Ended, ClientError> {
-    let mut random = Random::from_seed(terms.seed.wrapping_add(number as u64));
+    let mut random = Random::from_seed(parameters.seed.wrapping_add(number as u64));
     let mut draw = |max: Duration| Duration::from_millis(random.below(max.as_millis() as u64));
     let sub = Subscription {
         cents: FIRST_CENTS,
-        trial: terms.trial,
-        period: terms.period,
+        trial: parameters.trial,
+        period: parameters.period,
         so_far: Summary::default(),
     };
     let handle = client.start(subscription, sub).id(id(number)).task_timeout(TASK_TIMEOUT).await?;
     started.send_modify(|count| *count += 1);
-    let mut asked = Vec::new();
+    let mut sent = Vec::new();
     let mut cents = FIRST_CENTS;
     loop {
         tokio::select! {
             () = tokio::time::sleep(draw(CHANGE_EVERY_MAX)) => {
                 cents += STEP_CENTS;
-                asked.push(Change::Amount(cents));
+                sent.push(Change::Amount(cents));
                 handle.send(Change::Amount(cents)).await?;
             }
-            () = risen(&mut cancel) => break,
+            () = wait_for_flag(&mut cancel) => break,
         }
     }
     tokio::time::sleep(draw(CANCEL_SPREAD)).await;
-    asked.push(Change::Cancel);
+    sent.push(Change::Cancel);
     handle.send(Change::Cancel).await?;
     let result = match tokio::time::timeout(END_TIMEOUT, handle.result()).await {
         Ok(result) => result.map_err(|error| error.to_string()),
         Err(_) => Err(format!("still open {END_TIMEOUT:?} after it was cancelled")),
     };
-    Ok(Ended { handle, asked, result })
+    Ok(Ended { handle, sent, result })
 }
 
-/// Resolves when the flag is true, or nobody can set it any more.
-async fn risen(flag: &mut watch::Receiver<bool>) {
+/// Resolves when the flag is true or its sender is dropped.
+async fn wait_for_flag(flag: &mut watch::Receiver<bool>) {
     let _ = flag.wait_for(|flag| *flag).await;
 }
 
@@ -144,32 +143,32 @@ pub(super) struct Customers {
 }
 
 impl Customers {
-    /// Lets all of them subscribe.
-    pub(super) fn come(client: &Client, terms: Terms) -> Self {
+    /// Starts all customers.
+    pub(super) fn start(client: &Client, parameters: Parameters) -> Self {
         let (started, starts) = watch::channel(0);
         let (cancel, cancels) = watch::channel(false);
-        let tasks = (1..=terms.count)
+        let tasks = (1..=parameters.count)
             .map(|number| {
-                tokio::spawn(customer(client.clone(), terms, number, started.clone(), cancels.clone()))
+                tokio::spawn(customer(client.clone(), parameters, number, started.clone(), cancels.clone()))
             })
             .collect();
         Self { client: client.clone(), tasks, started: starts, cancel }
     }
 
-    /// Returns when all have subscribed, or one has given up.
+    /// Waits until all have subscribed, or one has failed.
     pub(super) async fn subscribed(&self) {
         while *self.started.borrow() < self.tasks.len() && !self.any_ended() {
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
-    /// Whether one of them has given up already.
+    /// Whether a customer has exited early.
     pub(super) fn any_ended(&self) -> bool {
         self.tasks.iter().any(tokio::task::JoinHandle::is_finished)
     }
 
-    /// Lets all of them cancel, waits for the ends, and collects their notes and the histories.
-    pub(super) async fn leave(self) -> anyhow::Result<Vec<Ended>> {
+    /// Makes all customers cancel, and waits for their results.
+    pub(super) async fn cancel_all(self) -> anyhow::Result<Vec<Ended>> {
         self.cancel.send_replace(true);
         let mut ended = Vec::new();
         for (task, number) in self.tasks.into_iter().zip(1..) {
@@ -180,55 +179,55 @@ impl Customers {
     }
 }
 
-/// What the judge has to know about the customers.
-pub(super) async fn testimony(client: &Client, ended: Vec<Ended>) -> anyhow::Result<Vec<Customer>> {
+/// Fetches each customer's histories for the checker.
+pub(super) async fn with_histories(client: &Client, ended: Vec<Ended>) -> anyhow::Result<Vec<Customer>> {
     let mut customers = Vec::new();
-    for Ended { handle, asked, result } in ended {
+    for Ended { handle, sent, result } in ended {
         let first = handle.run_id().unwrap_or_default();
-        let runs = facts::runs(client, handle.id(), first).await?;
+        let runs = history::runs(client, handle.id(), first).await?;
         let id = handle.id().to_owned();
-        customers.push(Customer { id, cents: FIRST_CENTS, asked, result, runs });
+        customers.push(Customer { id, cents: FIRST_CENTS, sent, result, runs });
     }
     Ok(customers)
 }
 
-/// Counts the open subscriptions and asks one after the other for its period, until it is dropped. An
-/// answer may be late, and there may be none for a while; but it must never be older than an earlier one.
-pub(super) async fn curious(client: Client, terms: Terms, glimpse: &Glimpse) {
-    tokio::join!(count(&client, glimpse), ask(&client, terms, glimpse));
+/// Counts the open subscriptions and queries random ones for their period, until it is dropped. An answer may be late
+/// or missing for a while, but must never be older than an earlier one.
+pub(super) async fn monitor(client: Client, parameters: Parameters, observations: &Observations) {
+    tokio::join!(count(&client, observations), query(&client, parameters, observations));
 }
 
-async fn count(client: &Client, glimpse: &Glimpse) {
+async fn count(client: &Client, observations: &Observations) {
     let filter = format!("WorkflowType = '{WORKFLOW}' AND ExecutionStatus = 'Running'");
     loop {
         if let Ok(open) = client.count(filter.as_str()).await {
-            glimpse.seen().open = open;
+            observations.seen().open = open;
         }
-        tokio::time::sleep(COUNT_EVERY).await;
+        tokio::time::sleep(COUNT_INTERVAL).await;
     }
 }
 
-async fn ask(client: &Client, terms: Terms, glimpse: &Glimpse) {
-    let mut random = Random::from_seed(terms.seed ^ u64::MAX);
+async fn query(client: &Client, parameters: Parameters, observations: &Observations) {
+    let mut random = Random::from_seed(parameters.seed ^ u64::MAX);
     let mut newest: BTreeMap<usize, u32> = BTreeMap::new();
     loop {
-        let number = 1 + random.below(terms.count as u64) as usize;
+        let number = 1 + random.below(parameters.count as u64) as usize;
         let began = Instant::now();
-        // A subscription that has just begun has published nothing, and one that ended answers no more.
+        // The query may fail, for example if the subscription has not published its state yet.
         if let Ok(period) = client.handle::<subscription>(id(number)).query::<u32>(PERIOD_QUERY).await {
             let before = newest.insert(number, period).unwrap_or_default();
-            let mut seen = glimpse.seen();
+            let mut seen = observations.seen();
             seen.queries += 1;
             seen.answer =
                 Some(format!("{} is in period {period} ({} ms)", id(number), began.elapsed().as_millis()));
             if period < before {
                 seen.stale_answers.push(format!(
-                    "{} was in period {before}, and said later that it was in {period}",
+                    "{} was in period {before}, but a later query returned {period}",
                     id(number)
                 ));
             }
         }
-        tokio::time::sleep(ASK_EVERY).await;
+        tokio::time::sleep(QUERY_INTERVAL).await;
     }
 }
 

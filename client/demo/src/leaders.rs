@@ -1,8 +1,8 @@
-//! Who leads which shard, and for how long nobody did.
+//! Tracks shard leadership and leaderless time.
 //!
-//! A leader is one who says so of itself, with the highest term. What others believe doesn't count: a dead
-//! leader is believed in for a while. A node that is only slow to answer keeps what it said last; one whose
-//! connection is broken leads nothing.
+//! The leader of a shard is the node that reports itself as leader with the highest term. Followers' views are ignored,
+//! because they lag after a leader crashes. A slow node keeps its last reported status; an unreachable node is leader
+//! of nothing.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -15,36 +15,36 @@ use tonic::transport::{Channel, Endpoint};
 
 use super::check::Replica;
 
-/// How often each node is asked, and how long it may take to answer.
-const LOOK_EVERY: Duration = Duration::from_millis(50);
-const LOOK_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long the state of the shards may take to come to rest after the last request.
-const REST_TIMEOUT: Duration = Duration::from_secs(60);
-const REST_LOOK_EVERY: Duration = Duration::from_millis(200);
-/// Reading the whole state of a node.
+/// Interval and timeout of status polls.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+const POLL_TIMEOUT: Duration = Duration::from_secs(1);
+/// Timeout for all replicas to reach the same applied index after the last request.
+const CONVERGE_TIMEOUT: Duration = Duration::from_secs(60);
+const CONVERGE_POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// Timeout for a node to hash its whole state.
 const HASHES_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Watches all nodes for as long as it is held.
+/// Polls all nodes until it is dropped.
 pub(super) struct Watch {
     seen: Arc<Mutex<Seen>>,
     tasks: Vec<tokio::task::JoinHandle<()>>,
 }
 
-/// What is known at a moment.
+/// The latest observations.
 #[derive(Debug, Default)]
 struct Seen {
     nodes: BTreeMap<u64, StatusReply>,
     record: Record,
 }
 
-/// The history of leadership.
+/// Leadership statistics.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Record {
     leaders: BTreeMap<u64, Option<u64>>,
     last_leaders: BTreeMap<u64, u64>,
-    /// Since when each shard without a leader has none.
-    vacant_since: BTreeMap<u64, Instant>,
-    looked: Option<Instant>,
+    /// The time at which each leaderless shard lost its leader.
+    leaderless_since: BTreeMap<u64, Instant>,
+    last_observed: Option<Instant>,
     pub(super) changes: u64,
     /// Time during which at least one shard had no leader.
     pub(super) without: Duration,
@@ -53,17 +53,17 @@ pub(super) struct Record {
 }
 
 impl Watch {
-    /// Begins to watch the nodes at these peer addresses, by their numbers.
+    /// Starts polling the nodes, given their peer addresses by node id.
     pub(super) fn start(addresses: BTreeMap<u64, String>) -> anyhow::Result<Self> {
         let seen = Arc::new(Mutex::new(Seen::default()));
         let mut tasks = Vec::new();
         for (node, address) in addresses {
-            tasks.push(tokio::spawn(look(node, admin(&address)?, Arc::clone(&seen))));
+            tasks.push(tokio::spawn(poll_status(node, admin(&address)?, Arc::clone(&seen))));
         }
         Ok(Self { seen, tasks })
     }
 
-    /// Forgets what was counted so far.
+    /// Resets the statistics.
     pub(super) fn begin(&self) {
         let mut seen = lock(&self.seen);
         let leaders = std::mem::take(&mut seen.record.leaders);
@@ -75,8 +75,8 @@ impl Watch {
         lock(&self.seen).record.clone()
     }
 
-    /// All nodes serve, and all shards have leaders.
-    pub(super) fn is_whole(&self, nodes: usize) -> bool {
+    /// Whether all nodes are ready and all shards have leaders.
+    pub(super) fn is_healthy(&self, nodes: usize) -> bool {
         let seen = lock(&self.seen);
         seen.nodes.len() == nodes
             && seen.nodes.values().all(|status| status.ready)
@@ -93,7 +93,7 @@ impl Watch {
         leads
     }
 
-    /// The shards there are.
+    /// The ids of all shards.
     pub(super) fn shards(&self) -> Vec<u64> {
         lock(&self.seen).record.leaders.keys().copied().collect()
     }
@@ -110,9 +110,9 @@ impl Drop for Watch {
 }
 
 impl Record {
-    /// Takes note of who leads now.
+    /// Records the current leaders.
     fn observe(&mut self, now: Instant, leaders: BTreeMap<u64, Option<u64>>) {
-        if let Some(before) = self.looked.replace(now)
+        if let Some(before) = self.last_observed.replace(now)
             && self.leaders.values().any(Option::is_none)
         {
             self.without += now - before;
@@ -123,12 +123,12 @@ impl Record {
                     if self.last_leaders.insert(*shard, *leader).is_some_and(|last| last != *leader) {
                         self.changes += 1;
                     }
-                    if let Some(since) = self.vacant_since.remove(shard) {
+                    if let Some(since) = self.leaderless_since.remove(shard) {
                         self.longest = self.longest.max(now - since);
                     }
                 }
                 None => {
-                    let since = *self.vacant_since.entry(*shard).or_insert(now);
+                    let since = *self.leaderless_since.entry(*shard).or_insert(now);
                     self.longest = self.longest.max(now - since);
                 }
             }
@@ -137,26 +137,26 @@ impl Record {
     }
 }
 
-/// Asks one node, again and again.
-async fn look(node: u64, mut admin: AdminClient<Channel>, seen: Arc<Mutex<Seen>>) {
+/// Polls the status of one node forever.
+async fn poll_status(node: u64, mut admin: AdminClient<Channel>, seen: Arc<Mutex<Seen>>) {
     loop {
-        let answer = tokio::time::timeout(LOOK_TIMEOUT, admin.status(StatusRequest {})).await;
+        let answer = tokio::time::timeout(POLL_TIMEOUT, admin.status(StatusRequest {})).await;
         {
             let mut seen = lock(&seen);
             match answer {
                 Ok(Ok(status)) => drop(seen.nodes.insert(node, status.into_inner())),
                 Ok(Err(status)) if status.code() != Code::DeadlineExceeded => drop(seen.nodes.remove(&node)),
-                // Slow, which is not the same as gone.
+                // A timeout means slow, not down.
                 Ok(Err(_)) | Err(_) => {}
             }
             let leaders = leaders(&seen.nodes, seen.record.leaders.keys().copied());
             seen.record.observe(Instant::now(), leaders);
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-/// Who says of itself that it leads, for each shard that is known.
+/// The self-reported leader of each known shard.
 fn leaders(
     nodes: &BTreeMap<u64, StatusReply>,
     known: impl Iterator<Item = u64>,
@@ -173,18 +173,18 @@ fn leaders(
     claims.into_iter().map(|(shard, claim)| (shard, claim.map(|(_, node)| node))).collect()
 }
 
-/// What each node holds of each shard, once all have applied the same.
+/// The state hash of every replica, once all replicas have the same applied index.
 pub(super) async fn replicas(
     addresses: &BTreeMap<u64, String>,
 ) -> anyhow::Result<BTreeMap<u64, Vec<Replica>>> {
-    let deadline = Instant::now() + REST_TIMEOUT;
+    let deadline = Instant::now() + CONVERGE_TIMEOUT;
     loop {
         let mut shards: BTreeMap<u64, Vec<Replica>> = BTreeMap::new();
         for (node, address) in addresses {
             let mut admin = admin(address)?;
             let answer = tokio::time::timeout(HASHES_TIMEOUT, admin.hashes(HashesRequest {})).await;
             let answer = answer
-                .map_err(|_| anyhow::anyhow!("node {node} does not say what it holds"))?
+                .map_err(|_| anyhow::anyhow!("node {node} timed out while hashing its state"))?
                 .map_err(|status| anyhow::anyhow!("node {node}: {}", status.message()))?;
             for group in answer.into_inner().groups {
                 let hash = group.hash.iter().map(|byte| format!("{byte:02x}")).collect();
@@ -192,18 +192,18 @@ pub(super) async fn replicas(
                 shards.entry(group.group).or_default().push(replica);
             }
         }
-        let at_rest = shards
+        let converged = shards
             .values()
             .all(|replicas| replicas.windows(2).all(|pair| pair[0].applied_index == pair[1].applied_index));
-        if at_rest || Instant::now() > deadline {
+        if converged || Instant::now() > deadline {
             return Ok(shards);
         }
-        tokio::time::sleep(REST_LOOK_EVERY).await;
+        tokio::time::sleep(CONVERGE_POLL_INTERVAL).await;
     }
 }
 
 fn admin(address: &str) -> anyhow::Result<AdminClient<Channel>> {
-    let endpoint = Endpoint::from_shared(format!("http://{address}"))?.connect_timeout(LOOK_TIMEOUT);
+    let endpoint = Endpoint::from_shared(format!("http://{address}"))?.connect_timeout(POLL_TIMEOUT);
     Ok(AdminClient::new(endpoint.connect_lazy()))
 }
 
@@ -224,14 +224,14 @@ mod tests {
     }
 
     #[test]
-    fn the_highest_term_leads_and_a_shard_that_nobody_claims_has_no_leader() {
+    fn the_highest_term_wins_and_an_unclaimed_shard_has_no_leader() {
         let nodes = [(1, claim(0, 3)), (2, claim(0, 4))].into();
         let found = leaders(&nodes, [0, 1].into_iter());
         assert_eq!(found, [(0, Some(2)), (1, None)].into());
     }
 
     #[test]
-    fn vacancies_are_timed_and_changes_counted() {
+    fn leaderless_time_and_leader_changes_are_counted() {
         let start = Instant::now();
         let at = |ms| start + Duration::from_millis(ms);
         let mut record = Record::default();

@@ -1,10 +1,9 @@
-//! The bank's book: an append-only file of charges.
+//! The bank's ledger: an append-only file of charges.
 //!
-//! It is what the demo is judged by, so it is as simple as a book can be: a line for each attempt to charge,
-//! never changed, synced before the attempt is answered. The first attempt under an idempotency key is a
-//! charge; those that follow under the same key are repeats and move no money. Several processes write to
-//! the book, one at a time under the file's lock, and any of them may be killed in the middle: the system
-//! then frees the lock, and a line without an end counts for nothing.
+//! The demo's check relies on it, so it is kept simple: one immutable line per attempt, synced before the attempt is
+//! acknowledged. The first attempt with an idempotency key is a charge; later ones with the same key are repeats and
+//! move no money. Several processes append under a file lock, and any of them may be killed mid-write: the operating
+//! system then releases the lock, and the torn line is ignored.
 
 use std::collections::BTreeSet;
 use std::fs::{File, OpenOptions};
@@ -14,7 +13,7 @@ use std::sync::mpsc;
 
 use tokio::sync::oneshot;
 
-/// Most attempts that are written and synced together.
+/// Maximum number of attempts per group commit.
 const BATCH_ATTEMPTS_MAX: usize = 256;
 
 /// The idempotency key of a charge.
@@ -25,28 +24,28 @@ pub(super) struct Charge {
     pub(super) period: u32,
 }
 
-/// A line of the book.
+/// A line of the ledger.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Record {
     pub(super) entry: Entry,
     pub(super) key: Charge,
     pub(super) cents: u64,
-    /// The attempt of the activity, from 1.
+    /// The activity's attempt number, starting at 1.
     pub(super) attempt: u32,
     /// The process that wrote it.
     pub(super) process: u32,
 }
 
-/// What an attempt came to.
+/// The outcome of an attempt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Entry {
     /// The money moved.
     Charged,
-    /// The key was known: it had moved before.
+    /// The key had already been charged.
     Repeated,
 }
 
-/// The book could not be written. The attempt may be repeated.
+/// The ledger could not be written. The attempt may be retried.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum LedgerError {
     #[error("the ledger cannot be written: {0}")]
@@ -55,7 +54,7 @@ pub(super) enum LedgerError {
     Closed,
 }
 
-/// The book, open for writing by this process.
+/// A handle for appending to the ledger.
 pub(super) struct Ledger {
     attempts: mpsc::Sender<Attempt>,
 }
@@ -68,11 +67,11 @@ struct Attempt {
 }
 
 impl Ledger {
-    /// Opens the book, and creates it if need be.
+    /// Opens the ledger, creating it if necessary.
     pub(super) fn open(path: &Path) -> io::Result<Self> {
-        let mut book = Book::open(path)?;
+        let mut writer = Writer::open(path)?;
         let (attempts, waiting) = mpsc::channel();
-        std::thread::Builder::new().name("ledger".into()).spawn(move || book.serve(&waiting))?;
+        std::thread::Builder::new().name("ledger".into()).spawn(move || writer.serve(&waiting))?;
         Ok(Self { attempts })
     }
 
@@ -84,20 +83,20 @@ impl Ledger {
     }
 }
 
-/// The thread that writes, and what it knows.
-struct Book {
+/// The state of the writer thread.
+struct Writer {
     file: File,
     reader: Reader,
     known: BTreeSet<Charge>,
 }
 
-impl Book {
+impl Writer {
     fn open(path: &Path) -> io::Result<Self> {
         let file = OpenOptions::new().append(true).create(true).open(path)?;
         Ok(Self { file, reader: Reader::new(path), known: BTreeSet::new() })
     }
 
-    /// Writes whatever waits at once, until nobody can send any more.
+    /// Writes queued attempts in batches, until all senders are dropped.
     fn serve(&mut self, waiting: &mpsc::Receiver<Attempt>) {
         while let Ok(first) = waiting.recv() {
             let rest = waiting.try_iter().take(BATCH_ATTEMPTS_MAX - 1);
@@ -105,7 +104,7 @@ impl Book {
             match self.write(&batch) {
                 Ok(entries) => {
                     for (attempt, entry) in batch.into_iter().zip(entries) {
-                        // An activity that has been given up does not wait for its answer.
+                        // The receiver is gone if the activity was aborted.
                         let _ = attempt.done.send(Ok(entry));
                     }
                 }
@@ -129,13 +128,13 @@ impl Book {
         self.known.extend(self.reader.read_new()?.into_iter().map(|record| record.key));
         let mut text = String::new();
         if self.reader.ends_torn() {
-            // Whoever wrote the last line was killed. Nobody else writes now, so it will stay as it is.
+            // The last writer was killed mid-line. We hold the lock, so terminate the line.
             text.push('\n');
         }
         let mut entries = Vec::with_capacity(batch.len());
         for attempt in batch {
-            // A key of this batch is known to the lines after it. Should the write fail, all of them fail,
-            // and the next batch learns from the file what is in it.
+            // Later lines of this batch see this key. If the write fails, the whole batch fails, and the next batch
+            // reloads the keys from the file.
             let entry = match self.known.insert(attempt.key.clone()) {
                 true => Entry::Charged,
                 false => Entry::Repeated,
@@ -183,23 +182,23 @@ impl Record {
             run: key.next()?.to_owned(),
             period: key.next()?.parse().ok()?,
         };
-        let mut figure = |name: &str| words.next()?.strip_prefix(name)?.strip_prefix('=');
+        let mut field = |name: &str| words.next()?.strip_prefix(name)?.strip_prefix('=');
         Some(Self {
             entry,
             key,
-            cents: figure("cents")?.parse().ok()?,
-            attempt: figure("attempt")?.parse().ok()?,
-            process: figure("process")?.parse().ok()?,
+            cents: field("cents")?.parse().ok()?,
+            attempt: field("attempt")?.parse().ok()?,
+            process: field("process")?.parse().ok()?,
         })
     }
 }
 
-/// Reads the book as it grows.
+/// Tails the ledger.
 pub(super) struct Reader {
     path: PathBuf,
-    /// Up to where it was read: the end of a line.
+    /// The read offset, always at a line boundary.
     at: u64,
-    /// There is something after that, and it is not a whole line.
+    /// An incomplete line follows the offset.
     torn: bool,
 }
 
@@ -208,7 +207,7 @@ impl Reader {
         Self { path: path.to_owned(), at: 0, torn: false }
     }
 
-    /// The whole lines that came since the last call. A book that does not exist yet is empty.
+    /// The complete lines appended since the last call. A missing file counts as empty.
     pub(super) fn read_new(&mut self) -> io::Result<Vec<Record>> {
         let mut file = match File::open(&self.path) {
             Ok(file) => file,
@@ -221,7 +220,7 @@ impl Reader {
         let whole = bytes.iter().rposition(|byte| *byte == b'\n').map_or(0, |last| last + 1);
         self.at += whole as u64;
         self.torn = whole < bytes.len();
-        // A line that was torn by a kill, and ended by the next writer, is not a record.
+        // Skip lines that were torn by a kill and terminated by the next writer.
         let lines = bytes[..whole].split(|byte| *byte == b'\n');
         Ok(lines.filter_map(|line| Record::parse(std::str::from_utf8(line).ok()?)).collect())
     }
@@ -244,7 +243,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_key_is_charged_once_whoever_asks() {
+    async fn a_key_is_charged_once_across_writers() {
         let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("ledger");
         let (one, other) = (Ledger::open(&path).expect("opens"), Ledger::open(&path).expect("opens"));
@@ -252,12 +251,12 @@ mod tests {
         assert_eq!(other.charge(key(1), 900, 2).await.expect("writes"), Entry::Repeated);
         assert_eq!(other.charge(key(2), 900, 1).await.expect("writes"), Entry::Charged);
         let records = Reader::new(&path).read_new().expect("reads");
-        let told: Vec<_> = records.iter().map(|it| (it.entry, it.key.period, it.attempt)).collect();
-        assert_eq!(told, [(Entry::Charged, 1, 1), (Entry::Repeated, 1, 2), (Entry::Charged, 2, 1)]);
+        let entries: Vec<_> = records.iter().map(|it| (it.entry, it.key.period, it.attempt)).collect();
+        assert_eq!(entries, [(Entry::Charged, 1, 1), (Entry::Repeated, 1, 2), (Entry::Charged, 2, 1)]);
     }
 
     #[tokio::test]
-    async fn a_torn_line_counts_for_nothing_and_spoils_nothing() {
+    async fn a_torn_line_is_ignored() {
         let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("ledger");
         std::fs::write(&path, "charged sub-1/run/1 cents=9").expect("writes");

@@ -1,14 +1,12 @@
-//! `everlog demo`: the main job of Everlog, shown and judged in half a minute.
+//! `everlog demo`: a self-checking demonstration of fault tolerance, in half a minute.
 //!
-//! Three nodes and two workers, each a process of this binary, run a hundred subscriptions that are
-//! charged every second. Meanwhile nodes and workers are killed with SIGKILL and started again. At the end
-//! every charge is accounted for: what had to be charged follows from the histories, what was charged is
-//! in the ledger of a bank, and all nodes must hold the same state. If anything is missing, doubled or
-//! different, the command says so and ends with an error.
+//! Three nodes and two workers, each a process of this binary, run a hundred subscriptions that are charged every
+//! second. Meanwhile nodes and workers are killed with SIGKILL and restarted. At the end every charge is accounted for:
+//! the expected charges follow from the histories, the actual ones are in a bank's ledger, and all nodes must hold the
+//! same state. If anything is missing, duplicated or different, the command reports it and exits with an error.
 //!
-//! The demo is a user like any other: it starts nodes as an operator would and talks to them with the
-//! Rust client. It knows nothing of the engine nor of the node's code: the binary gives it a directory, and ends it
-//! by dropping its future.
+//! The demo is an ordinary user: it starts nodes as an operator would and uses the Rust client. It depends on neither
+//! the engine nor the node crate. The binary gives it a directory, and stops it by dropping its future.
 
 use std::collections::BTreeMap;
 use std::io::Write as _;
@@ -23,7 +21,7 @@ use tokio::time::Instant;
 mod chaos;
 mod check;
 mod customers;
-mod facts;
+mod history;
 mod leaders;
 mod ledger;
 mod processes;
@@ -32,10 +30,10 @@ mod subscription;
 mod worker;
 
 use check::{Evidence, Verdict};
-use customers::{Customers, Glimpse, Terms};
+use customers::{Customers, Observations, Parameters};
 use leaders::{Record, Watch};
 use processes::Processes;
-use screen::{Moment, Screen, grouped, seconds};
+use screen::{Progress, Screen, grouped, seconds};
 pub use worker::{Options as WorkerOptions, run as work};
 
 const NODES: usize = 3;
@@ -43,50 +41,49 @@ const WORKERS: usize = 2;
 const QUEUE: &str = "subscriptions";
 const TRIAL: Duration = Duration::from_secs(2);
 const PERIOD: Duration = Duration::from_secs(1);
-/// How long the nodes may take from their start until they serve.
+/// Timeout for the nodes to become ready.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
-/// Right after the start one node leads everything. So long the others may take to get their share; the demo
-/// goes on without.
-const SPREAD_TIMEOUT: Duration = Duration::from_secs(15);
-const LOOK_EVERY: Duration = Duration::from_millis(50);
-const LINE_EVERY: Duration = Duration::from_secs(1);
+/// Initially one node leads every shard. Time to wait for leader balancing; the demo then proceeds regardless.
+const BALANCE_TIMEOUT: Duration = Duration::from_secs(15);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+const LINE_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Args)]
 pub struct Options {
-    /// How many subscriptions to run.
+    /// Number of subscriptions to run.
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=100_000))]
     workflows: u32,
-    /// How long they run before they are cancelled, in seconds.
+    /// Time before the subscriptions are cancelled, in seconds.
     #[arg(long, default_value_t = 30, value_parser = clap::value_parser!(u32).range(3..=86_400))]
     seconds: u32,
-    /// How often a node and a worker are killed meanwhile.
+    /// Number of times a node and a worker are killed.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(0..=10_000))]
     kills: u32,
-    /// Decides who is killed and when customers change their minds; random if not given.
+    /// Seed for the kills and the customers' changes. Random by default.
     #[arg(long)]
     seed: Option<u64>,
-    /// A new directory for everything that the demo writes. It stays.
+    /// Directory for the demo's data and logs. It must not exist yet, and is kept afterwards.
     #[arg(long, value_name = "DIRECTORY")]
     pub data_dir: Option<PathBuf>,
-    /// Keep the temporary directory too.
+    /// Keep the temporary directory.
     #[arg(long)]
     pub keep: bool,
-    /// Print the outcome as JSON on the standard output, and what people read on the standard error.
+    /// Print the result as JSON on stdout, and the human-readable output on stderr.
     #[arg(long)]
     json: bool,
 }
 
-/// Plays in a directory, and fails if anything went wrong: then the directory has the evidence. One that the user names must
-/// be new.
+/// Runs the demo in `dir`. On failure, the directory holds the evidence. A directory given by the user must not exist
+/// yet.
 pub async fn run(options: &Options, dir: &Path) -> anyhow::Result<()> {
     anyhow::ensure!(
         options.data_dir.is_none() || !dir.exists(),
-        "{} exists; the demo wants a new directory, or it would count old charges",
+        "{} already exists; the demo needs a new directory, or it would count old charges",
         dir.display()
     );
     std::fs::create_dir_all(dir)?;
     let screen = Screen::new(options.json);
-    let outcome = play(options, dir, screen.clone()).await;
+    let outcome = run_scenario(options, dir, screen.clone()).await;
     if options.keep || options.data_dir.is_some() || !matches!(outcome, Ok(true)) {
         screen.line(&format!("Logs, ledger and data are in {}.", dir.display()));
     }
@@ -94,54 +91,56 @@ pub async fn run(options: &Options, dir: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The whole scenario. Says whether all is well.
-async fn play(options: &Options, dir: &Path, mut screen: Screen) -> anyhow::Result<bool> {
+/// Runs the whole scenario. Returns whether the check passed.
+async fn run_scenario(options: &Options, dir: &Path, mut screen: Screen) -> anyhow::Result<bool> {
     let seed = options.seed.unwrap_or_else(|| rand::random::<u32>().into());
     let time = Duration::from_secs(options.seconds.into());
-    let terms = Terms { count: options.workflows as usize, trial: TRIAL, period: PERIOD, seed };
+    let parameters = Parameters { count: options.workflows as usize, trial: TRIAL, period: PERIOD, seed };
     introduce(&screen, options, seed);
 
     let mut processes = Processes::prepare(dir, NODES, WORKERS, QUEUE)?;
     let peers: BTreeMap<u64, String> =
         processes.ports.iter().map(|ports| (ports.node, ports.peer.to_string())).collect();
     let watch = Watch::start(peers.clone())?;
-    raise(&mut processes, &watch).await?;
+    start_cluster(&mut processes, &watch).await?;
     show(&screen, &processes, &watch);
 
     let client =
         Client::connect(processes.api_addresses()).queue(QUEUE).deadline(customers::CALL_TIMEOUT).await?;
-    let glimpse = Glimpse::default();
+    let observations = Observations::default();
     watch.begin();
     screen.begin();
-    let customers = Customers::come(&client, terms);
-    let acts = async {
+    let customers = Customers::start(&client, parameters);
+    let scenario = async {
         let started = Instant::now();
         customers.subscribed().await;
-        let killed = chaos::reign(&mut processes, &watch, &screen, options.kills, time, seed).await?;
+        let killed = chaos::run(&mut processes, &watch, &screen, options.kills, time, seed).await?;
         while started.elapsed() < time && !customers.any_ended() {
             processes.ensure_alive()?;
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
-        screen.note("everybody cancels");
-        Ok::<_, anyhow::Error>((killed, customers.leave().await?))
+        screen.note("cancelling all subscriptions");
+        Ok::<_, anyhow::Error>((killed, customers.cancel_all().await?))
     };
     let (killed, ended) = tokio::select! {
-        acts = acts => acts?,
-        failed = narrate(&screen, &watch, &glimpse, dir) => return Err(failed),
-        () = customers::curious(client.clone(), terms, &glimpse) => anyhow::bail!("nobody asks any more"),
+        scenario = scenario => scenario?,
+        failed = print_progress(&screen, &watch, &observations, dir) => return Err(failed),
+        () = customers::monitor(client.clone(), parameters, &observations) => {
+            anyhow::bail!("the query monitor stopped unexpectedly")
+        }
     };
     let leaders = watch.record();
     let mut evidence = Evidence {
-        customers: customers::testimony(&client, ended).await?,
+        customers: customers::with_histories(&client, ended).await?,
         shards: leaders::replicas(&peers).await?,
         ledger: ledger::Reader::new(&processes::ledger(dir)).read_new()?,
         nodes: NODES,
-        queries: glimpse.queries(),
-        stale_answers: glimpse.stale_answers(),
-        bad_ends: Vec::new(),
+        queries: observations.queries(),
+        stale_answers: observations.stale_answers(),
+        unclean_exits: Vec::new(),
     };
     drop((watch, client));
-    evidence.bad_ends = processes.stop().await;
+    evidence.unclean_exits = processes.stop().await;
     report(&screen, options.json, seed, killed, &leaders, &check::check(&evidence))
 }
 
@@ -153,35 +152,35 @@ fn introduce(screen: &Screen, options: &Options, seed: u64) {
         seconds(PERIOD)
     ));
     screen.line(&format!(
-        "are cancelled after {} s. Meanwhile nodes and workers are killed, {} of each. To kill the same: --seed {seed}",
+        "are cancelled after {} s. Meanwhile nodes and workers are killed, {} of each. To reproduce: --seed {seed}",
         options.seconds, options.kills
     ));
     screen.line("");
 }
 
-/// Starts everything, and waits until the cluster serves and leadership is spread.
-async fn raise(processes: &mut Processes, watch: &Watch) -> anyhow::Result<()> {
+/// Starts all processes, and waits until the cluster is ready and leadership is balanced.
+async fn start_cluster(processes: &mut Processes, watch: &Watch) -> anyhow::Result<()> {
     for node in &mut processes.nodes {
         node.start()?;
     }
     let started = Instant::now();
-    while !watch.is_whole(NODES) {
+    while !watch.is_healthy(NODES) {
         processes.ensure_alive()?;
-        anyhow::ensure!(started.elapsed() < READY_TIMEOUT, "the nodes do not serve after {READY_TIMEOUT:?}");
-        tokio::time::sleep(LOOK_EVERY).await;
+        anyhow::ensure!(started.elapsed() < READY_TIMEOUT, "the nodes are not ready after {READY_TIMEOUT:?}");
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     for worker in &mut processes.workers {
         worker.start()?;
     }
-    while !is_spread(watch) && started.elapsed() < SPREAD_TIMEOUT {
+    while !is_balanced(watch) && started.elapsed() < BALANCE_TIMEOUT {
         processes.ensure_alive()?;
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     Ok(())
 }
 
-/// No node leads more than its part.
-fn is_spread(watch: &Watch) -> bool {
+/// Whether no node leads more than its share of the shards.
+fn is_balanced(watch: &Watch) -> bool {
     let part = watch.shards().len().div_ceil(NODES);
     watch.leads().values().all(|shards| *shards <= part)
 }
@@ -202,31 +201,36 @@ fn show(screen: &Screen, processes: &Processes, watch: &Watch) {
     }
 }
 
-/// Prints a line a second. Returns only with an error.
-async fn narrate(screen: &Screen, watch: &Watch, glimpse: &Glimpse, dir: &Path) -> anyhow::Error {
-    let mut book = ledger::Reader::new(&processes::ledger(dir));
-    let mut moment = Moment::default();
-    let mut ticks = tokio::time::interval_at(Instant::now() + LINE_EVERY, LINE_EVERY);
+/// Prints a progress line every second. Returns only on error.
+async fn print_progress(
+    screen: &Screen,
+    watch: &Watch,
+    observations: &Observations,
+    dir: &Path,
+) -> anyhow::Error {
+    let mut reader = ledger::Reader::new(&processes::ledger(dir));
+    let mut progress = Progress::default();
+    let mut ticks = tokio::time::interval_at(Instant::now() + LINE_INTERVAL, LINE_INTERVAL);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         ticks.tick().await;
-        let records = match book.read_new() {
+        let records = match reader.read_new() {
             Ok(records) => records,
             Err(error) => return anyhow::anyhow!("the ledger cannot be read: {error}"),
         };
         for record in records {
             match record.entry {
-                ledger::Entry::Charged => moment.charged += 1,
-                ledger::Entry::Repeated => moment.repeated += 1,
+                ledger::Entry::Charged => progress.charged += 1,
+                ledger::Entry::Repeated => progress.repeated += 1,
             }
         }
-        moment.leaders = watch.record();
-        (moment.open, moment.answer) = glimpse.take();
-        screen.moment(&moment);
+        progress.leaders = watch.record();
+        (progress.open, progress.answer) = observations.take();
+        screen.progress(&progress);
     }
 }
 
-/// Prints what came of it. Says whether all is well.
+/// Prints the result. Returns whether the check passed.
 fn report(
     screen: &Screen,
     as_json: bool,
@@ -236,20 +240,21 @@ fn report(
     verdict: &Verdict,
 ) -> anyhow::Result<bool> {
     screen.table(verdict);
-    screen.figure(
-        "attempts to charge",
+    screen.statistic(
+        "charge attempts",
         &format!(
             "{}, of which {} repeats moved no money",
             grouped(verdict.attempts),
             grouped(verdict.repeats)
         ),
     );
-    screen.figure("events", &format!("{} in {} histories", grouped(verdict.events), grouped(verdict.runs)));
-    screen.figure("queries answered", &grouped(verdict.queries));
-    screen.figure("killed with SIGKILL", &format!("nodes: {}, workers: {}", killed.nodes, killed.workers));
-    screen.figure(
-        "changes of leaders",
-        &format!("{}; the longest time a shard had none: {}", leaders.changes, seconds(leaders.longest)),
+    screen
+        .statistic("events", &format!("{} in {} histories", grouped(verdict.events), grouped(verdict.runs)));
+    screen.statistic("queries answered", &grouped(verdict.queries));
+    screen.statistic("killed with SIGKILL", &format!("nodes: {}, workers: {}", killed.nodes, killed.workers));
+    screen.statistic(
+        "leader changes",
+        &format!("{}; longest time a shard had no leader: {}", leaders.changes, seconds(leaders.longest)),
     );
     screen.line("");
     let good = verdict.is_good();
@@ -265,7 +270,7 @@ fn report(
             "seconds_without_leader": leaders.without.as_secs_f64(),
             "seconds_without_leader_max": leaders.longest.as_secs_f64(),
         });
-        // A reader who has gone away is no reason to fail.
+        // A closed stdout is not a failure.
         let _ = writeln!(std::io::stdout(), "{}", serde_json::to_string_pretty(&outcome)?);
     }
     Ok(good)

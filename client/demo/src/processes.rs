@@ -1,8 +1,7 @@
-//! The processes of the demo: started, killed, started again, and stopped.
+//! The demo's child processes: start, kill, restart and stop.
 //!
-//! Nodes and workers are processes of this very binary, as they would run on machines of their own. Each has a
-//! pipe as its standard input and stops when that ends, so that none outlives the demo, however the demo
-//! ends. What they log goes to files.
+//! Nodes and workers are separate processes of this binary. Each has a pipe as its stdin and exits when the pipe
+//! closes, so none outlives the demo, however it exits. Their logs go to files.
 
 use std::fs::{self, OpenOptions};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
@@ -14,18 +13,17 @@ use anyhow::Context as _;
 use everlog_client::Random;
 use tokio::process::{Child, ChildStdin, Command};
 
-/// The first part of the variables that configure a node.
+/// Prefix of the environment variables that configure a node.
 const ENVIRONMENT_PREFIX: &str = "EVERLOG__";
-/// Ports are taken from here, which is below those that systems give to outgoing connections: one of these
-/// could otherwise take the port of a node that has just been killed.
+/// Below the ephemeral port range, so that an outgoing connection cannot take the port of a killed node.
 const PORTS: std::ops::Range<u16> = 20_000..32_000;
 const PORTS_PER_NODE: usize = 3;
-/// How long a process may take to stop when it is asked to.
+/// Timeout for a graceful stop.
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
-/// So much of a log is shown when its process ended by itself.
+/// Number of log lines shown when a process exits unexpectedly.
 const LOG_TAIL_LINES: usize = 15;
 
-/// A process, or one that was.
+/// A child process, running or not.
 pub(super) struct Process {
     pub(super) name: String,
     arguments: Vec<String>,
@@ -35,7 +33,7 @@ pub(super) struct Process {
 
 struct Running {
     child: Child,
-    /// Waiting for a child closes its input, so the pipe is kept apart.
+    /// Kept separately, because waiting for a child closes its stdin.
     pipe: Option<ChildStdin>,
     pid: u32,
 }
@@ -47,7 +45,7 @@ pub(super) struct Processes {
     pub(super) ports: Vec<Ports>,
 }
 
-/// Where a node listens.
+/// The listen addresses of a node.
 pub(super) struct Ports {
     pub(super) node: u64,
     pub(super) api: SocketAddr,
@@ -92,17 +90,17 @@ impl Processes {
         self.ports.iter().map(|ports| ports.api.to_string()).collect()
     }
 
-    /// Fails if a process ended that nobody killed.
+    /// Fails if a process has exited unexpectedly.
     pub(super) fn ensure_alive(&mut self) -> anyhow::Result<()> {
         for process in self.nodes.iter_mut().chain(&mut self.workers) {
-            if let Some(status) = process.ended()? {
-                anyhow::bail!("{} ended by itself: {status}\n{}", process.name, process.log_tail());
+            if let Some(status) = process.exit_status()? {
+                anyhow::bail!("{} exited unexpectedly: {status}\n{}", process.name, process.log_tail());
             }
         }
         Ok(())
     }
 
-    /// Asks everybody to stop, workers first, and says who did not do it cleanly.
+    /// Stops all processes, workers first. Returns an error message for each that did not exit cleanly.
     pub(super) async fn stop(&mut self) -> Vec<String> {
         let mut faults = Vec::new();
         for group in [&mut self.workers, &mut self.nodes] {
@@ -113,7 +111,7 @@ impl Processes {
     }
 }
 
-/// The file that stands for the bank.
+/// The path of the bank's ledger.
 pub(super) fn ledger(dir: &Path) -> PathBuf {
     dir.join("ledger.txt")
 }
@@ -125,10 +123,10 @@ impl Process {
             .create(true)
             .open(&self.log)
             .with_context(|| format!("cannot write {}", self.log.display()))?;
-        let program = std::env::current_exe().context("this program cannot be found again")?;
+        let program = std::env::current_exe().context("cannot locate the current executable")?;
         let mut command = Command::new(program);
         for (name, _) in std::env::vars_os() {
-            // What is set for other nodes on this machine is not meant for these.
+            // Do not inherit configuration meant for other nodes on this machine.
             if name.to_string_lossy().starts_with(ENVIRONMENT_PREFIX) {
                 command.env_remove(name);
             }
@@ -138,7 +136,7 @@ impl Process {
             .stdin(Stdio::piped())
             .stdout(log.try_clone()?)
             .stderr(log)
-            // A signal from the terminal goes to this process alone, which then ends the others.
+            // Terminal signals then reach only the demo, which stops its children.
             .process_group(0)
             .kill_on_drop(true)
             .spawn()
@@ -153,15 +151,15 @@ impl Process {
         self.running.as_ref().map(|running| running.pid)
     }
 
-    /// Ends it with SIGKILL, and gives the id of the process that was.
+    /// Kills the process with SIGKILL and returns its pid.
     pub(super) async fn kill(&mut self) -> anyhow::Result<u32> {
         let mut running = self.running.take().with_context(|| format!("{} is not running", self.name))?;
         running.child.kill().await.with_context(|| format!("{} cannot be killed", self.name))?;
         Ok(running.pid)
     }
 
-    /// How it ended, if it did so by itself.
-    fn ended(&mut self) -> anyhow::Result<Option<ExitStatus>> {
+    /// The exit status, if the process has exited without being killed.
+    fn exit_status(&mut self) -> anyhow::Result<Option<ExitStatus>> {
         match &mut self.running {
             Some(running) => Ok(running.child.try_wait()?),
             None => Ok(None),
@@ -186,7 +184,7 @@ impl Process {
     }
 }
 
-/// What the nodes have in common: the defaults, and where to find each other. A node listens where this says.
+/// The configuration file shared by all nodes: the defaults and the peer list, which also sets listen addresses.
 fn configuration(nodes: &[Ports]) -> String {
     let mut text = format!("bootstrap_expect = {}\n", nodes.len());
     for Ports { node, api, peer, .. } in nodes {
@@ -207,11 +205,11 @@ fn ports(nodes: usize) -> anyhow::Result<Vec<Ports>> {
     Ok(ports.collect())
 }
 
-/// Ports that nobody uses now.
+/// Finds unused ports.
 fn free_ports(count: usize) -> anyhow::Result<Vec<u16>> {
     let mut random = Random::from_seed(rand::random());
     let span = PORTS.len() as u64;
-    // Held until all are found, so that they differ.
+    // The listeners are held until all are found, so that the ports are distinct.
     let mut found = Vec::new();
     for _ in 0..span {
         let port = PORTS.start + random.below(span) as u16;
@@ -222,5 +220,5 @@ fn free_ports(count: usize) -> anyhow::Result<Vec<u16>> {
             return Ok(found.into_iter().map(|(port, _)| port).collect());
         }
     }
-    anyhow::bail!("there are no {count} free ports from {} to {}", PORTS.start, PORTS.end - 1)
+    anyhow::bail!("cannot find {count} free ports from {} to {}", PORTS.start, PORTS.end - 1)
 }

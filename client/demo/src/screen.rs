@@ -1,4 +1,4 @@
-//! What the demo prints: a line a second while it runs, notes in between, and the table at the end.
+//! The demo's output: a progress line per second, notes in between, and the result table.
 
 use std::io::Write as _;
 use std::time::{Duration, Instant};
@@ -6,19 +6,19 @@ use std::time::{Duration, Instant};
 use super::check::{Row, Verdict};
 use super::leaders::Record;
 
-/// Most faults that are printed one by one; the rest is only counted.
+/// Maximum number of faults printed individually; the rest are counted.
 const FAULTS_SHOWN_MAX: usize = 20;
 
-/// Where people read. With `--json` the standard output belongs to a program, so people get the other one.
+/// Human-readable output: stdout, or stderr with `--json`.
 #[derive(Debug, Clone)]
 pub(super) struct Screen {
     to_stderr: bool,
     began: Instant,
 }
 
-/// A moment of the run.
+/// The data of one progress line.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Moment {
+pub(super) struct Progress {
     pub(super) open: u64,
     pub(super) charged: u64,
     pub(super) repeated: u64,
@@ -31,14 +31,14 @@ impl Screen {
         Self { to_stderr, began: Instant::now() }
     }
 
-    /// The clock of the lines starts now.
+    /// Resets the elapsed time and prints the column headers.
     pub(super) fn begin(&mut self) {
         self.began = Instant::now();
         self.line("");
-        self.line("   time   open  charged  repeated  leader changes  no leader   a query");
+        self.line("   time   open  charged  repeated  leader changes  no leader   last query");
     }
 
-    /// Prints. A reader who has gone away is no reason to stop.
+    /// Prints a line, ignoring a closed stream.
     pub(super) fn line(&self, text: &str) {
         let _ = match self.to_stderr {
             true => writeln!(std::io::stderr(), "{text}"),
@@ -50,8 +50,8 @@ impl Screen {
         self.line(&format!("{:>5.1} s   {text}", self.began.elapsed().as_secs_f64()));
     }
 
-    pub(super) fn moment(&self, moment: &Moment) {
-        let Moment { open, charged, repeated, leaders, answer } = moment;
+    pub(super) fn progress(&self, progress: &Progress) {
+        let Progress { open, charged, repeated, leaders, answer } = progress;
         self.line(&format!(
             "{:>5.0} s {open:>6} {:>8} {repeated:>9} {:>15} {:>8.1} s   {}",
             self.began.elapsed().as_secs_f64(),
@@ -62,8 +62,8 @@ impl Screen {
         ));
     }
 
-    /// A figure below the table.
-    pub(super) fn figure(&self, what: &str, text: &str) {
+    /// Prints a statistic below the table.
+    pub(super) fn statistic(&self, what: &str, text: &str) {
         self.line(&format!("{what:<42} {text}"));
     }
 
@@ -87,7 +87,7 @@ impl Screen {
     }
 }
 
-/// A number as people read it: `12,345`.
+/// Formats a number with thousands separators: `12,345`.
 pub(super) fn grouped(number: u64) -> String {
     let digits = number.to_string();
     let mut text = String::new();
@@ -100,7 +100,7 @@ pub(super) fn grouped(number: u64) -> String {
     text
 }
 
-/// A duration as people read it: `1.4 s`.
+/// Formats a duration: `1.4 s`.
 pub(super) fn seconds(duration: Duration) -> String {
     format!("{:.1} s", duration.as_secs_f64())
 }

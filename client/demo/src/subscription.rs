@@ -1,27 +1,25 @@
 //! The workflow of the demo: a subscription.
 //!
-//! It begins with a trial, is charged every period until it is cancelled, and its amount can be changed
-//! while it runs. Nothing in it speaks of failures: that a node or a worker may die at any `await` is the
-//! engine's business.
+//! It starts with a trial, is charged every period until it is cancelled, and its amount can be changed while it runs.
+//! The code has no failure handling: the engine deals with a node or a worker crashing at any `await`.
 
 use everlog_client::prelude::*;
 
 use super::ledger::{Charge, Ledger};
 
-/// The name of the workflow, for lists.
+/// The workflow type name, for list filters.
 pub(super) const WORKFLOW: &str = "subscription";
-/// The name of the activity, as histories have it.
+/// The activity type name.
 pub(super) const CHARGE: &str = "charge";
-/// The query that says how far a subscription is.
+/// The query that returns the number of charged periods.
 pub(super) const PERIOD_QUERY: &str = "period";
 
-/// A run is closed and continued as a new one after so many charges, so that the history of a
-/// subscription stays short however long it is kept.
+/// The workflow continues as new after this many charges, which keeps its history short.
 const CHARGES_PER_RUN: u32 = 8;
-/// How long the bank takes to answer. A worker that dies meanwhile has charged and will never say so.
-const BANK_TAKES: Duration = Duration::from_millis(60);
+/// The bank's response latency. A worker killed during it has charged without reporting the result.
+const BANK_LATENCY: Duration = Duration::from_millis(60);
 
-/// What a subscription knows about itself.
+/// The state of a subscription.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct Subscription {
     pub(super) cents: u64,
@@ -30,14 +28,14 @@ pub(super) struct Subscription {
     pub(super) so_far: Summary,
 }
 
-/// What was charged, by the subscription's own account.
+/// The totals charged, as counted by the workflow.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Summary {
     pub(super) charges: u32,
     pub(super) cents: u64,
 }
 
-/// What a customer may ask for.
+/// A signal from a customer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Change {
     Amount(u64),
@@ -72,12 +70,11 @@ pub(super) async fn subscription(cx: &Cx, mut sub: Subscription) -> Result<Summa
     }
 }
 
-/// Charges a customer for a period. It may be attempted more than once; the bank knows by the key whether
-/// it has seen the charge before.
+/// Charges a customer for a period. It may be attempted more than once; the bank deduplicates by idempotency key.
 #[activity(start_to_close = "3s", retry(initial = "100ms", backoff = 2.0, max_interval = "1s"))]
 pub(super) async fn charge(acx: &Acx, period: u32, cents: u64) -> Result<()> {
     let key = Charge { workflow: acx.workflow_id().into(), run: acx.run_id().into(), period };
     acx.dep::<Ledger>().charge(key, cents, acx.attempt()).await?;
-    tokio::time::sleep(BANK_TAKES).await;
+    tokio::time::sleep(BANK_LATENCY).await;
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! A worker process of the demo: what runs the subscriptions, and may be killed at any moment.
+//! A worker process of the demo. It runs the subscriptions, and may be killed at any time.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -9,8 +9,7 @@ use everlog_client::{Client, Worker};
 use super::ledger::Ledger;
 use super::subscription::{charge, subscription};
 
-/// A task for a run that this worker has cached goes to another one after so long. It is short because
-/// the worker may be dead.
+/// The sticky queue timeout. Short, because workers are killed.
 const STICKY_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Args)]
@@ -26,7 +25,7 @@ pub struct Options {
     ledger: PathBuf,
 }
 
-/// Works until `stopping`.
+/// Runs the worker until `stopping` resolves.
 pub async fn run(options: Options, stopping: impl Future<Output = ()>) -> anyhow::Result<()> {
     let client = Client::connect(options.api).lazy().await?;
     let worker = Worker::new(&client, options.queue)

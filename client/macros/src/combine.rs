@@ -18,7 +18,7 @@ struct Branch {
 
 impl Parse for Select {
     fn parse(input: ParseStream<'_>) -> syn::Result<Self> {
-        // The context may be named first, as in `select! { cx; ..`, and is not needed.
+        // An optional leading context, as in `select! { cx; ..`, is accepted and ignored.
         if input.peek(Ident) && input.peek2(Token![;]) {
             input.parse::<Ident>()?;
             input.parse::<Token![;]>()?;

@@ -1,23 +1,23 @@
-//! What may not stand in the body of a workflow, because it differs from one replay to the next.
+//! Compile-time lint that rejects non-deterministic calls in the body of a workflow.
 //!
-//! This looks at tokens, so it also sees into macros, and it knows names only, so it does not see what a
-//! called function does. It is the first of several guards: the engine finds at run time what is missed here.
+//! The lint scans tokens, so it covers macro arguments too. It matches names only, so it cannot see into called
+//! functions. It is the first of several guards: the replay engine detects at run time what is missed here.
 
 use proc_macro2::{Spacing, TokenStream, TokenTree};
 
-/// A path, and what to do instead. The last part of a path may be anything if it is `*`.
+/// A forbidden path and the advice shown for it. A final `*` segment matches anything.
 struct Rule {
     path: &'static [&'static str],
     instead: &'static str,
 }
 
 const ORDER: &str = "its order is random, so a replay would differ; use `BTreeMap` or `BTreeSet`";
-const CLOCK: &str = "the clock would show another time in a replay; use `cx.now()`";
-const CHANCE: &str = "a replay would draw other numbers; use `cx.random()` or `cx.uuid()`";
+const CLOCK: &str = "the system clock is not deterministic; use `cx.now()`";
+const RANDOM: &str = "a replay would draw different numbers; use `cx.random()` or `cx.uuid()`";
 const TASKS: &str =
-    "a workflow runs on no async runtime; use `cx.sleep()`, `select!`, `join!`, `cx.join_all()`";
+    "workflows run without an async runtime; use `cx.sleep()`, `select!`, `join!`, `cx.join_all()`";
 const THREADS: &str = "a workflow may not block or start threads; use `cx.sleep()`, or do it in an activity";
-const OUTSIDE: &str = "a replay would see another outside world; do it in an activity";
+const OUTSIDE: &str = "I/O is not deterministic; do it in an activity";
 
 const RULES: &[Rule] = &[
     Rule { path: &["HashMap"], instead: ORDER },
@@ -27,11 +27,11 @@ const RULES: &[Rule] = &[
     Rule { path: &["Utc", "now"], instead: CLOCK },
     Rule { path: &["Local", "now"], instead: CLOCK },
     Rule { path: &["OffsetDateTime", "now_utc"], instead: CLOCK },
-    Rule { path: &["rand", "*"], instead: CHANCE },
-    Rule { path: &["fastrand", "*"], instead: CHANCE },
-    Rule { path: &["getrandom", "*"], instead: CHANCE },
-    Rule { path: &["Uuid", "new_v4"], instead: CHANCE },
-    Rule { path: &["Uuid", "now_v7"], instead: CHANCE },
+    Rule { path: &["rand", "*"], instead: RANDOM },
+    Rule { path: &["fastrand", "*"], instead: RANDOM },
+    Rule { path: &["getrandom", "*"], instead: RANDOM },
+    Rule { path: &["Uuid", "new_v4"], instead: RANDOM },
+    Rule { path: &["Uuid", "now_v7"], instead: RANDOM },
     Rule { path: &["tokio", "*"], instead: TASKS },
     Rule { path: &["async_std", "*"], instead: TASKS },
     Rule { path: &["futures", "select"], instead: TASKS },
@@ -42,7 +42,7 @@ const RULES: &[Rule] = &[
     Rule { path: &["std", "env"], instead: OUTSIDE },
     Rule { path: &["std", "net"], instead: OUTSIDE },
     Rule { path: &["std", "process"], instead: OUTSIDE },
-    // Somebody may have modules of these names.
+    // User modules may be named `fs` or `env` too, so match only well-known functions.
     Rule { path: &["fs", "read"], instead: OUTSIDE },
     Rule { path: &["fs", "read_to_string"], instead: OUTSIDE },
     Rule { path: &["fs", "write"], instead: OUTSIDE },
@@ -52,7 +52,7 @@ const RULES: &[Rule] = &[
     Rule { path: &["reqwest", "*"], instead: OUTSIDE },
 ];
 
-/// An error for every forbidden thing in `body`.
+/// Returns an error for every forbidden path in `body`.
 pub(crate) fn check(body: TokenStream) -> syn::Result<()> {
     let mut found: Option<syn::Error> = None;
     scan(body, &mut |error| match &mut found {
@@ -66,7 +66,7 @@ fn scan(stream: TokenStream, report: &mut impl FnMut(syn::Error)) {
     let tokens: Vec<TokenTree> = stream.into_iter().collect();
     let mut at = 0;
     while at < tokens.len() {
-        // What `cx.run(..)` computes is kept in the history, so it may be anything.
+        // The result of `cx.run(..)` is recorded in the history, so its closure may be non-deterministic.
         if is_run(&tokens[at..]) {
             at += 3;
             continue;
@@ -78,7 +78,7 @@ fn scan(stream: TokenStream, report: &mut impl FnMut(syn::Error)) {
             let message = format!("`.elapsed()` is not allowed in a workflow: {CLOCK} and subtract");
             report(syn::Error::new(tokens[at + 1].span(), message));
         }
-        // One report a place: `std::thread::sleep` is not also a `thread::sleep`.
+        // Report each location once: `std::thread::sleep` must not also match `thread::sleep`.
         let hit = RULES.iter().find_map(|rule| Some((rule, matches(rule.path, &tokens[at..])?)));
         if let Some((rule, length)) = hit {
             let what = rule.path.join("::").replace("::*", "");
@@ -91,7 +91,7 @@ fn scan(stream: TokenStream, report: &mut impl FnMut(syn::Error)) {
     }
 }
 
-/// How many tokens the path takes, if `tokens` begin with it.
+/// The length of `path` in tokens, if `tokens` starts with it.
 fn matches(path: &[&str], tokens: &[TokenTree]) -> Option<usize> {
     let mut at = 0;
     for (position, part) in path.iter().enumerate() {

@@ -1,9 +1,9 @@
 //! `#[workflow]` and `#[activity]`.
 //!
-//! Each turns the function into a type of the same name, so that one name carries the types of the
-//! arguments, the result and the error to every place where it is used. A function without arguments makes its value:
-//! a name of a function can be used again by a variable, which that of a constant could not. The type cannot be called,
-//! so calling an activity directly, around the history, does not compile.
+//! Each macro turns the function into a unit type of the same name, so that one name carries the argument, result and
+//! error types to every use. A constructor function of the same name provides the value: unlike a constant, a function
+//! can be shadowed by a variable. The original body is not callable, so invoking an activity directly, bypassing the
+//! history, does not compile.
 
 use proc_macro2::{Span, TokenStream};
 use quote::{ToTokens, format_ident, quote, quote_spanned};
@@ -26,7 +26,7 @@ pub(crate) fn workflow(options: TokenStream, item: TokenStream) -> syn::Result<T
             unchecked = true;
             Ok(())
         } else {
-            Err(meta.error("unknown option; known are `name = \"..\"` and `unchecked`"))
+            Err(meta.error("unknown option; expected `name = \"..\"` or `unchecked`"))
         }
     });
     parser.parse2(options)?;
@@ -71,8 +71,8 @@ pub(crate) fn activity(options: TokenStream, item: TokenStream) -> syn::Result<T
             }
             _ => {
                 return Err(meta.error(
-                    "unknown option; known are `start_to_close`, `schedule_to_close`, `schedule_to_start`, \
-                     `heartbeat`, `retry(..)`, `queue` and `name`",
+                    "unknown option; expected one of `start_to_close`, `schedule_to_close`, `schedule_to_start`, \
+                     `heartbeat`, `retry(..)`, `queue`, `name`",
                 ));
             }
         }
@@ -82,7 +82,7 @@ pub(crate) fn activity(options: TokenStream, item: TokenStream) -> syn::Result<T
     if !bounded {
         return Err(syn::Error::new(
             function.sig.ident.span(),
-            "an activity needs a bound in time: `#[activity(start_to_close = \"30s\")]` for one attempt, or \
+            "an activity needs a timeout: `#[activity(start_to_close = \"30s\")]` for one attempt, or \
              `schedule_to_close` for all of them",
         ));
     }
@@ -106,10 +106,10 @@ pub(crate) fn activity(options: TokenStream, item: TokenStream) -> syn::Result<T
     ))
 }
 
-/// A function, taken apart.
+/// The parsed signature of a workflow or activity function.
 struct Parts<'a> {
     function: &'a ItemFn,
-    /// The type of the context's argument, if there is one.
+    /// The type of the context argument, if there is one.
     context: Option<&'a Type>,
     arguments: Vec<&'a Type>,
     output: &'a Type,
@@ -122,7 +122,7 @@ impl<'a> Parts<'a> {
             return Err(syn::Error::new(signature.fn_token.span, "the function must be `async`"));
         }
         if !signature.generics.params.is_empty() {
-            let message = "the function cannot be generic: its name on the wire stands for one signature";
+            let message = "the function cannot be generic: its type name must identify one signature";
             return Err(syn::Error::new(signature.generics.span(), message));
         }
         let ReturnType::Type(_, output) = &signature.output else {
@@ -142,8 +142,7 @@ impl<'a> Parts<'a> {
         let arguments: Vec<_> = types.into_iter().skip(usize::from(context.is_some())).collect();
         for argument in &arguments {
             if let Type::Reference(reference) = argument {
-                let message =
-                    "arguments travel over the wire, so they must be owned; only the context is borrowed";
+                let message = "arguments are serialized, so they must be owned; only the context is borrowed";
                 return Err(syn::Error::new(reference.span(), message));
             }
         }
@@ -291,7 +290,7 @@ fn parse_retry(meta: &ParseNestedMeta<'_>) -> syn::Result<TokenStream> {
             calls.push(quote!(.never(#kind)));
         } else {
             return Err(option.error(
-                "unknown option of `retry`; known are `max`, `initial`, `backoff`, `max_interval` and `never`",
+                "unknown option of `retry`; expected one of `max`, `initial`, `backoff`, `max_interval`, `never`",
             ));
         }
         Ok(())

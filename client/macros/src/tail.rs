@@ -1,11 +1,11 @@
-//! The last expression of a workflow converts the error of a call, as `?` does.
+//! Converts the error of a call in a workflow's tail expression, as `?` would.
 //!
-//! Only where the type of that error is sure to be known: elsewhere it may follow from the signature, and a conversion
-//! would leave it open.
+//! The conversion is inserted only where the error type is certain to be known. Elsewhere the type may be inferred from
+//! the signature, and a conversion would make it ambiguous.
 
 use syn::{Block, Expr, Stmt, parse_quote_spanned, spanned::Spanned as _};
 
-/// The methods of the context that begin a call.
+/// The `Cx` methods that start a call.
 const CALLS: [&str; 6] = ["call", "call_named", "local", "child", "child_named", "nexus"];
 
 pub(crate) fn convert(block: &mut Block) {
@@ -35,7 +35,7 @@ fn convert_value(value: &mut Expr) {
     }
 }
 
-/// `cx.call(..)`, with or without options behind it.
+/// Whether `future` is `cx.call(..)` or similar, optionally followed by builder methods.
 fn is_call(future: &Expr) -> bool {
     match future {
         Expr::MethodCall(call) if matches!(*call.receiver, Expr::Path(_)) => {

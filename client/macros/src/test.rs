@@ -16,14 +16,17 @@ pub(crate) fn test(options: TokenStream, item: TokenStream) -> syn::Result<Token
         } else if meta.path.is_ident("seed") {
             seed = Some(meta.value()?.parse::<Expr>()?);
         } else {
-            return Err(meta.error("unknown option; known are `nodes = 3` and `seed = 7`"));
+            return Err(meta.error("unknown option; expected `nodes = 3` or `seed = 7`"));
         }
         Ok(())
     });
     parser.parse2(options)?;
     let seed = match seed {
         Some(seed) if nodes == 1 => {
-            return Err(syn::Error::new_spanned(seed, "a seed says when leaders die; add `nodes = 3`"));
+            return Err(syn::Error::new_spanned(
+                seed,
+                "a seed only selects when leaders are killed; add `nodes = 3`",
+            ));
         }
         Some(seed) => quote!(#seed),
         None => quote!(0),

@@ -16,11 +16,11 @@ use crate::codec;
 use crate::error::Cancelled;
 use crate::workflow::Never;
 
-/// What an activity knows of its task, and how it reports.
+/// The activity context: task information, heartbeats, cancellation and dependencies.
 #[derive(Clone)]
 pub struct Acx {
     task: Arc<Task>,
-    beats: Arc<Beats>,
+    heartbeats: Arc<HeartbeatState>,
     deps: Arc<Deps>,
 }
 
@@ -37,25 +37,25 @@ pub(crate) struct Task {
     pub(crate) start_to_close: Option<Duration>,
     pub(crate) last_details: Option<Payloads>,
     pub(crate) header: HashMap<String, Payload>,
-    /// The key to this attempt; empty for one that the server does not know.
+    /// The task token; empty for local activities and unit tests.
     pub(crate) token: Vec<u8>,
 }
 
-/// What passes between an activity and the task that reports its heartbeats.
+/// State shared between an activity and its heartbeat reporter.
 #[derive(Debug)]
-pub(crate) struct Beats {
+pub(crate) struct HeartbeatState {
     pub(crate) details: watch::Sender<Option<Payloads>>,
     pub(crate) stop: watch::Sender<Stop>,
-    is_left_open: watch::Sender<bool>,
+    completes_async: watch::Sender<bool>,
 }
 
 /// Whether, and why, an activity should stop.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Stop {
     No,
-    /// The workflow asked for it.
+    /// The workflow requested cancellation.
     Requested,
-    /// The server does not know the task any more, or the worker shuts down.
+    /// The task no longer exists on the server, the activity was paused or reset, or the worker is shutting down.
     Gone,
 }
 
@@ -66,25 +66,25 @@ pub(crate) struct Deps {
 }
 
 impl Deps {
-    /// False if there was one of this type already.
+    /// Returns false if it replaced a value of the same type.
     pub(crate) fn insert<T: Send + Sync + 'static>(&mut self, value: T) -> bool {
         self.by_type.insert(TypeId::of::<T>(), Arc::new(value)).is_none()
     }
 }
 
-impl Beats {
+impl HeartbeatState {
     pub(crate) fn new() -> Arc<Self> {
         Arc::new(Self {
             details: watch::Sender::new(None),
             stop: watch::Sender::new(Stop::No),
-            is_left_open: watch::Sender::new(false),
+            completes_async: watch::Sender::new(false),
         })
     }
 
-    /// Returns when somebody else is to complete the activity.
-    pub(crate) async fn are_left_open(&self) {
-        // The sender lives as long as this, so the wait cannot fail.
-        let _ = self.is_left_open.subscribe().wait_for(|is_left_open| *is_left_open).await;
+    /// Waits until the activity opts for asynchronous completion.
+    pub(crate) async fn wait_for_async_completion(&self) {
+        // `self` owns the sender, so the wait cannot fail.
+        let _ = self.completes_async.subscribe().wait_for(|completes_async| *completes_async).await;
     }
 
     pub(crate) fn set_stop(&self, stop: Stop) {
@@ -99,20 +99,20 @@ impl Beats {
 }
 
 impl Acx {
-    pub(crate) fn new(task: Task, beats: Arc<Beats>, deps: Arc<Deps>) -> Self {
-        Self { task: Arc::new(task), beats, deps }
+    pub(crate) fn new(task: Task, heartbeats: Arc<HeartbeatState>, deps: Arc<Deps>) -> Self {
+        Self { task: Arc::new(task), heartbeats, deps }
     }
 
-    /// The same text for every attempt of this call, and for no other call: give it to whatever must not
-    /// act twice.
+    /// An idempotency key for external systems: the same for every attempt of this activity, and unique to it.
     #[doc = example!(r#"let header = ("Idempotency-Key", acx.idempotency_key());"#)]
     pub fn idempotency_key(&self) -> String {
         format!("{}/{}", self.task.run_id, self.task.activity_id)
     }
 
-    /// Says that the activity is alive, and how far it is. The next attempt finds the last details that
-    /// reached the server. It does not wait: reports are gathered and sent at a rate that fits the timeout.
-    /// Only a heartbeat tells an activity that it was cancelled.
+    /// Records a heartbeat with progress details. The next attempt can read the last details that reached the server.
+    ///
+    /// Does not block: heartbeats are throttled to a rate derived from the heartbeat timeout. Cancellation is delivered
+    /// in heartbeat responses, so an activity that never heartbeats does not receive it.
     #[doc = example!(
         "for page in 0..100 {",
         "    acx.heartbeat(&page);",
@@ -121,7 +121,7 @@ impl Acx {
     pub fn heartbeat<T: Serialize + ?Sized>(&self, details: &T) {
         match codec::encode_one(details) {
             Ok(details) => {
-                self.beats.details.send_replace(Some(details));
+                self.heartbeats.details.send_replace(Some(details));
             }
             Err(error) => {
                 tracing::error!(activity = self.task.name, %error, "heartbeat details were dropped")
@@ -129,29 +129,31 @@ impl Acx {
         }
     }
 
-    /// The details of the last heartbeat of the attempt before this one.
+    /// The last heartbeat details of the previous attempt. `None` if there are none or they are not a `T`.
     #[doc = example!("let first_page: u32 = acx.last_heartbeat().unwrap_or(0);")]
     pub fn last_heartbeat<T: DeserializeOwned>(&self) -> Option<T> {
         codec::decode_one(Some(self.task.last_details.as_ref()?)).ok()
     }
 
-    /// A header field of the workflow that called; see [`Start::header`](crate::client::Start::header).
+    /// A header field propagated from the calling workflow; see [`Start::header`](crate::client::Start::header).
     #[doc = example!(r#"let tenant: Option<String> = acx.header("tenant");"#)]
     pub fn header<T: DeserializeOwned>(&self, name: &str) -> Option<T> {
         codec::decode(self.task.header.get(name)?).ok()
     }
 
-    /// Whether the activity should stop.
+    /// Whether the activity should stop: it was cancelled, paused or reset, its task no longer exists, or the worker is
+    /// shutting down.
     #[doc = example!(
         "if acx.is_cancelled() {",
         "    return Err(Cancelled.into());",
         "}"
     )]
     pub fn is_cancelled(&self) -> bool {
-        *self.beats.stop.borrow() != Stop::No
+        *self.heartbeats.stop.borrow() != Stop::No
     }
 
-    /// Returns when the activity should stop. Then return `Err(Cancelled)`, through `?` or `into()`.
+    /// Waits until [`Acx::is_cancelled`] is true. The activity should then return `Err(Cancelled)`, through `?` or
+    /// `into()`.
     #[doc = example!(
         "tokio::select! {",
         "    stop = acx.cancelled() => return Err(stop.into()),",
@@ -159,20 +161,21 @@ impl Acx {
         "}"
     )]
     pub async fn cancelled(&self) -> Cancelled {
-        let mut stop = self.beats.stop.subscribe();
-        // The sender lives as long as this context, so the wait cannot fail.
+        let mut stop = self.heartbeats.stop.subscribe();
+        // The context owns the sender, so the wait cannot fail.
         let _ = stop.wait_for(|stop| *stop != Stop::No).await;
         Cancelled
     }
 
-    /// The key with which somebody else completes this attempt, through [`Client::activity`](crate::Client::activity).
+    /// The task token, in URL-safe Base64, for asynchronous completion through
+    /// [`Client::activity`](crate::Client::activity).
     #[doc = example!(r#"let link = format!("https://example.com/approve/{}", acx.token());"#)]
     pub fn token(&self) -> String {
         URL_SAFE_NO_PAD.encode(&self.task.token)
     }
 
-    /// Ends the work here, and leaves the activity open: whoever has its [`Acx::token`] completes it. Its timeouts go
-    /// on. It never returns.
+    /// Stops the function without completing the activity (asynchronous completion). Any process that has its
+    /// [`Acx::token`] can complete it later. Its timeouts keep running. Never returns.
     ///
     /// ```
     /// # use everlog_client::prelude::*;
@@ -188,15 +191,15 @@ impl Acx {
     /// }
     /// ```
     pub async fn leave_open(&self) -> Never {
-        self.beats.is_left_open.send_replace(true);
+        self.heartbeats.completes_async.send_replace(true);
         std::future::pending().await
     }
 
-    /// A dependency that the worker was given with `.dep(..)`.
+    /// A dependency registered with [`Worker::dep`](crate::Worker::dep).
     ///
     /// # Panics
-    /// If the worker was not given one of this type. The attempt then fails, and can be repeated on a
-    /// worker that has it.
+    /// If the worker has no dependency of this type. The attempt then fails, and can be retried on a worker that has
+    /// it.
     #[doc = example!(
         "struct Bank;",
         "let bank: &Bank = acx.dep();"
@@ -206,45 +209,48 @@ impl Acx {
         match found {
             Some(value) => value,
             None => {
-                panic!("the worker has no dependency of type {}; give it with .dep(..)", type_name::<T>())
+                panic!(
+                    "the worker has no dependency of type {}; register one with .dep(..)",
+                    type_name::<T>()
+                )
             }
         }
     }
 
-    /// The attempt, from 1.
+    /// The attempt number, starting at 1.
     #[doc = example!("let is_retry = acx.attempt() > 1;")]
     pub fn attempt(&self) -> u32 {
         self.task.attempt
     }
 
-    /// The workflow that called.
+    /// The id of the calling workflow.
     #[doc = example!(r#"client.handle_untyped(acx.workflow_id()).send("half done").await?;"#)]
     pub fn workflow_id(&self) -> &str {
         &self.task.workflow_id
     }
 
-    /// The run of the workflow that called.
+    /// The run id of the calling workflow.
     #[doc = example!("let caller = client.handle_untyped(acx.workflow_id()).run(acx.run_id());")]
     pub fn run_id(&self) -> &str {
         &self.task.run_id
     }
 
-    /// The id of the call within the run.
+    /// The activity id, unique within the run.
     #[doc = example!(r#"println!("call {} of {}", acx.activity_id(), acx.workflow_id());"#)]
     pub fn activity_id(&self) -> &str {
         &self.task.activity_id
     }
 
-    /// When the call was made.
+    /// The time at which the activity was scheduled.
     #[doc = example!("let waited = acx.scheduled().elapsed()?;")]
     pub fn scheduled(&self) -> SystemTime {
         self.task.scheduled
     }
 
-    /// Returns when the activity is left to somebody else.
+    /// Waits until the activity opts for asynchronous completion.
     #[doc(hidden)]
-    pub async fn is_left_open(&self) {
-        self.beats.are_left_open().await;
+    pub async fn completes_async(&self) {
+        self.heartbeats.wait_for_async_completion().await;
     }
 
     pub(crate) fn name(&self) -> &str {
@@ -252,6 +258,6 @@ impl Acx {
     }
 
     pub(crate) fn is_cancel_requested(&self) -> bool {
-        *self.beats.stop.borrow() == Stop::Requested
+        *self.heartbeats.stop.borrow() == Stop::Requested
     }
 }

@@ -1,4 +1,4 @@
-//! How an activity is scheduled.
+//! Activity options.
 
 use std::time::Duration;
 
@@ -6,25 +6,25 @@ use everlog_proto::api::common::v1::Priority;
 
 use crate::retry::Retry;
 
-/// The options of a call. The attribute `#[activity(..)]` gives their defaults.
+/// The options of an activity call. The `#[activity(..)]` attribute provides the defaults.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct ActivityOptions {
-    /// The task queue, if it is not the workflow's.
+    /// The task queue. Defaults to the workflow's.
     pub queue: Option<String>,
-    /// How long all attempts together may take.
+    /// Schedule-to-close timeout: the limit for all attempts together.
     pub schedule_to_close: Option<Duration>,
-    /// How long the task may wait for a worker.
+    /// Schedule-to-start timeout: the limit for a task's wait in the task queue.
     pub schedule_to_start: Option<Duration>,
-    /// How long one attempt may take.
+    /// Start-to-close timeout: the limit for one attempt.
     pub start_to_close: Option<Duration>,
-    /// How long the activity may be silent.
+    /// Heartbeat timeout: the maximum time between heartbeats.
     pub heartbeat: Option<Duration>,
-    /// When a failed attempt is repeated.
+    /// The retry policy.
     pub retry: Option<Retry>,
-    /// Whether a call that is cancelled waits until the activity has stopped, although it has no heartbeat timeout.
+    /// Whether a cancelled call waits for the activity to stop even if it has no heartbeat timeout.
     pub wait_cancelled: bool,
-    /// Who gets a worker first; the workflow's own priority if none is given.
+    /// The task priority. Defaults to the workflow's.
     pub priority: Option<Priority>,
-    /// What the call is for.
+    /// A one-line summary, shown in the Web UI.
     pub summary: Option<String>,
 }

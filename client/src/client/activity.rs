@@ -1,4 +1,4 @@
-//! Activities that somebody else completes.
+//! Asynchronous activity completion.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -14,11 +14,11 @@ use crate::codec;
 use crate::error::{AppError, ClientError};
 use crate::failure;
 
-/// An activity that was left open; see [`Acx::leave_open`](crate::Acx::leave_open).
+/// A handle to an activity that awaits asynchronous completion; see [`Acx::leave_open`](crate::Acx::leave_open).
 ///
 /// # Errors
-/// [`ClientError::NotFound`] if the attempt is over: it was completed already, which may have been this very call when
-/// the connection broke, or a timeout has passed, or its workflow has closed.
+/// All methods return [`ClientError::NotFound`] if the attempt has timed out, its workflow has closed, or it is already
+/// completed (possibly by this same call, if it was retried after a connection failure).
 #[derive(Clone)]
 pub struct OpenActivity {
     client: Client,
@@ -30,7 +30,7 @@ impl OpenActivity {
         Self { client: client.clone(), token }
     }
 
-    /// Gives its result.
+    /// Completes the activity with a result.
     #[doc = example!(r#"client.activity(token).complete("approved").await?;"#)]
     pub async fn complete(&self, result: impl Serialize) -> Result<(), ClientError> {
         let request = RespondActivityTaskCompletedRequest {
@@ -43,7 +43,7 @@ impl OpenActivity {
         rpc!(self.client.pool, Plan::quick(), respond_activity_task_completed, request).map(drop)
     }
 
-    /// Fails the attempt; another one may follow.
+    /// Fails the attempt. The retry policy decides whether another follows.
     #[doc = example!(r#"client.activity(token).fail(&Error::permanent("rejected")).await?;"#)]
     pub async fn fail(&self, error: &impl AppError) -> Result<(), ClientError> {
         let request = RespondActivityTaskFailedRequest {
@@ -56,7 +56,7 @@ impl OpenActivity {
         rpc!(self.client.pool, Plan::quick(), respond_activity_task_failed, request).map(drop)
     }
 
-    /// Says that it has stopped, as its workflow asked.
+    /// Confirms a cancellation that the workflow requested.
     #[doc = example!("client.activity(token).cancelled().await?;")]
     pub async fn cancelled(&self) -> Result<(), ClientError> {
         let request = RespondActivityTaskCanceledRequest {
@@ -68,7 +68,7 @@ impl OpenActivity {
         rpc!(self.client.pool, Plan::quick(), respond_activity_task_canceled, request).map(drop)
     }
 
-    /// Says that somebody works on it, and how far that is. True if its workflow asks it to stop.
+    /// Records a heartbeat with progress details. Returns true if the workflow has requested cancellation.
     #[doc = example!(r#"let is_cancelled = client.activity(token).heartbeat("half done").await?;"#)]
     pub async fn heartbeat(&self, details: impl Serialize) -> Result<bool, ClientError> {
         let request = RecordActivityTaskHeartbeatRequest {

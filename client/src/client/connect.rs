@@ -14,7 +14,7 @@ use crate::codec::{Codecs, PayloadCodec};
 use crate::error::ClientError;
 use crate::interceptor::{Interceptor, Interceptors};
 
-/// How long calls are tried, unless the client says otherwise.
+/// The default deadline of a call, including retries.
 const DEADLINE: Duration = Duration::from_secs(10);
 
 /// The addresses of the nodes of a cluster.
@@ -22,7 +22,7 @@ const DEADLINE: Duration = Duration::from_secs(10);
 pub struct Addresses(Vec<String>);
 
 impl From<&str> for Addresses {
-    /// One address, or several with commas between them.
+    /// Parses one address or a comma-separated list.
     fn from(text: &str) -> Self {
         Self(text.split(',').map(|part| part.trim().to_owned()).filter(|part| !part.is_empty()).collect())
     }
@@ -61,7 +61,7 @@ impl IntoIterator for Addresses {
     }
 }
 
-/// A connection that is being made; `.await` makes it.
+/// A builder for a [`Client`]; `.await` connects.
 #[must_use = "nothing is connected until it is awaited"]
 pub struct Connect {
     addresses: Addresses,
@@ -92,43 +92,43 @@ impl Connect {
         }
     }
 
-    /// The namespace; `default` if none is named.
+    /// Sets the namespace. Defaults to `default`.
     #[doc = example!(r#"let client = Client::connect(address).namespace("billing").await?;"#)]
     pub fn namespace(mut self, namespace: impl Into<String>) -> Self {
         self.namespace = namespace.into();
         self
     }
 
-    /// The task queue on which this client starts workflows unless they name another.
+    /// Sets the default task queue for workflows that this client starts. Defaults to [`DEFAULT_QUEUE`].
     #[doc = example!(r#"let client = Client::connect(address).queue("orders").await?;"#)]
     pub fn queue(mut self, queue: impl Into<String>) -> Self {
         self.queue = queue.into();
         self
     }
 
-    /// The name by which histories remember this client; the process id and a random part if none is given.
+    /// Sets the identity recorded in histories. Defaults to the process id and a random suffix.
     #[doc = example!(r#"let client = Client::connect(address).identity("billing-3").await?;"#)]
     pub fn identity(mut self, identity: impl Into<String>) -> Self {
         self.identity = Some(identity.into());
         self
     }
 
-    /// How long a call is tried before it fails; ten seconds if nothing is said.
+    /// Sets the deadline of a call, including retries. Defaults to 10 seconds.
     #[doc = example!("let client = Client::connect(address).deadline(MINUTE).await?;")]
     pub fn deadline(mut self, deadline: Duration) -> Self {
         self.deadline = deadline;
         self
     }
 
-    /// Changes all values on their way, such as by encryption. Of several codecs, the first is closest to the values:
-    /// compress before you encrypt.
+    /// Adds a payload codec, for example for encryption. Codecs encode in the order in which they are added, so add
+    /// compression before encryption.
     #[doc = example!("let client = Client::connect(address).codec(codec::Compression).await?;")]
     pub fn codec(mut self, codec: impl PayloadCodec) -> Self {
         self.codecs.push(codec);
         self
     }
 
-    /// Sees, and may change, what this client and its workers do. Of several interceptors, the first is the outermost.
+    /// Adds an interceptor for this client and its workers. The first one added is the outermost.
     #[doc = example!(
         "struct Metrics;",
         "impl everlog_client::interceptor::Interceptor for Metrics {}",
@@ -139,7 +139,7 @@ impl Connect {
         self
     }
 
-    /// Sends a header with every call.
+    /// Sends a gRPC metadata header with every call.
     #[doc = example!(r#"let client = Client::connect(address).header("x-team", "billing").await?;"#)]
     pub fn header(mut self, name: impl Into<String>, value: impl Into<String>) -> Self {
         self.headers.push((name.into(), value.into()));
@@ -152,7 +152,7 @@ impl Connect {
         self.header("authorization", format!("Bearer {key}"))
     }
 
-    /// Trusts servers whose certificates come from this authority (PEM), and no others.
+    /// Trusts only server certificates issued by this certificate authority (PEM), instead of the system's roots.
     #[doc = example!(
         r#"let client = Client::connect(address).authority(std::fs::read_to_string("ca.pem")?).await?;"#
     )]
@@ -162,7 +162,7 @@ impl Connect {
         self
     }
 
-    /// Shows the servers this certificate (PEM), whose key is `key`.
+    /// Sets the client certificate and its private key (both PEM), for mutual TLS.
     #[doc = example!(
         r#"let [certificate, key] = ["client.pem", "client.key"].map(std::fs::read_to_string);"#,
         "let client = Client::connect(address).certificate(certificate?, key?).await?;"
@@ -173,7 +173,7 @@ impl Connect {
         self
     }
 
-    /// The name that the servers' certificates have, if it is not the one in the address.
+    /// Sets the name to verify in server certificates. Defaults to the host of the address.
     #[doc = example!(r#"let client = Client::connect(address).domain("cluster.example.com").await?;"#)]
     #[cfg(feature = "tls")]
     pub fn domain(mut self, name: impl Into<String>) -> Self {
@@ -181,7 +181,7 @@ impl Connect {
         self
     }
 
-    /// Does not wait for a node to answer: the first call will.
+    /// Defers connecting until the first call.
     #[doc = example!("let client = Client::connect(address).lazy().await?;")]
     pub fn lazy(mut self) -> Self {
         self.lazy = true;

@@ -1,4 +1,4 @@
-//! What the server says about a workflow.
+//! Descriptions of workflow executions.
 
 use std::collections::BTreeMap;
 use std::time::SystemTime;
@@ -14,25 +14,25 @@ use crate::error::RemoteError;
 use crate::failure;
 use crate::time::timestamp_to_system;
 
-/// How a run stands.
+/// The status of a run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ExecutionStatus {
-    /// It is open.
+    /// The run is open.
     Running,
-    /// It returned a value.
+    /// The workflow returned a value.
     Completed,
-    /// It returned an error.
+    /// The workflow returned an error.
     Failed,
-    /// It was cancelled.
+    /// The run was cancelled.
     Cancelled,
-    /// Somebody terminated it.
+    /// The run was terminated.
     Terminated,
-    /// It went on as a new run.
+    /// The workflow continued as a new run.
     ContinuedAsNew,
-    /// A timeout passed.
+    /// The run timeout or execution timeout expired.
     TimedOut,
-    /// Something that this version does not know.
+    /// A status unknown to this version of the crate.
     Other(i32),
 }
 
@@ -51,7 +51,7 @@ impl ExecutionStatus {
     }
 }
 
-/// A run, as lists show it.
+/// The summary of a run, as returned by lists.
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct Execution {
@@ -59,17 +59,17 @@ pub struct Execution {
     pub id: String,
     /// The run id.
     pub run_id: String,
-    /// The name of the workflow.
+    /// The workflow type name.
     pub workflow_type: String,
-    /// How it stands.
+    /// The status.
     pub status: ExecutionStatus,
     /// The task queue.
     pub queue: String,
-    /// When it was started.
+    /// The start time.
     pub start_time: SystemTime,
-    /// When it closed.
+    /// The close time; `None` while the run is open.
     pub close_time: Option<SystemTime>,
-    /// The number of its events.
+    /// The number of history events.
     pub history_length: u64,
     memo: BTreeMap<String, Payload>,
     search_attributes: BTreeMap<String, Payload>,
@@ -95,13 +95,13 @@ impl Execution {
         }
     }
 
-    /// A note that was given at the start.
+    /// A memo field. `None` if it is absent or not a `T`.
     #[doc = example!(r#"let note: Option<String> = handle.describe().await?.execution.memo("note");"#)]
     pub fn memo<T: DeserializeOwned>(&self, key: &str) -> Option<T> {
         codec::decode(self.memo.get(key)?).ok()
     }
 
-    /// A search attribute.
+    /// A search attribute. `None` if it is absent or not a `T`.
     #[doc = example!(
         r#"let kilos: Option<i64> = handle.describe().await?.execution.search_attribute("Kilos");"#
     )]
@@ -110,29 +110,29 @@ impl Execution {
     }
 }
 
-/// A run in detail.
+/// The detailed description of a run.
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct Description {
-    /// What lists show.
+    /// The summary, as returned by lists.
     pub execution: Execution,
-    /// Activities that are not finished.
+    /// Activities that are scheduled or running.
     pub pending_activities: Vec<PendingActivity>,
-    /// The answer of the server, for what is not here.
+    /// The full server response, for fields not exposed above.
     pub raw: Box<DescribeWorkflowExecutionResponse>,
 }
 
-/// An activity that is not finished.
+/// An activity that is scheduled or running.
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct PendingActivity {
-    /// The id of the call within the run.
+    /// The activity id, unique within the run.
     pub activity_id: String,
-    /// The name of the activity.
+    /// The activity type name.
     pub activity_type: String,
-    /// The attempt, from 1.
+    /// The attempt number, starting at 1.
     pub attempt: u32,
-    /// Why the last attempt failed.
+    /// The failure of the last attempt.
     pub last_failure: Option<RemoteError>,
 }
 

@@ -1,4 +1,4 @@
-//! A workflow, from outside.
+//! Workflow handles: signals, queries, updates, cancellation and results.
 
 use std::future::{Future, IntoFuture};
 use std::marker::PhantomData;
@@ -29,15 +29,15 @@ use crate::interceptor::Request;
 use crate::replay::run::STATE_QUERY;
 use crate::workflow::INBOX_SIGNAL;
 
-/// A long poll answers after 20 s at the latest.
+/// Timeout of one long poll. The server responds within 20 s.
 pub(super) const LONG_POLL_ATTEMPT: Duration = Duration::from_secs(35);
-/// How long a wait for a result bears that no node answers.
-pub(super) const RESULT_SILENCE_MAX: Duration = Duration::from_secs(120);
-/// The server itself gives a query ten seconds.
+/// Maximum time to retry a wait for a result while no node responds.
+pub(super) const RESULT_RETRY_MAX: Duration = Duration::from_secs(120);
+/// Timeout of one query attempt. The server's own limit is 10 s.
 const QUERY_ATTEMPT: Duration = Duration::from_secs(15);
 const QUERY_TOTAL: Duration = Duration::from_secs(20);
 
-/// A workflow that is addressed by its id. `Out` and `E` are what it returns.
+/// A handle to a workflow, addressed by workflow id. `Out` and `E` are its result and error types.
 pub struct Handle<Out, E> {
     client: Client,
     id: String,
@@ -67,16 +67,14 @@ impl<Out, E> Handle<Out, E> {
         &self.id
     }
 
-    /// The run that was started, if this handle came from a start. Messages and queries go to the
-    /// current run all the same; only [`Handle::result`], [`Handle::describe`] and [`Handle::history`]
-    /// begin with this one.
+    /// The run id, if this handle came from a start or from [`Handle::run`]. Only [`Handle::result`],
+    /// [`Handle::describe`] and [`Handle::history`] use it; all other requests go to the current run.
     #[doc = example!(r#"println!("started run {:?}", handle.run_id());"#)]
     pub fn run_id(&self) -> Option<&str> {
         self.run_id.as_deref()
     }
 
-    /// The same workflow, with [`Handle::result`], [`Handle::describe`] and [`Handle::history`] beginning
-    /// at another of its runs.
+    /// Selects the run that [`Handle::result`], [`Handle::describe`] and [`Handle::history`] use.
     #[doc = example!(
         r#"let listed = client.list("").collect().await?.remove(0);"#,
         "let history = client.handle_untyped(listed.id).run(listed.run_id).history().await?;"
@@ -85,7 +83,7 @@ impl<Out, E> Handle<Out, E> {
         Self { run_id: Some(run_id.into()), ..self }
     }
 
-    /// Sends a message to the workflow's inbox; `.await` sends it.
+    /// Signals the workflow's default inbox; `.await` sends the signal.
     #[doc = example!(r#"handle.send("stop").await?;"#)]
     pub fn send(&self, message: impl Serialize) -> Signal {
         self.signal(INBOX_SIGNAL, message)
@@ -108,31 +106,31 @@ impl<Out, E> Handle<Out, E> {
         }
     }
 
-    /// Sends an update, which the workflow answers; `.await` sends it and waits for the answer.
+    /// Sends an update; `.await` sends it and waits for its result.
     #[doc = example!(r#"let total: u64 = handle.update("add", 250).await?;"#)]
     pub fn update<T>(&self, name: &str, message: impl Serialize) -> Update<T> {
         Update::new(&self.client, self.current(), name, codec::encode_one(&message))
     }
 
-    /// The state that the workflow last published.
+    /// Queries the state that the workflow last published with [`Cx::publish`](crate::Cx::publish).
     #[doc = example!("let steps: Vec<String> = handle.state().await?;")]
     pub fn state<S: DeserializeOwned>(&self) -> Query<S> {
         self.query(STATE_QUERY)
     }
 
-    /// Asks the workflow; `.await` asks.
+    /// Queries the workflow; `.await` sends the query.
     #[doc = example!(r#"let total: u64 = handle.query("total").await?;"#)]
     pub fn query<T: DeserializeOwned>(&self, name: &str) -> Query<T> {
-        self.ask(name, Ok(Payloads::default()))
+        self.build_query(name, Ok(Payloads::default()))
     }
 
-    /// Asks the workflow, with an argument; `.await` asks.
+    /// Queries the workflow with an argument; `.await` sends the query.
     #[doc = example!(r#"let price: u64 = handle.query_with("price", "tea").await?;"#)]
     pub fn query_with<T: DeserializeOwned>(&self, name: &str, argument: impl Serialize) -> Query<T> {
-        self.ask(name, codec::encode_one(&argument))
+        self.build_query(name, codec::encode_one(&argument))
     }
 
-    /// Requests that the workflow stops, in its own way.
+    /// Requests cancellation. The workflow can clean up, or ignore the request.
     #[doc = example!("handle.cancel().await?;")]
     pub async fn cancel(&self) -> Result<(), ClientError> {
         let request = RequestCancelWorkflowExecutionRequest {
@@ -146,7 +144,7 @@ impl<Out, E> Handle<Out, E> {
         Ok(())
     }
 
-    /// Ends the workflow at once, without asking it.
+    /// Terminates the workflow immediately. Its code gets no opportunity to clean up.
     #[doc = example!(r#"handle.terminate("started by mistake").await?;"#)]
     pub async fn terminate(&self, reason: &str) -> Result<(), ClientError> {
         let request = TerminateWorkflowExecutionRequest {
@@ -160,7 +158,7 @@ impl<Out, E> Handle<Out, E> {
         Ok(())
     }
 
-    /// What the server knows about the run.
+    /// Describes the run.
     #[doc = example!("let pending = handle.describe().await?.pending_activities;")]
     pub async fn describe(&self) -> Result<Description, ClientError> {
         let request = DescribeWorkflowExecutionRequest {
@@ -171,7 +169,7 @@ impl<Out, E> Handle<Out, E> {
         Ok(Description::from_wire(response))
     }
 
-    /// The whole history of the run.
+    /// Fetches the full event history of the run.
     #[doc = example!("Replayer::new().workflow(order).check(&handle.history().await?)?;")]
     pub async fn history(&self) -> Result<History, ClientError> {
         let mut events = Vec::new();
@@ -192,7 +190,7 @@ impl<Out, E> Handle<Out, E> {
         }
     }
 
-    fn ask<T>(&self, name: &str, args: Result<Payloads, CodecError>) -> Query<T> {
+    fn build_query<T>(&self, name: &str, args: Result<Payloads, CodecError>) -> Query<T> {
         Query {
             client: self.client.clone(),
             request: args.map(|args| QueryWorkflowRequest {
@@ -230,7 +228,7 @@ impl<Out, E> Handle<Out, E> {
                 skip_archival: true,
                 ..Default::default()
             };
-            let plan = Plan::slow(LONG_POLL_ATTEMPT, RESULT_SILENCE_MAX);
+            let plan = Plan::slow(LONG_POLL_ATTEMPT, RESULT_RETRY_MAX);
             let response = rpc!(self.client.pool, plan, get_workflow_execution_history, request)?;
             let last = response.history.unwrap_or_default().events.into_iter().next_back();
             if let Some(event) = last {
@@ -242,7 +240,7 @@ impl<Out, E> Handle<Out, E> {
 }
 
 impl<Out: DeserializeOwned, E: AppError> Handle<Out, E> {
-    /// Waits until the workflow closes, through all the runs in which it continues.
+    /// Waits for the workflow's result, following continue-as-new, retries and cron runs.
     #[doc = example!(
         "match handle.result().await {",
         r#"    Ok(paid) => println!("{paid} cents"),"#,
@@ -294,7 +292,7 @@ fn close<Out: DeserializeOwned, E: AppError>(event: HistoryEvent) -> Close<Out, 
             return Close::Here(Err(ResultError::Terminated(a.reason)));
         }
         _ => {
-            let message = format!("the run ended with an unexpected event of type {}", event.event_type);
+            let message = format!("the run closed with an unexpected event of type {}", event.event_type);
             let status = tonic::Status::internal(message);
             return Close::Here(Err(ClientError::from(status).into()));
         }
@@ -302,7 +300,7 @@ fn close<Out: DeserializeOwned, E: AppError>(event: HistoryEvent) -> Close<Out, 
     if next.is_empty() { Close::Here(result) } else { Close::NextRun(next) }
 }
 
-/// A signal that is being sent. The request id is made here, so that it can be repeated and arrives once.
+/// A signal request; `.await` sends it. The request id is generated with the builder, so retries are idempotent.
 #[derive(Clone)]
 #[must_use = "nothing is sent until it is awaited"]
 pub struct Signal {
@@ -311,7 +309,7 @@ pub struct Signal {
 }
 
 impl Signal {
-    /// A key of the caller's own: signals with the same key arrive once in a run.
+    /// Sets the request id. A run receives signals with the same key only once.
     #[doc = example!(r#"handle.send("paid").dedupe("payment-31").await?;"#)]
     pub fn dedupe(mut self, key: impl Into<String>) -> Self {
         if let Ok(request) = &mut self.request {
@@ -337,8 +335,8 @@ impl IntoFuture for Signal {
     }
 }
 
-/// A question that is being asked.
-#[must_use = "nothing is asked until it is awaited"]
+/// A query request; `.await` sends it.
+#[must_use = "nothing is sent until it is awaited"]
 pub struct Query<T> {
     client: Client,
     request: Result<QueryWorkflowRequest, CodecError>,

@@ -1,4 +1,4 @@
-//! Lists of workflows.
+//! Listing workflows.
 
 use std::collections::VecDeque;
 
@@ -11,7 +11,7 @@ use crate::error::ClientError;
 
 const PAGE_ROWS: i32 = 200;
 
-/// The workflows that a filter matches, read page by page.
+/// A paginated list of the workflows that match a filter.
 pub struct List {
     client: Client,
     filter: String,
@@ -23,14 +23,14 @@ impl List {
         Self { client: client.clone(), filter, page_rows: PAGE_ROWS }
     }
 
-    /// How many rows are asked for at once.
+    /// Sets the page size. Defaults to 200.
     #[doc = example!(r#"let all = client.list("").page_rows(1_000).collect().await?;"#)]
     pub fn page_rows(mut self, rows: u16) -> Self {
         self.page_rows = rows.max(1).into();
         self
     }
 
-    /// The rows, as they come.
+    /// Streams the rows, fetching pages on demand.
     #[doc = example!(
         "use futures_util::TryStreamExt;",
         r#"let mut rows = std::pin::pin!(client.list("").stream());"#,
@@ -44,7 +44,7 @@ impl List {
         })
     }
 
-    /// All rows.
+    /// Fetches all rows.
     #[doc = example!(r#"let orders = client.list("WorkflowType = 'order'").collect().await?;"#)]
     pub async fn collect(self) -> Result<Vec<Execution>, ClientError> {
         let mut pages = Pages::new(self);
@@ -59,7 +59,7 @@ impl List {
 struct Pages {
     list: List,
     rows: VecDeque<Execution>,
-    /// The place to go on from; `None` after the last page.
+    /// The next page token; `None` after the last page.
     token: Option<Vec<u8>>,
 }
 

@@ -1,10 +1,9 @@
-//! Calls to whichever node answers.
+//! gRPC connections to the nodes of a cluster, with retries and failover.
 //!
-//! A call is repeated only when it is known, or safe to assume, that repeating does no harm: when the
-//! server says Unavailable, ResourceExhausted or Aborted, or when the connection broke before an answer
-//! came. The latter is safe because every request that changes something carries an id or a task token.
-//! Waits between the attempts grow and are random; there is a bound in time for each attempt and for all
-//! of them.
+//! A call is retried only when that is safe: when the server returns Unavailable, ResourceExhausted or Aborted, or when
+//! the connection broke before the response. The latter is safe because every mutating request carries a request id or
+//! a task token. Retries use exponential backoff with jitter. Each attempt has a timeout, and so does the call as a
+//! whole.
 
 use std::error::Error as _;
 use std::future::Future;
@@ -30,20 +29,20 @@ use crate::retry::Backoff;
 use crate::{SDK_NAME, SDK_VERSION};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
-/// A peer that does not answer a ping for the interval and the timeout together is taken for dead.
+/// HTTP/2 keepalive: a peer is considered dead after the interval plus the timeout without a response.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(5);
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Histories come in pages of up to 4 MiB, and one event may be as large again.
 const MESSAGE_BYTES_MAX: usize = 64 << 20;
 const FIRST_WAIT: Duration = Duration::from_millis(50);
 const WAIT_MAX: Duration = Duration::from_secs(2);
-/// Where there is another node to ask, an attempt gets only so long.
-const ATTEMPT_WITH_OTHERS: Duration = Duration::from_secs(4);
+/// Timeout of one attempt when there is another node to fail over to.
+const FAILOVER_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// A client of the whole API.
+/// A raw client of the gRPC `WorkflowService`.
 pub type Service = WorkflowServiceClient<InterceptedService<Channel, Headers>>;
 
-/// A client of the API for operators.
+/// A raw client of the gRPC `OperatorService`.
 pub type OperatorService = OperatorServiceClient<InterceptedService<Channel, Headers>>;
 
 /// Calls a method of the service: `rpc!(pool, plan, method, request)`.
@@ -54,7 +53,7 @@ macro_rules! rpc {
 }
 pub(crate) use rpc;
 
-/// The nodes of a cluster.
+/// Connections to the nodes of a cluster.
 pub(crate) struct Pool {
     nodes: Vec<Node>,
     preferred: AtomicUsize,
@@ -65,7 +64,7 @@ pub(crate) struct Pool {
     pub(crate) interceptors: Interceptors,
 }
 
-/// What is known before there is a connection.
+/// The configuration of a [`Pool`].
 pub(crate) struct Settings {
     pub(crate) addresses: Addresses,
     pub(crate) namespace: String,
@@ -73,7 +72,7 @@ pub(crate) struct Settings {
     pub(crate) deadline: Duration,
     pub(crate) codecs: Codecs,
     pub(crate) interceptors: Interceptors,
-    /// More headers for every call.
+    /// Extra headers for every call.
     pub(crate) headers: Vec<(String, String)>,
     pub(crate) tls: Tls,
 }
@@ -84,7 +83,7 @@ struct Node {
     operator: OperatorService,
 }
 
-/// How long a call may take.
+/// The timeouts of a call: per attempt and in total.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Plan {
     attempt: Option<Duration>,
@@ -97,13 +96,13 @@ impl Plan {
         Self { attempt: None, total: None }
     }
 
-    /// A call that may take long, tried for `total`.
+    /// A long call, with a timeout per attempt, retried for up to `total`.
     pub(crate) fn slow(attempt: Duration, total: Duration) -> Self {
         Self { attempt: Some(attempt), total: Some(total) }
     }
 }
 
-/// A caller's own choice of a node, so that many callers spread over the nodes.
+/// A per-caller node cursor, which spreads pollers over the nodes.
 #[derive(Debug, Default)]
 pub(crate) struct Route {
     at: AtomicUsize,
@@ -114,8 +113,8 @@ impl Route {
         Self { at: AtomicUsize::new(at) }
     }
 
-    /// Takes the next node from now on.
-    pub(crate) fn turn(&self) {
+    /// Moves on to the next node.
+    pub(crate) fn advance(&self) {
         self.at.fetch_add(1, Ordering::Relaxed);
     }
 }
@@ -145,12 +144,12 @@ impl Pool {
         })
     }
 
-    /// The stub of the node that is asked first.
+    /// The stub of the currently preferred node.
     pub(crate) fn preferred_stub(&self) -> Service {
         self.nodes[self.preferred.load(Ordering::Relaxed) % self.nodes.len()].stub.clone()
     }
 
-    /// The stub of the node that a route is at.
+    /// The stub of the node that `route` points to.
     pub(crate) fn stub(&self, route: &Route) -> Service {
         self.nodes[route.at.load(Ordering::Relaxed) % self.nodes.len()].stub.clone()
     }
@@ -159,7 +158,7 @@ impl Pool {
         self.nodes[self.preferred.load(Ordering::Relaxed) % self.nodes.len()].operator.clone()
     }
 
-    /// Calls until there is an answer that would be the same the next time.
+    /// Sends a request, retrying until it succeeds, fails permanently or runs out of time.
     pub(crate) async fn call<Req, Res, Send, Sent>(
         &self,
         plan: Plan,
@@ -180,7 +179,7 @@ impl Pool {
             let left = total.saturating_sub(started.elapsed());
             let attempt = match plan.attempt {
                 Some(attempt) => attempt.min(left),
-                None if self.nodes.len() > 1 => ATTEMPT_WITH_OTHERS.min(left),
+                None if self.nodes.len() > 1 => FAILOVER_ATTEMPT_TIMEOUT.min(left),
                 None => left,
             };
             let preferred = self.preferred.load(Ordering::Relaxed);
@@ -198,14 +197,14 @@ impl Pool {
                     status
                 }
                 // The server has the same deadline, and either side may notice first.
-                Ok(Err(_)) | Err(_) => Status::unavailable(format!("no answer within {attempt:?}")),
+                Ok(Err(_)) | Err(_) => Status::unavailable(format!("no response within {attempt:?}")),
             };
             let verdict = Verdict::of(&status);
             if verdict == Verdict::Final {
                 return Err(status.into());
             }
-            if verdict == Verdict::ElsewhereMaybe {
-                // Only if nobody else has turned away from this node meanwhile.
+            if verdict == Verdict::Failover {
+                // Fail over, unless a concurrent call has already done so.
                 let next = preferred.wrapping_add(1);
                 let _ =
                     self.preferred.compare_exchange(preferred, next, Ordering::Relaxed, Ordering::Relaxed);
@@ -214,7 +213,7 @@ impl Pool {
             if started.elapsed() + wait >= total {
                 return Err(self.give_up(status, started.elapsed()));
             }
-            tracing::debug!(%status, ?wait, "the call is tried again");
+            tracing::debug!(%status, ?wait, "retrying the call");
             tokio::time::sleep(wait).await;
         }
     }
@@ -233,31 +232,31 @@ impl Pool {
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) enum Verdict {
     Final,
-    Again,
-    ElsewhereMaybe,
+    Retry,
+    Failover,
 }
 
 impl Verdict {
     pub(crate) fn of(status: &Status) -> Self {
         match status.code() {
             _ if is_too_large(status) => Verdict::Final,
-            Code::ResourceExhausted | Code::Aborted => Verdict::Again,
-            Code::Unavailable => Verdict::ElsewhereMaybe,
-            // What a server says has no source; this came from the connection.
-            _ if status.source().is_some() => Verdict::ElsewhereMaybe,
+            Code::ResourceExhausted | Code::Aborted => Verdict::Retry,
+            Code::Unavailable => Verdict::Failover,
+            // A status sent by a server has no source, so this is a transport error.
+            _ if status.source().is_some() => Verdict::Failover,
             _ => Verdict::Final,
         }
     }
 }
 
-/// Whether the server found the request too long to read at all.
+/// Whether the request exceeded the server's gRPC message size limit.
 pub(crate) fn is_too_large(status: &Status) -> bool {
     matches!(status.code(), Code::ResourceExhausted | Code::OutOfRange)
         && (status.message().contains("message larger than max")
             || status.message().contains("message length too large"))
 }
 
-/// A status with the causes that its own text leaves out.
+/// The status message, followed by any causes that it does not already contain.
 pub(crate) fn explain(status: &Status) -> String {
     let mut text = status.message().to_owned();
     let mut next = status.source();
@@ -282,7 +281,7 @@ impl Node {
             .http2_keep_alive_interval(KEEP_ALIVE_INTERVAL)
             .keep_alive_timeout(KEEP_ALIVE_TIMEOUT)
             .keep_alive_while_idle(true)
-            // Each late answer to a cancelled call counts as one, for as long as the connection lives.
+            // No limit: each late response to a cancelled call counts as a reset, for the connection's lifetime.
             .http2_max_local_error_reset_streams(None)
             .user_agent(format!("{SDK_NAME}/{SDK_VERSION}"))
             .map_err(|error| bad(error.to_string()))?;
@@ -295,15 +294,15 @@ impl Node {
     }
 }
 
-/// How the two sides of a connection know each other.
+/// TLS settings.
 #[derive(Clone, Default)]
 #[cfg_attr(not(feature = "tls"), expect(dead_code, reason = "nothing sets them"))]
 pub(crate) struct Tls {
-    /// The authority that the servers' certificates come from, if it is not one that the system knows.
+    /// The CA certificate (PEM) that replaces the system's roots.
     pub(crate) authority: Option<String>,
-    /// The client's own certificate, and its key.
+    /// The client certificate and its private key (PEM).
     pub(crate) identity: Option<(String, String)>,
-    /// The name in the servers' certificates, if it is not the one in the address.
+    /// The server name to verify, if it differs from the host of the address.
     pub(crate) domain: Option<String>,
 }
 
@@ -333,7 +332,7 @@ fn secure(_: Endpoint, _: &Tls, bad: impl Fn(String) -> ClientError) -> Result<E
     Err(bad("https needs the feature `tls` of everlog-client".into()))
 }
 
-/// The headers of every call.
+/// A tonic interceptor that adds the client's headers to every call.
 #[derive(Debug, Clone)]
 pub struct Headers {
     namespace: MetadataValue<Ascii>,
@@ -347,14 +346,14 @@ impl Headers {
         let more: Result<_, ClientError> = more
             .iter()
             .map(|(name, value)| {
-                let key = name.parse().map_err(|_| bad(name, "not the name of a header"))?;
+                let key = name.parse().map_err(|_| bad(name, "not a valid header name"))?;
                 let mut value: MetadataValue<Ascii> =
                     value.parse().map_err(|_| bad(name, "the header's value is not ASCII"))?;
                 value.set_sensitive(true);
                 Ok((key, value))
             })
             .collect();
-        let namespace = namespace.parse().map_err(|_| bad(namespace, "not a namespace"))?;
+        let namespace = namespace.parse().map_err(|_| bad(namespace, "not a valid namespace name"))?;
         Ok(Self { namespace, more: more? })
     }
 }
@@ -377,21 +376,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_may_be_repeated_is_repeated() {
-        assert_eq!(Verdict::of(&Status::unavailable("")), Verdict::ElsewhereMaybe);
-        assert_eq!(Verdict::of(&Status::resource_exhausted("")), Verdict::Again);
-        assert_eq!(Verdict::of(&Status::aborted("")), Verdict::Again);
+    fn only_retryable_errors_are_retried() {
+        assert_eq!(Verdict::of(&Status::unavailable("")), Verdict::Failover);
+        assert_eq!(Verdict::of(&Status::resource_exhausted("")), Verdict::Retry);
+        assert_eq!(Verdict::of(&Status::aborted("")), Verdict::Retry);
         for code in [Code::InvalidArgument, Code::NotFound, Code::Internal, Code::DeadlineExceeded] {
             assert_eq!(Verdict::of(&Status::new(code, "")), Verdict::Final, "{code}");
         }
         let long = Status::resource_exhausted("grpc: received message larger than max (5000000 vs. 4194304)");
         assert_eq!(Verdict::of(&long), Verdict::Final);
         let broken = Status::from_error(Box::new(std::io::Error::other("connection reset")));
-        assert_eq!(Verdict::of(&broken), Verdict::ElsewhereMaybe);
+        assert_eq!(Verdict::of(&broken), Verdict::Failover);
     }
 
     #[tokio::test]
-    async fn a_cluster_that_is_not_there_is_reported_with_its_addresses() {
+    async fn an_unreachable_cluster_is_reported_with_its_addresses() {
         let pool = Pool::new(Settings {
             addresses: Addresses::from("127.0.0.1:1,127.0.0.1:2"),
             namespace: "default".into(),

@@ -1,4 +1,4 @@
-//! Workflows that are started again and again.
+//! Schedules, which start workflows periodically.
 
 use std::future::{Future, IntoFuture};
 use std::pin::Pin;
@@ -23,21 +23,21 @@ use crate::error::ClientError;
 use crate::replay::command::to_queue;
 use crate::time::{timestamp_to_system, to_wire};
 
-/// What happens at a time of a schedule while the workflow that it started before is running.
+/// The action a schedule takes when a start is due while the previous workflow is still running.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum OverlapPolicy {
-    /// Nothing.
+    /// Skip the start.
     #[default]
     Skip,
-    /// Another one is started after it, but never more than one waits for that.
+    /// Start after the running workflow closes; buffer at most one start.
     BufferOne,
-    /// Another one is started after it, however many wait.
+    /// Start after the running workflow closes; buffer every start.
     BufferAll,
-    /// It is cancelled, and another one is started after it.
+    /// Cancel the running workflow, and start after it closes.
     CancelOther,
-    /// It is terminated, and another one is started.
+    /// Terminate the running workflow, and start.
     TerminateOther,
-    /// Another one is started beside it.
+    /// Start concurrently.
     AllowAll,
 }
 
@@ -55,7 +55,7 @@ impl OverlapPolicy {
     }
 }
 
-/// A schedule that is being created; `.await` creates it.
+/// A builder for a schedule; `.await` creates it.
 ///
 /// ```
 /// # use everlog_client::{client::OverlapPolicy, prelude::*};
@@ -106,31 +106,31 @@ impl Schedule {
         Self { client: client.clone(), request }
     }
 
-    /// At these times, such as `"0 9 * * MON-FRI"` or `"@hourly"`. May be said several times.
+    /// Adds a cron expression, such as `"0 9 * * MON-FRI"` or `"@hourly"`. May be called several times.
     #[doc = example!(r#"client.schedule("rent", order, 500).cron("0 9 * * MON-FRI").await?;"#)]
     pub fn cron(self, times: impl Into<String>) -> Self {
         self.spec(|spec| spec.cron_string.push(times.into()))
     }
 
-    /// After each such time, counted from 1970. May be said several times.
+    /// Adds an interval, aligned to the Unix epoch. May be called several times.
     #[doc = example!(r#"client.schedule("rent", order, 500).every(15 * MINUTE).await?;"#)]
     pub fn every(self, interval: Duration) -> Self {
         self.spec(|spec| spec.interval.push(IntervalSpec { interval: Some(to_wire(interval)), phase: None }))
     }
 
-    /// The time zone in which the times are meant, such as `"Europe/Berlin"`; UTC if none is given.
+    /// Sets the IANA time zone of the cron expressions, such as `"Europe/Berlin"`. Defaults to UTC.
     #[doc = example!(r#"client.schedule("rent", order, 500).cron("@daily").zone("Asia/Tokyo").await?;"#)]
     pub fn zone(self, name: impl Into<String>) -> Self {
         self.spec(|spec| spec.timezone_name = name.into())
     }
 
-    /// Delays each start by a random time below this, so that many schedules do not start together.
+    /// Delays each start by a random time below `longest`, so that many schedules do not fire together.
     #[doc = example!(r#"client.schedule("rent", order, 500).cron("@daily").jitter(MINUTE).await?;"#)]
     pub fn jitter(self, longest: Duration) -> Self {
         self.spec(|spec| spec.jitter = Some(to_wire(longest)))
     }
 
-    /// What happens while the last one is running.
+    /// Sets the overlap policy. Defaults to [`OverlapPolicy::Skip`].
     #[doc = example!(
         r#"client.schedule("rent", order, 500).cron("@daily").overlap(OverlapPolicy::BufferOne).await?;"#
     )]
@@ -138,19 +138,19 @@ impl Schedule {
         self.policies(|policies| policies.overlap_policy = policy.to_wire())
     }
 
-    /// How late a start may be made up for after the cluster was down; a year if nothing is said.
+    /// Sets the catch-up window: how late a start missed during an outage may still be made. Defaults to one year.
     #[doc = example!(r#"client.schedule("rent", order, 500).cron("@daily").catch_up(10 * MINUTE).await?;"#)]
     pub fn catch_up(self, window: Duration) -> Self {
         self.policies(|policies| policies.catchup_window = Some(to_wire(window)))
     }
 
-    /// Stops when a workflow fails, until somebody lets it go on.
+    /// Pauses the schedule when one of its workflows fails.
     #[doc = example!(r#"client.schedule("rent", order, 500).cron("@daily").pause_on_failure().await?;"#)]
     pub fn pause_on_failure(self) -> Self {
         self.policies(|policies| policies.pause_on_failure = true)
     }
 
-    /// The task queue; the client's if none is given.
+    /// Sets the task queue. Defaults to the client's.
     #[doc = example!(r#"client.schedule("rent", order, 500).cron("@daily").queue("night").await?;"#)]
     pub fn queue(self, queue: impl Into<String>) -> Self {
         self.with(|schedule| {
@@ -193,28 +193,28 @@ impl IntoFuture for Schedule {
     }
 }
 
-/// A schedule that exists.
+/// A handle to an existing schedule.
 #[derive(Clone)]
 pub struct ScheduleHandle {
     client: Client,
     id: String,
 }
 
-/// How a schedule stands.
+/// The state of a schedule.
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct ScheduleDescription {
     /// Whether it is paused.
     pub is_paused: bool,
-    /// Why it was paused, or let go on.
+    /// The note given when it was last paused or unpaused.
     pub note: String,
-    /// How many workflows it has started.
+    /// The number of workflows it has started.
     pub started: u64,
-    /// The ids of those that run.
+    /// The ids of its running workflows.
     pub running: Vec<String>,
-    /// The next times.
+    /// The next start times.
     pub next: Vec<SystemTime>,
-    /// The answer of the server, for what is not here.
+    /// The full server response, for fields not exposed above.
     pub raw: Box<DescribeScheduleResponse>,
 }
 
@@ -229,26 +229,26 @@ impl ScheduleHandle {
         &self.id
     }
 
-    /// Stops it, until somebody lets it go on. What runs goes on.
+    /// Pauses the schedule. Running workflows are not affected.
     #[doc = example!(r#"client.schedule_handle("rent").pause("holidays").await?;"#)]
     pub async fn pause(&self, why: &str) -> Result<(), ClientError> {
         self.patch(SchedulePatch { pause: why.to_owned(), ..Default::default() }).await
     }
 
-    /// Lets it go on.
+    /// Unpauses the schedule.
     #[doc = example!(r#"client.schedule_handle("rent").unpause("we are back").await?;"#)]
     pub async fn unpause(&self, why: &str) -> Result<(), ClientError> {
         self.patch(SchedulePatch { unpause: why.to_owned(), ..Default::default() }).await
     }
 
-    /// Starts its workflow now.
+    /// Starts the schedule's workflow immediately.
     #[doc = example!(r#"client.schedule_handle("rent").trigger().await?;"#)]
     pub async fn trigger(&self) -> Result<(), ClientError> {
         let trigger_immediately = Some(TriggerImmediatelyRequest::default());
         self.patch(SchedulePatch { trigger_immediately, ..Default::default() }).await
     }
 
-    /// Starts its workflow for each of its times in a span of the past.
+    /// Starts the workflow for each scheduled time in a past range.
     #[doc = example!(
         "let now = std::time::SystemTime::now();",
         r#"client.schedule_handle("rent").backfill(now - 90 * MINUTE, now, OverlapPolicy::BufferAll).await?;"#
@@ -267,7 +267,7 @@ impl ScheduleHandle {
         self.patch(SchedulePatch { backfill_request, ..Default::default() }).await
     }
 
-    /// How it stands.
+    /// Describes the schedule.
     #[doc = example!(r#"let started = client.schedule_handle("rent").describe().await?.started;"#)]
     pub async fn describe(&self) -> Result<ScheduleDescription, ClientError> {
         let request = DescribeScheduleRequest {
@@ -287,7 +287,7 @@ impl ScheduleHandle {
         })
     }
 
-    /// Removes it. What runs goes on.
+    /// Deletes the schedule. Running workflows are not affected.
     #[doc = example!(r#"client.schedule_handle("rent").delete().await?;"#)]
     pub async fn delete(&self) -> Result<(), ClientError> {
         let request = DeleteScheduleRequest {

@@ -32,16 +32,16 @@ use crate::retry::Retry;
 use crate::time::to_wire;
 use crate::workflow::INBOX_SIGNAL;
 
-/// By this header the cluster knows a result that comes before the answer to the start.
+/// Callback header that identifies the Nexus operation if its completion arrives before the start response.
 const OPERATION_TOKEN: &str = "nexus-operation-token";
 
-/// Whether a workflow id may be used again after its last run has closed.
+/// The workflow id reuse policy: whether an id may be used again after its last run has closed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum ReusePolicy {
     /// Always.
     #[default]
     Allow,
-    /// Only if the last run did not complete.
+    /// Only if the last run did not complete successfully.
     AllowAfterFailure,
     /// Never.
     Reject,
@@ -57,8 +57,8 @@ impl ReusePolicy {
     }
 }
 
-/// A workflow that is being started; `.await` starts it. The request id is made here, so that a start
-/// whose answer was lost can be repeated, by the client or by cloning the builder, and starts one run.
+/// A builder for a workflow start; `.await` starts it. The request id is generated with the builder, so retrying after
+/// a lost response (automatically, or with a clone of the builder) starts only one run.
 #[derive(Clone)]
 #[must_use = "nothing is started until it is awaited"]
 pub struct Start<Out, E> {
@@ -83,49 +83,49 @@ impl<Out, E> Start<Out, E> {
         Self { client: client.clone(), request, signal: None, types: PhantomData }
     }
 
-    /// The workflow id, by which it is found again; random if none is given.
+    /// Sets the workflow id. Defaults to a random UUID.
     #[doc = example!(r#"client.start(order, 500).id("order-7").await?;"#)]
     pub fn id(self, id: impl Into<String>) -> Self {
         self.with(|request| request.workflow_id = id.into())
     }
 
-    /// The task queue; the client's if none is given.
+    /// Sets the task queue. Defaults to the client's.
     #[doc = example!(r#"client.start(order, 500).queue("orders").await?;"#)]
     pub fn queue(self, queue: impl Into<String>) -> Self {
         self.with(|request| request.task_queue = Some(to_queue(queue.into())))
     }
 
-    /// The request id, for callers that have one of their own to repeat a start after a crash.
+    /// Sets the request id, so that a caller can repeat the start idempotently after a crash.
     #[doc = example!(r#"client.start(order, 500).request_id("click-31").id("order-7").await?;"#)]
     pub fn request_id(self, id: impl Into<String>) -> Self {
         self.with(|request| request.request_id = id.into())
     }
 
-    /// How long the workflow may take, over all its runs.
+    /// Sets the execution timeout, which spans all runs, including retries and continue-as-new.
     #[doc = example!("client.start(order, 500).execution_timeout(60 * MINUTE).await?;")]
     pub fn execution_timeout(self, timeout: Duration) -> Self {
         self.with(|request| request.workflow_execution_timeout = Some(to_wire(timeout)))
     }
 
-    /// How long one run may take.
+    /// Sets the timeout of a single run.
     #[doc = example!("client.start(order, 500).run_timeout(10 * MINUTE).await?;")]
     pub fn run_timeout(self, timeout: Duration) -> Self {
         self.with(|request| request.workflow_run_timeout = Some(to_wire(timeout)))
     }
 
-    /// How long a worker may take for one workflow task.
+    /// Sets the workflow task timeout. The server's default is 10 seconds.
     #[doc = example!("client.start(order, 500).task_timeout(MINUTE).await?;")]
     pub fn task_timeout(self, timeout: Duration) -> Self {
         self.with(|request| request.workflow_task_timeout = Some(to_wire(timeout)))
     }
 
-    /// When the whole workflow is repeated after it failed.
+    /// Sets the workflow's retry policy. By default, a failed workflow is not retried.
     #[doc = example!("client.start(order, 500).retry(Retry::new().max(3)).await?;")]
     pub fn retry(self, retry: Retry) -> Self {
         self.with(|request| request.retry_policy = Some(retry.to_wire()))
     }
 
-    /// What happens if a run with this id has closed.
+    /// Sets the id reuse policy, which applies if a closed run has this id.
     #[doc = example!(
         r#"client.start(order, 500).reuse(ReusePolicy::AllowAfterFailure).id("order-7").await?;"#
     )]
@@ -133,7 +133,7 @@ impl<Out, E> Start<Out, E> {
         self.with(|request| request.workflow_id_reuse_policy = policy.to_wire() as i32)
     }
 
-    /// If a workflow with this id is running, takes that one instead of failing.
+    /// Uses the running workflow with this id, if any, instead of failing (id conflict policy `UseExisting`).
     #[doc = example!(r#"client.start(order, 500).id("order-7").or_attach().await?;"#)]
     pub fn or_attach(self) -> Self {
         self.with(|request| {
@@ -141,7 +141,7 @@ impl<Out, E> Start<Out, E> {
         })
     }
 
-    /// If a workflow with this id is running, terminates it first.
+    /// Terminates the running workflow with this id, if any (id conflict policy `TerminateExisting`).
     #[doc = example!(r#"client.start(order, 500).id("order-7").or_replace().await?;"#)]
     pub fn or_replace(self) -> Self {
         self.with(|request| {
@@ -149,33 +149,34 @@ impl<Out, E> Start<Out, E> {
         })
     }
 
-    /// Repeats the workflow at these times, such as `"0 9 * * MON-FRI"` or `"@hourly"`, in UTC unless it begins with
-    /// `CRON_TZ=Europe/Berlin `. A run that takes longer leaves out the times that pass meanwhile.
+    /// Sets a cron schedule, such as `"0 9 * * MON-FRI"` or `"@hourly"`. Times are in UTC unless the expression has a
+    /// prefix such as `CRON_TZ=Europe/Berlin `. Times that pass while a run is open are skipped.
     #[doc = example!(r#"client.start(order, 500).cron("@hourly").await?;"#)]
     pub fn cron(self, times: impl Into<String>) -> Self {
         self.with(|request| request.cron_schedule = times.into())
     }
 
-    /// How soon its tasks, and those of its activities, are handed out: 1 before 2. The server's default is 3.
+    /// Sets the priority of the workflow's tasks and activities. Lower numbers are dispatched first; the server's
+    /// default is 3.
     #[doc = example!("client.start(order, 500).priority(1).await?;")]
     pub fn priority(self, priority: u32) -> Self {
         self.with(|request| set_priority(&mut request.priority, priority))
     }
 
-    /// Shares workers fairly with the tasks of other keys, such as of other customers: one of twice the weight gets
-    /// twice as many.
+    /// Sets the fairness key, such as a tenant, and its weight. Tasks are dispatched in proportion to the weights of
+    /// their keys.
     #[doc = example!(r#"client.start(order, 500).fairness("tenant-3", 2.0).await?;"#)]
     pub fn fairness(self, key: impl Into<String>, weight: f32) -> Self {
         self.with(|request| set_fairness(&mut request.priority, key.into(), weight))
     }
 
-    /// Waits before the first workflow task.
+    /// Sets the start delay, which postpones the first workflow task.
     #[doc = example!("client.start(order, 500).delay(5 * MINUTE).await?;")]
     pub fn delay(self, delay: Duration) -> Self {
         self.with(|request| request.workflow_start_delay = Some(to_wire(delay)))
     }
 
-    /// A note that lists show.
+    /// Sets a memo field: metadata that lists return but cannot filter by.
     #[doc = example!(r#"client.start(order, 500).memo("note", "a gift").await?;"#)]
     pub fn memo(self, key: &str, value: impl Serialize) -> Self {
         self.with_payload(codec::encode(&value), |request, payload| {
@@ -184,7 +185,7 @@ impl<Out, E> Start<Out, E> {
         })
     }
 
-    /// A search attribute, by which workflows are listed.
+    /// Sets a search attribute, which list filters can match.
     #[doc = example!(r#"client.start(order, 500).search_attribute("Region", "eu").await?;"#)]
     pub fn search_attribute(self, name: &str, value: impl Serialize) -> Self {
         self.with_payload(codec::encode_attribute(&value), |request, payload| {
@@ -195,8 +196,8 @@ impl<Out, E> Start<Out, E> {
         })
     }
 
-    /// A header field, such as the context of a trace. It goes along to all activities, children and next runs of the
-    /// workflow, which read it with [`Cx::header`](crate::Cx::header) and [`Acx::header`](crate::Acx::header).
+    /// Sets a header field, such as a trace context. It is propagated to the workflow's activities, children and later
+    /// runs, which read it with [`Cx::header`](crate::Cx::header) and [`Acx::header`](crate::Acx::header).
     #[doc = example!(r#"client.start(order, 500).header("tenant", "acme").await?;"#)]
     pub fn header(self, name: impl Into<String>, value: impl Serialize) -> Self {
         self.with_payload(codec::encode(&value), |request, payload| {
@@ -204,7 +205,7 @@ impl<Out, E> Start<Out, E> {
         })
     }
 
-    /// One line about this workflow for the web interface.
+    /// Sets a one-line summary, shown in the Web UI.
     #[doc = example!(r#"client.start(order, 500).summary("Tea for Ada").await?;"#)]
     pub fn summary(self, text: &str) -> Self {
         self.with_payload(codec::encode(text), |request, payload| {
@@ -212,14 +213,13 @@ impl<Out, E> Start<Out, E> {
         })
     }
 
-    /// Sends a message with the start, in one step: if the workflow runs already, it only gets the message.
+    /// Signal-with-start to the default inbox: starts the workflow unless it is running, and signals it atomically.
     #[doc = example!(r#"client.start(order, 500).signal_with("hurry").id("order-7").await?;"#)]
     pub fn signal_with(self, message: impl Serialize) -> Self {
         self.signal_with_named(INBOX_SIGNAL, message)
     }
 
-    /// Sends a named signal with the start, in one step: if the workflow runs already, it only gets the
-    /// signal.
+    /// Signal-with-start: starts the workflow unless it is running, and signals it atomically.
     #[doc = example!(r#"client.start(order, 500).signal_with_named("discount", 10).id("order-7").await?;"#)]
     pub fn signal_with_named(mut self, name: &str, message: impl Serialize) -> Self {
         match codec::encode_one(&message) {
@@ -229,8 +229,8 @@ impl<Out, E> Start<Out, E> {
         self
     }
 
-    /// Sends an update with the start, in one step, and waits for its answer: if the workflow runs already, it only
-    /// gets the update.
+    /// Update-with-start: starts the workflow unless it is running, sends it an update, and waits for the update's
+    /// result.
     #[doc = example!(
         r#"let start = client.start(order, 0).id("order-7").or_attach();"#,
         r#"let total: u64 = start.update_with("add", 250).await?;"#
@@ -244,8 +244,8 @@ impl<Out, E> Start<Out, E> {
         Update::with_start(&start.client, start.request, name, codec::encode_one(&message))
     }
 
-    /// The workflow carries out a Nexus operation, whose caller hears of its end.
-    pub(crate) fn answering(self, operation: StartOperationRequest, token: String) -> Self {
+    /// Makes the workflow back a Nexus operation, by attaching the caller's completion callback.
+    pub(crate) fn with_nexus_callback(self, operation: StartOperationRequest, token: String) -> Self {
         self.with(|request| {
             let mut header = operation.callback_header;
             header.insert(OPERATION_TOKEN.to_owned(), token);
@@ -339,7 +339,7 @@ fn with_signal(
     }
 }
 
-/// Names the run that is in the way of a start.
+/// Converts `AlreadyExists` into [`ClientError::AlreadyStarted`] with the conflicting run id.
 pub(super) fn name_conflict(error: ClientError, id: String) -> ClientError {
     match error {
         ClientError::Rejected(status) if status.code() == Code::AlreadyExists => {
@@ -351,7 +351,7 @@ pub(super) fn name_conflict(error: ClientError, id: String) -> ClientError {
     }
 }
 
-/// A typed detail of a rejection.
+/// The error detail of type `T` in a status, if any.
 pub(super) fn detail<T: prost::Message + prost::Name + Default>(status: &Status) -> Option<T> {
     let details = everlog_proto::rpc::Status::decode(status.details()).ok()?.details;
     let named = |url: &str| url.rsplit('/').next() == Some(&T::full_name());

@@ -1,4 +1,4 @@
-//! Updates: messages that a workflow answers.
+//! Workflow updates, on the client side.
 
 use std::future::{Future, IntoFuture};
 use std::marker::PhantomData;
@@ -18,20 +18,20 @@ use serde::de::DeserializeOwned;
 use tonic::Code;
 
 use super::Client;
-use super::handle::{LONG_POLL_ATTEMPT, RESULT_SILENCE_MAX};
+use super::handle::{LONG_POLL_ATTEMPT, RESULT_RETRY_MAX};
 use super::pool::{Plan, rpc};
 use super::start::{detail, name_conflict};
 use crate::codec::{self, CodecError};
 use crate::error::{AppError as _, ClientError, Error, UpdateError};
 use crate::{failure, interceptor};
 
-/// An update that is being sent; `.await` sends it and waits for the answer. The update id is made here, so that it can
-/// be repeated and is carried out once.
+/// An update request; `.await` sends it and waits for its result. The update id is generated with the builder, so
+/// retries are idempotent.
 #[derive(Clone)]
 #[must_use = "nothing is sent until it is awaited"]
 pub struct Update<T> {
     client: Client,
-    /// The workflow is started with it.
+    /// The start request, for update-with-start.
     start: Option<StartWorkflowExecutionRequest>,
     request: Result<UpdateWorkflowExecutionRequest, CodecError>,
     types: PhantomData<fn() -> T>,
@@ -47,7 +47,7 @@ impl<T> Update<T> {
         let request = args.map(|args| UpdateWorkflowExecutionRequest {
             namespace: client.namespace().to_owned(),
             workflow_execution: Some(workflow),
-            // The answer of one that is completed in the same workflow task comes along.
+            // If the update completes in the accepting workflow task, the response includes its outcome.
             wait_policy: wait_for(Stage::Accepted),
             request: Some(Request {
                 meta: Some(Meta {
@@ -78,7 +78,7 @@ impl<T> Update<T> {
         }
     }
 
-    /// The update id: of updates with the same id, a run carries out the first, and all get its answer.
+    /// Sets the update id. A run executes updates with the same id once, and every caller gets that result.
     #[doc = example!(r#"let total: u64 = handle.update("add", 250).id("click-31").await?;"#)]
     pub fn id(mut self, id: impl Into<String>) -> Self {
         if let Ok(request) = &mut self.request {
@@ -94,7 +94,7 @@ impl<T> Update<T> {
         let interceptors = &self.client.pool.interceptors;
         start.iter_mut().for_each(|start| interceptors.request(interceptor::Request::Start(start)));
         interceptors.request(interceptor::Request::Update(&mut request));
-        let plan = Plan::slow(LONG_POLL_ATTEMPT, RESULT_SILENCE_MAX);
+        let plan = Plan::slow(LONG_POLL_ATTEMPT, RESULT_RETRY_MAX);
         let pool = &self.client.pool;
         let update_ref = loop {
             let response = match start.take() {
@@ -107,7 +107,7 @@ impl<T> Update<T> {
             match response {
                 (Some(outcome), ..) => return Ok(outcome),
                 (None, stage, Some(update_ref)) if stage >= Stage::Accepted as i32 => break update_ref,
-                // No worker has taken it yet. The id makes it the same one when it is sent again.
+                // Not accepted yet. Resending is safe: the server deduplicates by update id.
                 _ => {}
             }
         };
@@ -178,7 +178,7 @@ async fn start_and_update(
     Ok((updated.outcome, updated.stage, updated.update_ref))
 }
 
-/// The rejection of the operation for which the others were not carried out either.
+/// The error of the operation that caused a multi-operation to abort.
 fn first_rejection(error: ClientError) -> ClientError {
     let ClientError::Rejected(status) = &error else { return error };
     let statuses = detail::<MultiOperationExecutionFailure>(status).unwrap_or_default().statuses;

@@ -1,4 +1,4 @@
-//! Codecs, one after the other, over whole messages.
+//! Applies a chain of payload codecs to every payload and failure in a protobuf message.
 
 use std::sync::Arc;
 
@@ -10,16 +10,16 @@ use serde::{Deserialize, Serialize};
 
 use super::{CLEAR, CodecError, PayloadCodec, decode, encode};
 
-/// The text of a failure whose own text is encoded, as the official SDKs write it.
+/// The placeholder message of an encoded failure, as in the official SDKs.
 const ENCODED: &str = "Encoded failure";
 
-/// The codecs of a client, the one that is closest to the values first.
+/// The codecs of a client, in encoding order.
 #[derive(Clone, Default)]
 pub(crate) struct Codecs(Vec<Arc<dyn PayloadCodec>>);
 
-/// The texts of a failure, under the names that the official SDKs give them.
+/// The encoded attributes of a failure, with the field names of the official SDKs.
 #[derive(Serialize, Deserialize)]
-struct Texts {
+struct EncodedAttributes {
     message: String,
     #[serde(default)]
     stack_trace: String,
@@ -30,7 +30,7 @@ impl Codecs {
         self.0.push(Arc::new(codec));
     }
 
-    /// Changes a message on its way to the cluster.
+    /// Encodes an outgoing message.
     pub(crate) fn encode<M: prost::Message + Name + Default>(
         &self,
         message: &mut M,
@@ -41,11 +41,11 @@ impl Codecs {
         change_values(message, &mut |value| match value {
             Value::Payload(payload) if payload.metadata.contains_key(CLEAR) => Ok(()),
             Value::Payload(payload) => self.encode_payload(payload),
-            Value::Failure(failure) => self.hide(failure),
+            Value::Failure(failure) => self.encode_failure(failure),
         })
     }
 
-    /// Changes a message from the cluster back.
+    /// Decodes an incoming message.
     pub(crate) fn decode<M: prost::Message + Name + Default>(
         &self,
         message: &mut M,
@@ -58,12 +58,13 @@ impl Codecs {
             Value::Payload(payload) => {
                 self.0.iter().rev().try_for_each(|codec| replace(payload, |payload| codec.decode(payload)))
             }
-            Value::Failure(failure) => show(failure),
+            Value::Failure(failure) => decode_failure(failure),
         })
     }
 
-    /// The text of an error, for a field of the API that no codec covers. It may quote values.
-    pub(crate) fn in_clear(&self, text: &str) -> String {
+    /// An error message for an API field that codecs do not cover. Redacted if there are codecs, as it may quote
+    /// values.
+    pub(crate) fn redact(&self, text: &str) -> String {
         if self.0.is_empty() { text } else { ENCODED }.to_owned()
     }
 
@@ -71,21 +72,23 @@ impl Codecs {
         self.0.iter().try_for_each(|codec| replace(payload, |payload| codec.encode(payload)))
     }
 
-    fn hide(&self, failure: &mut Failure) -> Result<(), CodecError> {
+    fn encode_failure(&self, failure: &mut Failure) -> Result<(), CodecError> {
         if failure.encoded_attributes.is_some() {
             return Ok(());
         }
         let message = std::mem::replace(&mut failure.message, ENCODED.to_owned());
-        let mut texts = encode(&Texts { message, stack_trace: std::mem::take(&mut failure.stack_trace) })?;
-        self.encode_payload(&mut texts)?;
-        failure.encoded_attributes = Some(texts);
+        let mut attributes =
+            encode(&EncodedAttributes { message, stack_trace: std::mem::take(&mut failure.stack_trace) })?;
+        self.encode_payload(&mut attributes)?;
+        failure.encoded_attributes = Some(attributes);
         Ok(())
     }
 }
 
-fn show(failure: &mut Failure) -> Result<(), CodecError> {
-    if let Some(texts) = failure.encoded_attributes.take() {
-        Texts { message: failure.message, stack_trace: failure.stack_trace } = decode(&texts)?;
+fn decode_failure(failure: &mut Failure) -> Result<(), CodecError> {
+    if let Some(attributes) = failure.encoded_attributes.take() {
+        EncodedAttributes { message: failure.message, stack_trace: failure.stack_trace } =
+            decode(&attributes)?;
     }
     Ok(())
 }
@@ -111,7 +114,7 @@ mod tests {
     use super::*;
     use crate::failure;
 
-    /// Adds a letter, and takes it off again.
+    /// Appends a letter on encoding and removes it on decoding.
     struct Letter(u8);
 
     impl PayloadCodec for Letter {
@@ -129,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn a_chain_is_undone_from_its_end_and_covers_the_texts_of_errors() {
+    fn a_chain_decodes_in_reverse_and_covers_failure_messages() {
         let mut codecs = Codecs::default();
         codecs.push(Letter(b'a'));
         codecs.push(Letter(b'b'));

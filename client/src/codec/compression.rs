@@ -1,4 +1,4 @@
-//! A codec that compresses.
+//! A compressing payload codec.
 
 use std::io::Read as _;
 
@@ -10,8 +10,8 @@ const ZLIB: &[u8] = b"binary/zlib";
 const BYTES_MIN: usize = 256;
 const BYTES_MAX: usize = 64 << 20;
 
-/// zlib, in the form of the official Go SDK's codec, for payloads of 256 bytes to 64 MiB that it makes smaller. Name it
-/// before a codec that encrypts.
+/// zlib compression, compatible with the codec of the official Go SDK. Applies to payloads of 256 bytes to 64 MiB, and
+/// only if it makes them smaller. Add it before an encrypting codec.
 #[doc = example!("let client = Client::connect(address).codec(codec::Compression).await?;")]
 #[derive(Debug, Clone, Copy)]
 pub struct Compression;

@@ -1,4 +1,4 @@
-//! A codec that encrypts.
+//! An encrypting payload codec.
 
 use std::collections::BTreeMap;
 
@@ -10,10 +10,11 @@ use super::{CodecError, ENCODING, Payload, PayloadCodec, encoding, from_bytes, t
 const ENCRYPTED: &[u8] = b"binary/encrypted";
 const KEY_ID: &str = "encryption-key-id";
 
-/// AES-256-GCM with a random nonce before the text, the form that the samples of the official SDKs use. Each payload
-/// names its key. Change the key before it has encrypted 2³² payloads (NIST SP 800-38D).
+/// AES-256-GCM with a random nonce prepended to the ciphertext, the format used by the official SDKs' samples. Each
+/// payload records its key id. Rotate a key before it has encrypted 2³² payloads (NIST SP 800-38D).
 ///
-/// It hides values from the server. A payload that is not encrypted is still read, so it does not prove who wrote one.
+/// The codec hides values from the server. It does not authenticate their origin, because unencrypted payloads are
+/// still accepted.
 pub struct Encryption {
     current: String,
     keys: BTreeMap<String, LessSafeKey>,
@@ -29,7 +30,7 @@ impl Encryption {
         Self { current: id.to_owned(), keys: BTreeMap::new() }.or_key(id, key)
     }
 
-    /// Also reads what another key has encrypted. Keep a key for as long as a history has its payloads.
+    /// Adds a key for decryption only. Keep a key for as long as any history contains payloads encrypted with it.
     #[doc = example!(
         "# let (key, old_key) = ([0; 32], [1; 32]);",
         r#"let codec = codec::Encryption::new("2027", &key).or_key("2026", &old_key);"#
@@ -64,7 +65,7 @@ impl PayloadCodec for Encryption {
             key.open_in_place(Nonce::assume_unique_for_key(*nonce), Aad::empty(), text).ok()
         });
         from_bytes(
-            text.ok_or_else(|| CodecError::Payload(format!("the key {id:?} does not open this payload")))?,
+            text.ok_or_else(|| CodecError::Payload(format!("the key {id:?} cannot decrypt this payload")))?,
         )
     }
 }
@@ -74,7 +75,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_payload_opens_with_its_own_key_only() {
+    fn a_payload_decrypts_only_with_its_own_key() {
         let plain = crate::codec::encode("secret").unwrap();
         let sealed = Encryption::new("old", &[1; 32]).encode(plain.clone()).unwrap();
         let new = || Encryption::new("new", &[2; 32]);

@@ -1,7 +1,7 @@
 //! Protobuf messages as values.
 //!
-//! All values pass through serde, so a message does as well: as an envelope with its type and its bytes. An envelope
-//! that is a whole value becomes the payload that the official SDKs know; inside another value it stays JSON.
+//! All values pass through serde, so a message is serialized as a JSON envelope with its type name and its bytes. A
+//! top-level envelope is converted to the `binary/protobuf` payload of the official SDKs; a nested one stays JSON.
 
 use std::collections::BTreeMap;
 
@@ -17,12 +17,13 @@ use super::{CodecError, ENCODING, JSON_PROTOBUF, Payload, Payloads, encoding};
 
 pub(super) const BINARY: &[u8] = b"binary/protobuf";
 const MESSAGE_TYPE: &str = "messageType";
-/// Messages that lie deeper are compared as bytes.
+/// Maximum nesting depth; deeper messages are compared as bytes.
 const LEVELS_MAX: u8 = 32;
-const ENVELOPE_BEGINS: &[u8] = br#"{"$protobuf":"#;
+const ENVELOPE_PREFIX: &[u8] = br#"{"$protobuf":"#;
 
-/// A message of `prost` as an argument, a result, a message or a heartbeat. It travels as `binary/protobuf`, which the
-/// official SDKs read. Generate its type with `enable_type_names()`: a payload of another type is rejected.
+/// Wraps a `prost` message for use as an argument, result, signal or heartbeat detail. It is encoded as
+/// `binary/protobuf`, which the official SDKs read. Generate its type with `enable_type_names()`: a payload of another
+/// type is rejected.
 ///
 /// ```
 /// use everlog_client::{api::common::v1::WorkflowType, codec::Protobuf, prelude::*};
@@ -67,7 +68,7 @@ impl<'de, M: Message + Name + Default> Deserialize<'de> for Protobuf<M> {
 
 /// The payload of a value whose JSON is an envelope.
 pub(super) fn to_payload(json: &[u8]) -> Option<Payload> {
-    if !json.starts_with(ENVELOPE_BEGINS) {
+    if !json.starts_with(ENVELOPE_PREFIX) {
         return None;
     }
     let Envelope { message_type, base64 } = serde_json::from_slice(json).ok()?;
@@ -75,7 +76,7 @@ pub(super) fn to_payload(json: &[u8]) -> Option<Payload> {
     Some(Payload { metadata: metadata.into(), data: STANDARD.decode(base64).ok()?, ..Payload::default() })
 }
 
-/// A message in the JSON that Protobuf defines for it.
+/// Builds a `json/protobuf` payload from a message in Protobuf's JSON mapping.
 pub(crate) fn of_json(message_type: &str, json: &Value) -> Result<Payloads, CodecError> {
     let metadata = [(ENCODING.into(), JSON_PROTOBUF.to_vec()), (MESSAGE_TYPE.into(), message_type.into())];
     Ok(Payloads { payloads: vec![Payload { metadata: metadata.into(), ..super::encode(json)? }] })
@@ -90,7 +91,7 @@ pub(super) fn to_json(payload: &Payload) -> Vec<u8> {
     serde_json::to_vec(&envelope).unwrap_or_default()
 }
 
-/// The JSON of a payload, for a replay to compare. A message is an object of its fields' numbers.
+/// A payload as JSON, for comparison during replay. A protobuf message becomes an object keyed by field number.
 pub(crate) fn comparable(payload: &Payload) -> Option<Value> {
     let json = if encoding(payload) == BINARY { &to_json(payload) } else { &payload.data };
     let mut value = serde_json::from_slice(json).ok()?;
@@ -108,8 +109,8 @@ fn open_envelopes(value: &mut Value) {
     }
 }
 
-/// The values of each field, if these bytes can be a message. The entries of a map are written in any order, so
-/// whatever looks like them is sorted.
+/// The values of each field, if the bytes parse as a message. Map entries are serialized in arbitrary order, so
+/// repeated fields that resemble them are sorted.
 fn fields(mut bytes: &[u8], levels: u8) -> Option<Value> {
     let below = levels.checked_sub(1)?;
     let mut all = BTreeMap::<String, Vec<Value>>::new();
@@ -163,14 +164,14 @@ mod tests {
     }
 
     #[test]
-    fn the_order_of_a_map_is_no_difference() {
+    fn map_order_is_ignored() {
         let memo = |keys: u8| {
             Protobuf(Memo { fields: (0..keys).map(|key| (key.to_string(), Payload::default())).collect() })
         };
-        let alone = |keys| comparable(&encode(&memo(keys)).unwrap());
+        let top_level = |keys| comparable(&encode(&memo(keys)).unwrap());
         let inside = |keys| comparable(&encode(&[memo(keys)]).unwrap());
-        assert_eq!((alone(30), inside(30)), (alone(30), inside(30)));
-        assert!(alone(30) != alone(29) && inside(30) != inside(29));
+        assert_eq!((top_level(30), inside(30)), (top_level(30), inside(30)));
+        assert!(top_level(30) != top_level(29) && inside(30) != inside(29));
         let run =
             |id: &str, run: &str| Protobuf(WorkflowExecution { workflow_id: id.into(), run_id: run.into() });
         let [there, back] =

@@ -8,11 +8,11 @@ use serde::{Deserialize, Serialize};
 use super::call::failed_call;
 use super::{RemoteError, is_cancelled, short_type_name};
 
-/// An error that a workflow or an activity may return, and that survives the journey over the wire.
+/// An error that a workflow or activity may return; it is transmitted as an application failure.
 ///
-/// Derive it beside `Serialize`, `Deserialize` and `std::error::Error`; then the caller gets the very
-/// value back in [`CallError::App`](super::CallError::App). `#[retryable(false)]` on the type or on a
-/// variant says that another attempt is pointless.
+/// Derive it together with `Serialize`, `Deserialize` and `std::error::Error`; the caller then receives the same value
+/// in [`CallError::App`](super::CallError::App). `#[retryable(false)]` on the type or on a variant marks it as
+/// non-retryable.
 #[doc = example!(
     "#[derive(Debug, thiserror::Error, AppError, Serialize, Deserialize)]",
     "enum PayError {",
@@ -30,25 +30,25 @@ use super::{RemoteError, is_cancelled, short_type_name};
 pub trait AppError: fmt::Debug + fmt::Display + Sized + 'static {
     /// The failure type on the wire, which retry policies and other languages can match.
     fn kind(&self) -> String;
-    /// Whether the server may try again.
+    /// Whether the server may retry.
     fn retryable(&self) -> bool {
         true
     }
-    /// Whether this is a cancellation that is being passed on.
+    /// Whether this error propagates a cancellation.
     fn is_cancelled(&self) -> bool;
     /// The failure that led to this one.
     fn caused_by(&self) -> Option<RemoteError> {
         None
     }
-    /// The value itself, for the other side to restore.
+    /// The encoded value, sent as the failure's details.
     fn details(&self) -> Option<Payload>;
-    /// The value that the other side sent, if it is of this type.
+    /// Restores the value from a received failure, if it is of this type.
     fn restore(remote: &RemoteError, details: Option<&Payload>) -> Option<Self>;
 }
 
-/// Any error, with what the wire needs to know about it. `?` makes one from whatever implements
-/// [`std::error::Error`], and from `anyhow::Error`. The error of a call keeps its kind, its cause and whether it
-/// may be tried again; an error whose source is that of a call has it as its cause.
+/// A general-purpose application failure. `?` converts any [`std::error::Error`] or `anyhow::Error` into it. Converting
+/// a [`CallError`](super::CallError) preserves its kind, cause and retryability; a `CallError` further down the source
+/// chain becomes the cause.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Error {
     kind: String,
@@ -63,13 +63,13 @@ pub struct Error {
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
 impl Error {
-    /// An error that another attempt may get over.
+    /// Creates a retryable error.
     #[doc = example!(r#"return Err(Error::new("the bank does not answer"));"#)]
     pub fn new(message: impl Into<String>) -> Self {
         Self { kind: "Error".into(), message: message.into(), retryable: true, cancelled: false, cause: None }
     }
 
-    /// An error that no further attempt can get over.
+    /// Creates a non-retryable error.
     #[doc = example!(r#"return Err(Error::permanent("there is no such account"));"#)]
     pub fn permanent(message: impl Into<String>) -> Self {
         Self { retryable: false, ..Self::new(message) }
@@ -93,7 +93,7 @@ impl<E: Into<anyhow::Error> + 'static> From<E> for Error {
     }
 }
 
-/// The error and its sources in one line, each once.
+/// Formats the error and its sources on one line, without duplicates.
 fn chain(error: &(dyn std::error::Error + 'static)) -> String {
     let mut text = error.to_string();
     let mut next = error.source();

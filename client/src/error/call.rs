@@ -1,4 +1,4 @@
-//! The outcome of a call from a workflow, when it is not the value.
+//! Errors of calls made by a workflow.
 
 use std::cell::Cell;
 use std::fmt;
@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{AppError, Cancelled};
 
-/// Why a call from a workflow did not return a value.
+/// The failure of an activity, child workflow or Nexus operation called by a workflow.
 #[doc = example!(
     "let paid = match cx.call(charge, 500).await {",
     r#"    Err(CallError::App(error)) if error.kind() == "Declined" => 0,"#,
@@ -16,24 +16,24 @@ use super::{AppError, Cancelled};
 )]
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum CallError<E> {
-    /// The activity returned this error, and no attempt is left.
+    /// The callee returned this error and will not be retried.
     App(E),
-    /// A timeout passed; the last failure of the activity, if one was seen.
+    /// A timeout expired. Includes the last failure of the activity, if any.
     Timeout(TimeoutKind, Option<RemoteError>),
     /// The call, or the whole workflow, was cancelled.
     Cancelled,
     /// The activity panicked on its last attempt.
     Panicked(String),
-    /// It failed with something that is not an `E`.
+    /// The callee failed with an error that is not an `E`.
     Other(RemoteError),
 }
 
-/// Which of the four timeouts of an activity passed.
+/// The type of an expired timeout.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum TimeoutKind {
     /// An attempt took too long.
     StartToClose,
-    /// No worker took the task.
+    /// No worker picked up the task in time.
     ScheduleToStart,
     /// All attempts together took too long.
     ScheduleToClose,
@@ -41,16 +41,16 @@ pub enum TimeoutKind {
     Heartbeat,
 }
 
-/// A failure as it was read from the wire.
+/// An untyped failure received from the server.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RemoteError {
-    /// The failure type that the other side gave.
+    /// The failure type.
     pub kind: String,
-    /// Its message.
+    /// The failure message.
     pub message: String,
-    /// Whether the other side allowed another attempt.
+    /// Whether the failure is retryable.
     pub retryable: bool,
-    /// What caused it.
+    /// The underlying failure, if any.
     pub cause: Option<Box<RemoteError>>,
 }
 
@@ -84,12 +84,12 @@ impl<E: fmt::Display> fmt::Display for CallError<E> {
 }
 
 thread_local! {
-    /// Set while [`failed_call`] asks, and then its answer. A `dyn Error` cannot be downcast to a `CallError` of any
-    /// `E`, and `Error::provide`, which is made for this, is not stable.
+    /// `Some(None)` while [`failed_call`] probes an error, then the probe's result. A `dyn Error` cannot be downcast to
+    /// a `CallError` of unknown `E`, and `Error::provide`, which is meant for this, is not stable.
     static REQUEST: Cell<Option<Option<RemoteError>>> = const { Cell::new(None) };
 }
 
-/// The failure of a call, if the error is a [`CallError`] or is transparent about one.
+/// The failure of a call, if the error is a [`CallError`] or a transparent wrapper of one.
 pub(super) fn failed_call(error: &(dyn std::error::Error + 'static)) -> Option<RemoteError> {
     REQUEST.set(Some(None));
     let _ = error.source();

@@ -1,11 +1,11 @@
-//! The outcome of a call to the server, when it is not the value.
+//! Errors of client requests.
 
 use std::time::Duration;
 
 use super::{Error, RemoteError};
 use crate::codec::CodecError;
 
-/// A call to the server did not succeed.
+/// The failure of a request to the server.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ClientError {
@@ -14,7 +14,7 @@ pub enum ClientError {
     AlreadyStarted {
         /// The workflow id.
         id: String,
-        /// The run that is in the way.
+        /// The id of the conflicting run.
         run_id: String,
     },
     /// There is no such workflow, or it is already closed.
@@ -26,22 +26,22 @@ pub enum ClientError {
     /// A value could not be encoded or decoded.
     #[error(transparent)]
     Codec(#[from] CodecError),
-    /// No node gave an answer in time; the last thing that one said.
-    #[error("no answer within {after:?} from {addresses}: {last}")]
+    /// No node responded before the deadline.
+    #[error("no response within {after:?} from {addresses}: {last}")]
     Unreachable {
-        /// How long it was tried.
+        /// The time spent, including retries.
         after: Duration,
         /// The addresses that were tried.
         addresses: String,
         /// The last failure.
         last: String,
     },
-    /// An address is not one.
+    /// An address, namespace or header is invalid.
     #[error("bad address {address:?}: {reason}")]
     Address {
-        /// What was given.
+        /// The invalid input.
         address: String,
-        /// What is wrong with it.
+        /// The reason it is invalid.
         reason: String,
     },
     /// Any other rejection by the server.
@@ -50,7 +50,7 @@ pub enum ClientError {
 }
 
 impl ClientError {
-    /// Whether the server found the request too long to read at all.
+    /// Whether the request exceeded the server's gRPC message size limit.
     pub(crate) fn is_too_large(&self) -> bool {
         matches!(self, ClientError::Rejected(status) if crate::client::is_too_large(status))
     }
@@ -80,36 +80,36 @@ impl From<tonic::Status> for ClientError {
     }
 }
 
-/// A workflow did not end with a value.
+/// The reason a workflow has no result.
 #[derive(Debug, thiserror::Error)]
 pub enum ResultError<E> {
-    /// It returned this error.
+    /// The workflow returned this error.
     #[error("the workflow failed: {0}")]
     Failed(E),
-    /// It failed with something that is not an `E`.
+    /// The workflow failed with an error that is not an `E`.
     #[error("the workflow failed: {0}")]
     Other(RemoteError),
-    /// It was cancelled.
+    /// The workflow was cancelled.
     #[error("the workflow was cancelled")]
     Cancelled,
-    /// Somebody terminated it, for this reason.
+    /// The workflow was terminated with this reason.
     #[error("the workflow was terminated: {0}")]
     Terminated(String),
-    /// Its run or execution timeout passed.
+    /// The run timeout or execution timeout expired.
     #[error("the workflow timed out")]
     TimedOut,
-    /// The result could not be had.
+    /// The result could not be fetched.
     #[error(transparent)]
     Client(#[from] ClientError),
 }
 
-/// An update has no value.
+/// The reason an update has no result.
 #[derive(Debug, thiserror::Error)]
 pub enum UpdateError {
-    /// The workflow rejected it, or answered with this error.
+    /// The workflow rejected the update, or failed it with this error.
     #[error("{0}")]
     Failed(Error),
-    /// The answer could not be had.
+    /// The result could not be fetched.
     #[error(transparent)]
     Client(#[from] ClientError),
 }

@@ -1,4 +1,4 @@
-//! Comparing what the code asks for with what it asked for the first time.
+//! Non-determinism detection: compares the commands of a replay with the recorded events.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -15,21 +15,21 @@ use super::seq::Seq;
 use super::update::Update;
 use crate::codec::protobuf::comparable;
 
-/// So much of an input is shown where it differs.
+/// Maximum length of an input quoted in an error message.
 const SHOWN_CHARACTERS_MAX: usize = 200;
 /// The search attribute in which the official SDKs list the patches of a run.
 const PATCHES_ATTRIBUTE: &str = "TemporalChangeVersion";
 
-/// The place where the code of a workflow and its history part.
+/// A non-determinism error: the first point at which workflow code and its history differ.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Divergence {
-    /// The event at which they part.
+    /// The id of the mismatching event.
     pub event_id: i64,
-    /// What the history has there.
+    /// A description of the recorded event.
     pub recorded: String,
-    /// What the code asks for instead.
+    /// A description of the command that the code produced instead.
     pub produced: String,
-    /// The last durable call of the code before that.
+    /// The last durable call before the mismatch.
     pub after: String,
 }
 
@@ -46,7 +46,7 @@ impl std::fmt::Display for Divergence {
 
 impl std::error::Error for Divergence {}
 
-/// Compares in order. Returns the numbers of the futures that the events began, with the events' ids.
+/// Matches commands with events in order. Returns the sequence number and initiating event id of each started future.
 pub(crate) fn check(
     produced: &[Command],
     recorded: &Closing,
@@ -58,16 +58,16 @@ pub(crate) fn check(
     let mut begun = Vec::new();
     let mut commands = produced.iter().peekable();
     for event in &recorded.commands {
-        // A patch that the history marks as deprecated may have left the code; one that the code calls
-        // deprecated may never have been in the history.
+        // A patch marked deprecated in the history may have been removed from the code, and a patch deprecated in the
+        // code may be absent from the history.
         while let Some(Command::Patch { deprecated: true, .. }) = commands.peek() {
-            if commands.peek().is_some_and(|command| fits(command, event)) {
+            if commands.peek().is_some_and(|command| is_event_of(command, event)) {
                 break;
             }
             commands.next();
         }
         match commands.peek() {
-            Some(command) if fits(command, event) => {
+            Some(command) if is_event_of(command, event) => {
                 if let Some((recorded, produced)) = other_input(command, event) {
                     return diverge(event.event_id, recorded, produced);
                 }
@@ -92,7 +92,7 @@ pub(crate) fn check(
     }
 }
 
-/// What an event is, in a few words.
+/// A short description of an event, for error messages.
 pub(crate) fn describe(event: &HistoryEvent) -> String {
     let kind = match EventType::try_from(event.event_type) {
         Ok(kind) => camel(kind.as_str_name().trim_start_matches("EVENT_TYPE_")),
@@ -135,7 +135,7 @@ pub(crate) fn describe(event: &HistoryEvent) -> String {
     if detail.is_empty() { kind } else { format!("{kind}({detail})") }
 }
 
-/// A deprecated patch, or the list of patches that an official SDK writes behind each.
+/// Whether the event is a deprecated patch, or the patch list that official SDKs upsert after each patch marker.
 fn needs_no_command(event: &HistoryEvent) -> bool {
     match &event.attributes {
         Some(Attributes::UpsertWorkflowSearchAttributesEventAttributes(a)) => {
@@ -145,8 +145,8 @@ fn needs_no_command(event: &HistoryEvent) -> bool {
     }
 }
 
-/// What an activity or another workflow was given and is given now, if these differ: the recorded outcome would be that
-/// of another call. A field that the code has gained since is no difference.
+/// Describes the recorded and the produced input of a call if they differ; the recorded result would then belong to a
+/// different call. Fields that only the produced input has are ignored.
 fn other_input(command: &Command, event: &HistoryEvent) -> Option<(String, String)> {
     let (produced, at) = command.input()?;
     let recorded = match event.attributes.as_ref()? {
@@ -167,7 +167,7 @@ fn other_input(command: &Command, event: &HistoryEvent) -> Option<(String, Strin
     };
     let same = |(recorded, produced): (&Payload, &Payload)| {
         recorded.data == produced.data
-            || matches!((comparable(recorded), comparable(produced)), (Some(r), Some(p)) if has(&p, &r))
+            || matches!((comparable(recorded), comparable(produced)), (Some(r), Some(p)) if is_superset(&p, &r))
     };
     if recorded.len() <= produced.len() && recorded.iter().zip(produced).all(same) {
         return None;
@@ -186,21 +186,22 @@ fn id_of(execution: Option<&WorkflowExecution>) -> &str {
     execution.map_or("", |execution| execution.workflow_id.as_str())
 }
 
-/// Whether a value has all that another one has.
-fn has(value: &Value, other: &Value) -> bool {
+/// Whether `value` is a superset of `other`, recursively.
+fn is_superset(value: &Value, other: &Value) -> bool {
     match (value, other) {
         (Value::Object(value), Value::Object(other)) => {
-            other.iter().all(|(name, other)| value.get(name).is_some_and(|value| has(value, other)))
+            other.iter().all(|(name, other)| value.get(name).is_some_and(|value| is_superset(value, other)))
         }
         (Value::Array(value), Value::Array(other)) => {
-            value.len() == other.len() && value.iter().zip(other).all(|(value, other)| has(value, other))
+            value.len() == other.len()
+                && value.iter().zip(other).all(|(value, other)| is_superset(value, other))
         }
         (value, other) => value == other,
     }
 }
 
-/// Whether `event` is what `command` leaves in a history.
-fn fits(command: &Command, event: &HistoryEvent) -> bool {
+/// Whether `event` is the history event of `command`.
+fn is_event_of(command: &Command, event: &HistoryEvent) -> bool {
     let Some(attributes) = &event.attributes else { return false };
     match (command, attributes) {
         (Command::StartTimer { seq, .. }, Attributes::TimerStartedEventAttributes(a)) => {
@@ -229,8 +230,9 @@ fn fits(command: &Command, event: &HistoryEvent) -> bool {
             Attributes::RequestCancelExternalWorkflowExecutionInitiatedEventAttributes(a),
         ) => id_of(a.workflow_execution.as_ref()) == id,
         (Command::ScheduleOperation(s), Attributes::NexusOperationScheduledEventAttributes(a)) => {
-            let asked = &s.attributes;
-            (&a.endpoint, &a.service, &a.operation) == (&asked.endpoint, &asked.service, &asked.operation)
+            let requested = &s.attributes;
+            (&a.endpoint, &a.service, &a.operation)
+                == (&requested.endpoint, &requested.service, &requested.operation)
         }
         (
             Command::CancelOperation { scheduled_event_id, .. },
@@ -273,7 +275,7 @@ fn same_names(produced: &BTreeMap<String, Payload>, recorded: &HashMap<String, P
     recorded.len() == produced.len() && produced.keys().all(|name| recorded.contains_key(name))
 }
 
-/// `TimerStarted` of `TIMER_STARTED`.
+/// Converts `TIMER_STARTED` to `TimerStarted`.
 fn camel(name: &str) -> String {
     name.split('_')
         .flat_map(|word| {

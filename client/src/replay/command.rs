@@ -1,4 +1,4 @@
-//! The commands of a workflow: what it asks of the server.
+//! The commands that a workflow sends to the server.
 
 mod wire;
 
@@ -19,10 +19,10 @@ use super::state::LocalCall;
 use super::update::Update;
 use crate::activity::ActivityOptions;
 
-/// The line in which the code asked for something.
+/// The source location of a call in workflow code.
 pub(crate) type CallSite = &'static std::panic::Location<'static>;
 
-/// A command. `seq` is its number within the run, and so the id of its timer or activity.
+/// A command. `seq` is its sequence number within the run, which is also the timer id or activity id.
 #[derive(Debug, Clone)]
 pub(crate) enum Command {
     StartTimer {
@@ -39,7 +39,7 @@ pub(crate) enum Command {
         scheduled_event_id: i64,
     },
     StartChild(Box<StartChild>),
-    /// Asks a child to stop.
+    /// Requests cancellation of a child workflow.
     CancelChild {
         seq: Seq,
         id: String,
@@ -89,7 +89,7 @@ pub(crate) struct ScheduleActivity {
     pub(crate) name: String,
     pub(crate) input: Payloads,
     pub(crate) header: Option<Header>,
-    /// The queue of the workflow, for an activity that names none.
+    /// The workflow's task queue, the default for the activity.
     pub(crate) own_queue: String,
     pub(crate) options: ActivityOptions,
     pub(crate) at: CallSite,
@@ -122,14 +122,14 @@ pub(crate) struct ScheduleOperation {
     pub(crate) at: CallSite,
 }
 
-/// Another workflow; its current run if none is named.
+/// An external workflow. An empty `run_id` means its current run.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Target {
     pub(crate) workflow_id: String,
     pub(crate) run_id: String,
 }
 
-/// Closes this run and begins the next.
+/// Closes this run and starts the next.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct ContinueAsNew {
     pub(crate) workflow: String,
@@ -142,7 +142,7 @@ pub(crate) struct ContinueAsNew {
 }
 
 impl Command {
-    /// The number of the future that this command began, if it began one.
+    /// The sequence number of the future that this command starts, if any.
     pub(crate) fn begins(&self) -> Option<Seq> {
         match self {
             Command::StartTimer { seq, .. } => Some(*seq),
@@ -155,7 +155,7 @@ impl Command {
         }
     }
 
-    /// What an activity or another workflow is given, and in which line.
+    /// The input and call site of a command that has an input.
     pub(crate) fn input(&self) -> Option<(&[Payload], CallSite)> {
         match self {
             Command::ScheduleActivity(schedule) => Some((&schedule.input.payloads, schedule.at)),
@@ -169,7 +169,7 @@ impl Command {
         }
     }
 
-    /// The number of the future that this command cancels, if it cancels one.
+    /// The sequence number of the future that this command cancels, if any.
     pub(crate) fn cancels(&self) -> Option<Seq> {
         match self {
             Command::CancelTimer { seq }
@@ -226,7 +226,7 @@ fn names(fields: &BTreeMap<String, Payload>) -> String {
 }
 
 impl StartChild {
-    /// Whether the child goes on when its parent closes.
+    /// Whether the child keeps running after its parent closes.
     pub(crate) fn outlives_parent(&self) -> bool {
         self.attributes.parent_close_policy() == ParentClosePolicy::Abandon
     }

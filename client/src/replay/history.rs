@@ -1,10 +1,9 @@
-//! A history, cut into the steps in which a workflow lived through it.
+//! Splits a history into the steps of its workflow tasks.
 //!
-//! A worker never sees single events. It gets a workflow task: everything that happened up to the
-//! task's `WorkflowTaskStarted`; and it answers with commands, which the server writes as events after
-//! `WorkflowTaskCompleted`. So a history is a chain of an [`Opening`] (what the code was told) and a
-//! [`Closing`] (what it asked for). A task that failed or timed out left nothing behind: what it was told
-//! counts as told to the next one.
+//! A workflow task delivers all events up to its `WorkflowTaskStarted`. The worker responds with commands, which the
+//! server records as events after `WorkflowTaskCompleted`. A history is therefore an alternation of [`Opening`] (the
+//! events delivered) and [`Closing`] (the commands produced). A task that failed or timed out has no step: its events
+//! are delivered with the next task.
 
 use std::collections::VecDeque;
 use std::time::SystemTime;
@@ -15,35 +14,35 @@ use everlog_proto::api::history::v1::history_event::Attributes;
 
 use crate::time::timestamp_to_system;
 
-/// A history that is not one.
+/// A malformed or unsupported history.
 #[derive(Debug, thiserror::Error)]
 pub enum HistoryError {
-    /// The history does not start with the event that starts a workflow.
+    /// The first event is not `WorkflowExecutionStarted`.
     #[error("the history does not begin with WorkflowExecutionStarted, but with event {0}")]
     Beginning(i64),
     /// There are no events.
     #[error("the history has no events")]
     Empty,
-    /// Event numbers must be dense.
-    #[error("event {found} follows where event {expected} should")]
+    /// Event ids are not consecutive.
+    #[error("event {found} found where event {expected} was expected")]
     Gap {
-        /// The number that was expected.
+        /// The expected event id.
         expected: i64,
-        /// The number that was found.
+        /// The actual event id.
         found: i64,
     },
-    /// A command's event stands where no workflow task was completed.
+    /// A command event is not preceded by `WorkflowTaskCompleted`.
     #[error("event {0} is the result of a command, but no workflow task was completed before it")]
     Orphan(i64),
-    /// An event that this version does not know, and may not ignore.
-    #[error("event {event_id} has a kind that this version does not support ({kind})")]
+    /// An event is unknown to this version and is not marked as ignorable.
+    #[error("event {event_id} has a type that this version does not support ({kind})")]
     Unsupported {
-        /// Its number.
+        /// The event id.
         event_id: i64,
-        /// Its kind.
+        /// The event type.
         kind: String,
     },
-    /// An export that could not be read.
+    /// The history could not be parsed or decoded.
     #[error("the history cannot be read: {0}")]
     Unreadable(String),
 }
@@ -55,21 +54,21 @@ pub(crate) enum Step {
     Closing(Closing),
 }
 
-/// What one workflow task told the workflow.
+/// The events that one workflow task delivered.
 #[derive(Debug)]
 pub(crate) struct Opening {
-    /// In order; without the events of workflow tasks themselves.
+    /// In history order, excluding workflow task events.
     pub(crate) events: Vec<HistoryEvent>,
     pub(crate) started_event_id: i64,
     /// The workflow's "now" during this step.
     pub(crate) now: SystemTime,
     pub(crate) suggest_continue_as_new: bool,
     pub(crate) history_size_bytes: i64,
-    /// The run that a reset has made, if this is its first own step.
+    /// The new run id, if this is the first task after a reset.
     pub(crate) reset_run_id: Option<String>,
 }
 
-/// What the workflow asked for in answer.
+/// The command events that one workflow task produced.
 #[derive(Debug)]
 pub(crate) struct Closing {
     pub(crate) completed_event_id: i64,
@@ -78,42 +77,42 @@ pub(crate) struct Closing {
 }
 
 impl Closing {
-    /// The last event that belongs to it.
+    /// The id of the last event of this step.
     pub(crate) fn last_event_id(&self) -> i64 {
         self.commands.last().map_or(self.completed_event_id, |event| event.event_id)
     }
 }
 
-/// Cuts events into steps. Events up to `after` have been lived through already and are passed over.
-/// `live_started_id` is the task now in hand, which has no end yet; 0 if there is none.
+/// Splits events into steps, skipping the already applied events up to `after`. `live_started_id` is the started event
+/// id of the task in flight, or 0 if there is none.
 pub(crate) fn steps(
     events: Vec<HistoryEvent>,
     after: i64,
     live_started_id: i64,
 ) -> Result<VecDeque<Step>, HistoryError> {
     check_dense(&events)?;
-    let fates = fates(&events);
-    let mut fates = fates.into_iter();
+    let outcomes = task_outcomes(&events);
+    let mut outcomes = outcomes.into_iter();
     let mut steps = VecDeque::new();
-    let (mut told, mut reset_run_id) = (Vec::new(), None);
+    let (mut delivered, mut reset_run_id) = (Vec::new(), None);
     let mut closing: Option<Closing> = None;
     for event in events {
         let is_started = matches!(event.attributes, Some(Attributes::WorkflowTaskStartedEventAttributes(_)));
-        let fate = if is_started { fates.next() } else { None };
+        let outcome = if is_started { outcomes.next() } else { None };
         if event.event_id <= after {
             continue;
         }
         match &event.attributes {
             Some(Attributes::WorkflowTaskStartedEventAttributes(started)) => {
-                let counts = match fate {
-                    Some(Fate::Completed) => true,
-                    Some(Fate::Open) => event.event_id == live_started_id,
+                let counts = match outcome {
+                    Some(TaskOutcome::Completed) => true,
+                    Some(TaskOutcome::Open) => event.event_id == live_started_id,
                     _ => false,
                 };
                 if counts {
                     steps.extend(closing.take().map(Step::Closing));
                     steps.push_back(Step::Opening(Opening {
-                        events: std::mem::take(&mut told),
+                        events: std::mem::take(&mut delivered),
                         started_event_id: event.event_id,
                         now: timestamp_to_system(event.event_time.as_ref()),
                         suggest_continue_as_new: started.suggest_continue_as_new,
@@ -142,7 +141,7 @@ pub(crate) fn steps(
                 None => return Err(HistoryError::Orphan(event.event_id)),
             },
             None if !event.worker_may_ignore => return Err(unsupported(&event)),
-            _ => told.push(event),
+            _ => delivered.push(event),
         }
     }
     steps.extend(closing.map(Step::Closing));
@@ -157,35 +156,37 @@ pub(crate) fn unsupported(event: &HistoryEvent) -> HistoryError {
     HistoryError::Unsupported { event_id: event.event_id, kind }
 }
 
-/// What became of a workflow task after it was started.
+/// The outcome of a started workflow task.
 #[derive(Debug, Clone, Copy, PartialEq)]
-enum Fate {
+enum TaskOutcome {
     Completed,
     Failed,
     Open,
 }
 
-/// The fates of the started workflow tasks, in order.
-fn fates(events: &[HistoryEvent]) -> Vec<Fate> {
-    let mut fates = Vec::new();
+/// The outcomes of the started workflow tasks, in order.
+fn task_outcomes(events: &[HistoryEvent]) -> Vec<TaskOutcome> {
+    let mut outcomes = Vec::new();
     for event in events {
         match &event.attributes {
-            Some(Attributes::WorkflowTaskStartedEventAttributes(_)) => fates.push(Fate::Open),
-            Some(Attributes::WorkflowTaskCompletedEventAttributes(_)) => settle(&mut fates, Fate::Completed),
+            Some(Attributes::WorkflowTaskStartedEventAttributes(_)) => outcomes.push(TaskOutcome::Open),
+            Some(Attributes::WorkflowTaskCompletedEventAttributes(_)) => {
+                set_outcome(&mut outcomes, TaskOutcome::Completed)
+            }
             Some(
                 Attributes::WorkflowTaskFailedEventAttributes(_)
                 | Attributes::WorkflowTaskTimedOutEventAttributes(_),
-            ) => settle(&mut fates, Fate::Failed),
+            ) => set_outcome(&mut outcomes, TaskOutcome::Failed),
             _ => {}
         }
     }
-    fates
+    outcomes
 }
 
-/// A task may fail or time out before it was started; then nothing is open, and nothing changes.
-fn settle(fates: &mut [Fate], fate: Fate) {
-    if let Some(last @ Fate::Open) = fates.last_mut() {
-        *last = fate;
+/// Sets the outcome of the open task. A task may fail or time out before it starts; then none is open.
+fn set_outcome(outcomes: &mut [TaskOutcome], outcome: TaskOutcome) {
+    if let Some(last @ TaskOutcome::Open) = outcomes.last_mut() {
+        *last = outcome;
     }
 }
 

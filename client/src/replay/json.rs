@@ -1,4 +1,4 @@
-//! Histories as JSON, in the form in which the `temporal` command line and the web interface export them.
+//! The JSON history format of the `temporal` CLI and the Web UI.
 
 use std::collections::BTreeSet;
 use std::sync::OnceLock;
@@ -13,7 +13,7 @@ use super::HistoryError;
 
 const HISTORY: &str = "temporal.api.history.v1.History";
 
-/// Reads an export. Fields that this version does not know are passed over.
+/// Parses an exported history, ignoring unknown fields.
 pub(crate) fn read(text: &str) -> Result<History, HistoryError> {
     let mut json = serde_json::Deserializer::from_str(text);
     let options = DeserializeOptions::new().deny_unknown_fields(false);
@@ -22,11 +22,11 @@ pub(crate) fn read(text: &str) -> Result<History, HistoryError> {
     History::decode(message.encode_to_vec().as_slice()).map_err(unreadable)
 }
 
-/// A history as `temporal workflow show --output json` prints it, for [`Replayer`](super::Replayer) and `everlog
+/// Formats a history like `temporal workflow show --output json`, for [`Replayer`](super::Replayer) and `everlog
 /// replay`.
 ///
 /// # Errors
-/// If a time in it lies outside the years 1 to 9999.
+/// If a timestamp is outside the years 1 to 9999.
 #[doc = example!(r#"std::fs::write("histories/order.json", to_json(&handle.history().await?)?)?;"#)]
 pub fn to_json(history: &History) -> Result<String, HistoryError> {
     let message = DynamicMessage::decode(descriptor()?, history.encode_to_vec().as_slice());
@@ -44,21 +44,20 @@ fn descriptor() -> Result<MessageDescriptor, HistoryError> {
     found.ok_or_else(|| HistoryError::Unreadable(format!("the descriptor of {HISTORY} is missing")))
 }
 
-/// The descriptors of the public API. Files that only define annotations are not among them, so what
-/// imports such a file must not say so.
+/// Loads the descriptors of the public API. Annotation-only files are not included, so imports of them are removed.
 fn load() -> Option<DescriptorPool> {
     let mut files = FileDescriptorSet::decode(PUBLIC_DESCRIPTORS).ok()?;
     let present: BTreeSet<String> = files.file.iter().map(|file| file.name().to_owned()).collect();
     for file in &mut files.file {
         file.dependency.retain(|name| present.contains(name));
-        // These are positions in the list that has just changed; nobody asks for them here.
+        // These are indexes into the list that has just changed, and are not needed here.
         file.public_dependency.clear();
         file.weak_dependency.clear();
     }
     match DescriptorPool::from_file_descriptor_set(files) {
         Ok(pool) => Some(pool),
         Err(error) => {
-            tracing::error!(%error, "the descriptors of the public API do not fit together");
+            tracing::error!(%error, "the descriptors of the public API are inconsistent");
             None
         }
     }

@@ -1,6 +1,6 @@
 //! Markers: the events that a worker writes for its own replays.
 //!
-//! Patches and local activities have the names and details that the official SDKs on the Rust core give them.
+//! Patch and local activity markers use the names and details of the official SDKs built on Temporal's Rust core.
 
 use everlog_proto::api::command::v1::RecordMarkerCommandAttributes;
 use everlog_proto::api::common::v1::{Payload, Payloads};
@@ -18,7 +18,7 @@ const LOCAL: &str = "core_local_activity";
 const VALUE: &str = "everlog_value";
 
 const PATCH_DETAIL: &str = "patch-data";
-/// The detail that names the call.
+/// The details key of the metadata that identifies the call.
 const DATA_DETAIL: &str = "data";
 const RESULT_DETAIL: &str = "result";
 /// The official SDKs neither write nor read this one.
@@ -63,7 +63,7 @@ struct LocalData {
     attempt: u32,
     activity_id: String,
     activity_type: String,
-    // The official SDKs demand these fields, and take `null`.
+    // The official SDKs require these fields but accept `null`.
     #[serde(skip_deserializing)]
     complete_time: (),
     #[serde(skip_deserializing)]
@@ -72,7 +72,7 @@ struct LocalData {
     original_schedule_time: (),
 }
 
-/// The marker that an event records, if it is one that this crate knows.
+/// Parses a marker event. `None` for other events and unknown markers.
 pub(super) fn read(event: &HistoryEvent) -> Option<Marker<'_>> {
     let Some(Attributes::MarkerRecordedEventAttributes(marker)) = &event.attributes else { return None };
     let detail = |name| marker.details.get(name);

@@ -1,4 +1,4 @@
-//! Events that say what came of something that the code asked for.
+//! Maps history events to the resolutions of the futures that await them.
 
 use everlog_proto::api::common::v1::Payloads;
 use everlog_proto::api::enums::v1::{
@@ -12,7 +12,7 @@ use super::state::Resolution;
 use crate::error::RemoteError;
 use crate::failure;
 
-/// The event that began it, and what came of it.
+/// The id of the initiating event and the resolution, if the event resolves a future.
 pub(super) fn outcome(attributes: &Attributes) -> Option<(i64, Resolution)> {
     let failed = |failure: &Option<_>| Resolution::Failed(failure.clone().map(Box::new));
     Some(match attributes {

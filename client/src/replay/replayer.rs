@@ -1,4 +1,4 @@
-//! Replaying histories that already exist, as a test: does today's code still do what it did then?
+//! Replay tests: checks that the current workflow code is compatible with recorded histories.
 
 use std::collections::HashMap;
 #[cfg(feature = "json-history")]
@@ -16,13 +16,13 @@ use crate::codec::{Codecs, PayloadCodec};
 use crate::worker::Registry;
 use crate::workflow::{self, Workflow};
 
-/// Events that are replayed for all beginnings of one history, more or less.
+/// Approximate budget of events replayed over all prefixes of one history.
 const PREFIX_EVENTS_MAX: usize = 100_000;
 
-/// Replays histories against the workflows it is given.
+/// Replays recorded histories against workflow code to detect non-determinism.
 ///
-/// The JSON that the `temporal` command line and the web interface export is read with the feature
-/// `json-history`, which belongs into the development dependencies.
+/// Reading the JSON that the `temporal` CLI and the Web UI export requires the `json-history` feature, which is best
+/// enabled in the dev-dependencies.
 ///
 /// ```no_run
 /// # use everlog_client::{prelude::*, Replayer};
@@ -36,19 +36,19 @@ pub struct Replayer {
     codecs: Codecs,
 }
 
-/// What a replay that went well has seen.
+/// The summary of a successful replay.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Report {
-    /// The name of the workflow.
+    /// The workflow type name.
     pub workflow: String,
-    /// The workflow tasks that were lived through again.
+    /// The number of workflow tasks replayed.
     pub tasks: usize,
-    /// The events of the history.
+    /// The number of history events.
     pub events: usize,
 }
 
-/// A replay that did not go well.
+/// A failed replay.
 #[derive(Debug, thiserror::Error)]
 pub enum ReplayError {
     /// A file could not be read.
@@ -56,7 +56,7 @@ pub enum ReplayError {
     File {
         /// The file.
         path: PathBuf,
-        /// Why not.
+        /// The I/O error.
         error: std::io::Error,
     },
     /// The history of a file did not replay.
@@ -64,7 +64,7 @@ pub enum ReplayError {
     In {
         /// The file.
         path: PathBuf,
-        /// What happened.
+        /// The replay error.
         error: Box<ReplayError>,
     },
     /// The history did not replay.
@@ -76,7 +76,7 @@ pub enum ReplayError {
 }
 
 impl ReplayError {
-    /// The place where code and history part, if that is what is wrong.
+    /// The non-determinism error, if that is the cause.
     #[doc = example!(
         r#"if let Err(error) = Replayer::new().workflow(order).check_dir("histories") {"#,
         r#"    println!("{:?}", error.divergence().map(|at| at.event_id));"#,
@@ -92,28 +92,27 @@ impl ReplayError {
 }
 
 impl Replayer {
-    /// A replayer that knows no workflow yet.
+    /// Creates a replayer with no workflows registered.
     #[doc = example!("let replayer = Replayer::new().workflow(order);")]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Replays histories of this workflow.
+    /// Registers a workflow.
     #[doc = example!(r#"Replayer::new().workflow(order).check_dir("histories")?;"#)]
     pub fn workflow<W: Workflow>(mut self, _: impl FnOnce() -> W) -> Self {
         self.workflows.insert(W::NAME, Arc::new(workflow::definition::<W>()));
         self
     }
 
-    /// Replays histories of the workflows in a worker's registry.
+    /// Registers all workflows of a worker's registry.
     #[doc = example!(r#"Replayer::new().registry(&registry).check_dir("histories")?;"#)]
     pub fn registry(mut self, registry: &Registry) -> Self {
         self.workflows.extend(registry.all_workflows());
         self
     }
 
-    /// Reads histories whose values a client's codec has changed; see
-    /// [`Connect::codec`](crate::client::Connect::codec).
+    /// Adds a payload codec for decoding histories; see [`Connect::codec`](crate::client::Connect::codec).
     #[doc = example!(r#"Replayer::new().workflow(order).codec(codec::Compression).check_dir("histories")?;"#)]
     pub fn codec(mut self, codec: impl PayloadCodec) -> Self {
         self.codecs.push(codec);
@@ -123,15 +122,15 @@ impl Replayer {
     /// Replays a history, for example the one that `handle.history()` returns.
     #[doc = example!("Replayer::new().workflow(order).check(&handle.history().await?)?;")]
     pub fn check(&self, history: &History) -> Result<Report, ReplayError> {
-        // On a thread of its own, so that a test that runs on an async runtime proves as much as a worker.
+        // Use a plain thread, as a worker does, so that the test's async runtime is not available to the workflow.
         let checked = std::thread::scope(|scope| scope.spawn(|| self.replay(history)).join());
         checked
             .unwrap_or_else(|panic| Err(TaskError::Panicked(crate::failure::panic_message(&*panic)).into()))
     }
 
-    /// Replays a history up to each of its workflow tasks, every time from the beginning, as workers do that take the
-    /// workflow over. What differs from one time to the next, such as the order of a hash map, is found here. A long
-    /// history is replayed up to so many of them that it takes seconds.
+    /// Replays the history from the beginning up to each of its workflow tasks, as a worker does after a cache miss.
+    /// The repetition exposes non-determinism such as hash map iteration order. For long histories the prefixes are
+    /// sampled, to about 100,000 events in total.
     #[doc = example!("Replayer::new().workflow(order).check_prefixes(&handle.history().await?)?;")]
     pub fn check_prefixes(&self, history: &History) -> Result<Report, ReplayError> {
         let steps = steps(history.events.clone(), 0, 0).map_err(TaskError::from)?;
@@ -159,7 +158,7 @@ impl Replayer {
         self.check(&super::json::read(text).map_err(TaskError::from)?)
     }
 
-    /// Replays a history from a file of JSON.
+    /// Replays a history from a JSON file.
     #[doc = example!(r#"Replayer::new().workflow(order).check_file("histories/order.json")?;"#)]
     #[cfg(feature = "json-history")]
     pub fn check_file(&self, path: impl AsRef<Path>) -> Result<Report, ReplayError> {
@@ -172,7 +171,7 @@ impl Replayer {
         }
     }
 
-    /// Replays all histories of a directory. A directory without any is an error: such a test proves
+    /// Replays every `.json` file in a directory. A directory without any is an error, since the test would prove
     /// nothing.
     #[doc = example!(r#"Replayer::new().workflow(order).check_dir("histories")?;"#)]
     #[cfg(feature = "json-history")]

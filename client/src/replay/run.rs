@@ -1,4 +1,4 @@
-//! One run of a workflow, brought forward by its history.
+//! The state machine of one workflow run: applies history events, polls the workflow's future, collects its commands.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::future::Future;
@@ -24,29 +24,29 @@ use super::history::{Closing, HistoryError, Opening, Step, unsupported};
 use super::marker::{self, Marker};
 use super::outcome::outcome;
 use super::seq::{Seq, Series};
-use super::state::{Ahead, LocalTask, Resolution, RunState};
+use super::state::{LocalTask, LookAhead, Resolution, RunState};
 use super::update::Update;
-use super::waker::Alarm;
+use super::waker::WakeTracker;
 use crate::codec::{self, CodecError};
 use crate::failure;
 use crate::time::from_wire;
 use crate::workflow::{Cx, Info};
 
-/// How often a workflow may wake itself between two events.
+/// Maximum number of times a workflow may wake itself between two events.
 const SELF_WAKES_MAX: u32 = 10_000;
-/// What the server waits for the end of a workflow task if nothing else was agreed.
+/// The server's default workflow task timeout.
 const TASK_TIMEOUT_DEFAULT: Duration = Duration::from_secs(10);
-/// Header fields under this prefix carry messages that the run before had not received.
+/// Prefix of the header fields that carry unread signals over continue-as-new.
 const UNREAD_PREFIX: &str = "everlog-unread/";
-/// The header field of a run whose predecessor was asked to stop.
+/// Header field that carries a cancellation request over continue-as-new.
 const CANCELLED_FIELD: &str = "everlog-unread/cancellation";
 /// The queries that every workflow answers.
 pub(crate) const STATE_QUERY: &str = "state";
 const STACK_QUERY: &str = "__stack_trace";
-/// The Web UI asks this one for the names that it offers.
+/// The Web UI uses this query to list signal, query and update names.
 const METADATA_QUERY: &str = "__temporal_workflow_metadata";
 
-/// The future of a workflow, its types forgotten.
+/// The type-erased future of a workflow.
 pub(crate) type WorkflowFuture = Pin<Box<dyn Future<Output = Result<Payloads, RunFailure>>>>;
 
 /// A workflow that returned an error.
@@ -56,7 +56,7 @@ pub(crate) struct RunFailure {
     pub(crate) cancelled: bool,
 }
 
-/// A workflow that can be started.
+/// A type-erased workflow definition.
 pub(crate) struct Definition {
     pub(crate) name: &'static str,
     pub(crate) start: Box<Start>,
@@ -69,27 +69,27 @@ pub(crate) struct Run {
     definition: Arc<Definition>,
     /// `None` before the first event and after the last.
     future: Option<WorkflowFuture>,
-    alarm: Arc<Alarm>,
+    wakes: Arc<WakeTracker>,
     waker: Waker,
     outcome: Option<Outcome>,
     closed: bool,
-    /// The run inherited a cancellation, and has waited for nothing since.
-    is_born_cancelled: bool,
-    /// The commands of the last step; the next events must show them.
+    /// The run inherited a cancellation and is still in its first workflow task.
+    inherited_cancel: bool,
+    /// The commands of the last step, which the next events must match.
     issued: Vec<Command>,
     last_event_id: i64,
     last_started_id: i64,
     task_timeout: Duration,
     before_poll: Option<Box<dyn Fn()>>,
-    /// Updates that came with the task in hand.
+    /// Updates delivered with the task in flight.
     updates: Vec<Update>,
-    /// The requests of updates whose events of acceptance do not repeat them, by id.
+    /// Requests of admitted updates, by update id. Their accepted events do not repeat the request.
     admitted: BTreeMap<String, Request>,
-    /// The replies to updates that were rejected.
+    /// Rejection messages for updates.
     rejections: Vec<Message>,
-    /// Whether the last task told the code nothing.
-    told_nothing: bool,
-    /// Whether the history already names this crate as the worker's software.
+    /// Whether the last task delivered no events.
+    had_no_events: bool,
+    /// Whether the history already records this crate's SDK name.
     pub(crate) sdk_recorded: bool,
 }
 
@@ -99,7 +99,7 @@ enum Outcome {
     NextRun(ContinueAsNew),
 }
 
-/// What the engine knows of a run before its history.
+/// The namespace and ids of a run.
 #[derive(Debug, Clone)]
 pub(crate) struct Identity {
     pub(crate) namespace: String,
@@ -107,7 +107,7 @@ pub(crate) struct Identity {
     pub(crate) run_id: String,
 }
 
-/// The name of the workflow that a history is of.
+/// The workflow type name of a history.
 pub(crate) fn workflow_name(events: &[HistoryEvent]) -> Result<String, HistoryError> {
     let first = events.first().ok_or(HistoryError::Empty)?;
     let Some(Attributes::WorkflowExecutionStartedEventAttributes(started)) = &first.attributes else {
@@ -117,7 +117,7 @@ pub(crate) fn workflow_name(events: &[HistoryEvent]) -> Result<String, HistoryEr
 }
 
 impl Run {
-    /// A run whose history begins with `first`. Nothing of the workflow's code is called yet.
+    /// Creates a run from its first event. No workflow code runs yet.
     pub(crate) fn new(
         definition: Arc<Definition>,
         identity: Identity,
@@ -127,25 +127,25 @@ impl Run {
             return Err(HistoryError::Beginning(first.event_id).into());
         };
         let info = Info::new(&identity, first, started);
-        let state = RunState::new(info, kept(started));
-        let is_born_cancelled =
+        let state = RunState::new(info, inherited(started));
+        let inherited_cancel =
             started.header.as_ref().is_some_and(|header| header.fields.contains_key(CANCELLED_FIELD));
-        if is_born_cancelled {
+        if inherited_cancel {
             state.cancel();
         }
         for (name, input) in unread(started.header.as_ref()) {
             state.deliver(&name, input);
         }
-        let alarm = Alarm::new();
+        let wakes = WakeTracker::new();
         Ok(Self {
             state,
             definition,
             future: None,
-            waker: Waker::from(Arc::clone(&alarm)),
-            alarm,
+            waker: Waker::from(Arc::clone(&wakes)),
+            wakes,
             outcome: None,
             closed: false,
-            is_born_cancelled,
+            inherited_cancel,
             issued: Vec::new(),
             last_event_id: 0,
             last_started_id: 0,
@@ -154,49 +154,49 @@ impl Run {
             updates: Vec::new(),
             admitted: BTreeMap::new(),
             rejections: Vec::new(),
-            told_nothing: false,
+            had_no_events: false,
             sdk_recorded: false,
         })
     }
 
-    /// Calls `told` whenever the workflow's code is about to run.
-    pub(crate) fn before_poll(mut self, told: impl Fn() + 'static) -> Self {
-        self.before_poll = Some(Box::new(told));
+    /// Sets a hook that is called before each poll of the workflow.
+    pub(crate) fn before_poll(mut self, hook: impl Fn() + 'static) -> Self {
+        self.before_poll = Some(Box::new(hook));
         self
     }
 
-    /// Updates that come with the live step, after its events.
+    /// Sets the updates to deliver in the live step, after its events.
     pub(crate) fn expect(&mut self, updates: Vec<Update>) {
         self.updates = updates;
     }
 
-    /// The replies to updates that were rejected in the live step.
+    /// Takes the rejection messages for updates of the live step.
     pub(crate) fn take_rejections(&mut self) -> Vec<Message> {
         std::mem::take(&mut self.rejections)
     }
 
-    /// Whether the last step may be forgotten: the server writes no events for a task that an update needed, if
-    /// nothing came of it.
-    pub(crate) fn may_be_forgotten(&self) -> bool {
-        self.told_nothing && self.issued.is_empty()
+    /// Whether the server may discard the last task: a speculative workflow task for an update leaves no events if it
+    /// produced no commands.
+    pub(crate) fn may_be_discarded(&self) -> bool {
+        self.had_no_events && self.issued.is_empty()
     }
 
-    /// The last event that was lived through.
+    /// The id of the last applied event.
     pub(crate) fn last_event_id(&self) -> i64 {
         self.last_event_id
     }
 
-    /// The last workflow task that was lived through.
+    /// The started event id of the last applied workflow task.
     pub(crate) fn last_started_id(&self) -> i64 {
         self.last_started_id
     }
 
-    /// Lives through `steps`. The last of them is live if it has no closing.
+    /// Applies `steps`. A final opening without a closing is the live task.
     pub(crate) fn advance(&mut self, mut steps: VecDeque<Step>) -> Result<(), TaskError> {
-        if self.alarm.is_foreign() {
+        if self.wakes.is_foreign() {
             return Err(TaskError::ForeignWake { after: self.state.last_call() });
         }
-        self.alarm.set_inside(true);
+        self.wakes.set_inside(true);
         let result = (|| {
             while let Some(step) = steps.pop_front() {
                 match step {
@@ -212,11 +212,11 @@ impl Run {
             }
             Ok(())
         })();
-        self.alarm.set_inside(false);
+        self.wakes.set_inside(false);
         result
     }
 
-    /// How long the server waits for the end of a workflow task.
+    /// The workflow task timeout.
     pub(crate) fn task_timeout(&self) -> Duration {
         self.task_timeout
     }
@@ -231,36 +231,36 @@ impl Run {
         self.closed
     }
 
-    /// Local activities that the worker should start now.
+    /// Takes the local activities that the worker should start now.
     pub(crate) fn take_locals(&mut self) -> Vec<LocalTask> {
         if self.closed { Vec::new() } else { self.state.take_locals() }
     }
 
-    /// Whether local activities run, so that the live step is not finished.
+    /// Whether local activities are pending, which keeps the live step open.
     pub(crate) fn has_locals(&self) -> bool {
         !self.closed && self.state.has_locals()
     }
 
-    /// Takes the commands of the live step; the server will show them as events.
+    /// Takes the commands of the live step. They are later checked against the server's events.
     pub(crate) fn take_commands(&mut self) -> Vec<Command> {
         self.issue();
         self.issued.clone()
     }
 
-    /// Gives a local activity its outcome, in the live step.
+    /// Resolves a local activity in the live step.
     pub(crate) fn resolve_local(
         &mut self,
         seq: Seq,
         attempt: u32,
         result: Result<Option<Payloads>, Box<Failure>>,
     ) -> Result<(), TaskError> {
-        self.alarm.set_inside(true);
+        self.wakes.set_inside(true);
         let result = self.apply_local(seq, attempt, result);
-        self.alarm.set_inside(false);
+        self.wakes.set_inside(false);
         result
     }
 
-    /// Answers a query from the state as it is.
+    /// Answers a query from the current state.
     pub(crate) fn query(&self, name: &str, args: Option<&Payloads>) -> Result<Payloads, String> {
         if name == STACK_QUERY {
             let waits = self.state.waits();
@@ -284,7 +284,7 @@ impl Run {
         }
         let mut known = self.state.query_names();
         known.push(STATE_QUERY.into());
-        Err(format!("unknown query {name:?}; this workflow answers: {}", known.join(", ")))
+        Err(format!("unknown query {name:?}; known queries: {}", known.join(", ")))
     }
 
     /// The API's `WorkflowMetadata`.
@@ -306,7 +306,7 @@ impl Run {
     fn open(&mut self, opening: Opening, closing: Option<&Closing>) -> Result<(), TaskError> {
         let replaying = closing.is_some();
         self.state.open(&opening, replaying, closing.map(look_ahead).unwrap_or_default());
-        self.is_born_cancelled &= self.last_started_id == 0;
+        self.inherited_cancel &= self.last_started_id == 0;
         self.last_started_id = opening.started_event_id;
         self.last_event_id = opening.started_event_id;
         for event in &opening.events {
@@ -315,11 +315,11 @@ impl Run {
                 self.poll()?;
             }
         }
-        self.told_nothing = opening.events.is_empty();
+        self.had_no_events = opening.events.is_empty();
         match closing {
-            Some(closing) => closing.commands.iter().try_for_each(|event| self.update_again(event))?,
+            Some(closing) => closing.commands.iter().try_for_each(|event| self.replay_update(event))?,
             None => {
-                // A reset applies updates again by events, with or without a message.
+                // A reset reapplies updates as admitted events, with or without a protocol message.
                 let sent = std::mem::take(&mut self.updates);
                 let mut updates: Vec<_> = opening.events.iter().filter_map(Update::from_admission).collect();
                 updates.retain(|update| sent.iter().all(|other| other.id != update.id));
@@ -338,13 +338,13 @@ impl Run {
     fn close(&mut self, closing: &Closing) -> Result<(), TaskError> {
         let produced = std::mem::take(&mut self.issued);
         let begun = check(&produced, closing, &self.state.last_call()).map_err(TaskError::Divergence)?;
-        self.state.learn_events(begun);
+        self.state.record_event_ids(begun);
         self.last_event_id = closing.last_event_id();
         self.sdk_recorded |= closing.sdk_name == crate::SDK_NAME;
         Ok(())
     }
 
-    /// Applies one event. Says whether the code may notice it.
+    /// Applies one event. Returns whether it is visible to workflow code.
     fn apply(&mut self, event: &HistoryEvent) -> Result<bool, TaskError> {
         let known = match &event.attributes {
             Some(Attributes::WorkflowExecutionStartedEventAttributes(started)) => {
@@ -373,7 +373,7 @@ impl Run {
                 }
                 return Ok(false);
             }
-            // Facts that the code is not told.
+            // Events that are not visible to workflow code.
             Some(
                 Attributes::ActivityTaskStartedEventAttributes(_)
                 | Attributes::NexusOperationStartedEventAttributes(_)
@@ -387,12 +387,13 @@ impl Run {
                 | Attributes::WorkflowExecutionPausedEventAttributes(_)
                 | Attributes::WorkflowExecutionUnpausedEventAttributes(_),
             ) => return Ok(false),
-            // The answer to the request that a child stops: its end is what counts.
+            // The response to a child's cancel request resolves no future: only the child's close event does.
             Some(
                 answer @ (Attributes::ExternalWorkflowExecutionCancelRequestedEventAttributes(_)
                 | Attributes::RequestCancelExternalWorkflowExecutionFailedEventAttributes(_)),
             ) => {
-                return Ok(outcome(answer).is_some_and(|(begun, came)| self.state.resolve_begun(begun, came)));
+                return Ok(outcome(answer)
+                    .is_some_and(|(begun, resolution)| self.state.resolve_begun(begun, resolution)));
             }
             attributes => match attributes.as_ref().and_then(outcome) {
                 Some((begun_event_id, resolution)) => self.state.resolve_begun(begun_event_id, resolution),
@@ -406,21 +407,21 @@ impl Run {
         Err(TaskError::Divergence(Box::new(Divergence {
             event_id: event.event_id,
             recorded: describe(event),
-            produced: "nothing that this could be the outcome of".into(),
+            produced: "no command that this event could resolve".into(),
             after: self.state.last_call(),
         })))
     }
 
-    /// Hands an update to the workflow, or rejects it.
+    /// Validates an update, then accepts or rejects it.
     fn update(&mut self, mut update: Update) -> Result<(), TaskError> {
         if self.closed {
             return Ok(());
         }
         update.request = update.request.or_else(|| self.admitted.remove(&update.id));
         let (name, input) = update.input();
-        let checked = self.state.update_check(&name).and_then(|check| {
+        let checked = self.state.update_validator(&name).and_then(|check| {
             catch_unwind(AssertUnwindSafe(|| check(&input))).unwrap_or_else(|panic| {
-                Err(format!("the check panicked: {}", failure::panic_message(&*panic)))
+                Err(format!("the update validator panicked: {}", failure::panic_message(&*panic)))
             })
         });
         match checked {
@@ -432,8 +433,8 @@ impl Run {
         }
     }
 
-    /// Hands an update to the workflow that it accepted before.
-    fn update_again(&mut self, event: &HistoryEvent) -> Result<(), TaskError> {
+    /// Replays an update that the history records as accepted.
+    fn replay_update(&mut self, event: &HistoryEvent) -> Result<(), TaskError> {
         let Some(Attributes::WorkflowExecutionUpdateAcceptedEventAttributes(accepted)) = &event.attributes
         else {
             return Ok(());
@@ -462,7 +463,7 @@ impl Run {
         attempt: u32,
         result: Result<Option<Payloads>, Box<Failure>>,
     ) -> Result<(), TaskError> {
-        // A local activity that the code has given up leaves no trace.
+        // An abandoned local activity records no marker.
         let Some(call) = self.state.local_call(seq) else { return Ok(()) };
         let resolution = match &result {
             Ok(data) => Resolution::Completed(data.clone()),
@@ -486,8 +487,8 @@ impl Run {
     fn poll_until_idle(&mut self) -> Result<(), TaskError> {
         for _ in 0..SELF_WAKES_MAX {
             let Some(future) = &mut self.future else { return Ok(()) };
-            self.before_poll.iter().for_each(|told| told());
-            self.alarm.take_rung();
+            self.before_poll.iter().for_each(|hook| hook());
+            self.wakes.take_woken();
             self.state.shields.set(0);
             let mut context = Context::from_waker(&self.waker);
             let polled = catch_unwind(AssertUnwindSafe(|| future.as_mut().poll(&mut context)))
@@ -496,23 +497,23 @@ impl Run {
                 return Err(TaskError::Divergence(divergence));
             }
             if let Poll::Ready(result) = polled {
-                self.state.settle_last_given_up();
+                self.state.emit_final_cancels();
                 self.outcome = Some(Outcome::Returned(result));
-                self.put_away();
+                self.shut_down();
                 return Ok(());
             }
             if let Some(next) = self.state.take_next_run() {
                 if self.state.can_carry_unread() {
-                    self.state.settle_last_given_up();
+                    self.state.emit_final_cancels();
                     self.outcome = Some(Outcome::NextRun(next));
-                    self.put_away();
+                    self.shut_down();
                     return Ok(());
                 }
-                self.begin_again(next)?;
+                self.restart(next)?;
                 continue;
             }
-            self.state.settle_given_up();
-            if self.alarm.take_rung() {
+            self.state.emit_cancels();
+            if self.wakes.take_woken() {
                 continue;
             }
             if !self.state.is_waiting() {
@@ -523,21 +524,21 @@ impl Run {
         Err(TaskError::Spinning(SELF_WAKES_MAX))
     }
 
-    /// More messages are unread than the next run could be given. So what it would do is done in this one, where they
-    /// are.
-    fn begin_again(&mut self, next: ContinueAsNew) -> Result<(), TaskError> {
+    /// Restarts the workflow function within this run, in place of continue-as-new, because too many signals are unread
+    /// to carry over.
+    fn restart(&mut self, next: ContinueAsNew) -> Result<(), TaskError> {
         if next.workflow != self.definition.name {
             return Err(TaskError::Backlog(next.workflow));
         }
         if !self.state.is_replaying() {
             let workflow = &self.state.info.workflow_id;
-            tracing::warn!(workflow, "too many messages are unread for a next run; this one begins again");
+            tracing::warn!(workflow, "too many unread signals to continue as new; restarting in this run");
         }
         self.drop_future();
         self.begin(Some(&next.input))
     }
 
-    /// Makes the workflow's future. Reading its input is code of the user as well, and may panic.
+    /// Creates the workflow's future. Decoding the input runs user code, which may panic.
     fn begin(&mut self, input: Option<&Payloads>) -> Result<(), TaskError> {
         let cx = Cx::new(Rc::clone(&self.state));
         let begun = catch_unwind(AssertUnwindSafe(|| (self.definition.start)(cx, input)))
@@ -546,7 +547,7 @@ impl Run {
         Ok(())
     }
 
-    /// Ends the step: what was produced is what the history has to show.
+    /// Finishes the step and fixes the commands that the history must match.
     fn issue(&mut self) {
         if matches!(self.outcome, Some(Outcome::Returned(_)))
             && !self.state.is_replaying()
@@ -555,7 +556,7 @@ impl Run {
             tracing::warn!(
                 workflow = self.state.info.workflow_id,
                 unread,
-                "a workflow ends with unread messages"
+                "workflow closed with unread signals"
             );
         }
         match self.outcome.take() {
@@ -564,8 +565,8 @@ impl Run {
                 self.state.push(Command::CancelWorkflow);
             }
             Some(Outcome::Returned(Err(failed))) => self.state.push(Command::Fail(Box::new(failed.failure))),
-            // Code that ignores errors would hand the cancellation from run to run, without a pause or an end.
-            Some(Outcome::NextRun(_)) if self.is_born_cancelled => self.state.push(Command::CancelWorkflow),
+            // Otherwise code that ignores errors would pass the cancellation from run to run in an endless busy loop.
+            Some(Outcome::NextRun(_)) if self.inherited_cancel => self.state.push(Command::CancelWorkflow),
             Some(Outcome::NextRun(mut next)) => {
                 next.header.extend(carry(self.state.take_unread()));
                 if self.state.is_cancelled() {
@@ -578,8 +579,8 @@ impl Run {
         self.issued = self.state.take_commands();
     }
 
-    /// Drops the workflow's future without a trace in its history.
-    fn put_away(&mut self) {
+    /// Drops the workflow's future without producing cancel commands.
+    fn shut_down(&mut self) {
         self.closed = true;
         self.state.set_closing();
         self.drop_future();
@@ -587,7 +588,7 @@ impl Run {
 
     fn drop_future(&mut self) {
         let future = self.future.take();
-        // A panic in a destructor must not take the other workflows of the thread along.
+        // A panic in a destructor must not affect the other workflows on this thread.
         if catch_unwind(AssertUnwindSafe(|| drop(future))).is_err() {
             tracing::error!(workflow = self.definition.name, "a destructor of a workflow panicked");
         }
@@ -596,12 +597,12 @@ impl Run {
 
 impl Drop for Run {
     fn drop(&mut self) {
-        self.put_away();
+        self.shut_down();
     }
 }
 
-/// What the next run gets of this one.
-fn kept(started: &WorkflowExecutionStartedEventAttributes) -> ContinueAsNew {
+/// The attributes that the next run inherits by default.
+fn inherited(started: &WorkflowExecutionStartedEventAttributes) -> ContinueAsNew {
     let fields = |fields: Option<&HashMap<String, Payload>>| -> BTreeMap<_, _> {
         fields.into_iter().flatten().map(|(name, value)| (name.clone(), value.clone())).collect()
     };
@@ -616,8 +617,8 @@ fn kept(started: &WorkflowExecutionStartedEventAttributes) -> ContinueAsNew {
     }
 }
 
-fn look_ahead(closing: &Closing) -> Ahead {
-    let mut ahead = Ahead { closing_event_id: closing.completed_event_id, ..Ahead::default() };
+fn look_ahead(closing: &Closing) -> LookAhead {
+    let mut ahead = LookAhead { closing_event_id: closing.completed_event_id, ..LookAhead::default() };
     for marker in closing.commands.iter().filter_map(marker::read) {
         match marker {
             Marker::Patch { id, .. } => ahead.patches.extend([id]),
@@ -628,7 +629,7 @@ fn look_ahead(closing: &Closing) -> Ahead {
     ahead
 }
 
-/// Messages as header fields of the next run. The order is in the key, since headers have none.
+/// Encodes unread signals as header fields of the next run. Headers are unordered, so the key includes the position.
 fn carry(unread: Vec<(String, Payloads)>) -> BTreeMap<String, Payload> {
     let mut fields = BTreeMap::new();
     for (position, (name, input)) in unread.into_iter().enumerate() {
@@ -643,7 +644,7 @@ fn carry(unread: Vec<(String, Payloads)>) -> BTreeMap<String, Payload> {
     fields
 }
 
-/// The messages that the run before had not received.
+/// Decodes the unread signals carried over from the previous run.
 fn unread(header: Option<&Header>) -> Vec<(String, Payloads)> {
     let fields: BTreeMap<_, _> = header.iter().flat_map(|header| &header.fields).collect();
     let mut messages: BTreeMap<&str, (String, Payloads)> = BTreeMap::new();

@@ -1,7 +1,7 @@
-//! Sequence numbers: the ids of timers, activities and all else that a run begins.
+//! Sequence numbers: the ids of the timers, activities and other futures of a run.
 //!
-//! Timers and activities are each counted from 1, as the official SDKs on the Rust core count them. So their workers
-//! and ours read each other's histories.
+//! Timers and activities are counted separately from 1, as in the official SDKs built on Temporal's Rust core, so that
+//! their workers and ours can replay each other's histories.
 
 /// The number of a durable future within its run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -10,15 +10,15 @@ pub(crate) struct Seq {
     pub(crate) number: u64,
 }
 
-/// Futures that are counted together.
+/// A group of futures that share a counter.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Series {
     Timer,
-    /// Local ones too.
+    /// Activities, including local ones.
     Activity,
-    /// Values that the workflow computes once.
+    /// Side effects recorded by `Cx::run`.
     Value,
-    /// Children, operations and messages, whose numbers no history shows.
+    /// Child workflows, Nexus operations and external requests, whose numbers do not appear in histories.
     Other,
 }
 

@@ -1,9 +1,8 @@
-//! What the code of a workflow and the engine share.
+//! State shared between workflow code and the replay engine.
 //!
-//! The code sees it through `Cx` and through the futures that `Cx` builds; the engine changes it when it
-//! applies an event. It lives on one thread and is never locked: each side borrows it for the length of
-//! one small operation, and never while the code of the user runs.
-//! `code` has the operations of the code, `engine` those of the engine.
+//! Workflow code accesses it through `Cx` and its futures; the engine changes it when it applies an event. It is
+//! confined to one thread and needs no lock: each side borrows it for one short operation, and never while user code
+//! runs. `code` has the operations of workflow code, `engine` those of the engine.
 
 mod code;
 mod engine;
@@ -26,13 +25,13 @@ use crate::error::RemoteError;
 use crate::random::Random;
 use crate::workflow::Info;
 
-/// A next run is given unread messages of so many bytes at most: half of what the server takes in one call.
+/// Maximum size of the unread signals carried over continue-as-new: half of the server's message size limit.
 const CARRIED_BYTES_MAX: usize = 2 << 20;
-/// The key of a message in a header.
+/// Allowance for the header key of a carried signal.
 const MESSAGE_OVERHEAD_BYTES: usize = 64;
 
-/// Decides whether an update is accepted, and says why not.
-pub(crate) type UpdateCheck = Rc<dyn Fn(&Payloads) -> Result<(), String>>;
+/// An update validator. The error is the reason for rejection.
+pub(crate) type UpdateValidator = Rc<dyn Fn(&Payloads) -> Result<(), String>>;
 
 /// A handler of a query.
 pub(crate) type QueryHandler = Rc<dyn Fn(Option<&Payloads>, Option<&Payload>) -> Result<Payloads, String>>;
@@ -48,7 +47,7 @@ struct Inner {
     now: SystemTime,
     replaying: bool,
     cancelled: bool,
-    /// Set while the workflow is put away: futures that are dropped then cancel nothing.
+    /// Set while the workflow's future is being dropped, so that its inner futures produce no cancel commands.
     closing: bool,
     history_length: i64,
     history_size_bytes: i64,
@@ -57,39 +56,39 @@ struct Inner {
     next_wait: u64,
     /// Commands of the current step, in the order in which their futures were built.
     commands: Vec<Command>,
-    /// Futures that were given up during the current poll, to be cancelled before the next command, by number.
-    given_up: BTreeSet<Seq>,
+    /// Futures dropped or cancelled during the current poll. Their cancel commands precede the next command.
+    pending_cancels: BTreeSet<Seq>,
     slots: BTreeMap<Seq, Slot>,
-    /// The numbers of what events began, by the ids of these.
-    begun: BTreeMap<i64, Seq>,
+    /// Sequence numbers by initiating event id.
+    initiated: BTreeMap<i64, Seq>,
     channels: BTreeMap<String, Channel<Payloads>>,
-    /// Signals of the current step whose events are not applied yet, by name, with the ids of these.
+    /// Signals of the current step whose events are not applied yet, with their event ids, by name.
     upcoming: BTreeMap<String, VecDeque<(i64, Payloads)>>,
     updates: BTreeMap<String, Updates>,
-    /// Bytes of the messages that nobody has received.
+    /// Total size of the unread signals.
     unread_bytes: usize,
     cancel_waits: BTreeMap<u64, Waker>,
     patches: BTreeMap<String, bool>,
-    ahead: Ahead,
+    ahead: LookAhead,
     divergence: Option<Box<Divergence>>,
     next_run: Option<ContinueAsNew>,
-    /// What the next run gets if the code says nothing else.
-    kept: ContinueAsNew,
+    /// The attributes that the next run inherits by default.
+    inherited: ContinueAsNew,
     published: Option<Payload>,
     queries: BTreeMap<String, QueryHandler>,
     random: Random,
-    /// Names the children that are given no id. It is not the one of the code, whose numbers must not depend on that.
+    /// Generates default child workflow ids. Separate from `random`, so that starting a child does not shift its
+    /// sequence.
     child_ids: Random,
     last_call: LastCall,
 }
 
-/// What the history is known to hold beyond the events applied so far: the markers that the current
-/// step left. The code meets them before their events are reached.
+/// Look-ahead into the markers of the current step. Replayed code needs them before their events are reached.
 #[derive(Debug, Default)]
-pub(crate) struct Ahead {
+pub(crate) struct LookAhead {
     pub(crate) patches: BTreeSet<String>,
     pub(crate) values: BTreeMap<Seq, (String, Payload)>,
-    /// The event that closes the current step, for reports.
+    /// The id of the event that completes the current step, for error messages.
     pub(crate) closing_event_id: i64,
 }
 
@@ -98,18 +97,18 @@ pub(crate) struct Ahead {
 struct Slot {
     what: String,
     phase: Phase,
-    /// The code is no longer interested, but the server may still answer.
+    /// The future was dropped or detached, but the server may still resolve it.
     abandoned: bool,
-    /// It was, or is about to be, asked to stop.
+    /// Cancellation was requested, or is about to be.
     stopping: bool,
     waker: Option<Waker>,
 }
 
 #[derive(Debug)]
 enum Phase {
-    /// Its command is among those of the current step, and can still be taken back.
+    /// The command is buffered in the current step and can still be withdrawn.
     Queued,
-    /// The server knows it. An activity is cancelled by the id of its event.
+    /// The command was sent to the server. Cancelling an activity needs its scheduled event id.
     Issued {
         event_id: Option<i64>,
         kind: Kind,
@@ -124,13 +123,13 @@ enum Phase {
 enum Kind {
     Timer,
     Activity {
-        /// A cancellation waits until it has stopped.
+        /// Cancellation waits until the activity has stopped.
         is_awaited: bool,
     },
     Child {
         id: String,
         is_started: bool,
-        /// It goes on when its parent closes.
+        /// The child keeps running after its parent closes.
         outlives_parent: bool,
     },
     Operation,
@@ -138,13 +137,13 @@ enum Kind {
 }
 
 impl Kind {
-    /// Whether it is told to stop, and may need some time for that.
-    fn stops_slowly(&self) -> bool {
+    /// Whether a cancelled workflow waits for this future to confirm the cancellation.
+    fn awaits_cancellation(&self) -> bool {
         matches!(self, Kind::Activity { is_awaited: true } | Kind::Child { .. } | Kind::Operation)
     }
 }
 
-/// The last thing that the code asked for, and in which line.
+/// The last durable call and its source location.
 #[derive(Debug, Clone)]
 struct LastCall {
     what: String,
@@ -166,14 +165,14 @@ impl std::fmt::Display for LastCall {
     }
 }
 
-/// What came of a future.
+/// The outcome of a future.
 #[derive(Debug, Clone)]
 pub(crate) enum Resolution {
     Fired,
     Completed(Option<Payloads>),
     Failed(Option<Box<Failure>>),
     Cancelled,
-    /// The server did not do it, or undid it.
+    /// The server rejected the command, or terminated what it started.
     Rejected(Box<RemoteError>),
 }
 
@@ -185,7 +184,7 @@ pub(crate) struct LocalTask {
     pub(crate) options: ActivityOptions,
 }
 
-/// What the code asked a local activity for.
+/// The invocation of a local activity.
 #[derive(Debug, Clone)]
 pub(crate) struct LocalCall {
     pub(crate) name: String,
@@ -194,17 +193,17 @@ pub(crate) struct LocalCall {
     pub(crate) at: CallSite,
 }
 
-/// The random numbers of the code, and those that name children.
+/// The random generators for workflow code and for child workflow ids.
 fn generators(run_id: &str) -> (Random, Random) {
     (Random::from_text(run_id), Random::from_text(&format!("{run_id}/children")))
 }
 
-/// What a message takes in the header of the next run.
-fn weight(message: &Payloads) -> usize {
+/// The size of a signal in the header of the next run.
+fn carried_size(message: &Payloads) -> usize {
     message.encoded_len() + MESSAGE_OVERHEAD_BYTES
 }
 
-/// Messages of one name, and who waits for them.
+/// The queued messages of one name, and their waiters.
 struct Channel<T> {
     queue: VecDeque<T>,
     waits: BTreeMap<u64, Waker>,
@@ -229,29 +228,29 @@ impl<T> Channel<T> {
 
 /// The updates of one name.
 struct Updates {
-    check: UpdateCheck,
-    /// Their ids, and what they were called with.
+    check: UpdateValidator,
+    /// Update ids and arguments.
     channel: Channel<(String, Payloads)>,
 }
 
-/// A future that was just built.
+/// A future's handle to its slot.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Ticket {
     pub(crate) seq: Seq,
-    /// Built in a shielded scope: the cancellation of the workflow does not concern it.
+    /// Created in a shielded scope, so workflow cancellation does not affect it.
     pub(crate) shielded: bool,
-    /// Built after the cancellation, outside a shielded scope: nothing was asked for.
+    /// Created after cancellation and outside a shielded scope, so no command was produced.
     pub(crate) rejected: bool,
 }
 
-/// What the history says about a value that the code computes once.
+/// The recorded result of a side effect, or the instruction to compute it.
 pub(crate) enum Recorded {
     Known(Payload),
     Compute,
 }
 
 impl RunState {
-    pub(crate) fn new(info: Info, kept: ContinueAsNew) -> Rc<Self> {
+    pub(crate) fn new(info: Info, inherited: ContinueAsNew) -> Rc<Self> {
         let (random, child_ids) = generators(&info.run_id);
         let inner = Inner {
             now: UNIX_EPOCH,
@@ -264,19 +263,19 @@ impl RunState {
             counters: Counters::default(),
             next_wait: 1,
             commands: Vec::new(),
-            given_up: BTreeSet::new(),
+            pending_cancels: BTreeSet::new(),
             slots: BTreeMap::new(),
-            begun: BTreeMap::new(),
+            initiated: BTreeMap::new(),
             channels: BTreeMap::new(),
             upcoming: BTreeMap::new(),
             updates: BTreeMap::new(),
             unread_bytes: 0,
             cancel_waits: BTreeMap::new(),
             patches: BTreeMap::new(),
-            ahead: Ahead::default(),
+            ahead: LookAhead::default(),
             divergence: None,
             next_run: None,
-            kept,
+            inherited,
             published: None,
             queries: BTreeMap::new(),
             random,
@@ -290,13 +289,13 @@ impl RunState {
 impl Inner {
     fn take_message(&mut self, name: &str) -> Option<Payloads> {
         let input = self.channels.get_mut(name)?.queue.pop_front()?;
-        self.unread_bytes -= weight(&input);
+        self.unread_bytes -= carried_size(&input);
         Some(input)
     }
 
-    /// Adds a command, behind the cancellations of all that the code has dropped before.
+    /// Appends a command, after the cancel commands of all futures dropped so far.
     fn push(&mut self, command: Command) {
-        self.settle_given_up();
+        self.emit_cancels();
         self.commands.push(command);
     }
 
@@ -315,7 +314,7 @@ impl Inner {
                 slot.abandoned = true;
                 slot.waker = None;
                 if !std::mem::replace(&mut slot.stopping, true) {
-                    self.given_up.insert(seq);
+                    self.pending_cancels.insert(seq);
                 }
             }
             Phase::LocalWaiting(_) | Phase::LocalRunning(_) | Phase::Done(_) => {

@@ -1,8 +1,8 @@
-//! The replay engine against histories in memory.
+//! Tests of the replay engine against in-memory histories.
 //!
-//! [`sim::Sim`] plays the server for one workflow. After each workflow task it also replays the whole
-//! history in a fresh run, with other hash seeds and none of the first one's state, and demands the same
-//! commands. So every scenario here is a test of determinism too.
+//! [`sim::Sim`] simulates the server for one workflow. After each workflow task it also replays the whole history in a
+//! fresh run, with different hash seeds, and requires the same commands. Every scenario therefore also tests
+//! determinism.
 
 mod divergence;
 mod guards;

@@ -1,8 +1,8 @@
-//! Updates: messages that a workflow accepts or rejects, and answers.
+//! The update protocol on the worker side: acceptance, rejection and completion.
 //!
-//! A client's request comes beside the events of a workflow task, and the workflow's replies leave beside its commands.
-//! The history has only what was accepted. So a replay takes the requests from there, after the events of the task in
-//! which they were accepted, which is where the live run got them.
+//! Update requests arrive as protocol messages alongside the events of a workflow task, and the replies are sent
+//! alongside its commands. The history records only accepted updates. A replay reads the requests from there and
+//! delivers them after the events of the accepting task, as the live run did.
 
 use everlog_proto::api::common::v1::Payloads;
 use everlog_proto::api::failure::v1::Failure;
@@ -15,14 +15,14 @@ use prost::Name;
 
 use crate::failure;
 
-/// What a client asks of a workflow.
+/// An update request.
 #[derive(Debug, Clone)]
 pub(crate) struct Update {
-    /// The update id, which no other update of the run has.
+    /// The update id, unique within the run.
     pub(crate) id: String,
     message_id: String,
     event_id: i64,
-    /// None if the request is in the event that admitted it.
+    /// `None` if the request is stored in the admitted event.
     pub(crate) request: Option<Request>,
 }
 
@@ -37,7 +37,7 @@ impl Update {
         Self { id: message.protocol_instance_id, message_id: message.id, event_id, request }
     }
 
-    /// The request that an event has admitted.
+    /// The request of an admitted event.
     pub(super) fn from_admission(event: &HistoryEvent) -> Option<Self> {
         let Attributes::WorkflowExecutionUpdateAdmittedEventAttributes(admitted) =
             event.attributes.as_ref()?
@@ -48,7 +48,7 @@ impl Update {
         Some(Self { message_id: format!("{id}/request"), id, event_id: event.event_id, request: None })
     }
 
-    /// The request that the history says was accepted.
+    /// The request of an accepted event.
     pub(super) fn from_history(accepted: &WorkflowExecutionUpdateAcceptedEventAttributes) -> Self {
         Self {
             id: accepted.protocol_instance_id.clone(),
@@ -64,7 +64,7 @@ impl Update {
         (input.name, input.args.unwrap_or_default())
     }
 
-    /// Says that the workflow will answer.
+    /// The acceptance message.
     pub(super) fn accepted(self) -> Message {
         let acceptance = Acceptance {
             accepted_request_message_id: self.message_id,
@@ -74,7 +74,7 @@ impl Update {
         message(self.id, "accept", &acceptance)
     }
 
-    /// Says that the workflow will not. No event tells of it.
+    /// The rejection message. Rejections are not recorded in the history.
     pub(super) fn rejected(self, reason: &str) -> Message {
         let rejection = Rejection {
             rejected_request_message_id: self.message_id,
@@ -86,7 +86,7 @@ impl Update {
     }
 }
 
-/// The answer to an update.
+/// The completion message of an update.
 pub(super) fn answered(id: String, outcome: Result<Payloads, Box<Failure>>) -> Message {
     let value = match outcome {
         Ok(value) => outcome::Value::Success(value),

@@ -1,8 +1,7 @@
-//! The waker of a workflow, which knows who calls it.
+//! The workflow's waker, which detects wakes from outside the engine.
 //!
-//! A workflow may be woken only by an event that the engine applies. A wake that comes at another time,
-//! or from another thread, proves that the code awaits something outside its history, for example a
-//! channel; such a workflow would behave differently when it is replayed.
+//! A workflow may be woken only by an event that the engine applies. A wake at any other time, or from another thread,
+//! proves that the code awaits something outside its history, such as a channel, and is therefore non-deterministic.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -10,20 +9,20 @@ use std::task::Wake;
 use std::thread::ThreadId;
 
 #[derive(Debug)]
-pub(super) struct Alarm {
-    home: ThreadId,
+pub(super) struct WakeTracker {
+    owner: ThreadId,
     /// Set while the engine works on this run.
     inside: AtomicBool,
-    rung: AtomicBool,
+    woken: AtomicBool,
     foreign: AtomicBool,
 }
 
-impl Alarm {
+impl WakeTracker {
     pub(super) fn new() -> Arc<Self> {
         Arc::new(Self {
-            home: std::thread::current().id(),
+            owner: std::thread::current().id(),
             inside: AtomicBool::new(false),
-            rung: AtomicBool::new(false),
+            woken: AtomicBool::new(false),
             foreign: AtomicBool::new(false),
         })
     }
@@ -33,8 +32,8 @@ impl Alarm {
     }
 
     /// Whether the workflow was woken since the last call.
-    pub(super) fn take_rung(&self) -> bool {
-        self.rung.swap(false, Ordering::SeqCst)
+    pub(super) fn take_woken(&self) -> bool {
+        self.woken.swap(false, Ordering::SeqCst)
     }
 
     /// Whether something that is not the engine has woken the workflow.
@@ -43,14 +42,14 @@ impl Alarm {
     }
 }
 
-impl Wake for Alarm {
+impl Wake for WakeTracker {
     fn wake(self: Arc<Self>) {
         self.wake_by_ref();
     }
 
     fn wake_by_ref(self: &Arc<Self>) {
-        if self.inside.load(Ordering::SeqCst) && std::thread::current().id() == self.home {
-            self.rung.store(true, Ordering::SeqCst);
+        if self.inside.load(Ordering::SeqCst) && std::thread::current().id() == self.owner {
+            self.woken.store(true, Ordering::SeqCst);
         } else {
             self.foreign.store(true, Ordering::SeqCst);
         }

@@ -1,4 +1,4 @@
-//! Activity tasks, from the answer of a poll to the report.
+//! Activity task handling, from the poll response to the completion request.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,12 +13,12 @@ use tracing::Instrument as _;
 
 use super::heartbeat;
 use super::shared::Shared;
-use crate::activity::{Acx, Beats, Outcome, Task};
+use crate::activity::{Acx, HeartbeatState, Outcome, Task};
 use crate::client::{Plan, rpc};
 use crate::failure;
 use crate::time::{from_wire, timestamp_to_system};
 
-/// How long a report is tried, and one attempt of it. The work is done; it would be a pity to repeat it.
+/// Total and per-attempt timeouts for reporting a result. Generous, because a lost result repeats the activity.
 const REPORT_TOTAL: Duration = Duration::from_secs(120);
 const REPORT_ATTEMPT: Duration = Duration::from_secs(5);
 
@@ -27,36 +27,36 @@ pub(super) async fn handle(
     polled: PollActivityTaskQueueResponse,
     slot: OwnedSemaphorePermit,
 ) {
-    let beats = Beats::new();
-    if let Some(outcome) = run(&shared, &polled, &beats).await {
-        let details = beats.details.borrow().clone();
+    let heartbeats = HeartbeatState::new();
+    if let Some(outcome) = run(&shared, &polled, &heartbeats).await {
+        let details = heartbeats.details.borrow().clone();
         report(&shared, &polled, outcome, details).await;
     }
     drop(slot);
 }
 
-/// Runs one attempt. `None` if nobody wants to know any more.
+/// Runs one attempt. `None` if there is nothing to report: it timed out or will be completed asynchronously.
 async fn run(
     shared: &Arc<Shared>,
     polled: &PollActivityTaskQueueResponse,
-    beats: &Arc<Beats>,
+    heartbeats: &Arc<HeartbeatState>,
 ) -> Option<Outcome> {
     let task = to_task(polled);
     let Some(definition) = shared.registry.find_activity(&task.name) else {
         let message = format!("no activity named {:?} is registered with this worker", task.name);
-        shared.trouble(&message);
+        shared.report_error(&message);
         return Some(Outcome::Failed(Box::new(failure::plain(message, "UnknownActivity", true))));
     };
     let timeout = task.start_to_close;
     let reporter = heartbeat::Reporter {
         shared: Arc::clone(shared),
-        beats: Arc::clone(beats),
+        heartbeats: Arc::clone(heartbeats),
         task_token: polled.task_token.clone(),
         heartbeat_timeout: task.heartbeat_timeout,
     };
-    let acx = Acx::new(task, Arc::clone(beats), shared.registry.deps());
+    let acx = Acx::new(task, Arc::clone(heartbeats), shared.registry.deps());
     let (client, input) = (shared.client.clone(), polled.input.clone());
-    // A task of its own, so that a panic ends the attempt and not the worker.
+    // Spawned as a separate task, so that a panic fails only the attempt.
     let span = tracing::info_span!(
         "activity",
         activity = polled.activity_id,
@@ -86,9 +86,9 @@ async fn run(
                 Outcome::Failed(Box::new(failure::plain(message, failure::PANIC, true)))
             }
         }),
-        // The server has given this attempt up, or will have by the time a report could come.
+        // The server has timed out this attempt, or will have before a report could arrive.
         () = expires(timeout) => None,
-        () = beats.are_left_open() => None,
+        () = heartbeats.wait_for_async_completion() => None,
     };
     drop((aborts, reports));
     outcome
@@ -101,7 +101,7 @@ async fn expires(timeout: Option<Duration>) {
     }
 }
 
-/// A failure carries the `details` of the last heartbeat, which may not have been sent yet.
+/// Reports the outcome. A failure includes the last heartbeat `details`, which may not have been sent yet.
 async fn report(
     shared: &Shared,
     polled: &PollActivityTaskQueueResponse,
@@ -148,7 +148,7 @@ async fn report(
             Box::pin(report(shared, polled, Outcome::Failed(failure), None)).await;
             return;
         }
-        tracing::debug!(activity = polled.activity_id, %error, "the report of an activity was not accepted");
+        tracing::debug!(activity = polled.activity_id, %error, "cannot report the outcome of an activity");
     }
 }
 
@@ -170,7 +170,7 @@ fn to_task(polled: &PollActivityTaskQueueResponse) -> Task {
     }
 }
 
-/// Ends a task of the runtime when it is dropped.
+/// Aborts a Tokio task on drop.
 struct Abort(tokio::task::AbortHandle);
 
 impl Drop for Abort {

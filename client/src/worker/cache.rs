@@ -1,20 +1,20 @@
-//! The runs that a thread remembers.
+//! The per-thread LRU cache of workflow runs (the sticky cache).
 //!
-//! The one that was used longest ago goes first. A run that is in the middle of a task stays. Dropping a
-//! run leaves no trace in its history; it only means a replay when its next task comes.
+//! A run with a task in flight is never evicted. Eviction does not affect the history; it only costs a replay on the
+//! run's next task.
 
 use std::collections::{BTreeMap, HashMap};
 
 use everlog_proto::api::query::v1::WorkflowQuery;
 
-use super::lane::Handler;
+use super::threads::Handler;
 use crate::replay::run::Run;
 
 pub(super) struct Cache {
     runs: HashMap<String, Entry>,
     by_use: BTreeMap<u64, String>,
     next_use: u64,
-    /// Of the histories of all runs.
+    /// Total history size of the cached runs.
     bytes: usize,
     capacity: Capacity,
 }
@@ -27,9 +27,9 @@ pub(super) struct Capacity {
 
 pub(super) struct Entry {
     pub(super) run: Run,
-    /// Queries to be answered at the end of the task in hand.
+    /// Queries to answer at the end of the task in flight.
     pub(super) queries: Vec<(String, WorkflowQuery)>,
-    /// In the middle of a task, for this handler.
+    /// The handler of the task in flight, if any.
     pub(super) busy: Option<Handler>,
     used: u64,
 }
@@ -39,12 +39,12 @@ impl Cache {
         Self { runs: HashMap::new(), by_use: BTreeMap::new(), next_use: 0, bytes: 0, capacity }
     }
 
-    /// For whom a run is in the middle of a task.
+    /// The handler of the run's task in flight, if any.
     pub(super) fn handler(&self, run_id: &str) -> Option<Handler> {
         self.runs.get(run_id)?.busy
     }
 
-    /// Takes a run out, to work on it.
+    /// Removes a run from the cache and returns it.
     pub(super) fn take(&mut self, run_id: &str) -> Option<Entry> {
         let entry = self.runs.remove(run_id)?;
         self.by_use.remove(&entry.used);
@@ -52,7 +52,7 @@ impl Cache {
         Some(entry)
     }
 
-    /// Puts a run back, as the last one used.
+    /// Inserts a run as the most recently used.
     pub(super) fn put(
         &mut self,
         run_id: String,
@@ -69,7 +69,7 @@ impl Cache {
     }
 
     fn evict(&mut self) {
-        // One run that is too large stays: to replay it for each task would take the same memory, and time.
+        // Keep a single oversized run: replaying it for each task would use the same memory and more time.
         while self.runs.len() > self.capacity.runs
             || (self.bytes > self.capacity.bytes && self.runs.len() > 1)
         {

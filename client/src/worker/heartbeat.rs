@@ -1,8 +1,7 @@
-//! Heartbeats of activities.
+//! Activity heartbeat throttling.
 //!
-//! An activity may call `heartbeat` as often as it likes. Here the calls are thinned out: the first is
-//! sent at once, then the latest details at most once in a while that fits the timeout. The server's
-//! answer is how an activity learns that it was cancelled.
+//! An activity may call `heartbeat` at any rate. The first heartbeat is sent immediately; after that, the latest
+//! details are sent at most once per interval, derived from the heartbeat timeout. The response delivers cancellation.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -13,37 +12,38 @@ use everlog_proto::api::workflowservice::v1::RecordActivityTaskHeartbeatRequest;
 use tonic::Code;
 
 use super::shared::{Phase, Shared};
-use crate::activity::{Beats, Stop};
+use crate::activity::{HeartbeatState, Stop};
 use crate::client::{Plan, rpc};
 
-/// The part of the timeout between two reports.
-const INTERVAL_PART: f64 = 0.4;
+/// The throttle interval as a fraction of the heartbeat timeout.
+const INTERVAL_FRACTION: f64 = 0.4;
 const INTERVAL_MAX: Duration = Duration::from_secs(30);
 const INTERVAL_MIN: Duration = Duration::from_millis(50);
 
 pub(super) struct Reporter {
     pub(super) shared: Arc<Shared>,
-    pub(super) beats: Arc<Beats>,
+    pub(super) heartbeats: Arc<HeartbeatState>,
     pub(super) task_token: Vec<u8>,
     pub(super) heartbeat_timeout: Option<Duration>,
 }
 
 impl Reporter {
-    /// Runs until it is dropped. An activity that is told to stop may need time for that, and beats meanwhile.
+    /// Runs until it is dropped. A cancelled activity may need time to stop, and keeps heartbeating meanwhile.
     pub(super) async fn run(self) {
         let shutdown = async {
             self.shared.reached(Phase::Cancelling).await;
-            self.beats.set_stop(Stop::Gone);
+            self.heartbeats.set_stop(Stop::Gone);
         };
         tokio::join!(self.report(), shutdown);
     }
 
-    /// Sends heartbeats while the server knows the attempt.
+    /// Sends heartbeats until the server reports that the attempt no longer exists.
     async fn report(&self) {
-        let interval = self.heartbeat_timeout.map_or(INTERVAL_MAX, |timeout| timeout.mul_f64(INTERVAL_PART));
+        let interval =
+            self.heartbeat_timeout.map_or(INTERVAL_MAX, |timeout| timeout.mul_f64(INTERVAL_FRACTION));
         let interval = interval.clamp(INTERVAL_MIN, INTERVAL_MAX);
-        let mut details = self.beats.details.subscribe();
-        // The activity may have been quicker than this task.
+        let mut details = self.heartbeats.details.subscribe();
+        // The activity may have heartbeated before this task subscribed.
         if details.borrow().is_some() {
             details.mark_changed();
         }
@@ -66,17 +66,17 @@ impl Reporter {
         };
         let plan = Plan::slow(interval.max(Duration::from_secs(1)), interval.max(Duration::from_secs(5)));
         match rpc!(self.shared.client.pool, plan, record_activity_task_heartbeat, request) {
-            Ok(response) if response.cancel_requested => self.beats.set_stop(Stop::Requested),
-            // Paused or reset: this attempt is to end, and another one to follow.
+            Ok(response) if response.cancel_requested => self.heartbeats.set_stop(Stop::Requested),
+            // Paused or reset: this attempt must stop so that another can follow.
             Ok(response) if response.activity_paused || response.activity_reset => {
-                self.beats.set_stop(Stop::Gone);
+                self.heartbeats.set_stop(Stop::Gone);
             }
             Ok(_) => {}
             Err(error) if error.code() == Some(Code::NotFound) => {
-                self.beats.set_stop(Stop::Gone);
+                self.heartbeats.set_stop(Stop::Gone);
                 return ControlFlow::Break(());
             }
-            Err(error) => tracing::debug!(%error, "a heartbeat was not accepted"),
+            Err(error) => tracing::debug!(%error, "cannot record a heartbeat"),
         }
         ControlFlow::Continue(())
     }

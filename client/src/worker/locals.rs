@@ -8,9 +8,9 @@ use everlog_proto::api::failure::v1::Failure;
 use everlog_proto::api::failure::v1::failure::FailureInfo;
 use tokio::task::JoinSet;
 
-use super::lane::LocalDone;
 use super::shared::Shared;
-use crate::activity::{Acx, Beats, Outcome, Stop, Task};
+use super::threads::LocalDone;
+use crate::activity::{Acx, HeartbeatState, Outcome, Stop, Task};
 use crate::failure;
 use crate::replay::state::LocalTask;
 
@@ -33,12 +33,12 @@ impl Locals {
         }
     }
 
-    /// The next one that ends. Waits for ever if none is running.
+    /// Waits for the next local activity to finish. Stays pending if none is running.
     pub(super) async fn next(&mut self) -> LocalDone {
         loop {
             match self.running.join_next().await {
                 Some(Ok(done)) => return done,
-                // Only an aborted one ends otherwise, and then nobody waits for it.
+                // Only an aborted task returns an error, and its result is not needed.
                 Some(Err(_)) => {}
                 None => std::future::pending().await,
             }
@@ -93,7 +93,7 @@ async fn attempt_once(
     };
     let timeout = task.options.start_to_close.into_iter().chain(left).min();
     let timeout = timeout.unwrap_or(ATTEMPT_TIMEOUT_DEFAULT);
-    let beats = Beats::new();
+    let heartbeats = HeartbeatState::new();
     let context = Task {
         name: task.call.name.clone(),
         activity_id: task.seq.to_string(),
@@ -107,17 +107,17 @@ async fn attempt_once(
         header: task.call.header.clone().unwrap_or_default().fields,
         token: Vec::new(),
     };
-    let acx = Acx::new(context, Arc::clone(&beats), shared.registry.deps());
+    let acx = Acx::new(context, Arc::clone(&heartbeats), shared.registry.deps());
     let (definition, input) = (definition, task.call.input.clone());
     let mut running = JoinSet::new();
-    let left_open = Arc::clone(&beats);
+    let async_completion = Arc::clone(&heartbeats);
     let client = shared.client.clone();
     running.spawn(async move {
         let attempt = (definition.run)(acx.clone(), Some(&input));
         tokio::select! {
             outcome = client.pool.interceptors.activity(&acx, attempt) => outcome,
-            () = left_open.are_left_open() => {
-                let message = "a local activity cannot be completed from outside; call it with cx.call";
+            () = async_completion.wait_for_async_completion() => {
+                let message = "a local activity cannot be completed asynchronously; call it with cx.call";
                 Outcome::Failed(Box::new(failure::plain(message, "LeftOpen", false)))
             }
         }
@@ -132,13 +132,13 @@ async fn attempt_once(
             Outcome::Failed(Box::new(failure::plain(message, failure::PANIC, true)))
         }
         Ok(None) | Err(_) => {
-            beats.set_stop(Stop::Gone);
+            heartbeats.set_stop(Stop::Gone);
             Outcome::Failed(Box::new(failure::timed_out("the local activity took too long")))
         }
     }
 }
 
-/// The kind of a failure that may be followed by another attempt.
+/// The failure type, if the failure is retryable.
 fn retryable_kind(failure: &Failure) -> Option<&str> {
     match &failure.failure_info {
         Some(FailureInfo::ApplicationFailureInfo(info)) if info.non_retryable => None,

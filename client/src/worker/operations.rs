@@ -1,4 +1,4 @@
-//! Nexus operations that a worker carries out for others.
+//! Nexus task handling: starting and cancelling operations.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -26,30 +26,30 @@ use crate::error::{AppError, ClientError, Error};
 use crate::failure;
 use crate::workflow::Workflow;
 
-/// For a request that does not say how long its caller waits.
+/// Used for requests without a `request-timeout` header.
 const REQUEST_TIMEOUT_DEFAULT: Duration = Duration::from_secs(300);
 
-/// An operation, its types forgotten.
+/// A type-erased Nexus operation handler.
 pub(crate) type Operation = dyn Fn(Client, StartOperationRequest) -> Starting + Send + Sync;
 type Starting = Pin<Box<dyn Future<Output = Result<Started, Error>> + Send>>;
 
-/// How far an operation is when its start is answered.
+/// The result of starting an operation.
 pub(crate) enum Started {
     Done(Payload),
-    /// A workflow with this id carries it out.
+    /// The operation is asynchronous, backed by the workflow with this id.
     Running(String),
 }
 
-/// What an operation that a workflow carries out is known by, in the form of the official SDKs.
+/// The token of a workflow-backed operation, in the format of the official SDKs.
 #[derive(Serialize, Deserialize)]
 struct Token {
-    /// The kind of the token: a workflow.
+    /// The token type; 1 is a workflow run.
     t: u8,
     ns: String,
     wid: String,
 }
 
-/// An operation that is finished when its handler returns.
+/// A synchronous operation, which completes when its handler returns.
 pub(super) fn immediate<In, Out, F>(
     handle: impl Fn(Client, In) -> F + Send + Sync + 'static,
 ) -> Arc<Operation>
@@ -67,7 +67,7 @@ where
     })
 }
 
-/// An operation that a workflow carries out. Its input names the workflow, so that a repeated request finds it.
+/// A workflow-backed operation. The workflow id derives from the input, so a retried request finds the same workflow.
 pub(super) fn by_workflow<W: Workflow>(
     id: impl Fn(&W::Input) -> String + Send + Sync + 'static,
 ) -> Arc<Operation>
@@ -80,13 +80,13 @@ where
             let id = id(&input);
             let token = to_token(&client, &id);
             let begun = client.start_encoded(W::NAME, input.with(W::encode)).id(&id);
-            (id, begun.answering(start, token))
+            (id, begun.with_nexus_callback(start, token))
         });
         Box::pin(async move {
             let (id, begun) = begun.map_err(unreadable)?;
             match begun.await {
                 Ok(_) => Ok(Started::Running(id)),
-                // Another request has started it. To try again would do its work a second time when it has ended.
+                // Another request started it. A retry would run the workflow again after it closes.
                 Err(error @ ClientError::AlreadyStarted { .. }) => {
                     Err(Error::permanent(error.to_string()).with_kind("AlreadyStarted"))
                 }
@@ -117,12 +117,12 @@ pub(super) async fn handle(
         match request.variant {
             Some(request::Variant::StartOperation(start)) => begin(&shared, start, takes_failures).await,
             Some(request::Variant::CancelOperation(cancel)) => stop(&shared, &cancel.operation_token).await,
-            None => Err(rejection("NOT_IMPLEMENTED", "this worker does not know such a request")),
+            None => Err(rejection("NOT_IMPLEMENTED", "this worker does not support this request type")),
         }
     };
-    // Nobody waits for the answer any more, and the next attempt needs a slot too.
+    // After the timeout the caller no longer waits, and its next attempt needs the slot.
     let Ok(outcome) = tokio::time::timeout(timeout.unwrap_or(REQUEST_TIMEOUT_DEFAULT), handling).await else {
-        tracing::warn!("the handler of a Nexus operation did not answer in time");
+        tracing::warn!("a Nexus operation handler timed out");
         return;
     };
     let identity = shared.client.pool.identity.clone();
@@ -153,12 +153,12 @@ pub(super) async fn handle(
         }
     };
     if let Err(error) = reported {
-        tracing::debug!(%error, "the answer of a Nexus operation was not accepted");
+        tracing::debug!(%error, "cannot report the outcome of a Nexus task");
     }
     drop(slot);
 }
 
-/// The time for a request, if this field of its header tells it: `9500ms` or `9.5s`.
+/// Parses a `request-timeout` header, such as `9500ms` or `9.5s`. `None` for other headers.
 fn request_timeout(name: &str, value: &str) -> Option<Duration> {
     let value = name.eq_ignore_ascii_case("request-timeout").then_some(value)?.strip_suffix('s')?;
     let (number, per_second) = value.strip_suffix('m').map_or((value, 1.0), |number| (number, 1e3));
@@ -174,7 +174,7 @@ async fn begin(
         let what = format!("no operation {:?} of {:?} is registered", start.operation, start.service);
         return Err(rejection("NOT_FOUND", &what));
     };
-    let in_clear = |error: &Error| shared.client.pool.codecs.in_clear(&error.to_string());
+    let redact = |error: &Error| shared.client.pool.codecs.redact(&error.to_string());
     let variant = match operation(shared.client.on_queue(&shared.queue), start).await {
         Ok(Started::Done(payload)) => {
             let done = start_operation_response::Sync { payload: Some(payload), ..Default::default() };
@@ -185,15 +185,15 @@ async fn begin(
             let running = start_operation_response::Async { operation_token, ..Default::default() };
             start_operation_response::Variant::AsyncSuccess(running)
         }
-        // The cluster tries again.
-        Err(error) if error.retryable() => return Err(rejection("INTERNAL", &in_clear(&error))),
+        // The server retries.
+        Err(error) if error.retryable() => return Err(rejection("INTERNAL", &redact(&error))),
         Err(error) if takes_failures => start_operation_response::Variant::Failure(failure::of_error(&error)),
-        Err(error) => failed(&error, in_clear(&error)),
+        Err(error) => failed(&error, redact(&error)),
     };
     Ok(response::Variant::StartOperation(StartOperationResponse { variant: Some(variant) }))
 }
 
-/// The error of an operation for older servers, with its type in a form that they turn into a failure again.
+/// An operation error in the legacy format, with metadata from which older servers rebuild the failure.
 #[expect(deprecated, reason = "its successor is not understood by older servers")]
 fn failed(error: &Error, message: String) -> start_operation_response::Variant {
     let info = serde_json::json!({
@@ -217,7 +217,7 @@ async fn stop(shared: &Shared, token: &str) -> Result<response::Variant, Handler
         return Err(rejection("BAD_REQUEST", "not a token of this worker's operations"));
     };
     match shared.client.handle_untyped(token.wid).cancel().await {
-        // What has ended need not be stopped.
+        // A closed workflow needs no cancellation.
         Ok(()) | Err(ClientError::NotFound(_)) => {
             Ok(response::Variant::CancelOperation(CancelOperationResponse {}))
         }

@@ -1,7 +1,7 @@
-//! The loops that ask for tasks.
+//! Task queue pollers.
 //!
-//! A loop takes a slot before it asks, so that the worker never holds a task that it cannot begin. It never
-//! ends because of an error: it waits a little longer each time, and asks another node.
+//! A poller acquires a slot before it polls, so the worker never holds a task that it cannot start. Errors never stop a
+//! poller: it backs off and fails over to the next node.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -26,13 +26,13 @@ use crate::client::Route;
 use crate::replay::command::to_queue;
 use crate::retry::Backoff;
 
-/// The server answers a poll after a minute at the latest.
+/// The server answers a long poll within a minute.
 const POLL_TIMEOUT: Duration = Duration::from_secs(70);
 const FIRST_WAIT: Duration = Duration::from_millis(100);
 const WAIT_MAX: Duration = Duration::from_secs(3);
-/// A rejection that asking again will hardly change.
+/// Maximum backoff after an error that a retry is unlikely to fix.
 const REJECTED_WAIT_MAX: Duration = Duration::from_secs(30);
-/// How long a stopping worker lets the cluster end its polls, so that no task is lost on the way.
+/// Time a stopping worker waits for the server to complete its polls, so that no dispatched task is lost.
 const LAST_POLL_MAX: Duration = Duration::from_secs(2);
 
 pub(super) async fn workflows(shared: Arc<Shared>, scaling: Arc<Scaling>, at: usize, sticky: bool) {
@@ -50,14 +50,14 @@ pub(super) async fn workflows(shared: Arc<Shared>, scaling: Arc<Scaling>, at: us
         deployment_options: shared.version.as_ref().map(Version::to_wire),
         ..Default::default()
     };
-    let (asking, running) = (Arc::clone(&shared), Arc::clone(&shared));
+    let (polling, running) = (Arc::clone(&shared), Arc::clone(&shared));
     run(
         &shared,
         &shared.workflow_slots,
         &scaling,
         at,
         |route| {
-            let mut stub = asking.client.pool.stub(route);
+            let mut stub = polling.client.pool.stub(route);
             let request = with_timeout(request.clone());
             async move { stub.poll_workflow_task_queue(request).await }
         },
@@ -76,14 +76,14 @@ pub(super) async fn activities(shared: Arc<Shared>, scaling: Arc<Scaling>, at: u
         deployment_options: shared.version.as_ref().map(Version::to_wire),
         ..Default::default()
     };
-    let (asking, running) = (Arc::clone(&shared), Arc::clone(&shared));
+    let (polling, running) = (Arc::clone(&shared), Arc::clone(&shared));
     run(
         &shared,
         &shared.activity_slots,
         &scaling,
         at,
         |route| {
-            let mut stub = asking.client.pool.stub(route);
+            let mut stub = polling.client.pool.stub(route);
             let request = with_timeout(request.clone());
             async move { stub.poll_activity_task_queue(request).await }
         },
@@ -102,14 +102,14 @@ pub(super) async fn operations(shared: Arc<Shared>, scaling: Arc<Scaling>, at: u
         deployment_options: shared.version.as_ref().map(Version::to_wire),
         ..Default::default()
     };
-    let (asking, running) = (Arc::clone(&shared), Arc::clone(&shared));
+    let (polling, running) = (Arc::clone(&shared), Arc::clone(&shared));
     run(
         &shared,
         &shared.operation_slots,
         &scaling,
         at,
         |route| {
-            let mut stub = asking.client.pool.stub(route);
+            let mut stub = polling.client.pool.stub(route);
             let request = with_timeout(request.clone());
             async move { stub.poll_nexus_task_queue(request).await }
         },
@@ -119,51 +119,51 @@ pub(super) async fn operations(shared: Arc<Shared>, scaling: Arc<Scaling>, at: u
     .await;
 }
 
-async fn run<Task, Asked>(
+async fn run<Task, Polled>(
     shared: &Shared,
     slots: &Slots,
     scaling: &Scaling,
     at: usize,
-    ask: impl Fn(&Route) -> Asked,
-    is_empty_and_advice: impl Fn(&Task) -> (bool, Option<PollerScalingDecision>),
+    poll: impl Fn(&Route) -> Polled,
+    inspect: impl Fn(&Task) -> (bool, Option<PollerScalingDecision>),
     begin: impl Fn(Task, OwnedSemaphorePermit),
 ) where
     Task: prost::Message + Name + Default,
-    Asked: Future<Output = Result<Response<Task>, Status>>,
+    Polled: Future<Output = Result<Response<Task>, Status>>,
 {
     let route = Route::new(at);
-    let mut trouble: Option<Backoff> = None;
+    let mut retrying: Option<Backoff> = None;
     while !shared.is_stopping() {
-        let turn = async {
+        let acquire = async {
             scaling.wants(at).await;
             Arc::clone(&slots.free).acquire_owned().await
         };
         let slot = tokio::select! {
-            slot = turn => slot,
+            slot = acquire => slot,
             () = shared.reached(Phase::Stopping) => return,
         };
         let Ok(slot) = slot else { return };
         let answer = tokio::select! {
-            answer = tokio::time::timeout(POLL_TIMEOUT, ask(&route)) => answer,
+            answer = tokio::time::timeout(POLL_TIMEOUT, poll(&route)) => answer,
             () = last_poll(shared) => return,
         };
         let status = match answer {
             Ok(Ok(task)) => {
-                if trouble.take().is_some() {
-                    tracing::info!(queue = shared.queue, "the cluster answers again");
+                if retrying.take().is_some() {
+                    tracing::info!(queue = shared.queue, "polling recovered");
                 }
                 let mut task = task.into_inner();
-                let (is_empty, advice) = is_empty_and_advice(&task);
+                let (is_empty, advice) = inspect(&task);
                 scaling.advise(
                     advice.map_or(-i32::from(is_empty), |advice| advice.poll_request_delta_suggestion),
                 );
                 match shared.client.pool.codecs.decode(&mut task) {
                     Ok(()) if is_empty => {}
                     Ok(()) => begin(task, slot),
-                    // The cluster will offer it again, to a worker that has the key.
+                    // The server will redeliver the task, possibly to a worker that has the key.
                     Err(error) => {
                         tracing::error!(queue = shared.queue, %error, "cannot read a task");
-                        shared.trouble(&format!(
+                        shared.report_error(&format!(
                             "a task of the queue {:?} cannot be read: {error}",
                             shared.queue
                         ));
@@ -172,7 +172,7 @@ async fn run<Task, Asked>(
                 continue;
             }
             Ok(Err(status)) => status,
-            Err(_) => Status::unavailable("a poll was not answered"),
+            Err(_) => Status::unavailable("the poll timed out"),
         };
         drop(slot);
         if shared.is_stopping() {
@@ -181,10 +181,10 @@ async fn run<Task, Asked>(
         if status.code() == Code::ResourceExhausted {
             scaling.halve();
         }
-        route.turn();
-        let backoff = trouble.get_or_insert_with(|| {
+        route.advance();
+        let backoff = retrying.get_or_insert_with(|| {
             let reason = crate::client::explain(&status);
-            tracing::warn!(queue = shared.queue, code = ?status.code(), reason, "a poll failed; polling goes on");
+            tracing::warn!(queue = shared.queue, code = ?status.code(), reason, "a poll failed; retrying");
             let max = if is_rejection(&status) { REJECTED_WAIT_MAX } else { WAIT_MAX };
             Backoff::new(FIRST_WAIT, max)
         });
@@ -198,7 +198,7 @@ async fn run<Task, Asked>(
 
 async fn last_poll(shared: &Shared) {
     shared.reached(Phase::Stopping).await;
-    if shared.ends_polls {
+    if shared.completes_polls {
         tokio::time::sleep(LAST_POLL_MAX).await;
     }
 }

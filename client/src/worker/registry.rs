@@ -1,4 +1,4 @@
-//! What a worker can run.
+//! The registry of workflows, activities, Nexus operations and dependencies.
 
 use std::collections::HashMap;
 use std::future::Future;
@@ -11,8 +11,9 @@ use crate::activity::{self, Activity, Acx, Deps};
 use crate::replay::run;
 use crate::workflow::{self, Workflow};
 
-/// The workflows and activities of a worker, and what activities need. Cheap to clone; a worker that runs sees what is
-/// added, and has the later one of two with the same name. Most programs register with the [`Worker`](super::Worker).
+/// The workflows, activities and dependencies of a worker. Clones share their contents, so a running worker sees later
+/// additions; a registration replaces an earlier one of the same name. Most programs register directly with the
+/// [`Worker`](super::Worker).
 #[derive(Clone, Default)]
 pub struct Registry(Arc<RwLock<Known>>);
 
@@ -26,25 +27,25 @@ struct Known {
 }
 
 impl Registry {
-    /// One that knows nothing yet.
+    /// Creates an empty registry.
     #[doc = example!("let registry = everlog_client::worker::Registry::new();")]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Adds a workflow. False if there was one of its name.
+    /// Registers a workflow. Returns false if it replaced one of the same name.
     #[doc = example!("registry.workflow(order);")]
     pub fn workflow<W: Workflow>(&self, _: impl FnOnce() -> W) -> bool {
         self.change(|known| known.workflows.insert(W::NAME, Arc::new(workflow::definition::<W>())).is_none())
     }
 
-    /// Adds an activity. False if there was one of its name.
+    /// Registers an activity. Returns false if it replaced one of the same name.
     #[doc = example!("registry.activity(charge);")]
     pub fn activity<A: Activity>(&self, _: impl FnOnce() -> A) -> bool {
         self.change(|known| known.activities.insert(A::NAME, Arc::new(activity::definition::<A>())).is_none())
     }
 
-    /// Adds an activity with another body than its own. False if there was one of its name.
+    /// Registers `body` as a mock of an activity. Returns false if it replaced one of the same name.
     #[doc = example!("registry.mock(charge, |_, cents| async move { Ok(cents) });")]
     pub fn mock<A: Activity, F>(
         &self,
@@ -58,7 +59,7 @@ impl Registry {
         self.change(|known| known.activities.insert(A::NAME, definition).is_none())
     }
 
-    /// Adds a Nexus operation. False if there was one of its name.
+    /// Registers a Nexus operation. Returns false if it replaced one of the same name.
     pub(super) fn operation(&self, service: &str, name: &str, operation: Arc<Operation>) -> bool {
         let key = (service.to_owned(), name.to_owned());
         self.change(|known| known.operations.insert(key, operation).is_none())
@@ -68,7 +69,7 @@ impl Registry {
         self.read(|known| known.operations.get(&(service.to_owned(), name.to_owned())).cloned())
     }
 
-    /// Adds something that activities need. False if there was one of its type.
+    /// Registers a dependency of activities. Returns false if it replaced one of the same type.
     #[doc = example!("registry.dep(client.clone());")]
     pub fn dep<T: Send + Sync + 'static>(&self, value: T) -> bool {
         self.change(|known| Arc::make_mut(&mut known.deps).insert(value))
@@ -98,7 +99,7 @@ impl Registry {
         self.read(|known| Arc::clone(&known.deps))
     }
 
-    /// The kinds of tasks for which there is something.
+    /// The task queue types that have at least one registration.
     pub(super) fn kinds(&self) -> Vec<TaskQueueType> {
         self.read(|known| {
             let kinds = [

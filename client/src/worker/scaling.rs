@@ -1,11 +1,11 @@
-//! How many polls wait at one queue.
+//! Poller autoscaling for one task queue.
 //!
-//! The server sees the backlog, so it advises with each task: one more, or one less. A poll that ends empty was one too
-//! many, and a server that is overloaded gets half of them.
+//! The server sees the backlog, and suggests one poller more or fewer with each task. An empty poll removes one poller,
+//! and `ResourceExhausted` halves their number.
 
 use tokio::sync::watch;
 
-/// More polls of one queue gain nothing.
+/// More pollers on one queue add no throughput.
 const POLLS_MAX: usize = 64;
 
 pub(super) struct Scaling {
@@ -15,15 +15,15 @@ pub(super) struct Scaling {
 }
 
 impl Scaling {
-    /// From `min` upwards, unless it is `fixed`. A poll holds a slot while it waits, so half of the slots stay free for
-    /// the other queue, or for tasks that come with the answer to a report.
+    /// Scales from `min` upwards, unless `fixed` is set. A poller holds a slot while it waits, so pollers get at most
+    /// half of the slots; the rest remain for the other queue and for eager tasks.
     pub(super) fn new(min: usize, fixed: Option<usize>, slots: usize) -> Self {
         let max = fixed.unwrap_or(POLLS_MAX).min(slots / 2).max(1);
         let min = fixed.unwrap_or(min).clamp(1, max);
         Self { wanted: watch::Sender::new(min), min, max }
     }
 
-    /// Returns when the poller with this number, from 0, is wanted.
+    /// Waits until the poller with this zero-based index should be active.
     pub(super) async fn wants(&self, poller: usize) {
         if poller >= self.min {
             // The sender lives in `self`, so the wait cannot fail.
@@ -58,7 +58,7 @@ mod tests {
     }
 
     #[test]
-    fn polls_follow_the_advice_within_their_bounds() {
+    fn pollers_follow_scaling_decisions_within_their_limits() {
         let scaling = Scaling::new(2, None, 20);
         let mut third = Box::pin(scaling.wants(2));
         assert_eq!((polls(&scaling), third.as_mut().now_or_never()), (2, None));

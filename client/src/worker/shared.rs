@@ -1,4 +1,4 @@
-//! What the tasks of one worker share.
+//! State shared by all tasks of one worker.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -6,18 +6,18 @@ use std::time::Duration;
 
 use tokio::sync::{Semaphore, watch};
 
-use super::lane::Lanes;
 use super::registry::Registry;
-use super::{OnTrouble, Version};
+use super::threads::ThreadPool;
+use super::{OnError, Version};
 use crate::client::Client;
 
-/// How far a worker is on its way out.
+/// The shutdown phase of a worker.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Phase {
     Running,
-    /// No new tasks are taken.
+    /// Polling has stopped.
     Stopping,
-    /// Activities are asked to stop.
+    /// Activities are being cancelled.
     Cancelling,
     /// Activities are dropped.
     Gone,
@@ -26,25 +26,25 @@ pub(super) enum Phase {
 pub(super) struct Shared {
     pub(super) client: Client,
     pub(super) queue: String,
-    /// The queue of tasks for the runs that this worker has in its cache.
+    /// The sticky queue, which receives the tasks of cached runs.
     pub(super) sticky_queue: Option<String>,
-    /// How long a task waits there before any worker may have it.
+    /// The schedule-to-start timeout of the sticky queue.
     pub(super) sticky_timeout: Duration,
-    /// Tells this worker from others of the same identity.
+    /// Distinguishes this worker from others with the same identity.
     pub(super) instance: String,
-    /// The cluster answers the polls of a worker that stops, so that no task is lost on the way.
-    pub(super) ends_polls: bool,
-    pub(super) lanes: Lanes,
+    /// The server completes outstanding polls on worker shutdown, so that no dispatched task is lost.
+    pub(super) completes_polls: bool,
+    pub(super) threads: ThreadPool,
     pub(super) registry: Registry,
     pub(super) version: Option<Version>,
     pub(super) workflow_slots: Slots,
     pub(super) activity_slots: Slots,
     pub(super) operation_slots: Slots,
     pub(super) phase: watch::Sender<Phase>,
-    pub(super) on_trouble: Option<OnTrouble>,
+    pub(super) on_error: Option<OnError>,
 }
 
-/// The tasks of one kind that may run at the same time.
+/// The concurrency limit for one kind of task.
 pub(super) struct Slots {
     pub(super) free: Arc<Semaphore>,
     pub(super) count: usize,
@@ -55,28 +55,28 @@ impl Slots {
         Self { free: Arc::new(Semaphore::new(count)), count }
     }
 
-    /// Returns when no task runs.
-    pub(super) async fn are_free(&self) {
-        // Nobody closes the semaphore.
+    /// Waits until no task is running.
+    pub(super) async fn wait_idle(&self) {
+        // The semaphore is never closed.
         let _ = self.free.acquire_many(u32::try_from(self.count).unwrap_or(u32::MAX)).await;
     }
 }
 
-/// Takes a worker's tasks along when the future that runs the worker is dropped.
-pub(super) struct EndWithMe(pub(super) Arc<Shared>);
+/// Aborts a worker's tasks when the future that runs the worker is dropped.
+pub(super) struct AbortOnDrop(pub(super) Arc<Shared>);
 
-impl Drop for EndWithMe {
+impl Drop for AbortOnDrop {
     fn drop(&mut self) {
         self.0.phase.send_replace(Phase::Gone);
     }
 }
 
 impl Shared {
-    /// Tells whoever wants to know.
-    pub(super) fn trouble(&self, what: &str) {
-        match &self.on_trouble {
-            Some(hear) => hear(what),
-            None => crate::print_if_unheard(what),
+    /// Reports a problem to the `on_error` callback, or else to stderr.
+    pub(super) fn report_error(&self, what: &str) {
+        match &self.on_error {
+            Some(callback) => callback(what),
+            None => crate::print_if_no_subscriber(what),
         }
     }
 
@@ -84,7 +84,7 @@ impl Shared {
         *self.phase.borrow() >= Phase::Stopping
     }
 
-    /// Runs a task of the worker on its own, until it ends or the worker is gone.
+    /// Spawns a task that is aborted when the worker is dropped.
     pub(super) fn spawn(self: &Arc<Self>, task: impl Future<Output = ()> + Send + 'static) {
         let shared = Arc::clone(self);
         tokio::spawn(async move {
@@ -95,7 +95,7 @@ impl Shared {
         });
     }
 
-    /// Returns when the worker has come to `phase`.
+    /// Waits until the worker has reached `phase`.
     pub(super) async fn reached(&self, phase: Phase) {
         // The sender lives in `self`, so the wait cannot fail.
         let _ = self.phase.subscribe().wait_for(|now| *now >= phase).await;

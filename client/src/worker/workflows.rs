@@ -1,4 +1,4 @@
-//! Workflow tasks, from the answer of a poll to the report.
+//! Workflow task handling, from the poll response to the completion request.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -19,9 +19,9 @@ use everlog_proto::api::workflowservice::v1::{
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
 
-use super::lane::{Done, Handler, Reply, WorkflowJob};
 use super::locals::Locals;
 use super::shared::Shared;
+use super::threads::{Done, Handler, Reply, WorkflowJob};
 use super::{Version, activities};
 use crate::client::{Plan, rpc};
 use crate::error::ClientError;
@@ -34,15 +34,15 @@ use crate::replay::update::Update;
 use crate::time::to_wire;
 use crate::{SDK_NAME, SDK_VERSION};
 
-/// How long a report is tried, and one attempt of it.
+/// Total and per-attempt timeouts for reporting a result.
 const REPORT_TOTAL: Duration = Duration::from_secs(60);
 const REPORT_ATTEMPT: Duration = Duration::from_secs(5);
-/// The part of a task's timeout after which a task with local activities asks for more time.
-const HEARTBEAT_PART: f64 = 0.8;
-/// So many activities are begun at once with the report that schedules them.
+/// Fraction of the task timeout after which a task with running local activities heartbeats, by forcing a new task.
+const HEARTBEAT_FRACTION: f64 = 0.8;
+/// Maximum number of activities requested for eager execution per workflow task.
 const EAGER_ACTIVITIES_MAX: usize = 3;
 
-/// Handles a task, and those that the cluster hands out with the answers to its reports.
+/// Handles a task, and any follow-up tasks that the server returns in completion responses.
 pub(super) async fn handle(
     shared: Arc<Shared>,
     task: PollWorkflowTaskQueueResponse,
@@ -56,8 +56,8 @@ pub(super) async fn handle(
         next = handle_one(&shared, handler, &mut locals, task).await;
     }
     if !locals.is_empty() {
-        // They end here, and the run would wait for them for ever.
-        shared.lanes.evict(&run_id, handler);
+        // The local activities are aborted here, and a cached run would wait for them forever.
+        shared.threads.evict(&run_id, handler);
     }
     drop(slot);
 }
@@ -74,18 +74,18 @@ async fn handle_one(
     let job = match to_job(shared, handler, &execution, &mut task, received.into_std()).await {
         Ok(job) => job,
         Err(error) => {
-            // The cluster will offer the task again.
+            // The server will redeliver the task.
             tracing::warn!(workflow = execution.workflow_id, %error, "cannot read the history of a task");
             return None;
         }
     };
-    let mut reply = shared.lanes.advance(Box::new(job)).await;
+    let mut reply = shared.threads.advance(Box::new(job)).await;
     loop {
         reply = match reply {
             Reply::NeedHistory(mut job) => match read_history(shared, &execution, Vec::new()).await {
                 Ok(events) => {
                     job.events = until(events, job.started_id);
-                    shared.lanes.advance(job).await
+                    shared.threads.advance(job).await
                 }
                 Err(error) => {
                     tracing::warn!(workflow = execution.workflow_id, %error, "cannot read a history");
@@ -94,27 +94,27 @@ async fn handle_one(
             },
             Reply::Working { locals: tasks, task_timeout } => {
                 locals.begin(&execution, tasks);
-                let heartbeat = received + task_timeout.mul_f64(HEARTBEAT_PART);
+                let heartbeat = received + task_timeout.mul_f64(HEARTBEAT_FRACTION);
                 tokio::select! {
-                    done = locals.next() => shared.lanes.local_done(&run_id, handler, done).await,
-                    () = tokio::time::sleep_until(heartbeat) => shared.lanes.flush(&run_id, handler).await,
+                    done = locals.next() => shared.threads.local_done(&run_id, handler, done).await,
+                    () = tokio::time::sleep_until(heartbeat) => shared.threads.flush(&run_id, handler).await,
                 }
             }
             Reply::Done(done) => {
                 if !done.heartbeat {
                     locals.clear();
                 }
-                ended(shared, &task, &execution, received, None);
+                notify_interceptors(shared, &task, &execution, received, None);
                 return complete(shared, handler, &task, &execution, done).await;
             }
             Reply::Late => {
                 tracing::warn!(
                     workflow = execution.workflow_id,
-                    "a replay took longer than a workflow task may"
+                    "a replay exceeded the workflow task timeout"
                 );
                 return None;
             }
-            // The cluster will offer the task again.
+            // The server will redeliver the task.
             Reply::Gone => return None,
             Reply::Answer(answer) => {
                 answer_query(shared, &task, answer).await;
@@ -122,13 +122,15 @@ async fn handle_one(
             }
             Reply::Failed(error) => {
                 locals.clear();
-                shared.lanes.evict(&run_id, handler);
+                shared.threads.evict(&run_id, handler);
                 if task.query.is_some() {
-                    shared
-                        .trouble(&format!("workflow {:?} cannot be queried: {error}", execution.workflow_id));
+                    shared.report_error(&format!(
+                        "workflow {:?} cannot be queried: {error}",
+                        execution.workflow_id
+                    ));
                     answer_query(shared, &task, Err(error.to_string())).await;
                 } else {
-                    ended(shared, &task, &execution, received, Some(&error));
+                    notify_interceptors(shared, &task, &execution, received, Some(&error));
                     fail(shared, &task, &execution, &error).await;
                 }
                 return None;
@@ -137,8 +139,8 @@ async fn handle_one(
     }
 }
 
-/// Tells whoever wants to know.
-fn ended(
+/// Notifies the interceptors of a processed task.
+fn notify_interceptors(
     shared: &Shared,
     task: &PollWorkflowTaskQueueResponse,
     execution: &WorkflowExecution,
@@ -185,7 +187,7 @@ async fn to_job(
     })
 }
 
-/// Events that came after the task was handed out belong to the next one.
+/// Drops the events after the task's started event, which belong to the next task.
 fn until(mut events: Vec<HistoryEvent>, started_id: i64) -> Vec<HistoryEvent> {
     if started_id > 0 {
         events.retain(|event| event.event_id <= started_id);
@@ -227,7 +229,7 @@ async fn complete(
     let (commands, mut eager_slots) = match to_wire_commands(shared, done.commands, &mut messages) {
         Ok(commands) => commands,
         Err(error) => {
-            shared.lanes.evict(&execution.run_id, handler);
+            shared.threads.evict(&execution.run_id, handler);
             fail(shared, task, execution, &error).await;
             return None;
         }
@@ -264,18 +266,18 @@ async fn complete(
             response.workflow_task.filter(|task| !task.task_token.is_empty())
         }
         Err(error) => {
-            // The run has produced commands that the history will not show; a replay puts it right.
-            shared.lanes.evict(&execution.run_id, handler);
+            // The cached run has produced commands that are not in the history, so it must be replayed.
+            shared.threads.evict(&execution.run_id, handler);
             if error.is_too_large() {
                 fail(shared, task, execution, &TaskError::TooLarge(error.to_string())).await;
             }
-            tracing::debug!(workflow = execution.workflow_id, %error, "a completion was not accepted");
+            tracing::debug!(workflow = execution.workflow_id, %error, "cannot complete a workflow task");
             None
         }
     }
 }
 
-/// The commands, and the slots of the activities among them that this worker wants to begin at once.
+/// Converts the commands, and reserves a slot for each activity requested for eager execution.
 fn to_wire_commands(
     shared: &Shared,
     commands: Vec<Command>,
@@ -324,7 +326,7 @@ fn to_results(
         Err(error_message) => WorkflowQueryResult {
             result_type: QueryResultType::Failed as i32,
             failure: Some(failure::plain(&error_message, "QueryFailed", false)),
-            error_message: shared.client.pool.codecs.in_clear(&error_message),
+            error_message: shared.client.pool.codecs.redact(&error_message),
             ..Default::default()
         },
     };
@@ -349,16 +351,16 @@ async fn answer_query(
         Err(message) => {
             request.completed_type = QueryResultType::Failed as i32;
             request.failure = Some(failure::plain(&message, "QueryFailed", false));
-            request.error_message = shared.client.pool.codecs.in_clear(&message);
+            request.error_message = shared.client.pool.codecs.redact(&message);
         }
     }
     if let Err(error) = rpc!(shared.client.pool, Plan::quick(), respond_query_task_completed, request) {
-        tracing::debug!(%error, "the answer to a query was not accepted");
+        tracing::debug!(%error, "cannot report a query result");
     }
 }
 
-/// Reports a task as failed. Only the first attempt is reported; later ones time out, so that the
-/// cluster spaces the attempts of a workflow that cannot go on.
+/// Reports a task as failed. Only the first attempt is reported; later ones are left to time out, which spaces out the
+/// retries of a stuck workflow.
 async fn fail(
     shared: &Shared,
     task: &PollWorkflowTaskQueueResponse,
@@ -366,8 +368,8 @@ async fn fail(
     error: &TaskError,
 ) {
     let workflow = &execution.workflow_id;
-    let what = format!("a task of workflow {workflow:?} failed and will be tried again: {error}");
-    shared.trouble(&what);
+    let what = format!("a task of workflow {workflow:?} failed and will be retried: {error}");
+    shared.report_error(&what);
     if task.attempt > 1 {
         tracing::warn!(workflow, attempt = task.attempt, %error, "a workflow task failed again");
         return;
@@ -389,6 +391,6 @@ async fn fail(
         ..Default::default()
     };
     if let Err(error) = rpc!(shared.client.pool, Plan::quick(), respond_workflow_task_failed, request) {
-        tracing::debug!(workflow, %error, "the failure of a task was not accepted");
+        tracing::debug!(workflow, %error, "cannot report a workflow task failure");
     }
 }

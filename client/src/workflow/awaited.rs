@@ -1,4 +1,4 @@
-//! The outcome of something that a workflow asked for.
+//! The future shared by activity calls, child workflows, Nexus operations and external requests.
 
 use std::future::Future;
 use std::marker::PhantomData;
@@ -15,18 +15,18 @@ use crate::failure;
 use crate::replay::command::Command;
 use crate::replay::state::{Resolution, RunState, Ticket};
 
-/// A durable future with a value. Whoever drops it unfinished gives it up.
+/// A durable future with a typed result. Dropping it unfinished cancels it.
 pub(super) struct Awaited<Out, E> {
     pub(super) state: Rc<RunState>,
-    /// None if the input could not be encoded.
+    /// An error if the input could not be encoded.
     pub(super) ticket: Result<Ticket, CodecError>,
-    settled: bool,
+    is_done: bool,
     types: PhantomData<fn() -> (Out, E)>,
 }
 
 impl<Out, E> Awaited<Out, E> {
     pub(super) fn new(cx: &Cx, ticket: Result<Ticket, CodecError>) -> Self {
-        Self { state: Rc::clone(&cx.state), ticket, settled: false, types: PhantomData }
+        Self { state: Rc::clone(&cx.state), ticket, is_done: false, types: PhantomData }
     }
 
     /// Changes the command, which has not been sent yet.
@@ -37,7 +37,7 @@ impl<Out, E> Awaited<Out, E> {
     }
 
     pub(super) fn detach(mut self) {
-        self.settled = true;
+        self.is_done = true;
         if let Ok(ticket) = self.ticket {
             self.state.detach(ticket);
         }
@@ -55,7 +55,7 @@ impl<Out: DeserializeOwned, E: AppError> Future for Awaited<Out, E> {
         let Poll::Ready(resolution) = self.state.poll_slot(ticket, context.waker()) else {
             return Poll::Pending;
         };
-        self.settled = true;
+        self.is_done = true;
         Poll::Ready(match resolution {
             Ok(resolution) => outcome(resolution),
             Err(_) => Err(CallError::Cancelled),
@@ -65,7 +65,7 @@ impl<Out: DeserializeOwned, E: AppError> Future for Awaited<Out, E> {
 
 impl<Out, E> Drop for Awaited<Out, E> {
     fn drop(&mut self) {
-        if !self.settled
+        if !self.is_done
             && let Ok(ticket) = self.ticket
         {
             self.state.abandon(ticket);
@@ -73,7 +73,7 @@ impl<Out, E> Drop for Awaited<Out, E> {
     }
 }
 
-/// What a resolution means to the caller.
+/// Converts a resolution into the caller's result.
 fn outcome<Out: DeserializeOwned, E: AppError>(resolution: Resolution) -> Result<Out, CallError<E>> {
     match resolution {
         Resolution::Completed(result) => {

@@ -18,10 +18,10 @@ use crate::replay::command::{CallSite, Command, ScheduleActivity};
 use crate::replay::seq::Series;
 use crate::retry::Retry;
 
-/// An activity that is scheduled. Dropping it before it is finished asks the activity to stop.
+/// A scheduled activity. Dropping it unfinished requests cancellation of the activity.
 ///
-/// If the workflow is cancelled, so is the call. One that has a heartbeat timeout waits until the activity has stopped,
-/// so that nothing is cleaned up while it still works.
+/// Cancelling the workflow cancels the call. If the activity has a heartbeat timeout, the call waits until it has
+/// stopped, so that cleanup does not race with it.
 #[must_use = "an activity whose call is dropped is cancelled; `.await` it, or `.detach()` it"]
 pub struct Call<Out, E = Error>(Awaited<Out, E>);
 
@@ -50,68 +50,67 @@ impl<Out, E> Call<Out, E> {
         Self(Awaited::new(cx, input.map(schedule)))
     }
 
-    /// How long one attempt may take.
+    /// Sets the start-to-close timeout: the limit for one attempt.
     #[doc = example!("cx.call(charge, 500).start_to_close(MINUTE).await?;")]
     pub fn start_to_close(self, timeout: Duration) -> Self {
         self.configure(|options| options.start_to_close = Some(timeout))
     }
 
-    /// How long all attempts together may take.
+    /// Sets the schedule-to-close timeout: the limit for all attempts together.
     #[doc = example!("cx.call(charge, 500).schedule_to_close(60 * MINUTE).await?;")]
     pub fn schedule_to_close(self, timeout: Duration) -> Self {
         self.configure(|options| options.schedule_to_close = Some(timeout))
     }
 
-    /// How long the task may wait for a worker.
+    /// Sets the schedule-to-start timeout: the limit for a task's wait in the task queue.
     #[doc = example!("cx.call(charge, 500).schedule_to_start(5 * MINUTE).await?;")]
     pub fn schedule_to_start(self, timeout: Duration) -> Self {
         self.configure(|options| options.schedule_to_start = Some(timeout))
     }
 
-    /// How long the activity may be silent.
+    /// Sets the heartbeat timeout: the maximum time between heartbeats.
     #[doc = example!("cx.call(charge, 500).heartbeat(Duration::from_secs(10)).await?;")]
     pub fn heartbeat(self, timeout: Duration) -> Self {
         self.configure(|options| options.heartbeat = Some(timeout))
     }
 
-    /// When a failed attempt is repeated.
+    /// Sets the retry policy.
     #[doc = example!("cx.call(charge, 500).retry(Retry::new().max(3)).await?;")]
     pub fn retry(self, retry: Retry) -> Self {
         self.configure(|options| options.retry = Some(retry))
     }
 
-    /// The task queue, if it is not the workflow's.
+    /// Sets the task queue. Defaults to the workflow's.
     #[doc = example!(r#"cx.call(charge, 500).queue("payments").await?;"#)]
     pub fn queue(self, queue: impl Into<String>) -> Self {
         self.configure(|options| options.queue = Some(queue.into()))
     }
 
-    /// How soon its tasks are handed out: 1 before 2. Without it, the workflow's own priority counts.
+    /// Sets the task priority. Lower numbers are dispatched first. Defaults to the workflow's priority.
     #[doc = example!("cx.call(charge, 500).priority(1).await?;")]
     pub fn priority(self, priority: u32) -> Self {
         self.configure(|options| set_priority(&mut options.priority, priority))
     }
 
-    /// Shares workers fairly with the tasks of other keys; see [`Start::fairness`](crate::client::Start::fairness).
+    /// Sets the fairness key and weight; see [`Start::fairness`](crate::client::Start::fairness).
     #[doc = example!(r#"cx.call(charge, 500).fairness("tenant-3", 2.0).await?;"#)]
     pub fn fairness(self, key: impl Into<String>, weight: f32) -> Self {
         self.configure(|options| set_fairness(&mut options.priority, key.into(), weight))
     }
 
-    /// What the call is for, to be shown by the web interface.
+    /// Sets a one-line summary, shown in the Web UI.
     #[doc = example!(r#"cx.call(charge, 500).summary("the first month").await?;"#)]
     pub fn summary(self, text: impl Into<String>) -> Self {
         self.configure(|options| options.summary = Some(text.into()))
     }
 
-    /// A cancellation of the workflow waits until the activity has stopped, as it does for one that has a heartbeat
-    /// timeout.
+    /// On workflow cancellation, waits until the activity has stopped, even if it has no heartbeat timeout.
     #[doc = example!("cx.call(charge, 500).wait_cancelled().await?;")]
     pub fn wait_cancelled(self) -> Self {
         self.configure(|options| options.wait_cancelled = true)
     }
 
-    /// Lets the activity go on although nobody waits for its result. It ends with the workflow at the latest.
+    /// Keeps the activity running without awaiting its result, at most until the workflow closes.
     #[doc = example!("cx.call(charge, 500).detach();")]
     pub fn detach(self) {
         self.0.detach();

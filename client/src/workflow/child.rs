@@ -22,22 +22,22 @@ use crate::replay::seq::Series;
 use crate::retry::Retry;
 use crate::time::to_wire;
 
-/// What happens to a child when its parent closes.
+/// The action applied to a child workflow when its parent closes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum ParentClosePolicy {
-    /// It is terminated.
+    /// Terminate the child.
     #[default]
     Terminate,
-    /// It is asked to stop.
+    /// Request cancellation of the child.
     Cancel,
-    /// It goes on.
+    /// Let the child keep running.
     Abandon,
 }
 
-/// A child workflow that is started. Dropping it before it is finished asks the child to stop; if the parent
-/// closes at once, only [`Child::on_close`] is sure to count.
+/// A child workflow. Dropping it unfinished requests its cancellation; if the parent closes in the same workflow task,
+/// only [`Child::on_close`] is guaranteed to apply.
 ///
-/// If the workflow is cancelled, so is the child, and its parent waits until it has stopped.
+/// Cancelling the parent cancels the child, and the parent waits until the child has closed.
 ///
 /// ```
 /// # use everlog_client::prelude::*;
@@ -54,8 +54,8 @@ pub enum ParentClosePolicy {
 /// ```
 ///
 /// # Errors
-/// [`CallError::Other`] of the kind `AlreadyStarted` if a workflow with its id is running, and `Terminated` if
-/// somebody has terminated it.
+/// [`CallError::Other`] with the kind `AlreadyStarted` if a workflow with this id is running, or `Terminated` if the
+/// child was terminated.
 #[must_use = "a child that is dropped is cancelled; `.await` it, or `.detach()` it"]
 pub struct Child<Out, E = Error>(Awaited<Out, E>);
 
@@ -79,19 +79,19 @@ impl<Out, E> Child<Out, E> {
         Self(Awaited::new(cx, input.map(start)))
     }
 
-    /// The workflow id; random if none is given, and the same one in every replay.
+    /// Sets the workflow id. Defaults to a deterministic random UUID.
     #[doc = example!(r#"cx.child(order, 500).id("order-7").await?;"#)]
     pub fn id(self, id: impl Into<String>) -> Self {
         self.with(|child| child.workflow_id = id.into())
     }
 
-    /// The task queue, if it is not the parent's.
+    /// Sets the task queue. Defaults to the parent's.
     #[doc = example!(r#"cx.child(order, 500).queue("orders").await?;"#)]
     pub fn queue(self, queue: impl Into<String>) -> Self {
         self.with(|child| child.task_queue = Some(to_queue(queue.into())))
     }
 
-    /// What happens to it when this workflow closes.
+    /// Sets the parent close policy. Defaults to [`ParentClosePolicy::Terminate`].
     #[doc = example!("cx.child(order, 500).on_close(ParentClosePolicy::Cancel).await?;")]
     pub fn on_close(self, policy: ParentClosePolicy) -> Self {
         let policy = match policy {
@@ -102,69 +102,69 @@ impl<Out, E> Child<Out, E> {
         self.with(|child| child.parent_close_policy = policy as i32)
     }
 
-    /// How long it may take, over all its runs.
+    /// Sets the execution timeout, which spans all runs, including retries and continue-as-new.
     #[doc = example!("cx.child(order, 500).execution_timeout(60 * MINUTE).await?;")]
     pub fn execution_timeout(self, timeout: Duration) -> Self {
         self.with(|child| child.workflow_execution_timeout = Some(to_wire(timeout)))
     }
 
-    /// How long one run may take.
+    /// Sets the timeout of a single run.
     #[doc = example!("cx.child(order, 500).run_timeout(10 * MINUTE).await?;")]
     pub fn run_timeout(self, timeout: Duration) -> Self {
         self.with(|child| child.workflow_run_timeout = Some(to_wire(timeout)))
     }
 
-    /// How long a worker may take for one workflow task.
+    /// Sets the workflow task timeout.
     #[doc = example!("cx.child(order, 500).task_timeout(MINUTE).await?;")]
     pub fn task_timeout(self, timeout: Duration) -> Self {
         self.with(|child| child.workflow_task_timeout = Some(to_wire(timeout)))
     }
 
-    /// When it is repeated after it failed.
+    /// Sets the retry policy. By default, a failed child is not retried.
     #[doc = example!("cx.child(order, 500).retry(&Retry::new().max(3)).await?;")]
     pub fn retry(self, retry: &Retry) -> Self {
         self.with(|child| child.retry_policy = Some(retry.to_wire()))
     }
 
-    /// What happens if a run with its id has closed.
+    /// Sets the id reuse policy, which applies if a closed run has this id.
     #[doc = example!(r#"cx.child(order, 500).reuse(ReusePolicy::AllowAfterFailure).id("order-7").await?;"#)]
     pub fn reuse(self, policy: ReusePolicy) -> Self {
         self.with(|child| child.workflow_id_reuse_policy = policy.to_wire() as i32)
     }
 
-    /// Repeats it at these times, such as `"0 9 * * MON-FRI"`. It never returns then.
+    /// Sets a cron schedule, such as `"0 9 * * MON-FRI"`. A cron child never returns a result.
     #[doc = example!(r#"cx.child(order, 500).cron("@hourly").detach();"#)]
     pub fn cron(self, times: impl Into<String>) -> Self {
         self.with(|child| child.cron_schedule = times.into())
     }
 
-    /// How soon its tasks, and those of its activities, are handed out: 1 before 2. Without it, the parent's priority
-    /// counts.
+    /// Sets the priority of the child's tasks and activities. Lower numbers are dispatched first. Defaults to the
+    /// parent's priority.
     #[doc = example!("cx.child(order, 500).priority(1).await?;")]
     pub fn priority(self, priority: u32) -> Self {
         self.with(|child| set_priority(&mut child.priority, priority))
     }
 
-    /// Shares workers fairly with the tasks of other keys; see [`Start::fairness`](crate::client::Start::fairness).
+    /// Sets the fairness key and weight; see [`Start::fairness`](crate::client::Start::fairness).
     #[doc = example!(r#"cx.child(order, 500).fairness("tenant-3", 2.0).await?;"#)]
     pub fn fairness(self, key: impl Into<String>, weight: f32) -> Self {
         self.with(|child| set_fairness(&mut child.priority, key.into(), weight))
     }
 
-    /// A note that lists show.
+    /// Sets a memo field: metadata that lists return but cannot filter by.
     ///
     /// # Panics
-    /// If the value cannot be written as JSON, which fails the task until the code is mended.
+    /// If the value cannot be serialized as JSON. The workflow task then fails until the code is fixed.
     #[doc = example!(r#"cx.child(order, 500).memo("note", "a gift").await?;"#)]
     pub fn memo(self, key: impl Into<String>, value: impl Serialize) -> Self {
         let (key, value) = (key.into(), written(codec::encode(&value)));
         self.with(|child| drop(child.memo.get_or_insert_with(Memo::default).fields.insert(key, value)))
     }
 
-    /// A search attribute, by which workflows are listed.
+    /// Sets a search attribute, which list filters can match.
     ///
     /// # Panics
-    /// If the value cannot be written as JSON, which fails the task until the code is mended.
+    /// If the value cannot be serialized as JSON. The workflow task then fails until the code is fixed.
     #[doc = example!(r#"cx.child(order, 500).search_attribute("Region", "eu").await?;"#)]
     pub fn search_attribute(self, name: impl Into<String>, value: impl Serialize) -> Self {
         let (name, value) = (name.into(), written(codec::encode_attribute(&value)));
@@ -174,7 +174,7 @@ impl<Out, E> Child<Out, E> {
         })
     }
 
-    /// What it is for, to be shown by the web interface.
+    /// Sets a one-line summary, shown in the Web UI.
     #[doc = example!(r#"cx.child(order, 500).summary("Tea for Ada").await?;"#)]
     pub fn summary(self, text: impl Into<String>) -> Self {
         self.0.configure(|command| {
@@ -185,10 +185,10 @@ impl<Out, E> Child<Out, E> {
         self
     }
 
-    /// Returns when the child runs. From then on it can be sent messages with [`Cx::workflow`].
+    /// Waits until the child has started. It can then be signalled through [`Cx::workflow`].
     ///
     /// # Errors
-    /// If it could not be started, or this workflow was cancelled before.
+    /// If the child could not be started, or this workflow was cancelled first.
     #[doc = example!(
         r#"let mut child = cx.child(order, 500).id("order-7");"#,
         "child.started().await?;",
@@ -200,8 +200,7 @@ impl<Out, E> Child<Out, E> {
         poll_fn(|context| self.0.state.poll_started(ticket, context.waker())).await
     }
 
-    /// Lets the child go on although nobody waits for its result. When this workflow closes, the child does what
-    /// [`Child::on_close`] says.
+    /// Keeps the child running without awaiting its result. [`Child::on_close`] applies when this workflow closes.
     #[doc = example!(
         "let mut child = cx.child(order, 500).on_close(ParentClosePolicy::Abandon);",
         "child.started().await?;",

@@ -1,4 +1,4 @@
-//! The context of a workflow: all that its code may do to the world.
+//! The workflow context: the only interface between workflow code and the outside.
 
 use std::future::{Future, IntoFuture};
 use std::panic::Location;
@@ -17,24 +17,23 @@ use crate::activity::{Activity, ActivityOptions};
 use crate::codec::{self, Argument};
 use crate::replay::state::{QueryHandler, Recorded, RunState};
 
-/// A history longer than this is continued as a new run by [`Cx::continue_as_new_if_long`], even if the
-/// server does not suggest it yet.
+/// History length at which [`Cx::continue_as_new_if_long`] continues as new even without the server's suggestion.
 const HISTORY_EVENTS_LONG: i64 = 4_096;
 
-/// What a workflow may do. It cannot leave its thread.
+/// The workflow context: activities, child workflows, timers, signals, updates and queries. It is not `Send`.
 #[derive(Clone)]
 pub struct Cx {
     pub(crate) state: Rc<RunState>,
 }
 
-/// The value of something that never returns; `match` it with no arms.
+/// The output of a future that never returns; `match` it with no arms.
 pub type Never = std::convert::Infallible;
 
-/// A value that [`Cx::run`] can keep in the history.
+/// A value that [`Cx::run`] can record in the history.
 #[diagnostic::on_unimplemented(
-    message = "`cx.run` cannot keep `{Self}` in the history",
+    message = "`cx.run` cannot record `{Self}` in the history",
     note = "its value needs `Serialize` and `Deserialize`",
-    note = "it awaits nothing: make async work an activity, and call that with `cx.local` or `cx.call`"
+    note = "its closure cannot await: make async work an activity, and call that with `cx.local` or `cx.call`"
 )]
 pub trait Recordable: Serialize + DeserializeOwned {}
 
@@ -46,8 +45,8 @@ impl Cx {
         Self { state }
     }
 
-    /// Calls an activity. It is scheduled at once, with the options of its `#[activity]`, which the
-    /// methods of [`Call`] change.
+    /// Schedules an activity immediately, with the options of its `#[activity]` attribute. The methods of [`Call`]
+    /// override them.
     ///
     /// ```
     /// # use everlog_client::prelude::*;
@@ -65,8 +64,8 @@ impl Cx {
         Call::schedule(self, A::NAME, input.with(A::encode), activity().options(), Location::caller())
     }
 
-    /// Calls an activity by name, for example one that a worker in another language has. It takes one
-    /// argument. Set at least one of the timeouts.
+    /// Schedules an activity by type name, with one argument; for example one implemented in another language. Set a
+    /// start-to-close or schedule-to-close timeout.
     #[doc = example!(
         r#"let text: String = cx.call_named("translate", "tea").start_to_close(MINUTE).await?;"#
     )]
@@ -75,8 +74,8 @@ impl Cx {
         Call::schedule(self, name, codec::encode_one(&input), ActivityOptions::default(), Location::caller())
     }
 
-    /// Runs an activity in this very worker, as part of the current workflow task: no queue, and one
-    /// write instead of three. For what is short; it is repeated if the worker dies.
+    /// Runs a local activity: on this worker, within the current workflow task. It bypasses the task queue and records
+    /// one event instead of three. Use it for short operations; it is repeated if the worker crashes.
     #[doc = example!("let paid = cx.local(charge, 500).await?;")]
     #[track_caller]
     pub fn local<A: Activity>(
@@ -87,7 +86,7 @@ impl Cx {
         Local::start(self, A::NAME, input.with(A::encode), activity().options(), Location::caller())
     }
 
-    /// Starts a child workflow, with the options of [`Child`]; `.await` waits for its result.
+    /// Starts a child workflow. See [`Child`] for the options; `.await` waits for its result.
     #[doc = example!("let paid = cx.child(order, 500).await?;")]
     #[track_caller]
     pub fn child<W: Workflow>(
@@ -98,14 +97,14 @@ impl Cx {
         Child::start(self, W::NAME, input.with(W::encode), Location::caller())
     }
 
-    /// Starts a child workflow by name, for example one that a worker in another language has. It takes one argument.
+    /// Starts a child workflow by type name, with one argument; for example one implemented in another language.
     #[doc = example!(r#"let text: String = cx.child_named("Greeting", "Ada").queue("python").await?;"#)]
     #[track_caller]
     pub fn child_named<Out: DeserializeOwned>(&self, name: &str, input: impl Serialize) -> Child<Out> {
         Child::start(self, name, codec::encode_one(&input), Location::caller())
     }
 
-    /// Another workflow, to be sent messages or cancelled.
+    /// A handle for signalling or cancelling an external workflow.
     ///
     /// ```
     /// # use everlog_client::prelude::*;
@@ -117,7 +116,7 @@ impl Cx {
         External::new(self, id.into())
     }
 
-    /// Starts a Nexus operation, a service of another team behind an endpoint.
+    /// Starts a Nexus operation of a service at an endpoint.
     #[doc = example!(r#"let price: u64 = cx.nexus("store", "shop", "price", "tea").await?;"#)]
     #[track_caller]
     pub fn nexus<Out: DeserializeOwned>(
@@ -130,7 +129,7 @@ impl Cx {
         Operation::schedule(self, [endpoint, service, operation], codec::encode(&input), Location::caller())
     }
 
-    /// Does the same for each of many items, at most `window` at a time; the results are in the order of the items.
+    /// Maps items to futures and runs at most `window` of them concurrently. Results are in the order of the items.
     ///
     /// ```
     /// # use everlog_client::prelude::*;
@@ -148,7 +147,7 @@ impl Cx {
         Each::new(items.into_iter(), window, begin)
     }
 
-    /// Gives a future up after some time, which cancels it.
+    /// Limits the time spent waiting for a future. On expiry, returns `Err(Elapsed)` and cancels the future.
     ///
     /// ```
     /// # use everlog_client::prelude::*;
@@ -162,33 +161,33 @@ impl Cx {
         Timeout::new(future.into_future(), self.sleep(after))
     }
 
-    /// Waits. The timer is kept by the server: a year is as good as a second.
+    /// Starts a durable timer. The server tracks it, so it survives worker restarts and may last for years.
     #[doc = example!("cx.sleep(30 * MINUTE).await?;")]
     #[track_caller]
     pub fn sleep(&self, duration: Duration) -> Sleep {
         Sleep::start(self, duration, Location::caller())
     }
 
-    /// Waits until a point in time, by the workflow's clock.
+    /// Starts a durable timer that fires at `until`, measured against [`Cx::now`].
     #[doc = example!("cx.sleep_until(cx.info().start_time + 30 * MINUTE).await?;")]
     #[track_caller]
     pub fn sleep_until(&self, until: SystemTime) -> Sleep {
         self.sleep(until.duration_since(self.now()).unwrap_or_default())
     }
 
-    /// The typed messages that clients send with `handle.send(..)`.
+    /// The default signal channel, which receives what clients send with `handle.send(..)`.
     #[doc = example!("let message: String = cx.inbox().recv().await?;")]
     pub fn inbox<M: DeserializeOwned>(&self) -> Inbox<M> {
         self.signal(INBOX_SIGNAL)
     }
 
-    /// The signals of one name. Those that came before this call are not lost.
+    /// The channel of the signals named `name`, including those that arrived before this call.
     #[doc = example!(r#"let percent: u32 = cx.signal("discount").recv().await?;"#)]
     pub fn signal<M: DeserializeOwned>(&self, name: &str) -> Inbox<M> {
         Inbox::new(self, name)
     }
 
-    /// The messages of one name that are answered; clients send them with `handle.update(..)`.
+    /// The channel of the updates named `name`, which clients send with `handle.update(..)`.
     #[doc = example!(
         r#"let (cents, reply) = cx.updates::<u64>("add").recv().await?;"#,
         "reply.send(cents + 500);"
@@ -197,11 +196,11 @@ impl Cx {
         Updates::new(self, name)
     }
 
-    /// Shows the state of the workflow to queries. What is published is the answer to the query `state`,
-    /// and the first argument of every handler given to [`Cx::on_query`].
+    /// Publishes the workflow's state for queries. It is the result of the built-in query `state`, and the first
+    /// argument of every [`Cx::on_query`] handler.
     ///
     /// # Panics
-    /// If the value cannot be written as JSON, which fails the task until the code is mended.
+    /// If the value cannot be serialized as JSON. The workflow task then fails until the code is fixed.
     #[doc = example!(r#"cx.publish(&["ordered", "paid"]);"#)]
     pub fn publish<S: Serialize + ?Sized>(&self, state: &S) {
         match codec::encode(state) {
@@ -210,7 +209,7 @@ impl Cx {
         }
     }
 
-    /// Answers the query `name` from the state that was last published.
+    /// Registers a handler for the query `name`. It receives the last published state.
     #[doc = example!(r#"cx.on_query("total", |prices: &Vec<u64>| prices.iter().sum::<u64>());"#)]
     pub fn on_query<S, Out>(&self, name: &str, answer: impl Fn(&S) -> Out + 'static)
     where
@@ -220,7 +219,7 @@ impl Cx {
         self.on_query_with(name, move |state: &S, (): ()| answer(state));
     }
 
-    /// Answers the query `name`, which has an argument, from the state that was last published.
+    /// Registers a handler for the query `name`. It receives the last published state and the query's argument.
     #[doc = example!(r#"cx.on_query_with("price", |prices: &Vec<u64>, at: usize| prices.get(at).copied());"#)]
     pub fn on_query_with<S, In, Out>(&self, name: &str, answer: impl Fn(&S, In) -> Out + 'static)
     where
@@ -237,11 +236,11 @@ impl Cx {
         self.state.add_query(name.to_owned(), handler);
     }
 
-    /// Computes a small value once and keeps it in the history: a later replay gets the same value
-    /// without calling `compute`. For what is quick and cannot fail; everything else is an activity.
+    /// Runs a side effect: computes a small value once and records it in the history. A replay returns the recorded
+    /// value without calling `compute`. Use it for quick, infallible code, and an activity for anything else.
     ///
     /// # Panics
-    /// If the value cannot be written as, or read from, JSON, which fails the task until the code is mended.
+    /// If the value cannot be converted to and from JSON. The workflow task then fails until the code is fixed.
     #[doc = example!(r#"let first_process = cx.run("process", std::process::id).await;"#)]
     pub async fn run<T: Recordable>(&self, name: &str, compute: impl FnOnce() -> T) -> T {
         let data = match self.state.value(name) {
@@ -249,19 +248,19 @@ impl Cx {
             (seq, Some(Recorded::Compute)) => {
                 codec::encode(&compute()).inspect(|data| self.state.record_value(seq, name, data.clone()))
             }
-            // The engine reports the divergence; this code does not run on.
+            // The engine reports the non-determinism; the workflow must not proceed.
             (_, None) => std::future::pending().await,
         };
-        // Also the first time: what JSON loses of a value, every replay lacks.
+        // Decode on the first execution too, so that a lossy encoding gives the same value as in a replay.
         data.and_then(|data| codec::decode(&data)).unwrap_or_else(|error| panic!("cx.run({name:?}): {error}"))
     }
 
-    /// Closes this run and begins the next one of the same workflow id with an empty history. Messages
-    /// that nobody has received yet go along, and so do memo, search attributes and retry policy, which [`NextRun`]
-    /// can replace. If this run was asked to stop, so is the next. It never returns.
+    /// Closes this run and starts a new one with the same workflow id and an empty history. Never returns.
     ///
-    /// If more messages are unread than one call to the server carries (about 2 MiB), the workflow begins again in the
-    /// current run, where they are.
+    /// Unread signals and a cancellation request carry over. So do the memo, search attributes and retry policy, which
+    /// [`NextRun`] can override.
+    ///
+    /// If more than 2 MiB of signals are unread, the workflow function restarts within the current run instead.
     ///
     /// ```
     /// # use everlog_client::prelude::*;
@@ -275,7 +274,7 @@ impl Cx {
     /// ```
     ///
     /// # Panics
-    /// If the input cannot be written as JSON, which fails the task until the code is mended.
+    /// If the input cannot be serialized as JSON. The workflow task then fails until the code is fixed.
     pub fn continue_as_new<W: Workflow>(
         &self,
         _: impl FnOnce() -> W,
@@ -287,8 +286,7 @@ impl Cx {
         }
     }
 
-    /// [`Cx::continue_as_new`], if the history has become long; otherwise nothing. Call it at the top of
-    /// a loop that may turn for years.
+    /// Calls [`Cx::continue_as_new`] if [`Cx::is_history_long`]. Call it in every iteration of a long-running loop.
     #[doc = example!(
         "loop {",
         "    cx.continue_as_new_if_long(order, 500).await;",
@@ -305,8 +303,8 @@ impl Cx {
         }
     }
 
-    /// Whether the server suggests, or prudence demands, to continue as a new run. Not while more messages are unread
-    /// than a next run can be given, which are about 2 MiB.
+    /// Whether the workflow should continue as new: the server suggests it, or the history has 4,096 events or more.
+    /// False while more than 2 MiB of signals are unread, because they could not carry over.
     #[doc = example!(
         "while !cx.is_history_long() {",
         "    cx.call(charge, 500).await?;",
@@ -323,7 +321,7 @@ impl Cx {
         self.state.history().0.unsigned_abs()
     }
 
-    /// Runs `work` to its end even if the workflow is cancelled: for cleaning up.
+    /// Runs `work` in a scope that workflow cancellation does not affect, for cleanup.
     #[doc = example!(
         "if cx.sleep(MINUTE).await.is_err() {",
         "    cx.shielded(async { cx.call(charge, 50).await }).await?;",
@@ -333,19 +331,19 @@ impl Cx {
         Shielded::new(self, work)
     }
 
-    /// Returns when the cancellation of the workflow is requested.
+    /// Waits until cancellation of the workflow is requested.
     #[doc = example!("cx.cancelled().await;")]
     pub fn cancelled(&self) -> WaitCancelled {
         WaitCancelled::new(self)
     }
 
-    /// Whether the cancellation of the workflow has been requested.
+    /// Whether cancellation of the workflow has been requested.
     #[doc = example!("let fee = if cx.is_cancelled() { 50 } else { 0 };")]
     pub fn is_cancelled(&self) -> bool {
         self.state.is_cancelled()
     }
 
-    /// All of the futures, run at the same time; their results in the order of the futures.
+    /// Runs futures concurrently and returns all their results, in input order.
     #[doc = example!("let outcomes = cx.join_all([100, 200].map(|cents| cx.call(charge, cents))).await;")]
     pub fn join_all<I>(&self, futures: I) -> JoinAll<<I::Item as IntoFuture>::IntoFuture>
     where
@@ -355,7 +353,7 @@ impl Cx {
         JoinAll::new(futures)
     }
 
-    /// The first of the futures that is ready, by its position; the others are cancelled.
+    /// Returns the index and result of the first future to finish, and cancels the others.
     #[doc = example!(
         r#"let (first, paid) = cx.select_all(["eu", "us"].map(|at| cx.call(charge, 1).queue(at))).await;"#
     )]
@@ -367,32 +365,32 @@ impl Cx {
         SelectAll::new(futures)
     }
 
-    /// The time at which the current workflow task was started. It stands still between two awaits.
+    /// The workflow's deterministic time: the start of the current workflow task. It does not advance between awaits.
     #[doc = example!("let due = cx.now() + 30 * MINUTE;")]
     pub fn now(&self) -> SystemTime {
         self.state.now()
     }
 
-    /// A random number, the same one in every replay.
+    /// A deterministic random number, the same in every replay.
     #[doc = example!("let ticket = cx.random();")]
     pub fn random(&self) -> u64 {
         self.state.with_random(|random| random.next_u64())
     }
 
-    /// A random number below `bound`, the same one in every replay.
+    /// A deterministic random number in `[0, bound)`, the same in every replay.
     #[doc = example!("cx.sleep(Duration::from_secs(cx.random_below(60))).await?;")]
     pub fn random_below(&self, bound: u64) -> u64 {
         self.state.with_random(|random| random.below(bound))
     }
 
-    /// A random identifier, the same one in every replay.
+    /// A deterministic random UUID, the same in every replay.
     #[doc = example!(r#"let invoice = format!("invoice-{}", cx.uuid());"#)]
     pub fn uuid(&self) -> uuid::Uuid {
         self.state.with_random(|random| random.uuid())
     }
 
-    /// Whether this run takes the new path of a change to the workflow's code. True for runs that reach
-    /// this line for the first time now, false for those that passed it before the change.
+    /// Whether this run takes the new branch of the code change `id` (patching). False only when replaying a run that
+    /// passed this point before the change was deployed.
     #[doc = example!(
         r#"if cx.patched("fee") {"#,
         "    cx.call(charge, 50).await?;",
@@ -402,8 +400,8 @@ impl Cx {
         self.state.patched(id, false)
     }
 
-    /// Says that no run on the old path of a change is left. The old path may be removed, and once no
-    /// run remembers the patch at all, this line too.
+    /// Deprecates a patch, once no run on the old branch remains. Remove the old branch with it; remove this call too
+    /// once no run has the original patch marker.
     #[doc = example!(
         r#"cx.deprecate_patch("fee");"#,
         "cx.call(charge, 50).await?;"
@@ -412,10 +410,10 @@ impl Cx {
         self.state.patched(id, true);
     }
 
-    /// Sets a search attribute of the workflow, by which it can be listed.
+    /// Upserts a search attribute, which list filters can match.
     ///
     /// # Panics
-    /// If the value cannot be written as JSON, which fails the task until the code is mended.
+    /// If the value cannot be serialized as JSON. The workflow task then fails until the code is fixed.
     #[doc = example!(r#"cx.set_search_attribute("Region", "eu");"#)]
     pub fn set_search_attribute(&self, name: &str, value: impl Serialize) {
         match codec::encode_attribute(&value) {
@@ -424,22 +422,22 @@ impl Cx {
         }
     }
 
-    /// A search attribute of the workflow.
+    /// A search attribute of the workflow. `None` if it is absent or not a `T`.
     #[doc = example!(r#"let region: Option<String> = cx.search_attribute("Region");"#)]
     pub fn search_attribute<T: DeserializeOwned>(&self, name: &str) -> Option<T> {
         codec::decode(&self.state.search_attribute(name)?).ok()
     }
 
-    /// A header field that the workflow was started with.
+    /// A header field that the workflow was started with. `None` if it is absent or not a `T`.
     #[doc = example!(r#"let tenant: Option<String> = cx.header("tenant");"#)]
     pub fn header<T: DeserializeOwned>(&self, name: &str) -> Option<T> {
         codec::decode(&self.state.header(name)?).ok()
     }
 
-    /// Sets a note that lists show. `()` takes it away.
+    /// Upserts a memo field: metadata that lists return but cannot filter by. `()` removes the field.
     ///
     /// # Panics
-    /// If the value cannot be written as JSON, which fails the task until the code is mended.
+    /// If the value cannot be serialized as JSON. The workflow task then fails until the code is fixed.
     #[doc = example!(r#"cx.set_memo("note", "paid twice");"#)]
     pub fn set_memo(&self, key: &str, value: impl Serialize) {
         match codec::encode(&value) {
@@ -448,19 +446,19 @@ impl Cx {
         }
     }
 
-    /// A note that the workflow was started with, or has set.
+    /// A memo field of the workflow. `None` if it is absent or not a `T`.
     #[doc = example!(r#"let note: Option<String> = cx.memo("note");"#)]
     pub fn memo<T: DeserializeOwned>(&self, key: &str) -> Option<T> {
         codec::decode(&self.state.memo(key)?).ok()
     }
 
-    /// Facts about this run.
+    /// Information about this run.
     #[doc = example!("let is_retry = cx.info().attempt > 1;")]
     pub fn info(&self) -> &Info {
         &self.state.info
     }
 
-    /// Whether the code is being replayed. For silencing logs, never for deciding.
+    /// Whether the code is being replayed. Use it only to suppress logs; branching on it breaks determinism.
     #[doc = example!(
         "if !cx.is_replaying() {",
         r#"    println!("paid");"#,

@@ -1,4 +1,4 @@
-//! The same for each of many items, some at a time.
+//! Bounded concurrency over many items (a sliding window).
 
 use std::future::{Future, IntoFuture, poll_fn};
 use std::ops::ControlFlow;
@@ -7,7 +7,7 @@ use std::task::{Context, Poll};
 
 use super::join::Group;
 
-/// The same for each of many items; see [`Cx::each`](super::Cx::each).
+/// The future of [`Cx::each`](super::Cx::each).
 #[must_use = "futures do nothing unless awaited"]
 pub struct Each<I, F, T: IntoFuture> {
     items: I,
@@ -31,8 +31,8 @@ where
         each
     }
 
-    /// Adds up the values, in the order of the items, and keeps none of them. The first error ends it, and cancels
-    /// what runs.
+    /// Folds the values in item order, without collecting them. The first error stops the fold and cancels the futures
+    /// in flight.
     ///
     /// # Errors
     /// The first error in the order of the items.
@@ -61,7 +61,7 @@ where
         }
     }
 
-    /// Begins as many as may run.
+    /// Starts futures until the window is full. Returns whether it started any.
     fn fill(&mut self) -> bool {
         let before = self.running;
         while self.running < self.window
@@ -73,7 +73,7 @@ where
         self.running > before
     }
 
-    /// Hands on each output in the order of the items, until all are there.
+    /// Passes each output to `take` in item order, until all are done.
     fn poll_all<B>(
         &mut self,
         context: &mut Context<'_>,

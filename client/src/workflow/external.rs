@@ -1,4 +1,4 @@
-//! Other workflows, from within one.
+//! Signalling and cancelling external workflows.
 
 use std::future::Future;
 use std::panic::Location;
@@ -14,7 +14,7 @@ use crate::error::{CallError, Error};
 use crate::replay::command::{Command, SignalExternal, Target};
 use crate::replay::seq::Series;
 
-/// Another workflow of the namespace, by its id.
+/// A handle to another workflow in the same namespace.
 pub struct External<'a> {
     cx: &'a Cx,
     target: Target,
@@ -25,7 +25,7 @@ impl<'a> External<'a> {
         Self { cx, target: Target { workflow_id, run_id: String::new() } }
     }
 
-    /// Means this run, and not the current one.
+    /// Targets this run instead of the current one.
     #[doc = example!(
         r#"# let run_id = "";"#,
         r#"cx.workflow("order-7").run(run_id).cancel().await?;"#
@@ -35,7 +35,7 @@ impl<'a> External<'a> {
         self
     }
 
-    /// Sends a message to its inbox.
+    /// Signals the workflow's default inbox.
     #[doc = example!(r#"cx.workflow("order-7").send("stop").await?;"#)]
     #[track_caller]
     pub fn send(&self, message: impl Serialize) -> Sent {
@@ -61,7 +61,7 @@ impl<'a> External<'a> {
         Sent(Awaited::new(self.cx, codec::encode_one(&message).map(signal)))
     }
 
-    /// Requests that it stops, in its own way.
+    /// Requests cancellation of the workflow.
     #[doc = example!(r#"cx.workflow("order-7").cancel().await?;"#)]
     #[track_caller]
     pub fn cancel(&self) -> Sent {
@@ -73,16 +73,16 @@ impl<'a> External<'a> {
     }
 }
 
-/// A signal or a request that is on its way; ready when the other workflow has it.
+/// A signal or cancel request in flight; resolves when the target workflow has recorded it.
 ///
 /// # Errors
-/// [`CallError::Other`] of the kind `NotFound` if the other workflow is not running.
-#[must_use = "what is dropped at once is not sent; `.await` it, or `.detach()` it"]
+/// [`CallError::Other`] with the kind `NotFound` if the target workflow is not running.
+#[must_use = "a request that is dropped immediately is not sent; `.await` it, or `.detach()` it"]
 pub struct Sent(Awaited<(), Error>);
 
 impl Sent {
-    /// Sends it although nobody waits for its arrival. The server may drop it if this workflow closes before that:
-    /// await what must arrive.
+    /// Sends it without awaiting delivery. The server may drop it if this workflow closes first, so await anything that
+    /// must arrive.
     #[doc = example!(r#"cx.workflow("order-7").send("hurry").detach();"#)]
     pub fn detach(self) {
         self.0.detach();

@@ -1,9 +1,7 @@
-//! Messages to a workflow.
+//! Signal channels.
 //!
-//! A signal is never lost: one that comes before anybody receives it waits, and one that is still
-//! unread when the workflow continues as a new run goes along. The state that a message changes belongs
-//! to the workflow's own code, which decides at which `await` it looks at messages at all; so there are
-//! no handlers that run in between, and nothing to lock.
+//! Signals are buffered until they are received, and unread signals carry over continue-as-new. There are no signal
+//! handlers: workflow code receives signals at awaits of its own choosing, so its state needs no locks.
 
 use std::future::Future;
 use std::marker::PhantomData;
@@ -19,10 +17,10 @@ use crate::codec;
 use crate::error::Cancelled;
 use crate::replay::state::RunState;
 
-/// The signal name of the messages that `handle.send(..)` sends.
+/// The signal name that `handle.send(..)` uses.
 pub const INBOX_SIGNAL: &str = "inbox";
 
-/// The messages of one name.
+/// A channel that receives the signals of one name.
 pub struct Inbox<M> {
     state: Rc<RunState>,
     name: Rc<str>,
@@ -34,8 +32,8 @@ impl<M: DeserializeOwned> Inbox<M> {
         Self { state: Rc::clone(&cx.state), name: name.into(), types: PhantomData }
     }
 
-    /// The next message, in the order in which the server accepted them. A message that is not an `M`
-    /// is passed over, and logged.
+    /// Receives the next signal, in the order in which the server accepted them. A signal that does not decode as `M`
+    /// is logged and skipped.
     #[doc = example!("let answer = cx.timeout(MINUTE, cx.inbox::<bool>().recv()).await;")]
     pub fn recv(&self) -> Receive<M> {
         Receive {
@@ -47,7 +45,7 @@ impl<M: DeserializeOwned> Inbox<M> {
         }
     }
 
-    /// The next message, if one is there already. A workflow that returns right after a `None` has missed none.
+    /// Receives the next signal if one is buffered. A workflow that returns right after a `None` has missed no signal.
     #[doc = example!(
         "while let Some(cents) = cx.inbox::<u64>().try_recv() {",
         "    cx.call(charge, cents).await?;",
@@ -63,7 +61,7 @@ impl<M: DeserializeOwned> Inbox<M> {
     }
 }
 
-/// The next message.
+/// The future of [`Inbox::recv`].
 #[must_use = "futures do nothing unless awaited"]
 pub struct Receive<M> {
     state: Rc<RunState>,
@@ -103,9 +101,9 @@ fn read<M: DeserializeOwned>(state: &RunState, name: &str, input: &Payloads) -> 
         Err(error) => {
             if !state.is_replaying() {
                 let workflow = &state.info.workflow_id;
-                tracing::error!(workflow, signal = name, %error, "a signal that does not fit was passed over");
-                crate::print_if_unheard(&format!(
-                    "workflow {workflow:?} passed over a signal {name:?}: {error}"
+                tracing::error!(workflow, signal = name, %error, "skipped a signal that cannot be decoded");
+                crate::print_if_no_subscriber(&format!(
+                    "workflow {workflow:?} skipped a signal {name:?}: {error}"
                 ));
             }
             None

@@ -1,4 +1,4 @@
-//! What a workflow may know about itself.
+//! Information about the current run.
 
 use std::time::SystemTime;
 
@@ -7,29 +7,29 @@ use everlog_proto::api::history::v1::{HistoryEvent, WorkflowExecutionStartedEven
 use crate::replay::run::Identity;
 use crate::time::timestamp_to_system;
 
-/// The facts about a run that never change.
+/// The immutable attributes of a run.
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct Info {
     /// The namespace.
     pub namespace: String,
-    /// The workflow id, which the next runs keep.
+    /// The workflow id, shared by all runs of the chain.
     pub workflow_id: String,
-    /// The id with which this run began. A run that a reset has made keeps it, since its history may depend on it.
+    /// The original run id. It stays the same after a reset, because the history may depend on it.
     pub run_id: String,
     /// The id of the first run of the chain.
     pub first_run_id: String,
-    /// The run that continued as this one; empty for a first run.
+    /// The id of the previous run of the chain; empty for the first run.
     pub continued_run_id: String,
-    /// The name of the workflow.
+    /// The workflow type name.
     pub workflow_type: String,
     /// The task queue.
     pub task_queue: String,
-    /// The attempt, from 1, if the workflow itself has a retry policy.
+    /// The attempt number, starting at 1. It increases only if the workflow has a retry policy.
     pub attempt: u32,
-    /// When this run was started.
+    /// The start time of this run.
     pub start_time: SystemTime,
-    /// The id of the workflow that started this one as its child.
+    /// The id of the parent workflow, if this is a child.
     pub parent_workflow_id: Option<String>,
 }
 

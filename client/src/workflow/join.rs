@@ -1,8 +1,8 @@
-//! Waiting for several futures, in an order that is written down.
+//! Deterministic future combinators.
 //!
-//! The combinators of other crates choose at random, or ask the futures in the order in which they were woken. Here
-//! they are polled in the order of the source. `select!`, `join!` and [`SelectAll`] poll all of them each time,
-//! [`JoinAll`] those that were woken: it may have thousands.
+//! The combinators of other crates poll in random order or in wake order. These poll in source order. `select!`,
+//! `join!` and [`SelectAll`] poll every future each time; [`JoinAll`] may hold thousands, so it polls only the woken
+//! ones.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::future::Future;
@@ -10,7 +10,7 @@ use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Wake, Waker};
 
-/// A future, or the result it left until it is asked for.
+/// A future, or its output until that is taken.
 #[doc(hidden)]
 pub enum MaybeDone<F: Future> {
     /// Still running.
@@ -26,7 +26,7 @@ impl<F: Future> MaybeDone<F> {
         MaybeDone::Running(Box::pin(future.into_future()))
     }
 
-    /// Polls it unless it is finished. True if it is.
+    /// Polls the future unless it is finished. Returns whether it is finished.
     #[doc(hidden)]
     pub fn poll_done(&mut self, context: &mut Context<'_>) -> bool {
         if let MaybeDone::Running(future) = self {
@@ -36,7 +36,7 @@ impl<F: Future> MaybeDone<F> {
         true
     }
 
-    /// The result, once.
+    /// Takes the output, if there is one.
     #[doc(hidden)]
     pub fn take(&mut self) -> Option<F::Output> {
         match self {
@@ -58,11 +58,11 @@ impl<F: Future> MaybeDone<F> {
     }
 }
 
-/// Futures that run at the same time. Only those that were woken are polled.
+/// An ordered set of concurrent futures. Only woken futures are polled.
 pub(super) struct Group<F: Future> {
-    /// Without those at the beginning whose results were taken.
+    /// Excludes the prefix whose outputs were taken.
     futures: VecDeque<MaybeDone<F>>,
-    /// The number of these.
+    /// The length of that prefix.
     taken: usize,
     woken: Arc<Woken>,
 }
@@ -77,7 +77,7 @@ impl Woken {
     }
 }
 
-/// Wakes whoever waits for the group, for one of its futures.
+/// The waker of one future in a group: records its position and wakes the group's task.
 struct Part {
     position: usize,
     woken: Arc<Woken>,
@@ -101,7 +101,7 @@ impl<F: Future> Group<F> {
         self.futures.push_back(MaybeDone::new(future));
     }
 
-    /// Polls the futures that were woken. Says how many of them have finished.
+    /// Polls the woken futures. Returns how many of them finished.
     pub(super) fn poll(&mut self, context: &mut Context<'_>) -> usize {
         let woken = std::mem::take(&mut *self.woken.positions());
         let mut finished = 0;
@@ -124,7 +124,7 @@ impl<F: Future> Group<F> {
     }
 }
 
-/// All of several futures; see [`Cx::join_all`](super::Cx::join_all).
+/// The future of [`Cx::join_all`](super::Cx::join_all).
 #[must_use = "futures do nothing unless awaited"]
 pub struct JoinAll<F: Future> {
     group: Group<F>,
@@ -157,7 +157,7 @@ impl<F: Future> Future for JoinAll<F> {
     }
 }
 
-/// The first of several futures; see [`Cx::select_all`](super::Cx::select_all).
+/// The future of [`Cx::select_all`](super::Cx::select_all).
 #[must_use = "futures do nothing unless awaited"]
 pub struct SelectAll<F> {
     futures: Vec<Pin<Box<F>>>,

@@ -1,4 +1,4 @@
-//! A call to an activity that the workflow's own worker runs.
+//! Calls to local activities.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -17,8 +17,8 @@ use crate::replay::command::CallSite;
 use crate::replay::state::LocalCall;
 use crate::retry::Retry;
 
-/// A local activity that runs.
-#[must_use = "a local activity whose call is dropped is forgotten; `.await` it"]
+/// A running local activity; see [`Cx::local`].
+#[must_use = "a local activity whose call is dropped is abandoned; `.await` it"]
 pub struct Local<Out, E>(Awaited<Out, E>);
 
 impl<Out, E> Local<Out, E> {
@@ -34,13 +34,13 @@ impl<Out, E> Local<Out, E> {
         Self(Awaited::new(cx, input.map(|input| cx.state.start_local(call(input), options))))
     }
 
-    /// How long one attempt may take.
+    /// Sets the start-to-close timeout: the limit for one attempt.
     #[doc = example!("cx.local(charge, 500).start_to_close(Duration::from_secs(1)).await?;")]
     pub fn start_to_close(self, timeout: Duration) -> Self {
         self.configure(|options| options.start_to_close = Some(timeout))
     }
 
-    /// When a failed attempt is repeated. The attempts happen in the worker.
+    /// Sets the retry policy. The worker performs the retries.
     #[doc = example!("cx.local(charge, 500).retry(Retry::new().max(3)).await?;")]
     pub fn retry(self, retry: Retry) -> Self {
         self.configure(|options| options.retry = Some(retry))

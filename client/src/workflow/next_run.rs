@@ -1,4 +1,4 @@
-//! The next run of a workflow id.
+//! Continue-as-new.
 
 use std::future::{Future, IntoFuture, pending};
 use std::pin::Pin;
@@ -13,14 +13,13 @@ use crate::replay::command::ContinueAsNew;
 use crate::replay::state::RunState;
 use crate::retry::Retry;
 
-/// The next run of this workflow id. It begins when this is awaited; then the current run is closed.
+/// A builder for continue-as-new; `.await` closes the current run and starts the next.
 ///
-/// It keeps the memo, the search attributes and the retry policy of the current run, as far as they are not replaced
-/// here.
+/// The next run inherits the memo, search attributes and retry policy unless they are overridden here.
 ///
 /// # Panics
-/// A value that cannot be written as JSON fails the task until the code is mended.
-#[must_use = "the next run begins when this is awaited"]
+/// If a value cannot be serialized as JSON. The workflow task then fails until the code is fixed.
+#[must_use = "the next run starts when this is awaited"]
 pub struct NextRun {
     state: Rc<RunState>,
     next: ContinueAsNew,
@@ -45,14 +44,14 @@ impl NextRun {
         self
     }
 
-    /// When the workflow is tried again after it has failed.
+    /// Sets the retry policy.
     #[doc = example!("match cx.continue_as_new(order, 500).retry(&Retry::none()).await {}")]
     pub fn retry(mut self, retry: &Retry) -> Self {
         self.next.retry = Some(retry.to_wire());
         self
     }
 
-    /// The task queue, if it is to be another one.
+    /// Sets the task queue. Defaults to the current one.
     #[doc = example!(r#"match cx.continue_as_new(order, 500).queue("archive").await {}"#)]
     pub fn queue(mut self, queue: impl Into<String>) -> Self {
         self.next.queue = queue.into();

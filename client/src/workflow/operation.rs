@@ -1,4 +1,4 @@
-//! Nexus operations: services of other teams, behind an endpoint.
+//! Calls to Nexus operations.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -17,9 +17,9 @@ use crate::replay::command::{CallSite, Command, ScheduleOperation};
 use crate::replay::seq::Series;
 use crate::time::to_wire;
 
-/// A Nexus operation that is scheduled. Dropping it before it is finished asks it to stop.
+/// A scheduled Nexus operation. Dropping it unfinished requests its cancellation.
 ///
-/// If the workflow is cancelled, so is the operation, and the workflow waits until it has stopped.
+/// Cancelling the workflow cancels the operation, and the workflow waits until it has stopped.
 #[must_use = "an operation that is dropped is cancelled; `.await` it, or `.detach()` it"]
 pub struct Operation<Out>(Awaited<Out, Error>);
 
@@ -45,7 +45,7 @@ impl<Out> Operation<Out> {
         Self(Awaited::new(cx, input.map(schedule)))
     }
 
-    /// How long it may take, with all its attempts.
+    /// Sets the schedule-to-close timeout: the limit for all attempts together.
     #[doc = example!(r#"cx.nexus::<u64>("store", "shop", "price", "tea").schedule_to_close(MINUTE).await?;"#)]
     pub fn schedule_to_close(self, timeout: Duration) -> Self {
         self.0.configure(|command| {
@@ -56,7 +56,7 @@ impl<Out> Operation<Out> {
         self
     }
 
-    /// Lets it go on although nobody waits for its result.
+    /// Keeps the operation running without awaiting its result.
     #[doc = example!(r#"cx.nexus::<()>("store", "shop", "restock", "tea").detach();"#)]
     pub fn detach(self) {
         self.0.detach();

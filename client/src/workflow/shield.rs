@@ -1,4 +1,4 @@
-//! Work that a cancellation does not concern.
+//! Non-cancellable scopes.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -8,7 +8,8 @@ use std::task::{Context, Poll};
 use super::Cx;
 use crate::replay::state::RunState;
 
-/// A scope whose futures are not cancelled with the workflow. What counts is where a future is built.
+/// A scope whose futures are not cancelled with the workflow. A future belongs to the scope in which it was created,
+/// not the one in which it is awaited.
 #[must_use = "futures do nothing unless awaited"]
 pub struct Shielded<F> {
     state: Rc<RunState>,

@@ -1,4 +1,4 @@
-//! Waiting for time, and for the end.
+//! Timers, timeouts and waiting for cancellation.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -11,7 +11,7 @@ use crate::error::{Cancelled, Elapsed};
 use crate::replay::command::{CallSite, Command};
 use crate::replay::state::{RunState, Ticket};
 
-/// A timer that runs. Dropping it cancels it.
+/// A durable timer. Dropping it cancels it.
 #[must_use = "a timer that is dropped is cancelled; `.await` it"]
 pub struct Sleep {
     state: Rc<RunState>,
@@ -24,7 +24,7 @@ impl Sleep {
         Self { ticket: cx.state.start_timer(duration, at), state: Rc::clone(&cx.state), done: false }
     }
 
-    /// What the timer is for, to be shown by the web interface.
+    /// Sets a one-line summary, shown in the Web UI.
     #[doc = example!(r#"cx.sleep(30 * MINUTE).summary("time to object").await?;"#)]
     pub fn summary(self, text: impl Into<String>) -> Self {
         let text = text.into();
@@ -55,7 +55,7 @@ impl Drop for Sleep {
     }
 }
 
-/// A future that is given up after some time; see [`Cx::timeout`].
+/// The future of [`Cx::timeout`].
 #[must_use = "futures do nothing unless awaited"]
 pub struct Timeout<F> {
     future: Pin<Box<F>>,
@@ -77,13 +77,13 @@ impl<F: Future> Future for Timeout<F> {
         }
         match Pin::new(&mut self.sleep).poll(context) {
             Poll::Ready(Ok(())) => Poll::Ready(Err(Elapsed)),
-            // The future is told of a cancellation as well, and may take its time.
+            // The inner future sees the cancellation too, and may need time to finish.
             Poll::Ready(Err(Cancelled)) | Poll::Pending => Poll::Pending,
         }
     }
 }
 
-/// Returns when the cancellation of the workflow is requested.
+/// The future of [`Cx::cancelled`].
 #[must_use = "futures do nothing unless awaited"]
 pub struct WaitCancelled {
     state: Rc<RunState>,

@@ -1,4 +1,4 @@
-//! Messages that are answered.
+//! Update channels.
 
 use std::fmt::Display;
 use std::future::Future;
@@ -17,10 +17,10 @@ use crate::error::{AppError, Cancelled};
 use crate::failure;
 use crate::replay::state::RunState;
 
-/// The updates of one name: messages whose senders wait for an answer.
+/// A channel that receives the updates of one name. The caller of an update waits for its result.
 ///
-/// One that comes before the workflow takes updates of its name is rejected, and so is one that is not an `M`. What is
-/// accepted is never lost; but a sender whose update is unanswered when the run closes gets an error.
+/// An update is rejected if it arrives before the workflow has created this channel, or does not decode as `M`. An
+/// accepted update is durable, but its caller gets an error if the run closes without completing it.
 ///
 /// ```
 /// # use everlog_client::prelude::*;
@@ -58,8 +58,8 @@ impl<M: DeserializeOwned + 'static> Updates<M> {
         updates.validate(|_| Ok::<_, &str>(()))
     }
 
-    /// Rejects the updates for which `check` gives an error, which their senders get. No event tells of them. It may
-    /// look at the message and at what it owns, and is not called when a run is replayed.
+    /// Sets the validator. If `check` returns an error, the update is rejected, the caller receives the error, and
+    /// nothing is recorded in the history. The validator is not called during replay.
     #[doc = example!(
         r#"let adds = cx.updates("add").validate(|cents: &u64| (*cents > 0).then_some(()).ok_or("nothing"));"#
     )]
@@ -68,11 +68,11 @@ impl<M: DeserializeOwned + 'static> Updates<M> {
             let message = codec::decode_one(Some(input)).map_err(|error| error.to_string())?;
             check(&message).map_err(|reason| reason.to_string())
         };
-        self.state.take_updates(&self.name, Rc::new(check));
+        self.state.register_updates(&self.name, Rc::new(check));
         self
     }
 
-    /// The next update, in the order in which they were accepted, and the means to answer it.
+    /// Receives the next update, in acceptance order, with the [`Reply`] that completes it.
     #[doc = example!(
         r#"let (cents, reply) = cx.updates::<u64>("add").recv().await?;"#,
         "reply.send(cx.call(charge, cents).await?);"
@@ -88,7 +88,7 @@ impl<M: DeserializeOwned + 'static> Updates<M> {
     }
 }
 
-/// The next update.
+/// The future of [`Updates::recv`].
 #[must_use = "futures do nothing unless awaited"]
 pub struct ReceiveUpdate<M> {
     state: Rc<RunState>,
@@ -112,7 +112,7 @@ impl<M: DeserializeOwned> Future for ReceiveUpdate<M> {
             let reply = Reply { state: Rc::clone(&self.state), id: Some(id) };
             match codec::decode_one(Some(&input)) {
                 Ok(message) => return Poll::Ready(Ok((message, reply))),
-                // It was accepted by code that took another type.
+                // An earlier version of the code accepted it with a different type.
                 Err(error) => reply.answer(Err(Box::new(failure::plain(error.to_string(), "Codec", false)))),
             }
         }
@@ -125,19 +125,19 @@ impl<M> Drop for ReceiveUpdate<M> {
     }
 }
 
-/// The means to answer an update. If it is dropped, the sender gets an error.
-#[must_use = "the sender waits for an answer"]
+/// Completes an update. Dropping it fails the update.
+#[must_use = "the caller of the update waits for a reply"]
 pub struct Reply {
     state: Rc<RunState>,
-    /// None once it is answered.
+    /// `None` once the update is completed.
     id: Option<String>,
 }
 
 impl Reply {
-    /// Answers with a value.
+    /// Completes the update with a result.
     ///
     /// # Panics
-    /// If the value cannot be written as JSON, which fails the task until the code is mended.
+    /// If the value cannot be serialized as JSON. The workflow task then fails until the code is fixed.
     #[doc = example!(
         r#"let (name, reply) = cx.updates::<String>("greet").recv().await?;"#,
         r#"reply.send(format!("Hello, {name}!"));"#
@@ -149,7 +149,7 @@ impl Reply {
         }
     }
 
-    /// Answers with an error.
+    /// Fails the update.
     #[doc = example!(
         r#"let (_, reply) = cx.updates::<u64>("add").recv().await?;"#,
         r#"reply.fail(&Error::permanent("the order is closed"));"#
@@ -168,7 +168,8 @@ impl Reply {
 impl Drop for Reply {
     fn drop(&mut self) {
         if let Some(id) = self.id.take() {
-            let failure = failure::plain("the workflow gave no answer", "NoAnswer", false);
+            let failure =
+                failure::plain("the workflow dropped the update without a reply", "NoAnswer", false);
             self.state.answer_update(id, Err(Box::new(failure)));
         }
     }

@@ -1,4 +1,4 @@
-//! What a test works with.
+//! The test environment.
 
 use std::{
     collections::HashMap,
@@ -22,27 +22,27 @@ use tokio::sync::{oneshot, watch};
 
 use crate::server::Server;
 
-/// The worker runs a test's workflows one after the other: what depends on the order of threads is no part of a test.
+/// One workflow thread, so that thread scheduling cannot affect a test.
 const WORKFLOW_THREADS: usize = 1;
-/// So long a test may wait, in real time, while nothing can happen any more. In this time it may do something itself,
-/// such as to send a message after a pause.
+/// Real time that a test may wait while no timer or task is pending. It allows the test itself to act, for example to
+/// send a signal after a pause.
 const STALL_MAX: Duration = Duration::from_secs(3);
-/// Events of a workflow that are shown when a test waits in vain.
+/// Number of trailing events shown per workflow when a test stalls.
 const EVENTS_SHOWN_MAX: usize = 5;
 
-/// A server of the test's own, with a worker, and a clock that skips the time in which nobody does anything.
+/// A test environment: an embedded server with time skipping, and a worker.
 ///
-/// Time passes as anywhere else until the test [skips](Env::skip) some of it, or waits for the result of a workflow.
+/// Time passes normally until the test [skips](Env::skip) some, or waits for the result of a workflow.
 pub struct Env {
     pub(crate) server: Server,
     registry: Registry,
     calls: Arc<Calls>,
     worker: Mutex<Option<oneshot::Sender<()>>>,
-    /// Why the test has failed, if its worker found out.
-    trouble: watch::Sender<Option<String>>,
+    /// The problem that fails the test, as reported by the worker.
+    failure: watch::Sender<Option<String>>,
 }
 
-/// The arguments of each attempt, by the activity's name.
+/// The arguments of each attempt, by activity type.
 #[derive(Default)]
 struct Calls(Mutex<HashMap<&'static str, Vec<Payloads>>>);
 
@@ -65,22 +65,22 @@ impl Env {
             registry: Registry::new(),
             calls: Arc::default(),
             worker: Mutex::default(),
-            trouble: watch::Sender::new(None),
+            failure: watch::Sender::new(None),
         }
     }
 
-    /// A client of the server, for all that has no words here.
+    /// A client of the embedded server, for operations that `Env` does not wrap.
     pub fn client(&self) -> &Client {
         &self.server.client
     }
 
-    /// Another connection to the server, such as one with a codec. Workers of its own run what is on other queues, and
-    /// the test does not replay that at its end.
+    /// A builder for another client, for example one with a codec. Workflows on other task queues need their own
+    /// workers, and are not replayed at the end of the test.
     pub fn connect(&self) -> Connect {
         Client::connect(&self.server.addresses)
     }
 
-    /// Starts a workflow; `.await` sends it, and [`Start`] has its options.
+    /// Registers a workflow and starts it. See [`Start`] for the options; `.await` sends the request.
     pub fn start<W: Workflow>(
         &self,
         workflow: impl FnOnce() -> W,
@@ -91,27 +91,27 @@ impl Env {
         self.client().start(|| workflow, input)
     }
 
-    /// Has a workflow that another one starts, or a schedule.
+    /// Registers a workflow, such as a child or one that a schedule starts.
     pub fn workflow<W: Workflow>(&self, workflow: impl FnOnce() -> W) {
         self.registry.workflow(workflow);
         self.run_worker();
     }
 
-    /// Has an activity, as it is.
+    /// Registers an activity with its real implementation.
     pub fn activity<A: Activity>(&self, activity: impl FnOnce() -> A) {
         let (calls, time) = (Arc::clone(&self.calls), Arc::clone(&self.server.time));
         self.registry.mock(activity, move |acx: Acx, input| {
             calls.add::<A>(&input);
             let (running, time) = (A::run(acx.clone(), input), Arc::clone(&time));
             let left = async move {
-                acx.is_left_open().await;
+                acx.completes_async().await;
                 let attempt = i32::try_from(acx.attempt()).unwrap_or(i32::MAX);
-                time.leave(acx.run_id(), acx.activity_id(), attempt);
+                time.mark_async_completion(acx.run_id(), acx.activity_id(), attempt);
                 std::future::pending::<Infallible>().await
             };
             async move {
                 tokio::select! {
-                    // In this order, for the worker forgets an activity that is left.
+                    // Poll the activity first: the worker drops an activity as soon as it is left open.
                     biased;
                     result = running => result,
                     never = left => match never {},
@@ -120,7 +120,7 @@ impl Env {
         });
     }
 
-    /// Has something else in the place of an activity. It may be replaced while the test runs.
+    /// Registers a mock of an activity. It may be replaced while the test runs.
     pub fn mock<A: Activity>(
         &self,
         activity: impl FnOnce() -> A,
@@ -136,12 +136,12 @@ impl Env {
         });
     }
 
-    /// Gives activities something they need, as [`Worker::dep`] does.
+    /// Registers a dependency of activities, as [`Worker::dep`] does.
     pub fn dep<T: Send + Sync + 'static>(&self, value: T) {
         self.registry.dep(value);
     }
 
-    /// The arguments of each attempt of an activity, in the order in which they began.
+    /// The arguments of each attempt of an activity, in start order.
     ///
     /// # Panics
     /// If the arguments cannot be decoded.
@@ -151,25 +151,25 @@ impl Env {
         calls.iter().map(decode).collect()
     }
 
-    /// Lets time pass. Whatever falls due happens on the way, in its order, and workers are waited for.
+    /// Skips time. Timers fire in order, and the clock waits for the resulting tasks to finish.
     pub async fn skip(&self, time: Duration) {
         let clock = &self.server.time;
         let skipped = clock.sleep_unlocked_until(clock.now() + time).await;
-        skipped.expect("nobody else unlocks the clock of a test");
+        skipped.expect("only the test unlocks its clock");
     }
 
-    /// The time of the server.
+    /// The server's current time.
     pub fn now(&self) -> SystemTime {
         self.clock()()
     }
 
-    /// The clock of the server, for what runs beside the test, such as a mock.
+    /// A function that reads the server's clock, for use in mocks and other concurrent code.
     pub fn clock(&self) -> impl Fn() -> SystemTime + Send + Sync + 'static {
         let time = Arc::clone(&self.server.time);
         move || SystemTime::UNIX_EPOCH + time.now().since(Default::default())
     }
 
-    /// How often the leader has died so far, in a test with several nodes.
+    /// The number of leaders killed so far in a multi-node test.
     pub fn leaders_killed(&self) -> usize {
         self.server.leaders_killed.load(Ordering::Relaxed)
     }
@@ -180,55 +180,56 @@ impl Env {
             return;
         }
         let (stop, stopped) = oneshot::channel();
-        let (trouble, hear) = (self.trouble.clone(), self.trouble.clone());
+        let (failure, report) = (self.failure.clone(), self.failure.clone());
         let worker = Worker::new(self.client(), self.client().queue())
             .registry(&self.registry)
             .threads(WORKFLOW_THREADS)
-            .on_trouble(move |what| drop(hear.send_replace(Some(what.to_owned()))));
+            .on_error(move |what| drop(report.send_replace(Some(what.to_owned()))));
         tokio::spawn(async move {
             if let Err(error) = worker.run_until(async { drop(stopped.await) }).await {
-                trouble.send_replace(Some(error.to_string()));
+                failure.send_replace(Some(error.to_string()));
             }
         });
         *running = Some(stop);
     }
 
-    /// Resolves when the test cannot go on, with the reason.
+    /// Resolves with the reason when the worker reports a problem or the test stalls.
     pub(crate) async fn fails(&self) -> String {
-        let mut trouble = self.trouble.subscribe();
+        let mut failure = self.failure.subscribe();
         tokio::select! {
-            what = trouble.wait_for(Option::is_some) => {
+            what = failure.wait_for(Option::is_some) => {
                 what.ok().and_then(|what| what.clone()).unwrap_or_default()
             }
-            () = self.server.time.stalled(STALL_MAX) => self.scenario_of_a_stall().await,
+            () = self.server.time.stalled(STALL_MAX) => self.describe_stall().await,
         }
     }
 
-    async fn scenario_of_a_stall(&self) -> String {
-        let mut scenario = "the test waits for a result, and nothing can happen any more:".to_owned();
+    async fn describe_stall(&self) -> String {
+        let mut report =
+            "the test is stalled: it waits for a result, but no timer or task is pending:".to_owned();
         for run in self.runs().await.unwrap_or_default() {
             if run.status != ExecutionStatus::Running {
                 continue;
             }
-            let _ = write!(scenario, "\n  {} {:?} is open", run.workflow_type, run.id);
+            let _ = write!(report, "\n  {} {:?} is open", run.workflow_type, run.id);
             let history = self.client().handle_untyped(&run.id).run(&run.run_id).history().await;
             let events = history.map(|history| history.events).unwrap_or_default();
             for event in events.iter().rev().take(EVENTS_SHOWN_MAX).rev() {
                 let name = event.event_type().as_str_name().trim_start_matches("EVENT_TYPE_");
-                let _ = write!(scenario, "\n    {} {name}", event.event_id);
+                let _ = write!(report, "\n    {} {name}", event.event_id);
             }
         }
-        scenario
+        report
     }
 
     async fn runs(&self) -> Result<Vec<Execution>, ClientError> {
         self.client().list("").stream().try_collect().await
     }
 
-    /// Replays what ran, and stops the server.
+    /// Replays every workflow of the test, and stops the server.
     ///
     /// # Panics
-    /// If a workflow does something else when it is run again.
+    /// If a replay detects non-determinism.
     pub(crate) async fn end(self) {
         let replayer = Replayer::new().registry(&self.registry);
         let mut runs = self.runs().await.expect("the list of the test's workflows");
@@ -237,10 +238,7 @@ impl Env {
             let history = self.client().handle_untyped(&run.id).run(&run.run_id).history().await;
             let history = history.expect("the history of a workflow");
             if let Err(error) = replayer.check_prefixes(&history) {
-                panic!(
-                    "{} {:?} does something else when it is run again: {error}",
-                    run.workflow_type, run.id
-                );
+                panic!("{} {:?} is not deterministic: {error}", run.workflow_type, run.id);
             }
         }
     }

@@ -1,18 +1,18 @@
-//! Tests of workflows without a server, in which a year takes milliseconds.
+//! Workflow tests with an embedded server and time skipping, in which a year takes milliseconds.
 //!
-//! Each test has a whole server of its own inside its process, with a clock that jumps to whatever falls due next while
-//! nobody works. So a test proves what a cluster does, with its retries, timeouts and schedules, and needs no set-up.
+//! Each test runs a complete server in its own process, with a clock that jumps to the next timer whenever all workers
+//! are idle. A test therefore exercises real retries, timeouts and schedules, and needs no setup.
 //!
-//! This is such a test:
+//! An example:
 //!
 #![doc = concat!("```no_run\n", include_str!("../tests/scenarios/guide/subscription.rs"), "```")]
 //!
-//! At its end a test replays the history of every workflow that ran, up to each of its tasks. So a workflow that
-//! depends on a clock, on chance or on the order of a hash map fails its first test, with the line. A test that waits
-//! for something that can never happen fails as well, and says which workflows are open.
+//! At its end, a test replays the history of every workflow up to each of its tasks. A workflow that depends on the
+//! system clock, randomness or hash map order therefore fails its first test, with the source line. A test that waits
+//! for something that can never happen fails too, and lists the open workflows.
 //!
-//! `#[everlog_testing::test(nodes = 3, seed = 7)]` runs the same test on a cluster whose leader dies up to three times.
-//! The seed chooses the jumps of the clock before which it does.
+//! `#[everlog_testing::test(nodes = 3, seed = 7)]` runs the same test on a cluster whose leader is killed up to three
+//! times. The seed selects the clock jumps before which that happens.
 
 mod env;
 mod server;
@@ -24,17 +24,17 @@ pub use everlog_client_macros::test;
 
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// So many days.
+/// A duration of `count` days.
 pub const fn days(count: u32) -> Duration {
     DAY.saturating_mul(count)
 }
 
-/// So many hours.
+/// A duration of `count` hours.
 pub const fn hours(count: u32) -> Duration {
     Duration::from_secs(60 * 60).saturating_mul(count)
 }
 
-/// What a test may return.
+/// The return type of a test: `()` or a `Result`.
 pub trait Outcome {
     /// Panics if the test has failed.
     fn check(self);
@@ -58,7 +58,7 @@ pub mod __private {
 
     use super::{Env, Outcome};
 
-    /// Runs a test with a server of its own.
+    /// Runs a test with its own server.
     pub fn run<T: Outcome>(nodes: usize, seed: u64, test: impl AsyncFnOnce(&Env) -> T) {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
         runtime.expect("threads for a test").block_on(async {
@@ -70,7 +70,7 @@ pub mod __private {
                 std::future::pending().await
             };
             tokio::select! {
-                // The faults are planned before the test begins.
+                // Schedule the faults before the test starts.
                 biased;
                 () = faults => {}
                 outcome = test(&env) => outcome.check(),

@@ -1,4 +1,4 @@
-//! The server inside a test: one node, or several whose leader dies.
+//! The embedded server of a test: one node, or a cluster whose leader is killed.
 
 use std::{
     net::{Ipv4Addr, SocketAddr},
@@ -15,8 +15,8 @@ use everlog_common::{
     time_skipping::{Skips, TimeSkipping},
 };
 use everlog_node::{
+    runtime::time_skipping::TestClock,
     server::{self, application::Everlog},
-    services::time_skipping::TestClock,
 };
 use tempfile::TempDir;
 use tokio::{
@@ -25,27 +25,27 @@ use tokio::{
     sync::{Mutex, oneshot},
 };
 
-/// Nobody waits longer for a server that has to do nothing but begin.
+/// Timeout for the server to become ready.
 const START_MAX: Duration = Duration::from_secs(30);
-const LOOK_EVERY: Duration = Duration::from_millis(2);
-/// The leader dies once for each of these numbers, after fewer jumps of the clock than that. So it dies in every test
-/// that skips time, and a long test has no more elections than a short one.
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
+/// The leader is killed once per entry, after fewer than that many clock jumps. So every test that skips time loses a
+/// leader, and a long test has no more elections than a short one.
 const JUMPS_BEFORE_KILLS: [u64; 3] = [1, 4, 16];
 
 pub(crate) struct Server {
-    /// Of all nodes, with commas between them.
+    /// The comma-separated addresses of all nodes.
     pub(crate) addresses: String,
     pub(crate) client: Client,
     pub(crate) time: Arc<TimeSkipping>,
     pub(crate) leaders_killed: AtomicUsize,
     clock: TestClock,
     nodes: Mutex<Vec<Node>>,
-    /// Bound and not listened on: the system gives these ports to nobody else, also while their node is dead.
+    /// Bound but not listening, which reserves the ports even while their node is down.
     _ports: Vec<TcpSocket>,
     _dir: TempDir,
 }
 
-/// A node with threads of its own. To drop it is to kill it: no task says goodbye.
+/// A node with its own runtime. Dropping it simulates a crash: there is no graceful shutdown.
 struct Node {
     _threads: Threads,
     handle: server::Node,
@@ -76,7 +76,7 @@ impl Server {
             config.peer.listen = address(count + at);
             config.metrics.listen.set_port(0);
             config.raft.shards = 1;
-            // The leader changes when the seed says so, and at no other time.
+            // Disable leader balancing, so that only the seed causes leader changes.
             config.raft.balance_ms = 0;
             config.store.segment_bytes = 1 << 20;
             config.store.free_bytes_min = 0;
@@ -88,7 +88,7 @@ impl Server {
         ready(&nodes).await;
         let client = Client::connect(&addresses).queue("test").deadline(START_MAX).await;
         Server {
-            client: client.expect("the server of the test answers"),
+            client: client.expect("the test server responds"),
             addresses,
             time: clock.time().clone(),
             leaders_killed: AtomicUsize::new(0),
@@ -99,8 +99,8 @@ impl Server {
         }
     }
 
-    /// Kills the leader before some jumps of the clock, and starts it again when another node leads. Nobody works at
-    /// such a moment, so no task waits for its timeout, and a seed means the same moments in every run.
+    /// Kills the leader before some clock jumps, and restarts it once another node is leader. Workers are idle at those
+    /// points, so no task has to time out, and a seed selects the same points in every run.
     pub(crate) async fn kill_leaders(&self, seed: u64) {
         let mut random = Random::from_seed(seed);
         for jumps in JUMPS_BEFORE_KILLS {
@@ -158,15 +158,15 @@ async fn ready(nodes: &[Node]) {
     until("all nodes ready", || nodes.iter().all(|node| node.handle.health.ready().0).then_some(())).await;
 }
 
-async fn until<T>(what: &str, look: impl Fn() -> Option<T>) -> T {
+async fn until<T>(what: &str, probe: impl Fn() -> Option<T>) -> T {
     let found = async {
         loop {
-            match look() {
+            match probe() {
                 Some(found) => return found,
-                None => tokio::time::sleep(LOOK_EVERY).await,
+                None => tokio::time::sleep(POLL_INTERVAL).await,
             }
         }
     };
     let found = tokio::time::timeout(START_MAX, found).await;
-    found.unwrap_or_else(|_| panic!("the server of the test does not have {what} after {START_MAX:?}"))
+    found.unwrap_or_else(|_| panic!("the test server does not have {what} after {START_MAX:?}"))
 }

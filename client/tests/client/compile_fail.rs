@@ -1,6 +1,7 @@
-//! What would break a replay does not compile, and the compiler says what to do instead.
+//! Code that would break replay does not compile, and the error suggests an alternative.
 
 #[test]
+#[ignore = "compiles the dependencies again: run by `cargo x ci`"]
 fn mistakes_do_not_compile() {
     trybuild::TestCases::new().compile_fail("tests/compile_fail/*.rs");
 }

@@ -1,6 +1,5 @@
-//! The client as its users see it. Only the tests in `server` need a server.
+//! The client as its users see it. The tests that need a server are in `node/tests/client`.
 
 mod compile_fail;
 mod readme;
 mod replayer;
-mod server;

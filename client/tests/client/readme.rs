@@ -1,4 +1,4 @@
-//! What the README shows is what is compiled and run.
+//! The README's example equals the one that is compiled and run.
 
 #[test]
 fn the_readme_quotes_the_example() {

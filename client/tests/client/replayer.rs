@@ -1,4 +1,4 @@
-//! Histories that were recorded on a real server still replay.
+//! Histories recorded on Temporal still replay.
 //!
 //! `tests/histories/subscription.json` is what `temporal workflow show --output json` printed for a run of the
 //! workflow below (the one of `examples/subscription.rs`) on Temporal's development server.
@@ -56,7 +56,7 @@ async fn subscription(cx: &Cx, mut sub: Subscription) -> Result<u64> {
     Ok(sub.charges)
 }
 
-/// The same, but the timer is built anew after each message.
+/// The same workflow, but it restarts the timer after each signal.
 #[workflow(name = "subscription")]
 async fn impatient(cx: &Cx, sub: Subscription) -> Result<u64> {
     let inbox = cx.inbox::<Change>();
@@ -78,7 +78,7 @@ fn a_recorded_history_replays() {
 }
 
 #[test]
-fn changed_code_is_found_out_at_its_event() {
+fn changed_code_is_detected_at_its_event() {
     let error = Replayer::new().workflow(impatient).check_file(RECORDED).unwrap_err();
     let divergence = error.divergence().expect("a divergence");
     assert!(divergence.produced.starts_with("CancelTimer"), "{error}");

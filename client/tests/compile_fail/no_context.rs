@@ -1,7 +1,7 @@
 use everlog_client::prelude::*;
 
 #[workflow]
-async fn alone(name: String) -> Result<String> {
+async fn greet(name: String) -> Result<String> {
     Ok(name)
 }
 

@@ -1,7 +1,8 @@
-//! Who calls, and whether the caller may: nothing is allowed that no role allows.
+//! Authentication (JWT, API key or client certificate) and role-based authorization. Access is denied by default.
 //!
-//! The node that a client calls decides. It does so before it looks anything up, so a rejection tells nothing about what
-//! exists. A forwarded call comes from a node, and says only whose it is.
+//! The node that the client calls makes the decision. It does so before any lookup, so a rejection reveals nothing
+//! about what exists. A forwarded call comes from a trusted peer, and carries the caller's identity only for the audit
+//! log.
 
 pub mod api_key;
 mod jwt;
@@ -9,9 +10,14 @@ pub mod signature;
 
 use std::collections::BTreeMap;
 
+use everlog_common::{
+    audit,
+    config::{self, Mode},
+    tls::Remote,
+};
 use everlog_engine::base::{
     access::{Permission, Principal, Role},
-    audit::{Act, Attempt},
+    audit::{AuditEvent, AuditedCall},
     codec,
 };
 use http::{HeaderMap, header};
@@ -20,25 +26,20 @@ use tonic::{
     metadata::{MetadataMap, MetadataValue},
 };
 
-use crate::{Shared, status};
-use everlog_common::{
-    audit,
-    config::{self, Mode},
-    tls::Remote,
-};
+use crate::{backend::Backend, status};
 
-/// The metadata key with the attempt of a forwarded call. Only the peer port reads it.
-const ATTEMPT: &str = "everlog-attempt-bin";
-const ATTEMPT_KIND: u8 = b'a';
-const ATTEMPT_VERSION: u8 = 1;
+/// The metadata key for the audit record of a forwarded call. Only the peer port reads it.
+const AUDIT_HEADER: &str = "everlog-audit-bin";
+const AUDIT_KIND: u8 = b'a';
+const AUDIT_VERSION: u8 = 1;
 
-/// The least that a method asks of its caller.
+/// The minimum permission that a method requires of its caller.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Need {
+pub enum Requirement {
     Nothing,
-    /// Any role, anywhere.
+    /// Any role, in any namespace.
     AnyRole,
-    /// In the request's namespace, or in the cluster if it has none.
+    /// This role in the request's namespace, or cluster-wide if the request names no namespace.
     Role(Role),
 }
 
@@ -47,28 +48,29 @@ pub struct Authenticator {
     jwt: Option<jwt::Verifier>,
 }
 
-/// The one who makes a call.
+/// The identity and permissions of the client that makes a call.
 pub enum Caller {
-    /// There are no roles, or another node has checked them and may say whose call it is.
-    Trusted(Option<Box<Attempt>>),
+    /// Authorization is off, or a peer has already authorized the call and may have attached its audit record.
+    Trusted(Option<Box<AuditedCall>>),
     Checked {
-        act: Box<Act>,
+        event: Box<AuditEvent>,
         permissions: Vec<Permission>,
         is_enforced: bool,
     },
 }
 
 impl Authenticator {
-    /// None if everybody may do everything.
+    /// Returns `None` if authorization is off.
     pub fn new(config: Option<&config::Auth>) -> anyhow::Result<Option<Authenticator>> {
         let Some(config) = config.filter(|config| config.mode != Mode::Off).cloned() else { return Ok(None) };
         Ok(Some(Authenticator { jwt: config.jwt.clone().map(jwt::Verifier::new).transpose()?, config }))
     }
 
-    /// A token or a key counts before a certificate. An error is UNAUTHENTICATED, and says why for the audit log.
+    /// Returns the caller's principal and permissions. A bearer token or API key takes precedence over a certificate.
+    /// The message of an `UNAUTHENTICATED` error is meant for the audit log.
     async fn identify(
         &self,
-        shared: &Shared,
+        backend: &Backend,
         headers: &HeaderMap,
         remote: &Remote,
     ) -> Result<(Principal, Vec<String>), Status> {
@@ -97,7 +99,7 @@ impl Authenticator {
                 ))
             }
             _ => {
-                let key = api_key::verify(&*shared.backend, token).await?;
+                let key = api_key::verify(backend, token).await?;
                 Ok((principal("api-key", &key.name), key.permissions.clone()))
             }
         }
@@ -105,50 +107,54 @@ impl Authenticator {
 }
 
 impl Caller {
-    /// Finds out who calls. A caller without any role is rejected here, before its message is read.
+    /// Identifies the caller. A caller without any role is rejected here, before its request body is read.
     pub async fn authenticate(
-        shared: &Shared,
+        authenticator: Option<&Authenticator>,
+        backend: &Backend,
         operation: &str,
-        need: Need,
+        requirement: Requirement,
         headers: &HeaderMap,
         remote: &Remote,
     ) -> Result<Caller, Status> {
-        let Some(authenticator) = &shared.authenticator else {
+        let Some(authenticator) = authenticator else {
             remote.accept();
             return Ok(Caller::Trusted(None));
         };
         let is_enforced = authenticator.config.mode == Mode::Required;
-        let mut act =
-            Box::new(Act { from: remote.place(), operation: operation.to_owned(), ..Act::default() });
+        let mut event = Box::new(AuditEvent {
+            from: remote.address_text(),
+            operation: operation.to_owned(),
+            ..AuditEvent::default()
+        });
         let mut permissions = Vec::new();
-        match Box::pin(authenticator.identify(shared, headers, remote)).await {
+        match Box::pin(authenticator.identify(backend, headers, remote)).await {
             Ok((principal, granted)) => {
-                (act.principal, act.outcome) = (principal, "no such role".to_owned());
+                (event.principal, event.outcome) = (principal, "no such role".to_owned());
                 permissions
                     .extend(granted.iter().filter_map(|permission| permission.parse::<Permission>().ok()));
             }
-            // Workers give up when they are denied, so what cannot be checked now is not denied.
+            // Workers exit when they are denied, so a credential that cannot be verified now gets a retryable error.
             Err(status) if is_enforced && status.code() == tonic::Code::Unavailable => return Err(status),
-            Err(status) => act.outcome = status.message().to_owned(),
+            Err(status) => event.outcome = status.message().to_owned(),
         }
-        let caller = Caller::Checked { act, permissions, is_enforced };
+        let caller = Caller::Checked { event, permissions, is_enforced };
         if caller.has(|_| true) {
             remote.accept();
         }
-        if is_enforced && need != Need::Nothing {
-            caller.check(shared, Need::AnyRole, None)?;
+        if is_enforced && requirement != Requirement::Nothing {
+            caller.check(backend, Requirement::AnyRole, None)?;
         }
         Ok(caller)
     }
 
     pub fn forwarded(headers: &HeaderMap) -> Caller {
-        let attempt = headers.get(ATTEMPT).and_then(|value| {
+        let audited = headers.get(AUDIT_HEADER).and_then(|value| {
             let metadata = MetadataMap::from_headers(
-                [(header::HeaderName::from_static(ATTEMPT), value.clone())].into_iter().collect(),
+                [(header::HeaderName::from_static(AUDIT_HEADER), value.clone())].into_iter().collect(),
             );
-            codec::decode(ATTEMPT_KIND, ATTEMPT_VERSION, &metadata.get_bin(ATTEMPT)?.to_bytes().ok()?).ok()
+            codec::decode(AUDIT_KIND, AUDIT_VERSION, &metadata.get_bin(AUDIT_HEADER)?.to_bytes().ok()?).ok()
         });
-        Caller::Trusted(attempt)
+        Caller::Trusted(audited)
     }
 
     pub fn may_read(&self, namespace: &str) -> bool {
@@ -159,9 +165,9 @@ impl Caller {
         self.has(|permission| permission.role >= Role::Write)
     }
 
-    /// Whether a credential is needed, and the caller has none that is valid.
-    pub fn is_stranger(&self) -> bool {
-        matches!(self, Caller::Checked { act, is_enforced: true, .. } if act.principal.kind.is_empty())
+    /// Returns whether credentials are required and the caller has no valid one.
+    pub fn is_unauthenticated(&self) -> bool {
+        matches!(self, Caller::Checked { event, is_enforced: true, .. } if event.principal.kind.is_empty())
     }
 
     fn has(&self, suits: impl Fn(&Permission) -> bool) -> bool {
@@ -171,43 +177,54 @@ impl Caller {
         }
     }
 
-    /// Rejects, and records that. Otherwise returns how a change of this call is to be recorded.
+    /// Checks `requirement` in `namespace`. A denial is written to the audit log. On success, returns the audit record
+    /// to attach to the call's changes, if it can make any.
     pub fn check(
         &self,
-        shared: &Shared,
-        need: Need,
+        backend: &Backend,
+        requirement: Requirement,
         namespace: Option<&str>,
-    ) -> Result<Option<Box<Attempt>>, Status> {
-        let (act, permissions, is_enforced) = match self {
-            Caller::Trusted(attempt) => return Ok(attempt.clone()),
-            Caller::Checked { act, permissions, is_enforced } => (act, permissions, *is_enforced),
+    ) -> Result<Option<Box<AuditedCall>>, Status> {
+        let (event, permissions, is_enforced) = match self {
+            Caller::Trusted(audited) => return Ok(audited.clone()),
+            Caller::Checked { event, permissions, is_enforced } => (event, permissions, *is_enforced),
         };
-        let act_here =
-            || Act { namespace: namespace.unwrap_or_default().to_owned(), ..(**act).clone() }.shortened();
-        let is_allowed = match need {
-            Need::Nothing => true,
-            Need::AnyRole => !permissions.is_empty(),
-            Need::Role(role) => permissions.iter().any(|permission| permission.allows(role, namespace)),
+        let namespaced_event = || {
+            AuditEvent { namespace: namespace.unwrap_or_default().to_owned(), ..(**event).clone() }
+                .shortened()
+        };
+        let is_allowed = match requirement {
+            Requirement::Nothing => true,
+            Requirement::AnyRole => !permissions.is_empty(),
+            Requirement::Role(role) => {
+                permissions.iter().any(|permission| permission.allows(role, namespace))
+            }
         };
         if !is_allowed {
             let verdict = if is_enforced { "denied" } else { "would be denied" };
-            shared.backend.record(Act { outcome: format!("{verdict}: {}", act.outcome), ..act_here() });
+            backend
+                .node
+                .audit(AuditEvent { outcome: format!("{verdict}: {}", event.outcome), ..namespaced_event() });
             if is_enforced {
                 return Err(status::unauthorized());
             }
         }
-        let changes = matches!(need, Need::Role(role) if role > Role::Read);
-        Ok(changes
-            .then(|| Box::new(Attempt { act: act_here(), is_routine: need == Need::Role(Role::Worker) })))
+        let changes = matches!(requirement, Requirement::Role(role) if role > Role::Read);
+        Ok(changes.then(|| {
+            Box::new(AuditedCall {
+                event: namespaced_event(),
+                is_routine: requirement == Requirement::Role(Role::Worker),
+            })
+        }))
     }
 }
 
-/// Tells the node that a call is forwarded to whose call it is.
+/// Adds the current audit record to the metadata of a call that is being forwarded.
 pub fn propagate(metadata: &mut MetadataMap) {
-    if let Some(attempt) = audit::attempt() {
+    if let Some(audited) = audit::current_call() {
         metadata.insert_bin(
-            ATTEMPT,
-            MetadataValue::from_bytes(&codec::encode(ATTEMPT_KIND, ATTEMPT_VERSION, &attempt)),
+            AUDIT_HEADER,
+            MetadataValue::from_bytes(&codec::encode(AUDIT_KIND, AUDIT_VERSION, &audited)),
         );
     }
 }

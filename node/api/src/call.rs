@@ -1,43 +1,46 @@
-//! One call of the public API on its way: what came over the wire, and what was found out about it.
+//! The context of one API call: [`Call`] as it was received, and [`Scope`] once it is admitted to a namespace.
 
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use everlog_engine::base::{limits::Limits, token::TaskToken};
+use everlog_engine::{
+    base::{limits::Limits, token::TaskToken},
+    cluster::Namespace,
+};
 use everlog_proto::prost::Message;
 use http::HeaderMap;
 use tokio::time::Instant;
 use tonic::{Status, metadata::MetadataMap};
 
 use crate::{
-    Shared,
-    auth::{Caller, Need},
-    backend::{Namespace, POLL_ID},
-    grpc::version::Client,
+    auth::{Caller, Requirement},
+    backend::POLL_ID,
+    checks::version::Client,
+    shared::Shared,
 };
 
-/// The encoded message of an answer, or a rejection.
-pub type Answer = Result<Bytes, Status>;
+/// The encoded response message, or an error status.
+pub type CallResult = Result<Bytes, Status>;
 
-/// A call as it came, before anything was looked up.
+/// A call as it was received, before admission.
 pub struct Call {
     pub shared: Arc<Shared>,
-    /// The method's name without its service, as figures and states know it.
+    /// The method name without its service, as used in metrics and the audit log.
     pub operation: &'static str,
-    /// The method's full path, for another node.
+    /// The method's full gRPC path, for forwarding.
     pub path: &'static str,
-    /// The request's message as it came. A handler that adds something replaces it.
+    /// The encoded request. A handler that fills in fields replaces it with [`Call::rewrite`].
     pub message: Bytes,
-    /// What another node has to know besides the message.
+    /// The headers to send along when the call is forwarded.
     pub metadata: MetadataMap,
     pub client: Client,
     pub caller: Caller,
-    pub need: Need,
-    /// When the caller stops waiting, if it said so.
+    pub requirement: Requirement,
+    /// From `grpc-timeout`, if the caller sent it.
     pub deadline: Option<Instant>,
-    /// Another node sent it here. It is answered here or nowhere.
+    /// Whether a peer forwarded the call. Such a call is never forwarded again.
     pub forwarded: bool,
-    /// The connection of a client.
+    /// Identifies the client's connection, for the connection quota.
     pub connection: Option<std::sync::Weak<()>>,
 }
 
@@ -46,11 +49,11 @@ pub struct Scope {
     pub call: Call,
     pub namespace: Arc<Namespace>,
     pub limits: Arc<Limits>,
-    /// What the request's task token says, if the request has one.
+    /// The verified task token, if the request has one.
     pub token: Option<TaskToken>,
 }
 
-/// Headers that matter to whoever answers, so they travel with a forwarded call.
+/// Headers that handlers read, and that must therefore accompany a forwarded call.
 const FORWARDED_HEADERS: [&str; 5] =
     ["client-name", "client-version", "supported-server-versions", "supported-features", POLL_ID];
 
@@ -59,12 +62,12 @@ impl Call {
         self.deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()))
     }
 
-    /// The caller's deadline, or the longest that a call without one is worked on.
+    /// Returns the caller's deadline, or `default` from now if there is none.
     pub fn deadline_or(&self, default: Duration) -> Instant {
         self.deadline.unwrap_or_else(|| Instant::now() + default)
     }
 
-    /// Puts what this node added to a request into the message that another node would get.
+    /// Replaces the encoded request, so that a forwarded call includes the fields that this node filled in.
     pub fn rewrite(&mut self, request: &impl Message) {
         self.message = request.encode_to_vec().into();
     }
@@ -76,7 +79,7 @@ impl Scope {
     }
 }
 
-/// An answer from its message.
+/// Encodes a response message.
 pub fn encode(message: &impl Message) -> Bytes {
     message.encode_to_vec().into()
 }
@@ -103,7 +106,7 @@ pub(super) fn forwarded_metadata(headers: &HeaderMap) -> MetadataMap {
     MetadataMap::from_headers(kept)
 }
 
-/// The time that the caller allows, by the header `grpc-timeout`: digits and a unit.
+/// Parses the `grpc-timeout` header: up to eight digits and a unit.
 pub(super) fn timeout(headers: &HeaderMap) -> Result<Option<Duration>, Status> {
     const DIGITS_MAX: usize = 8;
     let Some(value) = headers.get("grpc-timeout") else { return Ok(None) };

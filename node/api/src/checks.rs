@@ -1,10 +1,14 @@
-//! Checks of requests, in the order and with the words of Temporal, and the limits that users set.
+//! Request validation, dynamic configuration, and the limits that protect a node and its namespaces.
+//!
+//! Validation runs in Temporal's order and uses Temporal's error texts.
 
 pub mod addresses;
 pub mod dynamic_config;
+pub mod in_flight;
 pub mod nesting;
 pub mod quota;
 pub mod rate;
 pub mod search_attributes;
 pub(crate) mod url;
 pub(crate) mod validate;
+pub mod version;

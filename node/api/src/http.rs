@@ -1,14 +1,18 @@
-//! The public API over HTTP with JSON, as the API's annotations lay it out.
+//! The HTTP API: gRPC-JSON transcoding according to the API's `google.api.http` annotations.
 //!
-//! The JSON becomes the bytes of a request, which then goes the way of every other ([`service::ask`]), and the
-//! answer's bytes become JSON again. `routes` says which method a path means, `request` puts its message
-//! together, `json` translates, `answer` writes what comes back. `nexus` serves the routes of Nexus.
+//! A request is converted to an encoded message and passed through the gRPC pipeline (`service::invoke`), and the
+//! response is converted back to JSON. `routes` maps paths to methods, `request` builds the message, `json` converts,
+//! and `response` writes the result. `nexus` serves the Nexus routes.
 
 use std::{convert::Infallible, sync::Arc, time::Duration};
 
 use axum::{body::Body, response::IntoResponse as _};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
+use everlog_common::{
+    limits::{FORWARDED_BYTES_MAX, REQUEST_BYTES_MAX},
+    tls::Remote,
+};
 use everlog_proto::{
     OPENAPI_V2_JSON_GZ, OPENAPI_V3_YAML_GZ,
     events::v1::ReadEventsResponse,
@@ -18,50 +22,50 @@ use flate2::read::GzDecoder;
 use futures::StreamExt as _;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode, header};
 use http_body_util::{BodyExt as _, LengthLimitError, Limited};
-use percent_encoding::NON_ALPHANUMERIC;
 use prost_reflect::{DynamicMessage, Value};
+use routes::{Found, ROUTES, Route};
 use tokio::{sync::mpsc, time::timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
 use crate::{
-    Shared,
-    auth::{Caller, Need},
+    auth::{Caller, Requirement},
     call,
-    grpc::{service, version::SERVER_VERSION},
+    checks::version::SERVER_VERSION,
+    grpc::service,
+    proto::POOL,
+    shared::Shared,
 };
-use everlog_common::limits::{FORWARDED_BYTES_MAX, REQUEST_BYTES_MAX};
-use everlog_common::tls::Remote;
 
-mod answer;
 mod events;
+#[cfg(feature = "fuzzing")]
+pub mod fuzzing;
 mod json;
 mod nexus;
 mod request;
+mod response;
 mod routes;
 #[cfg(test)]
 mod scenarios;
 
-pub(super) use answer::Style;
 pub use events::json_of_event;
 pub(super) use request::{parameter, unescape};
-pub(super) use routes::POOL;
-use routes::{Found, ROUTES, Route};
+pub(super) use response::Style;
 
-/// How long a request's body may take to arrive.
+/// The timeout for receiving a request body.
 const BODY_WAIT_MAX: Duration = Duration::from_secs(60);
-/// What a caller over HTTP is that does not say so.
+/// The default `client-name` of HTTP callers.
 const CLIENT_NAME: &str = "temporal-server-http";
-/// Headers with this prefix are headers of the call.
+/// Headers with this prefix become gRPC metadata, without the prefix.
 const CALL_HEADER_PREFIX: &str = "grpc-metadata-";
-/// Headers that are headers of the call without a prefix.
+/// Headers that become gRPC metadata without needing the prefix.
 const CALL_HEADERS: [&str; 3] = ["authorization", "client-name", "client-version"];
 
-/// The HTTP API of one node. A cheap handle.
+/// The HTTP API of one node. Cheap to clone.
 #[derive(Clone)]
 pub struct Http {
     shared: Arc<Shared>,
-    /// Of the request that this copy answers.
+    /// The remote end of the request that this clone serves.
     remote: Remote,
 }
 
@@ -74,22 +78,22 @@ impl Http {
         Http { remote: Remote::of(request.extensions()), ..self }
     }
 
-    /// Who calls with these headers. Nothing is rejected or recorded.
+    /// Identifies the caller from `headers`, without rejecting it or writing to the audit log.
     pub(super) async fn caller(&self, headers: &HeaderMap) -> Option<Caller> {
-        Caller::authenticate(&self.shared, "", Need::Nothing, headers, &self.remote).await.ok()
+        self.shared.authenticate("", Requirement::Nothing, headers, &self.remote).await.ok()
     }
 
     pub(super) fn has_roles(&self) -> bool {
         self.shared.authenticator.is_some()
     }
 
-    /// Answers a request of the HTTP port.
+    /// Serves a request to the HTTP port.
     pub async fn serve(self, request: Request<Body>) -> Response<Body> {
         let site = request.headers().get("sec-fetch-site").map(HeaderValue::as_bytes);
         if request.method() != Method::GET && matches!(site, Some(b"cross-site" | b"same-site")) {
-            // A page of another site must not act for whoever has it open. No other program says this.
-            let rejection = Status::permission_denied("requests from pages of other sites are rejected");
-            return answer::rejection(&rejection, Style::PLAIN);
+            // CSRF protection: a page on another site must not act for its visitor. Only browsers send this header.
+            let rejection = Status::permission_denied("cross-site requests are not allowed");
+            return response::rejection(&rejection, Style::PLAIN);
         }
         if let Some(route) = nexus::Route::parse(request.method(), request.uri().path()) {
             return nexus::serve(&self.shared, route, request).await;
@@ -111,7 +115,7 @@ impl Http {
         }
     }
 
-    /// Calls the method that a request means, with the headers of a gRPC call.
+    /// Routes a request to its method and invokes that with `headers` as gRPC metadata.
     pub(super) async fn call(
         self,
         request: Request<Body>,
@@ -122,25 +126,25 @@ impl Http {
         let (route, values) = match ROUTES.find(request.method(), &path) {
             Found::Route(route, values) => (route, values),
             Found::OtherVerb => {
-                return answer::rejection(&Status::unimplemented("Method Not Allowed"), style);
+                return response::rejection(&Status::unimplemented("Method Not Allowed"), style);
             }
-            Found::Nothing => return answer::rejection(&Status::not_found("Not Found"), style),
+            Found::Nothing => return response::rejection(&Status::not_found("Not Found"), style),
         };
         if route.path == service::stream::PATH {
             let query = request.uri().query().unwrap_or_default().to_owned();
             let lines = self.stream(route, &values, &query, &headers, style).await;
-            return lines.unwrap_or_else(|status| answer::rejection(&status, style));
+            return lines.unwrap_or_else(|status| response::rejection(&status, style));
         }
-        match self.asked(request, route, &values, &headers, style).await {
+        match self.call_route(request, route, &values, &headers, style).await {
             Ok(page) if route.output.name() == ReadEventsResponse::NAME => {
-                answer::of_json(events::json_of_page(&page.encode_to_vec(), style.writes_shorthand), style)
+                response::of_json(events::json_of_page(&page.encode_to_vec(), style.writes_shorthand), style)
             }
-            Ok(message) => answer::of_json(json::write(&message, style.writes_shorthand), style),
-            Err(status) => answer::rejection(&status, style),
+            Ok(message) => response::of_json(json::write(&message, style.writes_shorthand), style),
+            Err(status) => response::rejection(&status, style),
         }
     }
 
-    /// A line of JSON for each page of events. An error ends them, as a line too.
+    /// Streams the event log as one JSON line per page. An error is written as the last line.
     async fn stream(
         self,
         route: &Route,
@@ -167,7 +171,7 @@ impl Http {
         Ok((headers, Body::from_stream(lines)).into_response())
     }
 
-    /// All events of a run in one array, by the path of its history.
+    /// Streams all events of a run as one JSON array. `path` is the API path of its history.
     pub(super) async fn history(self, path: &str, headers: HeaderMap, style: Style) -> Response<Body> {
         let (stream, parts) = mpsc::channel(1);
         let path = path.to_owned();
@@ -191,7 +195,7 @@ impl Http {
                 if token.is_empty() {
                     break;
                 }
-                let token: String = percent_encoding::utf8_percent_encode(&token, NON_ALPHANUMERIC).collect();
+                let token: String = form_urlencoded::byte_serialize(token.as_bytes()).collect();
                 next = format!("&nextPageToken={token}");
             }
             let end = if before == "[" { "[]" } else { "]" };
@@ -202,7 +206,7 @@ impl Http {
         response
     }
 
-    /// The events of one page, and the token of the next.
+    /// Returns the events of one history page as JSON, and the token of the next page.
     async fn page(
         &self,
         path: &str,
@@ -210,12 +214,12 @@ impl Http {
         style: Style,
     ) -> Result<(Vec<String>, String), Status> {
         let mut request = Request::new(Body::empty());
-        *request.uri_mut() = path.parse().map_err(|_| Status::invalid_argument("no such path"))?;
+        *request.uri_mut() = path.parse().map_err(|_| Status::invalid_argument("invalid history path"))?;
         let path = request.uri().path().to_owned();
         let Found::Route(route, values) = ROUTES.find(&Method::GET, &path) else {
             return Err(Status::not_found("Not Found"));
         };
-        let page = self.clone().asked(request, route, &values, headers, style).await?;
+        let page = self.clone().call_route(request, route, &values, headers, style).await?;
         let token = page.get_field_by_name("next_page_token");
         let token = token.as_deref().and_then(Value::as_bytes).cloned().unwrap_or_default();
         let history = page.get_field_by_name("history");
@@ -228,7 +232,7 @@ impl Http {
         Ok((events, STANDARD.encode(token)))
     }
 
-    async fn asked(
+    async fn call_route(
         self,
         request: Request<Body>,
         route: &'static Route,
@@ -247,29 +251,29 @@ impl Http {
             routes::Body::None => Bytes::new(),
             _ => read(body).await?,
         };
-        let mut held = self.shared.held.begin();
-        held.add(body.len())?;
+        let mut reservation = self.shared.in_flight.begin();
+        reservation.add(body.len())?;
         let (bytes, query) = (body.len(), head.uri.query().unwrap_or_default().to_owned());
         let values: Vec<String> = values.iter().map(|&value| value.to_owned()).collect();
         let parse = move || {
             let values: Vec<&str> = values.iter().map(String::as_str).collect();
             encoded(route, &values, &query, &body, style)
         };
-        let message = self.shared.turns.parse(bytes, parse).await?;
+        let message = self.shared.large_requests.parse(bytes, parse).await?;
         if message.len() > FORWARDED_BYTES_MAX {
-            // Payloads in short are shorter.
+            // The body was within its limit, but shorthand payloads grow when they are encoded.
             let size = message.len();
             let text = format!("grpc: received message larger than max ({size} vs. {FORWARDED_BYTES_MAX})");
             return Err(Status::resource_exhausted(text));
         }
         let bytes =
-            service::ask(self.shared, caller, self.remote, &route.path, headers, message.into()).await?;
+            service::invoke(self.shared, caller, self.remote, &route.path, headers, message.into()).await?;
         DynamicMessage::decode(route.output.clone(), bytes)
-            .map_err(|error| Status::internal(format!("the answer cannot be read: {error}")))
+            .map_err(|error| Status::internal(format!("cannot decode the response: {error}")))
     }
 }
 
-/// The message that a request stands for, as gRPC would carry it.
+/// Converts the parts of an HTTP request to the encoded gRPC request.
 fn encoded(
     route: &Route,
     values: &[&str],
@@ -282,10 +286,10 @@ fn encoded(
     Ok(request::message(route, values, query, text, style.reads_shorthand)?.encode_to_vec())
 }
 
-/// The whole body of a request.
+/// Reads a whole request body, within the size limit and the timeout.
 async fn read(body: Body) -> Result<Bytes, Status> {
     let collected = timeout(BODY_WAIT_MAX, Limited::new(body, REQUEST_BYTES_MAX).collect()).await;
-    let collected = collected.map_err(|_| Status::deadline_exceeded("the body did not arrive in time"))?;
+    let collected = collected.map_err(|_| Status::deadline_exceeded("timed out reading the request body"))?;
     match collected {
         Ok(body) => Ok(body.to_bytes()),
         Err(error) if error.is::<LengthLimitError>() => {
@@ -295,14 +299,14 @@ async fn read(body: Body) -> Result<Bytes, Status> {
     }
 }
 
-/// The headers of the call that a request stands for.
+/// Converts HTTP headers to gRPC metadata.
 fn call_headers(headers: &HeaderMap) -> HeaderMap {
     let mut translated = HeaderMap::new();
     for (name, value) in headers {
         let name = name.as_str();
         let inner = name.strip_prefix(CALL_HEADER_PREFIX);
         let kept = inner.or_else(|| CALL_HEADERS.contains(&name).then_some(name));
-        // The deadline has its own name, of the same prefix as others have for other purposes.
+        // `grpc-timeout` is passed on under its own name, without the metadata prefix.
         let kept = kept.or_else(|| (name == "grpc-timeout").then_some(name));
         if let Some(name) = kept.and_then(|name| HeaderName::from_bytes(name.as_bytes()).ok()) {
             translated.insert(name, value.clone());
@@ -311,7 +315,7 @@ fn call_headers(headers: &HeaderMap) -> HeaderMap {
     translated
 }
 
-/// A document that is kept compressed.
+/// Serves a document that is embedded in compressed form.
 fn document(packed: &[u8], content_type: &'static str) -> Response<Body> {
     let mut text = Vec::new();
     let read = std::io::Read::read_to_end(&mut GzDecoder::new(packed), &mut text);
@@ -323,27 +327,11 @@ fn document(packed: &[u8], content_type: &'static str) -> Response<Body> {
     response
 }
 
-/// Reads a message of the API from its JSON, as the official tools export it.
-pub fn message_of_json<M: prost::Message + prost::Name + Default>(text: &str) -> Result<M, String> {
-    let kind = routes::POOL.get_message_by_name(&M::full_name()).ok_or("not a message of the API")?;
-    let options = prost_reflect::DeserializeOptions::new().deny_unknown_fields(false);
-    let mut json = serde_json::Deserializer::from_str(text);
-    let message = prost_reflect::DynamicMessage::deserialize_with_options(kind, &mut json, &options);
-    message.map_err(|error| error.to_string())?.transcode_to().map_err(|error| error.to_string())
-}
-
-/// The other way.
-pub fn json_of_message<M: prost::Message + prost::Name>(message: &M) -> serde_json::Value {
-    let kind = routes::POOL.get_message_by_name(&M::full_name());
-    let message = kind.and_then(|kind| DynamicMessage::decode(kind, message.encode_to_vec().as_slice()).ok());
-    serde_json::to_value(message).unwrap_or_default()
-}
-
-/// Writes a message of the API as JSON on one line. `shorthand`: payloads that are JSON are shown as they are.
+/// Writes an API message as one line of JSON. With `shorthand`, JSON payloads are inlined.
 pub fn json_line<M: prost::Name>(message: &M, shorthand: bool) -> anyhow::Result<String> {
     let kind =
         POOL.get_message_by_name(&M::full_name()).ok_or(anyhow::anyhow!("not a message of the API"))?;
     let json = json::write(&DynamicMessage::decode(kind, &*message.encode_to_vec())?, shorthand);
-    // Only the blanks of a payload can be line ends.
+    // Raw line breaks can only be whitespace within an inlined payload.
     Ok(json.map_err(anyhow::Error::msg)?.replace(['\n', '\r'], " "))
 }

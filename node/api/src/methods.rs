@@ -1,5 +1,5 @@
-//! The methods of the API, a file for each subject. A handler checks its request, asks the backend, and writes the
-//! answer.
+//! The request handlers, one module per feature. A handler validates its request, calls the backend, and encodes the
+//! response.
 
 pub(crate) mod activity;
 pub(crate) mod activity_execution;
@@ -8,21 +8,22 @@ pub(crate) mod batch;
 pub(crate) mod callbacks;
 pub(crate) mod deployment;
 pub(crate) mod describe;
+pub(crate) mod disabled;
 pub(crate) mod event_log;
 pub(crate) mod events;
 pub(crate) mod history;
+pub(crate) mod legacy_versioning;
 pub(crate) mod namespace;
 pub(crate) mod nexus_endpoint;
 pub(crate) mod nexus_operation;
 pub(crate) mod nexus_task;
-pub(crate) mod off;
-pub(crate) mod older_versioning;
 pub(crate) mod operator;
 pub(crate) mod pause;
 pub(crate) mod poll;
 pub(crate) mod query;
 pub(crate) mod reset;
 pub(crate) mod schedule;
+pub(crate) mod search_attributes;
 pub(crate) mod standalone;
 pub(crate) mod start;
 pub mod system;

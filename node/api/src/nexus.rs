@@ -1,4 +1,4 @@
-//! Nexus as HTTP carries it, for calls in both directions: headers, links, contents and failures.
+//! The Nexus HTTP protocol, for incoming and outgoing calls: headers, links, content and failures.
 
 pub mod content;
 pub mod failure;
@@ -13,20 +13,20 @@ pub const REQUEST_ID: &str = "nexus-request-id";
 pub const REQUEST_TIMEOUT: &str = "request-timeout";
 pub const RETRYABLE: &str = "nexus-request-retryable";
 pub const LINK: &str = "nexus-link";
-/// Headers with this prefix come back with the completion, without it.
+/// Headers with this prefix are sent back, without it, in the completion request.
 pub const CALLBACK_PREFIX: &str = "nexus-callback-";
-/// The caller reads failures with their causes.
+/// The header by which a caller declares support for failures with causes.
 pub const FAILURE_SUPPORT: &str = "temporal-nexus-failure-support";
 pub const JSON: &str = "application/json";
-/// The status of an operation that has failed or was cancelled.
+/// The HTTP status of a failed or canceled operation.
 pub const UNSUCCESSFUL: u16 = 424;
 /// `component.nexusoperations.limit.operation.token.length`
 pub const OPERATION_TOKEN_BYTES_MAX: usize = 4096;
-/// Further links of a message are dropped.
+/// The maximum number of links per message. Further links are dropped.
 const LINKS_MAX: usize = 10;
 
-/// Headers of one connection. They are never passed on, and users cannot set them.
-const OF_TRANSPORT: [&str; 10] = [
+/// Headers that describe one connection. They are never passed on, and users cannot set them.
+const HOP_BY_HOP: [&str; 10] = [
     "host",
     "connection",
     "keep-alive",
@@ -39,7 +39,7 @@ const OF_TRANSPORT: [&str; 10] = [
     "proxy-authorization",
 ];
 
-/// The types of a handler's errors, and their statuses.
+/// The handler error types and their HTTP statuses.
 const HANDLER_ERRORS: [(&str, u16); 11] = [
     ("BAD_REQUEST", 400),
     ("UNAUTHENTICATED", 401),
@@ -62,16 +62,16 @@ pub fn kind_of(status: u16) -> Option<&'static str> {
     HANDLER_ERRORS.iter().find(|(_, known)| *known == status).map(|(kind, _)| *kind)
 }
 
-pub fn is_of_transport(name: &str) -> bool {
-    OF_TRANSPORT.contains(&name)
+pub fn is_hop_by_hop(name: &str) -> bool {
+    HOP_BY_HOP.contains(&name)
 }
 
-/// Empty if it is absent, or no text.
+/// Returns a header's value, or an empty string if it is absent or not UTF-8.
 pub fn header<'a>(headers: &'a HeaderMap, name: &str) -> &'a str {
     headers.get(name).and_then(|value| std::str::from_utf8(value.as_bytes()).ok()).unwrap_or_default()
 }
 
-/// Sets a header, unless HTTP cannot carry it. Returns whether it can.
+/// Sets a header. Returns `false`, and sets nothing, if the name or value is not valid in HTTP.
 pub fn set(headers: &mut HeaderMap, name: &str, value: &str) -> bool {
     let (Ok(name), Ok(value)) = (HeaderName::try_from(name), HeaderValue::try_from(value)) else {
         return false;
@@ -96,14 +96,14 @@ pub fn add_links(headers: &mut HeaderMap, links: &[Link]) {
     }
 }
 
-/// None if one of them is not `<URL>; type="TYPE"`.
+/// Parses the link headers. Returns `None` if a link is not of the form `<URL>; type="TYPE"`.
 pub fn links(headers: &HeaderMap) -> Option<Vec<Link>> {
     let mut links = Vec::new();
     for value in headers.get_all(LINK) {
         let mut rest = value.to_str().ok()?.trim();
         while !rest.is_empty() && links.len() < LINKS_MAX {
-            let (url, behind) = rest.strip_prefix('<')?.split_once('>')?;
-            let (parameters, next) = behind.split_once(',').unwrap_or((behind, ""));
+            let (url, after) = rest.strip_prefix('<')?.split_once('>')?;
+            let (parameters, next) = after.split_once(',').unwrap_or((after, ""));
             let kind = parameters.split(';').find_map(|it| it.trim().strip_prefix("type="))?;
             links.push(Link { url: url.to_owned(), r#type: kind.trim_matches('"').to_owned() });
             rest = next.trim();

@@ -1,18 +1,20 @@
-//! From a key to the node that answers for it, and once more if that has just changed.
+//! Routes a call to the leader of its shard, and retries when leadership changes.
 //!
-//! How a node is reached that this one does not hear is `peer/way.rs`'s business.
+//! Workflow ids and task queue names are routed the same way: the key hashes to a slot, a shard owns the slot, and the
+//! shard's leader serves the call. Reaching a peer over a broken link is the transport's concern.
 //!
-//! Workflow ids and task-queue names are routed alike: the key's shard has a leader, and the leader
-//! answers. If that is another node, the call goes there once, as it came; a node never forwards what
-//! was forwarded to it, but says where it believes the leader to be. The node that the client called
-//! looks again and repeats, as long as the client waits, if nothing can have been done by the first try,
-//! or if doing it twice is the same as doing it once. Everything else is the client's to decide, who
-//! is told that the leader was lost (UNAVAILABLE), never that something failed inside.
+//! - A call is forwarded at most once. A node that receives a forwarded call and is not the leader rejects it, with a
+//!   hint about the leader.
+//! - The node that the client called retries with exponential backoff, within the client's deadline, if the failed
+//!   attempt cannot have been applied or the call is idempotent ([`Retry::Safe`]).
+//! - Otherwise the client gets `UNAVAILABLE`, never `INTERNAL`, and decides whether to retry.
 
 use std::time::Duration;
 
 use bytes::Bytes;
+use everlog_common::status::{NOT_APPLIED, not_applied};
 use everlog_engine::base::{key::slot, reject::Reject};
+use futures::future::BoxFuture;
 use tokio::time::{Instant, sleep};
 use tonic::{Code, Status, metadata::MetadataValue};
 
@@ -21,173 +23,167 @@ use crate::{
     call::Call,
     status,
 };
-use everlog_common::status::{NOT_APPLIED, not_applied};
 
-/// The metadata key with the node that a rejecting node takes for the leader.
+/// The metadata key for the leader hint in a rejection.
 pub const LEADER: &str = "everlog-leader";
 
-/// How long a leader is looked for, if the caller does not say how long it waits.
+/// The maximum time to search for a leader, and the default timeout of a call without a deadline.
 pub const ROUTE_TIMEOUT: Duration = Duration::from_secs(10);
-/// How often a call that waits for another node looks whether that node still leads.
-const LEADER_WATCHED_EVERY: Duration = Duration::from_millis(250);
-/// A try that took so long had found its leader.
-const SETTLED_AFTER: Duration = Duration::from_secs(2);
-const PAUSE_MIN: Duration = Duration::from_millis(10);
-const PAUSE_MAX: Duration = Duration::from_millis(250);
+/// The interval at which a forwarded call checks that its target is still the leader.
+const LEADER_CHECK_INTERVAL: Duration = Duration::from_millis(250);
+/// An attempt that lasted this long had reached the leader, so it resets the backoff and the timeout.
+const BACKOFF_RESET_AFTER: Duration = Duration::from_secs(2);
+const BACKOFF_MIN: Duration = Duration::from_millis(10);
+const BACKOFF_MAX: Duration = Duration::from_millis(250);
 
-/// Whether a call may be made again although the first try may have been carried out.
+/// Whether a call may be retried when an earlier attempt may have been applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Repeat {
-    /// It reads, or names itself by a request id: the second time changes nothing, and is answered the same.
-    /// What a token names is no such thing: the second time it is rejected, though the first was carried out.
+pub enum Retry {
+    /// The call is a read, or is deduplicated by a request id, so a retry changes nothing and gets the same response. A
+    /// task token does not qualify: the retry is rejected although the first attempt succeeded.
     Safe,
-    /// Only its caller knows.
+    /// The call is not idempotent, so only the client may decide to retry it.
     Unsafe,
 }
 
-/// Answers a call where its key lives, or says that this node can't. `here` is what the leader does.
-pub fn to_home<Answered: Future<Output = Result<Bytes, Failure>> + Send>(
+/// Serves a call on the leader of the shard that owns `key`, a workflow id or task queue name.
+///
+/// If this node is the leader, it runs `here` with the shard's id, possibly more than once. Otherwise it forwards the
+/// call.
+pub async fn to_leader<F: Future<Output = Result<Bytes, RouteError>> + Send>(
     call: &Call,
     namespace_id: &str,
     key: &str,
-    repeat: Repeat,
-    here: impl Fn(u64) -> Answered + Send,
-) -> impl Future<Output = Result<Bytes, Status>> {
-    to_slot(call, slot(namespace_id, key), repeat, here)
+    retry: Retry,
+    here: impl Fn(u64) -> F + Sync,
+) -> Result<Bytes, Status> {
+    route(call, slot(namespace_id, key), retry, &|shard| Box::pin(here(shard))).await
 }
 
-/// The same for a subject whose slot is not that of its name.
-pub async fn to_slot<Answered: Future<Output = Result<Bytes, Failure>> + Send>(
+/// Like [`to_leader`], for an entity whose slot is not derived from its name.
+pub async fn to_slot_leader<F: Future<Output = Result<Bytes, RouteError>> + Send>(
     call: &Call,
     slot: u16,
-    repeat: Repeat,
-    here: impl Fn(u64) -> Answered + Send,
+    retry: Retry,
+    here: impl Fn(u64) -> F + Sync,
 ) -> Result<Bytes, Status> {
+    route(call, slot, retry, &|shard| Box::pin(here(shard))).await
+}
+
+/// The leader's part of a call. Its type is erased so that the retry loop is compiled once, not once per handler.
+type Here<'a> = dyn Fn(u64) -> BoxFuture<'a, Result<Bytes, RouteError>> + Sync + 'a;
+
+async fn route(call: &Call, slot: u16, retry: Retry, here: &Here<'_>) -> Result<Bytes, Status> {
     tokio::select! {
         biased;
-        answer = search(call, slot, repeat, here) => answer,
-        () = call.shared.backend.cut_off() => {
-            Err(Status::unavailable("this node is cut off from the others, try another one"))
+        response = retry_loop(call, slot, retry, here) => response,
+        () = call.shared.backend.node.partitioned() => {
+            Err(Status::unavailable("this node is partitioned from the cluster, try another one"))
         }
     }
 }
 
-async fn search<Answered: Future<Output = Result<Bytes, Failure>> + Send>(
-    call: &Call,
-    slot: u16,
-    repeat: Repeat,
-    here: impl Fn(u64) -> Answered + Send,
-) -> Result<Bytes, Status> {
+async fn retry_loop(call: &Call, slot: u16, retry: Retry, here: &Here<'_>) -> Result<Bytes, Status> {
     let backend = &call.shared.backend;
     let mut failing_since = Instant::now();
-    let mut pause = PAUSE_MIN;
+    let mut backoff = BACKOFF_MIN;
     loop {
         let tried = Instant::now();
-        let failure = match backend.locate(slot) {
+        let failure = match backend.shards.locate(slot) {
             Place::Here(shard) => match here(shard).await {
-                Ok(answer) => return Ok(answer),
+                Ok(response) => return Ok(response),
                 Err(failure) => failure,
             },
-            Place::There(node) if call.forwarded => return Err(elsewhere(Some(node))),
-            Place::Unknown if call.forwarded => return Err(elsewhere(None)),
-            Place::There(node) => match forward(call, slot, repeat, node).await {
-                Ok(answer) => return Ok(answer),
+            Place::There(node) if call.forwarded => return Err(not_leader(Some(node))),
+            Place::Unknown if call.forwarded => return Err(not_leader(None)),
+            Place::There(node) => match forward(call, slot, retry, node).await {
+                Ok(response) => return Ok(response),
                 Err(failure) => failure,
             },
-            Place::Unknown => Failure::NotHere,
+            Place::Unknown => RouteError::NotHere,
         };
         match failure {
-            Failure::Status(status) => return Err(status),
-            // The node that was called by the client looks again.
-            Failure::NotHere if call.forwarded => return Err(elsewhere(None)),
-            Failure::Lost if call.forwarded || repeat == Repeat::Unsafe => return Err(lost()),
-            Failure::NotHere | Failure::Lost => {}
+            RouteError::Status(status) => return Err(status),
+            // The node that the client called does the retrying.
+            RouteError::NotHere if call.forwarded => return Err(not_leader(None)),
+            RouteError::Lost if call.forwarded || retry == Retry::Unsafe => return Err(lost()),
+            RouteError::NotHere | RouteError::Lost => {}
         }
-        if tried.elapsed() >= SETTLED_AFTER {
-            // It was in the right place for a while, as a long poll is: the search begins anew.
+        if tried.elapsed() >= BACKOFF_RESET_AFTER {
+            // The attempt was at the leader for a while, as a long poll is, so this is a new failure.
             failing_since = Instant::now();
-            pause = PAUSE_MIN;
+            backoff = BACKOFF_MIN;
         }
         let give_up = failing_since + ROUTE_TIMEOUT;
-        if Instant::now() + pause >= call.deadline.unwrap_or(give_up).min(give_up) {
+        if Instant::now() + backoff >= call.deadline.unwrap_or(give_up).min(give_up) {
             return Err(lost());
         }
-        sleep(pause).await;
-        pause = (pause * 2).min(PAUSE_MAX);
+        sleep(backoff).await;
+        backoff = (backoff * 2).min(BACKOFF_MAX);
     }
 }
 
-/// Sends a call to another node. A node that hangs does not say so: if somebody else leads meanwhile, the
-/// answer is not waited for, as long as the call may be made again.
-async fn forward(call: &Call, slot: u16, repeat: Repeat, node: u64) -> Result<Bytes, Failure> {
+/// Forwards a call to `node`. A hung node returns no error, so an idempotent call stops waiting as soon as another node
+/// becomes the leader.
+async fn forward(call: &Call, slot: u16, retry: Retry, node: u64) -> Result<Bytes, RouteError> {
     let timeout = call.remaining().unwrap_or(ROUTE_TIMEOUT);
     let backend = &call.shared.backend;
     let mut metadata = call.metadata.clone();
     everlog_common::traces::propagate(&mut metadata);
     crate::auth::propagate(&mut metadata);
-    let mut answer = backend.forward(node, call.path, call.message.clone(), metadata, timeout);
-    let answer = loop {
+    let mut response = backend.shards.forward(node, call.path, call.message.clone(), metadata, timeout);
+    let response = loop {
         tokio::select! {
-            answer = &mut answer => break answer,
-            () = sleep(LEADER_WATCHED_EVERY), if repeat == Repeat::Safe => {
-                match backend.locate(slot) {
+            response = &mut response => break response,
+            () = sleep(LEADER_CHECK_INTERVAL), if retry == Retry::Safe => {
+                match backend.shards.locate(slot) {
                     Place::There(leader) if leader == node => {}
                     Place::Unknown => {}
-                    Place::There(_) | Place::Here(_) => return Err(Failure::Lost),
+                    Place::There(_) | Place::Here(_) => return Err(RouteError::Lost),
                 }
             }
         }
     };
-    answer.map_err(|status| {
+    response.map_err(|status| {
         if status.metadata().contains_key(NOT_APPLIED) {
-            Failure::NotHere
+            RouteError::NotHere
         } else if status.code() == Code::Unavailable {
-            Failure::Lost
+            RouteError::Lost
         } else {
-            Failure::Status(status)
+            RouteError::Status(status)
         }
     })
 }
 
-/// Why a try to answer did not end in an answer.
+/// The failure of one attempt to serve a call.
 #[derive(Debug)]
-pub enum Failure {
-    /// This is the answer.
+pub enum RouteError {
+    /// A final error for the client.
     Status(Status),
-    /// It lives elsewhere; nothing was done.
+    /// This node is not the leader; the request was not applied.
     NotHere,
-    /// The leader was lost; it may have been done.
+    /// The leader was lost; the request may have been applied.
     Lost,
 }
 
-impl From<Status> for Failure {
-    fn from(status: Status) -> Failure {
-        Failure::Status(status)
+impl From<Status> for RouteError {
+    fn from(status: Status) -> RouteError {
+        RouteError::Status(status)
     }
 }
 
-impl From<Reject> for Failure {
-    fn from(reject: Reject) -> Failure {
+impl From<Reject> for RouteError {
+    fn from(reject: Reject) -> RouteError {
         CallError::from(reject).into()
     }
 }
 
-impl From<CallError> for Failure {
-    fn from(error: CallError) -> Failure {
+impl From<CallError> for RouteError {
+    fn from(error: CallError) -> RouteError {
         match error {
-            CallError::Reject(reject) => Failure::Status(status::of_reject(reject)),
-            CallError::NotHere => Failure::NotHere,
-            CallError::Lost => Failure::Lost,
-        }
-    }
-}
-
-impl Failure {
-    /// The answer, where there is no other place to try.
-    pub fn into_status(self) -> Status {
-        match self {
-            Failure::Status(status) => status,
-            Failure::NotHere | Failure::Lost => lost(),
+            CallError::Reject(reject) => RouteError::Status(status::of_reject(reject)),
+            CallError::NotHere => RouteError::NotHere,
+            CallError::Lost => RouteError::Lost,
         }
     }
 }
@@ -196,8 +192,8 @@ fn lost() -> Status {
     Status::unavailable(status::NO_LEADER)
 }
 
-/// The rejection of a node that is not, or no longer, the right one.
-pub fn elsewhere(leader: Option<u64>) -> Status {
+/// Returns the error with which a node that is not the leader rejects a forwarded call.
+pub fn not_leader(leader: Option<u64>) -> Status {
     let mut status = not_applied("this node does not lead the shard");
     if let Some(leader) = leader {
         status.metadata_mut().insert(LEADER, MetadataValue::from(leader));

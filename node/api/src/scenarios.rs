@@ -1,4 +1,4 @@
-//! What clients see of the public API, told with a node that answers as it is told.
+//! Scenario tests of the gRPC API against the fake backend.
 
 mod admission;
 mod history;

@@ -1,7 +1,7 @@
-//! How a rejection reads on the wire: one gRPC code, one text, one typed detail.
+//! Maps rejections to gRPC statuses: a code, a message, and a typed detail.
 //!
-//! Clients decide by the detail (`base/status.rs`).
-//! This is the only place that knows the codes; the engine knows only the reasons.
+//! SDKs choose their error type by the detail. The engine knows only reasons ([`Reject`]); their gRPC codes are
+//! assigned here.
 
 use everlog_engine::{
     base::{codec::Proto, reject::Reject},
@@ -26,15 +26,14 @@ use tonic::{Code, Status};
 
 use everlog_common::status::{RpcStatus, detailed, exhausted};
 
-/// Longer texts are cut: they are headers on the wire, and clients take only so much of these.
+/// Longer messages are truncated, because they are sent as headers and clients limit the size of those.
 const TEXT_BYTES_MAX: usize = 4000;
-const CUT_MARK: &str = "... <truncated>";
+const TRUNCATION_MARK: &str = "... <truncated>";
 
-/// To a node, a cluster that was never formed looks like one that elects a leader.
-pub const NO_LEADER: &str =
-    "a shard has no leader at the moment, try again (a new cluster is formed by `everlog cluster init`)";
+/// The error text while a shard has no leader. A node cannot distinguish an election from an uninitialized cluster.
+pub const NO_LEADER: &str = "a shard has no leader at the moment, try again (a new cluster must be bootstrapped with `everlog cluster init`)";
 
-/// The answer to a request that the engine rejects.
+/// Converts a rejection from the engine to a status.
 pub fn of_reject(reject: Reject) -> Status {
     match reject {
         Reject::InvalidArgument(message) => Status::invalid_argument(message),
@@ -111,16 +110,16 @@ pub fn of_reject(reject: Reject) -> Status {
     }
 }
 
-/// What became of one of several operations of a call that was rejected.
+/// The outcome of one operation in a failed `ExecuteMultiOperation` call.
 #[derive(Debug)]
 pub enum Operation {
     Done,
     Rejected(Status),
-    /// It was not tried, because another one was rejected.
+    /// Not attempted, because the other operation was rejected.
     Aborted,
 }
 
-/// The rejection of a start and an update that were asked for together. The code is that of the first rejection.
+/// Returns the error of an update-with-start. Its code is that of the first rejected operation.
 pub fn operations(operations: [Operation; 2]) -> Status {
     let mut code = Code::Aborted;
     let statuses = operations.into_iter().rev().map(|operation| match operation {
@@ -186,10 +185,21 @@ fn state_name(state: NamespaceState) -> &'static str {
     }
 }
 
-/// The one answer to a credential that is missing, wrong or too weak (common/authorization/interceptor.go).
+/// Returns the error for a missing, invalid or insufficient credential (common/authorization/interceptor.go).
 pub fn unauthorized() -> Status {
     let detail = everlog_proto::api::errordetails::v1::PermissionDeniedFailure::default();
     detailed(Code::PermissionDenied, "Request unauthorized.", &detail)
+}
+
+/// Returns grpc-go's error for a request that cannot be decoded.
+pub fn malformed(error: &prost::DecodeError) -> Status {
+    let reason = error.to_string();
+    let reason = if reason.contains("UTF-8") {
+        "string field contains invalid UTF-8"
+    } else {
+        "proto:\u{a0}cannot parse invalid wire-format data"
+    };
+    Status::internal(format!("grpc: error unmarshalling request: {reason}"))
 }
 
 pub fn rate_limited() -> Status {
@@ -200,9 +210,9 @@ pub fn rate_limited() -> Status {
     )
 }
 
-pub fn no_room() -> Status {
+pub fn low_disk_space() -> Status {
     exhausted(
-        "the disks of the cluster are nearly full; no new work is taken until there is room",
+        "the disks of the cluster are nearly full; new work is rejected until disk space is freed",
         ResourceExhaustedCause::PersistenceStorageLimit,
         ResourceExhaustedScope::System,
     )
@@ -245,7 +255,7 @@ pub fn client_version(name: &str, version: &str, supported: &str) -> Status {
     detailed(Code::FailedPrecondition, message, &detail)
 }
 
-/// The same status with a text that is no longer than texts may be.
+/// Truncates the message of a status to 4,000 bytes.
 pub fn with_short_text(status: Status) -> Status {
     if status.message().len() <= TEXT_BYTES_MAX {
         status
@@ -254,12 +264,12 @@ pub fn with_short_text(status: Status) -> Status {
     }
 }
 
-/// The same with a text of so many bytes at most. A longer detail is left empty: its type still says what it is.
+/// Truncates the message to `text_bytes_max`. A detail above `detail_bytes_max` is emptied, but keeps its type.
 pub fn shortened(status: &Status, text_bytes_max: usize, detail_bytes_max: usize) -> Status {
     let mut message = status.message().to_owned();
     if message.len() > text_bytes_max {
-        message.truncate(message.floor_char_boundary(text_bytes_max.saturating_sub(CUT_MARK.len())));
-        message.push_str(CUT_MARK);
+        message.truncate(message.floor_char_boundary(text_bytes_max.saturating_sub(TRUNCATION_MARK.len())));
+        message.push_str(TRUNCATION_MARK);
     }
     let details = match RpcStatus::decode(status.details()) {
         Ok(mut rpc) if !status.details().is_empty() => {
@@ -288,11 +298,11 @@ mod tests {
     }
 
     #[test]
-    fn a_text_that_is_too_long_is_cut_between_characters() {
+    fn a_long_message_is_truncated_at_a_character_boundary() {
         let text = "é".repeat(TEXT_BYTES_MAX / 2);
         assert_eq!(with_short_text(not_found(text.clone())).message(), text);
         let cut = with_short_text(not_found(format!("{text}!")));
-        assert_eq!(cut.message(), format!("{}{CUT_MARK}", "é".repeat(1992)));
+        assert_eq!(cut.message(), format!("{}{TRUNCATION_MARK}", "é".repeat(1992)));
         assert_eq!(detail(&cut), detail(&not_found("short")));
         let plain = with_short_text(Status::internal("x".repeat(TEXT_BYTES_MAX + 1)));
         assert_eq!((plain.message().len(), plain.details().len()), (TEXT_BYTES_MAX, 0));

@@ -1,7 +1,7 @@
-//! A node that answers what a test tells it to, and a client that calls it without a network.
+//! A scripted fake of the backend, and an in-process gRPC client for it.
 
 use std::{
-    collections::{BTreeMap, HashMap, VecDeque},
+    collections::{HashMap, VecDeque},
     future::pending,
     sync::{Arc, Mutex},
     time::Duration,
@@ -10,35 +10,38 @@ use std::{
 use bytes::{BufMut, Bytes, BytesMut};
 use everlog_engine::{
     base::{
+        context::DecisionContext,
         key::{RunKey, WorkflowKey},
+        limits::Limits,
         reject::Reject,
         time::Time,
         token::TaskToken,
     },
-    cluster,
+    cluster::{self, Cluster, Namespace, Record},
     deployment::{DeploymentKey, DeploymentState, WorkerVersion, state::PolledQueue},
-    entity::{EntityRequest, event_log},
+    entity::{
+        EntityRequest,
+        event_log::read::{Page, Query},
+    },
     standalone::request::StandaloneRequest,
     visibility::Counts,
     workflow::{
         execution::{Execution, WorkflowTask},
+        leader_state::StartedTask,
         nexus::{Outcome as NexusOutcome, callback::Completion},
         reply::{Reply, StateReply, WorkflowTaskReply},
-        request::Request as Asked,
-        volatile::StartedTask,
+        request::Request as WorkflowRequest,
     },
 };
-use everlog_proto::api::nexus::v1::Request as NexusRequest;
 use everlog_proto::{
     api::{
-        enums::v1::{IndexedValueType, NamespaceState, WorkflowExecutionStatus},
+        enums::v1::{NamespaceState, WorkflowExecutionStatus},
         history::v1::{History, HistoryEvent},
-        nexus::v1::Endpoint,
-        taskqueue::v1::TaskQueueConfig,
+        nexus::v1::Request as NexusRequest,
         worker::v1::WorkerHeartbeat,
         workflowservice::v1::{
-            CountWorkflowExecutionsResponse, DescribeTaskQueueRequest, DescribeTaskQueueResponse,
-            PollActivityTaskQueueResponse, PollNexusTaskQueueResponse, UpdateTaskQueueConfigRequest,
+            DescribeTaskQueueRequest, DescribeTaskQueueResponse, PollActivityTaskQueueResponse,
+            PollNexusTaskQueueResponse,
         },
     },
     prost::Message,
@@ -49,20 +52,14 @@ use tokio::time::{Instant, sleep_until};
 use tonic::{Code, Status, body::Body, metadata::MetadataMap};
 use tower::Service;
 
-use crate::backend::{Choice, NexusAnswered, QueueSeen, WorkerPage};
 use crate::{
-    NoObserver, Shared,
+    Frontend,
     auth::signature::Signer,
-    backend::{
-        ActivityPage, Backend, CallError, ClusterView, Delivery, HistoryRead, Namespace, NamespaceChange,
-        OperationPage, Order, Place, Poll, SchedulePage, SearchAttributesChange, WorkerShutdown,
-        WorkflowPage,
-    },
-    checks::{dynamic_config::DynamicConfig, rate::RateLimits},
-    grpc::{
-        held::HeldBytes,
-        service::{WORKFLOW_SERVICE, WorkflowApi},
-    },
+    backend::*,
+    checks::dynamic_config::DynamicConfig,
+    grpc::service::WorkflowApi,
+    proto::WORKFLOW_SERVICE,
+    shared::{NoObserver, Shared},
 };
 
 pub(super) const NAMESPACE: &str = "default";
@@ -71,52 +68,54 @@ pub(super) const OTHER: &str = "other";
 pub(super) const OTHER_ID: &str = "1d4e24a4-6d54-4b0f-8a54-4b3b1a9f0002";
 pub(super) const RUN_ID: &str = "6b1d7c0a-53a1-4c0e-9d5e-2f3a4b5c6d7e";
 
-type Answers = dyn Fn(&Asked) -> Result<Reply, CallError> + Send + Sync;
+type Replies = dyn Fn(&WorkflowRequest) -> Result<Reply, CallError> + Send + Sync;
 
-/// What the node was asked, and what it is to answer.
+/// A backend that records requests and returns scripted replies.
 pub(super) struct Fake {
-    /// Where keys live: one place for each look, the last for all further ones.
+    /// The results of successive `locate` calls. The last one repeats.
     pub(super) places: Mutex<VecDeque<Place>>,
-    pub(super) answers: Box<Answers>,
-    pub(super) asked: Mutex<Vec<Asked>>,
-    /// The same of what runs on its own.
-    pub(super) asked_alone: Mutex<Vec<StandaloneRequest>>,
-    /// Answers to forwarded calls, in turn.
+    pub(super) replies: Box<Replies>,
+    pub(super) requests: Mutex<Vec<WorkflowRequest>>,
+    /// Requests to standalone activities and operations.
+    pub(super) standalone_requests: Mutex<Vec<StandaloneRequest>>,
+    /// Responses to forwarded calls, in order.
     pub(super) forwards: Mutex<VecDeque<Result<Bytes, Status>>>,
     pub(super) forwarded: Mutex<Vec<(u64, &'static str, Bytes, MetadataMap)>>,
-    /// Other nodes never answer.
+    /// Whether forwarded calls hang forever.
     pub(super) hangs: bool,
-    /// The disks are nearly full.
-    pub(super) is_short_of_room: bool,
-    /// The rows of every run's history, by their events' ids.
+    pub(super) is_low_on_disk: bool,
+    /// The history of every run: one list of event ids per row.
     pub(super) rows: Vec<Vec<i64>>,
     pub(super) task: Option<WorkflowTaskReply>,
     pub(super) polls: Mutex<Vec<Poll>>,
     pub(super) queries: Mutex<Vec<String>>,
-    pub(super) namespaces: Mutex<BTreeMap<String, Arc<Namespace>>>,
-    /// Namespaces that this node hears of only when it asks the cluster.
-    pub(super) unheard: Mutex<Vec<Namespace>>,
+    /// Changed by the engine's own state machine, without a log.
+    pub(super) cluster: Mutex<Cluster>,
+    /// Namespaces that were committed elsewhere, and become visible on this node only after a refresh.
+    pub(super) unapplied: Mutex<Vec<Namespace>>,
 }
 
 impl Default for Fake {
     fn default() -> Fake {
-        let namespaces = [(NAMESPACE, NAMESPACE_ID), (OTHER, OTHER_ID)]
-            .map(|(name, id)| (name.to_owned(), Arc::new(namespace(name, id))));
+        let mut cluster = Cluster::initial(1);
+        for (name, id) in [(NAMESPACE, NAMESPACE_ID), (OTHER, OTHER_ID)] {
+            cluster::apply(&mut cluster, &Record::Namespace(namespace(name, id)));
+        }
         Fake {
             places: Mutex::new([Place::Here(1)].into()),
-            answers: Box::new(|request| Ok(done(request))),
-            asked: Mutex::default(),
-            asked_alone: Mutex::default(),
+            replies: Box::new(|request| Ok(done(request))),
+            requests: Mutex::default(),
+            standalone_requests: Mutex::default(),
             forwards: Mutex::default(),
             forwarded: Mutex::default(),
             hangs: false,
-            is_short_of_room: false,
+            is_low_on_disk: false,
             rows: Vec::new(),
             task: None,
             polls: Mutex::default(),
             queries: Mutex::default(),
-            namespaces: Mutex::new(namespaces.into()),
-            unheard: Mutex::default(),
+            cluster: Mutex::new(cluster),
+            unapplied: Mutex::default(),
         }
     }
 }
@@ -125,28 +124,31 @@ pub(super) fn namespace(name: &str, id: &str) -> Namespace {
     Namespace {
         id: id.to_owned(),
         name: name.to_owned(),
-        state: NamespaceState::Registered,
+        state: NamespaceState::Registered as i32,
         description: String::new(),
         owner_email: String::new(),
-        data: BTreeMap::new(),
+        data: Default::default(),
+        bad_binaries: Default::default(),
+        search_attributes: Default::default(),
+        created: Time(0),
         retention: Duration::from_secs(24 * 60 * 60),
     }
 }
 
-/// An event that is recognised by its id alone.
+/// Returns an event that has only its ids set.
 pub(super) fn event(event_id: i64) -> HistoryEvent {
     HistoryEvent { event_id, task_id: 1000 + event_id, ..HistoryEvent::default() }
 }
 
-/// Whatever was asked, it was done.
-pub(super) fn done(request: &Asked) -> Reply {
+/// Returns a successful reply to `request`.
+pub(super) fn done(request: &WorkflowRequest) -> Reply {
     match request {
-        Asked::Signal(_) => Reply::Signaled { run_id: RUN_ID.to_owned() },
+        WorkflowRequest::Signal(_) => Reply::Signaled { run_id: RUN_ID.to_owned() },
         _ => Reply::Done,
     }
 }
 
-/// A run with so many events, its history in rows of the fake.
+/// Returns a run with `events` events. Its history is in `Fake::rows`.
 pub(super) fn run(events: i64, status: WorkflowExecutionStatus) -> Execution {
     let key = WorkflowKey::new(NAMESPACE_ID, "w").run(RUN_ID);
     Execution {
@@ -157,8 +159,8 @@ pub(super) fn run(events: i64, status: WorkflowExecutionStatus) -> Execution {
     }
 }
 
-/// The same while a worker holds its workflow task.
-pub(super) fn held(events: i64, attempt: i32) -> StateReply {
+/// Like [`run`], with a started workflow task.
+pub(super) fn with_started_task(events: i64, attempt: i32) -> StateReply {
     let written = attempt == 1;
     let scheduled_event_id = if written { events } else { events + 1 };
     let task = WorkflowTask { scheduled_event_id, attempt, written, ..WorkflowTask::default() };
@@ -169,7 +171,7 @@ pub(super) fn held(events: i64, attempt: i32) -> StateReply {
         ..StartedTask::default()
     };
     let mut execution = run(events, WorkflowExecutionStatus::Running);
-    execution.tasks.owed = Some(task);
+    execution.tasks.pending = Some(task);
     StateReply { execution: Arc::new(execution), started: Some(started), speculative: None, is_current: true }
 }
 
@@ -189,21 +191,13 @@ impl Fake {
 
     pub(super) fn serve_with(self, dynamic: DynamicConfig) -> Server {
         let fake = Arc::new(self);
-        let shared = Shared {
-            turns: Default::default(),
-            backend: fake.clone(),
-            dynamic: Arc::new(dynamic),
-            observer: Arc::new(NoObserver),
-            authenticator: None,
-            rates: RateLimits::default(),
-            quotas: super::checks::quota::Quotas::default(),
-            held: HeldBytes::default(),
-        };
-        Server { fake, shared: Arc::new(shared), headers: HashMap::new(), node: false }
+        let frontend =
+            Frontend::new(Backend::new(fake.clone()), None, Arc::new(dynamic), Arc::new(NoObserver));
+        Server { fake, shared: frontend.shared, headers: HashMap::new(), node: false }
     }
 }
 
-/// The frontend of a fake node, and a client of it.
+/// A frontend on a fake backend, with a client for it.
 pub(super) struct Server {
     pub(super) fake: Arc<Fake>,
     pub(super) shared: Arc<Shared>,
@@ -211,7 +205,7 @@ pub(super) struct Server {
     node: bool,
 }
 
-/// What a rejected call looked like.
+/// The error of a failed call.
 #[derive(Debug, PartialEq)]
 pub(super) struct Rejected {
     pub(super) code: Code,
@@ -220,13 +214,13 @@ pub(super) struct Rejected {
 }
 
 impl Server {
-    /// Calls with a header.
+    /// Adds a header to all calls.
     pub(super) fn with(mut self, name: &'static str, value: &str) -> Server {
         self.headers.insert(name, value.to_owned());
         self
     }
 
-    /// Calls as another node does.
+    /// Makes calls arrive as if a peer had forwarded them.
     pub(super) fn called_by_node(mut self) -> Server {
         self.node = true;
         self
@@ -237,8 +231,8 @@ impl Server {
         method: &str,
         request: &impl Message,
     ) -> Result<M, Rejected> {
-        let answer = self.call_raw(method, request.encode_to_vec().into()).await?;
-        Ok(M::decode(answer).expect("an answer is a message of its type"))
+        let response = self.call_raw(method, request.encode_to_vec().into()).await?;
+        Ok(M::decode(response).expect("the response has the expected type"))
     }
 
     pub(super) async fn call_raw(&self, method: &str, message: Bytes) -> Result<Bytes, Rejected> {
@@ -267,11 +261,11 @@ impl Server {
         {
             return Err(Rejected { code: status.code(), message: status.message().to_owned(), headers });
         }
-        let body = response.into_body().collect().await.expect("the body ends").to_bytes();
+        let body = response.into_body().collect().await.expect("the body is complete").to_bytes();
         Ok(body.slice(5..))
     }
 
-    /// The text of a rejection; empty if the call went well.
+    /// Makes a call and returns its error message, or an empty string on success.
     pub(super) async fn rejection(&self, method: &str, request: &impl Message) -> String {
         match self.call_raw(method, request.encode_to_vec().into()).await {
             Ok(_) => String::new(),
@@ -281,60 +275,21 @@ impl Server {
 }
 
 #[tonic::async_trait]
-impl Backend for Fake {
+impl LocalNode for Fake {
     fn now(&self) -> Time {
         Time(1_800_000_000_000_000_000)
     }
 
-    fn is_short_of_room(&self) -> bool {
-        self.is_short_of_room
+    fn is_low_on_disk(&self) -> bool {
+        self.is_low_on_disk
     }
+}
 
+#[tonic::async_trait]
+impl Shards for Fake {
     fn locate(&self, _slot: u16) -> Place {
         let mut places = self.places.lock().unwrap();
         if places.len() > 1 { places.pop_front().unwrap() } else { places[0] }
-    }
-
-    async fn call(
-        &self,
-        _shard: u64,
-        request: EntityRequest,
-        _deadline: Instant,
-    ) -> Result<Reply, CallError> {
-        match request {
-            EntityRequest::Workflow(_, request) => {
-                self.asked.lock().unwrap().push(request.clone());
-                (self.answers)(&request)
-            }
-            EntityRequest::Standalone(_, request) => {
-                self.asked_alone.lock().unwrap().push(request);
-                Ok(Reply::Done)
-            }
-            _ => Err(CallError::NotHere),
-        }
-    }
-
-    fn deployment(&self, _key: &DeploymentKey) -> Option<Arc<DeploymentState>> {
-        None
-    }
-
-    async fn in_force(&self, _key: &DeploymentKey) {}
-
-    fn deployments(&self, _namespace_id: &str) -> usize {
-        0
-    }
-
-    async fn list_deployments(&self, _namespace_id: &str) -> Result<Vec<Arc<DeploymentState>>, CallError> {
-        Ok(Vec::new())
-    }
-
-    async fn queue_seen(
-        &self,
-        _namespace_id: &str,
-        _version: &WorkerVersion,
-        _queue: &PolledQueue,
-    ) -> Result<QueueSeen, CallError> {
-        Ok(QueueSeen::default())
     }
 
     async fn forward(
@@ -349,8 +304,27 @@ impl Backend for Fake {
         if self.hangs {
             pending::<()>().await;
         }
-        let answer = self.forwards.lock().unwrap().pop_front();
-        answer.unwrap_or_else(|| Err(Status::unavailable("nobody is there")))
+        let response = self.forwards.lock().unwrap().pop_front();
+        response.unwrap_or_else(|| Err(Status::unavailable("no response was scripted")))
+    }
+
+    async fn call(
+        &self,
+        _shard: u64,
+        request: EntityRequest,
+        _deadline: Instant,
+    ) -> Result<Reply, CallError> {
+        match request {
+            EntityRequest::Workflow(_, request) => {
+                self.requests.lock().unwrap().push(request.clone());
+                (self.replies)(&request)
+            }
+            EntityRequest::Standalone(_, request) => {
+                self.standalone_requests.lock().unwrap().push(request);
+                Ok(Reply::Done)
+            }
+            _ => Err(CallError::NotHere),
+        }
     }
 
     async fn history(&self, _run: &RunKey, read: HistoryRead) -> Result<Vec<Bytes>, CallError> {
@@ -366,6 +340,39 @@ impl Backend for Fake {
         Ok(rows.into_iter().take(read.rows_max).map(encoded).collect())
     }
 
+    async fn complete_nexus_operation(&self, _: Completion) -> Result<NexusOutcome, CallError> {
+        Ok(NexusOutcome::Accepted)
+    }
+}
+
+#[tonic::async_trait]
+impl Metadata for Fake {
+    fn info(&self) -> ClusterInfo {
+        ClusterInfo { cluster_name: "active".into(), shards: 4, ..ClusterInfo::default() }
+    }
+
+    fn state(&self) -> Arc<Cluster> {
+        Arc::new(self.cluster.lock().unwrap().clone())
+    }
+
+    async fn refresh(&self) -> Result<(), CallError> {
+        for namespace in self.unapplied.lock().unwrap().drain(..) {
+            cluster::apply(&mut self.cluster.lock().unwrap(), &Record::Namespace(namespace));
+        }
+        Ok(())
+    }
+
+    async fn change(&self, request: cluster::Request) -> Result<cluster::Reply, CallError> {
+        let (mut state, limits) = (self.cluster.lock().unwrap(), Limits::default());
+        let (records, reply) =
+            cluster::decide(&state, &request, &DecisionContext::new(self.now(), state.version, &limits))?;
+        records.iter().for_each(|record| cluster::apply(&mut state, record));
+        Ok(reply)
+    }
+}
+
+#[tonic::async_trait]
+impl Matching for Fake {
     async fn poll_workflow_task(
         &self,
         poll: Poll,
@@ -397,43 +404,12 @@ impl Backend for Fake {
         pending().await
     }
 
-    async fn answer_nexus_task(
-        &self,
-        _namespace_id: &str,
-        _id: u64,
-        _answered: NexusAnswered,
-    ) -> Result<bool, CallError> {
-        Ok(false)
+    async fn respond_nexus_task(&self, _: &str, _: u64, _: NexusTaskOutcome) -> bool {
+        false
     }
 
-    async fn dispatch_nexus_task(&self, _: &str, _: &str, _: NexusRequest, _: Duration) -> NexusAnswered {
-        NexusAnswered::TimedOut
-    }
-
-    async fn complete_nexus_operation(&self, _: Completion) -> Result<NexusOutcome, CallError> {
-        Ok(NexusOutcome::Taken)
-    }
-
-    fn endpoints(&self) -> Vec<Endpoint> {
-        Vec::new()
-    }
-
-    fn endpoint_by_name(&self, _name: &str) -> Option<Endpoint> {
-        None
-    }
-
-    async fn change_endpoint(&self, _change: cluster::Request) -> Result<Option<Endpoint>, CallError> {
-        Ok(None)
-    }
-
-    async fn shutdown_worker(&self, _worker: WorkerShutdown) {}
-
-    async fn configure_task_queue(
-        &self,
-        _namespace_id: &str,
-        _request: UpdateTaskQueueConfigRequest,
-    ) -> Result<TaskQueueConfig, CallError> {
-        Ok(TaskQueueConfig::default())
+    async fn dispatch_nexus_task(&self, _: &str, _: &str, _: NexusRequest, _: Duration) -> NexusTaskOutcome {
+        NexusTaskOutcome::TimedOut
     }
 
     async fn describe_task_queue(
@@ -443,167 +419,90 @@ impl Backend for Fake {
     ) -> Result<DescribeTaskQueueResponse, CallError> {
         Ok(DescribeTaskQueueResponse::default())
     }
+}
 
-    async fn list(
+#[tonic::async_trait]
+impl Versioning for Fake {
+    fn deployment(&self, _key: &DeploymentKey) -> Option<Arc<DeploymentState>> {
+        None
+    }
+
+    fn count_deployments(&self, _: &str) -> usize {
+        0
+    }
+
+    async fn list_deployments(&self, _namespace_id: &str) -> Result<Vec<Arc<DeploymentState>>, CallError> {
+        Ok(Vec::new())
+    }
+
+    async fn await_routing(&self, _: &DeploymentKey) {}
+
+    async fn queue_stats(
         &self,
-        _namespace_id: &str,
-        query: &str,
-        page_size: usize,
-        _token: &[u8],
-    ) -> Result<WorkflowPage, CallError> {
-        self.queries.lock().unwrap().push(format!("{query} | {page_size}"));
-        Ok(WorkflowPage::default())
+        _: &str,
+        _: &WorkerVersion,
+        _: &PolledQueue,
+    ) -> Result<VersionedQueueStats, CallError> {
+        Ok(VersionedQueueStats::default())
+    }
+}
+
+#[tonic::async_trait]
+impl Workers for Fake {
+    fn record_heartbeats(&self, _: &str, _: &[WorkerHeartbeat]) {}
+
+    async fn list_workers(&self, _: &str, _: &WorkerFilter, _: Option<String>, _: usize) -> WorkerPage {
+        WorkerPage::default()
     }
 
-    async fn count(
-        &self,
-        _namespace_id: &str,
-        _query: &str,
-    ) -> Result<CountWorkflowExecutionsResponse, CallError> {
-        panic!("counting is broken here")
-    }
-
-    async fn retain_events(&self, _: &str, _: Duration) -> Result<(), CallError> {
-        Err(CallError::NotHere)
-    }
-
-    async fn read_events(&self, _: &event_log::read::Query) -> Result<event_log::read::Page, CallError> {
-        Err(CallError::NotHere)
-    }
-
-    async fn stored_bytes(&self, _namespace_id: &str) -> Result<u64, CallError> {
-        Ok(0)
-    }
-
-    async fn list_activities(
-        &self,
-        _namespace_id: &str,
-        _query: &str,
-        _page_size: usize,
-        _token: &[u8],
-    ) -> Result<ActivityPage, CallError> {
-        Ok(ActivityPage::default())
-    }
-
-    async fn count_activities(&self, _namespace_id: &str, _query: &str) -> Result<Counts, CallError> {
-        Ok(Counts::default())
-    }
-
-    async fn list_operations(
-        &self,
-        _namespace_id: &str,
-        _query: &str,
-        _page_size: usize,
-        _token: &[u8],
-    ) -> Result<OperationPage, CallError> {
-        Ok(OperationPage::default())
-    }
-
-    async fn count_operations(&self, _namespace_id: &str, _query: &str) -> Result<Counts, CallError> {
-        Ok(Counts::default())
-    }
-
-    async fn list_schedules(
-        &self,
-        _namespace_id: &str,
-        query: &str,
-        page_size: usize,
-        _token: &[u8],
-    ) -> Result<SchedulePage, CallError> {
-        self.queries.lock().unwrap().push(format!("{query} | {page_size}"));
-        Ok(SchedulePage::default())
-    }
-
-    async fn count_schedules(&self, _namespace_id: &str, _query: &str) -> Result<Counts, CallError> {
-        Ok(Counts::default())
-    }
-
-    fn hear_workers(&self, _namespace_id: &str, _heartbeats: &[WorkerHeartbeat]) {}
-
-    async fn list_workers(
-        &self,
-        _namespace_id: &str,
-        _choice: &Choice,
-        _after: Option<String>,
-        _page_size: usize,
-    ) -> Result<WorkerPage, CallError> {
-        Ok(WorkerPage::default())
-    }
-
-    async fn count_workers(&self, _namespace_id: &str, _choice: &Choice) -> Result<i64, CallError> {
-        Ok(0)
+    async fn count_workers(&self, _: &str, _: &WorkerFilter) -> i64 {
+        0
     }
 
     async fn describe_worker(&self, _namespace_id: &str, key: &str) -> Result<WorkerHeartbeat, CallError> {
         Err(Reject::NotFound(format!("Worker {key} not found")).into())
     }
 
-    fn cluster(&self) -> ClusterView {
-        ClusterView { cluster_name: "active".into(), shards: 4, ..ClusterView::default() }
-    }
+    async fn shutdown_worker(&self, _: WorkerShutdown) {}
+}
 
-    fn namespace(&self, name: &str) -> Option<Arc<Namespace>> {
-        self.namespaces.lock().unwrap().get(name).cloned()
-    }
-
-    fn namespace_by_id(&self, id: &str) -> Option<Arc<Namespace>> {
-        self.namespaces.lock().unwrap().values().find(|namespace| namespace.id == id).cloned()
-    }
-
-    fn namespaces(&self) -> Vec<Arc<Namespace>> {
-        self.namespaces.lock().unwrap().values().cloned().collect()
-    }
-
-    async fn refresh_cluster(&self) -> Result<(), CallError> {
-        for namespace in self.unheard.lock().unwrap().drain(..) {
-            self.namespaces.lock().unwrap().insert(namespace.name.clone(), Arc::new(namespace));
-        }
-        Ok(())
-    }
-
-    fn cluster_state(&self) -> Arc<cluster::Cluster> {
-        Arc::new(cluster::Cluster::initial(1))
-    }
-
-    async fn change_cluster(&self, _request: cluster::Request) -> Result<cluster::Reply, CallError> {
-        Ok(cluster::Reply::Done)
-    }
-
-    async fn register_namespace(&self, namespace: Namespace) -> Result<(), CallError> {
-        self.namespaces.lock().unwrap().insert(namespace.name.clone(), Arc::new(namespace));
-        Ok(())
-    }
-
-    async fn update_namespace(&self, id: &str, change: NamespaceChange) -> Result<Arc<Namespace>, CallError> {
-        let Some(old) = self.namespace_by_id(id) else {
-            return Err(Reject::NamespaceNotFound { namespace: id.to_owned() }.into());
-        };
-        let mut new = Namespace::clone(&old);
-        new.data.extend(change.data);
-        new.description = change.description.unwrap_or(new.description);
-        new.state = change.state.unwrap_or(new.state);
-        new.retention = change.retention.unwrap_or(new.retention);
-        let new = Arc::new(new);
-        self.namespaces.lock().unwrap().insert(new.name.clone(), new.clone());
-        Ok(new)
-    }
-
-    fn search_attributes(&self, _namespace_id: &str) -> Option<BTreeMap<String, IndexedValueType>> {
-        Some(BTreeMap::new())
-    }
-
-    async fn change_search_attributes(
+#[tonic::async_trait]
+impl Visibility for Fake {
+    async fn list(
         &self,
-        _namespace: &str,
-        _change: SearchAttributesChange,
-    ) -> Result<(), CallError> {
-        Ok(())
+        _: ListKind,
+        _: &str,
+        query: &str,
+        page_size: usize,
+        _: &[u8],
+    ) -> Result<ListPage, CallError> {
+        self.queries.lock().unwrap().push(format!("{query} | {page_size}"));
+        Ok(ListPage::default())
+    }
+
+    async fn count(&self, _: ListKind, _: &str, _: &str) -> Result<Counts, CallError> {
+        panic!("injected panic")
+    }
+
+    async fn stored_bytes(&self, _namespace_id: &str) -> Result<u64, CallError> {
+        Ok(0)
     }
 }
 
-/// A token as a worker has it.
+#[tonic::async_trait]
+impl EventLog for Fake {
+    async fn set_retention(&self, _: &str, _: Duration) -> Result<(), CallError> {
+        Err(CallError::NotHere)
+    }
+
+    async fn read(&self, _: &Query) -> Result<Page, CallError> {
+        Err(CallError::NotHere)
+    }
+}
+
+/// Encodes and signs a task token.
 pub(crate) fn signed(token: &TaskToken) -> Vec<u8> {
     let mut bytes = token.encode();
-    Signer::of(&cluster::Cluster::initial(1)).sign(&mut bytes);
+    Signer::of(&Cluster::initial(1)).sign(&mut bytes);
     bytes
 }

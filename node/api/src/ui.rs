@@ -1,10 +1,10 @@
-//! The official Web UI on a port of its own: its files, and the paths that its own server has.
+//! Serves Temporal's Web UI on its own port: its static files, and the routes of Temporal's UI server.
 //!
-//! Its files are no part of this tree; they come from a directory, which `unpack` fills.
-//! Its calls of the API go the way of the HTTP
-//! API, written as the UI expects them: payloads in full, and over several lines.
+//! The files are not in this repository; they come from a directory, which `unpack` can fill. The UI's API calls go
+//! through the HTTP API, in the style that the UI expects: full payloads, pretty-printed.
 //!
-//! `guard` keeps pages of other sites out, `assets` reads files, `markdown` shows what users wrote.
+//! `csrf` blocks cross-site requests, `assets` serves files, `login` implements OpenID Connect, and `markdown` renders
+//! user-written text.
 
 use std::{path::Path, sync::Arc};
 
@@ -15,7 +15,7 @@ use serde_json::json;
 use crate::http::{Http, Style};
 
 mod assets;
-mod guard;
+mod csrf;
 mod login;
 mod markdown;
 mod unpack;
@@ -24,7 +24,7 @@ use assets::Assets;
 use login::Login;
 pub use unpack::unpack;
 
-/// The release of the UI that this was tried with; it shows it, and says it when it calls.
+/// The UI release that this was tested with. The UI displays it, and its calls carry it as `client-version`.
 const UI_VERSION: &str = "2.54.1";
 const CLIENT_NAME: &str = "temporal-ui";
 const API: &str = "/api/v1/";
@@ -35,7 +35,7 @@ const STYLE: Style = Style {
     content_type: "application/json",
 };
 
-/// The Web UI of one node. A cheap handle.
+/// The Web UI of one node. Cheap to clone.
 #[derive(Clone)]
 pub(super) struct Ui {
     http: Http,
@@ -48,42 +48,43 @@ impl Ui {
         Ui { http, assets: Assets::new(assets), login: None }
     }
 
-    /// With a login, if the environment asks for one.
+    /// Enables login if `TEMPORAL_AUTH_ENABLED` is set.
     pub(super) fn with_login(self) -> anyhow::Result<Ui> {
         let login = Login::new()?.map(Arc::new);
         anyhow::ensure!(
             login.is_none() || self.http.has_roles(),
-            "TEMPORAL_AUTH_ENABLED protects nothing without `[auth.jwt]`"
+            "TEMPORAL_AUTH_ENABLED requires `[auth.jwt]`: without it, the API does not verify tokens"
         );
         Ok(Ui { login, ..self })
     }
 
     pub(super) async fn serve(mut self, request: Request<Body>) -> Response<Body> {
         self.http = self.http.for_request(&request);
-        let cookie = guard::cookie(request.headers());
-        let mut response = match guard::check(request.method(), request.headers(), cookie.as_deref()) {
-            Ok(()) => self.answer(request).await,
+        let cookie = csrf::cookie(request.headers());
+        let mut response = match csrf::check(request.method(), request.headers(), cookie.as_deref()) {
+            Ok(()) => self.respond(request).await,
             Err((status, why)) => json(status, &json!({ "message": why })),
         };
         let headers = response.headers_mut();
         headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
         headers.insert(header::X_FRAME_OPTIONS, HeaderValue::from_static("SAMEORIGIN"));
         if cookie.is_none() {
-            headers.append(header::SET_COOKIE, guard::new_cookie());
+            headers.append(header::SET_COOKIE, csrf::new_cookie());
         }
         response
     }
 
-    async fn answer(self, request: Request<Body>) -> Response<Body> {
+    async fn respond(self, request: Request<Body>) -> Response<Body> {
         let path = request.uri().path();
         if path == "/api/v1/settings" {
             let caller = self.http.caller(&request.into_parts().0.headers).await;
-            // The UI asks before it has renewed a token that has ended.
-            let may_write = caller.is_none_or(|caller| caller.is_stranger() || caller.may_write_anywhere());
+            // The UI requests its settings before it refreshes an expired token.
+            let may_write =
+                caller.is_none_or(|caller| caller.is_unauthenticated() || caller.may_write_anywhere());
             return json(StatusCode::OK, &settings(self.login.is_some(), may_write));
         }
         if let Some(login) = self.login.as_ref().filter(|_| path.starts_with("/auth/")) {
-            return login.answer(request.into_parts().0).await;
+            return login.respond(request.into_parts().0).await;
         }
         if path.starts_with(API) {
             return self.call(request).await;
@@ -94,7 +95,7 @@ impl Ui {
         match path {
             "/healthz" => json(StatusCode::OK, &json!({ "status": "OK" })),
             "/render" => markdown::page(request.uri().query().unwrap_or_default()),
-            path => self.assets.answer(path).await,
+            path => self.assets.respond(path).await,
         }
     }
 
@@ -111,9 +112,9 @@ impl Ui {
             }
             _ => self.http.clone().call(request, headers.clone(), STYLE).await,
         };
-        // Only this status makes the UI renew its token.
+        // The UI refreshes its token only on 401.
         if response.status() == StatusCode::FORBIDDEN
-            && self.http.caller(&headers).await.is_some_and(|it| it.is_stranger())
+            && self.http.caller(&headers).await.is_some_and(|it| it.is_unauthenticated())
         {
             *response.status_mut() = StatusCode::UNAUTHORIZED;
         }
@@ -121,7 +122,7 @@ impl Ui {
     }
 }
 
-/// A variable of the environment, as the UI's own server reads it.
+/// Reads the environment variable `TEMPORAL_{name}`, as Temporal's UI server does.
 fn variable(name: &str) -> String {
     std::env::var(format!("TEMPORAL_{name}")).unwrap_or_default()
 }
@@ -130,8 +131,8 @@ fn is_set(name: &str) -> bool {
     variable(name) == "true"
 }
 
-/// The path of a run's history in the API, if the path is that of all its events in one piece:
-/// `/api/v1/namespaces/N/workflows/W/run/R/history.json`.
+/// Maps the UI's history download, `/api/v1/namespaces/N/workflows/W/run/R/history.json`, to the API path of that
+/// history.
 fn raw_history(path: &str) -> Option<String> {
     let parts: Vec<&str> = path.strip_prefix(API)?.split('/').collect();
     match parts.as_slice() {
@@ -143,7 +144,7 @@ fn raw_history(path: &str) -> Option<String> {
     }
 }
 
-/// What the UI asks before anything else: what it may show.
+/// Returns the settings that the UI loads first, which determine the features that it shows.
 fn settings(has_login: bool, may_write: bool) -> serde_json::Value {
     json!({
         "Auth": { "Enabled": has_login, "Options": null, "RedirectToProvider": is_set("AUTH_REDIRECT_TO_PROVIDER") },
@@ -151,7 +152,7 @@ fn settings(has_login: bool, may_write: bool) -> serde_json::Value {
         "ShowTemporalSystemNamespace": false,
         "NavCollapsedByDefault": false,
         "FeedbackURL": "",
-        // A server should not make its users' browsers call somebody else.
+        // Do not make users' browsers contact a third party.
         "DisableNewsFetch": true,
         "Codec": {
             "Endpoint": variable("CODEC_ENDPOINT"),

@@ -1,20 +1,24 @@
-//! The call that the present task works for, on its way from the port to the shard that records it.
+//! The audit context of the current task, which carries a call's identity from the port to the shard that records it.
 
-use everlog_engine::base::audit::Attempt;
+use everlog_engine::base::audit::AuditedCall;
 use futures::FutureExt as _;
 
 tokio::task_local! {
-    static ATTEMPT: Box<Attempt>;
+    static CURRENT_CALL: Box<AuditedCall>;
 }
 
-/// All changes that `work` asks of shards and of the cluster are recorded as this attempt.
-pub fn on_behalf<T>(attempt: Option<Box<Attempt>>, work: impl Future<Output = T>) -> impl Future<Output = T> {
-    match attempt {
-        Some(attempt) => ATTEMPT.scope(attempt, work).left_future(),
+/// Runs `work`, and attributes all changes that it requests from shards and the cluster to `audited`.
+pub fn on_behalf<T>(
+    audited: Option<Box<AuditedCall>>,
+    work: impl Future<Output = T>,
+) -> impl Future<Output = T> {
+    match audited {
+        Some(audited) => CURRENT_CALL.scope(audited, work).left_future(),
         None => work.right_future(),
     }
 }
 
-pub fn attempt() -> Option<Box<Attempt>> {
-    ATTEMPT.try_with(Box::clone).ok()
+/// The audited call on whose behalf the current task runs, if any.
+pub fn current_call() -> Option<Box<AuditedCall>> {
+    CURRENT_CALL.try_with(Box::clone).ok()
 }

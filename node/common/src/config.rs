@@ -1,8 +1,8 @@
-//! What an operator can choose, with every default in one place.
+//! The configuration of a node, with all defaults in one place.
 //!
-//! A value comes from the defaults here, then the file, then the environment (`EVERLOG__RAFT__SHARDS`),
-//! then the command line, later ones winning. An unknown key is an error wherever it comes from: a
-//! misspelt limit that is silently ignored is worse than a node that doesn't start.
+//! Values come from these defaults, the file, the environment (`EVERLOG__RAFT__SHARDS`) and the command line, in
+//! increasing precedence. An unknown key is an error in every layer: a misspelt limit that is silently ignored is worse
+//! than a node that does not start.
 
 use std::collections::BTreeMap;
 use std::net::{SocketAddr, ToSocketAddrs as _};
@@ -21,37 +21,37 @@ mod security;
 pub use load::{ENVIRONMENT_PREFIX, Error, load};
 pub use security::{Auth, Jwt, Mode, PEER_NAME, Tls};
 
-/// Most shards of a cluster: the cost of an idle group is paid by every node, all the time.
+/// Maximum number of shards: every node pays for every idle group.
 pub const SHARDS_MAX: u64 = 64;
-/// Nodes that form a cluster vote in all shards at first. Further ones join.
-const FOUNDERS_MAX: usize = 7;
-/// The log is cut by whole segments: one is written to, one is made ahead, and followers need some of the past.
+/// Maximum number of bootstrap members, which initially vote in all shards. Further nodes join.
+const BOOTSTRAP_MEMBERS_MAX: usize = 7;
+/// The log is purged in whole segments: one is being written, one is preallocated, and followers need some history.
 const LOG_SEGMENTS_MIN: u64 = 4;
 
 #[derive(Clone, Debug, Deserialize, Serialize, PartialEq)]
 #[serde(deny_unknown_fields, default)]
 pub struct Config {
-    /// This node's number, unique in the cluster for ever. Never 0.
+    /// This node's id: not 0, and never reused in the cluster.
     pub node_id: u64,
-    /// The operator's name for this node. Empty means the address that its peers call.
+    /// The operator's name for this node. Empty means its peer address.
     pub name: String,
-    /// Nodes of one zone may fail together, so the replicas of a shard lie in several. Empty means a zone of its own.
+    /// The failure domain. The replicas of a shard are spread over zones. Empty means a zone of its own.
     pub zone: String,
-    /// Peer addresses of a running cluster. A node with an empty directory joins it, and gets its number there.
+    /// Peer addresses of a running cluster. A node with an empty directory joins it, and is assigned an id.
     pub join: Vec<String>,
-    /// Where everything durable is kept. It belongs to one node of one cluster.
+    /// The directory for all durable state. It belongs to one node of one cluster.
     pub data_dir: PathBuf,
-    /// Form the cluster as soon as all configured peers, which must be so many, are reachable. It happens
-    /// once. 0 waits for `everlog cluster init`.
+    /// Bootstrap the cluster as soon as all configured peers, of which there must be this many, are reachable. 0 waits
+    /// for `everlog cluster init`.
     pub bootstrap_expect: usize,
-    /// Accept addresses that other machines can reach although there is no TLS.
+    /// Allow listening on non-loopback addresses without TLS.
     pub insecure: bool,
-    /// The feature level rises when all nodes have run a newer version for so long. 0 only by command.
+    /// The feature level is raised when all nodes have run a newer version for this long. 0 means only by command.
     pub upgrade_after_seconds: u64,
-    /// Records of the audit log are kept for so long. 0 for ever.
+    /// Retention of the audit log. 0 keeps records forever.
     pub audit_days: u32,
     pub api: Api,
-    /// Without it, everybody may do everything.
+    /// Without it, every caller has every permission.
     pub auth: Option<Auth>,
     pub peer: Peer,
     pub metrics: MetricsPort,
@@ -61,9 +61,9 @@ pub struct Config {
     pub backup: Backup,
     pub encryption: Encryption,
     pub log: Log,
-    /// Limits and switches under the names that users of Temporal know.
+    /// Dynamic configuration, under Temporal's key names.
     pub dynamic: BTreeMap<String, toml::Value>,
-    /// All nodes that form the cluster, this one included. Empty means a cluster of one.
+    /// The bootstrap members, including this node. Empty means a single-node cluster.
     pub peers: Vec<Member>,
 }
 
@@ -73,27 +73,27 @@ pub struct Config {
 pub struct Api {
     #[serde(deserialize_with = "resolved")]
     pub listen: SocketAddr,
-    /// Where the same API is served over HTTP with JSON. Empty means nowhere.
+    /// The address of the HTTP/JSON API. Empty disables it.
     #[serde(with = "optional_address")]
     pub http_listen: Option<SocketAddr>,
-    /// What other nodes and clients are told to connect to. Empty means `listen`.
+    /// The address that is advertised to other nodes and clients. Empty means `listen`.
     pub advertise: String,
-    /// So many connections are taken, on each of the two ports. 0 means a share of the files that the process may
-    /// open, here and for the other ports.
+    /// The connection limit of each of the two ports. Here and for the other ports, 0 means a share of the process's
+    /// open-file limit.
     pub connections_max: usize,
-    /// A client is asked to connect anew after about so long, so that clients spread over the nodes again. 0 never.
+    /// Clients are asked to reconnect after about this long, which rebalances them over the nodes. 0 disables it.
     pub connection_age_seconds: u32,
     /// For gRPC, HTTP and the Web UI.
     pub tls: Option<Tls>,
 }
 
-/// The port where nodes talk to each other and operators talk to a node.
+/// The port for traffic between nodes, and for administration.
 #[derive(Clone, Debug, Deserialize, Serialize, PartialEq)]
 #[serde(deny_unknown_fields, default)]
 pub struct Peer {
     #[serde(deserialize_with = "resolved")]
     pub listen: SocketAddr,
-    /// What other nodes are told to connect to. Empty means `listen`.
+    /// The address that is advertised to other nodes. Empty means `listen`.
     pub advertise: String,
     pub connections_max: usize,
     pub tls: Option<Tls>,
@@ -108,14 +108,14 @@ pub struct MetricsPort {
     pub tls: Option<Tls>,
 }
 
-/// The port of the Web UI, and of the cluster's own page.
+/// The port of the Web UI and the cluster's status page.
 #[derive(Clone, Debug, Default, Deserialize, Serialize, PartialEq)]
 #[serde(deny_unknown_fields, default)]
 pub struct Ui {
-    /// Empty means that it is not served.
+    /// Empty disables it.
     #[serde(with = "optional_address")]
     pub listen: Option<SocketAddr>,
-    /// The directory with the files of the Web UI. Empty means that the node gets them from the `temporal` program.
+    /// The directory with the files of the Web UI. Empty means that they are extracted from the `temporal` program.
     pub assets: PathBuf,
     pub connections_max: usize,
 }
@@ -123,59 +123,59 @@ pub struct Ui {
 #[derive(Clone, Debug, Deserialize, Serialize, PartialEq)]
 #[serde(deny_unknown_fields, default)]
 pub struct Raft {
-    /// Raft groups of the cluster. Settled when the cluster is formed.
+    /// The number of Raft groups, 1 to 64. Fixed at bootstrap.
     pub shards: u64,
-    /// Nodes that keep each shard of a new cluster. `everlog cluster replicas` changes it later.
+    /// The replication factor of a new cluster, 3 or 5. `everlog cluster replicas` changes it later.
     pub replicas: u8,
-    /// How often a leader says that it is alive.
+    /// The interval of a leader's heartbeats.
     pub heartbeat_ms: u64,
-    /// A silent leader is given up after `election_max_ms` plus a random time between the two.
+    /// A follower campaigns after `election_max_ms` without a heartbeat, plus a random time between the two values.
     pub election_min_ms: u64,
     pub election_max_ms: u64,
-    /// Most entries and most bytes of one message to a follower.
+    /// The limits of one AppendEntries request, in entries and in bytes.
     pub append_entries_max: u64,
     pub append_bytes_max: u64,
-    /// A snapshot is taken after so many entries.
+    /// The number of entries between snapshots.
     pub snapshot_entries: u64,
-    /// So many entries that are in the snapshot stay in the log for followers that are a little late.
+    /// The number of entries that stay in the log after a snapshot covers them, for followers that lag slightly.
     pub snapshot_keep_entries: u64,
     /// The rate limit of the snapshots that a node sends.
     pub snapshot_bytes_per_second: u64,
-    /// A follower further behind than this gets a snapshot instead of entries.
+    /// A follower that lags by more entries gets a snapshot.
     pub lag_entries_max: u64,
-    /// How often a node looks whether it leads shards that another should lead. 0 never.
+    /// The interval of leader balancing. 0 disables it.
     pub balance_ms: u64,
-    /// How often a node compares what it has written with the others. 0 never.
-    pub compare_ms: u64,
+    /// The interval of the consistency check between replicas. 0 disables it.
+    pub consistency_check_ms: u64,
 }
 
 #[derive(Clone, Debug, Deserialize, Serialize, PartialEq)]
 #[serde(deny_unknown_fields, default)]
 pub struct Store {
-    /// A segment of the log is preallocated with so many bytes.
+    /// The preallocated size of a log segment.
     pub segment_bytes: u64,
-    /// Entries that are in the tables leave the log when it takes more than so many bytes of the disk. A follower that
-    /// needs older ones gets a snapshot.
+    /// Above this size of the log, entries that are in the tables are purged. A follower that needs them gets a
+    /// snapshot.
     pub log_bytes_max: u64,
-    /// The most that is written and synced at once.
+    /// The limit of one group commit.
     pub batch_bytes_max: usize,
-    /// Applied changes go to the tables' file after so many bytes, or so many seconds.
+    /// A checkpoint flushes the memtable at this size, or after this time.
     pub checkpoint_bytes: usize,
     pub checkpoint_seconds: u64,
-    /// When the sorted tables take more than so many bytes, the rows of the oldest move into sled.
-    pub sorted_bytes_max: u64,
-    /// Memory for pages of the tables' file.
+    /// Above this total size of the SSTables, the rows of the oldest are migrated to sled.
+    pub sstable_bytes_max: u64,
+    /// The size of sled's page cache.
     pub cache_bytes: u64,
-    /// New work is rejected when less than this is free on the disks of too many nodes, or less than a tenth of a
-    /// small disk. 0 never.
+    /// New work is rejected when too many nodes have less free space than this, or than a tenth of a small disk. 0
+    /// disables it.
     pub free_bytes_min: u64,
-    /// The scrub verifies every stored byte at least once in so many seconds.
+    /// The scrub verifies every stored byte at least once in this time.
     pub scrub_seconds: u64,
-    /// Start also on a file system that has no synchronous files (NFS, ZFS, FUSE), where a power cut may damage the
-    /// tables. ext4, XFS, Btrfs and memtables of them have them.
+    /// Start even on a file system without synchronous files (NFS, ZFS, FUSE), where a power cut may damage the tables.
+    /// ext4, XFS, Btrfs and overlayfs on top of them have such files.
     pub unsafe_tables: bool,
-    /// Start although the last write of the log is damaged, and without it. For one start of a single node.
-    pub cut_damaged_end: bool,
+    /// Truncate a damaged last write of the log instead of failing. Meant for one start of a single node.
+    pub truncate_damaged_tail: bool,
 }
 
 #[derive(Clone, Debug, Deserialize, Serialize, PartialEq)]
@@ -194,20 +194,20 @@ pub enum LogFormat {
     Json,
 }
 
-/// Backups that the cluster makes by itself.
+/// Scheduled backups.
 #[derive(Clone, Debug, Deserialize, Serialize, PartialEq)]
 #[serde(deny_unknown_fields, default)]
 pub struct Backup {
-    /// Where they go: a directory, or the URL of one in an object store. Empty means that none are made.
+    /// A directory, or the URL of a prefix in an object store. Empty disables them.
     pub target: String,
     pub every_seconds: u64,
-    /// So many backups of this cluster stay, and those that they build on.
+    /// The number of backups of this cluster to keep, besides those that they depend on.
     pub keep: usize,
-    /// So many incremental backups follow a full one, at most.
+    /// The limit of incremental backups after a full one.
     pub increments_max: usize,
 }
 
-/// One node of the cluster, as the others know it.
+/// A node's id and advertised addresses.
 #[derive(Clone, Debug, Deserialize, Serialize, PartialEq)]
 #[serde(deny_unknown_fields)]
 pub struct Member {
@@ -272,9 +272,8 @@ impl Default for MetricsPort {
 }
 
 impl Default for Raft {
-    /// The library gives a leader a lease of `election_max_ms` and starts counting the election
-    /// timeout after it, so these figures replace a silent leader in 1.3 to 1.6 seconds, and a leader
-    /// may be silent for six heartbeats before anyone stirs.
+    /// openraft grants a leader a lease of `election_max_ms`, and starts the election timeout after it. So these values
+    /// replace a silent leader in 1.3 to 1.6 seconds, and tolerate six missed heartbeats.
     fn default() -> Self {
         Self {
             shards: 16,
@@ -289,7 +288,7 @@ impl Default for Raft {
             snapshot_bytes_per_second: 100 << 20,
             lag_entries_max: 40_000,
             balance_ms: 2_000,
-            compare_ms: 60_000,
+            consistency_check_ms: 60_000,
         }
     }
 }
@@ -303,12 +302,12 @@ impl Default for Store {
             batch_bytes_max: wal.batch_bytes_max,
             checkpoint_bytes: checkpoint.memtable_bytes_max,
             checkpoint_seconds: checkpoint.every.as_secs(),
-            sorted_bytes_max: checkpoint.sorted_bytes_max,
+            sstable_bytes_max: checkpoint.sstable_bytes_max,
             cache_bytes,
             free_bytes_min: 1 << 30,
             scrub_seconds: scrub_period.as_secs(),
             unsafe_tables: false,
-            cut_damaged_end: false,
+            truncate_damaged_tail: false,
         }
     }
 }
@@ -326,7 +325,7 @@ impl Default for Log {
 }
 
 impl Config {
-    /// Rejects what cannot work together, with the name of the key that is wrong.
+    /// Checks ranges and combinations of values. The error names the key.
     pub fn validate(&self) -> Result<(), Error> {
         let raft = &self.raft;
         require(self.node_id > 0, "node_id", "must not be 0")?;
@@ -375,7 +374,11 @@ impl Config {
         )?;
         require(self.backup.every_seconds > 0, "backup.every_seconds", "must not be 0")?;
         require(self.backup.keep > 0, "backup.keep", "must not be 0")?;
-        require(self.peers.len() <= FOUNDERS_MAX, "peers", "must not be more than 7; further nodes join")?;
+        require(
+            self.peers.len() <= BOOTSTRAP_MEMBERS_MAX,
+            "peers",
+            "must not be more than 7; further nodes join",
+        )?;
         let mut ids: Vec<u64> = self.peers.iter().map(|peer| peer.id).collect();
         ids.sort_unstable();
         ids.dedup();
@@ -392,17 +395,17 @@ impl Config {
             self.join.is_empty()
                 || !self.me().peer.parse().is_ok_and(|at: SocketAddr| at.ip().is_unspecified()),
             "peer.advertise",
-            "must say where the other nodes reach this one",
+            "must be an address at which the other nodes reach this one",
         )?;
         self.validate_security()
     }
 
-    /// All nodes of the cluster to be formed; this one alone if no peers are configured.
+    /// Returns the bootstrap members: only this node if no peers are configured.
     pub fn members(&self) -> Vec<Member> {
         if self.peers.is_empty() { vec![self.me()] } else { self.peers.clone() }
     }
 
-    /// This node, as the others should know it.
+    /// Returns this node's id and advertised addresses.
     pub fn me(&self) -> Member {
         let advertised = |advertise: &str, listen: SocketAddr| match advertise {
             "" => listen.to_string(),
@@ -415,21 +418,21 @@ impl Config {
         })
     }
 
-    /// The same for a node whose number and shards come from the cluster that it has joined.
+    /// Returns the configuration of a node that got its id and shard count from the cluster that it joined.
     pub fn joined(mut self, node_id: u64, shards: u64) -> Config {
         let me = self.me();
         (self.peer.advertise, self.api.advertise, self.raft.shards) = (me.peer, me.api, shards);
         Config { node_id, bootstrap_expect: 0, peers: Vec::new(), ..self }
     }
 
-    /// The whole configuration as a file that would give the same.
+    /// Renders the whole configuration as an equivalent file.
     pub fn to_toml(&self) -> Result<String, Error> {
         toml::to_string_pretty(self).map_err(|error| Error::Render(error.to_string()))
     }
 }
 
 impl Store {
-    /// The same in the store's terms.
+    /// Translates this section to the store's options.
     pub fn options(&self) -> Options {
         let (cache_bytes, unsafe_tables) = (self.cache_bytes, self.unsafe_tables);
         let mut options = Options { cache_bytes, unsafe_tables, ..Options::default() };
@@ -438,24 +441,24 @@ impl Store {
         options.wal.log_bytes_max = self.log_bytes_max;
         options.wal.batch_bytes_max = self.batch_bytes_max;
         options.checkpoint.memtable_bytes_max = self.checkpoint_bytes;
-        options.checkpoint.sorted_bytes_max = self.sorted_bytes_max;
+        options.checkpoint.sstable_bytes_max = self.sstable_bytes_max;
         options.checkpoint.every = Duration::from_secs(self.checkpoint_seconds);
         options
     }
 }
 
-/// An address, or a host's name with a port.
+/// Deserializes `ip:port` or `host:port`.
 fn resolved<'de, D: serde::Deserializer<'de>>(from: D) -> Result<SocketAddr, D::Error> {
     resolve(&String::deserialize(from)?).map_err(serde::de::Error::custom)
 }
 
 fn resolve(text: &str) -> Result<SocketAddr, String> {
     let found = text.to_socket_addrs().map_err(|error| format!("`{text}` is not an address: {error}"))?;
-    // Clients take `localhost` for the first of these.
+    // Prefer IPv4, as clients do for `localhost`.
     found.min_by_key(SocketAddr::is_ipv6).ok_or_else(|| format!("`{text}` has no address"))
 }
 
-/// An address, or an empty text for none.
+/// Serde adapter for an address, with the empty string for `None`.
 mod optional_address {
     use std::net::SocketAddr;
 
@@ -496,7 +499,7 @@ mod tests {
         let defaults = Config::default().to_toml().expect("renders");
         assert!(
             document.contains(&format!("```toml\n{defaults}```\n")),
-            "`everlog config show` says\n{defaults}"
+            "`everlog config show` prints\n{defaults}"
         );
     }
 

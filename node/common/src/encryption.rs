@@ -1,4 +1,4 @@
-//! The operator's master keys, for data directories and backups.
+//! Envelope encryption: the operator's master keys wrap the data keys of data directories and backups.
 
 use std::{
     fs,
@@ -6,7 +6,7 @@ use std::{
     process::{Command, Stdio},
     sync::mpsc,
     thread,
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use anyhow::{Context as _, Result, bail, ensure};
@@ -15,14 +15,14 @@ use everlog_raft_store::Key;
 use serde::{Deserialize, Serialize};
 
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
-const COMMAND_LOOK_EVERY: Duration = Duration::from_millis(10);
+const COMMAND_POLL_EVERY: Duration = Duration::from_millis(10);
 const COMMAND_OUTPUT_BYTES_MAX: u64 = 1 << 20;
 
-/// Where the master keys come from. Without either, nothing is encrypted.
+/// The source of the master keys. If neither field is set, nothing is encrypted.
 #[derive(Clone, Debug, Default, Deserialize, Serialize, PartialEq, clap::Args)]
 #[serde(deny_unknown_fields, default)]
 pub struct Encryption {
-    /// A file with a master key on each line: 32 bytes in Base64. The first one encrypts.
+    /// A file with one master key per line: 32 bytes in Base64. The first one encrypts.
     #[arg(
         long,
         global = true,
@@ -43,13 +43,14 @@ pub struct Encryption {
 }
 
 impl Encryption {
-    /// Reads them anew, and blocks. None only if there is no encryption.
+    /// Reads the keys, uncached. Blocks. The result is empty only if encryption is off.
     pub fn keys(&self) -> Result<Vec<Key>> {
         let text = match (self.key_file.as_str(), self.key_command.as_str()) {
             ("", "") => return Ok(Vec::new()),
             (file, "") => {
                 let text = fs::read(file).with_context(|| format!("the key file {file} cannot be read"))?;
-                // A key must not be lost in a power cut that its data survives. A read-only mount may reject this.
+                // Sync the key file, so that it survives any power cut that its data survives. This may fail on a
+                // read-only mount.
                 for path in fs::canonicalize(file).iter().flat_map(|path| path.ancestors().take(2)) {
                     let _ = fs::File::open(path).and_then(|it| it.sync_all());
                 }
@@ -68,33 +69,33 @@ impl Encryption {
     }
 }
 
-/// Runs the key command, and kills it when its time is over.
+/// Runs the key command, and kills it after `within`.
+#[expect(clippy::disallowed_methods, clippy::disallowed_types, reason = "another process runs in real time")]
 fn output_of(command: &str, within: Duration) -> Result<Vec<u8>> {
-    let mut shell = Command::new("sh");
-    let mut child = shell
-        .args(["-c", command])
-        .stdout(Stdio::piped())
-        .spawn()
-        .context("the key command cannot be run")?;
+    use std::time::Instant;
+
+    let mut sh = Command::new("sh");
+    let mut child =
+        sh.args(["-c", command]).stdout(Stdio::piped()).spawn().context("the key command cannot be run")?;
     let (sender, printed) = mpsc::channel();
     let stdout = child.stdout.take().context("the key command has no output")?;
     thread::spawn(move || sender.send(io::read_to_string(stdout.take(COMMAND_OUTPUT_BYTES_MAX))));
     let deadline = Instant::now() + within;
     while Instant::now() < deadline {
         if let Some(status) = child.try_wait()? {
-            ensure!(status.success(), "the key command has failed: {status}");
+            ensure!(status.success(), "the key command failed: {status}");
             let Ok(text) = printed.recv_timeout(deadline.saturating_duration_since(Instant::now())) else {
                 break;
             };
             return Ok(text?.into_bytes());
         }
-        thread::sleep(COMMAND_LOOK_EVERY);
+        thread::sleep(COMMAND_POLL_EVERY);
     }
     child.kill().and_then(|()| child.wait())?;
-    bail!("the key command has not ended within {within:?}")
+    bail!("the key command did not exit within {within:?}")
 }
 
-/// The size of a data key that a master key has sealed.
+/// The size of a wrapped data key.
 pub const WRAPPED_BYTES: usize = size_of::<Key>() + Key::OVERHEAD_BYTES;
 const WRAPPED: &[u8] = b"everlog data key 1";
 
@@ -105,7 +106,7 @@ pub fn wrap(master: &Key, key: &Key) -> io::Result<Vec<u8>> {
 pub fn unwrap(masters: &[Key], wrapped: &[u8]) -> Result<Key> {
     ensure!(!masters.is_empty(), "it is encrypted, and neither a key file nor a key command is given");
     let key = masters.iter().find_map(|master| master.open(WRAPPED, wrapped)?.try_into().ok());
-    key.map(Key).context("none of the master keys opens it")
+    key.map(Key).context("none of the master keys decrypts it")
 }
 
 #[cfg(test)]
@@ -113,7 +114,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_wrapped_key_is_read_as_it_was() {
+    fn a_wrapped_key_matches_its_golden_file() {
         let (master, key) = (Key([1; 32]), Key([2; 32]));
         let path = concat!(env!("CARGO_MANIFEST_DIR"), "/golden/data-key-1.bin");
         let wrapped = everlog_engine::testing::golden_file(path, || wrap(&master, &key).unwrap());
@@ -121,10 +122,10 @@ mod tests {
     }
 
     #[test]
-    fn a_key_command_prints_fails_or_is_ended() {
+    fn a_key_command_prints_fails_or_is_killed() {
         assert_eq!(output_of("echo key", COMMAND_TIMEOUT).unwrap(), b"key\n");
         assert!(output_of("echo key; exit 3", COMMAND_TIMEOUT).is_err());
-        let late = output_of("exec sleep 600", COMMAND_LOOK_EVERY).unwrap_err();
-        assert!(late.to_string().contains("has not ended"), "{late}");
+        let late = output_of("exec sleep 600", COMMAND_POLL_EVERY).unwrap_err();
+        assert!(late.to_string().contains("did not exit"), "{late}");
     }
 }

@@ -1,4 +1,5 @@
-//! Things that every part of a node uses: its configuration, its clock, its figures, and the bounds of its messages.
+//! Shared infrastructure of a node: configuration, metrics, TLS, size limits, and the seams for the clock, the network
+//! and randomness.
 
 use tokio::sync::watch;
 
@@ -8,13 +9,21 @@ pub mod config;
 pub mod encryption;
 pub mod limits;
 pub mod metrics;
+pub mod net;
+pub mod random;
 pub mod status;
 pub mod time_skipping;
 pub mod time_slice;
 pub mod tls;
+#[cfg(feature = "otlp")]
 pub mod traces;
 
-/// Resolves when the flag is true, or nobody can set it any more.
-pub async fn risen(flag: &mut watch::Receiver<bool>) {
+#[cfg(not(feature = "otlp"))]
+pub mod no_traces;
+#[cfg(not(feature = "otlp"))]
+pub use no_traces as traces;
+
+/// Resolves when the flag is true, or its sender is dropped.
+pub async fn wait_until_set(flag: &mut watch::Receiver<bool>) {
     let _ = flag.wait_for(|flag| *flag).await;
 }

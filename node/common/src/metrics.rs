@@ -1,9 +1,8 @@
-//! Figures for operators, and the port where they are read.
+//! Prometheus metrics, and the port that serves them.
 //!
-//! A figure that changes with every event is counted where the event happens; a figure that merely
-//! describes a state (who leads, how far a group has applied) is read when somebody asks, by the
-//! functions given to [`Metrics::on_scrape`], so it costs nothing between two readings. Names are the
-//! real server's where the meaning is equal; labels never hold the id of a workflow.
+//! Events are counted where they happen. Gauges that describe a state, such as the leader or the applied index, are
+//! computed at scrape time by the callbacks of [`Metrics::on_scrape`], and cost nothing in between. Names are
+//! Temporal's where the meaning is the same. Labels never contain a workflow id.
 
 use std::fmt::Write as _;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -21,14 +20,14 @@ mod http;
 pub mod process;
 pub mod store;
 
-pub use http::{Health, routes};
+pub use http::{HealthChecks, routes};
 
-/// All figures of one node. A cheap handle; clones count into the same figures.
+/// The metrics registry of one node. Clones share it.
 #[derive(Clone)]
 pub struct Metrics {
     inner: Arc<Inner>,
     pub raft: RaftMetrics,
-    /// Consensus rounds that somebody waited for, by the kind of request.
+    /// Consensus rounds that a request waited for, by kind of request.
     rounds_waited: Family<KindLabel, Counter>,
     /// Entries that this node's shards proposed.
     log_entries: Counter,
@@ -40,7 +39,7 @@ struct Inner {
     readers: Mutex<Vec<Reader>>,
 }
 
-/// Brings the figures that describe a state up to date.
+/// A callback that updates gauges before a scrape.
 type Reader = Box<dyn Fn() + Send + Sync>;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
@@ -59,7 +58,7 @@ pub struct PeerLabel {
     pub peer: u64,
 }
 
-/// What consensus is doing, by shard.
+/// The metrics of Raft, by shard.
 #[derive(Clone, Default)]
 pub struct RaftMetrics {
     pub is_leader: Family<ShardLabel, Gauge>,
@@ -97,44 +96,44 @@ impl Metrics {
             );
             registry.register(
                 "everlog_log_entries",
-                "Log entries proposed by the shards that this node leads",
+                "Log entries proposed by the shard leaders on this node",
                 metrics.log_entries.clone(),
             );
             registry.register(
                 "everlog_list_rows_read",
-                "Rows read for lists and counts of the shards that this node leads",
+                "Rows read for lists and counts by the shard leaders on this node",
                 metrics.list_rows_read.clone(),
             );
         });
         metrics
     }
 
-    /// Somebody waited for a consensus round.
+    /// Counts a consensus round that a request waited for.
     pub fn round_waited(&self, kind: &'static str) {
         self.rounds_waited.get_or_create(&KindLabel { kind }).inc();
     }
 
-    /// Entries of ours were proposed.
+    /// Counts entries that this node proposed.
     pub fn log_entries(&self, count: u64) {
         self.log_entries.inc_by(count);
     }
 
-    /// Rows were read for a list or a count.
+    /// Counts rows that were read for a list or a count.
     pub fn list_rows_read(&self, rows: u64) {
         self.list_rows_read.inc_by(rows);
     }
 
-    /// Adds figures of another part of the node.
+    /// Registers the metrics of another component.
     pub fn register(&self, add: impl FnOnce(&mut Registry)) {
         add(&mut self.inner.registry.lock().unwrap_or_else(PoisonError::into_inner));
     }
 
-    /// Adds a function that brings figures up to date before each reading. It must not block.
+    /// Adds a callback that runs before each scrape. It must not block.
     pub fn on_scrape(&self, reader: impl Fn() + Send + Sync + 'static) {
         self.inner.readers.lock().unwrap_or_else(PoisonError::into_inner).push(Box::new(reader));
     }
 
-    /// All figures in Prometheus' text form.
+    /// Renders all metrics in the Prometheus text format.
     pub fn text(&self) -> String {
         for reader in self.inner.readers.lock().unwrap_or_else(PoisonError::into_inner).iter() {
             reader();
@@ -142,32 +141,32 @@ impl Metrics {
         let mut text = String::new();
         let registry = self.inner.registry.lock().unwrap_or_else(PoisonError::into_inner);
         if let Err(error) = encode(&mut text, &registry) {
-            // A half-written page would be read as truth.
+            // A partial page would be mistaken for a complete one.
             text.clear();
             let _ = writeln!(text, "# {error}");
         }
         classic(&text)
     }
 
-    /// Registers a figure, and returns it.
-    pub fn add<M: Metric + Clone>(&self, name: &str, help: &str, figure: M) -> M {
-        self.register(|registry| registry.register(name, help, figure.clone()));
-        figure
+    /// Registers a metric, and returns it.
+    pub fn add<M: Metric + Clone>(&self, name: &str, help: &str, metric: M) -> M {
+        self.register(|registry| registry.register(name, help, metric.clone()));
+        metric
     }
 }
 
-/// Counters whose names begin so are ours, and end with `_total`. The others are Temporal's, and do not.
+/// Counters with these prefixes are ours and end in `_total`. The others are Temporal's and do not.
 const OWN_PREFIXES: [&str; 3] = ["everlog_", "raft_", "store_"];
 
-/// OpenMetrics text in Prometheus' classic form, in which a counter may have any name.
+/// Converts OpenMetrics text to the classic Prometheus format, in which a counter may have any name.
 fn classic(open_metrics: &str) -> String {
     let mut text = String::with_capacity(open_metrics.len());
     let (mut help, mut counter) = ("", None);
     for line in open_metrics.lines() {
-        let words = |prefix| line.strip_prefix(prefix).and_then(|rest: &str| rest.split_once(' '));
-        if let Some((_, words)) = words("# HELP ") {
-            help = words;
-        } else if let Some((name, kind)) = words("# TYPE ") {
+        let split_after = |prefix| line.strip_prefix(prefix).and_then(|rest: &str| rest.split_once(' '));
+        if let Some((_, text)) = split_after("# HELP ") {
+            help = text;
+        } else if let Some((name, kind)) = split_after("# TYPE ") {
             let is_own = OWN_PREFIXES.iter().any(|prefix| name.starts_with(prefix));
             let suffix = if kind == "counter" && is_own { "_total" } else { "" };
             counter = (kind == "counter" && !is_own).then_some(name);
@@ -190,8 +189,16 @@ impl Default for Metrics {
 
 impl RaftMetrics {
     fn register(&self, registry: &mut Registry) {
-        registry.register("raft_is_leader", "1 where this node leads the shard", self.is_leader.clone());
-        registry.register("raft_is_replica", "1 where this node keeps the shard", self.is_replica.clone());
+        registry.register(
+            "raft_is_leader",
+            "1 if this node is the leader of the shard",
+            self.is_leader.clone(),
+        );
+        registry.register(
+            "raft_is_replica",
+            "1 if this node has a replica of the shard",
+            self.is_replica.clone(),
+        );
         registry.register("raft_term", "The shard's term", self.term.clone());
         registry.register(
             "raft_commit_index",
@@ -205,8 +212,16 @@ impl RaftMetrics {
         );
         registry.register("raft_apply_lag", "Entries committed and not yet applied", self.apply_lag.clone());
         registry.register("raft_snapshot_index", "Last index in the snapshot", self.snapshot_index.clone());
-        registry.register("raft_purged_index", "Last index that left the log", self.purged_index.clone());
-        registry.register("raft_peer_lag", "Entries that a peer is behind its leader", self.peer_lag.clone());
+        registry.register(
+            "raft_purged_index",
+            "Last index that was purged from the log",
+            self.purged_index.clone(),
+        );
+        registry.register(
+            "raft_peer_lag",
+            "Entries by which a follower lags its leader",
+            self.peer_lag.clone(),
+        );
         registry.register(
             "raft_leader_changes",
             "Changes of leader seen by this node",
@@ -249,7 +264,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn figures_are_read_when_asked() {
+    fn gauges_are_updated_at_scrape_time() {
         let metrics = Metrics::new();
         let term = metrics.raft.term.clone();
         metrics.on_scrape(move || {

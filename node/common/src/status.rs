@@ -1,4 +1,4 @@
-//! A gRPC status with a typed detail, which travels as a `google.rpc.Status` in `grpc-status-details-bin`.
+//! gRPC statuses with a typed detail, sent as a `google.rpc.Status` in `grpc-status-details-bin`.
 
 use everlog_proto::{
     api::{
@@ -9,11 +9,10 @@ use everlog_proto::{
 };
 use tonic::{Code, Status, metadata::MetadataValue};
 
-/// The metadata key of a rejection that is known to have changed nothing: the call may be made again,
-/// whatever it does.
+/// The metadata key that marks a failed call as certainly not applied. It is safe to retry, even if not idempotent.
 pub const NOT_APPLIED: &str = "everlog-not-applied";
 
-/// Marks a failed call as one that reached nobody, such as a connection that was rejected.
+/// Returns an `Unavailable` status with the mark [`NOT_APPLIED`].
 pub fn not_applied(message: impl Into<String>) -> Status {
     let mut status = Status::unavailable(message);
     status.metadata_mut().insert(NOT_APPLIED, MetadataValue::from_static("1"));
@@ -29,7 +28,7 @@ pub fn exhausted(
     detailed(Code::ResourceExhausted, message, &detail)
 }
 
-/// A status with one typed detail.
+/// Returns a status with one typed detail.
 pub fn detailed<M: Message + Name>(code: Code, message: impl Into<String>, detail: &M) -> Status {
     let message = message.into();
     let any =
@@ -38,7 +37,7 @@ pub fn detailed<M: Message + Name>(code: Code, message: impl Into<String>, detai
     Status::with_details(code, message, status.encode_to_vec().into())
 }
 
-/// `google.rpc.Status`, which the crate of the API's messages does not have.
+/// `google.rpc.Status`, which the generated API crate lacks.
 #[derive(Clone, PartialEq, Message)]
 pub struct RpcStatus {
     #[prost(int32, tag = "1")]
@@ -49,7 +48,7 @@ pub struct RpcStatus {
     pub details: Vec<Any>,
 }
 
-/// `google.protobuf.Any`, without the registry that the well-known type brings along.
+/// `google.protobuf.Any`, without the type registry of the well-known type.
 #[derive(Clone, PartialEq, Message)]
 pub struct Any {
     #[prost(string, tag = "1")]

@@ -1,8 +1,7 @@
-//! The clock of a server for tests: while nobody works, it jumps to whatever falls due next.
+//! Time skipping for test servers: while no worker is busy, the clock jumps to the next timer.
 //!
-//! Clients lock it and unlock it, as those of the official test server do: time is skipped while nobody holds a lock.
-//! One is held from the start, if nothing else is asked for, so that time passes as anywhere else until somebody wants
-//! it.
+//! Clients lock and unlock it as with Temporal's test server: time is skipped while no lock is held. By default one
+//! lock is held from the start, so time passes normally until a client unlocks it.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -15,10 +14,10 @@ use tokio::sync::watch;
 
 use crate::clock::Clock;
 
-/// When time is skipped.
+/// The condition under which time is skipped.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Skips {
-    /// While clients have unlocked that.
+    /// While clients have unlocked it.
     #[default]
     Unlocked,
     /// From the start, until a client locks it.
@@ -32,32 +31,32 @@ pub struct TimeSkipping {
     clock: Clock,
     skips: Skips,
     state: Mutex<SkippingState>,
-    /// Who sleeps looks at the clock again, and whoever skips looks at the locks.
+    /// Wakes sleepers to reread the clock, and the skipping task to recheck the locks.
     changes: watch::Sender<()>,
-    /// Whether nothing can happen any more by itself, though somebody waits.
+    /// Whether no timer and no worker can make progress any more.
     stalls: watch::Sender<bool>,
 }
 
 #[derive(Debug, Default)]
 struct SkippingState {
     locks: u32,
-    /// Clients that wait for the result of a workflow.
+    /// Number of clients that wait for the result of a workflow.
     waiting: u32,
-    /// When callers want to be woken.
+    /// The wake-up times of the callers that sleep.
     sleepers: BTreeMap<u64, Time>,
     next_sleeper: u64,
-    /// Attempts of activities that their workers have left to somebody else: run id, activity id, attempt.
-    left: BTreeSet<(String, String, i32)>,
-    /// Jumps that are left before the clock [halts](TimeSkipping::halt_after).
+    /// Activity attempts that will complete asynchronously: run id, activity id, attempt.
+    async_attempts: BTreeSet<(String, String, i32)>,
+    /// Number of jumps left before the clock [halts](TimeSkipping::halt_after).
     jumps_left: Option<u64>,
     is_halted: bool,
 }
 
-/// There is no lock that could be released.
+/// The error of an unlock when no lock is held.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NotLocked;
 
-/// Holds time at a sleeper's moment until it has done what it slept for.
+/// A guard that keeps jumps from passing a sleeper's wake-up time until the sleeper has finished.
 struct Sleeper<'a>(&'a TimeSkipping, u64);
 
 impl Drop for Sleeper<'_> {
@@ -67,7 +66,7 @@ impl Drop for Sleeper<'_> {
     }
 }
 
-/// A client waits for a result.
+/// A guard that counts a client as waiting for a result.
 pub struct Awaited<'a>(&'a TimeSkipping);
 
 impl Drop for Awaited<'_> {
@@ -121,13 +120,13 @@ impl TimeSkipping {
         Ok(())
     }
 
-    /// Resolves when the clock says so.
+    /// Resolves when the clock reaches `at`.
     pub async fn sleep_until(&self, at: Time) {
         let _sleeper = self.sleeper(at);
         self.reached(at).await;
     }
 
-    /// The same, with one lock fewer meanwhile.
+    /// Like [`Self::sleep_until`], but releases one lock meanwhile.
     pub async fn sleep_unlocked_until(&self, at: Time) -> Result<(), NotLocked> {
         let _sleeper = self.sleeper(at);
         self.unlock()?;
@@ -158,7 +157,7 @@ impl TimeSkipping {
         }
     }
 
-    /// Changes when there may be a reason to skip time, and when it was skipped.
+    /// Returns a receiver that is notified when time may have become skippable, and after each jump.
     pub fn changes(&self) -> watch::Receiver<()> {
         self.changes.subscribe()
     }
@@ -171,17 +170,16 @@ impl TimeSkipping {
         state.locks > 0 && (state.waiting == 0 || self.skips != Skips::ForResults)
     }
 
-    /// Tells whether time goes on, and nothing will ever fall due in it.
+    /// Sets whether time is passing with no timer that will ever fire.
     pub fn set_stalls(&self, stalls: bool) {
         self.stalls.send_if_modified(|before| std::mem::replace(before, stalls) != stalls);
     }
 
-    /// Resolves when a client waits for a result, and nothing has been able to happen for so long: not by time, and
-    /// not by a worker.
+    /// Resolves when a client waits for a result, and neither a timer nor a worker could make progress for `timeout`.
     pub async fn stalled(&self, timeout: Duration) {
         let mut stalls = self.stalls.subscribe();
         loop {
-            // Its sender is kept here.
+            // The sender lives in `self`.
             let _ = stalls.wait_for(|stalls| *stalls).await;
             if tokio::time::timeout(timeout, stalls.changed()).await.is_err() && self.state().waiting > 0 {
                 return;
@@ -189,30 +187,30 @@ impl TimeSkipping {
         }
     }
 
-    /// Nobody works on this attempt of an activity until somebody from outside completes it.
-    pub fn leave(&self, run_id: &str, activity_id: &str, attempt: i32) {
-        self.state().left.insert((run_id.to_owned(), activity_id.to_owned(), attempt));
+    /// Records that this activity attempt completes asynchronously, so no worker is busy with it.
+    pub fn mark_async_completion(&self, run_id: &str, activity_id: &str, attempt: i32) {
+        self.state().async_attempts.insert((run_id.to_owned(), activity_id.to_owned(), attempt));
         self.changes.send_replace(());
     }
 
-    pub fn is_left(&self, (run_id, activity_id, attempt): (&str, &str, i32)) -> bool {
-        let left = &self.state().left;
-        !left.is_empty() && left.contains(&(run_id.to_owned(), activity_id.to_owned(), attempt))
+    pub fn completes_async(&self, (run_id, activity_id, attempt): (&str, &str, i32)) -> bool {
+        let attempts = &self.state().async_attempts;
+        !attempts.is_empty() && attempts.contains(&(run_id.to_owned(), activity_id.to_owned(), attempt))
     }
 
-    /// A client waits for a result, for as long as this is kept.
+    /// Counts a client as waiting for a result, until the guard is dropped.
     pub fn await_result(&self) -> Awaited<'_> {
         self.state().waiting += 1;
         self.changes.send_replace(());
         Awaited(self)
     }
 
-    /// When the first sleeper wants to be woken.
+    /// Returns the earliest wake-up time of a sleeper.
     pub fn next_sleeper(&self) -> Option<Time> {
         self.state().sleepers.values().min().copied()
     }
 
-    /// Allows so many more jumps, or any number. The clock halts before the next one, until this is called again.
+    /// Allows this many more jumps; `None` is unlimited. After them the clock halts until this is called again.
     pub fn halt_after(&self, jumps: Option<u64>) {
         let mut state = self.state();
         (state.jumps_left, state.is_halted) = (jumps, false);
@@ -220,16 +218,16 @@ impl TimeSkipping {
         self.changes.send_replace(());
     }
 
-    /// Resolves when the clock has halted: it would jump, so nobody works.
+    /// Resolves when the clock has halted instead of jumping, which implies that no worker is busy.
     pub async fn halted(&self) {
         let mut changes = self.changes.subscribe();
         while !self.state().is_halted {
-            // Its sender is kept here.
+            // The sender lives in `self`.
             let _ = changes.changed().await;
         }
     }
 
-    /// Jumps to this moment, if nobody holds a lock by now. Whether it did.
+    /// Jumps to `at`, unless a lock is held or the clock halts. Returns whether it jumped.
     pub fn skip_to(&self, at: Time) -> bool {
         let mut state = self.state();
         if self.is_held(&state) || state.is_halted {
@@ -241,7 +239,7 @@ impl TimeSkipping {
             return false;
         }
         state.jumps_left = state.jumps_left.map(|jumps| jumps - 1);
-        // Somebody may have begun to sleep since the moment was chosen.
+        // A sleeper may have arrived since `at` was chosen.
         self.clock.skip_to(state.sleepers.values().copied().fold(at, Time::min));
         drop(state);
         self.changes.send_replace(());
@@ -279,26 +277,26 @@ mod tests {
         assert!(!time.is_locked() && time.skip_to(tomorrow));
         drop(awaited);
         assert!(time.is_locked());
-        let by_hand = TimeSkipping::new(Clock::default(), Skips::Unlocked);
-        let _awaited = by_hand.await_result();
-        assert!(by_hand.is_locked(), "the official clients unlock it themselves");
+        let manual = TimeSkipping::new(Clock::default(), Skips::Unlocked);
+        let _awaited = manual.await_result();
+        assert!(manual.is_locked(), "the official clients unlock it themselves");
     }
 
     #[tokio::test]
-    async fn who_sleeps_unlocked_wakes_with_the_lock() {
+    async fn an_unlocked_sleep_restores_the_lock() {
         let time = Arc::new(TimeSkipping::new(Clock::default(), Skips::ForResults));
         let tomorrow = time.now() + DAY;
         let mut sleep = Box::pin(time.sleep_unlocked_until(tomorrow));
         assert_eq!(sleep.as_mut().now_or_never(), None);
         assert_eq!((time.is_locked(), time.next_sleeper()), (false, Some(tomorrow)));
         assert!(time.skip_to(tomorrow));
-        assert_eq!(time.next_sleeper(), Some(tomorrow), "time waits for whoever was woken");
+        assert_eq!(time.next_sleeper(), Some(tomorrow), "jumps wait for the woken sleeper");
         assert_eq!(sleep.await, Ok(()));
         assert_eq!((time.is_locked(), time.next_sleeper()), (true, None));
     }
 
     #[tokio::test]
-    async fn a_caller_who_goes_away_leaves_the_lock() {
+    async fn a_cancelled_unlocked_sleep_restores_the_lock() {
         let time = TimeSkipping::new(Clock::default(), Skips::ForResults);
         let tomorrow = time.now() + DAY;
         assert_eq!(time.sleep_unlocked_until(tomorrow).now_or_never(), None);

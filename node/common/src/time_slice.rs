@@ -1,7 +1,7 @@
-//! Cooperative time slices for loops whose turns compute.
+//! Cooperative time slices for CPU-bound loops.
 //!
-//! tokio lets a task that is always ready take 128 turns in a row, however long each one is. With a backlog on sixteen
-//! shards, a heartbeat would wait for seconds at each of its hops, and the leader would be replaced.
+//! tokio's budget lets a task that is always ready run 128 iterations without yielding, however long each one is. With
+//! a backlog on sixteen shards, a heartbeat would wait for seconds at each hop, and the leader would be deposed.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ pub struct TimeSlice {
 }
 
 impl TimeSlice {
-    /// Counts a turn that ends now, and lets all other tasks run if the slice is used up.
+    /// Accounts for an iteration that started at `began`, and yields if the slice is used up.
     pub async fn spend(&mut self, began: Instant) {
         self.spent += began.elapsed();
         if self.spent >= SLICE {
@@ -33,7 +33,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn short_turns_add_up_to_a_yield() {
+    async fn short_iterations_add_up_to_a_yield() {
         let mut slice = TimeSlice::default();
         let mut yields = || slice.spend(Instant::now() - SLICE / 2).now_or_never().is_none();
         assert_eq!([yields(), yields(), yields(), yields()], [false, true, false, true]);

@@ -1,4 +1,4 @@
-//! TLS for one side of connections, from files that may change at any time.
+//! TLS for one endpoint, with certificate files that are reloaded when they change.
 
 use std::{
     io,
@@ -8,7 +8,7 @@ use std::{
         Arc, Mutex, MutexGuard, PoisonError,
         atomic::{AtomicU64, Ordering},
     },
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use anyhow::{Context, Result, ensure};
@@ -18,37 +18,29 @@ use rustls::{
     pki_types::{CertificateDer, PrivateKeyDer, ServerName, pem::PemObject as _},
     server::WebPkiClientVerifier,
 };
-use tokio::{
-    io::{AsyncRead, AsyncWrite},
-    net::TcpStream,
-    sync::Notify,
-};
+use tokio::{sync::Notify, time::Instant};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 use x509_parser::extensions::GeneralName;
 
-use super::config::{self, Mode, PEER_NAME};
+use crate::config::{self, Mode, PEER_NAME};
+use crate::net::{Socket, Stream};
 
-/// The first byte of a connection that speaks TLS (RFC 8446, 5.1).
+/// The first byte of a TLS connection (RFC 8446, 5.1).
 pub const HANDSHAKE: u8 = 22;
 const READ_EVERY: Duration = Duration::from_secs(1);
 
 /// Counts the calls of [`reload`].
 static RELOADS: AtomicU64 = AtomicU64::new(0);
 
-/// A connection, encrypted or not.
-pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
-
-impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
-
-/// The other end of a connection. Each request has it as an extension.
+/// The remote end of a connection. Each request carries it as an extension.
 #[derive(Clone, Debug, Default)]
 pub struct Remote {
     pub address: Option<SocketAddr>,
-    /// Of its certificate, which was verified.
+    /// The names in its verified certificate.
     pub names: Arc<[String]>,
-    /// It lives until the connection ends, or is asked to.
+    /// Can be upgraded until the connection closes, or starts a graceful shutdown.
     pub connection: std::sync::Weak<()>,
-    /// Its port waits for this.
+    /// Notified by [`Remote::accept`].
     pub accepted: Arc<Notify>,
 }
 
@@ -57,12 +49,12 @@ impl Remote {
         extensions.get().cloned().unwrap_or_default()
     }
 
-    /// Tells the port that this caller has a right to be here. Until then its connection is a stranger's.
+    /// Marks the connection as authenticated. Until then the port may evict it.
     pub fn accept(&self) {
         self.accepted.notify_one();
     }
 
-    pub fn place(&self) -> String {
+    pub fn address_text(&self) -> String {
         self.address.map(|address| address.to_string()).unwrap_or_default()
     }
 }
@@ -76,27 +68,27 @@ pub struct Tls {
 struct Loaded {
     sides: (TlsAcceptor, TlsConnector),
     expires: [Option<Time>; 2],
-    /// Certificate, key and authority as they were last read, and when.
+    /// Certificate, key and certificate authority as last read, and the time of that read.
     files: [Vec<u8>; 3],
     read: Instant,
     reloads: u64,
 }
 
-/// Makes every port read its files again before its next connection.
+/// Makes every port reload its files before its next connection.
 pub fn reload() {
     RELOADS.fetch_add(1, Ordering::Relaxed);
 }
 
-/// To be called before anything speaks TLS.
+/// Installs the cryptography provider. Must be called before any use of TLS; idempotent.
 pub fn prepare() {
-    // It fails if it was done before.
+    // This fails if one is installed already.
     let _ = rustls::crypto::ring::default_provider().install_default();
 }
 
-/// A client for a server that is trusted with identities: over HTTPS, or on this machine.
+/// Returns an HTTP client for an identity provider. Fails unless the URL is HTTPS or on the loopback interface.
 pub fn client_for(url: &str, timeout: Duration) -> Result<reqwest::Client> {
     prepare();
-    let url: reqwest::Url = url.parse().with_context(|| format!("`{url}` is no URL"))?;
+    let url: reqwest::Url = url.parse().with_context(|| format!("`{url}` is not a URL"))?;
     let client = reqwest::Client::builder().timeout(timeout);
     if url.scheme() == "https" {
         return Ok(client.https_only(true).build()?);
@@ -109,7 +101,7 @@ pub fn client_for(url: &str, timeout: Duration) -> Result<reqwest::Client> {
 }
 
 impl Tls {
-    /// None if it is off. `protocol` is the name for ALPN.
+    /// Loads the files. Returns `None` if TLS is off. `protocol` is the ALPN name.
     pub fn new(config: Option<&config::Tls>, protocol: &'static str) -> Result<Option<Arc<Tls>>> {
         let Some(config) = config.filter(|config| config.mode != Mode::Off).cloned() else { return Ok(None) };
         prepare();
@@ -129,7 +121,7 @@ impl Tls {
         })))
     }
 
-    /// The same between nodes, where both sides always have a certificate.
+    /// Like [`Tls::new`], for mutual TLS between nodes.
     pub fn mutual(config: Option<&config::Tls>) -> Result<Option<Arc<Tls>>> {
         let mut config = config.cloned();
         if let Some(config) = config.as_mut().filter(|config| config.names.is_empty()) {
@@ -142,20 +134,20 @@ impl Tls {
         self.config.mode == Mode::Required
     }
 
-    /// When the certificate chain in use expires, and when the first of the authorities does.
+    /// Returns the earliest expiry in the certificate chain in use, and the earliest among the certificate authorities.
     pub fn expires(&self) -> [Option<Time>; 2] {
         self.loaded().expires
     }
 
-    /// Returns the names of the client's certificate, too.
-    pub async fn accept(&self, socket: TcpStream) -> io::Result<(impl Stream + use<>, Arc<[String]>)> {
+    /// Performs the server's handshake. Also returns the names in the client's certificate.
+    pub async fn accept(&self, socket: Box<dyn Socket>) -> io::Result<(impl Stream + use<>, Arc<[String]>)> {
         let acceptor = self.loaded().sides.0.clone();
         let stream = acceptor.accept(socket).await?;
         let names = self.check(stream.get_ref().1)?;
         Ok((stream, names))
     }
 
-    pub async fn connect(&self, host: &str, socket: TcpStream) -> io::Result<impl Stream + use<>> {
+    pub async fn connect(&self, host: &str, socket: Box<dyn Socket>) -> io::Result<impl Stream + use<>> {
         let host = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
         let connector = self.loaded().sides.1.clone();
         let stream = connector.connect(host, socket).await?;
@@ -175,7 +167,7 @@ impl Tls {
         Ok(names.into())
     }
 
-    /// Files that do not fit together, such as a new key beside the old certificate, change nothing.
+    /// Reloads the files if due. Inconsistent files, such as a new key with the old certificate, are ignored.
     fn loaded(&self) -> MutexGuard<'_, Loaded> {
         let mut loaded = self.loaded.lock().unwrap_or_else(PoisonError::into_inner);
         let reloads = RELOADS.load(Ordering::Relaxed);
@@ -185,7 +177,7 @@ impl Tls {
                 match load(&self.config, &files, self.protocol) {
                     Ok(sides) => (loaded.sides, loaded.expires) = (sides, expires(&files)),
                     Err(error) => {
-                        tracing::warn!(%path, "the files for TLS have changed, and the old ones stay in use: {error:#}")
+                        tracing::warn!(%path, "cannot load the changed TLS files; the old ones stay in use: {error:#}")
                     }
                 }
             }
@@ -223,7 +215,7 @@ fn load(config: &config::Tls, files: &[Vec<u8>; 3], protocol: &str) -> Result<(T
     let mut server = ServerConfig::builder()
         .with_client_cert_verifier(clients)
         .with_single_cert(chain.clone(), key.clone_key())?;
-    // A session that is resumed again and again would outlive its certificate.
+    // No session resumption: a session that is resumed repeatedly would outlive its certificate.
     (server.session_storage, server.send_tls13_tickets) =
         (Arc::new(rustls::server::NoServerSessionStorage {}), 0);
     let mut client =
@@ -241,7 +233,7 @@ fn expires([certificate, _, authority]: &[Vec<u8>; 3]) -> [Option<Time>; 2] {
         .map(|file| CertificateDer::pem_slice_iter(file).flatten().filter_map(not_after).min())
 }
 
-/// The common name, then the alternative names that are hosts, URIs or mail addresses.
+/// Returns the common name, then the subject alternative names that are hosts, URIs or email addresses.
 fn names(certificate: &CertificateDer<'_>) -> Option<Vec<String>> {
     let (_, certificate) = x509_parser::parse_x509_certificate(certificate).ok()?;
     let common = certificate.subject().iter_common_name().filter_map(|name| name.as_str().ok());

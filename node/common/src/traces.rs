@@ -1,7 +1,7 @@
-//! Traces of calls, by OpenTelemetry. They cost one look at a flag unless the environment names a collector.
+//! OpenTelemetry traces of calls. Unless the environment names a collector, they cost one check of a flag.
 //!
-//! A call has a span on each node that it passes. Below it is one for its time in the shard, below that one for the
-//! entry that it waited for, and below that one for each node's log.
+//! A call has a span on each node that it passes through. Its child covers the time in the shard; that one's child, the
+//! commit of the entry; and that one's children, the write to each node's log.
 
 use std::{collections::BTreeMap, sync::OnceLock, time::SystemTime};
 
@@ -27,7 +27,7 @@ static TRACER: OnceLock<SdkTracer> = OnceLock::new();
 
 type Carrier = std::collections::HashMap<String, String>;
 
-/// Begins to export if the environment says where to. Shut the provider down to send the last spans.
+/// Starts exporting if the environment names a collector. Shut the provider down to flush the last spans.
 pub fn start(node: u64) -> anyhow::Result<Option<SdkTracerProvider>> {
     let variable = |name: &str| std::env::var(name).unwrap_or_default();
     let is_off = variable("OTEL_SDK_DISABLED") == "true" || variable("OTEL_TRACES_EXPORTER") == "none";
@@ -47,11 +47,17 @@ pub fn start(node: u64) -> anyhow::Result<Option<SdkTracerProvider>> {
     Ok(Some(provider))
 }
 
+/// Returns the timestamp for a span. Only the collector reads it, so it does not come from the cluster clock.
+#[expect(clippy::disallowed_methods, reason = "OpenTelemetry stamps the other spans with this clock")]
+pub fn now() -> SystemTime {
+    SystemTime::now()
+}
+
 fn child(parent: &Context, span: SpanBuilder) -> Option<Context> {
     Some(parent.with_span(span.start_with_context(TRACER.get()?, parent)))
 }
 
-/// Traces a call of the API, below its caller's span if the headers name one.
+/// Traces a call of the API, as a child of the caller's span if the headers name one.
 pub fn call<T, Call: Future<Output = Result<T, tonic::Status>>>(
     path: &'static str,
     headers: &HeaderMap,
@@ -76,7 +82,7 @@ pub fn call<T, Call: Future<Output = Result<T, tonic::Status>>>(
     call.right_future()
 }
 
-/// Names the present span to the node that a call is forwarded to.
+/// Injects the current span into the metadata of a forwarded call.
 pub fn propagate(metadata: &mut tonic::metadata::MetadataMap) {
     if TRACER.get().is_some() {
         let mut carrier = Carrier::new();
@@ -89,31 +95,31 @@ pub fn propagate(metadata: &mut tonic::metadata::MetadataMap) {
     }
 }
 
-/// The time of a request in its shard. It ends when it is dropped.
+/// The span of a request in its shard. It ends on drop.
 pub struct ShardSpan {
     context: Context,
     began: SystemTime,
 }
 
-/// The way of an entry.
+/// The timing of an entry's commit.
 pub struct Commit {
     pub index: u64,
     pub proposed: SystemTime,
-    /// By node: when the leader knew that the entry was on its disk.
+    /// By node: the time at which the leader learned that the entry was durable there.
     pub durable: BTreeMap<u64, SystemTime>,
 }
 
 impl ShardSpan {
-    /// None unless the present call is sampled.
+    /// Starts the span. Returns `None` unless the current call is sampled.
     pub fn begin(shard: u16) -> Option<Box<ShardSpan>> {
         let parent =
             TRACER.get().map(|_| Context::current()).filter(|parent| parent.span().is_recording())?;
         let span = SpanBuilder::from_name("shard")
             .with_attributes([KeyValue::new("everlog.shard", i64::from(shard))]);
-        Some(Box::new(ShardSpan { context: child(&parent, span)?, began: SystemTime::now() }))
+        Some(Box::new(ShardSpan { context: child(&parent, span)?, began: now() }))
     }
 
-    /// The request is answered, since this entry was applied.
+    /// Adds the spans of the commit that the request waited for.
     pub fn waited_for(&self, commit: &Commit, me: u64) {
         let span = |name: &'static str, key: &'static str, value: u64| {
             let span = SpanBuilder::from_name(name).with_start_time(commit.proposed.max(self.began));

@@ -1,8 +1,9 @@
-//! Words and tools that all rooms share: time, keys, bytes, rows, bounds, rejections.
+//! Types and helpers shared by all modules: time, keys, encoding, rows, limits and rejections.
 
 pub mod access;
 pub mod audit;
 pub mod codec;
+pub mod context;
 pub mod entity;
 pub mod event;
 pub mod fairness;
@@ -16,6 +17,6 @@ pub mod payload;
 pub mod reject;
 pub mod rows;
 pub mod shared;
-pub mod stamp;
+pub mod standalone_key;
 pub mod time;
 pub mod token;

@@ -1,12 +1,12 @@
-//! What all nodes must agree on: members, slots and their placement, namespaces, search attributes, Nexus endpoints,
-//! settings of task queues.
+//! Cluster metadata: members, the slot map, shard placement, namespaces, search attributes, Nexus endpoints and task
+//! queue settings.
 //!
-//! It is small, it changes rarely, and everyone needs all of it. So it is one state machine, kept by
-//! shard 0 like any other state: a [`Request`] is decided into [`Record`]s, the records go through the log, and
-//! every node folds them. A record carries the new value of a whole object, such as a namespace; that makes
-//! the fold trivial, and an old entry can never mean something else under new code.
+//! It is small, changes rarely, and every node needs all of it. So it is a single replicated state machine in shard 0:
+//! a [`Request`] is decided into [`Record`]s, which go through the Raft log and are applied on every node. A record
+//! carries the whole new value of an object, such as a namespace. That makes applying trivial, and new code cannot give
+//! an old entry a different meaning.
 //!
-//! Absent on purpose: who leads what, and who is alive. That is Raft's knowledge and goes stale in a log.
+//! Leadership and liveness are deliberately not stored: Raft tracks them, and a copy in the log would go stale.
 
 mod api_keys;
 mod attributes;
@@ -35,8 +35,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::base::{
     codec::{self, CodecError, Proto},
+    context::DecisionContext,
     reject::Reject,
-    stamp::Stamp,
     time::Time,
 };
 
@@ -52,91 +52,91 @@ pub use self::{
     task_queues::{RateSetting, TASK_QUEUES_SET_MAX, TaskQueueId, TaskQueueSettings},
 };
 
-/// Namespaces of one cluster; each costs every node some memory.
+/// Maximum number of namespaces. Each costs memory on every node.
 pub const NAMESPACES_MAX: usize = 10_000;
 /// `limit.maxIDLength`, for names of namespaces.
 pub const NAMESPACE_NAME_BYTES_MAX: usize = 1_000;
-/// Description, owner and data of a namespace, taken together.
+/// Maximum combined size of a namespace's description, owner and data.
 pub const NAMESPACE_INFO_BYTES_MAX: usize = 64 << 10;
-/// Members, including those that were removed: their ids are remembered for ever.
+/// Maximum number of members, including removed ones, whose ids are kept forever.
 pub const MEMBERS_MAX: usize = 1_000;
-/// Members at one time. Each of them talks to all others.
+/// Maximum number of current members. They form a full mesh.
 pub const NODES_MAX: usize = 128;
-/// Namespaces, endpoints and settings of all kinds, taken together: every node has them in memory.
+/// Maximum combined size of namespaces, endpoints and settings. Every node holds them in memory.
 pub const CLUSTER_BYTES_MAX: usize = 64 << 20;
 
 /// The newest feature level that this build can read and write.
 pub const FEATURE_LEVEL: u32 = FIRST_FEATURE_LEVEL + cfg!(feature = "next-release") as u32;
-/// Every cluster begins here, whichever build forms it.
+/// The feature level of a new cluster, whichever build bootstraps it.
 pub const FIRST_FEATURE_LEVEL: u32 = 1;
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Cluster {
     pub id: String,
-    /// Grows with every record: whoever keeps a copy can tell whether it is the latest.
+    /// Incremented by every record, so that a stale copy can be detected.
     pub version: u64,
-    /// Entries of newer kinds may be written only up to this level, which every member can read.
+    /// The highest feature level that may be written to a log. Every member can read it.
     pub feature_level: u32,
     pub members: BTreeMap<NodeId, Member>,
     pub slots: SlotMap,
     pub placement: ShardPlacement,
-    /// By id. Each behind its own pointer, so that a copy of the cluster is cheap.
+    /// By id. In `Arc`s, so that cloning the cluster is cheap.
     pub namespaces: BTreeMap<String, Arc<Namespace>>,
-    /// Queues with settings of their own. Shared, so that a copy of the cluster is cheap.
+    /// Task queues with custom settings. In an `Arc`, so that cloning the cluster is cheap.
     pub task_queues: Arc<BTreeMap<TaskQueueId, Arc<TaskQueueSettings>>>,
     pub batches: batches::Batches,
-    /// When the runs of deleted namespaces may go, by id.
+    /// The time from which the runs of a deleted namespace may be purged, by namespace id.
     pub purges: BTreeMap<String, Time>,
     /// Nexus endpoints, by id.
     pub endpoints: BTreeMap<String, Arc<Endpoint>>,
     /// By name.
     pub api_keys: Arc<BTreeMap<String, Arc<ApiKey>>>,
     pub signing_key: SigningKey,
-    /// Name to id: indexes, not stored.
+    /// Indexes from name to id. Not stored.
     names: BTreeMap<String, String>,
     endpoint_names: BTreeMap<String, String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Request {
-    /// Lists the nodes that formed the cluster, once.
+    /// Registers the nodes that bootstrapped the cluster. Ignored once there are members.
     Enroll {
         voters: Vec<NodeInfo>,
     },
-    /// A node with an empty directory gets an id. It replaces a dead member of the same name or address.
+    /// Assigns an id to a node with an empty data directory. It replaces a dead member with the same name or address.
     Join {
         node: NodeInfo,
         live: Vec<NodeId>,
     },
-    /// A member has moved, has another name, or was upgraded.
+    /// Updates the address, name or feature level of a member.
     Announce {
         node: NodeInfo,
     },
-    /// A learner has caught up.
+    /// Promotes a learner that has caught up.
     Promote {
         node: NodeId,
     },
-    /// A node is to be stopped: it keeps its vote and gives its leaderships away.
+    /// Prepares a node for shutdown: it keeps its vote and transfers leadership to other nodes.
     Drain {
         node: NodeId,
         live: Vec<NodeId>,
     },
-    /// A drained node is back.
+    /// Returns a drained node to service.
     Resume {
         node: NodeId,
     },
-    /// A node leaves for ever. `live` are the nodes that were heard of lately.
+    /// Starts the permanent removal of a node. `live` lists the nodes that responded recently.
     Remove {
         node: NodeId,
         live: Vec<NodeId>,
-        /// Fewer nodes than the replication factor may remain.
+        /// Allow fewer nodes than the replication factor to remain.
         allow_fewer_replicas: bool,
     },
-    /// No group has the leaving node any more.
+    /// Completes a removal: no Raft group contains the node any more.
     Left {
         node: NodeId,
     },
-    /// Each shard is to live on so many nodes.
+    /// Sets the replication factor.
     SetReplicas {
         replicas: u8,
     },
@@ -148,14 +148,14 @@ pub enum Request {
     DeprecateNamespace {
         name: String,
     },
-    /// By name or by id. The namespace gets out of the way at once; its runs are deleted later.
+    /// Deletes a namespace by name or id. Its name is freed immediately; its runs are deleted later.
     DeleteNamespace {
         name: String,
         id: String,
-        /// Its runs are there so long. Without a value: as long as the cluster takes care anyway.
+        /// How long its runs are kept. `None` selects the default delay.
         delay: Option<Duration>,
     },
-    /// All runs of a deleted namespace are gone.
+    /// Removes a deleted namespace once all its runs are deleted.
     PurgeNamespace {
         id: String,
     },
@@ -175,17 +175,17 @@ pub enum Request {
     StartBatch {
         namespace_id: String,
         request: Proto<StartBatchOperationRequest>,
-        /// How many may run in the namespace at a time.
+        /// Limit on concurrent batch operations in the namespace.
         running_max: usize,
     },
     StopBatch {
         namespace_id: String,
         job_id: String,
     },
-    /// A batch has come further.
+    /// Records the progress of a batch operation.
     StepBatch(batches::Step),
     CreateEndpoint(EndpointSpec),
-    /// The version is the one that was seen.
+    /// `version` must be the current version (optimistic concurrency control).
     UpdateEndpoint {
         id: String,
         version: i64,
@@ -198,12 +198,12 @@ pub enum Request {
     RevokeApiKey {
         name: String,
     },
-    /// The first one stays.
+    /// Ignored if the cluster already has a key.
     SetSigningKey(SigningKey),
 }
 
 impl Request {
-    /// The thing that it is about, for the audit log. Empty if that is a namespace.
+    /// The object of the request, for the audit log. Empty for namespace requests.
     pub fn entity(&self) -> String {
         match self {
             Request::Join { node, .. } | Request::Announce { node } => format!("node {}", node.name),
@@ -224,10 +224,10 @@ impl Request {
     }
 }
 
-/// Variants are only ever appended, and their contents never change: entries of all releases stay readable.
+/// A committed change. Variants are only appended and never modified, so that entries of all releases stay readable.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Record {
-    Founded {
+    Bootstrapped {
         cluster_id: String,
         feature_level: u32,
         shards: u16,
@@ -243,13 +243,13 @@ pub enum Record {
     },
     TaskQueue(TaskQueueSettings),
     Batch(Box<batches::Batch>),
-    /// A batch has come further, or has ended.
-    BatchMoved(batches::Moved),
-    BatchForgotten {
+    /// A batch operation progressed or closed.
+    BatchUpdated(batches::BatchUpdate),
+    BatchDeleted {
         namespace_id: String,
         job_id: String,
     },
-    /// When the runs of a deleted namespace may go.
+    /// The time from which the runs of a deleted namespace may be purged.
     NamespacePurgeDue {
         id: String,
         at: Time,
@@ -265,7 +265,7 @@ pub enum Record {
     SigningKey(SigningKey),
 }
 
-/// What the caller gets once the records are committed.
+/// The reply to a request, sent once its records are committed.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Reply {
     Done,
@@ -275,29 +275,36 @@ pub enum Reply {
     Joined(NodeId),
 }
 
-/// Decides a request. The same request may come twice after a lost answer: where it asks for a state, the
-/// second time changes nothing.
-pub fn decide(cluster: &Cluster, request: &Request, stamp: &Stamp) -> Result<(Vec<Record>, Reply), Reject> {
-    let (mut records, reply) = decide_alone(cluster, request, stamp)?;
+/// Decides a request. A request may be retried after a lost reply, so those that set a desired state are idempotent.
+pub fn decide(
+    cluster: &Cluster,
+    request: &Request,
+    ctx: &DecisionContext,
+) -> Result<(Vec<Record>, Reply), Reject> {
+    let (mut records, reply) = decide_unchecked(cluster, request, ctx)?;
     let mut after = cluster.clone();
-    records.iter().for_each(|record| evolve(&mut after, record));
+    records.iter().for_each(|record| apply(&mut after, record));
     if records.iter().any(|record| matches!(record, Record::Member(_))) {
-        records.extend(placement::follow(&after, after.placement.replicas));
+        records.extend(placement::rebalance(&after, after.placement.replicas));
     }
     let bytes = after.bytes();
     if bytes > CLUSTER_BYTES_MAX && bytes > cluster.bytes() {
         return Err(Reject::FailedPrecondition(format!(
-            "the namespaces, endpoints and settings of this cluster take {CLUSTER_BYTES_MAX} bytes already"
+            "the namespaces, endpoints and settings of this cluster would exceed {CLUSTER_BYTES_MAX} bytes"
         )));
     }
     Ok((records, reply))
 }
 
-/// Decides a request, however large the state has become.
-fn decide_alone(cluster: &Cluster, request: &Request, stamp: &Stamp) -> Result<(Vec<Record>, Reply), Reject> {
+/// Decides a request without checking [`CLUSTER_BYTES_MAX`] or updating the placement.
+fn decide_unchecked(
+    cluster: &Cluster,
+    request: &Request,
+    ctx: &DecisionContext,
+) -> Result<(Vec<Record>, Reply), Reject> {
     match request {
-        Request::Enroll { voters } => members::enroll(cluster, voters, stamp),
-        Request::Join { node, live } => members::join(cluster, node, live, stamp),
+        Request::Enroll { voters } => members::enroll(cluster, voters, ctx),
+        Request::Join { node, live } => members::join(cluster, node, live, ctx),
         Request::Announce { node } => members::announce(cluster, node),
         Request::Promote { node } => {
             members::advance(cluster, *node, MemberState::Learner, MemberState::Voter)
@@ -314,10 +321,10 @@ fn decide_alone(cluster: &Cluster, request: &Request, stamp: &Stamp) -> Result<(
         }
         Request::SetReplicas { replicas } => placement::set_replicas(cluster, *replicas),
         Request::RaiseFeatureLevel { level } => members::raise_feature_level(cluster, *level),
-        Request::RegisterNamespace(request) => namespace::register(cluster, request, stamp),
-        Request::UpdateNamespace(request) => namespace::update(cluster, request, stamp),
+        Request::RegisterNamespace(request) => namespace::register(cluster, request, ctx),
+        Request::UpdateNamespace(request) => namespace::update(cluster, request, ctx),
         Request::DeprecateNamespace { name } => namespace::deprecate(cluster, name),
-        Request::DeleteNamespace { name, id, delay } => namespace::delete(cluster, name, id, *delay, stamp),
+        Request::DeleteNamespace { name, id, delay } => namespace::delete(cluster, name, id, *delay, ctx),
         Request::PurgeNamespace { id } => namespace::purge(cluster, id),
         Request::AddSearchAttributes { namespace, attributes } => {
             attributes::add(cluster, namespace, attributes)
@@ -326,17 +333,15 @@ fn decide_alone(cluster: &Cluster, request: &Request, stamp: &Stamp) -> Result<(
             attributes::remove(cluster, namespace, attributes)
         }
         Request::ConfigureTaskQueue { namespace_id, request } => {
-            task_queues::configure(cluster, namespace_id, request, stamp)
+            task_queues::configure(cluster, namespace_id, request, ctx)
         }
         Request::StartBatch { namespace_id, request, running_max } => {
-            batches::start(cluster, namespace_id, request, *running_max, stamp)
+            batches::start(cluster, namespace_id, request, *running_max, ctx)
         }
-        Request::StopBatch { namespace_id, job_id } => batches::stop(cluster, namespace_id, job_id, stamp),
-        Request::StepBatch(step) => batches::step(cluster, step, stamp),
-        Request::CreateEndpoint(spec) => endpoints::create(cluster, spec, stamp),
-        Request::UpdateEndpoint { id, version, spec } => {
-            endpoints::update(cluster, id, *version, spec, stamp)
-        }
+        Request::StopBatch { namespace_id, job_id } => batches::stop(cluster, namespace_id, job_id, ctx),
+        Request::StepBatch(step) => batches::step(cluster, step, ctx),
+        Request::CreateEndpoint(spec) => endpoints::create(cluster, spec, ctx),
+        Request::UpdateEndpoint { id, version, spec } => endpoints::update(cluster, id, *version, spec, ctx),
         Request::DeleteEndpoint { id } => endpoints::delete(cluster, id),
         Request::CreateApiKey(key) => api_keys::create(cluster, key),
         Request::RevokeApiKey { name } => api_keys::revoke(cluster, name),
@@ -345,11 +350,11 @@ fn decide_alone(cluster: &Cluster, request: &Request, stamp: &Stamp) -> Result<(
     }
 }
 
-/// Folds a record. What was committed has happened: this never fails.
-pub fn evolve(cluster: &mut Cluster, record: &Record) {
+/// Applies a committed record. This cannot fail.
+pub fn apply(cluster: &mut Cluster, record: &Record) {
     cluster.version += 1;
     match record {
-        Record::Founded { cluster_id, feature_level, shards } => {
+        Record::Bootstrapped { cluster_id, feature_level, shards } => {
             cluster.id = cluster_id.clone();
             cluster.feature_level = *feature_level;
             cluster.slots = SlotMap::even(*shards);
@@ -363,8 +368,8 @@ pub fn evolve(cluster: &mut Cluster, record: &Record) {
         Record::NamespacePurged { id } => cluster.drop_namespace(id),
         Record::TaskQueue(settings) => cluster.put_task_queue(settings.clone()),
         Record::Batch(batch) => batches::put(cluster, (**batch).clone()),
-        Record::BatchMoved(moved) => batches::moved(cluster, moved),
-        Record::BatchForgotten { namespace_id, job_id } => batches::forget(cluster, namespace_id, job_id),
+        Record::BatchUpdated(update) => batches::apply_update(cluster, update),
+        Record::BatchDeleted { namespace_id, job_id } => batches::delete(cluster, namespace_id, job_id),
         Record::NamespacePurgeDue { id, at } => {
             cluster.purges.insert(id.clone(), *at);
         }
@@ -377,17 +382,17 @@ pub fn evolve(cluster: &mut Cluster, record: &Record) {
 }
 
 impl Cluster {
-    /// A founded cluster with the system namespace and no members yet: what tests and single processes
-    /// start from. Its id is the same every time.
+    /// A bootstrapped cluster with the system namespace, no members and a fixed id: the initial state of tests and
+    /// single processes.
     pub fn initial(shards: u16) -> Cluster {
         let mut cluster = Cluster::default();
         let cluster_id = "00000000-0000-4000-8000-000000000000".to_owned();
-        evolve(&mut cluster, &Record::Founded { cluster_id, feature_level: FIRST_FEATURE_LEVEL, shards });
-        evolve(&mut cluster, &Record::Namespace(Namespace::system(Time(0))));
+        apply(&mut cluster, &Record::Bootstrapped { cluster_id, feature_level: FIRST_FEATURE_LEVEL, shards });
+        apply(&mut cluster, &Record::Namespace(Namespace::system(Time(0))));
         cluster
     }
 
-    /// The namespace of this name. A deleted one is found under the name it was given then.
+    /// Looks up a namespace by name. A deleted namespace has the name it was given on deletion.
     pub fn namespace(&self, name: &str) -> Result<&Arc<Namespace>, Reject> {
         let found = self.names.get(name).and_then(|id| self.namespaces.get(id));
         found.ok_or_else(|| Reject::NamespaceNotFound { namespace: name.to_owned() })
@@ -397,7 +402,7 @@ impl Cluster {
         self.namespaces.get(id).ok_or_else(|| Reject::NamespaceNotFound { namespace: id.to_owned() })
     }
 
-    /// As DescribeNamespace and DeleteNamespace look one up.
+    /// Looks up a namespace by either name or id, as DescribeNamespace and DeleteNamespace do.
     pub fn namespace_by(&self, name: &str, id: &str) -> Result<&Arc<Namespace>, Reject> {
         match (name, id) {
             ("", "") => Err(Reject::InvalidArgument("Namespace not set on request.".into())),
@@ -409,7 +414,7 @@ impl Cluster {
         }
     }
 
-    /// The shard that owns a slot; none before the cluster is founded.
+    /// The shard that owns a slot, or `None` before the cluster is bootstrapped.
     pub fn shard_of(&self, slot: u16) -> Option<u16> {
         self.slots.shard_of(slot)
     }
@@ -440,14 +445,14 @@ impl Cluster {
 pub const RECORDS_KIND: u8 = b'k';
 const RECORDS_VERSION: u8 = 1;
 
-/// An entry of shard 0's log that is about the cluster.
+/// Encodes cluster records as an entry of shard 0's log.
 pub fn encode_records(records: &[Record]) -> Vec<u8> {
     let mut bytes = codec::encode(RECORDS_KIND, RECORDS_VERSION, &());
     records.iter().for_each(|record| codec::append_framed(&mut bytes, record));
     bytes
 }
 
-/// The records of such an entry, none of them decoded.
+/// Splits such an entry into its encoded records.
 pub fn record_frames(bytes: &[u8]) -> Result<Vec<&[u8]>, CodecError> {
     let mut rest = codec::body(RECORDS_KIND, RECORDS_VERSION, bytes)?;
     let mut frames = Vec::new();

@@ -1,12 +1,12 @@
-//! Worker deployments: which version of the workers runs what.
+//! Worker Deployments: routing of tasks to worker versions.
 //!
-//! A deployment is a state of its own in the shard of its name, as a schedule is: requests are decided into
-//! records, records are folded on every node, and what every node has folded is its [`Directory`], from which the
-//! homes of task queues read where a task belongs. So a poll costs the log nothing unless it is the first of
-//! its version at its queue, and a change of versions is in force on a node as soon as that has applied it.
+//! A deployment is an entity in shard 0, which every node replicates. Requests are decided into records, and each node
+//! applies them to its [`Directory`], which the owner of a task queue consults to route a task. So a poll writes to the
+//! log only if it is the first of its version on its queue, and a routing change takes effect on a node as soon as that
+//! node has applied it.
 //!
-//! A record carries the new value of a whole object, as in [`crate::cluster`]: the fold is trivial, and old
-//! entries cannot come to mean something else.
+//! As in [`crate::cluster`], a record carries the whole new value of an object: applying is trivial, and old entries
+//! cannot change their meaning.
 
 pub mod decide;
 pub mod describe;

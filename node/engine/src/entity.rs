@@ -1,4 +1,4 @@
-//! What a shard keeps: the table of the kinds of entities. The rest of each is in its own directory.
+//! The kinds of entities that a shard stores, and the enums over them. Each kind is implemented in its own module.
 
 pub mod entry;
 pub mod event_log;
@@ -17,7 +17,7 @@ use crate::{
     },
     deployment::{DeploymentKey, request::DeploymentRequest},
     schedule::{ScheduleKey, request::ScheduleRequest},
-    semaphore::{Holder, SemaphoreKey, Ticket, Verb},
+    semaphore::{Holder, SemaphoreKey, Ticket, TicketMessage},
     standalone::{Kind, StandaloneKey, request::StandaloneRequest},
     workflow::{
         message::{Body, Message},
@@ -27,7 +27,7 @@ use crate::{
 
 macro_rules! entities {
     ($($kind:ident: $key:ty, $request:ty; $(+ $other:ident $fields:tt;)?)*) => {
-        /// What changes as a whole, and is set apart as a whole.
+        /// The unit of atomic change and of quarantine.
         #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
         pub enum Entity { $($kind($key), $($other $fields,)?)* }
 
@@ -35,7 +35,7 @@ macro_rules! entities {
         #[derive(Clone, Debug)]
         pub enum EntityRequest { $($kind($key, $request),)* }
 
-        /// What an entry says of one entity: it applies as a whole, or not at all.
+        /// The change to one entity in a log entry. It is applied atomically.
         #[derive(Clone, Debug, Serialize, Deserialize)]
         pub enum Part { $($kind(<$key as EntityKey>::Change),)* }
 
@@ -44,24 +44,24 @@ macro_rules! entities {
                 match self { $(Entity::$kind(key) => key.slot(),)* Entity::Entry { slot, .. } => *slot }
             }
 
-            /// What it is, its namespace's id, and its own.
+            /// The kind's name, the namespace id and the entity's id.
             pub fn named(&self) -> (&'static str, &str, String) {
-                let (what, namespace_id, id) = match self {
+                let (kind, namespace_id, id) = match self {
                     $(Entity::$kind(key) => key.named(),)*
                     Entity::Entry { index, .. } => return ("entry", "", index.to_string()),
                 };
-                (what, namespace_id, id.to_owned())
+                (kind, namespace_id, id.to_owned())
             }
 
-            /// The entity that is named so, if an operator may set it apart.
-            pub fn of_name(what: &str, namespace_id: &str, id: &str) -> Option<Entity> {
+            /// Looks up an entity by kind and id. Returns `None` for kinds that an operator cannot quarantine.
+            pub fn of_name(kind: &str, namespace_id: &str, id: &str) -> Option<Entity> {
                 let mut all = Vec::new();
                 $(all.extend(<$key>::with_id(namespace_id, id).into_iter().map(Entity::$kind));)*
-                all.into_iter().find(|entity| entity.named().0 == what)
+                all.into_iter().find(|entity| entity.named().0 == kind)
             }
 
-            fn waking(&self, rows: &impl Rows) -> Vec<Vec<u8>> {
-                match self { $(Entity::$kind(key) => key.waking(rows),)* Entity::Entry { .. } => Vec::new() }
+            fn wake_rows(&self, rows: &impl Rows) -> Vec<Vec<u8>> {
+                match self { $(Entity::$kind(key) => key.wake_rows(rows),)* Entity::Entry { .. } => Vec::new() }
             }
 
             fn remove(&self, rows: &mut impl Rows) {
@@ -93,34 +93,34 @@ macro_rules! entities {
     };
 }
 
-// Each kind with its key and its requests. Appended to, never reordered: the places are stored.
+// Each kind with its key and request types. Stored by position: append, never reorder.
 entities! {
     Workflow: WorkflowKey, Request;
     Schedule: ScheduleKey, ScheduleRequest;
     Deployment: DeploymentKey, DeploymentRequest;
     Standalone: StandaloneKey, StandaloneRequest;
-    // A `Entity` and no more: an entry, or a record of the cluster, of which nobody can tell whom it is about.
+    // Only an `Entity` variant: a log entry or cluster record too corrupt to attribute to an entity.
     + Entry { slot: u16, index: u64 };
-    Semaphore: SemaphoreKey, (Verb, Ticket);
+    Semaphore: SemaphoreKey, (TicketMessage, Ticket);
 }
 
 impl fmt::Display for Entity {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (what, _, id) = self.named();
-        write!(f, "{what} {id:?}")
+        let (kind, _, id) = self.named();
+        write!(f, "{kind} {id:?}")
     }
 }
 
-/// A message as its receiver hears it.
+/// Converts a message into a request to its receiver.
 impl From<Message> for EntityRequest {
     fn from(message: Message) -> EntityRequest {
         match message.body {
-            Body::Ticket(verb, ticket) if !verb.is_for_holder() => {
-                (ticket.semaphore.clone(), (verb, *ticket)).into()
+            Body::Ticket(kind, ticket) if !kind.is_for_holder() => {
+                (ticket.semaphore.clone(), (kind, *ticket)).into()
             }
-            Body::Ticket(verb, ticket) if ticket.holder == Holder::StandaloneActivity => {
+            Body::Ticket(kind, ticket) if ticket.holder == Holder::StandaloneActivity => {
                 let key = StandaloneKey { kind: Kind::Activity, named: message.to };
-                EntityRequest::Standalone(key, StandaloneRequest::Ticket(verb, ticket))
+                EntityRequest::Standalone(key, StandaloneRequest::Ticket(kind, ticket))
             }
             _ => EntityRequest::Workflow(message.to.clone(), Request::Message(Box::new(message))),
         }

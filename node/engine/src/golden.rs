@@ -1,4 +1,4 @@
-//! A golden file for each form in which something of the engine is stored, or handed out to come back.
+//! Golden files for every format that the engine stores or hands to clients as a token.
 
 use std::collections::BTreeSet;
 
@@ -17,7 +17,7 @@ use crate::{
     entity::{
         entry::Entry,
         event_log,
-        quarantine::{self, Order, Quarantine},
+        quarantine::{self, Quarantine, QuarantineCommand},
     },
     schedule::state::ScheduleState,
     semaphore::{self, SemaphoreKey, rows::List},
@@ -33,7 +33,7 @@ macro_rules! path {
     };
 }
 
-/// All that is stored by its own `encode` and `decode`.
+/// Defines a test for each type that has its own `encode` and `decode`.
 macro_rules! golden {
     ($($test:ident: $type:ty = $name:literal;)*) => {$(
         #[test]
@@ -47,28 +47,29 @@ golden! {
     audit_records: crate::base::audit::AuditRecord = "audit-record-1.bin";
     heads_of_event_logs: event_log::Head = "event-log-head-1.bin";
     records_of_event_logs: event_log::Record = "event-log-record-1.bin";
-    orders_for_event_logs: event_log::Order = "event-log-order-1.bin";
-    entities_set_apart: Quarantine = "apart-1.bin";
-    orders_of_operators: Order = "order-1.bin";
+    commands_for_event_logs: event_log::EventLogCommand = "event-log-command-1.bin";
+    quarantines: Quarantine = "quarantine-1.bin";
+    quarantine_commands: QuarantineCommand = "quarantine-command-1.bin";
     schedules: ScheduleState = "schedule-1.bin";
-    what_runs_on_its_own: Standalone = "standalone-1.bin";
+    standalone_executions: Standalone = "standalone-1.bin";
     rows_in_lists: Row = "list-row-1.bin";
     tallies: Tally = "tally-1.bin";
-    what_rows_say_that_is_owed: PendingRow = "owed-row-1.bin";
+    pending_rows: PendingRow = "pending-row-1.bin";
     slots_of_semaphores: semaphore::Slot = "slot-1.bin";
     task_tokens: TaskToken = "task-token-1.bin";
 }
 
 #[test]
 fn entries_of_shards() {
-    let make = |sampler: &mut Sampler| Entry { at: sampler.make(), parts: sampler.make(), acts: Vec::new() };
+    let make =
+        |sampler: &mut Sampler| Entry { at: sampler.make(), parts: sampler.make(), audit_events: Vec::new() };
     check_golden(path!("entry-1.bin"), make, Entry::encode, Entry::decode);
 }
 
 #[test]
 fn records_of_the_cluster() {
     let make = Sampler::make::<Vec<cluster::Record>>;
-    check_golden(path!("cluster-facts-1.bin"), make, |records| encode_records(records), decode_records);
+    check_golden(path!("cluster-records-1.bin"), make, |records| encode_records(records), decode_records);
 }
 
 #[test]
@@ -110,13 +111,13 @@ fn tokens_of_operations() {
     check_golden(path!("operation-token-1.bin"), Sampler::make::<OperationRef>, encode, decode);
 }
 
-/// Keys that the log below does not lead to. Deployments, event logs and the cluster check their own.
+/// Keys that the log below does not produce. Deployments, event logs and the cluster check their own.
 #[test]
 fn keys_of_rows() {
     let make = |sampler: &mut Sampler| -> Vec<Vec<u8>> {
         let (run, at): (StandaloneRun, Time) = (sampler.make(), sampler.make());
         let limit = SemaphoreKey::new("namespace", "limit");
-        let place = semaphore::rows::place(&sampler.make());
+        let place = semaphore::rows::position(&sampler.make());
         vec![
             quarantine::row_key(&sampler.make()),
             crate::base::audit::row_key(7, at),
@@ -133,7 +134,7 @@ fn keys_of_rows() {
     check_golden(path!("row-keys-1.bin"), make, |keys| codec::encode(0, 1, keys), decode);
 }
 
-/// A bit of everything, so that the log has it.
+/// A scenario that covers many kinds of records.
 const SCENARIO: &str = "
     start     order retry=1s,2
     take      order
@@ -175,12 +176,12 @@ struct Log {
     executions: Vec<ByteBuf>,
 }
 
-/// What was decided once may be decided otherwise today. Yet what was written of it means the same for ever.
+/// Decisions may change between releases, but applying an old log must always give the same states.
 #[test]
 fn an_old_log_leads_to_the_same_states() {
     let written = || {
         let mut scenario = Scenario::new(Limits::default());
-        SCENARIO.lines().map(str::trim).filter(|line| !line.is_empty()).for_each(|line| scenario.tell(line));
+        SCENARIO.lines().map(str::trim).filter(|line| !line.is_empty()).for_each(|line| scenario.step(line));
         let executions = scenario.tables.executions().iter().map(|state| state.encode().into()).collect();
         let entries = std::mem::take(&mut scenario.log).into_iter().map(ByteBuf::from).collect();
         codec::encode(0, 1, &Log { entries, executions })
@@ -194,7 +195,7 @@ fn an_old_log_leads_to_the_same_states() {
     }
     let states: Vec<Execution> =
         log.executions.iter().map(|state| Execution::decode(state).expect("a state")).collect();
-    assert!(states.len() > 3 && tables.executions() == states, "the fold of old facts has changed");
-    // Whoever has the log written anew deletes this file too.
+    assert!(states.len() > 3 && tables.executions() == states, "applying old records gives different states");
+    // When regenerating the log, delete this file too.
     check_golden_keys(path!("log-keys-1.bin"), keys);
 }

@@ -1,9 +1,12 @@
-//! Every decision of Everlog and no effect.
+//! Everlog's deterministic core: all decisions, no I/O.
 //!
-//! A run is the fold of its records, and a request is decided against that state ([`workflow`]). A [`shard`] keeps the
-//! entities of its part of the key space, a [`queue`] has a task meet a worker. There is no clock here, no chance, no
-//! disk, no network and no task: the same inputs give the same outputs, byte for byte. Time, seeds and limits arrive as
-//! a [`base::stamp::Stamp`]. Each of these rooms uses those below it only, in the order that `cargo x tidy` knows.
+//! The engine is event-sourced. A request is *decided* against the state of an entity, which yields records; committed
+//! records are *applied* to that state on every replica ([`workflow`]). A [`shard`] runs the entities of its part of
+//! the key space, and a [`queue`] matches tasks with pollers. Both are sans-IO state machines.
+//!
+//! The engine has no clock, randomness, disk, network or threads: equal inputs give equal outputs, byte for byte. Time,
+//! seeds and limits are passed in as a [`base::context::DecisionContext`]. The modules are layered, and `cargo x tidy`
+//! checks that each imports only from the layers below it.
 
 pub mod base;
 pub mod cluster;

@@ -1,24 +1,23 @@
-//! A task queue: where a task meets a poller.
+//! Task matching: the in-memory queues that pair tasks with pollers, like Temporal's matching service.
 //!
-//! A queue remembers nothing that matters. What is owed is computed from the state of the runs, and the
-//! shard that owes it offers it here, again and again, until a worker has it. So a queue may forget
-//! everything at any moment, be moved, be started empty: the next round of offers fills it. That is why
-//! there is no durability here, no acknowledgement, and no recovery.
+//! A queue is soft state. Pending tasks are derived from the state of the runs, and each shard offers its tasks
+//! repeatedly until a worker has them. So a queue may be lost, moved or started empty at any time, and the next round
+//! of offers refills it. There is no persistence, acknowledgement or recovery here.
 //!
-//! The queue is without I/O: calls go in, [`Output`]s are drained with [`Queues::poll_output`], and
-//! [`Queues::wake_at`] says when [`Queues::expire`] has something to do. A match is a proposal: the shell
-//! asks the task's shard to start it for the poller. If the shard says that the task is no longer owed,
-//! the shell calls [`Queues::match_failed`] and polls again with the same poller, which keeps its place.
+//! The module is sans-IO: the driver calls in, drains [`Queues::poll_output`], and calls [`Queues::expire`] at
+//! [`Queues::wake_at`]. A match is tentative: the driver requests the task's shard to start it for the poller. If the
+//! task is no longer pending, the driver calls [`Queues::match_failed`] and resubmits the poll, which keeps its
+//! position.
 
+mod absence;
 mod backlog;
 mod config;
 mod fairness;
 mod map;
-mod owner;
 mod poller;
+mod protocol;
 mod rate;
 mod scaling;
-mod silence;
 mod task;
 mod versioned;
 
@@ -47,59 +46,58 @@ use crate::{
 };
 
 pub use self::{
+    absence::StickyWorkers,
     config::Config,
     map::{BacklogStats, Description, Queues},
-    owner::returned,
     poller::{PollId, Poller, RATE_PER_SECOND_DEFAULT},
-    silence::StickyWorkers,
+    protocol::returned,
     task::{Task, TaskKey},
     versioned::{place, polled_queue, routed},
 };
 
-/// Tasks that wait in one queue; the excess is rejected and offered again later by its shard.
+/// Maximum backlog of one queue. Further tasks are rejected, and their shards offer them again later.
 pub const BACKLOG_TASKS_MAX: usize = 50_000;
-/// Polls that wait at one queue.
+/// Maximum waiting polls per queue.
 pub const POLLS_WAITING_MAX: usize = 20_000;
-/// Queues in the memory of one node.
+/// Maximum queues per node.
 pub const QUEUES_MAX: usize = 100_000;
-/// `matching.longPollExpirationInterval`: how long a poll waits when its caller has more patience.
+/// `matching.longPollExpirationInterval`: how long a poll waits, unless its deadline is earlier.
 pub const LONG_POLL: Duration = Duration::from_secs(60);
-/// How long before its caller's deadline a poll is answered, so that the empty answer arrives.
+/// How long before its deadline a poll returns empty, so that the response arrives in time.
 pub const LONG_POLL_MARGIN: Duration = Duration::from_secs(1);
-/// A sticky queue without a poller for this long has lost its worker.
+/// The worker of a sticky queue is considered gone after this long without a poll.
 pub const STICKY_POLLER_AWAY_MAX: Duration = Duration::from_secs(10);
-/// `matching.queryPollerUnavailableWindow`: a query that nobody could take after so long without a poller is
-/// rejected a second before its time is up.
+/// `matching.queryPollerUnavailableWindow`: if the queue has had no poller for this long, a query is rejected one
+/// second before its deadline.
 pub const QUERY_POLLER_AWAY_MAX: Duration = Duration::from_secs(20);
-/// The rate that a worker has asked for binds other workers for this long after its last poll.
+/// How long after its last poll a worker's rate limit still applies to other workers.
 const WORKER_RATE_KEPT: Duration = Duration::from_secs(10);
 /// After a match, repeated offers of the same task are ignored for this long.
 pub const MATCH_REMEMBERED: Duration = Duration::from_secs(5);
-/// Matches that are remembered at one queue; the oldest are forgotten first.
+/// Maximum recent matches tracked per queue. The oldest are evicted first.
 pub const MATCHES_REMEMBERED_MAX: usize = 20_000;
-/// A task that is not offered again for this long is no longer owed. Shards repeat their offers at least
-/// every five minutes.
+/// A task that is not offered again within this time is dropped. Shards repeat their offers at least every five
+/// minutes.
 pub const TASK_LEASE: Duration = Duration::from_secs(12 * 60);
 /// A queue without tasks and polls is dropped after this long, and with it the list of its pollers.
 pub const QUEUE_IDLE: Duration = Duration::from_secs(5 * 60);
-/// Polls of a worker that has shut down are answered empty for this long.
+/// How long after a worker's shutdown its polls return empty immediately.
 pub const SHUTDOWN_REMEMBERED: Duration = Duration::from_secs(30);
-/// Workers whose shutdown a node remembers.
+/// Maximum worker shutdowns tracked per node.
 pub const SHUTDOWNS_REMEMBERED_MAX: usize = 100_000;
 
-/// Which queue: names are per namespace, and workflow and activity tasks never mix. Nor do versions of
-/// workers: what is one queue to its users is one for each version here.
+/// Identifies a versioned queue. A user-visible task queue has a separate one for each task kind and worker version.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct QueueKey {
     pub namespace_id: Arc<str>,
     pub name: Arc<str>,
     pub kind: QueueKind,
-    /// None for workers that have no version.
+    /// `None` for unversioned workers.
     pub version: Option<Arc<WorkerVersion>>,
 }
 
 impl QueueKey {
-    /// The queue of the workers without a version.
+    /// The queue of the unversioned workers.
     pub fn unversioned(namespace_id: &str, name: &str, kind: QueueKind) -> QueueKey {
         QueueKey { namespace_id: namespace_id.into(), name: name.into(), kind, version: None }
     }
@@ -108,8 +106,8 @@ impl QueueKey {
         QueueKey { version: version.map(Arc::new), ..self.clone() }
     }
 
-    /// Whether users see both as one queue.
-    pub fn is_one_with(&self, other: &QueueKey) -> bool {
+    /// Whether both keys are versions of the same task queue.
+    pub fn is_same_task_queue(&self, other: &QueueKey) -> bool {
         (&self.namespace_id, &self.name, self.kind) == (&other.namespace_id, &other.name, other.kind)
     }
 }
@@ -120,14 +118,14 @@ pub enum QueueKind {
     /// The private queue of one worker, for workflow tasks whose state that worker has in its cache.
     Sticky,
     Activity,
-    /// Requests that are answered while their callers wait; they are kept nowhere.
+    /// Nexus requests. They are dispatched while their callers wait, and never stored.
     Nexus,
 }
 
 #[derive(Clone, Debug, PartialEq)]
 pub enum Output {
     Match(Match),
-    /// The poll ends without a task.
+    /// The poll returns without a task.
     PollerTimedOut {
         queue: QueueKey,
         poller: Poller,
@@ -137,9 +135,9 @@ pub enum Output {
         queue: QueueKey,
         poller: Poller,
     },
-    /// Queries wait and nobody polls, but the workers may be busy: with the tasks of these runs, or at their sticky
-    /// queues, on any node ([`Queues::sticky_workers`]). If none is, call [`Queues::workers_absent`].
-    Silent {
+    /// Queries are waiting and there is no poller. The workers may still be busy with tasks of `runs`, or at their
+    /// sticky queues on any node ([`Queues::sticky_workers`]). If none is, the driver calls [`Queues::workers_absent`].
+    NoPollers {
         queue: QueueKey,
         runs: Vec<RunKey>,
     },
@@ -150,15 +148,15 @@ pub enum Output {
     },
 }
 
-/// A task for a poller. The match stands only if the task's shard agrees.
+/// A task paired with a poller. The task's shard must still confirm it.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Match {
     pub queue: QueueKey,
     pub task: Task,
     pub poller: Poller,
-    /// Tasks that wait behind this one: what tells workers to poll more.
+    /// The remaining backlog, a hint for workers to poll more.
     pub backlog_count_hint: i64,
-    /// How many polls the worker had better add, or take away.
+    /// The suggested change in the worker's number of concurrent polls.
     pub poll_delta: i32,
 }
 
@@ -166,16 +164,16 @@ pub struct Match {
 pub enum Rejection {
     /// The backlog is full. Offer the task again later.
     Full,
-    /// The worker behind a sticky queue is gone: offer the task to the normal queue. Or nobody has polled for a
-    /// query that has little time left.
+    /// The worker of a sticky queue is gone, so the task belongs in the normal queue; or a query near its deadline has
+    /// no poller.
     NoPoller,
-    /// Nobody came for a Nexus request before its deadline.
+    /// A Nexus request reached its deadline without a poller.
     Expired,
-    /// A query has waited in vain, and nobody has polled for so long.
-    Silent(Duration),
+    /// A query was not dispatched, and the queue has had no poller for this long.
+    WorkersAbsent(Duration),
 }
 
-/// One queue. After every call one of three holds: no task waits, no poll waits, or a rate keeps them apart.
+/// One versioned queue. Invariant after every call: no task waits, no poll waits, or a rate limit prevents a match.
 #[derive(Debug)]
 pub(crate) struct Queue {
     key: QueueKey,
@@ -183,18 +181,18 @@ pub(crate) struct Queue {
     matched: Matched,
     waiting: Waiting,
     history: PollerHistory,
-    /// The rate in force: the operator's, else the worker's.
+    /// The effective rate limit: the operator's if set, otherwise the worker's.
     limit: Option<RateLimit>,
-    /// The rate that a worker has asked for last.
+    /// The rate limit most recently requested by a worker.
     worker_rate: Option<WorkerRate>,
     config: Arc<Config>,
-    /// Whether the rate of the queue keeps tasks and polls apart.
-    held_by_rate: bool,
+    /// Whether the queue's rate limit is preventing a match.
+    is_throttled: bool,
     meters: Meters,
     scaling: Scaling,
-    /// When a poll was last here.
+    /// The last time a poll was waiting here.
     polled_at: Option<Time>,
-    /// If nobody polls until then, the workers are taken for absent.
+    /// The time at which the workers are presumed absent, unless one polls before.
     absent_at: Time,
     created_at: Time,
     used_at: Time,
@@ -204,7 +202,7 @@ pub(crate) struct Queue {
 struct WorkerRate {
     per_second: f64,
     worker: String,
-    /// From then on it ends as soon as polls wait of which none asks for a rate.
+    /// After this time the limit is lifted as soon as polls are waiting and none of them requests a rate.
     until: Time,
 }
 
@@ -219,11 +217,11 @@ impl Queue {
             limit: None,
             worker_rate: None,
             config,
-            held_by_rate: false,
+            is_throttled: false,
             meters: Meters::default(),
             scaling: Scaling::default(),
             polled_at: None,
-            absent_at: now + silence::SILENCE_MAX,
+            absent_at: now + absence::ABSENCE_GRACE,
             created_at: now,
             used_at: now,
         };
@@ -231,12 +229,12 @@ impl Queue {
         queue
     }
 
-    /// Operators have set other rates or weights.
+    /// Applies new rate limits and weights set by an operator.
     pub(crate) fn configure(&mut self, now: Time, config: Arc<Config>, out: &mut VecDeque<Output>) {
         self.config = config;
-        self.backlog.reconsider();
+        self.backlog.reset_rate_limits();
         self.limit(now);
-        self.settle(now, out);
+        self.dispatch(now, out);
     }
 
     pub(crate) fn offer(&mut self, now: Time, task: Task, out: &mut VecDeque<Output>) {
@@ -258,7 +256,7 @@ impl Queue {
             }
             Insert::Rejected(task) => out.push_back(self.reject(task, Rejection::Full)),
         }
-        self.settle(now, out);
+        self.dispatch(now, out);
     }
 
     pub(crate) fn poll(&mut self, now: Time, mut poller: Poller, out: &mut VecDeque<Output>) {
@@ -267,8 +265,8 @@ impl Queue {
             out.push_back(Output::PollerRejected { queue: self.key.clone(), poller });
             return;
         }
-        let is_heeded = |rate: &f64| self.key.kind == QueueKind::Activity && rate.is_finite() && *rate >= 0.0;
-        poller.max_tasks_per_second = poller.max_tasks_per_second.filter(is_heeded);
+        let is_valid = |rate: &f64| self.key.kind == QueueKind::Activity && rate.is_finite() && *rate >= 0.0;
+        poller.max_tasks_per_second = poller.max_tasks_per_second.filter(is_valid);
         match poller.max_tasks_per_second {
             Some(per_second) => {
                 self.worker_rate =
@@ -279,7 +277,7 @@ impl Queue {
         }
         self.seen(now, &poller);
         self.waiting.insert(now, poller);
-        self.settle(now, out);
+        self.dispatch(now, out);
     }
 
     pub(crate) fn cancel_poll(&mut self, now: Time, id: PollId) {
@@ -296,7 +294,7 @@ impl Queue {
         self.matched.remove(key);
     }
 
-    /// Ends the polls of a worker that stops. Its own sticky queue ends altogether.
+    /// Returns the polls of a worker that is shutting down. If this is its sticky queue, also rejects all tasks.
     pub(crate) fn shut_down_worker(
         &mut self,
         now: Time,
@@ -305,7 +303,7 @@ impl Queue {
         out: &mut VecDeque<Output>,
     ) {
         for poller in self.waiting.remove_where(|p| sticky || p.is_of(worker_instance_key)) {
-            self.history.forget(&poller.identity);
+            self.history.remove(&poller.identity);
             out.push_back(Output::PollerTimedOut { queue: self.key.clone(), poller });
         }
         if sticky {
@@ -313,15 +311,15 @@ impl Queue {
             self.reject_all(Rejection::NoPoller, out);
         }
         self.end_rate_of(now, worker_instance_key);
-        self.settle(now, out);
+        self.dispatch(now, out);
     }
 
-    /// Takes out the tasks that belong elsewhere.
+    /// Removes and returns the tasks that belong in another queue.
     pub(crate) fn remove_where(&mut self, belongs_elsewhere: impl FnMut(&Task) -> bool) -> Vec<Task> {
         self.backlog.remove_where(belongs_elsewhere)
     }
 
-    /// Ends all polls and forgets all tasks.
+    /// Returns all polls empty and drops all tasks.
     pub(crate) fn close(&mut self, out: &mut VecDeque<Output>) {
         while let Some((_, poller)) = self.waiting.pop() {
             out.push_back(Output::PollerTimedOut { queue: self.key.clone(), poller });
@@ -329,11 +327,11 @@ impl Queue {
         self.backlog = Backlog::default();
     }
 
-    /// Does what has fallen due by `now`.
+    /// Processes the timeouts that are due at `now`.
     pub(crate) fn expire(&mut self, now: Time, out: &mut VecDeque<Output>) {
-        self.settle(now, out);
+        self.dispatch(now, out);
         self.backlog.sweep(now);
-        self.check_silence(now, out);
+        self.check_absence(now, out);
         if self.worker_is_away(now) {
             self.reject_all(Rejection::NoPoller, out);
         }
@@ -345,8 +343,8 @@ impl Queue {
         if let Some(deadline) = self.backlog.first_deadline() {
             wake = wake.min(deadline);
         }
-        if let Some(forgotten) = self.matched.last_until() {
-            wake = wake.min(forgotten);
+        if let Some(expiry) = self.matched.last_until() {
+            wake = wake.min(expiry);
         }
         if self.backlog.is_empty() {
             if self.waiting.is_empty() {
@@ -357,8 +355,8 @@ impl Queue {
         wake = wake.min(self.backlog.sweep_at());
         wake = wake.min(self.queries_end_at());
         if !self.waiting.is_empty() {
-            // Polls and tasks wait together, so something holds them apart.
-            let by_rate = if self.held_by_rate { self.limit.as_ref().map(RateLimit::next) } else { None };
+            // Both polls and tasks are waiting, so a rate limit is preventing a match.
+            let by_rate = if self.is_throttled { self.limit.as_ref().map(RateLimit::next) } else { None };
             wake = wake.min(by_rate.unwrap_or_else(|| self.backlog.first_release()));
             wake = wake.min(self.worker_rate_ends_at());
         } else if self.key.kind == QueueKind::Sticky {
@@ -391,29 +389,29 @@ impl Queue {
         }
     }
 
-    /// Brings tasks and polls together for as long as there are both.
-    fn settle(&mut self, now: Time, out: &mut VecDeque<Output>) {
+    /// Expires polls and tasks, then matches the rest as far as the rate limits allow.
+    fn dispatch(&mut self, now: Time, out: &mut VecDeque<Output>) {
         self.matched.expire(now);
         while let Some(poller) = self.waiting.pop_ended(now) {
             self.seen(now, &poller);
             out.push_back(Output::PollerTimedOut { queue: self.key.clone(), poller });
         }
         while let Some(task) = self.backlog.pop_expired(now) {
-            self.late(now, task, out);
+            self.handle_deadline(now, task, out);
         }
         if self.worker_rate_ends_at() <= now {
             self.worker_rate = None;
             self.limit(now);
         }
-        self.held_by_rate = false;
+        self.is_throttled = false;
         while !self.waiting.is_empty() && !self.backlog.is_empty() {
             if !self.backlog.is_ready(now, &self.config) {
-                self.meters.held_back(now);
+                self.meters.throttled(now);
                 return;
             }
             if self.limit.as_mut().is_some_and(|limit| !limit.take(now)) {
-                self.held_by_rate = true;
-                self.meters.held_back(now);
+                self.is_throttled = true;
+                self.meters.throttled(now);
                 return;
             }
             let (Some(task), Some((since, poller))) =
@@ -424,7 +422,7 @@ impl Queue {
             self.seen(now, &poller);
             self.matched.insert(now, task.key.clone());
             if matches!(self.key.kind, QueueKind::Workflow | QueueKind::Sticky) {
-                self.took(now, &poller, &task);
+                self.received(now, &poller, &task);
             }
             self.meters.dispatched(now, task.priority());
             let backlog_count_hint = self.backlog.count() as i64;
@@ -439,8 +437,8 @@ impl Queue {
         }
     }
 
-    /// A query goes on waiting if there were workers lately.
-    fn late(&mut self, now: Time, task: Task, out: &mut VecDeque<Output>) {
+    /// Handles a task whose deadline has passed. A query keeps waiting if there was a recent poller.
+    fn handle_deadline(&mut self, now: Time, task: Task, out: &mut VecDeque<Output>) {
         if !task.is_query() {
             out.push_back(self.reject(task, Rejection::Expired));
         } else if self.was_polled(now) {
@@ -450,12 +448,12 @@ impl Queue {
         }
     }
 
-    /// What a worker is told whose poll has waited since then.
+    /// The poller scaling decision for a poll that has waited since `since`.
     fn poll_delta(&mut self, now: Time, since: Time) -> i32 {
         let oldest = self.backlog.stats(None).1;
-        let behind = oldest.map(|oldest| now.since(oldest));
+        let backlog_age = oldest.map(|oldest| now.since(oldest));
         let rates = (self.meters.add_rate(now, None), self.meters.dispatch_rate(now, None));
-        self.scaling.decide(now, now.since(since), self.history.len(), behind, rates)
+        self.scaling.decide(now, now.since(since), self.history.len(), backlog_age, rates)
     }
 
     fn stats(&self, now: Time, priority: Option<i32>) -> TaskQueueStats {
@@ -465,11 +463,11 @@ impl Queue {
             approximate_backlog_age: Some(proto_duration(now.since(oldest.unwrap_or(now)))),
             tasks_add_rate: self.meters.add_rate(now, priority),
             tasks_dispatch_rate: self.meters.dispatch_rate(now, priority),
-            rate_limiting_active: priority.is_none() && self.meters.was_held_back(now),
+            rate_limiting_active: priority.is_none() && self.meters.was_throttled(now),
         }
     }
 
-    /// Whether this is a sticky queue whose worker has not been here for too long.
+    /// Whether this is a sticky queue whose worker has not polled for too long.
     fn worker_is_away(&self, now: Time) -> bool {
         self.key.kind == QueueKind::Sticky
             && self.waiting.is_empty()
@@ -477,13 +475,14 @@ impl Queue {
     }
 
     fn was_polled(&self, now: Time) -> bool {
-        let lately = |polled: Time| now <= polled + QUERY_POLLER_AWAY_MAX;
-        !self.waiting.is_empty() || self.polled_at.is_some_and(lately)
+        let is_recent = |polled: Time| now <= polled + QUERY_POLLER_AWAY_MAX;
+        !self.waiting.is_empty() || self.polled_at.is_some_and(is_recent)
     }
 
-    /// A rate ends only for a poll that does without it: workers that are busy for long find it as they left it.
+    /// When the worker's rate limit is lifted. Only a poll without a rate lifts it, so it survives while workers are
+    /// busy.
     fn worker_rate_ends_at(&self) -> Time {
-        let is_unwanted = !self.waiting.is_empty() && !self.waiting.asks_for_rate();
+        let is_unwanted = !self.waiting.is_empty() && !self.waiting.requests_rate();
         self.worker_rate.as_ref().filter(|_| is_unwanted).map_or(Time::NEVER, |rate| rate.until)
     }
 
@@ -503,14 +502,14 @@ impl Queue {
     fn seen(&mut self, now: Time, poller: &Poller) {
         self.used_at = now;
         self.polled_at = Some(now);
-        self.absent_at = now + silence::SILENCE_MAX;
+        self.absent_at = now + absence::ABSENCE_GRACE;
         self.history.seen(now, poller);
         if let Some(rate) = self.worker_rate.as_mut().filter(|_| poller.max_tasks_per_second.is_some()) {
             rate.until = now + WORKER_RATE_KEPT;
         }
     }
 
-    /// Whether the shutdown of a worker changes anything here.
+    /// Whether the worker has a poll or a rate limit at this queue.
     fn knows(&self, worker_instance_key: &str) -> bool {
         self.waiting.has_poll_of(worker_instance_key)
             || self.worker_rate.as_ref().is_some_and(|rate| rate.worker == worker_instance_key)

@@ -1,11 +1,18 @@
-//! Schedules: workflows that start by the calendar.
+//! Temporal Schedules: workflows that are started by a calendar or an interval.
 //!
-//! A schedule is a state of its own in the shard of its id, not a workflow behind the scenes: its records are
-//! folded like those of a run, its next time is a wake-up row, and while it sleeps it costs no memory.
-//! [`spec`] says *when*: pure arithmetic on calendars, intervals and time zones, which the cron schedules of
-//! workflows share ([`cron::next_cron_time`]).
+//! Temporal implements a schedule as a system workflow. Here it is an entity of its own in the shard of its id: its
+//! [`record`]s are applied like those of a run, its next action time is a wake-up row, and it uses no memory while it
+//! sleeps. A [`transaction`] makes its decisions, and [`outbound`] requests carry them to workflows. [`spec`] computes
+//! the action times, with pure arithmetic on calendars, intervals and time zones that the [`cron`] schedules of
+//! workflows share.
+//!
+//! # Invariants
+//!
+//! - Each action time starts at most one workflow, even across leader changes: a launch is committed before it is sent,
+//!   and its request id is deterministic.
+//! - Only the leader evaluates calendars. Replicas apply the recorded results.
+//! - The computation per transaction is bounded, whatever the specification.
 
-pub mod ask;
 mod calendar;
 pub mod cron;
 mod cron_string;
@@ -13,6 +20,7 @@ pub mod decide;
 mod error;
 pub mod list;
 mod month_end;
+pub mod outbound;
 mod overlap;
 mod ranges;
 pub mod record;
@@ -22,7 +30,7 @@ mod search;
 pub mod spec;
 pub mod start;
 pub mod state;
-pub mod turn;
+pub mod transaction;
 mod zone;
 
 #[cfg(test)]

@@ -1,17 +1,17 @@
-//! Limits of what runs at once: a semaphore has tickets that hold a slot, and tickets that wait for one.
+//! Concurrency limits, as distributed counting semaphores. A ticket either holds a slot or waits for one.
 //!
-//! Whatever is limited, a run or an attempt of an activity, has a [`Claim`] in its own state, and is not handed out
-//! before that is granted. The two sides live in different shards and repeat what they say:
+//! A limited run or activity attempt has a [`Claim`] in its own state and is not dispatched until the claim is granted.
+//! Claim and semaphore may be in different shards, and exchange these messages with retries:
 //!
-//! | verb | from | repeated until |
+//! | message | sender | retried until |
 //! | --- | --- | --- |
-//! | `Acquire` | the claim | it hears `Queued` or `Grant` |
-//! | `Grant` | the semaphore | it hears `Held` |
-//! | `Recall` | the semaphore | it hears `Release`, from `Held` on, and only while others wait |
-//! | `Release` | the claim, once, when it has ended | a `Grant` or `Recall` for it is answered so again |
+//! | `Acquire` | the claim | it receives `Queued` or `Grant` |
+//! | `Grant` | the semaphore | it receives `Held` |
+//! | `Recall` | the semaphore, after `Held` and only while others wait | it receives `Release` |
+//! | `Release` | the claim, when it is finished | sent once, then in reply to any `Grant` or `Recall` |
 //!
-//! One rule makes it exact: a slot is free only when a committed state says that its claim has ended, and a ticket
-//! never has a second claim. So a message that is lost, late or doubled may delay a slot, and cannot share one.
+//! Invariant: a slot is freed only when a committed state shows that its claim is finished, and a ticket never has a
+//! second claim. So a lost, late or duplicated message can delay a slot, but never gives it two holders.
 
 pub mod rows;
 
@@ -30,48 +30,48 @@ use crate::{
     visibility::json::{self, Json},
 };
 
-/// The highest limit. A semaphore has its holders in memory.
+/// The maximum limit. A semaphore keeps all its holders in memory.
 pub const SLOTS_MAX: u32 = 10_000;
 /// The search attribute that names the key of a workflow's limit.
 pub const KEY_ATTRIBUTE: &str = "EverlogConcurrencyKey";
-/// The search attribute that says how many workflows of that key may run at once.
+/// The search attribute that sets how many workflows with that key may run concurrently.
 pub const LIMIT_ATTRIBUTE: &str = "EverlogConcurrencyLimit";
-/// The key under which the limit of a queue stands among its weights: the API has no field for it.
+/// The fairness weight override that carries a queue's concurrency limit, since the API has no field for it.
 pub const QUEUE_LIMIT_KEY: &str = "everlog.concurrencyLimit";
 
 const OF_QUEUE: &str = "queue:";
-/// The name of a semaphore is part of the keys of rows. Longer names that begin alike share their slots.
+/// Names are truncated to this length, because they are part of row keys. Names with the same prefix share a semaphore.
 const NAME_CHARS_MAX: usize = 4096;
 
-/// A namespace and a name: `queue:`, `key:` or `type:`, and what users call it.
+/// A namespace id and a name: `queue:`, `key:` or `type:`, followed by the user's name for it.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct SemaphoreKey(pub WorkflowKey);
 
-/// A place in the line of a semaphore.
+/// A request for a slot of a semaphore.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Ticket {
     pub semaphore: SemaphoreKey,
-    /// The line is in the order of these two.
+    /// Waiters are ordered by `priority`, then `since`.
     pub priority: i32,
     pub since: Time,
-    /// The run that drew it. Those that continue it as new keep it.
+    /// The run that created the ticket. It is kept across continue-as-new.
     pub run: RunKey,
     pub holder: Holder,
-    /// Tells the tickets of one activity apart.
+    /// Distinguishes successive tickets of one activity.
     pub number: u32,
-    /// It gets a slot when fewer are held. A queue may have another limit by then.
+    /// The ticket is granted when fewer slots than this are held. A queue's current limit overrides it.
     pub limit: u32,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Holder {
     Workflow,
-    /// By its scheduled event.
+    /// Identified by its scheduled event id.
     Activity(i64),
     StandaloneActivity,
 }
 
-/// A ticket as its holder knows it.
+/// The holder's side of a ticket.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Claim {
     pub ticket: Ticket,
@@ -80,15 +80,16 @@ pub struct Claim {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Stage {
-    Asking,
-    /// The semaphore has the ticket, so the holder may sleep.
+    /// The holder retries `Acquire` until the semaphore replies.
+    Requested,
+    /// The semaphore has stored the ticket, so the holder can stop retrying.
     Queued,
     Granted,
 }
 
-/// What is said of a ticket.
+/// The type of a message about a ticket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Verb {
+pub enum TicketMessage {
     // To the semaphore.
     Acquire,
     Held,
@@ -96,11 +97,12 @@ pub enum Verb {
     // To the holder.
     Queued,
     Grant,
-    /// A `Grant` that is repeated because others wait. The holder has had its slot for so long, and may give it up.
+    /// A `Grant` that is repeated because others are waiting. The holder has had its slot for this long and may give it
+    /// up.
     Recall(Duration),
 }
 
-/// What happened to a semaphore in one entry. Each record writes or removes a row, whatever was there.
+/// The records of one semaphore in one log entry. Each writes or deletes a row unconditionally.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct SemaphoreChange {
     pub key: SemaphoreKey,
@@ -113,14 +115,14 @@ pub enum SemaphoreRecord {
     StopsWaiting(Ticket),
     Holds(Slot),
     Released(Ticket),
-    /// Whether it has something to say to its holders, so that a new leader must look at it.
+    /// Whether the semaphore has messages to send to its holders, so that a new leader must load it.
     Busy(bool),
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Slot {
     pub ticket: Ticket,
-    /// Its holder knows that it has it.
+    /// Whether the holder has acknowledged the grant.
     pub is_confirmed: bool,
 }
 
@@ -135,8 +137,8 @@ impl SemaphoreKey {
 }
 
 impl Ticket {
-    /// With so many slots held, this ticket waits. That a queue has no limit frees nothing: this node may be late to
-    /// hear of it. A node that starts gives no slot of a queue before it knows the limits.
+    /// The effective limit for this ticket. If its queue has no limit in `limits`, the ticket's own applies, because
+    /// this node's view may be stale. A starting node grants no queue slots until it knows the limits.
     pub fn limit(&self, limits: &Limits) -> usize {
         match self.semaphore.name().strip_prefix(OF_QUEUE) {
             Some(_) if !limits.knows_queue_concurrency => 0,
@@ -146,14 +148,14 @@ impl Ticket {
     }
 }
 
-impl Verb {
+impl TicketMessage {
     pub fn is_for_holder(self) -> bool {
-        matches!(self, Verb::Queued | Verb::Grant | Verb::Recall(_))
+        matches!(self, TicketMessage::Queued | TicketMessage::Grant | TicketMessage::Recall(_))
     }
 }
 
 impl Claim {
-    /// The claim of a workflow, if its search attributes ask for a limit.
+    /// The claim of a workflow, if its search attributes set a limit.
     pub(crate) fn of_workflow<'a>(
         run: &RunKey,
         workflow_type: &str,
@@ -179,7 +181,7 @@ impl Claim {
         let semaphore = SemaphoreKey::new(&run.workflow.namespace_id, &name);
         let (priority, run) = (fairness::priority(priority_key), run.clone());
         let ticket = Ticket { semaphore, priority, since, run, holder: Holder::Workflow, number: 0, limit };
-        Some(Claim { ticket, stage: Stage::Asking })
+        Some(Claim { ticket, stage: Stage::Requested })
     }
 
     /// The claim of an attempt on the limit of its queue.
@@ -196,7 +198,7 @@ impl Claim {
         let (priority, run) = (fairness::priority(priority_key), run.clone());
         Claim {
             ticket: Ticket { semaphore, priority, since, run, holder, number, limit },
-            stage: Stage::Asking,
+            stage: Stage::Requested,
         }
     }
 
@@ -204,11 +206,13 @@ impl Claim {
         self.stage != Stage::Granted
     }
 
-    /// The claim after a word of its semaphore, if that changes it.
-    pub(crate) fn after(&self, verb: Verb) -> Option<Claim> {
-        let stage = match (verb, self.stage) {
-            (Verb::Queued, Stage::Asking) => Stage::Queued,
-            (Verb::Grant | Verb::Recall(_), Stage::Asking | Stage::Queued) => Stage::Granted,
+    /// The claim after a message from its semaphore, or `None` if it is unchanged.
+    pub(crate) fn after(&self, kind: TicketMessage) -> Option<Claim> {
+        let stage = match (kind, self.stage) {
+            (TicketMessage::Queued, Stage::Requested) => Stage::Queued,
+            (TicketMessage::Grant | TicketMessage::Recall(_), Stage::Requested | Stage::Queued) => {
+                Stage::Granted
+            }
             _ => return None,
         };
         Some(Claim { ticket: self.ticket.clone(), stage })

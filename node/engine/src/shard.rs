@@ -1,24 +1,27 @@
-//! A shard without its shell: requests in, proposals and answers out.
+//! The leader side of a shard, as a sans-IO state machine: requests in, log proposals and replies out.
 //!
-//! The shard owns the actors of its slots. Nothing waits in here and nothing is shared: the shell hands
-//! in what happened with [`Shard::handle`], ends the turn with [`Shard::end_turn`], drains
-//! [`Shard::poll`], and comes back at [`Shard::wake_at`]. While a batch of an actor is on its way through
-//! the log, requests to that actor wait; when it is committed, all that wait are decided together into
-//! the next batch. So a thousand signals to one workflow need a handful of commits.
+//! The shard owns one actor for each active entity in its slots. It never blocks and shares nothing. In each *tick* the
+//! driver feeds inputs to [`Shard::handle`], calls [`Shard::end_tick`] and drains [`Shard::poll`]; it wakes up again at
+//! [`Shard::wake_at`].
+//!
+//! Each actor has at most one batch in flight in the log. Requests that arrive meanwhile wait, and are decided together
+//! into the next batch (group commit), so a thousand signals to one workflow need only a few commits. A reply that
+//! depends on a change is sent after the commit. A read-only reply is sent after a read index has confirmed leadership,
+//! which makes it linearizable. Apart from the log and the tables, all state is soft and is dropped with leadership.
 
 mod actors;
-mod ask;
+mod deferred;
 mod deployment;
-mod held_back;
 mod outgoing;
 mod proposer;
+mod reader;
 #[cfg(test)]
 mod scenarios;
 mod schedule;
 mod semaphore;
 mod standalone;
 mod workflow;
-mod world;
+mod workflow_call;
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -29,20 +32,20 @@ use serde::{Deserialize, Serialize};
 
 use self::{
     actors::Actors,
-    held_back::{HeldBack, Owner},
+    deferred::{DeferredTasks, TaskSource},
     proposer::Proposer,
     schedule::Inbound,
     workflow::{Takeover, Workflow},
 };
 pub use self::{
-    actors::{ACTOR_WAITING_MAX, WAKES_PER_TURN_MAX},
+    actors::{ACTOR_WAITING_MAX, WAKES_PER_TICK_MAX},
     proposer::{ENTRY_BYTES_FULL, ENTRY_BYTES_MAX, ENTRY_RECORDS_MAX, REQUEST_RECORDS_BYTES_MAX},
-    workflow::{ACTOR_IDLE_KEPT, ACTORS_IDLE_MAX, OWING_PAGE_RUNS},
-    world::World,
+    reader::StateReader,
+    workflow::{ACTOR_IDLE_KEPT, ACTORS_IDLE_MAX, TAKEOVER_PAGE_RUNS},
 };
 use crate::{
     base::{
-        audit::Attempt,
+        audit::AuditedCall,
         fairness::Fairness,
         key::{RunKey, WorkflowKey},
         reject::Reject,
@@ -51,52 +54,53 @@ use crate::{
     },
     deployment::Placement,
     entity::{Entity, EntityRequest, entry::Entry},
-    schedule::ask::{Ask, Asked},
+    schedule::outbound::{OutboundReply, OutboundRequest},
     standalone::{Kind, StandaloneKey, StandaloneRun},
     workflow::{message::Message, reply::Reply},
 };
 
-/// A call waits behind so many of the tasks that are offered again, however many queues have room for them.
-const RELEASED_PER_TURN_MAX: usize = 16;
+/// Maximum deferred tasks that are offered again per tick, over all queues. This bounds the delay for client calls.
+const RELEASED_PER_TICK_MAX: usize = 16;
 
-/// A caller, as the shell knows it.
+/// The id of a call, assigned by the driver.
 pub type Call = u64;
 
-/// What one caller is told, once it may be told.
-type Answer = (Call, Result<Reply, Reject>);
+/// A reply together with its call.
+type CallReply = (Call, Result<Reply, Reject>);
 
 #[derive(Debug)]
 pub enum Input {
-    /// This node leads the shard and has applied everything of earlier terms.
-    Lead {
+    /// This node is the shard's leader and has applied all entries of earlier terms.
+    BecomeLeader {
         term: u64,
         seed: u64,
     },
-    Follow,
+    StepDown,
     Request {
         call: Call,
         request: EntityRequest,
     },
-    /// A request that the audit log is to have.
-    Attempt {
+    /// A request that is recorded in the audit log.
+    AuditedRequest {
         call: Call,
         request: EntityRequest,
-        attempt: Box<Attempt>,
+        audited: Box<AuditedCall>,
     },
-    /// What a workflow answered to [`Output::Ask`].
-    Answered {
-        ask: u64,
-        answer: Asked,
+    /// A workflow's reply to [`Output::CallWorkflow`].
+    WorkflowReplied {
+        id: u64,
+        reply: OutboundReply,
     },
-    /// The caller is gone; what it waits for need not be answered.
-    Forget {
+    /// The caller has disconnected and needs no reply.
+    CancelCall {
         call: Call,
         entity: Entity,
     },
     Committed {
         proposal: u64,
     },
-    /// The proposal was rejected or its fate is unknown: the shard does not lead until it is told so again.
+    /// The proposal was rejected or its outcome is unknown. The shard steps down until the next
+    /// [`Input::BecomeLeader`].
     Lost {
         proposal: u64,
     },
@@ -106,7 +110,7 @@ pub enum Input {
     ReadFailed {
         read: u64,
     },
-    /// An offered task, or a message, did not get through; it is repeated soon.
+    /// An offer or a message could not be delivered. It is retried soon.
     OfferRejected {
         run: RunKey,
     },
@@ -131,7 +135,7 @@ pub enum Output {
         entry: Entry,
         kinds: Vec<&'static str>,
     },
-    /// Ask the log for a barrier; answers of this turn wait for it.
+    /// Request a read index from Raft. The read-only replies of this tick wait for it.
     ReadIndex {
         read: u64,
     },
@@ -140,18 +144,18 @@ pub enum Output {
         reply: Result<Reply, Reject>,
     },
     Offer(Offer),
-    /// A message for another workflow. What becomes of it comes back as `Request::Delivered`.
+    /// A message for another entity. Its outcome comes back as `Request::Delivered`.
     Send(Box<Message>),
-    /// Ask a workflow, wherever it lives; the answer comes back as [`Input::Answered`], and may be lost with
-    /// the shard's leadership.
-    Ask {
-        ask: u64,
+    /// A schedule's request to a workflow in any shard. The reply comes back as [`Input::WorkflowReplied`], unless
+    /// leadership changes first.
+    CallWorkflow {
+        id: u64,
         workflow: WorkflowKey,
-        request: Ask,
+        request: OutboundRequest,
     },
 }
 
-/// A task for a queue to hand out.
+/// A pending task, offered to its queue.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Offer {
     pub run: RunKey,
@@ -161,26 +165,26 @@ pub struct Offer {
     pub priority: i32,
     pub placement: Placement,
     pub fairness: Fairness,
-    /// When a query is too late to wait for a worker to come.
+    /// For a query, the time after which it no longer waits for absent workers.
     pub deadline: Option<Time>,
 }
 
-/// A queue has no room for a task.
+/// A queue rejected a task because its backlog is full.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct QueueFull {
     pub queue: String,
-    /// Tells apart what is one queue to its users, such as the versions of its workers.
-    pub lane: String,
+    /// Distinguishes the queues under one name: the task kind and the worker version.
+    pub versioned_queue: String,
     pub run: RunKey,
     pub task: OfferedTask,
     pub priority: i32,
     pub queued_at: Time,
 }
 
-/// Appended to, never reordered: nodes tell each other.
+/// Identifies a task within its run. Sent between nodes: append variants, never reorder them.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum OfferedTask {
-    /// The stamp tells speculative tasks apart, since the ids of one that was forgotten are used again.
+    /// `stamp` distinguishes speculative tasks, since the event ids of a discarded one are reused.
     Workflow {
         scheduled_event_id: i64,
         attempt: i32,
@@ -196,12 +200,12 @@ pub enum OfferedTask {
         id: u64,
         sticky: bool,
     },
-    /// An attempt of an activity that runs on its own, which `run` names.
+    /// An attempt of a standalone activity, which `run` identifies.
     StandaloneActivity {
         attempt: i32,
         stamp: u32,
     },
-    /// A Nexus request that somebody waits for at the queue's home. No run owes it and no shard offers it.
+    /// A Nexus request whose caller waits at the queue's owner. It belongs to no run, and no shard offers it.
     Nexus {
         id: u64,
     },
@@ -214,22 +218,22 @@ macro_rules! kinds {
         struct Kinds { $($actors: Actors<$actor>,)* }
 
         impl Kinds {
-            fn request(&mut self, now: Time, call: Call, it: EntityRequest, world: &dyn World, out: &mut Proposer) {
+            fn request(&mut self, at: Time, call: Call, it: EntityRequest, rows: &dyn StateReader, out: &mut Proposer) {
                 match it {
-                    $(EntityRequest::$kind(key, it) => self.$actors.request(now, call, &key, it, world, out),)*
+                    $(EntityRequest::$kind(key, it) => self.$actors.request(at, call, &key, it, rows, out),)*
                 }
             }
 
-            fn forget(&mut self, now: Time, call: Call, entity: &Entity, proposer: &mut Proposer) {
-                $(if let Entity::$kind(key) = entity { self.$actors.forget(now, call, key, proposer) })*
+            fn cancel_call(&mut self, now: Time, call: Call, entity: &Entity, proposer: &mut Proposer) {
+                $(if let Entity::$kind(key) = entity { self.$actors.cancel_call(now, call, key, proposer) })*
             }
 
             fn committed(&mut self, now: Time, entity: &Entity, proposer: &mut Proposer) {
                 $(if let Entity::$kind(key) = entity { self.$actors.committed(now, key, proposer) })*
             }
 
-            fn end_turn(&mut self, now: Time, world: &dyn World, proposer: &mut Proposer) {
-                $(self.$actors.end_turn(now, world, proposer);)*
+            fn end_tick(&mut self, now: Time, reader: &dyn StateReader, proposer: &mut Proposer) {
+                $(self.$actors.end_tick(now, reader, proposer);)*
             }
 
             fn is_busy(&self) -> bool {
@@ -240,18 +244,18 @@ macro_rules! kinds {
                 [$(self.$actors.wake_at()),*].into_iter().flatten().min()
             }
 
-            fn lead(&mut self, slots: &[u16], world: &dyn World) {
-                $(self.$actors.lead(slots, world);)*
+            fn become_leader(&mut self, slots: &[u16], reader: &dyn StateReader) {
+                $(self.$actors.become_leader(slots, reader);)*
             }
 
-            fn follow(&mut self) -> Vec<Call> {
-                [$(self.$actors.follow()),*].concat()
+            fn step_down(&mut self) -> Vec<Call> {
+                [$(self.$actors.step_down()),*].concat()
             }
         }
     };
 }
 
-// Each kind of the table in `entity.rs` with its actors. They decide in this order.
+// The actors for each kind in `entity.rs`. Kinds are decided in this order.
 kinds! {
     Workflow: workflows, workflow::Workflow;
     Schedule: schedules, schedule::Schedule;
@@ -265,11 +269,11 @@ pub struct Shard {
     slots: Vec<u16>,
     kinds: Kinds,
     proposer: Proposer,
-    held_back: HeldBack,
-    /// Tasks that were held back and whose time has come. Each costs a read.
-    released: VecDeque<Owner>,
+    deferred: DeferredTasks,
+    /// Deferred tasks that are due to be offered again. Each costs a read.
+    released: VecDeque<TaskSource>,
     takeover: Takeover,
-    /// Slots whose sleeping runs a new leader has not looked at yet, and the wake-up to go on with.
+    /// Slots that a new leader has yet to check for a backward clock jump, each with the wake-up time to resume from.
     unseen: BTreeMap<u16, Time>,
 }
 
@@ -278,31 +282,31 @@ impl Shard {
         Shard { slots, ..Shard::default() }
     }
 
-    pub fn leads(&self) -> bool {
-        self.proposer.leads()
+    pub fn is_leader(&self) -> bool {
+        self.proposer.is_leader()
     }
 
-    /// How many workflows are in memory.
+    /// The number of workflows in memory.
     pub fn actors(&self) -> usize {
         self.kinds.workflows.len()
     }
 
-    /// How many tasks wait for queues that had no room for them.
-    pub fn held_back(&self) -> usize {
-        self.held_back.len() + self.released.len()
+    /// The number of tasks deferred because their queues were full.
+    pub fn deferred(&self) -> usize {
+        self.deferred.len() + self.released.len()
     }
 
-    /// How many schedules are in memory.
+    /// The number of schedules in memory.
     pub fn schedules(&self) -> usize {
         self.kinds.schedules.len()
     }
 
-    /// How many ids of what runs standalone are in memory.
+    /// The number of standalone execution ids in memory.
     pub fn standalones(&self) -> usize {
         self.kinds.standalones.len()
     }
 
-    /// How many semaphores are in memory.
+    /// The number of semaphores in memory.
     pub fn semaphores(&self) -> usize {
         self.kinds.semaphores.len()
     }
@@ -312,7 +316,7 @@ impl Shard {
         self.kinds.workflows.get(workflow).is_some_and(Workflow::holds_task)
     }
 
-    /// Whether anything is under way that the tables do not tell of.
+    /// Whether any work is in flight that the tables do not show.
     pub fn is_busy(&self) -> bool {
         !self.takeover.is_done() || self.kinds.is_busy()
     }
@@ -322,22 +326,22 @@ impl Shard {
         !self.takeover.is_done() || !self.unseen.is_empty()
     }
 
-    /// Takes in one thing that happened.
-    pub fn handle(&mut self, now: Time, input: Input, world: &dyn World) {
+    /// Handles one input.
+    pub fn handle(&mut self, now: Time, input: Input, reader: &dyn StateReader) {
         let proposer = &mut self.proposer;
         match input {
-            Input::Lead { term, seed } => self.lead(now, term, seed, world),
-            Input::Follow => self.follow(),
-            Input::Request { call, request } => self.kinds.request(now, call, request, world, proposer),
-            Input::Attempt { call, request, attempt } => {
-                proposer.expect(call, *attempt);
-                self.kinds.request(now, call, request, world, proposer);
+            Input::BecomeLeader { term, seed } => self.become_leader(now, term, seed, reader),
+            Input::StepDown => self.step_down(),
+            Input::Request { call, request } => self.kinds.request(now, call, request, reader, proposer),
+            Input::AuditedRequest { call, request, audited } => {
+                proposer.audit(call, *audited);
+                self.kinds.request(now, call, request, reader, proposer);
             }
-            Input::Forget { entity: Entity::Semaphore(_), .. } => {}
-            Input::Forget { call, entity } => self.kinds.forget(now, call, &entity, proposer),
-            Input::Answered { ask, answer } => {
-                if let Some((key, question)) = proposer.answered(ask) {
-                    self.kinds.schedules.tell(now, &key, Inbound::Answer(question, answer), proposer);
+            Input::CancelCall { entity: Entity::Semaphore(_), .. } => {}
+            Input::CancelCall { call, entity } => self.kinds.cancel_call(now, call, &entity, proposer),
+            Input::WorkflowReplied { id, reply } => {
+                if let Some((key, workflow_call)) = proposer.call_completed(id) {
+                    self.kinds.schedules.deliver(now, &key, Inbound::Reply(workflow_call, reply), proposer);
                 }
             }
             Input::Committed { proposal } => {
@@ -346,8 +350,8 @@ impl Shard {
                 }
             }
             Input::Lost { proposal } => {
-                if proposer.is_under_way(proposal) {
-                    self.follow();
+                if proposer.is_in_flight(proposal) {
+                    self.step_down();
                 }
             }
             Input::ReadReady { read } => proposer.read_ended(read, true),
@@ -359,16 +363,16 @@ impl Shard {
             }
             Input::QueueFull(rejection) => self.hold(now, rejection),
             Input::QueuesMoved { slots } => {
-                self.held_back.moved(now);
-                self.kinds.workflows.forget_offers(now, &slots, proposer);
-                self.kinds.standalones.forget_offers(now, &slots, proposer);
-                self.kinds.semaphores.forget_offers(now, &slots, proposer);
+                self.deferred.moved(now);
+                self.kinds.workflows.repeat_offers(now, &slots, proposer);
+                self.kinds.standalones.repeat_offers(now, &slots, proposer);
+                self.kinds.semaphores.repeat_offers(now, &slots, proposer);
             }
         }
     }
 
     fn hold(&mut self, now: Time, rejection: QueueFull) {
-        if !self.leads() {
+        if !self.is_leader() {
             return;
         }
         let (RunKey { workflow, run_id }, task) = (&rejection.run, &rejection.task);
@@ -379,80 +383,80 @@ impl Shard {
         } else {
             self.kinds.workflows.hold(now, workflow, run_id, task, proposer);
         }
-        self.held_back.add(now, rejection);
+        self.deferred.add(now, rejection);
     }
 
-    /// Offers again what queues had no room for.
-    fn release(&mut self, now: Time, world: &dyn World) {
+    /// Offers deferred tasks again when they are due.
+    fn release(&mut self, now: Time, reader: &dyn StateReader) {
         let workflows = &self.kinds.workflows;
-        self.held_back.forget_settled(|owner| match owner {
-            // What only the leader knows of, such as a query, is in memory.
-            Owner::Workflow(run) => {
-                world.row(&rows::run_row(rows::Kind::Owed, run)).is_some()
+        self.deferred.remove_stale(|source| match source {
+            // Leader-only tasks, such as queries, have no row but keep their workflow in memory.
+            TaskSource::Workflow(run) => {
+                reader.row(&rows::run_row(rows::Kind::PendingTasks, run)).is_some()
                     || workflows.get(&run.workflow).is_some()
             }
-            Owner::Activity(run) => {
+            TaskSource::Activity(run) => {
                 let run = StandaloneRun { kind: Kind::Activity, run: run.clone() };
-                world.standalone(&run).is_some_and(|activity| activity.is_running())
+                reader.standalone(&run).is_some_and(|activity| activity.is_running())
             }
         });
         let proposer = &mut self.proposer;
         if self.released.is_empty() {
-            self.released = self.held_back.due(now).into();
+            self.released = self.deferred.due(now).into();
         }
-        for owner in self.released.drain(..self.released.len().min(RELEASED_PER_TURN_MAX)) {
-            match owner {
-                Owner::Workflow(run) => {
-                    self.kinds.workflows.release_run(now, &run, world, proposer);
+        for source in self.released.drain(..self.released.len().min(RELEASED_PER_TICK_MAX)) {
+            match source {
+                TaskSource::Workflow(run) => {
+                    self.kinds.workflows.release_run(now, &run, reader, proposer);
                 }
-                Owner::Activity(run) => {
+                TaskSource::Activity(run) => {
                     let activity = StandaloneKey { kind: Kind::Activity, named: run.workflow };
-                    self.kinds.standalones.release(now, &activity, &run.run_id, world, proposer);
+                    self.kinds.standalones.release(now, &activity, &run.run_id, reader, proposer);
                 }
             }
         }
     }
 
-    /// Decides what waits, and proposes it as one batch.
-    pub fn end_turn(&mut self, now: Time, world: &dyn World) {
-        if !self.leads() {
+    /// Decides the waiting requests and due timers, and proposes the resulting changes.
+    pub fn end_tick(&mut self, now: Time, reader: &dyn StateReader) {
+        if !self.is_leader() {
             return;
         }
-        self.release(now, world);
+        self.release(now, reader);
         let proposer = &mut self.proposer;
-        self.kinds.workflows.take_over_page(now, &mut self.takeover, &mut self.held_back, world, proposer);
-        self.kinds.workflows.wake_set_back(now, &mut self.unseen, world, proposer);
-        self.kinds.end_turn(now, world, proposer);
-        proposer.end_turn();
+        self.kinds.workflows.take_over_page(now, &mut self.takeover, &mut self.deferred, reader, proposer);
+        self.kinds.workflows.wake_after_clock_jump(now, &mut self.unseen, reader, proposer);
+        self.kinds.end_tick(now, reader, proposer);
+        proposer.end_tick();
     }
 
     pub fn poll(&mut self) -> Option<Output> {
         self.proposer.next_output()
     }
 
-    /// When the shard wants to be called again, if nothing happens before.
+    /// The next time at which [`Shard::end_tick`] has work to do, if no input arrives before.
     pub fn wake_at(&self) -> Option<Time> {
-        if !self.leads() {
+        if !self.is_leader() {
             return None;
         }
         if self.is_taking_over() || !self.released.is_empty() {
             return Some(Time(0));
         }
-        self.kinds.wake_at().into_iter().chain(self.held_back.wake_at()).min()
+        self.kinds.wake_at().into_iter().chain(self.deferred.wake_at()).min()
     }
 
-    fn lead(&mut self, now: Time, term: u64, seed: u64, world: &dyn World) {
-        self.follow();
-        self.proposer.lead(term, seed);
-        self.kinds.lead(&self.slots, world);
+    fn become_leader(&mut self, now: Time, term: u64, seed: u64, reader: &dyn StateReader) {
+        self.step_down();
+        self.proposer.become_leader(term, seed);
+        self.kinds.become_leader(&self.slots, reader);
         self.unseen = self.kinds.workflows.sleeping_slots().map(|slot| (slot, now)).collect();
         self.takeover = Takeover::of(&self.slots);
     }
 
-    /// Whatever only the leader knew is gone; callers are told to ask the new one.
-    fn follow(&mut self) {
-        self.proposer.follow(self.kinds.follow());
-        self.held_back = HeldBack::default();
+    /// Drops all leader-only state. Waiting callers get a retryable error.
+    fn step_down(&mut self) {
+        self.proposer.step_down(self.kinds.step_down());
+        self.deferred = DeferredTasks::default();
         self.takeover = Default::default();
         self.released.clear();
         self.unseen.clear();

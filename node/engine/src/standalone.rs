@@ -1,15 +1,15 @@
-//! What runs on its own, without a workflow around it: standalone activities and Nexus operations.
+//! Standalone activities and Nexus operations: executions that belong to no workflow.
 //!
-//! Each is a state of its own in the shard of its id, folded from records like a run ([`record`], [`state`]). The
-//! shell around it is the same for every kind: ids and their policies ([`start`]), ends ([`control`]), rows,
-//! lists, long polls, retention. What is particular to a kind is its [`state::Body`] and the directory of its
-//! name. Of an activity, the attempts are those of a workflow's activities, and so is the code that decides
-//! on retries and timeouts; of an operation, the calls are those of a workflow's operations.
+//! Each one is an event-sourced state machine in the shard of its id, like a workflow run ([`record`], [`state`]). Both
+//! kinds share id policies ([`start`]), cancellation, termination and deletion ([`control`]), storage, visibility, long
+//! polls and retention. The kind-specific part is a [`state::Body`] and the module of the same name.
+//!
+//! Activity retries and timeouts, and Nexus calls, reuse the code in [`crate::workflow`], which does not depend on this
+//! module.
 
 pub mod activity;
 pub mod callback;
 pub mod control;
-pub mod key;
 pub mod list;
 pub mod operation;
 pub mod record;
@@ -17,12 +17,13 @@ pub mod request;
 pub mod rows;
 pub mod start;
 pub mod state;
-pub mod turn;
+pub mod transaction;
 
 #[cfg(test)]
 mod scenarios;
 
-pub use self::{
-    key::{Kind, StandaloneKey, StandaloneRun},
-    state::Standalone,
+pub use self::state::Standalone;
+pub use crate::base::{
+    key::StandaloneKind as Kind,
+    standalone_key::{StandaloneKey, StandaloneRun},
 };

@@ -1,8 +1,8 @@
-//! A world in memory: tables as a sorted map and a log that commits at once or when told to.
+//! In-memory test doubles: tables as a sorted map, and a log that commits immediately or on command.
 //!
-//! Scenarios and the simulation run the real shard on it. It is compiled for tests only (feature
-//! `testing`), and it is as strict as the real thing: an apply checks versions and folds the encoded
-//! entry, so that what a replica computes is compared with what the leader prepared.
+//! Scenario tests and the simulation run the real shard on them. They are compiled for tests only (feature `testing`)
+//! and are as strict as production: applying checks versions and decodes the encoded entry, and the result is compared
+//! with the state that the leader prepared.
 
 mod golden;
 mod sample;
@@ -26,7 +26,7 @@ use crate::{
     deployment,
     entity::entry::{Entry, Part},
     schedule,
-    shard::World,
+    shard::StateReader,
     standalone::{self, Standalone, StandaloneRun},
     workflow::{execution::Execution, record::Change, run_rows},
 };
@@ -39,11 +39,11 @@ pub struct MemoryTables {
     pub written: Written,
 }
 
-/// What has been written so far, in whatever order.
+/// Cumulative write statistics.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Written {
     pub rows: usize,
-    /// Of keys and values.
+    /// The size of keys and values.
     pub bytes: usize,
     pub removed: usize,
 }
@@ -55,8 +55,8 @@ impl MemoryTables {
         self.apply_bytes(&entry.encode(), Some(entry)).map(drop)
     }
 
-    /// The same of an entry of which nobody may have the prepared states. Returns the changes of runs with the states
-    /// that they led to.
+    /// Applies an encoded entry, comparing with `prepared` if given. Returns the run changes with their resulting
+    /// states.
     pub fn apply_bytes(&mut self, bytes: &[u8], prepared: Option<&Entry>) -> Result<Vec<Change>, String> {
         let entry = Entry::decode(bytes).map_err(|error| error.to_string())?;
         let mut of_runs = Vec::new();
@@ -126,8 +126,8 @@ impl MemoryTables {
     }
 
     fn write_new(&mut self, key: Vec<u8>, value: Vec<u8>) {
-        // The tables would keep the older one when this is removed.
-        assert!(!self.rows.contains_key(&key), "a new row is there already: {}", key.escape_ascii());
+        // The real tables would resurrect the older value when this one is deleted.
+        assert!(!self.rows.contains_key(&key), "a new row already exists: {}", key.escape_ascii());
         self.write(key, value);
     }
 
@@ -162,7 +162,7 @@ impl Rows for MemoryTables {
     }
 
     fn delete(&mut self, key: Vec<u8>) {
-        // The tables note the removal of a row that is not there, too.
+        // The real tables write a tombstone even for a missing row.
         self.written.removed += 1;
         self.rows.remove(&key);
     }
@@ -184,7 +184,7 @@ impl Rows for MemoryTables {
     }
 }
 
-impl World for MemoryTables {
+impl StateReader for MemoryTables {
     fn limits(&self, _: &str) -> Arc<Limits> {
         self.limits.clone()
     }
@@ -214,17 +214,17 @@ impl World for MemoryTables {
     }
 }
 
-/// The state that a change led to, which is the one that its leader prepared.
+/// Returns the applied state, after checking that it equals the one the leader prepared.
 fn same<S: PartialEq>(
-    folded: Result<Arc<S>, ApplyError>,
+    applied: Result<Arc<S>, ApplyError>,
     prepared: Option<&Arc<S>>,
-    whose: &dyn Debug,
+    entity: &dyn Debug,
 ) -> Result<Arc<S>, String> {
-    let folded = folded.map_err(|error| error.to_string())?;
+    let applied = applied.map_err(|error| error.to_string())?;
     match prepared {
-        Some(prepared) if *prepared != folded => {
-            Err(format!("the fold of {whose:?} differs from the prepared state"))
+        Some(prepared) if *prepared != applied => {
+            Err(format!("the applied state of {entity:?} differs from the prepared state"))
         }
-        _ => Ok(folded),
+        _ => Ok(applied),
     }
 }

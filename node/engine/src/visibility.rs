@@ -1,14 +1,13 @@
-//! Lists: the row of a run, the language that filters rows, and the order in which they are paged.
+//! Visibility: the rows, indexes and query language that serve the list and count APIs.
 //!
-//! A row is written in the same apply as the history, so a list sees every write that was acknowledged
-//! before it. Rows lie in the tables in list order, found through an index where that leaves out many; a
-//! list is a scan that decodes, filters and merges.
-//! The row of an open run holds nothing that grows with each event: as in Temporal, lengths and
-//! sizes appear when the run closes.
+//! A run's row is written in the same apply as its history, so unlike in Temporal a list sees every acknowledged write.
+//! Rows are stored in list order, with secondary [`index`]es for selective queries. A query is tokenized (`lexer`),
+//! parsed (`syntax`), type-checked (`filter`) and planned (`plan`); each shard scans and filters its rows (`search`),
+//! and the results are merged into a page (`page`). The row of an open run holds nothing that changes with every event:
+//! as in Temporal, history length and size appear when the run closes.
 //!
-//! The filter language is Temporal's, with its answers to what it rejects: they were taken down
-//! from a server 1.32 with an SQL store. `LIKE`, `CONTAINS`, `ORDER BY`, `LIMIT`, groups by any keyword and
-//! times such as `now-1h` are ours.
+//! The query language and its error messages are Temporal's, as recorded from version 1.32 with an SQL store. `LIKE`,
+//! `CONTAINS`, `ORDER BY`, `LIMIT`, grouping by any keyword, and relative times such as `now-1h` are extensions.
 
 mod attributes;
 mod datetime;
@@ -36,8 +35,8 @@ mod scenarios;
 pub use self::{
     attributes::{ValueType, predefined_attributes, system_attributes},
     datetime::parse as parse_datetime,
-    fields::OfOperation,
-    filter::{Filter, FilterError, Purpose, Subject},
+    fields::OperationField,
+    filter::{ExecutionKind, Filter, FilterError, Purpose},
     page::{Counts, Found, PAGE_ROWS_DEFAULT, PAGE_ROWS_MAX, PageToken, Part, merge},
     row::{Closed, Parent, Row},
     search::{Rows, Search, SearchError, Stored},
@@ -45,15 +44,15 @@ pub use self::{
 };
 pub(crate) use self::{fields::NAMESPACE_DIVISION, row::encode_payloads};
 
-/// A condition that holds for every run, also for those that lists hide.
+/// A condition that matches every run, including those that lists hide by default.
 pub const ALL_DIVISIONS: &str = "TemporalNamespaceDivision IS NULL OR TemporalNamespaceDivision IS NOT NULL";
-/// Longer queries are rejected before they are read.
+/// Maximum length of a query.
 pub const QUERY_BYTES_MAX: usize = 64 << 10;
-/// How deeply a query may nest parentheses and negations.
+/// Maximum nesting depth of parentheses and negations.
 pub const QUERY_DEPTH_MAX: usize = 32;
-/// Comparisons in one query.
+/// Maximum number of comparisons in a query.
 pub const QUERY_TERMS_MAX: usize = 64;
-/// Fields in one `ORDER BY`.
+/// Maximum number of fields in `ORDER BY`.
 pub const QUERY_ORDER_FIELDS_MAX: usize = 4;
-/// Values in one `IN (...)`.
+/// Maximum number of values in one `IN (...)`.
 pub const QUERY_IN_VALUES_MAX: usize = 1_000;

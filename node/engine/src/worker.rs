@@ -1,11 +1,10 @@
-//! Workers as they describe themselves: the latest heartbeat of each, in the memory of a node.
+//! The worker registry: the latest heartbeat of each worker, in the memory of a node.
 //!
-//! Heartbeats come every minute from every worker and matter to nobody but the people who look, so they
-//! are not worth an entry of a log. A node keeps those that reached it. A worker may be heard at one node
-//! now and at another later, so whoever lists workers asks all nodes and takes the latest word on each
-//! ([`merge`]): every node gives the same list, and one that dies takes along only what its workers say
-//! again within a minute, elsewhere. That a worker has shut down is a word like any other, or an older
-//! heartbeat on another node would bring it back.
+//! Every worker sends a heartbeat each minute, and they are only informational, so they are not written to a log. Each
+//! node keeps those that it received. A worker may switch nodes, so a list request queries all nodes and takes the
+//! latest report for each worker ([`merge`], last writer wins). Every node thus returns the same list, and what a
+//! crashed node loses is resent elsewhere within a minute. A shutdown is kept as a tombstone; otherwise an older
+//! heartbeat on another node would resurrect the worker.
 
 mod query;
 
@@ -27,113 +26,113 @@ use crate::base::time::Time;
 
 pub use self::query::WorkerQuery;
 
-/// Workers in the memory of one node; those that were heard of longest ago are forgotten first.
+/// Maximum workers per node. Those with the oldest heartbeat are evicted first.
 pub const WORKERS_MAX: usize = 100_000;
-/// What their heartbeats may weigh together.
+/// Maximum combined size of their heartbeats.
 pub const WORKERS_BYTES_MAX: usize = 256 << 20;
-/// A worker that says nothing for so long is forgotten.
-pub const WORKER_FORGOTTEN_AFTER: Duration = Duration::from_secs(24 * 60 * 60);
-/// Workers in one part of a list, as nodes ask each other for it.
+/// A worker without a heartbeat for this long is removed.
+pub const WORKER_TTL: Duration = Duration::from_secs(24 * 60 * 60);
+/// Maximum workers in one [`Part`] sent between nodes.
 pub const PART_WORKERS_MAX: usize = 1_000;
-/// The part ends with the heartbeat that passes this size.
+/// Soft limit on the size of a [`Part`]. The heartbeat that crosses it is the last.
 pub const PART_BYTES_MAX: usize = 8 << 20;
 
-/// The server's own workers have queues that begin so. Lists leave them out unless they are asked for.
+/// The task queue prefix of system workers. Lists omit them unless requested.
 const SYSTEM_QUEUE_PREFIX: &str = "temporal-sys-";
 
 pub fn is_system(heartbeat: &WorkerHeartbeat) -> bool {
     heartbeat.task_queue.starts_with(SYSTEM_QUEUE_PREFIX)
 }
 
-/// What one node has heard.
+/// The heartbeats that one node has received.
 #[derive(Debug, Default)]
 pub struct Workers {
     namespaces: BTreeMap<Arc<str>, BTreeMap<Arc<str>, Entry>>,
-    /// All of them by the moment they were last heard of.
+    /// All workers, ordered by the time of their last heartbeat.
     order: BTreeSet<(Time, Arc<str>, Arc<str>)>,
     bytes: usize,
 }
 
 #[derive(Debug)]
 struct Entry {
-    heard: Time,
-    /// Encoded; none once the worker has shut down.
+    received_at: Time,
+    /// The encoded heartbeat, or `None` after a shutdown.
     heartbeat: Option<Arc<[u8]>>,
 }
 
-/// The latest that a node has heard of a worker.
+/// A node's latest information about a worker.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Word {
+pub struct WorkerReport {
     pub worker_instance_key: String,
-    pub heard: Time,
-    /// Encoded; none once the worker has shut down.
+    pub received_at: Time,
+    /// The encoded heartbeat, or `None` after a shutdown.
     pub heartbeat: Option<serde_bytes::ByteBuf>,
 }
 
-impl Word {
+impl WorkerReport {
     pub fn heartbeat(&self) -> Option<WorkerHeartbeat> {
         WorkerHeartbeat::decode(self.heartbeat.as_ref()?.as_slice()).ok()
     }
 }
 
-/// Which workers a node is asked for.
+/// The workers requested from a node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Wanted {
-    /// In the order of their keys, those behind this one.
+pub enum Selection {
+    /// The workers after this key, in key order.
     After(Option<String>),
     Only(String),
 }
 
-/// Workers of a namespace in the order of their keys.
+/// A page of a namespace's workers, in key order.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Part {
-    pub words: Vec<Word>,
-    /// There is nothing behind the last word.
+    pub reports: Vec<WorkerReport>,
+    /// Whether no workers follow.
     pub is_last: bool,
-    /// Somebody was heard of in this namespace at all.
+    /// Whether the namespace has any workers at all.
     pub is_known: bool,
 }
 
 impl Workers {
-    /// A worker describes itself, or says that it has shut down.
-    pub fn hear(&mut self, now: Time, namespace_id: &str, heartbeat: &WorkerHeartbeat) {
-        self.forget_old(now);
+    /// Stores a heartbeat, which may report a shutdown.
+    pub fn record(&mut self, now: Time, namespace_id: &str, heartbeat: &WorkerHeartbeat) {
+        self.expire(now);
         let key: Arc<str> = heartbeat.worker_instance_key.as_str().into();
         let before = self.remove(namespace_id, &key);
-        // The later word is the later one also if the clock stood still or went back.
-        let heard = before.map_or(now, |before| now.max(before + Duration::from_nanos(1)));
+        // Keep times strictly increasing per worker, even if the clock stalled or jumped backward.
+        let received_at = before.map_or(now, |before| now.max(before + Duration::from_nanos(1)));
         let is_gone = heartbeat.status == WorkerStatus::Shutdown as i32;
         let heartbeat: Option<Arc<[u8]>> = (!is_gone).then(|| heartbeat.encode_to_vec().into());
         let namespace_id: Arc<str> = namespace_id.into();
         self.bytes += heartbeat.as_ref().map_or(0, |bytes| bytes.len());
-        self.order.insert((heard, namespace_id.clone(), key.clone()));
-        self.namespaces.entry(namespace_id).or_default().insert(key, Entry { heard, heartbeat });
+        self.order.insert((received_at, namespace_id.clone(), key.clone()));
+        self.namespaces.entry(namespace_id).or_default().insert(key, Entry { received_at, heartbeat });
         while self.order.len() > WORKERS_MAX || self.bytes > WORKERS_BYTES_MAX {
-            self.forget_first();
+            self.evict_oldest();
         }
     }
 
-    pub fn part(&mut self, now: Time, namespace_id: &str, wanted: &Wanted) -> Part {
-        self.forget_old(now);
+    pub fn part(&mut self, now: Time, namespace_id: &str, selection: &Selection) -> Part {
+        self.expire(now);
         let Some(workers) = self.namespaces.get(namespace_id) else {
             return Part { is_last: true, ..Part::default() };
         };
-        let (from, to) = match wanted {
-            Wanted::After(None) => (Bound::Unbounded, Bound::Unbounded),
-            Wanted::After(Some(key)) => (Bound::Excluded(key.as_str()), Bound::Unbounded),
-            Wanted::Only(key) => (Bound::Included(key.as_str()), Bound::Included(key.as_str())),
+        let (from, to) = match selection {
+            Selection::After(None) => (Bound::Unbounded, Bound::Unbounded),
+            Selection::After(Some(key)) => (Bound::Excluded(key.as_str()), Bound::Unbounded),
+            Selection::Only(key) => (Bound::Included(key.as_str()), Bound::Included(key.as_str())),
         };
         let mut rest = workers.range::<str, _>((from, to)).peekable();
         let mut part = Part { is_known: true, ..Part::default() };
         let mut bytes = 0;
-        while part.words.len() < PART_WORKERS_MAX
+        while part.reports.len() < PART_WORKERS_MAX
             && bytes < PART_BYTES_MAX
             && let Some((key, entry)) = rest.next()
         {
             bytes += key.len() + entry.heartbeat.as_ref().map_or(0, |bytes| bytes.len());
-            part.words.push(Word {
+            part.reports.push(WorkerReport {
                 worker_instance_key: key.to_string(),
-                heard: entry.heard,
+                received_at: entry.received_at,
                 heartbeat: entry.heartbeat.as_ref().map(|bytes| bytes.to_vec().into()),
             });
         }
@@ -149,19 +148,19 @@ impl Workers {
         self.order.is_empty()
     }
 
-    fn forget_old(&mut self, now: Time) {
-        while self.order.first().is_some_and(|(heard, ..)| *heard + WORKER_FORGOTTEN_AFTER <= now) {
-            self.forget_first();
+    fn expire(&mut self, now: Time) {
+        while self.order.first().is_some_and(|(received_at, ..)| *received_at + WORKER_TTL <= now) {
+            self.evict_oldest();
         }
     }
 
-    fn forget_first(&mut self) {
+    fn evict_oldest(&mut self) {
         if let Some((_, namespace_id, key)) = self.order.first().cloned() {
             self.remove(&namespace_id, &key);
         }
     }
 
-    /// Takes a worker out and says when it was last heard of.
+    /// Removes a worker and returns the time of its last heartbeat.
     fn remove(&mut self, namespace_id: &str, key: &Arc<str>) -> Option<Time> {
         let workers = self.namespaces.get_mut(namespace_id)?;
         let entry = workers.remove(key)?;
@@ -169,32 +168,32 @@ impl Workers {
             self.namespaces.remove(namespace_id);
         }
         self.bytes -= entry.heartbeat.map_or(0, |bytes| bytes.len());
-        self.order.remove(&(entry.heard, namespace_id.into(), key.clone()));
-        Some(entry.heard)
+        self.order.remove(&(entry.received_at, namespace_id.into(), key.clone()));
+        Some(entry.received_at)
     }
 }
 
-/// The latest word on each worker, from the parts of several nodes that were asked for the same. What lies
-/// behind the point up to which one of them has answered must wait.
+/// Merges the responses of several nodes to the same request, keeping the latest report for each worker. Keys beyond
+/// the end of any incomplete response are left for the next page.
 pub fn merge(parts: Vec<Part>) -> Part {
-    let answered_up_to = parts
+    let complete_up_to = parts
         .iter()
         .filter(|part| !part.is_last)
-        .filter_map(|part| part.words.last())
-        .map(|word| word.worker_instance_key.clone())
+        .filter_map(|part| part.reports.last())
+        .map(|report| report.worker_instance_key.clone())
         .min();
     let is_known = parts.iter().any(|part| part.is_known);
-    let mut latest: BTreeMap<String, Word> = BTreeMap::new();
-    for word in parts.into_iter().flat_map(|part| part.words) {
-        if answered_up_to.as_ref().is_some_and(|up_to| word.worker_instance_key > *up_to) {
+    let mut latest: BTreeMap<String, WorkerReport> = BTreeMap::new();
+    for report in parts.into_iter().flat_map(|part| part.reports) {
+        if complete_up_to.as_ref().is_some_and(|up_to| report.worker_instance_key > *up_to) {
             continue;
         }
-        match latest.get(&word.worker_instance_key) {
-            Some(other) if other.heard >= word.heard => {}
+        match latest.get(&report.worker_instance_key) {
+            Some(other) if other.received_at >= report.received_at => {}
             _ => {
-                latest.insert(word.worker_instance_key.clone(), word);
+                latest.insert(report.worker_instance_key.clone(), report);
             }
         }
     }
-    Part { words: latest.into_values().collect(), is_last: answered_up_to.is_none(), is_known }
+    Part { reports: latest.into_values().collect(), is_last: complete_up_to.is_none(), is_known }
 }

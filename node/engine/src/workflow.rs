@@ -1,11 +1,15 @@
-//! Whatever runs: workflows, and activities and Nexus operations that have none.
+//! Workflow executions, as event-sourced state machines.
 //!
-//! The state of a run is the fold of its records ([`execution`], [`record`], [`apply`]). A [`request`] is decided against
-//! it ([`decide`]) in a [`turn`], and what it owes follows from it ([`mod@todo`], [`message`]).
+//! The mutable state of a run ([`execution`]) is built by applying its log records ([`record`], [`apply`]). The leader
+//! decides each [`request`] against that state ([`decide`]) in a [`transaction`], which yields new records. Pending
+//! tasks and outgoing messages are computed from the state ([`pending`], [`message`]), so a new leader needs no
+//! recovery step. State that may be lost in a leader change is in [`leader_state`].
 
 pub mod apply;
+pub(crate) mod clock_rollback;
 pub mod decide;
 pub mod execution;
+pub mod leader_state;
 pub mod list;
 pub mod message;
 pub mod nexus;
@@ -14,7 +18,5 @@ pub mod record;
 pub mod reply;
 pub mod request;
 pub mod run_rows;
-pub(crate) mod set_back;
-pub mod turn;
+pub mod transaction;
 pub mod versioning;
-pub mod volatile;

@@ -1,76 +1,77 @@
-//! The data directory: one process at a time, one node of one cluster for ever.
+//! The data directory: locked by one process at a time, and bound to one node of one cluster permanently.
 //!
-//! What makes a directory dangerous is not what is in it but what is missing: a node that lost its log and
-//! votes under its old number can undo what a quorum had promised. So the directory remembers whose it is,
-//! where it lies and whether the cluster was formed with it, apart from the log. When something of that
-//! does not fit, the node is recovering, and that is on disk before anything else happens: see
-//! [`crate::groups::recover`].
+//! A node that has lost its log and votes under its old id can undo what a quorum has committed. So an identity file,
+//! separate from the log, records the node id, the cluster id, a fingerprint of the directory, and whether the cluster
+//! was bootstrapped. If any of that suggests a loss of state, the loss is persisted before anything else happens, and
+//! the node [recovers](crate::groups::recover).
+//!
+//! Every change replaces the identity file atomically, and is durable when the method returns.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::{self, File, TryLockError};
-use std::io::Write as _;
-use std::os::unix::fs::MetadataExt as _;
+use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
-use std::time::UNIX_EPOCH;
+use std::sync::{Arc, Mutex, PoisonError};
 
 use everlog_engine::cluster::FEATURE_LEVEL;
+use everlog_raft_store::disk::{DataDisk, Disk, Lock, OsDisk};
 use serde::{Deserialize, Serialize};
 
-use crate::transport::Start;
 use everlog_common::config::Config;
 
+mod incarnation;
 mod loss;
 
+pub use incarnation::Incarnation;
 pub use loss::{Loss, LossKind, Timeline, Waiver, position};
 
-/// Who the directory belongs to.
+/// The file that holds the [`Identity`].
 const IDENTITY_FILE: &str = "identity.json";
-/// Held by the process that uses the directory.
+/// Locked by the process that uses the directory.
 const LOCK_FILE: &str = "node.lock";
-/// The form of all that is in the directory. It changes with that of any entry, row or file, since a node would otherwise
-/// take what an earlier build wrote for damage.
+/// The format version of everything in the directory. It must change with the format of any entry, row or file:
+/// otherwise a node would mistake the data of an earlier build for damage.
 pub const FORMAT_VERSION: u32 = 8;
-/// Everything that the store keeps: what is set aside when it is damaged.
+/// The subdirectories of the store, which are quarantined when it is damaged.
 const STORE_DIRS: [&str; 3] = ["log", "sorted", "tables"];
-/// The subdirectory in which they are gathered, before it gets its final name.
+/// The quarantine directory while it is incomplete.
 const QUARANTINE_NEW: &str = "damaged-new";
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    #[error("the data directory {path} cannot be used")]
-    Io { path: PathBuf, source: std::io::Error },
+    #[error("cannot use the data directory {path}")]
+    Io { path: PathBuf, source: io::Error },
     #[error("the data directory {0} is in use by another process")]
     InUse(PathBuf),
     #[error("{path} cannot be read: {message}")]
     Unreadable { path: PathBuf, message: String },
     #[error(
-        "the data directory {path} has form {found}, and this version of Everlog knows form {FORMAT_VERSION}. Nothing was changed: the \
-         version that wrote it can go on with it"
+        "the data directory {path} has format version {found}, but this version of Everlog needs \
+         {FORMAT_VERSION}. Nothing was changed; run the version that wrote it"
     )]
     OtherFormatVersion { path: PathBuf, found: u32 },
     #[error(
-        "{path} is missing or empty, and there is a log beside it. Put the file back. On a member of a cluster you \
-         can instead move the whole data directory away: the node then begins with an empty one, and the others fill \
-         it. On a single node, write it anew: {anew}"
+        "{path} is missing or empty, but the directory has a log. Restore the file. On a member of a cluster you \
+         can instead move the whole data directory away: the node then starts empty, and the others refill it. On \
+        a single node, create the file with this content: {replacement}"
     )]
-    Lost { path: PathBuf, anew: String },
+    IdentityMissing { path: PathBuf, replacement: String },
     #[error("the data directory {path} belongs to node {owner}, and this is node {me}")]
     OtherNode { path: PathBuf, owner: u64, me: u64 },
     #[error("the data directory {path} belongs to cluster {owner}, and not to cluster {other}")]
     OtherCluster { path: PathBuf, owner: String, other: String },
     #[error(
-        "node {node} was removed from its cluster. To come back, empty {path} and start with `--join ADDRESS`"
+        "node {node} was removed from its cluster. To rejoin, empty {path} and start with `--join ADDRESS`"
     )]
     Removed { path: PathBuf, node: u64 },
     #[error(
-        "a command was interrupted in the data directory {0}. Repeat `cluster recover`, or empty the directory and repeat \
+        "a command was interrupted in the data directory {0}. Repeat `cluster recover`, or empty the directory \
+         and repeat \
          `restore`"
     )]
     Unfinished(PathBuf),
     #[error(
-        "the cluster writes feature level {0}, and this version of Everlog reads up to {FEATURE_LEVEL}. There is no way \
-         back: start the node with the newer version"
+        "the cluster writes feature level {0}, and this version of Everlog reads up to {FEATURE_LEVEL}. A \
+         downgrade is not possible: start the node with the newer version"
     )]
     TooOld(u32),
 }
@@ -81,39 +82,45 @@ struct Identity {
     version: u32,
     node_id: u64,
     cluster_id: Option<String>,
-    /// The cluster was formed: from now on an empty log is a lost log.
+    /// The cluster was bootstrapped, so an empty log is a lost log.
     initialized: bool,
     shards: u64,
-    /// Where the directory lies: another place means that it is a copy, perhaps an old one.
-    place: Option<String>,
-    /// Why the node may have forgotten what it promised, until it has caught up with the others.
+    /// See [`DataDisk::fingerprint`]. A different value means that the directory is a copy, possibly an old one.
+    #[serde(rename = "place")]
+    fingerprint: Option<String>,
+    /// Set from a possible loss of state until the node has recovered.
     recovering: Option<Loss>,
     #[serde(default)]
     timeline: Timeline,
-    /// The latest start of this node, and of each other one.
-    #[serde(default)]
-    start: Start,
-    #[serde(default)]
-    other_starts: BTreeMap<u64, Start>,
-    /// The number and the shards come from the cluster, and not from the configuration.
+    /// The latest incarnation of this node, and of each other node.
+    #[serde(default, rename = "start")]
+    incarnation: Incarnation,
+    #[serde(default, rename = "other_starts")]
+    other_incarnations: BTreeMap<u64, Incarnation>,
+    /// The node id and the shard count come from the cluster, not from the configuration.
     joined: bool,
-    /// The peer addresses of the other voters, for the day on which the log cannot be read.
+    /// The peer addresses of the other voters, for use when the log is unreadable.
     others: BTreeMap<u64, String>,
-    /// Nodes that have left for ever, whatever the configuration says.
+    /// Nodes that were removed permanently. This overrides the configuration.
     removed: BTreeSet<u64>,
-    /// The directory is being made the first one of a new cluster. No node may run on it meanwhile.
-    refounding: bool,
-    /// The feature level that the cluster writes, as far as this node has heard.
+    /// A new cluster is being forced from this directory. No node may run on it meanwhile.
+    #[serde(rename = "refounding")]
+    is_forcing_new_cluster: bool,
+    /// The highest feature level of the cluster that this node knows of.
     feature_level: u32,
-    /// Of the data key, if the directory is encrypted.
+    /// The hash of the data key, if the directory is encrypted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     key_hash: Option<u64>,
 }
 
 impl Identity {
-    /// Records a loss. One that adds to another is of the worse kind, and no decision about the first applies to it.
-    fn lose(&mut self, kind: LossKind, why: &str) {
-        let id = format!("{}/{}/{kind:?}", self.place.as_deref().unwrap_or_default(), self.start.token);
+    /// Records a loss. Combined with an earlier one it has the worse kind, and a new id, so no earlier waiver applies.
+    fn record_loss(&mut self, kind: LossKind, why: &str) {
+        let id = format!(
+            "{}/{}/{kind:?}",
+            self.fingerprint.as_deref().unwrap_or_default(),
+            self.incarnation.token
+        );
         let (kind, why, quarantine) = match self.recovering.take() {
             Some(earlier) if earlier.kind >= kind => (earlier.kind, earlier.why, earlier.quarantine),
             _ => (kind, why.to_owned(), None),
@@ -122,16 +129,16 @@ impl Identity {
     }
 }
 
-/// What is asked of an identity file before anything else.
+/// The only field that is read before the format version is known.
 #[derive(Deserialize)]
-struct Form {
+struct Header {
     version: u32,
 }
 
-/// How a directory came to its cluster.
+/// How a directory became part of its cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Origin {
-    /// It belongs to none.
+    /// It belongs to no cluster.
     None,
     Configured,
     Joined {
@@ -140,39 +147,38 @@ pub enum Origin {
     },
 }
 
-/// A directory that this process has to itself.
+/// A data directory that this process has locked.
 pub struct DataDir {
     path: PathBuf,
+    disk: Arc<dyn DataDisk>,
     identity: Mutex<Identity>,
-    /// Unlocked by the kernel when the process ends, however it ends.
-    _lock: File,
+    /// Released by the kernel when the process exits or crashes.
+    _lock: Lock,
 }
 
 impl DataDir {
-    /// Creates the directory if need be, takes it, and checks that it belongs to this node.
+    /// Creates the directory if necessary, locks it, and checks that it belongs to node `me`. Records a loss if it is a
+    /// copy. `shards` applies only to a new directory.
     pub fn open(path: &Path, me: u64, shards: u64) -> Result<Self, Error> {
+        let disk = OsDisk::open(path).map_err(|source| Error::Io { path: path.to_owned(), source })?;
+        Self::over(Arc::new(disk), path, me, shards)
+    }
+
+    /// Like [`DataDir::open`], on any disk. `path` names its root in messages.
+    pub fn over(disk: Arc<dyn DataDisk>, path: &Path, me: u64, shards: u64) -> Result<Self, Error> {
         let io = |source| Error::Io { path: path.to_owned(), source };
-        fs::create_dir_all(path).map_err(io)?;
-        let lock = File::options()
-            .create(true)
-            .truncate(false)
-            .read(true)
-            .write(true)
-            .open(path.join(LOCK_FILE))
-            .map_err(io)?;
-        match lock.try_lock() {
-            Ok(()) => {}
-            Err(TryLockError::WouldBlock) => return Err(Error::InUse(path.to_owned())),
-            Err(TryLockError::Error(source)) => return Err(io(source)),
-        }
-        let place = Some(place(&lock).map_err(io)?);
+        let lock = disk.lock(LOCK_FILE).map_err(|source| match source.kind() {
+            io::ErrorKind::WouldBlock => Error::InUse(path.to_owned()),
+            _ => io(source),
+        })?;
+        let fingerprint = Some(disk.fingerprint(LOCK_FILE).map_err(io)?);
         let fresh = Identity { version: FORMAT_VERSION, node_id: me, shards, ..Identity::default() };
-        let mut identity = match read(path)? {
+        let mut identity = match read(&*disk, path)? {
             Some(identity) => identity,
-            None if path.join(STORE_DIRS[0]).exists() => {
-                let anew = Identity { initialized: true, ..fresh };
-                let anew = serde_json::to_string(&anew).map_err(|error| io(error.into()))?;
-                return Err(Error::Lost { path: path.join(IDENTITY_FILE), anew });
+            None if disk.exists(STORE_DIRS[0]) => {
+                let replacement = Identity { initialized: true, ..fresh };
+                let replacement = serde_json::to_string(&replacement).map_err(|error| io(error.into()))?;
+                return Err(Error::IdentityMissing { path: path.join(IDENTITY_FILE), replacement });
             }
             None => fresh,
         };
@@ -182,30 +188,35 @@ impl DataDir {
         if identity.node_id != me {
             return Err(Error::OtherNode { path: path.to_owned(), owner: identity.node_id, me });
         }
-        if identity.place != place {
-            if std::mem::replace(&mut identity.place, place).is_some() && identity.initialized {
-                identity.lose(LossKind::Copied, "its data directory was copied, or restored from a copy");
+        if identity.fingerprint != fingerprint {
+            if std::mem::replace(&mut identity.fingerprint, fingerprint).is_some() && identity.initialized {
+                identity
+                    .record_loss(LossKind::Copied, "its data directory was copied, or restored from a copy");
             }
-            write(path, &identity)?;
+            write(&*disk, path, &identity)?;
         }
-        Ok(Self { path: path.to_owned(), identity: Mutex::new(identity), _lock: lock })
+        Ok(Self { path: path.to_owned(), disk, identity: Mutex::new(identity), _lock: lock })
     }
 
-    /// Takes the directory of any node. None if it has no owner.
+    /// Opens a directory for whichever node owns it. Returns `None` if it has no identity.
     pub fn open_any(path: &Path) -> Result<Option<Self>, Error> {
-        read(path)?.map(|identity| DataDir::open(path, identity.node_id, identity.shards)).transpose()
+        read(&OsDisk::at(path), path)?
+            .map(|identity| DataDir::open(path, identity.node_id, identity.shards))
+            .transpose()
     }
 
-    /// Looks at a directory without taking it.
+    /// Inspects a directory without locking it.
     pub fn origin(path: &Path) -> Result<Origin, Error> {
-        Ok(match read(path)? {
+        Ok(match read(&OsDisk::at(path), path)? {
             Some(Identity { joined: true, node_id, shards, .. }) => Origin::Joined { node_id, shards },
-            Some(it) if it.cluster_id.is_some() || it.initialized || it.refounding => Origin::Configured,
+            Some(it) if it.cluster_id.is_some() || it.initialized || it.is_forcing_new_cluster => {
+                Origin::Configured
+            }
             _ => Origin::None,
         })
     }
 
-    /// Makes the directory that of a node which a cluster has just admitted.
+    /// Records the identity that a cluster has assigned to this node on admitting it.
     pub fn join(
         &self,
         cluster_id: &str,
@@ -217,7 +228,7 @@ impl DataDir {
         self.change(|it| *it = Identity { cluster_id, node_id, shards, others, joined: true, ..it.clone() })
     }
 
-    /// The other voters and their peer addresses: those that the directory remembers, and the configured ones.
+    /// Returns the other voters and their peer addresses, both remembered and configured. The configuration wins.
     pub fn others(&self, config: &Config) -> BTreeMap<u64, String> {
         let identity = self.identity();
         let mut others = identity.others.clone();
@@ -226,12 +237,12 @@ impl DataDir {
         others
     }
 
-    /// The nodes that have left for ever.
+    /// Returns the nodes that were removed permanently.
     pub fn removed(&self) -> BTreeSet<u64> {
         self.identity().removed.clone()
     }
 
-    /// Adds to the knowledge of the members. News that is out of date takes nothing away.
+    /// Merges voters and removed nodes into those that are known. Outdated input never drops a voter.
     pub fn remember_members(
         &self,
         voters: BTreeMap<u64, String>,
@@ -241,7 +252,7 @@ impl DataDir {
             it.others.extend(voters);
             it.removed.extend(removed);
             it.others.retain(|node, _| *node != it.node_id && !it.removed.contains(node));
-            it.other_starts.retain(|node, _| !it.removed.contains(node));
+            it.other_incarnations.retain(|node, _| !it.removed.contains(node));
         })
     }
 
@@ -253,41 +264,41 @@ impl DataDir {
         self.identity().key_hash.is_some()
     }
 
-    /// Whether this is the hash of the directory's data key. The first key stays.
-    pub fn takes_key(&self, hash: Option<u64>) -> Result<bool, Error> {
+    /// Whether `hash` is the hash of the directory's data key. The first hash is recorded, and never changes.
+    pub fn check_key_hash(&self, hash: Option<u64>) -> Result<bool, Error> {
         if hash.is_some() && !self.is_encrypted() {
             self.change(|it| it.key_hash = hash)?;
         }
         Ok(self.identity().key_hash == hash)
     }
 
-    /// Remembers the level that the cluster writes. An error if this build cannot read it.
+    /// Records the cluster's feature level. Fails with [`Error::TooOld`] if this build cannot read it.
     pub fn raise_feature_level(&self, level: u32) -> Result<(), Error> {
         self.change(|it| it.feature_level = it.feature_level.max(level))?;
         if level > FEATURE_LEVEL { Err(Error::TooOld(level)) } else { Ok(()) }
     }
 
-    /// From now on no node runs on this directory, until it is [refounded](Self::refounded).
-    pub fn begin_refounding(&self) -> Result<(), Error> {
-        self.change(|identity| identity.refounding = true)
+    /// Blocks nodes from running on this directory until [`Self::finish_force_new_cluster`] is called.
+    pub fn begin_force_new_cluster(&self) -> Result<(), Error> {
+        self.change(|identity| identity.is_forcing_new_cluster = true)
     }
 
-    /// The directory is the only one of a new cluster.
-    pub fn refounded(&self, cluster_id: String, former: BTreeSet<u64>) -> Result<(), Error> {
+    /// Makes this node the only member of a new cluster, and marks the `former` members as removed.
+    pub fn finish_force_new_cluster(&self, cluster_id: String, former: BTreeSet<u64>) -> Result<(), Error> {
         self.change(|it| {
-            (it.cluster_id, it.initialized, it.recovering, it.refounding) =
+            (it.cluster_id, it.initialized, it.recovering, it.is_forcing_new_cluster) =
                 (Some(cluster_id), true, None, false);
-            (it.others, it.other_starts, it.timeline) = Default::default();
+            (it.others, it.other_incarnations, it.timeline) = Default::default();
             it.removed.extend(former);
             it.removed.remove(&it.node_id);
         })
     }
 
-    /// Whether a node may run on this directory.
+    /// Fails if this build is too old, an offline command was interrupted, or the node was removed.
     pub fn check_usable(&self) -> Result<(), Error> {
         match &*self.identity() {
             it if it.feature_level > FEATURE_LEVEL => Err(Error::TooOld(it.feature_level)),
-            it if it.refounding => Err(Error::Unfinished(self.path.clone())),
+            it if it.is_forcing_new_cluster => Err(Error::Unfinished(self.path.clone())),
             it if it.removed.contains(&it.node_id) => {
                 Err(Error::Removed { path: self.path.clone(), node: it.node_id })
             }
@@ -303,18 +314,18 @@ impl DataDir {
         self.identity().cluster_id.clone()
     }
 
-    /// Whether the cluster was formed with this directory.
+    /// Whether the cluster was bootstrapped with this directory.
     pub fn initialized(&self) -> bool {
         self.identity().initialized
     }
 
-    /// How many shards the cluster has: settled when the directory was made.
+    /// Returns the cluster's shard count, which is fixed when the directory is created.
     pub fn shards(&self) -> u64 {
         self.identity().shards
     }
 
-    /// Settles the cluster. It is on disk when the call returns.
-    pub fn settle_cluster(&self, cluster_id: &str) -> Result<(), Error> {
+    /// Records the cluster id. Idempotent; fails if the directory belongs to another cluster.
+    pub fn set_cluster_id(&self, cluster_id: &str) -> Result<(), Error> {
         let mut identity = self.identity();
         match &identity.cluster_id {
             Some(owner) if owner == cluster_id => return Ok(()),
@@ -328,17 +339,17 @@ impl DataDir {
             None => {}
         }
         let next = Identity { cluster_id: Some(cluster_id.to_owned()), ..identity.clone() };
-        write(&self.path, &next)?;
+        write(&*self.disk, &self.path, &next)?;
         *identity = next;
         Ok(())
     }
 
-    /// Remembers that the cluster was formed.
-    pub fn settle_initialized(&self) -> Result<(), Error> {
+    /// Records that the cluster was bootstrapped.
+    pub fn mark_initialized(&self) -> Result<(), Error> {
         self.change(|identity| identity.initialized = true)
     }
 
-    /// Why the node may have forgotten what it promised.
+    /// Returns the reason why the node may have lost state, while it is recovering.
     pub fn recovering(&self) -> Option<String> {
         self.loss().map(|loss| loss.why)
     }
@@ -347,29 +358,31 @@ impl DataDir {
         self.identity().recovering.clone()
     }
 
-    /// The loss and the timeline, at one moment.
-    pub fn standing(&self) -> (Option<Loss>, Timeline) {
+    /// Reads the loss and the timeline atomically.
+    pub fn loss_and_timeline(&self) -> (Option<Loss>, Timeline) {
         let identity = self.identity();
         (identity.recovering.clone(), identity.timeline.clone())
     }
 
-    /// The term that identifies the node's timeline.
+    /// Returns the first term of the node's timeline, which identifies it.
     pub fn timeline_term(&self) -> u64 {
         self.identity().timeline.term
     }
 
-    /// Whether this directory has ever heard of a node.
+    /// Whether the node is or was a member, as far as this directory has recorded.
     pub fn knows(&self, node: u64) -> bool {
         let it = self.identity();
-        it.others.contains_key(&node) || it.other_starts.contains_key(&node) || it.removed.contains(&node)
+        it.others.contains_key(&node)
+            || it.other_incarnations.contains_key(&node)
+            || it.removed.contains(&node)
     }
 
-    /// Remembers that the node may have forgotten something.
+    /// Records that the node may have lost state.
     pub fn begin_recovery(&self, kind: LossKind, why: &str) -> Result<(), Error> {
-        self.change(|identity| identity.lose(kind, why))
+        self.change(|identity| identity.record_loss(kind, why))
     }
 
-    /// Records an operator's word for the data. False unless the node has this loss, and has data.
+    /// Records an operator's waiver for the loss with this id. Returns false if the node has another loss, or no data.
     pub fn vouch(&self, id: &str) -> Result<bool, Error> {
         let mut is_vouched = false;
         self.change(|identity| {
@@ -380,7 +393,7 @@ impl DataDir {
         Ok(is_vouched)
     }
 
-    /// Enters a timeline, and takes the waiver under which it began, if there is none yet.
+    /// Enters a timeline, and records the waiver under which it started unless the loss has one.
     pub fn enter_timeline(&self, timeline: Timeline, waiver: Option<Waiver>) -> Result<(), Error> {
         self.change(|identity| {
             identity.timeline = timeline;
@@ -390,99 +403,94 @@ impl DataDir {
         })
     }
 
-    /// Remembers that the node has caught up with the others.
+    /// Clears the loss: the node has caught up.
     pub fn end_recovery(&self) -> Result<(), Error> {
         self.change(|identity| identity.recovering = None)
     }
 
-    /// Makes the node a member again that was one before, and has lost all it knew.
+    /// Records that this empty directory belongs to an existing member, which has lost all its state.
     pub fn rejoin(&self, cluster_id: &str, why: &str) -> Result<(), Error> {
         self.change(|identity| {
             identity.cluster_id = Some(cluster_id.to_owned());
             identity.initialized = true;
-            identity.lose(LossKind::Total, why);
+            identity.record_loss(LossKind::Total, why);
         })
     }
 
-    /// Moves the store into a subdirectory `damaged-N`, whose path is returned, so that the node begins with nothing.
+    /// Moves the store into a subdirectory `damaged-N`, so that the node starts empty. Returns its path.
     pub fn quarantine(&self, why: &str) -> Result<PathBuf, Error> {
         let name = self.next_quarantine();
         self.change(|identity| {
-            identity.lose(LossKind::Total, why);
+            identity.record_loss(LossKind::Total, why);
             if let Some(loss) = &mut identity.recovering {
-                // A half-filled replacement is no better a last resort than what it was to replace.
+                // Keep the first: a partly refilled store is no better a last resort than the one it replaces.
                 loss.quarantine.get_or_insert(name);
             }
         })?;
         let new = self.path.join(QUARANTINE_NEW);
-        fs::create_dir_all(&new).map_err(|source| Error::Io { path: new, source })?;
+        self.disk.create_dir(QUARANTINE_NEW).map_err(|source| Error::Io { path: new, source })?;
         Ok(self.finish_quarantine()?.unwrap_or_default())
     }
 
-    /// Finishes a move into quarantine, if one has begun: a crash may have interrupted it.
+    /// Completes a move into quarantine that a crash may have interrupted. Returns its path if there was one.
     pub fn finish_quarantine(&self) -> Result<Option<PathBuf>, Error> {
-        let (new, done) = (self.path.join(QUARANTINE_NEW), self.path.join(self.next_quarantine()));
-        if !new.exists() {
+        if !self.disk.exists(QUARANTINE_NEW) {
             return Ok(None);
         }
-        let moved = || {
-            for dir in STORE_DIRS.into_iter().filter(|dir| self.path.join(dir).exists()) {
-                fs::rename(self.path.join(dir), new.join(dir))?;
-            }
-            File::open(&new)?.sync_all()?;
-            fs::rename(&new, &done)?;
-            File::open(&self.path)?.sync_all()
-        };
-        moved().map_err(|source| Error::Io { path: new.clone(), source })?;
-        Ok(Some(done))
+        let io = |source| Error::Io { path: self.path.join(QUARANTINE_NEW), source };
+        for dir in STORE_DIRS.into_iter().filter(|dir| self.disk.exists(dir)) {
+            self.disk.move_dir(dir, &format!("{QUARANTINE_NEW}/{dir}")).map_err(io)?;
+        }
+        let name = self.next_quarantine();
+        self.disk.move_dir(QUARANTINE_NEW, &name).map_err(io)?;
+        Ok(Some(self.path.join(name)))
     }
 
     fn next_quarantine(&self) -> String {
         (1..)
             .map(|number| format!("damaged-{number}"))
-            .find(|name| !self.path.join(name).exists())
+            .find(|name| !self.disk.exists(name))
             .unwrap_or_default()
     }
 
-    /// The size of the store's files.
+    /// Returns the total size of the store's files in bytes.
     pub fn store_bytes(&self) -> u64 {
-        let files = STORE_DIRS.into_iter().flat_map(|dir| fs::read_dir(self.path.join(dir))).flatten();
-        files.filter_map(|file| Some(file.ok()?.metadata().ok()?.len())).sum()
+        STORE_DIRS.into_iter().map(|dir| self.disk.dir_bytes(dir)).sum()
     }
 
-    /// The quarantined store, as long as its replacement is incomplete.
+    /// Returns the path of the quarantined store while its replacement is incomplete.
     pub fn last_resort(&self) -> Option<PathBuf> {
-        Some(self.path.join(self.loss()?.quarantine?)).filter(|path| path.exists())
+        self.loss()?.quarantine.filter(|name| self.disk.exists(name)).map(|name| self.path.join(name))
     }
 
-    /// The start of this process.
-    pub fn start(&self) -> Start {
-        self.identity().start.clone()
+    /// Returns the incarnation of this process.
+    pub fn incarnation(&self) -> Incarnation {
+        self.identity().incarnation.clone()
     }
 
-    /// Counts a start, to be done once by each process.
-    pub fn count_start(&self, token: String) -> Result<(), Error> {
-        self.change(|identity| identity.start = identity.start.next(token))
+    /// Starts a new incarnation. Each process calls this once.
+    pub fn begin_incarnation(&self, token: String) -> Result<(), Error> {
+        self.change(|identity| identity.incarnation = identity.incarnation.next(token))
     }
 
-    /// Goes on from a start of which this directory knew nothing.
-    pub fn start_after(&self, latest: &Start) -> Result<(), Error> {
-        self.change(|identity| identity.start = latest.next(identity.start.token.clone()))
+    /// Renumbers this incarnation to follow `latest`, which this directory did not know.
+    pub fn renumber_after(&self, latest: &Incarnation) -> Result<(), Error> {
+        self.change(|identity| identity.incarnation = latest.next(identity.incarnation.token.clone()))
     }
 
-    /// The latest start of each other node that this one has heard of.
-    pub fn other_starts(&self) -> BTreeMap<u64, Start> {
-        self.identity().other_starts.clone()
+    /// Returns the latest known incarnation of each other node.
+    pub fn other_incarnations(&self) -> BTreeMap<u64, Incarnation> {
+        self.identity().other_incarnations.clone()
     }
 
-    /// Forgets starts that belong to another timeline. They would make the other nodes look like old copies.
-    pub fn forget_other_starts(&self) -> Result<(), Error> {
-        self.change(|identity| identity.other_starts.clear())
+    /// Discards the incarnations of other nodes. Those of another timeline would make the nodes look like old copies.
+    pub fn clear_other_incarnations(&self) -> Result<(), Error> {
+        self.change(|identity| identity.other_incarnations.clear())
     }
 
-    pub fn remember_start(&self, node: u64, start: &Start) -> Result<(), Error> {
+    pub fn record_incarnation(&self, node: u64, incarnation: &Incarnation) -> Result<(), Error> {
         self.change(|identity| {
-            identity.other_starts.insert(node, start.clone());
+            identity.other_incarnations.insert(node, incarnation.clone());
         })
     }
 
@@ -491,7 +499,7 @@ impl DataDir {
         let mut next = identity.clone();
         change(&mut next);
         if next != *identity {
-            write(&self.path, &next)?;
+            write(&*self.disk, &self.path, &next)?;
             *identity = next;
         }
         Ok(())
@@ -502,62 +510,58 @@ impl DataDir {
     }
 }
 
-/// What no copy of a file has in common with it. A directory that was only renamed stays where it is.
-fn place(lock: &File) -> std::io::Result<String> {
-    let file = lock.metadata()?;
-    // Not every file system knows when a file was made.
-    let born = file.created().ok().and_then(|born| born.duration_since(UNIX_EPOCH).ok()).unwrap_or_default();
-    Ok(format!("{}-{}", file.ino(), born.as_nanos()))
-}
-
-fn read(path: &Path) -> Result<Option<Identity>, Error> {
+fn read(disk: &dyn DataDisk, path: &Path) -> Result<Option<Identity>, Error> {
     let file = path.join(IDENTITY_FILE);
-    let text = match fs::read_to_string(&file) {
-        Ok(text) if text.trim().is_empty() => return Ok(None),
+    let text = match disk.read(IDENTITY_FILE) {
+        Ok(text) if text.trim_ascii().is_empty() => return Ok(None),
         Ok(text) => text,
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(source) => return Err(Error::Io { path: file, source }),
     };
     let unreadable = |message: String| Error::Unreadable { path: file.clone(), message };
-    let Form { version } = serde_json::from_str(&text).map_err(|error| unreadable(error.to_string()))?;
+    let Header { version } = serde_json::from_slice(&text).map_err(|error| unreadable(error.to_string()))?;
     if version != FORMAT_VERSION {
         return Err(Error::OtherFormatVersion { path: path.to_owned(), found: version });
     }
-    let identity = serde_json::from_str(&text).map_err(|error| unreadable(error.to_string()))?;
+    let identity = serde_json::from_slice(&text).map_err(|error| unreadable(error.to_string()))?;
     Ok(Some(identity))
 }
 
-/// Replaces the file as a whole: a reader finds the old one or the new one, also after a power cut.
-fn write(path: &Path, identity: &Identity) -> Result<(), Error> {
+/// Replaces the identity file atomically.
+fn write(disk: &dyn Disk, path: &Path, identity: &Identity) -> Result<(), Error> {
     let target = path.join(IDENTITY_FILE);
     let io = |source| Error::Io { path: target.clone(), source };
     let text = serde_json::to_string_pretty(identity).map_err(|error| io(error.into()))?;
-    replace_file(path, IDENTITY_FILE, text.as_bytes()).map_err(io)
+    replace_file(disk, IDENTITY_FILE, text.as_bytes()).map_err(io)
 }
 
-/// Writes a file durably. A power cut leaves the old content or the new one.
-pub fn replace_file(dir: &Path, name: &str, content: &[u8]) -> std::io::Result<()> {
-    let new = dir.join(format!("{name}.new"));
-    let mut file = File::create(&new)?;
-    file.write_all(content)?;
-    file.sync_all()?;
-    fs::rename(&new, dir.join(name))?;
-    File::open(dir)?.sync_all()
+/// Replaces a file in the disk's root durably. A power cut leaves either the old content or the new.
+pub fn replace_file(disk: &dyn Disk, name: &str, content: &[u8]) -> io::Result<()> {
+    let new = format!("{name}.new");
+    let file = disk.open(&new)?;
+    file.set_bytes(0)?;
+    file.write_at(0, content)?;
+    file.sync_data()?;
+    disk.rename(&new, name)?;
+    disk.sync_dir("")
 }
 
 #[cfg(test)]
+#[expect(clippy::disallowed_methods, reason = "these tests handle real directories, as an operator would")]
 mod tests {
+    use std::fs;
+
     use super::*;
 
     #[test]
-    fn a_dir_has_one_process_one_node_and_one_cluster() {
+    fn a_directory_has_one_process_one_node_and_one_cluster() {
         let temporary = tempfile::tempdir().expect("a directory");
         let dir = DataDir::open(temporary.path(), 1, 16).expect("opens");
         assert!(matches!(DataDir::open(temporary.path(), 1, 16), Err(Error::InUse(_))));
-        dir.settle_cluster("a").expect("settled");
-        dir.settle_cluster("a").expect("settled before");
-        assert!(matches!(dir.settle_cluster("b"), Err(Error::OtherCluster { .. })));
-        dir.settle_initialized().expect("settled");
+        dir.set_cluster_id("a").expect("recorded");
+        dir.set_cluster_id("a").expect("idempotent");
+        assert!(matches!(dir.set_cluster_id("b"), Err(Error::OtherCluster { .. })));
+        dir.mark_initialized().expect("recorded");
         drop(dir);
         assert!(matches!(
             DataDir::open(temporary.path(), 2, 16),
@@ -566,14 +570,14 @@ mod tests {
         let dir = DataDir::open(temporary.path(), 1, 4).expect("opens again");
         assert_eq!(dir.cluster_id().as_deref(), Some("a"));
         assert!(dir.initialized());
-        assert_eq!(dir.shards(), 16, "the number of shards is settled for ever");
+        assert_eq!(dir.shards(), 16, "the shard count never changes");
     }
 
     #[test]
-    fn a_copy_is_known_and_a_renamed_dir_is_not_one() {
+    fn a_copy_is_detected_and_a_renamed_directory_is_not_a_copy() {
         let temporary = tempfile::tempdir().expect("a directory");
         let at = |name: &str| temporary.path().join(name);
-        DataDir::open(&at("first"), 1, 16).expect("opens").settle_initialized().expect("settled");
+        DataDir::open(&at("first"), 1, 16).expect("opens").mark_initialized().expect("recorded");
         fs::rename(at("first"), at("moved")).expect("renamed");
         assert_eq!(DataDir::open(&at("moved"), 1, 16).expect("opens").recovering(), None);
         fs::create_dir(at("copy")).expect("made");
@@ -581,30 +585,33 @@ mod tests {
             fs::copy(at("moved").join(file), at("copy").join(file)).expect("copied");
         }
         for _ in 0..2 {
-            assert!(DataDir::open(&at("copy"), 1, 16).expect("opens").recovering().is_some(), "until it has");
+            assert!(
+                DataDir::open(&at("copy"), 1, 16).expect("opens").recovering().is_some(),
+                "until it has recovered"
+            );
         }
-        DataDir::open(&at("copy"), 1, 16).expect("opens").end_recovery().expect("settled");
+        DataDir::open(&at("copy"), 1, 16).expect("opens").end_recovery().expect("recorded");
         assert_eq!(DataDir::open(&at("copy"), 1, 16).expect("opens").recovering(), None);
     }
 
     #[test]
-    fn a_log_without_an_identity_is_not_taken_for_a_new_dir() {
+    fn a_log_without_an_identity_is_not_mistaken_for_a_new_directory() {
         let temporary = tempfile::tempdir().expect("a directory");
         fs::create_dir(temporary.path().join("log")).expect("made");
         let rejected = || match DataDir::open(temporary.path(), 1, 16).err() {
-            Some(Error::Lost { anew, .. }) => anew,
+            Some(Error::IdentityMissing { replacement, .. }) => replacement,
             other => panic!("{other:?}"),
         };
-        let anew = rejected();
+        let replacement = rejected();
         let file = temporary.path().join(IDENTITY_FILE);
         fs::write(&file, "").expect("written");
-        assert_eq!(rejected(), anew, "an empty file is no better");
-        fs::write(&file, anew).expect("written");
+        assert_eq!(rejected(), replacement, "an empty file is no better");
+        fs::write(&file, replacement).expect("written");
         assert!(DataDir::open(temporary.path(), 1, 16).expect("the advice is good").initialized());
     }
 
     #[test]
-    fn a_dir_of_another_form_is_rejected_and_stays_as_it_is() {
+    fn another_format_version_is_rejected_and_left_unchanged() {
         let temporary = tempfile::tempdir().expect("a directory");
         let old = r#"{"version": 1, "node_id": 1, "gone_since": true}"#;
         fs::write(temporary.path().join(IDENTITY_FILE), old).expect("written");
@@ -623,11 +630,11 @@ mod tests {
         assert_eq!(fs::read_to_string(temporary.path().join(IDENTITY_FILE)).expect("read"), "{ torn");
     }
 
-    /// A change of it, or of anything else that is stored, is a new form of the directory.
+    /// A change of this file, or of anything else that is stored, needs a new [`FORMAT_VERSION`].
     #[test]
-    fn an_identity_is_what_it_was() {
+    fn the_identity_file_matches_its_golden_file() {
         const GOLDEN: &str = include_str!("../golden/identity-8.json");
-        let start = |number, token: &str, before: &str| Start {
+        let incarnation = |number, token: &str, before: &str| Incarnation {
             number,
             token: token.to_owned(),
             before: before.to_owned(),
@@ -640,7 +647,7 @@ mod tests {
             cluster_id: Some("cluster".to_owned()),
             initialized: true,
             shards: 16,
-            place: Some("place".to_owned()),
+            fingerprint: Some("place".to_owned()),
             recovering: Some(Loss {
                 kind: LossKind::Copied,
                 why: "reason".to_owned(),
@@ -655,12 +662,12 @@ mod tests {
                 parent: 7,
                 base: vec![(8, 1, 9)],
             },
-            start: start(5, "this", "last"),
-            other_starts: [(1, start(7, "other", "before"))].into(),
+            incarnation: incarnation(5, "this", "last"),
+            other_incarnations: [(1, incarnation(7, "other", "before"))].into(),
             joined: true,
             others: [(1, "host:7333".to_owned())].into(),
             removed: [3].into(),
-            refounding: false,
+            is_forcing_new_cluster: false,
         };
         assert_eq!(serde_json::to_string_pretty(&identity).expect("it encodes"), GOLDEN.trim_end());
         assert_eq!(serde_json::from_str::<Identity>(GOLDEN).expect("it decodes"), identity);

@@ -1,14 +1,17 @@
-//! Many Raft groups in one process, behind the few operations that a shard needs.
+//! Multi-Raft: one openraft group per shard, all over one store and one transport.
 //!
-//! A shard proposes entries, learns what became of them, asks whether its node still leads before it
-//! answers a read, and follows who leads. Everything else about openraft (an alpha, whose interface
-//! moves) stays in this module: its types, its configuration, the messages between nodes.
+//! A shard proposes entries, awaits their outcome, confirms leadership before a read, and watches for leader changes.
+//! Everything else about openraft, whose interface is not stable yet, stays in this module: its types, its
+//! configuration and its messages.
 //!
-//! Three rules carry the weight. A proposal names the term it was decided in and is rejected in any
-//! other, so a leader that was away for a moment cannot act on what it remembers. A leader counts as
-//! one only after it has applied the first entry of its own term, so it decides nothing before it has
-//! seen everything its predecessors committed. And reads are confirmed by a quorum each time, never by
-//! a lease, since a lease trusts clocks and a process can be stopped for ten seconds.
+//! # Invariants
+//!
+//! - A proposal names the term in which it was computed and is rejected in any other, so a leader that was deposed and
+//!   re-elected cannot act on stale state.
+//! - A node counts as leader only after it has applied the first entry of its own term, and so everything that its
+//!   predecessors committed.
+//! - Every read is confirmed by a quorum (read index), never by a lease: a lease relies on clocks, and a process can be
+//!   paused for ten seconds.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -27,7 +30,6 @@ mod bootstrap;
 mod bounded;
 mod compare;
 mod failover;
-mod give_way;
 mod group;
 mod inbox;
 mod membership;
@@ -38,42 +40,43 @@ mod propose;
 mod purge;
 mod recovery;
 mod snapshot;
+mod step_down;
 mod survey;
 mod timeline;
 mod wire;
 
-pub use balance::{balance, hand_over, hand_over_to, willing};
-pub use bootstrap::{Bootstrap, Obstacles, bootstrap, check_memory};
-pub use compare::compare_rows;
+pub use balance::{accepts_leadership, balance, transfer_leadership_to, transfer_leaderships};
+pub use bootstrap::{Bootstrap, Obstacles, activate_groups, bootstrap};
+pub use compare::check_consistency;
 pub use failover::fail_over;
-pub use give_way::give_way;
 pub use group::{Group, Leadership, ReadError, TransferError};
 pub use membership::{Membership, Step, Wanted};
 pub use observer::inform_observers;
 pub use propose::{Applied, Proposal, ProposeError};
 pub use recovery::{Recovery, recover};
+pub use step_down::step_down_when_unhealthy;
 pub use survey::Survey;
 pub use timeline::follow_timeline;
 
-/// The types that openraft is used with.
+/// The type configuration for openraft.
 pub(crate) use everlog_raft_store::Types as C;
 pub(crate) use group::Raft;
 
-/// All groups of this node. Group ids are shard ids; group 0 also keeps the cluster.
+/// All groups of this node. Group ids are shard ids; group 0 also stores the cluster's metadata.
 #[derive(Clone)]
 pub struct Groups {
     inner: Arc<Vec<Group>>,
     store: Arc<Store>,
     transfers: Arc<snapshot::Transfers>,
-    /// Messages of other nodes are no longer handed to the groups.
+    /// Set at shutdown: messages from other nodes are rejected.
     closed: Arc<AtomicBool>,
-    /// How far this member is, while it is recovering.
+    /// The progress of recovery, while this node is recovering.
     recovering: watch::Sender<Option<String>>,
 }
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    #[error("the configuration does not suit the library: {0}")]
+    #[error("invalid Raft configuration: {0}")]
     Config(String),
     #[error("group {group} cannot start")]
     Start { group: u64, source: BoxError },
@@ -87,8 +90,7 @@ pub enum Error {
     Log(#[source] everlog_raft_store::Error),
 }
 
-/// A leader without a quorum is silent for so many of the longest election timeouts. The library asks for
-/// two at least.
+/// A leader that has lost its quorum pauses for this many maximum election timeouts. openraft requires at least two.
 const QUIET_ELECTIONS: u64 = 3;
 
 const LOG_LEADERS_EVERY: std::time::Duration = std::time::Duration::from_secs(1);
@@ -96,7 +98,8 @@ const LOG_LEADERS_EVERY: std::time::Duration = std::time::Duration::from_secs(1)
 type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
 impl Groups {
-    /// Opens all groups over one store. None of them stirs before it is trusted, and the cluster is formed.
+    /// Opens all groups over one store. They stay passive until [`activate_groups`] has run and the cluster is
+    /// bootstrapped.
     pub async fn start(
         me: u64,
         config: &config::Raft,
@@ -105,14 +108,14 @@ impl Groups {
         peers: &Peers,
         metrics: &Metrics,
     ) -> Result<Self, Error> {
-        let library = Arc::new(library_config(config)?);
-        // All are looked at before one is started: damage is found before anything is done.
+        let library = Arc::new(openraft_config(config)?);
+        // Open all before starting any, so that damage is found before anything is changed.
         let opened = (0..config.shards).map(|group| {
             let opened = store.group(group, machine.clone());
             Ok((group, opened.map_err(|source| Error::Start { group, source: Box::new(source) })?))
         });
         let opened = opened.collect::<Result<Vec<_>, Error>>()?;
-        // Each applies what its tables lack, which is the long part of a start: on all processors.
+        // Replaying the log is the slow part of a start, so the groups do it in parallel.
         let mut starting = Vec::new();
         let transfers = Arc::new(snapshot::Transfers::new(config.snapshot_bytes_per_second));
         for (group, (log, state)) in opened {
@@ -153,31 +156,31 @@ impl Groups {
         self.closed.load(Ordering::Relaxed)
     }
 
-    /// This node is not elected until [`mod@give_way`] knows that it is fit to lead.
-    pub fn hold_back(&self) {
+    /// Keeps this node from campaigning until [`step_down_when_unhealthy`] finds it healthy.
+    pub fn suspend_elections(&self) {
         for group in self.iter() {
-            group.may_lead(false);
+            group.set_eligible(false);
         }
     }
 
-    /// From now on this member takes part in everything.
+    /// Lets this node vote and campaign in all groups.
     pub(crate) fn trust(&self) {
         self.iter().for_each(|group| group.set_trust(recovery::Trust::Full));
     }
 
-    /// From now on this member has no say, until [`recover`] has found out what it may have forgotten. Its
-    /// directory knows already.
+    /// Stops this node from voting and accepting entries until [`recover`] has run. The loss must already be recorded
+    /// in the data directory.
     pub(crate) fn distrust(&self) {
         self.iter().for_each(|group| group.set_trust(recovery::Trust::None));
-        self.recovering.send_replace(Some("it has not begun yet".to_owned()));
+        self.recovering.send_replace(Some("recovery has not started yet".to_owned()));
     }
 
-    /// How far this member is, while it is recovering.
+    /// Returns the progress of recovery as text for operators; `None` unless this node is recovering.
     pub fn recovering(&self) -> &watch::Sender<Option<String>> {
         &self.recovering
     }
 
-    /// Waits until everything is durable that was appended before.
+    /// Waits until all earlier appends are durable.
     async fn sync_log(&self) -> Result<(), Error> {
         let store = self.store.clone();
         let synced = tokio::task::spawn_blocking(move || store.sync_log()).await;
@@ -188,12 +191,12 @@ impl Groups {
         &self.store
     }
 
-    /// The nodes of the cluster. Group 0 has them all, as voters or as learners.
+    /// Returns the nodes of the cluster. Group 0 has them all, as voters or learners.
     pub fn members(&self) -> BTreeMap<u64, Member> {
         self.inner[0].members()
     }
 
-    /// Logs changes of leaders for ever: one line for all that happen together.
+    /// Logs leader changes, one line per interval. Never returns.
     pub async fn log_leaders(&self) {
         let mut before = vec![None; self.inner.len()];
         loop {
@@ -211,26 +214,27 @@ impl Groups {
         }
     }
 
-    /// The nodes that vote in any group.
+    /// Returns the nodes that vote in any group.
     pub fn voters(&self) -> BTreeSet<u64> {
         self.iter().flat_map(Group::voters).collect()
     }
 
-    /// Stops all groups. Proposals that are in flight end with an unknown outcome.
+    /// Stops all groups. The outcome of proposals in flight is unknown.
     pub async fn shutdown(&self) {
         self.closed.store(true, Ordering::Relaxed);
         futures::future::join_all(self.iter().map(Group::shutdown)).await;
     }
 
-    /// Keeps the figures of the groups up to date whenever they are read.
+    /// Updates the metrics of the groups at every scrape.
     fn report(&self, metrics: &Metrics) {
         let groups = self.clone();
-        let figures = metrics.raft.clone();
-        let led = metrics.add("numshards_gauge", "Shards that this node leads", <Gauge>::default());
+        let gauges = metrics.raft.clone();
+        let led =
+            metrics.add("numshards_gauge", "Shards of which this node is the leader", <Gauge>::default());
         metrics.on_scrape(move || {
             led.set(groups.iter().filter(|group| group.leadership().borrow().is_me).count() as i64);
-            // Leaders change, and members leave.
-            figures.peer_lag.clear();
+            // Drop the series of former followers.
+            gauges.peer_lag.clear();
             for group in groups.iter() {
                 let status = group.status();
                 let label = ShardLabel { shard: status.group };
@@ -238,25 +242,25 @@ impl Groups {
                     let gauge: Gauge = family.get_or_create_owned(&label);
                     gauge.set(value as i64);
                 };
-                set(&figures.is_leader, u64::from(status.role == "leader"));
-                set(&figures.is_replica, u64::from(!group.is_observer()));
-                set(&figures.term, status.term);
-                set(&figures.commit_index, status.commit_index);
-                set(&figures.applied_index, status.applied_index);
-                set(&figures.apply_lag, status.commit_index.saturating_sub(status.applied_index));
-                set(&figures.snapshot_index, status.snapshot_index);
-                set(&figures.purged_index, status.purged_index);
+                set(&gauges.is_leader, u64::from(status.role == "leader"));
+                set(&gauges.is_replica, u64::from(!group.is_observer()));
+                set(&gauges.term, status.term);
+                set(&gauges.commit_index, status.commit_index);
+                set(&gauges.applied_index, status.applied_index);
+                set(&gauges.apply_lag, status.commit_index.saturating_sub(status.applied_index));
+                set(&gauges.snapshot_index, status.snapshot_index);
+                set(&gauges.purged_index, status.purged_index);
                 for (peer, lag) in group.peer_lag() {
                     let label = PeerLabel { shard: status.group, peer };
-                    figures.peer_lag.get_or_create(&label).set(lag as i64);
+                    gauges.peer_lag.get_or_create(&label).set(lag as i64);
                 }
             }
         });
     }
 }
 
-/// Our configuration in the library's terms.
-fn library_config(config: &config::Raft) -> Result<openraft::Config, Error> {
+/// Translates our configuration to openraft's.
+fn openraft_config(config: &config::Raft) -> Result<openraft::Config, Error> {
     let library = openraft::Config {
         cluster_name: "everlog".to_owned(),
         heartbeat_interval: config.heartbeat_ms,
@@ -265,19 +269,19 @@ fn library_config(config: &config::Raft) -> Result<openraft::Config, Error> {
         max_payload_entries: config.append_entries_max,
         replication_lag_threshold: config.lag_entries_max,
         snapshot_policy: openraft::SnapshotPolicy::LogsSinceLast(config.snapshot_entries),
-        // What leaves the log is decided in `purge`.
+        // The module `purge` decides which entries leave the log.
         max_in_snapshot_log_to_keep: u64::MAX,
-        // A node that was cut off asks before it raises the term, and disturbs nobody.
+        // A partitioned node must not raise the term and depose a working leader.
         enable_pre_vote: Some(true),
-        // A leader that starts again must be elected again: what it had applied may not have reached
-        // its tables, and a new term makes it see all that is committed before it serves.
+        // A restarted leader must be elected again. Entries that it had applied may not have reached its tables, and a
+        // new term makes it apply everything committed before it serves.
         enable_leader_restore: Some(false),
-        // A leader that has lost its quorum falls silent, or it would keep those who still hear it from
-        // electing another: for as long as an election takes, twice over. Then it tries again.
+        // A leader without a quorum pauses its heartbeats, and then retries. Otherwise the followers that still receive
+        // them could not elect another leader.
         quorum_loss_probe_interval: Some(QUIET_ELECTIONS * config.election_max_ms),
-        // Nobody stands before it is trusted.
+        // Enabled once the node is trusted.
         enable_elect: false,
-        // A member that lost entries is sent them again. That it lost them is noticed in `network.rs`.
+        // A member that has lost entries receives them again. `network.rs` detects the loss.
         allow_log_reversion: Some(true),
         backoff: "50ms 100ms 200ms ...1s".to_owned(),
         ..openraft::Config::default()

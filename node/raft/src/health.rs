@@ -1,52 +1,52 @@
-//! Whether this node is fit to lead.
+//! The health of this node, as far as it affects leadership.
 //!
-//! A node can be alive and followed by a quorum, and still be of no use as a leader: its disk hangs, and nothing that
-//! it has to write ever ends. Whoever finds such a thing out says so here, with a reason for people; the
-//! leaderships then go to other nodes ([`crate::groups::give_way`]), and come back when the reason has gone.
+//! A node can be alive and followed by a quorum, yet useless as a leader, for example when its disk hangs. Each monitor
+//! reports such a condition here, with a reason for operators. The node then [transfers its
+//! leaderships](crate::groups::step_down_when_unhealthy), and gets them back when the condition clears.
 
 use std::{
     collections::BTreeMap,
     sync::{Arc, Weak},
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use everlog_raft_store::{Wait, Waits};
 use prometheus_client::metrics::{family::Family, gauge::Gauge};
-use tokio::sync::watch;
+use tokio::{sync::watch, time::Instant};
 
 use everlog_common::metrics::{KindLabel, Metrics};
 
-/// An operation of the store that has been under way for so long is not slow, the disk hangs. A healthy disk under
-/// load needs a second or two for the largest of them.
+/// The disk counts as hung when a store operation has been in flight for this long. A healthy disk under load needs a
+/// second or two for the largest.
 const DISK_HANGS_AFTER: Duration = Duration::from_secs(5);
-/// The disk answers again when for so long nothing waited longer than that.
+/// The disk counts as recovered when no operation has waited longer than `DISK_CALM_WAIT` for this long.
 const DISK_CALM_FOR: Duration = Duration::from_secs(2);
 const DISK_CALM_WAIT: Duration = Duration::from_secs(1);
-const DISK_LOOK_EVERY: Duration = Duration::from_millis(250);
+const DISK_CHECK_EVERY: Duration = Duration::from_millis(250);
 
-/// How far a node can be trusted with leaderships; later ones are worse.
+/// A node's eligibility for leadership. Later variants are worse.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Grade {
     #[default]
     Healthy,
-    /// It does not know yet: it is not elected, and goes on leading what it leads.
+    /// Not known yet: it does not campaign, but keeps its leaderships.
     Undecided,
-    /// It hands over what it leads as soon as somebody can take it.
+    /// It transfers its leaderships as soon as another node can accept them.
     Unhealthy,
-    /// It can't do what a leader must do: any other node is better.
+    /// It cannot work as a leader, and resigns in favour of any other node.
     Unable,
 }
 
-/// What speaks against this node as a leader.
+/// The source of a health condition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Cause {
     Clock,
     Disk,
-    /// Its store has a bad block, which it could not send to a follower.
+    /// Its store has a corrupt block, which it could not send to a follower.
     Damage,
-    /// It is drained, or leaves the cluster.
+    /// It is drained, or is leaving the cluster.
     Operator,
-    /// No other node can call it.
+    /// No other node can reach it.
     Network,
 }
 
@@ -64,7 +64,7 @@ impl Cause {
 
 type Causes = BTreeMap<Cause, (Grade, String)>;
 
-/// The node's fitness. A cheap handle.
+/// The health conditions of this node. Clones share them.
 #[derive(Clone, Debug, Default)]
 pub struct NodeHealth {
     causes: Arc<watch::Sender<Causes>>,
@@ -75,26 +75,26 @@ impl NodeHealth {
         worst(&self.causes.borrow())
     }
 
-    /// What speaks against this node for this cause, if anything does.
+    /// Returns the reason as an error, if this cause has a condition.
     pub fn check(&self, cause: Cause) -> Result<(), String> {
         self.causes.borrow().get(&cause).map_or(Ok(()), |(_, why)| Err(why.clone()))
     }
 
-    /// Returns when the grade is not this one any more.
+    /// Returns when the grade differs from `grade`.
     pub async fn changed_from(&self, grade: Grade) {
         // The sender lives in `self`.
         let _ = self.causes.subscribe().wait_for(|causes| worst(causes) != grade).await;
     }
 
-    pub fn set(&self, cause: Cause, against: Option<(Grade, String)>) {
-        set(&self.causes, cause, against);
+    pub fn set(&self, cause: Cause, condition: Option<(Grade, String)>) {
+        set(&self.causes, cause, condition);
     }
 
-    /// Reports why this node leads nothing, whenever the figures are read.
+    /// Registers a gauge for each cause.
     pub fn report(&self, metrics: &Metrics) {
         let unhealthy = Family::<KindLabel, Gauge>::default();
-        let help = "1 while this node gives its leaderships away, by the reason";
-        metrics.register(|registry| registry.register("everlog_unhealthy_to_lead", help, unhealthy.clone()));
+        let help = "1 while this node is not eligible for leadership, by cause";
+        metrics.register(|registry| registry.register("everlog_node_unhealthy", help, unhealthy.clone()));
         let node_health = self.clone();
         metrics.on_scrape(move || {
             for cause in [Cause::Clock, Cause::Disk, Cause::Damage, Cause::Operator, Cause::Network] {
@@ -109,55 +109,56 @@ fn worst(causes: &Causes) -> Grade {
     causes.values().map(|(grade, _)| *grade).max().unwrap_or_default()
 }
 
-fn set(causes: &watch::Sender<Causes>, cause: Cause, against: Option<(Grade, String)>) {
+fn set(causes: &watch::Sender<Causes>, cause: Cause, condition: Option<(Grade, String)>) {
     causes.send_if_modified(|causes| {
-        let before = match against.clone() {
-            Some(against) => causes.insert(cause, against),
+        let before = match condition.clone() {
+            Some(condition) => causes.insert(cause, condition),
             None => causes.remove(&cause),
         };
-        before != against
+        before != condition
     });
 }
 
-/// Watches the disk from a thread of its own, since reads that hang may hold all others. It ends with the last
-/// handle to the fitness.
+/// Starts a watchdog for the disk on a dedicated thread, since hung reads may block all others. The thread exits when
+/// the last clone of `node_health` is dropped.
 pub fn watch_disk(waits: Waits, node_health: &NodeHealth) -> std::io::Result<()> {
     let causes = Arc::downgrade(&node_health.causes);
-    let watch = move || look_at_disk(&waits, &causes);
+    let watch = move || run_watchdog(&waits, &causes);
     std::thread::Builder::new().name("disk-watch".to_owned()).spawn(watch).map(|_| ())
 }
 
-fn look_at_disk(waits: &Waits, causes: &Weak<watch::Sender<Causes>>) {
-    let mut disk = Disk::default();
+#[expect(clippy::disallowed_methods, reason = "a hung disk may block every thread of the runtime")]
+fn run_watchdog(waits: &Waits, causes: &Weak<watch::Sender<Causes>>) {
+    let mut disk = Watchdog::default();
     loop {
-        std::thread::sleep(DISK_LOOK_EVERY);
+        std::thread::sleep(DISK_CHECK_EVERY);
         let Some(causes) = causes.upgrade() else { return };
-        match disk.look(waits.longest(), Instant::now()) {
+        match disk.sample(waits.longest(), Instant::now()) {
             None => {}
             Some(Some(what)) => {
                 let why = format!("the disk hangs: {what} has not returned for {DISK_HANGS_AFTER:?}");
-                tracing::warn!("{why}; this node gives its leaderships away until the disk answers");
+                tracing::warn!("{why}; this node gives up its leaderships until the disk responds");
                 set(&causes, Cause::Disk, Some((Grade::Unable, why)));
             }
             Some(None) => {
-                tracing::info!("the disk answers again; this node may lead");
+                tracing::info!("the disk responds again; this node may become a leader");
                 set(&causes, Cause::Disk, None);
             }
         }
     }
 }
 
-/// What the looks at the disk came to.
+/// The state of the disk watchdog.
 #[derive(Debug, Default)]
-struct Disk {
-    /// While it hangs: since when nothing has waited for long.
+struct Watchdog {
+    /// While the disk hangs: the time since which no operation has waited long.
     calm_since: Option<Instant>,
     hangs: bool,
 }
 
-impl Disk {
-    /// What has changed with this look: the disk hangs in this operation, or it answers again.
-    fn look(&mut self, longest: Option<Wait>, now: Instant) -> Option<Option<String>> {
+impl Watchdog {
+    /// Processes one sample. Returns a change: `Some(operation)` if the disk now hangs, `None` if it has recovered.
+    fn sample(&mut self, longest: Option<Wait>, now: Instant) -> Option<Option<String>> {
         let waited = longest.as_ref().map_or(Duration::ZERO, |wait| wait.duration);
         if !self.hangs {
             self.hangs = waited >= DISK_HANGS_AFTER;
@@ -179,22 +180,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_disk_hangs_when_one_operation_does_and_answers_when_none_waits_for_a_while() {
-        let (mut disk, begin) = (Disk::default(), Instant::now());
-        let mut look = |at: f64, waited: Option<f64>| {
+    fn a_disk_hangs_when_one_operation_does_and_recovers_when_none_waits_for_a_while() {
+        let (mut disk, begin) = (Watchdog::default(), Instant::now());
+        let mut sample = |at: f64, waited: Option<f64>| {
             let wait = waited.map(|seconds| Wait { what: "a sync".to_owned(), duration: secs(seconds) });
-            disk.look(wait, begin + secs(at))
+            disk.sample(wait, begin + secs(at))
         };
-        assert_eq!(look(0.0, None), None);
-        assert_eq!(look(1.0, Some(4.9)), None, "slow is not hung");
-        assert_eq!(look(2.0, Some(5.0)), Some(Some("a sync".to_owned())));
-        assert_eq!(look(3.0, Some(6.0)), None, "it is said once");
-        assert_eq!(look(4.0, None), None);
-        assert_eq!(look(5.0, Some(1.1)), None, "the next one may hang as well");
-        assert_eq!(look(6.0, Some(0.1)), None);
-        assert_eq!(look(7.9, None), None);
-        assert_eq!(look(8.0, Some(0.2)), Some(None));
-        assert_eq!(look(9.0, Some(0.2)), None);
+        assert_eq!(sample(0.0, None), None);
+        assert_eq!(sample(1.0, Some(4.9)), None, "slow is not hung");
+        assert_eq!(sample(2.0, Some(5.0)), Some(Some("a sync".to_owned())));
+        assert_eq!(sample(3.0, Some(6.0)), None, "it is reported once");
+        assert_eq!(sample(4.0, None), None);
+        assert_eq!(sample(5.0, Some(1.1)), None, "the next one may hang as well");
+        assert_eq!(sample(6.0, Some(0.1)), None);
+        assert_eq!(sample(7.9, None), None);
+        assert_eq!(sample(8.0, Some(0.2)), Some(None));
+        assert_eq!(sample(9.0, Some(0.2)), None);
     }
 
     fn secs(seconds: f64) -> Duration {

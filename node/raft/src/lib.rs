@@ -1,5 +1,5 @@
-//! The replicated log of a node: the groups of openraft, the connections to its peers, and the directory that says whose
-//! log it is. Nothing here knows the meaning of an entry.
+//! Multi-Raft for one node: the openraft groups, the transport between peers, the data directory, and the node's
+//! health. Entries are opaque bytes here.
 
 pub mod data_dir;
 pub mod groups;

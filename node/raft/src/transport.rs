@@ -1,13 +1,11 @@
-//! One connection to each other node, and the port where they call this one.
+//! The transport between nodes: one gRPC connection to each peer, and the services of the peer port.
 //!
-//! Everything that two nodes say to each other goes over one HTTP/2 connection in each direction: the
-//! Raft traffic of all groups (see [`link`]), snapshots, the engine's internal
-//! requests, and calls of the public API that belong to another node's shard. Each call names the
-//! cluster and the node it is meant for, so that a wrong address or a node of another cluster is found
-//! at once and not after it has voted.
+//! One HTTP/2 connection in each direction carries the Raft traffic of all groups (see [`Link`]), internal requests,
+//! and forwarded calls of the public API. Only snapshots use connections of their own. Each call names its cluster and
+//! target node, so a wrong address or a node of another cluster is detected before it can vote.
 //!
-//! What is deliberately absent: retries. A caller knows what may be repeated; this module only says
-//! honestly what happened.
+//! This module never retries: only the caller knows what is idempotent. Its errors distinguish a call that certainly
+//! was not applied from one whose outcome is unknown.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -20,7 +18,6 @@ use everlog_engine::base::time::Time;
 use everlog_proto::cluster as proto;
 use everlog_proto::cluster::raft_message::Body;
 use futures::future::BoxFuture;
-use futures::stream::BoxStream;
 use tokio::sync::watch;
 use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status};
@@ -30,55 +27,46 @@ use everlog_common::clock::Clock;
 use everlog_common::metrics::Metrics;
 
 mod connection;
+mod fencing;
 mod link;
 mod route;
 mod server;
-mod starts;
 
-pub use connection::{
-    CONNECTION_WINDOW_BYTES, HEADERS_BYTES_MAX, STREAM_WINDOW_BYTES, admin_client, dial_with, endpoint,
-};
-pub use link::{Lane, Link, LinkError};
+pub use connection::{CONNECTION_WINDOW_BYTES, Dialer, HEADERS_BYTES_MAX, STREAM_WINDOW_BYTES, endpoint};
+pub use link::{Link, LinkError, Priority};
 pub use server::{Inbox, PeerService, routes};
-pub use starts::Start;
 
-use starts::Starts;
+use fencing::Fencing;
 
 pub use everlog_common::limits::PEER_MESSAGE_BYTES_MAX as MESSAGE_BYTES_MAX;
 
-/// The metadata key with the cluster that a call is meant for.
+/// The metadata key for the target's cluster id.
 pub const CLUSTER_ID: &str = "everlog-cluster-id";
-/// The metadata key with the node that a call is meant for.
+/// The metadata key for the target's node id.
 pub const TARGET: &str = "everlog-target";
-/// The metadata key with the node that calls.
+/// The metadata key for the caller's node id.
 pub const FROM: &str = "everlog-from";
-/// The metadata keys with the release of the node that calls, and with the feature level that the cluster writes.
+/// The metadata keys for the caller's release, and for the cluster's feature level.
 const VERSION: &str = "everlog-version";
 const LEVEL: &str = "everlog-feature-level";
-/// The metadata key of a public call that another node forwarded: it is answered or rejected here, and
-/// never forwarded again. The API port removes it, so a client cannot pretend.
+/// The metadata key that marks a forwarded public call, which is never forwarded again. The API port strips it, so a
+/// client cannot forge it.
 pub const FORWARDED: &str = "everlog-forwarded";
 
-/// How long an internal request may take, unless the caller says otherwise.
+/// The default timeout of an internal request.
 pub const INTERNAL_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a node may take to say how it is.
+/// The timeout of a status request.
 pub const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long a node may take to say what time it is. Half of it is how wrong the answer may be.
+/// The timeout of a time request. The reply can be off by half of it.
 const TIME_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Answers the engine's internal requests from other nodes.
+/// The handler of internal requests from other nodes.
 #[tonic::async_trait]
 pub trait InternalHandler: Send + Sync + 'static {
     async fn handle(&self, from: u64, request: Bytes) -> Result<Bytes, Status>;
-
-    /// The bytes of a backup, made now; the base is as in `BackupRequest`.
-    async fn backup(&self, _base: &str) -> Result<BoxStream<'static, Result<Bytes, Status>>, Status> {
-        Err(Status::unimplemented("this node makes no backups"))
-    }
 }
 
-/// Answers public calls that other nodes forwarded. It gets the call as it came over the wire, marked
-/// with [`FORWARDED`].
+/// The handler of public calls that other nodes forwarded. It receives the raw request, marked with [`FORWARDED`].
 pub trait ForwardHandler: Send + Sync + 'static {
     fn handle(
         &self,
@@ -86,7 +74,7 @@ pub trait ForwardHandler: Send + Sync + 'static {
     ) -> BoxFuture<'static, http::Response<tonic::body::Body>>;
 }
 
-/// The services of the public API are themselves the natural handler.
+/// Dispatches to the services of the public API.
 impl ForwardHandler for tonic::service::Routes {
     fn handle(
         &self,
@@ -103,13 +91,13 @@ impl ForwardHandler for tonic::service::Routes {
     }
 }
 
-/// Who this node is. The cluster id is settled once, at the latest when the cluster is formed.
+/// The identity of this node and process. The cluster id is set once, at bootstrap at the latest.
 #[derive(Clone)]
 pub struct Identity {
     pub node_id: u64,
     cluster_id: Arc<OnceLock<String>>,
-    starts: Arc<Starts>,
-    /// The feature level that the cluster writes.
+    fencing: Arc<Fencing>,
+    /// The cluster's feature level.
     level: Arc<AtomicU32>,
 }
 
@@ -119,46 +107,41 @@ impl Identity {
         if let Some(cluster_id) = dir.cluster_id() {
             cell.get_or_init(|| cluster_id);
         }
-        let starts = Arc::new(Starts::new(node_id, dir.clone()));
-        Self { node_id, cluster_id: Arc::new(cell), starts, level: Arc::new(dir.feature_level().into()) }
+        let fencing = Arc::new(Fencing::new(node_id, dir.clone()));
+        Self { node_id, cluster_id: Arc::new(cell), fencing, level: Arc::new(dir.feature_level().into()) }
     }
 
-    /// Lets this node recover before it has a say again, unless it does already.
-    pub fn doubt(&self, why: &str) {
-        self.starts.doubt(why);
+    /// Records that this node may have lost state and must recover. Does nothing if it is recovering already.
+    pub fn require_recovery(&self, why: &str) {
+        self.fencing.require_recovery(why);
     }
 
-    /// Lets a recovering node use its id towards the others. From then on they reject its earlier starts.
+    /// Lets a recovering node present its incarnation to the others, which then reject its earlier ones.
     pub fn claim(&self) {
-        self.starts.claim();
+        self.fencing.claim();
     }
 
     /// False while this node is recovering and has not [claimed](Self::claim) its id.
     pub fn has_claimed(&self) -> bool {
-        self.starts.has_claimed()
+        self.fencing.has_claimed()
     }
 
-    /// The token of the latest start of each other node.
-    pub fn admitted_starts(&self) -> Vec<String> {
-        self.starts.admitted()
+    /// Returns the token of the latest incarnation of each other node.
+    pub fn admitted_incarnations(&self) -> Vec<String> {
+        self.fencing.admitted()
     }
 
-    /// Whether another node took this process for the latest start of its id when it answered.
-    pub fn is_admitted_by(&self, status: &proto::StatusReply) -> bool {
-        status.admitted_starts.contains(&self.starts.token())
+    /// Returns when a loss was recorded in the data directory, so that this node must recover.
+    pub async fn recovery_required(&self) {
+        self.fencing.recovery_required().await;
     }
 
-    /// Returns when this node must recover, and its directory knows.
-    pub async fn doubted(&self) {
-        self.starts.doubted().await;
-    }
-
-    /// The highest feature level that this node has heard of, from its log or from a caller.
+    /// Returns the highest feature level that this node has seen, in its log or from a caller.
     pub fn feature_level(&self) -> u32 {
         self.level.load(Ordering::Relaxed)
     }
 
-    pub fn hear_feature_level(&self, level: u32) {
+    pub fn observe_feature_level(&self, level: u32) {
         self.level.fetch_max(level, Ordering::Relaxed);
     }
 
@@ -166,13 +149,13 @@ impl Identity {
         self.cluster_id.get().map(String::as_str)
     }
 
-    /// Settles the cluster id; false if it already is another one.
-    pub fn settle(&self, cluster_id: &str) -> bool {
+    /// Sets the cluster id. Returns false if it already has another value.
+    pub fn set_cluster_id(&self, cluster_id: &str) -> bool {
         self.cluster_id.get_or_init(|| cluster_id.to_owned()) == cluster_id
     }
 }
 
-/// The connections to all other nodes. A cheap handle.
+/// The connections to all other nodes. Cloning is cheap.
 #[derive(Clone)]
 pub struct Peers {
     inner: Arc<Inner>,
@@ -180,25 +163,25 @@ pub struct Peers {
 
 struct Inner {
     identity: Identity,
+    dialer: Dialer,
     clock: Clock,
     metrics: Metrics,
     table: Mutex<BTreeMap<u64, Arc<Peer>>>,
     handlers: RwLock<Option<Handlers>>,
     is_cut_off: watch::Sender<bool>,
-    /// The voters of each group. Without any, all nodes count.
+    /// The voters of each group. While this is empty, all nodes count.
     voters: Mutex<BTreeSet<Vec<u64>>>,
 }
 
-/// Who answers what other nodes send.
+/// The handlers of requests from other nodes.
 #[derive(Clone)]
 pub struct Handlers {
     pub internal: Arc<dyn InternalHandler>,
     pub forward: Arc<dyn ForwardHandler>,
 }
 
-/// Handlers that are in place for as long as this is held. Handlers tend to know the peers, who know the
-/// handlers: letting go of this is what ends that circle.
-#[must_use = "the handlers go when this is dropped"]
+/// A guard that uninstalls the handlers on drop. This breaks the reference cycle between handlers and [`Peers`].
+#[must_use = "the handlers are uninstalled when this is dropped"]
 pub struct Installed(Peers);
 
 impl Drop for Installed {
@@ -207,16 +190,16 @@ impl Drop for Installed {
     }
 }
 
-/// Where an address comes from. Later ones count more.
+/// The source of a peer address. Later variants take precedence.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Source {
-    /// A Raft group, or another node: it may be old.
-    Hearsay,
-    /// The cluster's list of members, to which a node reports that it has moved.
+    /// A Raft group's membership, or another node. It may be outdated.
+    Gossip,
+    /// The cluster's member list, which a node updates when it moves.
     Members,
-    /// The node itself, until the list says the same: the list may need its vote to change.
+    /// The node itself, until the member list agrees: updating the list may need that node's vote.
     Announcement,
-    /// This node's configuration: the way to a node may depend on where it begins.
+    /// This node's configuration: the route to a node may depend on the caller.
     Configuration,
 }
 
@@ -244,9 +227,10 @@ impl From<Error> for Status {
 }
 
 impl Peers {
-    pub fn new(identity: Identity, clock: Clock, metrics: Metrics) -> Self {
+    pub fn new(identity: Identity, dialer: Dialer, clock: Clock, metrics: Metrics) -> Self {
         let inner = Arc::new(Inner {
             identity,
+            dialer,
             clock,
             metrics,
             table: Mutex::default(),
@@ -262,17 +246,21 @@ impl Peers {
         &self.inner.identity
     }
 
+    pub fn dialer(&self) -> &Dialer {
+        &self.inner.dialer
+    }
+
     /// Drops the connection to a node that has left.
     pub fn forget(&self, node: u64) {
         self.table().remove(&node);
     }
 
-    /// Settles which nodes count for a majority.
+    /// Sets the voters of each group, from which [`Peers::cut_off`] computes quorums.
     pub fn set_voters(&self, voters: BTreeSet<Vec<u64>>) {
         *self.inner.voters.lock().unwrap_or_else(PoisonError::into_inner) = voters;
     }
 
-    /// Makes a node known, unless a better source has given its address.
+    /// Sets a node's address, unless a source of higher precedence has set it.
     pub fn learn(&self, node: u64, address: &str, source: Source) -> Result<(), Error> {
         if node == self.inner.identity.node_id {
             return Ok(());
@@ -283,53 +271,48 @@ impl Peers {
             if (peer.source < source || is_confirmed) && peer.address == address {
                 Arc::make_mut(peer).source = source;
             }
-            if peer.address == address || peer.source > source || source == Source::Hearsay {
+            if peer.address == address || peer.source > source || source == Source::Gossip {
                 return Ok(());
             }
         }
-        let channel = connection::channel(address)?;
-        let link = Link::start(
-            self.inner.identity.clone(),
-            node,
-            channel.clone(),
-            self.inner.clock.clone(),
-            self.inner.metrics.clone(),
-        );
+        let channel = self.inner.dialer.channel(address)?;
+        let link =
+            Link::start(self.inner.identity.clone(), node, channel.clone(), self.inner.metrics.clone());
         table.insert(node, Arc::new(Peer { address: address.to_owned(), source, channel, link }));
         Ok(())
     }
 
-    /// The Raft streams to a node.
+    /// Returns the Raft streams to a node.
     pub fn link(&self, node: u64) -> Result<Link, Error> {
         Ok(self.peer(node)?.link.clone())
     }
 
-    /// Whether the Raft streams to a node have been up for at least so long.
+    /// Whether the Raft stream to a node has been up for at least this long. True for this node.
     pub fn up_for(&self, node: u64, at_least: Duration) -> bool {
         node == self.inner.identity.node_id || self.peer(node).is_ok_and(|peer| peer.link.up_for(at_least))
     }
 
-    /// A node that can't be spoken to any more, since the task that does it has died.
-    pub fn severed(&self) -> Option<u64> {
-        self.table().iter().find(|(_, peer)| peer.link.has_ended()).map(|(node, _)| *node)
+    /// Returns a node whose link task has panicked, if there is one.
+    pub fn dead_link(&self) -> Option<u64> {
+        self.table().iter().find(|(_, peer)| peer.link.has_exited()).map(|(node, _)| *node)
     }
 
-    /// Whether the Raft stream to a node has been down for at least so long.
+    /// Whether the Raft stream to a node has been down for at least this long.
     pub fn down_for(&self, node: u64, at_least: Duration) -> bool {
         self.peer(node).is_ok_and(|peer| peer.link.down_since(at_least))
     }
 
-    /// The other nodes whose Raft streams are up.
+    /// Returns the other nodes whose Raft streams are up.
     pub fn reached(&self) -> Vec<u64> {
         self.table().iter().filter(|(_, peer)| peer.link.is_up()).map(|(node, _)| *node).collect()
     }
 
-    /// The other nodes that are known.
+    /// Returns the known other nodes with their addresses.
     pub fn known(&self) -> Vec<(u64, String)> {
         self.table().iter().map(|(node, peer)| (*node, peer.address.clone())).collect()
     }
 
-    /// Settles who answers what other nodes send. Until then they are told to come back.
+    /// Installs the handlers. Until then, requests fail as unavailable and not applied.
     pub fn install(&self, handlers: Handlers) -> Installed {
         *self.inner.handlers.write().unwrap_or_else(PoisonError::into_inner) = Some(handlers);
         Installed(self.clone())
@@ -340,19 +323,19 @@ impl Peers {
         handlers.ok_or_else(|| not_applied("this node is still starting, or about to stop"))
     }
 
-    /// One internal request to a node; this node answers its own requests without the network.
+    /// Sends an internal request to a node. A request to this node bypasses the network.
     pub async fn internal(&self, node: u64, request: Bytes) -> Result<Bytes, Status> {
         self.internal_within(node, request, INTERNAL_TIMEOUT).await
     }
 
-    /// The same for a request that is frequent and soon answered. Those of one moment travel together.
+    /// Like [`Peers::internal`], for frequent, short requests. Concurrent ones are batched into one frame.
     pub async fn internal_brief(&self, node: u64, request: Bytes) -> Result<Bytes, Status> {
-        let Some(peer) = self.peer(node).ok().filter(|peer| peer.link.takes_internal()) else {
+        let Some(peer) = self.peer(node).ok().filter(|peer| peer.link.accepts_internal()) else {
             return Box::pin(self.internal(node, request)).await;
         };
-        match peer.link.request(Lane::Internal, 0, Body::Internal(request), INTERNAL_TIMEOUT).await {
+        match peer.link.request(Priority::Internal, 0, Body::Internal(request), INTERNAL_TIMEOUT).await {
             Ok(Body::Internal(answer)) => Ok(answer),
-            Ok(_) => Err(Status::unavailable("the answer does not fit the request")),
+            Ok(_) => Err(Status::unavailable("unexpected reply type from peer")),
             Err(error) => Err(Status::unavailable(error.to_string())),
         }
     }
@@ -369,7 +352,7 @@ impl Peers {
         let mut addressed = Request::new(());
         connection::address(&mut addressed, &self.inner.identity, node)?;
         addressed.set_timeout(timeout);
-        let answer = self.reach(node, addressed.metadata(), |channel, metadata| {
+        let answer = self.call_routed(node, addressed.metadata(), |channel, metadata| {
             let message = proto::InternalMessage { payload: request.clone() };
             let request = Request::from_parts(metadata, http::Extensions::default(), message);
             async move { connection::peer_client(channel).internal(request).await }
@@ -377,7 +360,7 @@ impl Peers {
         Ok(connection::within(timeout, answer).await?.into_inner().payload)
     }
 
-    /// What the clock of another node's machine says.
+    /// Reads the system clock of another node.
     pub async fn machine_time(&self, node: u64) -> Result<Time, Status> {
         let mut client = connection::peer_client(self.peer(node)?.channel.clone());
         let mut request = Request::new(proto::TimeRequest {});
@@ -386,7 +369,7 @@ impl Peers {
         Ok(Time(answer.into_inner().unix_nanos))
     }
 
-    /// What the latest entries have written on another node.
+    /// Requests the hashes of another node's latest writes.
     pub async fn span_hashes(
         &self,
         node: u64,
@@ -399,8 +382,8 @@ impl Peers {
         Ok(answer.into_inner())
     }
 
-    /// One call of the public API, answered by another node as if it had been called there. `path` is
-    /// the full method name with its leading slash. Status details and metadata come back as they are.
+    /// Forwards a call of the public API to another node. `path` is the full method name with its leading slash. Status
+    /// details and metadata are returned unchanged.
     pub async fn forward(
         &self,
         node: u64,
@@ -415,7 +398,7 @@ impl Peers {
         connection::address(&mut addressed, &self.inner.identity, node)?;
         addressed.metadata_mut().insert(FORWARDED, connection::number(self.inner.identity.node_id));
         addressed.set_timeout(timeout);
-        let answer = self.reach(node, addressed.metadata(), |channel, metadata| {
+        let answer = self.call_routed(node, addressed.metadata(), |channel, metadata| {
             let request = Request::from_parts(metadata, http::Extensions::default(), request.clone());
             let path = path.clone();
             async move {
@@ -429,7 +412,7 @@ impl Peers {
         connection::within(timeout, answer).await
     }
 
-    /// A node's own account of itself.
+    /// Requests a node's status. Fails if another node answers at its address.
     pub async fn status(&self, node: u64) -> Result<proto::StatusReply, Status> {
         let peer = self.peer(node)?;
         let mut client = connection::admin_over(peer.channel.clone());
@@ -444,7 +427,7 @@ impl Peers {
         Ok(reply)
     }
 
-    /// The accounts of all other nodes of this cluster that answer.
+    /// Returns the status of each other node of this cluster that answers within [`STATUS_TIMEOUT`].
     pub async fn statuses(&self) -> BTreeMap<u64, proto::StatusReply> {
         let asked = self.known().into_iter().map(|(node, _)| self.status(node));
         let answers = futures::future::join_all(asked).await.into_iter().flatten();
@@ -452,7 +435,7 @@ impl Peers {
         ours.map(|status| (status.node_id, status)).collect()
     }
 
-    /// Gives a node without a cluster its cluster id.
+    /// Assigns the cluster id to a node that has none.
     pub async fn adopt(&self, node: u64, cluster_id: &str) -> Result<(), Status> {
         let peer = self.peer(node)?;
         let mut client = connection::admin_over(peer.channel.clone());
@@ -462,29 +445,30 @@ impl Peers {
         Ok(())
     }
 
-    /// Tells a node that it has lost an entry which it had acknowledged, so that it votes no more before it has
-    /// recovered. One that can't be told will hear of it when it is sent the entry again.
+    /// Notifies a node that it has lost an acknowledged entry, so that it recovers before it votes again. Best effort:
+    /// if the call fails, the node is still sent the entry again.
     pub(crate) async fn recover(&self, node: u64, group: u64, index: u64) {
         let why = format!("it has lost entry {index} of group {group}, which it had acknowledged");
         tracing::warn!(node, group, "a node has lost entries that it had acknowledged; they are sent again");
         if let Ok(peer) = self.peer(node) {
             let mut client = connection::admin_over(peer.channel.clone());
-            let told = client.recover(proto::RecoverRequest { why });
-            if let Err(status) = connection::within(INTERNAL_TIMEOUT, told).await {
-                tracing::warn!(node, why = status.message(), "the node could not be told");
+            let notified = client.recover(proto::RecoverRequest { reason: why });
+            if let Err(status) = connection::within(INTERNAL_TIMEOUT, notified).await {
+                tracing::warn!(node, why = status.message(), "cannot notify the node");
             }
         }
     }
 
-    /// A connection for one snapshot. Pieces that wait for a slow disk would fill the window of the common one.
+    /// Opens a dedicated connection for one snapshot. Chunks that wait for a slow disk would fill the flow-control
+    /// window of the shared one.
     pub(crate) fn snapshot_client(
         &self,
         node: u64,
     ) -> Result<proto::peer_client::PeerClient<tonic::transport::Channel>, Error> {
-        Ok(connection::peer_client(connection::channel(&self.peer(node)?.address)?))
+        Ok(connection::peer_client(self.inner.dialer.channel(&self.peer(node)?.address)?))
     }
 
-    /// Writes on a request whom it is meant for.
+    /// Adds the metadata that identifies the caller and the target.
     pub(crate) fn address<T>(&self, request: &mut Request<T>, node: u64) -> Result<(), Status> {
         connection::address(request, &self.inner.identity, node)
     }

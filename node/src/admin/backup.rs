@@ -1,15 +1,14 @@
-//! Backups: all shards at one moment.
+//! Backups: a consistent snapshot of all shards, in one file.
 //!
-//! Shards send each other messages, so a backup must have no effect without its cause. For each shard a node pins its
-//! tables. Then every leader is asked for its commit index. If no shard has come further than its pinned rows, these
-//! were the state of the whole cluster after the last pin: the state that a power cut of all nodes would have left.
-//!
-//! On a busy cluster that would never happen, so the leaders hold their proposals back for some milliseconds. Only
-//! progress depends on that. A hold that is lost, or ends early, costs another attempt.
-//!
-//! A full backup has the rows. An incremental one has the entries since an earlier backup.
+//! The coordinator finds a consistent [`cut`], and then reads it from each shard's [`source`] node into a [`mod@file`].
+//! A full backup contains the rows; an incremental one contains the log entries since an earlier backup.
 
+#[cfg(feature = "object-store")]
+mod bucket;
+mod cut;
 pub mod file;
+#[cfg(not(feature = "object-store"))]
+mod no_bucket;
 pub mod restore;
 pub mod schedule;
 mod sealed;
@@ -23,7 +22,7 @@ use std::{
     time::Duration,
 };
 
-use anyhow::{Context as _, anyhow, ensure};
+use anyhow::{Context as _, bail, ensure};
 use bytes::Bytes;
 use everlog_engine::base::reject::Reject;
 use futures::{
@@ -42,38 +41,32 @@ use tokio::{
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
+use self::{
+    cut::{Action, CutFinder, Input},
+    file::Header,
+    source::{Cursor, HoldProposals, Page, PinTables, ReadBackupPage, UnpinTables},
+};
+use super::membership::NO_QUORUM;
 use crate::{
-    admin::membership::NO_QUORUM,
-    runtime::{
-        barrier,
-        context::NodeContext,
-        router::Place,
-        rpc::{self, NodeMessage, NodeReply, misfit},
-    },
+    runtime::{barrier, context::NodeContext, rpc::Handlers},
+    services::audit,
 };
 use everlog_api::status::of_reject;
+use everlog_common::config::Config;
 use everlog_common::encryption::Encryption;
 use everlog_raft::data_dir::FORMAT_VERSION;
-use file::Header;
-use source::{Cursor, Pins, SourceReply, SourceRequest};
 
-/// Proposals are held back for so long at most.
-const HOLD_MILLIS: u16 = 1_000;
-const ATTEMPTS: usize = 30;
-const ATTEMPT_PAUSE: Duration = Duration::from_secs(1);
-/// A leader that needs longer to answer would hold the others for long.
-const LEADER_TIMEOUT: Duration = Duration::from_millis(500);
 const PAGE_TIMEOUT: Duration = Duration::from_secs(60);
-/// An operator who takes nothing for so long is given up: the pinned rows take memory and disk.
+/// Abort if the client reads nothing for this long, because pinned tables hold memory and disk space.
 const READER_TIMEOUT: Duration = Duration::from_secs(120);
 const CHUNK_BYTES: usize = 256 << 10;
 const CHUNKS_AHEAD: usize = 4;
 
-/// The part of one node in backups.
-#[derive(Default)]
+/// The coordinator of the backups that this node takes, one at a time.
 pub struct Backups {
-    pins: Pins,
-    one_at_a_time: Arc<tokio::sync::Mutex<()>>,
+    context: NodeContext,
+    config: Arc<Config>,
+    in_progress: Arc<tokio::sync::Mutex<()>>,
     status: Mutex<BackupStatus>,
     newest: Gauge,
 }
@@ -91,6 +84,34 @@ pub struct BackupStatus {
 }
 
 impl Backups {
+    /// Creates the coordinator, and registers this node as a source for the backups of any node.
+    pub fn new(context: NodeContext, config: Arc<Config>, handlers: &mut Handlers) -> Backups {
+        source::register(handlers, &context);
+        Backups {
+            context,
+            config,
+            in_progress: Arc::default(),
+            status: Mutex::default(),
+            newest: Gauge::default(),
+        }
+    }
+
+    /// Takes a backup and streams its file. `base` is a header as JSON; anything else requests a full backup.
+    pub async fn stream(&self, base: &str) -> Result<BoxStream<'static, Result<Bytes, Status>>, Status> {
+        audit::record(&self.context, "Backup", String::new()).await;
+        let found = Cut::find(self, serde_json::from_str(base).ok().as_ref()).await;
+        let (cut, guard) = found.map_err(|error| Status::unavailable(error.to_string()))?;
+        let ((sender, chunks), config) = (mpsc::channel(CHUNKS_AHEAD), self.config.clone());
+        let writing = spawn_blocking(move || {
+            let _guard = guard;
+            cut.write(BufWriter::with_capacity(CHUNK_BYTES, Chunks(sender)), &config.encryption)
+        });
+        // The stream must end with an error if the writer failed, or the file would look complete.
+        let end = async { writing.await?.map(|()| Bytes::new()) };
+        let end = stream::once(end).map_err(|error| Status::internal(error.to_string()));
+        Ok(ReceiverStream::new(chunks).map(Ok).chain(end).boxed())
+    }
+
     fn set_newest(&self, header: Option<&Header>) {
         let seconds = header.map(|header| header.time.proto().seconds);
         self.status().newest = seconds;
@@ -106,11 +127,11 @@ impl Backups {
 struct Cut {
     header: Header,
     pinned: Pinned,
-    /// By shard: where the reading begins.
+    /// By shard: the position of the first read.
     cursors: Vec<Cursor>,
 }
 
-/// Rows that nodes keep as they are until this is dropped.
+/// Table snapshots that stay pinned on their nodes until this is dropped.
 struct Pinned {
     context: NodeContext,
     id: u64,
@@ -122,70 +143,62 @@ impl Drop for Pinned {
     fn drop(&mut self) {
         for node in BTreeSet::from_iter(self.nodes.drain(..)) {
             let (context, id) = (self.context.clone(), self.id);
-            // A node that does not hear this lets go after a while.
-            tokio::spawn(async move { ask(&context, node, SourceRequest::Unpin { id }).await });
+            // If this is lost, the node unpins after `READER_TIMEOUT`.
+            tokio::spawn(async move { context.rpc.call(node, UnpinTables { id }).await });
         }
     }
 }
 
 impl Cut {
-    /// It is incremental if the logs reach back to `base`. This node makes no other one while the guard lives.
-    async fn make(
-        context: &NodeContext,
-        base: Option<&Header>,
-    ) -> anyhow::Result<(Cut, OwnedMutexGuard<()>)> {
-        let turn = timeout(READER_TIMEOUT, context.backups.one_at_a_time.clone().lock_owned());
-        let turn = turn.await.context("this node is still busy with another backup")?;
-        for _ in 0..ATTEMPTS {
-            // Nobody is held up while a shard has no leader.
-            if let Ok(Ok(_)) = timeout(LEADER_TIMEOUT, committed(context)).await {
-                let began = Instant::now();
-                let held = async {
-                    hold(context, HOLD_MILLIS).await;
-                    Cut::find(context, base).await
-                };
-                let found = timeout(Duration::from_millis(HOLD_MILLIS.into()), held).await;
-                hold(context, 0).await;
-                if let Ok(Ok(cut)) = found {
-                    tracing::info!(held_ms = began.elapsed().as_millis() as u64, "a backup begins");
-                    return Ok((cut, turn));
-                }
-            }
-            ensure!(timeout(ATTEMPT_PAUSE, context.peers.cut_off()).await.is_err(), NO_QUORUM);
-        }
-        Err(anyhow!("a shard has no leader; `everlog cluster status` shows which"))
-    }
-
-    async fn find(context: &NodeContext, base: Option<&Header>) -> Result<Cut, Reject> {
-        let mut before = committed(context).await?;
+    /// Finds a cut, which is incremental if the logs reach back to `base`. The guard blocks other backups on this node.
+    async fn find(backups: &Backups, base: Option<&Header>) -> anyhow::Result<(Cut, OwnedMutexGuard<()>)> {
+        let context = &backups.context;
+        let guard = timeout(READER_TIMEOUT, backups.in_progress.clone().lock_owned());
+        let guard = guard.await.context("this node is still busy with another backup")?;
+        let (started, mut finder, mut input, mut pinned) =
+            (Instant::now(), CutFinder::default(), Input::Done, None);
         loop {
-            // Entries that were proposed before the hold are still being committed.
-            let now = committed(context).await?;
-            if now == before {
-                let cut = Cut::pin(context, base).await?;
-                if committed(context)
-                    .await?
-                    .iter()
-                    .zip(&cut.header.ends)
-                    .all(|(index, end)| *index <= end.index)
-                {
-                    return Ok(cut);
+            input = match finder.step(started.elapsed(), input) {
+                Action::ReadCommitIndexes { timeout: limit } => {
+                    let reads = context.router.shards().map(|shard| barrier::commit_index(context, shard));
+                    let indexes = timeout(limit, try_join_all(reads)).await;
+                    indexes.ok().and_then(Result::ok).map_or(Input::Failed, Input::Indexes)
                 }
-            }
-            before = now;
+                Action::Hold { timeout: limit } => {
+                    timeout(limit, hold(context, cut::HOLD)).await.map_or(Input::Failed, |()| Input::Done)
+                }
+                Action::Pin { timeout: limit } => {
+                    pinned = timeout(limit, Cut::pin(context, base)).await.ok().and_then(Result::ok);
+                    let ends =
+                        |cut: &Cut| Input::Indexes(cut.header.ends.iter().map(|end| end.index).collect());
+                    pinned.as_ref().map_or(Input::Failed, ends)
+                }
+                Action::Release => {
+                    hold(context, Duration::ZERO).await;
+                    Input::Done
+                }
+                Action::Pause(pause) => {
+                    pinned = None;
+                    ensure!(timeout(pause, context.peers.cut_off()).await.is_err(), NO_QUORUM);
+                    Input::Done
+                }
+                Action::Succeed { held } => {
+                    tracing::info!(held_ms = held.as_millis() as u64, "backup started");
+                    return Ok((pinned.context("no shard is pinned")?, guard));
+                }
+                Action::GiveUp => bail!("a shard has no leader; `everlog cluster status` shows which"),
+            };
         }
     }
 
     /// Pins each shard on its leader.
     async fn pin(context: &NodeContext, base: Option<&Header>) -> Result<Cut, Reject> {
-        let node = |shard| {
-            if let Place::There { node, .. } = context.router.place(shard) { node } else { context.me }
-        };
-        let id = context.clock.seed();
+        let node = |shard| context.router.leader(shard).unwrap_or(context.me());
+        let id = everlog_common::random::seed();
         let pinned =
             Pinned { context: context.clone(), id, nodes: context.router.shards().map(node).collect() };
         let mut header = Header {
-            form: FORMAT_VERSION,
+            format_version: FORMAT_VERSION,
             release: env!("CARGO_PKG_VERSION").to_owned(),
             feature_level: 0,
             cluster_id: context.peers.identity().cluster_id().unwrap_or_default().to_owned(),
@@ -195,18 +208,18 @@ impl Cut {
         };
         let base = base.filter(|it| it.cluster_id == header.cluster_id && it.time < header.time);
         let since = &base.map(|base| base.ends.clone()).unwrap_or_default();
-        let asked = BTreeSet::from_iter(pinned.nodes.clone()).into_iter().map(|node| async move {
-            ask(context, node, SourceRequest::Pin { id, since: since.clone() })
-                .await
-                .map(|reply| (node, reply))
+        let pins = BTreeSet::from_iter(pinned.nodes.clone()).into_iter().map(|node| async move {
+            let reply =
+                context.rpc.call_within(node, PinTables { id, since: since.clone() }, PAGE_TIMEOUT).await;
+            reply.map(|reply| (node, reply))
         });
-        let replies = BTreeMap::from_iter(try_join_all(asked).await?);
+        let replies = BTreeMap::from_iter(try_join_all(pins).await?);
         let mut is_incremental = true;
         for (shard, node) in context.router.shards().zip(&pinned.nodes) {
-            let SourceReply::Pinned { shards, feature_level } = &replies[node] else { return Err(misfit()) };
-            let (end, continues) = shards.get(&shard).ok_or_else(misfit)?;
+            let missing = || Reject::Unavailable(format!("node {node} has no replica of shard {shard}"));
+            let (end, continues) = replies[node].shards.get(&shard).ok_or_else(missing)?;
             header.ends.push(*end);
-            header.feature_level = header.feature_level.max(*feature_level);
+            header.feature_level = header.feature_level.max(replies[node].feature_level);
             is_incremental &= continues;
         }
         header.base = base.filter(|_| is_incremental).map(Header::name);
@@ -217,7 +230,7 @@ impl Cut {
         Ok(Cut { header, pinned, cursors })
     }
 
-    /// Blocks for as long as it takes to read everything. The shards take turns, so that no pin is idle.
+    /// Reads the cut and writes its file; blocks. Shards are read round-robin, so that no pin expires from idleness.
     fn write(self, to: impl Write, encryption: &Encryption) -> io::Result<()> {
         let Pinned { context, id, nodes } = &self.pinned;
         let to = sealed::writer(to, encryption).map_err(|error| io::Error::other(format!("{error:#}")))?;
@@ -228,11 +241,8 @@ impl Cut {
             let failed = |reject| {
                 io::Error::other(format!("shard {shard} on node {node}: {}", of_reject(reject).message()))
             };
-            let page =
-                Handle::current().block_on(ask(context, node, SourceRequest::Read { id: *id, shard, from }));
-            let SourceReply::Page { records, next } = page.map_err(failed)? else {
-                return Err(failed(misfit()));
-            };
+            let page = context.rpc.call_within(node, ReadBackupPage { id: *id, shard, from }, PAGE_TIMEOUT);
+            let Page { records, next } = Handle::current().block_on(page).map_err(failed)?;
             records.iter().try_for_each(|(key, value)| writer.record(key, value))?;
             left.extend(next.map(|next| (shard, next)));
         }
@@ -240,48 +250,21 @@ impl Cut {
     }
 }
 
-async fn ask(context: &NodeContext, node: u64, request: SourceRequest) -> Result<SourceReply, Reject> {
-    match rpc::send_to_within(context, node, NodeMessage::Backup(request), PAGE_TIMEOUT).await? {
-        NodeReply::Backup(reply) => Ok(reply),
-        _ => Err(misfit()),
-    }
+async fn hold(context: &NodeContext, length: Duration) {
+    let hold =
+        |shard| context.rpc.call_leader(shard, HoldProposals { shard, millis: length.as_millis() as u16 });
+    join_all(context.router.shards().map(hold)).await;
 }
 
-async fn committed(context: &NodeContext) -> Result<Vec<u64>, Reject> {
-    try_join_all(context.router.shards().map(|shard| barrier::committed(context, shard))).await
-}
-
-async fn hold(context: &NodeContext, millis: u16) {
-    let tell = |shard| rpc::send(context, shard, NodeMessage::Hold { shard, millis });
-    join_all(context.router.shards().map(tell)).await;
-}
-
-/// The bytes of a backup file, for an operator. `base` is a header as JSON; anything else asks for a full backup.
-pub async fn stream(
-    context: &NodeContext,
-    base: &str,
-    encryption: Encryption,
-) -> Result<BoxStream<'static, Result<Bytes, Status>>, Status> {
-    crate::services::audit::note(context, "Backup", String::new()).await;
-    let made = Cut::make(context, serde_json::from_str(base).ok().as_ref()).await;
-    let (cut, turn) = made.map_err(|error| Status::unavailable(error.to_string()))?;
-    let (sender, chunks) = mpsc::channel(CHUNKS_AHEAD);
-    let writing = spawn_blocking(move || {
-        let _turn = turn;
-        cut.write(BufWriter::with_capacity(CHUNK_BYTES, Chunks(sender)), &encryption)
-    });
-    // The stream ends well only if the writing did.
-    let end = async { writing.await?.map(|()| Bytes::new()) };
-    let end = stream::once(end).map_err(|error| Status::internal(error.to_string()));
-    Ok(ReceiverStream::new(chunks).map(Ok).chain(end).boxed())
-}
-
+/// Adapts the blocking writer of a backup to a stream.
 struct Chunks(mpsc::Sender<Bytes>);
 
 impl Write for Chunks {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let sent = self.0.send_timeout(Bytes::copy_from_slice(bytes), READER_TIMEOUT);
-        Handle::current().block_on(sent).map_err(|_| io::Error::other("nobody reads the backup"))?;
+        Handle::current()
+            .block_on(sent)
+            .map_err(|_| io::Error::other("the client stopped reading the backup"))?;
         Ok(bytes.len())
     }
 

@@ -1,113 +1,116 @@
-//! The cluster's own page, at `/everlog` on the port of the Web UI: one file, the JSON that it shows, and its actions.
+//! The cluster console, at `/everlog` on the port of the Web UI: a single page, its JSON endpoint, and its actions.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use axum::{
     extract::{Path, RawQuery, State},
     response::{Html, IntoResponse},
     routing::{get, post},
 };
-use everlog_engine::cluster::Member;
+use everlog_engine::cluster::{Member, Request};
 use everlog_proto::cluster::{StatusRequest, admin_server::Admin as _};
 use http::{HeaderMap, StatusCode, header};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use crate::{
-    admin::{
-        backup::{BackupStatus, schedule},
-        membership::{self, MemberRequest},
-        service,
-    },
-    runtime::{
-        context::NodeContext,
-        rpc::{self, NodeMessage, NodeReply},
-    },
-    server::Node,
+use super::{
+    backup::{BackupStatus, Backups, schedule},
+    membership::{self, plan::Change},
+    service::{self, Admin},
+};
+use crate::runtime::{
+    context::NodeContext,
+    rpc::{Handlers, rpcs},
 };
 use everlog_api::{Frontend, status::of_reject};
 
-/// A browser sends this header for no page of another site.
+/// CSRF protection: a browser does not send a custom header in a cross-site request.
 const ACTION_HEADER: &str = "x-everlog-action";
 const NODE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The things that only the shells of a node know.
+/// The part of a node's status that only the console shows.
 #[derive(Debug, Serialize, Deserialize)]
-pub struct NodeOverview {
-    pub backup: BackupStatus,
-    /// Namespace, queue, and the tasks that wait there.
+struct NodeOverview {
+    backup: BackupStatus,
+    /// Task queues without pollers: namespace, name and backlog.
     without_workers: Vec<(String, String, u64)>,
     /// How far the machine's clock is ahead of the cluster's time.
     clock_ahead_ms: i64,
 }
 
-impl NodeOverview {
-    pub fn collect(context: &NodeContext) -> NodeOverview {
-        NodeOverview {
-            backup: context.backups.status().clone(),
-            without_workers: context.work_metrics.without_workers().clone(),
-            clock_ahead_ms: (context.clock.machine_time().0 - context.clock.time().0) / 1_000_000,
-        }
-    }
+#[derive(Debug, Serialize, Deserialize)]
+struct GetOverview;
+
+rpcs! { GetOverview => NodeOverview; }
+
+#[derive(Clone)]
+pub struct Console {
+    pub context: NodeContext,
+    pub admin: Admin,
+    pub backups: Arc<Backups>,
 }
 
-pub fn routes(context: NodeContext, node: Node, frontend: &Frontend) -> axum::Router {
+pub fn register(handlers: &mut Handlers, context: &NodeContext, backups: &Arc<Backups>) {
+    handlers.add(&(context.clone(), backups.clone()), async |(context, backups), GetOverview| {
+        Ok(NodeOverview {
+            backup: backups.status().clone(),
+            without_workers: context.metrics.without_workers().clone(),
+            clock_ahead_ms: (context.clock.machine_time().0 - context.clock.time().0) / 1_000_000,
+        })
+    });
+}
+
+pub fn routes(console: Console, frontend: &Frontend) -> axum::Router {
     let page = ([(header::X_FRAME_OPTIONS, "DENY")], Html(include_str!("console.html")));
     let api = axum::Router::new()
         .route("/everlog/cluster", get(cluster))
-        .route("/everlog/{action}/{node}", post(act));
-    frontend.for_operators(api.with_state((context, node))).route("/everlog", get(page))
+        .route("/everlog/{action}/{node}", post(run_action));
+    frontend.for_operators(api.with_state(console)).route("/everlog", get(page))
 }
 
-async fn cluster(State((context, node)): State<(NodeContext, Node)>) -> impl IntoResponse {
+async fn cluster(State(Console { context, admin, .. }): State<Console>) -> impl IntoResponse {
     let cluster = context.cluster.borrow().clone();
     let nodes =
-        futures::future::join_all(cluster.active_members().map(|it| member(&context, &node, it))).await;
+        futures::future::join_all(cluster.active_members().map(|it| member(&context, &admin, it))).await;
     let shown = json!({
-        "id": node.identity.cluster_id(), "me": context.me, "now": context.clock.time().proto().seconds,
+        "id": admin.identity.cluster_id(), "me": context.me(), "now": context.clock.time().proto().seconds,
         "feature_level": cluster.feature_level, "placement": cluster.placement, "nodes": nodes,
     });
     ([(header::CONTENT_TYPE, "application/json")], shown.to_string())
 }
 
-async fn member(context: &NodeContext, node: &Node, Member { info, state, .. }: &Member) -> Value {
-    let status = match info.id == context.me {
-        true => {
-            node.admin.status(tonic::Request::new(StatusRequest {})).await.map(tonic::Response::into_inner)
-        }
+async fn member(context: &NodeContext, admin: &Admin, Member { info, state, .. }: &Member) -> Value {
+    let status = match info.id == context.me() {
+        true => admin.status(tonic::Request::new(StatusRequest {})).await.map(tonic::Response::into_inner),
         false => context.peers.status(info.id).await,
     };
-    let overview = match rpc::send_to_within(context, info.id, NodeMessage::Overview, NODE_TIMEOUT).await {
-        Ok(NodeReply::Overview(overview)) => Some(overview),
-        _ => None,
-    };
+    let overview = context.rpc.call_within(info.id, GetOverview, NODE_TIMEOUT).await.ok();
     let status = status.ok().as_ref().map(service::status_json);
     json!({ "info": info, "state": membership::state_name(*state), "status": status, "overview": overview })
 }
 
-async fn act(
-    State((context, node)): State<(NodeContext, Node)>,
-    Path((action, member)): Path<(String, u64)>,
+async fn run_action(
+    State(Console { context, backups, .. }): State<Console>,
+    Path((action, node)): Path<(String, u64)>,
     RawQuery(query): RawQuery,
     headers: HeaderMap,
 ) -> Result<(), (StatusCode, String)> {
     if !headers.contains_key(ACTION_HEADER) {
         return Err((StatusCode::FORBIDDEN, format!("the header {ACTION_HEADER} is missing")));
     }
-    let request = match &*action {
-        "drain" => MemberRequest::Drain(member),
-        "resume" => MemberRequest::Resume(member),
-        "remove" => MemberRequest::Remove {
-            node: member,
-            allow_fewer_replicas: query.is_some_and(|query| query == "allow-fewer-replicas"),
-        },
-        "backup" => {
-            let made =
-                schedule::make_now(context, node.config.backup.clone(), node.config.encryption.clone()).await;
-            return made.map_err(|error| (StatusCode::CONFLICT, format!("{error:#}")));
+    let changed = match &*action {
+        "drain" => membership::change(&context, Change::Drain(node)).await,
+        "resume" => membership::commit(&context, Request::Resume { node }).await,
+        "remove" => {
+            let allow_fewer_replicas = query.is_some_and(|query| query == "allow-fewer-replicas");
+            membership::change(&context, Change::Remove { node, allow_fewer_replicas }).await
         }
-        _ => return Err((StatusCode::NOT_FOUND, "there is no such action".to_owned())),
+        "backup" => {
+            return schedule::take_now(backups)
+                .await
+                .map_err(|error| (StatusCode::CONFLICT, format!("{error:#}")));
+        }
+        _ => return Err((StatusCode::NOT_FOUND, "unknown action".to_owned())),
     };
-    let answer = membership::answer(&context, request).await;
-    answer.map(drop).map_err(|reject| (StatusCode::CONFLICT, of_reject(reject).message().to_owned()))
+    changed.map(drop).map_err(|reject| (StatusCode::CONFLICT, of_reject(reject).message().to_owned()))
 }

@@ -1,12 +1,11 @@
-//! A run of another server on its way to its shard.
+//! Imports a workflow run from another server: validates its history as untrusted input, and hands it to its shard.
 
 use std::{collections::BTreeMap, time::Duration};
 
 use bytes::Bytes;
 use everlog_engine::{
     base::{
-        audit::{Act, Attempt},
-        codec::Proto,
+        audit::{AuditEvent, AuditedCall},
         key::WorkflowKey,
         reject::Reject,
     },
@@ -31,54 +30,65 @@ use serde::{Deserialize, Serialize};
 use crate::runtime::{
     cluster,
     context::NodeContext,
-    rpc::{self, NodeMessage, NodeReply},
+    rpc::{Handlers, rpcs},
 };
 use everlog_api::checks::{nesting, search_attributes::check_value};
-use everlog_common::audit::{attempt, on_behalf};
+use everlog_common::audit::{current_call, on_behalf};
+use everlog_proto::cluster::ImportRunRequest;
 
-/// An event takes two kilobytes of memory however small it is.
+/// Maximum number of events of a run. A decoded event takes 2 KB of memory, however small its encoding.
 pub const EVENTS_MAX: usize = 1 << 17;
 const IMPORT_TIMEOUT: Duration = Duration::from_secs(25);
 
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct ImportedRun {
-    pub namespace: String,
-    /// The name that its events know that namespace by.
-    pub source_namespace: String,
-    pub workflow_id: String,
-    pub run_id: String,
-    /// Not decoded before they are counted.
-    pub events: Vec<Bytes>,
-    pub activities: Vec<Proto<PendingActivityInfo>>,
+/// An [`ImportRunRequest`] for the leader of the run's shard. The reply is whether the run is new.
+#[derive(Debug, Serialize, Deserialize)]
+struct ImportRun {
+    namespace: String,
+    source_namespace: String,
+    workflow_id: String,
+    run_id: String,
+    /// Decoded only after their number and size have been checked.
+    events: Vec<Bytes>,
+    activities: Vec<Bytes>,
+    audited: Option<Box<AuditedCall>>,
 }
 
-/// Answers an operator, whichever node is asked.
-pub async fn anywhere(context: &NodeContext, run: ImportedRun) -> Result<NodeReply, Reject> {
-    let cluster = knowing(context, &run.namespace).await?;
-    let shard = context.router.shard_of(&cluster.namespace(&run.namespace)?.id, &run.workflow_id);
-    let attempt = attempt().map(|attempt| {
-        let act = Act { operation: "Import".into(), namespace: run.namespace.clone(), ..attempt.act };
-        Box::new(Attempt { act, is_routine: false })
+rpcs! { ImportRun => bool; }
+
+pub fn register(handlers: &mut Handlers, context: &NodeContext) {
+    handlers.add(context, async |context, mut run: ImportRun| {
+        let (cluster, audited) = (metadata_with(&context, &run.namespace).await?, run.audited.take());
+        let decoded = tokio::task::spawn_blocking(move || decode(&cluster, run)).await;
+        let (workflow, import) = decoded.map_err(|error| Reject::Internal(error.to_string()))??;
+        let reply = on_behalf(audited, context.call((workflow, Request::Import(Box::new(import))))).await?;
+        Ok(matches!(reply, Reply::Imported { is_new: true }))
     });
-    rpc::send_within(context, shard, NodeMessage::ImportHere { run, attempt }, IMPORT_TIMEOUT).await
 }
 
-/// The same, as the leader of the run's shard.
-pub async fn import_run(
-    context: &NodeContext,
-    run: ImportedRun,
-    attempt: Option<Box<Attempt>>,
-) -> Result<NodeReply, Reject> {
-    let cluster = knowing(context, &run.namespace).await?;
-    let decoded = tokio::task::spawn_blocking(move || decode(&cluster, run)).await;
-    let (workflow, import) = decoded.map_err(|error| Reject::Internal(error.to_string()))??;
-    match on_behalf(attempt, context.call((workflow, Request::Import(Box::new(import))))).await? {
-        Reply::Imported { is_new } => Ok(NodeReply::Imported { is_new }),
-        _ => Err(rpc::misfit()),
-    }
+/// Imports a run. Returns false if it had been imported before.
+pub async fn import(context: &NodeContext, request: ImportRunRequest) -> Result<bool, Reject> {
+    let ImportRunRequest { namespace, source_namespace, workflow_id, run_id, events, pending_activities } =
+        request;
+    let cluster = metadata_with(context, &namespace).await?;
+    let shard = context.router.shard_of(&cluster.namespace(&namespace)?.id, &workflow_id);
+    let audited = current_call().map(|audited| {
+        let event = AuditEvent { operation: "Import".into(), namespace: namespace.clone(), ..audited.event };
+        Box::new(AuditedCall { event, is_routine: false })
+    });
+    let run = ImportRun {
+        namespace,
+        source_namespace,
+        workflow_id,
+        run_id,
+        events,
+        activities: pending_activities,
+        audited,
+    };
+    context.rpc.call_leader_within(shard, run, IMPORT_TIMEOUT).await
 }
 
-async fn knowing(context: &NodeContext, namespace: &str) -> Result<std::sync::Arc<Cluster>, Reject> {
+/// The cluster metadata, refreshed if it lacks the namespace.
+async fn metadata_with(context: &NodeContext, namespace: &str) -> Result<std::sync::Arc<Cluster>, Reject> {
     let is_known = context.cluster.borrow().namespace(namespace).is_ok();
     if !is_known {
         cluster::refresh(context).await?;
@@ -86,25 +96,26 @@ async fn knowing(context: &NodeContext, namespace: &str) -> Result<std::sync::Ar
     Ok(context.cluster.borrow().clone())
 }
 
-fn decode(cluster: &Cluster, run: ImportedRun) -> Result<(WorkflowKey, Import), Reject> {
+fn decode(cluster: &Cluster, run: ImportRun) -> Result<(WorkflowKey, Import), Reject> {
     let invalid = |why: String| Reject::InvalidArgument(format!("invalid history: {why}"));
     let own = cluster.namespace(&run.namespace)?;
     if own.is_deleted() {
         return Err(Reject::NamespaceNotFound { namespace: run.namespace });
     }
-    uuid::Uuid::try_parse(&run.run_id).map_err(|_| invalid("its run id is no UUID".into()))?;
+    uuid::Uuid::try_parse(&run.run_id).map_err(|_| invalid("its run id is not a UUID".into()))?;
     let sizes = || run.events.iter().map(Bytes::len);
-    if run.events.len() > EVENTS_MAX
+    if run.events.len().max(run.activities.len()) > EVENTS_MAX
         || sizes().sum::<usize>() > REQUEST_RECORDS_BYTES_MAX
         || sizes().any(|size| size > EVENT_BYTES_MAX)
     {
         return Err(invalid("it is too large".into()));
     }
-    let too_deep =
-        |info: &Proto<PendingActivityInfo>| nesting::fault_of::<PendingActivityInfo>(&info.0.encode_to_vec());
-    if let Some(fault) = run.activities.iter().find_map(too_deep) {
-        return Err(invalid(format!("an activity {fault}")));
-    }
+    let activity = |bytes: &Bytes| match nesting::depth_error_of::<PendingActivityInfo>(bytes) {
+        Some(fault) => Err(invalid(format!("an activity {fault}"))),
+        None => {
+            PendingActivityInfo::decode(&bytes[..]).map_err(|error| invalid(format!("an activity: {error}")))
+        }
+    };
     let predefined = predefined_attributes().iter().map(|(name, kind)| ((*name).to_owned(), *kind));
     let types: BTreeMap<String, ValueType> = own.custom_attributes().into_iter().chain(predefined).collect();
     let event = |(at, bytes): (usize, &Bytes)| {
@@ -121,23 +132,25 @@ fn decode(cluster: &Cluster, run: ImportedRun) -> Result<(WorkflowKey, Import), 
     let import = Import {
         events: run.events.iter().enumerate().map(event).collect::<Result<_, Reject>>()?,
         run_id: run.run_id,
-        activities: run.activities.into_iter().map(|info| info.0).collect(),
+        activities: run.activities.iter().map(activity).collect::<Result<_, _>>()?,
         attributes: types.keys().cloned().collect(),
     };
     Ok((WorkflowKey::new(&own.id, &run.workflow_id), import))
 }
 
-/// An event passes the checks that the API makes of a request. `types` are those of the namespace's search attributes.
+/// Decodes an event, with the checks that the API applies to a request.
+///
+/// `types` are those of the namespace's search attributes.
 fn read_event(
     bytes: &[u8],
     source_namespace: &str,
     types: &BTreeMap<String, ValueType>,
 ) -> Result<HistoryEvent, String> {
-    if let Some(fault) = nesting::fault_of::<HistoryEvent>(bytes) {
+    if let Some(fault) = nesting::depth_error_of::<HistoryEvent>(bytes) {
         return Err(format!("it {fault}"));
     }
     let event = HistoryEvent::decode(bytes).map_err(|error| error.to_string())?;
-    // Also values that were replaced count: a reset brings them back.
+    // Values that were overwritten later are checked too, because a reset restores them.
     let attributes = match &event.attributes {
         Some(Attributes::WorkflowExecutionStartedEventAttributes(a)) => a.search_attributes.as_ref(),
         Some(Attributes::UpsertWorkflowSearchAttributesEventAttributes(a)) => a.search_attributes.as_ref(),
@@ -176,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn an_event_leaves_room_for_the_answers_around_it() {
+    fn the_nesting_limit_allows_for_the_enclosing_response() {
         let failed = |levels: usize| {
             let failure = (0..levels).fold(None, |cause: Option<Failure>, _| {
                 Some(Failure { cause: cause.map(Box::new), ..Default::default() })

@@ -1,82 +1,86 @@
-//! Nodes come and go.
+//! Cluster membership: adding, draining and removing nodes. This is the driver; the decisions are in [`plan`].
 //!
-//! An operator, or a node that joins, changes the list of members in the cluster's state and nothing else. Every node
-//! follows that list: it connects to the members, and moves the groups that it leads to their places. The leader of
-//! shard 0 writes down when all groups have arrived. No step depends on memory, so any node may die at any time.
+//! An operator or a joining node only changes the member list in the cluster metadata. Every node reconciles with that
+//! list: it connects to the members, and reconfigures the groups that it leads by joint consensus. The leader of shard
+//! 0 records in the list when all groups have finished.
+
+pub mod plan;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    sync::Arc,
     time::Duration,
 };
 
+use everlog_common::config::Config;
 use everlog_engine::{
     base::reject::Reject,
-    cluster::{
-        Cluster, FEATURE_LEVEL, Member, MemberState, NodeId, NodeInfo, Reply, Request, ShardPlacement,
-    },
+    cluster::{Cluster, FEATURE_LEVEL, Member, MemberState, NodeId, NodeInfo, Reply, Request},
     entity::entry::Entry,
 };
-use everlog_raft_store::Payload;
-use serde::{Deserialize, Serialize};
-
-use crate::{
-    admin::upgrade,
-    runtime::{
-        barrier,
-        cluster::{self, CLUSTER_SHARD},
-        context::NodeContext,
-        rpc::{self, NodeMessage, NodeReply},
-        state_machine::ClusterView,
-    },
-    server::{Node, health},
-};
-use everlog_common::config::Config;
 use everlog_raft::{
-    groups::{Group, Step, Wanted},
-    health::{Cause, Grade},
+    data_dir::DataDir,
+    groups::{Group, Step},
+    health::{Cause, Grade, NodeHealth},
     transport::{self, Source},
 };
+use everlog_raft_store::Payload;
+use futures::future::{join_all, join3};
+use serde::{Deserialize, Serialize};
+use tokio::{sync::watch, time::sleep};
 
-/// A change of the members that fails so often in a row is worth a warning.
-const FAILURES_MIN: usize = 40;
-const TRIES_MAX: usize = 10;
-pub const NO_QUORUM: &str = "this node reaches no majority. Start the other nodes; if they are gone for good, see \
-                               `everlog cluster recover --help`";
-const LOOK_EVERY: Duration = Duration::from_millis(250);
+use self::plan::{Change, GroupConfig, Transition, View};
+use crate::runtime::{
+    barrier,
+    cluster::{self, CLUSTER_SHARD},
+    context::NodeContext,
+    retry::Retry,
+    rpc::{Handlers, rpcs},
+    state_machine::ClusterView,
+};
 
+pub const NO_QUORUM: &str = "this node cannot reach a quorum. Start the other nodes; if they are lost permanently, see \
+                             `everlog cluster recover --help`";
+const RECONCILE_EVERY: Duration = Duration::from_millis(250);
+/// Consecutive failures of the reconciliation after which a warning is logged.
+const WARN_AFTER_FAILURES: usize = 40;
+/// Safe for every change: a repeated join replaces the first one, and the others are idempotent.
+const CHANGE_RETRY: Retry = Retry::LEADER_CHANGE.backing_off_to(RECONCILE_EVERY).timed_from_first_failure();
+
+/// Reports a member's current name and addresses. Any node accepts it, and forwards it to the leader of shard 0.
 #[derive(Debug, Serialize, Deserialize)]
-pub enum MemberRequest {
-    /// Answered from the state of the node that is asked, also without a majority.
-    List,
-    Join(NodeInfo),
-    Announce(NodeInfo),
-    Drain(NodeId),
-    Resume(NodeId),
-    Remove {
-        node: NodeId,
-        allow_fewer_replicas: bool,
-    },
-    SetReplicas(u8),
-    /// Raises the feature level as far as all nodes can read.
-    Upgrade,
-    /// For the leader of a shard: rejected unless the group has let go of a node for good.
-    HasLeft {
-        shard: u16,
-        node: NodeId,
-    },
-    /// Rejected unless each shard has a quorum of live voters.
-    CheckQuorums,
+struct AnnounceMember(NodeInfo);
+
+/// Succeeds if the committed configuration of the shard no longer contains the node.
+#[derive(Debug, Serialize, Deserialize)]
+struct ConfirmLeft {
+    shard: u16,
+    node: NodeId,
 }
 
-/// The members, as one node knows them.
-#[derive(Debug, Serialize, Deserialize)]
-pub struct Listed {
-    pub members: Vec<Member>,
-    pub placement: ShardPlacement,
-    pub feature_level: u32,
+rpcs! {
+    AnnounceMember => ();
+    ConfirmLeft => ();
 }
 
-/// A state in the words of operators.
+pub fn register(handlers: &mut Handlers, context: &NodeContext) {
+    handlers.add(context, async |context, AnnounceMember(node)| {
+        check_address(&node)?;
+        // This can only fail for a malformed address.
+        let _ = context.peers.learn(node.id, &node.peer_address, Source::Announcement);
+        commit(&context, Request::Announce { node }).await.map(drop)
+    });
+    handlers.add(context, async |context, ConfirmLeft { shard, node }| {
+        barrier::read_index(&context, shard).await?;
+        let members = context.group(shard)?.membership();
+        let has_left = members.is_stable() && !members.has(node);
+        has_left
+            .then_some(())
+            .ok_or_else(|| Reject::Unavailable(format!("node {node} is still in shard {shard}")))
+    });
+}
+
+/// The name of a state in the CLI and the console.
 pub fn state_name(state: MemberState) -> &'static str {
     match state {
         MemberState::Learner => "joining",
@@ -86,7 +90,7 @@ pub fn state_name(state: MemberState) -> &'static str {
     }
 }
 
-/// This node, as the list of members should have it.
+/// This node's entry for the member list.
 pub fn describe(config: &Config) -> NodeInfo {
     let me = config.me();
     let name = if config.name.is_empty() { me.peer.clone() } else { config.name.clone() };
@@ -100,290 +104,239 @@ pub fn describe(config: &Config) -> NodeInfo {
     }
 }
 
-/// A node, as Raft groups have it.
-pub fn addresses(node: &NodeInfo) -> everlog_raft_store::Member {
-    everlog_raft_store::Member {
-        peer_address: node.peer_address.clone(),
-        api_address: node.public_address.clone(),
+/// Checks a change against the nodes that are live now, and commits it to the member list.
+pub async fn change(context: &NodeContext, change: Change) -> Result<Reply, Reject> {
+    if let Change::Join(node) = &change {
+        check_address(node)?;
     }
+    let live = live_nodes(context).await;
+    let cluster = context.cluster.borrow().clone();
+    commit(context, view(context, &cluster).admit(change, live)?).await
 }
 
-pub async fn answer(context: &NodeContext, asked: MemberRequest) -> Result<NodeReply, Reject> {
-    if let MemberRequest::Join(node) | MemberRequest::Announce(node) = &asked {
-        transport::endpoint(&node.peer_address)
-            .map_err(|error| Reject::InvalidArgument(error.to_string()))?;
-    }
-    let request = match asked {
-        MemberRequest::List => {
-            let cluster = context.cluster.borrow();
-            let (members, placement) =
-                (cluster.members.values().cloned().collect(), cluster.placement.clone());
-            return Ok(NodeReply::Members(Listed {
-                members,
-                placement,
-                feature_level: cluster.feature_level,
-            }));
-        }
-        MemberRequest::HasLeft { shard, node } => {
-            barrier::committed_here(context, shard).await?;
-            let members = context.group(shard)?.membership();
-            let has_left = members.is_settled() && !members.has(node);
-            return has_left
-                .then_some(NodeReply::Done)
-                .ok_or_else(|| Reject::Unavailable(format!("shard {shard} has the node")));
-        }
-        MemberRequest::SetReplicas(replicas) => Request::SetReplicas { replicas },
-        MemberRequest::Upgrade => upgrade::request(context, Duration::ZERO).await?,
-        MemberRequest::CheckQuorums => {
-            let checked = check_quorums(context, &live(context).await, "the members cannot change");
-            return checked.map(|()| NodeReply::Done);
-        }
-        MemberRequest::Join(node) => {
-            let live = live(context).await;
-            let replaced = context.cluster.borrow().replaced_by(&node).next().map(|old| old.info.id);
-            if let Some(old) = replaced {
-                check_quorums(context, &live, &format!("cannot replace node {old}"))?;
-            }
-            Request::Join { node, live }
-        }
-        MemberRequest::Announce(node) => {
-            // The address was checked above.
-            let _ = context.peers.learn(node.id, &node.peer_address, Source::Announcement);
-            Request::Announce { node }
-        }
-        MemberRequest::Drain(node) => {
-            let live = live(context).await;
-            check_majorities_without(context, node, &live)?;
-            Request::Drain { node, live }
-        }
-        MemberRequest::Resume(node) => Request::Resume { node },
-        MemberRequest::Remove { node, allow_fewer_replicas } => {
-            let live = live(context).await;
-            check_quorums(context, &live, &format!("cannot remove node {node}"))?;
-            Request::Remove { node, live, allow_fewer_replicas }
-        }
-    };
+/// Commits a request to the cluster metadata. Outlasts a leader change, but fails at once without a quorum.
+pub async fn commit(context: &NodeContext, request: Request) -> Result<Reply, Reject> {
     tokio::select! {
         biased;
         () = context.peers.cut_off() => Err(Reject::Unavailable(NO_QUORUM.into())),
-        decided = decide_patiently(context, request) => decided.map(NodeReply::Cluster),
+        decided = CHANGE_RETRY.run(|| cluster::decide(context, request.clone())) => decided,
     }
 }
 
-/// A node has left only when the leader of every shard confirms it, so each shard needs a quorum.
-fn check_quorums(context: &NodeContext, live: &[NodeId], failed: &str) -> Result<(), Reject> {
-    let mut voters: BTreeSet<NodeId> = context.groups.iter().flat_map(Group::voters).collect();
-    voters.retain(|voter| !live.contains(voter));
-    let lacks_quorum = |group: &Group| {
-        let voters = group.voters();
-        !voters.is_empty() && 2 * voters.iter().filter(|voter| live.contains(voter)).count() <= voters.len()
-    };
-    health::shards_where(&context.groups, "shards without a quorum", lacks_quorum).map_err(|shards| {
-        Reject::FailedPrecondition(format!(
-            "{failed}: {shards}. Nodes {voters:?} are down or recovering. If a recovering node's directory is a \
-             complete copy, `everlog cluster vouch NODE --confirm` lets it vote without waiting for absent nodes. {}",
-            health::QUORUM_ADVICE
-        ))
-    })
+/// Fails unless every shard has a quorum of live voters.
+pub async fn check_quorums(context: &NodeContext) -> Result<(), Reject> {
+    let live = live_nodes(context).await;
+    let cluster = context.cluster.borrow().clone();
+    view(context, &cluster).check_quorums(&live, "cannot change the membership")
 }
 
-/// Only the groups know where the shards are at this moment.
-fn check_majorities_without(context: &NodeContext, node: NodeId, live: &[NodeId]) -> Result<(), Reject> {
-    for group in context.groups.iter() {
-        let voters = group.voters();
-        let left = voters.iter().filter(|voter| **voter != node && live.contains(voter)).count();
-        if voters.contains(&node) && 2 * left <= voters.len() {
-            return Err(Reject::FailedPrecondition(format!(
-                "without node {node}, shard {} would have no majority",
-                group.id()
-            )));
-        }
-    }
-    Ok(())
-}
-
-/// The check of `/readyz` that fails until this node has its shards.
+/// The `/readyz` check that fails until this node is a voter in all of its shards.
 pub fn has_joined(view: ClusterView, me: NodeId) -> impl Fn() -> Result<(), String> + Send + Sync + 'static {
     move || {
         let members = &view.borrow().members;
         let has_joined =
             members.is_empty() || members.get(&me).is_some_and(|me| me.state != MemberState::Learner);
-        if has_joined { Ok(()) } else { Err("the shards of this node are on their way to it".to_owned()) }
+        if has_joined { Ok(()) } else { Err("this node is still receiving its shards".to_owned()) }
     }
 }
 
-/// Waits out a change of the leader. A join that is repeated replaces the first one.
-async fn decide_patiently(context: &NodeContext, request: Request) -> Result<Reply, Reject> {
-    for _ in 1..TRIES_MAX {
-        match cluster::decide(context, request.clone()).await {
-            Err(Reject::Unavailable(_)) => tokio::time::sleep(LOOK_EVERY).await,
-            decided => return decided,
-        }
-    }
-    cluster::decide(context, request).await
+fn check_address(node: &NodeInfo) -> Result<(), Reject> {
+    transport::endpoint(&node.peer_address)
+        .map(drop)
+        .map_err(|error| Reject::InvalidArgument(error.to_string()))
 }
 
-/// The nodes that a majority can count on now.
-async fn live(context: &NodeContext) -> Vec<NodeId> {
+fn view<'a>(context: &NodeContext, cluster: &'a Cluster) -> View<'a> {
+    let config = |group: &Group| {
+        let members = group.membership();
+        GroupConfig { is_stable: members.is_stable(), voters: members.voters, learners: members.learners }
+    };
+    View { cluster, groups: context.groups.iter().map(config).collect() }
+}
+
+/// The nodes that count towards a quorum right now.
+async fn live_nodes(context: &NodeContext) -> Vec<NodeId> {
     let mut others = context.peers.statuses().await;
     others.retain(|_, status| !status.recovering && !status.draining);
     let is_recovering = context.groups.recovering().borrow().is_some();
-    others.into_keys().chain((!is_recovering).then_some(context.me)).collect()
+    others.into_keys().chain((!is_recovering).then_some(context.me())).collect()
 }
 
-/// Follows the list of members until the node stops.
-pub async fn follow(context: NodeContext, node: Node) {
-    let mut stopping = node.stopping.clone();
-    let connecting = async {
-        let (mut remembered, mut is_failing) = (BTreeMap::new(), false);
+/// The background task that reconciles this node with the member list.
+pub struct Reconciler {
+    pub context: NodeContext,
+    pub config: Arc<Config>,
+    pub dir: Arc<DataDir>,
+    pub node_health: NodeHealth,
+}
+
+impl Reconciler {
+    /// Runs until `stopping` becomes true.
+    pub async fn run(self, mut stopping: watch::Receiver<bool>) {
+        // Three loops, because reconfiguring and announcing wait for nodes that must be connected first.
+        tokio::select! {
+            _ = join3(self.track_members(), self.reconfigure(), self.announce()) => {}
+            () = everlog_common::wait_until_set(&mut stopping) => {}
+        }
+    }
+
+    async fn track_members(&self) {
+        let (mut saved, mut is_failing) = (BTreeMap::new(), false);
         loop {
-            let cluster = context.cluster.borrow().clone();
-            connect(&node, &cluster);
-            if cluster.members != remembered {
-                match remember(&node, &cluster).await {
-                    Ok(()) => (remembered, is_failing) = (cluster.members.clone(), false),
+            let cluster = self.context.cluster.borrow().clone();
+            self.connect(&cluster);
+            if cluster.members != saved {
+                match self.save(&cluster).await {
+                    Ok(()) => (saved, is_failing) = (cluster.members.clone(), false),
                     Err(_) if std::mem::replace(&mut is_failing, true) => {}
-                    Err(error) => {
-                        tracing::warn!("the members are not written to the data directory: {error:#}")
-                    }
+                    Err(error) => tracing::warn!("cannot save the members in the data directory: {error:#}"),
                 }
             }
-            tokio::time::sleep(LOOK_EVERY).await;
+            sleep(RECONCILE_EVERY).await;
         }
-    };
-    // This waits for other nodes, and connecting to them must not wait for it.
-    let changing = async {
+    }
+
+    /// Updates the connections and this node's health from the list.
+    fn connect(&self, cluster: &Cluster) {
+        let peers = &self.context.peers;
+        peers.identity().observe_feature_level(cluster.feature_level);
+        peers.set_voters(self.context.groups.iter().map(Group::voters).collect());
+        for Member { info, state, .. } in cluster.members.values() {
+            if *state == MemberState::Removed {
+                peers.forget(info.id);
+            } else if let Err(error) = peers.learn(info.id, &info.peer_address, Source::Members) {
+                tracing::debug!(node = info.id, %error, "a member has no valid address");
+            }
+        }
+        let why = match cluster.members.get(&self.context.me()).map(|me| me.state) {
+            Some(MemberState::Draining) => {
+                Some("the node is drained; undo that with `everlog cluster resume`")
+            }
+            Some(MemberState::Leaving | MemberState::Removed) => Some("the node is leaving the cluster"),
+            Some(MemberState::Learner | MemberState::Voter) | None => None,
+        };
+        self.node_health.set(Cause::Operator, why.map(|why| (Grade::Unhealthy, why.to_owned())));
+    }
+
+    /// Saves the members in the data directory, where the next start finds them before the store is open.
+    async fn save(&self, cluster: &Cluster) -> anyhow::Result<()> {
+        let voters = cluster.members.values().filter(|member| member.votes());
+        let voters = voters.map(|member| (member.info.id, member.info.peer_address.clone())).collect();
+        let removed = cluster.members.values().filter(|member| member.state == MemberState::Removed);
+        let (removed, dir) = (removed.map(|member| member.info.id).collect(), self.dir.clone());
+        Ok(tokio::task::spawn_blocking(move || dir.remember_members(voters, removed)).await??)
+    }
+
+    /// Keeps this node's entry in the list correct. It goes through all peers, because a leader cannot reach a node
+    /// whose address has changed.
+    async fn announce(&self) {
+        let (context, me) = (&self.context, describe(&self.config));
+        // After a crash, this node's copy of the list may be stale or empty until a leader reaches it.
+        let mut is_confirmed = context.peers.known().is_empty();
+        loop {
+            sleep(RECONCILE_EVERY).await;
+            // While this node is unreachable, its peers may have learned another address for it.
+            is_confirmed &= self.node_health.check(Cause::Network).is_ok();
+            if is_confirmed
+                && context.cluster.borrow().members.get(&me.id).is_none_or(|listed| listed.info == me)
+            {
+                continue;
+            }
+            let announce = |node| context.rpc.call(node, AnnounceMember(me.clone()));
+            for reply in join_all(context.peers.reached().into_iter().chain([me.id]).map(announce)).await {
+                if let Err(Reject::FailedPrecondition(why) | Reject::InvalidArgument(why)) = reply {
+                    return tracing::error!(why, "the cluster rejects the name or the address of this node");
+                }
+                is_confirmed |= reply.is_ok();
+            }
+        }
+    }
+
+    async fn reconfigure(&self) {
         let mut failures = 0;
         loop {
-            let changed = change_groups(&context).await.and(note_progress(&context, &node.config).await);
-            failures = if changed.is_ok() { 0 } else { failures + 1 };
-            if let (Err(error), FAILURES_MIN) = (changed, failures) {
-                tracing::warn!(?error, "a change of the members is stuck; see `everlog cluster status`");
+            let result = self.step_groups().await.and(self.record_progress().await);
+            failures = if result.is_ok() { 0 } else { failures + 1 };
+            if let (Err(error), WARN_AFTER_FAILURES) = (result, failures) {
+                tracing::warn!(?error, "a membership change is stuck; see `everlog cluster status`");
             }
-            tokio::time::sleep(LOOK_EVERY).await;
-        }
-    };
-    tokio::select! {
-        _ = futures::future::join3(connecting, changing, announce(&context, &node)) => {}
-        () = everlog_common::risen(&mut stopping) => {}
-    }
-}
-
-/// Brings connections and fitness in line with the list.
-fn connect(node: &Node, cluster: &Cluster) {
-    node.identity.hear_feature_level(cluster.feature_level);
-    node.peers.set_voters(node.groups.iter().map(Group::voters).collect());
-    for Member { info, state, .. } in cluster.members.values() {
-        if *state == MemberState::Removed {
-            node.peers.forget(info.id);
-        } else if let Err(error) = node.peers.learn(info.id, &info.peer_address, Source::Members) {
-            tracing::debug!(node = info.id, %error, "a member has no address");
+            sleep(RECONCILE_EVERY).await;
         }
     }
-    let why = match cluster.members.get(&node.identity.node_id).map(|me| me.state) {
-        Some(MemberState::Draining) => Some("the node is drained; `everlog cluster resume` ends that"),
-        Some(MemberState::Leaving | MemberState::Removed) => Some("the node is leaving the cluster"),
-        Some(MemberState::Learner | MemberState::Voter) | None => None,
-    };
-    node.node_health.set(Cause::Operator, why.map(|why| (Grade::Unhealthy, why.to_owned())));
-}
 
-/// Writes the members into the data directory.
-async fn remember(node: &Node, cluster: &Cluster) -> anyhow::Result<()> {
-    let voters = cluster.members.values().filter(|member| member.votes());
-    let voters = voters.map(|member| (member.info.id, member.info.peer_address.clone())).collect();
-    let removed = cluster.members.values().filter(|member| member.state == MemberState::Removed);
-    let (removed, dir) = (removed.map(|member| member.info.id).collect(), node.dir.clone());
-    Ok(tokio::task::spawn_blocking(move || dir.remember_members(voters, removed)).await??)
-}
-
-/// Corrects this node's entry in the list. The other nodes pass that on: no leader reaches a node that has moved.
-async fn announce(context: &NodeContext, node: &Node) {
-    let me = describe(&node.config);
-    // After a kill, this node's own list may be old or empty until a leader reaches it.
-    let mut is_confirmed = context.peers.known().is_empty();
-    loop {
-        tokio::time::sleep(LOOK_EVERY).await;
-        // The others may have heard another address meanwhile.
-        is_confirmed &= node.node_health.check(Cause::Network).is_ok();
-        if is_confirmed && context.cluster.borrow().members.get(&me.id).is_none_or(|listed| listed.info == me)
-        {
-            continue;
+    /// Takes the next step in each group that this node leads.
+    async fn step_groups(&self) -> Result<(), Reject> {
+        let context = &self.context;
+        if self.steps(&BTreeSet::new()).is_empty() {
+            return Ok(());
         }
-        let tell =
-            |node| rpc::send_to(context, node, NodeMessage::Members(MemberRequest::Announce(me.clone())));
-        for answer in
-            futures::future::join_all(context.peers.reached().into_iter().chain([me.id]).map(tell)).await
-        {
-            if let Err(Reject::FailedPrecondition(why) | Reject::InvalidArgument(why)) = answer {
-                return tracing::error!(why, "the cluster rejects the name or the address of this node");
-            }
-            is_confirmed |= answer.is_ok();
-        }
-    }
-}
-
-/// Takes the next step in each group that this node leads.
-async fn change_groups(context: &NodeContext) -> Result<(), Reject> {
-    if steps(context, BTreeSet::new()).is_empty() {
-        return Ok(());
-    }
-    let statuses = context.peers.statuses().await;
-    let is_healthy = |node: &NodeId| {
-        statuses.get(node).is_some_and(|it| {
-            it.initialized
-                && it.reaches.contains(&context.me)
-                && !(it.recovering || it.draining || it.short_of_room)
-        })
-    };
-    // An old list could bring back a node that has left.
-    cluster::refresh(context).await?;
-    let unhealthy =
-        context.cluster.borrow().members.keys().copied().filter(|node| !is_healthy(node)).collect();
-    let changes = steps(context, unhealthy).into_iter().map(|(group, step)| async move {
-        group.change_members(step, &context.peers).await?;
-        // A former member gives up its rows only for a later entry than it knows, and the shard may be idle.
-        drop(group.propose(group.leadership().borrow().term, Payload::new(Entry::default().encode())));
-        Ok(())
-    });
-    futures::future::join_all(changes)
-        .await
-        .into_iter()
-        .collect::<Result<(), _>>()
-        .map_err(Reject::Unavailable)
-}
-
-fn steps(context: &NodeContext, unhealthy: BTreeSet<NodeId>) -> Vec<(&Group, Step)> {
-    let cluster = context.cluster.borrow().clone();
-    let leaving: BTreeSet<NodeId> =
-        cluster.members.values().filter(|it| !it.stays()).map(|it| it.info.id).collect();
-    let step = |group: &Group| {
-        let voters = cluster.placement.voters.get(group.id() as usize)?.clone();
-        // Shard 0 tells a node that it is leaving, so it lets go last.
-        let is_wanted = |member: &&Member| match group.id() == u64::from(CLUSTER_SHARD) {
-            true => {
-                member.stays()
-                    || context.groups.iter().skip(1).any(|other| other.membership().has(member.info.id))
-            }
-            false => voters.contains(&member.info.id),
+        let statuses = context.peers.statuses().await;
+        let is_healthy = |node: &NodeId| {
+            statuses.get(node).is_some_and(|it| {
+                it.initialized
+                    && it.reachable_peers.contains(&context.me())
+                    && !(it.recovering || it.draining || it.low_disk_space)
+            })
         };
-        let members =
-            cluster.active_members().filter(is_wanted).map(|it| (it.info.id, addresses(&it.info))).collect();
-        let wanted = Wanted { members, voters, leaving: leaving.clone(), unhealthy: unhealthy.clone() };
-        group.membership().next_step(&wanted, context.me)
-    };
-    let led = context.groups.iter().filter(|group| group.leadership().borrow().is_me);
-    led.filter_map(|group| Some((group, step(group)?))).collect()
-}
-
-/// Writes into the list how far the groups have come.
-async fn note_progress(context: &NodeContext, config: &Config) -> Result<(), Reject> {
-    if !context.router.leads(CLUSTER_SHARD) {
-        return Ok(());
+        // A stale list could bring back a node that has left.
+        cluster::refresh(context).await?;
+        let unhealthy =
+            context.cluster.borrow().members.keys().copied().filter(|node| !is_healthy(node)).collect();
+        let changes = self.steps(&unhealthy).into_iter().map(|(group, step)| async move {
+            group.change_members(step, &context.peers).await?;
+            // A former member deletes its rows only when it learns of a later entry, and the shard may be idle.
+            drop(group.propose(group.leadership().borrow().term, Payload::new(Entry::default().encode())));
+            Ok(())
+        });
+        join_all(changes).await.into_iter().collect::<Result<(), _>>().map_err(Reject::Unavailable)
     }
-    let cluster = context.cluster.borrow().clone();
-    if cluster.members.is_empty() {
-        let founder = |(id, member): (NodeId, everlog_raft_store::Member)| NodeInfo {
+
+    fn steps(&self, unhealthy: &BTreeSet<NodeId>) -> Vec<(&Group, Step)> {
+        let cluster = self.context.cluster.borrow().clone();
+        let view = view(&self.context, &cluster);
+        let step = |group: &Group| {
+            group.membership().next_step(&view.wanted(group.id() as u16, unhealthy)?, self.context.me())
+        };
+        let led = self.context.groups.iter().filter(|group| group.leadership().borrow().is_me);
+        led.filter_map(|group| Some((group, step(group)?))).collect()
+    }
+
+    /// Records in the list how far the groups have come, if this node is the leader of shard 0.
+    async fn record_progress(&self) -> Result<(), Reject> {
+        let context = &self.context;
+        if !context.router.is_leader(CLUSTER_SHARD) {
+            return Ok(());
+        }
+        let cluster = context.cluster.borrow().clone();
+        if cluster.members.is_empty() {
+            return self.enroll(&cluster).await;
+        }
+        let name = |node| cluster.members.get(&node).map(|member| &member.info.name);
+        for transition in view(context, &cluster).transitions() {
+            match transition {
+                Transition::Promote(node) => {
+                    cluster::decide_as_leader(context, Request::Promote { node }).await?;
+                    tracing::info!(
+                        node,
+                        name = name(node),
+                        "a node has joined, and votes in all of its shards"
+                    );
+                }
+                Transition::ConfirmLeft(node) => {
+                    for shard in context.router.shards() {
+                        context.rpc.call_leader(shard, ConfirmLeft { shard, node }).await?;
+                    }
+                    cluster::decide_as_leader(context, Request::Left { node }).await?;
+                    tracing::info!(node, name = name(node), "a node has left the cluster");
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Creates the list of a new cluster from its initial Raft configuration.
+    async fn enroll(&self, cluster: &Cluster) -> Result<(), Reject> {
+        let info = |(id, member): (NodeId, everlog_raft_store::Member)| NodeInfo {
             id,
             name: member.peer_address.clone(),
             zone: String::new(),
@@ -391,34 +344,12 @@ async fn note_progress(context: &NodeContext, config: &Config) -> Result<(), Rej
             public_address: member.api_address,
             feature_level: cluster.feature_level,
         };
-        let voters = context.groups.members().into_iter().map(founder).collect();
-        cluster::decide_here(context, Request::SetReplicas { replicas: config.raft.replicas }).await?;
-        cluster::decide_here(context, Request::Enroll { voters }).await?;
+        let voters = self.context.groups.members().into_iter().map(info).collect();
+        cluster::decide_as_leader(
+            &self.context,
+            Request::SetReplicas { replicas: self.config.raft.replicas },
+        )
+        .await?;
+        cluster::decide_as_leader(&self.context, Request::Enroll { voters }).await.map(drop)
     }
-    for Member { info: NodeInfo { id: node, name, .. }, state, .. } in cluster.active_members() {
-        let groups = || context.groups.iter().map(Group::membership).zip(&cluster.placement.voters);
-        let has_its_shards = || {
-            context.groups.members().contains_key(node)
-                && groups().all(|(it, wanted)| {
-                    !wanted.contains(node) || (it.is_settled() && it.voters.contains(node))
-                })
-        };
-        if *state == MemberState::Learner && has_its_shards() {
-            cluster::decide_here(context, Request::Promote { node: *node }).await?;
-            tracing::info!(node, name, "a node has joined, and votes in all of its shards");
-        } else if *state == MemberState::Leaving && groups().all(|(it, _)| !it.has(*node)) {
-            // This node's view of a group may be from before the other one came.
-            for shard in context.router.shards() {
-                rpc::send(
-                    context,
-                    shard,
-                    NodeMessage::Members(MemberRequest::HasLeft { shard, node: *node }),
-                )
-                .await?;
-            }
-            cluster::decide_here(context, Request::Left { node: *node }).await?;
-            tracing::info!(node, name, "a node has left the cluster");
-        }
-    }
-    Ok(())
 }

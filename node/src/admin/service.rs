@@ -1,51 +1,47 @@
-//! What an operator can ask of a node, on the peer port.
+//! The `Admin` gRPC service of `cluster.proto`: node status, bootstrap, and leadership transfer.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use everlog_engine::base::{
-    access::Principal,
-    audit::{Act, Attempt},
-};
 use everlog_proto::cluster as proto;
-use futures::stream::{BoxStream, StreamExt as _, TryStreamExt as _};
 use serde_json::json;
-use tokio::sync::watch;
+use tokio::{sync::watch, time::Instant};
 use tonic::{Request, Response, Status};
 
-use crate::server::{disk_space::DiskSpace, health::shards_served};
+use super::health::shards_served;
+use crate::storage::disk_space::DiskSpace;
 use everlog_common::config::Member;
-use everlog_common::metrics::Health;
-use everlog_common::{audit::on_behalf, tls::Remote};
+use everlog_common::metrics::HealthChecks;
+use everlog_common::tls::Remote;
 use everlog_raft::data_dir::DataDir;
 use everlog_raft::groups::{self, Group, Groups, Obstacles, TransferError};
-use everlog_raft::health::{Grade, NodeHealth};
+use everlog_raft::health::NodeHealth;
 use everlog_raft::transport::{Identity, Peers};
 
-/// How long forming a cluster may take before the operator is told to look.
+/// How long `Initialize` waits for the bootstrap before it reports what blocks it.
 const INITIALIZE_TIMEOUT: Duration = Duration::from_secs(30);
-const INITIALIZE_LOOK_EVERY: Duration = Duration::from_millis(50);
+const INITIALIZE_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Answers an operator.
+/// The implementation of the `Admin` service.
 #[derive(Clone)]
 pub struct Admin {
     pub me: Member,
-    /// The nodes that the configuration names.
+    /// The nodes listed in the configuration.
     pub configured: Vec<Member>,
     pub identity: Identity,
     pub dir: Arc<DataDir>,
     pub groups: Groups,
     pub peers: Peers,
-    pub health: Health,
-    pub cluster_health: Health,
+    pub health: HealthChecks,
+    pub cluster_health: HealthChecks,
     pub node_health: NodeHealth,
     pub disk_space: DiskSpace,
     pub started: Instant,
-    /// The node is about to stop.
+    /// The node is shutting down.
     pub draining: Arc<AtomicBool>,
-    /// Set to true, the node forms the cluster.
+    /// Set to true to start the bootstrap.
     pub initialize: watch::Sender<bool>,
     pub obstacles: watch::Receiver<Obstacles>,
 }
@@ -58,11 +54,6 @@ impl proto::admin_server::Admin for Admin {
     ) -> Result<Response<proto::StatusReply>, Status> {
         let (ready, checks) = self.health.ready();
         let not_ready = failing(&checks);
-        // Before the groups are read: a node that recovers counts on that order.
-        let (admitted_starts, has_claimed) = (self.identity.admitted_starts(), self.identity.has_claimed());
-        let (loss, timeline) = self.dir.standing();
-        let mut groups = self.groups.statuses();
-        groups.iter_mut().for_each(|group| group.intact &= has_claimed);
         let problem = |(check, message): (&str, String)| proto::Problem { check: check.to_owned(), message };
         let member = |(node_id, member): (u64, everlog_raft_store::Member)| proto::MemberStatus {
             node_id,
@@ -71,10 +62,10 @@ impl proto::admin_server::Admin for Admin {
         };
         let mut members: BTreeMap<u64, proto::MemberStatus> =
             self.groups.members().into_iter().map(|known| (known.0, member(known))).collect();
-        let is_formed = !members.is_empty();
-        // Where the configuration says that they are is where this node reaches them.
+        let is_bootstrapped = !members.is_empty();
+        // Configured addresses take precedence, since this node dials them.
         for Member { id, peer, api } in self.configured.iter().cloned() {
-            if !is_formed || members.contains_key(&id) {
+            if !is_bootstrapped || members.contains_key(&id) {
                 members.insert(id, proto::MemberStatus { node_id: id, peer_address: peer, api_address: api });
             }
         }
@@ -82,35 +73,27 @@ impl proto::admin_server::Admin for Admin {
             members.entry(node).and_modify(|member| member.peer_address = address);
         }
         Ok(Response::new(proto::StatusReply {
-            node_id: self.me.id,
-            cluster_id: self.identity.cluster_id().unwrap_or_default().to_owned(),
-            initialized: self.dir.initialized(),
             draining: self.draining.load(Ordering::Relaxed),
-            unhealthy: self.node_health.grade() != Grade::Healthy,
             version: env!("CARGO_PKG_VERSION").to_owned(),
             api_address: self.me.api.clone(),
             peer_address: self.me.peer.clone(),
             uptime_seconds: self.started.elapsed().as_secs(),
             process_id: u64::from(std::process::id()),
-            groups,
             members: members.into_values().collect(),
             ready,
             not_ready,
-            recovering: loss.is_some(),
-            loss: loss.map(|loss| loss.report(&timeline)),
-            timeline: Some(timeline.report()),
-            admitted_starts,
-            start: self.dir.start().token,
-            damage: self.groups.store().damage().unwrap_or_default(),
             shards_served: shards_served(&self.groups, &self.peers),
             problems: self.cluster_health.failures().into_iter().map(problem).collect(),
-            removed: self.dir.removed().into_iter().collect(),
-            reaches: self.peers.reached(),
             feature_level: everlog_engine::cluster::FEATURE_LEVEL,
             disk_free_bytes: self.disk_space.local().free,
             disk_size_bytes: self.disk_space.local().all,
-            short_of_room: self.disk_space.is_short_here(),
-            misses: if self.dir.initialized() { String::new() } else { self.obstacles.borrow().own.clone() },
+            low_disk_space: self.disk_space.is_low_locally(),
+            bootstrap_error: if self.dir.initialized() {
+                String::new()
+            } else {
+                self.obstacles.borrow().own.clone()
+            },
+            ..self.groups.node_status(&self.dir, &self.peers, &self.node_health)
         }))
     }
 
@@ -123,10 +106,10 @@ impl proto::admin_server::Admin for Admin {
             return Err(Status::invalid_argument("the cluster id is empty, or not printable"));
         }
         self.dir
-            .settle_cluster(&cluster_id)
+            .set_cluster_id(&cluster_id)
             .map_err(|error| Status::failed_precondition(format!("node {}: {error}", self.me.id)))?;
-        self.identity.settle(&cluster_id);
-        tracing::info!(cluster_id, from, "joined the cluster that is being formed");
+        self.identity.set_cluster_id(&cluster_id);
+        tracing::info!(cluster_id, from, "joined the cluster that is being bootstrapped");
         Ok(Response::new(proto::AdoptReply {}))
     }
 
@@ -136,7 +119,7 @@ impl proto::admin_server::Admin for Admin {
     ) -> Result<Response<proto::InitializeReply>, Status> {
         if self.dir.initialized() {
             return Err(Status::already_exists(format!(
-                "cluster {} was formed before",
+                "cluster {} is already bootstrapped",
                 self.identity.cluster_id().unwrap_or_default()
             )));
         }
@@ -146,10 +129,10 @@ impl proto::admin_server::Admin for Admin {
             if Instant::now() > deadline {
                 let why = self.obstacles.borrow().any.clone();
                 return Err(Status::deadline_exceeded(format!(
-                    "the cluster is not formed yet, and will be as soon as nothing is in its way: {why}"
+                    "the cluster is not bootstrapped yet; the bootstrap continues once this is resolved: {why}"
                 )));
             }
-            tokio::time::sleep(INITIALIZE_LOOK_EVERY).await;
+            tokio::time::sleep(INITIALIZE_POLL_INTERVAL).await;
         }
         let cluster_id = self.identity.cluster_id().unwrap_or_default().to_owned();
         Ok(Response::new(proto::InitializeReply { cluster_id }))
@@ -164,8 +147,8 @@ impl proto::admin_server::Admin for Admin {
         let to = match to {
             0 => self.successor(group).await.map_err(status)?,
             to => {
-                group.may_hand_over(to).map_err(status)?;
-                if to != self.me.id && !groups::willing(&self.peers, to).await {
+                group.check_transfer(to).map_err(status)?;
+                if to != self.me.id && !groups::accepts_leadership(&self.peers, to).await {
                     return Err(status(TransferError::Unwilling { to }));
                 }
                 to
@@ -180,7 +163,7 @@ impl proto::admin_server::Admin for Admin {
         &self,
         request: Request<proto::RecoverRequest>,
     ) -> Result<Response<proto::RecoverReply>, Status> {
-        self.identity.doubt(&request.into_inner().why);
+        self.identity.require_recovery(&request.into_inner().reason);
         Ok(Response::new(proto::RecoverReply {}))
     }
 
@@ -193,7 +176,7 @@ impl proto::admin_server::Admin for Admin {
             return Err(Status::failed_precondition(why));
         }
         let remote = Remote::of(request.extensions());
-        tracing::warn!(from = remote.place(), names = ?remote.names, "an operator has vouched for the data of this node");
+        tracing::warn!(from = remote.address_text(), names = ?remote.names, "an operator has vouched for the data of this node");
         Ok(Response::new(proto::VouchReply {}))
     }
 
@@ -211,54 +194,23 @@ impl proto::admin_server::Admin for Admin {
         }
         Ok(Response::new(proto::HashesReply { groups }))
     }
-
-    type BackupStream = BoxStream<'static, Result<proto::BackupChunk, Status>>;
-
-    async fn backup(
-        &self,
-        request: Request<proto::BackupRequest>,
-    ) -> Result<Response<Self::BackupStream>, Status> {
-        let chunks =
-            on_behalf(operator(&request), self.peers.handlers()?.internal.backup(&request.get_ref().base))
-                .await?;
-        Ok(Response::new(chunks.map_ok(|data| proto::BackupChunk { data }).boxed()))
-    }
-
-    async fn ask(
-        &self,
-        request: Request<proto::InternalMessage>,
-    ) -> Result<Response<proto::InternalMessage>, Status> {
-        let payload =
-            on_behalf(operator(&request), self.peers.internal(self.me.id, request.into_inner().payload))
-                .await?;
-        Ok(Response::new(proto::InternalMessage { payload }))
-    }
 }
 
 impl Admin {
-    /// The best voter for a leadership that is to move.
+    /// Selects the best voter to transfer leadership to.
     async fn successor(&self, group: &Group) -> Result<u64, TransferError> {
         for to in group.successors() {
-            if group.may_hand_over(to).is_ok() && groups::willing(&self.peers, to).await {
+            if group.check_transfer(to).is_ok() && groups::accepts_leadership(&self.peers, to).await {
                 return Ok(to);
             }
         }
-        Err(TransferError::NobodyReady { group: group.id() })
+        Err(TransferError::NoVoterReady { group: group.id() })
     }
 }
 
-/// The lines of the checks that fail.
+/// Extracts the lines of the failing checks from a health report.
 pub(crate) fn failing(checks: &str) -> String {
     checks.lines().filter(|line| line.starts_with("[-]")).collect::<Vec<_>>().join("\n")
-}
-
-/// The caller, for the audit log.
-fn operator<T>(request: &Request<T>) -> Option<Box<Attempt>> {
-    let remote = Remote::of(request.extensions());
-    let principal =
-        remote.names.first().map(|name| Principal { kind: "certificate".to_owned(), name: name.clone() });
-    let act = Act { principal: principal.unwrap_or_default(), from: remote.place(), ..Act::default() };
-    Some(Box::new(Attempt { act, is_routine: false }))
 }
 
 fn status(error: TransferError) -> Status {
@@ -267,14 +219,14 @@ fn status(error: TransferError) -> Status {
         TransferError::Timeout { .. } => Status::deadline_exceeded(error.to_string()),
         TransferError::Fatal { .. } => Status::unavailable(error.to_string()),
         TransferError::NotLeader { .. }
-        | TransferError::NobodyReady { .. }
+        | TransferError::NoVoterReady { .. }
         | TransferError::Behind { .. }
         | TransferError::Silent { .. }
         | TransferError::Unwilling { .. } => Status::failed_precondition(error.to_string()),
     }
 }
 
-/// A node's account of itself, for programs.
+/// Converts a node's status to JSON.
 pub fn status_json(status: &proto::StatusReply) -> serde_json::Value {
     let shards: Vec<_> = status
         .groups

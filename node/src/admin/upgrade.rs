@@ -1,7 +1,8 @@
-//! Neighbouring versions run side by side.
+//! Rolling upgrades, by a cluster-wide feature level.
 //!
-//! A newer version writes nothing new before the cluster's feature level is raised, so until then any node may go back.
-//! The level rises when all members answer and can read it: by a command, or after they have run for long enough.
+//! A newer release writes nothing that the previous one cannot read until the level is raised, so until then any node
+//! can be rolled back. The level is raised when all members are live and support it: by `everlog cluster upgrade`, or
+//! automatically after they have all been running for long enough.
 
 use std::time::Duration;
 
@@ -16,19 +17,21 @@ use crate::runtime::{
     context::NodeContext,
 };
 
-const LOOK_EVERY: Duration = Duration::from_secs(5);
+const CHECK_EVERY: Duration = Duration::from_secs(5);
 
-/// The request for this build's level, if all other members can read it and have run for so long.
+/// The request that raises the level to this build's. Fails unless all other members support that level and have been
+/// up for `uptime_min`.
 pub async fn request(context: &NodeContext, uptime_min: Duration) -> Result<Request, Reject> {
     let statuses = context.peers.statuses().await;
     let cluster = context.cluster.borrow().clone();
-    for node in cluster.active_members().map(|member| member.info.id).filter(|node| *node != context.me) {
-        // The list of members may not know yet that a node has gone back.
+    for node in cluster.active_members().map(|member| member.info.id).filter(|node| *node != context.me()) {
+        // Use live status: the member list may not reflect a rollback yet.
         let why = match statuses.get(&node) {
-            None => "does not answer".to_owned(),
+            None => "is not responding".to_owned(),
             Some(it) if it.feature_level != FEATURE_LEVEL => format!(
-                "reads feature level {}, and node {} level {FEATURE_LEVEL}; upgrade all nodes first",
-                it.feature_level, context.me
+                "supports feature level {}, and node {} level {FEATURE_LEVEL}; upgrade all nodes first",
+                it.feature_level,
+                context.me()
             ),
             Some(it) if it.uptime_seconds < uptime_min.as_secs() => "has not run for long enough".to_owned(),
             Some(_) => continue,
@@ -38,20 +41,23 @@ pub async fn request(context: &NodeContext, uptime_min: Duration) -> Result<Requ
     Ok(Request::RaiseFeatureLevel { level: FEATURE_LEVEL })
 }
 
-/// Raises the level when its time has come, if this node leads shard 0 then. Never if `after` is zero.
+/// Raises the level once all members have been up for `after`, if this node is the leader of shard 0. Zero disables it.
 pub async fn raise_when_due(context: NodeContext, after: Duration) {
     let started = Instant::now();
     while !after.is_zero() && context.cluster.borrow().feature_level < FEATURE_LEVEL {
-        sleep(LOOK_EVERY).await;
+        sleep(CHECK_EVERY).await;
         if started.elapsed() >= after
-            && context.router.leads(CLUSTER_SHARD)
+            && context.router.is_leader(CLUSTER_SHARD)
             && let Ok(request) = request(&context, after).await
         {
-            match cluster::decide_here(&context, request).await {
+            match cluster::decide_as_leader(&context, request).await {
                 Ok(_) => {
-                    tracing::info!(level = FEATURE_LEVEL, "the feature level is raised; there is no way back")
+                    tracing::info!(
+                        level = FEATURE_LEVEL,
+                        "raised the feature level; a rollback is no longer possible"
+                    )
                 }
-                Err(reject) => tracing::warn!(?reject, "the feature level is not raised yet"),
+                Err(reject) => tracing::warn!(?reject, "cannot raise the feature level; will retry"),
             }
         }
     }

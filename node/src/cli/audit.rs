@@ -1,4 +1,4 @@
-//! `everlog audit`: reads the audit log, one line of JSON for each record.
+//! `everlog audit`: prints the audit log as JSON Lines.
 
 use std::{
     io::{self, Write as _},
@@ -7,19 +7,17 @@ use std::{
     time::Duration,
 };
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result};
 use clap::Args;
-use everlog_engine::base::{audit::AuditRecord, time::Time};
+use everlog_engine::base::time::Time;
 use serde_json::json;
 
-use super::{cluster::request, complain, cursor_file, operator::AnyNode, server::runtime};
-use crate::{
-    runtime::rpc::{NodeMessage, NodeReply},
-    services::audit::{AuditCursor, PAGE_RECORDS},
-};
+use super::{cluster::call, cursor_file, operator::AnyNode, print_error, server::runtime};
+use everlog_node::services::audit::AuditCursor;
+use everlog_proto::cluster::{AuditRecord, ReadAuditLogReply, ReadAuditLogRequest};
 
-const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// A shard may be between two leaders.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// Failed reads to tolerate, since a shard may be electing a leader.
 const FAILURES_MAX: u32 = 10;
 /// The facility "log audit" at the level "informational" (RFC 5424, 6.2.1).
 const SYSLOG_PRIORITY: u8 = 13 * 8 + 6;
@@ -28,19 +26,19 @@ const SYSLOG_PRIORITY: u8 = 13 * 8 + 6;
 pub(super) struct Options {
     #[command(flatten)]
     node: AnyNode,
-    /// Begin at this time, such as 2027-01-31T12:00:00Z.
+    /// Start at this time, such as 2027-01-31T12:00:00Z.
     #[arg(long)]
     since: Option<prost_types::Timestamp>,
-    /// Only the records of this namespace.
+    /// Show only records of this namespace.
     #[arg(long)]
     namespace: Option<String>,
-    /// Wait for further records, for ever.
+    /// Keep streaming new records.
     #[arg(long)]
     follow: bool,
-    /// Keep the position in this file, and go on from there. After a kill the last records may come again.
+    /// Save the position in this file and resume from it. After a crash, the last records may be repeated.
     #[arg(long, value_name = "FILE")]
     cursor: Option<PathBuf>,
-    /// Send the records to a syslog server, over TCP.
+    /// Send the records to this syslog server over TCP.
     #[arg(long, value_name = "HOST:PORT")]
     syslog: Option<String>,
 }
@@ -51,25 +49,25 @@ pub(super) fn run(options: Options) -> Result<()> {
     let saved = cursor_file::load(options.cursor.as_deref())?;
     let mut cursor = saved.unwrap_or(AuditCursor { since, ..AuditCursor::default() });
     let mut syslog =
-        options.syslog.map(TcpStream::connect).transpose().context("the syslog server cannot be reached")?;
+        options.syslog.map(TcpStream::connect).transpose().context("cannot connect to the syslog server")?;
     let mut failures = 0;
     loop {
-        let records = match runtime
-            .block_on(request(&address, NodeMessage::Audit { shard: None, cursor: cursor.clone() }))
-        {
-            Ok(NodeReply::Audit(records)) => records,
-            Ok(_) => bail!("the node is of another release"),
+        let request = ReadAuditLogRequest {
+            since_unix_nanos: cursor.since.0,
+            read_until: cursor.read.iter().map(|(slot, time)| (u32::from(*slot), time.0)).collect(),
+        };
+        let page = runtime.block_on(call(&address, async |mut it| it.read_audit_log(request).await));
+        let ReadAuditLogReply { records, has_more } = match page {
+            Ok(page) => page,
             Err(error) if !options.follow && failures == FAILURES_MAX => return Err(error),
             Err(error) => {
-                complain(&format!("{error:#}"));
+                print_error(&format!("{error:#}"));
                 failures += 1;
-                std::thread::sleep(LOOK_EVERY);
+                std::thread::sleep(POLL_INTERVAL);
                 continue;
             }
         };
-        for record in
-            records.iter().filter(|it| options.namespace.iter().all(|only| *only == it.act.namespace))
-        {
+        for record in records.iter().filter(|it| options.namespace.iter().all(|only| *only == it.namespace)) {
             match &mut syslog {
                 Some(syslog) => syslog.write_all(
                     format!("<{SYSLOG_PRIORITY}>1 - - everlog - audit - {}\n", line(record)).as_bytes(),
@@ -77,20 +75,21 @@ pub(super) fn run(options: Options) -> Result<()> {
                 None => writeln!(io::stdout(), "{}", line(record))?,
             }
         }
-        cursor.read.extend(records.iter().map(|record| (record.slot, record.at)));
+        cursor.read.extend(records.iter().map(|record| (record.slot as u16, Time(record.unix_nanos))));
         cursor_file::save(options.cursor.as_deref().filter(|_| !records.is_empty()), &cursor)?;
-        if records.len() < PAGE_RECORDS {
+        if !has_more {
             if !options.follow {
                 return Ok(());
             }
-            std::thread::sleep(LOOK_EVERY);
+            std::thread::sleep(POLL_INTERVAL);
         }
     }
 }
 
-fn line(AuditRecord { at, shard, index, act, .. }: &AuditRecord) -> serde_json::Value {
+fn line(it: &AuditRecord) -> serde_json::Value {
     json!({
-        "time": at.proto().to_string(), "who": act.principal.to_string(), "from": act.from, "operation": act.operation,
-        "namespace": act.namespace, "subject": act.entity, "outcome": act.outcome, "shard": shard, "index": index,
+        "time": Time(it.unix_nanos).proto().to_string(), "principal": it.principal, "from": it.address,
+        "operation": it.operation, "namespace": it.namespace, "entity": it.entity, "outcome": it.outcome,
+        "shard": it.shard, "index": it.index,
     })
 }

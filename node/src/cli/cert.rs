@@ -1,91 +1,43 @@
-//! `everlog cert`: a small authority in a directory, for those who have none.
+//! `everlog cert`: a minimal certificate authority (CA) in a directory, for installations without a PKI.
 
-use std::{
-    fs,
-    io::Write as _,
-    path::{Path, PathBuf},
-    time::{Duration, SystemTime},
-};
+use std::path::PathBuf;
 
-use anyhow::{Context, Result, ensure};
 use clap::{Args, ValueEnum};
-use rcgen::{
-    BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose as Purpose, IsCa, Issuer, KeyPair,
-    KeyUsagePurpose,
-};
 
-use everlog_common::config::PEER_NAME;
+#[cfg(feature = "cert")]
+mod issue;
 
-const AUTHORITY: &str = "ca";
-const AUTHORITY_DAYS: u16 = 3_650;
-const DAY: Duration = Duration::from_secs(86_400);
+#[cfg(feature = "cert")]
+pub(super) use issue::run;
 
 #[derive(Debug, Args)]
 pub(super) struct Options {
+    /// The kind of certificate.
+    #[arg(value_name = "KIND")]
     holder: Holder,
-    /// Its files are NAME.pem and NAME.key. Older ones are replaced.
+    /// The certificate's common name. NAME.pem and NAME.key are written, replacing existing files.
     name: String,
-    /// Of a node: all further names and addresses by which others call it.
+    /// Additional DNS names and IP addresses (subject alternative names). For node certificates only.
     hosts: Vec<String>,
-    /// Where the files go. The authority, ca.pem and ca.key, is made there if there is none.
+    /// Output directory. The CA (ca.pem and ca.key) is created there if it does not exist.
     #[arg(long, default_value = "certs")]
     dir: PathBuf,
+    /// Validity period in days.
     #[arg(long, default_value_t = 365)]
     days: u16,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Holder {
-    /// Serves all ports, and calls the other nodes.
+    /// A server certificate for all ports, and a client certificate for calling other nodes.
     Node,
-    /// Calls the peer port, and so may do everything.
+    /// A client certificate for the peer port, which grants full administrative access.
     Operator,
-    /// Calls the API, with the roles that `auth.certificates` gives to its name.
+    /// A client certificate for the API, with the roles that `auth.certificates` assigns to its name.
     Client,
 }
 
-pub(super) fn run(Options { holder, name, mut hosts, dir, days }: Options) -> Result<()> {
-    ensure!(!["", AUTHORITY, PEER_NAME].contains(&&*name) && !name.contains('/'), "choose another name");
-    ensure!(holder == Holder::Node || hosts.is_empty(), "only a node has hosts");
-    fs::create_dir_all(&dir)?;
-    let [certificate, key] = files(&dir, AUTHORITY);
-    if !certificate.exists() {
-        let (mut authority, key) =
-            (parameters("Everlog authority", Vec::new(), AUTHORITY_DAYS)?, KeyPair::generate()?);
-        authority.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
-        authority.key_usages = vec![KeyUsagePurpose::KeyCertSign];
-        save(&dir, AUTHORITY, &authority.self_signed(&key)?, &key)?;
-    }
-    let key = fs::read_to_string(&key).with_context(|| format!("{} cannot be read", key.display()))?;
-    let issuer = Issuer::from_ca_cert_pem(&fs::read_to_string(certificate)?, KeyPair::from_pem(&key)?)?;
-    hosts.extend((holder == Holder::Node).then(|| name.clone()));
-    hosts.extend((holder != Holder::Client).then(|| PEER_NAME.to_owned()));
-    let (mut wanted, key) = (parameters(&name, hosts, days)?, KeyPair::generate()?);
-    wanted.use_authority_key_identifier_extension = true;
-    wanted.extended_key_usages = vec![Purpose::ClientAuth];
-    wanted.extended_key_usages.extend((holder == Holder::Node).then_some(Purpose::ServerAuth));
-    save(&dir, &name, &wanted.signed_by(&key, &issuer)?, &key)
-}
-
-fn parameters(name: &str, hosts: Vec<String>, days: u16) -> Result<CertificateParams> {
-    let (mut parameters, now) = (CertificateParams::new(hosts)?, SystemTime::now());
-    parameters.distinguished_name.push(DnType::CommonName, name);
-    // Other machines may be behind.
-    (parameters.not_before, parameters.not_after) = ((now - DAY).into(), (now + DAY * days.into()).into());
-    Ok(parameters)
-}
-
-fn files(dir: &Path, name: &str) -> [PathBuf; 2] {
-    ["pem", "key"].map(|ending| dir.join(format!("{name}.{ending}")))
-}
-
-/// Each file appears as a whole, and only its owner may read it.
-fn save(dir: &Path, name: &str, certificate: &rcgen::Certificate, key: &KeyPair) -> Result<()> {
-    for (path, text) in files(dir, name).into_iter().zip([certificate.pem(), key.serialize_pem()]).rev() {
-        let mut file = tempfile::NamedTempFile::new_in(dir)?;
-        file.write_all(text.as_bytes())?;
-        file.persist(&path)?.sync_all()?;
-        say!("{} is written", path.display());
-    }
-    Ok(())
+#[cfg(not(feature = "cert"))]
+pub(super) fn run(_: Options) -> anyhow::Result<()> {
+    anyhow::bail!("this binary was built without the Cargo feature `cert`; build it with `--features full`")
 }

@@ -1,4 +1,4 @@
-//! How a command calls the public API, of Everlog or of any other server that has it.
+//! A retrying client for the public API of Everlog or of any other Temporal-compatible server.
 
 use std::{
     path::PathBuf,
@@ -14,38 +14,38 @@ use tokio::time::{self, Instant, sleep};
 use tonic::{Code, Request, Status, client::Grpc, metadata::AsciiMetadataValue};
 use tonic_prost::ProstCodec;
 
-use super::complain;
+use super::print_error;
 use everlog_common::{limits::PEER_MESSAGE_BYTES_MAX, tls};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long a call is repeated, unless its command runs for ever.
+/// How long a call is retried, unless the command runs indefinitely.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(30);
-const PAUSE_MIN: Duration = Duration::from_millis(100);
-const PAUSE_MAX: Duration = Duration::from_secs(30);
+const BACKOFF_MIN: Duration = Duration::from_millis(100);
+const BACKOFF_MAX: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Args)]
 pub(super) struct Server {
-    /// The server's API. With several addresses, a call that fails goes to the next one.
+    /// The server's gRPC address. With several addresses, a failed call is retried on the next one.
     #[arg(long, global = true, value_name = "HOST:PORT,..", value_delimiter = ',')]
     #[arg(env = "TEMPORAL_ADDRESS", default_value = "127.0.0.1:7233")]
     address: Vec<String>,
-    /// The namespace at that server.
+    /// The namespace on the server.
     #[arg(long, global = true, env = "TEMPORAL_NAMESPACE", default_value = "default")]
     pub namespace: String,
-    /// An API key or a token for it.
+    /// API key or token for the server.
     #[arg(long, global = true, env = "TEMPORAL_API_KEY", hide_env_values = true)]
     api_key: Option<String>,
-    /// It speaks TLS. The next two options say so too.
+    /// Connect with TLS. Implied by --tls-ca-path and --tls-cert-path.
     #[arg(long, global = true)]
     tls: bool,
-    /// The authority that has signed its certificate, if the system does not know it.
+    /// Path to the server's CA certificate, if it is not in the system's trust store.
     #[arg(long, global = true, value_name = "FILE")]
     tls_ca_path: Option<PathBuf>,
-    /// Your certificate for it.
+    /// Path to the client certificate.
     #[arg(long, global = true, value_name = "FILE", requires = "tls_key_path")]
     tls_cert_path: Option<PathBuf>,
-    /// The key of that certificate.
+    /// Path to the client certificate's private key.
     #[arg(long, global = true, value_name = "FILE", requires = "tls_cert_path")]
     tls_key_path: Option<PathBuf>,
 }
@@ -54,7 +54,7 @@ pub(super) struct Client {
     pub namespace: String,
     http: reqwest::Client,
     origins: Vec<http::Uri>,
-    /// How many calls have failed: it chooses the origin.
+    /// The number of failed calls, which selects the origin round-robin.
     failures: AtomicUsize,
     authorization: Option<AsciiMetadataValue>,
 }
@@ -78,7 +78,7 @@ impl Server {
         let origin = |address: &String| {
             format!("{scheme}://{address}")
                 .parse::<http::Uri>()
-                .with_context(|| format!("`{address}` is no address"))
+                .with_context(|| format!("`{address}` is not a valid address"))
         };
         Ok(Client {
             namespace: self.namespace,
@@ -94,23 +94,23 @@ impl Server {
 }
 
 impl Client {
-    /// Calls a method that may be repeated, and repeats it for so long while its error may pass.
-    pub(super) async fn call<Answer: Message + Default + 'static>(
+    /// Calls an idempotent method, and retries transient errors until `timeout` has elapsed.
+    pub(super) async fn call<Response: Message + Default + 'static>(
         &self,
         service: &str,
         method: &str,
         request: &(impl Message + Clone + 'static),
         timeout: Duration,
-    ) -> Result<Answer, Status> {
+    ) -> Result<Response, Status> {
         let (began, mut backoff) = (Instant::now(), Backoff::default());
         loop {
             let origin = &self.origins[self.failures.load(Ordering::Relaxed) % self.origins.len()];
             let called = time::timeout(
                 CALL_TIMEOUT,
-                self.once(origin, format!("/{service}/{method}"), request.clone()),
+                self.attempt(origin, format!("/{service}/{method}"), request.clone()),
             );
-            match called.await.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer"))) {
-                Err(status) if may_pass(status.code()) && began.elapsed() < timeout => {
+            match called.await.unwrap_or_else(|_| Err(Status::deadline_exceeded("the request timed out"))) {
+                Err(status) if is_transient(status.code()) && began.elapsed() < timeout => {
                     self.failures.fetch_add(1, Ordering::Relaxed);
                     backoff.wait(&format!("{origin}: {}", status.message())).await;
                 }
@@ -119,12 +119,12 @@ impl Client {
         }
     }
 
-    async fn once<Answer: Message + Default + 'static>(
+    async fn attempt<Response: Message + Default + 'static>(
         &self,
         origin: &http::Uri,
         path: String,
         message: impl Message + 'static,
-    ) -> Result<Answer, Status> {
+    ) -> Result<Response, Status> {
         let send = |request: http::Request<tonic::body::Body>| async move {
             let lost = |error: reqwest::Error| {
                 Status::unavailable(anyhow::Error::new(error).root_cause().to_string())
@@ -138,20 +138,20 @@ impl Client {
         request.set_timeout(CALL_TIMEOUT);
         if let Some(authorization) = &self.authorization {
             request.metadata_mut().insert("authorization", authorization.clone());
-            // Temporal Cloud finds the namespace of an API key by this.
+            // Temporal Cloud needs this header to route a request with an API key.
             if let Ok(namespace) = self.namespace.parse::<AsciiMetadataValue>() {
                 request.metadata_mut().insert("temporal-namespace", namespace);
             }
         }
         let grpc = Grpc::with_origin(tower::service_fn(send), origin.clone());
         let mut grpc = grpc.max_decoding_message_size(PEER_MESSAGE_BYTES_MAX);
-        let path = path.try_into().map_err(|_| Status::internal("no path"))?;
+        let path = path.try_into().map_err(|_| Status::internal("invalid method path"))?;
         Ok(grpc.unary(request, path, ProstCodec::default()).await?.into_inner())
     }
 }
 
-/// A connection that breaks shows as any of these.
-fn may_pass(code: Code) -> bool {
+/// Whether an error is retryable. A broken connection can surface as any of these codes.
+fn is_transient(code: Code) -> bool {
     use Code::*;
     matches!(
         code,
@@ -159,14 +159,14 @@ fn may_pass(code: Code) -> bool {
     )
 }
 
-/// Pauses between tries, each twice as long as the one before.
+/// Exponential backoff between attempts.
 #[derive(Default)]
 pub(super) struct Backoff(Duration);
 
 impl Backoff {
     pub(super) async fn wait(&mut self, why: &str) {
-        self.0 = (self.0 * 2).clamp(PAUSE_MIN, PAUSE_MAX);
-        complain(&format!("{why}; next try in {:?}", self.0));
+        self.0 = (self.0 * 2).clamp(BACKOFF_MIN, BACKOFF_MAX);
+        print_error(&format!("{why}; retrying in {:?}", self.0));
         sleep(self.0).await;
     }
 }

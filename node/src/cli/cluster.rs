@@ -1,7 +1,7 @@
-//! `everlog cluster`: what an operator asks of a running cluster.
+//! `everlog cluster`: operator commands for a running cluster.
 //!
-//! Any node's peer address will do: it knows the others, and each of them is asked for its own
-//! account. A node that doesn't answer is shown as such and makes the exit code non-zero.
+//! Any node's peer address works: that node lists the members, and each member is then queried for its own status. A
+//! node that does not respond is reported, and makes the exit code non-zero.
 
 mod members;
 mod quarantine;
@@ -17,22 +17,22 @@ use everlog_proto::cluster as proto;
 use serde_json::json;
 
 use super::{operator::explain, server::runtime};
-use crate::admin::service::status_json;
-use crate::runtime::rpc::{NodeMessage, NodeReply};
-use everlog_api::status::of_reject;
+use everlog_node::admin::service::status_json;
+use everlog_proto::cluster::operator_client::OperatorClient;
 use everlog_raft::transport;
+use tonic::transport::Channel;
 
-/// How long a node that was just started may take until it listens.
+/// How long to wait for a newly started node to listen.
 const START_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a node may take to answer a request.
+/// Timeout of one request to a node.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
-const START_LOOK_EVERY: Duration = Duration::from_millis(100);
+const START_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Debug, Args)]
 pub(crate) struct Options {
     #[command(flatten)]
     node: super::operator::AnyNode,
-    /// Print JSON.
+    /// Print the output as JSON.
     #[arg(long, global = true)]
     json: bool,
     #[command(subcommand)]
@@ -41,23 +41,26 @@ pub(crate) struct Options {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Form the cluster from the configured peers. Done once.
+    /// Bootstrap a new cluster from the configured peers. Run it once.
     Init,
     /// Show all nodes and the leader of each shard. Exits with 1 unless all nodes are ready and the cluster is healthy.
     Status {
-        /// A check of the cluster, such as `expiry`, that does not count for the exit code; may be repeated.
+        /// Exclude a cluster health check, such as `expiry`, from the exit code. Can be repeated.
         #[arg(long, value_name = "CHECK", value_delimiter = ',')]
         #[arg(value_parser = ["leaders", "replicas", "admission", "damage", "expiry"])]
         ignore: Vec<String>,
     },
-    /// Show the members, their addresses and states.
+    /// List the members with their addresses and states.
     Members {
-        /// Show them again whenever they change.
+        /// Print the list again whenever it changes.
         #[arg(long)]
         watch: bool,
     },
-    /// Say how to start a new node of this name, and wait until it has its shards.
-    Add { name: String },
+    /// Print the command that starts a new node, and wait until the node has joined and received its shards.
+    Add {
+        /// The name of the new node.
+        name: String,
+    },
     /// Wait until a new node has joined, then remove an old one.
     Replace {
         #[command(flatten)]
@@ -65,37 +68,41 @@ enum Command {
         /// The name of the new node.
         name: String,
     },
-    /// Keep each shard on 3 or on 5 nodes. 1 says that a single node is intended.
-    Replicas { count: u8 },
-    /// Let the cluster write what only the present version reads. There is no way back.
+    /// Set the replication factor: 3 or 5, or 1 to declare a single-node cluster.
+    Replicas {
+        /// The number of replicas of each shard.
+        count: u8,
+    },
+    /// Finalize an upgrade: enable the features and data formats of the running version. Prevents a downgrade.
     Upgrade,
-    /// Take a node out of the cluster for ever. If it runs, it stops.
+    /// Permanently remove a node from the cluster. If the node is running, it exits.
     Remove(members::Removal),
-    /// Move all leaderships away from a node, so that it may be stopped.
+    /// Transfer all leaderships away from a node, so that it can be stopped safely.
     Drain(members::Target),
-    /// Let a drained node lead again.
+    /// Make a drained node eligible for leadership again.
     Resume(members::Target),
-    /// Make a new cluster of one stopped node, when the quorum is gone for good or its data is damaged. Writes may be
-    /// lost.
+    /// Force a new cluster from one stopped node, after quorum is permanently lost or data is damaged. May lose writes.
     Recover(recover::Options),
-    /// Let a node whose data directory is a complete copy vote again, without waiting for absent nodes.
+    /// Confirm that a node's copied data directory is up to date, so that it votes without waiting for unreachable
+    /// nodes.
     Vouch(vouch::Options),
-    /// Move the leadership of a shard.
+    /// Transfer the leadership of a shard.
     TransferLeader {
+        /// ID of the shard.
         #[arg(long)]
         shard: u64,
-        /// The node that should lead; the voter that is furthest ahead, if it is not given.
+        /// ID of the new leader. Defaults to the most up-to-date voter.
         #[arg(long)]
         to: Option<u64>,
     },
-    /// Show the hash of each shard's state on each node; equal indexes must have equal hashes.
+    /// Compare the state hashes of all replicas. Replicas at the same applied index must have the same hash.
     Hashes,
-    /// Show what is set apart because a change of it does not apply, or end that.
+    /// List, release or remove quarantined workflows and other entities.
     Quarantine(quarantine::Options),
 }
 
-/// A node's answer, or why there is none.
-struct Answer {
+/// A node's status, or the error from requesting it.
+struct NodeReport {
     node: u64,
     address: String,
     status: Result<proto::StatusReply, String>,
@@ -106,7 +113,7 @@ pub(super) fn run(options: Options) -> anyhow::Result<()> {
     runtime()?.block_on(async move {
         match options.command {
             Command::Recover(options) => recover::run(options).await,
-            Command::Vouch(asked) => vouch::run(&address, &asked).await,
+            Command::Vouch(command) => vouch::run(&address, &command).await,
             Command::Init => init(&address).await,
             Command::Status { ignore } => status(&address, options.json, &ignore).await,
             Command::Members { watch } => members::list(&address, options.json, watch).await,
@@ -119,46 +126,46 @@ pub(super) fn run(options: Options) -> anyhow::Result<()> {
             Command::Resume(target) => members::resume(&address, &target).await,
             Command::TransferLeader { shard, to } => transfer(&address, shard, to).await,
             Command::Hashes => hashes(&address, options.json).await,
-            Command::Quarantine(asked) => quarantine::run(&address, options.json, asked).await,
+            Command::Quarantine(command) => quarantine::run(&address, options.json, command).await,
         }
     })
 }
 
 async fn init(address: &str) -> anyhow::Result<()> {
-    // Whoever starts the nodes by a script forms the cluster in its next line.
+    // A script may run this right after it has started the nodes.
     let deadline = Instant::now() + START_TIMEOUT;
-    while let Err(error) = ask(address).await {
+    while let Err(error) = fetch_status(address).await {
         anyhow::ensure!(Instant::now() < deadline, error);
-        tokio::time::sleep(START_LOOK_EVERY).await;
+        tokio::time::sleep(START_POLL_INTERVAL).await;
     }
     let mut client = connect(address).await?;
-    let reply = client.initialize(proto::InitializeRequest {}).await.map_err(plain)?.into_inner();
-    say!("cluster {} is formed", reply.cluster_id);
+    let reply = client.initialize(proto::InitializeRequest {}).await.map_err(to_anyhow)?.into_inner();
+    outln!("cluster {} is bootstrapped", reply.cluster_id);
     Ok(())
 }
 
 async fn status(address: &str, as_json: bool, ignored: &[String]) -> anyhow::Result<()> {
-    let answers = ask_all(address).await?;
-    let problems = problems(&answers);
+    let reports = fetch_statuses(address).await?;
+    let problems = problems(&reports);
     if as_json {
-        let nodes: Vec<_> = answers.iter().map(node_json).collect();
+        let nodes: Vec<_> = reports.iter().map(node_json).collect();
         let problems: Vec<_> = problems
             .iter()
             .map(|((check, message), nodes)| json!({ "check": check, "message": message, "nodes": nodes }))
             .collect();
-        say!("{}", serde_json::to_string_pretty(&json!({ "nodes": nodes, "problems": problems }))?);
+        outln!("{}", serde_json::to_string_pretty(&json!({ "nodes": nodes, "problems": problems }))?);
     } else {
-        print_nodes(&answers);
-        print_reasons(&answers);
+        print_nodes(&reports);
+        print_reasons(&reports);
         for ((check, message), nodes) in &problems {
-            say!("cluster: {check} failed: {message} (reported by node {})", list(nodes));
+            outln!("cluster: {check} failed: {message} (reported by node {})", list(nodes));
         }
-        print_shards(&answers);
+        print_shards(&reports);
     }
-    let silent = answers.iter().filter(|answer| answer.status.is_err()).count();
-    anyhow::ensure!(silent == 0, "{silent} of {} nodes did not answer", answers.len());
-    let not_ready = answers.iter().flat_map(|answer| &answer.status).filter(|status| !status.ready).count();
-    anyhow::ensure!(not_ready == 0, "{not_ready} of {} nodes are not ready", answers.len());
+    let unreachable = reports.iter().filter(|report| report.status.is_err()).count();
+    anyhow::ensure!(unreachable == 0, "{unreachable} of {} nodes did not respond", reports.len());
+    let not_ready = reports.iter().flat_map(|report| &report.status).filter(|status| !status.ready).count();
+    anyhow::ensure!(not_ready == 0, "{not_ready} of {} nodes are not ready", reports.len());
     let mut failed: Vec<&str> = problems.keys().map(|(check, _)| *check).collect();
     failed.retain(|check| !ignored.iter().any(|ignored| ignored == check));
     failed.dedup();
@@ -167,28 +174,28 @@ async fn status(address: &str, as_json: bool, ignored: &[String]) -> anyhow::Res
 }
 
 /// The nodes that report each problem, by check and message.
-fn problems(answers: &[Answer]) -> BTreeMap<(&str, &str), Vec<u64>> {
+fn problems(reports: &[NodeReport]) -> BTreeMap<(&str, &str), Vec<u64>> {
     let mut problems: BTreeMap<_, Vec<u64>> = BTreeMap::new();
-    for answer in answers {
-        for problem in answer.status.iter().flat_map(|status| &status.problems) {
-            problems.entry((&*problem.check, &*problem.message)).or_default().push(answer.node);
+    for report in reports {
+        for problem in report.status.iter().flat_map(|status| &status.problems) {
+            problems.entry((&*problem.check, &*problem.message)).or_default().push(report.node);
         }
     }
     problems
 }
 
-fn print_nodes(answers: &[Answer]) {
-    say!(
-        "{:<5} {:<22} {:<22} {:>7} {:>9} {:>6}  {:<8} state",
+fn print_nodes(reports: &[NodeReport]) {
+    outln!(
+        "{:<5} {:<22} {:<22} {:>7} {:>9} {:>10}  {:<8} state",
         "NODE",
         "PEER",
         "API",
         "PID",
         "UPTIME",
-        "LEADS",
+        "SHARDS LED",
         "VERSION"
     );
-    for Answer { node, address, status } in answers {
+    for NodeReport { node, address, status } in reports {
         match status {
             Ok(status) => {
                 let leads = status.groups.iter().filter(|group| group.role == "leader").count();
@@ -197,8 +204,8 @@ fn print_nodes(answers: &[Answer]) {
                     (false, true) => "ready".to_owned(),
                     (false, false) => "not ready".to_owned(),
                 };
-                say!(
-                    "{node:<5} {address:<22} {:<22} {:>7} {:>8}s {leads:>6}  {:<8} {state}",
+                outln!(
+                    "{node:<5} {address:<22} {:<22} {:>7} {:>8}s {leads:>10}  {:<8} {state}",
                     status.api_address,
                     status.process_id,
                     status.uptime_seconds,
@@ -206,26 +213,26 @@ fn print_nodes(answers: &[Answer]) {
                 );
             }
             Err(why) => {
-                say!("{node:<5} {address:<22} {:<22} {:>7} {:>9} {:>6}  {why}", "-", "-", "-", "-")
+                outln!("{node:<5} {address:<22} {:<22} {:>7} {:>9} {:>10}  {why}", "-", "-", "-", "-")
             }
         }
     }
 }
 
-/// Why nodes are not ready, a line for each reason.
-fn print_reasons(answers: &[Answer]) {
-    for Answer { node, status, .. } in answers {
+/// Prints the failing readiness checks of each node, one per line.
+fn print_reasons(reports: &[NodeReport]) {
+    for NodeReport { node, status, .. } in reports {
         let reasons =
             status.iter().filter(|status| !status.ready).flat_map(|status| status.not_ready.lines());
         for reason in reasons {
-            say!("node {node}: {}", reason.trim_start_matches("[-]"));
+            outln!("node {node}: {}", reason.trim_start_matches("[-]"));
         }
     }
 }
 
-fn print_shards(answers: &[Answer]) {
-    say!("");
-    say!(
+fn print_shards(reports: &[NodeReport]) {
+    outln!("");
+    outln!(
         "{:<6} {:>6} {:>5} {:>10}  {:<12} applied on each node",
         "SHARD",
         "LEADER",
@@ -233,7 +240,7 @@ fn print_shards(answers: &[Answer]) {
         "COMMITTED",
         "VOTERS"
     );
-    for (shard, views) in shards(answers) {
+    for (shard, views) in shards(reports) {
         let term = views.iter().map(|(_, view)| view.term).max().unwrap_or_default();
         let leader = views
             .iter()
@@ -250,61 +257,61 @@ fn print_shards(answers: &[Answer]) {
             .filter(|(_, view)| view.role != "observer")
             .map(|(node, view)| format!("{node}:{}", view.applied_index))
             .collect();
-        say!("{shard:<6} {leader:>6} {term:>5} {committed:>10}  {voters:<12} {}", applied.join(" "));
+        outln!("{shard:<6} {leader:>6} {term:>5} {committed:>10}  {voters:<12} {}", applied.join(" "));
     }
 }
 
-/// What each node says about each shard.
-fn shards(answers: &[Answer]) -> BTreeMap<u64, Vec<(u64, &proto::GroupStatus)>> {
+/// Groups the nodes' replica statuses by shard.
+fn shards(reports: &[NodeReport]) -> BTreeMap<u64, Vec<(u64, &proto::GroupStatus)>> {
     let mut shards: BTreeMap<u64, Vec<(u64, &proto::GroupStatus)>> = BTreeMap::new();
-    for answer in answers {
-        for group in answer.status.iter().flat_map(|status| &status.groups) {
-            shards.entry(group.group).or_default().push((answer.node, group));
+    for report in reports {
+        for group in report.status.iter().flat_map(|status| &status.groups) {
+            shards.entry(group.group).or_default().push((report.node, group));
         }
     }
     shards
 }
 
-fn node_json(answer: &Answer) -> serde_json::Value {
-    let Answer { node, address, status } = answer;
+fn node_json(report: &NodeReport) -> serde_json::Value {
+    let NodeReport { node, address, status } = report;
     status.as_ref().map_or_else(|why| json!({ "node": node, "peer": address, "error": why }), status_json)
 }
 
 async fn transfer(address: &str, shard: u64, to: Option<u64>) -> anyhow::Result<()> {
-    let answers = ask_all(address).await?;
-    let views = shards(&answers);
-    let views = views.get(&shard).ok_or_else(|| anyhow::anyhow!("there is no shard {shard}"))?;
+    let reports = fetch_statuses(address).await?;
+    let views = shards(&reports);
+    let views = views.get(&shard).ok_or_else(|| anyhow::anyhow!("shard {shard} does not exist"))?;
     let leader = views
         .iter()
         .filter(|(_, view)| view.role == "leader")
         .max_by_key(|(_, view)| view.term)
         .map(|(node, _)| *node)
-        .ok_or_else(|| anyhow::anyhow!("shard {shard} has no leader now"))?;
+        .ok_or_else(|| anyhow::anyhow!("shard {shard} currently has no leader"))?;
     let at =
-        answers.iter().find(|answer| answer.node == leader).map_or(address, |answer| answer.address.as_str());
+        reports.iter().find(|report| report.node == leader).map_or(address, |report| report.address.as_str());
     let mut client = connect(at).await?;
     let request = proto::TransferLeaderRequest { group: shard, to: to.unwrap_or_default() };
     if to == Some(leader) {
-        say!("shard {shard} is led by node {leader} already");
+        outln!("node {leader} is already the leader of shard {shard}");
         return Ok(());
     }
-    let reply = client.transfer_leader(request).await.map_err(plain)?.into_inner();
-    say!("shard {shard} was led by node {leader}, and now is by node {}", reply.leader);
+    let reply = client.transfer_leader(request).await.map_err(to_anyhow)?.into_inner();
+    outln!("leadership of shard {shard} transferred from node {leader} to node {}", reply.leader);
     if let Some(to) = to {
-        anyhow::ensure!(reply.leader == to, "node {} was faster than node {to}", reply.leader);
+        anyhow::ensure!(reply.leader == to, "node {} won the election instead of node {to}", reply.leader);
     }
     Ok(())
 }
 
 async fn hashes(address: &str, as_json: bool) -> anyhow::Result<()> {
-    let answers = ask_all(address).await?;
-    // By shard and index: the hashes, and who has them.
+    let reports = fetch_statuses(address).await?;
+    // By shard: node, applied index and hash.
     let mut found: BTreeMap<u64, Vec<(u64, u64, String)>> = BTreeMap::new();
-    for answer in &answers {
-        let mut client = connect(&answer.address).await?;
-        let reply = client.hashes(proto::HashesRequest {}).await.map_err(plain)?.into_inner();
+    for report in &reports {
+        let mut client = connect(&report.address).await?;
+        let reply = client.hashes(proto::HashesRequest {}).await.map_err(to_anyhow)?.into_inner();
         for group in reply.groups {
-            found.entry(group.group).or_default().push((answer.node, group.applied_index, hex(&group.hash)));
+            found.entry(group.group).or_default().push((report.node, group.applied_index, hex(&group.hash)));
         }
     }
     let differ = |views: &[(u64, u64, String)]| {
@@ -325,21 +332,21 @@ async fn hashes(address: &str, as_json: bool) -> anyhow::Result<()> {
                 json!({ "shard": shard, "nodes": nodes })
             })
             .collect();
-        say!("{}", serde_json::to_string_pretty(&json!({ "shards": shards, "different": different }))?);
+        outln!("{}", serde_json::to_string_pretty(&json!({ "shards": shards, "different": different }))?);
     } else {
         for (shard, views) in &found {
             let views: Vec<String> =
                 views.iter().map(|(node, index, hash)| format!("{node}: {hash} at {index}")).collect();
-            say!("{shard:<6} {}", views.join("   "));
+            outln!("{shard:<6} {}", views.join("   "));
         }
         let is_compared =
             |views: &&Vec<(u64, u64, String)>| views.windows(2).all(|pair| pair[0].1 == pair[1].1);
         let compared = found.values().filter(is_compared).count();
         match found.len() - compared {
             _ if !different.is_empty() => {}
-            0 => say!("all shards are the same on all nodes"),
-            moving => say!(
-                "{compared} shards are the same on all nodes; {moving} were written to meanwhile: ask again to compare them"
+            0 => outln!("all shards are the same on all nodes"),
+            moving => outln!(
+                "{compared} shards are the same on all nodes; {moving} were written to during the check: run the command again to compare them"
             ),
         }
     }
@@ -347,58 +354,53 @@ async fn hashes(address: &str, as_json: bool) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Asks one node, then every node it knows.
-async fn ask_all(address: &str) -> anyhow::Result<Vec<Answer>> {
-    let first = ask(address).await?;
+/// Fetches the status of one node, and then of every member that it knows.
+async fn fetch_statuses(address: &str) -> anyhow::Result<Vec<NodeReport>> {
+    let first = fetch_status(address).await?;
     let mut known: BTreeMap<u64, String> =
         first.members.iter().map(|member| (member.node_id, member.peer_address.clone())).collect();
     known.insert(first.node_id, address.to_owned());
-    let answers = known.into_iter().map(|(node, address)| async move {
-        let status = ask(&address).await.map_err(|error| error.to_string());
-        Answer { node, address, status }
+    let reports = known.into_iter().map(|(node, address)| async move {
+        let status = fetch_status(&address).await.map_err(|error| error.to_string());
+        NodeReport { node, address, status }
     });
-    Ok(futures::future::join_all(answers).await)
+    Ok(futures::future::join_all(reports).await)
 }
 
-/// Sends a request to the shells of a node. A rejection is an error.
-pub(super) async fn request(address: &str, message: NodeMessage) -> anyhow::Result<NodeReply> {
-    let mut client = connect(address).await?;
-    let asked = client.ask(proto::InternalMessage { payload: message.encode() });
-    let reply = tokio::time::timeout(REQUEST_TIMEOUT, asked).await.context("the node does not answer")?;
-    match NodeReply::decode(&reply.map_err(plain)?.into_inner().payload)
-        .context("the node is of another release")?
-    {
-        NodeReply::Reject(reject) => Err(plain(of_reject(reject))),
-        reply => Ok(reply),
-    }
+/// Connects to the `Operator` service of a node and makes one call, within [`REQUEST_TIMEOUT`].
+pub(super) async fn call<T>(
+    address: &str,
+    method: impl AsyncFnOnce(OperatorClient<Channel>) -> Result<tonic::Response<T>, tonic::Status>,
+) -> anyhow::Result<T> {
+    let client = crate::cli::operator::dialer().operator_client(address).await.map_err(to_anyhow)?;
+    let reply = tokio::time::timeout(REQUEST_TIMEOUT, method(client)).await;
+    Ok(reply.with_context(|| format!("{address} did not reply in time"))?.map_err(to_anyhow)?.into_inner())
 }
 
-pub(super) async fn ask(address: &str) -> anyhow::Result<proto::StatusReply> {
+pub(super) async fn fetch_status(address: &str) -> anyhow::Result<proto::StatusReply> {
     let mut client = connect(address).await?;
-    let answer =
+    let reply =
         tokio::time::timeout(transport::STATUS_TIMEOUT * 2, client.status(proto::StatusRequest {})).await;
-    let answer = answer.map_err(|_| anyhow::anyhow!("{address} does not answer"))?;
-    // A node has an answer to this question, so whoever fails is none, or another port of one.
-    let answer = answer.map_err(|status| {
+    let reply = reply.map_err(|_| anyhow::anyhow!("{address} is not responding"))?;
+    // A node always serves this RPC, so any other error means a wrong address or port, or a rejected caller.
+    let reply = reply.map_err(|status| {
         let why = explain(&status);
         let why = if why.is_empty() { status.code().description() } else { why.as_str() };
         match status.code() {
-            tonic::Code::Unavailable => anyhow::anyhow!("{address} does not answer: {why}"),
+            tonic::Code::Unavailable => anyhow::anyhow!("{address} is not responding: {why}"),
             _ => anyhow::anyhow!(
-                "{address} is not the peer port of a node (`peer.listen`, 7333 by default), or rejects you: {why}"
+                "{address} is not the peer port of a node (`peer.listen`, 7333 by default), or rejected the request: {why}"
             ),
         }
     });
-    Ok(answer?.into_inner())
+    Ok(reply?.into_inner())
 }
 
-pub(super) async fn connect(
-    address: &str,
-) -> anyhow::Result<proto::admin_client::AdminClient<tonic::transport::Channel>> {
-    transport::admin_client(address).await.map_err(plain)
+pub(super) async fn connect(address: &str) -> anyhow::Result<proto::admin_client::AdminClient<Channel>> {
+    crate::cli::operator::dialer().admin_client(address).await.map_err(to_anyhow)
 }
 
-pub(super) fn plain(status: tonic::Status) -> anyhow::Error {
+pub(super) fn to_anyhow(status: tonic::Status) -> anyhow::Error {
     anyhow::anyhow!("{}", explain(&status))
 }
 

@@ -1,4 +1,4 @@
-//! The file in which a reader of a log keeps its position.
+//! The file in which a log consumer saves its position.
 
 use std::{
     fs::{self, File},
@@ -9,25 +9,23 @@ use std::{
 use anyhow::{Context, Result};
 use serde::{Serialize, de::DeserializeOwned};
 
-/// None if there is no such file yet.
+/// Returns `None` if the file does not exist yet.
 pub(super) fn load<T: DeserializeOwned>(path: Option<&Path>) -> Result<Option<T>> {
     let Some(path) = path else { return Ok(None) };
     let load = || {
         anyhow::Ok(if path.try_exists()? { Some(serde_json::from_slice(&fs::read(path)?)?) } else { None })
     };
-    load().with_context(|| format!("the cursor in {} cannot be read", path.display()))
+    load().with_context(|| format!("cannot read the cursor file {}", path.display()))
 }
 
 pub(super) fn save(path: Option<&Path>, cursor: &impl Serialize) -> Result<()> {
     path.map_or(Ok(()), |path| replace(path, &serde_json::to_vec(cursor)?))
 }
 
-/// After a crash the file has the old bytes or the new ones.
+/// Replaces a file atomically: after a crash it has either the old or the new content.
 pub(super) fn replace(path: &Path, bytes: &[u8]) -> Result<()> {
     let new = path.with_added_extension("new");
     let written =
         File::create(&new).and_then(|mut file| file.write_all(bytes).and_then(|()| file.sync_data()));
-    written
-        .and_then(|()| fs::rename(&new, path))
-        .with_context(|| format!("{} cannot be written", path.display()))
+    written.and_then(|()| fs::rename(&new, path)).with_context(|| format!("cannot write {}", path.display()))
 }

@@ -1,4 +1,4 @@
-//! `everlog demo`: the crate `everlog-demo`, with the threads, signals and directories of this program.
+//! `everlog demo`: runs the `everlog-demo` crate with this binary's runtime, signal handling and temporary directories.
 
 use everlog_demo::{Options, WorkerOptions};
 
@@ -15,18 +15,18 @@ pub(super) fn run(options: &Options) -> anyhow::Result<()> {
         tokio::select! {
             outcome = everlog_demo::run(options, dir.path()) => {
                 if outcome.is_err() {
-                    // The evidence stays.
+                    // Keep the data for debugging.
                     dir.keep();
                 }
                 outcome
             }
-            // Dropping the play kills all that it started.
-            () = signalled() => anyhow::bail!("stopped before the end: nothing was judged"),
+            // Dropping the demo's future kills all processes that it started.
+            () = signalled() => anyhow::bail!("the demo was interrupted: no results were checked"),
         }
     })
 }
 
-/// A worker process. It ends when whoever started it is gone, or tells it to stop.
+/// Runs a worker process. It exits on a signal, or when its parent exits.
 pub(super) fn work(options: WorkerOptions) -> anyhow::Result<()> {
     start_log(&Log { format: LogFormat::Text, level: "info".to_owned() })?;
     runtime()?.block_on(everlog_demo::work(options, stopped(true)))

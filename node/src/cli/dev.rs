@@ -1,11 +1,9 @@
-//! `everlog dev`: a node, or a small cluster, to develop against.
+//! `everlog dev`: a development server with one node, or a small local cluster.
 //!
-//! One node runs inside this process. Several are processes of the same binary, each as it would run
-//! on a machine of its own, so that one can be killed to see what happens; this process only starts
-//! them, starts a dead one again, and stops them all.
+//! A single node runs in this process. Several nodes run as child processes of the same binary, as they would on
+//! separate machines, so that one can be killed to test failover; this process only supervises them.
 //!
-//! Without `--data-dir` the data is in a directory below the system's directory for temporary files and goes
-//! when the command ends; with it, the data stays.
+//! Without `--data-dir`, the data is in a temporary directory that is deleted on exit.
 
 use std::{
     net::{IpAddr, Ipv4Addr, SocketAddr},
@@ -15,90 +13,92 @@ use std::{
 use clap::Args;
 use everlog_proto::api::enums::v1::IndexedValueType;
 
-use crate::cli::{reload::Hangups, run_node, runtime, signalled, start_log, stdin_ended};
-use crate::{runtime::cluster::Bootstrap, server::application::Everlog, services::time_skipping::TestClock};
+use crate::cli::{reload::Hangups, run_node, runtime, signalled, start_log, stdin_closed};
 use everlog_api::backend::DEFAULT_NAMESPACE;
 use everlog_common::config::{self, Config, LogFormat, Member};
 use everlog_common::time_skipping::Skips;
+use everlog_node::{
+    runtime::cluster::Bootstrap, runtime::time_skipping::TestClock, server::application::Everlog,
+};
 
 mod children;
 mod data_dir;
 
 pub(crate) use data_dir::DataDir;
 
-/// The ports of one kind are this far from those of the next.
+/// Offset from the API port to the peer port, and from the peer port to the metrics port.
 const PORT_STEP: u16 = 100;
-/// The HTTP port is this far from that of the API, as at Temporal.
+/// Offset from the API port to the HTTP port, as in Temporal.
 const HTTP_PORT_STEP: u16 = 10;
 
 #[derive(Debug, Args)]
-pub struct Options {
-    /// The port of the public API; the next nodes get the next ports.
+pub(super) struct Options {
+    /// Port of the gRPC API. Additional nodes use consecutive ports.
     #[arg(long, default_value_t = 7233)]
     port: u16,
-    /// The address that all ports are at.
+    /// IP address to bind all ports to.
     #[arg(long, default_value_t = Ipv4Addr::LOCALHOST.into())]
     ip: IpAddr,
-    /// The port where nodes talk to each other; 100 above `--port` if not given.
+    /// Port for traffic between nodes. Defaults to --port + 100.
     #[arg(long)]
     peer_port: Option<u16>,
-    /// The port of `/metrics`, `/livez` and `/readyz`; 200 above `--port` if not given.
+    /// Port of `/metrics`, `/livez` and `/readyz`. Defaults to --port + 200.
     #[arg(long)]
     metrics_port: Option<u16>,
-    /// The port of the same API over HTTP with JSON; 10 above `--port` if not given.
+    /// Port of the HTTP API. Defaults to --port + 10.
     #[arg(long)]
     http_port: Option<u16>,
-    /// Serve the Web UI on this port, and the cluster's own page at `/everlog`.
+    /// Serve the Web UI on this port, with the cluster status page at `/everlog`.
     #[arg(long)]
     ui_port: Option<u16>,
-    /// The directory with the files of the Web UI. Without it they come from the `temporal` program.
+    /// Directory with the Web UI's static files. By default they are extracted from the `temporal` CLI.
     #[arg(long, value_name = "DIRECTORY", requires = "ui_port")]
     ui_assets: Option<PathBuf>,
-    /// Where the data is kept; a temporary directory if not given.
+    /// Data directory. Defaults to a temporary directory that is deleted on exit.
     #[arg(long)]
     data_dir: Option<PathBuf>,
-    /// How many nodes to run.
+    /// Number of nodes.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=7))]
     nodes: u16,
-    /// Skip the time in which nobody does anything, for tests: clients lock and unlock that through the API's
-    /// `TestService`.
+    /// Enable time skipping for tests. Clients lock and unlock it through the `TestService` API.
     #[arg(long, conflicts_with_all = ["nodes", "data_dir"])]
     time_skipping: bool,
-    /// Skip time from the start, not only when a client unlocks that.
+    /// Start with time skipping unlocked.
     #[arg(long, requires = "time_skipping")]
     unlocked: bool,
-    /// A namespace to begin with, beside `default`; may be repeated.
+    /// Create this namespace at startup, in addition to `default`. Can be repeated.
     #[arg(long, conflicts_with = "nodes")]
     namespace: Vec<String>,
-    /// A search attribute of these namespaces, as in `Customer=Keyword`; may be repeated.
+    /// Register a search attribute in these namespaces, such as `Customer=Keyword`. Can be repeated.
     #[arg(long, value_name = "NAME=TYPE", value_parser = search_attribute, conflicts_with = "nodes")]
     search_attribute: Vec<(String, i32)>,
-    /// Leave a node that died dead.
+    /// Do not restart nodes that exit.
     #[arg(long)]
     no_restart: bool,
-    /// A limit or switch under its usual name, as in `limit.blobSize.error=1000000`; may be repeated.
+    /// Set a Temporal dynamic configuration value, such as `limit.blobSize.error=1000000`. Can be repeated.
     #[arg(long, value_name = "KEY=VALUE")]
     dynamic_config_value: Vec<String>,
-    /// How much to log: a level, or directives.
+    /// Log level (off, error, warn, info, debug, trace), or filter directives as in RUST_LOG.
     #[arg(long, default_value = "warn")]
     log_level: String,
+    /// Log format.
     #[arg(long, value_enum, default_value_t)]
     log_format: LogFormat,
-    /// Set any key of the configuration; may be repeated.
+    /// Set a configuration key. Can be repeated.
     #[arg(long = "set", value_name = "KEY=VALUE")]
     set: Vec<String>,
-    /// Stop when the standard input ends, so that no node outlives whoever started it.
+    /// Exit when standard input is closed, so that no node outlives its parent process.
     #[arg(long, hide = true)]
     stop_on_stdin_end: bool,
 }
 
 impl Options {
-    fn founding(&self) -> Bootstrap {
-        let mut founding = Bootstrap::default();
-        founding.search_attributes.extend(self.search_attribute.iter().cloned());
+    fn bootstrap(&self) -> Bootstrap {
+        let mut bootstrap = Bootstrap::default();
+        bootstrap.search_attributes.extend(self.search_attribute.iter().cloned());
         let others = self.namespace.iter().filter(|name| *name != DEFAULT_NAMESPACE);
-        founding.namespaces.extend(others.cloned());
-        founding
+        bootstrap.namespaces.extend(others.cloned());
+        bootstrap
     }
 }
 
@@ -113,11 +113,11 @@ fn search_attribute(text: &str) -> Result<(String, i32), String> {
         IndexedValueType::Datetime,
         IndexedValueType::KeywordList,
     ];
-    let is_meant = |known: &IndexedValueType| {
+    let is_match = |known: &IndexedValueType| {
         let known = known.as_str_name().trim_start_matches("INDEXED_VALUE_TYPE_").replace('_', "");
         known.eq_ignore_ascii_case(kind)
     };
-    let kind = kinds.into_iter().find(is_meant);
+    let kind = kinds.into_iter().find(is_match);
     let kind = kind.ok_or("the type must be Text, Keyword, Int, Double, Bool, Datetime or KeywordList")?;
     Ok((name.to_owned(), kind as i32))
 }
@@ -128,16 +128,16 @@ pub(crate) fn run(options: Options) -> anyhow::Result<()> {
     let hangups = Hangups::catch(&runtime)?;
     let configs = configs(&options, data.path())?;
     start_log(&configs[0].log)?;
-    // There is no file that could have changed.
+    // There is no configuration file to reload.
     let unchanged = configs[0].clone();
     hangups.reload(&runtime, configs[0].clone(), move || Ok(unchanged.clone()));
     if let [config] = configs.as_slice() {
-        let mut application = Everlog::default().with_founding(options.founding());
+        let mut application = Everlog::default().with_bootstrap(options.bootstrap());
         if options.time_skipping {
             let skips = if options.unlocked { Skips::Always } else { Skips::Unlocked };
             application = application.with_time_skipping(TestClock::new(skips));
         }
-        say!("node 1 pid {} {} data {}", std::process::id(), ports(config), config.data_dir.display());
+        outln!("node 1 pid {} {} data {}", std::process::id(), ports(config), config.data_dir.display());
         return runtime.block_on(async {
             let watch = children::announce_ready(vec![config.peer.listen]);
             tokio::select! {
@@ -149,15 +149,15 @@ pub(crate) fn run(options: Options) -> anyhow::Result<()> {
     runtime.block_on(children::run(&configs, !options.no_restart, stopped(options.stop_on_stdin_end)))
 }
 
-/// Resolves when the process is asked to stop, by a signal or the end of its standard input.
+/// Resolves on SIGTERM or SIGINT, or when standard input is closed if `on_stdin_end` is set.
 pub(super) async fn stopped(on_stdin_end: bool) {
     tokio::select! {
         () = signalled() => {}
-        () = stdin_ended(), if on_stdin_end => {}
+        () = stdin_closed(), if on_stdin_end => {}
     }
 }
 
-/// Where a node can be reached, for people and for programs that start it.
+/// Formats a node's addresses. Programs that start a dev server parse this.
 fn ports(config: &Config) -> String {
     let mut ports =
         format!("api {} peer {} metrics {}", config.api.listen, config.peer.listen, config.metrics.listen);
@@ -169,16 +169,15 @@ fn ports(config: &Config) -> String {
     ports
 }
 
-/// A configuration for each node.
+/// Builds the configuration of each node.
 fn configs(options: &Options, data: &Path) -> anyhow::Result<Vec<Config>> {
     let port = |first: Option<u16>, step: u16, node: u16| {
-        first
-            .or_else(|| options.port.checked_add(step))
-            .and_then(|first| first.checked_add(node))
-            .ok_or_else(|| anyhow::anyhow!("port {} leaves no room for the others", options.port))
+        first.or_else(|| options.port.checked_add(step)).and_then(|first| first.checked_add(node)).ok_or_else(
+            || anyhow::anyhow!("port {} is too high: the derived ports would exceed 65535", options.port),
+        )
     };
     let address = |port: u16| SocketAddr::new(options.ip, port);
-    // Others have to know it before it is listened on.
+    // Port 0 is resolved now, since the address is needed before the node listens.
     let chosen = |port: u16| match port {
         0 => std::net::TcpListener::bind(address(0)).and_then(|port| port.local_addr()),
         port => Ok(address(port)),
@@ -209,7 +208,7 @@ fn configs(options: &Options, data: &Path) -> anyhow::Result<Vec<Config>> {
         }
         config.peer.listen = chosen(port(options.peer_port, PORT_STEP, node)?)?;
         config.metrics.listen = chosen(port(options.metrics_port, 2 * PORT_STEP, node)?)?;
-        // Nobody develops against a node for its power cuts.
+        // A development server need not survive a power loss.
         config.store.unsafe_tables = true;
         config.log = config::Log { format: options.log_format, level: options.log_level.clone() };
         config.bootstrap_expect = usize::from(options.nodes);

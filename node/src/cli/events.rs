@@ -1,4 +1,4 @@
-//! `everlog events`: follows the event log of a namespace into a sink, and switches that log on and off.
+//! `everlog events`: streams a namespace's event log into a sink, and enables or disables that log.
 
 mod file;
 mod webhook;
@@ -24,7 +24,7 @@ use super::{
     client::{Client, Server, TIMEOUT},
     cursor_file, runtime,
 };
-use everlog_api::{checks::dynamic_config, grpc::service::EVENT_SERVICE, http::json_of_event};
+use everlog_api::{checks::dynamic_config, http::json_of_event, proto::EVENT_SERVICE};
 
 #[derive(Debug, Args)]
 pub(super) struct Options {
@@ -32,65 +32,65 @@ pub(super) struct Options {
     server: Server,
     #[command(subcommand)]
     switch: Option<Switch>,
-    /// Begin behind this cursor, or at `earliest` or `latest`. A cursor file that exists goes first.
+    /// Start after this cursor, or at `earliest` or `latest`. An existing cursor file takes precedence.
     #[arg(long, value_name = "CURSOR", default_value = "earliest")]
     from: String,
-    /// Only events of runs that match this query, as in `temporal workflow list --query`.
+    /// Show only events of runs that match this query, as in `temporal workflow list --query`.
     #[arg(long, value_name = "QUERY")]
     filter: Option<String>,
-    /// Only history events of these types, such as WorkflowExecutionFailed.
+    /// Show only history events of these types, such as WorkflowExecutionFailed.
     #[arg(long = "type", value_name = "TYPE,..", value_delimiter = ',', value_parser = event_type)]
     types: Vec<i32>,
-    /// Wait for further events, for ever.
+    /// Keep streaming new events.
     #[arg(long)]
     follow: bool,
-    /// Keep the position in this file, and go on from there. With --file it is FILE.cursor by default.
+    /// Save the position in this file and resume from it. With --file, it defaults to FILE.cursor.
     #[arg(long, value_name = "FILE")]
     cursor: Option<PathBuf>,
-    /// Append the events to this file: each once, also after a kill.
+    /// Append the events to this file, exactly once even across crashes.
     #[arg(long, value_name = "FILE", conflicts_with = "webhook")]
     file: Option<PathBuf>,
-    /// Post the events to this URL, until it takes them.
+    /// POST the events to this URL, and retry until it accepts them.
     #[arg(long, value_name = "URL", requires = "webhook_secret", requires = "cursor")]
     webhook: Option<String>,
-    /// The key that signs the posts: base64, with or without `whsec_` before it.
+    /// Secret for signing webhook requests: base64, with an optional `whsec_` prefix.
     #[arg(long, value_name = "KEY", env = "EVERLOG_WEBHOOK_SECRET", hide_env_values = true)]
     webhook_secret: Option<String>,
 }
 
 #[derive(Debug, Subcommand)]
 enum Switch {
-    /// Log the events of the namespace from now on, or change their retention.
+    /// Enable the namespace's event log, or change its retention.
     Enable {
-        /// How long events are kept.
+        /// Retention period of events.
         #[arg(long, default_value = "7d", value_parser = retention)]
         retention: Duration,
     },
-    /// Stop that, and discard the events.
+    /// Disable the namespace's event log, and delete its events.
     Disable,
 }
 
-/// Where events go. Another kind of sink is a file beside `file.rs`, an option, and a line in [`follow`].
+/// A destination for events. A new sink needs a module next to `file.rs`, an option, and a match arm in [`follow`].
 #[tonic::async_trait]
 trait Sink: Send {
-    /// The most events that it wants at once. Zero: as many as a page has.
+    /// Maximum number of events per delivery. Zero selects the server's default.
     fn page_size(&self) -> i32 {
         0
     }
 
-    /// Moves the checkpoint behind the events that the sink got after it, if the sink can tell.
+    /// Advances the checkpoint past events that were delivered after it was saved, if the sink can detect them.
     fn recover(&mut self, _checkpoint: &mut Checkpoint) -> Result<()> {
         Ok(())
     }
 
-    /// Returns when the events are safe there.
+    /// Returns once the sink has stored the events durably.
     async fn deliver(&mut self, events: &[Event], checkpoint: &mut Checkpoint) -> Result<()>;
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 struct Checkpoint {
     cursor: String,
-    /// How much the sink had then, in its own unit.
+    /// The sink's position at this cursor, in a unit of its choice.
     offset: u64,
 }
 
@@ -120,7 +120,11 @@ pub(super) fn run(options: Options) -> Result<()> {
             retention: Some(proto_duration(retention)),
         };
         let UpdateEventLogResponse {} = call(&client, "UpdateEventLog", &request, TIMEOUT).await?;
-        say!("the event log of {} is {}", client.namespace, if retention.is_zero() { "off" } else { "on" });
+        outln!(
+            "the event log of {} is {}",
+            client.namespace,
+            if retention.is_zero() { "disabled" } else { "enabled" }
+        );
         Ok(())
     })
 }
@@ -136,7 +140,7 @@ async fn follow(options: Options) -> Result<()> {
     let mut saved: Option<Checkpoint> = cursor_file::load(path.as_deref())?;
     let mut checkpoint = saved.clone().unwrap_or(Checkpoint { cursor: options.from, offset: 0 });
     sink.recover(&mut checkpoint)?;
-    // After a rotation the old offset would point into the middle of what is written next.
+    // After a file rotation, the old offset would point into the middle of the next write.
     if saved.as_ref().is_some_and(|saved| *saved != checkpoint) {
         cursor_file::save(path.as_deref(), saved.insert(checkpoint.clone()))?;
     }
@@ -161,17 +165,17 @@ async fn follow(options: Options) -> Result<()> {
         if page.caught_up && !options.follow {
             return Ok(());
         }
-        // Not the first call: if that one were lost, `latest` would mean a later moment.
+        // The first call must not long-poll: if it were retried, `latest` would resolve to a later position.
         request.wait = options.follow;
     }
 }
 
-async fn call<Answer: prost::Message + Default + 'static>(
+async fn call<Response: prost::Message + Default + 'static>(
     client: &Client,
     method: &str,
     request: &(impl prost::Message + Clone + 'static),
     timeout: Duration,
-) -> Result<Answer> {
+) -> Result<Response> {
     client
         .call(EVENT_SERVICE, method, request, timeout)
         .await
@@ -180,12 +184,12 @@ async fn call<Answer: prost::Message + Default + 'static>(
 
 fn retention(text: &str) -> Result<Duration, String> {
     let read = dynamic_config::duration(&text.into());
-    read.map_err(|expected| format!("{expected} is expected"))
+    read.map_err(|expected| format!("expected {expected}"))
 }
 
-/// By its name in the API, or as the official CLI shows it.
+/// Parses an event type by its protobuf name, or as the `temporal` CLI prints it.
 fn event_type(name: &str) -> Result<i32, String> {
-    let is_meant = |kind: &EventType| kind.as_str_name() == name || format!("{kind:?}") == name;
+    let is_match = |kind: &EventType| kind.as_str_name() == name || format!("{kind:?}") == name;
     let mut kinds = (0..=u8::MAX).filter_map(|number| EventType::try_from(i32::from(number)).ok());
-    kinds.find(is_meant).map(i32::from).ok_or_else(|| "no such type of event".to_owned())
+    kinds.find(is_match).map(i32::from).ok_or_else(|| "unknown event type".to_owned())
 }

@@ -1,37 +1,36 @@
-//! `everlog server --join`: a node with an empty directory asks a running cluster for a number.
+//! `everlog server --join`: a node with an empty data directory joins a running cluster, which assigns its id.
 
 use std::time::Duration;
 
-use anyhow::{bail, ensure};
-use everlog_engine::cluster::Reply;
+use anyhow::ensure;
+use everlog_engine::cluster::NodeInfo;
+use everlog_proto::cluster::JoinRequest;
 
-use super::cluster::{ask, request};
-use crate::{
-    admin::membership::{self, MemberRequest},
-    runtime::rpc::{NodeMessage, NodeReply},
-};
-use everlog_common::config::Config;
+use super::cluster::{call, fetch_status};
+use everlog_common::{config::Config, net::OsNetwork};
+use everlog_node::admin::membership;
 use everlog_raft::data_dir::{DataDir, Origin, Timeline};
 
-const TRY_EVERY: Duration = Duration::from_secs(1);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Joins if the node has to, however long that takes.
+/// Joins the cluster if necessary. Retries indefinitely.
 pub(super) async fn join(config: &Config) -> anyhow::Result<()> {
     if config.join.is_empty() {
         return Ok(());
     }
-    let (is_new, config) = (DataDir::origin(&config.data_dir)? == Origin::None, &numbered(config.clone())?);
+    let (is_new, config) =
+        (DataDir::origin(&config.data_dir)? == Origin::None, &with_assigned_id(config.clone())?);
     let dir = DataDir::open(&config.data_dir, config.node_id, config.raft.shards)?;
-    // A copy from the time when the node was alone would go on alone, beside the cluster that has grown since.
+    // A copy from when this was a single-node cluster must not run on its own: the cluster may have grown since.
     let may_have_grown = dir.recovering().is_some() && dir.others(config).is_empty();
     if !is_new && !may_have_grown {
         return Ok(());
     }
     // A node that cannot start should not become a member.
-    crate::server::check_ports(config)?;
-    let mut told = vec![String::new(); config.join.len()];
+    everlog_node::server::check_ports(config, &OsNetwork)?;
+    let mut logged = vec![String::new(); config.join.len()];
     loop {
-        for (address, told) in config.join.iter().zip(&mut told) {
+        for (address, logged) in config.join.iter().zip(&mut logged) {
             let joined = if is_new {
                 join_through(address, config, &dir).await
             } else {
@@ -41,38 +40,38 @@ pub(super) async fn join(config: &Config) -> anyhow::Result<()> {
             if error.is::<everlog_raft::data_dir::Error>() {
                 return Err(error);
             }
-            if *told != error.to_string() {
-                *told = error.to_string();
-                tracing::warn!(address, why = told, "this node cannot join yet, and goes on trying");
+            if *logged != error.to_string() {
+                *logged = error.to_string();
+                tracing::warn!(address, why = logged, "cannot join the cluster yet; retrying");
             }
         }
-        tokio::time::sleep(TRY_EVERY).await;
+        tokio::time::sleep(RETRY_INTERVAL).await;
     }
 }
 
 async fn join_through(address: &str, config: &Config, dir: &DataDir) -> anyhow::Result<()> {
-    let status = ask(address).await?;
-    ensure!(status.initialized, "the cluster is not formed yet");
-    let asked = NodeMessage::Members(MemberRequest::Join(membership::describe(config)));
-    let NodeReply::Cluster(Reply::Joined(node)) = request(address, asked).await? else {
-        bail!("the node is of another release");
-    };
+    let status = fetch_status(address).await?;
+    ensure!(status.initialized, "the cluster is not bootstrapped yet");
+    let NodeInfo { name, zone, peer_address, public_address, feature_level, .. } =
+        membership::describe(config);
+    let request = JoinRequest { name, zone, peer_address, api_address: public_address, feature_level };
+    let node = call(address, async |mut it| it.join(request).await).await?.node_id;
     dir.enter_timeline(Timeline::of(&status), None)?;
     let others = status.members.into_iter().map(|member| (member.node_id, member.peer_address)).collect();
     dir.join(&status.cluster_id, node, status.groups.len() as u64, others)?;
-    tracing::info!(node, cluster = status.cluster_id, "joined; the other nodes fill this one");
+    tracing::info!(node, cluster = status.cluster_id, "joined the cluster; waiting for replication");
     Ok(())
 }
 
 async fn learn_members(address: &str, dir: &DataDir) -> anyhow::Result<()> {
-    let status = ask(address).await?;
+    let status = fetch_status(address).await?;
     ensure!(dir.cluster_id() == Some(status.cluster_id), "the node belongs to another cluster");
     let members = status.members.into_iter().map(|member| (member.node_id, member.peer_address)).collect();
     Ok(dir.remember_members(members, status.removed.into_iter().collect())?)
 }
 
-/// The configuration with the number that the node got when it joined.
-pub(super) fn numbered(config: Config) -> anyhow::Result<Config> {
+/// Applies the node id and the shard count that the node received when it joined.
+pub(super) fn with_assigned_id(config: Config) -> anyhow::Result<Config> {
     Ok(match DataDir::origin(&config.data_dir)? {
         Origin::Joined { node_id, shards } => config.joined(node_id, shards),
         Origin::Configured | Origin::None => config,

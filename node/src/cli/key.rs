@@ -1,13 +1,13 @@
-//! `everlog key`: API keys. A key is made on this machine, and only its hash leaves it.
+//! `everlog key`: manages API keys. A key is generated locally, and only its hash is sent to the cluster.
 
 use std::time::Duration;
 
-use anyhow::{Result, bail};
+use anyhow::Result;
 use clap::{Args, Subcommand};
-use everlog_engine::cluster::{ApiKey, Request};
+use everlog_engine::base::time::Time;
+use everlog_proto::cluster::{ApiKey, CreateApiKeyRequest, ListApiKeysRequest, RevokeApiKeyRequest};
 
-use super::{cluster::request, operator::AnyNode, server::runtime};
-use crate::runtime::rpc::{NodeMessage, NodeReply};
+use super::{cluster::call, operator::AnyNode, server::runtime};
 use everlog_api::auth::api_key;
 use everlog_common::clock::Clock;
 
@@ -21,50 +21,52 @@ pub(super) struct Options {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Make a key and print it. It is never shown again.
+    /// Create an API key and print it. It cannot be shown again.
     Create {
+        /// A unique name for the key.
         name: String,
-        /// As `orders:write`; may be repeated. `temporal-system` means all namespaces.
+        /// A role to grant, such as `orders:write`. The namespace `temporal-system` means all namespaces. Can be
+        /// repeated.
         #[arg(long, required = true, value_name = "NAMESPACE:read|worker|write|admin")]
         role: Vec<String>,
-        /// The key ends after so many days.
+        /// Number of days until the key expires.
         #[arg(long, default_value_t = 365)]
         days: u16,
     },
-    /// Show the names of all keys, their ends and their roles.
+    /// List all API keys with their expiry times and roles.
     List,
-    /// End a key now.
-    Revoke { name: String },
+    /// Revoke an API key immediately.
+    Revoke {
+        /// The name of the key.
+        name: String,
+    },
 }
 
 pub(super) fn run(options: Options) -> Result<()> {
     let (address, runtime) = (options.node.address()?, runtime()?);
-    let ask = |change| runtime.block_on(request(&address, NodeMessage::ApiKeys(change)));
     match options.command {
         Command::Create { name, role, days } => {
-            let (key, expires) =
+            let (secret, expires) =
                 (api_key::generate(&name), Clock::default().time() + Duration::from_hours(24) * days.into());
-            ask(Some(Request::CreateApiKey(ApiKey {
-                name,
-                hash: api_key::hash(&key),
-                permissions: role,
-                expires,
-            })))?;
-            say!("{key}");
+            let key = Some(ApiKey { name, roles: role, expires_unix_nanos: expires.0 });
+            let request = CreateApiKeyRequest { key, sha256: api_key::hash(&secret).into() };
+            runtime.block_on(call(&address, async |mut it| it.create_api_key(request).await))?;
+            outln!("{secret}");
         }
         Command::Revoke { name } => {
-            ask(Some(Request::RevokeApiKey { name: name.clone() }))?;
-            say!("the key {name} is revoked");
+            let request = RevokeApiKeyRequest { name: name.clone() };
+            runtime.block_on(call(&address, async |mut it| it.revoke_api_key(request).await))?;
+            outln!("the key {name} is revoked");
         }
         Command::List => {
-            let NodeReply::ApiKeys(keys) = ask(None)? else { bail!("the node is of another release") };
-            say!("{:<24} {:<19}  ROLES", "NAME", "ENDS (UTC)");
-            for key in keys {
-                say!(
-                    "{:<24} {:.19}  {}",
-                    key.name,
-                    key.expires.proto().to_string(),
-                    key.permissions.join(" ")
+            let list = call(&address, async |mut it| it.list_api_keys(ListApiKeysRequest {}).await);
+            let keys = runtime.block_on(list)?.keys;
+            outln!("{:<24} {:<19}  ROLES", "NAME", "EXPIRES (UTC)");
+            for ApiKey { name, roles, expires_unix_nanos } in keys {
+                outln!(
+                    "{name:<24} {:.19}  {}",
+                    Time(expires_unix_nanos).proto().to_string(),
+                    roles.join(" ")
                 );
             }
         }

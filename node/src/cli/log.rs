@@ -1,4 +1,4 @@
-//! The log of the process: its filter, which a reload can replace, and the rule that one event is one line.
+//! Logging: a reloadable filter, and deduplication of repeated warnings and errors.
 
 use std::{
     collections::HashMap,
@@ -18,23 +18,25 @@ use tracing_subscriber::{
 
 use everlog_common::config::{self, LogFormat};
 
-/// A line that returns after so long a pause reports a new event.
-const PAUSE_MIN: Duration = Duration::from_secs(10);
+/// A line is logged again once it has not occurred for this long.
+const DEDUP_WINDOW: Duration = Duration::from_secs(10);
 const LINES_MAX: usize = 1_000;
 
 static FILTER: OnceLock<reload::Handle<EnvFilter, Registry>> = OnceLock::new();
 
-/// The filter for a `log.level`. A library is quiet unless the level names it.
+/// Builds the filter for a `log.level`. Noisy dependencies are silenced unless the level names them.
 pub(super) fn filter(level: &str) -> anyhow::Result<EnvFilter> {
-    // The library takes a misspelt level for the name of a crate, and then logs nothing.
+    // `EnvFilter` would parse a misspelled level as a crate name, and then log nothing.
     let is_misspelt =
         level.chars().all(|it| it.is_ascii_alphabetic()) && level.parse::<LevelFilter>().is_err();
-    anyhow::ensure!(!is_misspelt, "log.level `{level}` is none of off, error, warn, info, debug and trace");
+    anyhow::ensure!(
+        !is_misspelt,
+        "log.level `{level}` is not one of off, error, warn, info, debug and trace"
+    );
     let filter =
         EnvFilter::try_new(level).map_err(|error| anyhow::anyhow!("log.level `{level}`: {error}"))?;
-    // openraft reports one failure for each group, each write in flight and each of its layers. The node itself reports
-    // why a group has stopped. A connection that is rejected is no news, and of one that broke the protocol the port
-    // tells, with the caller's address.
+    // openraft logs one failure once per group, in-flight write and layer; the node itself reports why a group has
+    // stopped. The connection layer logs protocol errors with the remote address, and rejected connections are routine.
     let quiet = ["openraft=off", "h2=error", "hyper=warn", "tower=warn", "sled=warn"];
     quiet
         .into_iter()
@@ -42,7 +44,7 @@ pub(super) fn filter(level: &str) -> anyhow::Result<EnvFilter> {
         .try_fold(filter, |filter, quiet| Ok(filter.add_directive(quiet.parse()?)))
 }
 
-/// Sends the log to the standard error. A second call changes nothing, as in tests.
+/// Installs the logger, which writes to standard error. Later calls, as in tests, have no effect.
 pub(crate) fn start_log(log: &config::Log) -> anyhow::Result<()> {
     let (filter, handle) = reload::Layer::new(filter(&log.level)?);
     let lines = tracing_subscriber::fmt::layer().with_writer(std::io::stderr);
@@ -51,7 +53,7 @@ pub(crate) fn start_log(log: &config::Log) -> anyhow::Result<()> {
         LogFormat::Text => lines.with_target(false).boxed(),
         LogFormat::Json => lines.json().boxed(),
     };
-    if tracing_subscriber::registry().with(filter).with(Repeats::default()).with(lines).try_init().is_ok() {
+    if tracing_subscriber::registry().with(filter).with(Dedup::default()).with(lines).try_init().is_ok() {
         FILTER.get_or_init(|| handle);
     }
     Ok(())
@@ -61,13 +63,13 @@ pub(super) fn set_filter(filter: EnvFilter) -> anyhow::Result<()> {
     FILTER.get().map_or(Ok(()), |handle| Ok(handle.reload(filter)?))
 }
 
-/// Drops a warning or an error that only repeats an earlier one: for a retry, or for another shard.
+/// Drops a warning or error that duplicates a recent one, as from a retry or from another shard.
 #[derive(Default)]
-struct Repeats {
+struct Dedup {
     last_seen: Mutex<HashMap<(Identifier, String), Instant>>,
 }
 
-impl Repeats {
+impl Dedup {
     fn is_new(&self, event: &Event<'_>, now: Instant) -> bool {
         let mut text = String::new();
         event.record(&mut |field: &Field, value: &dyn std::fmt::Debug| {
@@ -79,11 +81,11 @@ impl Repeats {
         if last_seen.len() >= LINES_MAX {
             last_seen.clear();
         }
-        last_seen.insert((event.metadata().callsite(), text), now).is_none_or(|at| now - at >= PAUSE_MIN)
+        last_seen.insert((event.metadata().callsite(), text), now).is_none_or(|at| now - at >= DEDUP_WINDOW)
     }
 }
 
-impl<S: Subscriber> Layer<S> for Repeats {
+impl<S: Subscriber> Layer<S> for Dedup {
     fn event_enabled(&self, event: &Event<'_>, _: Context<'_, S>) -> bool {
         *event.metadata().level() > Level::WARN || self.is_new(event, Instant::now())
     }
@@ -104,10 +106,10 @@ mod tests {
     }
 
     #[test]
-    fn one_event_is_one_line() {
+    fn repeated_warnings_are_logged_once() {
         let mut file = tempfile::tempfile().unwrap();
         let lines = tracing_subscriber::fmt::layer().with_writer(file.try_clone().unwrap());
-        let log = tracing_subscriber::registry().with(filter("info").unwrap()).with(Repeats::default());
+        let log = tracing_subscriber::registry().with(filter("info").unwrap()).with(Dedup::default());
         tracing::subscriber::with_default(log.with(lines), || {
             for (node, group) in [(2, 0), (2, 1), (3, 0), (2, 0)] {
                 tracing::error!(target: "openraft::core::raft_core", group, "storage error");

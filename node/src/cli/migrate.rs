@@ -1,4 +1,4 @@
-//! `everlog import` and `everlog export`: runs come from another server or from files, and go to files.
+//! `everlog import` and `everlog export`: imports runs from another server or from files, and exports them to files.
 
 mod source;
 
@@ -9,52 +9,47 @@ use std::{
     time::Instant,
 };
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, ensure};
 use clap::Args;
-use everlog_engine::base::{codec::Proto, reject::Reject};
-use everlog_proto::cluster::{InternalMessage, admin_client::AdminClient};
+use everlog_proto::cluster::{ImportRunRequest, operator_client::OperatorClient};
 use futures::{StreamExt as _, stream};
 use prost::Message as _;
-use tonic::transport::Channel;
+use tonic::{Code, transport::Channel};
 
 use super::{
     client::{Backoff, Server, TIMEOUT},
-    cluster::connect,
-    complain, cursor_file,
+    cluster::to_anyhow,
+    cursor_file,
     operator::{AnyNode, explain},
-    runtime,
+    print_error, runtime,
 };
-use crate::{
-    admin::import::ImportedRun,
-    runtime::rpc::{NodeMessage, NodeReply},
-};
-use everlog_api::{http::json_line, status::of_reject};
+use everlog_api::http::json_line;
 use source::{DESCRIPTION_EXTENSION, Listed, Run, Selection, Source};
 
-/// Workflow ids that are moved at a time.
-const AT_A_TIME: usize = 8;
-/// Ancestors that are followed: ids may be reused in a circle.
+/// Number of workflow ids that are processed concurrently.
+const CONCURRENCY: usize = 8;
+/// Maximum depth of a parent chain. Reused workflow ids can form a cycle.
 const DEPTH_MAX: usize = 100;
 
 #[derive(Debug, Args)]
 pub(super) struct Import {
-    /// Files that `everlog export` or `temporal workflow show --output json` wrote, or directories with such files.
+    /// Files written by `everlog export` or `temporal workflow show --output json`, or directories of such files.
     #[arg(value_name = "HISTORY", conflicts_with_all = ["workflow_id", "query"])]
     files: Vec<PathBuf>,
-    #[command(flatten, next_help_heading = "The source, if no files are given")]
+    #[command(flatten, next_help_heading = "Source server (if no files are given)")]
     source: Server,
     #[command(flatten)]
     selection: Selection,
-    #[command(flatten, next_help_heading = "The cluster that gets the runs")]
+    #[command(flatten, next_help_heading = "Destination cluster")]
     node: AnyNode,
-    /// Its namespace, if that has another name than the source's.
+    /// Destination namespace. Defaults to the source namespace.
     #[arg(long, value_name = "NAME")]
     to_namespace: Option<String>,
 }
 
 #[derive(Debug, Args)]
 pub(super) struct Export {
-    /// It gets two files for each run: its history and its description.
+    /// Output directory. Each run is written as two files: its history and its description.
     dir: PathBuf,
     #[command(flatten)]
     source: Server,
@@ -70,15 +65,17 @@ pub(super) fn import(options: Import) -> Result<()> {
             true => Source::Server(options.source.client()?, options.selection),
             false => Source::Files(options.files),
         };
-        let node = connect(&address).await?;
+        let node = crate::cli::operator::dialer().operator_client(&address).await.map_err(to_anyhow)?;
         for_each_run(&source, async |run: Run| {
-            let run = ImportedRun {
+            let run = ImportRunRequest {
                 namespace: namespace.clone(),
                 source_namespace: source_namespace.clone(),
                 workflow_id: run.execution.workflow_id,
                 run_id: run.execution.run_id,
                 events: run.history.events.iter().map(|event| event.encode_to_vec().into()).collect(),
-                activities: run.description.pending_activities.into_iter().map(Proto).collect(),
+                pending_activities: (run.description.pending_activities.iter())
+                    .map(|it| it.encode_to_vec().into())
+                    .collect(),
             };
             send(node.clone(), run).await
         })
@@ -111,14 +108,14 @@ struct FileNames(BTreeMap<uuid::Uuid, usize>);
 
 impl FileNames {
     fn next(&mut self, run_id: &str) -> Result<String> {
-        let run_id = uuid::Uuid::try_parse(run_id).context("its run id is no UUID")?;
+        let run_id = uuid::Uuid::try_parse(run_id).context("its run id is not a UUID")?;
         let count = self.0.entry(run_id).or_default();
         *count += 1;
         Ok(if *count == 1 { run_id.to_string() } else { format!("{run_id}-{count}") })
     }
 }
 
-/// A run that fails stops no other. Parents come before their children, who may have an end to report.
+/// Processes all runs, and continues after failures. Parents precede their children, which may need to report a result.
 async fn for_each_run(source: &Source, work: impl AsyncFn(Run) -> Result<&'static str>) -> Result<()> {
     let mut counts = BTreeMap::<&str, usize>::new();
     for generation in generations(source.list().await?) {
@@ -127,24 +124,25 @@ async fn for_each_run(source: &Source, work: impl AsyncFn(Run) -> Result<&'stati
             for listed in runs {
                 let outcome = async { work(source.read(&listed).await?).await }.await;
                 outcomes.push(outcome.unwrap_or_else(|error| {
-                    complain(&format!("{listed}: {error:#}"));
+                    print_error(&format!("{listed}: {error:#}"));
                     "failed"
                 }));
             }
             outcomes
         };
-        for outcome in stream::iter(generation).map(of_workflow).buffer_unordered(AT_A_TIME).concat().await {
+        for outcome in stream::iter(generation).map(of_workflow).buffer_unordered(CONCURRENCY).concat().await
+        {
             *counts.entry(outcome).or_default() += 1;
         }
     }
     ensure!(!counts.is_empty(), "no workflow was found");
-    let said: Vec<String> = counts.iter().map(|(outcome, count)| format!("{count} {outcome}")).collect();
-    say!("runs: {}", said.join(", "));
-    ensure!(!counts.contains_key("failed"), "some runs have failed; the command may be repeated");
+    let summary: Vec<String> = counts.iter().map(|(outcome, count)| format!("{count} {outcome}")).collect();
+    outln!("runs: {}", summary.join(", "));
+    ensure!(!counts.contains_key("failed"), "some runs failed; it is safe to run the command again");
     Ok(())
 }
 
-/// The workflows by the number of their ancestors, each with its runs, oldest first.
+/// Groups the workflows by their number of ancestors, each with its runs, oldest first.
 fn generations(mut runs: Vec<Listed>) -> Vec<Vec<Vec<Listed>>> {
     runs.sort_by_key(|run| run.end);
     let parents: BTreeMap<String, String> = runs
@@ -160,22 +158,19 @@ fn generations(mut runs: Vec<Listed>) -> Vec<Vec<Vec<Listed>>> {
     generations.into_values().map(|workflows| workflows.into_values().collect()).collect()
 }
 
-async fn send(mut node: AdminClient<Channel>, run: ImportedRun) -> Result<&'static str> {
-    let (payload, began, mut backoff) =
-        (NodeMessage::Import(run).encode(), Instant::now(), Backoff::default());
+async fn send(mut node: OperatorClient<Channel>, run: ImportRunRequest) -> Result<&'static str> {
+    let (began, mut backoff) = (Instant::now(), Backoff::default());
     loop {
-        let why = match node.ask(InternalMessage { payload: payload.clone() }).await {
-            Err(status) if status.code() == tonic::Code::OutOfRange => bail!("its history is too large"),
-            Err(status) => explain(&status),
-            Ok(reply) => match NodeReply::decode(&reply.into_inner().payload) {
-                Ok(NodeReply::Imported { is_new }) => {
-                    return Ok(if is_new { "imported" } else { "here already" });
-                }
-                Ok(NodeReply::Reject(Reject::Unavailable(why) | Reject::Overloaded(why))) => why,
-                Ok(NodeReply::Reject(reject)) => bail!("{}", of_reject(reject).message()),
-                _ => bail!("the node is of another release"),
-            },
+        let status = match node.import_run(run.clone()).await {
+            Ok(reply) => return Ok(if reply.into_inner().is_new { "imported" } else { "already imported" }),
+            Err(status) => status,
         };
+        // Only transport errors have a source.
+        let is_transient = std::error::Error::source(&status).is_some()
+            || matches!(status.code(), Code::Unavailable | Code::ResourceExhausted);
+        let why = explain(&status);
+        ensure!(status.code() != Code::OutOfRange, "its history is too large");
+        ensure!(is_transient, "{why}");
         ensure!(began.elapsed() < TIMEOUT, "{why}");
         backoff.wait(&why).await;
     }

@@ -1,4 +1,4 @@
-//! SIGHUP: a node reads its configuration and its files for TLS again, and goes on.
+//! Reloads the configuration and the TLS files on SIGHUP, without a restart.
 
 use std::collections::BTreeSet;
 
@@ -9,20 +9,20 @@ use tokio::{
 use toml::Value;
 
 use super::log;
-use crate::server::{self, Application as _, application::Everlog};
 use everlog_common::{config::Config, tls};
+use everlog_node::server::{self, Application as _, application::Everlog};
 
-/// The signals that request a reload.
+/// The stream of SIGHUP signals.
 pub(super) struct Hangups(Signal);
 
 impl Hangups {
-    /// From now on SIGHUP does not kill the process.
+    /// Installs the handler, so that SIGHUP no longer terminates the process.
     pub(super) fn catch(runtime: &Runtime) -> std::io::Result<Hangups> {
         let _inside = runtime.enter();
         signal(SignalKind::hangup()).map(Hangups)
     }
 
-    /// Reloads on each signal, also on one that came before. `load` reads the configuration again.
+    /// Reloads on each signal, including one received before this call. `load` rereads the configuration.
     pub(super) fn reload(
         mut self,
         runtime: &Runtime,
@@ -39,14 +39,14 @@ impl Hangups {
                             "reloaded the TLS files and log.level; other changed keys need a restart"
                         );
                     }
-                    Err(error) => tracing::error!("the reload is rejected, and changes nothing: {error:#}"),
+                    Err(error) => tracing::error!("reload failed; nothing was changed: {error:#}"),
                 }
             }
         });
     }
 }
 
-/// Applies what can change while the node runs, if all is valid. Returns the other keys that have changed.
+/// Validates everything, then applies the reloadable settings. Returns the changed keys that need a restart.
 fn apply(running: &Config, new: &Config) -> anyhow::Result<BTreeSet<String>> {
     Everlog::default().check(new)?;
     server::load_tls(running)?;

@@ -1,7 +1,7 @@
-//! `everlog replay`: does today's worker still do what recorded histories say?
+//! `everlog replay`: checks that a worker's current code is compatible with recorded histories.
 //!
-//! The code of workflows is in the worker, so the worker replays. This command takes the place of its server and hands
-//! it each history with a query. A worker answers a query by a replay, and has no effect on the way.
+//! Workflow code lives in the worker, so the worker must do the replay. This command acts as its server, and sends each
+//! history as a query task. A worker answers a query by replaying the history, without side effects.
 
 mod server;
 
@@ -18,24 +18,24 @@ use everlog_proto::api::history::v1::History;
 use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::{net::TcpListener, process::Command};
 
-use everlog_api::http::message_of_json;
+use everlog_api::proto::message_of_json;
 use server::{ReplayServer, Verdict};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Options {
-    /// Files that `temporal workflow show --output json` printed, or directories with such files, which end in `.json`.
+    /// Output files of `temporal workflow show --output json`, or directories of such `.json` files.
     #[arg(required = true, value_name = "HISTORY")]
     histories: Vec<PathBuf>,
-    /// The port on 127.0.0.1 to which the worker connects; 0 takes a free one.
+    /// Port on 127.0.0.1 for the worker to connect to. 0 selects a free port.
     #[arg(long, default_value_t = 7233)]
     port: u16,
-    /// Hand all histories to the worker of this task queue, and not each to the one of its own.
+    /// Send all histories to this task queue, instead of each to its original task queue.
     #[arg(long, value_name = "NAME")]
     task_queue: Option<String>,
-    /// How long the worker may take to start, and for each history.
+    /// Timeout for the worker's startup, and for each history.
     #[arg(long, default_value_t = 60, value_name = "SECONDS")]
     timeout: u32,
-    /// The worker's command line, which finds the address in TEMPORAL_ADDRESS. Without one, start the worker yourself.
+    /// Command that starts the worker, with TEMPORAL_ADDRESS set. If omitted, start the worker yourself.
     #[arg(last = true, value_name = "WORKER")]
     worker: Vec<OsString>,
 }
@@ -59,14 +59,14 @@ pub(super) fn run(options: Options) -> anyhow::Result<()> {
     })
 }
 
-/// A directory without histories is an error: such a check would prove nothing.
+/// Expands a path to history files. A directory without any is an error, since the check would pass vacuously.
 pub(super) fn files_in(path: &Path) -> anyhow::Result<Vec<PathBuf>> {
     if !fs::metadata(path)?.is_dir() {
         return Ok(vec![path.to_owned()]);
     }
     let mut files = fs::read_dir(path)?.map(|entry| Ok(entry?.path())).collect::<anyhow::Result<Vec<_>>>()?;
     files.retain(|file| file.extension().is_some_and(|extension| extension == "json"));
-    ensure!(!files.is_empty(), "no file in it ends in .json");
+    ensure!(!files.is_empty(), "the directory contains no .json file");
     files.sort();
     Ok(files)
 }
@@ -80,12 +80,12 @@ async fn check_all(server: &ReplayServer, files: &[PathBuf], options: &Options) 
             Err(error) => Err(format!("{error:#}")),
         };
         match &verdict {
-            Ok(()) => say!("ok   {}", file.display()),
-            Err(why) => say!("FAIL {}: {why}", file.display()),
+            Ok(()) => outln!("ok   {}", file.display()),
+            Err(why) => outln!("FAIL {}: {why}", file.display()),
         }
         failed += usize::from(verdict.is_err());
     }
-    say!("{} passed, {failed} failed", files.len() - failed);
+    outln!("{} passed, {failed} failed", files.len() - failed);
     ensure!(failed == 0, "{failed} of {} histories do not replay", files.len());
     Ok(())
 }
@@ -94,20 +94,20 @@ fn read(file: &Path) -> anyhow::Result<History> {
     message_of_json(&fs::read_to_string(file)?).map_err(|why| anyhow!("not a history: {why}"))
 }
 
-/// Ends a worker together with whatever started it, such as `cargo run` or `npm start`.
+/// Kills the worker's process group on drop, including wrappers such as `cargo run` or `npm start`.
 struct ProcessGroup(Option<Pid>);
 
 impl Drop for ProcessGroup {
     fn drop(&mut self) {
-        // It may have ended by itself.
+        // It may already have exited.
         let _ = self.0.map(|group| kill_process_group(group, Signal::KILL));
     }
 }
 
-/// Runs the worker. To end is an error.
+/// Runs the worker. Returns an error when it exits.
 async fn work(command: &[OsString], address: SocketAddr) -> anyhow::Result<()> {
     let Some((program, arguments)) = command.split_first() else {
-        say!("waiting for a worker at {address}");
+        outln!("waiting for a worker at {address}");
         return std::future::pending().await;
     };
     let mut worker = Command::new(program);
@@ -115,5 +115,5 @@ async fn work(command: &[OsString], address: SocketAddr) -> anyhow::Result<()> {
     worker.stdin(std::process::Stdio::null()).stdout(std::io::stderr());
     let mut worker = worker.spawn().with_context(|| format!("cannot start {}", program.display()))?;
     let _group = ProcessGroup(worker.id().and_then(|id| Pid::from_raw(id.cast_signed())));
-    bail!("the worker has ended before it had replayed all histories ({})", worker.wait().await?)
+    bail!("the worker exited before it had replayed all histories ({})", worker.wait().await?)
 }

@@ -1,4 +1,4 @@
-//! `everlog server`: one node of a cluster.
+//! `everlog server`: runs one node of a cluster.
 
 use std::os::unix::process::CommandExt as _;
 use std::path::PathBuf;
@@ -11,11 +11,10 @@ use sd_notify::NotifyState;
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::{Layers, join, reload::Hangups, start_log};
-use crate::server;
-use crate::server::application::Everlog;
 use everlog_common::config::Config;
 use everlog_common::tls::Tls;
-use everlog_raft::transport;
+use everlog_node::server;
+use everlog_node::server::application::Everlog;
 
 /// Keeps a node whose disk can neither be read nor written from restarting in a tight loop.
 const RESTART_AFTER: Duration = Duration::from_millis(500);
@@ -24,42 +23,42 @@ const RESTART_AFTER: Duration = Duration::from_millis(500);
 pub(crate) struct Options {
     #[command(flatten)]
     node: NodeOptions,
-    /// Stop when the standard input ends, so that no node outlives whoever started it.
+    /// Exit when standard input is closed, so that no node outlives its parent process.
     #[arg(long, hide = true)]
     stop_on_stdin_end: bool,
 }
 
-/// The configuration of a node, as a command line gives it.
+/// The command-line options that configure a node.
 #[derive(Debug, Args)]
 pub(crate) struct NodeOptions {
     #[command(flatten)]
     layers: Layers,
-    /// With an empty directory, join the cluster that has a node at this peer address; later, look there for members
-    /// that have moved. May be repeated.
+    /// Peer address of a cluster to join if the data directory is empty. Also used to discover members whose addresses
+    /// have changed. Can be repeated.
     #[arg(long, value_name = "ADDRESS", value_delimiter = ',')]
     join: Vec<String>,
-    /// Your name for this node. A node that joins replaces a dead one of its name.
+    /// Name of this node. A joining node replaces a dead member of the same name.
     #[arg(long)]
     name: Option<String>,
     /// The rack or availability zone of this node.
     #[arg(long)]
     zone: Option<String>,
-    /// Serve the Web UI at this address, and the cluster's own page at `/everlog`.
+    /// Serve the Web UI at this address, with the cluster status page at `/everlog`.
     #[arg(long, value_name = "ADDRESS")]
     ui: Option<String>,
-    /// This node's number.
+    /// ID of this node.
     #[arg(long)]
     node_id: Option<u64>,
-    /// Where everything durable is kept.
+    /// Data directory.
     #[arg(long)]
     data_dir: Option<PathBuf>,
-    /// Form the cluster as soon as all configured peers, which must be so many, are reachable.
+    /// Expected number of configured peers. The cluster is bootstrapped automatically once all of them are reachable.
     #[arg(long)]
     bootstrap_expect: Option<usize>,
-    /// Accept addresses that other machines can reach although there is no TLS.
+    /// Allow listening on non-loopback addresses without TLS.
     #[arg(long)]
     insecure: bool,
-    /// How much to log: a level, or directives.
+    /// Log level (off, error, warn, info, debug, trace), or filter directives as in RUST_LOG.
     #[arg(long)]
     log_level: Option<String>,
 }
@@ -79,8 +78,8 @@ impl NodeOptions {
         flag("ui.listen", self.ui.as_deref().map(quoted));
         flag("join", (!self.join.is_empty()).then(|| toml::Value::from(self.join.clone()).to_string()));
         let config = self.layers.load(&flags)?;
-        // Before the node runs, it may ask others.
-        transport::dial_with(Tls::mutual(config.peer.tls.as_ref())?);
+        // Joining and recovery call other nodes before this one runs.
+        super::operator::dial_with(Tls::mutual(config.peer.tls.as_ref())?);
         Ok(config)
     }
 }
@@ -92,16 +91,16 @@ pub(super) fn run(options: Options) -> anyhow::Result<()> {
     let config = node.load()?;
     start_log(&config.log)?;
     hangups.reload(&runtime, config.clone(), move || node.load());
-    let ended = runtime.block_on(async move {
+    let outcome = runtime.block_on(async move {
         let stop = async move {
             tokio::select! {
                 () = signalled() => {}
-                () = stdin_ended(), if stop_on_stdin_end => {}
+                () = stdin_closed(), if stop_on_stdin_end => {}
             }
         };
         let stop = async {
             stop.await;
-            tell_systemd(NotifyState::Stopping);
+            notify_systemd(NotifyState::Stopping);
         };
         // A cluster must not admit a node that cannot start.
         config.encryption.keys()?;
@@ -111,18 +110,17 @@ pub(super) fn run(options: Options) -> anyhow::Result<()> {
             joined = join::join(&config) => joined?,
             () = &mut stop => return Ok(()),
         }
-        run_node(join::numbered(config)?, Everlog::default(), stop).await
+        run_node(join::with_assigned_id(config)?, Everlog::default(), stop).await
     });
-    // What still waits for a disk that hangs is not waited for.
+    // Do not wait for tasks that are blocked on a hung disk.
     runtime.shutdown_background();
-    match ended {
+    match outcome {
         Err(error) if error.is::<server::NeedsRepair>() => Err(restart(error)),
-        ended => ended,
+        outcome => outcome,
     }
 }
 
-/// Replaces this process by a new one with the same arguments, so that a repair needs no supervisor. Returns only if
-/// that fails.
+/// Re-executes this process with the same arguments, so that a repair needs no supervisor. Returns only on failure.
 fn restart(error: anyhow::Error) -> anyhow::Error {
     tracing::warn!("{error:#}");
     std::thread::sleep(RESTART_AFTER);
@@ -133,7 +131,7 @@ fn restart(error: anyhow::Error) -> anyhow::Error {
     error.context(format!("cannot restart the process ({failed}); start the node again"))
 }
 
-/// Runs a node until it is told to stop, and logs where it can be reached.
+/// Runs a node until `stop` resolves, and logs its addresses.
 pub(crate) async fn run_node(
     config: Config,
     application: Everlog,
@@ -151,8 +149,8 @@ pub(crate) async fn run_node(
             data = %node.config.data_dir.display(),
             "node started"
         );
-        // Not only when the node is ready: that takes other nodes, which may be started after this one.
-        tell_systemd(NotifyState::Ready);
+        // Do not wait for readiness: it depends on other nodes, which may be started after this one.
+        notify_systemd(NotifyState::Ready);
     };
     server::run(config, Arc::new(application), up, stop).await?;
     tracing::info!("node stopped");
@@ -160,23 +158,23 @@ pub(crate) async fn run_node(
 }
 
 /// Has no effect unless systemd has started the process.
-fn tell_systemd(state: NotifyState<'_>) {
+fn notify_systemd(state: NotifyState<'_>) {
     if let Err(error) = sd_notify::notify(false, &[state]) {
-        tracing::warn!(%error, "systemd could not be told the state of the node");
+        tracing::warn!(%error, "cannot notify systemd");
     }
 }
 
-/// The threads of a node.
+/// Builds the multi-threaded Tokio runtime.
 pub(crate) fn runtime() -> std::io::Result<tokio::runtime::Runtime> {
     tokio::runtime::Builder::new_multi_thread().enable_all().build()
 }
 
-/// Resolves when the process is asked to stop.
+/// Resolves on SIGTERM or SIGINT.
 pub(crate) async fn signalled() {
     let (Ok(mut terminate), Ok(mut interrupt)) =
         (signal(SignalKind::terminate()), signal(SignalKind::interrupt()))
     else {
-        // Without handlers the signals end the process by themselves.
+        // Without handlers, the signals' default action terminates the process.
         return std::future::pending().await;
     };
     tokio::select! {
@@ -185,18 +183,18 @@ pub(crate) async fn signalled() {
     }
 }
 
-/// Resolves when the standard input ends. A thread of its own waits for it: a runtime would wait for the
-/// thread before it ends.
-pub(crate) async fn stdin_ended() {
-    let (ended, end) = tokio::sync::oneshot::channel();
+/// Resolves when standard input is closed. Uses a dedicated thread, since a blocking task would delay the runtime's
+/// shutdown.
+pub(crate) async fn stdin_closed() {
+    let (closed, end) = tokio::sync::oneshot::channel();
     std::thread::spawn(move || {
         let _ = std::io::copy(&mut std::io::stdin().lock(), &mut std::io::sink());
-        let _ = ended.send(());
+        let _ = closed.send(());
     });
     let _ = end.await;
 }
 
-/// The text as a TOML string.
+/// Quotes text as a TOML string.
 pub(crate) fn quoted(text: &str) -> String {
     toml::Value::String(text.to_owned()).to_string()
 }

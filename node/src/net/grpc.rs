@@ -1,4 +1,4 @@
-//! The port of the public API.
+//! The gRPC servers of the API port and the peer port.
 
 use std::convert::Infallible;
 use std::task::{Context, Poll};
@@ -14,68 +14,68 @@ use tonic_health::ServingStatus;
 use tower::{Layer as _, Service as _};
 
 use super::connections::Connections;
-use super::edge::Edge;
-use everlog_common::{limits::OPEN_REQUEST_BYTES_MAX, metrics::Health, tls::Remote};
+use super::guard::Guard;
+use everlog_common::{limits::OPEN_REQUEST_BYTES_MAX, metrics::HealthChecks, tls::Remote};
 use everlog_raft::transport::{
     CLUSTER_ID, CONNECTION_WINDOW_BYTES, FORWARDED, FROM, HEADERS_BYTES_MAX, STREAM_WINDOW_BYTES, TARGET,
 };
 
-/// How often health is asked for the health service's watchers.
-const HEALTH_EVERY: Duration = Duration::from_millis(100);
-/// The services whose health clients ask for, besides that of the server as a whole.
+/// Interval at which readiness is copied to the gRPC health service.
+const HEALTH_INTERVAL: Duration = Duration::from_millis(100);
+/// The service names that clients health-check. The empty name is the server as a whole.
 const HEALTH_SERVICES: [&str; 3] = [
     "",
     "temporal.api.workflowservice.v1.WorkflowService",
     "temporal.api.operatorservice.v1.OperatorService",
 ];
 
-/// A quiet connection is asked so often whether its caller is still there, and is closed if there is no answer.
-/// A client in C looks every five seconds whether it was asked.
-const ASK_EVERY: Duration = Duration::from_secs(30);
-const ASK_TIMEOUT: Duration = Duration::from_secs(20);
-/// Nodes notice sooner that one of them has gone.
-const ASK_PEER_EVERY: Duration = Duration::from_secs(5);
-const ASK_PEER_TIMEOUT: Duration = Duration::from_secs(5);
+/// HTTP/2 keepalive: an idle connection is pinged at this interval, and closed if the ping times out. Clients built on
+/// gRPC's C core check for pings only every five seconds.
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(30);
+const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(20);
+/// Shorter for peers, to detect a dead node sooner.
+const PEER_KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
+const PEER_KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Calls under way on one connection of a client; further ones wait in the client. Most calls are long polls, and
-/// those that wait behind them are the ones that would end them. So this is far above the library's 200.
+/// Maximum concurrent streams on a client connection; further calls queue in the client. Most calls are long polls, and
+/// the calls queued after them are the ones that would complete them, so this is far above hyper's default of 200.
 ///
-/// The library closes a connection whose small unread frames exceed half of its window, at 256 bytes each.
+/// h2 closes a connection whose small unread frames exceed half of its window, at 256 bytes each.
 const CONNECTION_CALLS_MAX: u32 = 20_000;
 const _: () = assert!(CONNECTION_CALLS_MAX * 256 < CONNECTION_WINDOW_BYTES / 2);
-/// Calls that a client has cancelled before the node has seen them. With more it is taken for an attacker.
-const CANCELLED_UNSEEN_MAX: usize = 500;
-/// Frames for calls that were rejected already, in the life of a connection. With more it is closed.
+/// Maximum number of streams that a client has reset before the node accepted them. More count as a rapid reset attack.
+const PENDING_RESETS_MAX: usize = 500;
+/// Maximum number of frames for already reset streams over the life of a connection. More close the connection.
 const LATE_FRAMES_MAX: usize = 20_000;
 
-/// How gRPC is spoken on a port.
-pub(crate) fn grpc(ask_every: Duration, ask_timeout: Duration) -> Builder<TokioExecutor> {
+/// Returns the HTTP/2 settings of a gRPC port.
+pub(crate) fn grpc(keepalive_interval: Duration, keepalive_timeout: Duration) -> Builder<TokioExecutor> {
     let mut http = Builder::new(TokioExecutor::new()).http2_only();
     http.http2()
         .timer(TokioTimer::new())
-        .keep_alive_interval(ask_every)
-        .keep_alive_timeout(ask_timeout)
+        .keep_alive_interval(keepalive_interval)
+        .keep_alive_timeout(keepalive_timeout)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
         .max_header_list_size(HEADERS_BYTES_MAX);
     http
 }
 
-/// What a caller is told for whom its port has no place.
+/// The response to a client beyond the port's connection limit.
 pub(crate) fn full() -> http::Response<tonic::body::Body> {
-    Status::unavailable("this node has as many connections as it takes, try another one").into_http()
+    Status::unavailable("this node is at its connection limit, try another one").into_http()
 }
 
-/// Serves the public API and its health until `stop` becomes true, and ends what is in flight some time
-/// after `stopping` does.
+/// Serves the public API and the health service until `stop` becomes true. Calls in flight are cancelled a grace period
+/// after `stopping` becomes true.
 pub(crate) async fn serve(
     connections: Connections,
     api: Routes,
-    health: Health,
+    health: HealthChecks,
     stopping: watch::Receiver<bool>,
     stop: watch::Receiver<bool>,
 ) {
     let (reporter, service) = tonic_health::server::health_reporter();
-    // Official clients compress whatever they send.
+    // Temporal's SDKs compress all requests.
     let service =
         service.accept_compressed(CompressionEncoding::Gzip).send_compressed(CompressionEncoding::Gzip);
     let routes = api.add_service(service.max_decoding_message_size(OPEN_REQUEST_BYTES_MAX));
@@ -85,54 +85,54 @@ pub(crate) async fn serve(
             for name in HEALTH_SERVICES {
                 reporter.set_service_status(name, status).await;
             }
-            tokio::time::sleep(HEALTH_EVERY).await;
+            tokio::time::sleep(HEALTH_INTERVAL).await;
         }
     });
-    let service = Unmark.layer(Edge::new(stopping).layer(routes.prepare()));
-    let answer = move |request: http::Request<_>| service.clone().call(request.map(tonic::body::Body::new));
-    let mut http = grpc(ASK_EVERY, ASK_TIMEOUT);
+    let service = StripPeerHeaders.layer(Guard::new(stopping).layer(routes.prepare()));
+    let handler = move |request: http::Request<_>| service.clone().call(request.map(tonic::body::Body::new));
+    let mut http = grpc(KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT);
     http.http2()
         .max_concurrent_streams(CONNECTION_CALLS_MAX)
-        .max_pending_accept_reset_streams(CANCELLED_UNSEEN_MAX)
+        .max_pending_accept_reset_streams(PENDING_RESETS_MAX)
         .max_local_error_reset_streams(LATE_FRAMES_MAX);
-    connections.serve(http, answer, full, stop).await;
+    connections.serve(http, handler, full, stop).await;
     reporting.abort();
 }
 
-/// Serves the port where other nodes call, until `stop` becomes true.
+/// Serves the peer port until `stop` becomes true.
 pub(crate) async fn serve_peers(connections: Connections, routes: Routes, stop: watch::Receiver<bool>) {
-    let mut http = grpc(ASK_PEER_EVERY, ASK_PEER_TIMEOUT);
-    // One connection carries consensus and the calls of all clients of a node, which has bounded them already.
+    let mut http = grpc(PEER_KEEPALIVE_INTERVAL, PEER_KEEPALIVE_TIMEOUT);
+    // One connection carries Raft traffic and all forwarded calls of a node, which has already limited them.
     http.http2()
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .max_concurrent_streams(None)
         .max_pending_accept_reset_streams(usize::MAX)
         .max_local_error_reset_streams(None);
     let routes = routes.prepare();
-    let answer = move |request: http::Request<_>| {
-        // The handshake has decided who may call here.
+    let handler = move |request: http::Request<_>| {
+        // The TLS handshake has already authenticated the caller.
         request.extensions().get().into_iter().for_each(Remote::accept);
         routes.clone().call(request.map(tonic::body::Body::new))
     };
-    connections.serve(http, answer, full, stop).await;
+    connections.serve(http, handler, full, stop).await;
 }
 
-/// Removes what only nodes may say: a client that marks its call as forwarded would not be routed.
+/// Strips the headers that only nodes may set: a client call that is marked as forwarded would bypass routing.
 #[derive(Clone, Copy, Debug)]
-struct Unmark;
+struct StripPeerHeaders;
 
 #[derive(Clone, Debug)]
-struct Unmarked<S>(S);
+struct WithoutPeerHeaders<S>(S);
 
-impl<S> tower::Layer<S> for Unmark {
-    type Service = Unmarked<S>;
+impl<S> tower::Layer<S> for StripPeerHeaders {
+    type Service = WithoutPeerHeaders<S>;
 
-    fn layer(&self, inner: S) -> Unmarked<S> {
-        Unmarked(inner)
+    fn layer(&self, inner: S) -> WithoutPeerHeaders<S> {
+        WithoutPeerHeaders(inner)
     }
 }
 
-impl<S, B> tower::Service<http::Request<B>> for Unmarked<S>
+impl<S, B> tower::Service<http::Request<B>> for WithoutPeerHeaders<S>
 where
     S: tower::Service<http::Request<B>, Error = Infallible>,
 {
@@ -145,8 +145,8 @@ where
     }
 
     fn call(&mut self, mut request: http::Request<B>) -> S::Future {
-        for mark in [CLUSTER_ID, TARGET, FROM, FORWARDED] {
-            request.headers_mut().remove(mark);
+        for name in [CLUSTER_ID, TARGET, FROM, FORWARDED] {
+            request.headers_mut().remove(name);
         }
         self.0.call(request)
     }
@@ -161,39 +161,43 @@ mod tests {
     use tonic_health::pb::{HealthCheckRequest, health_client::HealthClient};
 
     use super::*;
-    use crate::net::connections::Figures;
+    use crate::net::connections::ConnectionMetrics;
     use crate::net::port::Port;
     use everlog_common::metrics::Metrics;
 
     #[tokio::test]
-    async fn an_old_connection_is_replaced_and_its_calls_go_on() {
-        let (port, metrics) =
-            (Port::take("api", ([127, 0, 0, 1], 0).into()).expect("a port"), Metrics::new());
+    async fn an_old_connection_is_replaced_and_its_calls_continue() {
+        let (port, metrics) = (
+            Port::bind(&crate::net::port::tcp(), "api", ([127, 0, 0, 1], 0).into()).expect("a port"),
+            Metrics::new(),
+        );
         let endpoint = everlog_raft::transport::endpoint(&port.address().to_string()).expect("an address");
-        let connections =
-            port.listen(10, &Figures::new(&metrics)).expect("it listens").with_age(Duration::from_secs(2));
-        let (health, (_running, stop)) = (Health::default(), watch::channel(false));
+        let connections = port
+            .listen(10, &ConnectionMetrics::new(&metrics))
+            .expect("it listens")
+            .with_age(Duration::from_secs(2));
+        let (health, (_running, stop)) = (HealthChecks::default(), watch::channel(false));
         tokio::spawn(serve(connections, Routes::default(), health.clone(), stop.clone(), stop));
         let mut client = HealthClient::new(endpoint.connect_lazy());
-        let mut news = client.watch(HealthCheckRequest::default()).await.expect("a stream").into_inner();
+        let mut updates = client.watch(HealthCheckRequest::default()).await.expect("a stream").into_inner();
         let replaced = async {
             while !metrics.text().contains("everlog_connections{port=\"api\"} 2") {
-                tokio::time::sleep(HEALTH_EVERY).await;
-                // A call that meets the end of the connection is its client's to repeat.
+                tokio::time::sleep(HEALTH_INTERVAL).await;
+                // A call that races with the connection's close may fail; clients retry it.
                 let _ = client.check(HealthCheckRequest::default()).await;
             }
         };
         tokio::time::timeout(Duration::from_secs(60), replaced).await.expect("a second connection");
         health.check("ready", || Err(String::new()));
-        while news.message().await.expect("lives").expect("a status").status != 2 {}
+        while updates.message().await.expect("lives").expect("a status").status != 2 {}
     }
 
     #[tokio::test]
-    async fn large_metadata_concerns_one_call_only() {
-        let port = Port::take("api", ([127, 0, 0, 1], 0).into()).expect("a port");
+    async fn oversized_metadata_fails_only_its_own_call() {
+        let port = Port::bind(&crate::net::port::tcp(), "api", ([127, 0, 0, 1], 0).into()).expect("a port");
         let address = port.address();
-        let connections = port.listen(10, &Figures::new(&Metrics::new())).expect("it listens");
-        let (health, ready) = (Health::default(), Arc::new(AtomicBool::new(true)));
+        let connections = port.listen(10, &ConnectionMetrics::new(&Metrics::new())).expect("it listens");
+        let (health, ready) = (HealthChecks::default(), Arc::new(AtomicBool::new(true)));
         let is_ready = ready.clone();
         health.check("ready", move || is_ready.load(Ordering::Relaxed).then_some(()).ok_or_else(String::new));
         let (_running, stop) = watch::channel(false);
@@ -201,9 +205,9 @@ mod tests {
         let channel =
             everlog_raft::transport::endpoint(&address.to_string()).expect("an address").connect_lazy();
         let mut client = HealthClient::new(channel);
-        // A call that waits on the same connection all the time.
-        let mut news = client.watch(HealthCheckRequest::default()).await.expect("a stream").into_inner();
-        assert_eq!(news.message().await.expect("lives").expect("a status").status, 1);
+        // A stream that stays open on the same connection throughout.
+        let mut updates = client.watch(HealthCheckRequest::default()).await.expect("a stream").into_inner();
+        assert_eq!(updates.message().await.expect("lives").expect("a status").status, 1);
         for (bytes, code) in [
             (20_000, Code::Ok),
             (70_000, Code::Ok),
@@ -212,11 +216,11 @@ mod tests {
         ] {
             let mut request = Request::new(HealthCheckRequest::default());
             request.metadata_mut().insert("authorization", "x".repeat(bytes).parse().expect("ASCII"));
-            let answered = client.check(request).await;
-            assert_eq!(answered.map_or_else(|status| status.code(), |_| Code::Ok), code, "{bytes}");
+            let response = client.check(request).await;
+            assert_eq!(response.map_or_else(|status| status.code(), |_| Code::Ok), code, "{bytes}");
         }
         ready.store(false, Ordering::Relaxed);
-        // The same status may come again before the new one.
-        while news.message().await.expect("lives").expect("a status").status != 2 {}
+        // The old status may be repeated before the new one.
+        while updates.message().await.expect("lives").expect("a status").status != 2 {}
     }
 }

@@ -1,10 +1,9 @@
-//! The ports that speak plain HTTP: the API's JSON, and the Web UI.
+//! The HTTP/1 servers: the JSON API, the Web UI, and metrics.
 //!
-//! Each request gets an answer, also when the node stops, and also when it has a bug, as at the edge of the
-//! gRPC port.
+//! As on the gRPC port, every request gets a response, even during shutdown or after a panic in its handler.
 //!
-//! A port that only this machine can reach answers only to names of this machine: a page of another site could
-//! otherwise have its own name lead here, and its visitors' browsers would take the answers for that site's own.
+//! A loopback port accepts only local `Host` names. This prevents DNS rebinding, in which another site resolves its own
+//! name to this machine, so that browsers treat the responses as same-origin.
 
 use std::{net::IpAddr, panic::AssertUnwindSafe, time::Duration};
 
@@ -24,29 +23,28 @@ use hyper_util::{
 use tokio::sync::watch;
 use tower::Service as _;
 
-use super::{connections::Connections, edge::Headers};
-use everlog_common::risen;
+use super::{connections::Connections, guard::MetadataBudget};
+use everlog_common::wait_until_set;
 
-/// A call that still waits then ends, so that it is repeated elsewhere.
-const CALLS_END_AFTER: Duration = Duration::from_secs(1);
+/// Grace period on shutdown. A request that is still waiting then fails, so that the client retries elsewhere.
+const CALL_GRACE_PERIOD: Duration = Duration::from_secs(1);
 
-/// How long a connection is kept without a request. Load balancers keep theirs for a minute, and should be the first
-/// to close them.
+/// Idle timeout of a connection. Load balancers use one minute, and should be the first to close.
 const IDLE_MAX: Duration = Duration::from_secs(75);
-/// As much as Temporal reads: headers of one MiB, and something for the rest.
+/// The same limit as in Temporal: 1 MiB of headers, plus some slack.
 const HEADER_BYTES_MAX: usize = (1 << 20) + 4_096;
 
-/// What each request is met with.
+/// The state of the middleware.
 #[derive(Clone, Debug)]
-struct Edge {
+struct Guard {
     stopping: watch::Receiver<bool>,
-    /// Only names of this machine are answered to.
+    /// Accept only local `Host` names.
     is_local: bool,
-    headers: Headers,
+    headers: MetadataBudget,
 }
 
-/// Serves until `stop` becomes true, and ends what is in flight some time after `stopping` does. `is_local`: only
-/// names of this machine are answered to.
+/// Serves until `stop` becomes true. Requests in flight are cancelled a grace period after `stopping` becomes true.
+/// With `is_local`, only local `Host` names are accepted.
 pub(crate) async fn serve(
     connections: Connections,
     routes: Router,
@@ -55,52 +53,48 @@ pub(crate) async fn serve(
     stop: watch::Receiver<bool>,
 ) {
     let routes = routes.layer(middleware::from_fn_with_state(
-        Edge { stopping, is_local, headers: Headers::default() },
-        answered,
+        Guard { stopping, is_local, headers: MetadataBudget::default() },
+        guard_request,
     ));
-    serve_plainly(connections, routes, stop).await;
+    serve_unguarded(connections, routes, stop).await;
 }
 
-/// The same without the edge, for the port that monitoring reads.
-pub(crate) async fn serve_plainly(connections: Connections, routes: Router, stop: watch::Receiver<bool>) {
+/// Like [`serve`], without the middleware. For the metrics port.
+pub(crate) async fn serve_unguarded(connections: Connections, routes: Router, stop: watch::Receiver<bool>) {
     let mut http = Builder::new(TokioExecutor::new()).http1_only();
     http.http1().timer(TokioTimer::new()).header_read_timeout(IDLE_MAX).max_buf_size(HEADER_BYTES_MAX);
-    let answer = move |request: http::Request<_>| routes.clone().call(request.map(Body::new));
-    connections.serve(http, answer, full, stop).await;
+    let handler = move |request: http::Request<_>| routes.clone().call(request.map(Body::new));
+    connections.serve(http, handler, full, stop).await;
 }
 
 fn full() -> Response {
-    rejected(
-        StatusCode::SERVICE_UNAVAILABLE,
-        14,
-        "this node has as many connections as it takes, try another one",
-    )
+    rejected(StatusCode::SERVICE_UNAVAILABLE, 14, "this node is at its connection limit, try another one")
 }
 
-async fn answered(State(edge): State<Edge>, request: Request, next: Next) -> Response {
+async fn guard_request(State(guard): State<Guard>, request: Request, next: Next) -> Response {
     let host = request.headers().get(header::HOST).map(|host| host.to_str().unwrap_or_default());
-    if edge.is_local && host.is_some_and(|host| !is_of_this_machine(host)) {
+    if guard.is_local && host.is_some_and(|host| !is_local_host(host)) {
         return rejected(StatusCode::FORBIDDEN, 7, "Host not allowed");
     }
-    let _room = match edge.headers.admit(request.headers()) {
-        Ok(room) => room,
+    let _permit = match guard.headers.admit(request.headers()) {
+        Ok(permit) => permit,
         Err(why) => return rejected(StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE, 8, why.message()),
     };
-    let mut stopping = edge.stopping;
-    let over = async {
-        risen(&mut stopping).await;
-        tokio::time::sleep(CALLS_END_AFTER).await;
+    let mut stopping = guard.stopping;
+    let grace_expired = async {
+        wait_until_set(&mut stopping).await;
+        tokio::time::sleep(CALL_GRACE_PERIOD).await;
     };
     tokio::select! {
-        answer = AssertUnwindSafe(next.run(request)).catch_unwind() => answer.unwrap_or_else(|_| {
-            rejected(StatusCode::INTERNAL_SERVER_ERROR, 13, "this is a bug of the server")
+        response = AssertUnwindSafe(next.run(request)).catch_unwind() => response.unwrap_or_else(|_| {
+            rejected(StatusCode::INTERNAL_SERVER_ERROR, 13, "internal error: the request handler panicked")
         }),
-        () = over => rejected(StatusCode::SERVICE_UNAVAILABLE, 14, "this node is stopping, try another one"),
+        () = grace_expired => rejected(StatusCode::SERVICE_UNAVAILABLE, 14, "this node is stopping, try another one"),
     }
 }
 
-/// Whether a name, with or without a port, can only mean this machine: an address is nobody's name.
-fn is_of_this_machine(host: &str) -> bool {
+/// Whether a `Host` value, with or without a port, is safe from DNS rebinding: an IP address or a `localhost` name.
+fn is_local_host(host: &str) -> bool {
     let is_port = |port: &str| port.bytes().all(|byte| byte.is_ascii_digit());
     let name = match host.rsplit_once(':') {
         Some((name, port)) if is_port(port) && !name.ends_with(':') => name,
@@ -111,7 +105,7 @@ fn is_of_this_machine(host: &str) -> bool {
     bare.parse::<IpAddr>().is_ok() || name == "localhost" || name.ends_with(".localhost")
 }
 
-/// What went wrong, as the API says it.
+/// An error response in the API's JSON format.
 fn rejected(status: StatusCode, code: u32, why: &str) -> Response {
     let json = format!(r#"{{"code":{code},"message":"{why}"}}"#);
     (status, [(header::CONTENT_TYPE, "application/json")], Body::from(json)).into_response()
@@ -124,37 +118,37 @@ mod tests {
 
     use super::*;
 
-    async fn ask(router: Router, stopping: watch::Receiver<bool>) -> (StatusCode, String) {
-        let edge = Edge { stopping, is_local: true, headers: Headers::default() };
-        let mut router = router.layer(middleware::from_fn_with_state(edge, answered));
-        let answer = router.call(Request::new(Body::empty())).await.expect("an answer");
-        let status = answer.status();
-        let body = answer.into_body().collect().await.expect("a body").to_bytes();
+    async fn send(router: Router, stopping: watch::Receiver<bool>) -> (StatusCode, String) {
+        let guard = Guard { stopping, is_local: true, headers: MetadataBudget::default() };
+        let mut router = router.layer(middleware::from_fn_with_state(guard, guard_request));
+        let response = router.call(Request::new(Body::empty())).await.expect("a response");
+        let status = response.status();
+        let body = response.into_body().collect().await.expect("a body").to_bytes();
         (status, String::from_utf8_lossy(&body).into_owned())
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_call_that_waits_ends_when_the_node_stops() {
+    async fn a_waiting_request_fails_on_shutdown() {
         let (_stop, stopping) = watch::channel(true);
         let never = Router::new().fallback(std::future::pending::<()>);
-        let (status, body) = ask(never, stopping).await;
+        let (status, body) = send(never, stopping).await;
         assert_eq!(status, StatusCode::SERVICE_UNAVAILABLE);
         assert_eq!(body, r#"{"code":14,"message":"this node is stopping, try another one"}"#);
     }
 
     #[tokio::test]
-    async fn a_panic_is_an_answer_too() {
+    async fn a_panic_becomes_an_error_response() {
         let (_stop, stopping) = watch::channel(false);
         async fn panics() -> StatusCode {
-            panic!("as it is meant to")
+            panic!("expected by the test")
         }
         let panics = Router::new().fallback(panics);
-        let (status, _) = ask(panics, stopping).await;
+        let (status, _) = send(panics, stopping).await;
         assert_eq!(status, StatusCode::INTERNAL_SERVER_ERROR);
     }
 
     #[test]
-    fn only_names_of_this_machine_are_answered_to() {
+    fn only_local_host_names_are_accepted() {
         for host in [
             "localhost",
             "LOCALHOST:7243",
@@ -164,7 +158,7 @@ mod tests {
             "::1",
             "10.0.0.1",
         ] {
-            assert!(is_of_this_machine(host), "{host}");
+            assert!(is_local_host(host), "{host}");
         }
         for host in [
             "",
@@ -174,7 +168,7 @@ mod tests {
             "127.0.0.1.example.org",
             "notlocalhost",
         ] {
-            assert!(!is_of_this_machine(host), "{host}");
+            assert!(!is_local_host(host), "{host}");
         }
     }
 }

@@ -1,23 +1,23 @@
-//! How many files this process may have open, and who gets how many of them.
+//! The file descriptor budget of the process.
 //!
-//! A connection is a file too. Without a bound, callers that say nothing could take the files that the log needs for
-//! its next segment, and a node without a log ends. So each port has a share of its own, and none of them touches what
-//! the store and the connections to other nodes need.
+//! Every connection uses a descriptor. Without limits, idle connections could use up those that the log needs for its
+//! next segment, and a node that cannot write its log exits. So each port has its own connection limit, and a reserve
+//! remains for the store and for outgoing connections.
 
 use prometheus_client::metrics::gauge::Gauge;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use everlog_common::{config::Config, metrics::Metrics};
 
-/// No more are asked for, and no more are counted on: the connections that they allow cost memory as well.
+/// Maximum number of descriptors to request and to budget, since connections also cost memory.
 const FILES_MAX: u64 = 65_536;
-/// Below this an operator should know how soon callers will be rejected.
-const FILES_WANTED: u64 = 10_000;
-/// The part that is no port's: segments of the log, tables, snapshots, connections to other nodes and servers.
-const RESERVED_PART: u64 = 4;
+/// A lower limit causes a warning, since clients will be rejected early.
+const FILES_RECOMMENDED: u64 = 10_000;
+/// The reserve is one in this many descriptors: for log segments, SSTables, snapshots and outgoing connections.
+const RESERVE_DIVISOR: u64 = 4;
 const RESERVED_MAX: u64 = 4_096;
 
-/// How many connections each port takes.
+/// The connection limit of each port.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Shares {
     pub(crate) api: usize,
@@ -28,21 +28,21 @@ pub(crate) struct Shares {
 }
 
 impl Shares {
-    /// What an operator chose, and parts of the files for the ports where nothing was chosen.
+    /// Uses the configured limits, and a share of the descriptors for each port without one.
     pub(crate) fn new(config: &Config, files: u64) -> Self {
         let files = files.min(FILES_MAX);
-        let free = files - (files / RESERVED_PART).min(RESERVED_MAX);
+        let free = files - (files / RESERVE_DIVISOR).min(RESERVED_MAX);
         let tenths = |tenths: u64| usize::try_from(free * tenths / 10).unwrap_or(usize::MAX).max(1);
-        let chosen = |chosen: usize, tenths_of_files| match chosen {
+        let configured = |configured: usize, tenths_of_files| match configured {
             0 => tenths(tenths_of_files),
-            chosen => chosen,
+            configured => configured,
         };
         let shares = Self {
-            api: chosen(config.api.connections_max, 5),
-            http: chosen(config.api.connections_max, 2),
-            ui: chosen(config.ui.connections_max, 1),
-            peer: chosen(config.peer.connections_max, 1),
-            metrics: chosen(config.metrics.connections_max, 1),
+            api: configured(config.api.connections_max, 5),
+            http: configured(config.api.connections_max, 2),
+            ui: configured(config.ui.connections_max, 1),
+            peer: configured(config.peer.connections_max, 1),
+            metrics: configured(config.metrics.connections_max, 1),
         };
         let all =
             [shares.api, shares.http, shares.ui, shares.peer, shares.metrics].into_iter().sum::<usize>();
@@ -50,14 +50,14 @@ impl Shares {
             tracing::warn!(
                 connections = all,
                 files,
-                "the ports may take more connections than this process may open files; raise `ulimit -n`"
+                "the connection limits exceed the limit of open files; raise `ulimit -n`"
             );
         }
         shares
     }
 }
 
-/// Raises the limit of open files as far as this process may. Returns what it is then.
+/// Raises the soft limit of open files as far as allowed, and returns the resulting limit.
 pub(crate) fn raise_limit() -> u64 {
     let now = getrlimit(Resource::Nofile);
     let wanted = now.maximum.unwrap_or(FILES_MAX).min(FILES_MAX);
@@ -65,37 +65,37 @@ pub(crate) fn raise_limit() -> u64 {
         && let Err(error) =
             setrlimit(Resource::Nofile, Rlimit { current: Some(wanted), maximum: now.maximum })
     {
-        tracing::warn!(%error, "the limit of open files could not be raised");
+        tracing::warn!(%error, "cannot raise the limit of open files");
     }
     let files = limit();
-    if files < FILES_WANTED {
+    if files < FILES_RECOMMENDED {
         tracing::warn!(
             files,
-            "this process may open few files, and takes few connections; allow it more (`ulimit -Hn`, `LimitNOFILE`)"
+            "the limit of open files is low, which restricts connections; raise it (`ulimit -Hn`, `LimitNOFILE`)"
         );
     }
     files
 }
 
-/// How many requests to other servers may be under way. Their connections get a quarter of the reserve.
+/// Maximum number of concurrent requests to external servers: a quarter of the reserve.
 pub(crate) fn outgoing_max() -> usize {
-    ((limit() / RESERVED_PART).min(RESERVED_MAX) / 4).max(1) as usize
+    ((limit() / RESERVE_DIVISOR).min(RESERVED_MAX) / 4).max(1) as usize
 }
 
 fn limit() -> u64 {
     getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX)
 }
 
-/// Reports the open files of the process, under the names that all processes use.
+/// Registers the standard Prometheus process metrics for file descriptors.
 pub(crate) fn report(metrics: &Metrics) {
     let (open, max) = (Gauge::<i64>::default(), Gauge::<i64>::default());
     metrics.register(|registry| {
-        registry.register("process_open_fds", "Files that this process has open", open.clone());
-        registry.register("process_max_fds", "Files that this process may have open", max.clone());
+        registry.register("process_open_fds", "Number of open file descriptors", open.clone());
+        registry.register("process_max_fds", "Maximum number of open file descriptors", max.clone());
     });
     metrics.on_scrape(move || {
         if let Ok(files) = std::fs::read_dir("/proc/self/fd") {
-            // One of them is the directory itself.
+            // Excludes the descriptor of the directory itself.
             open.set(files.count() as i64 - 1);
         }
         max.set(i64::try_from(limit()).unwrap_or(i64::MAX));
@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn what_an_operator_chose_holds() {
+    fn configured_limits_take_precedence() {
         let mut config = Config::default();
         config.api.connections_max = 3;
         let shares = Shares::new(&config, 1_024);

@@ -1,53 +1,61 @@
-//! A port of this node, taken before there is anything to serve on it.
+//! A port that is bound early and listened on late.
 //!
-//! It is taken first, so that a node whose port is in use says so before it touches its data. It is listened on only
-//! when calls can be answered: until then a caller is rejected at once and turns to another node. On a port that listens
-//! and does not answer, calls would pile up until their callers have given them up, and the first thing that the new
-//! node did would be to close the connections that brought them.
+//! Binding first makes a node whose port is in use fail before it touches its data. Listening starts only when requests
+//! can be served: until then connections fail immediately, and clients fail over to another node. Otherwise requests
+//! would queue in the backlog until their deadlines had passed, and the new node would begin by closing their
+//! connections.
 
-use std::net::SocketAddr;
+use std::{net::SocketAddr, sync::Arc};
 
-use tokio::net::TcpSocket;
+use everlog_common::net::{BoundPort, Network};
 
-use super::connections::{Connections, Figures};
+use super::connections::{ConnectionMetrics, Connections};
 
-/// Connections that wait to be accepted.
-const BACKLOG: u32 = 1_024;
-
-#[derive(Debug)]
 pub(crate) struct Port {
-    what: &'static str,
+    name: &'static str,
     address: SocketAddr,
-    socket: TcpSocket,
+    socket: Box<dyn BoundPort>,
+    network: Arc<dyn Network>,
 }
 
 impl Port {
-    /// `what` is the port's name in the configuration.
-    pub(crate) fn take(what: &'static str, listen: SocketAddr) -> anyhow::Result<Self> {
-        let take = || {
-            let socket = if listen.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
-            socket.set_reuseaddr(true)?;
-            socket.bind(listen)?;
-            Ok(Self { what, address: socket.local_addr()?, socket })
-        };
-        take().map_err(|error| rejected(what, listen, &error))
+    /// Binds the address. `name` is the port's name in the configuration.
+    pub(crate) fn bind(
+        network: &Arc<dyn Network>,
+        name: &'static str,
+        listen: SocketAddr,
+    ) -> anyhow::Result<Self> {
+        let socket = network.bind(listen).map_err(|error| listen_error(name, listen, &error))?;
+        Ok(Self { name, address: socket.address(), socket, network: network.clone() })
     }
 
-    /// With the port that the system chose, if none was asked for.
+    pub(crate) fn network(&self) -> Arc<dyn Network> {
+        self.network.clone()
+    }
+
+    /// The bound address, including the port that the OS assigned for port 0.
     pub(crate) fn address(&self) -> SocketAddr {
         self.address
     }
 
-    /// Takes so many connections from now on.
-    pub(crate) fn listen(self, connections_max: usize, figures: &Figures) -> anyhow::Result<Connections> {
-        let listener =
-            self.socket.listen(BACKLOG).map_err(|error| rejected(self.what, self.address, &error))?;
-        Ok(Connections::new(self.what, listener, connections_max, figures))
+    /// Starts listening, with a limit of `connections_max` connections.
+    pub(crate) fn listen(
+        self,
+        connections_max: usize,
+        connection_metrics: &ConnectionMetrics,
+    ) -> anyhow::Result<Connections> {
+        let listener = self.socket.listen().map_err(|error| listen_error(self.name, self.address, &error))?;
+        Ok(Connections::new(self.name, listener, connections_max, connection_metrics))
     }
 }
 
-fn rejected(what: &str, listen: SocketAddr, error: &std::io::Error) -> anyhow::Error {
-    anyhow::anyhow!("cannot listen on {listen} ({what}): {error}")
+fn listen_error(name: &str, listen: SocketAddr, error: &std::io::Error) -> anyhow::Error {
+    anyhow::anyhow!("cannot listen on {listen} ({name}): {error}")
+}
+
+#[cfg(test)]
+pub(crate) fn tcp() -> Arc<dyn Network> {
+    Arc::new(everlog_common::net::OsNetwork)
 }
 
 #[cfg(test)]
@@ -63,20 +71,20 @@ mod tests {
 
     #[tokio::test]
     async fn callers_are_rejected_until_the_port_is_listened_on() {
-        let port = Port::take("api", ANY).expect("a port");
+        let port = Port::bind(&tcp(), "api", ANY).expect("a port");
         let address = port.address();
         let early = TcpStream::connect(address).await.map_err(|error| error.kind());
         assert_eq!(early.err(), Some(std::io::ErrorKind::ConnectionRefused));
-        let _listening = port.listen(1, &Figures::new(&Metrics::new())).expect("a listener");
+        let _listening = port.listen(1, &ConnectionMetrics::new(&Metrics::new())).expect("a listener");
         TcpStream::connect(address).await.expect("a connection");
     }
 
     #[tokio::test]
-    async fn a_port_that_somebody_listens_on_is_not_taken() {
-        let port = Port::take("api", ANY).expect("a port");
+    async fn a_port_in_use_cannot_be_bound() {
+        let port = Port::bind(&tcp(), "api", ANY).expect("a port");
         let address = port.address();
-        let _listening = port.listen(1, &Figures::new(&Metrics::new())).expect("a listener");
-        let error = Port::take("peer", address).expect_err("it is in use").to_string();
+        let _listening = port.listen(1, &ConnectionMetrics::new(&Metrics::new())).expect("a listener");
+        let error = Port::bind(&tcp(), "peer", address).err().expect("it is in use").to_string();
         assert!(error.starts_with(&format!("cannot listen on {address} (peer): ")), "{error}");
     }
 }

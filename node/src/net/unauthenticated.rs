@@ -1,10 +1,10 @@
-//! Connections that speak, and whose caller has shown no right to be here yet.
+//! Limits on established connections that have not authenticated yet.
 //!
-//! Anybody can complete a handshake. So strangers have a part of a port's places only, and the oldest one makes way for
-//! the next. Little is read from each, since a header takes up to a hundred times its bytes in memory while it is
-//! unfinished. One who sends more waits for one of a few permits.
+//! Anyone can complete a handshake, so such connections may hold only a share of a port's slots, and the oldest is
+//! evicted for a new one. Each has a small read allowance, since an incomplete header can use a hundred times its size
+//! in memory. Reading more requires one of a few permits.
 //!
-//! A connection is no stranger's any more when one of its calls is let in (`Remote::accept`).
+//! A connection counts as authenticated once one of its calls is authorized (`Remote::accept`).
 
 use std::{
     collections::BTreeMap,
@@ -25,31 +25,31 @@ use tokio::{
     time::sleep,
 };
 
-use everlog_common::tls::Stream;
+use everlog_common::net::Stream;
 
-/// Of one port, and at most half of its places.
-const STRANGERS_MAX: usize = 1_024;
-/// What is read from a stranger without a permit: enough for a first call with a usual token.
+/// Maximum number of unauthenticated connections per port. Also capped at half of the port's slots.
+const CONNECTIONS_MAX: usize = 1_024;
+/// Bytes that are read without a permit: enough for a first call with a typical token.
 const ALLOWANCE_BYTES: usize = 8 << 10;
 const PERMITS_MAX: usize = 16;
-/// When others wait for a permit, a stranger who has had one for so long is sent away.
+/// While others wait for a permit, a connection that has held one for this long is closed.
 const PERMIT_TIME: Duration = Duration::from_secs(2);
 
-/// The strangers of one port.
-pub(crate) struct Strangers {
+/// The unauthenticated connections of one port.
+pub(crate) struct Unauthenticated {
     max: usize,
-    /// By the order in which they came. Who loses the sender must leave.
-    present: Mutex<BTreeMap<u64, oneshot::Sender<()>>>,
+    /// In order of arrival. Dropping a sender evicts its connection.
+    connections: Mutex<BTreeMap<u64, oneshot::Sender<()>>>,
     next: AtomicU64,
     permits: Semaphore,
-    /// Who waits for a permit holds a clone.
+    /// Each waiter for a permit holds a clone, so the reference count gives their number.
     waiting: Arc<()>,
 }
 
-/// Takes a stranger off the list, however its stay ends.
-struct Listed<'a>(&'a Strangers, u64);
+/// Deregisters a connection on drop.
+struct Registration<'a>(&'a Unauthenticated, u64);
 
-/// A connection that is read as far as its allowance goes.
+/// A stream whose reads are limited by an [`Allowance`].
 pub(crate) struct Metered {
     stream: Box<dyn Stream>,
     allowance: Arc<Allowance>,
@@ -63,22 +63,22 @@ pub(crate) struct Allowance {
     reader: AtomicWaker,
 }
 
-impl Strangers {
-    pub(crate) fn new(places: usize) -> Self {
-        let max = STRANGERS_MAX.min(places.div_ceil(2));
+impl Unauthenticated {
+    pub(crate) fn new(slots: usize) -> Self {
+        let max = CONNECTIONS_MAX.min(slots.div_ceil(2));
         Self {
             max,
-            present: Mutex::default(),
+            connections: Mutex::default(),
             next: AtomicU64::new(0),
             permits: Semaphore::new(PERMITS_MAX),
             waiting: Arc::default(),
         }
     }
 
-    /// Resolves when the connection must be closed: never, once it is `accepted`.
+    /// Resolves when the connection must be closed. Never resolves once `accepted` is notified.
     pub(crate) async fn evicted(&self, allowance: &Allowance, accepted: &Notify) {
-        let (listed, displaced) = self.list();
-        let overstayed = async {
+        let (registration, evicted) = self.register();
+        let permit_revoked = async {
             allowance.used_up.notified().await;
             let waits = self.waiting.clone();
             let _permit = self.permits.acquire().await;
@@ -92,37 +92,37 @@ impl Strangers {
         tokio::select! {
             biased;
             () = accepted.notified() => {}
-            _ = displaced => return,
-            () = overstayed => return,
+            _ = evicted => return,
+            () = permit_revoked => return,
         }
-        drop(listed);
+        drop(registration);
         allowance.lift();
         std::future::pending().await
     }
 
-    fn list(&self) -> (Listed<'_>, oneshot::Receiver<()>) {
-        let (mut present, (stays, displaced)) = (self.present(), oneshot::channel());
+    fn register(&self) -> (Registration<'_>, oneshot::Receiver<()>) {
+        let (mut connections, (evict, evicted)) = (self.connections(), oneshot::channel());
         let number = self.next.fetch_add(1, Ordering::Relaxed);
-        present.insert(number, stays);
-        if present.len() > self.max {
-            present.pop_first();
+        connections.insert(number, evict);
+        if connections.len() > self.max {
+            connections.pop_first();
         }
-        (Listed(self, number), displaced)
+        (Registration(self, number), evicted)
     }
 
-    fn present(&self) -> MutexGuard<'_, BTreeMap<u64, oneshot::Sender<()>>> {
-        self.present.lock().unwrap_or_else(PoisonError::into_inner)
+    fn connections(&self) -> MutexGuard<'_, BTreeMap<u64, oneshot::Sender<()>>> {
+        self.connections.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Drop for Listed<'_> {
+impl Drop for Registration<'_> {
     fn drop(&mut self) {
-        self.0.present().remove(&self.1);
+        self.0.connections().remove(&self.1);
     }
 }
 
 impl Allowance {
-    /// For a connection that has nothing left of what it sent before.
+    /// Resets the allowance. Call it when nothing that was read earlier is still buffered.
     pub(crate) fn renew(&self) {
         self.used_bytes.store(0, Ordering::Relaxed);
         self.reader.wake();
@@ -206,7 +206,7 @@ mod tests {
 
     use super::*;
 
-    const MUCH_BYTES: usize = 3 * ALLOWANCE_BYTES;
+    const LARGE_BYTES: usize = 3 * ALLOWANCE_BYTES;
 
     struct Connection {
         accepted: Arc<Notify>,
@@ -216,11 +216,12 @@ mod tests {
     }
 
     impl Connection {
-        async fn sends(strangers: &Arc<Strangers>, bytes: usize) -> Connection {
-            let (mut caller, stream) = tokio::io::duplex(MUCH_BYTES);
+        async fn sends(unauthenticated: &Arc<Unauthenticated>, bytes: usize) -> Connection {
+            let (mut caller, stream) = tokio::io::duplex(LARGE_BYTES);
             caller.write_all(&vec![0; bytes]).await.expect("written");
             let (accepted, read_bytes) = (Arc::new(Notify::new()), Arc::new(AtomicUsize::new(0)));
-            let (strangers, signal, count) = (strangers.clone(), accepted.clone(), read_bytes.clone());
+            let (unauthenticated, signal, count) =
+                (unauthenticated.clone(), accepted.clone(), read_bytes.clone());
             let served = tokio::spawn(async move {
                 let mut stream = Metered::new(Box::new(stream));
                 let allowance = stream.allowance();
@@ -231,36 +232,36 @@ mod tests {
                 };
                 tokio::select! {
                     () = reading => {}
-                    () = strangers.evicted(&allowance, &signal) => {}
+                    () = unauthenticated.evicted(&allowance, &signal) => {}
                 }
             });
-            settle().await;
+            run_until_idle().await;
             Connection { accepted, read_bytes, served, _caller: caller }
         }
 
         async fn accept(&self) {
             self.accepted.notify_one();
-            settle().await;
+            run_until_idle().await;
         }
 
-        /// None if it was closed.
+        /// The bytes read so far, or `None` if the connection was closed.
         fn read(&self) -> Option<usize> {
             (!self.served.is_finished()).then(|| self.read_bytes.load(Ordering::Relaxed))
         }
     }
 
-    /// The clock is not real: it goes on when nothing else can.
-    async fn settle() {
+    /// Runs all other tasks until they are idle: paused time advances only then.
+    async fn run_until_idle() {
         sleep(Duration::from_millis(1)).await;
     }
 
     #[tokio::test(start_paused = true)]
-    async fn the_oldest_stranger_makes_way_and_nobody_else() {
-        let strangers = Arc::new(Strangers::new(4));
-        let mut all = vec![Connection::sends(&strangers, 1).await];
+    async fn only_the_oldest_unauthenticated_connection_is_evicted() {
+        let unauthenticated = Arc::new(Unauthenticated::new(4));
+        let mut all = vec![Connection::sends(&unauthenticated, 1).await];
         all[0].accept().await;
         for _ in 0..4 {
-            all.push(Connection::sends(&strangers, 1).await);
+            all.push(Connection::sends(&unauthenticated, 1).await);
         }
         assert_eq!(
             all.iter().map(Connection::read).collect::<Vec<_>>(),
@@ -269,22 +270,22 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn much_is_read_from_few_strangers_and_from_all_others() {
-        let (strangers, mut holders) = (Arc::new(Strangers::new(1_000)), Vec::new());
+    async fn large_reads_need_a_permit_or_authentication() {
+        let (unauthenticated, mut holders) = (Arc::new(Unauthenticated::new(1_000)), Vec::new());
         for _ in 0..PERMITS_MAX {
-            holders.push(Connection::sends(&strangers, MUCH_BYTES).await);
+            holders.push(Connection::sends(&unauthenticated, LARGE_BYTES).await);
         }
         sleep(10 * PERMIT_TIME + PERMIT_TIME / 2).await;
-        assert!(holders.iter().all(|holder| holder.read() == Some(MUCH_BYTES)));
-        let waits = Connection::sends(&strangers, MUCH_BYTES).await;
-        let known = Connection::sends(&strangers, MUCH_BYTES).await;
+        assert!(holders.iter().all(|holder| holder.read() == Some(LARGE_BYTES)));
+        let waits = Connection::sends(&unauthenticated, LARGE_BYTES).await;
+        let known = Connection::sends(&unauthenticated, LARGE_BYTES).await;
         assert_eq!([waits.read(), known.read()], [Some(ALLOWANCE_BYTES); 2]);
         known.accept().await;
-        assert_eq!([waits.read(), known.read()], [Some(ALLOWANCE_BYTES), Some(MUCH_BYTES)]);
+        assert_eq!([waits.read(), known.read()], [Some(ALLOWANCE_BYTES), Some(LARGE_BYTES)]);
         sleep(PERMIT_TIME).await;
         assert_eq!(
             [holders[0].read(), waits.read(), known.read()],
-            [None, Some(MUCH_BYTES), Some(MUCH_BYTES)]
+            [None, Some(LARGE_BYTES), Some(LARGE_BYTES)]
         );
     }
 }

@@ -1,21 +1,31 @@
-//! How far a shard has come, as its leader confirms it.
+//! Read barriers: Raft's read index, on this node or on the leader of a shard.
 
 use everlog_engine::base::reject::Reject;
+use serde::{Deserialize, Serialize};
 
-use crate::runtime::{
+use super::{
     context::NodeContext,
-    rpc::{self, NodeMessage, NodeReply, misfit},
+    rpc::{Handlers, rpcs},
 };
 
-/// The commit index of a shard.
-pub async fn committed(context: &NodeContext, shard: u16) -> Result<u64, Reject> {
-    match rpc::send(context, shard, NodeMessage::Committed { shard }).await? {
-        NodeReply::Index(index) => Ok(index),
-        _ => Err(misfit()),
-    }
+/// Requests the commit index of a shard. The node confirms its leadership with a quorum, and applies up to that index.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct ReadIndex {
+    pub shard: u16,
 }
 
-/// The same, on its leader. All entries up to there are applied.
-pub async fn committed_here(context: &NodeContext, shard: u16) -> Result<u64, Reject> {
+rpcs! { ReadIndex => u64; }
+
+pub fn register(handlers: &mut Handlers, context: &NodeContext) {
+    handlers.add(context, async |context, ReadIndex { shard }| read_index(&context, shard).await);
+}
+
+/// The commit index of a shard, from its leader.
+pub async fn commit_index(context: &NodeContext, shard: u16) -> Result<u64, Reject> {
+    context.rpc.call_leader(shard, ReadIndex { shard }).await
+}
+
+/// Makes the following local reads of a shard linearizable. Fails unless this node is its leader.
+pub async fn read_index(context: &NodeContext, shard: u16) -> Result<u64, Reject> {
     context.group(shard)?.read_index().await.map_err(|error| Reject::Unavailable(error.to_string()))
 }

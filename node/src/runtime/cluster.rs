@@ -1,106 +1,113 @@
-//! The shell of the cluster's state, which shard 0 keeps.
+//! Cluster metadata (namespaces, members, endpoints, keys), which is replicated to every node by shard 0.
 //!
-//! A change is decided by the leader of shard 0 on what it has applied, one change at a time, and goes
-//! through that shard's log. Every node applies it and so follows.
+//! The leader of shard 0 decides one change at a time, on the state that all earlier changes have produced, and commits
+//! it to that shard's log. Other nodes read their own replica, and call [`refresh`] when they need a linearizable read.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
 
+use everlog_api::backend::DEFAULT_NAMESPACE;
+use everlog_common::{audit, limits::ENTRY_BYTES_MAX};
 use everlog_engine::{
     base::{
-        audit::{Act, Attempt, Envelope, variant},
+        audit::{AuditEvent, AuditedCall, Envelope, variant},
         codec::Proto,
+        context::DecisionContext,
         limits::Limits,
         reject::Reject,
-        stamp::Stamp,
     },
     cluster::{self, Cluster, Reply, Request, SigningKey},
 };
 use everlog_proto::api::workflowservice::v1::RegisterNamespaceRequest;
 use everlog_raft_store::Payload;
+use serde::{Deserialize, Serialize};
+use tokio::{sync::Mutex, time::timeout};
 
-use crate::runtime::{
+use super::{
     barrier,
     context::NodeContext,
-    router::Place,
-    rpc::{self, NodeMessage, NodeReply, misfit},
+    retry::Retry,
+    rpc::{Handlers, rpcs},
 };
-use everlog_api::backend::DEFAULT_NAMESPACE;
-use everlog_common::{audit, limits::ENTRY_BYTES_MAX};
 
-/// The shard that keeps the cluster.
+/// The shard that stores the cluster metadata.
 pub const CLUSTER_SHARD: u16 = 0;
 const DEFAULT_RETENTION_HOURS: i64 = 24;
-/// How long a change, or the wait for those before it, may take. What was proposed by then may still be committed.
+/// Timeout of a change, including its wait for earlier ones. A change that times out may still be committed.
 const DECIDE_TIMEOUT: Duration = Duration::from_secs(8);
-/// How long a node may take to apply what the leader of shard 0 has told it of.
+/// Timeout for applying up to the leader's commit index.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Who can't make what a cluster begins with tries again after this.
-const FOUND_PAUSE: Duration = Duration::from_millis(50);
-/// A node that starts and can't catch up tries again after this.
-const CATCH_UP_PAUSE: Duration = Duration::from_millis(100);
+#[derive(Debug, Serialize, Deserialize)]
+struct ChangeCluster {
+    request: Request,
+    audited: Option<Box<AuditedCall>>,
+}
 
-/// Decides a change, here or at the leader of shard 0.
+rpcs! { ChangeCluster => Reply; }
+
+pub fn register(handlers: &mut Handlers, context: &NodeContext) {
+    handlers.add(&(context.clone(), Arc::default()), async |(context, lock), change: ChangeCluster| {
+        // Spawned, so that a cancelled caller does not release the lock while its proposal is in flight.
+        match timeout(DECIDE_TIMEOUT, tokio::spawn(commit(context, lock, change))).await {
+            Ok(Ok(decided)) => decided,
+            Ok(Err(error)) => Err(Reject::Internal(error.to_string())),
+            Err(_) => Err(unavailable()),
+        }
+    });
+}
+
+/// Commits a change through the leader of shard 0. On success it is visible on this node.
 pub async fn decide(context: &NodeContext, request: Request) -> Result<Reply, Reject> {
-    let is_here = matches!(context.router.place(CLUSTER_SHARD), Place::Here { .. });
-    let NodeReply::Cluster(reply) =
-        rpc::send(context, CLUSTER_SHARD, NodeMessage::Cluster(request, audit::attempt())).await?
-    else {
-        return Err(misfit());
-    };
-    if !is_here {
-        // The caller may look at once, here.
+    let leader = context.rpc.leader(CLUSTER_SHARD)?;
+    let reply = context.rpc.call(leader, ChangeCluster { request, audited: audit::current_call() }).await?;
+    if leader != context.me() {
         refresh(context).await?;
     }
     Ok(reply)
 }
 
-/// Decides a change on the leader.
-pub async fn decide_here(context: &NodeContext, request: Request) -> Result<Reply, Reject> {
-    // Whoever asked may go away. What was proposed is waited for all the same, before the next is decided.
-    let decided = tokio::spawn(decide_in_turn(context.clone(), request, audit::attempt()));
-    match tokio::time::timeout(DECIDE_TIMEOUT, decided).await {
-        Ok(Ok(decided)) => decided,
-        Ok(Err(error)) => Err(Reject::Internal(error.to_string())),
-        Err(_) => Err(unavailable()),
-    }
+/// Like [`decide`], but fails unless this node is the leader. For tasks that only the leader may run.
+pub async fn decide_as_leader(context: &NodeContext, request: Request) -> Result<Reply, Reject> {
+    context.rpc.call(context.me(), ChangeCluster { request, audited: audit::current_call() }).await
 }
 
-async fn decide_in_turn(
-    context: NodeContext,
-    request: Request,
-    attempt: Option<Box<Attempt>>,
-) -> Result<Reply, Reject> {
-    let my_turn = tokio::time::timeout(DECIDE_TIMEOUT, context.cluster_changes.lock());
-    let _one_at_a_time = my_turn.await.map_err(|_| unavailable())?;
-    let group = context.groups.get(u64::from(CLUSTER_SHARD)).map_err(|_| unavailable())?;
+async fn commit(context: NodeContext, lock: Arc<Mutex<()>>, change: ChangeCluster) -> Result<Reply, Reject> {
+    let ChangeCluster { request, audited } = change;
+    let _serialized = timeout(DECIDE_TIMEOUT, lock.lock()).await.map_err(|_| unavailable())?;
+    let group = context.group(CLUSTER_SHARD)?;
     let known = *group.leadership().borrow();
     if !known.is_me {
         return Err(unavailable());
     }
-    // What was decided under an earlier leader is applied before this one decides on it.
+    // Apply everything that earlier leaders have committed before deciding.
     group.read_index().await.map_err(|_| unavailable())?;
     let limits = Limits::default();
-    let stamp = Stamp::new(context.clock.time(), context.clock.seed(), &limits);
+    let ctx = DecisionContext::new(context.clock.time(), everlog_common::random::seed(), &limits);
     let view = context.cluster.borrow().clone();
-    let decided = cluster::decide(&view, &request, &stamp);
+    let decided = cluster::decide(&view, &request, &ctx);
     let has_changed = decided.as_ref().is_ok_and(|(records, _)| !records.is_empty());
-    let mut act = attempt.map(|attempt| {
+    let mut event = audited.map(|audited| {
         let operation =
-            Some(attempt.act.operation).filter(|it| !it.is_empty()).unwrap_or_else(|| variant(&request));
-        Act { operation, entity: request.entity(), ..attempt.act }
+            Some(audited.event.operation).filter(|it| !it.is_empty()).unwrap_or_else(|| variant(&request));
+        AuditEvent { operation, entity: request.entity(), ..audited.event }
             .decided(has_changed, decided.as_ref().err())
             .shortened()
     });
-    act.take_if(|_| !has_changed).into_iter().for_each(|act| context.unrecorded.add(act));
+    event.take_if(|_| !has_changed).into_iter().for_each(|event| context.audit.add(event));
     let (records, reply) = decided?;
     if has_changed {
         let mut bytes = cluster::encode_records(&records);
         if bytes.len() > ENTRY_BYTES_MAX || cluster::decode_records(&bytes).is_err() {
-            return Err(Reject::InvalidArgument("what follows cannot be stored".into()));
+            return Err(Reject::InvalidArgument(
+                "the change is too large or too deeply nested to be stored".into(),
+            ));
         }
-        if let Some(act) = act {
-            bytes = Envelope { at: stamp.now, acts: vec![act], ..Envelope::default() }.around(&bytes);
+        if let Some(event) = event {
+            bytes = Envelope { at: ctx.now, events: vec![event], ..Envelope::default() }.wrap(&bytes);
         }
         let payload = Payload::new(bytes);
         group.propose(known.term, payload).await.map_err(|_| unavailable())?;
@@ -108,44 +115,40 @@ async fn decide_in_turn(
     Ok(reply)
 }
 
-/// Brings this node's view up to everything that was acknowledged before.
+/// Waits until this node's replica has applied every change that was acknowledged before the call.
 pub async fn refresh(context: &NodeContext) -> Result<(), Reject> {
-    let index = barrier::committed(context, CLUSTER_SHARD).await?;
-    let group = context.groups.get(u64::from(CLUSTER_SHARD)).map_err(|_| unavailable())?;
+    let index = barrier::commit_index(context, CLUSTER_SHARD).await?;
+    let group = context.group(CLUSTER_SHARD)?;
     let caught_up = async {
         while group.status().applied_index < index {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
     };
-    tokio::time::timeout(CATCH_UP_TIMEOUT, caught_up).await.map_err(|_| unavailable())
+    timeout(CATCH_UP_TIMEOUT, caught_up).await.map_err(|_| unavailable())
 }
 
-/// Catches up after a start, also if no worker asks this node for a task: its semaphores wait for that.
-pub async fn learn_limits(context: NodeContext) {
-    let Ok(group) = context.groups.get(u64::from(CLUSTER_SHARD)) else { return };
-    let leadership = group.leadership();
-    while leadership.has_changed().is_ok() && context.know_limits().await.is_err() {
-        tokio::time::sleep(CATCH_UP_PAUSE).await;
+/// Refreshes the metadata once after startup. Call it before dispatching a task: a restarted node may not have applied
+/// the last committed changes yet, and one of them may be the concurrency limit of a task queue.
+pub async fn ensure_caught_up(context: &NodeContext) -> Result<(), Reject> {
+    if !context.has_caught_up.load(Ordering::Acquire) {
+        Box::pin(refresh(context)).await?;
+        context.has_caught_up.store(true, Ordering::Release);
+    }
+    Ok(())
+}
+
+/// Catches up after startup even if no worker polls this node, because its semaphores wait for the limits too.
+pub async fn catch_up(context: NodeContext) {
+    while Retry::LEADER_CHANGE.run(|| ensure_caught_up(&context)).await.is_err() {
+        tokio::time::sleep(Duration::from_millis(100)).await;
     }
 }
 
-/// All API keys, after a change if there is one.
-pub async fn api_keys(
-    context: &NodeContext,
-    change: Option<Request>,
-) -> Result<Vec<cluster::ApiKey>, Reject> {
-    match change {
-        Some(change) => drop(decide(context, change).await?),
-        None => refresh(context).await?,
-    }
-    Ok(context.cluster.borrow().api_keys.values().map(|key| (**key).clone()).collect())
-}
-
-/// What there is in a new cluster before anybody has asked for anything.
+/// The initial contents of a new cluster.
 #[derive(Clone, Debug)]
 pub struct Bootstrap {
     pub namespaces: Vec<String>,
-    /// Of each of them, with the API's `IndexedValueType`.
+    /// Registered in each namespace: name and `IndexedValueType`.
     pub search_attributes: BTreeMap<String, i32>,
 }
 
@@ -156,7 +159,7 @@ impl Default for Bootstrap {
 }
 
 impl Bootstrap {
-    /// The first thing that is missing.
+    /// The request that creates the first missing item.
     fn next(&self, cluster: &Cluster) -> Option<Request> {
         // First, so that a node that knows a namespace can sign its tokens.
         if !cluster.signing_key.is_set() {
@@ -186,31 +189,27 @@ impl Bootstrap {
     }
 }
 
-/// Makes what a new cluster begins with, as soon as this node leads shard 0.
-pub async fn found(context: NodeContext, founding: Bootstrap) {
-    let Ok(group) = context.groups.get(u64::from(CLUSTER_SHARD)) else { return };
+/// Creates whatever is missing of the initial contents, whenever this node is the leader of shard 0.
+pub async fn bootstrap(context: NodeContext, bootstrap: Bootstrap) {
+    let Ok(group) = context.group(CLUSTER_SHARD) else { return };
     let mut leadership = group.leadership();
+    let create_next = || async {
+        let missing = bootstrap.next(&context.cluster.borrow());
+        match missing.filter(|_| context.router.is_leader(CLUSTER_SHARD)) {
+            Some(request) => decide_as_leader(&context, request).await.map(|_| true),
+            None => Ok(false),
+        }
+    };
     loop {
-        let leads = leadership.borrow_and_update().is_me;
-        let missing = founding.next(&context.cluster.borrow()).filter(|_| leads);
-        if let Some(request) = missing {
-            match decide_here(&context, request).await {
-                Ok(_) | Err(Reject::NamespaceAlreadyExists(_)) => {}
-                Err(Reject::Unavailable(why)) => {
-                    tracing::debug!(why, "a new cluster lacks something to begin with");
-                    tokio::time::sleep(FOUND_PAUSE).await;
-                }
-                Err(error) => {
-                    tracing::error!(?error, "what the cluster is to begin with can't be made");
-                    return;
-                }
-            }
-        } else if leadership.changed().await.is_err() {
-            return;
+        leadership.mark_unchanged();
+        match Retry::LEADER_CHANGE.run(create_next).await {
+            Ok(false) if leadership.changed().await.is_err() => return,
+            Ok(_) | Err(Reject::NamespaceAlreadyExists(_) | Reject::Unavailable(_)) => {}
+            Err(error) => return tracing::error!(?error, "cannot create the initial namespaces"),
         }
     }
 }
 
 fn unavailable() -> Reject {
-    Reject::Unavailable("the leader of the cluster's state is being replaced, please retry".into())
+    Reject::Unavailable("the leader of shard 0 is changing, please retry".into())
 }

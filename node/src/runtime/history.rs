@@ -1,56 +1,54 @@
-//! Reading histories: rows of events, as they are stored and served.
-
-use std::time::Duration;
+//! History reads. Histories are append-only, so any replica that has applied the requested events can serve them.
 
 use bytes::Bytes;
+use everlog_api::backend::{HistoryRead, Order};
 use everlog_engine::{
     base::{key::RunKey, reject::Reject, rows},
     workflow::execution::Execution,
 };
 use everlog_raft_store::Tables;
+use serde::{Deserialize, Serialize};
 
-use crate::runtime::{
+use super::{
     context::NodeContext,
-    router::Place,
-    rpc::{self, NodeMessage, NodeReply},
+    retry::Retry,
+    rpc::{Handlers, rpcs},
     state_machine,
 };
-use everlog_api::backend::{HistoryRead, Order};
 
-/// How long this node may take to apply what another one has told it of.
-const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
-const CATCH_UP_PAUSE: Duration = Duration::from_millis(20);
+#[derive(Debug, Serialize, Deserialize)]
+struct ReadHistory {
+    run: RunKey,
+    read: HistoryRead,
+}
 
-/// Rows of a run's history: each a `History` message with the events of one commit.
+rpcs! { ReadHistory => Vec<Bytes>, batched = true; }
+
+pub fn register(handlers: &mut Handlers, context: &NodeContext) {
+    handlers.add(context, async |context, ReadHistory { run, read }| read_local(&context, &run, read));
+}
+
+/// Reads rows of a run's history. Each row is an encoded `History` message with the events of one commit.
+///
+/// Falls back to the leader if this replica lags, or if this node holds no replica of the shard.
 pub async fn read(context: &NodeContext, run: &RunKey, read: HistoryRead) -> Result<Vec<Bytes>, Reject> {
     if read.to < read.from {
         return Ok(Vec::new());
     }
-    let deadline = tokio::time::Instant::now() + CATCH_UP_TIMEOUT;
-    loop {
-        if let Ok(rows) = read_here(context, run, read) {
+    let attempt = || async move {
+        if let Ok(rows) = read_local(context, run, read) {
             return Ok(rows);
         }
-        // A follower hears late what is committed, and an observer never.
-        if let Place::There { node, .. } =
-            context.router.locate(&run.workflow.namespace_id, &run.workflow.workflow_id)
-            && let Ok(NodeReply::History(rows)) =
-                rpc::send_to(context, node, NodeMessage::History { run: run.clone(), read }).await
-        {
-            return Ok(rows);
-        }
-        if tokio::time::Instant::now() >= deadline {
-            return Err(behind());
-        }
-        tokio::time::sleep(CATCH_UP_PAUSE).await;
-    }
+        let shard = context.router.shard_of_slot(run.workflow.slot());
+        context.rpc.call_leader(shard, ReadHistory { run: run.clone(), read }).await.map_err(|_| lagging())
+    };
+    Retry::LEADER_CHANGE.run(attempt).await
 }
 
-/// The same from the tables of this node alone.
-pub fn read_here(context: &NodeContext, run: &RunKey, read: HistoryRead) -> Result<Vec<Bytes>, Reject> {
+fn read_local(context: &NodeContext, run: &RunKey, read: HistoryRead) -> Result<Vec<Bytes>, Reject> {
     let tables = &context.tables;
     if !has_applied(tables, run, read.to) {
-        return Err(behind());
+        return Err(lagging());
     }
     let (start, number) = (rows::history_start(run), |event_id: i64| event_id.max(0) as u64);
     let end = number(read.to.saturating_add(1));
@@ -71,9 +69,9 @@ pub fn read_here(context: &NodeContext, run: &RunKey, read: HistoryRead) -> Resu
             break;
         }
     }
-    // The shard may have left this node meanwhile.
+    // This node's replica may have been removed during the scan.
     if context.group(context.router.shard_of_slot(run.workflow.slot()))?.is_observer() {
-        Err(behind())
+        Err(lagging())
     } else {
         Ok(found)
     }
@@ -86,6 +84,6 @@ fn has_applied(tables: &Tables, run: &RunKey, event_id: i64) -> bool {
     execution.is_some_and(|execution| execution.history_length() >= event_id)
 }
 
-fn behind() -> Reject {
-    Reject::Unavailable("this node is behind, please retry".into())
+fn lagging() -> Reject {
+    Reject::Unavailable("this node has not caught up yet, please retry".into())
 }

@@ -1,12 +1,25 @@
-//! The shell of the task queues that live on this node.
+//! The driver of the task queues that this node owns; the counterpart of Temporal's matching service.
 //!
-//! One task owns all of them. Shards offer tasks, workers' calls wait for them, and a match is carried to
-//! the task's shard: only if that shard hands the task out does the worker get it. Where a queue lives
-//! follows from its name, as with workflows; a shard on another node offers and is asked over the peer
-//! connection.
+//! One task owns the sans-IO [`Queues`]. Shards offer it their pending tasks, and workers' polls wait in it. A match is
+//! only a proposal: the worker receives the task after the task's shard has recorded it as started. Queues are not
+//! durable. If one is lost or moves to another node, the shards offer their pending tasks again.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+mod liveness;
+mod nexus;
+mod queue_rpc;
+mod shard_rpc;
 
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
+
+use everlog_api::backend::{Delivery, NexusTaskOutcome, WorkerShutdown};
+use everlog_common::time_slice::TimeSlice;
 use everlog_engine::{
     base::{key::RunKey, reject::Reject, time::Time, token::TaskToken},
     cluster::{TaskQueueId, TaskQueueSettings},
@@ -16,51 +29,57 @@ use everlog_engine::{
         StickyWorkers, Task, TaskKey, place, routed,
     },
     shard::{Offer, OfferedTask},
+    workflow::{reply::WorkflowTaskReply, request::Request},
 };
-use everlog_proto::api::enums::v1::TaskQueueType;
+use everlog_proto::api::{
+    enums::v1::TaskQueueType,
+    workflowservice::v1::{PollActivityTaskQueueResponse, PollNexusTaskQueueResponse},
+};
 use tokio::{
     sync::{Semaphore, mpsc, oneshot},
     time::Instant,
 };
 
-use crate::runtime::{
-    context::NodeContext,
-    nexus::NexusDispatch,
-    router::Place,
-    rpc::{self, HandedOut, NodeMessage, NodeReply},
+pub use self::queue_rpc::QueueName;
+use self::{
+    nexus::NexusRequests,
+    queue_rpc::OfferTask,
+    shard_rpc::{ReportNoPoller, ReportQueueFull, RequestOffer, ReturnTask, StartTask},
 };
-use everlog_api::backend::{Delivery, NexusAnswered, WorkerShutdown};
-use everlog_common::{clock::Clock, time_slice::TimeSlice};
+use super::{context::NodeContext, nexus::NexusDispatch, retry::Retry, rpc::Handlers};
 
-mod nexus;
-mod silence;
-
-use nexus::NexusRequests;
-
-/// Messages that may wait for the queues of a node.
-const INBOX_MAX: usize = 64 * 1024;
-/// Messages taken in one turn.
-const TURN_MESSAGES_MAX: usize = 1024;
-/// Offers and takes on their way to other nodes.
-const REMOTE_CALLS_MAX: usize = 4096;
-/// A take that was not answered is repeated for so long, with such pauses. Its poller waits meanwhile.
-const NEXT_LEADER_TIMEOUT: Duration = Duration::from_millis(1_500);
-const NEXT_LEADER_PAUSE: Duration = Duration::from_millis(50);
-/// How often the figures of backlogs are renewed.
+/// Capacity of the driver's mailbox, in messages.
+const MAILBOX_CAPACITY: usize = 64 * 1024;
+/// Maximum number of messages handled before outputs are performed.
+const BATCH_MESSAGES_MAX: usize = 1024;
+/// Maximum number of offers in flight to other nodes.
+const REMOTE_OFFERS_MAX: usize = 4096;
+/// Retries of an activity's start whose outcome is unknown. Its poller waits meanwhile.
+const START_RETRY: Retry = Retry::within(Duration::from_millis(1_500)).timed_from_first_failure();
+/// Interval at which the backlog metrics are updated.
 const REPORT_EVERY: Duration = Duration::from_secs(5);
+/// Maximum time that an idle driver sleeps.
 const IDLE_WAKE: Duration = Duration::from_secs(60);
 
-/// What a poll came to.
+/// A task on its way to a worker.
+#[derive(Clone, Debug)]
+pub enum DispatchedTask {
+    Workflow(Box<WorkflowTaskReply>),
+    Activity(Box<PollActivityTaskQueueResponse>),
+    Nexus(Box<PollNexusTaskQueueResponse>),
+}
+
+/// The outcome of a poll.
 pub enum Polled {
     Task {
         delivery: Delivery,
-        task: Box<HandedOut>,
+        task: Box<DispatchedTask>,
         backlog: i64,
         poll_delta: i32,
     },
-    /// Time is up, the worker shuts down, or the queue has moved: poll again.
+    /// The poll timed out, the worker is shutting down, or the queue has moved. The worker polls again.
     Empty,
-    /// There are too many polls.
+    /// Too many polls are waiting.
     Rejected,
 }
 
@@ -77,15 +96,16 @@ enum Message {
     CancelPoll {
         id: PollId,
     },
-    Taken {
+    Started {
         matched: Box<Match>,
-        task: Box<HandedOut>,
+        task: Box<DispatchedTask>,
     },
-    /// A task that has reached no worker is owed again.
+    /// A started task reached no worker, and is pending again.
     Returned {
         matched: Box<Match>,
     },
-    Gone {
+    /// The matched task could not be started; the poller keeps waiting.
+    NotStarted {
         matched: Box<Match>,
     },
     WorkersAbsent {
@@ -103,160 +123,148 @@ enum Message {
     },
     Nexus {
         dispatch: Box<NexusDispatch>,
-        reply: oneshot::Sender<NexusAnswered>,
+        reply: oneshot::Sender<NexusTaskOutcome>,
     },
-    /// A worker answers the Nexus request of this number.
-    AnswerNexus {
+    /// A worker's response to a Nexus task.
+    CompleteNexus {
         namespace_id: String,
         id: u64,
-        answered: Box<NexusAnswered>,
-        /// Whether anybody waited for it.
+        outcome: Box<NexusTaskOutcome>,
+        /// Whether the caller was still waiting.
         reply: oneshot::Sender<bool>,
     },
-    /// Queues whose home is no longer here are closed.
+    /// Leadership has changed: close the queues that this node no longer owns.
     Moved,
     Drain,
 }
 
-/// A cheap handle to the queues of this node.
+/// A handle to the task queues of this node. Cheap to clone.
 #[derive(Clone)]
-pub struct QueuesHandle {
-    pub(super) context: NodeContext,
-    pub(super) local: LocalQueues,
-}
-
-/// The part of the handle that the context keeps. With the whole it would keep itself, and the node's files, for ever.
-#[derive(Clone)]
-pub(super) struct LocalQueues {
+pub struct Matching {
+    context: NodeContext,
     inbox: mpsc::Sender<Message>,
-    next_poll: Arc<std::sync::atomic::AtomicU64>,
-    remote: Arc<Semaphore>,
+    next_poll: Arc<AtomicU64>,
+    remote_offers: Arc<Semaphore>,
 }
 
-/// Starts the task that owns the queues.
-pub fn start(context: NodeContext, clock: Clock) -> QueuesHandle {
-    let (sender, inbox) = mpsc::channel(INBOX_MAX);
-    let local = LocalQueues {
-        inbox: sender,
-        next_poll: Arc::default(),
-        remote: Arc::new(Semaphore::new(REMOTE_CALLS_MAX)),
-    };
-    let shell = Driver {
+/// Spawns the driver, and registers the RPCs between queues and shards.
+pub fn start(context: NodeContext, handlers: &mut Handlers) -> Matching {
+    let (inbox, receiver) = mpsc::channel(MAILBOX_CAPACITY);
+    let driver = Driver {
         queues: Queues::new(),
         polls: BTreeMap::new(),
         nexus: NexusRequests::default(),
         context: context.clone(),
-        clock,
-        back: local.inbox.clone(),
+        mailbox: inbox.clone(),
     };
-    tokio::spawn(shell.run(inbox));
-    QueuesHandle { context, local }
+    tokio::spawn(driver.run(receiver));
+    let remote_offers = Arc::new(Semaphore::new(REMOTE_OFFERS_MAX));
+    let matching = Matching { context, inbox, next_poll: Arc::default(), remote_offers };
+    shard_rpc::register(handlers, &matching.context);
+    queue_rpc::register(handlers, &matching);
+    handlers.add(&matching, async |matching, dispatch| Ok(matching.dispatch_nexus(dispatch).await));
+    matching
 }
 
-impl QueuesHandle {
-    /// A shard of this node owes a task: it goes to the queue's home, here or elsewhere.
+impl Matching {
+    /// Sends a pending task of a local shard to the owner of its queue.
     pub fn offer(&self, shard: u16, offer: Offer) {
         let run = offer.run.clone();
         let (key, task) = Task::offered(shard, offer);
-        match self.context.router.queue_home(&key) {
-            Some(home) if home == self.context.me => {
-                if self.local.inbox.try_send(Message::Offer { key, task }).is_err() {
-                    self.context.offer_rejected(&run);
+        match self.context.router.queue_owner(&key) {
+            Some(owner) if owner == self.context.me() => {
+                if self.inbox.try_send(Message::Offer { key, task }).is_err() {
+                    self.context.offer_again(&run);
                 }
             }
-            Some(home) => {
-                let Ok(permit) = self.local.remote.clone().try_acquire_owned() else {
-                    self.context.offer_rejected(&run);
-                    return;
+            Some(owner) => {
+                let Ok(permit) = self.remote_offers.clone().try_acquire_owned() else {
+                    return self.context.offer_again(&run);
                 };
                 let context = self.context.clone();
                 tokio::spawn(async move {
                     let _permit = permit;
-                    let sent = rpc::send_to(&context, home, NodeMessage::offer(&key, &task)).await;
-                    // A home that is overloaded gets the task again when the shard repeats the offer by itself.
-                    if matches!(sent, Err(Reject::Unavailable(_))) {
-                        context.offer_rejected(&run);
+                    // An overloaded owner gets the task again with the shard's periodic offer.
+                    if let Err(Reject::Unavailable(_)) =
+                        context.rpc.call(owner, OfferTask::new(&key, task)).await
+                    {
+                        context.offer_again(&run);
                     }
                 });
             }
-            None => self.context.offer_rejected(&run),
+            None => self.context.offer_again(&run),
         }
     }
 
-    /// A shard of another node owes a task, and the queue lives here.
-    pub fn offered(&self, key: QueueKey, task: Task) -> bool {
-        self.local.inbox.try_send(Message::Offer { key, task }).is_ok()
-    }
-
-    /// Waits for a task. Dropping the future gives the place in the queue up.
+    /// Waits for a task. Dropping the future cancels the poll.
     pub async fn poll(&self, key: QueueKey, mut poller: Poller) -> Polled {
-        poller.id = self.local.next_poll.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
-        let (reply, answer) = oneshot::channel();
-        let guard = CancelOnDrop { id: poller.id, inbox: self.local.inbox.clone(), armed: true };
-        if self.local.inbox.try_send(Message::Poll { key, poller, reply }).is_err() {
+        poller.id = self.next_poll.fetch_add(1, Ordering::Relaxed);
+        let (reply, response) = oneshot::channel();
+        let guard = CancelOnDrop { id: poller.id, inbox: self.inbox.clone(), armed: true };
+        if self.inbox.try_send(Message::Poll { key, poller, reply }).is_err() {
             return Polled::Rejected;
         }
-        let polled = answer.await.unwrap_or(Polled::Empty);
+        let polled = response.await.unwrap_or(Polled::Empty);
         guard.disarm();
         polled
     }
 
     pub async fn shut_down_worker(&self, worker: WorkerShutdown) {
-        let _ = self.local.inbox.send(Message::ShutDownWorker(worker)).await;
+        let _ = self.inbox.send(Message::ShutDownWorker(worker)).await;
     }
 
-    /// What the sticky queues of this node know of the workers of a normal queue. None if the node is too busy.
-    pub async fn sticky_workers(&self, normal: QueueKey) -> Option<StickyWorkers> {
-        let (reply, answer) = oneshot::channel();
-        self.local.inbox.try_send(Message::StickyWorkers { normal, reply }).ok()?;
-        answer.await.ok()
+    /// The workers of a normal queue, as this node's sticky queues see them. `None` if the mailbox is full.
+    async fn sticky_workers(&self, normal: QueueKey) -> Option<StickyWorkers> {
+        let (reply, response) = oneshot::channel();
+        self.inbox.try_send(Message::StickyWorkers { normal, reply }).ok()?;
+        response.await.ok()
     }
 
-    /// All versions of a queue together, or only the key's.
+    /// Describes all versions of a queue together, or only the key's version.
     pub async fn describe(&self, key: QueueKey, all_versions: bool) -> Option<Description> {
-        let (reply, answer) = oneshot::channel();
-        self.local.inbox.send(Message::Describe { key, all_versions, reply }).await.ok()?;
-        answer.await.ok().flatten()
+        let (reply, response) = oneshot::channel();
+        self.inbox.send(Message::Describe { key, all_versions, reply }).await.ok()?;
+        response.await.ok().flatten()
     }
 
-    /// Waits for a worker's answer to a Nexus request; see [`crate::runtime::nexus::dispatch`].
-    pub async fn dispatch_nexus(&self, dispatch: NexusDispatch) -> NexusAnswered {
+    /// Waits for a worker's response to a Nexus request; see [`super::nexus::dispatch`].
+    async fn dispatch_nexus(&self, dispatch: NexusDispatch) -> NexusTaskOutcome {
         let within = dispatch.within;
-        let (reply, answer) = oneshot::channel();
-        if self.local.inbox.try_send(Message::Nexus { dispatch: Box::new(dispatch), reply }).is_err() {
-            return NexusAnswered::Moved;
+        let (reply, response) = oneshot::channel();
+        if self.inbox.try_send(Message::Nexus { dispatch: Box::new(dispatch), reply }).is_err() {
+            return NexusTaskOutcome::Moved;
         }
-        match tokio::time::timeout(within, answer).await {
-            Ok(answered) => answered.unwrap_or(NexusAnswered::Moved),
-            Err(_) => NexusAnswered::TimedOut,
+        match tokio::time::timeout(within, response).await {
+            Ok(outcome) => outcome.unwrap_or(NexusTaskOutcome::Moved),
+            Err(_) => NexusTaskOutcome::TimedOut,
         }
     }
 
-    /// Whether somebody waited for this answer.
-    pub async fn answer_nexus(&self, namespace_id: &str, id: u64, answered: NexusAnswered) -> bool {
-        let (reply, answer) = oneshot::channel();
-        let message = Message::AnswerNexus {
+    /// Delivers a worker's response. Returns whether the caller was still waiting.
+    pub async fn complete_nexus(&self, namespace_id: &str, id: u64, outcome: NexusTaskOutcome) -> bool {
+        let (reply, response) = oneshot::channel();
+        let message = Message::CompleteNexus {
             namespace_id: namespace_id.to_owned(),
             id,
-            answered: Box::new(answered),
+            outcome: Box::new(outcome),
             reply,
         };
-        self.local.inbox.send(message).await.is_ok() && answer.await.unwrap_or(false)
+        self.inbox.send(message).await.is_ok() && response.await.unwrap_or(false)
     }
 
-    /// Queues may have another home now.
+    /// Signals that the owners of queues may have changed.
     pub async fn moved(&self) {
-        let _ = self.local.inbox.send(Message::Moved).await;
+        let _ = self.inbox.send(Message::Moved).await;
     }
 
-    /// Returns when the task of the queues is gone, which it is on a stop, or after a panic.
-    pub async fn ended(&self) {
-        self.local.inbox.closed().await;
+    /// Resolves when the driver has exited, on shutdown or after a panic.
+    pub async fn closed(&self) {
+        self.inbox.closed().await;
     }
 
-    /// Ends all polls with empty answers.
+    /// Completes all waiting polls with empty responses.
     pub async fn drain(&self) {
-        let _ = self.local.inbox.send(Message::Drain).await;
+        let _ = self.inbox.send(Message::Drain).await;
     }
 }
 
@@ -285,29 +293,28 @@ struct Driver {
     polls: BTreeMap<PollId, oneshot::Sender<Polled>>,
     nexus: NexusRequests,
     context: NodeContext,
-    clock: Clock,
-    back: mpsc::Sender<Message>,
+    mailbox: mpsc::Sender<Message>,
 }
 
 impl Driver {
     async fn run(mut self, mut inbox: mpsc::Receiver<Message>) {
-        // An alarm that rings too early costs less than one that is set again for every message.
-        let alarm = tokio::time::sleep(IDLE_WAKE);
-        tokio::pin!(alarm);
-        let mut deployments = self.context.deployments.changes();
+        // A spurious wakeup is cheaper than resetting the timer for every message.
+        let timer = tokio::time::sleep(IDLE_WAKE);
+        tokio::pin!(timer);
+        let mut deployments = self.context.machine.deployments().changes();
         let mut cluster = self.context.cluster.clone();
         let mut settings = Arc::default();
-        let (mut is_followed, mut time_slice) = (true, TimeSlice::default());
+        let (mut is_watching, mut time_slice) = (true, TimeSlice::default());
         let mut report = tokio::time::interval(REPORT_EVERY);
         report.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
             let wake = match self.queues.wake_at() {
                 Time::NEVER => IDLE_WAKE,
-                at => at.since(self.clock.time()).min(IDLE_WAKE),
+                at => at.since(self.context.clock.time()).min(IDLE_WAKE),
             };
             let wake = Instant::now() + wake;
-            if wake < alarm.deadline() || alarm.is_elapsed() {
-                alarm.as_mut().reset(wake);
+            if wake < timer.deadline() || timer.is_elapsed() {
+                timer.as_mut().reset(wake);
             }
             tokio::select! {
                 message = inbox.recv() => match message {
@@ -315,39 +322,39 @@ impl Driver {
                     None => return,
                 },
                 _ = report.tick() => self.report(),
-                Ok(()) = deployments.changed() => self.place_anew(),
-                () = &mut alarm => self.queues.expire(self.clock.time()),
-                changed = cluster.changed(), if is_followed => is_followed = changed.is_ok(),
+                Ok(()) = deployments.changed() => self.reroute(),
+                () = &mut timer => self.queues.expire(self.context.clock.time()),
+                changed = cluster.changed(), if is_watching => is_watching = changed.is_ok(),
             }
             let began = Instant::now();
             let latest = cluster.borrow_and_update().task_queues.clone();
             if !Arc::ptr_eq(&settings, &latest) {
                 settings = latest;
-                self.queues.configure(self.clock.time(), configs(&settings));
+                self.queues.configure(self.context.clock.time(), configs(&settings));
             }
-            for message in std::iter::from_fn(|| inbox.try_recv().ok()).take(TURN_MESSAGES_MAX) {
+            for message in std::iter::from_fn(|| inbox.try_recv().ok()).take(BATCH_MESSAGES_MAX) {
                 self.handle(message);
             }
             while let Some(output) = self.queues.poll_output() {
-                self.carry_out(output);
+                self.perform(output);
             }
             time_slice.spend(began).await;
         }
     }
 
     fn report(&self) {
-        self.context.work_metrics.set_backlogs(self.queues.backlogs(self.clock.time()).collect());
+        self.context.metrics.set_backlogs(self.queues.backlogs(self.context.clock.time()).collect());
     }
 
     fn handle(&mut self, message: Message) {
-        let now = self.clock.time();
+        let now = self.context.clock.time();
         match message {
             Message::Offer { key, task } => match self.place(&key, &task) {
                 Some(version) => {
                     let key = QueueKey { version, ..key };
-                    self.context.work_metrics.task_offered(key.kind);
+                    self.context.metrics.task_offered(key.kind);
                     if key.kind != QueueKind::Sticky && !self.queues.is_polled(now, &key) {
-                        self.context.work_metrics.task_unpolled(key.kind);
+                        self.context.metrics.task_unpolled(key.kind);
                     }
                     self.queues.offer(now, &key, task);
                 }
@@ -361,17 +368,17 @@ impl Driver {
                 self.polls.remove(&id);
                 self.queues.cancel_poll(now, id);
             }
-            Message::Taken { matched, task } => {
+            Message::Started { matched, task } => {
                 let (id, backlog, poll_delta) =
                     (matched.poller.id, matched.backlog_count_hint, matched.poll_delta);
-                // An SDK that stops reads no answer behind the first empty one, which has left already.
+                // An SDK that is shutting down ignores all responses after the first empty one, which has been sent.
                 let has_stopped = self.queues.has_shut_down(&matched.queue, &matched.poller);
                 let delivery = self.delivery(matched, &task);
                 if has_stopped {
                     drop(delivery);
-                    self.answer(id, Polled::Empty);
+                    self.respond(id, Polled::Empty);
                 } else {
-                    self.answer(id, Polled::Task { task, backlog, poll_delta, delivery });
+                    self.respond(id, Polled::Task { task, backlog, poll_delta, delivery });
                 }
             }
             Message::Returned { matched } => {
@@ -382,7 +389,7 @@ impl Driver {
                     _ => self.handle(Message::Offer { key: queue, task }),
                 }
             }
-            Message::Gone { matched } => {
+            Message::NotStarted { matched } => {
                 self.queues.match_failed(now, &matched.queue, &matched.task.key);
                 if self.polls.contains_key(&matched.poller.id) {
                     self.poll(now, &matched.queue, matched.poller);
@@ -403,145 +410,143 @@ impl Driver {
                     self.queues.offer(now, &key, task);
                 }
             }
-            Message::AnswerNexus { namespace_id, id, answered, reply } => {
-                let _ = reply.send(self.nexus.is_for(&namespace_id, id) && self.nexus.answer(id, *answered));
+            Message::CompleteNexus { namespace_id, id, outcome, reply } => {
+                let _ = reply.send(self.nexus.is_for(&namespace_id, id) && self.nexus.complete(id, *outcome));
             }
             Message::Moved => {
                 let context = self.context.clone();
-                let moved = |key: &QueueKey| context.router.queue_home(key) != Some(context.me);
+                let moved = |key: &QueueKey| context.router.queue_owner(key) != Some(context.me());
                 self.queues.close_where(now, moved);
-                self.nexus.forget_where(moved);
+                self.nexus.drop_where(moved);
             }
             Message::Drain => {
                 self.queues.close_where(now, |_| true);
-                self.nexus.forget_where(|_| true);
+                self.nexus.drop_where(|_| true);
             }
         }
     }
 
-    /// The queue may have moved while the poll was on its way, or away with a task that it did not get. Then it ends
-    /// like those that waited: no task would come for it here.
+    /// Enqueues a poll. If the queue has moved meanwhile, no task would ever arrive here, so the poll completes empty.
     fn poll(&mut self, now: Time, key: &QueueKey, poller: Poller) {
-        if self.context.router.queue_home(key) == Some(self.context.me) {
+        if self.context.router.queue_owner(key) == Some(self.context.me()) {
             self.queues.poll(now, key, poller);
         } else {
-            self.answer(poller.id, Polled::Empty);
+            self.respond(poller.id, Polled::Empty);
         }
     }
 
-    /// The version whose workers may have a task; nothing if it belongs into no sticky queue any more.
+    /// The worker version that a task is routed to. `None` if the task must leave its sticky queue.
     fn place(&self, key: &QueueKey, task: &Task) -> Option<Option<Arc<WorkerVersion>>> {
-        let directory = self.context.deployments.read();
+        let directory = self.context.machine.deployments().read();
         place(&directory, key, task)
     }
 
-    /// Tasks wait where they belonged when they were offered: they go where they belong now.
-    fn place_anew(&mut self) {
+    /// Routes all waiting tasks again, after a deployment has changed.
+    fn reroute(&mut self) {
         let context = self.context.clone();
-        let directory = context.deployments.read();
-        self.queues.place_anew(self.clock.time(), |key, task| place(&directory, key, task));
+        let directory = context.machine.deployments().read();
+        self.queues.reassign_versions(self.context.clock.time(), |key, task| place(&directory, key, task));
     }
 
-    fn carry_out(&mut self, output: Output) {
+    fn perform(&mut self, output: Output) {
         match output {
-            Output::Match(matched) => self.take(matched),
-            Output::PollerTimedOut { poller, .. } => self.answer(poller.id, Polled::Empty),
-            Output::PollerRejected { poller, .. } => self.answer(poller.id, Polled::Rejected),
-            Output::Silent { queue, runs } => self.look_for_workers(queue, runs),
-            Output::TaskRejected { queue, task, reason: Rejection::Full } => self.send_back(&queue, task),
+            Output::Match(matched) => self.dispatch(matched),
+            Output::PollerTimedOut { poller, .. } => self.respond(poller.id, Polled::Empty),
+            Output::PollerRejected { poller, .. } => self.respond(poller.id, Polled::Rejected),
+            Output::NoPollers { queue, runs } => self.check_workers(queue, runs),
+            Output::TaskRejected { queue, task, reason: Rejection::Full } => self.report_full(&queue, task),
             Output::TaskRejected { task, reason, .. } => self.reject(task, reason),
         }
     }
 
-    /// Tells a silent queue if its workers are gone.
-    fn look_for_workers(&self, key: QueueKey, runs: Vec<RunKey>) {
-        let (context, back) = (self.context.clone(), self.back.clone());
+    /// Checks in the background whether a queue without pollers has lost its workers.
+    fn check_workers(&self, key: QueueKey, runs: Vec<RunKey>) {
+        let (context, mailbox) = (self.context.clone(), self.mailbox.clone());
         tokio::spawn(async move {
-            if silence::are_workers_absent(&context, &key, runs).await {
-                let _ = back.send(Message::WorkersAbsent { key }).await;
+            if liveness::are_workers_absent(&context, &key, runs).await {
+                let _ = mailbox.send(Message::WorkersAbsent { key }).await;
             }
         });
     }
 
-    fn answer(&mut self, id: PollId, polled: Polled) {
+    fn respond(&mut self, id: PollId, polled: Polled) {
         if let Some(reply) = self.polls.remove(&id) {
             let _ = reply.send(polled);
         }
     }
 
-    /// Asks the task's shard to hand it out to this poller.
-    fn take(&mut self, matched: Match) {
+    /// Starts a matched task in the background, and reports the outcome to this driver.
+    fn dispatch(&mut self, matched: Match) {
         if let OfferedTask::Nexus { id } = matched.task.key.task {
-            self.take_nexus(id, matched);
+            self.dispatch_nexus_task(id, matched);
             return;
         }
         let context = self.context.clone();
-        let back = self.back.clone();
+        let mailbox = self.mailbox.clone();
         tokio::spawn(async move {
-            let taken = take(&context, &matched).await;
-            if let Ok(Some(_)) = &taken {
+            let started = start_task(&context, &matched).await;
+            if let Ok(Some(_)) = &started {
                 let waited = context.clock.time().since(matched.task.queued_at);
-                context.work_metrics.task_started(matched.queue.kind, waited);
+                context.metrics.task_started(matched.queue.kind, waited);
             }
-            // The task may be owed still, and its next offer minutes away.
-            let unanswered = taken.is_err().then(|| matched.task.key.run.clone());
-            let message = match taken {
-                Ok(Some(task)) => Message::Taken { matched: Box::new(matched), task: Box::new(task) },
-                Ok(None) | Err(_) => Message::Gone { matched: Box::new(matched) },
+            // The task may still be pending, and its next periodic offer minutes away.
+            let in_doubt = started.is_err().then(|| matched.task.key.run.clone());
+            let message = match started {
+                Ok(Some(task)) => Message::Started { matched: Box::new(matched), task: Box::new(task) },
+                Ok(None) | Err(_) => Message::NotStarted { matched: Box::new(matched) },
             };
-            let _ = back.send(message).await;
-            if let Some(run) = unanswered {
-                ask_for_offer(&context, &run).await;
+            let _ = mailbox.send(message).await;
+            if let Some(run) = in_doubt {
+                request_offer(&context, &run).await;
             }
         });
     }
 
-    /// If the poll ends before it has the task, the shard takes the task back, and the queue has it again.
-    fn delivery(&self, matched: Box<Match>, task: &HandedOut) -> Delivery {
+    /// A guard that returns the task to its shard and its queue if the poll is cancelled before delivery.
+    fn delivery(&self, matched: Box<Match>, task: &DispatchedTask) -> Delivery {
         let token = match task {
-            HandedOut::Workflow(task) => task.response.task_token.clone(),
-            HandedOut::Activity(task) => task.task_token.clone(),
-            HandedOut::Nexus(_) => Vec::new(),
+            DispatchedTask::Workflow(task) => task.response.task_token.clone(),
+            DispatchedTask::Activity(task) => task.task_token.clone(),
+            DispatchedTask::Nexus(_) => Vec::new(),
         };
-        let (context, back) = (self.context.clone(), self.back.clone());
+        let (context, mailbox) = (self.context.clone(), self.mailbox.clone());
         Delivery::new(move || {
-            // There is no runtime when the node ends.
+            // There is no runtime during shutdown.
             let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
             runtime.spawn(async move {
                 if let Ok(token) = TaskToken::decode(&token) {
-                    let shard = context.router.shard_of_slot(token.workflow().slot());
-                    // If the shard does not hear of it, the task times out.
-                    let _ = rpc::send(&context, shard, NodeMessage::ReturnTask(token)).await;
+                    // If this fails, the task times out.
+                    let _ = return_task(&context, token).await;
                 }
-                let _ = back.send(Message::Returned { matched }).await;
+                let _ = mailbox.send(Message::Returned { matched }).await;
             });
         })
     }
 
-    /// A Nexus request is here already, unless its caller has given up.
-    fn take_nexus(&mut self, id: u64, matched: Match) {
-        let now = self.clock.time();
-        match self.nexus.take(now, id) {
-            Some(task) => self.handle(Message::Taken {
+    /// A Nexus task has no shard: its request waits on this node, unless the caller has given up.
+    fn dispatch_nexus_task(&mut self, id: u64, matched: Match) {
+        let now = self.context.clock.time();
+        match self.nexus.poll_response(now, id) {
+            Some(task) => self.handle(Message::Started {
                 matched: Box::new(matched),
-                task: Box::new(HandedOut::Nexus(Box::new(task))),
+                task: Box::new(DispatchedTask::Nexus(Box::new(task))),
             }),
-            None => self.handle(Message::Gone { matched: Box::new(matched) }),
+            None => self.handle(Message::NotStarted { matched: Box::new(matched) }),
         }
     }
 
-    /// There is no room for a task: its shard keeps it back.
-    fn send_back(&mut self, queue: &QueueKey, task: Task) {
+    /// Reports a full queue to the shard, which then holds the task back.
+    fn report_full(&mut self, queue: &QueueKey, task: Task) {
         if let OfferedTask::Nexus { id } = task.key.task {
             self.nexus.reject(id, Rejection::Full);
             return;
         }
-        let (context, rejection) = (self.context.clone(), queue.has_no_room(task));
+        let (context, rejection) = (self.context.clone(), queue.queue_full(task));
         let workflow = &rejection.run.workflow;
         let shard = context.router.shard_of(&workflow.namespace_id, &workflow.workflow_id);
         tokio::spawn(async move {
-            // If the shard does not hear of it, it repeats the offer by itself.
-            let _ = rpc::send(&context, shard, NodeMessage::QueueFull(rejection)).await;
+            // If the report is lost, the shard repeats its offer periodically.
+            let _ = context.rpc.call_leader(shard, ReportQueueFull(rejection)).await;
         });
     }
 
@@ -551,11 +556,11 @@ impl Driver {
             return;
         }
         let context = self.context.clone();
-        tokio::spawn(async move { rejected(&context, &task.key, reason).await });
+        tokio::spawn(async move { report_rejected(&context, &task.key, reason).await });
     }
 }
 
-/// What was set for queues, as the queues know themselves.
+/// The configuration of each task queue that has settings in the cluster metadata.
 fn configs(settings: &BTreeMap<TaskQueueId, Arc<TaskQueueSettings>>) -> BTreeMap<QueueKey, Config> {
     let of = |settings: &TaskQueueSettings| {
         let kind = match TaskQueueType::try_from(settings.kind).ok()? {
@@ -568,56 +573,60 @@ fn configs(settings: &BTreeMap<TaskQueueId, Arc<TaskQueueSettings>>) -> BTreeMap
     settings.values().filter_map(|settings| of(settings)).collect()
 }
 
-/// Asks the shard of a matched task to hand it out. None: it is no longer owed.
+/// Asks the shard of a matched task to record it as started. Returns `None` if the task is no longer pending.
 ///
-/// A leader that is lost may have written that an activity was started. The next one then hands it to this poller
-/// alone, so it is asked as well: else the attempt, and its slot, would wait for their timeout.
-async fn take(context: &NodeContext, matched: &Match) -> Result<Option<HandedOut>, Reject> {
-    let routed = routed(&context.deployments.read(), matched);
-    let mut repeat_until = None;
-    loop {
-        let take = matched.take(routed.clone());
-        let shard = context.router.shard_of_slot(take.entity().slot());
-        let Some(message) = NodeMessage::take(take) else { return Ok(None) };
-        let is_sent = match context.router.place(shard) {
-            Place::Here { .. } => true,
-            Place::There { node, .. } => context.peers.up_for(node, Duration::ZERO),
-            Place::Nowhere { .. } => false,
-        };
-        match rpc::send(context, shard, message).await {
-            Ok(NodeReply::Task(task)) => return Ok(Some(task.into())),
-            Ok(_) => return Ok(None),
-            Err(lost @ Reject::Unavailable(_)) if matched.queue.kind == QueueKind::Activity => {
-                let timeout = if is_sent { NEXT_LEADER_TIMEOUT } else { Duration::ZERO };
-                if *repeat_until.get_or_insert(Instant::now() + timeout) <= Instant::now() {
-                    return Err(lost);
-                }
-                tokio::time::sleep(NEXT_LEADER_PAUSE).await;
-            }
-            Err(reject) => return Err(reject),
-        }
-    }
+/// A leader that fails may have committed the start of an activity. Its successor then gives that attempt to this
+/// poller only, so the request is retried; otherwise the attempt would hold its concurrency slot until it times out.
+async fn start_task(context: &NodeContext, matched: &Match) -> Result<Option<DispatchedTask>, Reject> {
+    let request = matched.start_request(routed(&context.machine.deployments().read(), matched));
+    let shard = context.router.shard_of_slot(request.entity().slot());
+    let Some(start) = StartTask::new(request) else { return Ok(None) };
+    let leader = context.rpc.leader(shard)?;
+    let is_reachable = || leader == context.me() || context.peers.up_for(leader, Duration::ZERO);
+    let started = if matched.queue.kind == QueueKind::Activity && is_reachable() {
+        START_RETRY.run(|| context.rpc.call_leader(shard, start.clone())).await
+    } else {
+        context.rpc.call(leader, start).await
+    };
+    Ok(started?.map(DispatchedTask::from))
 }
 
-/// A queue will not keep this task; its shard finds another way.
-async fn rejected(context: &NodeContext, key: &TaskKey, reason: Rejection) {
-    if !rpc::matters(reason) {
+/// Reports to a task's shard that the queue has dropped the task.
+async fn report_rejected(context: &NodeContext, key: &TaskKey, reason: Rejection) {
+    if matches!(reason, Rejection::Expired) {
         return;
     }
-    let workflow = &key.run.workflow;
-    let shard = context.router.shard_of(&workflow.namespace_id, &workflow.workflow_id);
-    let Some(request) = key.rejected(reason) else { return ask_for_offer(context, &key.run).await };
-    if let Some(message) = NodeMessage::take((workflow.clone(), request).into()) {
-        // If the shard does not hear of it, the task times out on the sticky queue instead.
-        let _ = rpc::send(context, shard, message).await;
+    let Some(Request::NoPoller { run_id, scheduled_event_id, query, sticky, silence }) = key.rejected(reason)
+    else {
+        return request_offer(context, &key.run).await;
+    };
+    let workflow = key.run.workflow.clone();
+    let shard = context.router.shard_of_slot(workflow.slot());
+    let report = ReportNoPoller { workflow, run_id, scheduled_event_id, query, sticky, silence };
+    // If the report is lost, the task times out on the sticky queue instead.
+    let _ = context.rpc.call_leader(shard, report).await;
+}
+
+/// Asks the shard of a run to offer its pending tasks again soon.
+async fn request_offer(context: &NodeContext, run: &RunKey) {
+    let shard = context.router.shard_of_slot(run.workflow.slot());
+    if context.rpc.call_leader(shard, RequestOffer(run.clone())).await.is_err() {
+        // No leader is known, but this node may be about to become it.
+        context.offer_again(run);
     }
 }
 
-/// The shard of a run offers its tasks again soon.
-async fn ask_for_offer(context: &NodeContext, run: &RunKey) {
-    let shard = context.router.shard_of_slot(run.workflow.slot());
-    if rpc::send(context, shard, NodeMessage::OfferRejected { run: run.clone() }).await.is_err() {
-        // Nobody leads the shard, as far as is known here. It may be this node all the same.
-        context.offer_rejected(run);
+async fn return_task(context: &NodeContext, task: TaskToken) -> Result<(), Reject> {
+    context.rpc.call_leader(context.router.shard_of_slot(task.workflow().slot()), ReturnTask(task)).await
+}
+
+/// Returns the tasks of failed [forwarded polls](super::state_machine::ForwardedPolls) to their shards. Runs forever.
+pub async fn return_lost_tasks(context: NodeContext) {
+    let context = &context;
+    loop {
+        let lost = context.machine.forwarded_polls().lost_tasks().await;
+        let returns = lost.iter().map(|task| Retry::LEADER_CHANGE.run(|| return_task(context, task.clone())));
+        // A task that cannot be returned times out.
+        futures::future::join_all(returns).await;
     }
 }

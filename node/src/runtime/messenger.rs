@@ -1,7 +1,7 @@
-//! Messages between workflows, carried from one shard to another.
+//! Delivers messages between entities: child starts, signals, cancellations, Nexus calls and callbacks.
 //!
-//! Nothing is kept here: the sender's state says what it owes, and its shard asks again for what was not
-//! answered. So a message may be dropped at any point, and is when a node or its leadership goes.
+//! This is the relay of a transactional outbox. The sender's state holds each pending message, and its shard repeats it
+//! until the outcome has been recorded. So delivery is at least once, and a message may be dropped at any point here.
 
 use std::{
     sync::{Arc, OnceLock},
@@ -9,15 +9,15 @@ use std::{
 };
 
 use everlog_engine::{
-    base::{codec::Proto, reject::Reject},
+    base::{audit::AuditedCall, codec::Proto, reject::Reject},
     cluster::EndpointTarget,
-    semaphore::Verb,
+    semaphore::TicketMessage,
     standalone::{Kind, StandaloneKey, request::StandaloneRequest},
     workflow::{
-        message::{Body, Entity, Message, Outcome, completion_from_elsewhere},
+        message::{Body, Message, MessageKey, Outcome, external_completion},
         nexus::{
             CallOf, Outcome as Called, SYSTEM_ENDPOINT,
-            callback::{self, Completion, OperationRef},
+            callback::{self, Completion},
         },
         reply::Reply,
         request::Request,
@@ -29,62 +29,74 @@ use everlog_proto::api::enums::v1::{
 };
 use tokio::sync::Semaphore;
 
-use crate::runtime::{
+use super::{
     context::NodeContext,
+    limits::NamespaceLimits,
     nexus::{self, external::External},
-    rpc::{self, NodeMessage, NodeReply, misfit},
-    shard::LimitsOf,
+    rpc::{Handlers, rpcs},
 };
 use everlog_api::{SystemEndpoint, checks::dynamic_config::DynamicConfig};
 use everlog_common::audit;
+use serde::{Deserialize, Serialize};
 
-/// Messages that one node carries at a time; the rest wait their turn.
-const UNDER_WAY_MAX: usize = 1024;
-/// Calls to handlers in this cluster, who may take their time: these have room of their own.
-const CALLS_UNDER_WAY_MAX: usize = 4096;
-/// The receiver's shard has answered by then, or is asked again later.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
+/// Maximum number of messages in flight from one node. Others wait for a permit.
+const IN_FLIGHT_MAX: usize = 1024;
+/// The same for Nexus calls to workers, which may be slow and therefore have permits of their own.
+const CALLS_IN_FLIGHT_MAX: usize = 4096;
+/// Timeout for the reply of the receiver's shard.
+const DELIVERY_TIMEOUT: Duration = Duration::from_secs(10);
+
+#[derive(Debug, Serialize, Deserialize)]
+struct DeliverMessage(Message, Option<Box<AuditedCall>>);
+
+rpcs! { DeliverMessage => Outcome; }
+
+pub fn register(handlers: &mut Handlers, context: &NodeContext) {
+    handlers.add(context, async |context, DeliverMessage(message, audited)| {
+        audit::on_behalf(audited, receive(&context, message)).await
+    });
+}
 
 #[derive(Clone)]
 pub struct Messenger {
     context: NodeContext,
-    limits: LimitsOf,
-    room: Arc<Semaphore>,
-    room_for_calls: Arc<Semaphore>,
+    limits: Arc<NamespaceLimits>,
+    permits: Arc<Semaphore>,
+    call_permits: Arc<Semaphore>,
     external: Arc<External>,
-    /// The API comes to be after the shards.
+    /// Set later, because the API is created after the shards.
     system: Arc<OnceLock<SystemEndpoint>>,
 }
 
 impl Messenger {
-    pub fn new(context: NodeContext, limits: LimitsOf, dynamic: Arc<DynamicConfig>) -> Messenger {
-        let room = Arc::new(Semaphore::new(UNDER_WAY_MAX));
-        let room_for_calls = Arc::new(Semaphore::new(CALLS_UNDER_WAY_MAX));
+    pub fn new(context: NodeContext, limits: Arc<NamespaceLimits>, dynamic: Arc<DynamicConfig>) -> Messenger {
+        let permits = Arc::new(Semaphore::new(IN_FLIGHT_MAX));
+        let call_permits = Arc::new(Semaphore::new(CALLS_IN_FLIGHT_MAX));
         let external = Arc::new(External::new(dynamic));
-        Messenger { context, limits, room, room_for_calls, external, system: Arc::default() }
+        Messenger { context, limits, permits, call_permits, external, system: Arc::default() }
     }
 
     pub fn install(&self, system: SystemEndpoint) {
         self.system.get_or_init(|| system);
     }
 
-    /// Takes a message to its receiver, what became of it back to its sender, and goes on with what follows.
+    /// Delivers a message in the background, reports the outcome to its sender, and continues with any follow-up.
     pub fn send(&self, message: Message) {
         let messenger = self.clone();
         tokio::spawn(async move {
-            let room = match messenger.room_for(&message.body) {
-                Some(room) => room.acquire().await.ok(),
+            let permit = match messenger.permits_for(&message.body) {
+                Some(permits) => permits.acquire().await.ok(),
                 None => None,
             };
             let mut next = Some(message);
             while let Some(message) = next {
-                next = messenger.carry(message, room.is_some()).await;
+                next = messenger.relay(message, permit.is_some()).await;
             }
         });
     }
 
-    /// None for a request to another server: [`External`] has room for each destination.
-    fn room_for(&self, body: &Body) -> Option<&Semaphore> {
+    /// `None` for a request to another server: [`External`] has permits per destination.
+    fn permits_for(&self, body: &Body) -> Option<&Semaphore> {
         match body {
             Body::Post(_) => None,
             Body::NexusCall(call) => {
@@ -92,19 +104,19 @@ impl Messenger {
                 let is_external = cluster
                     .endpoint(&call.endpoint_id, &call.endpoint)
                     .is_some_and(|endpoint| matches!(endpoint.spec.target, EndpointTarget::External { .. }));
-                (!is_external).then_some(&*self.room_for_calls)
+                (!is_external).then_some(&*self.call_permits)
             }
-            _ => Some(&*self.room),
+            _ => Some(&*self.permits),
         }
     }
 
-    async fn carry(&self, mut message: Message, has_room: bool) -> Option<Message> {
-        // Also in a namespace that was deleted: its semaphores empty themselves so.
-        if let Body::Ticket(verb, _) = message.body {
-            return match tokio::time::timeout(ANSWER_TIMEOUT, ask(&self.context, &message)).await {
-                Ok(Ok(outcome)) => message.sequel(&outcome),
-                _ if verb == Verb::Acquire => {
-                    self.context.offer_rejected(&message.from);
+    async fn relay(&self, mut message: Message, has_permit: bool) -> Option<Message> {
+        // Delivered even in a deleted namespace, so that its semaphores drain.
+        if let Body::Ticket(kind, _) = message.body {
+            return match deliver(&self.context, &message).await {
+                Ok(outcome) => message.follow_up(&outcome),
+                _ if kind == TicketMessage::Acquire => {
+                    self.context.offer_again(&message.from);
                     None
                 }
                 _ => None,
@@ -114,41 +126,41 @@ impl Messenger {
         let from = known.namespace_by_id(&message.from.workflow.namespace_id).ok()?;
         message.from_namespace = from.name.clone();
         let to = known.namespace_by_id(&message.to.namespace_id).ok();
-        let outcome = if let Some(outcome) = self.tell_stranger(&message).await {
-            Ok(Ok(outcome))
+        let outcome = if let Some(outcome) = self.call_handler(&message).await {
+            Ok(outcome)
         } else if to.is_some() {
-            tokio::time::timeout(ANSWER_TIMEOUT, ask(&self.context, &message)).await
+            deliver(&self.context, &message).await
         } else {
-            Ok(Ok(without_namespace(&message.body)))
+            Ok(without_namespace(&message.body))
         };
-        let Ok(Ok(outcome)) = outcome else {
-            self.context.offer_rejected(&message.from);
+        let Ok(outcome) = outcome else {
+            self.context.offer_again(&message.from);
             return None;
         };
         if matches!(message.body, Body::ReleaseChild) {
             return None;
         }
-        // What another server has answered is a message like any other from here on.
-        let _room = if has_room { None } else { self.room.acquire().await.ok() };
-        if let Some((kind, answer)) = for_standalone(&message, &outcome) {
-            // An answer that is lost is asked for again: the sender still owes its message.
-            let _ = self.context.call((StandaloneKey { kind, named: message.from.workflow }, answer)).await;
+        // Reporting the response of another server needs a permit like any other message.
+        let _permit = if has_permit { None } else { self.permits.acquire().await.ok() };
+        if let Some((kind, request)) = for_standalone(&message, &outcome) {
+            // If this fails, the message stays pending and is repeated.
+            let _ = self.context.call((StandaloneKey { kind, named: message.from.workflow }, request)).await;
             return None;
         }
         let delivered = Request::Delivered {
             run_id: message.from.run_id.to_string(),
-            entity: message.entity,
+            key: message.key,
             outcome,
             namespace: to.map(|namespace| namespace.name.clone()).unwrap_or_default(),
         };
         match self.context.call((message.from.workflow, delivered)).await {
-            Ok(Reply::Noted(next)) => next.map(|next| *next),
+            Ok(Reply::OutcomeRecorded(next)) => next.map(|next| *next),
             _ => None,
         }
     }
 
-    /// What is for nobody of this cluster goes out of it; the answer may take a while.
-    async fn tell_stranger(&self, message: &Message) -> Option<Outcome> {
+    /// Makes a Nexus call or posts a callback, which may be slow. `None` if the message is for an entity instead.
+    async fn call_handler(&self, message: &Message) -> Option<Outcome> {
         let outcome = match &message.body {
             Body::NexusCall(call) if call.endpoint == SYSTEM_ENDPOINT => {
                 match (&call.what, self.system.get()) {
@@ -162,7 +174,7 @@ impl Messenger {
                 }
             }
             Body::NexusCall(call) => {
-                let limits = (self.limits)(&message.from.workflow.namespace_id);
+                let limits = self.limits.of(&message.from.workflow.namespace_id);
                 nexus::call::make(&self.context, &self.external, &limits, message, call).await
             }
             Body::NexusCompletion(completion) if completion.operation.is_none() => {
@@ -176,35 +188,32 @@ impl Messenger {
     }
 }
 
-async fn ask(context: &NodeContext, message: &Message) -> Result<Outcome, Reject> {
+async fn deliver(context: &NodeContext, message: &Message) -> Result<Outcome, Reject> {
     let shard = context.router.shard_of(&message.to.namespace_id, &message.to.workflow_id);
-    match rpc::send(context, shard, NodeMessage::Message(message.clone(), audit::attempt())).await? {
-        NodeReply::Message(outcome) => Ok(outcome),
-        _ => Err(misfit()),
-    }
+    let outcome = context.rpc.call_leader(shard, DeliverMessage(message.clone(), audit::current_call()));
+    let timed_out = |_| Err(Reject::Unavailable("the receiver's shard did not reply in time".into()));
+    tokio::time::timeout(DELIVERY_TIMEOUT, outcome).await.unwrap_or_else(timed_out)
 }
 
-/// Takes a completion that another server has sent to its operation.
+/// Delivers a completion callback from another server to its Nexus operation.
 pub async fn complete(context: &NodeContext, completion: Completion) -> Result<Called, Reject> {
-    let message = completion_from_elsewhere(completion).ok_or_else(misfit)?;
-    match tokio::time::timeout(ANSWER_TIMEOUT, ask(context, &message)).await {
-        Ok(Ok(Outcome::Nexus(outcome))) => Ok(*outcome),
-        Ok(Ok(_)) => Err(misfit()),
-        Ok(Err(reject)) => Err(reject),
-        Err(_) => Err(Reject::Unavailable("the operation's shard does not answer".into())),
+    let unknown = || Reject::Unavailable("the completion does not belong to a Nexus operation".into());
+    match deliver(context, &external_completion(completion).ok_or_else(unknown)?).await? {
+        Outcome::Nexus(outcome) => Ok(*outcome),
+        _ => Err(unknown()),
     }
 }
 
-/// What became of a message whose sender is no workflow.
+/// The request that reports an outcome to a standalone sender. `None` if the sender is a workflow.
 fn for_standalone(message: &Message, outcome: &Outcome) -> Option<(Kind, StandaloneRequest)> {
     let Outcome::Nexus(outcome) = outcome else { return None };
     let run_id = message.from.run_id.to_string();
-    match message.entity {
-        Entity::Operation(call) => Some((
+    match message.key {
+        MessageKey::Operation(call) => Some((
             Kind::Operation,
             StandaloneRequest::OperationCalled { run_id, call, outcome: outcome.clone() },
         )),
-        Entity::ActivityCallback(delivery) => Some((
+        MessageKey::ActivityCallback(delivery) => Some((
             Kind::Activity,
             StandaloneRequest::CallbackDelivered { run_id, delivery, outcome: outcome.clone() },
         )),
@@ -212,20 +221,21 @@ fn for_standalone(message: &Message, outcome: &Outcome) -> Option<(Kind, Standal
     }
 }
 
-/// A message for a workflow, or for an operation that runs on its own, whose shard this node leads.
-pub async fn hear(context: &NodeContext, message: Message) -> Result<Outcome, Reject> {
+/// Handles a message for a workflow or a standalone Nexus operation, on the leader of its shard.
+async fn receive(context: &NodeContext, message: Message) -> Result<Outcome, Reject> {
     if let Body::NexusCompletion(completion) = &message.body
-        && let Some(run) = completion.operation.as_ref().and_then(OperationRef::standalone)
+        && let Some(operation) = completion.operation.as_ref().filter(|it| it.is_standalone())
     {
-        let told = StandaloneRequest::CompleteOperation {
-            run_id: run.run.run_id.to_string(),
+        let key = StandaloneKey { kind: Kind::Operation, named: operation.run.workflow.clone() };
+        let request = StandaloneRequest::CompleteOperation {
+            run_id: operation.run.run_id.to_string(),
             completion: completion.clone(),
             by_run: message.from.run_id.to_string(),
             from_namespace: message.from_namespace,
         };
-        return match context.call((run.key(), told)).await {
+        return match context.call((key, request)).await {
             Ok(Reply::Message(outcome)) => Ok(outcome),
-            Ok(_) => Err(Reject::Internal("a completion is answered with its outcome".into())),
+            Ok(_) => Err(Reject::Internal("unexpected reply to a completion".into())),
             Err(Reject::NotFound(why)) => {
                 let failure = Box::new(Proto(callback::rejection("NOT_FOUND", &why, false)));
                 Ok(Outcome::Nexus(Box::new(Called::Error { failure, retryable: false })))
@@ -235,11 +245,11 @@ pub async fn hear(context: &NodeContext, message: Message) -> Result<Outcome, Re
     }
     match context.call(message).await? {
         Reply::Message(outcome) => Ok(outcome),
-        _ => Err(Reject::Internal("a message is answered with its outcome".into())),
+        _ => Err(Reject::Internal("unexpected reply to a message".into())),
     }
 }
 
-/// The receiver's namespace has been deleted.
+/// The outcome of a message to a namespace that has been deleted.
 fn without_namespace(body: &Body) -> Outcome {
     let cause = match body {
         Body::StartChild(_) => StartChildWorkflowExecutionFailedCause::NamespaceNotFound as i32,

@@ -1,6 +1,6 @@
-//! Figures of workflows and task queues, under Temporal's names.
+//! Metrics of workflows and task queues, under Temporal's names.
 //!
-//! The leader of a shard counts, and the home of a queue. So the sum over all nodes has everything once.
+//! Only the leader of a shard and the owner of a task queue count, so the sum over all nodes counts everything once.
 
 use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
@@ -19,21 +19,18 @@ use everlog_proto::api::{
 };
 use prometheus_client::metrics::{counter::Counter, family::Family, gauge::Gauge, histogram::Histogram};
 
-use crate::{
-    runtime::{context::NodeContext, state_machine::ClusterView},
-    services::visibility,
-};
+use super::state_machine::ClusterView;
 use everlog_api::grpc::metrics::ApiMetrics;
 use everlog_common::metrics::{Durations, Metrics, durations};
 
 type Label = [(&'static str, &'static str); 1];
 type Named<const N: usize> = [(&'static str, String); N];
 
-/// Users name queues as they like, so a node reports only those whose tasks have waited longest.
+/// Limits label cardinality: a node reports only the task queues with the oldest backlogs.
 const QUEUES_MAX: usize = 500;
 const PERSISTENCE: Label = [("operation", "UpdateWorkflowExecution")];
 
-const ENDS: [(EventType, &str); 6] = [
+const CLOSE_EVENTS: [(EventType, &str); 6] = [
     (EventType::WorkflowExecutionCompleted, "workflow_success"),
     (EventType::WorkflowExecutionFailed, "workflow_failed"),
     (EventType::WorkflowExecutionTimedOut, "workflow_timeout"),
@@ -58,7 +55,6 @@ const TIMEOUTS: [(TimeoutType, &str); 2] = [
     (TimeoutType::StartToClose, "start_to_close_timeout"),
 ];
 const INTERNAL: Label = [("operation", "NodeMessage")];
-const OPEN_COUNTED_EVERY: Duration = Duration::from_secs(15);
 
 pub struct WorkMetrics {
     pub api: Arc<ApiMetrics>,
@@ -66,18 +62,18 @@ pub struct WorkMetrics {
     command_actions: Counter,
     timeouts: [Counter; TIMEOUTS.len()],
     transitions: Counter,
-    /// Of workflow tasks, and of activities.
+    /// For workflow tasks and for activity tasks.
     offered: [Counter; 2],
     started: [Counter; 2],
-    shards_taken: Counter,
+    shards_gained: Counter,
     shards_lost: [Counter; 2],
-    messages: Counter,
-    messages_failed: Counter,
-    message_latency: Histogram,
+    rpcs: Counter,
+    rpcs_failed: Counter,
+    rpc_latency: Histogram,
     /// The backlogs that no worker polls for: namespace, queue and tasks.
     without_workers: Mutex<Vec<(String, String, u64)>>,
     cluster: ClusterView,
-    ends: [Family<Named<3>, Counter>; ENDS.len()],
+    closed: [Family<Named<3>, Counter>; CLOSE_EVENTS.len()],
     commits: Family<Label, Counter>,
     commits_failed: Family<Label, Counter>,
     commit_latency: Durations<Label>,
@@ -88,11 +84,11 @@ pub struct WorkMetrics {
     backlog_unpolled: Family<Named<3>, Gauge>,
 }
 
-/// The things that count of an entry, once it is committed.
+/// The increments that an entry causes once it is committed.
 #[derive(Default)]
 pub struct Tally {
-    /// The runs that it closes: the place of each end in `ENDS`, and the id of its namespace.
-    ends: Vec<(usize, Arc<str>)>,
+    /// The runs that it closes: the index of the event in `CLOSE_EVENTS`, and the id of its namespace.
+    closed: Vec<(usize, Arc<str>)>,
     commands: [u64; COMMANDS.len()],
     timeouts: [u64; TIMEOUTS.len()],
     transitions: u64,
@@ -105,11 +101,13 @@ impl Tally {
             tally.transitions += 1;
             for record in &change.records {
                 let Record::Event(Event { event, .. }) = record else { continue };
-                let place = |table: &[(EventType, _)]| {
+                let index_in = |table: &[(EventType, _)]| {
                     table.iter().position(|(it, _)| *it as i32 == event.event_type)
                 };
-                tally.ends.extend(place(&ENDS).map(|end| (end, change.run.workflow.namespace_id.clone())));
-                if let Some(command) = place(&COMMANDS) {
+                tally.closed.extend(
+                    index_in(&CLOSE_EVENTS).map(|end| (end, change.run.workflow.namespace_id.clone())),
+                );
+                if let Some(command) = index_in(&COMMANDS) {
                     tally.commands[command] += 1;
                 } else if let Some(Attributes::WorkflowTaskTimedOutEventAttributes(it)) = &event.attributes
                     && let Some(timeout) = TIMEOUTS.iter().position(|(kind, _)| *kind == it.timeout_type())
@@ -119,29 +117,6 @@ impl Tally {
             }
         }
         tally
-    }
-}
-
-/// Counts the open workflows of the shards that this node leads, for ever.
-pub async fn count_open(context: NodeContext) {
-    let figure = context.metrics.add(
-        "everlog_open_workflows",
-        "Workflows that run",
-        Family::<Named<1>, Gauge>::default(),
-    );
-    loop {
-        tokio::time::sleep(OPEN_COUNTED_EVERY).await;
-        let (context, cluster) = (context.clone(), context.cluster.borrow().clone());
-        let count = move || {
-            let open_runs =
-                |id: &String| Some(([namespace(&cluster, id)], visibility::open_here(&context, id)?));
-            cluster.namespaces.keys().filter_map(open_runs).collect::<Vec<_>>()
-        };
-        let counts = tokio::task::spawn_blocking(count).await.unwrap_or_default();
-        figure.clear();
-        for (labels, open) in counts {
-            figure.get_or_create(&labels).inc_by(open);
-        }
     }
 }
 
@@ -166,42 +141,52 @@ impl WorkMetrics {
             command_actions: api.actions("RespondWorkflowTaskCompleted"),
             timeouts: TIMEOUTS
                 .map(|(_, name)| counter(name, "Workflow tasks that timed out").get_or_create_owned(&timer)),
-            transitions: single("state_transition_count_count", "Changes of workflows"),
+            transitions: single("state_transition_count_count", "State transitions of workflows"),
             offered: ["AddWorkflowTask", "AddActivityTask"].map(|it| api.inner_requests("matching", it)),
             started: ["RecordWorkflowTaskStarted", "RecordActivityTaskStarted"]
                 .map(|it| api.inner_requests("history", it)),
             api,
-            shards_taken: single("sharditem_created_count", "Leaderships that this node has taken"),
+            shards_gained: single("sharditem_created_count", "Times this node became the leader of a shard"),
             shards_lost: ["sharditem_removed_count", "shard_closed_count"]
-                .map(|it| single(it, "Leaderships that it has lost")),
-            messages: counter("client_requests", "Requests to the shells of other nodes")
+                .map(|it| single(it, "Times this node stopped being the leader of a shard")),
+            rpcs: counter("client_requests", "RPCs to other nodes").get_or_create_owned(&INTERNAL),
+            rpcs_failed: counter("client_errors", "RPCs to other nodes that got no reply")
                 .get_or_create_owned(&INTERNAL),
-            messages_failed: counter("client_errors", "Those without an answer")
-                .get_or_create_owned(&INTERNAL),
-            message_latency: metrics
-                .add("client_latency", "Seconds that they took", durations())
+            rpc_latency: metrics
+                .add("client_latency", "Latency of RPCs to other nodes, in seconds", durations())
                 .get_or_create_owned(&INTERNAL),
             without_workers: Mutex::default(),
-            ends: ENDS.map(|(_, name)| metrics.add(name, "Runs that ended in this way", Family::default())),
+            closed: CLOSE_EVENTS
+                .map(|(_, name)| metrics.add(name, "Runs that closed with this status", Family::default())),
             commits: counter("persistence_requests", "Entries that shards proposed"),
-            commits_failed: counter("persistence_errors", "Entries whose commit their leader did not see"),
+            commits_failed: counter(
+                "persistence_errors",
+                "Proposals that failed or whose outcome is unknown",
+            ),
             commit_latency: metrics.add(
                 "persistence_latency",
-                "Seconds until an entry was applied",
+                "Latency from proposing an entry to applying it, in seconds",
                 durations(),
             ),
-            waited: metrics.add("task_schedule_to_start_latency", "Seconds that tasks waited", durations()),
-            unpolled: counter(
-                "no_poller_tasks",
-                "Offers of tasks to queues that no worker has polled lately",
+            waited: metrics.add(
+                "task_schedule_to_start_latency",
+                "Time that tasks waited for a worker, in seconds",
+                durations(),
             ),
-            backlog: gauge("approximate_backlog_count", "Tasks that wait in a queue"),
-            backlog_age: gauge("approximate_backlog_age_seconds", "How long the oldest one has waited"),
-            backlog_unpolled: gauge("everlog_backlog_without_workers", "Those that no worker polls for"),
+            unpolled: counter("no_poller_tasks", "Tasks offered to queues without a recent poller"),
+            backlog: gauge("approximate_backlog_count", "Tasks waiting in a queue"),
+            backlog_age: gauge(
+                "approximate_backlog_age_seconds",
+                "Age of the oldest task in a queue, in seconds",
+            ),
+            backlog_unpolled: gauge(
+                "everlog_backlog_without_workers",
+                "Tasks waiting in a queue without pollers",
+            ),
         }
     }
 
-    /// A proposal has ended. It has no tally if it was lost.
+    /// Counts a finished proposal. `tally` is `None` if it was lost.
     pub fn proposed(&self, took: Duration, tally: Option<Tally>) {
         self.commits.get_or_create(&PERSISTENCE).inc();
         self.commit_latency.get_or_create(&PERSISTENCE).observe(took.as_secs_f64());
@@ -216,28 +201,28 @@ impl WorkMetrics {
         for (counter, count) in counted.filter(|(_, count)| *count > 0) {
             counter.inc_by(count);
         }
-        for (end, namespace_id) in tally.ends {
-            let namespace = namespace(&self.cluster.borrow(), &namespace_id);
-            // Temporal has the one label, and its dashboard asks for the other.
+        for (end, namespace_id) in tally.closed {
+            let namespace = namespace_label(&self.cluster.borrow(), &namespace_id);
+            // Temporal exports the first label, and its dashboard queries the last one.
             let labels = [
                 namespace.clone(),
                 ("operation", "CompletionStats".into()),
                 ("temporal_namespace", namespace.1),
             ];
-            self.ends[end].get_or_create(&labels).inc();
+            self.closed[end].get_or_create(&labels).inc();
         }
     }
 
-    pub fn leadership_changed(&self, leads: bool) {
-        for counter in if leads { std::slice::from_ref(&self.shards_taken) } else { &self.shards_lost } {
+    pub fn leadership_changed(&self, is_leader: bool) {
+        for counter in if is_leader { std::slice::from_ref(&self.shards_gained) } else { &self.shards_lost } {
             counter.inc();
         }
     }
 
-    pub fn message_sent(&self, took: Duration, has_failed: bool) {
-        self.messages.inc();
-        self.messages_failed.inc_by(has_failed.into());
-        self.message_latency.observe(took.as_secs_f64());
+    pub fn rpc_sent(&self, took: Duration, has_failed: bool) {
+        self.rpcs.inc();
+        self.rpcs_failed.inc_by(has_failed.into());
+        self.rpc_latency.observe(took.as_secs_f64());
     }
 
     pub fn without_workers(&self) -> MutexGuard<'_, Vec<(String, String, u64)>> {
@@ -270,7 +255,7 @@ impl WorkMetrics {
             {
                 without_workers.push((namespace.name.clone(), queue.name.to_string(), tasks as u64));
             }
-            let namespace = namespace(&self.cluster.borrow(), &queue.namespace_id);
+            let namespace = namespace_label(&self.cluster.borrow(), &queue.namespace_id);
             let labels = [
                 namespace,
                 ("taskqueue", sanitized(&queue.name)),
@@ -283,11 +268,12 @@ impl WorkMetrics {
     }
 }
 
-fn namespace(cluster: &Cluster, id: &str) -> (&'static str, String) {
+/// The `namespace` label.
+pub fn namespace_label(cluster: &Cluster, id: &str) -> (&'static str, String) {
     ("namespace", cluster.namespace_by_id(id).map(|namespace| sanitized(&namespace.name)).unwrap_or_default())
 }
 
-/// A name as Temporal's labels have it.
+/// Sanitizes a label value as Temporal does.
 fn sanitized(name: &str) -> String {
     name.replace(|letter: char| !letter.is_ascii_alphanumeric(), "_")
 }

@@ -1,8 +1,7 @@
-//! Nexus requests to workers: handed to a worker who polls, answered while the caller waits.
+//! Synchronous dispatch of Nexus requests to workers.
 //!
-//! Nothing is kept. A request waits at its queue's home until a worker has taken and answered it, or time
-//! is up; whoever made it makes it again. So a node may die with requests in its memory, and a worker may
-//! see one twice: it is recognised by its request id.
+//! Nothing is stored. A request waits at the owner of its task queue until a worker has responded or the timeout has
+//! passed, and the caller retries. Delivery is therefore at least once; workers deduplicate by request id.
 
 pub mod call;
 pub mod external;
@@ -11,23 +10,18 @@ mod permits;
 use std::time::Duration;
 
 use everlog_engine::{
-    base::codec::Proto,
+    base::{codec::Proto, reject::Reject},
     queue::{QueueKey, QueueKind},
 };
 use everlog_proto::api::nexus::v1::Request;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use crate::runtime::{
-    context::NodeContext,
-    rpc::{self, NodeMessage, NodeReply},
-};
-use everlog_api::backend::NexusAnswered;
+use super::{context::NodeContext, retry::Retry, rpc::rpcs};
+use everlog_api::backend::NexusTaskOutcome;
 
-/// How much longer than the request itself its way to another node and back may take.
-const WAY_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long a queue's home is looked for when it has just moved.
-const HOME_PAUSE: Duration = Duration::from_millis(50);
+/// Allowance for the round trip to the queue's owner, in addition to the request's own timeout.
+const ROUND_TRIP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A request to the workers of a queue.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -35,41 +29,29 @@ pub struct NexusDispatch {
     pub namespace_id: String,
     pub queue: String,
     pub request: Proto<Request>,
-    /// How long an answer is of use.
+    /// Timeout of the request.
     pub within: Duration,
 }
 
-/// Hands a request to a worker of a queue, wherever that lives, and waits for the answer.
-pub async fn dispatch(context: &NodeContext, dispatch: NexusDispatch) -> NexusAnswered {
-    let until = Instant::now() + dispatch.within;
-    loop {
-        let now = Instant::now();
-        if now >= until {
-            return NexusAnswered::TimedOut;
-        }
-        let rest = NexusDispatch { within: until - now, ..dispatch.clone() };
-        match once(context, rest).await {
-            NexusAnswered::Moved => tokio::time::sleep(HOME_PAUSE).await,
-            answered => return answered,
-        }
-    }
-}
+rpcs! { NexusDispatch => NexusTaskOutcome; }
 
-async fn once(context: &NodeContext, dispatch: NexusDispatch) -> NexusAnswered {
-    let Some(home) = context.router.queue_home(&dispatch.key()) else { return NexusAnswered::Moved };
-    let within = dispatch.within + WAY_TIMEOUT;
-    match rpc::send_to_within(context, home, NodeMessage::Nexus(dispatch), within).await {
-        Ok(NodeReply::Nexus(answered)) => answered,
-        _ => NexusAnswered::Moved,
-    }
-}
-
-/// A request to a queue whose home is here.
-pub async fn dispatch_to_queue(context: &NodeContext, dispatch: NexusDispatch) -> NexusAnswered {
-    match context.queues() {
-        Some(queues) => queues.dispatch_nexus(dispatch).await,
-        None => NexusAnswered::Moved,
-    }
+/// Dispatches a request to a worker through the queue's owner, and waits for the response.
+pub async fn dispatch(context: &NodeContext, dispatch: NexusDispatch) -> NexusTaskOutcome {
+    let (deadline, queue) = (Instant::now() + dispatch.within, dispatch.key());
+    let moved = || Reject::Unavailable("the task queue has moved".into());
+    let attempt = || async {
+        let within = deadline.saturating_duration_since(Instant::now());
+        if within.is_zero() {
+            return Ok(NexusTaskOutcome::TimedOut);
+        }
+        let owner = context.router.queue_owner(&queue).ok_or_else(moved)?;
+        let request = NexusDispatch { within, ..dispatch.clone() };
+        match context.rpc.call_within(owner, request, within + ROUND_TRIP_TIMEOUT).await? {
+            NexusTaskOutcome::Moved => Err(moved()),
+            response => Ok(response),
+        }
+    };
+    Retry::within(dispatch.within).run(attempt).await.unwrap_or(NexusTaskOutcome::TimedOut)
 }
 
 impl NexusDispatch {
@@ -83,7 +65,7 @@ impl NexusDispatch {
     }
 }
 
-/// A duration as the Nexus protocol writes it.
-pub fn written(duration: Duration) -> String {
+/// Formats a duration for a Nexus timeout header.
+pub fn format_timeout(duration: Duration) -> String {
     format!("{}ms", duration.as_millis())
 }

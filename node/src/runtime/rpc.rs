@@ -1,451 +1,281 @@
-//! What the engine's shells on different nodes say to each other, as bytes.
+//! Typed RPC between nodes.
 //!
-//! Both ends run neighbouring versions of the same binary, so messages carry a kind and a version like
-//! everything that is stored.
+//! A request type names its reply type through [`Rpc`]. The module that owns a request registers one handler for it in
+//! [`Handlers`] at startup, so this module knows no feature. A request to this node skips serialization.
+//!
+//! On the wire, a request is its length-prefixed method name followed by its bincode, and a reply is the bincode of a
+//! `Result<Reply, Reject>`. Adjacent releases run side by side, so both are versioned like stored records, and every
+//! method has a golden file in `golden/rpc/`.
+//!
+//! A call is attempted once. [`Reject::Unavailable`] leaves open whether it took effect; idempotent requests are
+//! repeated with a [`Retry`](super::retry::Retry).
 
-use std::time::Duration;
+use std::{
+    any::Any,
+    collections::HashMap,
+    sync::{Arc, OnceLock, Weak},
+    time::Duration,
+};
 
 use bytes::Bytes;
-use everlog_engine::{
-    base::{
-        audit::{Act, Attempt, AuditRecord},
-        codec::{self, CodecError, Proto},
-        fairness::Fairness,
-        key::{RunKey, WorkflowKey},
-        reject::Reject,
-        time::Time,
-        token::TaskToken,
-    },
-    cluster::{self, work::Work},
-    deployment::{DeploymentKey, Placement, WorkerVersion, request::DeploymentRequest},
-    entity::{
-        EntityRequest,
-        event_log::read::Page,
-        quarantine::{Order, Quarantine},
-    },
-    queue::{QueueKey, QueueKind, Rejection, StickyWorkers, Task, TaskKey},
-    schedule::ask::{Ask, Asked},
-    shard::{OfferedTask, QueueFull},
-    standalone::{
-        StandaloneKey,
-        request::{StandaloneRequest, TakeStandaloneActivity},
-    },
-    visibility::{Counts, Part},
-    worker,
-    workflow::{
-        message::{Message, Outcome},
-        reply::{HistorySpan, WorkflowTaskReply},
-        request::{Request, TakeActivityTask, TakeQuery, TakeWorkflowTask},
-    },
+use everlog_api::status::NO_LEADER;
+use everlog_engine::base::{
+    codec::{self, CodecError},
+    reject::Reject,
 };
-use everlog_proto::api::{
-    history::v1::HistoryEvent,
-    workflowservice::v1::{
-        PollActivityTaskQueueResponse, PollNexusTaskQueueResponse, PollWorkflowTaskQueueResponse,
-    },
-};
-use serde::{Deserialize, Serialize};
+use everlog_raft::transport::{InternalHandler, Peers};
+use futures::{FutureExt as _, future::BoxFuture};
+use serde::{Serialize, de::DeserializeOwned};
+use tokio::time::Instant;
+use tonic::Status;
 
-use crate::{
-    admin::{
-        backup::source::{SourceReply, SourceRequest},
-        console,
-        import::ImportedRun,
-        membership, quarantine,
-    },
-    runtime::nexus::NexusDispatch,
-    services::{
-        audit::AuditCursor, batches::Leftover, event_log::EventLogRequest, visibility::ListQuery,
-        workers::WorkersAsked,
-    },
-};
-use everlog_api::backend::{HistoryRead, NexusAnswered, QueueSeen, WorkerShutdown};
-
-mod delivery;
-
-pub use delivery::{answer, misfit, send, send_to, send_to_within, send_within};
+use super::{metrics::WorkMetrics, router::Router};
 
 const KIND: u8 = b'I';
-const VERSION: u8 = 1;
+const VERSION: u8 = 2;
 
-#[derive(Debug, Serialize, Deserialize)]
-pub enum NodeMessage {
-    Offer {
-        queue: WireQueue,
-        task: WireTask,
-    },
-    TakeWorkflowTask {
-        workflow: WorkflowKey,
-        take: TakeWorkflowTask,
-    },
-    TakeActivityTask {
-        workflow: WorkflowKey,
-        take: TakeActivityTask,
-    },
-    TakeQuery {
-        workflow: WorkflowKey,
-        take: TakeQuery,
-    },
-    /// A queue has no worker for this task.
-    NoPoller {
-        workflow: WorkflowKey,
-        run_id: String,
-        scheduled_event_id: i64,
-        query: Option<u64>,
-        sticky: bool,
-        silence: Option<Duration>,
-    },
-    OfferRejected {
-        run: RunKey,
-    },
-    /// For every node.
-    ShutDownWorker(WorkerShutdown),
-    /// One shard's part of a list.
-    List {
-        shard: u16,
-        query: ListQuery,
-    },
-    /// What a schedule asks of a workflow.
-    Ask {
-        workflow: WorkflowKey,
-        ask: Ask,
-    },
-    /// A change of the cluster's state, for the leader of shard 0.
-    Cluster(cluster::Request, Option<Box<Attempt>>),
-    /// For a workflow of a shard that the other node leads.
-    Message(Message, Option<Box<Attempt>>),
-    /// What the other node has heard of workers.
-    Workers(WorkersAsked),
-    /// For a deployment of a shard that the other node leads.
-    Deployment {
-        key: DeploymentKey,
-        request: DeploymentRequest,
-        attempt: Option<Box<Attempt>>,
-    },
-    /// The entities of a shard that are set apart.
-    Quarantined {
-        shard: u16,
-    },
-    /// What a queue has seen of the workers of a version.
-    QueueSeen {
-        queue: WireQueue,
-        version: WorkerVersion,
-    },
-    TakeStandaloneActivity {
-        key: StandaloneKey,
-        take: TakeStandaloneActivity,
-    },
-    /// What a batch asks of one of its targets.
-    Work(Box<Work>),
-    /// What a deleted namespace has left goes.
-    Delete(Leftover),
-    /// One shard's part of a count.
-    Count {
-        shard: u16,
-        query: ListQuery,
-    },
-    /// A Nexus request for a worker of a queue whose home the other node is.
-    Nexus(NexusDispatch),
-    /// What an operator wants to know or to become of what is set apart.
-    Quarantine(quarantine::Asked),
-    /// The same, for the leader of a shard.
-    Order {
-        shard: u16,
-        order: Order,
-    },
-    /// Rows of a history that the asking node lacks.
-    History {
-        run: RunKey,
-        read: HistoryRead,
-    },
-    /// A queue has no room for a task of a shard that the other node leads.
-    QueueFull(QueueFull),
-    /// Answered when the other node has applied this revision of a deployment's routing.
-    Follow {
-        key: DeploymentKey,
-        revision: i64,
-    },
-    /// A request about the members, for any node.
-    Members(membership::MemberRequest),
-    /// Answered with the shard's commit index, when its leader has confirmed that it leads.
-    Committed {
-        shard: u16,
-    },
-    /// The shard proposes nothing for so long, whatever it was told before.
-    Hold {
-        shard: u16,
-        millis: u16,
-    },
-    /// A step of a backup, for a node that has some of its shards.
-    Backup(SourceRequest),
-    /// The figures of a node for the cluster's page.
-    Overview,
-    /// For any node: a change of the API keys, or none. Answered with all of them.
-    ApiKeys(Option<cluster::Request>),
-    /// The next records of the audit log: of one shard, from its leader, or of all, from any node.
-    Audit {
-        shard: Option<u16>,
-        cursor: AuditCursor,
-    },
-    /// Acts without an entry of their own, for the leader of shard 0.
-    Record(Vec<Act>),
-    /// The size of a namespace's workflows in a shard.
-    StoredBytes {
-        shard: u16,
-        namespace_id: String,
-    },
-    /// Answered with `Done` if a worker holds a workflow task of the run.
-    IsTaskHeld(RunKey),
-    /// The task with this token has reached no worker.
-    ReturnTask(TaskToken),
-    EventLog {
-        shard: u16,
-        request: EventLogRequest,
-    },
-    /// A run of another server, for any node.
-    Import(ImportedRun),
-    /// The same, for the leader of its shard.
-    ImportHere {
-        run: ImportedRun,
-        attempt: Option<Box<Attempt>>,
-    },
-    /// What the sticky queues of the other node know of the workers of this normal queue.
-    StickyWorkers {
-        queue: WireQueue,
-        version: Option<WorkerVersion>,
-    },
+/// A request between nodes. Implement it with [`rpcs!`].
+pub trait Rpc: Serialize + DeserializeOwned + Send + Sync + 'static {
+    type Reply: Serialize + DeserializeOwned + Send + 'static;
+    /// The name on the wire, unique among all requests.
+    const METHOD: &'static str;
+    /// Frequent, short requests are batched on the long-lived stream to a peer, instead of one gRPC call each.
+    const IS_BATCHED: bool = false;
 }
 
-#[derive(Debug, Serialize, Deserialize)]
-pub enum NodeReply {
-    Done,
-    /// The task is no longer owed.
-    Gone,
-    Task(WireHandedOut),
-    Rows(Part),
-    Cluster(cluster::Reply),
-    Index(u64),
-    Asked(Asked),
-    Message(Outcome),
-    Reject(Reject),
-    Workers(worker::Part),
-    Counted {
-        counts: Counts,
-        read_to: Option<Vec<u8>>,
-    },
-    Nexus(NexusAnswered),
-    Quarantined(Vec<Quarantine>),
-    QueueSeen(QueueSeen),
-    Quarantine(Vec<quarantine::Shown>),
-    History(Vec<Bytes>),
-    Members(membership::Listed),
-    Backup(SourceReply),
-    Overview(console::NodeOverview),
-    ApiKeys(Vec<cluster::ApiKey>),
-    Audit(Vec<AuditRecord>),
-    StoredBytes(u64),
-    Events(Page),
-    Imported {
-        is_new: bool,
-    },
-    StickyWorkers(StickyWorkers),
-}
+/// Pairs request types with their reply types, and tests their wire formats against golden files.
+macro_rules! rpcs {
+    ($($request:ident => $reply:ty $(, batched = $is_batched:literal)?;)+) => {
+        $(impl $crate::runtime::rpc::Rpc for $request {
+            type Reply = $reply;
+            const METHOD: &'static str = stringify!($request);
+            $(const IS_BATCHED: bool = $is_batched;)?
+        })+
 
-/// A task on its way to a worker.
-#[derive(Clone, Debug)]
-pub enum HandedOut {
-    Workflow(Box<WorkflowTaskReply>),
-    Activity(Box<PollActivityTaskQueueResponse>),
-    /// Never leaves the queue's home: the worker's call waits there.
-    Nexus(Box<PollNexusTaskQueueResponse>),
-}
-
-/// The same between nodes. The worker's node may have the run's history itself, so only its span travels.
-#[derive(Debug, Serialize, Deserialize)]
-pub enum WireHandedOut {
-    Workflow {
-        response: Proto<PollWorkflowTaskQueueResponse>,
-        run: RunKey,
-        from: i64,
-        to: i64,
-        suffix: Vec<Proto<HistoryEvent>>,
-    },
-    Activity(Proto<PollActivityTaskQueueResponse>),
-    Nexus(Proto<PollNexusTaskQueueResponse>),
-}
-
-impl From<HandedOut> for WireHandedOut {
-    fn from(task: HandedOut) -> WireHandedOut {
-        match task {
-            HandedOut::Workflow(task) => WireHandedOut::Workflow {
-                response: Proto(task.response),
-                run: task.history.run,
-                from: task.history.from,
-                to: task.history.to,
-                suffix: task.history.suffix.into_iter().map(Proto).collect(),
-            },
-            HandedOut::Activity(task) => WireHandedOut::Activity(Proto(*task)),
-            HandedOut::Nexus(task) => WireHandedOut::Nexus(Proto(*task)),
+        #[test]
+        fn wire_formats_are_stable() {
+            $($crate::runtime::rpc::check_wire_format::<$request>();)+
         }
+    };
+}
+pub(crate) use rpcs;
+
+type Reply<R> = Result<<R as Rpc>::Reply, Reject>;
+type Handler<R> = Arc<dyn Fn(R) -> BoxFuture<'static, Reply<R>> + Send + Sync>;
+
+/// The handlers of one node, by method name.
+#[derive(Default)]
+pub struct Handlers(HashMap<&'static str, Method>);
+
+struct Method {
+    /// The [`Handler`] itself, for callers on this node.
+    local: Box<dyn Any + Send + Sync>,
+    /// The same on bytes, for peers.
+    remote: Box<dyn Fn(&[u8]) -> Result<BoxFuture<'static, Bytes>, CodecError> + Send + Sync>,
+}
+
+impl Handlers {
+    /// Registers the handler of `R`. It receives a clone of `state` with each request.
+    ///
+    /// # Panics
+    /// If the method has a handler already.
+    pub fn add<R, S, F>(&mut self, state: &S, handler: impl Fn(S, R) -> F + Send + Sync + 'static)
+    where
+        R: Rpc,
+        S: Clone + Send + Sync + 'static,
+        F: Future<Output = Reply<R>> + Send + 'static,
+    {
+        let state = state.clone();
+        self.insert::<R>(Arc::new(move |request| handler(state.clone(), request).boxed()));
+    }
+
+    fn insert<R: Rpc>(&mut self, handler: Handler<R>) {
+        let local = Box::new(handler.clone());
+        let remote = Box::new(move |body: &[u8]| {
+            Ok(handler(codec::decode_body(body)?).map(|reply| encode_reply::<R>(&reply)).boxed())
+        });
+        let replaced = self.0.insert(R::METHOD, Method { local, remote });
+        assert!(replaced.is_none(), "{} has two handlers", R::METHOD);
+    }
+
+    fn call<R: Rpc>(&self, request: R) -> Option<BoxFuture<'static, Reply<R>>> {
+        Some(self.0.get(R::METHOD)?.local.downcast_ref::<Handler<R>>()?(request))
     }
 }
 
-impl From<WireHandedOut> for HandedOut {
-    fn from(task: WireHandedOut) -> HandedOut {
-        match task {
-            WireHandedOut::Workflow { response, run, from, to, suffix } => {
-                let suffix = suffix.into_iter().map(|event| event.0).collect();
-                let history = HistorySpan { run, from, to, suffix };
-                HandedOut::Workflow(Box::new(WorkflowTaskReply { response: response.0, history }))
-            }
-            WireHandedOut::Activity(task) => HandedOut::Activity(Box::new(task.0)),
-            WireHandedOut::Nexus(task) => HandedOut::Nexus(Box::new(task.0)),
+#[tonic::async_trait]
+impl InternalHandler for Handlers {
+    async fn handle(&self, _from: u64, request: Bytes) -> Result<Bytes, Status> {
+        let malformed = |error: CodecError| Status::invalid_argument(format!("malformed RPC: {error}"));
+        let (name, body) = split_request(&request).map_err(malformed)?;
+        let method =
+            self.0.get(name).ok_or_else(|| Status::unimplemented(format!("unknown RPC {name:?}")))?;
+        let reply = (method.remote)(body).map_err(malformed)?;
+        Ok(reply.await)
+    }
+}
+
+/// Sends requests to any node, including this one.
+pub struct Client {
+    router: Router,
+    peers: Peers,
+    metrics: Arc<WorkMetrics>,
+    /// Weak, because handlers hold this client.
+    handlers: OnceLock<Weak<Handlers>>,
+}
+
+impl Client {
+    pub fn new(router: Router, peers: Peers, metrics: Arc<WorkMetrics>) -> Client {
+        Client { router, peers, metrics, handlers: OnceLock::new() }
+    }
+
+    /// Serves requests to this node with `handlers`, for as long as they are alive.
+    pub fn connect(&self, handlers: &Arc<Handlers>) {
+        self.handlers.get_or_init(|| Arc::downgrade(handlers));
+    }
+
+    /// Calls the leader of a shard. Fails with [`Reject::Unavailable`] if none is known.
+    pub async fn call_leader<R: Rpc>(&self, shard: u16, request: R) -> Reply<R> {
+        self.send(self.leader(shard)?, request, None).await
+    }
+
+    /// Like [`Self::call_leader`], with a timeout other than the transport's default.
+    pub async fn call_leader_within<R: Rpc>(&self, shard: u16, request: R, timeout: Duration) -> Reply<R> {
+        self.send(self.leader(shard)?, request, Some(timeout)).await
+    }
+
+    pub async fn call<R: Rpc>(&self, node: u64, request: R) -> Reply<R> {
+        self.send(node, request, None).await
+    }
+
+    /// Like [`Self::call`], with a timeout other than the transport's default. It applies to remote calls only.
+    pub async fn call_within<R: Rpc>(&self, node: u64, request: R, timeout: Duration) -> Reply<R> {
+        self.send(node, request, Some(timeout)).await
+    }
+
+    /// The leader of a shard, or the error for callers if none is known.
+    pub fn leader(&self, shard: u16) -> Result<u64, Reject> {
+        self.router.leader(shard).ok_or_else(|| Reject::Unavailable(NO_LEADER.into()))
+    }
+
+    async fn send<R: Rpc>(&self, node: u64, request: R, timeout: Option<Duration>) -> Reply<R> {
+        if node == self.router.me() {
+            let reply = self.handlers.get().and_then(|handlers| handlers.upgrade()?.call(request));
+            return reply
+                .ok_or_else(|| Reject::Unavailable("this node is starting or stopping".into()))?
+                .await;
         }
-    }
-}
-
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct WireQueue {
-    pub namespace_id: String,
-    pub name: String,
-    pub kind: u8,
-}
-
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct WireTask {
-    pub run: RunKey,
-    pub task: OfferedTask,
-    pub shard: u16,
-    pub queued_at: Time,
-    pub priority_key: i32,
-    pub placement: Placement,
-    pub fairness: Fairness,
-    pub deadline: Option<Time>,
-}
-
-impl NodeMessage {
-    /// Whether it is one of those that bring a task to its worker.
-    pub fn is_brief(&self) -> bool {
-        matches!(
-            self,
-            Self::Offer { .. }
-                | Self::OfferRejected { .. }
-                | Self::QueueFull(_)
-                | Self::TakeWorkflowTask { .. }
-                | Self::TakeActivityTask { .. }
-                | Self::TakeQuery { .. }
-                | Self::TakeStandaloneActivity { .. }
-                | Self::History { .. }
-        )
+        let reply = self.exchange(node, encode_request(&request), R::IS_BATCHED, timeout).await?;
+        decode_reply::<R>(&reply).unwrap_or_else(|error| {
+            Err(Reject::Unavailable(format!(
+                "cannot decode the reply of node {node} to {}: {error}",
+                R::METHOD
+            )))
+        })
     }
 
-    pub fn encode(&self) -> Bytes {
-        codec::encode(KIND, VERSION, self).into()
-    }
-
-    pub fn decode(bytes: &[u8]) -> Result<NodeMessage, CodecError> {
-        codec::decode(KIND, VERSION, bytes)
-    }
-
-    pub fn offer(queue: &QueueKey, task: &Task) -> NodeMessage {
-        let task = WireTask {
-            run: task.key.run.clone(),
-            task: task.key.task.clone(),
-            shard: task.shard,
-            queued_at: task.queued_at,
-            priority_key: task.priority_key,
-            placement: task.placement.clone(),
-            fairness: task.fairness.clone(),
-            deadline: task.deadline,
+    async fn exchange(
+        &self,
+        node: u64,
+        request: Bytes,
+        is_batched: bool,
+        timeout: Option<Duration>,
+    ) -> Result<Bytes, Reject> {
+        let started = Instant::now();
+        let reply = match timeout {
+            Some(timeout) => Box::pin(self.peers.internal_within(node, request, timeout)).await,
+            None if is_batched => self.peers.internal_brief(node, request).await,
+            None => Box::pin(self.peers.internal(node, request)).await,
         };
-        NodeMessage::Offer { queue: WireQueue::new(queue), task }
-    }
-
-    /// The same request for another node; none for requests that only ever stay on one.
-    pub fn take(request: EntityRequest) -> Option<NodeMessage> {
-        let (workflow, request) = match request {
-            EntityRequest::Workflow(workflow, request) => (workflow, request),
-            EntityRequest::Standalone(key, StandaloneRequest::TakeActivity(take)) => {
-                return Some(NodeMessage::TakeStandaloneActivity { key, take });
-            }
-            _ => return None,
-        };
-        match request {
-            Request::TakeWorkflowTask(take) => Some(NodeMessage::TakeWorkflowTask { workflow, take }),
-            Request::TakeActivityTask(take) => Some(NodeMessage::TakeActivityTask { workflow, take }),
-            Request::TakeQuery(take) => Some(NodeMessage::TakeQuery { workflow, take }),
-            Request::NoPoller { run_id, scheduled_event_id, query, sticky, silence } => {
-                Some(NodeMessage::NoPoller { workflow, run_id, scheduled_event_id, query, sticky, silence })
-            }
-            _ => None,
+        // Long polls would distort the latency histogram.
+        if timeout.is_none() {
+            self.metrics.rpc_sent(started.elapsed(), reply.is_err());
         }
+        reply.map_err(|status| Reject::Unavailable(status.to_string()))
     }
 }
 
-impl NodeReply {
-    pub fn encode(&self) -> Bytes {
-        codec::encode(KIND, VERSION, self).into()
-    }
-
-    pub fn decode(bytes: &[u8]) -> Result<NodeReply, CodecError> {
-        codec::decode(KIND, VERSION, bytes)
-    }
+fn encode_request<R: Rpc>(request: &R) -> Bytes {
+    let mut bytes = Vec::with_capacity(256);
+    bytes.extend([KIND, VERSION, R::METHOD.len() as u8]);
+    bytes.extend(R::METHOD.as_bytes());
+    codec::append(&mut bytes, request);
+    bytes.into()
 }
 
-impl WireQueue {
-    pub fn new(key: &QueueKey) -> WireQueue {
-        let kind = match key.kind {
-            QueueKind::Workflow => 0,
-            QueueKind::Sticky => 1,
-            QueueKind::Activity => 2,
-            QueueKind::Nexus => 3,
-        };
-        WireQueue { namespace_id: key.namespace_id.to_string(), name: key.name.to_string(), kind }
-    }
-
-    pub fn key(&self) -> QueueKey {
-        let kind = match self.kind {
-            0 => QueueKind::Workflow,
-            1 => QueueKind::Sticky,
-            2 => QueueKind::Activity,
-            _ => QueueKind::Nexus,
-        };
-        QueueKey::unversioned(&self.namespace_id, &self.name, kind)
-    }
+fn split_request(bytes: &[u8]) -> Result<(&str, &[u8]), CodecError> {
+    let (length, rest) = codec::body(KIND, VERSION, bytes)?.split_first().ok_or(CodecError::Short)?;
+    let (name, body) = rest.split_at_checked(usize::from(*length)).ok_or(CodecError::Short)?;
+    Ok((str::from_utf8(name).unwrap_or_default(), body))
 }
 
-impl WireTask {
-    pub fn task(self) -> Task {
-        Task {
-            key: TaskKey { run: self.run, task: self.task },
-            shard: self.shard,
-            queued_at: self.queued_at,
-            priority_key: self.priority_key,
-            fairness: self.fairness,
-            deadline: self.deadline,
-            placement: self.placement,
-        }
-    }
+fn encode_reply<R: Rpc>(reply: &Reply<R>) -> Bytes {
+    codec::encode(KIND, VERSION, reply).into()
 }
 
-/// Why a queue will not keep a task, as far as its shard has to know.
-pub fn matters(reason: Rejection) -> bool {
-    matches!(reason, Rejection::Full | Rejection::NoPoller | Rejection::Silent(_))
+fn decode_reply<R: Rpc>(bytes: &[u8]) -> Result<Reply<R>, CodecError> {
+    codec::decode(KIND, VERSION, bytes)
+}
+
+/// Compares samples of a request and of its reply with the method's golden file.
+#[cfg(test)]
+pub fn check_wire_format<R: Rpc<Reply: std::fmt::Debug> + std::fmt::Debug>() {
+    use everlog_engine::testing::{Sampler, check_golden};
+
+    let path = format!("{}/golden/rpc/{}-{VERSION}.bin", env!("CARGO_MANIFEST_DIR"), R::METHOD);
+    let encode = |exchange: &(R, R::Reply)| codec::encode(KIND, VERSION, exchange);
+    check_golden(&path, Sampler::make, encode, |bytes| codec::decode(KIND, VERSION, bytes));
 }
 
 #[cfg(test)]
 mod tests {
-    use everlog_engine::testing::{Sampler, check_golden};
+    use serde::Deserialize;
+    use tonic::Code;
 
     use super::*;
 
+    #[derive(Debug, Serialize, Deserialize)]
+    struct Halve(u32);
+
+    impl Rpc for Halve {
+        type Reply = u32;
+        const METHOD: &'static str = "Halve";
+    }
+
+    fn handlers() -> Handlers {
+        let mut handlers = Handlers::default();
+        handlers.add(&2, async |divisor, Halve(number)| match number % divisor {
+            0 => Ok(number / divisor),
+            _ => Err(Reject::InvalidArgument("odd".into())),
+        });
+        handlers
+    }
+
+    #[tokio::test]
+    async fn local_and_remote_callers_get_the_same_replies() {
+        let handlers = handlers();
+        for (number, expected) in [(8, Ok(4)), (7, Err(Reject::InvalidArgument("odd".into())))] {
+            assert_eq!(handlers.call(Halve(number)).unwrap().await, expected);
+            let reply = handlers.handle(2, encode_request(&Halve(number))).await.unwrap();
+            assert_eq!(decode_reply::<Halve>(&reply).unwrap(), expected);
+        }
+    }
+
+    #[tokio::test]
+    async fn unknown_and_truncated_requests_are_rejected() {
+        let request = encode_request(&Halve(8));
+        assert_eq!(request[..8], *b"I\x02\x05Halve");
+        let unknown = Handlers::default().handle(2, request.clone()).await.unwrap_err();
+        assert_eq!(unknown.code(), Code::Unimplemented);
+        for length in 0..request.len() {
+            let truncated = handlers().handle(2, request.slice(..length)).await.unwrap_err();
+            assert_eq!(truncated.code(), Code::InvalidArgument, "{length} bytes");
+        }
+    }
+
     #[test]
-    fn messages_are_what_they_were() {
-        const ASKED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/golden/message-1.bin");
-        const ANSWERED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/golden/reply-1.bin");
-        let encode = |message: &NodeMessage| message.encode().into();
-        check_golden(ASKED, Sampler::make::<NodeMessage>, encode, NodeMessage::decode);
-        let encode = |reply: &NodeReply| reply.encode().into();
-        check_golden(ANSWERED, Sampler::make::<NodeReply>, encode, NodeReply::decode);
+    #[should_panic(expected = "Halve has two handlers")]
+    fn a_method_has_one_handler() {
+        handlers().add(&(), async |(), Halve(number)| Ok(number));
     }
 }

@@ -1,9 +1,14 @@
-//! What committed entries do: the fold, into the tables.
+//! The replicated state machine: applies committed entries to the tables.
 //!
-//! The same code runs on every member. The leader attaches to a proposal what it has already computed,
-//! so its own apply needs no decoding; replicas fold the bytes. Both write the same rows. What does not fit is
-//! [set apart](everlog_engine::entity::quarantine), by all of them.
+//! Applying is deterministic, so all replicas write the same rows. The leader attaches the decoded entry to its
+//! proposal and skips decoding. If an entity's part of an entry cannot be applied, every replica
+//! [quarantines](everlog_engine::entity::quarantine) that entity and continues with the rest.
+//!
+//! The submodules cache the applied state that the request path needs.
 
+mod deployments;
+mod forwarded_polls;
+mod quarantine_index;
 mod written;
 
 use std::{
@@ -24,36 +29,36 @@ use everlog_engine::{
         Entity,
         entry::{ENTRY_KIND, Entry},
         event_log,
-        quarantine::{self, Order, Outcome, Place},
+        quarantine::{self, LogPosition, Outcome, QuarantineCommand},
     },
 };
 use everlog_raft_store::{Batch, Deferred, KeyRange, Machine, Payload, Tables, Value};
 use tokio::sync::watch;
 
-use crate::{
-    admin::quarantine::Register,
-    runtime::{deployments::Deployments, forwarded_polls::ForwardedPolls},
-    services::{event_log::InUse, time_skipping::TestClock},
+pub use self::{
+    deployments::Deployments, forwarded_polls::ForwardedPolls, quarantine_index::QuarantineIndex,
 };
+use super::{scan::CountingReader, slots::ShardSlots, time_skipping::TestClock};
 use everlog_common::metrics::Metrics;
 use written::Written;
 
-/// The cluster's state, as this node has applied it.
+/// The cluster metadata, as applied on this node.
 pub type ClusterView = watch::Receiver<Arc<Cluster>>;
 
 pub struct StateMachine {
     shards: u16,
     cluster: watch::Sender<Arc<Cluster>>,
-    /// Whether the cluster's state was taken from the tables.
+    /// Whether `cluster` has been loaded from the tables.
     is_loaded: Mutex<bool>,
     tables: OnceLock<Tables>,
     deployments: Deployments,
-    register: Register,
+    slots: ShardSlots,
+    quarantine: QuarantineIndex,
     forwarded_polls: ForwardedPolls,
     /// By shard.
-    event_logs: Vec<InUse>,
+    event_logs: Vec<EventLogFlag>,
     written: Written,
-    /// For a server whose clock skips time.
+    /// Set on a time-skipping test server.
     test_clock: Option<TestClock>,
 }
 
@@ -66,16 +71,17 @@ impl StateMachine {
             is_loaded: Mutex::default(),
             tables: OnceLock::new(),
             deployments: Deployments::default(),
-            register: Register::new(shards),
+            slots: ShardSlots::new(shards),
+            quarantine: QuarantineIndex::new(shards),
             forwarded_polls: ForwardedPolls::default(),
-            event_logs: (0..shards).map(|_| InUse::default()).collect(),
+            event_logs: (0..shards).map(|_| EventLogFlag::default()).collect(),
             written: Written::new(),
             test_clock,
         }
     }
 
     pub fn report(&self, metrics: &Metrics) {
-        self.register.report(metrics);
+        self.quarantine.report(metrics);
         self.written.report(metrics);
     }
 
@@ -83,30 +89,31 @@ impl StateMachine {
         self.cluster.subscribe()
     }
 
-    /// The deployments, as this node has applied them.
-    pub fn deployments(&self) -> Deployments {
-        self.deployments.clone()
+    pub fn slots(&self) -> &ShardSlots {
+        &self.slots
     }
 
-    /// What is set apart, as this node has applied it.
-    pub fn register(&self) -> Register {
-        self.register.clone()
+    pub fn deployments(&self) -> &Deployments {
+        &self.deployments
     }
 
-    /// The polls that hear which activities this node's entries start.
-    pub fn forwarded_polls(&self) -> ForwardedPolls {
-        self.forwarded_polls.clone()
+    pub fn quarantine(&self) -> &QuarantineIndex {
+        &self.quarantine
     }
 
-    /// Takes what everybody needs from the tables, after a start.
+    pub fn forwarded_polls(&self) -> &ForwardedPolls {
+        &self.forwarded_polls
+    }
+
+    /// Loads the in-memory state from the tables, at startup.
     pub fn load(&self, tables: &Tables) -> Result<(), CodecError> {
         let _ = self.tables.set(tables.clone());
         self.loaded(tables)?;
-        (0..self.shards).for_each(|shard| self.register.load(shard, tables));
+        (0..self.shards).for_each(|shard| self.quarantine.load(shard, self.slots.of(shard), tables));
         self.deployments.load(tables)
     }
 
-    /// The cluster's state as the rows have it. After a start, entries may be applied before anybody has asked for it.
+    /// The cluster metadata, loaded on first use: the log may be replayed before [`Self::load`] is called.
     fn loaded(&self, tables: &Tables) -> Result<Arc<Cluster>, CodecError> {
         let mut is_loaded = self.is_loaded();
         if !*is_loaded {
@@ -126,11 +133,11 @@ impl StateMachine {
 impl Machine for StateMachine {
     fn apply(&self, group: u64, index: u64, term: u64, payload: &Payload, batch: &mut Batch) -> Bytes {
         let shard = group as u16;
-        self.register.load(shard, batch.tables());
-        let slot = self.register.slots(shard).first().copied().unwrap_or_default();
+        self.quarantine.load(shard, self.slots.of(shard), batch.tables());
+        let slot = self.slots.of(shard).first().copied().unwrap_or_default();
         let event_logs = &self.event_logs[usize::from(shard)];
-        let has_event_log = event_logs.get(batch.tables(), self.register.blocks(shard));
-        let place = Place { slot, index, term, has_event_log };
+        let has_event_log = event_logs.get(batch.tables(), self.slots.blocks(shard));
+        let position = LogPosition { slot, index, term, has_event_log };
         let mut bytes = &payload.bytes[..];
         if bytes.first() == Some(&ENVELOPE_KIND)
             && let Ok((envelope, entry)) = Envelope::open(bytes)
@@ -145,10 +152,10 @@ impl Machine for StateMachine {
             Some(&ENTRY_KIND) => {
                 let prepared =
                     payload.prepared.clone().and_then(|prepared| prepared.downcast::<Entry>().ok());
-                let is_quarantined = |entity: &Entity| self.register.get(shard, entity).is_some();
+                let is_quarantined = |entity: &Entity| self.quarantine.get(shard, entity).is_some();
                 let outcome = quarantine::apply(
                     &mut self.rows(batch),
-                    place,
+                    position,
                     bytes,
                     prepared.as_deref(),
                     is_quarantined,
@@ -160,39 +167,42 @@ impl Machine for StateMachine {
                 }
                 outcome
             }
-            Some(&cluster::RECORDS_KIND) => self.apply_cluster(place, bytes, batch),
-            Some(&quarantine::ORDER_KIND) => match Order::decode(bytes) {
-                Ok(order) => quarantine::obey(&mut self.rows(batch), place, &order),
-                Err(error) => self.unreadable(place, error.to_string(), bytes, batch),
+            Some(&cluster::RECORDS_KIND) => self.apply_cluster(position, bytes, batch),
+            Some(&quarantine::COMMAND_KIND) => match QuarantineCommand::decode(bytes) {
+                Ok(command) => quarantine::apply_command(&mut self.rows(batch), position, &command),
+                Err(error) => self.unreadable(position, error.to_string(), bytes, batch),
             },
-            Some(&event_log::ORDER_KIND) => {
+            Some(&event_log::COMMAND_KIND) => {
                 event_logs.set(Some(true));
-                let blocks: Vec<u16> = self.register.blocks(shard).collect();
-                match self.rows(batch).attempt(|rows| event_log::Order::decode(bytes)?.apply(rows, &blocks)) {
+                let blocks: Vec<u16> = self.slots.blocks(shard).collect();
+                match self
+                    .rows(batch)
+                    .attempt(|rows| event_log::EventLogCommand::decode(bytes)?.apply(rows, &blocks))
+                {
                     Ok(()) => Outcome::default(),
-                    Err(error) => self.unreadable(place, error.to_string(), bytes, batch),
+                    Err(error) => self.unreadable(position, error.to_string(), bytes, batch),
                 }
             }
-            _ => self.unreadable(place, "an entry of an unknown kind".to_owned(), bytes, batch),
+            _ => self.unreadable(position, "an entry of an unknown kind".to_owned(), bytes, batch),
         };
         for state in &outcome.deployments {
             self.deployments.put(state);
         }
         self.forwarded_polls.started(outcome.started);
-        self.register.take(shard, outcome.quarantined, &outcome.back);
+        self.quarantine.update(shard, outcome.quarantined, &outcome.cleared);
         Bytes::new()
     }
 
     fn ranges(&self, group: u64) -> Vec<KeyRange> {
-        ranges(&self.register, group as u16)
+        self.slots.ranges(group as u16)
     }
 
     fn restored(&self, group: u64) {
         self.event_logs[group as usize].set(None);
         let Some(tables) = self.tables.get() else { return };
         let shard = group as u16;
-        self.register.forget(shard);
-        self.register.load(shard, tables);
+        self.quarantine.invalidate(shard);
+        self.quarantine.load(shard, self.slots.of(shard), tables);
         if group != 0 {
             return;
         }
@@ -209,28 +219,28 @@ impl StateMachine {
         BatchRows { batch, written: &self.written }
     }
 
-    /// Notes an entry of which nobody can tell whom it is about.
-    fn unreadable(&self, place: Place, reason: String, bytes: &[u8], batch: &mut Batch) -> Outcome {
-        let apart = place.unreadable(Time(0), reason, bytes);
-        quarantine::quarantined(&mut self.rows(batch), &apart);
-        Outcome { quarantined: vec![apart], ..Outcome::default() }
+    /// Quarantines an entry that cannot be attributed to any entity.
+    fn unreadable(&self, position: LogPosition, reason: String, bytes: &[u8], batch: &mut Batch) -> Outcome {
+        let entry = position.unreadable(Time(0), reason, bytes);
+        quarantine::write_quarantine(&mut self.rows(batch), &entry);
+        Outcome { quarantined: vec![entry], ..Outcome::default() }
     }
 
-    /// A record that does not fit is passed over; the others are applied.
-    fn apply_cluster(&self, place: Place, bytes: &[u8], batch: &mut Batch) -> Outcome {
+    /// Applies records of the cluster metadata. One that fails is quarantined, and the others still apply.
+    fn apply_cluster(&self, position: LogPosition, bytes: &[u8], batch: &mut Batch) -> Outcome {
         let known = self.loaded(batch.tables());
         let mut known = known.unwrap_or_else(|error| panic!("the cluster's rows are unreadable: {error}"));
         let frames = match cluster::record_frames(bytes) {
             Ok(frames) => frames,
-            Err(error) => return self.unreadable(place, error.to_string(), bytes, batch),
+            Err(error) => return self.unreadable(position, error.to_string(), bytes, batch),
         };
         let mut outcome = Outcome::default();
         for frame in frames {
             let mut cluster = (*known).clone();
-            let folded = quarantine::guarded(|| {
+            let applied = quarantine::catch_panic(|| {
                 codec::decode_body(frame).map(|record| cluster::rows::apply(&mut cluster, &record))
             });
-            match folded {
+            match applied {
                 Ok(rows) => {
                     for (key, value) in rows {
                         match value {
@@ -241,7 +251,7 @@ impl StateMachine {
                     known = Arc::new(cluster);
                 }
                 Err(reason) => {
-                    outcome.quarantined.extend(self.unreadable(place, reason, frame, batch).quarantined)
+                    outcome.quarantined.extend(self.unreadable(position, reason, frame, batch).quarantined)
                 }
             }
         }
@@ -250,23 +260,31 @@ impl StateMachine {
     }
 }
 
-/// The keys of a shard's rows, in order.
-pub fn ranges(register: &Register, shard: u16) -> Vec<KeyRange> {
-    let (slots, mut ranges) = (register.slots(shard), Vec::new());
-    if let (Some(first), Some(last)) = (slots.first(), slots.last()) {
-        ranges.push(KeyRange { from: rows::slot_start(*first), to: rows::slot_start(last + 1) });
+/// Caches whether any namespace may have its event log enabled in a shard. If none has, applying skips the lookups.
+#[derive(Default)]
+struct EventLogFlag(Mutex<Option<bool>>);
+
+impl EventLogFlag {
+    fn get(&self, tables: &Tables, mut blocks: impl Iterator<Item = u16>) -> bool {
+        let heads = |block| event_log::read::heads(&CountingReader::new(tables), block);
+        let is_on = |block| heads(block).map_or(true, |all| all.iter().any(event_log::Head::is_on));
+        *self.lock().get_or_insert_with(|| blocks.any(is_on))
     }
-    if shard == 0 {
-        let cluster = cluster::rows::range();
-        ranges.push(KeyRange { from: cluster.start, to: cluster.end });
+
+    /// `None` invalidates the cache.
+    fn set(&self, is_enabled: Option<bool>) {
+        *self.lock() = is_enabled;
     }
-    ranges
+
+    fn lock(&self) -> MutexGuard<'_, Option<bool>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
 }
 
-/// A state in the tables' memory.
-struct Fresh<S>(Arc<S>);
+/// A state that stays decoded in the memtable, and is encoded only when it is flushed.
+struct Decoded<S>(Arc<S>);
 
-impl<S: StoredState> Deferred for Fresh<S> {
+impl<S: StoredState> Deferred for Decoded<S> {
     fn to_bytes(&self) -> Vec<u8> {
         self.0.encode()
     }
@@ -296,12 +314,12 @@ impl Rows for BatchRows<'_> {
 
     fn put_state<S: StoredState>(&mut self, key: Vec<u8>, state: Arc<S>) {
         self.written.count(&key, state.approximate_bytes());
-        self.batch.put(key, Value::Deferred(Arc::new(Fresh(state))));
+        self.batch.put(key, Value::Deferred(Arc::new(Decoded(state))));
     }
 
     fn put_new_state<S: StoredState>(&mut self, key: Vec<u8>, state: Arc<S>) {
         self.written.count(&key, state.approximate_bytes());
-        self.batch.put_new(key, Value::Deferred(Arc::new(Fresh(state))));
+        self.batch.put_new(key, Value::Deferred(Arc::new(Decoded(state))));
     }
 
     fn put(&mut self, key: Vec<u8>, value: Vec<u8>) {
@@ -335,19 +353,19 @@ impl Rows for BatchRows<'_> {
         self.batch.keep();
         let done = work(self);
         if done.is_err() {
-            // Rows that this node alone has lost say nothing about the entry.
-            assert!(!self.batch.tables().is_lost(), "the tables can't be read");
+            // A local read error must not quarantine anything: the other replicas would diverge.
+            assert!(!self.batch.tables().has_failed(), "the tables can't be read");
             self.batch.undo();
         }
         done
     }
 }
 
-/// A state of the tables, without decoding it if it is fresh.
+/// The state in a row. Decodes it unless it is still in the memtable.
 pub fn state_of<S: StoredState>(value: Value) -> Result<Arc<S>, CodecError> {
     match value {
-        Value::Deferred(deferred) => match deferred.clone().as_any().downcast::<Fresh<S>>() {
-            Ok(fresh) => Ok(fresh.0.clone()),
+        Value::Deferred(deferred) => match deferred.clone().as_any().downcast::<Decoded<S>>() {
+            Ok(decoded) => Ok(decoded.0.clone()),
             Err(_) => S::decode(&deferred.to_bytes()).map(Arc::new),
         },
         Value::Bytes(bytes) => S::decode(&bytes).map(Arc::new),

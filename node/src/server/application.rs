@@ -1,70 +1,137 @@
-//! Everlog as a guest of the node: the machine, the shards, the queues and the public API, put together.
+//! Wiring: creates the drivers, registers all RPC handlers, and starts the background tasks and the public API.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeSet,
     sync::{
-        Arc, Mutex, OnceLock, PoisonError,
+        Arc, OnceLock,
         atomic::{AtomicBool, Ordering},
     },
+    time::Duration,
 };
 
-use bytes::Bytes;
-use everlog_engine::{
-    base::time::DURATION_MAX,
-    cluster::{TaskQueueId, TaskQueueSettings},
+use everlog_api::{
+    Frontend, auth::Authenticator, backend::Backend, checks::dynamic_config::DynamicConfig, ui,
 };
+use everlog_common::{clock::Clock, config::Config};
+use everlog_proto::cluster::operator_server::OperatorServer;
+use everlog_raft::{groups::Leadership, transport};
 use everlog_raft_store::Machine;
-use futures::{FutureExt as _, stream::BoxStream};
-use tokio::task::JoinHandle;
-use tonic::Status;
+use futures::{FutureExt as _, future::BoxFuture};
+use tokio::{sync::watch, task::JoinHandle};
+use tonic::service::Routes;
 
+use super::{Application, Node, Services, backend::NodeBackend, expiry::Expiring};
 use crate::{
     admin::{
-        backup::{self, target::Target},
-        console, membership, upgrade,
+        backup::{self, Backups, target::Target},
+        console::{self, Console},
+        health, import,
+        membership::{self, Reconciler},
+        operator::Operator,
+        quarantine, upgrade,
     },
     runtime::{
+        barrier,
         cluster::{self, Bootstrap},
         context::NodeContext,
-        deployments, forwarded_polls, matching,
-        messenger::Messenger,
-        metrics,
-        rpc::{self, NodeMessage, NodeReply},
+        history,
+        limits::NamespaceLimits,
+        mailbox::{self, ShardHandle},
+        matching::{self, Matching},
+        messenger::{self, Messenger},
+        rpc::Handlers,
+        schedule_calls,
         shard::{self, Environment, NodeWorld},
         state_machine::{ClusterView, StateMachine},
-    },
-    server::{Application, Node, Services, backend::NodeBackend, expiry::Expiring, health},
-    services::{
-        audit, batches, event_log, retention,
         time_skipping::{self, TestClock},
     },
+    services::{audit, batches, deletion, deployments, event_log, retention, usage, visibility, workers},
+    storage::data_key,
 };
-use everlog_api::{Frontend, auth::Authenticator, checks::dynamic_config::DynamicConfig, ui};
-use everlog_common::{clock::Clock, config::Config};
-use everlog_raft::transport::{Handlers, InternalHandler};
 
-/// What a node of Everlog runs.
+/// A background task, with a name for the log.
+type Task = (&'static str, JoinHandle<()>);
+
+/// The application that a node runs.
 #[derive(Default)]
 pub struct Everlog {
     machine: OnceLock<Arc<StateMachine>>,
-    /// Given for a server whose clock skips time.
+    /// Set on a time-skipping test server.
     test_clock: Option<TestClock>,
-    founding: Bootstrap,
+    bootstrap: Bootstrap,
 }
 
 impl Everlog {
-    /// For tests: time is skipped while nobody works.
+    /// Makes this a test server, whose clock skips ahead whenever no work is in flight.
     pub fn with_time_skipping(self, clock: TestClock) -> Everlog {
         Everlog { test_clock: Some(clock), ..self }
     }
 
-    pub fn with_founding(self, founding: Bootstrap) -> Everlog {
-        Everlog { founding, ..self }
+    pub fn with_bootstrap(self, bootstrap: Bootstrap) -> Everlog {
+        Everlog { bootstrap, ..self }
     }
 
     fn state_machine(&self, config: &Config) -> Arc<StateMachine> {
         let machine = || Arc::new(StateMachine::new(config.raft.shards as u16, self.test_clock.clone()));
         self.machine.get_or_init(machine).clone()
+    }
+
+    fn spawn_tasks(
+        &self,
+        node: &Node,
+        context: &NodeContext,
+        matching: &Matching,
+        backups: &Arc<Backups>,
+        dynamic: &DynamicConfig,
+    ) -> anyhow::Result<Vec<Task>> {
+        let (config, context) = (&node.config, || context.clone());
+        let reconciler = Reconciler {
+            context: context(),
+            config: config.clone(),
+            dir: node.dir.clone(),
+            node_health: node.node_health.clone(),
+        };
+        let mut tasks: Vec<(&str, BoxFuture<'static, ()>)> = vec![
+            ("bootstrap", cluster::bootstrap(context(), self.bootstrap.clone()).boxed()),
+            ("metadata catch-up", cluster::catch_up(context()).boxed()),
+            ("membership", reconciler.run(node.stopping.clone()).boxed()),
+            (
+                "upgrade",
+                upgrade::raise_when_due(context(), Duration::from_secs(config.upgrade_after_seconds)).boxed(),
+            ),
+            ("lost task", matching::return_lost_tasks(context()).boxed()),
+            ("drainage", deployments::watch_drainage(context(), dynamic.drainage()).boxed()),
+            ("workflow metrics", visibility::report_open_workflows(context(), node.metrics.clone()).boxed()),
+            ("key rotation", data_key::keep_wrapped(Config::clone(config)).boxed()),
+            ("audit writer", audit::write_buffered(context()).boxed()),
+            (
+                "audit retention",
+                audit::expire(context(), Duration::from_hours(24) * config.audit_days).boxed(),
+            ),
+            ("event log retention", event_log::expire(context()).boxed()),
+            ("batch", batches::supervise(context()).boxed()),
+            ("namespace purge", deletion::purge_namespaces(context()).boxed()),
+            match &self.test_clock {
+                Some(clock) => {
+                    let skip =
+                        time_skipping::skip(clock.clone(), node.groups.clone(), context().shards.clone());
+                    ("time skipping", skip.boxed())
+                }
+                None => ("retention", retention::enforce(context()).boxed()),
+            },
+        ];
+        for group in node.groups.iter() {
+            let follow = follow_leader(context(), matching.clone(), group.id() as u16, group.leadership());
+            tasks.push(("queue ownership", follow.boxed()));
+        }
+        if !config.backup.target.is_empty() {
+            let target = Target::new(&config.backup.target, &config.encryption)?;
+            tasks.push((
+                "backup",
+                backup::schedule::run(backups.clone(), target, node.metrics.clone()).boxed(),
+            ));
+        }
+        Ok(tasks.into_iter().map(|(name, task)| (name, tokio::spawn(task))).collect())
     }
 }
 
@@ -72,7 +139,7 @@ impl Application for Everlog {
     fn check(&self, config: &Config) -> anyhow::Result<Vec<String>> {
         Target::new(&config.backup.target, &config.encryption)?;
         config.encryption.keys()?;
-        crate::server::load_tls(config)?;
+        super::load_tls(config)?;
         Authenticator::new(config.auth.as_ref())?;
         Ok(dynamic_config(config)?.1)
     }
@@ -90,8 +157,8 @@ impl Application for Everlog {
         let machine = self.state_machine(&node.config);
         machine.load(&tables)?;
         let view = machine.cluster();
-        let has_begun = has_begun(view.clone(), self.founding.clone());
-        node.health.check("namespaces", has_begun.clone());
+        let initialized = initialized(view.clone(), self.bootstrap.clone());
+        node.health.check("namespaces", initialized.clone());
         node.health.check("joined", membership::has_joined(view.clone(), node.config.node_id));
         watch_health(&node, &view);
         let (dynamic, warnings) = dynamic_config(&node.config)?;
@@ -99,133 +166,100 @@ impl Application for Everlog {
             tracing::warn!("{warning}");
         }
         let dynamic = Arc::new(dynamic);
-        let context = NodeContext::new(
-            node.config.node_id,
-            node.groups.clone(),
-            node.peers.clone(),
-            tables.clone(),
-            &machine,
-            node.clock.clone(),
-            node.metrics.clone(),
-        );
         machine.report(&node.metrics);
-        let queues = matching::start(context.clone(), node.clock.clone());
+        let (shards, inboxes): (Vec<_>, Vec<_>) =
+            node.groups.iter().map(|it| mailbox::channel(it.id() as u16)).unzip();
+        let (groups, peers, clock) = (node.groups.clone(), node.peers.clone(), node.clock.clone());
+        let context = NodeContext::new(groups, peers, tables.clone(), machine, shards, clock, &node.metrics);
+
+        let mut handlers = Handlers::default();
+        let matching = matching::start(context.clone(), &mut handlers);
+        let workers = workers::register(&mut handlers, &context, &matching);
+        let backups = Arc::new(Backups::new(context.clone(), node.config.clone(), &mut handlers));
+        console::register(&mut handlers, &context, &backups);
+        deployments::register(&mut handlers, &context, &matching);
+        visibility::register(&mut handlers, &context, &node.metrics);
+        for register in [
+            audit::register,
+            barrier::register,
+            batches::register,
+            cluster::register,
+            deletion::register,
+            event_log::register,
+            history::register,
+            import::register,
+            membership::register,
+            messenger::register,
+            quarantine::register,
+            schedule_calls::register,
+            usage::register,
+        ] {
+            register(&mut handlers, &context);
+        }
+        let handlers = Arc::new(handlers);
+        context.rpc.connect(&handlers);
+
         let limits =
-            limits_of(context.clone(), dynamic.clone(), node.clock.clone(), self.test_clock.is_some());
+            Arc::new(NamespaceLimits::new(context.clone(), dynamic.clone(), self.test_clock.is_some()));
         let messenger = Messenger::new(context.clone(), limits.clone(), dynamic.clone());
         let world = NodeWorld { tables, limits };
-        let slots = view.borrow().slots.clone();
-        let mut shards = Vec::new();
-        for group in node.groups.iter() {
-            let id = group.id() as u16;
-            shards.push(shard::start(Environment {
-                id,
-                slots: slots.slots_of(id).collect(),
+        for (group, inbox) in node.groups.iter().zip(inboxes) {
+            let environment = Environment {
+                id: group.id() as u16,
                 group: group.clone(),
                 world: world.clone(),
-                queues: queues.clone(),
+                matching: matching.clone(),
                 messenger: messenger.clone(),
                 context: context.clone(),
-                clock: node.clock.clone(),
                 metrics: node.metrics.clone(),
-            }));
+            };
+            shard::start(environment, inbox);
         }
-        context.install(shards.clone(), queues.clone());
-        let mut tasks = Vec::new();
-        for group in node.groups.iter() {
-            let own = Arc::new(slots.slots_of(group.id() as u16).collect());
-            let follow = follow_leaders(group.leadership(), own, shards.clone(), queues.clone());
-            tasks.push(("what follows the leaders", tokio::spawn(follow)));
-        }
-        if !node.config.backup.target.is_empty() {
-            let (config, target) = (
-                node.config.backup.clone(),
-                Target::new(&node.config.backup.target, &node.config.encryption)?,
-            );
-            tasks.push((
-                "what makes backups",
-                tokio::spawn(backup::schedule::keep_making(context.clone(), config, target)),
-            ));
-        }
+        let tasks = self.spawn_tasks(&node, &context, &matching, &backups, &dynamic)?;
+
         let mut assets = node.config.ui.assets.clone();
         if node.config.ui.listen.is_some() && assets.as_os_str().is_empty() {
             assets = node.config.data_dir.join("web-ui");
             tokio::spawn(ui::unpack(assets.clone()));
         }
-        let audit_retention = std::time::Duration::from_hours(24) * node.config.audit_days;
-        let upgrade_after = std::time::Duration::from_secs(node.config.upgrade_after_seconds);
-        tasks.extend([
-            (
-                "what makes the first namespace",
-                tokio::spawn(cluster::found(context.clone(), self.founding.clone())),
-            ),
-            (
-                "what watches deployments drain",
-                tokio::spawn(deployments::watch_drainage(context.clone(), dynamic.drainage())),
-            ),
-            ("what returns lost tasks", tokio::spawn(forwarded_polls::return_lost_tasks(context.clone()))),
-            ("what learns the limits", tokio::spawn(cluster::learn_limits(context.clone()))),
-            (
-                "what follows the list of members",
-                tokio::spawn(membership::follow(context.clone(), node.clone())),
-            ),
-            (
-                "what raises the feature level",
-                tokio::spawn(upgrade::raise_when_due(context.clone(), upgrade_after)),
-            ),
-            ("what counts open workflows", tokio::spawn(metrics::count_open(context.clone()))),
-            (
-                "what follows the master keys",
-                tokio::spawn(crate::server::data_key::keep_wrapped(Config::clone(&node.config))),
-            ),
-            ("what records rejections", tokio::spawn(audit::keep_recording(context.clone()))),
-            ("what removes old records", tokio::spawn(audit::expire(context.clone(), audit_retention))),
-            ("what removes old events", tokio::spawn(event_log::expire(context.clone()))),
-            ("what carries out batches", tokio::spawn(batches::carry_out(context.clone()))),
-            (
-                "what empties deleted namespaces",
-                tokio::spawn(batches::empty_deleted_namespaces(context.clone())),
-            ),
-        ]);
-        let time = self.test_clock.as_ref().map(|clock| clock.time().clone());
-        if let Some(clock) = &self.test_clock {
-            let skip = time_skipping::skip(clock.clone(), node.groups.clone(), shards.clone());
-            tasks.push(("what skips time", tokio::spawn(skip)));
-        } else {
-            tasks.push(("what enforces retention", tokio::spawn(retention::enforce(context.clone()))));
-        }
-        let (stop, stopping) = tokio::sync::watch::channel(false);
+        let (stop, stopping) = watch::channel(false);
         let backend = Arc::new(NodeBackend {
             node: node.clone(),
             context: context.clone(),
-            queues: queues.clone(),
-            time,
+            queues: matching.clone(),
+            workers,
+            time: self.test_clock.as_ref().map(|clock| clock.time().clone()),
             stopping,
-            has_begun: Box::new(has_begun),
+            check_initialized: Box::new(initialized),
         });
         let authenticator = Authenticator::new(node.config.auth.as_ref())?;
         let frontend =
-            Frontend::new(backend, authenticator, dynamic.clone(), context.work_metrics.api.clone());
+            Frontend::new(Backend::new(backend), authenticator, dynamic, context.metrics.api.clone());
         messenger.install(frontend.system_endpoint());
+        let console =
+            Console { context: context.clone(), admin: node.admin.clone(), backups: backups.clone() };
+        let operator = Operator { context: context.clone(), backups, disk_space: node.disk_space.clone() };
+        let operator = OperatorServer::new(operator).max_decoding_message_size(transport::MESSAGE_BYTES_MAX);
         Ok(Services {
             api: frontend.routes()?,
             http: frontend.http(),
-            ui: frontend.ui(&assets)?.merge(console::routes(context.clone(), node.clone(), &frontend)),
-            flush: Box::pin(audit::flush(context.clone())),
-            handlers: Handlers {
-                internal: Arc::new(Answers { context, node: node.clone() }),
+            ui: frontend.ui(&assets)?.merge(console::routes(console, &frontend)),
+            operator: Routes::new(operator),
+            handlers: transport::Handlers {
+                internal: handlers,
                 forward: Arc::new(frontend.forwarded_routes()),
             },
-            died: Box::pin(died(shards, queues.clone(), tasks)),
+            died: Box::pin(first_failure(context.shards.clone(), matching.clone(), tasks)),
+            flush: Box::pin(audit::flush(context)),
             drain: Box::new(move || {
                 stop.send_replace(true);
-                Box::pin(async move { queues.drain().await })
+                Box::pin(async move { matching.drain().await })
             }),
         })
     }
 }
 
-/// Adds the parts of the cluster's health that depend on its state.
+/// Adds the cluster health checks that depend on the cluster metadata.
 fn watch_health(node: &Node, view: &ClusterView) {
     let (groups, peers, cluster) = (node.groups.clone(), node.peers.clone(), view.clone());
     node.cluster_health.check("replicas", move || {
@@ -244,55 +278,51 @@ fn watch_health(node: &Node, view: &ClusterView) {
     });
 }
 
-/// Whoever is told that a new cluster is ready uses its first namespace at once. Should it be deleted later, the node
-/// is as ready as before.
-fn has_begun(
+/// The readiness check that waits for the initial namespaces, since clients use them at once. It latches, so deleting
+/// such a namespace later does not affect readiness.
+fn initialized(
     view: ClusterView,
-    founding: Bootstrap,
+    bootstrap: Bootstrap,
 ) -> impl Fn() -> Result<(), String> + Clone + Send + Sync + 'static {
-    let has_begun = Arc::new(AtomicBool::new(false));
+    let initialized = Arc::new(AtomicBool::new(false));
     move || {
-        if !has_begun.load(Ordering::Relaxed) && founding.is_complete(&view.borrow()) {
-            has_begun.store(true, Ordering::Relaxed);
+        if !initialized.load(Ordering::Relaxed) && bootstrap.is_complete(&view.borrow()) {
+            initialized.store(true, Ordering::Relaxed);
         }
-        match has_begun.load(Ordering::Relaxed) {
+        match initialized.load(Ordering::Relaxed) {
             true => Ok(()),
             false => Err("the first namespace is not registered yet".to_owned()),
         }
     }
 }
 
-/// A shard without its task would lead and answer nothing, for ever. The other tasks may come to an end, but not by
-/// a panic.
-async fn died(
-    shards: Vec<shard::ShardHandle>,
-    queues: matching::QueuesHandle,
-    tasks: Vec<(&'static str, JoinHandle<()>)>,
-) -> String {
+/// Resolves with the name of the first driver that exits, or of the first background task that panics. The node must
+/// stop then: a shard without its driver would stay leader and answer nothing.
+async fn first_failure(shards: Vec<ShardHandle>, matching: Matching, tasks: Vec<Task>) -> String {
     let shards = shards.into_iter().enumerate().map(|(id, shard)| {
         async move {
-            shard.ended().await;
+            shard.closed().await;
             format!("shard {id}")
         }
         .boxed()
     });
-    let queues = async move {
-        queues.ended().await;
-        "the task of the queues".to_owned()
+    let matching = async move {
+        matching.closed().await;
+        "the matching driver".to_owned()
     };
-    let tasks = tasks.into_iter().map(|(what, task)| {
+    let tasks = tasks.into_iter().map(|(name, task)| {
         async move {
             if !task.await.is_err_and(|error| error.is_panic()) {
                 std::future::pending::<()>().await;
             }
-            what.to_owned()
+            format!("the {name} task")
         }
         .boxed()
     });
-    futures::future::select_all(shards.chain([queues.boxed()]).chain(tasks)).await.0
+    futures::future::select_all(shards.chain([matching.boxed()]).chain(tasks)).await.0
 }
 
-/// The settings under the names that users know. An unknown one is no error: it may be another server's.
+/// Reads Temporal's dynamic configuration keys. Unknown keys yield warnings, since they may come from a Temporal setup.
 fn dynamic_config(config: &Config) -> anyhow::Result<(DynamicConfig, Vec<String>)> {
     let pairs = config.dynamic.iter().map(|(key, value)| {
         let text = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
@@ -301,101 +331,18 @@ fn dynamic_config(config: &Config) -> anyhow::Result<(DynamicConfig, Vec<String>
     Ok(DynamicConfig::read(pairs)?)
 }
 
-/// The limits in force: what was configured for the namespace or for all of them, with the namespace's own
-/// retention. While the time is in doubt, nothing is deleted because of it, nor ever where time is skipped.
-fn limits_of(
+/// A task queue is owned by the leader of its shard. When that changes, all shards offer the queue's tasks again.
+async fn follow_leader(
     context: NodeContext,
-    dynamic: Arc<DynamicConfig>,
-    clock: Clock,
-    skips_time: bool,
-) -> shard::LimitsOf {
-    let concurrency = Mutex::new(QueueConcurrency::default());
-    Arc::new(move |namespace_id| {
-        // First: the view is then at least as new.
-        let knows_limits = context.knows_limits();
-        let cluster = context.cluster.borrow().clone();
-        let mut limits = match cluster.namespace_by_id(namespace_id) {
-            Ok(namespace) => dynamic.limits(&crate::server::backend::shown(namespace)),
-            Err(_) => Arc::default(),
-        };
-        if limits.feature_level != cluster.feature_level {
-            Arc::make_mut(&mut limits).feature_level = cluster.feature_level;
-        }
-        if !cluster.task_queues.is_empty() {
-            let mut concurrency = concurrency.lock().unwrap_or_else(PoisonError::into_inner);
-            if let Some(of_queues) = concurrency.of(&cluster.task_queues, namespace_id) {
-                Arc::make_mut(&mut limits).queue_concurrency = of_queues;
-            }
-        }
-        if !knows_limits {
-            Arc::make_mut(&mut limits).knows_queue_concurrency = false;
-        }
-        if skips_time {
-            Arc::make_mut(&mut limits).retention = DURATION_MAX;
-        }
-        if !clock.is_certain() {
-            Arc::make_mut(&mut limits).deletes_closed = false;
-        }
-        limits
-    })
-}
-
-type QueueSettings = Arc<BTreeMap<TaskQueueId, Arc<TaskQueueSettings>>>;
-
-/// The concurrency limits of queues by namespace, made anew when the settings change.
-#[derive(Default)]
-struct QueueConcurrency {
-    settings: QueueSettings,
-    namespaces: BTreeMap<String, Arc<BTreeMap<String, u32>>>,
-}
-
-impl QueueConcurrency {
-    fn of(&mut self, settings: &QueueSettings, namespace_id: &str) -> Option<Arc<BTreeMap<String, u32>>> {
-        if !Arc::ptr_eq(&self.settings, settings) {
-            *self = QueueConcurrency { settings: settings.clone(), namespaces: BTreeMap::new() };
-            for (queue, limit) in settings.values().filter_map(|queue| Some((queue, queue.concurrency()?))) {
-                let limits = self.namespaces.entry(queue.namespace_id.clone()).or_default();
-                Arc::make_mut(limits).insert(queue.name.clone(), limit);
-            }
-        }
-        self.namespaces.get(namespace_id).cloned()
-    }
-}
-
-/// Queues live with the leaders of shards: when a leader changes, the tasks of its queues are offered again.
-async fn follow_leaders(
-    mut leadership: tokio::sync::watch::Receiver<everlog_raft::groups::Leadership>,
-    slots: Arc<BTreeSet<u16>>,
-    shards: Vec<shard::ShardHandle>,
-    queues: matching::QueuesHandle,
+    matching: Matching,
+    shard: u16,
+    mut leadership: watch::Receiver<Leadership>,
 ) {
+    let slots: Arc<BTreeSet<u16>> = Arc::new(context.slots().of(shard).iter().copied().collect());
     while leadership.changed().await.is_ok() {
-        leadership.borrow_and_update();
-        queues.moved().await;
-        for shard in &shards {
+        matching.moved().await;
+        for shard in &context.shards {
             shard.queues_moved(slots.clone());
         }
-    }
-}
-
-struct Answers {
-    node: Node,
-    context: NodeContext,
-}
-
-#[tonic::async_trait]
-impl InternalHandler for Answers {
-    async fn backup(&self, base: &str) -> Result<BoxStream<'static, Result<Bytes, Status>>, Status> {
-        backup::stream(&self.context, base, self.node.config.encryption.clone()).await
-    }
-
-    async fn handle(&self, _from: u64, request: Bytes) -> Result<Bytes, Status> {
-        let request =
-            NodeMessage::decode(&request).map_err(|error| Status::invalid_argument(error.to_string()))?;
-        if matches!(request, NodeMessage::Import(_)) && self.node.disk_space.is_short() {
-            return Err(everlog_api::status::no_room());
-        }
-        let reply: NodeReply = rpc::answer(&self.context, request).await;
-        Ok(reply.encode())
     }
 }

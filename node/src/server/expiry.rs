@@ -12,12 +12,12 @@ use prometheus_client::metrics::{family::Family, gauge::Gauge};
 use everlog_common::{clock::Clock, metrics::Metrics, tls::Tls};
 
 const WARN_BEFORE: Duration = Duration::from_hours(30 * 24);
-const LOOK_EVERY: Duration = Duration::from_secs(2);
-/// Only those that expire first are reported: a cluster may have thousands of keys.
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
+/// Per source, only the earliest expiries are reported: a cluster may have thousands of keys.
 const REPORTED_MAX: usize = 100;
 const NAMED_MAX: usize = 5;
 
-/// Something that expires. The earliest one sorts first.
+/// A certificate or key with its expiry time. Sorted by that time.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Expiring {
     pub at: Time,
@@ -40,12 +40,12 @@ impl std::fmt::Display for Expiring {
 
 type Source = Box<dyn Fn() -> Vec<Expiring> + Send + Sync>;
 
-/// All that expires on this node. A cheap handle.
+/// Tracks the expiry of this node's certificates and keys. Cloning is cheap.
 #[derive(Clone)]
 pub struct Expiry {
     clock: Clock,
     sources: Arc<Mutex<Vec<Source>>>,
-    /// The result of the last look: sources read files, and a check must not block.
+    /// The result of the last poll, cached because sources read files and a health check must not block.
     due: Arc<Mutex<BTreeSet<Expiring>>>,
 }
 
@@ -77,7 +77,7 @@ impl Expiry {
 
     /// Keeps the metric and the check up to date, and warns once of each expiry. Never returns.
     pub(super) async fn watch(&self, metrics: &Metrics) {
-        let help = "When a certificate or an API key expires";
+        let help = "Expiry time of a certificate or an API key, in seconds since the Unix epoch";
         let times = metrics.add("everlog_expiry_timestamp_seconds", help, Family::<_, Gauge>::default());
         let labels = |it: &Expiring| [("kind", it.kind.to_owned()), ("name", it.name.clone())];
         let mut reported = BTreeSet::new();
@@ -97,7 +97,7 @@ impl Expiry {
                 tracing::warn!("{new}");
             }
             reported = all;
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 

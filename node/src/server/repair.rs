@@ -1,9 +1,9 @@
-//! Repair of a damaged store: it is quarantined, and the other members refill the node.
+//! Repair of a damaged store: it is quarantined, and the node is refilled from the other members.
 //!
-//! Members may share a bug or a bad batch of disks, so damage here says nothing about the others. The store stays in
-//! place until a [survey](Survey::check_replaceable) has shown that they hold every shard. Until then a store with
-//! latent damage goes on serving, and a node with fatal damage *stands by*: it answers status requests and nothing
-//! else. The quarantined store stays in the data directory, where `everlog cluster recover` finds it.
+//! Members may share a bug or a bad batch of disks, so their data cannot be assumed intact. The store stays in place
+//! until a [survey](Survey::check_replaceable) has shown that they hold every shard. Until then, a store with latent
+//! damage keeps serving, and a node with fatal damage is in *standby*: it serves only status requests. The quarantined
+//! store stays in the data directory, where `everlog cluster recover` finds it.
 
 use std::{convert::Infallible, path::Path, sync::Arc, time::Duration};
 
@@ -12,11 +12,11 @@ use everlog_raft_store::{Error as StoreError, Machine, Store};
 use tokio::sync::watch;
 use tonic::service::Routes;
 
-use super::{disk_space::Space, open_store};
-use crate::net::{connections::Figures, grpc, port::Port};
+use crate::net::{connections::ConnectionMetrics, grpc, port::Port};
+use crate::storage::{damage, disk_space::Space, fault_error, is_damage, open_store};
 use everlog_common::{
     config::Config,
-    metrics::{Health, Metrics},
+    metrics::{HealthChecks, Metrics},
     tls::Tls,
 };
 use everlog_raft::{
@@ -26,15 +26,15 @@ use everlog_raft::{
     transport::Peers,
 };
 
-/// Pause between two surveys.
-const SURVEY_EVERY: Duration = Duration::from_millis(500);
-/// Nodes that start together miss each other for a moment. The wait is logged after so many surveys.
+/// Interval between two surveys.
+const SURVEY_INTERVAL: Duration = Duration::from_millis(500);
+/// Nodes that start together briefly miss each other, so the wait is logged only after this many surveys.
 const WARN_AFTER_SURVEYS: u32 = 4;
-/// Time for the callers of a node that stood by to let go of their connections.
+/// Grace period for connections to close when standby ends.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 const STATUS_PATH: &str = "/everlog.cluster.v1.Admin/Status";
 
-/// The context of an error after which the node should be started again at once: that start repairs it.
+/// Marks an error after which the node should restart immediately: the repair runs at startup.
 #[derive(Debug, thiserror::Error)]
 #[error("the node restarts to replace its damaged data")]
 pub struct NeedsRepair;
@@ -46,32 +46,35 @@ pub(super) struct Opening<'a> {
     pub(super) machine: Arc<dyn Machine>,
     pub(super) peers: &'a Peers,
     pub(super) metrics: &'a Metrics,
-    pub(super) health: &'a Health,
-    pub(super) figures: &'a Figures,
+    pub(super) health: &'a HealthChecks,
+    pub(super) connection_metrics: &'a ConnectionMetrics,
     pub(super) peer_tls: Option<Arc<Tls>>,
     pub(super) peer_connections_max: usize,
 }
 
 impl Opening<'_> {
-    /// Opens the store and starts the groups. The peer port is needed if the node has to stand by, and is returned.
+    /// Opens the store and starts the groups. The peer port is used for standby, if necessary, and then returned.
     ///
     /// # Errors
     ///
-    /// If the data of a single node is damaged, or cannot be opened for another reason than damage.
+    /// If the data of a single-node cluster is damaged, or if the store cannot be opened for another reason.
     pub(super) async fn open(&self, mut port: Port) -> anyhow::Result<(Arc<Store>, Groups, Port)> {
         let (config, dir) = (self.config, self.dir);
         let others: Vec<u64> = dir.others(config).into_keys().collect();
-        let may_cut = !others.is_empty() || config.store.cut_damaged_end;
+        let may_truncate = !others.is_empty() || config.store.truncate_damaged_tail;
         let mut is_quarantined = dir.finish_quarantine()?.is_some();
         loop {
-            let may_lack_end = may_cut && dir.loss().is_some();
-            let error = match self.try_open(&others, may_lack_end).await {
+            let allow_tail_loss = may_truncate && dir.loss().is_some();
+            let error = match self.try_open(&others, allow_tail_loss).await {
                 Ok((store, groups)) => return Ok((store, groups, port)),
                 Err(error) if is_damage(&error) && !is_quarantined => error,
                 Err(error) => return Err(error),
             };
             let why = format!("{error:#}");
-            if may_cut && !may_lack_end && matches!(damage(&error), Some(StoreError::DamagedEnd { .. })) {
+            if may_truncate
+                && !allow_tail_loss
+                && matches!(damage(&error), Some(StoreError::DamagedEnd { .. }))
+            {
                 dir.begin_recovery(LossKind::Cut, &why)?;
                 continue;
             }
@@ -93,13 +96,13 @@ impl Opening<'_> {
         }
     }
 
-    async fn try_open(&self, others: &[u64], may_lack_end: bool) -> anyhow::Result<(Arc<Store>, Groups)> {
+    async fn try_open(&self, others: &[u64], allow_tail_loss: bool) -> anyhow::Result<(Arc<Store>, Groups)> {
         let config = self.config;
-        let store = Arc::new(open_store(config, self.dir, &config.data_dir, may_lack_end).await?);
+        let store = Arc::new(open_store(config, self.dir, &config.data_dir, allow_tail_loss).await?);
         let applied = |shard| store.position(shard).last_log_id.map_or(0, |last| last.index);
         let own = (0..self.dir.shards())
             .map(|shard| GroupStatus { commit_index: applied(shard), ..Default::default() });
-        // This node is silent while it asks, so of two that do so at once neither counts on the other.
+        // This node does not serve its peer port yet, so two nodes that survey at once cannot rely on each other.
         if let Some(why) = store.damage()
             && !others.is_empty()
             && has_space_for_a_copy(self.dir)
@@ -116,8 +119,8 @@ impl Opening<'_> {
             self.metrics,
         )
         .await;
-        let groups = started.map_err(|error| match store.trouble() {
-            Some(_) => explained(error.into(), &store, self.dir, config),
+        let groups = started.map_err(|error| match store.fault() {
+            Some(_) => root_cause(error.into(), &store, self.dir, config),
             None => error.into(),
         })?;
         Ok((store, groups))
@@ -127,13 +130,13 @@ impl Opening<'_> {
         Survey::take(self.dir, self.peers, others, Vec::new()).await
     }
 
-    /// Waits until the store can be replaced, and tells whoever asks why.
+    /// Serves the damage as this node's status until the store can be replaced.
     async fn stand_by(&self, port: Port, others: &[u64], why: &str) -> anyhow::Result<Port> {
         let (state, reported) = watch::channel(Some(why.to_owned()));
         self.health.check("data", move || reported.borrow().clone().map_or(Ok(()), Err));
-        let (address, (close, closed)) = (port.address(), watch::channel(false));
+        let (network, address, (close, closed)) = (port.network(), port.address(), watch::channel(false));
         let connections =
-            port.listen(self.peer_connections_max, self.figures)?.with_tls(self.peer_tls.clone());
+            port.listen(self.peer_connections_max, self.connection_metrics)?.with_tls(self.peer_tls.clone());
         let mut server = tokio::spawn(grpc::serve_peers(connections, self.standby_routes(why), closed));
         for surveys in 1.. {
             let Err(obstacle) = self.survey(others).await.check_replaceable() else { break };
@@ -145,17 +148,17 @@ impl Opening<'_> {
                 );
             }
             state.send_replace(Some(waiting));
-            tokio::time::sleep(SURVEY_EVERY).await;
+            tokio::time::sleep(SURVEY_INTERVAL).await;
         }
         state.send_replace(None);
         close.send_replace(true);
         if tokio::time::timeout(CLOSE_TIMEOUT, &mut server).await.is_err() {
             server.abort();
         }
-        Port::take("peer", address)
+        Port::bind(&network, "peer", address)
     }
 
-    /// The peer port of a node without a store.
+    /// The routes of the peer port in standby.
     fn standby_routes(&self, why: &str) -> Routes {
         let me = self.config.me();
         let members = self.peers.known().into_iter().chain([(me.id, me.peer.clone())]);
@@ -177,12 +180,12 @@ impl Opening<'_> {
             recovering: true,
             unhealthy: true,
             loss: Some(Default::default()),
-            timeline: Some(self.dir.standing().1.report()),
+            timeline: Some(self.dir.loss_and_timeline().1.report()),
             damage: why.to_owned(),
             ..StatusReply::default()
         };
         let health = self.health.clone();
-        let answer = tower::service_fn(move |_: tonic::Request<StatusRequest>| {
+        let handler = tower::service_fn(move |_: tonic::Request<StatusRequest>| {
             let reply = StatusReply {
                 not_ready: crate::admin::service::failing(&health.ready().1),
                 ..status.clone()
@@ -190,12 +193,12 @@ impl Opening<'_> {
             std::future::ready(Ok::<_, tonic::Status>(tonic::Response::new(reply)))
         });
         let serve = tower::service_fn(move |request: http::Request<axum::body::Body>| {
-            let answer = answer.clone();
+            let handler = handler.clone();
             async move {
                 Ok::<_, Infallible>(match request.uri().path() {
                     STATUS_PATH => {
                         tonic::server::Grpc::new(tonic_prost::ProstCodec::default())
-                            .unary(answer, request)
+                            .unary(handler, request)
                             .await
                     }
                     _ => everlog_common::status::not_applied(
@@ -209,11 +212,12 @@ impl Opening<'_> {
     }
 }
 
-/// Returns when the store has latent damage and can be replaced. Meanwhile the node leads nothing, if others can.
+/// Returns when the store has latent damage and can be replaced. Meanwhile the node gives up leadership, if it has
+/// peers.
 pub(super) async fn watch(node: &super::Node) -> anyhow::Error {
     let super::Node { config, dir, store, groups, peers, .. } = node;
     loop {
-        tokio::time::sleep(SURVEY_EVERY).await;
+        tokio::time::sleep(SURVEY_INTERVAL).await;
         let (damage, others) = (store.damage(), dir.others(config).into_keys().collect::<Vec<_>>());
         let damage = damage.filter(|_| !others.is_empty());
         node.node_health.set(Cause::Damage, damage.clone().map(|why| (Grade::Unhealthy, why)));
@@ -223,27 +227,26 @@ pub(super) async fn watch(node: &super::Node) -> anyhow::Error {
         let is_ahead =
             |it: &StatusReply| it.recovering || (!it.damage.is_empty() && it.node_id < config.node_id);
         if survey.is_redundant() && !survey.answers().values().any(is_ahead) && has_space_for_a_copy(dir) {
-            groups::hand_over(groups, peers).await;
+            groups::transfer_leaderships(groups, peers).await;
             return anyhow::anyhow!(why);
         }
     }
 }
 
-/// Whether the replacement fits beside the quarantined store. A node that still serves is of more use than one that
+/// Whether the replacement fits next to the quarantined store. A node that still serves is more useful than one that
 /// cannot be refilled.
 fn has_space_for_a_copy(dir: &DataDir) -> bool {
     Space::of(dir.path()).is_ok_and(|space| space.free > dir.store_bytes())
 }
 
-/// The reason to report for a node that stops with an error. Whatever needed the store has failed because of the
-/// store's own trouble, if it has any.
-pub(super) fn explained(
+/// Returns the root cause to report for a failed node. If the store has a fault, it replaces `error`, which it caused.
+pub(super) fn root_cause(
     error: anyhow::Error,
     store: &Store,
     dir: &DataDir,
     config: &Config,
 ) -> anyhow::Error {
-    let error = store.trouble().map_or(error, |trouble| super::stopped_by(&trouble, dir.path()));
+    let error = store.fault().map_or(error, |fault| fault_error(&fault, dir.path()));
     match store.damage() {
         None => error,
         Some(_) if dir.others(config).is_empty() => {
@@ -254,32 +257,18 @@ pub(super) fn explained(
     }
 }
 
-fn damage(error: &anyhow::Error) -> Option<&StoreError> {
-    error.chain().find_map(|cause| cause.downcast_ref::<StoreError>()).filter(|error| error.is_damage())
-}
-
-/// Whether something is wrong with what the directory holds. sled panics over some damaged files.
-pub(crate) fn is_damage(error: &anyhow::Error) -> bool {
-    let panicked = |cause: &(dyn std::error::Error + 'static)| {
-        cause.downcast_ref::<tokio::task::JoinError>().is_some_and(tokio::task::JoinError::is_panic)
-    };
-    damage(error).is_some() || error.chain().any(panicked)
-}
-
-/// The choices of the operator of a single node.
+/// The recovery options for a damaged single-node cluster.
 fn advice(error: &anyhow::Error, directory: &Path) -> String {
     let last_resort = match damage(error) {
         Some(StoreError::DamagedEnd { .. }) => {
-            "To do without the last write, which may have been acknowledged, keep a copy and start once with `--set \
-             store.cut_damaged_end=true`"
+            "To discard the last write, which may have been acknowledged, keep a copy and start once with `--set \
+             store.truncate_damaged_tail=true`"
         }
-        _ => {
-            "To do without what is unreadable, keep a copy and run `everlog cluster recover --accept-damaged`"
-        }
+        _ => "To discard the unreadable data, keep a copy and run `everlog cluster recover --accept-damaged`",
     };
     format!(
-        "the data in {} is damaged, and there is no other node that has it. Nothing was changed. Restore a backup, or put \
-         back the damaged file from a copy of this same state. {last_resort}",
+        "the data in {} is damaged, and no other node has a replica. Nothing was changed. Restore a backup, or restore \
+         the damaged file from a copy of the same state. {last_resort}",
         directory.display()
     )
 }

@@ -1,4 +1,4 @@
-//! How much a namespace stores, for its quota. Each measurement reads the states of all its runs.
+//! Storage usage of a namespace, for its quota. Each measurement scans the states of all its entities.
 
 use std::time::Duration;
 
@@ -11,33 +11,45 @@ use everlog_engine::{
     workflow::execution::Execution,
 };
 
+use serde::{Deserialize, Serialize};
+
 use crate::runtime::{
     barrier,
     context::NodeContext,
-    rpc::{self, NodeMessage, NodeReply, misfit},
+    rpc::{Handlers, rpcs},
 };
 
 const SHARD_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// The states and histories of its entities, open and closed: one replica, before compression.
-pub async fn stored_bytes(context: &NodeContext, namespace_id: &str) -> Result<u64, Reject> {
-    let mut all = 0;
-    for shard in context.router.shards() {
-        let question = NodeMessage::StoredBytes { shard, namespace_id: namespace_id.to_owned() };
-        let NodeReply::StoredBytes(bytes) = rpc::send_within(context, shard, question, SHARD_TIMEOUT).await?
-        else {
-            return Err(misfit());
-        };
-        all += bytes;
-    }
-    Ok(all)
+#[derive(Debug, Serialize, Deserialize)]
+struct MeasureUsage {
+    shard: u16,
+    namespace_id: String,
 }
 
-pub async fn stored_here(context: &NodeContext, shard: u16, namespace_id: String) -> Result<u64, Reject> {
-    barrier::committed_here(context, shard).await?;
-    let context = context.clone();
+rpcs! { MeasureUsage => u64; }
+
+pub fn register(handlers: &mut Handlers, context: &NodeContext) {
+    handlers.add(context, measure);
+}
+
+/// The size of a namespace's states and histories, open and closed, for one replica and before compression.
+pub async fn stored_bytes(context: &NodeContext, namespace_id: &str) -> Result<u64, Reject> {
+    let mut total = 0;
+    for shard in context.router.shards() {
+        let request = MeasureUsage { shard, namespace_id: namespace_id.to_owned() };
+        total += context.rpc.call_leader_within(shard, request, SHARD_TIMEOUT).await?;
+    }
+    Ok(total)
+}
+
+async fn measure(
+    context: NodeContext,
+    MeasureUsage { shard, namespace_id }: MeasureUsage,
+) -> Result<u64, Reject> {
+    barrier::read_index(&context, shard).await?;
     let sum = tokio::task::spawn_blocking(move || {
-        let starts = context.register.slots(shard).iter().flat_map(|slot| {
+        let starts = context.slots().of(shard).iter().flat_map(|slot| {
             let starts = [Kind::Execution, Kind::Schedule]
                 .map(|kind| rows::namespace_start(*slot, kind, &namespace_id));
             starts.into_iter().chain(standalone::rows::namespace_starts(*slot, &namespace_id))

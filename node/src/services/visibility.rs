@@ -1,299 +1,324 @@
-//! Lists and counts over all shards.
+//! Visibility: lists and counts over all shards, by scatter-gather.
 //!
-//! Each shard's leader confirms that it leads and reads its own rows, a bounded number at a time; whoever was
-//! asked merges, and asks again if that was not enough. A caller that goes away is therefore read for no
-//! longer than one piece. A row is written in the same apply as the history, so a list sees every write that
-//! was acknowledged before it.
+//! The coordinator groups the shards by leader and sends one request to each node. There, every shard passes a read
+//! barrier and scans a limited number of its own rows. The coordinator merges the results and repeats until the page is
+//! full, so a cancelled call stops after one round. A query is parsed once on the coordinator, and once per request on
+//! other nodes.
+//!
+//! Visibility rows are written in the same apply as the history, so lists are linearizable per shard.
 
 use std::{
-    cell::Cell,
-    time::{Duration, Instant},
+    collections::BTreeMap,
+    sync::{Arc, OnceLock},
+    time::Duration,
 };
 
+use everlog_api::{
+    backend::{ListKind, ListPage},
+    status::NO_LEADER,
+};
+use everlog_common::metrics::Metrics;
 use everlog_engine::{
-    base::{key::SLOTS_PER_BLOCK, reject::Reject, time::Time},
+    base::{reject::Reject, time::Time},
+    cluster::Cluster,
     schedule,
     standalone::{self, Kind as StandaloneKind},
-    visibility::{Counts, Filter, Part, Purpose, Rows, Search, SearchError, Stored, Subject, merge},
+    visibility::{Counts, ExecutionKind, Filter, PageToken, Part, Purpose, Row, Search, SearchError, merge},
     workflow::list,
 };
-use everlog_raft_store::Tables;
+use futures::future::try_join_all;
+use prometheus_client::metrics::{family::Family, gauge::Gauge};
 use serde::{Deserialize, Serialize};
+use tokio::{task::spawn_blocking, time::Instant};
 
 use crate::runtime::{
     context::NodeContext,
-    rpc::{self, NodeMessage, NodeReply, misfit},
+    metrics::namespace_label,
+    retry::Retry,
+    rpc::{Handlers, Rpc, rpcs},
+    scan::CountingReader,
 };
-use everlog_api::status::NO_LEADER;
 
-/// Rows that one shard reads at once for a list or a count.
+/// Maximum number of rows that a shard reads in one round.
 const READS_MAX: usize = 16 * 1024;
-/// A list that has found less than a page by then is handed out as it is, to be gone on with.
+/// Bytes of rows in one node's reply. The rows of all its shards together could exceed a message between nodes.
+const REPLY_BYTES_MAX: usize = 16 << 20;
+/// After this time a list returns a short page, with a token to continue.
 const LIST_TIMEOUT: Duration = Duration::from_secs(5);
+const LEADER_RETRY: Retry = Retry::within(Duration::from_secs(4));
+const OPEN_WORKFLOWS_EVERY: Duration = Duration::from_secs(15);
 
-/// How long a list waits for the leader of a shard, and how often it looks.
-const LEADER_TIMEOUT: Duration = Duration::from_secs(4);
-const LEADER_PAUSE: Duration = Duration::from_millis(50);
-
-/// What one shard is asked for.
+/// A visibility query. It is parsed on first use, and clones share the result.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct ListQuery {
-    pub namespace_id: String,
-    pub query: String,
-    /// Rows up to and including this sort key were read before.
-    pub after: Vec<u8>,
-    pub most: usize,
-    pub listed: Listed,
-    pub purpose: Purpose,
-    /// Relative times count from this moment, on every shard and page.
-    pub now: Option<Time>,
+    kind: ListKind,
+    namespace_id: String,
+    text: String,
+    purpose: Purpose,
+    /// The origin of relative times, the same on every shard and page. Without it they are rejected.
+    now: Option<Time>,
+    #[serde(skip)]
+    filter: Arc<OnceLock<Result<Filter, Reject>>>,
 }
 
 impl ListQuery {
-    /// All rows that match, from the beginning.
-    pub fn new(listed: Listed, namespace_id: &str, query: &str) -> ListQuery {
-        ListQuery {
-            namespace_id: namespace_id.to_owned(),
-            query: query.to_owned(),
-            after: Vec::new(),
-            most: usize::MAX,
-            listed,
-            purpose: Purpose::Match,
-            now: None,
-        }
-    }
-}
-
-/// What a list is of.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Listed {
-    Workflows,
-    Schedules,
-    Activities,
-    Operations,
-}
-
-/// Tables as lists read them, counting what they read.
-pub struct Counted<'a> {
-    tables: &'a Tables,
-    reads: Cell<u64>,
-}
-
-impl Counted<'_> {
-    pub fn new(tables: &Tables) -> Counted<'_> {
-        Counted { tables, reads: Cell::new(0) }
-    }
-}
-
-impl Stored for Counted<'_> {
-    fn get(&self, key: &[u8]) -> Option<Vec<u8>> {
-        self.reads.set(self.reads.get() + 1);
-        self.tables.get(key).map(|value| value.to_bytes().to_vec())
+    /// A query for acting on all matches: `ORDER BY`, `LIMIT`, `GROUP BY` and relative times are rejected.
+    pub fn new(kind: ListKind, namespace_id: &str, text: &str) -> ListQuery {
+        let (namespace_id, text) = (namespace_id.to_owned(), text.to_owned());
+        ListQuery { kind, namespace_id, text, purpose: Purpose::Match, now: None, filter: Arc::default() }
     }
 
-    fn scan(&self, from: Vec<u8>, to: Vec<u8>) -> Rows<'_> {
-        let mut scan = self.tables.scan(from, to);
-        let mut known = 0;
-        Box::new(std::iter::from_fn(move || {
-            let row = scan.next();
-            self.reads.set(self.reads.get() + scan.rows_read() - known);
-            known = scan.rows_read();
-            row.map(|(key, value)| (key, value.to_bytes().to_vec()))
-        }))
+    /// Allows relative times, counted from `now`, and the clauses of `purpose`.
+    pub fn with(self, purpose: Purpose, now: Time) -> ListQuery {
+        ListQuery { purpose, now: Some(now), filter: Arc::default(), ..self }
     }
-}
 
-/// The first rows of a shard that pass the filter, in list order.
-pub async fn of_shard(context: &NodeContext, shard: u16, query: &ListQuery) -> Result<Part, Reject> {
-    let (most, listed) = (query.most, query.listed);
-    in_shard(context, shard, query, move |search, tables| match starts(&search, listed) {
-        None => search.list(tables, most),
-        Some(starts) => search.list_at(tables, starts, most),
-    })
-    .await
-}
+    #[cfg(test)]
+    pub fn text(&self) -> &str {
+        &self.text
+    }
 
-/// How many rows of a shard pass the filter, and up to where they were counted if there are more.
-pub async fn count_of_shard(
-    context: &NodeContext,
-    shard: u16,
-    query: &ListQuery,
-) -> Result<(Counts, Option<Vec<u8>>), Reject> {
-    let listed = query.listed;
-    in_shard(context, shard, query, move |search, tables| match starts(&search, listed) {
-        None => search.count(tables),
-        Some(starts) => search.count_at(tables, starts),
-    })
-    .await
-}
+    fn filter(&self, context: &NodeContext) -> Result<&Filter, Reject> {
+        let parsed = self.filter.get_or_init(|| {
+            let cluster = context.cluster.borrow().clone();
+            self.parse(&cluster)
+        });
+        parsed.as_ref().map_err(Reject::clone)
+    }
 
-/// The open workflows of a namespace in the shards that this node takes itself to lead. It reads tallies, and blocks.
-pub fn open_here(context: &NodeContext, namespace_id: &str) -> Option<i64> {
-    let query = ListQuery::new(Listed::Workflows, namespace_id, "ExecutionStatus = 'Running'");
-    let slots = context
-        .router
-        .shards()
-        .filter(|shard| context.router.leads(*shard))
-        .flat_map(|shard| context.register.slots(shard));
-    let blocks: Vec<u16> = slots.copied().step_by(usize::from(SLOTS_PER_BLOCK)).collect();
-    let filter = parse(context, &query).ok()?;
-    let search = Search {
-        namespace_id,
-        filter: &filter,
-        blocks: &blocks,
-        after: &[],
-        reads_max: READS_MAX,
-        row_of_state: list::row_of_state,
-    };
-    Some(search.count(&Counted { tables: &context.tables, reads: Cell::new(0) }).ok()?.0.total)
-}
-
-/// Behind what the rows of a list lie that has no index.
-fn starts(search: &Search<'_>, listed: Listed) -> Option<Vec<Vec<u8>>> {
-    let namespace_id = search.namespace_id;
-    let start = |block: &u16| match listed {
-        Listed::Workflows => None,
-        Listed::Schedules => Some(schedule::rows::list_start(*block, namespace_id)),
-        Listed::Activities => {
-            Some(standalone::rows::list_start(*block, StandaloneKind::Activity, namespace_id))
-        }
-        Listed::Operations => {
-            Some(standalone::rows::list_start(*block, StandaloneKind::Operation, namespace_id))
-        }
-    };
-    search.blocks.iter().map(start).collect()
-}
-
-/// Reads rows of a shard, once its leader is known to lead, where it is no harm to wait for the disk.
-async fn in_shard<T: Send + 'static>(
-    context: &NodeContext,
-    shard: u16,
-    query: &ListQuery,
-    read: impl FnOnce(Search<'_>, &Counted<'_>) -> Result<T, SearchError> + Send + 'static,
-) -> Result<T, Reject> {
-    let group = context.groups.get(u64::from(shard)).map_err(|_| no_leader())?;
-    group.read_index().await.map_err(|_| no_leader())?;
-    let filter = parse(context, query)?;
-    let slots = context.cluster.borrow().slots.clone();
-    let blocks: Vec<u16> = slots.slots_of(shard).step_by(usize::from(SLOTS_PER_BLOCK)).collect();
-    let (tables, metrics, query) = (context.tables.clone(), context.metrics.clone(), query.clone());
-    let read = tokio::task::spawn_blocking(move || {
-        let tables = Counted { tables: &tables, reads: Cell::new(0) };
-        let search = Search {
-            namespace_id: &query.namespace_id,
-            filter: &filter,
-            blocks: &blocks,
-            after: &query.after,
-            reads_max: READS_MAX,
-            row_of_state: list::row_of_state,
+    fn parse(&self, cluster: &Cluster) -> Result<Filter, Reject> {
+        let attributes = cluster.namespace_by_id(&self.namespace_id).map(|it| it.custom_attributes());
+        let (attributes, purpose, now) = (attributes.unwrap_or_default(), self.purpose, self.now);
+        let kind = match self.kind {
+            ListKind::Workflows => ExecutionKind::Workflows,
+            ListKind::Schedules => return Filter::parse_for_schedules(purpose, &self.text, &attributes, now),
+            ListKind::Activities => ExecutionKind::Activities,
+            ListKind::Operations => ExecutionKind::Operations,
         };
-        let outcome = read(search, &tables);
-        metrics.list_rows_read(tables.reads.get());
-        outcome
-    });
-    let read = read.await.map_err(|error| Reject::Internal(error.to_string()))?;
-    if group.is_observer() {
-        // The shard has left this node meanwhile.
-        return Err(no_leader());
+        Ok(Filter::parse_for(purpose, kind, &self.text, &attributes, now)?)
     }
-    Ok(read?)
+
+    /// Key prefixes to scan for a list without an index. `None` for workflows, which have indexes.
+    fn prefixes(&self, blocks: &[u16]) -> Option<Vec<Vec<u8>>> {
+        let standalone = |block, kind| standalone::rows::list_start(block, kind, &self.namespace_id);
+        let prefix = |&block| match self.kind {
+            ListKind::Workflows => None,
+            ListKind::Schedules => Some(schedule::rows::list_start(block, &self.namespace_id)),
+            ListKind::Activities => Some(standalone(block, StandaloneKind::Activity)),
+            ListKind::Operations => Some(standalone(block, StandaloneKind::Operation)),
+        };
+        blocks.iter().map(prefix).collect()
+    }
 }
 
-/// The first rows of all shards, in list order: as many as are wanted, unless there are no more of them or
-/// they are hard to find.
-pub async fn of_cluster(context: &NodeContext, mut query: ListQuery) -> Result<Part, Reject> {
-    parse(context, &query)?;
-    let until = Instant::now() + LIST_TIMEOUT;
-    let mut listed = Part::default();
+/// For each shard, the sort key up to and including which it has been read. Empty at the start.
+type Cursors = BTreeMap<u16, Vec<u8>>;
+
+/// Requests the first `limit` matches of some shards, merged.
+#[derive(Debug, Serialize, Deserialize)]
+struct ListShards {
+    query: ListQuery,
+    cursors: Cursors,
+    limit: usize,
+}
+
+/// Counts the matches of some shards. The reply has a cursor for each shard that has not been read to its end.
+#[derive(Debug, Serialize, Deserialize)]
+struct CountShards {
+    query: ListQuery,
+    cursors: Cursors,
+}
+
+rpcs! {
+    ListShards => Part;
+    CountShards => (Counts, Cursors);
+}
+
+pub fn register(handlers: &mut Handlers, context: &NodeContext, metrics: &Metrics) {
+    let scanner = Scanner { context: context.clone(), metrics: metrics.clone() };
+    handlers.add(&scanner, async |scanner, ListShards { query, cursors, limit }| {
+        let parts = scanner.scan(&query, cursors, move |search, tables, prefixes| match prefixes {
+            None => search.list(tables, limit),
+            Some(prefixes) => search.list_at(tables, prefixes, limit),
+        });
+        Ok(fit_reply(merge(parts.await?.into_iter().map(|(_, part)| part).collect(), limit)))
+    });
+    handlers.add(&scanner, async |scanner, CountShards { query, cursors }| {
+        let parts = scanner.scan(&query, cursors, |search, tables, prefixes| match prefixes {
+            None => search.count(tables),
+            Some(prefixes) => search.count_at(tables, prefixes),
+        });
+        let (mut counts, mut unfinished) = (Counts::default(), Cursors::new());
+        for (shard, (part, read_to)) in parts.await? {
+            counts.merge(&part)?;
+            unfinished.extend(read_to.map(|cursor| (shard, cursor)));
+        }
+        Ok((counts, unfinished))
+    });
+}
+
+/// Cuts a part off after the row that reaches [`REPLY_BYTES_MAX`]. The caller reads the rest in its next round.
+fn fit_reply(part: Part) -> Part {
+    let mut bytes = 0;
+    let last = part.rows.iter().position(|found| {
+        bytes += found.sort_key.len() + found.row.len();
+        bytes >= REPLY_BYTES_MAX
+    });
+    match last {
+        Some(last) => merge(vec![part], last + 1),
+        None => part,
+    }
+}
+
+/// Lists one page for the API.
+pub async fn page(
+    context: &NodeContext,
+    query: ListQuery,
+    page_size: usize,
+    token: &[u8],
+) -> Result<ListPage, Reject> {
+    let token = PageToken::decode(token)?.unwrap_or_else(|| PageToken::first(context.clock.time()));
+    let query = query.with(Purpose::List, token.now);
+    let filter = query.filter(context)?;
+    let limit = token.rows_max(filter, page_size);
+    if limit == 0 {
+        return Ok(ListPage::default());
+    }
+    let listed = list(context, &query, token.after.clone(), limit).await?;
+    let next_page_token =
+        token.next(filter, page_size, &listed).map(|next| next.encode()).unwrap_or_default();
+    let rows: Result<Vec<Row>, _> = listed.rows.iter().map(|found| Row::decode(&found.row)).collect();
+    Ok(ListPage { rows: rows.map_err(|error| Reject::Internal(error.to_string()))?, next_page_token })
+}
+
+/// Lists up to `limit` matches after the sort key `after`, in order. Returns fewer if matches are so sparse that the
+/// scan times out; [`Part::read_to`] is `None` only at the end of the list.
+pub async fn list(
+    context: &NodeContext,
+    query: &ListQuery,
+    mut after: Vec<u8>,
+    mut limit: usize,
+) -> Result<Part, Reject> {
+    query.filter(context)?;
+    let (deadline, mut listed) = (Instant::now() + LIST_TIMEOUT, Part::default());
     loop {
-        let now = &query;
-        let asked = shards(context).into_iter().map(|shard| patiently(move || ask(context, shard, now)));
-        let part = merge(futures::future::try_join_all(asked).await?, query.most);
-        query.most -= part.rows.len();
+        let cursors = context.router.shards().map(|shard| (shard, after.clone())).collect();
+        let parts = scatter(context, &cursors, |cursors| ListShards { query: query.clone(), cursors, limit });
+        let part = merge(parts.await?, limit);
+        limit -= part.rows.len();
         listed.rows.extend(part.rows);
         listed.read_to = part.read_to;
         match &listed.read_to {
-            Some(read_to) if query.most > 0 && Instant::now() < until => query.after.clone_from(read_to),
+            Some(read_to) if limit > 0 && Instant::now() < deadline => after.clone_from(read_to),
             _ => return Ok(listed),
         }
     }
 }
 
-/// How many rows of all shards pass the filter.
-pub async fn count_of_cluster(context: &NodeContext, query: ListQuery) -> Result<Counts, Reject> {
-    parse(context, &query)?;
-    let counted = shards(context).into_iter().map(|shard| {
-        let mut query = query.clone();
-        async move {
-            let mut counts = Counts::default();
-            loop {
-                let (part, read_to) = patiently(|| ask_count(context, shard, &query)).await?;
-                counts.merge(&part)?;
-                match read_to {
-                    Some(read_to) => query.after = read_to,
-                    None => return Ok::<_, Reject>(counts),
-                }
-            }
-        }
-    });
+/// Counts all matches.
+pub async fn count(context: &NodeContext, query: &ListQuery) -> Result<Counts, Reject> {
+    query.filter(context)?;
+    let mut cursors: Cursors = context.router.shards().map(|shard| (shard, Vec::new())).collect();
     let mut counts = Counts::default();
-    for part in futures::future::try_join_all(counted).await? {
-        counts.merge(&part)?;
+    while !cursors.is_empty() {
+        let parts =
+            scatter(context, &cursors, |cursors| CountShards { query: query.clone(), cursors }).await?;
+        cursors.clear();
+        for (part, unfinished) in parts {
+            counts.merge(&part)?;
+            cursors.extend(unfinished);
+        }
     }
     Ok(counts)
 }
 
-/// Asks again while a shard's leader is being replaced: reading changes nothing.
-pub async fn patiently<T, Asked: Future<Output = Result<T, Reject>>>(
-    ask: impl Fn() -> Asked,
-) -> Result<T, Reject> {
-    let until = Instant::now() + LEADER_TIMEOUT;
+/// Sends each leader one request for its shards. Reads are idempotent, so a leader change repeats the round.
+async fn scatter<R: Rpc>(
+    context: &NodeContext,
+    cursors: &Cursors,
+    request: impl Fn(Cursors) -> R,
+) -> Result<Vec<R::Reply>, Reject> {
+    let round = || async {
+        let mut by_leader = BTreeMap::<u64, Cursors>::new();
+        for (&shard, cursor) in cursors {
+            by_leader.entry(context.rpc.leader(shard)?).or_default().insert(shard, cursor.clone());
+        }
+        try_join_all(by_leader.into_iter().map(|(node, cursors)| context.rpc.call(node, request(cursors))))
+            .await
+    };
+    LEADER_RETRY.run(round).await
+}
+
+#[derive(Clone)]
+struct Scanner {
+    context: NodeContext,
+    metrics: Metrics,
+}
+
+impl Scanner {
+    /// Runs `read` on each of the shards in parallel, on blocking threads. Fails unless this node leads all of them.
+    async fn scan<T, F>(&self, query: &ListQuery, cursors: Cursors, read: F) -> Result<Vec<(u16, T)>, Reject>
+    where
+        T: Send + 'static,
+        F: Fn(Search<'_>, &CountingReader<'_>, Option<Vec<Vec<u8>>>) -> Result<T, SearchError>,
+        F: Copy + Send + 'static,
+    {
+        let no_leader = || Reject::Unavailable(NO_LEADER.into());
+        let scan_shard = |(shard, after): (u16, Vec<u8>)| {
+            let (scanner, query) = (self.clone(), query.clone());
+            async move {
+                let group = scanner.context.group(shard)?.clone();
+                group.read_index().await.map_err(|_| no_leader())?;
+                let found = spawn_blocking(move || {
+                    let Scanner { context, metrics } = &scanner;
+                    let blocks: Vec<u16> = context.slots().blocks(shard).collect();
+                    let tables = CountingReader::new(&context.tables);
+                    let found =
+                        read(search(context, &query, &blocks, &after)?, &tables, query.prefixes(&blocks));
+                    metrics.list_rows_read(tables.rows_read());
+                    Ok::<_, Reject>(found?)
+                });
+                let found = found.await.map_err(|error| Reject::Internal(error.to_string()))?;
+                // This node's replica may have been removed during the scan.
+                if group.is_observer() { Err(no_leader()) } else { Ok((shard, found?)) }
+            }
+        };
+        try_join_all(cursors.into_iter().map(scan_shard)).await
+    }
+}
+
+fn search<'a>(
+    context: &NodeContext,
+    query: &'a ListQuery,
+    blocks: &'a [u16],
+    after: &'a [u8],
+) -> Result<Search<'a>, Reject> {
+    let (namespace_id, filter) = (&query.namespace_id, query.filter(context)?);
+    Ok(Search { namespace_id, filter, blocks, after, reads_max: READS_MAX, row_of_state: list::row_of_state })
+}
+
+/// Periodically updates `everlog_open_workflows` for the shards led by this node. Reads counters, not workflows.
+pub async fn report_open_workflows(context: NodeContext, metrics: Metrics) {
+    let gauges = Family::<[(&str, String); 1], Gauge>::default();
+    let gauges = metrics.add("everlog_open_workflows", "Running workflows", gauges);
     loop {
-        match ask().await {
-            Err(Reject::Unavailable(_)) if Instant::now() < until => tokio::time::sleep(LEADER_PAUSE).await,
-            answer => return answer,
+        tokio::time::sleep(OPEN_WORKFLOWS_EVERY).await;
+        let (context, cluster) = (context.clone(), context.cluster.borrow().clone());
+        let counts = spawn_blocking(move || {
+            let led = context.router.shards().filter(|shard| context.router.is_leader(*shard));
+            let blocks: Vec<u16> = led.flat_map(|shard| context.slots().blocks(shard)).collect();
+            let open = |id: &String| {
+                let query = ListQuery::new(ListKind::Workflows, id, "ExecutionStatus = 'Running'");
+                let counted =
+                    search(&context, &query, &blocks, &[]).ok()?.count(&CountingReader::new(&context.tables));
+                Some(([namespace_label(&cluster, id)], counted.ok()?.0.total))
+            };
+            cluster.namespaces.keys().filter_map(open).collect::<Vec<_>>()
+        });
+        let counts = counts.await.unwrap_or_default();
+        gauges.clear();
+        for (labels, open) in counts {
+            gauges.get_or_create(&labels).inc_by(open);
         }
     }
-}
-
-async fn ask(context: &NodeContext, shard: u16, query: &ListQuery) -> Result<Part, Reject> {
-    match rpc::send(context, shard, NodeMessage::List { shard, query: query.clone() }).await? {
-        NodeReply::Rows(part) => Ok(part),
-        _ => Err(misfit()),
-    }
-}
-
-async fn ask_count(
-    context: &NodeContext,
-    shard: u16,
-    query: &ListQuery,
-) -> Result<(Counts, Option<Vec<u8>>), Reject> {
-    match rpc::send(context, shard, NodeMessage::Count { shard, query: query.clone() }).await? {
-        NodeReply::Counted { counts, read_to } => Ok((counts, read_to)),
-        _ => Err(misfit()),
-    }
-}
-
-fn shards(context: &NodeContext) -> Vec<u16> {
-    context.cluster.borrow().slots.shards()
-}
-
-pub fn parse(context: &NodeContext, query: &ListQuery) -> Result<Filter, Reject> {
-    let cluster = context.cluster.borrow().clone();
-    let attributes = cluster
-        .namespace_by_id(&query.namespace_id)
-        .map(|namespace| namespace.custom_attributes())
-        .unwrap_or_default();
-    let ListQuery { purpose, now, .. } = *query;
-    let entity = match query.listed {
-        Listed::Workflows => Subject::Workflows,
-        Listed::Schedules => return Filter::parse_for_schedules(purpose, &query.query, &attributes, now),
-        Listed::Activities => Subject::Activities,
-        Listed::Operations => Subject::Operations,
-    };
-    Ok(Filter::parse_for(purpose, entity, &query.query, &attributes, now)?)
-}
-
-fn no_leader() -> Reject {
-    Reject::Unavailable(NO_LEADER.into())
 }

@@ -1,69 +1,83 @@
-//! The shell of what is heard of workers: this node's ear, and one list of what all nodes have heard.
+//! The worker registry: heartbeats of SDK workers, for `ListWorkers` and `DescribeWorker`.
 //!
-//! A heartbeat stays on the node that it reached. Whoever lists workers asks all nodes at once and takes
-//! the latest word on each. A node that does not answer is left out: its workers, if it is gone, are heard
-//! elsewhere within a minute.
+//! A heartbeat is kept in memory on the node that received it. A list queries all nodes and keeps the latest heartbeat
+//! of each worker. Nodes that do not reply are skipped; their workers reconnect elsewhere within a minute.
 
 use std::{
-    sync::{Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
 
 use everlog_engine::{
-    base::reject::Reject,
-    worker::{self, Part, Wanted, Workers},
+    base::{reject::Reject, time::Time},
+    worker::{self, Part, Selection, Workers},
 };
 use everlog_proto::api::worker::v1::WorkerHeartbeat;
+use futures::future::join_all;
 use prost::Message;
 use serde::{Deserialize, Serialize};
 
 use crate::runtime::{
     context::NodeContext,
-    rpc::{NodeMessage, NodeReply, send_to_within},
+    matching::Matching,
+    rpc::{Handlers, rpcs},
 };
-use everlog_api::backend::{Choice, WorkerPage, WorkerShutdown};
+use everlog_api::backend::{WorkerFilter, WorkerPage, WorkerShutdown};
 
-/// How long another node may take to say what it has heard.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
-/// Workers on one page of a list.
+const NODE_TIMEOUT: Duration = Duration::from_secs(1);
+/// Maximum number of workers in a page.
 const PAGE_WORKERS_MAX: usize = 1_000;
-/// A page ends with the heartbeat that passes this size; it is shown twice, in full and in short.
+/// A page ends with the heartbeat that exceeds this size. A response has each heartbeat twice: in full and summarized.
 const PAGE_BYTES_MAX: usize = 1 << 20;
 
-/// The workers that this node has heard of. The lock is held for one worker or one part of a list.
-#[derive(Default)]
-pub struct WorkerRegistry(Mutex<Workers>);
+/// The heartbeats that this node has received. Cheap to clone.
+#[derive(Clone, Default)]
+pub struct WorkerRegistry(Arc<Mutex<Workers>>);
 
 impl WorkerRegistry {
     fn lock(&self) -> MutexGuard<'_, Workers> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
-}
 
-/// What one node is asked for.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct WorkersAsked {
-    pub namespace_id: String,
-    pub wanted: Wanted,
-}
-
-pub fn hear(context: &NodeContext, namespace_id: &str, heartbeats: &[WorkerHeartbeat]) {
-    let now = context.clock.time();
-    for heartbeat in heartbeats {
-        context.workers.lock().hear(now, namespace_id, heartbeat);
+    pub fn record(&self, now: Time, namespace_id: &str, heartbeats: &[WorkerHeartbeat]) {
+        for heartbeat in heartbeats {
+            self.lock().record(now, namespace_id, heartbeat);
+        }
     }
 }
 
-/// What this node has heard.
-pub fn part_here(context: &NodeContext, asked: &WorkersAsked) -> Part {
-    context.workers.lock().part(context.clock.time(), &asked.namespace_id, &asked.wanted)
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct ListWorkers {
+    namespace_id: String,
+    wanted: Selection,
 }
 
-/// A page of what all nodes have heard; `size` 0 means as many workers as a page may have.
+#[derive(Debug, Serialize, Deserialize)]
+struct ShutDownWorker(WorkerShutdown);
+
+rpcs! {
+    ListWorkers => Part;
+    ShutDownWorker => ();
+}
+
+/// Registers the handlers, and returns the registry that they read.
+pub fn register(handlers: &mut Handlers, context: &NodeContext, matching: &Matching) -> WorkerRegistry {
+    let registry = WorkerRegistry::default();
+    handlers.add(&(context.clock.clone(), registry.clone()), async |(clock, registry), list: ListWorkers| {
+        Ok(registry.lock().part(clock.time(), &list.namespace_id, &list.wanted))
+    });
+    handlers.add(matching, async |matching, ShutDownWorker(worker)| {
+        matching.shut_down_worker(worker).await;
+        Ok(())
+    });
+    registry
+}
+
+/// Lists a page of workers from all nodes. A `size` of 0 means the maximum.
 pub async fn list(
     context: &NodeContext,
     namespace_id: &str,
-    choice: &Choice,
+    filter: &WorkerFilter,
     after: Option<String>,
     size: usize,
 ) -> WorkerPage {
@@ -71,9 +85,11 @@ pub async fn list(
     let mut page = WorkerPage::default();
     let (mut bytes, mut after) = (0, after);
     loop {
-        let part = of_cluster(context, namespace_id, Wanted::After(after)).await;
-        let last = part.words.last().map(|word| word.worker_instance_key.clone());
-        for worker in part.words.iter().filter_map(worker::Word::heartbeat).filter(|w| choice.is_of(w)) {
+        let part = gather(context, namespace_id, Selection::After(after)).await;
+        let last = part.reports.last().map(|report| report.worker_instance_key.clone());
+        for worker in
+            part.reports.iter().filter_map(worker::WorkerReport::heartbeat).filter(|w| filter.matches(w))
+        {
             if page.workers.len() >= size || bytes >= PAGE_BYTES_MAX {
                 page.next = page.workers.last().map(|last| last.worker_instance_key.clone());
                 return page;
@@ -88,16 +104,16 @@ pub async fn list(
     }
 }
 
-pub async fn count(context: &NodeContext, namespace_id: &str, choice: &Choice) -> i64 {
+pub async fn count(context: &NodeContext, namespace_id: &str, filter: &WorkerFilter) -> i64 {
     let (mut count, mut after) = (0, None);
     loop {
-        let part = of_cluster(context, namespace_id, Wanted::After(after)).await;
-        let workers = part.words.iter().filter_map(worker::Word::heartbeat);
-        count += workers.filter(|worker| choice.is_of(worker)).count() as i64;
+        let part = gather(context, namespace_id, Selection::After(after)).await;
+        let workers = part.reports.iter().filter_map(worker::WorkerReport::heartbeat);
+        count += workers.filter(|worker| filter.matches(worker)).count() as i64;
         if part.is_last {
             return count;
         }
-        after = part.words.last().map(|word| word.worker_instance_key.clone());
+        after = part.reports.last().map(|report| report.worker_instance_key.clone());
     }
 }
 
@@ -106,36 +122,28 @@ pub async fn describe(
     namespace_id: &str,
     key: &str,
 ) -> Result<WorkerHeartbeat, Reject> {
-    let part = of_cluster(context, namespace_id, Wanted::Only(key.to_owned())).await;
+    let part = gather(context, namespace_id, Selection::Only(key.to_owned())).await;
     if !part.is_known {
-        // Temporal's words for a namespace from which no worker was ever heard.
+        // Temporal's error for a namespace in which no worker has ever sent a heartbeat.
         return Err(Reject::NamespaceNotFound { namespace: namespace_id.to_owned() });
     }
-    let found = part.words.first().and_then(worker::Word::heartbeat);
+    let found = part.reports.first().and_then(worker::WorkerReport::heartbeat);
     found.ok_or_else(|| Reject::NotFound(format!("Worker {key} not found")))
 }
 
-/// Tells all nodes that a worker stops: its queues may live anywhere, and may move while its last polls are on
-/// their way. On a node that does not hear of it, the polls end when their time is up.
+/// Cancels the polls of a worker on all nodes: its queues may be anywhere, and may move while its last polls are in
+/// flight. On a node that misses the request, the polls time out.
 pub async fn shut_down(context: &NodeContext, worker: WorkerShutdown) {
-    let nodes = context.peers.known().into_iter().map(|(node, _)| node).chain([context.me]);
-    let tell =
-        |node| send_to_within(context, node, NodeMessage::ShutDownWorker(worker.clone()), ANSWER_TIMEOUT);
-    futures::future::join_all(nodes.map(tell)).await;
+    let notify = |node| context.rpc.call_within(node, ShutDownWorker(worker.clone()), NODE_TIMEOUT);
+    join_all(all_nodes(context).map(notify)).await;
 }
 
-async fn of_cluster(context: &NodeContext, namespace_id: &str, wanted: Wanted) -> Part {
-    let asked = WorkersAsked { namespace_id: namespace_id.to_owned(), wanted };
-    let others = context.peers.known().into_iter().map(|(node, _)| {
-        let asked = asked.clone();
-        async move {
-            match send_to_within(context, node, NodeMessage::Workers(asked), ANSWER_TIMEOUT).await {
-                Ok(NodeReply::Workers(part)) => Some(part),
-                Ok(_) | Err(_) => None,
-            }
-        }
-    });
-    let mut parts: Vec<Part> = futures::future::join_all(others).await.into_iter().flatten().collect();
-    parts.push(part_here(context, &asked));
-    worker::merge(parts)
+async fn gather(context: &NodeContext, namespace_id: &str, wanted: Selection) -> Part {
+    let request = ListWorkers { namespace_id: namespace_id.to_owned(), wanted };
+    let list = |node| context.rpc.call_within(node, request.clone(), NODE_TIMEOUT);
+    worker::merge(join_all(all_nodes(context).map(list)).await.into_iter().flatten().collect())
+}
+
+fn all_nodes(context: &NodeContext) -> impl Iterator<Item = u64> {
+    context.peers.known().into_iter().map(|(node, _)| node).chain([context.me()])
 }

@@ -1,7 +1,7 @@
-//! A file that is encrypted page by page. Only its last page may be short.
+//! A file that is encrypted page by page. Only the last page may be short.
 //!
-//! A write replaces whole pages, so a power cut may damage bytes beside it. That suits sorted tables, which count only
-//! when they are whole, and not the log.
+//! A write replaces whole pages, so a power cut may damage neighbouring bytes. That is acceptable for SSTables, which
+//! are used only once they are complete, but not for the log.
 
 use std::{io, sync::Arc};
 
@@ -18,7 +18,7 @@ pub(crate) struct EncryptedFile {
 }
 
 impl EncryptedFile {
-    /// The content of pages that follow each other. It ends before a damaged one, so readers find the file too short.
+    /// Decrypts consecutive pages. Stops before a damaged page, so that readers see a short read.
     fn pages(&self, first: u64, count: u64) -> io::Result<Vec<u8>> {
         let mut stored = vec![0; (count * STORED_BYTES) as usize];
         let read = self.file.read_at(first * STORED_BYTES, &mut stored)?;
@@ -36,7 +36,7 @@ impl EncryptedFile {
         before.map(Vec::from).ok_or_else(|| io::Error::other("an encrypted file cannot have a gap"))
     }
 
-    /// Returns where the pages end on the disk.
+    /// Encrypts and writes pages. Returns their end offset in the underlying file.
     fn write_pages(&self, first: u64, content: &[u8]) -> io::Result<u64> {
         let mut stored = Vec::new();
         for (number, page) in (first..).zip(content.chunks(PAGE_BYTES as usize)) {
@@ -66,7 +66,7 @@ impl DiskFile for EncryptedFile {
         Ok(stored / STORED_BYTES * PAGE_BYTES + (stored % STORED_BYTES).saturating_sub(OVERHEAD_BYTES))
     }
 
-    /// It cannot make the file longer.
+    /// Truncates the file. Extending it is not supported.
     fn set_bytes(&self, bytes: u64) -> io::Result<()> {
         self.file.set_bytes(self.write_pages(bytes / PAGE_BYTES, &self.before(bytes)?)?)
     }
@@ -93,7 +93,7 @@ mod tests {
         let disk = OsDisk::open(dir.path()).unwrap();
         let plain = disk.open("plain").unwrap();
         let encrypted = EncryptedFile { file: disk.open("encrypted").unwrap(), key: Key([1; 32]) };
-        // At the edges of pages, and beside them.
+        // Offsets at and next to page boundaries.
         let mut near_edge =
             || (rng.random_range(0..8) * PAGE_BYTES / 2 + rng.random_range(0..3)).saturating_sub(1);
         for step in 0..2_000 {
@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn encrypted_pages_of_old_are_read() {
+    fn golden_encrypted_pages_are_readable() {
         let dir = tempfile::tempdir().unwrap();
         let disk = OsDisk::open(dir.path()).unwrap();
         let open = |name: &str| EncryptedFile { file: disk.open(name).unwrap(), key: Key([1; 32]) };

@@ -1,13 +1,12 @@
-//! A disk in memory that can lose power, run full, fail and rot.
+//! An in-memory disk with fault injection: power cuts, a full disk, I/O errors, hangs and bit rot.
 //!
-//! It keeps what a careful reading of the file system's promises guarantees, and after a power cut nothing
-//! more: of the writes since a file's last sync any may have happened, also in part, 512 bytes at a time, in
-//! any order; of the changes to a directory since its last sync any may have happened. Which, is drawn from the
-//! seed. After a failed sync, what was to be synced never will be, whatever later syncs say: that is what
-//! Linux does.
+//! A power cut keeps only what the file system guarantees. Any subset of the writes since a file's last sync may
+//! survive, torn at 512-byte sectors and in any order, and so may any subset of the changes to a directory since its
+//! last sync. The seed determines which. After a failed sync the unsynced writes never become durable, even if later
+//! syncs succeed, as on Linux.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     io,
     ops::Range,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
@@ -19,7 +18,7 @@ use rand::{Rng, SeedableRng, rngs::StdRng};
 use super::{Disk, DiskFile, Lock};
 
 const SECTOR_BYTES: usize = 512;
-const HANGING_LOOK_EVERY: Duration = Duration::from_micros(200);
+const HANG_POLL_INTERVAL: Duration = Duration::from_micros(200);
 
 /// A handle to a simulated disk.
 #[derive(Clone)]
@@ -28,10 +27,13 @@ pub struct SimDisk {
 }
 
 struct FileSystem {
+    /// The seed of the original disk, which identifies it across power cuts.
+    seed: u64,
+    dirs: BTreeSet<String>,
     random: StdRng,
     files: BTreeMap<u64, File>,
     next_file: u64,
-    /// What the directories say now, and what they say for certain after a power cut.
+    /// The current directory entries, and those that are certain to survive a power cut.
     names: BTreeMap<String, u64>,
     durable_names: BTreeMap<String, u64>,
     name_changes: Vec<NameChange>,
@@ -41,7 +43,7 @@ struct FileSystem {
     bytes_max: Option<u64>,
     failing_syncs: u64,
     failing_writes: u64,
-    sync_takes: Duration,
+    sync_latency: Duration,
     hangs: bool,
     locks: BTreeMap<String, std::sync::Weak<()>>,
 }
@@ -50,7 +52,7 @@ struct FileSystem {
 struct File {
     content: Vec<u8>,
     durable: Vec<u8>,
-    /// Since the last sync.
+    /// Changes since the last sync.
     changes: Vec<Change>,
 }
 
@@ -68,12 +70,20 @@ enum NameChange {
 
 impl SimDisk {
     pub fn new(seed: u64) -> SimDisk {
-        SimDisk::with(StdRng::seed_from_u64(seed), BTreeMap::new(), BTreeMap::new())
+        SimDisk::with(seed, BTreeSet::new(), StdRng::seed_from_u64(seed), BTreeMap::new(), BTreeMap::new())
     }
 
-    fn with(random: StdRng, files: BTreeMap<u64, File>, names: BTreeMap<String, u64>) -> SimDisk {
+    fn with(
+        seed: u64,
+        dirs: BTreeSet<String>,
+        random: StdRng,
+        files: BTreeMap<u64, File>,
+        names: BTreeMap<String, u64>,
+    ) -> SimDisk {
         let next_file = files.keys().next_back().map_or(1, |last| last + 1);
         let state = FileSystem {
+            seed,
+            dirs,
             random,
             files,
             next_file,
@@ -86,7 +96,7 @@ impl SimDisk {
             bytes_max: None,
             failing_syncs: 0,
             failing_writes: 0,
-            sync_takes: Duration::ZERO,
+            sync_latency: Duration::ZERO,
             hangs: false,
             locks: BTreeMap::new(),
         };
@@ -102,7 +112,7 @@ impl SimDisk {
         state.hangs && !state.is_off
     }
 
-    /// Cuts the power at the operation that is so many away.
+    /// Cuts the power at the `operations`-th operation from now.
     pub fn cut_after(&self, operations: u64) {
         let mut state = self.lock_state();
         state.cut_at = Some(state.operations + operations);
@@ -117,12 +127,12 @@ impl SimDisk {
         self.lock_state().is_off
     }
 
-    /// How many operations there were: what a cut is counted in.
+    /// The number of operations so far: the unit of [`cut_after`](Self::cut_after).
     pub fn operations(&self) -> u64 {
         self.lock_state().operations
     }
 
-    /// The disk as it is when the power is back. The old one stays dead.
+    /// Returns the disk as it is after power returns. This handle stays powered off.
     pub fn survivor(&self) -> SimDisk {
         let mut state = self.lock_state();
         let state = &mut *state;
@@ -140,50 +150,50 @@ impl SimDisk {
             file.lose(&mut random);
             file.content = file.durable.clone();
         }
-        SimDisk::with(random, files, names)
+        SimDisk::with(state.seed, state.dirs.clone(), random, files, names)
     }
 
-    /// A chance from the disk's seed.
-    pub fn rng(&self, of: u32, out_of: u32) -> bool {
+    /// Returns true with probability `of / out_of`, drawn from the disk's seed.
+    pub fn random_ratio(&self, of: u32, out_of: u32) -> bool {
         self.lock_state().random.random_ratio(of, out_of)
     }
 
-    /// Counts an operation that is not this disk's own but under the same power switch.
+    /// Counts an operation of another device that shares this disk's power supply. Fails if the power is off.
     pub fn tick(&self) -> io::Result<()> {
         self.lock_state().tick()
     }
 
-    /// From now on all files together may have so many bytes.
+    /// Limits the total size of all files, in bytes.
     pub fn limit(&self, bytes_max: Option<u64>) {
         self.lock_state().bytes_max = bytes_max;
     }
 
-    /// The bytes of all files.
+    /// The total size of all files.
     pub fn bytes(&self) -> u64 {
         self.lock_state().bytes()
     }
 
-    /// Lets the next so many syncs fail.
+    /// Makes the next `count` syncs fail.
     pub fn fail_syncs(&self, count: u64) {
         self.lock_state().failing_syncs = count;
     }
 
-    /// From now on each sync takes so long.
+    /// Makes every further sync take this long.
     pub fn slow_syncs(&self, each: Duration) {
-        self.lock_state().sync_takes = each;
+        self.lock_state().sync_latency = each;
     }
 
-    /// Syncs neither end nor fail for as long as the disk hangs and has power.
+    /// Makes syncs block until this is called with `false` or the power is cut.
     pub fn hang(&self, hangs: bool) {
         self.lock_state().hangs = hangs;
     }
 
-    /// Lets the next so many writes fail.
+    /// Makes the next `count` writes fail.
     pub fn fail_writes(&self, count: u64) {
         self.lock_state().failing_writes = count;
     }
 
-    /// Lets a bit rot, in a file that exists.
+    /// Flips a bit of a file. Panics if the file does not exist.
     pub fn flip_bit(&self, name: &str, offset: u64, bit: u8) {
         let mut state = self.lock_state();
         let number = state.names.get(name).copied().unwrap_or_else(|| panic!("there is no file {name}"));
@@ -195,14 +205,14 @@ impl SimDisk {
         }
     }
 
-    /// What is in a file now.
+    /// The current content of a file, or nothing if it does not exist.
     pub fn content(&self, name: &str) -> Vec<u8> {
         let state = self.lock_state();
         let file = state.names.get(name).and_then(|number| state.files.get(number));
         file.map(|file| file.content.clone()).unwrap_or_default()
     }
 
-    /// Takes a file away, or gives it other bytes, as nobody should.
+    /// Deletes a file or replaces its content, bypassing the simulation.
     pub fn replace(&self, name: &str, content: Option<Vec<u8>>) {
         let mut state = self.lock_state();
         let Some(number) = state.names.get(name).copied() else { return };
@@ -240,7 +250,7 @@ impl FileSystem {
         self.files.get_mut(&number).ok_or_else(|| io::ErrorKind::NotFound.into())
     }
 
-    /// A change that the power cut interrupts may happen in part.
+    /// Applies a change. One that a power cut interrupts may survive in part.
     fn change(&mut self, number: u64, change: Change) -> io::Result<()> {
         let was_on = !self.is_off;
         let ticked = self.tick();
@@ -264,8 +274,8 @@ impl FileSystem {
 }
 
 impl File {
-    /// The power goes, or a sync fails: of what was not synced, some of it is durable all the same, and the
-    /// rest never will be.
+    /// Simulates a power cut or a failed sync: a random part of the unsynced changes becomes durable, the rest never
+    /// does.
     fn lose(&mut self, random: &mut StdRng) {
         let mut cached = self.durable.clone();
         for change in std::mem::take(&mut self.changes) {
@@ -284,11 +294,11 @@ impl File {
     }
 }
 
-/// Keeps all of a write, nothing, its beginning, or any of its sectors. A sector is `cached` as a whole: what was
-/// written to it before is kept with it.
+/// Keeps all of a write, none of it, a prefix, or a random subset of its sectors. A sector is copied from `cached`, so
+/// earlier writes to the same sector survive with it.
 fn keep_in_part(durable: &mut Vec<u8>, cached: &[u8], written: Range<usize>, random: &mut StdRng) {
     let how = random.random_range(0..4);
-    let beginning = random.random_range(written.start..=written.end);
+    let prefix_end = random.random_range(written.start..=written.end);
     let mut at = written.start;
     while at < written.end {
         let sector = at / SECTOR_BYTES * SECTOR_BYTES;
@@ -296,7 +306,7 @@ fn keep_in_part(durable: &mut Vec<u8>, cached: &[u8], written: Range<usize>, ran
         let is_kept = match how {
             0 => true,
             1 => false,
-            2 => end <= beginning,
+            2 => end <= prefix_end,
             _ => random.random_ratio(1, 2),
         };
         if is_kept {
@@ -368,8 +378,10 @@ impl Disk for SimDisk {
         "a simulated disk".to_owned()
     }
 
-    fn create_dir(&self, _dir: &str) -> io::Result<()> {
-        self.tick()
+    fn create_dir(&self, dir: &str) -> io::Result<()> {
+        self.tick()?;
+        self.lock_state().dirs.insert(dir.to_owned());
+        Ok(())
     }
 
     fn open(&self, name: &str) -> io::Result<Arc<dyn DiskFile>> {
@@ -407,7 +419,7 @@ impl Disk for SimDisk {
         let unlink = NameChange::Unlink { name: name.to_owned() };
         unlink.make(&mut state.names);
         state.name_changes.push(unlink);
-        // The space is free again; the bytes are not forgotten, because the removal may not be durable.
+        // The space is free again, but the content is kept because the removal may not be durable.
         Ok(())
     }
 
@@ -476,12 +488,12 @@ impl DiskFile for SimFile {
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        let takes = self.disk.lock_state().sync_takes;
+        let takes = self.disk.lock_state().sync_latency;
         if !takes.is_zero() {
             std::thread::sleep(takes);
         }
         while self.disk.hangs() {
-            std::thread::sleep(HANGING_LOOK_EVERY);
+            std::thread::sleep(HANG_POLL_INTERVAL);
         }
         let mut state = self.disk.lock_state();
         let state = &mut *state;
@@ -497,5 +509,41 @@ impl DiskFile for SimFile {
             change.make(&mut file.durable);
         }
         Ok(())
+    }
+}
+
+impl super::DataDisk for SimDisk {
+    fn exists(&self, name: &str) -> bool {
+        let state = self.lock_state();
+        state.names.contains_key(name) || state.dirs.contains(name)
+    }
+
+    fn read(&self, name: &str) -> io::Result<Vec<u8>> {
+        self.tick()?;
+        if self.exists(name) { Ok(self.content(name)) } else { Err(io::ErrorKind::NotFound.into()) }
+    }
+
+    fn dir_bytes(&self, dir: &str) -> u64 {
+        let state = self.lock_state();
+        let files = state.names.iter().filter(|(path, _)| in_dir(path, dir).is_some());
+        files.filter_map(|(_, number)| state.files.get(number)).map(|file| file.content.len() as u64).sum()
+    }
+
+    fn move_dir(&self, from: &str, to: &str) -> io::Result<()> {
+        self.sync_dir(from)?;
+        let moved = |path: String| match path.strip_prefix(from) {
+            Some(rest) if rest.is_empty() || rest.starts_with('/') => format!("{to}{rest}"),
+            _ => path,
+        };
+        let state = &mut *self.lock_state();
+        for names in [&mut state.names, &mut state.durable_names] {
+            *names = std::mem::take(names).into_iter().map(|(path, file)| (moved(path), file)).collect();
+        }
+        state.dirs = std::mem::take(&mut state.dirs).into_iter().map(moved).collect();
+        Ok(())
+    }
+
+    fn fingerprint(&self, _lock: &str) -> io::Result<String> {
+        Ok(self.lock_state().seed.to_string())
     }
 }

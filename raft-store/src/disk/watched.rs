@@ -1,12 +1,12 @@
-//! How long the disk keeps somebody waiting.
+//! Detection of a hung disk.
 //!
-//! A network volume that stalls fails nothing: a write or a sync simply does not return, for seconds or for ever,
-//! and whoever waits for it can't say so. So each operation on the files and on the durable table is noted while it
-//! is under way, and anybody may ask since when the oldest of them has been.
+//! A stalled network volume returns no errors: a write or sync simply blocks, for seconds or forever, and the blocked
+//! thread cannot report it. These wrappers therefore track every in-flight operation on the files and on the base
+//! table, and [`Waits`] reports the oldest one.
 //!
-//! Async tasks read rows and entries where they need them. Every such read passes through here. One that may wait for
-//! the disk first hands the other tasks of its worker thread to another thread. So no heartbeat or vote waits
-//! for it.
+//! Async tasks read rows and log entries inline, and all those reads pass through here. A read that may block runs
+//! under `block_in_place`, which moves the worker's other tasks to another thread, so that it delays no heartbeat or
+//! vote.
 
 use std::{
     collections::BTreeMap,
@@ -21,18 +21,18 @@ use tokio::runtime::{Handle, RuntimeFlavor};
 use super::{Disk, DiskFile, Lock};
 use crate::{
     Error,
-    table::{OrderedTable, Row},
+    lsm::{OrderedTable, Row},
 };
 
-/// An operation that has not returned yet.
+/// An in-flight disk operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Wait {
-    /// Such as `a sync in the dir log`.
+    /// A description, such as `a sync in the directory log`.
     pub what: String,
     pub duration: Duration,
 }
 
-/// The operations of a store that are under way. A cheap handle, which keeps nothing open.
+/// The in-flight disk operations of a store. Cheap to clone, and keeps no file open.
 #[derive(Clone, Debug, Default)]
 pub struct Waits {
     operations: Arc<Mutex<Operations>>,
@@ -41,29 +41,29 @@ pub struct Waits {
 #[derive(Debug, Default)]
 struct Operations {
     begun: u64,
-    /// In the order in which they began: which, in which directory, since when.
-    under_way: BTreeMap<u64, (Kind, Arc<str>, Instant)>,
+    /// Kind, directory and start time of each operation, in start order.
+    in_flight: BTreeMap<u64, (Kind, Arc<str>, Instant)>,
 }
 
 type Kind = &'static str;
 
-/// Notes an operation until it is dropped.
-struct Noted<'a> {
+/// Tracks an operation until it is dropped.
+struct InFlightGuard<'a> {
     waits: &'a Waits,
     number: u64,
 }
 
-impl Drop for Noted<'_> {
+impl Drop for InFlightGuard<'_> {
     fn drop(&mut self) {
-        self.waits.lock().under_way.remove(&self.number);
+        self.waits.lock().in_flight.remove(&self.number);
     }
 }
 
 impl Waits {
-    /// The operation that has been under way for longest.
+    /// The oldest in-flight operation.
     pub fn longest(&self) -> Option<Wait> {
         let operations = self.lock();
-        let (kind, dir, since) = operations.under_way.first_key_value()?.1;
+        let (kind, dir, since) = operations.in_flight.first_key_value()?.1;
         Some(Wait { what: format!("{kind} in the directory {dir}"), duration: since.elapsed() })
     }
 
@@ -71,13 +71,13 @@ impl Waits {
         self.operations.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn note(&self, kind: Kind, dir: &Arc<str>) -> Noted<'_> {
+    fn track(&self, kind: Kind, dir: &Arc<str>) -> InFlightGuard<'_> {
         let since = Instant::now();
         let mut operations = self.lock();
         operations.begun += 1;
         let number = operations.begun;
-        operations.under_way.insert(number, (kind, dir.clone(), since));
-        Noted { waits: self, number }
+        operations.in_flight.insert(number, (kind, dir.clone(), since));
+        InFlightGuard { waits: self, number }
     }
 }
 
@@ -89,20 +89,20 @@ pub fn blocking<T>(work: impl FnOnce() -> T) -> T {
     }
 }
 
-/// Files get other names while they are open, and stay where they are.
+/// The directory of a file. Unlike the name, it does not change while the file is open.
 fn dir(name: &str) -> Arc<str> {
     name.split('/').next().unwrap_or_default().into()
 }
 
-/// A disk whose operations are noted.
+/// A disk whose operations are tracked.
 pub(crate) struct WatchedDisk {
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) waits: Waits,
 }
 
 impl WatchedDisk {
-    fn note(&self, kind: Kind, name: &str) -> Noted<'_> {
-        self.waits.note(kind, &dir(name))
+    fn track(&self, kind: Kind, name: &str) -> InFlightGuard<'_> {
+        self.waits.track(kind, &dir(name))
     }
 }
 
@@ -116,33 +116,33 @@ impl Disk for WatchedDisk {
     }
 
     fn create_dir(&self, dir: &str) -> io::Result<()> {
-        let _noted = self.note("a creation", dir);
+        let _guard = self.track("a creation", dir);
         self.disk.create_dir(dir)
     }
 
     fn open(&self, name: &str) -> io::Result<Arc<dyn DiskFile>> {
-        let _noted = self.note("an opening", name);
+        let _guard = self.track("an open", name);
         let file = self.disk.open(name)?;
         Ok(Arc::new(WatchedFile { file, dir: dir(name), waits: self.waits.clone() }))
     }
 
     fn list(&self, dir: &str) -> io::Result<Vec<String>> {
-        let _noted = self.note("a listing", dir);
+        let _guard = self.track("a listing", dir);
         self.disk.list(dir)
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
-        let _noted = self.note("a removal", name);
+        let _guard = self.track("a removal", name);
         self.disk.remove(name)
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-        let _noted = self.note("a renaming", from);
+        let _guard = self.track("a rename", from);
         self.disk.rename(from, to)
     }
 
     fn sync_dir(&self, dir: &str) -> io::Result<()> {
-        let _noted = self.note("a sync", dir);
+        let _guard = self.track("a sync", dir);
         self.disk.sync_dir(dir)
     }
 
@@ -157,16 +157,17 @@ struct WatchedFile {
     waits: Waits,
 }
 
-/// A preallocation is left to the trait, as the writes that it consists of: it may take long and go on all the time.
+/// `preallocate` keeps its default implementation, so each of its writes is tracked separately: as a whole it may take
+/// long while making progress.
 impl DiskFile for WatchedFile {
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
-        let _noted = self.waits.note("a write", &self.dir);
+        let _guard = self.waits.track("a write", &self.dir);
         self.file.write_at(offset, bytes)
     }
 
     fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<usize> {
-        let _noted = self.waits.note("a read", &self.dir);
-        // A hand-over costs more than a read from the page cache.
+        let _guard = self.waits.track("a read", &self.dir);
+        // `block_in_place` costs more than a read from the page cache.
         if self.file.read_cached(offset, buffer) {
             return Ok(buffer.len());
         }
@@ -182,17 +183,17 @@ impl DiskFile for WatchedFile {
     }
 
     fn set_bytes(&self, bytes: u64) -> io::Result<()> {
-        let _noted = self.waits.note("a write", &self.dir);
+        let _guard = self.waits.track("a write", &self.dir);
         self.file.set_bytes(bytes)
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        let _noted = self.waits.note("a sync", &self.dir);
+        let _guard = self.waits.track("a sync", &self.dir);
         self.file.sync_data()
     }
 }
 
-/// A durable table whose operations are noted.
+/// A base table whose operations are tracked.
 pub(crate) struct WatchedTable {
     table: Arc<dyn OrderedTable>,
     dir: Arc<str>,
@@ -207,7 +208,7 @@ impl WatchedTable {
 
 impl OrderedTable for WatchedTable {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
-        let _noted = self.waits.note("a read", &self.dir);
+        let _guard = self.waits.track("a read", &self.dir);
         blocking(|| self.table.get(key))
     }
 
@@ -215,20 +216,20 @@ impl OrderedTable for WatchedTable {
         &self,
         from: &[u8],
         to: &[u8],
-        most: usize,
+        limit: usize,
         backward: bool,
     ) -> Result<Vec<(Vec<u8>, Bytes)>, Error> {
-        let _noted = self.waits.note("a read", &self.dir);
-        blocking(|| self.table.range(from, to, most, backward))
+        let _guard = self.waits.track("a read", &self.dir);
+        blocking(|| self.table.range(from, to, limit, backward))
     }
 
     fn write(&self, rows: &[Row]) -> Result<(), Error> {
-        let _noted = self.waits.note("a write", &self.dir);
+        let _guard = self.waits.track("a write", &self.dir);
         self.table.write(rows)
     }
 
     fn flush(&self) -> Result<(), Error> {
-        let _noted = self.waits.note("a sync", &self.dir);
+        let _guard = self.waits.track("a sync", &self.dir);
         self.table.flush()
     }
 }
@@ -239,13 +240,13 @@ mod tests {
 
     use super::*;
 
-    /// A file whose reads return when they are told to.
+    /// A file whose reads block until they receive a message.
     struct Slow(Mutex<mpsc::Receiver<()>>);
 
     impl DiskFile for Slow {
         fn read_at(&self, _: u64, _: &mut [u8]) -> io::Result<usize> {
-            let told = self.0.lock().expect("a lock").recv_timeout(Duration::from_secs(30));
-            told.map(|()| 0).map_err(io::Error::other)
+            let released = self.0.lock().expect("a lock").recv_timeout(Duration::from_secs(30));
+            released.map(|()| 0).map_err(io::Error::other)
         }
 
         fn write_at(&self, _: u64, _: &[u8]) -> io::Result<()> {
@@ -267,10 +268,11 @@ mod tests {
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
     async fn other_tasks_run_while_a_read_blocks() {
-        let (tell, told) = mpsc::channel();
-        let file = WatchedFile { file: Arc::new(Slow(told.into())), dir: "".into(), waits: Waits::default() };
+        let (sender, receiver) = mpsc::channel();
+        let file =
+            WatchedFile { file: Arc::new(Slow(receiver.into())), dir: "".into(), waits: Waits::default() };
         let reading = tokio::spawn(async move {
-            tokio::spawn(async move { tell.send(()) });
+            tokio::spawn(async move { sender.send(()) });
             file.read_at(0, &mut [])
         });
         reading.await.expect("no panic").expect("the other task has run");

@@ -1,34 +1,41 @@
-//! The entries of a group that are not purged: where each is, and the newest themselves.
+//! The in-memory index of a group's unpurged entries, with a cache of the newest ones.
 
 use std::collections::VecDeque;
 
 use openraft::{EntryPayload, type_config::alias::EntryOf};
 
-use crate::{types::Types, wal::Place};
+use crate::{types::Types, wal::Location};
 
-/// What a cached entry takes besides its bytes, roughly.
+/// Approximate overhead of a cached entry, in bytes.
 const CACHED_ENTRY_BYTES: usize = 128;
-/// A queue gives memory back behind a purge, when it has room for so many times its entries.
-const GIVE_BACK_FACTOR: usize = 4;
+/// A deque is shrunk when its capacity exceeds its length by this factor.
+const SHRINK_FACTOR: usize = 4;
 
 pub(super) struct Entries {
-    /// The index of the first place.
+    /// The log index of the first location.
     first: u64,
-    /// An entry that is not written yet has a place without a segment, and its append's ticket for an
-    /// offset: a write that is completed late must not be taken for that of a newer entry.
-    places: VecDeque<Place>,
-    /// The last so many of the entries.
+    /// An entry that is not yet written has segment 0 and the ticket of its append as offset. The ticket keeps a late
+    /// completion from being attributed to a newer entry with the same index.
+    locations: VecDeque<Location>,
+    /// A suffix of the entries.
     cached: VecDeque<EntryOf<Types>>,
     cached_bytes: usize,
-    /// Up to here, entries have lost what was attached to them.
+    /// The attached values of all entries before this index have been dropped.
     released: u64,
     next_ticket: u64,
 }
 
 impl Entries {
-    pub(super) fn new(first: u64, places: impl Iterator<Item = Place>) -> Entries {
+    pub(super) fn new(first: u64, locations: impl Iterator<Item = Location>) -> Entries {
         let (cached, cached_bytes) = (VecDeque::new(), 0);
-        Entries { first, places: places.collect(), cached, cached_bytes, released: first, next_ticket: 0 }
+        Entries {
+            first,
+            locations: locations.collect(),
+            cached,
+            cached_bytes,
+            released: first,
+            next_ticket: 0,
+        }
     }
 
     pub(super) fn first(&self) -> u64 {
@@ -37,28 +44,28 @@ impl Entries {
 
     /// The index after the last.
     pub(super) fn end(&self) -> u64 {
-        self.first + self.places.len() as u64
+        self.first + self.locations.len() as u64
     }
 
-    pub(super) fn places(&self) -> impl DoubleEndedIterator<Item = &Place> {
-        self.places.iter()
+    pub(super) fn locations(&self) -> impl DoubleEndedIterator<Item = &Location> {
+        self.locations.iter()
     }
 
-    /// Places with their indexes.
-    pub(super) fn numbered(&self) -> impl Iterator<Item = (u64, Place)> {
+    /// The locations with their log indexes.
+    pub(super) fn numbered(&self) -> impl Iterator<Item = (u64, Location)> {
         let first = self.first;
-        self.places.iter().enumerate().map(move |(at, place)| (first + at as u64, *place))
+        self.locations.iter().enumerate().map(move |(at, location)| (first + at as u64, *location))
     }
 
-    /// A number for those entries that are written together.
+    /// A new number that identifies one append.
     pub(super) fn ticket(&mut self) -> u64 {
         self.next_ticket += 1;
         self.next_ticket
     }
 
-    /// Lets an empty log begin anywhere.
+    /// Moves the start of an empty log forward to `index`. Returns false if that is not possible.
     pub(super) fn begin_at(&mut self, index: u64) -> bool {
-        let is_empty = self.places.is_empty() && index >= self.first;
+        let is_empty = self.locations.is_empty() && index >= self.first;
         if is_empty {
             self.first = index;
         }
@@ -66,61 +73,61 @@ impl Entries {
     }
 
     pub(super) fn push(&mut self, entry: EntryOf<Types>, bytes: u32, ticket: u64) {
-        self.places.push_back(Place { segment: 0, offset: ticket, bytes });
+        self.locations.push_back(Location { segment: 0, offset: ticket, bytes });
         self.cached_bytes += cached_bytes(bytes);
         self.cached.push_back(entry);
     }
 
-    /// The wanted entries: where the older ones begin and are, and the newer ones themselves.
-    pub(super) fn get(&self, from: u64, to: u64) -> (u64, Vec<Place>, Vec<EntryOf<Types>>) {
+    /// Looks up `from..to`. Returns the first index, the locations of the uncached entries, and the cached entries.
+    pub(super) fn get(&self, from: u64, to: u64) -> (u64, Vec<Location>, Vec<EntryOf<Types>>) {
         let (from, to) = (from.max(self.first), to.min(self.end()));
         let border = self.cached_from().clamp(from, to.max(from));
         let at = |index: u64| (index - self.first) as usize;
-        let places =
-            self.places.range(at(from.min(self.end()))..at(border.min(self.end()))).copied().collect();
+        let locations =
+            self.locations.range(at(from.min(self.end()))..at(border.min(self.end()))).copied().collect();
         let cached_at = |index: u64| (index - self.cached_from()) as usize;
         let cached = if border < to {
             self.cached.range(cached_at(border)..cached_at(to)).cloned().collect()
         } else {
             Vec::new()
         };
-        (from, places, cached)
+        (from, locations, cached)
     }
 
-    /// `count` entries that were appended together are durable; the first of them is here.
-    pub(super) fn written(&mut self, first: u64, count: u64, place: Place, ticket: u64) {
-        let mut offset = place.offset;
+    /// Records that the `count` entries of one append are durable, starting at `location`.
+    pub(super) fn written(&mut self, first: u64, count: u64, location: Location, ticket: u64) {
+        let mut offset = location.offset;
         for index in first..first + count {
             let Some(slot) = self.slot(index) else { return };
             if slot.is_written() || slot.offset != ticket {
                 return;
             }
-            *slot = Place { segment: place.segment, offset, bytes: slot.bytes };
+            *slot = Location { segment: location.segment, offset, bytes: slot.bytes };
             offset += u64::from(slot.bytes);
         }
     }
 
-    /// Copies of entries are durable that were in `old`; the first of them is here. An entry that was
-    /// replaced meanwhile is elsewhere: nothing is ever appended to an old segment.
-    pub(super) fn moved(&mut self, copies: &[(u64, u32)], old: u64, place: Place) {
-        let mut offset = place.offset;
+    /// Records that copies of entries from segment `old` are durable, starting at `location`. An entry that was
+    /// replaced in the meantime is skipped: it cannot be in `old`, since old segments are never appended to.
+    pub(super) fn moved(&mut self, copies: &[(u64, u32)], old: u64, location: Location) {
+        let mut offset = location.offset;
         for &(index, bytes) in copies {
             if let Some(slot) = self.slot(index).filter(|slot| slot.segment == old) {
-                *slot = Place { segment: place.segment, offset, bytes };
+                *slot = Location { segment: location.segment, offset, bytes };
             }
             offset += u64::from(bytes);
         }
     }
 
-    /// Lets go of the oldest cached entries that can be read from their places.
+    /// Evicts the oldest durable entries until the cache fits in `bytes_max`.
     pub(super) fn evict(&mut self, bytes_max: usize) {
         while self.cached_bytes > bytes_max {
             let index = self.cached_from();
-            let Some(place) = self.slot(index).copied().filter(Place::is_written) else { break };
+            let Some(location) = self.slot(index).copied().filter(Location::is_written) else { break };
             self.cached.pop_front();
-            self.cached_bytes -= cached_bytes(place.bytes);
+            self.cached_bytes -= cached_bytes(location.bytes);
         }
-        give_back(&mut self.cached);
+        shrink(&mut self.cached);
     }
 
     /// Drops what was attached to entries up to an index.
@@ -137,9 +144,9 @@ impl Entries {
     /// Drops entries from an index on.
     pub(super) fn truncate(&mut self, from: u64) {
         while self.end() > from.max(self.first) {
-            let place = self.places.pop_back();
+            let location = self.locations.pop_back();
             if self.cached.pop_back().is_some() {
-                self.cached_bytes -= cached_bytes(place.map_or(0, |place| place.bytes));
+                self.cached_bytes -= cached_bytes(location.map_or(0, |location| location.bytes));
             }
         }
         self.released = self.released.min(from);
@@ -150,30 +157,31 @@ impl Entries {
         while self.first < before.min(self.end()) {
             if self.cached_from() == self.first {
                 self.cached.pop_front();
-                self.cached_bytes -= cached_bytes(self.places.front().map_or(0, |place| place.bytes));
+                self.cached_bytes -=
+                    cached_bytes(self.locations.front().map_or(0, |location| location.bytes));
             }
-            self.places.pop_front();
+            self.locations.pop_front();
             self.first += 1;
         }
-        if self.places.is_empty() {
+        if self.locations.is_empty() {
             self.first = self.first.max(before);
         }
-        give_back(&mut self.places);
-        give_back(&mut self.cached);
+        shrink(&mut self.locations);
+        shrink(&mut self.cached);
     }
 
     fn cached_from(&self) -> u64 {
         self.end() - self.cached.len() as u64
     }
 
-    pub(super) fn slot(&mut self, index: u64) -> Option<&mut Place> {
-        self.places.get_mut(index.checked_sub(self.first)? as usize)
+    pub(super) fn slot(&mut self, index: u64) -> Option<&mut Location> {
+        self.locations.get_mut(index.checked_sub(self.first)? as usize)
     }
 }
 
-/// A burst leaves room that nobody needs behind it.
-fn give_back<T>(queue: &mut VecDeque<T>) {
-    if queue.capacity() > GIVE_BACK_FACTOR * queue.len() {
+/// Releases the unused capacity that a burst has left.
+fn shrink<T>(queue: &mut VecDeque<T>) {
+    if queue.capacity() > SHRINK_FACTOR * queue.len() {
         queue.shrink_to(2 * queue.len());
     }
 }

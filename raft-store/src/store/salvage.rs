@@ -1,8 +1,8 @@
-//! Salvage: makes a damaged store open again, at the price of the data that is unreadable.
+//! Salvage: makes a damaged store usable again by discarding its unreadable data.
 //!
-//! This is an operator's last resort, when no member has a good copy. SSTables are rewritten without their bad blocks,
-//! the rows in sled are accepted as they are, and the log ends before its first bad record. A row in a bad block is
-//! missing afterwards, or has an older value. So a salvaged store must never go on as a replica beside others.
+//! This is an operator's last resort when no member has a good copy. SSTables are rewritten without their bad blocks,
+//! the rows in sled are accepted as they are, and the log is truncated before its first bad record. A row in a bad
+//! block is afterwards missing or has an older value, so a salvaged store must never rejoin other replicas.
 
 use std::sync::Arc;
 
@@ -10,23 +10,23 @@ use crate::{
     Error, Options,
     damage::DamageRecord,
     disk::Disk,
-    table::{KeyRange, OrderedTable, migrate::Settler, sstable::SsTable, table_set::TableSet},
+    lsm::{KeyRange, OrderedTable, migrate::Migrator, sstable::SsTable, table_set::TableSet},
     wal::{self, segment},
 };
 
 /// The damage that a salvage has accepted.
 #[derive(Debug, Default)]
 pub struct Salvaged {
-    /// A sentence for each piece.
+    /// A description of each loss.
     pub accepted: Vec<String>,
     /// The keys of the blocks that were dropped.
     dropped: Vec<KeyRange>,
-    /// Rows are missing or wrong, and nobody knows which.
+    /// An unknown set of rows is missing or wrong.
     is_all_suspect: bool,
 }
 
 impl Salvaged {
-    /// Whether rows of a range may be missing or wrong. A log that was cut short does not count: that shows in its end.
+    /// Whether rows of a range may be missing or wrong. Ignores truncation of the log, which shows in its last index.
     pub fn affects(&self, range: &KeyRange) -> bool {
         self.is_all_suspect
             || self.dropped.iter().any(|dropped| dropped.from < range.to && range.from < dropped.to)
@@ -39,13 +39,13 @@ pub(super) fn salvage(
     options: &Options,
 ) -> Result<Salvaged, Error> {
     let damage = Arc::new(DamageRecord::open(disk.clone())?);
-    let condemned = damage.known().filter(|known| known.file.is_empty()).map(|known| known.why);
-    let (mut accepted, mut dropped) = (Vec::from_iter(condemned), Vec::new());
+    let diverged = damage.known().filter(|known| known.file.is_empty()).map(|known| known.why);
+    let (mut accepted, mut dropped) = (Vec::from_iter(diverged), Vec::new());
     let mut is_all_suspect = !accepted.is_empty();
     let table_set = TableSet::new(disk.clone(), options.key, damage.clone())?;
-    let settler = Settler::open(&**disk, base)?;
+    let migrator = Migrator::open(&**disk, base)?;
     let mut oldest = None;
-    for table in table_set.open_all(settler.scrubber.last().0)? {
+    for table in table_set.open_all(migrator.scrubber.last().0)? {
         let bad = (0..table.blocks()).filter(|block| table.block(*block).is_err());
         let before = dropped.len();
         dropped.extend(bad.map(|block| table.block_keys(block)));
@@ -58,11 +58,11 @@ pub(super) fn salvage(
         };
         oldest.get_or_insert(table);
     }
-    if settler.accept(oldest.as_deref())? {
+    if migrator.accept(oldest.as_deref())? {
         accepted.push("the rows in sled differ from their checksum".to_owned());
         is_all_suspect = true;
     }
-    accepted.extend(cut_log(disk, options)?);
+    accepted.extend(truncate_log(disk, options)?);
     damage.clear()?;
     Ok(Salvaged { accepted, dropped, is_all_suspect })
 }
@@ -73,11 +73,11 @@ fn without_bad_blocks(table_set: &TableSet, table: &SsTable) -> Result<Arc<SsTab
     for row in (0..table.blocks()).filter_map(|block| table.block(block).ok()).flatten() {
         writer.put(&row.key, row.value().as_deref(), false)?;
     }
-    table_set.put(&file, writer.finish(table.about().clone())?)
+    table_set.put(&file, writer.finish(table.properties().clone())?)
 }
 
-/// Cuts the log back until it opens.
-fn cut_log(disk: &Arc<dyn Disk>, options: &Options) -> Result<Option<String>, Error> {
+/// Truncates the log until it opens. Returns a description of the loss, if any.
+fn truncate_log(disk: &Arc<dyn Disk>, options: &Options) -> Result<Option<String>, Error> {
     let (mut first, mut wiped) = (None, None);
     loop {
         let error = match wal::open(disk.clone(), options.wal, true) {

@@ -1,17 +1,16 @@
-//! Three members of a group in one thread, on disks and a network that fail.
+//! Randomized fault injection on a three-member Raft group that runs in one thread.
 //!
-//! openraft, the log and the tables are real; the disks are [`SimDisk`]s, messages are calls that travel for a
-//! while, and the clock is simulated: it moves only when every task and every log has done what there was to do.
-//! From its seed each scenario draws one kind of fault or two, and for some seconds they come and go while clients
-//! write. Then all is healed, and within ten seconds every client must be answered and every member have the same
-//! rows, with all that was acknowledged in them once, and nothing twice.
+//! openraft, the log and the tables are real. The disks are `SimDisk`s, messages are delayed calls, and the clock is
+//! simulated: it advances only when all tasks and log writers are idle. Each seed selects one or two kinds of fault and
+//! injects them repeatedly for a few seconds while clients write. Then all faults are healed. Within ten simulated
+//! seconds clients must make progress and all members must have the same rows, with every acknowledged write applied
+//! exactly once and no write applied twice.
 //!
-//! It is not the same bit for bit when a seed is run again: openraft draws the timeouts of elections by itself, and
-//! the writer of a log is a thread. What is above the store, a node's shards and its place among its peers, has
-//! no part in it.
+//! A seed is not exactly reproducible, because openraft draws its own election timeouts and each log writer is a
+//! thread. The layers above the store, such as shards and the transport, are not involved.
 //!
-//! `EVERLOG_CLUSTER_SEEDS` says how many scenarios there are, `EVERLOG_CLUSTER_FIRST` with which to go on, and
-//! `EVERLOG_CLUSTER_SEED` runs one alone.
+//! `EVERLOG_CLUSTER_SEEDS` sets the number of seeds, `EVERLOG_CLUSTER_FIRST` the first one, and `EVERLOG_CLUSTER_SEED`
+//! runs a single seed.
 
 mod network;
 
@@ -37,49 +36,49 @@ use network::Network;
 type Raft = openraft::Raft<Types, StateMachine>;
 
 const SEEDS: u64 = FAULTS.len() as u64;
-/// A long run says how far it is.
-const SCENARIOS_BETWEEN_WORDS: u64 = 100;
+/// A long run prints its progress at this interval.
+const PROGRESS_INTERVAL: u64 = 100;
 const MEMBERS: u64 = 3;
 const GROUP: u64 = 1;
 const CLIENTS: u64 = 4;
-/// The clock moves in such steps.
+/// The step of the simulated clock.
 const STEP: Duration = Duration::from_millis(5);
-const TROUBLE: Duration = Duration::from_secs(12);
-/// All must be well so soon after the last fault.
+const FAULT_PHASE: Duration = Duration::from_secs(12);
+/// The group must recover within this simulated time after the last fault.
 const HEALED_WITHIN: Duration = Duration::from_secs(10);
-/// A process that ended by itself is started again, as an operator's supervisor does.
-const STARTED_AGAIN_AFTER: Duration = Duration::from_millis(500);
+/// The delay before a crashed member is restarted, as by a process supervisor.
+const RESTART_DELAY: Duration = Duration::from_millis(500);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
-/// A group is compared, cut and sent as a snapshot after few entries, so that it happens often.
+/// The snapshot interval, small so that purges and snapshot transfers are frequent.
 const SNAPSHOT_ENTRIES: u64 = 60;
-/// A log that cannot write for this long of real time is not waited for.
-const REST_LIMIT: Duration = Duration::from_secs(3);
+/// Maximum real time that a step waits for a busy log writer.
+const IDLE_WAIT_MAX: Duration = Duration::from_secs(3);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Fault {
-    /// Nobody hears the member, and it hears nobody.
-    CutOff,
-    /// It hears the others, and they don't hear it.
+    /// The member can neither send nor receive.
+    Isolated,
+    /// The member receives messages, but cannot send any. `Deaf` is the reverse.
     Mute,
     Deaf,
     /// Messages between two members never arrive.
     Lost,
-    /// All messages of a member take long.
+    /// All messages from a member are delayed.
     Slow,
     PowerCut,
-    /// Of all members at the same moment.
+    /// A simultaneous power cut on all members.
     Blackout,
     /// The next sync fails, or the next write.
     SyncFails,
     WriteFails,
     DiskFull,
     DiskHangs,
-    /// A bit of the log is another when the power is back.
+    /// A power cut, after which a bit of the log is flipped.
     BitFlips,
 }
 
 const FAULTS: [Fault; 12] = [
-    Fault::CutOff,
+    Fault::Isolated,
     Fault::Mute,
     Fault::Deaf,
     Fault::Lost,
@@ -94,7 +93,8 @@ const FAULTS: [Fault; 12] = [
 ];
 
 #[test]
-fn nothing_acknowledged_is_lost_by_a_power_cut_a_partition_or_a_sick_disk() {
+#[ignore = "slow: run by `cargo x ci`"]
+fn nothing_acknowledged_is_lost_by_a_power_cut_a_partition_or_a_faulty_disk() {
     let number = |name: &str| std::env::var(name).ok().and_then(|text| text.parse::<u64>().ok());
     let only = number("EVERLOG_CLUSTER_SEED");
     let first = number("EVERLOG_CLUSTER_FIRST").unwrap_or(0);
@@ -103,23 +103,23 @@ fn nothing_acknowledged_is_lost_by_a_power_cut_a_partition_or_a_sick_disk() {
     let (mut seen, count) = (BTreeMap::<Fault, usize>::new(), seeds.end - seeds.start);
     let (mut acknowledged, mut unknown) = (0, 0);
     for seed in seeds {
-        if seed % SCENARIOS_BETWEEN_WORDS == 0 && seed > 0 {
+        if seed % PROGRESS_INTERVAL == 0 && seed > 0 {
             println!("{seed} scenarios");
         }
         let mut runtime = tokio::runtime::Builder::new_current_thread();
         let runtime = runtime.enable_all().start_paused(true).max_blocking_threads(1).build();
-        let told = runtime.expect("a runtime").block_on(async {
+        let outcomes = runtime.expect("a runtime").block_on(async {
             let mut scenario = Scenario::begin(seed).await;
-            scenario.live().await;
+            scenario.run_with_faults().await;
             scenario.heal().await;
             scenario.faults.iter().for_each(|fault| *seen.entry(*fault).or_default() += 1);
-            scenario.judge()
+            scenario.check_rows()
         });
-        acknowledged += told.0;
-        unknown += told.1;
+        acknowledged += outcomes.0;
+        unknown += outcomes.1;
     }
     println!(
-        "{count} scenarios, {acknowledged} writes acknowledged, {unknown} of unknown fate, faults: {seen:?}"
+        "{count} scenarios, {acknowledged} writes acknowledged, {unknown} indeterminate, faults: {seen:?}"
     );
     if only.is_none() {
         assert!(acknowledged > 100 * count, "too little was written to prove anything");
@@ -127,7 +127,7 @@ fn nothing_acknowledged_is_lost_by_a_power_cut_a_partition_or_a_sick_disk() {
     }
 }
 
-/// Counts how often each write was applied, and chains all of them.
+/// Counts how often each write was applied, and keeps a hash chain over all writes.
 struct Counting;
 
 impl Machine for Counting {
@@ -151,14 +151,14 @@ struct Node {
     /// None while it is down.
     running: Option<(Raft, Arc<Store>)>,
     starts_at: Option<Instant>,
-    /// Its log was found to be damaged, and it must not take part any more.
+    /// The member's log is damaged, so it must not rejoin.
     is_damaged: bool,
     has_bad_disk: bool,
 }
 
-/// What clients were told.
+/// The outcomes that clients have seen.
 #[derive(Default)]
-struct Told {
+struct Outcomes {
     next: u64,
     acknowledged: BTreeSet<u64>,
     unknown: BTreeSet<u64>,
@@ -170,12 +170,12 @@ struct Scenario {
     random: StdRng,
     nodes: BTreeMap<u64, Node>,
     network: Network,
-    told: Arc<Mutex<Told>>,
+    outcomes: Arc<Mutex<Outcomes>>,
     faults: Vec<Fault>,
-    /// What happened when, for whoever looks into a failure.
+    /// A timeline for debugging a failure.
     notes: Vec<String>,
     began: Instant,
-    /// Faults that end by themselves.
+    /// The active faults and their end times.
     ends: Vec<(Instant, Fault, u64)>,
 }
 
@@ -186,10 +186,10 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 impl Scenario {
     async fn begin(seed: u64) -> Scenario {
         let mut random = StdRng::seed_from_u64(seed);
-        // Each has its turn, and in every second turn another one comes with it.
-        let (turn, at) = (seed / FAULTS.len() as u64, seed as usize % FAULTS.len());
+        // Seeds cycle through the faults, and every second scenario adds another one.
+        let (round, at) = (seed / FAULTS.len() as u64, seed as usize % FAULTS.len());
         let other =
-            FAULTS.choose(&mut random).filter(|other| (turn + seed) % 2 == 1 && **other != FAULTS[at]);
+            FAULTS.choose(&mut random).filter(|other| (round + seed) % 2 == 1 && **other != FAULTS[at]);
         let faults = [FAULTS[at]].into_iter().chain(other.copied()).collect();
         let node = |id: u64| {
             let world = World::new(seed * MEMBERS + id);
@@ -200,7 +200,7 @@ impl Scenario {
             random,
             nodes: (1..=MEMBERS).map(|id| (id, node(id))).collect(),
             network: Network::default(),
-            told: Arc::default(),
+            outcomes: Arc::default(),
             faults,
             notes: Vec::new(),
             began: Instant::now(),
@@ -211,15 +211,18 @@ impl Scenario {
         }
         let members: BTreeMap<u64, Member> = (1..=MEMBERS).map(|id| (id, Member::default())).collect();
         let first = scenario.nodes[&1].running.as_ref().expect("it runs").0.clone();
-        scenario.during(async move { first.initialize(members).await }).await.expect("the group is formed");
+        scenario
+            .during(async move { first.initialize(members).await })
+            .await
+            .expect("the group is initialized");
         for client in 0..CLIENTS {
             let start = Duration::from_millis(7 * client);
-            tokio::spawn(write(scenario.network.clone(), scenario.told.clone(), start));
+            tokio::spawn(write(scenario.network.clone(), scenario.outcomes.clone(), start));
         }
         scenario
     }
 
-    /// Lets time pass while something is waited for.
+    /// Advances the clock until a future completes.
     async fn during<T>(&self, future: impl Future<Output = T>) -> T {
         let mut future = pin!(future);
         loop {
@@ -230,26 +233,26 @@ impl Scenario {
         }
     }
 
-    /// Everybody does what there is to do; then the clock moves.
+    /// Runs until all tasks and threads are idle, then advances the clock by one step.
     async fn step(&self) {
         let since = std::time::Instant::now();
-        let rests = || {
+        let is_idle = || {
             let mut running = self.nodes.values().filter_map(|node| Some((node, node.running.as_ref()?)));
-            running.all(|(node, (_, store))| node.has_bad_disk || store.rests())
+            running.all(|(node, (_, store))| node.has_bad_disk || store.is_idle())
         };
         let has_bad_disk = self.nodes.values().any(|node| node.has_bad_disk);
-        // Snapshots have one thread, so whoever comes last there is the last to be done.
-        let last_in_line = || tokio::task::spawn_blocking(|| ());
-        let (mut rested, mut last) = (0, last_in_line());
-        // What a log has written makes others write.
-        while rested < 2 && since.elapsed() < REST_LIMIT {
+        // There is one blocking thread, so all earlier snapshot work is done when this task finishes.
+        let queue_marker = || tokio::task::spawn_blocking(|| ());
+        let (mut idle_rounds, mut last) = (0, queue_marker());
+        // A completed write can trigger further writes, so require two idle rounds in a row.
+        while idle_rounds < 2 && since.elapsed() < IDLE_WAIT_MAX {
             for _ in 0..3 {
                 tokio::task::yield_now().await;
             }
-            if rests() && (has_bad_disk || last.is_finished()) {
-                (rested, last) = (rested + 1, last_in_line());
+            if is_idle() && (has_bad_disk || last.is_finished()) {
+                (idle_rounds, last) = (idle_rounds + 1, queue_marker());
             } else {
-                rested = 0;
+                idle_rounds = 0;
                 std::thread::yield_now();
             }
         }
@@ -282,14 +285,14 @@ impl Scenario {
         self.note(format!("member {id} runs"));
     }
 
-    /// The process is gone, and with it what was not synced.
+    /// Crashes a member, losing its unsynced writes.
     async fn crash(&mut self, id: u64) {
         let node = self.nodes.get_mut(&id).expect("a member");
         node.world.disk.cut();
-        node.starts_at = Some(Instant::now() + STARTED_AGAIN_AFTER);
+        node.starts_at = Some(Instant::now() + RESTART_DELAY);
         if let Some((raft, store)) = node.running.take() {
             self.network.leave(id);
-            // It ends in one way or the other, since its disk is gone.
+            // The shutdown may fail, since the disk is off.
             let _ = self.during(raft.shutdown()).await;
             drop((raft, store));
         }
@@ -298,23 +301,23 @@ impl Scenario {
         self.note(format!("member {id} lost its power"));
     }
 
-    async fn live(&mut self) {
-        let until = self.began + TROUBLE;
+    async fn run_with_faults(&mut self) {
+        let until = self.began + FAULT_PHASE;
         let mut next = self.began + Duration::from_secs(1);
         while Instant::now() < until {
             self.step().await;
-            self.look_after().await;
+            self.supervise().await;
             if Instant::now() >= next {
                 let fault = *self.faults.choose(&mut self.random).expect("there is one");
                 let id = self.random.random_range(1..=MEMBERS);
-                self.strike(fault, id).await;
+                self.inject(fault, id).await;
                 next = Instant::now() + Duration::from_millis(self.random.random_range(200..2500));
             }
         }
     }
 
-    /// Starts who is down, restarts who ended by itself, and ends faults whose time is over.
-    async fn look_after(&mut self) {
+    /// Ends expired faults, and restarts members that are down or have stopped.
+    async fn supervise(&mut self) {
         let now = Instant::now();
         for (_, fault, id) in self.ends.extract_if(.., |(at, _, _)| *at <= now).collect::<Vec<_>>() {
             self.end(fault, id);
@@ -323,7 +326,7 @@ impl Scenario {
             let node = &self.nodes[&id];
             let has_stopped = |(raft, store): &(Raft, Arc<Store>)| {
                 raft.metrics().borrow_watched().running_state.is_err()
-                    || store.trouble().is_some_and(|trouble| !trouble.may_pass)
+                    || store.fault().is_some_and(|fault| !fault.is_transient)
             };
             if node.running.as_ref().is_some_and(has_stopped) {
                 self.note(format!("member {id} has stopped"));
@@ -335,7 +338,7 @@ impl Scenario {
         }
     }
 
-    async fn strike(&mut self, fault: Fault, id: u64) {
+    async fn inject(&mut self, fault: Fault, id: u64) {
         if self.nodes[&id].running.is_none() {
             return;
         }
@@ -343,13 +346,13 @@ impl Scenario {
         let others = (1..=MEMBERS).filter(|other| *other != id);
         let disk = self.nodes[&id].world.disk.clone();
         match fault {
-            Fault::CutOff => self.network.hold(others.flat_map(|other| [(id, other), (other, id)])),
+            Fault::Isolated => self.network.hold(others.flat_map(|other| [(id, other), (other, id)])),
             Fault::Mute => self.network.hold(others.map(|other| (id, other))),
             Fault::Deaf => self.network.hold(others.map(|other| (other, id))),
             Fault::Lost => self.network.lose((id, id % MEMBERS + 1)),
             Fault::Slow => {
-                let takes = Duration::from_millis(self.random.random_range(50..400));
-                self.network.slow(others.map(|other| (id, other)), takes);
+                let latency = Duration::from_millis(self.random.random_range(50..400));
+                self.network.slow(others.map(|other| (id, other)), latency);
             }
             Fault::PowerCut => return self.crash(id).await,
             Fault::Blackout => {
@@ -364,7 +367,7 @@ impl Scenario {
             Fault::DiskFull => disk.limit(Some(disk.bytes())),
             Fault::DiskHangs => disk.hang(true),
             Fault::BitFlips => {
-                // A majority has to be left, and what one member lost may be nowhere else if others lost theirs.
+                // A quorum must survive, and with other faults the lost entries might exist nowhere else.
                 if self.nodes.values().all(|node| node.running.is_some()) && self.faults.len() == 1 {
                     self.crash(id).await;
                     self.flip(id);
@@ -392,8 +395,8 @@ impl Scenario {
         }
     }
 
-    /// Somewhere in a record that others follow: that the last one is bad may as well be a torn write, which only a
-    /// member's peers can tell.
+    /// Flips a bit in a record other than the last. A bad last record could also be a torn write, which only the other
+    /// members can tell.
     fn flip(&mut self, id: u64) {
         let disk = self.nodes[&id].world.disk.clone();
         let Some(name) = disk.list("log").ok().and_then(|names| names.first().cloned()) else { return };
@@ -408,7 +411,7 @@ impl Scenario {
         self.note(format!("a bit of {name} at {at} of {written} flipped at member {id}"));
     }
 
-    /// All faults end; then everybody is answered and level in time.
+    /// Ends all faults, and checks that clients make progress and all members catch up in time.
     async fn heal(&mut self) {
         for (_, fault, id) in std::mem::take(&mut self.ends) {
             self.end(fault, id);
@@ -420,43 +423,43 @@ impl Scenario {
         self.network.heal();
         self.note("all is healed".into());
         let until = Instant::now() + HEALED_WITHIN;
-        let before = lock(&self.told).acknowledged.len();
+        let before = lock(&self.outcomes).acknowledged.len();
         loop {
             self.step().await;
-            self.look_after().await;
-            let written = lock(&self.told).acknowledged.len() - before;
+            self.supervise().await;
+            let written = lock(&self.outcomes).acknowledged.len() - before;
             if written as u64 > 5 * CLIENTS {
-                lock(&self.told).is_over = true;
+                lock(&self.outcomes).is_over = true;
             }
-            if lock(&self.told).is_over && self.is_level() {
+            if lock(&self.outcomes).is_over && self.is_caught_up() {
                 return;
             }
             if Instant::now() > until {
                 let running = self.nodes.values().filter_map(|node| node.running.as_ref());
                 let members: Vec<_> =
                     running.map(|(raft, _)| raft.metrics().borrow_watched().to_string()).collect();
-                let told = format!("{written} writes since then, members:\n{}", members.join("\n"));
-                panic!("seed {}: not well in time: {told}\n{}", self.seed, self.notes.join("\n"));
+                let status = format!("{written} writes since then, members:\n{}", members.join("\n"));
+                panic!("seed {}: did not recover in time: {status}\n{}", self.seed, self.notes.join("\n"));
             }
         }
     }
 
-    /// Every member that takes part has applied the same entries, and there are no others.
-    fn is_level(&self) -> bool {
-        let figures: BTreeSet<_> =
-            self.nodes.values().filter(|node| !node.is_damaged).map(Node::figures).collect();
-        figures.len() == 1
-            && figures.iter().all(|figures| figures.is_some_and(|(last, applied)| last == applied))
+    /// Whether all undamaged members have the same last index and have applied it.
+    fn is_caught_up(&self) -> bool {
+        let indexes: BTreeSet<_> =
+            self.nodes.values().filter(|node| !node.is_damaged).map(Node::indexes).collect();
+        indexes.len() == 1
+            && indexes.iter().all(|indexes| indexes.is_some_and(|(last, applied)| last == applied))
     }
 
-    /// How many writes were acknowledged, and of how many nobody knows.
-    fn judge(&self) -> (u64, u64) {
-        let told = lock(&self.told);
+    /// Checks the rows of all members. Returns the numbers of acknowledged and of indeterminate writes.
+    fn check_rows(&self) -> (u64, u64) {
+        let outcomes = lock(&self.outcomes);
         let fail = |what: String| panic!("seed {}: {what}\n{}", self.seed, self.notes.join("\n"));
         let mut first = None;
         for (id, node) in self.nodes.iter().filter(|(_, node)| !node.is_damaged) {
             let rows = rows(&node.running.as_ref().expect("it runs").1, GROUP);
-            for write in &told.acknowledged {
+            for write in &outcomes.acknowledged {
                 if !rows.contains_key(&key(GROUP, &format!("write/{write}"))) {
                     fail(format!("write {write} was acknowledged and is not at member {id}"));
                 }
@@ -473,13 +476,13 @@ impl Scenario {
                 fail(format!("member {id} has other rows than the first"));
             }
         }
-        (told.acknowledged.len() as u64, told.unknown.len() as u64)
+        (outcomes.acknowledged.len() as u64, outcomes.unknown.len() as u64)
     }
 }
 
 impl Node {
-    /// The last entry of its log, and the last that it has applied.
-    fn figures(&self) -> Option<(u64, u64)> {
+    /// The member's last log index and its applied index.
+    fn indexes(&self) -> Option<(u64, u64)> {
         let (raft, _) = self.running.as_ref()?;
         let metrics = raft.metrics();
         let metrics = metrics.borrow_watched();
@@ -491,7 +494,7 @@ fn is_damage(error: &Error) -> bool {
     matches!(error, Error::Corrupt { .. } | Error::Missing { .. } | Error::Damaged { .. })
 }
 
-/// As nodes have it, but for sizes.
+/// The production configuration, with smaller sizes.
 fn config() -> openraft::Config {
     let config = openraft::Config {
         heartbeat_interval: 200,
@@ -512,21 +515,21 @@ fn config() -> openraft::Config {
     config.validate().expect("a right configuration")
 }
 
-/// Writes one thing after the other at whoever leads, until the scenario is over.
-async fn write(network: Network, told: Arc<Mutex<Told>>, start: Duration) {
+/// A client that writes sequentially to the current leader until the scenario is over.
+async fn write(network: Network, outcomes: Arc<Mutex<Outcomes>>, start: Duration) {
     sleep(start).await;
-    while !lock(&told).is_over {
+    while !lock(&outcomes).is_over {
         sleep(Duration::from_millis(30)).await;
         let Some(leader) = network.leader() else { continue };
         let number = {
-            let mut told = lock(&told);
-            told.next += 1;
-            told.next
+            let mut outcomes = lock(&outcomes);
+            outcomes.next += 1;
+            outcomes.next
         };
         let write = leader.client_write(Payload::new(Bytes::from(number.to_string())));
         match timeout(ANSWER_TIMEOUT, write).await {
-            Ok(Ok(_)) => lock(&told).acknowledged.insert(number),
-            _ => lock(&told).unknown.insert(number),
+            Ok(Ok(_)) => lock(&outcomes).acknowledged.insert(number),
+            _ => lock(&outcomes).unknown.insert(number),
         };
     }
 }

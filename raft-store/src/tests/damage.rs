@@ -1,10 +1,10 @@
-//! Damage is found early, remembered, and can be accepted.
+//! Detection, recording and salvage of damage.
 
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 
-use super::support::{Group, World, folded, options, options_to_settle, prefix, rows, run, settled};
+use super::support::{Group, World, expected_rows, migrated, options, options_to_migrate, prefix, rows, run};
 use crate::{Batch, Error, KeyRange, Machine, Options, Payload, Store, Value, disk::Disk as _};
 
 const GROUP: u64 = 3;
@@ -49,7 +49,7 @@ async fn scrubbed(store: &Store) {
 }
 
 #[test]
-fn the_scrub_finds_a_bad_block_that_nobody_reads_and_the_next_start_knows() {
+fn the_scrub_finds_an_unread_bad_block_and_records_it() {
     run(async {
         let (world, table) = with_a_table().await;
         let store = world.open_with(scrubbing()).expect("it opens");
@@ -59,7 +59,7 @@ fn the_scrub_finds_a_bad_block_that_nobody_reads_and_the_next_start_knows() {
         flip_the_middle(&world, &table);
         scrubbed(&store).await;
         assert!(store.damage().is_some_and(|why| why.contains(&table)));
-        assert_eq!(store.trouble(), None, "the store goes on");
+        assert_eq!(store.fault(), None, "the store keeps running");
         drop(store);
 
         let world = world.cut();
@@ -77,7 +77,7 @@ fn the_scrub_finds_a_flipped_bit_anywhere_in_the_log_or_a_table() {
         for name in segments.chain([table]) {
             let used =
                 world.disk.content(&name).iter().rposition(|byte| *byte != 0).unwrap_or_default() as u64;
-            // The spare segment has a header and nothing else.
+            // The preallocated segment has only a header.
             for at in [10, used / 3, used / 2, used].into_iter().filter(|_| used > 4_096) {
                 let store = world.open_with(scrubbing()).expect("it opens");
                 assert_eq!(store.damage(), None);
@@ -107,7 +107,7 @@ fn a_bad_block_that_a_foreground_read_needs_keeps_the_store_from_opening() {
 
 /// Snapshots and backups read through a view.
 #[test]
-fn a_view_records_the_bad_block_that_it_meets() {
+fn a_view_records_the_bad_block_that_it_reads() {
     run(async {
         let (world, table) = with_a_table().await;
         flip_the_middle(&world, &table);
@@ -119,7 +119,7 @@ fn a_view_records_the_bad_block_that_it_meets() {
     });
 }
 
-/// Writes each payload under a key of its own, and reads nothing.
+/// Writes each payload under its own key, and reads nothing.
 struct Blind;
 
 impl Machine for Blind {
@@ -134,51 +134,51 @@ impl Machine for Blind {
     }
 }
 
-/// Applies one entry of [`Blind`] and makes a checkpoint, so many times.
+/// Applies one entry of [`Blind`] and takes a checkpoint, `count` times.
 async fn checkpoints(store: &Store, count: u64) {
     let (log, state) = store.group(GROUP + 1, Arc::new(Blind)).expect("a group");
     let mut group = Group { number: GROUP + 1, log, state };
     for index in 0..count {
         group.append_durably(index, &payload(index)).await;
         group.apply(index, index + 1).await.expect("it applies");
-        store.tables().checkpoint().expect("it is made");
+        store.tables().checkpoint().expect("a checkpoint");
     }
 }
 
 #[test]
-fn compaction_records_a_bad_block_and_goes_on_with_newer_tables() {
+fn compaction_records_a_bad_block_and_continues_with_newer_tables() {
     run(async {
         let (world, table) = with_a_table().await;
         flip_the_middle(&world, &table);
         let store = world.open().expect("it opens");
         checkpoints(&store, 6).await;
-        while store.metrics().merged_bytes == 0 && store.trouble().is_none() {
+        while store.metrics().compacted_bytes == 0 && store.fault().is_none() {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
         assert!(store.damage().is_some_and(|why| why.contains(&table)));
-        assert_eq!(store.trouble(), None);
+        assert_eq!(store.fault(), None);
     });
 }
 
-/// An SSTable says of a row that no older layer has it, although sled has.
+/// An SSTable marks a row as new although sled has it.
 #[test]
 fn the_checksum_of_sled_does_not_trust_a_row_that_claims_to_be_new() {
     run(async {
         let (world, _) = with_a_table().await;
-        let store = world.open_with(options_to_settle()).expect("it opens");
-        assert!(settled(&store).await);
+        let store = world.open_with(options_to_migrate()).expect("it opens");
+        assert!(migrated(&store).await);
         drop(store);
         let disk = Arc::new(world.disk.clone());
         let damage = Arc::new(crate::damage::DamageRecord::open(disk.clone()).expect("it opens"));
-        let table_set = crate::table::table_set::TableSet::new(disk, None, damage).expect("it opens");
+        let table_set = crate::lsm::table_set::TableSet::new(disk, None, damage).expect("it opens");
         let file = table_set.new_file().expect("a file");
         let mut writer = file.writer();
         writer.put(&super::support::key(GROUP, "chain"), Some(b"again"), true).expect("it writes");
-        let about = crate::table::sstable::About { first: 2, last: 2, ..Default::default() };
-        table_set.put(&file, writer.finish(about).expect("it is whole")).expect("it is durable");
+        let properties = crate::lsm::sstable::Properties { first: 2, last: 2, ..Default::default() };
+        table_set.put(&file, writer.finish(properties).expect("it is intact")).expect("it is durable");
 
-        let store = world.open_with(options_to_settle()).expect("it opens");
-        assert!(settled(&store).await);
+        let store = world.open_with(options_to_migrate()).expect("it opens");
+        assert!(migrated(&store).await);
         drop(store);
         world.open().expect("the checksum is that of the rows");
     });
@@ -199,7 +199,7 @@ fn a_salvaged_table_lacks_the_rows_of_its_bad_block_and_no_others() {
         assert_eq!([GROUP - 1, GROUP, GROUP + 1].map(affects), [false, true, false]);
         let store = world.open().expect("it opens");
         let payloads: Vec<_> = (0..ENTRIES).map(payload).collect();
-        let (found, all) = (rows(&store, GROUP), folded(GROUP, payloads.iter().map(Vec::as_slice)));
+        let (found, all) = (rows(&store, GROUP), expected_rows(GROUP, payloads.iter().map(Vec::as_slice)));
         assert!(found.iter().all(|(key, value)| all.get(key) == Some(value)));
         assert!((1..=3).contains(&(all.len() - found.len())), "{} of {} rows", found.len(), all.len());
         assert_eq!(store.damage(), None);
@@ -209,9 +209,9 @@ fn a_salvaged_table_lacks_the_rows_of_its_bad_block_and_no_others() {
 #[test]
 fn rows_in_sled_are_accepted_as_they_are() {
     run(async {
-        use crate::table::OrderedTable as _;
+        use crate::lsm::OrderedTable as _;
         let (world, _) = with_a_table().await;
-        assert!(settled(&world.open_with(options_to_settle()).expect("it opens")).await);
+        assert!(migrated(&world.open_with(options_to_migrate()).expect("it opens")).await);
         let key = crate::keys::user(&super::support::key(GROUP, "chain"));
         world.table.write(&[(key, None)]).expect("it is gone");
         assert!(world.open().is_err());
@@ -246,10 +246,10 @@ fn compaction_begins_no_merge_that_cannot_fit() {
     run(async {
         let (world, _) = with_a_table().await;
         let mut lazy = options();
-        lazy.checkpoint.tables_merged = 100;
+        lazy.checkpoint.compaction_fan_in = 100;
         checkpoints(&world.open_with(lazy).expect("it opens"), 3).await;
         let store = world.open_with(lazy).expect("it opens");
-        let bytes = store.metrics().sorted_bytes;
+        let bytes = store.metrics().sstable_bytes;
         drop(store);
 
         world.disk.limit(Some(world.disk.bytes() + bytes + bytes / 2));
@@ -257,9 +257,9 @@ fn compaction_begins_no_merge_that_cannot_fit() {
         for _ in 0..20 {
             scrubbed(&store).await;
         }
-        assert_eq!(store.metrics().merged_bytes, 0, "it would take more than half of the free space");
+        assert_eq!(store.metrics().compacted_bytes, 0, "it would take more than half of the free space");
         world.disk.limit(None);
-        while store.metrics().merged_bytes == 0 {
+        while store.metrics().compacted_bytes == 0 {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
     });

@@ -1,9 +1,9 @@
-//! Golden files: bytes as a release has written them, which must be read for ever.
+//! Golden files: bytes written by an earlier release, which must stay readable.
 
 use std::{env, fs, path::Path};
 
-/// A golden file for the test to read. That is all for a form whose bytes differ each time, as a salt makes them.
-/// `UPDATE_EXPECT=1` writes a missing one, and never changes another.
+/// Reads a golden file. Use this alone for formats whose bytes vary, for example because of a salt. `UPDATE_EXPECT=1`
+/// creates a missing file from `written`, but never changes an existing one.
 pub(crate) fn read(name: &str, written: &[u8]) -> Vec<u8> {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("golden").join(name);
     if !path.exists() {
@@ -14,14 +14,14 @@ pub(crate) fn read(name: &str, written: &[u8]) -> Vec<u8> {
     fs::read(&path).expect("the file is read")
 }
 
-/// The same, and compares it with what is written today.
+/// Reads a golden file and asserts that it equals `written`.
 pub(crate) fn check(name: &str, written: &[u8]) -> Vec<u8> {
     let golden = read(name, written);
     assert!(
         golden == written,
-        "{name}: this is not written as it was. What a release has stored must stay readable: give the new form a new \
-         version and a golden file of its own, and go on reading the old one (ARCHITECTURE.md, \"Storage\"). Before the \
-         first release: delete the file, run with UPDATE_EXPECT=1, and raise `FORM` in `consensus/directory.rs`."
+        "{name}: the encoding has changed. Data stored by a release must stay readable: give the new format \
+         a new version and a golden file of its own, and keep reading the old one (see docs/internals/). Before \
+         the first release: delete the file, run with UPDATE_EXPECT=1, and raise `FORMAT_VERSION` in `everlog-raft`."
     );
     golden
 }

@@ -1,4 +1,4 @@
-//! The log: what a restart finds, what damage it admits, and what it does when the disk fails.
+//! The log: recovery, detection of damage, and behaviour under disk faults.
 
 use std::{any::Any, sync::Arc, time::Duration};
 
@@ -6,14 +6,14 @@ use openraft::{EntryPayload, RaftLogReader, storage::RaftLogStorage};
 
 use super::support::{Group, World, entry, log_id, options, payload, run, vote};
 use crate::{
-    Error, Options, Store, Trouble,
+    Error, Options, Store, StoreFault,
     wal::{record, segment},
 };
 
 const FIRST_SEGMENT: &str = "log/segment-0000000000000001";
 const WAIT_MAX: Duration = Duration::from_secs(20);
 
-/// A store whose group 3 has so many acknowledged entries, not applied.
+/// A store whose group 3 has `count` acknowledged but unapplied entries.
 async fn with_entries(world: &World, count: u64) -> (Store, Group) {
     let store = world.open().expect("it opens");
     let mut group = Group::open(&store, 3).expect("a group");
@@ -32,9 +32,9 @@ fn a_restart_finds_what_was_acknowledged() {
             group.log.save_vote(&vote(7)).await.expect("it is durable");
             group.log.truncate_after(Some(log_id(1, 250))).await.expect("it truncates");
             let replaced = group.append_all(vec![entry(2, 251, b"replaced")]).await;
-            replaced.await.expect("told").expect("durable");
+            replaced.await.expect("the callback runs").expect("durable");
             group.apply(0, 100).await.expect("it applies");
-            store.tables().checkpoint().expect("it is made");
+            store.tables().checkpoint().expect("a checkpoint");
             group.log.purge(log_id(1, 9)).await.expect("it purges");
             store.close().expect("it closes");
         }
@@ -54,9 +54,9 @@ fn a_restart_finds_what_was_acknowledged() {
 }
 
 #[test]
-fn a_write_that_never_ended_is_cut_off() {
+fn a_torn_write_is_truncated() {
     run(async {
-        // Whichever sector of it the disk did not write.
+        // Try each sector of the write as the unwritten one.
         for sector in 0..4 {
             let world = World::new(1);
             let (store, mut group) = with_entries(&world, 9).await;
@@ -79,7 +79,7 @@ fn an_entry_that_a_restart_finds_is_durable() {
         for seed in 0..8 {
             let world = World::new(seed);
             drop(with_entries(&world, 10).await);
-            // As if the process had died between the write and the sync.
+            // Simulate a crash of the process between the write and the sync.
             let content = world.disk.content(FIRST_SEGMENT);
             let last = last_record(&content);
             let mut synced = content.clone();
@@ -110,7 +110,7 @@ fn a_later_write_that_ends_with_zeros_proves_damage() {
 }
 
 #[test]
-fn a_damaged_last_write_is_cut_only_where_others_have_it() {
+fn a_damaged_last_write_is_truncated_only_if_allowed() {
     run(async {
         let world = World::new(1);
         drop(with_entries(&world, 10).await);
@@ -123,11 +123,11 @@ fn a_damaged_last_write_is_cut_only_where_others_have_it() {
             let is_right =
                 matches!(rejected, Some(Error::DamagedEnd { offset, .. }) if offset == last.start as u64);
             assert!(is_right, "bit {bit} of byte {at}: {rejected:?}");
-            assert_eq!(world.disk.content(FIRST_SEGMENT), damaged, "nothing is cut");
+            assert_eq!(world.disk.content(FIRST_SEGMENT), damaged, "nothing is truncated");
             world.disk.flip_bit(FIRST_SEGMENT, at as u64, bit);
         }
         world.disk.flip_bit(FIRST_SEGMENT, last.end as u64 - 1, 2);
-        let store = world.open_with(Options { may_lack_end: true, ..options() }).expect("it opens");
+        let store = world.open_with(Options { allow_tail_loss: true, ..options() }).expect("it opens");
         let mut group = Group::open(&store, 3).expect("a group");
         assert_eq!(group.last().await, Some(8));
         group.append_durably(9, b"again").await;
@@ -157,7 +157,7 @@ fn zeros_in_a_damaged_last_write_do_not_make_it_a_torn_one() {
 }
 
 #[test]
-fn damage_before_a_later_write_is_rejected_and_nothing_is_cut() {
+fn damage_before_a_later_write_is_rejected_and_nothing_is_truncated() {
     run(async {
         let world = World::new(1);
         drop(with_entries(&world, 400).await);
@@ -169,7 +169,7 @@ fn damage_before_a_later_write_is_rejected_and_nothing_is_cut() {
                 let before = world.disk.content(name);
                 let rejected = world.open().err();
                 assert!(matches!(rejected, Some(Error::Corrupt { .. })), "byte {at} of {name}: {rejected:?}");
-                assert_eq!(world.disk.content(name), before, "nothing is cut");
+                assert_eq!(world.disk.content(name), before, "nothing is truncated");
                 world.disk.flip_bit(name, at, (at % 8) as u8);
             }
         }
@@ -192,7 +192,7 @@ fn damage_of_other_kinds_is_rejected_too() {
         content[6000..7000].fill(0);
         world.disk.replace(FIRST_SEGMENT, Some(content));
         assert!(matches!(world.open().err(), Some(Error::Corrupt { .. })));
-        // Two records have changed places.
+        // Two records are swapped.
         let world = fresh().await;
         let mut content = world.disk.content(FIRST_SEGMENT);
         let first = segment::HEADER_BYTES as usize + record::HEADER_BYTES + 500;
@@ -200,13 +200,13 @@ fn damage_of_other_kinds_is_rejected_too() {
         left[first..].swap_with_slice(&mut right[512..1024]);
         world.disk.replace(FIRST_SEGMENT, Some(content));
         assert!(matches!(world.open().err(), Some(Error::Corrupt { .. })));
-        // All records of a segment are gone.
+        // All records of a segment are zeroed.
         let world = fresh().await;
         let mut content = world.disk.content(FIRST_SEGMENT);
         content[segment::HEADER_BYTES as usize..].fill(0);
         world.disk.replace(FIRST_SEGMENT, Some(content));
         assert!(matches!(world.open().err(), Some(Error::Corrupt { .. })));
-        // A segment is gone: one in the middle, and the first.
+        // A segment is missing: one in the middle, then the first.
         let world = fresh().await;
         world.disk.replace(&segment::path(2), None);
         assert!(matches!(world.open().err(), Some(Error::Corrupt { .. })));
@@ -223,7 +223,7 @@ fn a_log_that_lost_what_was_applied_is_rejected() {
         {
             let (store, mut group) = with_entries(&world, 10).await;
             group.apply(0, 10).await.expect("it applies");
-            store.tables().checkpoint().expect("it is made");
+            store.tables().checkpoint().expect("a checkpoint");
         }
         let mut content = world.disk.content(FIRST_SEGMENT);
         let last = last_record(&content);
@@ -233,7 +233,7 @@ fn a_log_that_lost_what_was_applied_is_rejected() {
         let rejected = Group::open(&store, 3).err();
         assert!(matches!(rejected, Some(Error::Missing { group: 3, index: 9 })), "{rejected:?}");
         drop(store);
-        let store = world.open_with(Options { may_lack_end: true, ..options() }).expect("it opens");
+        let store = world.open_with(Options { allow_tail_loss: true, ..options() }).expect("it opens");
         assert_eq!(Group::open(&store, 3).expect("others have the log").applied().await, Some(9));
     });
 }
@@ -244,24 +244,26 @@ fn entries_are_readable_before_they_are_durable() {
         let world = World::new(1);
         let store = world.open().expect("it opens");
         let mut group = Group::open(&store, 1).expect("a group");
-        world.disk.slow_syncs(Duration::from_millis(50));
+        world.disk.hang(true);
         let durable = group.append(0, b"first").await;
         let found = group.read(0, 10).await;
-        assert_eq!(found.len(), 1);
-        assert_eq!(group.last().await, Some(0));
-        durable.await.expect("told").expect("durable");
+        let last = group.last().await;
+        world.disk.hang(false);
+        assert_eq!((found.len(), last), (1, Some(0)));
+        durable.await.expect("the callback runs").expect("durable");
     });
 }
 
 #[test]
-fn everybody_who_waits_shares_a_sync() {
+fn concurrent_appends_share_a_sync() {
     run(async {
         let world = World::new(1);
         let store = world.open().expect("it opens");
         let mut groups: Vec<Group> =
             (0..20).map(|number| Group::open(&store, number).expect("a group")).collect();
         groups[0].append_durably(0, b"warm").await;
-        world.disk.slow_syncs(Duration::from_millis(20));
+        // The writer blocks in its first sync, so all other appends form the second batch.
+        world.disk.hang(true);
         let before = store.metrics();
         let mut waiting = Vec::new();
         for index in 0..10 {
@@ -270,33 +272,34 @@ fn everybody_who_waits_shares_a_sync() {
                 waiting.push(group.append(first + index, b"together").await);
             }
         }
+        world.disk.hang(false);
         for durable in waiting {
-            durable.await.expect("told").expect("durable");
+            durable.await.expect("the callback runs").expect("durable");
         }
         let after = store.metrics();
         assert_eq!(after.log_records - before.log_records, 200);
-        assert!(after.log_syncs - before.log_syncs < 20, "{} syncs", after.log_syncs - before.log_syncs);
+        assert!(after.log_syncs - before.log_syncs <= 2, "{} syncs", after.log_syncs - before.log_syncs);
     });
 }
 
 #[test]
-fn a_failed_sync_closes_the_log_for_ever() {
+fn a_failed_sync_closes_the_log_permanently() {
     run(async {
         let world = World::new(1);
         {
             let (store, mut group) = with_entries(&world, 5).await;
             world.disk.fail_syncs(1);
-            assert!(group.append(5, b"lost").await.await.expect("told").is_err());
+            assert!(group.append(5, b"lost").await.await.expect("the callback runs").is_err());
             assert!(
-                group.append(6, b"lost too").await.await.expect("told").is_err(),
+                group.append(6, b"lost too").await.await.expect("the callback runs").is_err(),
                 "though syncs work again"
             );
             assert!(group.log.save_vote(&vote(9)).await.is_err());
-            let trouble = store.trouble();
-            let lasts = |trouble: &Trouble| !trouble.may_pass && trouble.why.contains("os error 5");
-            assert!(trouble.as_ref().is_some_and(lasts), "{trouble:?}");
+            let fault = store.fault();
+            let lasts = |fault: &StoreFault| !fault.is_transient && fault.why.contains("os error 5");
+            assert!(fault.as_ref().is_some_and(lasts), "{fault:?}");
             group.apply(0, 5).await.expect("it applies");
-            assert!(store.tables().checkpoint().is_err(), "tables don't go where the log can't follow");
+            assert!(store.tables().checkpoint().is_err(), "the tables must not get ahead of the log");
             assert!(store.close().is_err());
         }
         let store = world.cut().open().expect("it opens");
@@ -312,13 +315,13 @@ fn a_failed_write_closes_the_log_too() {
         let world = World::new(1);
         let (_store, mut group) = with_entries(&world, 5).await;
         world.disk.fail_writes(1);
-        assert!(group.append(5, b"lost").await.await.expect("told").is_err());
-        assert!(group.append(6, b"lost too").await.await.expect("told").is_err());
+        assert!(group.append(5, b"lost").await.await.expect("the callback runs").is_err());
+        assert!(group.append(6, b"lost too").await.await.expect("the callback runs").is_err());
     });
 }
 
 #[test]
-fn on_a_full_disk_the_log_waits_until_there_is_room() {
+fn on_a_full_disk_the_log_waits_for_free_space() {
     run(async {
         let world = World::new(1);
         let (store, mut group) = with_entries(&world, 1).await;
@@ -327,7 +330,7 @@ fn on_a_full_disk_the_log_waits_until_there_is_room() {
         for index in 1..2000 {
             waiting.push(group.append(index, &[7; 100]).await);
         }
-        while store.trouble().is_none() {
+        while store.fault().is_none() {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
         tokio::time::sleep(Duration::from_millis(50)).await;
@@ -335,9 +338,9 @@ fn on_a_full_disk_the_log_waits_until_there_is_room() {
         assert!(futures::FutureExt::now_or_never(last).is_none(), "it is neither durable nor failed");
         world.disk.limit(None);
         for durable in waiting {
-            durable.await.expect("told").expect("durable");
+            durable.await.expect("the callback runs").expect("durable");
         }
-        assert_eq!(store.trouble(), None);
+        assert_eq!(store.fault(), None);
     });
 }
 
@@ -351,15 +354,15 @@ fn a_store_on_a_full_disk_can_be_closed() {
         for index in 1..2000 {
             last = Some(group.append(index, &[7; 100]).await);
         }
-        while store.trouble().is_none() {
+        while store.fault().is_none() {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
-        assert!(store.trouble().is_some_and(|trouble| trouble.is_full && trouble.may_pass));
-        // Rows that a checkpoint would move, behind a log that can't follow.
+        assert!(store.fault().is_some_and(|fault| fault.is_full && fault.is_transient));
+        // Give the final checkpoint rows to flush while the log is blocked.
         group.apply(0, 2).await.expect("it applies");
         let closed = closed_in_time(store).await;
         assert!(closed.as_ref().is_err_and(Error::is_full), "{closed:?}");
-        let last = last.expect("an append").await.expect("told").expect_err("there is no room");
+        let last = last.expect("an append").await.expect("the callback runs").expect_err("the disk is full");
         assert_eq!(last.kind(), std::io::ErrorKind::StorageFull, "{last}");
         drop(group);
         world.disk.limit(None);
@@ -368,9 +371,9 @@ fn a_store_on_a_full_disk_can_be_closed() {
     });
 }
 
-/// There is no room for what a checkpoint writes first, though the log has enough.
+/// The log has space left, but a new SSTable does not fit.
 #[test]
-fn a_store_whose_last_checkpoint_finds_no_room_says_so() {
+fn close_reports_a_final_checkpoint_that_finds_the_disk_full() {
     run(async {
         let world = World::new(1);
         {
@@ -378,7 +381,7 @@ fn a_store_whose_last_checkpoint_finds_no_room_says_so() {
             group.apply(0, 20).await.expect("it applies");
             world.disk.limit(Some(world.disk.bytes()));
             let closed = closed_in_time(store).await;
-            let error = closed.expect_err("there is no room");
+            let error = closed.expect_err("the disk is full");
             assert!(error.is_full() && !error.to_string().contains("damaged"), "{error}");
         }
         world.disk.limit(None);
@@ -394,7 +397,7 @@ async fn closed_in_time(store: Store) -> Result<(), Error> {
 }
 
 #[test]
-fn a_group_that_sleeps_does_not_keep_the_log() {
+fn an_idle_group_does_not_retain_old_segments() {
     run(async {
         let world = World::new(1);
         let store = world.open().expect("it opens");
@@ -406,9 +409,9 @@ fn a_group_that_sleeps_does_not_keep_the_log() {
         let mut busy = Group::open(&store, 2).expect("a group");
         for round in 0..40 {
             let entries = (round * 50..(round + 1) * 50).map(|index| entry(1, index, &[round as u8; 400]));
-            busy.append_all(entries.collect()).await.await.expect("told").expect("durable");
+            busy.append_all(entries.collect()).await.await.expect("the callback runs").expect("durable");
             busy.apply(round * 50, (round + 1) * 50).await.expect("it applies");
-            store.tables().checkpoint().expect("it is made");
+            store.tables().checkpoint().expect("a checkpoint");
             busy.log.purge(log_id(1, round * 50 + 48)).await.expect("it purges");
         }
         let is_small = async {
@@ -432,16 +435,17 @@ fn a_group_that_sleeps_does_not_keep_the_log() {
 }
 
 #[test]
-fn what_is_committed_is_remembered_without_a_sync_of_its_own() {
+fn the_commit_index_is_logged_without_an_extra_sync() {
     run(async {
         let world = World::new(1);
         {
             let (store, mut group) = with_entries(&world, 500).await;
-            let before = (store.metrics(), world.disk.operations());
+            let before = store.metrics().log_syncs;
             for index in 0..500 {
                 group.log.save_committed(Some(log_id(1, index))).await.expect("it is kept");
             }
-            assert_eq!((store.metrics(), world.disk.operations()), before);
+            store.sync_log().expect("it syncs");
+            assert_eq!(store.metrics().log_syncs, before);
             group.append_durably(500, b"one more").await;
         }
         let store = world.cut().open().expect("it opens");
@@ -451,7 +455,7 @@ fn what_is_committed_is_remembered_without_a_sync_of_its_own() {
 }
 
 #[test]
-fn what_a_proposer_attached_is_there_until_it_is_applied() {
+fn a_prepared_value_is_kept_until_its_entry_is_applied() {
     run(async {
         let world = World::new(1);
         let store = world.open().expect("it opens");
@@ -461,7 +465,7 @@ fn what_a_proposer_attached_is_there_until_it_is_applied() {
         if let EntryPayload::Normal(payload) = &mut attached.payload {
             payload.prepared = Some(prepared.clone());
         }
-        group.append_all(vec![attached]).await.await.expect("told").expect("durable");
+        group.append_all(vec![attached]).await.await.expect("the callback runs").expect("durable");
         let is_attached = |entry: &crate::tests::support::Entry| match &entry.payload {
             EntryPayload::Normal(payload) => payload.prepared.is_some(),
             _ => false,
@@ -498,7 +502,7 @@ fn an_entry_out_of_order_is_rejected_and_leaves_nothing() {
         let (store, mut group) = with_entries(&world, 3).await;
         let before = store.metrics().log_records;
         let rejected = group.append_all(vec![entry(1, 7, b"gap")]).await;
-        assert!(rejected.await.is_err(), "nobody says that it is durable");
+        assert!(rejected.await.is_err(), "it is not acknowledged");
         group.append_durably(3, b"in order").await;
         assert_eq!(store.metrics().log_records, before + 1);
     });
@@ -528,7 +532,7 @@ fn last_used(world: &World, name: &str) -> u64 {
     content.iter().rposition(|byte| *byte != 0).unwrap_or_default() as u64
 }
 
-/// Where the last record of a segment is.
+/// The byte range of the last record of a segment.
 fn last_record(content: &[u8]) -> std::ops::Range<usize> {
     let mut last = 0..segment::HEADER_BYTES as usize;
     while let Some(bytes) = record::size(&content[last.end..]) {

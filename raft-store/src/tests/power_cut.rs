@@ -1,13 +1,12 @@
-//! Power cuts: what was not synced is dropped, at any point, and nothing acknowledged is lost.
+//! Power cuts at any point drop unsynced writes, but lose nothing that was acknowledged.
 //!
-//! Each seed drives a few groups at random: appends that are not waited for, votes, truncations of what is not
-//! committed, applies, checkpoints, purges. At a random disk operation the power goes, also while the store
-//! opens. What the next start finds must be a state that each group once was in, not older than the last that
-//! was acknowledged; no vote may be forgotten; the rows must be those of one applied index, and replaying the
-//! log over them must lead to what is committed.
+//! Each seed drives a few groups with random operations: asynchronous appends, votes, truncations of uncommitted
+//! entries, applies, checkpoints and purges. The power is cut at a random disk operation, also during recovery. The
+//! recovered log of each group must equal a past state no older than the last acknowledged one; no vote may be lost;
+//! the rows must reflect exactly one applied index, and replaying the log must lead to the committed state.
 //!
-//! The number of seeds can be raised with `EVERLOG_POWER_CUTS`; a failure names its seed, and
-//! `EVERLOG_POWER_CUT_SEED` runs that one alone.
+//! `EVERLOG_POWER_CUTS` raises the number of cuts. A failure prints its seed, and `EVERLOG_POWER_CUT_SEED` runs that
+//! seed alone.
 
 use std::{
     panic::{AssertUnwindSafe, catch_unwind, resume_unwind},
@@ -18,10 +17,12 @@ use futures::FutureExt;
 use openraft::{RaftLogReader, storage::RaftLogStorage};
 use rand::{Rng, SeedableRng, rngs::StdRng};
 
-use super::support::{Durable, Group, World, entry, folded, log_id, options, payload, rows, run, vote};
+use super::support::{
+    Durable, Group, World, entry, expected_rows, log_id, options, payload, rows, run, vote,
+};
 use crate::Store;
 
-/// Each seed has several.
+/// The default number of cuts over all seeds.
 const CUTS_MIN: u64 = 1_000;
 const CUTS_PER_SEED: u64 = 3;
 const GROUPS: u64 = 3;
@@ -36,7 +37,7 @@ fn a_power_cut_at_any_point_loses_nothing_that_was_acknowledged() {
     for seed in seeds {
         let mut scenario = Scenario::new(seed);
         for _ in 0..CUTS_PER_SEED {
-            run(scenario.live_and_die());
+            run(scenario.run_until_power_cut());
         }
         run(scenario.verify_and_replay());
         seen.add(&scenario.seen);
@@ -47,11 +48,11 @@ fn a_power_cut_at_any_point_loses_nothing_that_was_acknowledged() {
     }
 }
 
-/// Segments go when their entries are purged, and that they are must be durable before.
+/// The purge of a segment's entries must be durable before the segment is deleted.
 #[test]
-fn a_power_cut_behind_a_removed_segment_leaves_a_log_that_knows_why() {
+fn a_power_cut_after_a_segment_is_deleted_keeps_the_purge() {
     const ENTRIES: u64 = 400;
-    // What was not synced may survive all the same, so one cut would prove little.
+    // Unsynced writes may survive by luck, so one cut would prove little.
     const CUTS: u64 = 8;
     for seed in 0..CUTS {
         run(async {
@@ -62,12 +63,12 @@ fn a_power_cut_behind_a_removed_segment_leaves_a_log_that_knows_why() {
                 group.append_durably(index, &[7; 300]).await;
             }
             group.apply(0, ENTRIES).await.expect("it applies");
-            store.tables().checkpoint().expect("it is made");
+            store.tables().checkpoint().expect("a checkpoint");
             let before = store.metrics().log_segments;
             assert!(before > 3, "{before} segments");
-            // The disk is slow, so whoever does not wait for it is early.
+            // A slow disk widens the window for a deletion that does not wait for the sync.
             world.disk.slow_syncs(Duration::from_millis(200));
-            group.log.purge(log_id(1, ENTRIES - 2)).await.expect("it is left with the writer");
+            group.log.purge(log_id(1, ENTRIES - 2)).await.expect("it is queued");
             while store.metrics().log_segments == before {
                 tokio::time::sleep(Duration::from_millis(1)).await;
             }
@@ -80,14 +81,14 @@ fn a_power_cut_behind_a_removed_segment_leaves_a_log_that_knows_why() {
     }
 }
 
-/// What happened, so that a test that proves nothing is noticed.
+/// Coverage counters, which reveal a run that proves nothing.
 #[derive(Debug, Default)]
 struct Seen {
     cuts: u64,
     acknowledged: u64,
-    /// Changes that nobody was told of and that are gone.
+    /// Unacknowledged changes that were lost.
     lost: u64,
-    /// Changes that nobody was told of and that are there all the same.
+    /// Unacknowledged changes that survived.
     kept: u64,
     votes: u64,
     truncations: u64,
@@ -129,17 +130,17 @@ enum Change {
         term: u64,
         payload: Vec<u8>,
     },
-    /// So many entries are kept.
+    /// Keeps this many entries.
     Truncate(usize),
-    /// So many entries are gone from the front.
+    /// Purges this many entries from the front.
     Purge(usize),
 }
 
-/// What a group was asked to keep.
+/// The model of a group: the history of its operations.
 #[derive(Default)]
 struct GroupModel {
     changes: Vec<Change>,
-    /// So many of the changes are certain.
+    /// The number of changes that are known to be durable.
     durable: usize,
     votes: Vec<u64>,
     votes_durable: usize,
@@ -152,7 +153,7 @@ struct GroupModel {
 type Log = Vec<(u64, Vec<u8>)>;
 
 impl GroupModel {
-    /// The whole log, with what was purged, and how much of it that is, after so many changes.
+    /// The log, including purged entries, and the number of purged entries after the first `changes` changes.
     fn log(&self, changes: usize) -> (Log, usize) {
         let (mut log, mut purged) = (Log::new(), 0);
         for change in &self.changes[..changes] {
@@ -169,24 +170,24 @@ impl GroupModel {
         log.iter().map(|(_, payload)| payload.as_slice())
     }
 
-    /// So many entries are on disk, and no change that is under way takes them back.
+    /// The number of entries that are durable and that no in-flight change truncates.
     fn certain(&self) -> usize {
         (self.durable..=self.changes.len()).map(|changes| self.log(changes).0.len()).min().unwrap_or_default()
     }
 
-    /// Hears which appends are acknowledged by now.
-    fn hear(&mut self, seen: &mut Seen) {
+    /// Collects the acknowledgements that have arrived.
+    fn collect_acks(&mut self, seen: &mut Seen) {
         let waiting = std::mem::take(&mut self.waiting);
         for (changes, mut durable) in waiting {
             match (&mut durable).now_or_never() {
-                Some(told) => self.told(changes, told.expect("somebody tells"), seen),
+                Some(outcome) => self.record_outcome(changes, outcome.expect("the callback runs"), seen),
                 None => self.waiting.push((changes, durable)),
             }
         }
     }
 
-    fn told(&mut self, changes: usize, told: std::io::Result<()>, seen: &mut Seen) {
-        if told.is_ok() {
+    fn record_outcome(&mut self, changes: usize, outcome: std::io::Result<()>, seen: &mut Seen) {
+        if outcome.is_ok() {
             self.durable = self.durable.max(changes);
             seen.acknowledged += 1;
         }
@@ -208,10 +209,10 @@ impl Scenario {
         Scenario { seed, random, world: Some(World::new(seed)), models, seen: Seen::default() }
     }
 
-    /// One life of the node, from the last power cut to the next.
-    async fn live_and_die(&mut self) {
+    /// Runs the node from one power cut to the next.
+    async fn run_until_power_cut(&mut self) {
         let world = self.world.take().expect("a world");
-        // While a slow disk syncs, more comes in, and more is under way when the power goes.
+        // Slow syncs leave more writes in flight at the cut.
         world.disk.slow_syncs(Duration::from_micros(self.random.random_range(0..200)));
         if self.random.random_ratio(1, 4) {
             world.disk.cut_after(self.random.random_range(1..60));
@@ -231,8 +232,8 @@ impl Scenario {
                 }
                 for model in &mut self.models {
                     for (changes, durable) in std::mem::take(&mut model.waiting) {
-                        let told = durable.await.expect("somebody tells");
-                        model.told(changes, told, &mut self.seen);
+                        let outcome = durable.await.expect("the callback runs");
+                        model.record_outcome(changes, outcome, &mut self.seen);
                     }
                 }
             }
@@ -245,7 +246,7 @@ impl Scenario {
         self.world = Some(world.cut());
     }
 
-    /// After the last cut: everything is there, and everything committed can be applied.
+    /// Verifies the state after the last cut, and replays all committed entries.
     async fn verify_and_replay(&mut self) {
         let world = self.world.take().expect("a world");
         let store = self.open(&world).unwrap_or_else(|| panic!("seed {}: it opens", self.seed));
@@ -253,7 +254,7 @@ impl Scenario {
         for (mut group, model) in groups.into_iter().zip(&self.models) {
             group.apply(model.applied as u64, model.committed as u64).await.expect("it applies");
             let log = model.log(model.changes.len()).0;
-            let expected = folded(group.number, GroupModel::payloads(&log).take(model.committed));
+            let expected = expected_rows(group.number, GroupModel::payloads(&log).take(model.committed));
             assert_eq!(rows(&store, group.number), expected, "seed {}: replayed", self.seed);
         }
     }
@@ -261,8 +262,8 @@ impl Scenario {
     fn open(&mut self, world: &World) -> Option<Store> {
         let mut options = options();
         options.wal.segment_bytes = self.random.random_range(6..30) << 10;
-        options.checkpoint.tables_merged = self.random.random_range(2..5);
-        options.checkpoint.sorted_bytes_max = [0, 4 << 10, u64::MAX][self.random.random_range(0..3)];
+        options.checkpoint.compaction_fan_in = self.random.random_range(2..5);
+        options.checkpoint.sstable_bytes_max = [0, 4 << 10, u64::MAX][self.random.random_range(0..3)];
         options.key = (self.seed % 5 == 4).then_some(crate::Key([7; 32]));
         match world.open_with(options) {
             Ok(store) => Some(store),
@@ -271,7 +272,8 @@ impl Scenario {
         }
     }
 
-    /// What was found is what must be there; the models go on from it. None if the power goes meanwhile.
+    /// Checks the recovered state against the models, and resets the models to it. Returns `None` if the power is cut
+    /// meanwhile.
     async fn verified(&mut self, world: &World, store: &Store) -> Option<Vec<Group>> {
         let mut groups = Vec::new();
         for (number, model) in (0..).zip(&mut self.models) {
@@ -296,7 +298,7 @@ impl Scenario {
             let changes = possible.rev().find(is_found).unwrap_or_else(|| {
                 let acknowledged = model.log(model.durable).0.len();
                 let entries = purged + found.len();
-                panic!("{what}: {entries} entries were found, {acknowledged} were acknowledged: no state of the past")
+                panic!("{what}: {entries} entries were found, {acknowledged} were acknowledged: this matches no past state")
             });
             self.seen.lost += (model.changes.len() - changes) as u64;
             self.seen.kept += (changes - model.durable) as u64;
@@ -308,14 +310,14 @@ impl Scenario {
                 None => 0,
                 Some(term) => model.votes.iter().position(|voted| *voted == term).map_or(0, |at| at + 1),
             };
-            assert!(votes >= model.votes_durable, "{what}: a vote is forgotten, found {vote:?}");
+            assert!(votes >= model.votes_durable, "{what}: a vote is lost, found {vote:?}");
             model.votes.truncate(votes);
             model.votes_durable = votes;
 
             let applied = group.applied().await.map_or(0, |applied| applied as usize + 1);
             assert!((model.applied_durable..=model.applied).contains(&applied), "{what}: {applied} applied");
             let log = model.log(changes).0;
-            let expected = folded(number, GroupModel::payloads(&log).take(applied));
+            let expected = expected_rows(number, GroupModel::payloads(&log).take(applied));
             let found = match catch_unwind(AssertUnwindSafe(|| rows(store, number))) {
                 Ok(found) => found,
                 Err(_) if world.disk.is_off() => return None,
@@ -328,11 +330,11 @@ impl Scenario {
         Some(groups)
     }
 
-    /// One thing that a group does.
+    /// Performs one random operation on a group.
     async fn act(&mut self, store: &Store, group: &mut Group, number: usize) {
         let (random, seen) = (&mut self.random, &mut self.seen);
         let model = &mut self.models[number];
-        model.hear(seen);
+        model.collect_acks(seen);
         match random.random_range(0..100) {
             0..45 => {
                 let length = model.log(model.changes.len()).0.len();
@@ -350,10 +352,10 @@ impl Scenario {
                 model.waiting.push((model.changes.len(), durable));
             }
             45..55 => {
-                // Whoever waits for a moment lets others be acknowledged.
+                // Waiting for one append lets the earlier ones be acknowledged too.
                 if let Some((changes, durable)) = model.waiting.pop() {
-                    let told = durable.await.expect("somebody tells");
-                    model.told(changes, told, seen);
+                    let outcome = durable.await.expect("the callback runs");
+                    model.record_outcome(changes, outcome, seen);
                 }
             }
             55..62 => {
@@ -370,7 +372,7 @@ impl Scenario {
                     let kept = random.random_range(model.committed..log.len());
                     let last = kept.checked_sub(1).map(|last| log_id(log[last].0, last as u64));
                     model.changes.push(Change::Truncate(kept));
-                    group.log.truncate_after(last).await.expect("it is left with the writer");
+                    group.log.truncate_after(last).await.expect("it is queued");
                     seen.truncations += 1;
                 }
             }
@@ -406,7 +408,7 @@ impl Scenario {
                     let count = random.random_range(purged + 1..=model.applied_durable);
                     model.changes.push(Change::Purge(count));
                     let last = log_id(log[count - 1].0, count as u64 - 1);
-                    group.log.purge(last).await.expect("it is left with the writer");
+                    group.log.purge(last).await.expect("it is queued");
                     seen.purges += 1;
                 }
             }

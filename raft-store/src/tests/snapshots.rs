@@ -1,4 +1,4 @@
-//! Snapshots: out of one store, into another, all of it or nothing.
+//! Snapshot transfer between stores, and atomic installation.
 
 use std::sync::Arc;
 
@@ -7,7 +7,9 @@ use openraft::{
     type_config::alias::{SnapshotMetaOf, SnapshotOf},
 };
 
-use super::support::{Group, Model, World, entry, folded, log_id, options_to_settle, rows, run, settled};
+use super::support::{
+    Group, Model, World, entry, expected_rows, log_id, migrated, options_to_migrate, rows, run,
+};
 use crate::{Error, SnapshotData, Store, Types, disk::Disk};
 
 type Snapshot = SnapshotOf<Types, SnapshotData>;
@@ -17,7 +19,7 @@ fn payloads(what: &str, count: usize) -> Vec<Vec<u8>> {
 }
 
 fn model(payloads: &[Vec<u8>]) -> Model {
-    folded(3, payloads.iter().map(Vec::as_slice))
+    expected_rows(3, payloads.iter().map(Vec::as_slice))
 }
 
 /// A store whose group 3 has applied these entries.
@@ -32,7 +34,7 @@ async fn applied(world: &World, payloads: &[Vec<u8>]) -> (Store, Group) {
 }
 
 async fn snapshot(group: &mut Group) -> Snapshot {
-    group.state.get_current_snapshot().await.expect("it is asked for").expect("there is one")
+    group.state.get_current_snapshot().await.expect("it succeeds").expect("there is one")
 }
 
 pub(super) fn chunks(snapshot: &SnapshotData) -> std::io::Result<Vec<bytes::Bytes>> {
@@ -44,8 +46,8 @@ pub(super) fn chunks(snapshot: &SnapshotData) -> std::io::Result<Vec<bytes::Byte
     Ok(chunks)
 }
 
-/// Carries a snapshot to another store, a chunk at a time.
-fn carried(snapshot: &Snapshot, to: &Store) -> std::io::Result<SnapshotData> {
+/// Transfers a snapshot to another store, chunk by chunk.
+fn transfer(snapshot: &Snapshot, to: &Store) -> std::io::Result<SnapshotData> {
     let mut writer = to.receive_snapshot(snapshot.snapshot.estimated_bytes())?;
     snapshot.snapshot.stream(|chunk| writer.write(&chunk))?;
     writer.finish()
@@ -56,7 +58,7 @@ fn the_sender_of_a_snapshot_writes_nothing() {
     run(async {
         let world = World::new(1);
         let (store, mut from) = applied(&world, &payloads("new", 50)).await;
-        store.tables().checkpoint().expect("it is made");
+        store.tables().checkpoint().expect("a checkpoint");
         let (sent, before) = (snapshot(&mut from).await, world.disk.list("sorted").expect("names"));
         assert!(sent.snapshot.estimated_bytes() > 0);
         let streamed = sent.snapshot.stream(|_| {
@@ -77,7 +79,7 @@ fn a_snapshot_that_would_fill_the_disk_is_rejected() {
 }
 
 #[test]
-fn a_group_travels() {
+fn an_installed_snapshot_replaces_the_rows_and_survives_a_restart() {
     run(async {
         let (new, old) = (payloads("new", 80), payloads("old", 30));
         let (_leader, mut from) = applied(&World::new(1), &new).await;
@@ -85,11 +87,15 @@ fn a_group_travels() {
         {
             let (store, mut to) = applied(&world, &old).await;
             let sent = snapshot(&mut from).await;
-            let data = carried(&sent, &store).expect("it arrives");
+            let data = transfer(&sent, &store).expect("it arrives");
             to.state.install_snapshot(&sent.meta, data).await.expect("it is installed");
             assert_eq!((to.applied().await, rows(&store, 3)), (Some(79), model(&new)));
             to.log.purge(log_id(1, 79)).await.expect("it purges");
-            to.append_all(vec![entry(1, 80, b"next")]).await.await.expect("told").expect("durable");
+            to.append_all(vec![entry(1, 80, b"next")])
+                .await
+                .await
+                .expect("the callback runs")
+                .expect("durable");
             to.apply(80, 81).await.expect("it applies");
             assert_eq!(store.metrics().snapshots_installed, 1);
         }
@@ -100,7 +106,7 @@ fn a_group_travels() {
         to.apply(80, 81).await.expect("it applies");
         assert_eq!(rows(&store, 3), model(&[new, vec![b"next".to_vec()]].concat()));
         let files = world.disk.list("sorted").expect("names");
-        assert!(files.iter().all(|name| !name.starts_with("new")), "what is left over is gone: {files:?}");
+        assert!(files.iter().all(|name| !name.starts_with("new")), "temporary files are deleted: {files:?}");
     });
 }
 
@@ -108,60 +114,60 @@ fn a_group_travels() {
 fn snapshots_that_are_merged_clear_the_rows_below_them_once() {
     run(async {
         let world = World::new(1);
-        let settle = async || {
-            let store = world.open_with(options_to_settle()).expect("it opens");
-            store.tables().checkpoint().expect("it is made");
-            assert!(settled(&store).await);
+        let migrate = async || {
+            let store = world.open_with(options_to_migrate()).expect("it opens");
+            store.tables().checkpoint().expect("a checkpoint");
+            assert!(migrated(&store).await);
             store.close().expect("it closes");
         };
         applied(&world, &payloads("old", 10)).await.0.close().expect("it closes");
-        settle().await;
+        migrate().await;
         let mut last = Vec::new();
         {
             let store = world.open().expect("it opens");
             let mut to = Group::open(&store, 3).expect("a group");
-            while store.metrics().merged_bytes == 0 {
+            while store.metrics().compacted_bytes == 0 {
                 last = payloads("new", last.len().max(10) + 1);
                 let (_leader, mut from) = applied(&World::new(2), &last).await;
                 let sent = snapshot(&mut from).await;
-                let data = carried(&sent, &store).expect("it arrives");
+                let data = transfer(&sent, &store).expect("it arrives");
                 to.state.install_snapshot(&sent.meta, data).await.expect("it is installed");
             }
         }
-        settle().await;
+        migrate().await;
         assert_eq!(rows(&world.open().expect("its checksum fits"), 3), model(&last));
     });
 }
 
 #[test]
-fn a_snapshot_is_of_the_moment_it_was_asked_for() {
+fn a_snapshot_reflects_the_moment_of_its_request() {
     run(async {
         let all = payloads("entry", 90);
         let (store, mut group) = applied(&World::new(1), &all).await;
         drop((store, group));
         let world = World::new(2);
-        let store = world.open_with(options_to_settle()).expect("it opens");
+        let store = world.open_with(options_to_migrate()).expect("it opens");
         group = Group::open(&store, 3).expect("a group");
         for (index, payload) in all.iter().enumerate() {
             group.append_durably(index as u64, payload).await;
         }
         group.apply(0, 20).await.expect("it applies");
-        store.tables().checkpoint().expect("it is made");
+        store.tables().checkpoint().expect("a checkpoint");
         group.apply(20, 40).await.expect("it applies");
         let sent = snapshot(&mut group).await;
-        // Neither later entries nor checkpoints nor rows that would move change what is in it.
+        // Later entries, checkpoints and pending migrations do not change its content.
         group.apply(40, 70).await.expect("it applies");
         let tables = store.tables();
         let checkpoint = std::thread::spawn(move || tables.checkpoint());
         group.apply(70, 90).await.expect("it applies");
-        checkpoint.join().expect("no panic").expect("it is made");
-        assert!(store.metrics().sorted_tables > 0, "nothing moves while somebody may read");
+        checkpoint.join().expect("no panic").expect("a checkpoint");
+        assert!(store.metrics().sstables > 0, "a pinned view blocks migration");
         let (other, mut to) = applied(&World::new(3), &[]).await;
-        let data = carried(&sent, &other).expect("it arrives");
+        let data = transfer(&sent, &other).expect("it arrives");
         to.state.install_snapshot(&sent.meta, data).await.expect("it is installed");
         assert_eq!((to.applied().await, rows(&other, 3)), (Some(39), model(&all[..40])));
         drop(sent);
-        assert!(settled(&store).await);
+        assert!(migrated(&store).await);
         assert_eq!(rows(&store, 3), model(&all));
     });
 }
@@ -175,7 +181,7 @@ fn building_makes_the_tables_durable() {
             let mut builder = group.state.get_snapshot_builder().await;
             let built = builder.build_snapshot().await.expect("it is built");
             assert_eq!(built.meta.last_log_id, Some(log_id(1, 29)));
-            assert!(chunks(&built.snapshot).is_err(), "nobody reads what was built: it is asked for");
+            assert!(chunks(&built.snapshot).is_err(), "a built snapshot has no rows to stream");
             group.log.purge(log_id(1, 29)).await.expect("it purges");
             assert_eq!(store.metrics().checkpoints, 1);
         }
@@ -186,7 +192,7 @@ fn building_makes_the_tables_durable() {
 }
 
 #[test]
-fn damage_on_the_way_is_noticed_before_anything_is_installed() {
+fn damage_in_transit_is_noticed_before_anything_is_installed() {
     run(async {
         let (_leader, mut from) = applied(&World::new(1), &payloads("new", 50)).await;
         let (store, mut to) = applied(&World::new(2), &payloads("old", 10)).await;
@@ -203,7 +209,7 @@ fn damage_on_the_way_is_noticed_before_anything_is_installed() {
             assert!(!arrives(&[&[damaged.into()], &whole[1..]].concat()), "byte {at}");
         }
         assert!(!arrives(&whole[1..]), "a lost chunk");
-        assert!(!arrives(&whole[..whole.len() - 1]), "a cut end");
+        assert!(!arrives(&whole[..whole.len() - 1]), "a missing last chunk");
         assert_eq!((to.applied().await, rows(&store, 3)), (Some(9), model(&payloads("old", 10))));
     });
 }
@@ -217,14 +223,13 @@ fn rows_of_another_group_are_rejected() {
         other.apply(0, 1).await.expect("it applies");
         let sent = snapshot(&mut other).await;
         let (store, mut to) = applied(&World::new(2), &payloads("old", 10)).await;
-        let data = carried(&sent, &store).expect("it arrives");
+        let data = transfer(&sent, &store).expect("it arrives");
         assert!(to.state.install_snapshot(&sent.meta, data).await.is_err());
         assert_eq!((rows(&store, 3), rows(&store, 4)), (model(&payloads("old", 10)), Model::new()));
     });
 }
 
-/// Whenever the power goes during an installation: afterwards the rows are the old ones or the new ones, and
-/// what is applied says which.
+/// After a power cut at any point of an installation, the rows are all old or all new, and match the applied index.
 #[test]
 fn a_power_cut_anywhere_in_an_installation_leaves_the_old_rows_or_the_new() {
     let (new, old) = (payloads("new", 60), payloads("old", 30));
@@ -238,9 +243,9 @@ fn a_power_cut_anywhere_in_an_installation_leaves_the_old_rows_or_the_new() {
             let world = World::new(seed);
             {
                 let (store, mut to) = applied(&world, &old).await;
-                store.tables().checkpoint().expect("it is made");
+                store.tables().checkpoint().expect("a checkpoint");
                 let sent = snapshot(&mut from).await;
-                let data = carried(&sent, &store).expect("it arrives");
+                let data = transfer(&sent, &store).expect("it arrives");
                 world.disk.cut_after(operations);
                 if to.state.install_snapshot(&sent.meta, data).await.is_ok() && !world.disk.is_off() {
                     return true;
@@ -272,7 +277,7 @@ fn a_group_that_lost_its_rows_is_rejected() {
         let world = World::new(1);
         {
             let (store, mut group) = applied(&world, &payloads("entry", 30)).await;
-            store.tables().checkpoint().expect("it is made");
+            store.tables().checkpoint().expect("a checkpoint");
             group.log.purge(log_id(1, 20)).await.expect("it purges");
             group.append_durably(30, b"one more").await;
         }
@@ -289,11 +294,11 @@ fn a_group_that_lost_its_rows_is_rejected() {
 }
 
 #[test]
-fn the_meta_of_nothing_is_nothing() {
+fn an_empty_group_has_no_snapshot() {
     run(async {
         let store = World::new(1).open().expect("it opens");
         let mut group = Group::open(&store, 3).expect("a group");
-        assert!(group.state.get_current_snapshot().await.expect("it is asked for").is_none());
+        assert!(group.state.get_current_snapshot().await.expect("it succeeds").is_none());
         let mut builder = group.state.get_snapshot_builder().await;
         let built = builder.build_snapshot().await.expect("it is built");
         assert_eq!(built.meta, SnapshotMetaOf::<Types>::default());
@@ -326,7 +331,7 @@ fn encrypted_stores_exchange_a_group_and_their_files_show_nothing_of_it() {
                 }
                 group.apply(0, 80).await.unwrap();
                 let sent = snapshot(&mut group).await;
-                let data = carried(&sent, &to).unwrap();
+                let data = transfer(&sent, &to).unwrap();
                 Group::open(&to, 3).unwrap().state.install_snapshot(&sent.meta, data).await.unwrap();
             }
             assert_eq!((shows(&first, "log"), shows(&second, "sorted")), (here.is_none(), there.is_none()));

@@ -1,11 +1,10 @@
-//! What the tests of the store share: a machine whose rows show every mistake, and a store over a disk that
-//! can fail.
+//! Shared test support: a state machine whose rows reveal any wrong apply, and a store on a simulated disk.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use crate::{
     Batch, CheckpointOptions, Error, KeyRange, LogStore, Machine, Options, Payload, StateMachine, Store,
-    Types, Value, WalOptions, disk::sim::SimDisk, table::memory_table::MemoryTable,
+    Types, Value, WalOptions, disk::sim::SimDisk, lsm::memory_table::MemoryTable,
 };
 use bytes::Bytes;
 use futures::stream;
@@ -21,10 +20,10 @@ use openraft::{
 
 pub(crate) type Entry = EntryOf<Types>;
 
-/// Hears when an append is durable.
+/// Resolves when an append is durable.
 pub(crate) type Durable = OneshotReceiverOf<Types, Result<(), std::io::Error>>;
 
-/// Small segments and checkpoints only when they are asked for.
+/// Options with small segments, and checkpoints only on request.
 pub(crate) fn options() -> Options {
     Options {
         wal: WalOptions {
@@ -37,28 +36,28 @@ pub(crate) fn options() -> Options {
         checkpoint: CheckpointOptions {
             memtable_bytes_max: 64 << 20,
             every: Duration::from_secs(3600),
-            tables_merged: 3,
-            sorted_bytes_max: u64::MAX,
+            compaction_fan_in: 3,
+            sstable_bytes_max: u64::MAX,
         },
         cache_bytes: 1 << 20,
         unsafe_tables: true,
-        may_lack_end: false,
+        allow_tail_loss: false,
         key: None,
         scrub_period: Duration::from_secs(3600),
     }
 }
 
-/// The same, but rows go on into the durable table as soon as they can.
-pub(crate) fn options_to_settle() -> Options {
+/// Like [`options`], but every SSTable is migrated into the base table at once.
+pub(crate) fn options_to_migrate() -> Options {
     let mut options = options();
-    options.checkpoint.sorted_bytes_max = 0;
+    options.checkpoint.sstable_bytes_max = 0;
     options
 }
 
-/// Waits until all checkpoints are in the durable table. False if that will not be.
-pub(crate) async fn settled(store: &Store) -> bool {
-    while store.metrics().sorted_tables > 0 {
-        if store.trouble().is_some() || store.damage().is_some() {
+/// Waits until all SSTables are migrated. Returns false if a fault or damage prevents that.
+pub(crate) async fn migrated(store: &Store) -> bool {
+    while store.metrics().sstables > 0 {
+        if store.fault().is_some() || store.damage().is_some() {
             return false;
         }
         tokio::time::sleep(Duration::from_millis(1)).await;
@@ -66,7 +65,7 @@ pub(crate) async fn settled(store: &Store) -> bool {
     true
 }
 
-/// A disk and a table under one power switch.
+/// A simulated disk and base table that share a power supply.
 #[derive(Clone)]
 pub(crate) struct World {
     pub(crate) disk: SimDisk,
@@ -88,7 +87,7 @@ impl World {
         Store::over(Arc::new(self.disk.clone()), Arc::new(self.table.clone()), options)
     }
 
-    /// Cuts the power, and gives what is there when it is back.
+    /// Cuts the power, and returns the state after it is restored.
     pub(crate) fn cut(self) -> World {
         self.disk.cut();
         let disk = self.disk.survivor();
@@ -97,12 +96,11 @@ impl World {
     }
 }
 
-/// Folds each entry into rows that depend on all entries before it, so that applying one twice, not at all
-/// or out of order is seen.
+/// Writes rows that depend on all earlier entries, so that a repeated, skipped or reordered apply is detected.
 #[derive(Clone, Default)]
 pub(crate) struct TestMachine;
 
-/// What an entry is folded into: the store's rows, or those of a model.
+/// The target of an apply: the store's rows or a model.
 pub(crate) trait Rows {
     fn get(&self, key: &[u8]) -> Option<Bytes>;
     fn put(&mut self, key: Vec<u8>, value: Bytes);
@@ -148,7 +146,7 @@ impl Rows for Model {
     }
 }
 
-fn fold(rows: &mut impl Rows, group: u64, index: u64, payload: &[u8]) -> Bytes {
+fn apply_entry(rows: &mut impl Rows, group: u64, index: u64, payload: &[u8]) -> Bytes {
     let before = rows.get(&key(group, "chain")).unwrap_or_default();
     let chain = xxhash_rust::xxh3::xxh3_64(&[&before[..], payload, &index.to_be_bytes()].concat());
     let chain = Bytes::copy_from_slice(&chain.to_be_bytes());
@@ -165,11 +163,11 @@ fn fold(rows: &mut impl Rows, group: u64, index: u64, payload: &[u8]) -> Bytes {
     chain
 }
 
-/// The rows that a group has when these entries were applied to nothing.
-pub(crate) fn folded<'a>(group: u64, payloads: impl IntoIterator<Item = &'a [u8]>) -> Model {
+/// The expected rows of a group after applying these entries to an empty state.
+pub(crate) fn expected_rows<'a>(group: u64, payloads: impl IntoIterator<Item = &'a [u8]>) -> Model {
     let mut model = Model::new();
     for (index, payload) in (0..).zip(payloads) {
-        fold(&mut model, group, index, payload);
+        apply_entry(&mut model, group, index, payload);
     }
     model
 }
@@ -184,7 +182,7 @@ pub(crate) fn key(group: u64, name: &str) -> Vec<u8> {
 
 impl Machine for TestMachine {
     fn apply(&self, group: u64, index: u64, _term: u64, payload: &Payload, batch: &mut Batch) -> Bytes {
-        fold(batch, group, index, &payload.bytes)
+        apply_entry(batch, group, index, &payload.bytes)
     }
 
     fn ranges(&self, group: u64) -> Vec<KeyRange> {
@@ -192,7 +190,7 @@ impl Machine for TestMachine {
     }
 }
 
-/// One group of an open store, driven by hand.
+/// One group of an open store, driven without Raft.
 pub(crate) struct Group {
     pub(crate) number: u64,
     pub(crate) log: LogStore,
@@ -205,14 +203,14 @@ impl Group {
         Ok(Group { number, log, state })
     }
 
-    /// Appends an entry of term 1; what is returned hears when it is durable.
+    /// Appends an entry of term 1, without waiting for it to become durable.
     pub(crate) async fn append(&mut self, index: u64, payload: &[u8]) -> Durable {
         self.append_all(vec![entry(1, index, payload)]).await
     }
 
     pub(crate) async fn append_all(&mut self, entries: Vec<Entry>) -> Durable {
         let (sender, durable) = Types::oneshot();
-        // An append that fails says so through its callback, too.
+        // A failed append also reports through its callback.
         let _ = self.log.append(entries, IOFlushed::signal(sender)).await;
         durable
     }

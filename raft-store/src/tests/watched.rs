@@ -1,4 +1,4 @@
-//! A disk that hangs is noticed, and so is the death of a thread that others wait for.
+//! Detection of a hung disk, and of panics in background threads.
 
 use std::{
     io,
@@ -11,40 +11,39 @@ use std::{
 
 use bytes::Bytes;
 
-use super::support::{Group, World, options, options_to_settle, run};
+use super::support::{Group, World, options, options_to_migrate, run};
 use crate::{
-    Error, Store, Trouble,
+    Error, Store, StoreFault,
     disk::{Disk, DiskFile, Lock, sim::SimDisk},
-    table::{OrderedTable, Row, memory_table::MemoryTable},
+    lsm::{OrderedTable, Row, memory_table::MemoryTable},
 };
 
 const PAUSE: Duration = Duration::from_millis(1);
 
 #[test]
-fn a_sync_that_does_not_return_is_known() {
+fn a_hung_sync_is_reported() {
     run(async {
         let world = World::new(1);
         let store = world.open().expect("it opens");
         let mut group = Group::open(&store, 3).expect("a group");
         group.append_durably(0, b"before").await;
         world.disk.hang(true);
-        let durable = group.append(1, b"waits").await;
+        let mut durable = group.append(1, b"waits").await;
         let waits = store.waits();
         let is_sync = |what: &str| what == "a sync in the directory log";
-        while !waits.longest().is_some_and(|wait| is_sync(&wait.what)) {
+        while !waits.longest().is_some_and(|wait| is_sync(&wait.what) && wait.duration > PAUSE) {
             tokio::time::sleep(PAUSE).await;
         }
-        let first = waits.longest().expect("it hangs");
-        tokio::time::sleep(PAUSE).await;
-        assert!(waits.longest().is_some_and(|wait| wait.duration > first.duration), "it is the same one");
+        assert!(futures::FutureExt::now_or_never(&mut durable).is_none(), "the sync hangs");
         world.disk.hang(false);
-        durable.await.expect("told").expect("durable");
-        // Others may be under way by now; the one that hung is not.
-        assert!(waits.longest().is_none_or(|wait| wait.duration < first.duration || !is_sync(&wait.what)));
+        durable.await.expect("the callback runs").expect("durable");
+        while waits.longest().is_some() {
+            tokio::time::sleep(PAUSE).await;
+        }
     });
 }
 
-/// Fails in the worst way where it is told to.
+/// A wrapper that panics on demand.
 struct Brittle<T> {
     inner: T,
     panics: Arc<AtomicBool>,
@@ -52,7 +51,7 @@ struct Brittle<T> {
 
 impl<T> Brittle<T> {
     fn touch(&self) -> &T {
-        assert!(!self.panics.load(Ordering::Relaxed), "a bug, as far as this test goes");
+        assert!(!self.panics.load(Ordering::Relaxed), "an injected panic");
         &self.inner
     }
 }
@@ -66,10 +65,10 @@ impl OrderedTable for Brittle<MemoryTable> {
         &self,
         from: &[u8],
         to: &[u8],
-        most: usize,
+        limit: usize,
         backward: bool,
     ) -> Result<Vec<(Vec<u8>, Bytes)>, Error> {
-        self.inner.range(from, to, most, backward)
+        self.inner.range(from, to, limit, backward)
     }
 
     fn write(&self, rows: &[Row]) -> Result<(), Error> {
@@ -90,7 +89,7 @@ impl Disk for Brittle<SimDisk> {
         self.inner.create_dir(dir)
     }
 
-    /// Only whoever makes a segment or a table opens a file once the store is open.
+    /// Once the store is open, only the creation of a segment or an SSTable opens a file.
     fn open(&self, name: &str) -> io::Result<Arc<dyn DiskFile>> {
         self.touch().open(name)
     }
@@ -116,17 +115,17 @@ impl Disk for Brittle<SimDisk> {
     }
 }
 
-async fn trouble(store: &Store) -> Trouble {
+async fn fault(store: &Store) -> StoreFault {
     loop {
-        if let Some(trouble) = store.trouble() {
-            return trouble;
+        if let Some(fault) = store.fault() {
+            return fault;
         }
         tokio::time::sleep(PAUSE).await;
     }
 }
 
 #[test]
-fn nobody_waits_for_a_checkpointer_that_died() {
+fn a_panic_of_the_checkpointer_fails_its_waiters() {
     run(async {
         let (world, panics) = (World::new(1), Arc::new(AtomicBool::new(false)));
         let disk = Brittle { inner: world.disk.clone(), panics: panics.clone() };
@@ -136,34 +135,34 @@ fn nobody_waits_for_a_checkpointer_that_died() {
         group.apply(0, 1).await.expect("it applies");
         panics.store(true, Ordering::Relaxed);
         let tables = store.tables();
-        let asked = tokio::task::spawn_blocking(move || tables.checkpoint());
-        assert!(asked.await.expect("no panic").is_err(), "it is not made");
-        let trouble = trouble(&store).await;
-        assert!(!trouble.may_pass && trouble.why.contains("died"), "{trouble:?}");
+        let result = tokio::task::spawn_blocking(move || tables.checkpoint());
+        assert!(result.await.expect("no panic").is_err(), "it is not made");
+        let fault = fault(&store).await;
+        assert!(!fault.is_transient && fault.why.contains("panicked"), "{fault:?}");
     });
 }
 
 #[test]
-fn that_compaction_died_is_trouble() {
+fn a_panic_of_the_compactor_is_a_fault() {
     run(async {
         let (world, panics) = (World::new(1), Arc::new(AtomicBool::new(false)));
         let table = Brittle { inner: world.table.clone(), panics: panics.clone() };
-        let store = Store::over(Arc::new(world.disk.clone()), Arc::new(table), options_to_settle());
+        let store = Store::over(Arc::new(world.disk.clone()), Arc::new(table), options_to_migrate());
         let store = store.expect("it opens");
         let mut group = Group::open(&store, 3).expect("a group");
         group.append_durably(0, b"applied").await;
         group.apply(0, 1).await.expect("it applies");
         panics.store(true, Ordering::Relaxed);
         let tables = store.tables();
-        let asked = tokio::task::spawn_blocking(move || tables.checkpoint());
-        asked.await.expect("no panic").expect("it is made");
-        let trouble = trouble(&store).await;
-        assert!(!trouble.may_pass && trouble.why.contains("compaction"), "{trouble:?}");
+        let result = tokio::task::spawn_blocking(move || tables.checkpoint());
+        result.await.expect("no panic").expect("a checkpoint");
+        let fault = fault(&store).await;
+        assert!(!fault.is_transient && fault.why.contains("compaction"), "{fault:?}");
     });
 }
 
 #[test]
-fn nobody_waits_for_a_maker_of_segments_that_died() {
+fn a_panic_of_the_preallocator_fails_appends() {
     run(async {
         let (world, panics) = (World::new(1), Arc::new(AtomicBool::new(false)));
         let disk = Brittle { inner: world.disk.clone(), panics: panics.clone() };
@@ -171,13 +170,16 @@ fn nobody_waits_for_a_maker_of_segments_that_died() {
         let mut group = Group::open(&store, 3).expect("a group");
         group.append_durably(0, b"before").await;
         panics.store(true, Ordering::Relaxed);
-        // More than what is there and a spare can take.
+        // More than the active and the preallocated segment can hold.
         let mut last = None;
         for index in 1..1000 {
             last = Some(group.append(index, &[7; 100]).await);
         }
-        assert!(last.expect("an append").await.expect("told").is_err(), "there is no segment for it");
-        let trouble = trouble(&store).await;
-        assert!(!trouble.may_pass && trouble.why.contains("died"), "{trouble:?}");
+        assert!(
+            last.expect("an append").await.expect("the callback runs").is_err(),
+            "there is no segment for it"
+        );
+        let fault = fault(&store).await;
+        assert!(!fault.is_transient && fault.why.contains("panicked"), "{fault:?}");
     });
 }

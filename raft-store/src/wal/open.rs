@@ -1,27 +1,28 @@
-//! Opening the log: what is there, what was torn, what is damaged.
+//! Crash recovery of the log: replays all segments, and distinguishes a torn write from corruption.
 //!
-//! The end of the last segment may hold a write that the power cut short. Nobody was told that it
-//! succeeded, so it is cut off. It is known by what the disk did not write: segments are made of zeros, and a
-//! sector that was not written still has them. Any other bad record was once good, perhaps acknowledged, and is
-//! now unreadable. That is damage. Before a *later* write it is never cut; in the last write it is cut if the
-//! caller says so, who has other members to ask for what was there.
+//! The last segment may end with a write that a power cut interrupted. It was never acknowledged, so it is truncated. A
+//! torn write is recognized by its unwritten sectors, which still hold the zeros of preallocation.
+//!
+//! Any other bad record was once valid and may have been acknowledged, so it is damage. If a *later* write follows it,
+//! the log is never truncated. If it is part of the last write, it is truncated only when the caller allows that,
+//! because it can get the entries from other members.
 
 use std::{collections::BTreeMap, sync::Arc};
 
 use super::{
     Recovered, Shared, Wal, WalOptions,
+    prealloc::{self, Preallocator},
     record::{self, Kind, NO_GROUP, SECTOR_BYTES},
-    segment::{self, DIR, Place, Segment},
-    spare::{self, Spares},
+    segment::{self, DIR, Location, Segment},
     writer::Writer,
 };
 use crate::{Error, disk::Disk};
 
-/// Opens the log and finds out where every group stands. If it `may_lack_end`, a damaged last write is cut off.
+/// Opens the log and recovers the state of every group. With `allow_tail_loss`, a damaged last write is truncated.
 pub(crate) fn open(
     disk: Arc<dyn Disk>,
     options: WalOptions,
-    may_lack_end: bool,
+    allow_tail_loss: bool,
 ) -> Result<(Wal, BTreeMap<u64, Recovered>), Error> {
     disk.create_dir(DIR).map_err(Error::io(DIR))?;
     let names = disk.list(DIR).map_err(Error::io(DIR))?;
@@ -33,12 +34,12 @@ pub(crate) fn open(
     numbers.sort_unstable();
     check_sequence(&numbers)?;
 
-    let mut reading = Reading { disk: &*disk, may_lack_end, groups: BTreeMap::new(), last_write: None };
-    let mut spare = None;
+    let mut reading = Reading { disk: &*disk, allow_tail_loss, groups: BTreeMap::new(), last_write: None };
+    let mut unused = None;
     for &number in &numbers {
         match reading.segment(number, Some(&number) == numbers.last())? {
             Found::Begun => {}
-            Found::Spare(segment) => spare = Some(segment),
+            Found::Unused(segment) => unused = Some(segment),
         }
     }
     let Reading { groups, last_write, .. } = reading;
@@ -47,25 +48,25 @@ pub(crate) fn open(
     }
 
     let mut segments = BTreeMap::new();
-    for &number in numbers.iter().filter(|number| Some(**number) != spare.as_ref().map(|s| s.number)) {
+    for &number in numbers.iter().filter(|number| Some(**number) != unused.as_ref().map(|s| s.number)) {
         segments.insert(number, Arc::new(open_segment(&*disk, number)?));
     }
     let mut current = None;
     if let Some(write) = last_write
         && let Some(segment) = segments.get(&write.segment)
     {
-        write.repeat(segment)?;
+        write.rewrite(segment)?;
         current = Some((segment.clone(), write.offset + write.bytes.len() as u64));
     }
-    let spares = Arc::new(Spares::new(spare, numbers.last().map_or(1, |last| last + 1)));
-    let shared = Arc::new(Shared::new(disk.clone(), segments, spares.clone(), options));
+    let preallocator = Arc::new(Preallocator::new(unused, numbers.last().map_or(1, |last| last + 1)));
+    let shared = Arc::new(Shared::new(disk.clone(), segments, preallocator.clone(), options));
     if let Some((segment, end)) = &current {
         *shared.durable_end() = (segment.number, *end);
     }
-    let standing = groups.iter().map(|(group, found)| (*group, found.standing.clone())).collect();
+    let meta = groups.iter().map(|(group, found)| (*group, found.meta.clone())).collect();
     let threads = [
-        spare::start(spares, disk, options.segment_bytes),
-        Writer { shared: shared.clone(), current, standing }.start(),
+        prealloc::start(preallocator, disk, options.segment_bytes),
+        Writer { shared: shared.clone(), current, meta }.start(),
     ];
     for thread in threads {
         shared.threads().push(thread.map_err(Error::io("a thread of the log"))?);
@@ -73,7 +74,7 @@ pub(crate) fn open(
     Ok((Wal { shared }, groups))
 }
 
-/// Segments are removed from the front only.
+/// Checks that no segment is missing. Segments are only ever deleted from the front.
 fn check_sequence(numbers: &[u64]) -> Result<(), Error> {
     match numbers.windows(2).find(|pair| pair[0] + 1 != pair[1]) {
         None => Ok(()),
@@ -93,18 +94,18 @@ fn open_segment(disk: &dyn Disk, number: u64) -> Result<Segment, Error> {
 
 enum Found {
     Begun,
-    /// Nothing was written to it, or nothing that anybody was told of.
-    Spare(Segment),
+    /// A preallocated segment without any acknowledged write.
+    Unused(Segment),
 }
 
 struct Reading<'a> {
     disk: &'a dyn Disk,
-    may_lack_end: bool,
+    allow_tail_loss: bool,
     groups: BTreeMap<u64, Recovered>,
     last_write: Option<LastWrite>,
 }
 
-/// The good records of the last write. The log ends with them.
+/// The valid records of the last write.
 struct LastWrite {
     segment: u64,
     offset: u64,
@@ -112,9 +113,9 @@ struct LastWrite {
 }
 
 impl LastWrite {
-    /// Makes the write durable: a process that died before its sync left it in the page cache, and this one will
-    /// acknowledge it. A sync alone is not enough, since Linux takes pages for clean after a sync that failed.
-    fn repeat(&self, segment: &Segment) -> Result<(), Error> {
+    /// Makes the write durable. A process that crashed before its sync left it in the page cache, and this process will
+    /// acknowledge it. It has to be rewritten, because Linux marks pages as clean after a failed sync.
+    fn rewrite(&self, segment: &Segment) -> Result<(), Error> {
         let written = segment.file.write_at(self.offset, &self.bytes);
         written.and_then(|()| segment.file.sync_data()).map_err(Error::io(segment::path(self.segment)))
     }
@@ -133,15 +134,15 @@ impl Reading<'_> {
             what,
         };
         if !segment::is_header(&content, number) {
-            return Err(corrupt(0, "the header is not that of this segment".to_owned()));
+            return Err(corrupt(0, "the header is corrupt or belongs to another segment".to_owned()));
         }
 
-        let (is_begun, readable) = beginning(&content);
+        let (is_begun, readable) = preamble(&content);
         let good = if is_begun { self.records(number, &content)? } else { segment::HEADER_BYTES as usize };
         let rest = &content[good..];
         let used = rest.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
         if !is_begun && !is_last {
-            return Err(corrupt(good, "it does not say how it begins, and later segments follow".to_owned()));
+            return Err(corrupt(good, "the preamble is incomplete, and later segments follow".to_owned()));
         }
         if used > 0 && is_begun && !is_last && !self.is_untouched(number + 1)? {
             return Err(corrupt(good, "an unreadable record, and later segments follow".to_owned()));
@@ -156,10 +157,15 @@ impl Reading<'_> {
                     segment = path,
                     offset = good,
                     bytes = used,
-                    "cut off a write that never ended"
+                    "truncated a torn write at the end of the log"
                 );
-            } else if self.may_lack_end {
-                tracing::warn!(segment = path, offset = bad, bytes = used, "cut off a damaged write");
+            } else if self.allow_tail_loss {
+                tracing::warn!(
+                    segment = path,
+                    offset = bad,
+                    bytes = used,
+                    "truncated a damaged write at the end of the log"
+                );
             } else {
                 return Err(Error::DamagedEnd { segment: path, offset: bad as u64 });
             }
@@ -167,13 +173,12 @@ impl Reading<'_> {
             wiped.and_then(|()| segment.file.sync_data()).map_err(Error::io(path))?;
         }
         if !is_begun {
-            return Ok(Found::Spare(segment));
+            return Ok(Found::Unused(segment));
         }
         Ok(Found::Begun)
     }
 
-    /// Whether this is the last segment, and nothing was ever written to it. Then the one before it may
-    /// have a torn end: the next is only begun when it has none.
+    /// Whether this is the last segment and has never been written. Only then may the previous segment have a torn end.
     fn is_untouched(&self, number: u64) -> Result<bool, Error> {
         let later = self.disk.list(DIR).map_err(Error::io(DIR))?;
         if later.iter().filter_map(|name| segment::number(name)).any(|other| other > number) {
@@ -186,25 +191,25 @@ impl Reading<'_> {
         Ok(content.iter().all(|byte| *byte == 0))
     }
 
-    /// Takes in all good records, and says where they end.
+    /// Replays all valid records of a segment, and returns their end offset.
     fn records(&mut self, number: u64, content: &[u8]) -> Result<usize, Error> {
         let mut at = segment::HEADER_BYTES as usize;
         let mut batch = at;
         while let Some(record) = record::read(&content[at..]) {
             batch = at.min(record.batch as usize);
-            let place = Place { segment: number, offset: at as u64, bytes: record.bytes as u32 };
+            let location = Location { segment: number, offset: at as u64, bytes: record.bytes as u32 };
             if record.head.group != NO_GROUP {
                 let is_known = self.groups.contains_key(&record.head.group);
                 let found = self.groups.entry(record.head.group).or_default();
                 let begins = record.head.kind == Kind::Begin && !is_known;
-                if !begins && record.chain != found.standing.chain {
+                if !begins && record.chain != found.meta.chain {
                     return Err(Error::Corrupt {
                         segment: segment::path(number),
                         offset: at as u64,
                         what: format!("a record of group {} before this one is missing", record.head.group),
                     });
                 }
-                found.take(&record, place);
+                found.replay(&record, location);
             }
             at += record.bytes;
         }
@@ -214,8 +219,8 @@ impl Reading<'_> {
     }
 }
 
-/// Whether the beginning of a segment, with where every group stands, is whole, and up to where it is readable.
-fn beginning(content: &[u8]) -> (bool, usize) {
+/// Whether the preamble of a segment, which holds the metadata of all groups, is complete; and how far it is readable.
+fn preamble(content: &[u8]) -> (bool, usize) {
     let mut at = segment::HEADER_BYTES as usize;
     while let Some(record) = record::read(&content[at..]) {
         if record.head.group == NO_GROUP {
@@ -226,19 +231,19 @@ fn beginning(content: &[u8]) -> (bool, usize) {
     (false, at)
 }
 
-/// Whether the bad record at `at` is one that the disk never wrote as a whole: one of its sectors is missing.
+/// Whether the bad record at `at` is torn, meaning that one of its sectors was never written.
 fn is_torn(content: &[u8], at: usize) -> bool {
     let sector_end = |from: usize| ((from / SECTOR_BYTES + 1) * SECTOR_BYTES).min(content.len());
     let is_missing = |from: usize| content[from..sector_end(from)].iter().all(|byte| *byte == 0);
     let Some(claimed) = record::claimed_size(&content[at..]) else { return true };
-    // The first sector may hold no more than a part of the length.
+    // The first sector may hold only a part of the length field.
     if is_missing(at) {
         return true;
     }
     if claimed > record::RECORD_BYTES_MAX || record::has_wrong_length(&content[at..]) {
         return false;
     }
-    // Nothing begins here; or the file was to grow for this record, and did not.
+    // Either no record starts here, or the file was not extended for it.
     if content[at..].starts_with(&[0; 4]) || at + claimed > content.len() {
         return true;
     }
@@ -246,27 +251,27 @@ fn is_torn(content: &[u8], at: usize) -> bool {
     lacks_header || record::lacks_sector(&content[at..at + claimed], at)
 }
 
-/// The offset of a good record in `rest` that was part of a write that began after `bad`. Only zeros follow
-/// the `used` bytes, and a record may end with some of them.
+/// The offset of a valid record in `rest` whose write started after `bad`. Only zeros follow the first `used` bytes,
+/// but a record may extend into them.
 fn later_write(rest: &[u8], used: usize, bad: u64) -> Option<u64> {
     let is_later = |at: &usize| record::is_of_write(&rest[*at..], bad + 1..=bad + *at as u64);
     (1..used).find(is_later).map(|at| bad + at as u64)
 }
 
 impl Recovered {
-    fn take(&mut self, record: &record::Read<'_>, place: Place) {
+    fn replay(&mut self, record: &record::Read<'_>, location: Location) {
         let head = record.head;
         match head.kind {
             Kind::Begin => {
-                self.standing.chain = record.chain;
+                self.meta.chain = record.chain;
                 return;
             }
             Kind::Entry => {
                 self.entries.split_off(&head.index);
-                self.entries.insert(head.index, place);
+                self.entries.insert(head.index, location);
             }
             Kind::Moved => {
-                self.entries.insert(head.index, place);
+                self.entries.insert(head.index, location);
             }
             Kind::Truncate => {
                 self.entries.split_off(&head.index);
@@ -276,11 +281,11 @@ impl Recovered {
             }
             Kind::Vote | Kind::Committed => {}
         }
-        self.standing.note(&head, record.body);
-        self.standing.chain = record.next_chain;
+        self.meta.update(&head, record.body);
+        self.meta.chain = record.next_chain;
     }
 
-    /// Entries follow each other, and nothing that was committed is missing at the end.
+    /// Checks that the entries are consecutive and reach the logged commit index.
     fn check(&self, group: u64) -> Result<(), Error> {
         let missing = |index: u64| Error::Missing { group, index };
         let mut expected = self.first();
@@ -290,7 +295,7 @@ impl Recovered {
             }
             expected += 1;
         }
-        match &self.standing.committed {
+        match &self.meta.committed {
             Some((committed, _)) if *committed >= expected => Err(missing(expected)),
             _ => Ok(()),
         }

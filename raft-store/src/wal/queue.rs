@@ -1,8 +1,7 @@
-//! What waits to be written.
+//! The group commit queue between the appenders and the log writer.
 //!
-//! Whoever appends copies its records into one buffer, in order, and leaves one callback for all of them.
-//! The writer takes the buffer as a whole and writes it as it is, so a record is copied once and costs no
-//! allocation of its own.
+//! An appender copies its records into one shared buffer and registers one callback for all of them. The writer swaps
+//! the buffer for an empty one and writes it as is, so a record is copied once and needs no allocation of its own.
 
 use std::{
     io,
@@ -17,34 +16,34 @@ use tokio::sync::Notify;
 
 use super::{
     record::{self, Head},
-    segment::Place,
+    segment::Location,
 };
 
-/// Told once, in order: the records are durable and the first of them is here, or they never will be.
-pub(crate) type Done = Box<dyn FnOnce(Result<Place, io::Error>) + Send>;
+/// A completion callback. Called once and in queue order, with the location of the first record or an error.
+pub(crate) type Callback = Box<dyn FnOnce(Result<Location, io::Error>) + Send>;
 
-/// Records that one caller left together.
+/// The callback of one submitted batch.
 pub(crate) struct Waiter {
-    /// Where its first record begins in the buffer.
+    /// The offset of the batch's first record in the buffer.
     pub(crate) at: usize,
-    pub(crate) done: Done,
+    pub(crate) done: Callback,
 }
 
 #[derive(Default)]
-pub(crate) struct Waiting {
+pub(crate) struct Pending {
     pub(crate) records: Vec<u8>,
     pub(crate) count: u64,
     pub(crate) waiters: Vec<Waiter>,
 }
 
-impl Waiting {
+impl Pending {
     pub(crate) fn clear(&mut self) {
         self.records.clear();
         self.count = 0;
         self.waiters.clear();
     }
 
-    /// Tells all that their records will not be durable.
+    /// Fails all callbacks and clears the buffer.
     pub(crate) fn fail(&mut self, why: &Rejection) {
         for waiter in self.waiters.drain(..) {
             (waiter.done)(Err(why.error()));
@@ -53,7 +52,7 @@ impl Waiting {
     }
 }
 
-/// Why the log takes nothing more.
+/// The reason why the log rejects appends.
 #[derive(Clone, Debug)]
 pub(crate) struct Rejection {
     pub(crate) kind: io::ErrorKind,
@@ -65,12 +64,12 @@ impl Rejection {
         Rejection { kind: io::ErrorKind::Other, why: "it is closed".to_owned() }
     }
 
-    pub(crate) fn writer_died() -> Rejection {
-        Rejection { kind: io::ErrorKind::Other, why: "the log's writer died of a panic".to_owned() }
+    pub(crate) fn writer_panicked() -> Rejection {
+        Rejection { kind: io::ErrorKind::Other, why: "the log writer panicked".to_owned() }
     }
 
     fn error(&self) -> io::Error {
-        io::Error::new(self.kind, format!("the log takes nothing more: {}", self.why))
+        io::Error::new(self.kind, format!("the log accepts no more writes: {}", self.why))
     }
 }
 
@@ -84,7 +83,7 @@ impl From<&io::Error> for Rejection {
 pub(crate) struct Queue {
     state: Mutex<Inbox>,
     filled: Condvar,
-    /// Woken when the writer has taken what waited.
+    /// Notified when the writer has drained the queue.
     taken: Notify,
     bytes_max: usize,
     is_full: AtomicBool,
@@ -92,12 +91,12 @@ pub(crate) struct Queue {
 
 #[derive(Default)]
 struct Inbox {
-    waiting: Waiting,
+    pending: Pending,
     writer_sleeps: bool,
-    /// The writer goes on when so many bytes wait.
+    /// The sleeping writer is woken once this many bytes are queued.
     writer_wants_bytes: usize,
     closing: bool,
-    /// Set for ever when a write or sync failed, or the log is closed.
+    /// Set permanently when a write or sync fails, or when the log is closed.
     rejects: Option<Rejection>,
 }
 
@@ -110,8 +109,8 @@ impl Queue {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Waits while too much waits already. Callers that only leave a few bytes need not ask.
-    pub(crate) async fn room(&self) {
+    /// Waits while the queue is full. Callers that queue only a few bytes may skip this.
+    pub(crate) async fn wait_for_capacity(&self) {
         while self.is_full.load(Ordering::Acquire) {
             let taken = self.taken.notified();
             tokio::pin!(taken);
@@ -122,20 +121,22 @@ impl Queue {
         }
     }
 
-    /// Opens the queue for records that stay together and in order.
+    /// Locks the queue for a batch of contiguous records.
     pub(crate) fn open(&self) -> Batch<'_> {
         let state = self.lock();
-        let (at, count) = (state.waiting.records.len(), state.waiting.count);
+        let (at, count) = (state.pending.records.len(), state.pending.count);
         Batch { queue: self, state, at, count, is_submitted: false }
     }
 
-    /// Takes what waits, in exchange for an empty buffer; false when the log is being closed and all is
-    /// written. After a large write it waits a moment for as much again, because those who were just
-    /// told are about to come back.
-    pub(crate) fn take(&self, into: &mut Waiting, wanted_bytes: usize, timeout: Duration) -> bool {
+    /// Blocks until there is work, and swaps it with the empty buffer `into`. Returns false once the log is closing and
+    /// the queue is empty.
+    ///
+    /// Waits up to `timeout` for `wanted_bytes` to accumulate: after a large batch, the appenders that were just
+    /// acknowledged are likely to append again.
+    pub(crate) fn take(&self, into: &mut Pending, wanted_bytes: usize, timeout: Duration) -> bool {
         let mut state = self.lock();
         state.writer_wants_bytes = 0;
-        while state.waiting.records.is_empty() && state.waiting.waiters.is_empty() {
+        while state.pending.records.is_empty() && state.pending.waiters.is_empty() {
             if state.closing {
                 return false;
             }
@@ -143,7 +144,7 @@ impl Queue {
             state = self.filled.wait(state).unwrap_or_else(PoisonError::into_inner);
         }
         let until = Instant::now() + timeout;
-        while state.waiting.records.len() < wanted_bytes && !state.closing {
+        while state.pending.records.len() < wanted_bytes && !state.closing {
             let left = until.saturating_duration_since(Instant::now());
             if left.is_zero() {
                 break;
@@ -153,26 +154,26 @@ impl Queue {
             state = self.filled.wait_timeout(state, left).unwrap_or_else(PoisonError::into_inner).0;
         }
         state.writer_sleeps = false;
-        std::mem::swap(&mut state.waiting, into);
+        std::mem::swap(&mut state.pending, into);
         self.is_full.store(false, Ordering::Release);
         drop(state);
         self.taken.notify_waiters();
         true
     }
 
-    /// Rejects everything from now on, and what waits already.
+    /// Fails all queued records, and rejects all future ones.
     pub(crate) fn reject(&self, why: &Rejection) {
-        let mut waiting = {
+        let mut pending = {
             let mut state = self.lock();
             state.rejects.get_or_insert_with(|| why.clone());
             self.is_full.store(false, Ordering::Release);
-            std::mem::take(&mut state.waiting)
+            std::mem::take(&mut state.pending)
         };
         self.taken.notify_waiters();
-        waiting.fail(why);
+        pending.fail(why);
     }
 
-    /// Lets the writer end when it has written what waits.
+    /// Lets the writer exit once the queue is empty.
     pub(crate) fn close(&self) {
         self.lock().closing = true;
         self.filled.notify_one();
@@ -182,11 +183,11 @@ impl Queue {
         self.lock().closing
     }
 
-    /// Whether everything that was left with the writer is written, or never will be.
-    #[cfg(test)]
-    pub(crate) fn rests(&self) -> bool {
+    /// Whether all queued records have been written or rejected.
+    #[cfg(any(test, feature = "testing"))]
+    pub(crate) fn is_idle(&self) -> bool {
         let state = self.lock();
-        let is_idle = state.writer_sleeps && state.waiting.records.is_empty();
+        let is_idle = state.writer_sleeps && state.pending.records.is_empty();
         is_idle || state.closing || state.rejects.is_some()
     }
 
@@ -195,7 +196,7 @@ impl Queue {
     }
 }
 
-/// Records on their way into the queue. Nobody else's come in between, and none stay that are not submitted.
+/// A batch that is being added to the queue. It holds the queue's lock, and is rolled back on drop unless submitted.
 pub(crate) struct Batch<'a> {
     queue: &'a Queue,
     state: MutexGuard<'a, Inbox>,
@@ -207,15 +208,15 @@ pub(crate) struct Batch<'a> {
 impl Batch<'_> {
     /// Adds a record whose body `fill` writes, and returns its size.
     pub(crate) fn put(&mut self, head: &Head, fill: impl FnOnce(&mut Vec<u8>)) -> usize {
-        let waiting = &mut self.state.waiting;
-        let start = record::begin(&mut waiting.records, head);
-        fill(&mut waiting.records);
-        waiting.count += 1;
-        record::end(&mut waiting.records, start)
+        let pending = &mut self.state.pending;
+        let start = record::begin(&mut pending.records, head);
+        fill(&mut pending.records);
+        pending.count += 1;
+        record::end(&mut pending.records, start)
     }
 
-    /// Leaves the records with the writer.
-    pub(crate) fn submit(mut self, done: Option<Done>) {
+    /// Hands the records to the writer.
+    pub(crate) fn submit(mut self, done: Option<Callback>) {
         let rejection = match &self.state.rejects {
             Some(why) => Some(why.clone()),
             None => self.state.closing.then(Rejection::closed),
@@ -229,8 +230,8 @@ impl Batch<'_> {
         }
         self.is_submitted = true;
         let at = self.at;
-        self.state.waiting.waiters.extend(done.map(|done| Waiter { at, done }));
-        let bytes = self.state.waiting.records.len();
+        self.state.pending.waiters.extend(done.map(|done| Waiter { at, done }));
+        let bytes = self.state.pending.records.len();
         if bytes >= self.queue.bytes_max {
             self.queue.is_full.store(true, Ordering::Release);
         }
@@ -249,8 +250,8 @@ impl Batch<'_> {
 impl Drop for Batch<'_> {
     fn drop(&mut self) {
         if !self.is_submitted {
-            self.state.waiting.records.truncate(self.at);
-            self.state.waiting.count = self.count;
+            self.state.pending.records.truncate(self.at);
+            self.state.pending.count = self.count;
         }
     }
 }

@@ -1,17 +1,18 @@
-//! One record of the log, byte by byte.
+//! The format of a log record.
 //!
 //! ```text
 //! length u32 | crc32c u32 | group u64 | kind u8 | term u64 | index u64 | chain u64 | batch u40 | blank u24 | body
 //! ```
 //!
-//! Little-endian. `length` counts everything after itself, the checksum covers everything after itself.
-//! `chain` is the hash of the group's previous record, so that a record can't go missing in the middle
-//! unnoticed. `batch` is the offset at which the write began that this record was part of: what follows a
-//! bad record *in the same write* was never acknowledged, what was written later proves that the bad one
-//! was once good. `blank` counts the sectors in which the body has only zeros: a record with more of them was torn.
+//! Integers are little-endian. `length` and the checksum each cover everything after themselves.
 //!
-//! Whoever appends leaves a record without chain, batch and checksum ([`begin`], [`end`]): those depend on
-//! the order of all records, which only the writer knows ([`seal`]).
+//! - `chain` is the hash of the group's previous record. The hash chain reveals a record missing in the middle.
+//! - `batch` is the offset at which the record's write started. A valid record of the *same* write after a bad one was
+//!   never acknowledged, whereas one of a later write proves that the bad record was once valid.
+//! - `blank` counts the all-zero sectors of the body. A record that has more of them was torn.
+//!
+//! An appender writes a record without `chain`, `batch` and checksum ([`begin`], [`end`]). Those depend on the order of
+//! all records, so the writer fills them in ([`seal`]).
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -23,14 +24,14 @@ const INDEX_AT: usize = 25;
 const CHAIN_AT: usize = 33;
 const BATCH_AT: usize = 41;
 pub(crate) const HEADER_BYTES: usize = 49;
-/// Of the eight bytes that `batch` shares with `blank`.
+/// The width of `batch` within the eight bytes that it shares with `blank`.
 const BATCH_BITS: u32 = 40;
-/// Disks write at least so much at once.
+/// The unit of atomic disk writes.
 pub(crate) const SECTOR_BYTES: usize = 512;
-/// Larger than the largest legal entry; what claims to be larger is damaged.
+/// Maximum size of a record, above that of any legal entry. A record that claims to be larger is corrupt.
 pub const RECORD_BYTES_MAX: usize = 128 << 20;
 
-/// The group of the record that ends the beginning of a segment: without it, the beginning is not whole.
+/// The group id of the record that terminates a segment's preamble.
 pub(crate) const NO_GROUP: u64 = u64::MAX;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,15 +39,15 @@ pub(crate) const NO_GROUP: u64 = u64::MAX;
 pub(crate) enum Kind {
     Entry = 1,
     Vote = 2,
-    /// Entries from `index` on are gone.
+    /// Deletes the entries from `index` on.
     Truncate = 3,
-    /// Entries up to and including `index` are gone.
+    /// Deletes the entries up to and including `index`.
     Purge = 4,
-    /// Where a group stood when a segment began: its chain, in place of the segments before.
+    /// A group's chain hash at the start of a segment, which makes the earlier segments unnecessary.
     Begin = 5,
-    /// The group's entries up to `index` are committed. A hint: it is never waited for.
+    /// The group's entries up to `index` are committed. Only a hint: nothing waits for it.
     Committed = 6,
-    /// An entry that was copied from an old segment, so that the segment can go.
+    /// An entry that was copied forward so that its old segment can be deleted.
     Moved = 7,
 }
 
@@ -57,7 +58,7 @@ impl Kind {
     }
 }
 
-/// What is known of a record before its place in the log is.
+/// The header fields that do not depend on the record's position in the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Head {
     pub(crate) group: u64,
@@ -66,7 +67,7 @@ pub(crate) struct Head {
     pub(crate) index: u64,
 }
 
-/// Begins a record at the end of `out`. The body follows, then [`end`] with what this returned.
+/// Starts a record at the end of `out` and returns its offset. Append the body, then call [`end`].
 pub(crate) fn begin(out: &mut Vec<u8>, head: &Head) -> usize {
     let start = out.len();
     let mut header = [0; HEADER_BYTES];
@@ -85,7 +86,7 @@ pub(crate) fn end(out: &mut [u8], start: usize) -> usize {
     bytes
 }
 
-/// Gives a record its place, at `offset` of a segment, and returns the group's new chain hash.
+/// Completes the header of a record at `offset` of a segment, and returns the group's new chain hash.
 pub(crate) fn seal(record: &mut [u8], chain: u64, batch: u64, offset: u64) -> u64 {
     let shared = batch | blank_sectors(record, offset as usize) << BATCH_BITS;
     record[CHAIN_AT..BATCH_AT].copy_from_slice(&chain.to_le_bytes());
@@ -95,7 +96,7 @@ pub(crate) fn seal(record: &mut [u8], chain: u64, batch: u64, offset: u64) -> u6
     next_chain(chain, crc, record.len())
 }
 
-/// Of the sectors that begin in the body of a record at `offset`, those in which it has only zeros.
+/// Counts the sectors that start in the body of a record at `offset` and in which it has only zeros.
 fn blank_sectors(record: &[u8], offset: usize) -> u64 {
     let first = (offset + HEADER_BYTES).next_multiple_of(SECTOR_BYTES) - offset;
     let sectors = record.get(first..).unwrap_or_default().chunks(SECTOR_BYTES);
@@ -106,29 +107,29 @@ fn blank_sectors(record: &[u8], offset: usize) -> u64 {
 pub(crate) fn lacks_sector(record: &[u8], offset: usize) -> bool {
     let (Some(shared), Some(batch)) = (number(record, BATCH_AT), batch(record)) else { return false };
     let blank = blank_sectors(record, offset);
-    // The number may itself be the damaged part.
-    let mut mended = record.to_vec();
-    mended[BATCH_AT..HEADER_BYTES].copy_from_slice(&(batch | blank << BATCH_BITS).to_le_bytes());
-    blank > shared >> BATCH_BITS && read(&mended).is_none()
+    // The count itself may be the damaged part.
+    let mut repaired = record.to_vec();
+    repaired[BATCH_AT..HEADER_BYTES].copy_from_slice(&(batch | blank << BATCH_BITS).to_le_bytes());
+    blank > shared >> BATCH_BITS && read(&repaired).is_none()
 }
 
 fn batch(record: &[u8]) -> Option<u64> {
     Some(number(record, BATCH_AT)? % (1 << BATCH_BITS))
 }
 
-/// The chain hash after a record. Over the checksum, which stands for all the bytes.
+/// The chain hash after a record. It hashes the checksum and the length instead of all the bytes.
 fn next_chain(chain: u64, crc: u32, bytes: usize) -> u64 {
     let word = u64::from(crc) | (bytes as u64) << 32;
     xxh3_64_with_seed(&word.to_le_bytes(), chain)
 }
 
-/// The size of the record that begins here, whether or not the rest of it is good.
+/// The size of the record at the start of `bytes`, if it is plausible. Does not verify the checksum.
 pub(crate) fn size(bytes: &[u8]) -> Option<usize> {
     let size = claimed_size(bytes)?;
     ((HEADER_BYTES..=RECORD_BYTES_MAX).contains(&size) && size <= bytes.len()).then_some(size)
 }
 
-/// The head of a record that is known to be long enough.
+/// Parses the header of a record without verifying it.
 pub(crate) fn head(record: &[u8]) -> Option<Head> {
     Some(Head {
         group: number(record, GROUP_AT)?,
@@ -148,7 +149,7 @@ pub(crate) struct Read<'a> {
     pub(crate) next_chain: u64,
 }
 
-/// The record at the start of `bytes`, if there is a whole and good one.
+/// Parses the record at the start of `bytes`, if it is complete and valid.
 pub(crate) fn read(bytes: &[u8]) -> Option<Read<'_>> {
     let record = &bytes[..size(bytes)?];
     let head = head(record)?;
@@ -167,20 +168,20 @@ pub(crate) fn read(bytes: &[u8]) -> Option<Read<'_>> {
     })
 }
 
-/// Whether a good record begins here that was part of a write which began in `writes`. Cheap where there
-/// is none, so that it can be asked of every byte of a segment.
+/// Whether `bytes` starts with a valid record whose write started at an offset in `writes`. Cheap in the negative case,
+/// so it can be called for every offset of a segment.
 pub(crate) fn is_of_write(bytes: &[u8], writes: std::ops::RangeInclusive<u64>) -> bool {
     let plausible = batch(bytes).is_some_and(|batch| writes.contains(&batch));
     plausible && read(bytes).is_some_and(|record| writes.contains(&record.batch))
 }
 
-/// The size that a record claims to have, however little of it is there.
+/// The size according to the record's length field, even if fewer bytes are present.
 pub(crate) fn claimed_size(bytes: &[u8]) -> Option<usize> {
     Some(CRC_AT + u32::from_le_bytes(*bytes.first_chunk()?) as usize)
 }
 
-/// Whether the record that begins here is good but for its length: its checksum, which does not cover the
-/// length, fits another one, behind which nothing follows or another good record.
+/// Whether only the length field of this record is corrupt. The checksum does not cover that field, so this searches
+/// for a length that matches the checksum and is followed by zeros or a valid record.
 pub(crate) fn has_wrong_length(bytes: &[u8]) -> bool {
     let Some(expected) = bytes.get(CRC_AT..).and_then(|bytes| bytes.first_chunk()) else { return false };
     let Some(fixed) = bytes.get(GROUP_AT..HEADER_BYTES) else { return false };
@@ -219,7 +220,7 @@ mod tests {
             flipped[bit / 8] ^= 1 << (bit % 8);
             assert!(read(&flipped).is_none(), "bit {bit}");
         }
-        assert!((0..bytes.len()).all(|short| read(&bytes[..short]).is_none()));
+        assert!((0..bytes.len()).all(|out_of_space| read(&bytes[..out_of_space]).is_none()));
     }
 
     #[test]
@@ -234,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn records_are_what_they_were() {
+    fn records_match_the_golden_file() {
         const KINDS: [Kind; 7] =
             [Kind::Entry, Kind::Vote, Kind::Truncate, Kind::Purge, Kind::Begin, Kind::Committed, Kind::Moved];
         let heads = || (1..).zip(KINDS).map(|(index, kind)| Head { group: 3, kind, term: 2, index });

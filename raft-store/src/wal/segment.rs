@@ -9,7 +9,7 @@ use crate::{
 
 pub(crate) const DIR: &str = "log";
 const MAGIC: &[u8; 8] = b"EVERLOG1";
-/// One page, so that records begin on one.
+/// One page, so that the first record is page-aligned.
 pub(crate) const HEADER_BYTES: u64 = 4096;
 const NAME_PREFIX: &str = "segment-";
 const UNFINISHED_PREFIX: &str = "new-";
@@ -18,19 +18,19 @@ const FIXED_BYTES: usize = MAGIC.len() + 8;
 pub(crate) struct Segment {
     pub(crate) number: u64,
     pub(crate) file: Arc<dyn DiskFile>,
-    /// How much of it is preallocated.
+    /// The preallocated size.
     pub(crate) bytes: u64,
 }
 
-/// Where a record is. Segment 0 is none: it is not written yet.
+/// The location of a record. Segment 0 means that it is not yet written.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Place {
+pub(crate) struct Location {
     pub(crate) segment: u64,
     pub(crate) offset: u64,
     pub(crate) bytes: u32,
 }
 
-impl Place {
+impl Location {
     pub(crate) fn is_written(&self) -> bool {
         self.segment != 0
     }
@@ -50,12 +50,12 @@ pub(crate) fn is_unfinished(name: &str) -> bool {
     name.starts_with(UNFINISHED_PREFIX)
 }
 
-/// Makes a segment with all its blocks written. It gets its name only when it is whole.
+/// Creates a zero-filled segment under a temporary name, and renames it when it is complete.
 pub(crate) fn create(disk: &dyn Disk, number: u64, bytes: u64) -> io::Result<Segment> {
     let unfinished = format!("{DIR}/{UNFINISHED_PREFIX}{number:016}");
     let made = fill(disk, &unfinished, number, bytes);
     if made.is_err() {
-        // Whatever it took is given back, above all when the disk is full.
+        // Free the space, which matters most when the disk is full.
         let _ = disk.remove(&unfinished);
     }
     let file = made?;
@@ -90,7 +90,7 @@ fn header(number: u64) -> Vec<u8> {
     header
 }
 
-/// Whether a segment begins as it must.
+/// Whether `bytes` starts with the valid header of segment number `expected`.
 pub(crate) fn is_header(bytes: &[u8], expected: u64) -> bool {
     bytes.starts_with(&header(expected))
 }
@@ -100,7 +100,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_segment_begins_as_it_did() {
+    fn the_header_matches_the_golden_file() {
         let golden = crate::tests::golden::check("segment-1.bin", &header(5));
         assert!(is_header(&golden, 5));
     }

@@ -1,11 +1,10 @@
-//! `cargo x bench`: speed, beside the peers, in one run on one machine.
+//! `cargo x bench`: end-to-end benchmarks of Everlog, Temporal and Restate, in one run on one machine.
 //!
-//! Figures of different days or machines say nothing about each other, so every subject is measured here
-//! and now, by the same load: one node of Everlog, three nodes, the real development server (made durable,
-//! its limits lifted) and Restate. The load generator is not part of this repository; `--load-dir` says where
-//! its sources are. Everything that must be fetched or built is kept in the cache.
+//! Measurements from different days or machines are not comparable, so every server is measured in the same run under
+//! the same load: one and three nodes of Everlog, Temporal's development server (with durable writes and its rate
+//! limits lifted), and Restate. The load generators are in `tests/load`. Downloads and builds are kept in the cache.
 //!
-//! The figures decide nothing: a run counts as passed when it could be measured.
+//! No number fails the task: a run passes if it could be measured without errors.
 
 use std::{
     fs,
@@ -15,11 +14,7 @@ use std::{
 
 use anyhow::{Context, Result, bail};
 
-use crate::{
-    tally::Tally,
-    tools::{self, Build},
-    workspace::Workspace,
-};
+use crate::{tally::Tally, tools, workspace::Workspace};
 
 mod client;
 mod growth;
@@ -34,29 +29,26 @@ mod usage;
 use scenario::Scenario;
 use subject::Kind;
 
-const USAGE: &str =
-    "cargo x bench [--load-dir DIR] [--server FILE] [--subjects a,b] [--scenarios a,b] [--seconds N]
+const USAGE: &str = "cargo x bench [--server FILE] [--servers a,b] [--scenarios a,b] [--seconds N]
                 [--warmup N] [--idle N] [--idle-peers N]
                 [--open N | --turnover N | --due N | --client] [--markdown FILE]
 
-  --load-dir   directory with temporal-load/ and restate-load/ (default ../shared/bench beside the checkout)
-  --server     measure this binary of ours, such as an older one (default: build one)
-  --subjects   everlog-1, everlog-3, temporal, restate-1, restate-3 (default: the first four)
+  --server     the Everlog binary to measure, such as an older one (default: build one)
+  --servers    everlog-1, everlog-3, temporal, restate-1, restate-3 (default: the first four)
   --scenarios  by name, such as hello-c1 (default: all; `none` lists them)
   --seconds    measured time of a run (default 8)
-  --warmup     load thrown away first (default 2)
-  --idle       sleeping workflows for the memory figure of ours (default 100000; 0 leaves it out)
-  --idle-peers the same for the peers, which take longer to start them (default 2000)
-  --open       only start so many workflows that stay open, in ten steps, and show what each costs by then
-  --turnover   only let so many workflows start, work, close and be deleted, in ten steps, on one node
-  --due        only let so many timers fall due in one second, on one node
-  --client     only compare the Rust crate with the official SDK: crates, build, processor time
-  --markdown   where the tables go as Markdown (default target/bench.md)";
+  --warmup     seconds of load before the measurement (default 2)
+  --idle       sleeping workflows for measuring Everlog's memory (default 100000; 0 skips it)
+  --idle-peers the same for Temporal and Restate, which take longer to start them (default 2000)
+  --open       only: start N workflows that stay open, in ten steps, and report the cost of a start
+  --turnover   only: start, complete and delete N workflows, in ten steps, on one node
+  --due        only: fire N timers that are due at the same time, on one node
+  --client     only: compare the Rust crate with the official SDK: crates, build, processor time
+  --markdown   output file for the tables (default target/bench.md)";
 
-/// What the command line asks for.
+/// The parsed command line.
 #[derive(Debug)]
 struct Options {
-    load_dir: PathBuf,
     server: Option<PathBuf>,
     subjects: Vec<Kind>,
     scenarios: Vec<&'static Scenario>,
@@ -68,7 +60,7 @@ struct Options {
     markdown: PathBuf,
 }
 
-/// A measurement in the place of the scenarios.
+/// A measurement that replaces the scenarios.
 #[derive(Clone, Copy, Debug)]
 enum Campaign {
     Open(u64),
@@ -79,15 +71,10 @@ enum Campaign {
 
 pub fn run(workspace: &Workspace, arguments: &[String]) -> Result<Tally> {
     let options = options(workspace, arguments)?;
-    if !options.load_dir.join("temporal-load").is_dir() {
-        println!("    there is no load generator in {}: nothing is measured", options.load_dir.display());
-        println!("    give its directory with --load-dir");
-        return Ok(Tally::default());
-    }
-    let load = load::build(workspace, &options.load_dir)?;
+    let load = load::build(workspace)?;
     let peers = peers::install(&options.subjects)?;
     let server = match options.server.is_none() && options.subjects.iter().any(|kind| kind.is_ours()) {
-        true => Some(tools::server_binary(workspace, Build::Shipped)?),
+        true => Some(tools::packaged_server(workspace)?),
         false => options.server.clone(),
     };
     let data = workspace.path("target/bench-data");
@@ -118,13 +105,13 @@ pub fn run(workspace: &Workspace, arguments: &[String]) -> Result<Tally> {
         };
         for scenario in options.scenarios.iter().filter(|scenario| scenario.arguments(*kind).is_some()) {
             match load.run(&subject, scenario, options.seconds, options.warmup) {
-                Ok(figures) => {
-                    println!("    {}", report::line(scenario.name, &figures));
+                Ok(measurement) => {
+                    println!("    {}", report::line(scenario.name, &measurement));
                     tally.check(
-                        figures.errors == 0,
+                        measurement.errors == 0,
                         format!("bench: {} {}: errors", kind.name(), scenario.name),
                     );
-                    measured.push((scenario.name, *kind, figures));
+                    measured.push((scenario.name, *kind, measurement));
                 }
                 Err(error) => {
                     println!("    {:12} failed: {error:#}", scenario.name);
@@ -136,10 +123,10 @@ pub fn run(workspace: &Workspace, arguments: &[String]) -> Result<Tally> {
         let asleep = if kind.is_ours() { options.idle } else { options.idle_peers };
         if asleep > 0 {
             match measure_idle(*kind, asleep, &load, server.as_deref(), &peers, &data) {
-                Ok(figures) => {
-                    println!("    {}", report::idle_line(asleep, &figures));
+                Ok(measurement) => {
+                    println!("    {}", report::idle_line(asleep, &measurement));
                     tally.passed += 1;
-                    measured.push((scenario::IDLE, *kind, figures));
+                    measured.push((scenario::IDLE, *kind, measurement));
                 }
                 Err(error) => tally.failures.push(format!("bench: {} idle: {error:#}", kind.name())),
             }
@@ -151,7 +138,7 @@ pub fn run(workspace: &Workspace, arguments: &[String]) -> Result<Tally> {
 }
 
 fn finish(options: &Options, data: &Path, markdown: &str) -> Result<()> {
-    // Best effort: the data of a server that was killed may be large, and is of no use to anyone.
+    // Best effort: the data may be large, and is not needed again.
     let _ = fs::remove_dir_all(data);
     if let Some(dir) = options.markdown.parent() {
         fs::create_dir_all(dir)?;
@@ -162,8 +149,7 @@ fn finish(options: &Options, data: &Path, markdown: &str) -> Result<()> {
     Ok(())
 }
 
-/// Workflows that sleep, on a server that has done nothing else: what earlier load left in its caches would
-/// hide what these take.
+/// Measures sleeping workflows on a fresh server, because caches filled by earlier load would hide their memory.
 fn measure_idle(
     kind: Kind,
     asleep: u64,
@@ -171,19 +157,18 @@ fn measure_idle(
     server: Option<&Path>,
     peers: &peers::Peers,
     data: &Path,
-) -> Result<load::Figures> {
+) -> Result<load::Measurement> {
     let subject = subject::start(kind, server, peers, &data.join(format!("{}-idle", kind.name())))?;
     load.idle(&subject, asleep)
 }
 
-/// One run of the load must end by itself; a server that hangs must not hold up the others.
-fn run_limit(seconds: f64, warmup: f64) -> Duration {
+/// The timeout of one run, so that a hung server does not block the others.
+fn run_timeout(seconds: f64, warmup: f64) -> Duration {
     Duration::from_secs_f64(seconds + warmup) + Duration::from_secs(120)
 }
 
 fn options(workspace: &Workspace, arguments: &[String]) -> Result<Options> {
     let mut options = Options {
-        load_dir: workspace.path("../shared/bench"),
         server: None,
         subjects: vec![
             Kind::Everlog { nodes: 1 },
@@ -203,7 +188,6 @@ fn options(workspace: &Workspace, arguments: &[String]) -> Result<Options> {
     while let Some(argument) = arguments.next() {
         let mut value = || arguments.next().with_context(|| format!("{argument} needs a value\n{USAGE}"));
         match argument.as_str() {
-            "--load-dir" => options.load_dir = value()?.into(),
             "--server" => options.server = Some(value()?.into()),
             "--markdown" => options.markdown = value()?.into(),
             "--seconds" => options.seconds = value()?.parse()?,
@@ -214,7 +198,7 @@ fn options(workspace: &Workspace, arguments: &[String]) -> Result<Options> {
             "--client" => options.campaign = Some(Campaign::Client),
             "--idle" => options.idle = value()?.parse()?,
             "--idle-peers" => options.idle_peers = value()?.parse()?,
-            "--subjects" => options.subjects = value()?.split(',').map(Kind::parse).collect::<Result<_>>()?,
+            "--servers" => options.subjects = value()?.split(',').map(Kind::parse).collect::<Result<_>>()?,
             "--scenarios" => {
                 options.scenarios = value()?.split(',').map(scenario::find).collect::<Result<_>>()?;
             }

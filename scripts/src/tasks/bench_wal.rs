@@ -1,13 +1,14 @@
-//! `cargo x bench-wal`: what the log costs, beside a bare append-and-fdatasync loop on the same disk.
+//! `cargo x bench-wal`: the cost of the write-ahead log, compared with a bare append-and-fdatasync loop on the same
+//! disk.
 //!
-//! The figures are the program's own, printed as they come; its two goals are the checks. It needs a quiet
-//! machine and is no part of `cargo x test`.
+//! The benchmark prints its own measurements; its two goals count as checks. It needs a quiet machine and is not part
+//! of CI.
 
 use anyhow::Result;
 
-use crate::{process::stream, tally::Tally, tools::BUILD_LIMIT, workspace::Workspace};
+use crate::{process::stream, tally::Tally, tools::BUILD_TIMEOUT, workspace::Workspace};
 
-/// What the program promises to judge, and how it says that a goal was not reached.
+/// The number of goals that the benchmark checks, and the prefix of the line that reports a missed one.
 const GOALS: u64 = 2;
 const MISSED: &str = "missed: ";
 
@@ -15,11 +16,11 @@ pub fn run(workspace: &Workspace, arguments: &[String]) -> Result<Tally> {
     let mut command = workspace.cargo(["run", "--profile", "dist", "--package", "everlog-raft-store"]);
     command.args(["--example", "wal_bench", "--"]).args(arguments);
     let mut missed = Vec::new();
-    let status = stream(&mut command, BUILD_LIMIT, |line| {
+    let status = stream(&mut command, BUILD_TIMEOUT, |line| {
         missed.extend(line.strip_prefix(MISSED).map(|what| format!("bench-wal: {what}")));
     })?;
     if !status.success() && missed.is_empty() {
-        return Ok(Tally::failure(format!("bench-wal: it ended with {status}")));
+        return Ok(Tally::failure(format!("bench-wal: failed with {status}")));
     }
     let passed = GOALS.saturating_sub(missed.len() as u64);
     Ok(Tally { passed, failures: missed, ..Tally::default() })

@@ -1,28 +1,19 @@
-//! `cargo x chaos`: a mix of all features while a leader is killed every few seconds, for as long as one likes.
+//! `cargo x chaos`: a workload that uses all features while a leader is killed every three seconds.
 //!
-//! A short run of it is among the process tests of `cargo x cluster`.
+//! `cargo x cluster` includes 30 seconds of it.
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Result, bail};
 
-use crate::{
-    tally::Tally,
-    tasks::unit::cargo_test,
-    tools::{self, Build},
-    workspace::Workspace,
-};
+use crate::{tally::Tally, tasks::cluster::campaign, tools, workspace::Workspace};
 
-const SECONDS: u64 = 300;
+const DEFAULT_SECONDS: &str = "300";
 
-/// `--seconds N`: how long the leaders die.
 pub fn run(workspace: &Workspace, arguments: &[String]) -> Result<Tally> {
     let seconds = match arguments {
-        [] => SECONDS,
-        [flag, seconds] if flag == "--seconds" => seconds.parse().context("--seconds needs a number")?,
+        [] => DEFAULT_SECONDS,
+        [flag, seconds] if flag == "--seconds" => seconds,
         _ => bail!("usage: cargo x chaos [--seconds N]"),
     };
-    let server = tools::server_binary(workspace, Build::Checked)?;
-    let mut command =
-        workspace.cargo(["test", "--workspace", "--test", "cluster", "--", "chaos::", "--show-output"]);
-    command.env("EVERLOG_CHAOS_SECONDS", seconds.to_string());
-    cargo_test("chaos", command.env("EVERLOG_BIN", server).env("RUST_LIB_BACKTRACE", "0"))
+    let server = tools::ci_binary(workspace, "everlog")?;
+    Tally::of("chaos", campaign(workspace, &server, "chaos::").env("EVERLOG_CHAOS_SECONDS", seconds))
 }

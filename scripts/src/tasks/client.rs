@@ -1,34 +1,27 @@
-//! `cargo x client`: the tests of the Rust client that need a server, against three nodes of ours.
+//! `cargo x client`: the tests of the Rust client against three nodes. Plain `cargo test` runs them against one.
 
 use std::{env, fs, process};
 
 use anyhow::{Context, Result};
 
-use crate::{
-    process::end,
-    server,
-    tally::Tally,
-    tasks::unit::cargo_test,
-    tools::{self, Build},
-    workspace::Workspace,
-};
+use crate::{process::kill_tree, server, tally::Tally, tools, workspace::Workspace};
 
 const NODES: u16 = 3;
 
-/// Arguments are names of tests to run, as `cargo test` takes them.
+/// The arguments are test name filters.
 pub fn run(workspace: &Workspace, arguments: &[String]) -> Result<Tally> {
-    let program = tools::server_binary(workspace, Build::Checked)?;
+    let program = tools::ci_binary(workspace, "everlog")?;
     let data = env::temp_dir().join(format!("everlog-client-tests-{}", process::id()));
-    fs::create_dir_all(&data).with_context(|| format!("make {}", data.display()))?;
+    fs::create_dir_all(&data).with_context(|| format!("cannot create {}", data.display()))?;
     let mut server = server::start(&program, NODES, server::free_ports()?, &data, &[])?;
-    let mut command = workspace.cargo(["test", "--workspace", "--test", "client"]);
-    command.args(["--", "--ignored"]).args(arguments);
-    let tally = cargo_test("client", command.env("EVERLOG_TEST_ADDRESS", server.addresses.join(",")));
-    end(&mut server.process);
+    let mut command = workspace.cargo(["test", "--package=everlog-node", "--test=client", "--"]);
+    command.args(["--include-ignored", "--skip=worker_process"]).args(arguments);
+    let tally = Tally::of("client", command.env("EVERLOG_TEST_ADDRESS", server.addresses.join(",")));
+    kill_tree(&mut server.process);
     if tally.as_ref().is_ok_and(|tally| tally.failed() == 0) {
-        fs::remove_dir_all(&data).with_context(|| format!("remove {}", data.display()))?;
+        fs::remove_dir_all(&data).with_context(|| format!("cannot remove {}", data.display()))?;
     } else {
-        println!("    the log and the data stay in {}", data.display());
+        println!("    the server's log and data are kept in {}", data.display());
     }
     tally
 }

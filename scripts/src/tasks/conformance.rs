@@ -1,46 +1,44 @@
-//! `cargo x conformance`: the official SDK and CLI against our server, Temporal as the judge.
+//! `cargo x conformance`: the official SDKs and CLI against our server, with Temporal as the reference.
 
-use std::process::Command;
+use std::{path::Path, process::Command};
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 
 use crate::{
+    process::stream,
     tally::Tally,
-    tasks::sim::summary_of,
-    tools::{self, Build},
+    tools::{self, BUILD_TIMEOUT, FULL},
     workspace::Workspace,
 };
 
-pub const DIR: &str = "tests/conformance/run.py";
+/// The full run: everything against one node and a live Temporal server, then the clients against three nodes.
+const RUNS: [&[&str]; 2] = [&["--live"], &["--nodes", "3", "sdk", "cli"]];
 
-/// What is run if no arguments are given: everything against one node, and what clients do against three.
-const RUNS: [(&str, &[&str]); 2] =
-    [("conformance", &["all"]), ("conformance, three nodes", &["--nodes", "3", "sdk", "cli"])];
-
-/// Runs each SDK once: Python and TypeScript against one node, Rust against three.
-pub const SHORT: &str = "--short";
-const SHORT_RUNS: [(&str, &[&str]); 2] = [
-    ("conformance", &["--without-sdk", "rust", "all"]),
-    ("conformance, three nodes", &["--nodes", "3", "--only", "rust/", "sdk"]),
-];
-
-/// Arguments are passed on; see `tests/conformance/run.py --help`.
+/// Arguments are passed on; see `tests/conformance/run.py --help`. `--short` compares with recorded transcripts.
 pub fn run(workspace: &Workspace, arguments: &[String]) -> Result<Tally> {
-    let server = tools::server_binary(workspace, Build::Checked)?;
-    tools::client_programs(workspace)?;
-    let start = |name: &str, arguments: &[&str]| {
-        let mut command = Command::new("python3");
-        command.arg(workspace.path(DIR)).arg("--everlog").arg(&server).args(arguments);
-        summary_of(name, command.current_dir(&workspace.root))
-    };
-    let runs = match arguments {
-        [] => RUNS,
-        [short] if short == SHORT => SHORT_RUNS,
-        _ => return start("conformance", &arguments.iter().map(String::as_str).collect::<Vec<_>>()),
-    };
+    let server = tools::ci_binary(workspace, "everlog")?;
+    build_client_programs(workspace)?;
+    if !arguments.is_empty() {
+        return Tally::of("conformance", runner(workspace, &server).args(arguments));
+    }
     let mut tally = Tally::default();
-    for (name, arguments) in runs {
-        tally.add(start(name, arguments)?);
+    for arguments in RUNS {
+        tally.add(Tally::of("conformance", runner(workspace, &server).args(arguments))?);
     }
     Ok(tally)
+}
+
+/// The Python program that runs the suites against this server.
+pub fn runner(workspace: &Workspace, server: &Path) -> Command {
+    let mut command = workspace.command("python3");
+    command.args(["tests/conformance/run.py", "--everlog"]).arg(server);
+    command
+}
+
+/// Builds the client's examples and its side of the cross-SDK replay test. The runner finds them beside the server.
+fn build_client_programs(workspace: &Workspace) -> Result<()> {
+    let mut build = workspace.cargo(["build", "--profile=ci", "--workspace", FULL]);
+    build.args(["--examples", "--bin=everlog-cross-replay"]);
+    ensure!(stream(&mut build, BUILD_TIMEOUT, |_| {})?.success(), "cannot build the client's programs");
+    tools::component("fmt", "rustfmt")
 }

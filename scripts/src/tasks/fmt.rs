@@ -1,4 +1,4 @@
-//! `cargo x fmt`: the formatting is the formatter's.
+//! `cargo x fmt`: rustfmt on all Rust sources.
 
 use std::time::Duration;
 
@@ -6,9 +6,15 @@ use anyhow::Result;
 
 use crate::{process::stream, tally::Tally, tools, workspace::Workspace};
 
-/// The workspace, and the package that is none of it.
-const MANIFESTS: [&str; 2] = ["Cargo.toml", "tests/conformance/sdk/rust/Cargo.toml"];
-const LIMIT: Duration = Duration::from_secs(120);
+/// The root workspace, and the packages outside it.
+const MANIFESTS: [&str; 5] = [
+    "Cargo.toml",
+    "tests/conformance/sdk/rust/Cargo.toml",
+    "tests/fuzz/Cargo.toml",
+    "tests/load/restate/Cargo.toml",
+    "tests/load/temporal/Cargo.toml",
+];
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 pub fn run(workspace: &Workspace, arguments: &[String]) -> Result<Tally> {
     tools::component("fmt", "rustfmt")?;
@@ -18,12 +24,8 @@ pub fn run(workspace: &Workspace, arguments: &[String]) -> Result<Tally> {
         if arguments.iter().any(|argument| argument == "--check") {
             command.args(["--", "--check"]);
         }
-        let status = stream(&mut command, LIMIT, |_| {})?;
+        let status = stream(&mut command, TIMEOUT, |_| {})?;
         tally.check(status.success(), format!("fmt: {manifest}: run `cargo x fmt`"));
     }
     Ok(tally)
-}
-
-pub fn check(workspace: &Workspace, _: &[String]) -> Result<Tally> {
-    run(workspace, &["--check".to_owned()])
 }

@@ -1,33 +1,23 @@
-//! `cargo x fuzz`: requests of all methods with fields at their extremes, against three nodes that are killed
-//! in between.
+//! `cargo x fuzz`: requests of every API method with extreme field values, against three nodes that are killed between
+//! batches.
 //!
-//! A short run of it is among the process tests of `cargo x cluster`.
+//! `cargo x cluster` includes 20 seconds of it.
 
 use anyhow::{Result, bail};
 
-use crate::{
-    tally::Tally,
-    tasks::unit::cargo_test,
-    tools::{self, Build},
-    workspace::Workspace,
-};
+use crate::{tally::Tally, tasks::cluster::campaign, tools, workspace::Workspace};
 
-const SECONDS: &str = "600";
-const USAGE: &str = "usage: cargo x fuzz [--seconds N] [--seed S]";
+const DEFAULT_SECONDS: &str = "600";
 
-/// `--seconds N`: for how long; `--seed S`: where it begins.
 pub fn run(workspace: &Workspace, arguments: &[String]) -> Result<Tally> {
-    let (mut seconds, mut seed) = (SECONDS, "1");
+    let (mut seconds, mut first_seed) = (DEFAULT_SECONDS, "1");
     for pair in arguments.chunks(2) {
         match pair {
             [flag, value] if flag == "--seconds" => seconds = value,
-            [flag, value] if flag == "--seed" => seed = value,
-            _ => bail!(USAGE),
+            [flag, value] if flag == "--seed" => first_seed = value,
+            _ => bail!("usage: cargo x fuzz [--seconds N] [--seed S]"),
         }
     }
-    let server = tools::server_binary(workspace, Build::Checked)?;
-    let mut command =
-        workspace.cargo(["test", "--workspace", "--test", "cluster", "--", "fuzz::", "--nocapture"]);
-    command.env("EVERLOG_FUZZ_SECONDS", seconds).env("EVERLOG_FUZZ_SEED", seed);
-    cargo_test("fuzz", command.env("EVERLOG_BIN", server).env("RUST_LIB_BACKTRACE", "0"))
+    let mut command = campaign(workspace, &tools::ci_binary(workspace, "everlog")?, "fuzz::");
+    Tally::of("fuzz", command.env("EVERLOG_FUZZ_SECONDS", seconds).env("EVERLOG_FUZZ_SEED", first_seed))
 }

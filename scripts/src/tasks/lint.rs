@@ -1,4 +1,4 @@
-//! `cargo x lint`: formatting, and clippy and the documentation without a single warning.
+//! `cargo x lint`: rustfmt, clippy, rustdoc and actionlint, with warnings as errors.
 
 use anyhow::Result;
 
@@ -6,21 +6,30 @@ use crate::{
     process::stream,
     tally::Tally,
     tasks::fmt,
-    tools::{self, BUILD_LIMIT},
+    tools::{self, BUILD_TIMEOUT, FULL},
     workspace::Workspace,
 };
 
-const DOCUMENTATION_FLAGS: &str = "-D warnings -A rustdoc::private-intra-doc-links";
+/// All code, with the build scripts and macros that CI has already compiled for its server.
+const EVERYTHING: [&str; 3] = ["--profile=ci", "--workspace", FULL];
+const RUSTDOC_FLAGS: &str = "-D warnings -A rustdoc::private-intra-doc-links";
 
-pub fn run(workspace: &Workspace, arguments: &[String]) -> Result<Tally> {
-    let mut tally = fmt::check(workspace, arguments)?;
+pub fn run(workspace: &Workspace, _: &[String]) -> Result<Tally> {
+    let mut tally = fmt::run(workspace, &["--check".to_owned()])?;
     tools::component("clippy", "clippy")?;
-    let mut clippy = workspace.cargo(["clippy", "--workspace", "--all-targets", "--", "-D", "warnings"]);
-    let status = stream(&mut clippy, BUILD_LIMIT, |_| {})?;
-    tally.check(status.success(), "lint: clippy has something to say");
-    // Private items are in it, since a name that is gone misleads as much there; so links to them lead somewhere.
-    let mut documentation = workspace.cargo(["doc", "--workspace", "--no-deps", "--document-private-items"]);
-    let status = stream(documentation.env("RUSTDOCFLAGS", DOCUMENTATION_FLAGS), BUILD_LIMIT, |_| {})?;
-    tally.check(status.success(), "lint: the documentation has a link that leads nowhere, or another fault");
+    let mut clippy = workspace.cargo(["clippy", "--all-targets", "--keep-going"]);
+    let status = stream(clippy.args(EVERYTHING).args(["--", "-D", "warnings"]), BUILD_TIMEOUT, |_| {})?;
+    tally.check(status.success(), "lint: clippy");
+    // Private items are included, because a broken link misleads as much there.
+    let mut rustdoc = workspace.cargo(["doc", "--no-deps", "--document-private-items", "--keep-going"]);
+    let status = stream(rustdoc.args(EVERYTHING).env("RUSTDOCFLAGS", RUSTDOC_FLAGS), BUILD_TIMEOUT, |_| {})?;
+    tally.check(status.success(), "lint: rustdoc");
+    match tools::actionlint()? {
+        Some(actionlint) => {
+            let status = stream(&mut workspace.command(actionlint), BUILD_TIMEOUT, |_| {})?;
+            tally.check(status.success(), "lint: actionlint");
+        }
+        None => tally.skip("actionlint is not installed"),
+    }
     Ok(tally)
 }

@@ -1,8 +1,8 @@
-//! `cargo x purity`: the engine decides and performs no effect.
+//! `cargo x purity`: the engine is deterministic and has no side effects.
 //!
-//! Same inputs, same outputs, byte for byte, is what replication and simulation stand on. A review
-//! cannot keep watch over that, so a machine does, three times: what the engine depends on, what its
-//! sources name, and (in `node/engine/clippy.toml`, seen by `cargo x lint`) what it calls.
+//! Replication and simulation rely on equal inputs giving byte-identical outputs. Three checks guard that: the engine's
+//! dependencies, the identifiers in its sources, and the functions it calls (`node/engine/clippy.toml`, enforced by
+//! `cargo x lint`).
 
 use std::collections::BTreeSet;
 
@@ -14,19 +14,18 @@ use crate::{process::output, tally::Tally, workspace::Workspace};
 const ENGINE: &str = "everlog-engine";
 const SOURCES: &str = "node/engine/src/";
 
-/// All that the engine may name in its manifest. `time`, `regex` and the like have no place here:
-/// each addition is a decision, made by changing this line.
+/// The dependencies that the engine may declare. Adding one is a deliberate decision, made by changing this list.
 const DIRECT_ALLOWED: &[&str] = &[
     "bincode",
     "bytes",
     "everlog-proto",
-    // Time zones from a database that is compiled in: neither the clock nor the disk is reachable, for that
-    // takes its feature `std`.
+    // For its compiled-in time zone database. Without its feature `std` it reads neither clock nor disk.
     "jiff",
     "prost",
     "prost-types",
     "serde",
     "serde_bytes",
+    "serde_json",
     "thiserror",
     "xxhash-rust",
 ];
@@ -34,7 +33,7 @@ const DIRECT_ALLOWED: &[&str] = &[
 /// Optional dependencies, which only the feature `testing` brings in; the server must be built without it.
 const TESTING_ONLY: &[&str] = &["expect-test"];
 
-/// What must not be anywhere below it: runtimes, networks, disks, clocks and chance.
+/// Forbidden transitive dependencies: runtimes, networking, storage, clocks and randomness.
 const TREE_FORBIDDEN: &[&str] = &[
     "ahash",
     "async-std",
@@ -55,38 +54,41 @@ const TREE_FORBIDDEN: &[&str] = &[
     "uuid",
 ];
 
-/// Modules of the standard library that are effects.
+/// Modules of the standard library that have side effects.
 const STD_FORBIDDEN: &[&str] = &["env", "fs", "io", "net", "os", "process", "thread"];
 
-/// Names that are clocks, chance, or an iteration order that differs from run to run.
+/// Identifiers of clocks, randomness, output, or an iteration order that differs from run to run.
 const WORDS_FORBIDDEN: &[&str] =
     &["HashMap", "HashSet", "Instant", "RandomState", "SystemTime", "println", "eprintln", "dbg", "unsafe"];
 
-/// Where a forbidden word is right, and why.
+/// File, identifier and reason of each exception.
 const EXCEPTIONS: &[(&str, &str, &str)] = &[
     (
         "decide/query.rs",
         "HashMap",
         "the API's own type for a query's results; it goes to a worker and is never stored nor iterated to decide",
     ),
-    ("testing/golden.rs", "env", "tests alone ask whether a golden file is to be written"),
-    ("testing/golden.rs", "fs", "tests alone read golden files"),
+    ("testing/golden.rs", "env", "only tests check whether to rewrite a golden file"),
+    ("testing/golden.rs", "fs", "only tests read golden files"),
 ];
 
 pub fn run(workspace: &Workspace, _: &[String]) -> Result<Tally> {
     let mut tally = Tally::default();
-    let strangers = direct_strangers(workspace)?;
-    tally.check(strangers.is_empty(), format!("purity: {ENGINE} depends on {}", strangers.join(", ")));
+    let unlisted = unlisted_dependencies(workspace)?;
+    tally.check(unlisted.is_empty(), format!("purity: {ENGINE} depends on {}", unlisted.join(", ")));
     let effects = tree_effects(workspace)?;
     let served = tree(workspace, "everlog-node")?;
     tally.check(
         TESTING_ONLY.iter().all(|name| !served.contains(*name)),
         "purity: the server is built with the engine's feature `testing`",
     );
-    tally.check(effects.is_empty(), format!("purity: below {ENGINE} there is {}", effects.join(", ")));
+    tally.check(
+        effects.is_empty(),
+        format!("purity: {ENGINE} transitively depends on {}", effects.join(", ")),
+    );
     tally.check(
         workspace.has("node/engine/clippy.toml"),
-        "purity: node/engine/clippy.toml, which bans what this cannot see, is gone",
+        "purity: node/engine/clippy.toml, which bans calls that this check cannot see, is missing",
     );
 
     let mut used_exceptions = BTreeSet::new();
@@ -119,7 +121,7 @@ pub fn run(workspace: &Workspace, _: &[String]) -> Result<Tally> {
 }
 
 /// Normal dependencies in the engine's manifest that are not on the list.
-fn direct_strangers(workspace: &Workspace) -> Result<Vec<String>> {
+fn unlisted_dependencies(workspace: &Workspace) -> Result<Vec<String>> {
     let metadata = output(&mut workspace.cargo(["metadata", "--no-deps", "--format-version", "1"]))?;
     let metadata: Value = serde_json::from_str(&metadata).context("cargo metadata is not JSON")?;
     let packages = metadata["packages"].as_array().context("cargo metadata lists no packages")?;
@@ -139,7 +141,7 @@ fn direct_strangers(workspace: &Workspace) -> Result<Vec<String>> {
         .collect())
 }
 
-/// Forbidden crates anywhere below the engine.
+/// The forbidden crates among the engine's transitive dependencies.
 fn tree_effects(workspace: &Workspace) -> Result<Vec<String>> {
     let names = tree(workspace, ENGINE)?;
     Ok(TREE_FORBIDDEN.iter().filter(|name| names.contains(**name)).map(|name| (*name).to_owned()).collect())

@@ -1,41 +1,22 @@
-//! `cargo x sim`: the real engine over a fake log and network, from seeds.
+//! `cargo x sim`: deterministic simulation of the engine over a simulated log and network.
 
-use std::{path::PathBuf, process::Command};
+use std::process::Command;
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 
-use crate::{
-    process::stream,
-    tally::{Reader, Tally},
-    tools::{self, BUILD_LIMIT, Build},
-    workspace::Workspace,
-};
+use crate::{tally::Tally, tools, workspace::Workspace};
 
-const SEEDS_DEFAULT: &str = "200";
+pub const PROGRAM: &str = "everlog-sim";
 
-/// `--release` is for campaigns: it takes minutes to build, and a seed then takes a third of the time.
+/// Arguments are passed on; without any it runs 200 seeds. `--release` is for long campaigns: it takes minutes to
+/// build, and runs three times as fast.
 pub fn run(workspace: &Workspace, arguments: &[String]) -> Result<Tally> {
-    let (release, mut arguments): (Vec<_>, Vec<_>) =
-        arguments.iter().map(String::as_str).partition(|argument| *argument == "--release");
-    if arguments.is_empty() {
-        arguments = vec!["--seeds", SEEDS_DEFAULT];
-    }
-    let build = if release.is_empty() { Build::Checked } else { Build::Released };
-    summary_of("sim", Command::new(program(workspace, build)?).args(arguments))
-}
-
-pub fn program(workspace: &Workspace, build: Build) -> Result<PathBuf> {
-    tools::binary(workspace, "everlog-sim", build)
-}
-
-/// Runs a program that ends with `N passed, N failed`, and counts.
-pub fn summary_of(part: &str, command: &mut Command) -> Result<Tally> {
-    let mut reader = Reader::default();
-    let status = stream(command, BUILD_LIMIT, |line| reader.line(line))?;
-    let tally = reader.summary().with_context(|| format!("{part} ended without a summary ({status})"))?;
-    let mut tally = tally.not_empty(part);
-    if !status.success() && tally.failed() == 0 {
-        tally.failures.push(format!("{part}: counted no failure but ended with {status}"));
-    }
-    Ok(tally)
+    let (release, arguments): (Vec<_>, Vec<_>) =
+        arguments.iter().partition(|argument| *argument == "--release");
+    let program = if release.is_empty() {
+        tools::ci_binary(workspace, PROGRAM)?
+    } else {
+        tools::binary(workspace, PROGRAM, &["--release", "--package", PROGRAM])?
+    };
+    Tally::of("sim", Command::new(program).args(arguments))
 }

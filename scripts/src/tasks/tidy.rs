@@ -1,17 +1,18 @@
-//! `cargo x tidy`: what no compiler checks and a review forgets.
+//! `cargo x tidy`: conventions that the compiler does not check.
 //!
-//! Each rule is one test, over every file that is or could be committed.
+//! Each rule counts as one test, and covers every tracked or untracked file that is not ignored.
 
 use anyhow::Result;
 
 use crate::{tally::Tally, workspace::Workspace};
 
+mod cycles;
 mod dead;
 mod layers;
-mod rooms;
 mod text;
+mod vocabulary;
 
-/// What a rule found, a line each: `file:line: what`.
+/// The violations of a rule, each as `file:line: message`.
 type Findings = Vec<String>;
 type Check = fn(&[Text]) -> Findings;
 
@@ -21,7 +22,7 @@ struct Text {
     content: String,
 }
 
-/// A rule and what it calls itself when it fails.
+/// A rule, with the name under which it is reported.
 struct Rule {
     name: &'static str,
     check: Check,
@@ -29,26 +30,28 @@ struct Rule {
 
 const RULES: &[Rule] = &[
     Rule { name: "no registry hosts and no paths of one machine", check: text::foreign_words },
-    Rule { name: "no marks of unfinished work", check: text::unfinished },
-    Rule { name: "no conflict markers, stray blanks or missing last newline", check: text::blanks },
+    Rule { name: "no markers of unfinished work", check: text::unfinished },
+    Rule { name: "no conflict markers, trailing whitespace or missing final newline", check: text::blanks },
     Rule { name: "no long lines", check: text::long_lines },
     Rule { name: "no long files", check: text::long_files },
-    Rule { name: "every source begins with the idea", check: text::module_docs },
+    Rule { name: "every source file has module documentation", check: text::module_docs },
     Rule { name: "every public function of the client has an example", check: text::examples },
     Rule { name: "no dead files", check: dead::files },
     Rule { name: "every crate takes the lints and the version of the workspace", check: layers::manifests },
     Rule { name: "every crate depends only on what lies below it", check: layers::edges },
-    Rule { name: "every room of a crate uses only those below it", check: rooms::order },
+    Rule { name: "no import cycles between modules", check: cycles::modules },
+    Rule { name: "standard vocabulary", check: vocabulary::words },
+    Rule { name: "doc comments start with a noun phrase or a verb", check: vocabulary::doc_comments },
 ];
 
-/// Most findings shown of one rule.
+/// Maximum number of findings printed per rule.
 const SHOWN_MAX: usize = 20;
 
 pub fn run(workspace: &Workspace, _: &[String]) -> Result<Tally> {
     let files = workspace.files()?;
     let texts: Vec<Text> = files
         .into_iter()
-        // Golden files have bytes, and some look like text.
+        // Golden files are binary, although some are valid UTF-8.
         .filter(|path| !path.ends_with(".bin"))
         .filter_map(|path| Some(Text { content: String::from_utf8(read(workspace, &path)?).ok()?, path }))
         .collect();
@@ -76,15 +79,17 @@ impl Text {
             || self.path.starts_with(".ci/")
     }
 
-    /// Written by a program, or a fixture whose bytes are the point.
+    /// Generated files, recordings and fixtures.
     fn is_generated(&self) -> bool {
         self.path.ends_with("Cargo.lock")
-            || self.path.starts_with("tests/golden/")
+            || self.path.contains("/golden/")
             || self.path.contains("/testdata/")
+            || self.path.contains("/transcripts/")
+            || self.path.ends_with("package-lock.json")
     }
 
-    /// Code that must not compile, which its tests find by the name of the directory.
-    fn is_specimen(&self) -> bool {
+    /// A compile-fail test case.
+    fn is_compile_fail(&self) -> bool {
         self.path.contains("/compile_fail/")
     }
 

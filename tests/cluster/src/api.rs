@@ -1,8 +1,7 @@
-//! Calls of the public API, and what an answer means.
+//! A client for the public API that classifies outcomes.
 //!
-//! A client knows all nodes and asks another one when a node gives no answer. It repeats a write with the same
-//! request id until it has a promise, as the official clients do; an answer that is neither a promise
-//! nor a rejection for good leaves the outcome unknown until a repetition is acknowledged.
+//! It knows all nodes and fails over to the next when one does not reply. Like the official SDKs, it retries a write
+//! with the same request id. After a timeout or a retryable error the outcome is unknown until a retry is acknowledged.
 
 use std::{
     collections::BTreeMap,
@@ -26,18 +25,18 @@ use tonic::{
 };
 
 pub const NAMESPACE: &str = "default";
-/// How long a single call waits. A process that was stopped answers nothing and rejects nothing.
+/// Timeout of one attempt. A suspended process neither replies nor closes the connection.
 pub const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
-/// A stopped process keeps its connections; only silence tells.
+/// A suspended process keeps its connections open, so only keep-alive pings detect it.
 const KEEP_ALIVE_EVERY: Duration = Duration::from_secs(1);
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(2);
-/// Events a page, less than the server's own limit, so that paging is used.
+/// Events per page. Below the server's limit, so that pagination is exercised.
 const PAGE_EVENTS: i32 = 100;
 
-/// Stands in [`Api::errors`] for a call that crossed the orderly end of its connection.
-pub const NOT_TAKEN: &str = "not taken: the server had said GOAWAY";
+/// The key in [`Api::errors`] for a call that raced with the graceful shutdown of its connection.
+pub const NOT_PROCESSED: &str = "not processed: the server had sent GOAWAY";
 
 pub type Client = WorkflowServiceClient<Channel>;
 pub type Operator = OperatorServiceClient<Channel>;
@@ -49,21 +48,21 @@ pub struct Api {
     errors: Arc<Mutex<BTreeMap<String, usize>>>,
 }
 
-/// What came of a write that was repeated until it had an answer, or time was up.
+/// The outcome of a write that was retried until it had a definite reply or reached its deadline.
 #[derive(Debug)]
 pub enum Answer<T> {
     Done(T),
     Rejected(Status),
-    /// How often it was tried, and what the last try ended with.
+    /// The number of attempts and the last error.
     Unknown(usize, Status),
 }
 
 impl Api {
-    /// Connects when first used, and again whenever a connection is lost.
+    /// Connects lazily, and reconnects whenever a connection is lost.
     pub fn new(addresses: &[String]) -> Result<Self> {
         let connect = |address: &String| {
             let endpoint = Endpoint::from_shared(format!("http://{address}"))
-                .with_context(|| format!("{address} is no address"))?
+                .with_context(|| format!("{address} is not an address"))?
                 .connect_timeout(CONNECT_TIMEOUT)
                 .http2_keep_alive_interval(KEEP_ALIVE_EVERY)
                 .keep_alive_timeout(KEEP_ALIVE_TIMEOUT)
@@ -77,7 +76,7 @@ impl Api {
         self.channels.len()
     }
 
-    /// The client of one node; numbers beyond the last begin again at the first.
+    /// The client of one node. The index wraps around.
     pub fn node(&self, index: usize) -> Client {
         WorkflowServiceClient::new(self.channel(index))
     }
@@ -90,31 +89,31 @@ impl Api {
         self.channels[index % self.channels.len()].clone()
     }
 
-    /// Writes down an error, whether or not the call is repeated.
+    /// Counts an error, whether or not the call is retried.
     pub fn note(&self, status: &Status) {
-        let what = match was_not_taken(status) {
-            true => NOT_TAKEN.to_owned(),
+        let what = match was_not_processed(status) {
+            true => NOT_PROCESSED.to_owned(),
             false => format!("{:?}: {}", status.code(), status.message()),
         };
         *self.errors.lock().unwrap_or_else(PoisonError::into_inner).entry(what).or_default() += 1;
     }
 
-    /// How often each error was met that a call ended with, also where its repetition succeeded.
+    /// Counts of all errors, including those followed by a successful retry.
     pub fn errors(&self) -> BTreeMap<String, usize> {
         self.errors.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Repeats a write on one node after the other until it is answered or `deadline` has passed.
-    pub async fn persist<T, F, Called>(&self, first: usize, deadline: Instant, call: F) -> Answer<T>
+    /// Retries a write on each node in turn until it has a definite reply or `deadline` has passed.
+    pub async fn retry<T, F, Called>(&self, first: usize, deadline: Instant, call: F) -> Answer<T>
     where
         F: Fn(Client) -> Called,
         Called: Future<Output = Result<Response<T>, Status>>,
     {
-        self.persist_at(first, deadline, |node| call(self.node(node))).await
+        self.retry_at(first, deadline, |node| call(self.node(node))).await
     }
 
-    /// The same with whatever client of a node the call takes.
-    pub async fn persist_at<T, F, Called>(&self, first: usize, deadline: Instant, call: F) -> Answer<T>
+    /// Like the method above, but passes the node's index, so that the call can use any service.
+    pub async fn retry_at<T, F, Called>(&self, first: usize, deadline: Instant, call: F) -> Answer<T>
     where
         F: Fn(usize) -> Called,
         Called: Future<Output = Result<Response<T>, Status>>,
@@ -127,7 +126,7 @@ impl Api {
             };
             tries += 1;
             self.note(&status);
-            // A rejection after silence may be the echo of a first call that succeeded.
+            // After an indeterminate attempt, a rejection may be caused by that attempt's success.
             match is_final(status.code()) {
                 true if may_have_happened => return Answer::Unknown(tries, status),
                 true => return Answer::Rejected(status),
@@ -140,32 +139,31 @@ impl Api {
         }
     }
 
-    /// Repeats a reading until it succeeds.
+    /// Retries a read until it succeeds.
     pub async fn read<T, F, Called>(&self, first: usize, deadline: Instant, call: F) -> Result<T>
     where
         F: Fn(Client) -> Called,
         Called: Future<Output = Result<Response<T>, Status>>,
     {
-        match self.persist(first, deadline, call).await {
+        match self.retry(first, deadline, call).await {
             Answer::Done(value) => Ok(value),
-            Answer::Rejected(status) => Err(status).context("a reading was rejected"),
+            Answer::Rejected(status) => Err(status).context("a read was rejected"),
             Answer::Unknown(tries, status) => {
-                anyhow::bail!("no answer to a reading in {tries} tries: {status}")
+                anyhow::bail!("no reply to a read in {tries} attempts: {status}")
             }
         }
     }
 }
 
-/// The server has not seen such a call (RFC 9113, 6.8). The client's library calls that INTERNAL all the same.
-fn was_not_taken(status: &Status) -> bool {
+/// Whether the call was never processed because of a GOAWAY (RFC 9113, 6.8). tonic still reports INTERNAL.
+fn was_not_processed(status: &Status) -> bool {
     let causes = std::iter::successors(std::error::Error::source(status), |cause| cause.source());
     causes
         .filter_map(|cause| cause.downcast_ref::<h2::Error>())
         .any(|error| error.is_go_away() && error.is_remote() && error.reason() == Some(h2::Reason::NO_ERROR))
 }
 
-/// The whole history of a run as one node tells it, read page by page. An empty run id means the
-/// current run.
+/// Reads all pages of a run's history from one node. An empty run id means the current run.
 pub async fn history(
     mut client: Client,
     workflow_id: &str,
@@ -190,7 +188,7 @@ pub async fn history(
     }
 }
 
-/// A call with an end.
+/// Applies a client-side timeout to a call.
 pub async fn limited<T>(
     limit: Duration,
     call: impl Future<Output = Result<Response<T>, Status>>,
@@ -198,14 +196,14 @@ pub async fn limited<T>(
     tokio::time::timeout(limit, call).await.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer")))
 }
 
-/// A request that tells the server how long its caller waits.
+/// A request with a gRPC deadline.
 pub fn with_deadline<T>(message: T, limit: Duration) -> Request<T> {
     let mut request = Request::new(message);
     request.set_timeout(limit);
     request
 }
 
-/// Whether a status promises that the write did not happen and never will.
+/// Whether a status is a definite failure: the write did not take effect and never will.
 pub fn is_final(code: Code) -> bool {
     matches!(
         code,
@@ -234,12 +232,12 @@ pub fn payloads(json: &str) -> Payloads {
     Payloads { payloads: vec![Payload { metadata, data: json.as_bytes().to_vec(), ..Default::default() }] }
 }
 
-/// A number together with the mark that makes it unlike any other.
+/// A payload with a number and a unique mark.
 pub fn marked(value: u64, mark: &str) -> Payloads {
     payloads(&serde_json::json!({ "value": value, "mark": mark }).to_string())
 }
 
-/// The number in a payload that is one or carries one; 0 if there is none.
+/// The number in a plain or marked payload; 0 if there is none.
 pub fn number(payloads: Option<&Payloads>) -> u64 {
     json(payloads).and_then(|json| json.as_u64().or_else(|| json.get("value")?.as_u64())).unwrap_or_default()
 }

@@ -1,30 +1,30 @@
-//! The judge: compares what was promised with what is there.
+//! The checker: compares the recorded operations with the workflow histories that the nodes return.
 //!
-//! It sees only values, so it can be tested without a cluster: for every invariant there is a trace
-//! that keeps it and one that breaks it. A checker that has never rejected anything proves nothing.
+//! It is a pure function, so it is tested without a cluster: every invariant has a trace that satisfies it and one that
+//! violates it. A checker that has never failed proves nothing.
 
 use std::{collections::BTreeMap, fmt};
 
 use crate::{history::Run, record::Operation};
 
-mod promises;
+mod durability;
 mod replicas;
 mod results;
-mod shape;
 #[cfg(test)]
 mod trace;
+mod well_formed;
 
-/// All that a test leaves behind.
+/// The input of the checker.
 #[derive(Clone, Debug, Default)]
 pub struct Evidence {
     pub operations: Vec<Operation>,
-    /// What each node tells of every workflow that somebody tried to start.
+    /// Each node's view of every workflow whose start was attempted.
     pub views: Vec<View>,
-    /// What the list of workflows shows.
+    /// The result of listing workflows.
     pub listed: Vec<Listed>,
 }
 
-/// One node's account, by workflow id. A workflow that does not exist is absent.
+/// One node's view, by workflow id. A workflow that does not exist is absent.
 #[derive(Clone, Debug, Default)]
 pub struct View {
     pub node: String,
@@ -38,71 +38,74 @@ pub struct Listed {
     pub running: bool,
 }
 
-/// A broken promise, told so that a person can begin to look.
+/// A violated invariant, with enough detail to start debugging.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Violation {
     pub invariant: &'static str,
     pub workflow_id: String,
-    pub scenario: String,
+    pub detail: String,
 }
 
-/// An invariant: what it promises, and who checks it.
+/// An invariant's description and its check.
 struct Invariant {
     name: &'static str,
-    check: fn(&Evidence, &mut Complaints),
+    check: fn(&Evidence, &mut Violations),
 }
 
 const INVARIANTS: &[Invariant] = &[
     Invariant {
-        name: "an acknowledged start exists, with the run it was told",
-        check: promises::starts_exist,
+        name: "an acknowledged start exists, with the acknowledged run id",
+        check: durability::starts_exist,
     },
     Invariant {
         name: "an acknowledged write is in the history exactly once",
-        check: promises::writes_exist_once,
+        check: durability::writes_exist_once,
     },
     Invariant {
         name: "a write of unknown outcome happened at most once",
-        check: promises::unknown_at_most_once,
+        check: durability::unknown_at_most_once,
     },
-    Invariant { name: "a rejected write did not happen", check: promises::rejected_is_absent },
-    Invariant { name: "every write in a history was asked for", check: promises::nothing_unasked },
-    Invariant { name: "event ids are dense from 1", check: shape::dense },
+    Invariant { name: "a rejected write did not happen", check: durability::rejected_is_absent },
+    Invariant { name: "every write in a history was invoked", check: durability::no_phantom_writes },
+    Invariant { name: "event ids are dense from 1", check: well_formed::dense },
     Invariant {
         name: "a history begins with its start and ends with its close",
-        check: shape::begins_and_ends,
+        check: well_formed::begins_and_ends,
     },
-    Invariant { name: "what was scheduled is answered at most once", check: shape::answered_once },
+    Invariant {
+        name: "a scheduled task starts and closes at most once",
+        check: well_formed::referenced_once,
+    },
     Invariant { name: "every workflow finishes with its known result", check: results::finished },
-    Invariant { name: "all nodes tell the same history", check: replicas::same_everywhere },
+    Invariant { name: "all nodes return the same history", check: replicas::same_everywhere },
     Invariant { name: "the list shows exactly the workflows that exist", check: replicas::listed_exactly },
 ];
 
-/// Everything that is wrong, sorted.
-pub fn judge(evidence: &Evidence) -> Vec<Violation> {
-    let mut complaints = Complaints::default();
+/// Checks all invariants and returns the violations, sorted.
+pub fn check_all(evidence: &Evidence) -> Vec<Violation> {
+    let mut violations = Violations::default();
     for invariant in INVARIANTS {
-        complaints.invariant = invariant.name;
-        (invariant.check)(evidence, &mut complaints);
+        violations.invariant = invariant.name;
+        (invariant.check)(evidence, &mut violations);
     }
-    complaints.found.sort();
-    complaints.found.dedup();
-    complaints.found
+    violations.found.sort();
+    violations.found.dedup();
+    violations.found
 }
 
-/// Where invariants put what they find.
+/// Collects the violations of the invariant that is being checked.
 #[derive(Default)]
-struct Complaints {
+struct Violations {
     invariant: &'static str,
     found: Vec<Violation>,
 }
 
-impl Complaints {
-    fn add(&mut self, workflow_id: &str, scenario: impl Into<String>) {
+impl Violations {
+    fn add(&mut self, workflow_id: &str, detail: impl Into<String>) {
         self.found.push(Violation {
             invariant: self.invariant,
             workflow_id: workflow_id.to_owned(),
-            scenario: scenario.into(),
+            detail: detail.into(),
         });
     }
 }
@@ -116,6 +119,6 @@ impl Evidence {
 
 impl fmt::Display for Violation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}: {}: {}", self.invariant, self.workflow_id, self.scenario)
+        write!(f, "{}: {}: {}", self.invariant, self.workflow_id, self.detail)
     }
 }

@@ -1,4 +1,4 @@
-//! A cluster of three processes on this machine, each of which can be killed, stopped and started again.
+//! A local cluster of three server processes, each of which can be killed, suspended and restarted.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -15,7 +15,7 @@ pub mod admin;
 pub mod metrics;
 pub mod network;
 pub mod node;
-mod ports;
+pub mod ports;
 pub mod small_disk;
 
 pub use network::Network;
@@ -23,14 +23,18 @@ pub use node::Node;
 pub use small_disk::SmallDisk;
 
 pub const NODES: usize = 3;
-/// From the start of the processes to the first request they serve.
-const READY_LIMIT: Duration = Duration::from_secs(60);
-/// Leadership is spread over the nodes after the start; until then the first node leads everything.
-const SPREAD_LIMIT: Duration = Duration::from_secs(60);
-const LOOK_EVERY: Duration = Duration::from_millis(50);
+/// Settings under which no leader changes, even on a busy machine: no balancing, and seven seconds of silence before
+/// an election.
+pub const STABLE_LEADERS: [&str; 3] =
+    ["raft.balance_ms=0", "raft.election_min_ms=3000", "raft.election_max_ms=4000"];
+/// Maximum time from starting the processes until they serve requests.
+const READY_LIMIT: Duration = Duration::from_secs(120);
+/// Maximum time until leaders are balanced. Initially the first node is the leader of all shards.
+const BALANCE_LIMIT: Duration = Duration::from_secs(120);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Three nodes and the directory they live in. Dropped, the processes are gone; the directory with the logs goes
-/// with them only if the test says that it passed.
+/// The nodes and their temporary directory. Dropping it kills the processes. The directory, with the logs, is kept
+/// unless the test has called [`Cluster::passed`].
 #[derive(Debug)]
 pub struct Cluster {
     pub nodes: Vec<Node>,
@@ -38,14 +42,14 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Starts and waits until every node leads its part, as in a cluster that has been up for a while.
+    /// Starts a cluster and waits until leaders are balanced, as in steady state.
     pub async fn start() -> Result<Self> {
         let cluster = Self::start_with(&[]).await?;
-        cluster.wait_spread().await?;
+        cluster.wait_balanced().await?;
         Ok(cluster)
     }
 
-    /// Starts at once, with a network between the nodes that can be cut.
+    /// Starts a cluster whose nodes communicate through a [`Network`] that can be partitioned.
     pub async fn start_over_network(settings: &[&str]) -> Result<(Self, Network)> {
         let members = addresses()?;
         let network = Network::start(&members).await?;
@@ -54,33 +58,33 @@ impl Cluster {
         Ok((cluster, network))
     }
 
-    /// Starts at once, with some keys of the configuration set, each as `key=value`.
+    /// Starts a cluster with `key=value` settings, without waiting for leaders to be balanced.
     pub async fn start_with(settings: &[&str]) -> Result<Self> {
         let mut cluster = Self::stopped(settings)?;
         cluster.launch().await?;
         Ok(cluster)
     }
 
-    /// The same nodes, none of which is started.
+    /// Prepares a cluster without starting its nodes.
     pub fn stopped(settings: &[&str]) -> Result<Self> {
         let members = addresses()?;
         Self::prepare(&members, |_| members.clone(), settings)
     }
 
-    /// Until every node leads something.
-    pub async fn wait_spread(&self) -> Result<()> {
-        let deadline = Instant::now() + SPREAD_LIMIT;
+    /// Waits until every node is the leader of some shard.
+    pub async fn wait_balanced(&self) -> Result<()> {
+        let deadline = Instant::now() + BALANCE_LIMIT;
         loop {
             let leaders: BTreeSet<usize> = self.leaders().await.into_values().collect();
             if leaders.len() == NODES {
                 return Ok(());
             }
-            ensure!(Instant::now() < deadline, "after {SPREAD_LIMIT:?} only nodes {leaders:?} lead anything");
-            tokio::time::sleep(LOOK_EVERY).await;
+            ensure!(Instant::now() < deadline, "after {BALANCE_LIMIT:?} only nodes {leaders:?} are leaders");
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
-    /// Starts at once, with the data of some nodes on another disk.
+    /// Starts a cluster with the data directories of some nodes on another disk.
     pub async fn start_on_disk(ids: &[usize], disk: &Path, settings: &[&str]) -> Result<Self> {
         let members = addresses()?;
         let mut cluster = Self::prepare(&members, |_| members.clone(), settings)?;
@@ -91,8 +95,9 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// Starts at once, on machines whose disks can hang and whose clocks can be wrong. None without a C compiler.
-    pub async fn start_on_sick_machines(settings: &[&str]) -> Result<Option<Self>> {
+    /// Starts a cluster with `machine.c` preloaded, which can hang disks and skew clocks. Needs a C compiler, as the
+    /// build does.
+    pub async fn start_on_faulty_machines(settings: &[&str]) -> Result<Self> {
         let members = addresses()?;
         let mut cluster = Self::prepare(&members, |_| members.clone(), settings)?;
         let dir = cluster.dir.as_ref().context("no directory")?.path();
@@ -100,18 +105,15 @@ impl Cluster {
         std::fs::write(&source, include_str!("cluster/machine.c"))?;
         let mut compile = std::process::Command::new("cc");
         compile.args(["-shared", "-fPIC", "-O1", "-o"]).arg(&library).arg(&source).arg("-ldl");
-        match compile.status() {
-            Ok(status) => ensure!(status.success(), "machine.c does not compile"),
-            Err(_) => return Ok(None),
-        }
+        ensure!(compile.status().context("cannot run `cc`")?.success(), "machine.c does not compile");
         for node in &mut cluster.nodes {
-            node.put_on_sick_machine(&library);
+            node.put_on_faulty_machine(&library);
         }
         cluster.launch().await?;
-        Ok(Some(cluster))
+        Ok(cluster)
     }
 
-    /// Writes what the nodes need, each of which finds the others where `seen_from` says.
+    /// Writes the nodes' configurations. `seen_from` gives the peer addresses that each node uses.
     fn prepare(
         members: &[node::Addresses],
         seen_from: impl Fn(usize) -> Vec<node::Addresses>,
@@ -135,7 +137,7 @@ impl Cluster {
         self.ensure_namespace().await
     }
 
-    /// Adds a machine whose node joins the running ones when it is started. Returns its place among the nodes.
+    /// Adds a stopped node that joins the running ones when it is started. Returns its id in this harness.
     pub fn add_machine(&mut self, settings: &[&str]) -> Result<usize> {
         let id = self.nodes.len() + 1;
         let dir = self.dir.as_ref().context("no directory")?.path().join(format!("node-{id}"));
@@ -144,7 +146,7 @@ impl Cluster {
         Ok(id)
     }
 
-    /// From its next start on, a node with an empty directory joins the nodes that run now.
+    /// Makes a node join the currently running nodes when it next starts with an empty directory.
     pub fn let_join(&mut self, id: usize) {
         let join = self.running().map(|node| format!("--join={}", node.addresses.peer)).collect();
         self.node(id).arguments = join;
@@ -167,14 +169,14 @@ impl Cluster {
         &mut self.nodes[id - 1]
     }
 
-    /// Until every node says that it serves, and reaches the leaders of all shards.
+    /// Waits until every node is ready and can reach the leaders of all shards.
     pub async fn wait_ready(&mut self) -> Result<()> {
         let deadline = Instant::now() + READY_LIMIT;
         for index in self.members().map(|node| node.id - 1).collect::<Vec<_>>() {
             loop {
                 if let Some(status) = self.nodes[index].exited()? {
                     bail!(
-                        "node {} ended while starting: {status}\n{}",
+                        "node {} exited while starting: {status}\n{}",
                         index + 1,
                         self.nodes[index].log_tail()
                     );
@@ -192,18 +194,18 @@ impl Cluster {
                 if Instant::now() > deadline {
                     bail!("node {} is not ready: {why}\n{}", index + 1, self.nodes[index].log_tail());
                 }
-                tokio::time::sleep(LOOK_EVERY).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
         }
         Ok(())
     }
 
-    /// Which node leads each shard, as the nodes say of themselves. Nodes that don't answer lead nothing.
+    /// The leader of each shard, from the nodes' metrics. Nodes that do not respond are skipped.
     pub async fn leaders(&self) -> BTreeMap<u64, usize> {
         let mut leaders = BTreeMap::new();
         for node in &self.nodes {
-            let Ok(figures) = metrics::read(&node.addresses.metrics).await else { continue };
-            for (labels, value) in figures.all("raft_is_leader") {
+            let Ok(scrape) = metrics::read(&node.addresses.metrics).await else { continue };
+            for (labels, value) in scrape.all("raft_is_leader") {
                 if let (Some(shard), true) = (metrics::label(labels, "shard"), value == 1.0) {
                     leaders.extend(shard.parse::<u64>().ok().map(|shard| (shard, node.id)));
                 }
@@ -212,22 +214,22 @@ impl Cluster {
         leaders
     }
 
-    /// The node that leads the most shards, and how many.
+    /// The node that is the leader of most shards, and the number of those shards.
     pub async fn busiest_leader(&self) -> Result<(usize, usize)> {
         let leaders = self.leaders().await;
         let count = |id: usize| leaders.values().filter(|leader| **leader == id).count();
         let busiest = (1..=self.nodes.len()).max_by_key(|id| count(*id)).context("there are no nodes")?;
-        ensure!(count(busiest) > 0, "no node says that it leads anything");
+        ensure!(count(busiest) > 0, "no node reports that it is a leader");
         Ok((busiest, count(busiest)))
     }
 
-    /// The sum over all nodes of a figure whose labels contain `label`.
-    pub async fn total(&self, figure: &str, label: &str) -> Result<u64> {
+    /// Sums a metric over all nodes and over the series whose labels contain `label`.
+    pub async fn total(&self, metric: &str, label: &str) -> Result<u64> {
         let mut total = 0.0;
         for node in &self.nodes {
-            let figures = metrics::read(&node.addresses.metrics).await?;
-            total += figures
-                .all(figure)
+            let scrape = metrics::read(&node.addresses.metrics).await?;
+            total += scrape
+                .all(metric)
                 .filter(|(labels, _)| labels.contains(label))
                 .map(|(_, value)| value)
                 .sum::<f64>();
@@ -235,7 +237,7 @@ impl Cluster {
         Ok(total as u64)
     }
 
-    /// The last line of a test: there is nothing to look at.
+    /// Marks the test as passed: kills the nodes and deletes their directories.
     pub fn passed(mut self) -> Result<()> {
         for node in &mut self.nodes {
             node.kill();
@@ -246,7 +248,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// A cluster may come with the namespace `default` or without any.
+    /// Registers the namespace `default` unless it exists.
     async fn ensure_namespace(&self) -> Result<()> {
         use everlog_proto::api::workflowservice::v1::{DescribeNamespaceRequest, RegisterNamespaceRequest};
         let api = self.api()?;
@@ -264,13 +266,13 @@ impl Cluster {
             match found {
                 Ok(_) => return Ok(()),
                 Err(status) if status.code() == tonic::Code::NotFound => {
-                    // Somebody else may have made it meanwhile; the next look tells.
+                    // It may have been registered concurrently; the next iteration checks.
                     let _ = api.node(0).register_namespace(register.clone()).await;
                 }
                 Err(status) if Instant::now() > deadline => return Err(status).context("no namespace"),
                 Err(_) => {}
             }
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 }
@@ -286,18 +288,11 @@ impl Drop for Cluster {
     }
 }
 
-/// The server: named by `EVERLOG_BIN` (as `cargo x cluster` does), else what was built last in this checkout.
+/// The server under test: the one that Cargo has just built for this test, unless `EVERLOG_BIN` names another.
 pub fn binary() -> Result<PathBuf> {
-    if let Some(path) = std::env::var_os("EVERLOG_BIN") {
-        return Ok(path.into());
-    }
-    let target = std::env::var_os("CARGO_TARGET_DIR")
-        .map_or_else(|| Path::new(env!("CARGO_MANIFEST_DIR")).join("../../target"), PathBuf::from);
-    ["release", "debug"]
-        .map(|profile| target.join(profile).join("everlog"))
-        .into_iter()
-        .find(|path| path.is_file())
-        .context("there is no server to test: run `cargo x cluster`, or set EVERLOG_BIN")
+    let path = ["EVERLOG_BIN", "CARGO_BIN_EXE_everlog"].into_iter().find_map(std::env::var_os);
+    path.map(PathBuf::from)
+        .context("there is no server to test: run this test with Cargo, or set EVERLOG_BIN")
 }
 
 /// Three ports for each node.

@@ -1,4 +1,5 @@
-//! Consumers of the event log beside a load, and the verdict: each has exactly what the histories have.
+//! Consumers of the event log that run beside a workload, and their check: each receives exactly the events of the
+//! histories, once.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -29,12 +30,12 @@ use crate::{
     cluster::{Cluster, admin::everlog, binary},
 };
 
-/// How long a consumer lives.
+/// Time after which a consumer is killed.
 const LIFE: Duration = Duration::from_millis(1_700);
 const PAUSE: Duration = Duration::from_millis(50);
 const READ_LIMIT: Duration = Duration::from_secs(60);
 const READS_AT_A_TIME: usize = 16;
-/// From docs/events.md, and on purpose not from the server's table.
+/// Taken from docs/events.md, deliberately not from the server's table.
 const LOGGED: [EventType; 15] = {
     use EventType::*;
     [
@@ -56,7 +57,7 @@ const LOGGED: [EventType; 15] = {
     ]
 };
 
-/// `everlog events` with a file, which is killed again and again, and a stream of gRPC, which is left as often.
+/// Two consumers: `everlog events --file`, which is killed repeatedly, and a gRPC stream, which is reopened as often.
 #[derive(Debug)]
 pub struct Consumers {
     api: Api,
@@ -81,7 +82,7 @@ impl Consumers {
         Ok(Consumers { api, arguments, file, _dir: dir, stop, killer, streamer })
     }
 
-    /// Lets both catch up, and judges. The cluster must be whole, and its workflows at rest.
+    /// Lets both catch up and checks them. The cluster must be healthy and quiescent.
     pub async fn conclude(self) -> Result<()> {
         self.stop.send_replace(true);
         let (kills, streamed) =
@@ -117,7 +118,7 @@ impl Consumers {
             let attributes = run.search_attributes.clone().unwrap_or_default().indexed_fields;
             scheduled.extend(attributes.contains_key("TemporalScheduledById").then_some(run_id));
         }
-        // The mix deletes some workflows, and the log outlives them.
+        // The mixed workload deletes some workflows, but their events stay in the log.
         let deleted = of_runs.len();
         for (run_id, events) in of_runs {
             let is_whole = events[0].event_id == 1 && events.is_sorted_by(|a, b| a.event_id < b.event_id);
@@ -135,7 +136,7 @@ impl Consumers {
     }
 }
 
-/// Goes on at least until some consumer has lived to write an event.
+/// Restarts and kills the file consumer until it is stopped and has written at least one event.
 async fn keep_killing(
     arguments: Vec<String>,
     file: PathBuf,
@@ -148,7 +149,7 @@ async fn keep_killing(
         let mut consumer =
             command.args(&arguments).arg("--follow").stderr(Stdio::null()).kill_on_drop(true).spawn()?;
         let ended = timeout(life, consumer.wait()).await;
-        ensure!(ended.is_err(), "a consumer has ended by itself: {ended:?}");
+        ensure!(ended.is_err(), "a consumer exited unexpectedly: {ended:?}");
         consumer.kill().await?;
         kills += 1;
         if is_empty() {
@@ -159,7 +160,7 @@ async fn keep_killing(
     Ok(kills)
 }
 
-/// Goes on behind the last event at the next node, until a stream that began after the stop has caught up.
+/// Resumes after the last event on the next node, until a stream opened after the stop has caught up.
 async fn keep_streaming(api: Api, stopping: watch::Receiver<bool>) -> Result<Vec<Event>> {
     let mut events: Vec<Event> = Vec::new();
     for node in 0.. {

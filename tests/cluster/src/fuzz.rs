@@ -1,10 +1,9 @@
-//! A structured fuzzer: requests that any client or worker may send, with a few fields at their extremes.
+//! A structure-aware fuzzer for the public API: valid requests with a few fields set to boundary values.
 //!
-//! What there is to call is read from the descriptors of the public API ([`method`]), so a new method is called as
-//! soon as it exists. A request is made valid by what is known of names ([`make`]) and of ids that the server
-//! gave away ([`known`]); then one to three of its fields are [twisted](twist). Calls are made in batches, and
-//! after each the cluster must be as good as new ([`health`]). Every call is kept, so that a batch that does harm
-//! can be repeated on a fresh cluster and cut down to the calls that matter ([`scenario`]).
+//! Methods are discovered from the protobuf descriptors ([`method`]), so new ones are covered automatically. A valid
+//! request is generated from field names ([`generate`]) and from ids that the server has returned ([`known`]); then one
+//! to three fields are mutated ([`mutate`]). Calls are made in batches, and after each the cluster must be healthy
+//! ([`health`]). Every call is recorded, so that a failure can be replayed on a fresh cluster and shrunk ([`replay`]).
 
 use std::{
     collections::BTreeMap,
@@ -16,43 +15,43 @@ use futures::future::join_all;
 use tonic::{Code, Status};
 
 use self::{
+    generate::Generator,
     health::Health,
     known::Known,
-    make::Maker,
     method::Method,
-    scenario::{Said, Wire},
+    replay::{RecordedCall, Wire},
 };
 use crate::{cluster::Cluster, unique::Rng};
 
+pub mod generate;
 pub mod health;
 pub mod known;
-pub mod make;
 pub mod method;
-pub mod scenario;
-pub mod twist;
+pub mod mutate;
+pub mod replay;
 
-/// Calls that are under way at the same time.
+/// Number of concurrent calls.
 const CALLS_AT_ONCE: usize = 8;
 const ROUNDS_PER_BATCH: usize = 20;
-/// One node is killed after so many batches, and all of them together after so many.
+/// One node is killed at this interval, in batches; all nodes at the next constant's.
 const KILL_ONE_EVERY: usize = 3;
 const KILL_ALL_EVERY: usize = 6;
-/// Then a fresh cluster begins with the next seed: a scenario that can be repeated has an end.
+/// Then a fresh cluster starts with the next seed, which bounds the length of a replay.
 const BATCHES_PER_SEED: usize = 30;
-/// Fewer calls than this share that are accepted would prove little.
+/// A run with a lower share of accepted calls fails as vacuous.
 const ACCEPTED_PERCENT_MIN: usize = 10;
 const WHY_CHARS_MAX: usize = 120;
-/// The server's word for bytes that are no such message, or one nested too deeply.
+/// The server's error message for a malformed or too deeply nested message.
 const UNREADABLE: &str = "error unmarshalling request";
-/// What the server is told, so that all that it can do is reached.
+/// Server settings that enable optional features, so that they are fuzzed too.
 pub const SETTINGS: [&str; 1] = ["dynamic.\"frontend.WorkflowPauseEnabled\"=true"];
 
-/// What became of the calls of a method.
+/// Outcome counts of one method.
 #[derive(Debug, Default)]
 struct Outcomes {
     accepted: usize,
     rejected: usize,
-    /// Why the last one was rejected.
+    /// The message of the last rejection.
     why: String,
 }
 
@@ -63,13 +62,13 @@ struct Count {
 }
 
 impl Count {
-    fn note(&mut self, said: &Said) {
-        let outcomes = self.methods.entry(said.method.name.clone()).or_default();
-        match &said.rejection {
+    fn note(&mut self, call: &RecordedCall) {
+        let outcomes = self.methods.entry(call.method.name.clone()).or_default();
+        match &call.rejection {
             None => outcomes.accepted += 1,
-            // There was no task, which is no rejection.
+            // An empty poll is not a rejection.
             Some(status)
-                if status.code() == Code::DeadlineExceeded && said.method.name.starts_with("Poll") => {}
+                if status.code() == Code::DeadlineExceeded && call.method.name.starts_with("Poll") => {}
             Some(status) => {
                 outcomes.rejected += 1;
                 outcomes.why = status.message().chars().take(WHY_CHARS_MAX).collect();
@@ -77,7 +76,7 @@ impl Count {
         }
     }
 
-    /// Says what was reached, and rejects a run that reached little.
+    /// Prints the counts, and fails if too few calls were accepted.
     fn check(&self) -> Result<()> {
         let accepted: usize = self.methods.values().map(|outcomes| outcomes.accepted).sum();
         let calls = accepted + self.methods.values().map(|outcomes| outcomes.rejected).sum::<usize>();
@@ -91,23 +90,23 @@ impl Count {
     }
 }
 
-/// Fuzzes one cluster after the other, from this seed on, until the time is over.
+/// Fuzzes one fresh cluster per seed, starting at `first_seed`, until `length` has passed.
 pub async fn run(first_seed: u64, length: Duration) -> Result<()> {
     let (until, mut count) = (Instant::now() + length, Count::default());
     let methods = method::all()?;
     for seed in first_seed.. {
-        let mut scenario = Vec::new();
-        if let Err(fault) = run_seed(seed, until, &methods, &mut scenario, &mut count).await {
-            ensure!(!scenario.is_empty(), "a fresh cluster is not well: {fault:#}");
-            println!("seed {seed}: {fault:#}");
-            let calls = scenario.len();
-            let smallest = scenario::shrink(scenario).await?;
-            for said in &smallest {
-                println!("{said}");
+        let mut recorded = Vec::new();
+        if let Err(failure) = run_seed(seed, until, &methods, &mut recorded, &mut count).await {
+            ensure!(!recorded.is_empty(), "a fresh cluster is unhealthy: {failure:#}");
+            println!("seed {seed}: {failure:#}");
+            let calls = recorded.len();
+            let smallest = replay::shrink(recorded).await?;
+            for call in &smallest {
+                println!("{call}");
             }
-            bail!("seed {seed}, after {} calls (the {} above show it): {fault:#}", calls, smallest.len());
+            bail!("seed {seed}, after {} calls (the {} above show it): {failure:#}", calls, smallest.len());
         }
-        println!("seed {seed} did no harm");
+        println!("seed {seed} passed");
         if Instant::now() >= until {
             break;
         }
@@ -119,12 +118,12 @@ async fn run_seed(
     seed: u64,
     until: Instant,
     methods: &[Method],
-    scenario: &mut Vec<Said>,
+    recorded: &mut Vec<RecordedCall>,
     count: &mut Count,
 ) -> Result<()> {
     let mut cluster = Cluster::start_with(&SETTINGS).await?;
     let (mut rng, mut known, mut health) = (Rng::new(seed), Known::default(), Health::new(&cluster).await?);
-    // What a fresh cluster does not pass says nothing about requests.
+    // A failure of a fresh cluster is not caused by requests.
     health.check(&mut cluster).await?;
     let api = cluster.api()?;
     for batch in 1..=BATCHES_PER_SEED {
@@ -132,16 +131,16 @@ async fn run_seed(
             let mut calls = Vec::new();
             for _ in 0..CALLS_AT_ONCE {
                 let method = method::any(methods, &mut rng);
-                let number = scenario.len() + calls.len();
-                let mut message = Maker::new(&mut rng, &mut known, number).request(method);
-                twist::some(&mut message, &mut rng);
+                let number = recorded.len() + calls.len();
+                let mut message = Generator::new(&mut rng, &mut known, number).request(method);
+                mutate::sometimes(&mut message, &mut rng);
                 let wire = Wire::any(&mut rng);
-                calls.push(scenario::say(&api, number, method.clone(), message, wire));
+                calls.push(replay::send(&api, number, method.clone(), message, wire));
             }
-            for said in join_all(calls).await {
-                known.learn(&said);
-                count.note(&said);
-                scenario.push(said);
+            for call in join_all(calls).await {
+                known.learn(&call);
+                count.note(&call);
+                recorded.push(call);
             }
         }
         count.batches += 1;
@@ -159,7 +158,7 @@ async fn run_seed(
     cluster.passed()
 }
 
-/// Whether a rejection may hide a fault of the server. One of a message that cannot be read is right.
+/// Whether an error may indicate a server bug. Rejecting a malformed message is correct.
 fn is_suspicious(status: &Status) -> bool {
     matches!(status.code(), Code::Internal | Code::Unknown | Code::DataLoss)
         && !status.message().contains(UNREADABLE)

@@ -1,4 +1,4 @@
-//! What is there: histories as the nodes tell them, reduced to what the checker compares.
+//! Workflow histories as returned by the nodes, reduced to the fields that the checker compares.
 
 use std::{
     collections::hash_map::DefaultHasher,
@@ -13,13 +13,13 @@ use prost::Message;
 
 use crate::api::{mark, number};
 
-/// One run, as one node tells it.
+/// One run, as returned by one node.
 #[derive(Clone, Debug)]
 pub struct Run {
     pub workflow_id: String,
     pub run_id: String,
     pub events: Vec<Event>,
-    /// Of every byte of every event; equal histories have equal ones.
+    /// A hash of all events.
     pub fingerprint: u64,
 }
 
@@ -29,8 +29,8 @@ pub struct Event {
     pub kind: EventType,
     /// The mark of the operation that caused it.
     pub mark: Option<String>,
-    /// The events that it answers, such as the schedule of the activity that was completed.
-    pub answers: Option<i64>,
+    /// The id of the event that this one refers to, such as the Scheduled event of a completed activity.
+    pub refers_to: Option<i64>,
     /// The workflow's result, if this event closes it.
     pub result: Option<u64>,
 }
@@ -49,7 +49,7 @@ impl Run {
         self.events.last().is_some_and(|event| event.is_close())
     }
 
-    /// The last events, for a person who has to find out why it stopped there.
+    /// The last few events, for diagnosing a stuck workflow.
     pub fn tail(&self) -> String {
         let from = self.events.len().saturating_sub(6);
         let shown = self.events[from..].iter().map(|event| format!("{} {:?}", event.id, event.kind));
@@ -77,7 +77,7 @@ impl From<&HistoryEvent> for Event {
             id: event.event_id,
             kind: EventType::try_from(event.event_type).unwrap_or_default(),
             mark: None,
-            answers: None,
+            refers_to: None,
             result: None,
         };
         match &event.attributes {
@@ -88,33 +88,33 @@ impl From<&HistoryEvent> for Event {
                 reduced.mark = mark(it.input.as_ref());
             }
             Some(Attributes::WorkflowTaskStartedEventAttributes(it)) => {
-                reduced.answers = Some(it.scheduled_event_id);
+                reduced.refers_to = Some(it.scheduled_event_id);
             }
             Some(Attributes::WorkflowTaskCompletedEventAttributes(it)) => {
                 reduced.mark = Some(it.identity.clone());
-                reduced.answers = Some(it.scheduled_event_id);
+                reduced.refers_to = Some(it.scheduled_event_id);
             }
             Some(Attributes::WorkflowTaskFailedEventAttributes(it)) => {
-                reduced.answers = Some(it.scheduled_event_id);
+                reduced.refers_to = Some(it.scheduled_event_id);
             }
             Some(Attributes::WorkflowTaskTimedOutEventAttributes(it)) => {
-                reduced.answers = Some(it.scheduled_event_id);
+                reduced.refers_to = Some(it.scheduled_event_id);
             }
             Some(Attributes::ActivityTaskStartedEventAttributes(it)) => {
-                reduced.answers = Some(it.scheduled_event_id);
+                reduced.refers_to = Some(it.scheduled_event_id);
             }
             Some(Attributes::ActivityTaskCompletedEventAttributes(it)) => {
                 reduced.mark = mark(it.result.as_ref());
-                reduced.answers = Some(it.scheduled_event_id);
+                reduced.refers_to = Some(it.scheduled_event_id);
             }
             Some(Attributes::ActivityTaskFailedEventAttributes(it)) => {
-                reduced.answers = Some(it.scheduled_event_id);
+                reduced.refers_to = Some(it.scheduled_event_id);
             }
             Some(Attributes::ActivityTaskTimedOutEventAttributes(it)) => {
-                reduced.answers = Some(it.scheduled_event_id);
+                reduced.refers_to = Some(it.scheduled_event_id);
             }
             Some(Attributes::TimerFiredEventAttributes(it)) => {
-                reduced.answers = Some(it.started_event_id);
+                reduced.refers_to = Some(it.started_event_id);
             }
             Some(Attributes::WorkflowExecutionCompletedEventAttributes(it)) => {
                 reduced.result = Some(number(it.result.as_ref()));
@@ -133,8 +133,8 @@ fn fingerprint(events: &[HistoryEvent]) -> u64 {
     hasher.finish()
 }
 
-/// The same bytes for the same event, in sorted order: a message with maps is encoded in whatever order
-/// this process's memory has them, and what is lost by sorting hides no difference that a server would make.
+/// The event's bytes, sorted, because the encoding order of maps varies. Sorting hides no difference that a server
+/// would plausibly produce.
 fn stable_bytes(event: &HistoryEvent) -> Vec<u8> {
     let mut bytes = event.encode_to_vec();
     bytes.sort_unstable();

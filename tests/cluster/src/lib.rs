@@ -1,12 +1,11 @@
-//! What the process tests are made of.
+//! The harness of the process tests: black-box fault injection in the style of Jepsen.
 //!
-//! A test starts three processes of the server ([`cluster`]), sets clients and workers on them
-//! ([`load`]) that write down every call and what came of it ([`record`]), kills or stops processes, heals, and
-//! then compares what was promised with what is there ([`check`]).
+//! A test starts three server processes ([`cluster`]) and runs a workload of clients and workers ([`load`]) that
+//! records every operation and its outcome ([`record`]). It injects faults, heals them, and then checks the recorded
+//! operations against the workflow histories ([`check`]).
 //!
-//! The workflows are small programs that know their own result ([`program`]), so that "it finished"
-//! can be told from "it finished rightly". The checker sees only values and is tested by itself: for
-//! each invariant a trace that keeps it and one that breaks it.
+//! The workflows are small programs with a known result ([`program`]), so the checker verifies results as well as
+//! termination. The checker is a pure function with its own tests.
 
 pub mod api;
 pub mod check;
@@ -17,9 +16,9 @@ pub mod history;
 pub mod load;
 pub mod messages;
 pub mod mix;
-pub mod past;
 pub mod program;
 pub mod record;
 pub mod scenario;
+pub mod stale_reads;
 pub mod unique;
 pub mod wait;

@@ -1,4 +1,4 @@
-//! Clients that write down what they were told, and the workers that do the work.
+//! The basic workload: clients that record the outcomes of their operations, and workers.
 
 mod clients;
 mod nexus;
@@ -6,7 +6,7 @@ mod workers;
 
 pub use clients::{Clients, signal, signal_request, start, start_request, start_unattended};
 pub use nexus::NexusHandler;
-pub use workers::{Answer, Decide, STUBBORN, Task, Workers};
+pub use workers::{Answer, Decide, FLAKY, Task, Workers};
 
-/// The one queue of all workflows and activities of a test.
+/// The task queue of all workflows and activities of this workload.
 pub const QUEUE: &str = "programs";

@@ -1,4 +1,4 @@
-//! What a worker says to an update.
+//! A worker's protocol messages for updates.
 
 use everlog_proto::api::{
     failure::v1::Failure,
@@ -9,7 +9,7 @@ use prost::Name;
 
 use crate::api::payloads;
 
-/// An event that the worker had seen when it answered. Which one, nobody looks at.
+/// The sequencing event id. The server does not check its value.
 const SEEN: i64 = 1;
 
 pub fn acceptance(id: &str) -> Message {

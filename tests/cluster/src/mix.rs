@@ -1,14 +1,13 @@
-//! A mix of all features at once, for as long as somebody wants, while nodes die.
+//! The mixed workload: all features at once, for any duration, under faults.
 //!
-//! A feature is a file: workflows that know beforehand what they will come to, how a worker answers their tasks, and
-//! a client that plays one round of them ([`feature::Feature`]). To add one, write the file and a line in [`FEATURES`].
-//! The workers keep nothing between tasks; clients repeat each write until it is acknowledged. At the end every
-//! workflow must have completed, on every node, with the number that was computed before it began; nothing that was
-//! started, signalled or answered may be missing or there twice ([`verdict`]).
+//! Each feature is a module with workflows whose results are known in advance, their workflow code, and a client that
+//! runs one round ([`feature::Feature`]). To add one, write the module and list it in [`FEATURES`]. Workers are
+//! stateless, and clients retry each write until it is acknowledged. Afterwards every workflow must have its expected
+//! result on every node, and no start, signal or completion may be lost or duplicated ([`checker`]).
 
+pub mod checker;
 pub mod client;
 pub mod feature;
-pub mod verdict;
 
 mod activities;
 mod batches;
@@ -30,7 +29,7 @@ use tokio::{sync::watch, task::JoinSet};
 
 use self::{
     client::Client,
-    feature::{Expected, Feature, Told},
+    feature::{Expected, Feature, WorkflowState},
 };
 use crate::{
     api::Api,
@@ -39,7 +38,7 @@ use crate::{
     unique::{Rng, unique},
 };
 
-/// Everything that is in the mix.
+/// The features of the mixed workload.
 pub const FEATURES: &[&dyn Feature] = &[
     &steps::Steps,
     &children::Children,
@@ -57,7 +56,7 @@ pub const FEATURES: &[&dyn Feature] = &[
 
 /// The queue of all workflows and activities of the mix.
 pub const QUEUE: &str = "mix";
-/// Settings that the mix needs: versions are looked at soon, and often.
+/// Server settings that the workload needs: version drainage is checked early and often.
 pub const SETTINGS: [&str; 2] = [
     "dynamic.\"matching.wv.VersionDrainageStatusVisibilityGracePeriod\"='1s'",
     "dynamic.\"matching.wv.VersionDrainageStatusRefreshInterval\"='1s'",
@@ -67,14 +66,14 @@ const CLIENT_PAUSE: Duration = Duration::from_millis(400);
 const POLLERS: usize = 4;
 const SEED: u64 = 31;
 
-/// The mix, at work.
+/// The running workload.
 #[derive(Debug)]
 pub struct Mix {
     api: Api,
     workers: Workers,
     clients: JoinSet<Result<Vec<Expected>>>,
     stop: watch::Sender<bool>,
-    /// Workflow ids of this run begin so.
+    /// Prefix of this run's workflow ids.
     prefix: String,
 }
 
@@ -93,12 +92,12 @@ impl Mix {
         Self { api: api.clone(), workers, clients, stop, prefix }
     }
 
-    /// Lets every client finish its round, waits until every workflow has ended, and judges.
+    /// Lets every client finish its round, waits until all workflows have closed, and runs the checker.
     pub async fn conclude(self) -> Result<()> {
         self.conclude_after(async { Ok(()) }).await
     }
 
-    /// The same, with something that happens when the clients have finished, while the workers go on.
+    /// Like [`Mix::conclude`], but runs `meanwhile` after the clients have finished, while the workers continue.
     pub async fn conclude_after(mut self, meanwhile: impl Future<Output = Result<()>>) -> Result<()> {
         self.stop.send_replace(true);
         let mut expected = Vec::new();
@@ -106,9 +105,9 @@ impl Mix {
             expected.extend(client??);
         }
         meanwhile.await?;
-        let verdict = verdict::judge(&self.api, &self.prefix, &expected).await;
+        let result = checker::check_all(&self.api, &self.prefix, &expected).await;
         self.workers.kill().await;
-        verdict
+        result
     }
 }
 
@@ -128,9 +127,9 @@ async fn rounds(
     Ok(expected)
 }
 
-/// What a worker of the mix answers: what the feature says that the workflow's type belongs to.
+/// Dispatches a workflow task to the feature that owns the workflow type.
 fn answer(task: &Task<'_>) -> Option<Answer> {
-    let told = Told::of(task.workflow_id, task.events)?;
-    let feature = FEATURES.iter().find(|feature| feature.types().contains(&told.workflow_type))?;
-    Some(feature.answer(&told, task.messages))
+    let workflow = WorkflowState::of(task.workflow_id, task.events)?;
+    let feature = FEATURES.iter().find(|feature| feature.types().contains(&workflow.workflow_type))?;
+    Some(feature.answer(&workflow, task.messages))
 }

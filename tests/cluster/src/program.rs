@@ -1,12 +1,12 @@
-//! Workflows that know their own result.
+//! Workflow programs with a known result.
 //!
-//! A program is a line of words that travels as the workflow's input: `a3` three activities at once,
-//! `t50` a timer of 50 ms, `s2` wait until two more signals have come. Activities and signals carry numbers
-//! that follow from their position, and the result is their sum; so every worker computes the same
-//! commands from the same history, and the test knows the result before the first task was handed out.
+//! A program is a line of text passed as the workflow's input: `a3` runs three activities concurrently, `t50` is a
+//! timer of 50 ms, and `s2` waits for two more signals. Activities and signals carry values derived from their index,
+//! and the result is their sum. Every worker therefore computes the same commands from the same history, and the test
+//! knows the result in advance.
 //!
-//! The worker keeps nothing between tasks. It reads the whole history each time, as a worker does that
-//! has just taken over from one that died.
+//! Workers are stateless. They replay the whole history for each task, like a worker that has taken over from a crashed
+//! one.
 
 use std::{collections::BTreeMap, fmt, str::FromStr, time::Duration};
 
@@ -26,7 +26,7 @@ use crate::{
     unique::Rng,
 };
 
-/// How long one attempt of an activity may take before it is given to another worker.
+/// Start-to-close timeout of an activity attempt.
 const ACTIVITY_TIMEOUT: Duration = Duration::from_secs(4);
 const RETRY_FIRST: Duration = Duration::from_millis(200);
 
@@ -37,25 +37,25 @@ pub struct Program {
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Step {
-    /// So many activities at once, then all their results.
+    /// Runs this many activities concurrently and waits for all results.
     Activities(u64),
     Timer(Duration),
-    /// Wait for so many more signals.
+    /// Waits for this many more signals.
     Signals(u64),
 }
 
-/// What an activity gives back.
+/// The result of the activity with this index.
 pub fn activity_value(index: u64) -> u64 {
     index * 7 + 3
 }
 
-/// What the signal of this position carries.
+/// The value of the signal with this index.
 pub fn signal_value(index: u64) -> u64 {
     index * 11 + 5
 }
 
 impl Program {
-    /// Two to five steps of any kind; without signals if the starter may never learn that it exists.
+    /// Draws two to five steps. Pass `signals = false` if the start's outcome may stay unknown.
     pub fn random(rng: &mut Rng, signals: bool) -> Self {
         let kinds = if signals { 3 } else { 2 };
         let steps = (0..2 + rng.below(4))
@@ -76,14 +76,14 @@ impl Program {
         self.steps.iter().map(|step| if let Step::Activities(count) = step { *count } else { 0 }).sum()
     }
 
-    /// The number that the workflow must end with.
+    /// The workflow's expected result.
     pub fn result(&self) -> u64 {
         let activities: u64 = (0..self.activities()).map(activity_value).sum();
         let signals: u64 = (0..self.signals()).map(signal_value).sum();
         activities + signals
     }
 
-    /// The commands that follow from this history. Empty: something else must happen first.
+    /// The commands for this history. Empty if the program is blocked.
     pub fn decide(&self, events: &[HistoryEvent], queue: &str) -> Vec<Command> {
         match self.advance(events, queue) {
             Progress::Done(sum) => vec![complete(sum)],
@@ -91,7 +91,7 @@ impl Program {
         }
     }
 
-    /// How far it is by this history.
+    /// Replays the history and returns the program's progress.
     pub fn advance(&self, events: &[HistoryEvent], queue: &str) -> Progress {
         let seen = Seen::of(events);
         let (mut activity, mut signals_wanted, mut sum) = (0, 0, 0);
@@ -127,19 +127,19 @@ impl Program {
     }
 }
 
-/// How far a program is.
+/// The state of a program after a replay.
 #[derive(Debug)]
 pub enum Progress {
-    /// All steps are done, and this is what they came to.
+    /// All steps are done, with this result.
     Done(u64),
-    /// The commands that are due; none: something else must happen first.
+    /// The next commands. Empty if the program is blocked.
     Next(Vec<Command>),
 }
 
-/// What the history tells a program.
+/// The activities, timers and signals in a history.
 #[derive(Default)]
 struct Seen {
-    /// By activity id: nothing before it was completed.
+    /// Results by activity id; `None` while the activity is pending.
     activities: BTreeMap<String, Option<u64>>,
     timers: BTreeMap<String, bool>,
     signals: Vec<u64>,
@@ -190,7 +190,7 @@ pub fn activity_id(index: u64) -> String {
     format!("a{index}")
 }
 
-/// The position of an activity, from its id.
+/// The index of an activity, from its id.
 pub fn activity_index(id: &str) -> Option<u64> {
     id.strip_prefix('a')?.parse().ok()
 }
@@ -199,7 +199,7 @@ fn timer_id(step: usize) -> String {
     format!("t{step}")
 }
 
-/// Schedules the activity of this position.
+/// Schedules the activity with this index.
 pub fn schedule_activity(activity_type: &str, index: u64, queue: &str) -> Command {
     command(
         CommandType::ScheduleActivityTask,
@@ -228,7 +228,7 @@ fn start_timer(step: usize, length: Duration) -> Command {
     )
 }
 
-/// Ends the workflow with this number.
+/// Completes the workflow with this result.
 pub fn complete(result: u64) -> Command {
     command(
         CommandType::CompleteWorkflowExecution,
@@ -272,7 +272,7 @@ impl FromStr for Program {
             }
         };
         let steps =
-            line.split_whitespace().map(|word| step(word).ok_or_else(|| format!("`{word}` is no step")));
+            line.split_whitespace().map(|word| step(word).ok_or_else(|| format!("`{word}` is not a step")));
         Ok(Self { steps: steps.collect::<Result<_, _>>()? })
     }
 }
@@ -282,7 +282,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_program_survives_its_own_text() {
+    fn a_program_round_trips_through_text() {
         let mut rng = Rng::new(7);
         for _ in 0..200 {
             let program = Program::random(&mut rng, true);
@@ -305,7 +305,7 @@ mod tests {
         let schedule = CommandType::ScheduleActivityTask as i32;
         assert_eq!(kinds(program.decide(&[], "q")), [schedule, schedule]);
         let scheduled: Vec<HistoryEvent> = (0..2u64).map(scheduled_event).collect();
-        assert!(program.decide(&scheduled, "q").is_empty(), "both are under way");
+        assert!(program.decide(&scheduled, "q").is_empty(), "both are in flight");
     }
 
     fn scheduled_event(index: u64) -> HistoryEvent {

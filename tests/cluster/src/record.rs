@@ -1,8 +1,8 @@
-//! What the clients asked for and what they were told.
+//! The history of client operations: invocations and outcomes.
 //!
-//! An operation is one intention, such as "this signal", however many calls it took. Its outcome has
-//! three values, and the third is what makes distributed tests honest: a call that timed out may or may not
-//! have happened, so nothing may be concluded from it except that it happened at most once.
+//! An operation is one logical request, such as one signal, including its retries. Its outcome is acknowledged,
+//! rejected or unknown, like Jepsen's `ok`, `fail` and `info`. A call that timed out may or may not have taken effect,
+//! so the checker may only require that it took effect at most once.
 
 use std::{
     sync::{Arc, Mutex, PoisonError},
@@ -15,9 +15,9 @@ use crate::program::Program;
 pub struct Operation {
     pub workflow_id: String,
     pub kind: Kind,
-    /// The value that only this operation carries, by which it is found in a history.
+    /// A unique value that identifies this operation in a workflow history.
     pub mark: String,
-    /// Since the recorder was made.
+    /// Relative to the creation of the recorder.
     pub invoked: Duration,
     pub answered: Duration,
     pub outcome: Outcome,
@@ -33,11 +33,11 @@ pub enum Kind {
 
 #[derive(Clone, Debug, PartialEq)]
 pub enum Outcome {
-    /// Promised. Starts say which run it was.
+    /// It took effect. For a start, `run_id` is the run in the reply.
     Acknowledged { run_id: String },
-    /// Rejected for good at the first call: it did not happen and never will.
+    /// A definite failure: it did not take effect and never will.
     Rejected { why: String },
-    /// At least one call has no answer, and none was a promise.
+    /// At least one attempt was indeterminate, and none was acknowledged.
     Unknown,
 }
 
@@ -48,10 +48,10 @@ pub struct Recorder {
     operations: Arc<Mutex<Vec<Operation>>>,
 }
 
-/// An operation under way. Dropped without an outcome it counts as unknown: its task was cancelled, and
-/// a call may have been on the wire.
+/// An operation in flight. If it is dropped without an outcome it is recorded as unknown: its task was cancelled, and a
+/// call may have been sent.
 #[derive(Debug)]
-pub struct UnderWay {
+pub struct InFlight {
     recorder: Recorder,
     operation: Option<Operation>,
 }
@@ -66,8 +66,8 @@ impl Recorder {
         self.started.elapsed()
     }
 
-    /// To be called before the first call is made.
-    pub fn invoke(&self, workflow_id: &str, kind: Kind, mark: &str) -> UnderWay {
+    /// Records an invocation. Call it before the first attempt.
+    pub fn invoke(&self, workflow_id: &str, kind: Kind, mark: &str) -> InFlight {
         let invoked = self.now();
         let operation = Operation {
             workflow_id: workflow_id.to_owned(),
@@ -77,7 +77,7 @@ impl Recorder {
             answered: invoked,
             outcome: Outcome::Unknown,
         };
-        UnderWay { recorder: self.clone(), operation: Some(operation) }
+        InFlight { recorder: self.clone(), operation: Some(operation) }
     }
 
     pub fn operations(&self) -> Vec<Operation> {
@@ -85,7 +85,7 @@ impl Recorder {
     }
 }
 
-impl UnderWay {
+impl InFlight {
     pub fn end(mut self, outcome: Outcome) {
         if let Some(operation) = &mut self.operation {
             operation.outcome = outcome;
@@ -93,7 +93,7 @@ impl UnderWay {
     }
 }
 
-impl Drop for UnderWay {
+impl Drop for InFlight {
     fn drop(&mut self) {
         if let Some(mut operation) = self.operation.take() {
             operation.answered = self.recorder.now();
@@ -107,7 +107,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_operation_that_is_cut_short_is_unknown() {
+    fn a_cancelled_operation_is_unknown() {
         let recorder = Recorder::new();
         drop(recorder.invoke("w", Kind::Signal, "m-1"));
         recorder.invoke("w", Kind::Signal, "m-2").end(Outcome::Acknowledged { run_id: String::new() });

@@ -1,11 +1,11 @@
-//! The frame of every process test: load, a fault in the middle of it, heal, and the verdict.
+//! The skeleton of a process test: start the workload, inject a fault, heal it, and run the checker.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
     time::{Duration, Instant},
 };
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, bail};
 use everlog_proto::api::{
     enums::v1::WorkflowExecutionStatus, workflowservice::v1::ListWorkflowExecutionsRequest,
 };
@@ -14,12 +14,13 @@ use tonic::Code;
 
 use crate::{
     api::{Api, NAMESPACE, history},
-    check::{Evidence, Listed, View, Violation, judge},
+    check::{Evidence, Listed, View, Violation, check_all},
     cluster::{Cluster, admin},
     history::Run,
     load::{Clients, Workers},
     record::{Kind, Operation, Outcome, Recorder},
     unique::unique,
+    wait::until,
 };
 
 const CLIENTS: usize = 8;
@@ -27,26 +28,26 @@ const CLIENT_PAUSE: Duration = Duration::from_millis(60);
 /// Pollers of each kind at each node.
 const POLLERS: usize = 3;
 const SEED: u64 = 20_260;
-/// Everything works again, so some workflow must end this often.
-const FINISH_LIMIT: Duration = Duration::from_secs(30);
-/// A run that acknowledged less than this was idle, and proves nothing.
+/// After healing, some workflow must close within this time.
+const FINISH_LIMIT: Duration = Duration::from_secs(90);
+/// A run with fewer acknowledged writes would be vacuous.
 const ACKNOWLEDGED_MIN: usize = 50;
 const READ_LIMIT: Duration = Duration::from_secs(30);
 const READS_AT_A_TIME: usize = 16;
 const LIST_PAGE: i32 = 200;
-/// Temporal's list may lag a little.
+/// Temporal's visibility is eventually consistent, so its list may lag this long.
 const FOREIGN_LIST_LAG: Duration = Duration::from_secs(10);
-/// Of each kind of fault, so many are shown.
+/// Maximum number of violations printed per invariant.
 const SHOWN_MAX: usize = 5;
 
-/// Load on a server, with everything written down.
+/// The running workload and its recorded operations.
 #[derive(Debug)]
 pub struct Load {
     pub api: Api,
     pub recorder: Recorder,
     clients: Clients,
     workers: Workers,
-    /// Workflow ids of this run begin so.
+    /// Prefix of this run's workflow ids.
     prefix: String,
 }
 
@@ -68,6 +69,17 @@ impl Load {
         tokio::time::sleep(length).await;
     }
 
+    /// Lets the load run until `count` more writes have been acknowledged.
+    pub async fn acknowledge(&self, count: usize) -> Result<()> {
+        let wanted = self.acknowledged() + count;
+        until("more writes are acknowledged", async || Ok(self.acknowledged() >= wanted)).await
+    }
+
+    fn acknowledged(&self) -> usize {
+        let operations = self.recorder.operations();
+        operations.iter().filter(|it| matches!(it.outcome, Outcome::Acknowledged { .. })).count()
+    }
+
     /// A line about the acknowledged write that took longest.
     pub fn slowest_write(&self) -> String {
         let slowest = self
@@ -81,8 +93,10 @@ impl Load {
         format!("the slowest write took {:.2} s", slowest.unwrap_or_default().as_secs_f64())
     }
 
-    /// Ends the load, waits until every workflow has finished, and judges. The cluster must be whole.
+    /// Stops the clients, waits until every workflow has closed, and runs the checker. The cluster must be healthy.
     pub async fn conclude(self, cluster: Option<&Cluster>) -> Result<()> {
+        // A slow machine needs longer for the same evidence.
+        self.acknowledge(ACKNOWLEDGED_MIN.saturating_sub(self.acknowledged())).await?;
         self.clients.stop().await;
         let operations = self.recorder.operations();
         let ids: BTreeSet<String> = operations
@@ -93,7 +107,7 @@ impl Load {
         wait_finished(&self.api, &ids).await?;
         self.workers.kill().await;
 
-        // The last completions are recorded when the workers are gone, not before.
+        // The last completions are recorded only when the workers have been aborted.
         let mut evidence = Evidence { operations: self.recorder.operations(), ..Default::default() };
         for node in 0..self.api.nodes() {
             evidence.views.push(view(&self.api, node, &ids).await?);
@@ -104,17 +118,17 @@ impl Load {
             tokio::time::sleep(Duration::from_millis(200)).await;
             evidence.listed = list(&self.api, &self.prefix).await?;
         }
-        tell(&evidence);
+        print_summary(&evidence);
         let compared = match cluster {
             Some(cluster) => admin::compare_replicas(cluster).await?,
             None => 0,
         };
         println!("{compared} shards have the same bytes on all nodes");
-        verdict(&evidence)
+        report_violations(&evidence)
     }
 }
 
-/// How long after `fault` the last write took that was under way then or began within a second.
+/// Recovery time: from `fault` to the last acknowledgement of a write that was in flight then or within a second.
 pub fn writes_resumed(operations: &[Operation], fault: Duration) -> Option<Duration> {
     operations
         .iter()
@@ -125,10 +139,8 @@ pub fn writes_resumed(operations: &[Operation], fault: Duration) -> Option<Durat
         .max()
 }
 
-fn verdict(evidence: &Evidence) -> Result<()> {
-    let acknowledged = count(evidence, |outcome| matches!(outcome, Outcome::Acknowledged { .. }));
-    ensure!(acknowledged >= ACKNOWLEDGED_MIN, "only {acknowledged} writes were acknowledged: an idle test");
-    let violations = judge(evidence);
+fn report_violations(evidence: &Evidence) -> Result<()> {
+    let violations = check_all(evidence);
     if violations.is_empty() {
         return Ok(());
     }
@@ -137,15 +149,15 @@ fn verdict(evidence: &Evidence) -> Result<()> {
         by_invariant.entry(violation.invariant).or_default().push(violation);
     }
     for (invariant, violations) in &by_invariant {
-        println!("broken {} times: {invariant}", violations.len());
+        println!("violated {} times: {invariant}", violations.len());
         for violation in violations.iter().take(SHOWN_MAX) {
-            println!("    {}: {}", violation.workflow_id, violation.scenario);
+            println!("    {}: {}", violation.workflow_id, violation.detail);
         }
     }
-    bail!("{} promises were broken; the first: {}", violations.len(), violations[0])
+    bail!("{} violations; the first: {}", violations.len(), violations[0])
 }
 
-fn tell(evidence: &Evidence) {
+fn print_summary(evidence: &Evidence) {
     let existing = evidence.views.first().map_or(0, |view| view.runs.len());
     let events: usize =
         evidence.views.first().map_or(0, |view| view.runs.values().map(|run| run.events.len()).sum());
@@ -161,7 +173,7 @@ fn count(evidence: &Evidence, of: impl Fn(&Outcome) -> bool) -> usize {
     evidence.operations.iter().filter(|operation| of(&operation.outcome)).count()
 }
 
-/// Waits until none of these workflows is open. Those that don't exist are none.
+/// Waits until none of these workflows is open. Workflows that do not exist are ignored.
 async fn wait_finished(api: &Api, ids: &BTreeSet<String>) -> Result<()> {
     let began = Instant::now();
     let (mut open, mut last_end) = (ids.clone(), began);
@@ -190,7 +202,7 @@ async fn wait_finished(api: &Api, ids: &BTreeSet<String>) -> Result<()> {
     }
 }
 
-/// What one node tells of these workflows.
+/// One node's view of these workflows.
 async fn view(api: &Api, node: usize, ids: &BTreeSet<String>) -> Result<View> {
     let runs: BTreeMap<String, Run> = stream::iter(ids)
         .map(|id| async move { read_run(api, node, id).await.with_context(|| format!("read {id}")) })
@@ -214,7 +226,7 @@ async fn read_run(api: &Api, node: usize, id: &str) -> Result<Option<Run>> {
     }
 }
 
-/// A history says itself which run it is.
+/// The run id, from the history's start event.
 fn first_run_id(events: &[everlog_proto::api::history::v1::HistoryEvent]) -> &str {
     use everlog_proto::api::history::v1::history_event::Attributes;
     match events.first().and_then(|event| event.attributes.as_ref()) {

@@ -1,7 +1,7 @@
-//! Names that occur once, and chance that can be repeated.
+//! Unique names and seeded randomness.
 //!
-//! The checker recognises a write by a value that only that write carries. A counter behind a prefix
-//! of the run gives such values without a dependency, and readable ones.
+//! The checker identifies a write by a unique value that it carries. A per-process prefix and a counter give readable
+//! values without a dependency.
 
 use std::{
     process,
@@ -11,7 +11,7 @@ use std::{
 
 static NEXT: AtomicU64 = AtomicU64::new(1);
 
-/// A value that no other call of any run gets.
+/// A value that is unique across calls and test processes.
 pub fn unique(what: &str) -> String {
     let number = NEXT.fetch_add(1, Ordering::Relaxed);
     format!("{what}-{:x}-{:x}-{number}", process::id(), started_ms())
@@ -22,7 +22,7 @@ fn started_ms() -> u128 {
     *STARTED.get_or_init(|| SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis()))
 }
 
-/// A small generator (xorshift64*): the load is the same for the same seed, if not its timing.
+/// A small generator (xorshift64*). A seed determines the workload, but not its timing.
 #[derive(Clone, Debug)]
 pub struct Rng(u64);
 

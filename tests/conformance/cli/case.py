@@ -1,4 +1,4 @@
-"""What a CLI story is written with: commands, as one would type them."""
+"""The API for CLI scenarios: commands, as a user would type them."""
 
 import dataclasses
 import os
@@ -14,34 +14,34 @@ from .normalise import Normaliser, documents
 COMMAND_SECONDS_MAX = 30
 WAIT_SECONDS_MAX = 30
 
-STORIES = []
+SCENARIOS = []
 
 
 @dataclasses.dataclass
-class Story:
+class Scenario:
     name: str
     doc: str
     function: object
 
 
-def story(function):
-    """Registers a story. Its docstring says what it shows."""
+def scenario(function):
+    """Registers a scenario. Its docstring says what it shows."""
     area = function.__module__.rpartition(".")[2]
-    STORIES.append(Story(f"cli/{area}.{function.__name__}", function.__doc__, function))
+    SCENARIOS.append(Scenario(f"cli/{area}.{function.__name__}", function.__doc__, function))
     return function
 
 
 class Cli:
-    """The CLI against one server, and the transcript of one story."""
+    """The CLI against one server, and the transcript of one scenario."""
 
-    def __init__(self, story, address, queue, nonce):
+    def __init__(self, scenario, address, queue, nonce):
         self.address = address
         self.queue = queue
         self.nonce = nonce
-        self.id = f"{story.name.partition('/')[2]}-{nonce}"
+        self.id = f"{scenario.name.partition('/')[2]}-{nonce}"
         self.normaliser = Normaliser(address)
         self.lines = []
-        # Every command line that ended well.
+        # Every command line that exited with code 0.
         self.succeeded = set()
 
     def run(self, command, json=True, text=False):
@@ -52,14 +52,14 @@ class Cli:
             self.record(command, self.execute(command), False)
 
     def keys(self, command, *names):
-        """Runs a command whose values are the server's own: only these fields must be there."""
+        """Runs a command whose values are server-specific: only the presence of these fields is compared."""
         done = self.execute(f"{command} -o json")
         found = set(names_in(done.stdout))
         self.lines += [f"$ {self.normaliser.text(command)}", f"  exit code {done.returncode}"]
         self.lines += [f"  {name}: {'there' if name in found else 'missing'}" for name in names]
 
     def says(self, command, *words):
-        """Runs a command whose output is the worker's own affair: only these words must be in it."""
+        """Runs a command whose output depends on the worker: only the presence of these words is compared."""
         done = self.execute(command)
         self.lines += [f"$ {self.normaliser.text(command)}", f"  exit code {done.returncode}"]
         self.lines += [f"  {word}: {'said' if word in done.stdout else 'not said'}" for word in words]
@@ -81,18 +81,18 @@ class Cli:
             connection.close()
 
     def until(self, command, word):
-        """Waits until the output of a command has a word in it; waiting in vain is the end of the story."""
+        """Waits until the output of a command contains a word; a timeout aborts the scenario."""
         deadline = time.monotonic() + WAIT_SECONDS_MAX
         while word not in self.quietly(command):
             if time.monotonic() > deadline:
-                raise TimeoutError(f"waited in vain for {word!r} of {command}")
+                raise TimeoutError(f"timed out waiting for {word!r} of {command}")
             time.sleep(0.2)
 
     def execute(self, command):
         arguments = [servers.temporal_cli(), *shlex.split(command), "--address", self.address]
         # Nothing of the user's own configuration shall reach the CLI.
         with tempfile.TemporaryDirectory() as home:
-            env = {"PATH": os.environ["PATH"], "HOME": home, "NO_COLOR": "1"}
+            env = {"PATH": os.environ["PATH"], "HOME": home, "NO_COLOR": "1", "TZ": "UTC"}
             done = subprocess.run(
                 arguments,
                 stdout=subprocess.PIPE,

@@ -1,7 +1,8 @@
-"""Every command of the CLI has a story that ran it with success, or a line in `without_story.txt` that says why not.
+"""Every command of the CLI has a scenario that ran it with success, or a line in `without_scenario.txt` that says why
+not.
 
 The commands are those that the CLI itself names, from `temporal --help` down, so that a new version of it with a new
-command fails the suite until somebody has looked at it.
+command fails the suite until it is reviewed.
 """
 
 import concurrent.futures
@@ -14,26 +15,26 @@ import time
 from harness import servers
 from harness.report import Result
 
-TABLE = pathlib.Path(__file__).parent / "without_story.txt"
+TABLE = pathlib.Path(__file__).parent / "without_scenario.txt"
 NAME = "cli/every_command"
-HELPERS_MAX = 4
+JOBS_MAX = 4
 
 
 def check(succeeded) -> Result:
-    """`succeeded` are the command lines that stories ran on the judge with exit code 0."""
+    """`succeeded` are the command lines that scenarios ran on the server under test with exit code 0."""
     begun = time.monotonic()
     there = every_command()
     shown = {command_of(line, there) for line in succeeded}
-    excused = without_story()
-    complaints = [f"has no story: {c}" for c in sorted(there - shown - excused.keys())]
-    complaints += [f"has a story now, take its line out of {TABLE.name}: {c}" for c in sorted(shown & excused.keys())]
-    complaints += [f"is in {TABLE.name}, but is no command: {c}" for c in sorted(excused.keys() - there)]
+    excused = without_scenario()
+    complaints = [f"has no scenario: {c}" for c in sorted(there - shown - excused.keys())]
+    complaints += [f"has a scenario now, remove its line from {TABLE.name}: {c}" for c in sorted(shown & excused.keys())]
+    complaints += [f"is in {TABLE.name}, but is not a command: {c}" for c in sorted(excused.keys() - there)]
     complaints += [f"has no reason in {TABLE.name}: {c}" for c, reason in sorted(excused.items()) if not reason]
     return Result(NAME, time.monotonic() - begun, "\n".join(complaints))
 
 
-def without_story() -> dict[str, str]:
-    """Command to reason; the two are parted by a colon."""
+def without_scenario() -> dict[str, str]:
+    """Command to reason; the two are separated by a colon."""
     lines = (line.strip() for line in TABLE.read_text().splitlines())
     pairs = (line.partition(":") for line in lines if line and not line.startswith("#"))
     return {command.strip(): reason.strip() for command, _, reason in pairs}
@@ -51,10 +52,10 @@ def command_of(line, commands) -> str:
 def every_command() -> set[str]:
     """All commands that do something, some of which have commands under them as well."""
     found, names = set(), [""]
-    with concurrent.futures.ThreadPoolExecutor(HELPERS_MAX) as helpers:
+    with concurrent.futures.ThreadPoolExecutor(JOBS_MAX) as executor:
         while names:
             below = []
-            for name, (runs, children) in zip(names, helpers.map(described, names)):
+            for name, (runs, children) in zip(names, executor.map(described, names)):
                 if runs and name:
                     found.add(name)
                 below += [f"{name} {child}".strip() for child in children]

@@ -10,6 +10,8 @@ TIMES = (
     re.compile(r"(a few|\d+|an?) (second|minute|hour|day)s? (ago|from now)|\bnow\b"),
     re.compile(r"\b\d+(\.\d+)?(µs|ms)\b|\b\d+\.\d+s\b"),
 )
+# The identity of the CLI contains the names of the user and the host.
+IDENTITY = re.compile(r"temporal-cli:[^@\s]*@[\w.-]*")
 ANSI = re.compile(r"\x1b\[[0-9;]*[A-Za-z]")
 
 # Fields that measure the server or this run of it.
@@ -31,7 +33,7 @@ MEASURES = {
 }
 # Sets that are written as lists.
 UNORDERED = {"coreUsedFlags", "langUsedFlags"}
-# What a server may offer or not; see the raw gRPC scripts.
+# Optional capabilities of a server; see `differential/render.py`.
 OFFERS = {"capabilities", "versioningInfo", "effectiveRateLimit"}
 
 
@@ -44,6 +46,7 @@ class Normaliser:
 
     def text(self, value: str) -> str:
         value = ANSI.sub("", value).replace(self.address, "<server>")
+        value = IDENTITY.sub("temporal-cli:<user>", value)
         for times in TIMES:
             value = times.sub("<time>", value)
         return UUID.sub(lambda m: self.uuids.setdefault(m.group(), f"<id {len(self.uuids) + 1}>"), value)

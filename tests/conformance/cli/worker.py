@@ -1,7 +1,6 @@
-"""The worker behind the CLI's workflows: `python -m cli.worker ADDRESS QUEUE`.
+"""The worker for the CLI's workflows: `python -m cli.worker ADDRESS QUEUE`.
 
-The CLI only starts and asks; somebody has to do the work. This worker knows
-one workflow, which does whatever the CLI wants to be shown, and a Nexus service.
+It has one workflow, which supports everything that the scenarios exercise, and a Nexus service.
 """
 
 import asyncio
@@ -13,6 +12,7 @@ import nexusrpc.handler
 from temporalio import activity, nexus, workflow
 from temporalio.client import Client
 from temporalio.common import RetryPolicy
+from temporalio.converter import DataConverter, DefaultFailureConverter
 from temporalio.exceptions import ApplicationError
 from temporalio.runtime import LoggingConfig, Runtime, TelemetryConfig, TelemetryFilter
 from temporalio.worker import Worker
@@ -28,15 +28,15 @@ async def shout(word: str) -> str:
 
 @activity.defn
 async def later() -> str:
-    """Somebody else completes it."""
+    """It is completed asynchronously."""
     activity.raise_complete_async()
 
 
 @workflow.defn
 class Box:
-    """Keeps what it is sent; ends when it is told to, or at once when it is given a word.
+    """Collects signals; completes when it is signalled to, or at once if it is given a word.
 
-    With the word `stay` it is not cancelled before it is told to end either.
+    With the word `stay` it also ignores cancellation until it is signalled to complete.
     """
 
     def __init__(self) -> None:
@@ -115,8 +115,17 @@ class Desk:
 
     @nexus.workflow_run_operation
     async def box(self, ctx: nexus.WorkflowRunOperationContext, name: str) -> nexus.WorkflowHandle[list[str]]:
-        """A box of this name, which ends when it is told to."""
+        """A box of this name, which completes when it is signalled to."""
         return await ctx.start_workflow(Box.run, "stay", id=name)
+
+
+class ConstantStackTraces(DefaultFailureConverter):
+    """Replaces stack traces, whose paths and line numbers would tie the recorded transcripts to one machine."""
+
+    def to_failure(self, exception, payload_converter, failure):
+        super().to_failure(exception, payload_converter, failure)
+        if failure.stack_trace:
+            failure.stack_trace = "first frame\nsecond frame"
 
 
 async def main():
@@ -125,8 +134,9 @@ async def main():
     quiet = LoggingConfig(filter=TelemetryFilter(core_level="ERROR", other_level="ERROR"))
     telemetry = TelemetryConfig(logging=quiet)
     Runtime.set_default(Runtime(telemetry=telemetry, worker_heartbeat_interval=timedelta(seconds=1)))
-    client = await Client.connect(address, identity=IDENTITY)
-    # Eagerness makes histories depend on who was quicker.
+    converter = DataConverter(failure_converter_class=ConstantStackTraces)
+    client = await Client.connect(address, identity=IDENTITY, data_converter=converter)
+    # Eager execution would make histories depend on timing.
     worker = Worker(
         client,
         task_queue=queue,

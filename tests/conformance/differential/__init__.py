@@ -1,1 +1,1 @@
-"""The same raw gRPC calls to the judge and to the subject, and their transcripts compared."""
+"""Differential testing with raw gRPC calls: the transcripts of the server under test must equal Temporal's."""

@@ -1,8 +1,7 @@
-"""What a script is written with: calls in one line each, recorded as they are answered.
+"""The API for scripts: one-line calls whose responses are recorded.
 
-`Case` keeps the transcript of one script against one server. Its methods are
-gRPC calls with the boring fields filled in; whatever is given by keyword goes
-into the request as it is. `call` reaches any method of the API.
+`Case` keeps the transcript of one script against one server. Its methods are gRPC calls with defaults for the
+uninteresting fields; whatever is given by keyword goes into the request as it is. `call` reaches any method of the API.
 """
 
 import dataclasses
@@ -19,10 +18,10 @@ CALL_SECONDS = 15
 WAIT_SECONDS_MAX = 30
 POLL_EVERY_SECONDS = 0.05
 CHAIN_RUNS_MAX = 20
-# Seconds of a timer, time-out or back-off that must outlast the next few calls, even if the machine stalls.
+# Seconds of a timer, timeout or backoff that must outlast the next few calls, even if the machine stalls.
 AMPLE = 3
-# The time-out of a workflow task that is held over many calls, or over large or slow ones: the longest there is.
-PATIENT = {"seconds": 120}
+# The timeout of a workflow task that is held over many calls, or over large or slow ones: the maximum.
+LONG_TASK_TIMEOUT = {"seconds": 120}
 SETTLE_ROUNDS = 5
 SETTLE_ROUND_SECONDS = 0.1
 STAGE = "UPDATE_WORKFLOW_EXECUTION_LIFECYCLE_STAGE_"
@@ -35,9 +34,8 @@ class Script:
     name: str
     doc: str
     function: object
-    seconds: float  # How long it takes, roughly; only for the order of running.
-    by_default: bool  # Against servers with nothing switched on.
-    lowered: bool  # Against servers with the limits of `lowered.py`.
+    seconds: float  # The approximate duration; used only to start slow scripts first.
+    settings: str  # A key of `runner.SETTINGS`.
     heavy: bool  # Megabytes, or thousands of things: it would stall the others, so it runs after them.
 
 
@@ -47,7 +45,8 @@ def script(function=None, *, seconds=1.0, by_default=False, lowered=False, heavy
     def register(function):
         area = function.__module__.rpartition(".")[2]
         name = f"differential/{area}.{function.__name__}"
-        SCRIPTS.append(Script(name, function.__doc__, function, seconds, by_default, lowered, heavy))
+        settings = "default" if by_default else "lowered" if lowered else "usual"
+        SCRIPTS.append(Script(name, function.__doc__, function, seconds, settings, heavy))
         return function
 
     return register(function) if function else register
@@ -64,7 +63,7 @@ class Case:
         self.queue = f"queue-{self.id}"
         self.sticky_queue = f"sticky-{self.id}"
         self.namespace = "default"
-        self.begun = []  # A call that nobody holds would be cancelled.
+        self.begun = []  # gRPC cancels a call whose future is dropped.
         self.runs = {}  # (namespace, workflow id, run id): in the order of their start
 
     # Calling
@@ -98,9 +97,9 @@ class Case:
     # Over HTTP
 
     def http(self, verb, path, body=None, headers=(), *, timeout=CALL_SECONDS):
-        """Asks over HTTP, records status, type and JSON of the answer, and returns the latter.
+        """Sends an HTTP request, records status, type and JSON of the answer, and returns the latter.
 
-        A `body` that is no text is sent as JSON. `NS` in the path is the script's namespace.
+        A `body` that is not a string is sent as JSON. `NS` in the path is the script's namespace.
         """
         path = path.replace("NS", f"/api/v1/namespaces/{self.namespace}", 1)
         if body is not None:
@@ -130,9 +129,9 @@ class Case:
         time.sleep(seconds)
 
     def settle(self):
-        """Lets something arrive of which no call tells: a query, a long poll, a buffered event.
+        """Waits for something to arrive that no call reveals: a query, a long poll, a buffered event.
 
-        It counts answers of the server, not time: a stall uses up a whole sleep, but only one of the rounds.
+        It counts round trips to the server, not time: a stall would use up a whole sleep, but only one of the rounds.
         """
         for _ in range(SETTLE_ROUNDS):
             time.sleep(SETTLE_ROUND_SECONDS)
@@ -142,14 +141,14 @@ class Case:
                 pass  # That there is no such workflow is an answer too.
 
     def until(self, condition, what):
-        """Waits until a condition holds; failing to is the end of the script."""
+        """Waits until a condition holds; a timeout aborts the script."""
         deadline = time.monotonic() + WAIT_SECONDS_MAX * self.timeout_scale
         while True:
             value = condition()
             if value:
                 return value
             if time.monotonic() > deadline:
-                raise TimeoutError(f"waited in vain for {what}")
+                raise TimeoutError(f"timed out waiting for {what}")
             time.sleep(POLL_EVERY_SECONDS)
 
     def until_event(self, kind, count=1, workflow_id=None, run_id=""):
@@ -185,7 +184,7 @@ class Case:
         return self.quiet("DescribeWorkflowExecution", execution=execution).pending_activities
 
     def pending_children(self):
-        """The children of whose end the workflow has not heard, even in its buffer; unrecorded."""
+        """The children whose close the workflow has not received, even in its buffer; unrecorded."""
         return self.quiet("DescribeWorkflowExecution", execution={"workflow_id": self.id}).pending_children
 
     def is_running(self, workflow_id=None):
@@ -194,7 +193,7 @@ class Case:
         return info.status == 1
 
     def runs_of_id(self, workflow_id=None):
-        """The runs of a workflow that this script was told of."""
+        """The runs of a workflow that responses to this script have named."""
         return [run for _, workflow, run in self.runs if workflow == self.named(workflow_id)]
 
     def quiet_backoff(self, workflow_id=None):
@@ -205,8 +204,7 @@ class Case:
     def all_pages(self, method="GetWorkflowExecutionHistory", **fields):
         """Records a history that comes in pages as one, and returns how many pages it took.
 
-        Where a page ends is the server's own business (the judge counts the
-        transactions that wrote the events, not the events).
+        Where a page ends is server-specific (Temporal counts the transactions that wrote the events, not the events).
         """
         pages, events, token = 0, [], fields.pop("next_page_token", b"")
         while True:
@@ -244,7 +242,7 @@ class Case:
             queue += [(namespace, *child) for child in children(events)]
 
     def clean_up(self):
-        """Ends what the script left running, so that it disturbs nobody."""
+        """Terminates the workflows that the script left running, so that they do not disturb other scripts."""
         for namespace, workflow_id in {key[:2] for key in self.runs}:
             try:
                 self.quiet(
@@ -253,7 +251,7 @@ class Case:
                     workflow_execution={"workflow_id": workflow_id},
                 )
             except wire.Failure:
-                pass  # It had ended, which is as good.
+                pass  # It had already closed.
 
     # Workflows
 
@@ -345,9 +343,9 @@ class Case:
         return task
 
     def step_and_hold(self, *commands):
-        """Completes a workflow task and returns the next, which a signal brings about.
+        """Completes a workflow task and returns the next, which a signal causes.
 
-        It starts with the completion, so nothing that the commands set off can come before it.
+        It starts with the completion, so nothing that the commands trigger can come before it.
         """
         task = self.poll()
         self.signal()
@@ -397,7 +395,7 @@ class Case:
         )
 
     def answer(self, task, value="answer", **fields):
-        """Answers a query that was handed out on its own."""
+        """Answers a query that was dispatched on its own."""
         fields = {
             "completed_type": "QUERY_RESULT_TYPE_ANSWERED",
             "query_result": payloads(value),
@@ -422,7 +420,7 @@ class Case:
         }
 
     def poll_update(self, update_id="u", workflow_id=None, run_id="", stage="COMPLETED", **fields):
-        """Begins to wait for an update that was asked for before."""
+        """Begins to wait for an update that was requested before."""
         execution = {"workflow_id": self.named(workflow_id), "run_id": run_id}
         return self.background(
             "PollWorkflowExecutionUpdate",
@@ -471,7 +469,7 @@ class Case:
         return f"{self.id}-{name}"
 
     def queue_of(self, activity_id):
-        """The queue of an activity that was scheduled apart."""
+        """The queue of an activity that was scheduled on its own queue."""
         return f"{self.queue}-{activity_id}"
 
     def named(self, workflow_id):
@@ -482,7 +480,7 @@ class Case:
         return {"task_queue": queue if isinstance(queue, dict) else {"name": queue}, **fields}
 
     def remember(self, request, response):
-        """Notes the run that a response speaks of, for the final histories."""
+        """Notes the run that a response names, for the final histories."""
         run_id = getattr(response, "run_id", "")
         workflow_id = getattr(request, "workflow_id", "")
         if run_id and workflow_id:
@@ -493,7 +491,7 @@ class Case:
 
 
 class Pending:
-    """A call under way."""
+    """A call in flight."""
 
     def __init__(self, case, method, request, future):
         self.case = case

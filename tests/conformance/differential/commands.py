@@ -51,8 +51,8 @@ def schedule_activity(t, activity_id="a", **fields):
     return command("SCHEDULE_ACTIVITY_TASK", {k: v for k, v in attributes.items() if v is not None})
 
 
-def schedule_apart(t, activity_id, **fields):
-    """An activity on a queue of its own: which of several on one queue is handed out first is chance."""
+def schedule_on_own_queue(t, activity_id, **fields):
+    """An activity on a queue of its own: the dispatch order within one queue is not guaranteed."""
     return schedule_activity(t, activity_id, task_queue={"name": t.queue_of(activity_id)}, **fields)
 
 
@@ -136,7 +136,7 @@ def cancel_external(t, name="other", run_id="", **fields):
 
 
 def update_body(update_id="u", name="change", args=("in",)):
-    """What a client asks of the workflow in an update."""
+    """The body of an update request."""
     return {
         "meta": {"update_id": update_id, "identity": "tester"},
         "input": {"name": name, "args": payloads(*args)},

@@ -1,7 +1,7 @@
-"""Limits that would take long to reach, lowered for the scripts that say so.
+"""Limits that would take long to reach, lowered for the scripts that request it.
 
-Both servers of the pair are started with these settings, under the keys that their users know. What is
-refused at n + 1 here is refused at the full limit too: each limit is read in one place.
+Both servers are started with these settings, under Temporal's keys. A request that is rejected at n + 1 here is
+rejected at the full limit too: each limit is read in one place.
 """
 
 PENDING = 3
@@ -11,7 +11,7 @@ UPDATES_TOTAL = 4
 MEMO_BYTES = 1000
 BLOB_BYTES = 6000
 ATTRIBUTES = 3
-# Enough for the attributes of the judge's own workflows.
+# Enough for the attributes of Temporal's own workflows.
 ATTRIBUTE_BYTES = 60
 ATTRIBUTES_BYTES = 280
 NEXUS_HEADER_BYTES = 40
@@ -43,7 +43,7 @@ SETTINGS = {
     "limit.blobSize.error": BLOB_BYTES,
     "limit.blobSize.warn": BLOB_BYTES,
     "limit.memoSize.error": MEMO_BYTES,
-    # The judge looks at nothing that is not even worth a warning.
+    # Temporal checks the error limit only for values above the warning limit.
     "limit.memoSize.warn": MEMO_BYTES,
     "frontend.searchAttributesNumberOfKeysLimit": ATTRIBUTES,
     "frontend.searchAttributesSizeOfValueLimit": ATTRIBUTE_BYTES,

@@ -1,4 +1,4 @@
-"""What scripts about Nexus share: an endpoint for the script, operations, and a worker's answers."""
+"""Helpers for Nexus scripts: an endpoint for the script, operations, and a worker's answers."""
 
 from .commands import command, payload
 
@@ -54,7 +54,7 @@ def go_on(t, task, token="token", **fields):
 
 
 def fail_with(t, task, failure):
-    """The operation has failed: its verdict, as a failure of Temporal's."""
+    """Fails the operation with a Temporal failure."""
     return respond(t, task, start_operation={"failure": failure})
 
 

@@ -1,11 +1,11 @@
-"""Calls to Nexus operations that run on their own, in one line each."""
+"""Calls to standalone Nexus operations, in one line each."""
 
 from .commands import payload
 from .nexus import endpoint, endpoint_name
 
 
 def start(t, operation_id=None, **fields):
-    """Starts an operation behind the script's own endpoint."""
+    """Starts an operation on the script's own endpoint."""
     fields = {
         "operation_id": named(t, operation_id),
         "endpoint": endpoint_name(t),

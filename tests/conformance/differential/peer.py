@@ -1,4 +1,4 @@
-"""Another server that speaks Nexus over HTTP: it is called, and answers as a script tells it."""
+"""An external Nexus server over HTTP, with responses that the script provides."""
 
 import http.server
 import json
@@ -11,9 +11,9 @@ from harness import wire
 
 from .case import WAIT_SECONDS_MAX
 
-# Of the transport, or of the program that speaks.
+# Headers of the transport or of the HTTP client.
 UNCOMPARED = {"accept", "accept-encoding", "content-length", "date", "host", "user-agent", "transfer-encoding"}
-# Tokens, times and what is left of a time-out.
+# Tokens, times and what is left of a timeout.
 OPAQUE = re.compile(".*(callback-token|-timeout|-time)")
 
 
@@ -67,10 +67,10 @@ def with_type(headers, body):
 
 
 def post(t, path, body=b"", headers=()):
-    """Asks the server under test. Returns a function that records the answer."""
+    """Sends a request to the server under test. Returns a function that records the answer."""
     headers, body = with_type(headers, body)
     status, answered, text = wire.over_http(next(t.connection.http), "POST", path, body, headers)
-    return lambda: record(t, f"the peer is told {status}", answered, text)
+    return lambda: record(t, f"the peer receives {status}", answered, text)
 
 
 def record(t, heading, headers, body):

@@ -1,9 +1,8 @@
-"""From messages to lines of text that two servers can be compared by.
+"""Renders messages as lines of text by which two servers can be compared.
 
-What must differ between two servers (times, run ids, tokens) becomes a
-placeholder that keeps what may not differ: that the field is there, and that
-two equal ids are equal. Everything else is shown as it is, every field that is
-set, so a field that one of the servers forgets is a line in the diff.
+Values that must differ between servers (times, run ids, tokens) become placeholders that keep what may not differ: that
+the field is present, and that equal ids are equal. Every other field that is set is shown unchanged, so a field that
+one server omits is a line in the diff.
 """
 
 import json
@@ -18,7 +17,7 @@ TEXT_CHARS_MAX = 400
 
 UUID = re.compile(r"[0-9a-f]{8}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{12}")
 TIME_IN_TEXT = re.compile(r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d(\.\d+)?(Z|[+-]\d\d:\d\d)")
-# Each server has ports of its own, and so has whoever a script lets it call.
+# Each server has its own ports, and so has each peer of a script.
 ADDRESS = re.compile(r"(127\.0\.0\.1|localhost):\d{4,5}")
 
 RUN_OF_ONE = re.compile(r"([^ ])\1{39,}")
@@ -35,7 +34,7 @@ MEASURES = {
 }
 # Maps whose keys the server makes up.
 NAMED_BY_SERVER = {"queries"}
-# Lists that the judge makes from a map, in whatever order.
+# Lists that Temporal makes from a map, in whatever order.
 UNORDERED = {
     "messages",
     "pending_activities",
@@ -46,11 +45,11 @@ UNORDERED = {
     "version_task_queues",
     "worker_deployments",
 }
-# Advice about load, which depends on how long a poll happened to wait; how far a change has spread already.
+# Hints about load, which depend on how long a poll happened to wait, and on how far a change has propagated.
 HINTS = {"backlog_count_hint", "poller_scaling_decision", "routing_config_update_state"}
-# What a server may offer or not: it shall say only what is true of itself.
+# Optional capabilities: each server reports its own.
 OFFERS = {"capabilities"}
-# How the judge numbers what it stores.
+# Internal ids of Temporal's storage.
 STORAGE = {"task_id_block"}
 # The API's RATE_LIMIT_SOURCE_SYSTEM.
 SOURCE_SYSTEM = 3
@@ -95,14 +94,14 @@ class Renderer:
             if field.name == "requests_per_second" and is_the_systems(message):
                 # A limit of the server's own, if it has one.
                 continue
-            if field.name == "first_workflow_task_backoff" and is_brake(message):
+            if field.name == "first_workflow_task_backoff" and is_throttled(message):
                 continue
             if field.name == "first_workflow_task_backoff" and message.cron_schedule:
                 # Until the next time of the schedule: it depends on when the script runs.
                 lines.append(f"{INDENT * depth}{field.name}: <until its time>")
                 continue
             if field.name == "start_to_close_timeout" and is_backed_off(message):
-                lines.append(f"{INDENT * depth}{field.name}: <with back-off>")
+                lines.append(f"{INDENT * depth}{field.name}: <with backoff>")
                 continue
             lines += self.field(field, value, depth)
         return lines
@@ -127,7 +126,7 @@ class Renderer:
         return "*" if name in NAMED_BY_SERVER else self.text(str(key))
 
     def value(self, key, value):
-        """The value of a map, or what stands for it."""
+        """The value of a map, or its placeholder."""
         if isinstance(value, str) and str(key).lower() in MEASURED_HEADERS:
             return "<measure>"
         return "<token>" if isinstance(value, str) and str(key).lower() in TOKEN_HEADERS else value
@@ -223,7 +222,7 @@ class Renderer:
     def failure(self, failure) -> list[str]:
         """An error: its code, message and typed details."""
         if failure.code == "DeadlineExceeded" and not failure.details:
-            # Whose clock noticed first, the client's or the server's, is chance.
+            # Whether the client's or the server's deadline fires first is a race.
             return ["! DeadlineExceeded"]
         lines = [f"! {failure.code}: {self.text(failure.message)}"]
         for detail in failure.details:
@@ -237,7 +236,7 @@ class Renderer:
     def http(self, status, headers, text):
         """An answer over HTTP, as lines and as what its JSON says."""
         kind = (headers["content-type"] or "").partition(";")[0]
-        # The judge calls its plain JSON anything.
+        # Temporal sends plain JSON with the content type `*`.
         kind = "application/json" if kind == "*" else kind
         try:
             value = json.loads(text) if text else None
@@ -248,7 +247,7 @@ class Renderer:
         return [f"{status} {kind}{' over several lines' if several else ''}", *shown.splitlines()], value
 
     def plain(self, value, name=""):
-        """JSON without what may differ between servers."""
+        """JSON without the values that may differ between servers."""
         name = snake(name)
         if name in MEASURES:
             return "<measure>"
@@ -261,7 +260,7 @@ class Renderer:
             return [self.plain(item, name) for item in value]
         if not isinstance(value, str):
             return value
-        # Where in the judge's own source a text was refused.
+        # Removes the location in Temporal's source from an error message.
         return self.text(re.sub(r" \(in /.*\)$", "", value))
 
 
@@ -270,9 +269,9 @@ def snake(name: str) -> str:
 
 
 def direction(numbers) -> str:
-    """How a list of numbers runs: their values are the server's own affair, their order is not.
+    """The order of a list of task ids: their values are server-specific, their order is not.
 
-    Events that are not written yet have none.
+    Events that are not written yet have no task id.
     """
     numbers = [n for n in numbers if n]
     if not numbers:
@@ -288,7 +287,7 @@ def measured(seconds: float) -> str:
     return "less than a second" if seconds < 1 else f"about {round(seconds)}s"
 
 
-def is_brake(message) -> bool:
+def is_throttled(message) -> bool:
     """Whether a run was delayed only because the one before was short: by what is left of a second, if any."""
     continued = "CONTINUE_AS_NEW_INITIATOR_WORKFLOW"
     initiators = message.DESCRIPTOR.fields_by_name["initiator"].enum_type.values_by_number
@@ -297,7 +296,7 @@ def is_brake(message) -> bool:
 
 
 def is_backed_off(message) -> bool:
-    """Whether this is a workflow task so often retried that its time-out has grown, by a random part."""
+    """Whether this is a workflow task so often retried that its timeout has grown, by a random part."""
     if message.DESCRIPTOR.name != "WorkflowTaskScheduledEventAttributes":
         return False
     return message.attempt > 3 and message.start_to_close_timeout.nanos != 0

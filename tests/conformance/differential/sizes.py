@@ -1,4 +1,4 @@
-"""What scripts about limits share: a value one short of a limit, at it, and one beyond."""
+"""Helpers for scripts about limits: a value one short of a limit, at it, and one beyond."""
 
 from temporalio.api.common.v1 import Payload, Payloads
 
@@ -26,7 +26,7 @@ def placed(fields, path, value):
 
 
 def each_length(t, method, path, fields, limit=ID_BYTES_MAX, **options):
-    """Calls with a text around its limit. What the fields are may depend on a name for each call."""
+    """Calls with a text around its limit. The fields may depend on a name for each call."""
     for size in around(limit):
         name = f"{path}-{size}"
         given = fields(name) if callable(fields) else fields
@@ -45,7 +45,7 @@ def payload_of(size):
     def filled(count):
         return {"data": b"x" * count}
 
-    # The more there is, the longer is what says how long it is.
+    # The length prefix grows with the data.
     return filled(size - (Payload(**filled(size)).ByteSize() - size))
 
 

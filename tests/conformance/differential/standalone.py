@@ -1,4 +1,4 @@
-"""Calls to activities that run on their own, in one line each."""
+"""Calls to standalone activities, in one line each."""
 
 from .commands import payloads, seconds
 

@@ -1,1 +1,1 @@
-"""The examples of our Rust crate, against the server under test and against the judge."""
+"""The examples of our Rust crate, against the server under test and against Temporal."""

@@ -1,14 +1,15 @@
-"""Runs each example on both servers. It must print what its first comment says, and stay short."""
+"""Runs each example, with `--live` on Temporal too. It must print what its first comment says, and stay short."""
 
 import concurrent.futures
+import contextlib
 import pathlib
 import subprocess
 import time
 
-from harness import cargo
+from harness import cargo, servers
 from harness.report import Result, selected
 
-FOLDER = pathlib.Path(__file__).resolve().parents[3] / "client" / "examples"
+DIRECTORY = pathlib.Path(__file__).resolve().parents[3] / "client" / "examples"
 PRINTS = "//! Prints: "
 SECONDS_MAX = 120
 # Short programs are a promise of the crate: whole programs as rustfmt's defaults lay them out, without comments.
@@ -26,10 +27,14 @@ LINES_MAX = {
 }
 
 
-def run(judge, subject, options, report):
-    chosen = [source for source in sorted(FOLDER.glob("*.rs")) if selected(f"examples/{source.stem}", options.only)]
-    with concurrent.futures.ThreadPoolExecutor(4) as pool:
-        for job in [pool.submit(one, source, server, options) for source in chosen for server in (subject, judge)]:
+def run(options, report):
+    chosen = [source for source in sorted(DIRECTORY.glob("*.rs")) if selected(f"examples/{source.stem}", options)]
+    with contextlib.ExitStack() as stack:
+        running = [stack.enter_context(servers.under_test(options))]
+        if options.live:
+            running.append(stack.enter_context(servers.reference(options)))
+        pool = stack.enter_context(concurrent.futures.ThreadPoolExecutor(4))
+        for job in [pool.submit(one, source, server, options) for source in chosen for server in running]:
             report.add(job.result())
     for source in chosen:
         if most := LINES_MAX.get(source.stem):
@@ -46,7 +51,7 @@ def one(source, server, options) -> Result:
         is_right = ended.returncode == 0 and expected and all(line.strip("`") in ended.stdout for line in expected)
         complaint = "" if is_right else f"it should print {expected}\n{ended.stdout}{ended.stderr}"
     except subprocess.TimeoutExpired as late:
-        complaint = f"no end after {late.timeout:g} s\n{late.stdout}\n{late.stderr}"
+        complaint = f"timed out after {late.timeout:g} s\n{late.stdout}\n{late.stderr}"
     return Result(f"examples/{source.stem} on {server.name}", time.monotonic() - begun, complaint)
 
 

@@ -1,1 +1,1 @@
-"""Attacks on the ports of a node, and what another caller notices of them."""
+"""Attacks on the ports of a node, and their effect on another caller."""

@@ -1,6 +1,6 @@
-"""The attacks. `python -m flood.attacks NAME ADDRESS AUTHORITY TOKEN` makes one, in a process that yields to all others.
+"""The attacks. `python -m flood.attacks NAME ADDRESS AUTHORITY TOKEN` runs one, at the lowest priority.
 
-It prints what it has done. It fails if it could not do all of that.
+It prints what it did, and fails if it could not complete the attack.
 """
 
 import asyncio
@@ -16,15 +16,15 @@ import sys
 import time
 
 CONNECTIONS = 20_000
-# With whole handshakes, which cost the attacker as much as the node. More than a port has places.
+# Connections with full handshakes, which cost the attacker as much as the node. More than a port's limit.
 HANDSHAKES = 10_000
 RESETS = 100_000
 LARGE_CALLS = 200
-# So many connections are in the making at once.
+# The number of connections being opened concurrently.
 AT_ONCE = 64
-# So long all stay open behind the last one.
+# How long all connections stay open after the last one was opened.
 HOLD_SECONDS = 5
-PATIENCE_SECONDS = 60
+TIMEOUT_SECONDS = 60
 HEADERS, RST_STREAM, SETTINGS, PING, CONTINUATION = 1, 3, 4, 6, 9
 END_HEADERS, CANCEL = 4, 8
 FRAME_BYTES = 16_384
@@ -46,11 +46,11 @@ class Target:
         self.tls.check_hostname, self.tls.verify_mode = False, ssl.CERT_NONE
 
     def connect(self, tls=False):
-        connection = socket.create_connection(self.address.split(":"), PATIENCE_SECONDS)
+        connection = socket.create_connection(self.address.split(":"), TIMEOUT_SECONDS)
         return self.tls.wrap_socket(connection) if tls else connection
 
     def many(self, says, later=b"", tls=False, count=CONNECTIONS):
-        """Keeps as many of the connections open as this process may. Each then says a byte of `later` a second."""
+        """Keeps as many of the connections open as this process may. Each then sends a byte of `later` a second."""
         kept = collections.deque(maxlen=resource.getrlimit(resource.RLIMIT_NOFILE)[0] - 2 * AT_ONCE)
 
         def one(_):
@@ -84,7 +84,7 @@ class Target:
 
 
 def say(connection, what):
-    """As much as the node takes, if it has not closed the connection."""
+    """As much as the node reads, if it has not closed the connection."""
     with contextlib.suppress(OSError):
         connection.send(what)
 
@@ -122,7 +122,7 @@ def slow(target):
 
 
 def idle(target):
-    """Each says all that a client says before its first call."""
+    """Each connection sends everything that a client sends before its first call."""
     return target.many(PREFACE, tls=True, count=HANDSHAKES)
 
 
@@ -133,7 +133,7 @@ def endless_header(target):
 
 
 def resets(target):
-    """Counts those behind which the node has answered a ping. It may close a connection for them, and they come again."""
+    """Counts the streams after which the node has answered a ping. If it closes the connection, they are sent again."""
     at_once, ping = 100, frame(PING, 0, 0, b"sentinel")
     arrived = connections = 0
     while arrived < RESETS:
@@ -146,11 +146,11 @@ def resets(target):
                 cancel = struct.pack(">I", CANCEL)
                 said = (frame(HEADERS, END_HEADERS, it, REQUEST) + frame(RST_STREAM, 0, it, cancel) for it in streams)
                 connection.sendall(b"".join(said) + ping)
-                heard = b""
-                while b"sentinel" not in heard:
+                received = b""
+                while b"sentinel" not in received:
                     if not (more := connection.recv(65_536)):
                         raise EOFError
-                    heard += more
+                    received += more
                 arrived += at_once
     return f"{arrived} resets on {connections} connections"
 

@@ -1,6 +1,6 @@
-"""Makes each attack while one caller starts workflows, and new callers connect.
+"""Runs each attack while one caller starts workflows, and new callers connect.
 
-A case fails if a start does, or a new caller finds no place. Times and memory are only printed. A second node, the
+A case fails if a start does, or a new caller is rejected. Times and memory are only printed. A second node, the
 control, gets the same starts and no attack: it shows what the machine and the starts themselves account for.
 """
 
@@ -11,7 +11,7 @@ import sys
 import time
 import uuid
 
-from harness import cargo, wire
+from harness import wire
 from harness.cluster import WAIT_SECONDS_MAX
 from harness.report import Result, selected
 from security.site import Site
@@ -41,13 +41,13 @@ class Watched:
         self.caller = site.caller(self.key)
 
     def start(self):
-        """The milliseconds that it took. A workflow that sleeps takes no memory of the node."""
+        """Starts a workflow and returns the latency in milliseconds. A delayed workflow takes no memory of the node."""
         begun = time.monotonic()
         self.caller.start(str(uuid.uuid4()), workflow_start_delay={"seconds": 86_400})
         return 1000 * (time.monotonic() - begun)
 
     def connect(self):
-        """The seconds until a new caller is served, who tries again as an SDK does if its connection breaks."""
+        """The seconds until a new caller is served. Like an SDK, it retries if its connection breaks."""
         begun = time.monotonic()
         while True:
             caller = self.site.caller(self.key)
@@ -55,7 +55,7 @@ class Watched:
                 caller.call("DescribeNamespace")
                 return time.monotonic() - begun
             except wire.Failure as failure:
-                if "as many connections" in failure.message or time.monotonic() > begun + WAIT_SECONDS_MAX:
+                if "connection limit" in failure.message or time.monotonic() > begun + WAIT_SECONDS_MAX:
                     raise
             finally:
                 caller.channel.close()
@@ -65,16 +65,17 @@ class Watched:
         return int(re.search(r"RssAnon:\s*(\d+)", status)[1]) // 1024
 
 
-def run(_judge, _subject, options, report):
-    binary = options.everlog or cargo.built_server()
-    with Site(binary) as site, Site(binary) as other:
+def run(options, report):
+    if not options.starts_everlog:
+        return report.skip("flood/*", "this part starts its own Everlog nodes: use --everlog")
+    with Site(options.everlog) as site, Site(options.everlog) as other:
         target, control = Watched(site), Watched(other)
         calm(target, control)  # The first calls of a node are slower.
         for port, attack in ((port, it) for port, attacks in ATTACKS.items() for it in attacks):
-            if selected(name := f"flood/{port}.{attack}", options.only):
+            if selected(name := f"flood/{port}.{attack}", options):
                 report.add(one(name, attack, getattr(target.node, port), target, control))
         time.sleep(REST_SECONDS)
-        print(f"after {REST_SECONDS} s of rest: {target.megabytes()} MB, control {control.megabytes()} MB")
+        print(f"after {REST_SECONDS} s idle: {target.megabytes()} MB, control {control.megabytes()} MB")
 
 
 def one(name, attack, address, target, control):
@@ -87,7 +88,7 @@ def one(name, attack, address, target, control):
     except wire.Failure as failure:
         attacker.kill()
         return Result(name, time.monotonic() - begun, f"{failure!r}\n{site.tails()}", "")
-    done = (site.folder / "attacker.log").read_text().splitlines()[-1]
+    done = (site.directory / "attacker.log").read_text().splitlines()[-1]
     shown = (
         f"{done}; p99 {attacked:.1f} ms, calm {usual:.1f}, control {spared:.1f}; "
         f"a new caller {connect:.1f} s at most; {peak} MB at most, {before}"
@@ -95,12 +96,12 @@ def one(name, attack, address, target, control):
     return Result(name, time.monotonic() - begun, site.tails() if attacker.returncode else "", shown)
 
 
-def watch(target, control, goes_on):
+def watch(target, control, is_running):
     """The p99 of starts at both nodes, the longest wait of a new caller, and the most memory."""
 
     def every(seconds, measure):
         found = [measure()]
-        while goes_on():
+        while is_running():
             time.sleep(seconds)
             found.append(measure())
         return sorted(found)

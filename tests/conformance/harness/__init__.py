@@ -1,1 +1,1 @@
-"""What the three parts of the suite share: environment, servers, reporting."""
+"""Code shared by all parts of the suite: environment, servers, comparison, reporting."""

@@ -1,8 +1,8 @@
 """A program in Rust, built for one run of the suite.
 
-What cargo makes on the way stays in the user's cache, outside the checkout, under a name that contains a digest of
-the pinned versions; the program itself is put into a folder of this run's own, since another checkout may be building
-another one at this moment.
+Cargo's intermediate artifacts stay in the user's cache, outside the checkout, under a name that contains a digest of
+the pinned versions; the program itself is put into a directory of this run's own, since another checkout may be
+building another one at this moment.
 """
 
 import hashlib
@@ -16,6 +16,9 @@ from .environment import cache_dir
 from .servers import die_with_parent
 
 LINES_SHOWN_MAX = 40
+# Variables that `cargo run` sets for the xtask. The build script of `ring` depends on them, so inheriting them would
+# rebuild the SDK whenever the suite is started in a different way.
+SET_BY_CARGO_RUN = ("CARGO_MANIFEST_", "CARGO_PKG_", "OUT_DIR")
 
 
 class Program:
@@ -27,9 +30,10 @@ class Program:
         parts = cache_dir() / f"conformance-rust-{hashlib.sha256(pinned).hexdigest()[:12]}"
         if not parts.exists():
             print(f"building the packages for Rust in {parts} (once)", file=sys.stderr)
-        self.folder = tempfile.TemporaryDirectory(prefix="conformance-rust-")
-        command = ["cargo", "build", "--locked", "--target-dir", self.folder.name]
+        self.directory = tempfile.TemporaryDirectory(prefix="conformance-rust-")
+        command = ["cargo", "build", "--locked", "--target-dir", self.directory.name]
         command += ["--manifest-path", str(package / "Cargo.toml")]
+        env = {key: value for key, value in os.environ.items() if not key.startswith(SET_BY_CARGO_RUN)}
         done = subprocess.run(
             command,
             stdout=subprocess.PIPE,
@@ -37,13 +41,13 @@ class Program:
             stdin=subprocess.DEVNULL,
             text=True,
             errors="replace",
-            env=dict(os.environ, CARGO_BUILD_BUILD_DIR=str(parts)),
+            env=dict(env, CARGO_BUILD_BUILD_DIR=str(parts)),
             preexec_fn=die_with_parent,
         )
         if done.returncode:
-            said = done.stdout.splitlines()[-LINES_SHOWN_MAX:]
-            raise RuntimeError("\n".join([f"{name} cannot be built:", *said]))
-        self.path = str(pathlib.Path(self.folder.name) / "debug" / name)
+            output = done.stdout.splitlines()[-LINES_SHOWN_MAX:]
+            raise RuntimeError("\n".join([f"{name} failed to build:", *output]))
+        self.path = str(pathlib.Path(self.directory.name) / "debug" / name)
 
 
 def package_name(package: pathlib.Path) -> str:
@@ -52,7 +56,7 @@ def package_name(package: pathlib.Path) -> str:
 
 
 def built_server() -> pathlib.Path:
-    """What `cargo build` left, the release build first."""
+    """The server that `cargo build` produced, preferring the release build."""
     root = pathlib.Path(__file__).resolve().parents[3]
     target = pathlib.Path(os.environ.get("CARGO_TARGET_DIR", root / "target"))
     for profile in ("release", "debug"):

@@ -1,4 +1,4 @@
-"""Nodes of ours as an operator runs them: a process for each, and other programs beside them."""
+"""Everlog nodes as an operator runs them: a process for each, and other programs beside them."""
 
 import contextlib
 import os
@@ -14,18 +14,18 @@ WAIT_SECONDS_MAX = 120
 SETTINGS = ("raft.shards=2", "store.segment_bytes=8388608", "store.batch_bytes_max=4194304")
 
 
-def until(look, expected, what):
-    """Waits until `look` returns what is expected. The server that it asks may not listen yet."""
+def until(probe, expected, what):
+    """Waits until `probe` returns what is expected. The server that it calls may not listen yet."""
     deadline = time.monotonic() + WAIT_SECONDS_MAX
     while True:
         try:
-            found = look()
+            found = probe()
         except OSError as error:
             found = error
         if found == expected:
             return
         if time.monotonic() > deadline:
-            raise TimeoutError(f"waited in vain for {what}: {found}, and not {expected}")
+            raise TimeoutError(f"timed out waiting for {what}: {found}, and not {expected}")
         time.sleep(0.25)
 
 
@@ -39,17 +39,17 @@ def kill(process):
 
 
 class Cluster(contextlib.ExitStack):
-    """Its processes and its folder end with it."""
+    """A context manager that kills its processes and removes its directory on exit."""
 
     def __init__(self, binary):
         super().__init__()
         self.binary = pathlib.Path(binary).resolve()
-        self.folder = pathlib.Path(self.enter_context(tempfile.TemporaryDirectory(prefix="conformance-")))
+        self.directory = pathlib.Path(self.enter_context(tempfile.TemporaryDirectory(prefix="conformance-")))
         self.env = {key: it for key, it in os.environ.items() if not key.startswith(("AWS_", "OTEL_"))}
         self.nodes = [Node(self, number) for number in (1, 2, 3)]
         self.env["EVERLOG_PEER"] = self.nodes[0].peer
 
-    def form(self, *settings):
+    def bootstrap(self, *settings):
         peers = ",".join(f"{{id={it.id},peer='{it.peer}',api='{it.api}'}}" for it in self.nodes)
         for node in self.nodes:
             node.settings += [f"node_id={node.id}", f"peers=[{peers}]", "bootstrap_expect=3", *settings]
@@ -59,10 +59,10 @@ class Cluster(contextlib.ExitStack):
         return self.nodes
 
     def spawn(self, name, *command, env=()):
-        with (self.folder / f"{name}.log").open("ab") as log:
+        with (self.directory / f"{name}.log").open("ab") as log:
             env = self.env | dict(env)
             process = subprocess.Popen(
-                command, stdout=log, stderr=log, cwd=self.folder, env=env, preexec_fn=die_with_parent
+                command, stdout=log, stderr=log, cwd=self.directory, env=env, preexec_fn=die_with_parent
             )
         self.callback(kill, process)
         return process
@@ -70,17 +70,17 @@ class Cluster(contextlib.ExitStack):
     def run(self, *command, code=0):
         """The output of a command, which must exit with `code`."""
         done = subprocess.run(
-            command, capture_output=True, text=True, cwd=self.folder, env=self.env, timeout=WAIT_SECONDS_MAX
+            command, capture_output=True, text=True, cwd=self.directory, env=self.env, timeout=WAIT_SECONDS_MAX
         )
-        said = done.stdout + done.stderr
-        assert done.returncode == code, f"{command} exited with {done.returncode}:\n{said}"
-        return said
+        output = done.stdout + done.stderr
+        assert done.returncode == code, f"{command} exited with {done.returncode}:\n{output}"
+        return output
 
     def everlog(self, *arguments, code=0):
         return self.run(self.binary, *arguments, code=code)
 
     def tails(self):
-        logs = sorted(self.folder.glob("*.log"))
+        logs = sorted(self.directory.glob("*.log"))
         return "\n".join(f"{it.stem}: {line}" for it in logs for line in it.read_text().splitlines()[-5:])
 
 
@@ -88,7 +88,7 @@ class Node:
     def __init__(self, cluster, number):
         self.cluster, self.id, self.name = cluster, number, f"node-{number}"
         self.api, self.peer, self.metrics = free_address(), free_address(), free_address()
-        self.data = cluster.folder / self.name / "data"
+        self.data = cluster.directory / self.name / "data"
         self.settings = [*SETTINGS, f"name={self.name}"]
         self.settings += [f"{port}.listen={getattr(self, port)}" for port in ("api", "peer", "metrics")]
         self.env = {}
@@ -105,7 +105,7 @@ class Node:
 
     def until_ready(self):
         def status():
-            assert self.process.poll() is None, f"{self.name} has ended"
+            assert self.process.poll() is None, f"{self.name} has exited"
             return wire.over_http(self.metrics, "GET", "/readyz")[0]
 
         until(status, 200, f"{self.name} to be ready")

@@ -1,10 +1,9 @@
 """The suite's own virtual environment, made once and reused.
 
-It lives in the user's cache, outside the checkout, under a name that contains
-a digest of the pinned requirements: a changed pin makes a new environment, and
-two checkouts with different pins do not disturb each other. It is built aside
-and renamed into place, so that an interrupted build is never mistaken for a
-finished one and two runs at once do not collide.
+It lives in the user's cache, outside the checkout, under a name that contains a digest of the pinned requirements: a
+changed pin makes a new environment, and two checkouts with different pins do not disturb each other. It is built in a
+temporary directory and renamed into place, so that an interrupted build is never mistaken for a finished one and two
+runs at once do not collide.
 
 Only the standard library is used here: this runs before anything is installed.
 """
@@ -18,7 +17,7 @@ import subprocess
 import sys
 import tempfile
 
-# Asks for the newest Python and TypeScript SDKs in place of the pinned ones.
+# Selects the newest Python and TypeScript SDKs in place of the pinned ones.
 NEWEST = "--newest"
 
 
@@ -63,7 +62,7 @@ def build(home: pathlib.Path, requirements: tuple[pathlib.Path, ...]) -> None:
         run(aside + "/bin/python", "-m", "pip", "install", "--quiet", *files)
         os.rename(aside, home)
     except OSError:
-        # Somebody else finished first: theirs is as good as ours.
+        # A concurrent run finished first; its result is equivalent.
         if not (home / "bin" / "python").exists():
             raise
     finally:

@@ -1,7 +1,7 @@
 """Packages for Node.js, installed once and reused, as the Python environment is.
 
 They live in the user's cache, outside the checkout, under a name that contains a digest of the pinned versions and
-their lock file. Node.js itself is expected on the machine: without it the part fails, and says so.
+their lock file. Node.js itself is expected on the machine: without it the cases that need it are skipped.
 """
 
 import hashlib
@@ -9,7 +9,6 @@ import os
 import pathlib
 import re
 import shutil
-import subprocess
 import sys
 import tempfile
 
@@ -18,12 +17,11 @@ from .environment import NEWEST, cache_dir, run
 NODE_MAJOR_MIN = 20
 
 
-def ensure(folder: pathlib.Path) -> dict:
-    """The environment in which programs find what `folder/package.json` names."""
-    check_node()
+def ensure(directory: pathlib.Path) -> dict:
+    """The environment in which programs find what `directory/package.json` names."""
     if NEWEST in sys.argv:
-        folder = with_newest_sdk(folder)
-    files = [folder / name for name in ("package.json", "package-lock.json")]
+        directory = with_newest_sdk(directory)
+    files = [directory / name for name in ("package.json", "package-lock.json")]
     digest = hashlib.sha256(b"".join(file.read_bytes() for file in files)).hexdigest()[:12]
     home = cache_dir() / f"conformance-node-{digest}"
     if not home.exists():
@@ -31,28 +29,26 @@ def ensure(folder: pathlib.Path) -> dict:
     return dict(os.environ, NODE_PATH=str(home / "node_modules"))
 
 
-def with_newest_sdk(folder: pathlib.Path) -> pathlib.Path:
-    """A folder like this one that pins the newest release of the SDK."""
+def with_newest_sdk(directory: pathlib.Path) -> pathlib.Path:
+    """A directory like this one that pins the newest release of the SDK."""
     version = run("npm", "view", "--loglevel=error", "@temporalio/worker", "version").strip()
     print(f"with the TypeScript SDK {version}", file=sys.stderr)
     copy = cache_dir() / "package-newest"
     copy.mkdir(exist_ok=True)
-    package = (folder / "package.json").read_text()
+    package = (directory / "package.json").read_text()
     (copy / "package.json").write_text(re.sub(r'("@temporalio/\w+": )".*"', rf'\1"{version}"', package))
     run("npm", "install", "--prefix", str(copy), "--package-lock-only", "--ignore-scripts", "--no-audit")
     return copy
 
 
-def check_node() -> None:
-    wanted = f"Node.js {NODE_MAJOR_MIN} or newer, with npm, is needed for the TypeScript SDK's programs"
-    try:
-        version = subprocess.run(["node", "--version"], stdout=subprocess.PIPE, text=True, check=True).stdout
-        subprocess.run(["npm", "--version"], stdout=subprocess.DEVNULL, check=True)
-    except (OSError, subprocess.CalledProcessError) as error:
-        sys.exit(f"{wanted}: {error}")
+def missing() -> str | None:
+    """The reason why Node.js cannot be used on this machine, if there is one."""
+    needed = f"Node.js {NODE_MAJOR_MIN} or newer, with npm, is needed for the TypeScript SDK"
+    if not (shutil.which("node") and shutil.which("npm")):
+        return needed
+    version = run("node", "--version").strip()
     major = re.match(r"v(\d+)\.", version)
-    if not major or int(major.group(1)) < NODE_MAJOR_MIN:
-        sys.exit(f"{wanted}; this is {version.strip()}")
+    return None if major and int(major[1]) >= NODE_MAJOR_MIN else f"{needed}; found {version}"
 
 
 def build(home: pathlib.Path, files) -> None:
@@ -66,7 +62,7 @@ def build(home: pathlib.Path, files) -> None:
         run("npm", "ci", "--prefix", aside, "--ignore-scripts", "--no-audit", "--no-fund")
         os.rename(aside, home)
     except OSError:
-        # Somebody else finished first: theirs is as good as ours.
+        # A concurrent run finished first; its result is equivalent.
         if not home.exists():
             raise
     finally:

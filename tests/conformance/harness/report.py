@@ -1,4 +1,4 @@
-"""One line a case while it runs, one line at the end: the same for all parts."""
+"""Reporting for all parts: one line per case as it finishes, and the totals at the end."""
 
 import dataclasses
 import fnmatch
@@ -7,10 +7,15 @@ import sys
 import threading
 
 KNOWN_DIFFERENCES = pathlib.Path(__file__).resolve().parents[1] / "known_differences.txt"
+VOID_LINES_MAX = 30
+
+
+class Skipped(Exception):
+    """Raised, with the reason, by a case whose set-up is impossible on this machine."""
 
 
 def known_differences() -> dict[str, str]:
-    """Case to reason: what is known to differ, and is to be mended."""
+    """The cases that are known to differ from Temporal, each with its reason."""
     lines = (line.strip() for line in KNOWN_DIFFERENCES.read_text().splitlines())
     return dict(line.split(None, 1) for line in lines if line and not line.startswith("#"))
 
@@ -20,7 +25,8 @@ class Result:
     name: str
     seconds: float
     complaint: str = ""  # Empty: the case passed.
-    shown: str = ""  # What `--show` asked to see of it.
+    shown: str = ""  # Additional output, such as the transcript for `--show`.
+    is_comparison: bool = False  # Whether `complaint` is a difference from Temporal, which may be a known one.
 
 
 class Report:
@@ -32,18 +38,26 @@ class Report:
         self.differing = []
         self.lock = threading.Lock()
         self.passed = 0
+        self.skipped = 0
+        self.voided = 0
         self.failed = []  # Name and the first line of the complaint.
+
+    def known_reason(self, result: Result) -> str | None:
+        return self.known.get(result.name) if result.is_comparison else None
+
+    def is_failure(self, result: Result) -> bool:
+        return bool(result.complaint) != bool(self.known_reason(result))
 
     def add(self, result: Result):
         with self.lock:
-            reason = self.known.get(result.name)
+            reason = self.known_reason(result)
             word = "ok  "
             if reason and result.complaint:
                 self.differing.append(result.name)
                 print(f"known {result.name}  ({result.seconds:.1f} s): {reason}", file=self.out, flush=True)
                 return
             if reason:
-                result.complaint = "this case is equal now: take its line out of known_differences.txt"
+                result.complaint = "this case no longer differs: remove its line from known_differences.txt"
             if result.complaint:
                 word = "FAIL"
                 self.failed.append(f"{result.name}: {first_line(result.complaint)}")
@@ -54,13 +68,30 @@ class Report:
                 print(f"     {line}", file=self.out)
             self.out.flush()
 
+    def skip(self, name: str, reason: str):
+        """Reports a case whose set-up is impossible."""
+        with self.lock:
+            self.skipped += 1
+            print(f"skip {name}: {reason}", file=self.out, flush=True)
+
+    def void(self, result: Result, stall: float):
+        """Reports a failed attempt that does not count, because the machine stalled for `stall` seconds."""
+        with self.lock:
+            self.voided += 1
+            print(f"void {result.name}: the machine stalled for {stall:.1f} s; repeating it later", file=self.out)
+            for line in result.complaint.splitlines()[:VOID_LINES_MAX]:
+                print(f"     {line}", file=self.out)
+            self.out.flush()
+
     def finish(self) -> int:
-        """Prints what failed, the totals, and returns the exit code. Nothing run is a failure too."""
+        """Prints the failures and the totals, and returns the exit code. A run in which nothing passed fails."""
         if self.differing:
             print(f"{len(self.differing)} known differences, listed in known_differences.txt", file=self.out)
+        if self.voided:
+            print(f"{self.voided} attempts were void because of a stall, and repeated", file=self.out)
         for failure in self.failed:
             print(f"failed: conformance: {failure}", file=self.out)
-        print(f"{self.passed} passed, {len(self.failed)} failed", file=self.out)
+        print(f"{self.passed} passed, {len(self.failed)} failed, {self.skipped} skipped", file=self.out)
         return 1 if self.failed or not self.passed else 0
 
 
@@ -68,6 +99,6 @@ def first_line(complaint: str) -> str:
     return complaint.strip().partition("\n")[0][:200]
 
 
-def selected(name: str, pattern: str | None) -> bool:
-    """Whether `--only` asks for this case: a part of its name, or a shell pattern."""
-    return pattern is None or pattern in name or fnmatch.fnmatch(name, pattern)
+def selected(name: str, options) -> bool:
+    """Whether `--only` selects this case, by a substring of its name or by a glob pattern."""
+    return not options.only or any(pattern in name or fnmatch.fnmatch(name, pattern) for pattern in options.only)

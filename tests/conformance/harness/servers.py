@@ -1,9 +1,8 @@
-"""Starting and stopping the servers: the real one, and ours.
+"""Starting and stopping Temporal and Everlog servers.
 
-A server is started on a free port, waited for until it answers, and stopped
-with SIGTERM. Its output goes to a file that is shown only if it fails to start
-or to stop. Every child is told by the kernel to die with us, so that a killed
-run leaves no server behind.
+A server is started on a free port, waited for until it answers, and stopped with SIGTERM. Its output goes to a file
+that is shown only if it fails to start or to stop. The kernel signals every child when this process exits, so that a
+killed run leaves no server behind.
 """
 
 import ctypes
@@ -22,10 +21,9 @@ from harness import wire
 START_SECONDS_MAX = 60
 STOP_SECONDS_MAX = 30
 
-# The judge's rate limits would make the suite's speed a test result, its four
-# partitions a queue would make the order of tasks a matter of chance, and its
-# caution before a deletion takes up to a minute. What workflows see is unchanged.
-JUDGE_SETTINGS = {
+# Temporal's rate limits would make results depend on the suite's speed, its four partitions per queue would make the
+# order of tasks nondeterministic, and its checks before a deletion take up to a minute. Workflows see no difference.
+TEMPORAL_SETTINGS = {
     "frontend.rps": 100000,
     "frontend.namespaceRPS": 100000,
     "frontend.namespaceRPS.visibility": 100000,
@@ -37,15 +35,14 @@ JUDGE_SETTINGS = {
     "frontend.rps.namespaceReplicationInducingAPIs": 100000,
     "matching.rps": 100000,
     "matching.persistenceMaxQPS": 100000,
-    # Off by default; we have no switch for it.
+    # Off by default; always on in Everlog.
     "matching.enableFairness": "true",
     "matching.numTaskqueueReadPartitions": 1,
     "matching.numTaskqueueWritePartitions": 1,
     "history.transferProcessorEnsureCloseBeforeDelete": "false",
     "history.visibilityProcessorEnsureCloseBeforeDelete": "false",
 }
-# Off by default, and switched on by the same key on both servers. What they say while it is off, servers of their
-# own are asked for (`Server.by_default`).
+# Off by default, and enabled by the same key on both servers. Scripts with `by_default=True` test them disabled.
 SWITCHED_ON = {
     "nexusoperation.enableStandalone": "true",
     "frontend.WorkflowPauseEnabled": "true",
@@ -58,26 +55,24 @@ SWITCHED_ON = {
 
 
 class Server:
-    """A server under our care, or (without `command`) somebody else's."""
+    """A server that this suite starts and stops, or (without `command`) one that is already running."""
 
     def __init__(self, name, addresses, command=None, http=None, ui=None):
         self.name = name
         self.addresses = addresses
-        # The same API over HTTP, for each address; of a server that somebody else runs, where it usually is.
-        self.http = http or [ten_above(address) for address in addresses]
+        # The HTTP API of each node; for a server that is already running, the default port.
+        self.http = http or [default_http_address(address) for address in addresses]
         self.ui = ui
-        # Makes another of its kind with nothing switched on, if it was started by this suite.
-        self.by_default = None
         self.command = command
         self.process = None
-        self.folder = None
+        self.directory = None
 
     def __enter__(self):
         if self.command:
-            self.folder = tempfile.mkdtemp(prefix=f"conformance-{self.name}-")
-            self.log = pathlib.Path(self.folder) / "output.log"
-            command = [part.replace("{folder}", self.folder) for part in self.command]
-            # Ours unpacks the Web UI from the pinned `temporal` program.
+            self.directory = tempfile.mkdtemp(prefix=f"conformance-{self.name}-")
+            self.log = pathlib.Path(self.directory) / "output.log"
+            command = [part.replace("{directory}", self.directory) for part in self.command]
+            # Everlog unpacks the Web UI from the pinned `temporal` program.
             path = os.path.dirname(temporal_cli()) + os.pathsep + os.environ["PATH"]
             with self.log.open("wb") as out:
                 self.process = subprocess.Popen(
@@ -85,7 +80,7 @@ class Server:
                     stdout=out,
                     stderr=subprocess.STDOUT,
                     stdin=subprocess.DEVNULL,
-                    cwd=self.folder,
+                    cwd=self.directory,
                     env=dict(os.environ, PATH=path),
                     preexec_fn=die_with_parent,
                 )
@@ -105,7 +100,7 @@ class Server:
         for address in self.addresses:
             while not wire.is_ready(address):
                 if self.process and self.process.poll() is not None:
-                    sys.exit(f"{self.name} ended with code {self.process.returncode}:\n{self.tail()}")
+                    sys.exit(f"{self.name} exited with code {self.process.returncode}:\n{self.tail()}")
                 if time.monotonic() > deadline:
                     sys.exit(f"{self.name} at {address} is not ready:\n{self.tail()}")
                 time.sleep(0.1)
@@ -119,8 +114,8 @@ class Server:
                 print(f"{self.name} ignored SIGTERM:\n{self.tail()}", file=sys.stderr)
                 self.process.kill()
                 self.process.wait()
-        if self.folder:
-            shutil.rmtree(self.folder, ignore_errors=True)
+        if self.directory:
+            shutil.rmtree(self.directory, ignore_errors=True)
 
     def tail(self) -> str:
         if not self.process:
@@ -128,29 +123,38 @@ class Server:
         return "\n".join(self.log.read_text(errors="replace").splitlines()[-20:])
 
 
-def running(name, addresses):
-    """A server that somebody else runs."""
-    return Server(name, addresses)
+def under_test(options, switched_on=SWITCHED_ON, with_ui=False, nodes=None):
+    """The server that the command line selects for testing."""
+    if options.server:
+        return Server("the server under test", options.server.split(","))
+    if options.against_itself:
+        return temporal("second-temporal", switched_on, with_ui)
+    return everlog(options.everlog, nodes or options.nodes, switched_on=switched_on, with_ui=with_ui)
 
 
-def real(name, with_ui=False, switched_on=SWITCHED_ON):
-    """The real development server, in memory, on a free port."""
+def reference(options, switched_on=SWITCHED_ON):
+    """The Temporal server to compare with. One that is already running is expected to have the usual settings."""
+    if options.temporal and switched_on == SWITCHED_ON:
+        return Server("temporal", [options.temporal])
+    return temporal("temporal", switched_on)
+
+
+def temporal(name, switched_on, with_ui=False):
+    """Temporal's development server, in memory, on a free port."""
     port, http, ui = free_ports(1), free_ports(1), free_ports(1)
     command = [temporal_cli(), "server", "start-dev", "--ip", "127.0.0.1"]
     command += ["--ui-port", str(ui)] if with_ui else ["--headless"]
     command += ["--port", str(port), "--http-port", str(http), "--log-level", "error"]
-    for key, value in {**JUDGE_SETTINGS, **callback_url(http), **switched_on}.items():
+    for key, value in {**TEMPORAL_SETTINGS, **callback_url(http), **switched_on}.items():
         command += ["--dynamic-config-value", f"{key}={value}"]
-    server = Server(name, [f"127.0.0.1:{port}"], command, [f"127.0.0.1:{http}"], f"127.0.0.1:{ui}")
-    server.by_default = lambda: real(f"{name}-by-default", switched_on={})
-    return server
+    return Server(name, [f"127.0.0.1:{port}"], command, [f"127.0.0.1:{http}"], f"127.0.0.1:{ui}")
 
 
-def everlog(binary, nodes, extra=(), with_ui=False, switched_on=SWITCHED_ON):
-    """Our server, one node or several, its data in a folder that is removed afterwards."""
+def everlog(binary, nodes, with_ui=False, switched_on=SWITCHED_ON):
+    """Everlog, one node or several, its data in a directory that is removed afterwards."""
     port, http = free_ports(nodes), free_ports(nodes)
     command = [str(pathlib.Path(binary).resolve()), "dev", "--port", str(port), "--http-port", str(http)]
-    command += ["--data-dir", "{folder}/data"]
+    command += ["--data-dir", "{directory}/data"]
     for key, value in {**callback_url(http), **switched_on}.items():
         command += ["--dynamic-config-value", f"{key}={value}"]
     if nodes > 1:
@@ -160,18 +164,16 @@ def everlog(binary, nodes, extra=(), with_ui=False, switched_on=SWITCHED_ON):
         command += ["--ui-port", str(ui_port)]
     addresses = [f"127.0.0.1:{port + i}" for i in range(nodes)]
     over_http = [f"127.0.0.1:{http + i}" for i in range(nodes)]
-    server = Server("everlog", addresses, [*command, *extra], over_http, f"127.0.0.1:{ui_port}")
-    server.by_default = lambda: everlog(binary, 1, switched_on={})
-    return server
+    return Server("everlog", addresses, command, over_http, f"127.0.0.1:{ui_port}")
 
 
 def callback_url(http_port):
-    """The setting that tells other servers where they complete an operation."""
+    """The setting for the callback URL at which other servers complete an operation."""
     url = f"http://127.0.0.1:{http_port}/namespaces/{{{{.NamespaceName}}}}/nexus/callback"
     return {"component.nexusoperations.callback.endpoint.template": f'"{url}"'}
 
 
-def ten_above(address) -> str:
+def default_http_address(address) -> str:
     host, _, port = address.rpartition(":")
     return f"{host}:{int(port) + 10}"
 
@@ -182,10 +184,10 @@ def temporal_cli() -> str:
 
 
 def free_ports(count: int) -> int:
-    """The first of `count` neighbouring ports that nobody listens on.
+    """The first of `count` consecutive unused ports.
 
-    Taken below the range from which the kernel gives ports to outgoing
-    connections, so that none of those can take one before the server does.
+    Taken below the range from which the kernel gives ports to outgoing connections, so that none of those can take one
+    before the server does.
     """
     for port in range(20000 + os.getpid() % 10000, 32000, count):
         if all(is_free(port + i) for i in range(count)):
@@ -209,7 +211,7 @@ def is_free(port: int) -> bool:
 
 
 def die_with_parent():
-    """Asks Linux to end the child when we end, however we end."""
+    """Makes Linux send SIGTERM to the child when this process exits, for any reason."""
     if sys.platform == "linux":
         pr_set_pdeathsig = 1
         ctypes.CDLL(None).prctl(pr_set_pdeathsig, signal.SIGTERM)

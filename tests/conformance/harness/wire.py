@@ -9,10 +9,10 @@ import http.client
 import itertools
 import os
 
-# Servers are started while connections are open, and a child is only itself for an instant before it becomes another
-# program. gRPC would build its threads anew in that instant, and now and then end the child.
+# Servers are started while connections are open. Between fork and exec, gRPC's fork handler would recreate its threads,
+# and occasionally crash the child.
 os.environ["GRPC_ENABLE_FORK_SUPPORT"] = "0"
-# It would print three lines for each certificate that a server refuses.
+# It would print three lines for each certificate that a server rejects.
 os.environ.setdefault("GRPC_VERBOSITY", "NONE")
 
 import grpc  # noqa: E402
@@ -25,13 +25,13 @@ from temporalio.api.workflowservice.v1 import service_pb2 as workflow
 
 MESSAGE_BYTES_MAX = 64 << 20
 
-# What an SDK sends with every call; the server looks at these.
+# The metadata that an SDK sends with every call; the server checks it.
 SDK_METADATA = {
     "client-name": "temporal-python",
     "client-version": "1.35.0",
     "supported-server-versions": ">=1.0.0 <2.0.0",
 }
-# The CLI is told apart from an SDK when histories are read.
+# The server distinguishes the CLI from an SDK when histories are read.
 CLI_METADATA = {"client-name": "temporal-cli", "client-version": "1.9.1"}
 
 
@@ -67,9 +67,10 @@ METHODS = Methods()
 
 
 class Connection:
-    """Channels to all nodes of one server; calls take the nodes in turn."""
+    """Channels to all nodes of one server; calls go to the nodes round-robin."""
 
     def __init__(self, addresses, http=()):
+        self.addresses = addresses
         self.http = itertools.cycle(http)
         options = [
             ("grpc.max_receive_message_length", MESSAGE_BYTES_MAX),

@@ -1,1 +1,1 @@
-"""Running workflows move from the real server to ours."""
+"""Running workflows move from Temporal to Everlog."""

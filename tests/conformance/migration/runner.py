@@ -1,4 +1,4 @@
-"""Workflows of the Python SDK begin on the judge, are imported, end on a cluster of ours, and are exported."""
+"""Workflows of the Python SDK start on Temporal, are imported, complete on an Everlog cluster, and are exported."""
 
 import asyncio
 import itertools
@@ -8,7 +8,7 @@ import time
 import traceback
 import uuid
 
-from harness import cargo
+from harness import servers
 from harness.cluster import WAIT_SECONDS_MAX, Cluster
 from harness.report import Result, selected
 from temporalio.api.enums.v1 import PendingActivityState
@@ -18,26 +18,27 @@ from temporalio.worker import Replayer, Worker
 
 from .workflows import Activities, Mover
 
-NAME = "migration/from_the_real_server"
+NAME = "migration/from_temporal"
 KINDS = ("signal", "timer", "parent", "retry", "held", "update", "chain", "unbegun", "reset")
 AT_A_TIME = 16
 
 
-def run(judge, _subject, options, report):
-    if options.server or options.against_itself:
-        print("left out, since it starts nodes of ours: the part migration")
-    elif selected(NAME, options.only):
-        # Some activities fail on purpose.
-        logging.getLogger("temporalio.activity").setLevel(logging.ERROR)
-        begun, complaint, shown = time.monotonic(), "", ""
-        with Cluster(options.everlog or cargo.built_server()) as cluster:
-            try:
-                cluster.form()
-                move = Move(cluster, judge.addresses[0], options.workflows)
-                shown = asyncio.run(asyncio.wait_for(move.run(), 2 * WAIT_SECONDS_MAX + options.workflows))
-            except Exception as error:
-                complaint = f"{error!r}\n{traceback.format_exc()}{cluster.tails()}"
-        report.add(Result(NAME, time.monotonic() - begun, complaint, shown))
+def run(options, report):
+    if not selected(NAME, options):
+        return
+    if not options.starts_everlog:
+        return report.skip(NAME, "this part starts its own Everlog nodes: use --everlog")
+    # Some activities fail on purpose.
+    logging.getLogger("temporalio.activity").setLevel(logging.ERROR)
+    begun, complaint, shown = time.monotonic(), "", ""
+    with servers.reference(options) as temporal, Cluster(options.everlog) as cluster:
+        try:
+            cluster.bootstrap()
+            move = Move(cluster, temporal.addresses[0], options.workflows)
+            shown = asyncio.run(asyncio.wait_for(move.run(), 2 * WAIT_SECONDS_MAX + options.workflows))
+        except Exception as error:
+            complaint = f"{error!r}\n{traceback.format_exc()}{cluster.tails()}"
+    report.add(Result(NAME, time.monotonic() - begun, complaint, shown))
 
 
 class Move:
@@ -59,9 +60,9 @@ class Move:
         begun = time.monotonic()
         await self.everlog("import", "--address", self.source, "--workflow-id", self.workflows[0][0], says="1 imported")
         everything = ("import", "--address", self.source, *self.selection)
-        await self.everlog(*everything, says=f"1 here already, {runs - 1} imported")
+        await self.everlog(*everything, says=f"1 already imported, {runs - 1} imported")
         took = time.monotonic() - begun
-        await self.everlog(*everything, says=f"{runs} here already")
+        await self.everlog(*everything, says=f"{runs} already imported")
         await self.each(self.compare)
         activities = Activities(is_moved=True)
         async with self.worker(self.new, activities):
@@ -69,14 +70,14 @@ class Move:
             await self.each(self.check_result)
         unbegun = [number for _, kind, number in self.workflows if kind == "unbegun"]
         assert sorted(activities.doubled) == unbegun, f"activities ran again: {activities.doubled}"
-        await self.leave(runs)
+        await self.export(runs)
         return f"{runs} runs were imported in {took:.1f} s"
 
-    async def leave(self, runs):
-        """The SDK replays the exported files, and another namespace takes them."""
-        node, folder = self.cluster.nodes[0], self.cluster.folder / "exported"
-        await self.everlog("export", folder, "--address", node.api, says=f"{runs} exported")
-        files, replayer = sorted(folder.glob("*.json")), Replayer(workflows=[Mover])
+    async def export(self, runs):
+        """The SDK replays the exported files, and another namespace imports them."""
+        node, directory = self.cluster.nodes[0], self.cluster.directory / "exported"
+        await self.everlog("export", directory, "--address", node.api, says=f"{runs} exported")
+        files, replayer = sorted(directory.glob("*.json")), Replayer(workflows=[Mover])
         for file in files[:50]:
             text = file.read_text()
             name = json.loads(text)["events"][0]["workflowExecutionStartedEventAttributes"]["workflowId"]
@@ -86,9 +87,9 @@ class Move:
         files[0].with_suffix(".description").unlink()
         events = json.loads(files[0].read_text())["events"]
         events[0]["workflowExecutionStartedEventAttributes"]["originalExecutionRunId"] = str(uuid.uuid4())
-        (folder / "gap.json").write_text(json.dumps({"events": events[:1] + events[2:]}))
-        (folder / "torn.json").write_text("{")
-        await self.everlog("import", folder, "--to-namespace", "copy", says=f"2 failed, {runs} imported", code=1)
+        (directory / "gap.json").write_text(json.dumps({"events": events[:1] + events[2:]}))
+        (directory / "torn.json").write_text("{")
+        await self.everlog("import", directory, "--to-namespace", "copy", says=f"2 failed, {runs} imported", code=1)
 
     def worker(self, client, activities):
         methods = [activities.double, activities.resume, activities.hand_over]
@@ -96,14 +97,14 @@ class Move:
 
     async def everlog(self, *arguments, says, code=0):
         said = await asyncio.to_thread(self.cluster.everlog, *arguments, code=code)
-        # A run whose answer was lost in a stall is there at the second try.
-        assert f"runs: {says}\n" in said or "next try" in said, said
+        # A run whose response was lost in a stall already exists at the second attempt.
+        assert f"runs: {says}\n" in said or "retrying in" in said, said
 
     async def each(self, step, wanted=lambda _: True):
-        room = asyncio.Semaphore(AT_A_TIME)
+        permits = asyncio.Semaphore(AT_A_TIME)
 
         async def one(workflow):
-            async with room:
+            async with permits:
                 await step(*workflow)
 
         await asyncio.gather(*(one(it) for it in self.workflows if wanted(it[1])))
@@ -112,14 +113,14 @@ class Move:
         options = {"id": name, "task_queue": self.queue, "memo": {"number": number}}
         await self.old.start_workflow(Mover.run, args=[kind, number], **options)
         handle = self.old.get_workflow_handle(name)
-        await self.until_at_rest(handle, kind)
+        await self.until_idle(handle, kind)
         if kind == "reset":
             events = (await handle.fetch_history()).events
             last = max(it.event_id for it in events if it.HasField("workflow_task_completed_event_attributes"))
             fields = {"workflow_execution": {"workflow_id": name}, "workflow_task_finish_event_id": last}
             request = ResetWorkflowExecutionRequest(namespace="default", request_id=name, **fields)
             await self.old.workflow_service.reset_workflow_execution(request, retry=True)
-            await self.until_at_rest(handle, kind)
+            await self.until_idle(handle, kind)
         if kind == "large":
             # More than one call of the API can carry.
             for _ in range(12):
@@ -127,11 +128,11 @@ class Move:
         if kind == "update":
             await handle.start_update(Mover.add, number, wait_for_stage=WorkflowUpdateStage.ACCEPTED)
 
-    async def until_at_rest(self, handle, kind):
-        while kind != "unbegun" and not await self.rests(handle, kind):
+    async def until_idle(self, handle, kind):
+        while kind != "unbegun" and not await self.is_idle(handle, kind):
             await asyncio.sleep(0.1)
 
-    async def rests(self, handle, kind):
+    async def is_idle(self, handle, kind):
         if kind in ("retry", "held"):
             pending = (await handle.describe()).raw_description.pending_activities
             is_held = PendingActivityState.PENDING_ACTIVITY_STATE_STARTED
@@ -141,7 +142,7 @@ class Move:
         said = {it.WhichOneof("attributes") for it in (await handle.fetch_history()).events}
         if kind == "parent":
             is_started = "child_workflow_execution_started_event_attributes" in said
-            return is_started and await self.rests(self.old.get_workflow_handle(f"{handle.id}-child"), "signal")
+            return is_started and await self.is_idle(self.old.get_workflow_handle(f"{handle.id}-child"), "signal")
         return ("workflow_execution_completed" if kind == "closed" else "timer_started") + "_event_attributes" in said
 
     async def compare(self, name, kind, _number):

@@ -1,4 +1,4 @@
-"""Workflows that come to rest in different states, and end with a known result after the signal `go`."""
+"""Workflows that become idle in different states, and end with a known result after the signal `go`."""
 
 import asyncio
 from datetime import timedelta
@@ -31,7 +31,7 @@ class Activities:
 
     @activity.defn
     async def hand_over(self) -> int:
-        """Somebody else completes its only attempt."""
+        """Its only attempt is completed asynchronously."""
         activity.raise_complete_async()
 
 

@@ -1,4 +1,4 @@
-"""Our nodes with the tools of an operator. A case gets a cluster of its own that is not started yet."""
+"""Everlog nodes with the tools of an operator. A case gets a cluster of its own that is not started yet."""
 
 import pathlib
 

@@ -51,10 +51,10 @@ def restore(t, names):
 
 
 @case
-def by_hand(t):
+def manually(t):
     s3 = object_store(t)
     s3.create_bucket(Bucket=BUCKET)
-    node, names = t.form()[0], [f"large-{number}" for number in range(10)]
+    node, names = t.bootstrap()[0], [f"large-{number}" for number in range(10)]
     for name in names:
         node.start_workflow(name, input={"payloads": [{"data": os.urandom(1 << 20)}]})
     t.everlog("backup", "create", TARGET)
@@ -64,7 +64,7 @@ def by_hand(t):
     full, increment = objects(s3)
     assert "-" in full["ETag"], f"not written in parts: {full}"
     assert increment["Size"] < 1 << 20, increment
-    assert t.everlog("backup", "verify", TARGET).count("is whole") == 2
+    assert t.everlog("backup", "verify", TARGET).count("is intact") == 2
     restore(t, [*names, "later"])
 
     damaged = bytearray(s3.get_object(Bucket=BUCKET, Key=full["Key"])["Body"].read())
@@ -77,11 +77,11 @@ def by_hand(t):
 
 @case
 def on_a_schedule(t):
-    """They fail until the bucket is there. Then old ones make room for new ones."""
+    """Backups fail until the bucket exists. Then old ones are deleted as new ones are made."""
     s3, seen = object_store(t), set()
-    t.form(f"backup.target={TARGET}", "backup.every_seconds=2", "backup.keep=2", "backup.increments_max=1")
+    t.bootstrap(f"backup.target={TARGET}", "backup.every_seconds=2", "backup.keep=2", "backup.increments_max=1")
     t.nodes[0].start_workflow("kept")
-    until(lambda: "has failed" in t.everlog("backup", "status", code=1), True, "a failure")
+    until(lambda: "last attempt failed" in t.everlog("backup", "status", code=1), True, "a failure")
     s3.create_bucket(Bucket=BUCKET)
 
     def only_the_newest_are_left():
@@ -89,7 +89,7 @@ def on_a_schedule(t):
         seen.update(there)
         return len(seen) >= 6 and there == sorted(seen)[-2:]
 
-    until(only_the_newest_are_left, True, "old backups to go")
-    assert "the newest one is" in t.everlog("backup", "status")
+    until(only_the_newest_are_left, True, "old backups to be deleted")
+    assert "the latest backup is" in t.everlog("backup", "status")
     restore(t, ["kept"])
     assert set(kinds(t)) == {"full", "incremental"}

@@ -1,14 +1,16 @@
-"""A real Prometheus watches three nodes. A failure raises just its alerts, and they end when it is mended."""
+"""A Prometheus server scrapes three nodes. A failure fires exactly its alerts, which resolve when it is fixed."""
 
 import contextlib
 import json
 import pathlib
 import re
 import shutil
+import subprocess
 import urllib.parse
 
 from harness import wire
 from harness.cluster import free_address, until
+from harness.report import Skipped
 
 from . import ALERTS, ROOT, case
 
@@ -16,25 +18,25 @@ DISK_BYTES = 200 << 20
 
 
 class Prometheus:
-    """Forms the cluster, and waits until it is seen to be healthy."""
+    """Bootstraps the cluster, and waits until it is seen to be healthy."""
 
     def __init__(self, t, *settings):
         # An alert that always fires shows that the rules have seen all nodes.
         rules = re.sub(r"for: \w+", "for: 2s", ALERTS.read_text())
         rules += "      - { alert: Watching, expr: count(up) == 3, for: 4s }\n"
-        # The disk of this machine may be as full as it likes.
-        if t.nodes[0].data.is_relative_to(t.folder):
+        # The free space of this machine's disk must not fire an alert.
+        if t.nodes[0].data.is_relative_to(t.directory):
             rules = rules.replace("expr: disk_free_bytes", "expr: 1 + disk_free_bytes")
-        targets = [node.metrics for node in t.form(*settings)]
+        targets = [node.metrics for node in t.bootstrap(*settings)]
         config = {
             "global": {"scrape_interval": "1s", "evaluation_interval": "1s"},
             "rule_files": ["rules.yml"],
             "scrape_configs": [{"job_name": "everlog", "static_configs": [{"targets": targets}]}],
         }
-        (t.folder / "rules.yml").write_text(rules)
-        (t.folder / "prometheus.yml").write_text(json.dumps(config))
+        (t.directory / "rules.yml").write_text(rules)
+        (t.directory / "prometheus.yml").write_text(json.dumps(config))
         self.address = free_address()
-        options = ("--config.file=prometheus.yml", "--storage.tsdb.path=figures")
+        options = ("--config.file=prometheus.yml", "--storage.tsdb.path=metrics")
         t.spawn("prometheus", "prometheus", *options, f"--web.listen-address={self.address}")
         until(lambda: wire.over_http(self.address, "GET", "/-/ready")[0], 200, "Prometheus")
         self.until_alerts()
@@ -101,10 +103,10 @@ def a_queue_has_no_workers(t):
 @case
 def a_clock_is_wrong(t):
     t.run("cc", "-shared", "-fPIC", "-o", "machine.so", ROOT / "tests/cluster/src/cluster/machine.c", "-ldl")
-    t.nodes[0].env = {"LD_PRELOAD": t.folder / "machine.so", "EVERLOG_TEST_MACHINE": t.folder}
-    watch, clock = Prometheus(t), t.folder / "clock"
+    t.nodes[0].env = {"LD_PRELOAD": t.directory / "machine.so", "EVERLOG_TEST_MACHINE": t.directory}
+    watch, clock = Prometheus(t), t.directory / "clock"
     clock.write_text("3600")
-    watch.until_alerts("ClockWrong")
+    watch.until_alerts("ClockSkew")
     clock.unlink()
     watch.until_alerts()
 
@@ -112,14 +114,16 @@ def a_clock_is_wrong(t):
 @case
 def disks_fill(t):
     """All nodes share a small disk in memory, which is mounted where only its holder sees it."""
+    if subprocess.run(["unshare", "--map-root-user", "--mount", "true"], capture_output=True).returncode:
+        raise Skipped("this machine does not allow user namespaces")
     mount = f"mkdir disk && mount -t tmpfs -o size={DISK_BYTES} everlog-test disk && exec sleep infinity"
     holder = t.spawn("disk", "unshare", "--map-root-user", "--mount", "sh", "-c", mount)
-    disk = pathlib.Path(f"/proc/{holder.pid}/root{t.folder}/disk")
+    disk = pathlib.Path(f"/proc/{holder.pid}/root{t.directory}/disk")
     until(lambda: shutil.disk_usage(disk).total, DISK_BYTES, "the small disk")
     for node in t.nodes:
         node.data = disk / node.name
     watch, ballast = Prometheus(t), disk / "ballast"
-    for percent_free, alerts in (15, ["DiskFilling"]), (5, ["DiskFilling", "RefusingNewWork"]):
+    for percent_free, alerts in (15, ["DiskFilling"]), (5, ["DiskFilling", "RejectingNewWork"]):
         with ballast.open("ab") as file:
             file.write(bytes(shutil.disk_usage(disk).free - DISK_BYTES * percent_free // 100))
         watch.until_alerts(*alerts)
@@ -128,7 +132,7 @@ def disks_fill(t):
 
 
 @case
-def the_dashboard_has_its_figures(t):
+def the_dashboard_has_its_metrics(t):
     """Every query has an answer, with the labels that its legend names."""
     watch, node = Prometheus(t, "backup.target=backups"), t.nodes[0]
     panels = json.loads((ROOT / "docs/dashboard.json").read_text())["panels"]
@@ -151,7 +155,7 @@ def the_dashboard_has_its_figures(t):
 
 
 def work(node, queue, end):
-    """Ends the run that waits in a queue."""
+    """Closes the run that waits in a queue."""
     task = node.call("PollWorkflowTaskQueue", task_queue={"name": queue})
     attributes = {"failure": {"message": "no"}} if end == "fail" else {}
     command = {

@@ -1,14 +1,14 @@
-"""The alert rules as they are, on figures that are made up: a value for each minute of seven hours."""
+"""The unmodified alert rules on synthetic metrics: a value for each minute of seven hours."""
 
 import json
 import re
 
 from . import ALERTS, case
 
-CHECKS = ("started", "formed", "namespaces", "applied", "leaders", "recovered", "member", "joined", "disk")
+CHECKS = ("started", "bootstrapped", "namespaces", "applied", "leaders", "recovered", "member", "joined", "disk")
 BACKUP = "backup_last_success_timestamp_seconds"
 AGE, UNPOLLED = "approximate_backlog_age_seconds", "everlog_backlog_without_workers"
-ERRORS, CLOCK = 'service_errors service_name="frontend"', 'everlog_unfit_to_lead kind="clock"'
+ERRORS, CLOCK = 'service_errors service_name="frontend"', 'everlog_node_unhealthy kind="clock"'
 OLD, NEW = 'everlog_build_info version="1"', 'everlog_build_info version="2"'
 EXPIRY = 'everlog_expiry_timestamp_seconds kind="certificate"'
 LEADERS, REPLICAS = (f'everlog_cluster_check_failing check="{name}"' for name in ("leaders", "replicas"))
@@ -18,7 +18,7 @@ def check(name):
     return f'everlog_check_failing check="{name}"'
 
 
-# Of each of three nodes. "0+60" begins at 0 and grows by 60 a minute.
+# The series of each of three nodes. "0+60" starts at 0 and grows by 60 a minute.
 HEALTHY = {
     **{check(name): 0 for name in CHECKS},
     LEADERS: 0,
@@ -27,11 +27,11 @@ HEALTHY = {
     "store_damaged": 0,
     "up": 1,
     'raft_peer_lag peer="2"': 100,
-    "everlog_rows_differ_total": 0,
-    "everlog_set_apart": 0,
+    "everlog_replica_divergences_total": 0,
+    "everlog_quarantined_entities": 0,
     "disk_free_bytes": 25,
     "disk_size_bytes": 100,
-    "refusing_new_work": 0,
+    "rejecting_new_work": 0,
     "process_open_fds": 60,
     "process_max_fds": 100,
     "backup_interval_seconds": 3600,
@@ -46,7 +46,7 @@ HEALTHY = {
 # The only alert that fires, and what differs on the first node.
 FAULTS = [
     (None, {}),
-    # A restart, maintenance, and an upgrade that is taken back.
+    # A restart, maintenance, and an upgrade that is rolled back.
     (None, {"up": "1 0 1", LEADERS: "0 0 1 0", REPLICAS: "0 1 1 1 0", check("applied"): "0 0 1 1 0"}),
     (None, {check("member"): "1x30 0"}),
     (None, {NEW: "1x60 _"}),
@@ -54,30 +54,30 @@ FAULTS = [
     *(("NodeNotReady", {check(name): 1}) for name in CHECKS[:4]),
     ("ShardWithoutLeader", {LEADERS: 1}),
     ("UnderReplicated", {REPLICAS: 1}),
-    ("Expiring", {EXPIRY: 29 * 86400}),
+    ("CredentialExpiring", {EXPIRY: 29 * 86400}),
     ("DataDamaged", {"store_damaged": 1}),
     ("NodeRecovering", {check("recovered"): 1}),
     ("NodeOutOfService", {check("member"): 1}),
     ("NodeOutOfService", {check("joined"): 1}),
     ("VersionsMixed", {OLD: "_", NEW: 1}),
-    ("ReplicaBehind", {'raft_peer_lag peer="2"': 20000}),
-    ("ReplicasDiffer", {"everlog_rows_differ_total": "0 1"}),
-    ("SetApart", {"everlog_set_apart": 1}),
+    ("ReplicaLagging", {'raft_peer_lag peer="2"': 20000}),
+    ("ReplicasDiverged", {"everlog_replica_divergences_total": "0 1"}),
+    ("EntityQuarantined", {"everlog_quarantined_entities": 1}),
     ("DiskFilling", {"disk_free_bytes": 15}),
-    ("RefusingNewWork", {"refusing_new_work": 1}),
-    ("DiskTrouble", {check("disk"): 1}),
-    ("ClockWrong", {CLOCK: 1}),
-    ("FilesRunningOut", {"process_open_fds": 80}),
+    ("RejectingNewWork", {"rejecting_new_work": 1}),
+    ("DiskUnhealthy", {check("disk"): 1}),
+    ("ClockSkew", {CLOCK: 1}),
+    ("HighFileDescriptorUsage", {"process_open_fds": 80}),
     ("BackupOverdue", {BACKUP: 0}),
     ("CallsFailing", {ERRORS: "0+20"}),
     ("QueueWithoutWorkers", {UNPOLLED: 5, AGE: "0+60"}),
-    ("WorkersBehind", {AGE: "0+60"}),
+    ("TaskBacklogOld", {AGE: "0+60"}),
 ]
 
 
-def series(node, figures):
-    for figure, values in figures.items():
-        name, _, label = figure.partition(" ")
+def series(node, metrics):
+    for metric, values in metrics.items():
+        name, _, label = metric.partition(" ")
         yield {"series": f'{name}{{job="everlog",instance="{node}",{label}}}', "values": f"{values}x420"}
 
 
@@ -88,8 +88,8 @@ def test(alert, fault):
         "eval_time": "7h",
         "exp_samples": [{"labels": f'{{alertname="Everlog{alert}"}}', "value": 1}] if alert else [],
     }
-    figures = [*series(1, first), *series(2, HEALTHY), *series(3, HEALTHY)]
-    return {"name": str(fault), "interval": "1m", "input_series": figures, "promql_expr_test": [fired]}
+    metrics = [*series(1, first), *series(2, HEALTHY), *series(3, HEALTHY)]
+    return {"name": str(fault), "interval": "1m", "input_series": metrics, "promql_expr_test": [fired]}
 
 
 @case
@@ -97,5 +97,5 @@ def each_alert_fires_alone(t):
     untried = set(re.findall(r"alert: Everlog(\w+)", ALERTS.read_text())) - {alert for alert, _ in FAULTS}
     assert not untried, f"there is no case for {untried}"
     tests = {"rule_files": [str(ALERTS)], "tests": [test(*it) for it in FAULTS]}
-    (t.folder / "tests.yml").write_text(json.dumps(tests))
+    (t.directory / "tests.yml").write_text(json.dumps(tests))
     t.run("promtool", "test", "rules", "tests.yml")

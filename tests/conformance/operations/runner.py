@@ -1,29 +1,32 @@
 """Runs the cases, one after the other."""
 
 import shutil
-import sys
 import time
 import traceback
 
-from harness import cargo
 from harness.cluster import Cluster
-from harness.report import Result, selected
+from harness.report import Result, Skipped, selected
 
 from . import CASES, backups, monitoring, rules, traces  # noqa: F401  (registers them)
 
 
-def run(_judge, _subject, options, report):
-    if options.server or options.against_itself:
-        sys.exit("the part operations starts nodes of its own: use --everlog")
+def run(options, report):
+    if not options.starts_everlog:
+        return report.skip("operations/*", "this part starts its own Everlog nodes: use --everlog")
     if not all(map(shutil.which, ("prometheus", "promtool"))):
-        sys.exit("the part operations needs `prometheus` and `promtool` on the PATH")
-    binary = options.everlog or cargo.built_server()
+        return report.skip("operations/*", "this part needs `prometheus` and `promtool` on the PATH")
     for name, function in CASES.items():
-        if selected(name, options.only):
-            begun, complaint = time.monotonic(), ""
-            with Cluster(binary) as cluster:
-                try:
-                    function(cluster)
-                except Exception as error:
-                    complaint = f"{error!r}\n{traceback.format_exc()}{cluster.tails()}"
-            report.add(Result(name, time.monotonic() - begun, complaint))
+        if selected(name, options):
+            run_case(name, function, options, report)
+
+
+def run_case(name, function, options, report):
+    begun, complaint = time.monotonic(), ""
+    with Cluster(options.everlog) as cluster:
+        try:
+            function(cluster)
+        except Skipped as reason:
+            return report.skip(name, str(reason))
+        except Exception as error:
+            complaint = f"{error!r}\n{traceback.format_exc()}{cluster.tails()}"
+    report.add(Result(name, time.monotonic() - begun, complaint))

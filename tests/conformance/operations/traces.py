@@ -42,13 +42,13 @@ def exporting(protocol, address):
 
 
 def follow_a_start(t, collector):
-    node = t.form()[1]
-    # So it leads nothing, and passes the call on.
+    node = t.bootstrap()[1]
+    # The node then leads no shard, and forwards the call.
     t.everlog("cluster", "drain", str(node.id))
     commit, callers = (CALL, CALL, "shard", "commit"), []
 
     def look():
-        # Two replicas may commit an entry before the leader's log has it, so one start may not do.
+        # Two replicas may commit an entry before the leader's log has it, so one start may not be enough.
         trace, parent = os.urandom(16), os.urandom(8)
         node.start_workflow(trace.hex(), metadata={"traceparent": f"00-{trace.hex()}-{parent.hex()}-01"})
         callers.append((trace, parent))
@@ -92,12 +92,12 @@ def over_grpc(t):
 
 @case
 def a_dead_collector_harms_nothing(t):
-    """One refuses connections, and one never answers. Calls succeed, and the nodes stop in order."""
+    """One collector is unreachable, and one never responds. Calls succeed, and the nodes shut down cleanly."""
     silent = "%s:%d" % t.enter_context(socket.create_server(("127.0.0.1", 0))).getsockname()
     ways = ("http/protobuf", free_address()), ("http/protobuf", silent), ("grpc", silent)
     for node, way in zip(t.nodes, ways):
         node.env = exporting(*way) | {"OTEL_BSP_MAX_QUEUE_SIZE": "16"}
-    for number, node in enumerate(t.form() * 30):
+    for number, node in enumerate(t.bootstrap() * 30):
         node.start_workflow(f"start-{number}")
     for node in t.nodes:
         node.process.terminate()

@@ -48,8 +48,8 @@ PLAIN = converter.DataConverter(payload_converter_class=BinaryMessages)
 SEALED = dataclasses.replace(PLAIN, payload_codec=Reversed())
 
 
-def refusal():
-    return ApplicationError("refused", type="Refused", non_retryable=True)
+def rejection():
+    return ApplicationError("rejected", type="Rejected", non_retryable=True)
 
 
 @activity.defn
@@ -65,8 +65,8 @@ async def stumble(value: int) -> int:
 
 
 @activity.defn
-async def refuse(_: int) -> int:
-    raise refusal()
+async def reject(_: int) -> int:
+    raise rejection()
 
 
 @activity.defn
@@ -132,7 +132,7 @@ class Interpreter:
         more = await call(add_one, more) if more == SLOW_UPDATE else more
         self.received.append(more)
         if more == 0:
-            raise refusal()
+            raise rejection()
         return more
 
     @add.validator
@@ -172,14 +172,14 @@ class Interpreter:
             case "window":
                 items = iter(range(6))
 
-                async def lane():
+                async def branch():
                     return sum([await call(add_one, value + n) for n in items])
 
-                return sum(await asyncio.gather(lane(), lane()))
+                return sum(await asyncio.gather(branch(), branch()))
             case "call_retried":
                 return await call(stumble, value)
             case "call_failing":
-                return value + await ten_if_failed(call(refuse, value))
+                return value + await ten_if_failed(call(reject, value))
             case "call_unserved":
                 unserved = call(add_one, value, task_queue="nobody", schedule_to_start_timeout=SHORT)
                 return value + await ten_if_failed(unserved)
@@ -203,7 +203,7 @@ class Interpreter:
             case "local_retried":
                 return await local(stumble, value)
             case "local_failing":
-                return value + await ten_if_failed(local(refuse, value))
+                return value + await ten_if_failed(local(reject, value))
             case "patch":
                 return value + workflow.patched("new")
             case "patch_deprecated":
@@ -241,7 +241,7 @@ class Interpreter:
                 return await self.nexus("by_workflow", "sleep call")
             case "nexus_failing":
                 return value + await ten_if_failed(self.nexus("by_workflow", "fail"))
-            case "signal" | "update" | "update_refused" | "update_slow" | "update_failing":
+            case "signal" | "update" | "update_rejected" | "update_slow" | "update_failing":
                 return value + await self.receive()
             case "signal_in_time":
                 return value + await self.receive(LONG)
@@ -264,7 +264,7 @@ class Interpreter:
             case "continue":
                 workflow.continue_as_new(self.at)
             case "fail":
-                raise refusal()
+                raise rejection()
             case _:
                 raise ValueError(f"there is no step {self.name}")
 
@@ -279,7 +279,7 @@ async def work(queue, mode):
         deployment = WorkerDeploymentConfig(version, True, common.VersioningBehavior.PINNED)
         data, options = SEALED, {"deployment_config": deployment}
     client = await Client.connect(os.environ["TEMPORAL_ADDRESS"], data_converter=data)
-    activities = [add_one, stumble, refuse, leave, beat, lengthen]
+    activities = [add_one, stumble, reject, leave, beat, lengthen]
     await Worker(client, task_queue=queue, activities=activities, **WORKFLOWS, **options).run()
 
 

@@ -1,8 +1,8 @@
 """Three SDKs run the same programs, and each replays the histories of all.
 
 The program of an SDK takes `work QUEUE MODE`, with the address in TEMPORAL_ADDRESS, and `replay FILE..`, which writes a
-line of JSON for each file. A worker in the mode `sealed` has a codec and a deployment version, and ours no cache.
-Histories that were changed on purpose show that each replayer can say no.
+line of JSON for each file. A worker in the mode `sealed` has a codec and a deployment version, and Everlog's no cache.
+Histories that were changed on purpose show that each replayer detects nondeterminism.
 """
 
 import asyncio
@@ -17,7 +17,7 @@ import sys
 import tempfile
 import time
 
-from harness import cargo
+from harness import cargo, servers
 from harness.report import Result, selected
 from harness.servers import die_with_parent
 from sdk import rust
@@ -30,44 +30,45 @@ FORGED = "forged-"
 ID_AND_TYPE_CHECKS = 1
 
 
-def run(_judge, subject, options, report):
+def run(options, report):
     programs = {
         "everlog": [cargo.beside_server(options, "everlog-cross-replay")],
         "python": [sys.executable, str(pathlib.Path(__file__).with_name("python.py"))],
         "rust": [rust.program().path],
     }
     limit = SECONDS_MAX * options.timeout_scale
-    with tempfile.TemporaryDirectory(prefix="conformance-replay-") as folder:
-        folder = pathlib.Path(folder)
+    with tempfile.TemporaryDirectory(prefix="conformance-replay-") as directory:
+        directory = pathlib.Path(directory)
         # The SDK's native threads stay out of the suite's own process.
-        with concurrent.futures.ProcessPoolExecutor(1, multiprocessing.get_context("spawn")) as apart:
-            recorded = apart.submit(record, programs, subject.addresses[0], options.only, folder, limit)
+        child = concurrent.futures.ProcessPoolExecutor(1, multiprocessing.get_context("spawn"))
+        with servers.under_test(options) as server, child:
+            recorded = child.submit(record, programs, server.addresses[0], options, directory, limit)
             for result in recorded.result():
                 report.add(result)
-        files = sorted(map(str, folder.glob("*.json")))
+        files = sorted(map(str, directory.glob("*.json")))
         for sdk, program in programs.items() if files else ():
             begun = time.monotonic()
             lines = map(parsed, output([*program, "replay", *files], limit))
             complaints = {line["case"]: line["complaint"] for line in lines if line}
-            judge(f"by the replayer of {sdk}", files, complaints, begun, report)
+            check(f"by the replayer of {sdk}", files, complaints, begun, report)
             begun = time.monotonic()
             plain = [file for file in files if "-plain-" in pathlib.Path(file).name]
             gate = [cargo.beside_server(options, "everlog"), "replay", "--port", "0", "--task-queue", "gate"]
             lines = output([*gate, *plain, "--", *program, "work", "gate", "plain"], limit)
             complaints = dict(line[5:].partition(": ")[::2] for line in lines if line[:5] in ("ok   ", "FAIL "))
-            judge(f"by `everlog replay` with a worker of {sdk}", plain, complaints, begun, report)
+            check(f"by `everlog replay` with a worker of {sdk}", plain, complaints, begun, report)
 
 
 def output(command, limit) -> list[str]:
     return subprocess.run(command, capture_output=True, text=True, timeout=limit).stdout.splitlines()
 
 
-def judge(how, files, complaints, begun, report):
+def check(how, files, complaints, begun, report):
     """One case for the histories of each SDK, and one for the forged ones."""
     for origin in ("everlog-", "python-", "rust-", FORGED):
         own = [file for file in files if pathlib.Path(file).name.startswith(origin)]
         wrong = [
-            f"{pathlib.Path(file).name}: {complaints.get(file, 'no word of it') or 'it replays'}"
+            f"{pathlib.Path(file).name}: {complaints.get(file, 'not reported') or 'it replays'}"
             for file in own
             if file not in complaints or bool(complaints[file]) != (origin == FORGED)
         ]
@@ -76,7 +77,7 @@ def judge(how, files, complaints, begun, report):
             report.add(Result(name, time.monotonic() - begun, "\n".join(wrong[:LINES_SHOWN_MAX])))
 
 
-def record(programs, address, only, folder, limit) -> list[Result]:
+def record(programs, address, options, directory, limit) -> list[Result]:
     nonce = secrets.token_hex(3)
     with contextlib.ExitStack() as stack:
         for sdk, program in programs.items():
@@ -87,11 +88,11 @@ def record(programs, address, only, folder, limit) -> list[Result]:
         return [
             result
             for mode in MODES
-            for result in asyncio.run(record_mode(list(programs), mode, nonce, address, only, folder, limit))
+            for result in asyncio.run(record_mode(list(programs), mode, nonce, address, options, directory, limit))
         ]
 
 
-async def record_mode(sdks, mode, nonce, address, only, folder, limit) -> list[Result]:
+async def record_mode(sdks, mode, nonce, address, options, directory, limit) -> list[Result]:
     from temporalio.client import Client
 
     from . import python, scenarios
@@ -100,10 +101,10 @@ async def record_mode(sdks, mode, nonce, address, only, folder, limit) -> list[R
     queues = {sdk: f"{sdk}-{mode}-{nonce}" for sdk in sdks}
     # Our worker carries out the Nexus operations of all.
     await asyncio.wait_for(prepare(client, queues["everlog"], queues.values() if mode == "sealed" else ()), limit)
-    turns = asyncio.Semaphore(16)
+    permits = asyncio.Semaphore(16)
 
     async def one(name, scenario, queue):
-        async with turns:
+        async with permits:
             begun, expected = time.monotonic(), scenarios.SCENARIOS[scenario]
             workflow = f"{queue}-{scenario.replace(':', '').replace(' ', '-')}"
             try:
@@ -115,12 +116,12 @@ async def record_mode(sdks, mode, nonce, address, only, folder, limit) -> list[R
             return Result(name, time.monotonic() - begun, complaint)
 
     cases = [(f"replay/{sdk} {mode}: {each}", each, queues[sdk]) for each in scenarios.SCENARIOS for sdk in sdks]
-    results = await asyncio.gather(*(one(*case) for case in cases if selected(case[0], only)))
+    results = await asyncio.gather(*(one(*case) for case in cases if selected(case[0], options)))
     for sdk, queue in queues.items():
         async for listed in client.list_workflows(f"TaskQueue = '{queue}'"):
             history = await client.get_workflow_handle(listed.id, run_id=listed.run_id).fetch_history()
             steps = listed.id.partition(nonce)[2].replace("/", "+").replace(":", "")
-            save(history, folder, f"{sdk}-{mode}{steps}.{listed.run_id}.json")
+            save(history, directory, f"{sdk}-{mode}{steps}.{listed.run_id}.json")
     return results
 
 
@@ -147,19 +148,19 @@ async def prepare(client, endpoint, deployments):
             await asyncio.sleep(0.2)
 
 
-def save(history, folder, name):
+def save(history, directory, name):
     completed = [event for event in history.events if event.HasField("workflow_task_completed_event_attributes")]
     # A child may be terminated before its first task.
     if not completed:
         return
     completed[0].workflow_task_completed_event_attributes.sdk_metadata.core_used_flags.append(ID_AND_TYPE_CHECKS)
-    write(history, folder / name)
+    write(history, directory / name)
     if "-plain-sleep-call." in name:
         for what, old, new in ("type", '"add_one"', '"another"'), ("timer", '"timerId": "1"', '"timerId": "7"'):
-            write(history.from_json("", history.to_json().replace(old, new)), folder / f"{FORGED}{what}-{name}")
+            write(history.from_json("", history.to_json().replace(old, new)), directory / f"{FORGED}{what}-{name}")
         history.events[-1].event_type = "EVENT_TYPE_WORKFLOW_EXECUTION_FAILED"
         history.events[-1].workflow_execution_failed_event_attributes.failure.message = "another end"
-        write(history, folder / f"{FORGED}end-{name}")
+        write(history, directory / f"{FORGED}end-{name}")
 
 
 def write(history, file):

@@ -1,7 +1,7 @@
 """The programs, and their clients.
 
-A program is a list of steps that hand a number on, which begins as 1. Each SDK has one workflow that carries such lists
-out, every step in that SDK's own words. Most programs end with an activity, so the history shows the number.
+A program is a list of steps that transform a number, initially 1. Each SDK has one workflow that interprets such lists,
+each step with that SDK's own API. Most programs end with an activity, so the history shows the number.
 """
 
 import asyncio
@@ -51,7 +51,7 @@ SCENARIOS = {
     "signal_in_time call": 7,
     "signal_never call": 12,
     "update call": 7,
-    "update_refused call": 7,
+    "update_rejected call": 7,
     "update_slow call": 7,
     "update_failing call": 2,
     "call continue local continue call": 4,
@@ -63,7 +63,7 @@ SCENARIOS = {
     "call_in_time": 2,
     "call_too_late": 11,
     "signal_in_time continue call": 7,
-    # Each kind counts for itself.
+    # Each kind of command has its own sequence numbers.
     "sleep call local child sleep nexus local call_in_time sleep call": 8,
     "patch local patch_deprecated attribute memo sleep patch call": 7,
     "update signal update_slow signal_in_time call": 22,
@@ -147,7 +147,7 @@ ANSWERS = {
     "cancelled_call": cancel_running,
     "call_left_open": complete,
     "update": updates((5, 5)),
-    "update_refused": updates((-1, None), (5, 5)),
+    "update_rejected": updates((-1, None), (5, 5)),
     "update_slow": updates((4, 5)),
     "update_failing": updates((0, None)),
 }

@@ -1,14 +1,14 @@
-"""What the runner knows of an SDK: processes that run cases and report each with a line of JSON."""
+"""The runner's interface to an SDK: processes that run cases and report each with a line of JSON."""
 
 import dataclasses
 
 
 @dataclasses.dataclass
 class Batch:
-    """One process. A case that it does not report has failed, for whatever the process has written instead."""
+    """One process. A case that it does not report has failed, with the process's other output as the reason."""
 
     names: list[str]
-    # Called with the addresses of the nodes and a word of this run's own, which keeps ids apart.
+    # Called with the addresses of the nodes and a nonce that makes the ids of this run unique.
     command: object
     seconds: float
     env: dict | None = None

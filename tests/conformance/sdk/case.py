@@ -1,10 +1,8 @@
-"""What an SDK program is written with.
+"""The API for Python SDK programs.
 
-A case gets an `Env`: a client, a way to run a worker, and names of its own.
-Each case runs twice where it has a worker: once with the SDK's cache of
-workflows and its sticky queue, once without either, when every workflow task
-replays the whole history. Whatever a case ran is replayed once more at its
-end, from the history that the server gives out.
+A case gets an `Env`: a client, a way to run a worker, and names of its own. Each case runs twice where it has a worker:
+once with the SDK's cache of workflows and its sticky queue, once without either, when every workflow task replays the
+whole history. Every run that a case started is replayed at its end, from the server's history.
 """
 
 import asyncio
@@ -35,9 +33,9 @@ def case(function=None, *, worker=True, seconds=CASE_SECONDS_MAX):
     """Registers a case: with and without the cache, or once if it has no worker."""
 
     def register(function):
-        subject = function.__module__.rpartition(".")[2]
+        topic = function.__module__.rpartition(".")[2]
         for cached in (True, False) if worker else (True,):
-            name = f"sdk/{subject}.{function.__name__}" + ("" if cached else " without cache")
+            name = f"sdk/{topic}.{function.__name__}" + ("" if cached else " without cache")
             CASES[name] = Definition(name, function.__module__, function, cached, seconds)
         return function
 
@@ -45,7 +43,7 @@ def case(function=None, *, worker=True, seconds=CASE_SECONDS_MAX):
 
 
 class Env:
-    """The surroundings of one case."""
+    """The environment of one case."""
 
     def __init__(self, definition, addresses, nonce):
         self.definition = definition
@@ -72,8 +70,10 @@ class Env:
         self.workflows += [w for w in workflows if w not in self.workflows]
         options.setdefault("task_queue", self.queue)
         options.setdefault("max_cached_workflows", 1000 if self.definition.cached else 0)
+        # The sandbox imports the program again for every run, which costs CPU time and is invisible to the server.
+        options.setdefault("workflow_runner", UnsandboxedWorkflowRunner())
         options.setdefault("activity_executor", concurrent.futures.ThreadPoolExecutor(ACTIVITY_THREADS))
-        # A worker that stops lets its activities hear of it at once.
+        # A worker that shuts down cancels its activities at once.
         options.setdefault("graceful_shutdown_timeout", datetime.timedelta(0))
         client = options.pop("client", self.worker_client)
         return Worker(client, workflows=list(workflows), activities=list(activities), **options)
@@ -135,7 +135,7 @@ async def until(condition, what, seconds=20):
         if value:
             return value
         if asyncio.get_running_loop().time() > deadline:
-            raise TimeoutError(f"waited in vain for {what}")
+            raise TimeoutError(f"timed out waiting for {what}")
         await asyncio.sleep(0.05)
 
 

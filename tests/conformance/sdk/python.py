@@ -1,22 +1,24 @@
-"""The Python SDK: each case in a process of its own, since a worker that hangs cannot be stopped from inside."""
+"""The Python SDK: a process for each topic, which runs the topic's cases one after another (`process.py`)."""
 
 import importlib
 import pkgutil
 import sys
 
-from . import programs
+from . import programs, topics
 from .batch import Batch
 from .case import CASES
 
+START_SECONDS_MAX = 60
+
 
 def batches(chosen):
-    """A batch for each case whose name is chosen."""
+    """A batch for each topic that has a case whose name is chosen."""
     for module in pkgutil.iter_modules(programs.__path__):
         importlib.import_module(f"{programs.__name__}.{module.name}")
-    for definition in CASES.values():
-        if chosen(definition.name):
-            yield Batch([definition.name], command_of(definition.name), definition.seconds)
+        if names := [name for name in CASES if topics.of(name) == module.name and chosen(name)]:
+            seconds = START_SECONDS_MAX + sum(CASES[name].seconds for name in names)
+            yield Batch(names, command_of(module.name, names), seconds)
 
 
-def command_of(name):
-    return lambda addresses, nonce: [sys.executable, "-m", "sdk.one", name, ",".join(addresses), nonce]
+def command_of(topic, names):
+    return lambda addresses, nonce: [sys.executable, "-m", "sdk.process", topic, ",".join(addresses), nonce, *names]

@@ -1,60 +1,88 @@
-"""Runs the programs of every language, a process for a batch of cases, several at a time."""
+"""Runs the programs of every SDK: a process for each batch of cases, several at a time.
+
+As in `harness/comparison.py`, a case that fails while the machine stalls is void, and is repeated after the others.
+"""
 
 import concurrent.futures
 import json
+import os
 import secrets
 import subprocess
 import threading
 import time
 
+from harness import node, servers, stalls
 from harness.report import Result, selected
-from harness.servers import die_with_parent
 
-from . import python, rust, subjects, typescript
+from . import python, rust, topics, typescript
 
-LANGUAGES = (python, typescript, rust)
-# Each batch is a process that loads an SDK: more at a time only slows all down.
-JOBS_MAX = 6
+# Each batch is a process that loads an SDK: more at a time only slows all of them down.
+JOBS_MAX = {python: 6, typescript: 3, rust: 4}
 LINES_SHOWN_MAX = 20
+WITHOUT_CACHE = " without cache"
+# The topics that `--short` also runs without the SDK's workflow cache.
+SHORT_WITHOUT_CACHE = ("messages", "updates")
+# `--short` runs these SDKs against three nodes, and the others against `--nodes`.
+SHORT_ON_A_CLUSTER = (rust,)
 
 
-def prepare():
-    """Compiles before any server starts: beside a compiler, cases miss their times."""
-    rust.program()
+def run(options, report):
+    def is_chosen(name):
+        is_variation = name.endswith(WITHOUT_CACHE) and topics.of(name) not in SHORT_WITHOUT_CACHE
+        return selected(name, options) and not (options.short and is_variation)
+
+    if not options.only:
+        for result in topics.check():
+            report.add(result)
+    if not options.starts_everlog:
+        report.skip("sdk/testing", "the SDKs' test environments need an Everlog binary: use --everlog")
+    for language in JOBS_MAX:
+        if language is typescript and (reason := node.missing()):
+            report.skip("typescript/*", reason)
+        # Collecting the batches installs, bundles and compiles, so it is done before the server starts.
+        elif batches := list(language.batches(is_chosen)):
+            nodes = 3 if options.short and language in SHORT_ON_A_CLUSTER else options.nodes
+            with servers.under_test(options, nodes=nodes) as server, stalls.Monitor(server.addresses[0]) as monitor:
+                run_language(language, batches, server, monitor, options, report)
 
 
-def run(_judge, subject, options, report):
-    # All are made before the first one runs: making them installs and bundles, which would stall it.
-    languages = [it for it in LANGUAGES if it.__name__ != f"sdk.{options.without_sdk}"]
-    chosen = [batch for language in languages for batch in language.batches(is_chosen(options))]
-    for result in subjects.check() if options.only is None else ():
-        report.add(result)
-    nonce = secrets.token_hex(3)
-    executor = concurrent.futures.ThreadPoolExecutor(min(options.jobs, JOBS_MAX))
-    try:
-        jobs = [
-            executor.submit(run_batch, batch, rotated(subject.addresses, number), nonce, options, report)
-            for number, batch in enumerate(chosen)
-        ]
-        for job in concurrent.futures.as_completed(jobs):
-            job.result()
-    finally:
-        executor.shutdown(cancel_futures=True)
+def run_language(language, batches, server, monitor, options, report):
+    jobs = min(options.jobs, JOBS_MAX[language])
+    for attempts_left in reversed(range(stalls.ATTEMPTS_MAX)):
+        nonce, void = secrets.token_hex(3), set()
 
+        def conclude(result):
+            end = time.monotonic()
+            if result.complaint and attempts_left and (stall := monitor.stall(end - result.seconds, end)):
+                report.void(result, stall)
+                void.add(result.name)
+            else:
+                report.add(result)
 
-def is_chosen(options):
-    return lambda name: selected(name, options.only)
+        executor = concurrent.futures.ThreadPoolExecutor(jobs)
+        try:
+            futures = [
+                executor.submit(run_batch, batch, rotated(server.addresses, number), nonce, options, conclude)
+                for number, batch in enumerate(batches)
+            ]
+            for future in futures:
+                future.result()
+        finally:
+            executor.shutdown(cancel_futures=True)
+        if not void:
+            return
+        batches, jobs = list(language.batches(void.__contains__)), 1
 
 
 def rotated(addresses, number):
-    """The nodes, beginning with another one for each batch."""
+    """The nodes, starting with a different one for each batch."""
     first = number % len(addresses)
     return [*addresses[first:], *addresses[:first]]
 
 
-def run_batch(batch, addresses, nonce, options, report):
-    """Reports each case as the process tells of it, and those that it did not tell of at the end."""
-    begun = time.monotonic()
+def run_batch(batch, addresses, nonce, options, conclude):
+    """Calls `conclude` for each case as the process reports it, and at the end for those that it did not report."""
+    start = time.monotonic()
     limit = batch.seconds * options.timeout_scale
     process = subprocess.Popen(
         batch.command(addresses, nonce),
@@ -62,32 +90,28 @@ def run_batch(batch, addresses, nonce, options, report):
         stderr=subprocess.STDOUT,
         text=True,
         errors="replace",
-        env=batch.env,
-        preexec_fn=die_with_parent,
+        env=dict(batch.env or os.environ, CONFORMANCE_TIMEOUT_SCALE=str(options.timeout_scale)),
+        preexec_fn=servers.die_with_parent,
     )
-    late = threading.Timer(limit, process.kill)
-    late.start()
-    waiting, said = set(batch.names), []
+    timeout = threading.Timer(limit, process.kill)
+    timeout.start()
+    waiting, output = set(batch.names), []
     for line in process.stdout:
-        told = parsed(line)
-        if told and told["case"] in waiting:
-            waiting.remove(told["case"])
-            report.add(Result(told["case"], told["seconds"], told["complaint"]))
+        record = parsed(line)
+        if record and record["case"] in waiting:
+            waiting.remove(record["case"])
+            conclude(Result(record["case"], record["seconds"], record["complaint"]))
         else:
-            said.append(line.rstrip())
+            output.append(line.rstrip())
     code = process.wait()
-    if late.is_alive():
-        late.cancel()
-        complaint = f"not reported, exit code {code}"
-    else:
-        complaint = f"no end after {limit:g} s"
-    complaint = "\n".join([complaint, *said[-LINES_SHOWN_MAX:]])
+    reason = f"not reported, exit code {code}" if timeout.is_alive() else f"timed out after {limit:g} s"
+    timeout.cancel()
     for name in sorted(waiting):
-        report.add(Result(name, time.monotonic() - begun, complaint))
+        conclude(Result(name, time.monotonic() - start, "\n".join([reason, *output[-LINES_SHOWN_MAX:]])))
 
 
 def parsed(line):
-    """What a line tells of a case, if it does."""
+    """The result of a case, if the line is one."""
     try:
         value = json.loads(line)
     except ValueError:

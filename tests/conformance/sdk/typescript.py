@@ -1,4 +1,4 @@
-"""The TypeScript SDK: a process for each subject, which runs the subject's cases a few at a time."""
+"""The TypeScript SDK: a process for each topic, which runs the topic's cases a few at a time."""
 
 import json
 import pathlib
@@ -9,26 +9,26 @@ from harness import node
 
 from .batch import Batch
 
-FOLDER = pathlib.Path(__file__).parent / "typescript"
-SUBJECT_SECONDS_MAX = 300
+DIRECTORY = pathlib.Path(__file__).parent / "typescript"
+TOPIC_SECONDS_MAX = 300
 
 
 def batches(chosen):
-    """A batch for each subject that has a case whose name is chosen."""
-    env = node.ensure(FOLDER)
+    """A batch for each topic that has a case whose name is chosen."""
+    env = node.ensure(DIRECTORY)
     bundle = None
-    for subject, cases in subjects(env).items():
+    for topic, cases in topics(env).items():
         names = [case for case in cases if chosen(case)]
         if names:
             bundle = bundle or make_bundle(env)
-            yield Batch(names, command_of(subject, bundle, names), SUBJECT_SECONDS_MAX, env)
+            yield Batch(names, command_of(topic, bundle, names), TOPIC_SECONDS_MAX, env)
 
 
-def command_of(subject, bundle, names):
+def command_of(topic, bundle, names):
     return lambda addresses, nonce: [
         "node",
-        str(FOLDER / "main.js"),
-        subject,
+        str(DIRECTORY / "main.js"),
+        topic,
         ",".join(addresses),
         nonce,
         bundle.name,
@@ -36,15 +36,15 @@ def command_of(subject, bundle, names):
     ]
 
 
-def subjects(env):
-    lines = output(env, "node", str(FOLDER / "main.js"), "--list").splitlines()
-    return {line["subject"]: line["cases"] for line in map(json.loads, lines)}
+def topics(env):
+    lines = output(env, "node", str(DIRECTORY / "main.js"), "--list").splitlines()
+    return {line["topic"]: line["cases"] for line in map(json.loads, lines)}
 
 
 def make_bundle(env):
-    """The workflows of all subjects in one file, which is there for as long as somebody holds it."""
+    """Bundles the workflows of all topics into a temporary file, which is deleted with its last reference."""
     bundle = tempfile.NamedTemporaryFile(prefix="conformance-", suffix=".js")
-    output(env, "node", str(FOLDER / "bundle.js"), bundle.name)
+    output(env, "node", str(DIRECTORY / "bundle.js"), bundle.name)
     return bundle
 
 

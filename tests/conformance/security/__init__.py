@@ -1,6 +1,6 @@
 """TLS, identities, roles and the audit log, on nodes that this part starts."""
 
-# Cases of the first kind share one node. Each of the others forms a cluster.
+# Cases of the first kind share one node. Each of the others bootstraps a cluster.
 ON_ONE_NODE, ON_A_CLUSTER = {}, {}
 
 

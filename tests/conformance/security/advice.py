@@ -1,4 +1,4 @@
-"""What a command says to an operator who has left out a step."""
+"""The advice that commands give to an operator who has omitted a step."""
 
 from harness.cluster import until
 

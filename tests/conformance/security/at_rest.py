@@ -10,8 +10,8 @@ from . import cluster_case, equal
 SECRET = "Zq7-confidential-Xw9"
 
 
-def shows_secret(folder):
-    return any(SECRET.encode() in it.read_bytes() for it in folder.rglob("*") if it.is_file())
+def shows_secret(directory):
+    return any(SECRET.encode() in it.read_bytes() for it in directory.rglob("*") if it.is_file())
 
 
 def stop(node):
@@ -29,14 +29,14 @@ def start_and_read(node):
 @cluster_case
 def encrypted_at_rest(site):
     def use(*keys):
-        (site.folder / "keys.new").write_bytes(b"\n".join(keys))
-        (site.folder / "keys.new").rename(site.folder / "keys")
+        (site.directory / "keys.new").write_bytes(b"\n".join(keys))
+        (site.directory / "keys.new").rename(site.directory / "keys")
 
     old, new = (base64.b64encode(os.urandom(32)) for _ in range(2))
     use(old)
     del site.nodes[1:]
     site.env = {name: it for name, it in site.env.items() if not name.startswith("EVERLOG_TLS")}
-    (node,) = site.form("bootstrap_expect=1", "encryption.key_file=keys")
+    (node,) = site.bootstrap("bootstrap_expect=1", "encryption.key_file=keys")
     node.start_workflow(SECRET, input={"payloads": [{"data": SECRET.encode()}]})
     site.everlog("backup", "create", "backups", "--key-file", "keys")
     assert "it is encrypted" in site.everlog("backup", "verify", "backups", code=1)

@@ -1,4 +1,4 @@
-"""The audit log says what the histories say."""
+"""The audit log agrees with the histories."""
 
 import contextlib
 import json
@@ -12,10 +12,10 @@ from .load import Load
 from .site import DENIED
 
 SIGNAL = "SignalWorkflowExecution"
-# How a node tells another one whose call it forwards.
+# The header in which a node passes the caller's identity when it forwards a call.
 TEXTS = ("jwt", "forger", "elsewhere", SIGNAL, "default", "", "")
-ATTEMPT = b"".join(len(it).to_bytes(8, "little") + it.encode() for it in TEXTS)
-FORGED = {"everlog-attempt-bin": b"a\1" + ATTEMPT + b"\0"}
+AUDIT_EVENT = b"".join(len(it).to_bytes(8, "little") + it.encode() for it in TEXTS)
+FORGED = {"everlog-audit-bin": b"a\1" + AUDIT_EVENT + b"\0"}
 
 
 @cluster_case
@@ -53,14 +53,14 @@ def audit_equals_history(site):
         leader.until_ready()
     reader = site.holder("default:write")
     for name in names:
-        # No signal that is still on its way comes after this.
+        # No signal that is still in flight arrives after this.
         code = reader.code("TerminateWorkflowExecution", workflow_execution={"workflow_id": name})
         assert code in ("Ok", "NotFound"), code
     records += site.audit("--cursor", "cursor", "--peer", nodes[1].peer)
     for log in (records, *(site.audit("--peer", it.peer) for it in nodes)):
         for name in names:
-            wanted = {"operation": SIGNAL, "outcome": "done", "subject": f"workflow {name}"}
-            recorded = [it["who"] for it in log if wanted.items() <= it.items()]
+            wanted = {"operation": SIGNAL, "outcome": "done", "entity": f"workflow {name}"}
+            recorded = [it["principal"] for it in log if wanted.items() <= it.items()]
             equal(recorded, reader.signallers(name), name)
             assert len(recorded) >= answered.count(name)
 
@@ -73,14 +73,14 @@ def forged_header(site):
 
 
 @case
-def audit_of_refusals_and_operators(site):
+def audit_of_rejections_and_operators(site):
     site.holder("other:read", sub="eve").code(SIGNAL, namespace="other")
-    site.until_recorded(who="jwt:eve", operation=SIGNAL, namespace="other", outcome="denied: no such role")
+    site.until_recorded(principal="jwt:eve", operation=SIGNAL, namespace="other", outcome="denied: no such role")
     site.key("noted", "other:read")
     site.everlog("key", "revoke", "noted")
     site.everlog("backup", "create", "backups")
     for operation in ("CreateApiKey", "RevokeApiKey", "Backup"):
-        site.until_recorded(who="certificate:olga", operation=operation)
+        site.until_recorded(principal="certificate:olga", operation=operation)
     equal({it["namespace"] for it in site.audit("--namespace", "other")}, {"other"})
     equal(site.audit("--since", "2200-01-01T00:00:00Z"), [])
 

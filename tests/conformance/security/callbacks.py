@@ -25,10 +25,10 @@ class Receiver(http.server.BaseHTTPRequestHandler):
 
 @contextlib.contextmanager
 def receiver(site, authority):
-    """Its certificate comes from the authority in this folder."""
-    site.everlog("cert", "node", "receiver", "127.0.0.1", "--folder", authority)
+    """Its certificate comes from the authority in this directory."""
+    site.everlog("cert", "node", "receiver", "127.0.0.1", "--dir", authority)
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    context.load_cert_chain(site.folder / authority / "receiver.pem", site.folder / authority / "receiver.key")
+    context.load_cert_chain(site.directory / authority / "receiver.pem", site.directory / authority / "receiver.key")
     with http.server.HTTPServer(("127.0.0.1", 0), Receiver) as server:
         server.socket, server.posts = context.wrap_socket(server.socket, server_side=True), set()
         threading.Thread(target=server.serve_forever, args=(0.1,), daemon=True).start()
@@ -56,7 +56,7 @@ def callback_to_a_private_authority(site):
 
 @case
 def no_callback_to_an_unknown_authority(site):
-    with receiver(site, "strangers") as server:
+    with receiver(site, "untrusted") as server:
         callback = end_with_callback(site, "callback-untrusted", server)
-        until(lambda: "invalid peer certificate" in callback().last_attempt_failure.message, True, "the refusal")
+        until(lambda: "invalid peer certificate" in callback().last_attempt_failure.message, True, "the rejection")
     equal(server.posts, set())

@@ -7,6 +7,7 @@ import pathlib
 
 from harness import node
 from harness.cluster import WAIT_SECONDS_MAX
+from harness.report import Skipped
 from harness.servers import temporal_cli
 from sdk import rust
 from temporalio import activity, workflow
@@ -46,11 +47,11 @@ class Greeting:
         return await workflow.execute_activity(greet, self.name, start_to_close_timeout=ample)
 
     @workflow.update
-    def tell(self, name: str):
+    def set_name(self, name: str):
         self.name = name
 
     @workflow.query
-    def told(self) -> str:
+    def get_name(self) -> str:
         return self.name
 
 
@@ -68,18 +69,20 @@ def python_sdk(site):
         runner = UnsandboxedWorkflowRunner()
         async with Worker(await connect(kind, "worker"), task_queue=name, workflow_runner=runner, **code):
             handle = await client.start_workflow(Greeting.run, id=name, task_queue=name)
-            await handle.execute_update(Greeting.tell, "Ann")
-            equal((await handle.result(), await handle.query(Greeting.told)), ("Hello, Ann", "Ann"))
+            await handle.execute_update(Greeting.set_name, "Ann")
+            equal((await handle.result(), await handle.query(Greeting.get_name)), ("Hello, Ann", "Ann"))
         equal((await handle.fetch_history()).events[0].principal.type, kind)
 
     for kind in KINDS:
         asyncio.run(asyncio.wait_for(work(kind), WAIT_SECONDS_MAX))
-    denied = [it for it in site.audit() if "python" in it["who"] and it["outcome"].startswith("denied")]
-    equal(denied, [], "calls that the SDK makes by itself")
+    denied = [it for it in site.audit() if "python" in it["principal"] and it["outcome"].startswith("denied")]
+    equal(denied, [], "calls that the SDK makes implicitly")
 
 
 @case
 def typescript_sdk(site):
+    if reason := node.missing():
+        raise Skipped(reason)
     site.env["NODE_PATH"] = node.ensure(HERE.parent / "sdk" / "typescript")["NODE_PATH"]
     pairs = [[credential(site, kind, role, "typescript") for role in ("write", "worker")] for kind in KINDS]
     site.run("node", HERE / "client.js", site.nodes[0].api, json.dumps(pairs))

@@ -1,4 +1,4 @@
-"""Tokens, keys and certificates: true ones, ended ones and forged ones."""
+"""Tokens, keys and certificates: valid, expired and forged."""
 
 import hmac
 import json
@@ -72,7 +72,7 @@ def api_keys(site):
 
 @case
 def certificates(site):
-    site.everlog("cert", "client", "read", "--folder", "certs/foreign")
+    site.everlog("cert", "client", "read", "--dir", "certs/foreign")
     for name, code in (("read", "Ok"), ("olga", DENIED.code), ("foreign/read", "Unavailable")):
         equal(site.caller(certificate=name).code(), code, name)
     equal(site.caller(site.token("other:read"), "read").code(), DENIED.code, "a token counts instead")

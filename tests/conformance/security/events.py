@@ -44,7 +44,7 @@ def names(events):
 def event_cursors(site):
     log, other = Log(site, "cursors"), Log(site, "cursors-other")
     log.start("unlogged")
-    assert "is off" in log.run(code=1)
+    assert "is disabled" in log.run(code=1)
     assert "unauthorized" in log.run("enable", role="write", code=1)
     for it in (log, other):
         it.run("enable", "--retention", "1h", role="admin")

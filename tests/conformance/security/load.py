@@ -1,4 +1,4 @@
-"""Calls that go on while something happens to the cluster."""
+"""Background load while the cluster is being changed."""
 
 import concurrent.futures
 import itertools

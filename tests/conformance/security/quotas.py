@@ -1,4 +1,4 @@
-"""Each quota refuses with its cause, spares other namespaces, and lets go again."""
+"""Each quota rejects with its cause, does not affect other namespaces, and is released again."""
 
 import uuid
 
@@ -29,7 +29,7 @@ def cause(call, *arguments, **fields):
 def quotas(site):
     del site.nodes[1:]
     site.nodes[0].config.write_text(LIMITS)
-    site.form("bootstrap_expect=1")
+    site.bootstrap("bootstrap_expect=1")
     first, second = site.caller(tls=False), site.caller(tls=False)
     first.call("RegisterNamespace", namespace="other", workflow_execution_retention_period={"seconds": 86_400})
     execution = {"workflow_execution": {"workflow_id": "one"}}
@@ -44,4 +44,4 @@ def quotas(site):
 
     first.call("DeleteWorkflowExecution", **execution)
     first.channel.close()
-    until(lambda: cause(second.start, str(uuid.uuid4())), None, "room in all three")
+    until(lambda: cause(second.start, str(uuid.uuid4())), None, "all three quotas to be released")

@@ -55,7 +55,7 @@ COLUMNS = ("none", "expired", "wrong key", "audience", "namespace", "too low", "
 
 
 def grpc_doors():
-    """Of each: its group, name and role, whether it has a namespace, and a call that returns any refusal."""
+    """For each method: its group, name and role, whether it has a namespace, and a call that returns any rejection."""
 
     def knock(method, has_namespace, caller, namespace):
         code = caller.code(method, **({"namespace": namespace} if has_namespace else {}))
@@ -73,7 +73,7 @@ def grpc_doors():
 
     for module in (wire.workflow, wire.operator, testing):
         [service] = module.DESCRIPTOR.services_by_name.values()
-        # The last one ends the namespace.
+        # The last one deletes the namespace.
         for method in sorted(service.methods, key=lambda it: it.name == "DeleteNamespace"):
             if method.name != "GetSystemInfo":
                 role = next(role for names, role in NEEDS.items() if re.fullmatch(names, method.name))
@@ -101,7 +101,7 @@ def every_method(site):
     holder, root, forged = functools.cache(site.holder), "temporal-system:admin", NEW_KEY["ES256"]()
     retention = {"workflow_execution_retention_period": {"seconds": 86_400}}
     holder(root).call("RegisterNamespace", namespace="orders", **retention)
-    strangers = [site.caller(), holder(root, exp=1), site.holder(root, key=forged), holder(root, aud="x")]
+    outsiders = [site.caller(), holder(root, exp=1), site.holder(root, key=forged), holder(root, aud="x")]
     table, wrong = collections.defaultdict(collections.Counter), []
     for group, name, role, named, knock in (*http_doors(site.nodes[0]), *grpc_doors()):
         if role == "any":
@@ -110,14 +110,14 @@ def every_method(site):
             low = holder(f"temporal-system:{ROLES[ROLES.index(role) - 1]}")
             others = [holder("other:admin"), low, holder(("orders:" if named else "temporal-system:") + role)]
         table[group]["methods"] += 1
-        for column, caller in zip(COLUMNS, strangers + others):
+        for column, caller in zip(COLUMNS, outsiders + others):
             if caller:
-                refusal = knock(caller, "orders")
-                table[group][column] += not refusal
-                if bool(refusal) == (column == "right"):
+                rejection = knock(caller, "orders")
+                table[group][column] += not rejection
+                if bool(rejection) == (column == "right"):
                     wrong.append(f"{name} ({role}) with {column}")
-                if refusal and named:
-                    equal(knock(caller, "missing"), refusal, f"{name} in a missing namespace")
+                if rejection and named:
+                    equal(knock(caller, "missing"), rejection, f"{name} in a missing namespace")
     equal(wrong, [], "wrongly decided")
     head = ("methods", *COLUMNS)
     rows = {"let in": head} | {group: [counts[it] for it in head] for group, counts in table.items()}
@@ -136,7 +136,7 @@ def open_to_all(site):
 
 @case
 def peer_port(site):
-    site.everlog("cert", "operator", "olga", "--folder", "certs/foreign")
+    site.everlog("cert", "operator", "olga", "--dir", "certs/foreign")
     site.everlog("cert", "operator", "ended", "--days", "0")
     caller = functools.partial(site.caller, site.token("temporal-system:admin"), at=site.nodes[0].peer)
     paths = [
@@ -149,8 +149,8 @@ def peer_port(site):
     equal(caller("olga").code(status), "Ok")
     until(lambda: caller("ended").code(status), "Unavailable", "the end of a certificate")
     for path in (*paths, "SignalWorkflowExecution"):
-        for stranger in (caller(tls=False), *map(caller, (None, "write", "foreign/olga", "ended"))):
-            equal(stranger.code(path), "Unavailable", path)
+        for outsider in (caller(tls=False), *map(caller, (None, "write", "foreign/olga", "ended"))):
+            equal(outsider.code(path), "Unavailable", path)
     for path in paths:
         equal(caller("olga", at=site.nodes[0].api).code(path), "Unimplemented", f"{path} on the API's port")
 
@@ -163,11 +163,11 @@ def only_own_namespaces(site):
     equal(listed("other:read", "missing:admin"), {"other"})
     assert listed("temporal-system:read") >= {"default", "other"}
     known = site.holder("default:read").call("DescribeNamespace").namespace_info.id
-    stranger = site.holder("other:admin")
+    outsider = site.holder("other:admin")
     for name in ("", "other"):
         for id_ in (known, "00000000-0000-4000-8000-000000000007"):
-            equal(stranger.code("DescribeNamespace", namespace=name, id=id_), DENIED.code)
-            equal(stranger.code("DeleteNamespace", namespace=name, namespace_id=id_), DENIED.code)
+            equal(outsider.code("DescribeNamespace", namespace=name, id=id_), DENIED.code)
+            equal(outsider.code("DeleteNamespace", namespace=name, namespace_id=id_), DENIED.code)
 
 
 def task_token(site, name):
@@ -212,7 +212,7 @@ def forged_callback_token(site):
         start = {"workflow_id": f"backs-{number}", "workflow_type": {"name": "T"}, "task_queue": {"name": "backs"}}
         start["completion_callbacks"] = [{"nexus": {"url": "temporal://system", "header": {name: token}}}]
         equal(who.code("StartWorkflowExecution", namespace="other", request_id="r", **start), code, number)
-    # Nor does a handler attach it for a caller from elsewhere.
+    # Nor does a handler attach it for an external caller.
     path = "/namespaces/other/task-queues/handler/nexus-services/s/o?callback=temporal://system"
     for token, status in ((forged, 400), (signed, 520)):
         headers = {f"nexus-callback-{name}": token, "request-timeout": "1ms"}

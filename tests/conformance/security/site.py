@@ -64,16 +64,16 @@ class Site(Cluster):
         for node in self.nodes:
             node.secure()
         if count > 1:
-            return self.form()
+            return self.bootstrap()
         node = self.nodes[0]
-        self.form("bootstrap_expect=1", f"api.http_listen={node.http}", f"ui.listen={node.ui}")
+        self.bootstrap("bootstrap_expect=1", f"api.http_listen={node.http}", f"ui.listen={node.ui}")
         retention = {"workflow_execution_retention_period": {"seconds": 86_400}}
         root = self.caller(self.key("root", "temporal-system:admin"))
         root.call("RegisterNamespace", namespace="other", **retention)
 
     def everlog(self, *arguments, code=0):
-        """Repeats a command that found no node or no leader: a machine may stall for longer than it waits."""
-        options = {"cwd": self.folder, "env": self.env, "text": True, "timeout": WAIT_SECONDS_MAX}
+        """Retries a command that found no node or no leader: a machine may stall for longer than its timeout."""
+        options = {"cwd": self.directory, "env": self.env, "text": True, "timeout": WAIT_SECONDS_MAX}
         said = ""
         for _ in range(20):
             done = subprocess.run([self.binary, *arguments], capture_output=True, **options)
@@ -85,7 +85,7 @@ class Site(Cluster):
         return done.stderr if code else said
 
     def files(self, name):
-        return [str(self.folder / "certs" / it) for it in (f"{name}.pem", f"{name}.key", "ca.pem")]
+        return [str(self.directory / "certs" / it) for it in (f"{name}.pem", f"{name}.key", "ca.pem")]
 
     def caller(self, token=None, certificate=None, at=None, tls=True):
         caller = Caller(self, at or self.nodes[0].api, token, certificate, tls)
@@ -109,7 +109,7 @@ class SecureNode(Node):
     def __init__(self, site, number):
         super().__init__(site, number)
         self.http, self.ui = free_address(), free_address()
-        self.config = site.folder / f"{self.name}.toml"
+        self.config = site.directory / f"{self.name}.toml"
         self.config.write_text("")
         self.env = {"SSL_CERT_FILE": site.files(self.name)[2], "NO_PROXY": "127.0.0.1"}
         self.certify()
@@ -135,7 +135,7 @@ class Caller:
             self.context.load_cert_chain(*own)
         options = [("grpc.use_local_subchannel_pool", 1), ("grpc.enable_retries", 0)]
         if tls:
-            files = [(site.folder / it).read_bytes() for it in (site.ca, *reversed(own))]
+            files = [(site.directory / it).read_bytes() for it in (site.ca, *reversed(own))]
             self.channel = grpc.secure_channel(address, grpc.ssl_channel_credentials(*files), options)
         else:
             self.channel = grpc.insecure_channel(address, options)
@@ -147,7 +147,7 @@ class Caller:
             try:
                 return wire.finish(self.channel.unary_unary(path).future(message, WAIT_SECONDS_MAX, metadata))
             except wire.Failure as failure:
-                # After a stall of the machine a node may ask for a repetition, which every SDK makes.
+                # After a stall of the machine a node may return a retryable error, which every SDK retries.
                 is_asked = failure.code == "Unavailable" and re.search("try again|retry", failure.message)
                 if not is_asked or time.monotonic() > deadline:
                     raise
@@ -166,7 +166,7 @@ class Caller:
             (self.send if "/" in method else self.call)(method, **fields)
             return "Ok"
         except wire.Failure as failure:
-            # A denial that tells more is another answer.
+            # A denial that reveals more counts as a different response.
             return repr(failure) if failure.code == DENIED.code and failure != DENIED else failure.code
 
     def https(self, address, verb, path, headers=()):

@@ -13,7 +13,7 @@ from .site import DENIED, SecureNode
 
 @cluster_case
 def switched_on_under_load(site):
-    nodes, names = site.form(), []
+    nodes, names = site.bootstrap(), []
 
     def step(caller, number):
         names.append(f"order-{number}")

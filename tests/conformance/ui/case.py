@@ -1,7 +1,7 @@
-"""What a look at the Web UI is written with.
+"""The API for cases of the Web UI.
 
-A look opens pages, waits for what a person would see, and clicks. It fails when that does not come, and also
-when the page asked the API for something and was refused, unless the look expects that.
+A case opens pages, waits for what a user would see, and clicks. It fails if that does not appear, and also if the API
+rejects a request of the page, unless the case expects that.
 """
 
 import contextlib
@@ -11,37 +11,37 @@ import re
 from differential.commands import payloads
 from harness import wire
 
-LOOKS = []
+CASES = []
 SEEN_SECONDS_MAX = 45
 
 
 @dataclasses.dataclass
-class Look:
+class Definition:
     name: str
     doc: str
     function: object
-    # Calls that may be refused: parts of their paths.
-    refused: tuple
+    # Calls that may be rejected: parts of their paths.
+    rejected: tuple
 
 
-def look(function=None, *, refused=()):
-    """Registers a look. Its docstring says what it is about."""
+def case(function=None, *, rejected=()):
+    """Registers a case. Its docstring states what it checks."""
 
     def register(function):
-        LOOKS.append(Look(f"ui/{function.__name__}", function.__doc__, function, refused))
+        CASES.append(Definition(f"ui/{function.__name__}", function.__doc__, function, rejected))
         return function
 
     return register(function) if function else register
 
 
 class Case:
-    def __init__(self, look, page, base, connection, queue, nonce):
-        self.look = look
+    def __init__(self, definition, page, base, connection, queue, nonce):
+        self.definition = definition
         self.page = page
         self.base = base
         self.connection = connection
         self.queue = queue
-        self.id = f"{look.name.partition('/')[2]}-{nonce}"
+        self.id = f"{definition.name.partition('/')[2]}-{nonce}"
         self.complaints = []
         # Closed after the page.
         self.stack = contextlib.ExitStack()
@@ -51,7 +51,7 @@ class Case:
 
     def answered(self, response):
         path = response.url.removeprefix(self.base)
-        if response.status >= 400 and not any(part in path for part in self.look.refused):
+        if response.status >= 400 and not any(part in path for part in self.definition.rejected):
             self.complaints.append(f"{response.status} {response.request.method} {path}")
 
     # The page
@@ -112,7 +112,7 @@ class Case:
             if condition():
                 return
             self.page.wait_for_timeout(100)
-        raise TimeoutError(f"waited in vain for {what}")
+        raise TimeoutError(f"timed out waiting for {what}")
 
     def until_status(self, workflow_id, status):
         def has_it():

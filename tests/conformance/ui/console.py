@@ -1,15 +1,15 @@
-"""What an operator does with the cluster's own page."""
+"""The cluster's own page, as an operator uses it."""
 
 import os
 
 from harness.cluster import Cluster, free_address
 
-from .case import look
+from .case import case
 
 QUEUE = "<img src=x onerror=alert(1)><b>orders</b>"
 
 
-@look
+@case
 def console(t):
     """Three nodes: a queue without workers, drain, resume, a backup, and a node that dies."""
     cluster = t.stack.enter_context(Cluster(os.environ["EVERLOG"]))
@@ -17,7 +17,7 @@ def console(t):
     address = free_address()
     # The page needs no file of the Web UI.
     one.settings += [f"ui.listen={address}", "ui.assets=none"]
-    cluster.form("backup.target=backups")
+    cluster.bootstrap("backup.target=backups")
     one.start_workflow("waits", QUEUE)
     t.base = f"http://{address}"
     t.open("/everlog")
@@ -35,12 +35,12 @@ def console(t):
     t.see(" ago")
     before = cluster.everlog("backup", "list", "backups")
     t.press("Back up now")
-    t.see("The backup is made.")
+    t.see("The backup is complete.")
     assert cluster.everlog("backup", "list", "backups") != before, "there is no new backup"
     cluster.everlog("backup", "verify", "backups")
 
     three.kill()
-    t.page.locator("#nodes tr", has_text=three.name).get_by_text("does not answer").wait_for()
+    t.page.locator("#nodes tr", has_text=three.name).get_by_text("not responding").wait_for()
     three.start()
     t.see("3 of 3 nodes ready")
     t.see(QUEUE)

@@ -8,12 +8,12 @@ from harness import wire
 from harness.cluster import free_address, until
 from security.site import Site
 
-from .case import look
+from .case import case
 
 USERS = {"reader": ["default:read"], "writer": ["default:write", "temporal-system:read"]}
 
 
-@look(refused=("/api/v1/", "/auth/refresh", "/everlog/", "favicon"))
+@case(rejected=("/api/v1/", "/auth/refresh", "/everlog/", "favicon"))
 def login(t):
     """A reader has no write actions. A writer terminates a workflow, and sees the cluster's page."""
     site, provider = t.stack.enter_context(Site(os.environ["EVERLOG"])), free_address()

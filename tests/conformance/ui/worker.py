@@ -1,4 +1,4 @@
-"""A worker for what is looked at: an order that waits for a word, and one that is stuck."""
+"""The worker for the UI cases: an order that waits for a signal, and a workflow that is stuck."""
 
 import asyncio
 import sys
@@ -60,7 +60,7 @@ class Stuck:
 
 
 async def main(address, queue):
-    # As often as it can: the default is a minute, and a look does not wait for that.
+    # As often as it can: the default is a minute, and too long for a case.
     runtime = Runtime(telemetry=TelemetryConfig(), worker_heartbeat_interval=timedelta(seconds=1))
     client = await Client.connect(address, runtime=runtime)
     async with Worker(client, task_queue=queue, workflows=[Order, Stuck], activities=[greet, stubborn]):

@@ -1,4 +1,5 @@
-//! Load on our own crate: clients and a worker in one process. It ends with one line of JSON.
+//! A load generator built on the Rust client: clients and a worker in one process. It prints its result as one line of
+//! JSON.
 
 use std::{
     sync::{
@@ -18,12 +19,12 @@ use serde_json::json;
 use tokio::{task::JoinSet, time::sleep};
 
 const PAYLOAD: &str = "sixteen bytes...";
-/// Sleepers are given time as if no more were started in a second.
+/// The start rate that is assumed when choosing the time at which the timers fire.
 const SLEEPERS_PER_SECOND: f64 = 800.0;
 
 #[derive(Parser)]
 struct Options {
-    /// The nodes, with commas between them.
+    /// Node addresses, separated by commas.
     #[arg(long)]
     address: String,
     #[arg(long)]
@@ -48,7 +49,7 @@ enum Scenario {
     Joined,
     /// A hundred activities at a time.
     Windowed,
-    /// Timers that fall due together. The latencies are those of another client's starts meanwhile.
+    /// Timers that fire at the same time. The latencies are those of another client's starts meanwhile.
     Due,
 }
 
@@ -108,7 +109,7 @@ async fn main() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// How long all took, and each.
+/// The total duration, and the latency of each workflow.
 type Timed = anyhow::Result<(Duration, Vec<Duration>)>;
 
 async fn complete(client: &Client, options: &Options, window: Option<usize>) -> Timed {
@@ -121,7 +122,7 @@ async fn complete(client: &Client, options: &Options, window: Option<usize>) -> 
     .await
 }
 
-/// The worker is gone by the time that the timers fire, so the time is the server's alone.
+/// The worker has stopped by the time that the timers fire, so the time is the server's alone.
 async fn fall_due(client: &Client, options: &Options, worker: Worker) -> Timed {
     let due =
         SystemTime::now() + Duration::from_secs_f64(10.0 + options.workflows as f64 / SLEEPERS_PER_SECOND);
@@ -146,7 +147,7 @@ async fn fall_due(client: &Client, options: &Options, worker: Worker) -> Timed {
         }
         anyhow::Ok(latencies)
     };
-    // One workflow in a hundred says when its timer fired.
+    // Samples the firing time of one timer in a hundred.
     let last_fired = async {
         let mut last = due;
         for number in (0..options.workflows).step_by(100) {
@@ -172,7 +173,7 @@ async fn fired(client: &Client, id: &str, due: SystemTime) -> anyhow::Result<Sys
     }
 }
 
-/// Closed loops, until there were so many workflows.
+/// Runs closed-loop clients until the requested number of workflows is reached.
 async fn repeat<F>(
     client: &Client,
     options: &Options,

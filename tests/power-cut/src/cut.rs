@@ -1,4 +1,4 @@
-//! What a disk may hold behind a power cut.
+//! Reconstructs the files that a disk may hold after a power cut, from a recording.
 
 use std::{collections::BTreeMap, fs, path::Path};
 
@@ -6,35 +6,35 @@ use rand::{Rng, rngs::StdRng};
 
 use crate::record::{Event, FileId, Recording};
 
-/// sled's file, of which the kernel promises that a write that returned is on the disk.
+/// sled's file, which is write-through: a write that has returned is durable.
 const WRITTEN_THROUGH: &str = "tables/db";
 const SECTOR_BYTES: usize = 512;
 const BLOCK_BYTES: usize = 4096;
 
-/// What becomes of that which no sync has covered.
+/// The treatment of unsynced writes.
 #[derive(Clone, Copy, Debug)]
 enum Fate {
     Kept,
-    /// A file is as long as it was at its last sync.
+    /// A file keeps the length that it had at its last sync.
     GrowthLost,
-    /// Each piece of so many bytes is kept or lost by itself.
+    /// Each block of this size is kept or lost independently.
     Torn(usize),
-    /// Each write is kept or lost by itself.
+    /// Each write is kept or lost independently.
     WritesLost,
 }
 
 const FATES: [Fate; 5] =
     [Fate::Kept, Fate::GrowthLost, Fate::Torn(BLOCK_BYTES), Fate::Torn(SECTOR_BYTES), Fate::WritesLost];
 
-/// Whether what is written to `tables/db` is on the disk, as the file's flag says, or only when the disk likes.
+/// Whether the disk honours the write-through flag of `tables/db`, or treats no write to that file as durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Flag {
-    Holds,
-    Lies,
+    Honoured,
+    Ignored,
 }
 
-/// Writes down what is left when the power goes at an event.
-pub fn leave(recording: &Recording, at: usize, flag: Flag, random: &mut StdRng, dir: &Path) {
+/// Writes into `dir` the files that remain after a power cut before event `at`.
+pub fn reconstruct(recording: &Recording, at: usize, flag: Flag, random: &mut StdRng, dir: &Path) {
     let events = &recording.events[..at];
     let fate = FATES[random.random_range(0..FATES.len())];
     let mut names = recording.names.clone();
@@ -84,10 +84,10 @@ pub fn leave(recording: &Recording, at: usize, flag: Flag, random: &mut StdRng, 
     }
 }
 
-/// Of each event, whether it is a change that is on the disk for certain.
+/// For each event, whether it is a change that is certain to be durable.
 fn safe(recording: &Recording, events: &[Event], flag: Flag) -> Vec<bool> {
     let tables = recording.names.get(WRITTEN_THROUGH).copied();
-    let (through, never) = if flag == Flag::Holds { (tables, None) } else { (None, tables) };
+    let (through, never) = if flag == Flag::Honoured { (tables, None) } else { (None, tables) };
     let file_of = |change: usize| match &events[change] {
         Event::Write { file, .. } | Event::Length { file, .. } => Some(*file),
         _ => None,
@@ -116,7 +116,7 @@ fn safe(recording: &Recording, events: &[Event], flag: Flag) -> Vec<bool> {
 }
 
 fn write(content: &mut Vec<u8>, offset: usize, bytes: &[u8], end: usize, fate: Fate, random: &mut StdRng) {
-    let piece_bytes = match fate {
+    let block_bytes = match fate {
         Fate::Kept | Fate::GrowthLost => bytes.len(),
         Fate::WritesLost if random.random() => bytes.len(),
         Fate::WritesLost => return,
@@ -124,8 +124,8 @@ fn write(content: &mut Vec<u8>, offset: usize, bytes: &[u8], end: usize, fate: F
     };
     let mut at = 0;
     while at < bytes.len() {
-        // Pieces end where those of the disk do.
-        let next = ((offset + at) / piece_bytes + 1) * piece_bytes - offset;
+        // Tear at the disk's block boundaries.
+        let next = ((offset + at) / block_bytes + 1) * block_bytes - offset;
         let to = if matches!(fate, Fate::Torn(_)) { next.min(bytes.len()) } else { bytes.len() };
         let is_kept = !matches!(fate, Fate::Torn(_)) || random.random();
         let until = (offset + to).min(end);

@@ -1,15 +1,13 @@
-//! Cuts the power under the whole store on real files: its log, its sorted tables, and sled.
+//! Power-cut tests of the whole store on real files: the log, the SSTables and sled.
 //!
-//! A checkpoint is made, and its rows are moved on into sled, while every write and sync of the process is recorded.
-//! Then the power goes, again and again, at another moment of it each time, also inside of a write: what no sync has
-//! covered is kept, torn or lost. The store must open on what is left, with all entries that were acknowledged, and its
-//! rows must be exactly those of one applied index.
+//! Every write and sync of the process is recorded while a checkpoint is taken and migrated into sled. The recording is
+//! then cut at many random points, also within a write, and unsynced data is kept, torn or lost. The store must open on
+//! the result with all acknowledged entries, and its rows must reflect exactly one applied index.
 //!
-//! The same cuts are made on a disk that keeps of sled's file whatever it likes. Some of them must be fatal, or
-//! these cuts would prove nothing; and each must be rejected, rather than answered from tables that have lost
-//! rows.
+//! As a control, the same cuts are made on a disk that ignores the write-through flag of sled's file. Some of those
+//! must be fatal, or the test proves nothing, and the store must detect each loss instead of serving wrong rows.
 //!
-//! Then a whole [node] goes through a fifth as many cuts.
+//! Finally a whole [node] undergoes a fifth as many cuts.
 //!
 //! ```text
 //! cargo run [cuts [seed]]
@@ -49,28 +47,28 @@ use rand::{Rng, SeedableRng, rngs::StdRng};
 use record::Recording;
 
 const CUTS: usize = 200;
-const CUTS_PER_CUT_OF_A_NODE: usize = 5;
-const CUTS_OF_A_CHECKPOINT: usize = 25;
-/// So many cuts are also made without the flag, of every checkpoint.
+const STORE_CUTS_PER_NODE_CUT: usize = 5;
+const CUTS_PER_CHECKPOINT: usize = 25;
+/// The number of control cuts per checkpoint, which ignore the write-through flag.
 const CUTS_WITHOUT_FLAG: usize = 25;
-/// Few of those do harm. If so many have done none, the cuts prove nothing.
+/// Few control cuts cause damage. The test fails if this many have caused none.
 const HARMLESS_MAX: usize = 3_000;
 const KEYS: u32 = 12_000;
-const ROWS_OF_AN_ENTRY: u32 = 50;
-const ENTRIES_OF_A_CHECKPOINT: u64 = 120;
+const ROWS_PER_ENTRY: u32 = 50;
+const ENTRIES_PER_CHECKPOINT: u64 = 120;
 const VALUE_BYTES_MAX: usize = 900;
 const GET_EVERY_ROWS: usize = 8;
-const SETTLE: Duration = Duration::from_millis(100);
-const LOOK_EVERY: Duration = Duration::from_millis(5);
+const PREALLOCATION_PAUSE: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 type Rows = BTreeMap<Vec<u8>, Bytes>;
 
-/// Entry `index` changes some rows, by chance that follows from the index.
+/// The row changes of entry `index`: pseudo-random, seeded with the index.
 fn changes(index: u64) -> impl Iterator<Item = (Vec<u8>, Option<Bytes>)> {
     let mut random = StdRng::seed_from_u64(index);
-    (0..ROWS_OF_AN_ENTRY).map(move |_| {
+    (0..ROWS_PER_ENTRY).map(move |_| {
         let key = random.random_range(0..KEYS).wrapping_mul(2_654_435_761).to_be_bytes().to_vec();
-        // By chance, byte for byte, or pages would be compressed to next to nothing.
+        // Random bytes, or the pages would compress to almost nothing.
         let mut value = vec![0; random.random_range(60..VALUE_BYTES_MAX)];
         random.fill(&mut value[..]);
         (key, random.random_ratio(4, 5).then(|| value.into()))
@@ -99,7 +97,7 @@ fn open(dir: &Path) -> Result<(Store, LogStore, StateMachine), everlog_raft_stor
     let checkpoint = CheckpointOptions {
         memtable_bytes_max: 1 << 30,
         every: Duration::from_secs(3600),
-        sorted_bytes_max: 0,
+        sstable_bytes_max: 0,
         ..CheckpointOptions::default()
     };
     let mut options = Options { checkpoint, cache_bytes: 4 << 20, unsafe_tables: true, ..Options::default() };
@@ -114,24 +112,24 @@ fn entry(index: u64) -> EntryOf<Types> {
     EntryOf::<Types> { log_id, payload: EntryPayload::Normal(Payload::new(Bytes::from_static(b"change"))) }
 }
 
-/// What must be there behind a cut.
+/// The states that are valid after a cut.
 struct Expected {
-    /// By the number of entries that are applied.
+    /// The rows, by the number of applied entries.
     rows: BTreeMap<u64, Rows>,
     recording: Recording,
 }
 
-/// Appends, applies and checkpoints what comes next, and records it.
+/// Appends, applies and checkpoints the next entries while recording all file operations.
 async fn checkpoint(dir: &Path, rows: &mut Rows, next: &mut u64) -> Expected {
     let (store, mut log, mut state) = open(dir).expect("it opens");
     let before = (*next, rows.clone());
-    // Segments are still being made ahead.
-    std::thread::sleep(SETTLE);
+    // Let the preallocation of segments finish.
+    std::thread::sleep(PREALLOCATION_PAUSE);
     record::begin(dir);
-    for index in *next..*next + ENTRIES_OF_A_CHECKPOINT {
+    for index in *next..*next + ENTRIES_PER_CHECKPOINT {
         let (sender, durable) = Types::oneshot();
-        log.append([entry(index)], IOFlushed::signal(sender)).await.expect("it is left with the writer");
-        durable.await.expect("somebody tells").expect("it is durable");
+        log.append([entry(index)], IOFlushed::signal(sender)).await.expect("it is queued");
+        durable.await.expect("the callback runs").expect("it is durable");
         record::acknowledged(index + 1);
         state.apply(stream::iter([Ok((entry(index), None))])).await.expect("it applies");
         for (key, value) in changes(index) {
@@ -141,12 +139,12 @@ async fn checkpoint(dir: &Path, rows: &mut Rows, next: &mut u64) -> Expected {
             }
         }
     }
-    *next += ENTRIES_OF_A_CHECKPOINT;
+    *next += ENTRIES_PER_CHECKPOINT;
     let tables = store.tables();
-    tokio::task::spawn_blocking(move || tables.checkpoint()).await.expect("no panic").expect("it is made");
-    while store.metrics().sorted_tables > 0 {
-        assert_eq!(store.trouble(), None);
-        std::thread::sleep(LOOK_EVERY);
+    tokio::task::spawn_blocking(move || tables.checkpoint()).await.expect("no panic").expect("a checkpoint");
+    while store.metrics().sstables > 0 {
+        assert_eq!(store.fault(), None);
+        std::thread::sleep(POLL_INTERVAL);
     }
     let recording = record::end();
     store.close().expect("it closes");
@@ -154,13 +152,13 @@ async fn checkpoint(dir: &Path, rows: &mut Rows, next: &mut u64) -> Expected {
 }
 
 enum Found {
-    Whole,
+    Intact,
     Rejected(String),
-    /// The worst: nobody would notice.
+    /// The worst outcome: data is wrong and the store reports no error.
     Wrong(String),
 }
 
-/// Starts on what a cut has left.
+/// Opens the store on the result of a cut, and checks it.
 async fn start(dir: &Path, expected: &Expected, acknowledged: u64) -> Found {
     let opened = catch_unwind(AssertUnwindSafe(|| open(dir)));
     let (store, mut log, mut state) = match opened {
@@ -174,26 +172,26 @@ async fn start(dir: &Path, expected: &Expected, acknowledged: u64) -> Found {
         return Found::Wrong(format!("{last} entries are left of {acknowledged}"));
     }
     if log.try_get_log_entries(applied..last).await.is_err() {
-        return Found::Wrong("entries can't be read".to_owned());
+        return Found::Wrong("entries cannot be read".to_owned());
     }
     let Some(rows) = expected.rows.get(&applied) else {
         return Found::Wrong(format!("the tables are at {applied}"));
     };
-    // A sorted table hides what is wrong below it, so the rows are read again when it has moved.
+    // An SSTable shadows wrong rows in sled, so read again after it is migrated.
     match read(&store, rows) {
-        Found::Whole if store.metrics().sorted_tables > 0 || store.metrics().settled_rows > 0 => {}
+        Found::Intact if store.metrics().sstables > 0 || store.metrics().migrated_rows > 0 => {}
         found => return found,
     }
-    while store.metrics().sorted_tables > 0 {
-        if let Some(trouble) = store.trouble() {
-            return Found::Rejected(trouble.why);
+    while store.metrics().sstables > 0 {
+        if let Some(fault) = store.fault() {
+            return Found::Rejected(fault.why);
         }
-        std::thread::sleep(LOOK_EVERY);
+        std::thread::sleep(POLL_INTERVAL);
     }
     read(&store, rows)
 }
 
-/// All rows by a scan, and some of each page by their keys.
+/// Checks all rows with a scan, and a sample with point lookups.
 fn read(store: &Store, rows: &Rows) -> Found {
     let tables = store.tables();
     let found = catch_unwind(AssertUnwindSafe(|| {
@@ -205,15 +203,15 @@ fn read(store: &Store, rows: &Rows) -> Found {
         let differs =
             |(key, value): &(&Vec<u8>, &Bytes)| tables.get(key).is_none_or(|it| it.to_bytes() != **value);
         match rows.iter().step_by(GET_EVERY_ROWS).find(differs) {
-            Some((key, _)) => Found::Wrong(format!("a scan has row {key:?}, and its key finds another")),
-            None => Found::Whole,
+            Some((key, _)) => Found::Wrong(format!("a scan and a lookup disagree on row {key:?}")),
+            None => Found::Intact,
         }
     }));
-    found.unwrap_or_else(|_| Found::Rejected("rows can't be read".to_owned()))
+    found.unwrap_or_else(|_| Found::Rejected("rows cannot be read".to_owned()))
 }
 
 fn work_dir() -> PathBuf {
-    // What is simulated here is the disk, so a real one would only be slow.
+    // The disk is simulated, so a real one would only slow the test down.
     let memory = Path::new("/dev/shm");
     let parent = if memory.is_dir() { memory.to_owned() } else { env::temp_dir() };
     parent.join(format!("everlog-power-cut-{}", process::id()))
@@ -232,45 +230,45 @@ async fn main() -> ExitCode {
 
     let mut random = StdRng::seed_from_u64(seed);
     let (mut rows, mut next) = (Rows::new(), 0);
-    let (mut whole, mut rejected, mut harmless, mut wrong) = (0, 0, 0, Vec::new());
-    // The first has nothing yet that could be lost.
+    let (mut intact, mut rejected, mut harmless, mut wrong) = (0, 0, 0, Vec::new());
+    // The first checkpoint has no earlier rows that could be lost.
     drop(checkpoint(&live, &mut rows, &mut next).await);
-    let may_be_blind = |rejected, harmless| cuts >= CUTS && rejected == 0 && harmless < HARMLESS_MAX;
-    while wrong.is_empty() && (whole < cuts || may_be_blind(rejected, harmless)) {
+    let may_be_vacuous = |rejected, harmless| cuts >= CUTS && rejected == 0 && harmless < HARMLESS_MAX;
+    while wrong.is_empty() && (intact < cuts || may_be_vacuous(rejected, harmless)) {
         let expected = checkpoint(&live, &mut rows, &mut next).await;
         let events = &expected.recording.events;
-        for number in 0..CUTS_OF_A_CHECKPOINT + CUTS_WITHOUT_FLAG {
-            let flag = if number < CUTS_OF_A_CHECKPOINT { Flag::Holds } else { Flag::Lies };
-            // Rows are moved into sled at the end, and only then does it matter what becomes of its file.
-            let first = if flag == Flag::Holds && number % 2 == 0 { 0 } else { events.len() * 3 / 4 };
+        for number in 0..CUTS_PER_CHECKPOINT + CUTS_WITHOUT_FLAG {
+            let flag = if number < CUTS_PER_CHECKPOINT { Flag::Honoured } else { Flag::Ignored };
+            // Migration happens at the end of the recording, and only then does sled's file matter.
+            let first = if flag == Flag::Honoured && number % 2 == 0 { 0 } else { events.len() * 3 / 4 };
             let at = random.random_range(first..=events.len());
-            cut::leave(&expected.recording, at, flag, &mut random, &left);
-            let told = expected.recording.acknowledged_before(at);
-            let acknowledged = told.unwrap_or(next - ENTRIES_OF_A_CHECKPOINT);
+            cut::reconstruct(&expected.recording, at, flag, &mut random, &left);
+            let recorded = expected.recording.acknowledged_before(at);
+            let acknowledged = recorded.unwrap_or(next - ENTRIES_PER_CHECKPOINT);
             match (flag, start(&left, &expected, acknowledged).await) {
-                (Flag::Holds, Found::Whole) => whole += 1,
-                (Flag::Lies, Found::Whole) => harmless += 1,
-                (Flag::Lies, Found::Rejected(_)) => rejected += 1,
-                (Flag::Holds, Found::Rejected(why)) | (_, Found::Wrong(why)) => {
+                (Flag::Honoured, Found::Intact) => intact += 1,
+                (Flag::Ignored, Found::Intact) => harmless += 1,
+                (Flag::Ignored, Found::Rejected(_)) => rejected += 1,
+                (Flag::Honoured, Found::Rejected(why)) | (_, Found::Wrong(why)) => {
                     wrong.push(format!("event {at} of {}, the flag {flag:?}: {why}", events.len()));
                 }
             }
         }
     }
     drop(std::panic::take_hook());
-    let of_node = cuts / CUTS_PER_CUT_OF_A_NODE;
+    let of_node = cuts / STORE_CUTS_PER_NODE_CUT;
     match tokio::task::block_in_place(|| node::cut(&work, of_node, &mut random)) {
-        Ok(()) => println!("{of_node} cuts of a whole node left all there"),
+        Ok(()) => println!("{of_node} cuts of a whole node lost nothing"),
         Err(error) => wrong.push(format!("a whole node: {error:#}")),
     }
     let _ = fs::remove_dir_all(&work);
     for what in &wrong {
         println!("{what}");
     }
-    println!("{whole} cuts left all there; without the flag {rejected} were rejected; {:?}", began.elapsed());
-    let is_blind = rejected == 0 && cuts >= CUTS;
-    if is_blind {
+    println!("{intact} cuts lost nothing; without the flag {rejected} were rejected; {:?}", began.elapsed());
+    let is_vacuous = rejected == 0 && cuts >= CUTS;
+    if is_vacuous {
         println!("without the flag nothing was lost either: these cuts prove nothing");
     }
-    ExitCode::from(u8::from(is_blind || !wrong.is_empty()))
+    ExitCode::from(u8::from(is_vacuous || !wrong.is_empty()))
 }

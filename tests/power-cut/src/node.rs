@@ -1,6 +1,6 @@
-//! The same cuts under a whole node, from its start to its stop, while a client starts and signals workflows.
+//! Power cuts of a whole node, at any point from startup to shutdown, while a client starts and signals workflows.
 //!
-//! The node must become ready on the files that are left, and its API must show each acknowledged call once.
+//! The node must become ready on the remaining files, and its API must show each acknowledged call exactly once.
 
 use std::{fs, path::Path, sync::Arc, time::Duration};
 
@@ -21,7 +21,7 @@ use tokio::sync::oneshot;
 use tonic::transport::{Channel, Endpoint};
 
 use crate::{
-    LOOK_EVERY, SETTLE,
+    POLL_INTERVAL, PREALLOCATION_PAUSE,
     cut::{self, Flag},
     record,
 };
@@ -29,33 +29,33 @@ use crate::{
 type Client = WorkflowServiceClient<Channel>;
 
 const NAMESPACE: &str = "default";
-/// Calls in one life of the node.
+/// Calls per run of the node.
 const CALLS: u64 = 200;
 /// The first call for a workflow starts it, and the others signal it.
-const CALLS_OF_A_WORKFLOW: u64 = 4;
-const CUTS_OF_A_LIFE: usize = 20;
-const LIFE_MAX: Duration = Duration::from_secs(120);
+const CALLS_PER_WORKFLOW: u64 = 4;
+const CUTS_PER_RUN: usize = 20;
+const RUN_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Makes so many cuts. The first one that loses something is the error.
+/// Performs `cuts` power cuts, and fails at the first one that loses data.
 pub fn cut(work: &Path, cuts: usize, random: &mut StdRng) -> Result<()> {
     let (live, left) = (work.join("node"), work.join("node-left"));
-    for done in (0..cuts).step_by(CUTS_OF_A_LIFE) {
-        // An earlier life leaves rows that the cuts could damage.
+    for done in (0..cuts).step_by(CUTS_PER_RUN) {
+        // An earlier run leaves rows that the cuts could damage.
         with_node(&live, async |client| call(client, 0).await)?;
-        std::thread::sleep(SETTLE);
+        std::thread::sleep(PREALLOCATION_PAUSE);
         record::begin(&live);
         with_node(&live, async |client| call(client, CALLS).await)?;
         let recording = record::end();
-        for _ in 0..CUTS_OF_A_LIFE.min(cuts - done) {
+        for _ in 0..CUTS_PER_RUN.min(cuts - done) {
             let at = random.random_range(0..=recording.events.len());
-            cut::leave(&recording, at, Flag::Holds, random, &left);
+            cut::reconstruct(&recording, at, Flag::Honoured, random, &left);
             let acknowledged = recording.acknowledged_before(at).unwrap_or(CALLS);
             with_node(&left, async |client| check(client, acknowledged).await)
                 .with_context(|| format!("event {at} of {}", recording.events.len()))?;
         }
-        cut::leave(&recording, 0, Flag::Holds, random, &left);
-        let blind = with_node(&left, async |client| check(client, CALLS + 1).await);
-        let code = blind.err().and_then(|error| error.downcast_ref().map(tonic::Status::code));
+        cut::reconstruct(&recording, 0, Flag::Honoured, random, &left);
+        let control = with_node(&left, async |client| check(client, CALLS + 1).await);
+        let code = control.err().and_then(|error| error.downcast_ref().map(tonic::Status::code));
         ensure!(code == Some(tonic::Code::NotFound), "a lost call goes unnoticed: these cuts prove nothing");
         fs::remove_dir_all(&live)?;
     }
@@ -63,12 +63,12 @@ pub fn cut(work: &Path, cuts: usize, random: &mut StdRng) -> Result<()> {
 }
 
 fn execution(call: u64) -> WorkflowExecution {
-    WorkflowExecution { workflow_id: (call / CALLS_OF_A_WORKFLOW).to_string(), run_id: String::new() }
+    WorkflowExecution { workflow_id: (call / CALLS_PER_WORKFLOW).to_string(), run_id: String::new() }
 }
 
 async fn call(mut client: Client, first: u64) -> Result<()> {
     for call in first..first + CALLS {
-        if call.is_multiple_of(CALLS_OF_A_WORKFLOW) {
+        if call.is_multiple_of(CALLS_PER_WORKFLOW) {
             let start = StartWorkflowExecutionRequest {
                 namespace: NAMESPACE.into(),
                 workflow_id: execution(call).workflow_id,
@@ -92,7 +92,7 @@ async fn call(mut client: Client, first: u64) -> Result<()> {
 }
 
 async fn check(mut client: Client, acknowledged: u64) -> Result<()> {
-    for first in (0..acknowledged).step_by(CALLS_OF_A_WORKFLOW as usize) {
+    for first in (0..acknowledged).step_by(CALLS_PER_WORKFLOW as usize) {
         let request = GetWorkflowExecutionHistoryRequest {
             namespace: NAMESPACE.into(),
             execution: Some(execution(first)),
@@ -103,14 +103,17 @@ async fn check(mut client: Client, acknowledged: u64) -> Result<()> {
         let signals =
             events.iter().filter(|event| event.event_type() == EventType::WorkflowExecutionSignaled);
         let found = 1 + signals.count() as u64;
-        // One call may have been under way.
-        let [least, most] = [0, 1].map(|more| (acknowledged + more - first).min(CALLS_OF_A_WORKFLOW));
-        ensure!((least..=most).contains(&found), "from call {first} on, {found} are there, and not {least}");
+        // One call may have been in flight.
+        let [least, most] = [0, 1].map(|more| (acknowledged + more - first).min(CALLS_PER_WORKFLOW));
+        ensure!(
+            (least..=most).contains(&found),
+            "from call {first} on, found {found} calls, expected {least}"
+        );
     }
     Ok(())
 }
 
-/// A node that is elected at once, makes checkpoints often, and moves each of them into sled.
+/// A node with fast elections and frequent checkpoints, each of which is migrated into sled.
 fn config(dir: &Path) -> Config {
     let mut config = Config { data_dir: dir.to_owned(), bootstrap_expect: 1, ..Config::default() };
     for listen in [&mut config.api.listen, &mut config.peer.listen, &mut config.metrics.listen] {
@@ -119,12 +122,12 @@ fn config(dir: &Path) -> Config {
     let (raft, store) = (&mut config.raft, &mut config.store);
     (raft.shards, raft.snapshot_entries, raft.snapshot_keep_entries) = (2, 40, 5);
     (raft.heartbeat_ms, raft.election_min_ms, raft.election_max_ms) = (20, 40, 60);
-    (store.segment_bytes, store.checkpoint_bytes, store.sorted_bytes_max) = (1 << 20, 32 << 10, 0);
+    (store.segment_bytes, store.checkpoint_bytes, store.sstable_bytes_max) = (1 << 20, 32 << 10, 0);
     (store.unsafe_tables, store.free_bytes_min) = (true, 0);
     config
 }
 
-/// Starts a node, works with it when it is ready, and stops it.
+/// Starts a node, runs `work` once it is ready, and stops it.
 fn with_node(dir: &Path, work: impl AsyncFnOnce(Client) -> Result<()>) -> Result<()> {
     let (up, is_up) = oneshot::channel();
     let up = |node: &server::Node, addresses: &server::Addresses| {
@@ -133,13 +136,13 @@ fn with_node(dir: &Path, work: impl AsyncFnOnce(Client) -> Result<()>) -> Result
     let working = async {
         let (health, address) = is_up.await?;
         while !health.ready().0 {
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         work(Client::new(Endpoint::from_shared(format!("http://{address}"))?.connect().await?)).await
     };
     let mut worked = Err(anyhow!("the node did not serve"));
     let stop = async {
-        if let Ok(outcome) = tokio::time::timeout(LIFE_MAX, working).await {
+        if let Ok(outcome) = tokio::time::timeout(RUN_TIMEOUT, working).await {
             worked = outcome;
         }
     };

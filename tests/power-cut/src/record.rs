@@ -1,7 +1,7 @@
-//! What this process asks of the file system below one directory, in order, with all bytes.
+//! Records every file system change of this process below one directory, in order and with its data.
 //!
-//! The functions of the C library that change files are defined here once more, so the calls of the standard library,
-//! and so those of sled and of the store, land here first.
+//! This module interposes the libc functions that modify files, so it intercepts the calls of the standard library, and
+//! thereby those of sled and of the store.
 
 use std::{
     collections::BTreeMap,
@@ -13,12 +13,12 @@ use std::{
     sync::{Mutex, MutexGuard, PoisonError},
 };
 
-/// A file, whatever its name is.
+/// The identity of a file, independent of its name.
 pub type FileId = u64;
 
 #[derive(Clone, Debug)]
 pub enum Event {
-    /// A file got its first name.
+    /// A file was created.
     Named {
         file: FileId,
         name: String,
@@ -39,16 +39,16 @@ pub enum Event {
         file: FileId,
         bytes: u64,
     },
-    /// The change of that event is done, as far as the caller knows.
+    /// The system call of the event with this index has returned.
     Done {
         change: usize,
     },
-    /// All changes of a file that were done at that event are on the disk.
+    /// All changes of a file that were done before event `since` are durable.
     Synced {
         file: FileId,
         since: usize,
     },
-    /// So many entries are acknowledged.
+    /// This many entries are acknowledged.
     Acknowledged {
         entries: u64,
     },
@@ -58,10 +58,10 @@ pub enum Event {
 pub struct Recording {
     dir: PathBuf,
     pub events: Vec<Event>,
-    /// By inode.
+    /// The id of each inode.
     files: BTreeMap<u64, FileId>,
     next: FileId,
-    /// What there was when it began.
+    /// The files at the start of the recording.
     pub names: BTreeMap<String, FileId>,
     pub contents: BTreeMap<FileId, Vec<u8>>,
 }
@@ -72,19 +72,19 @@ fn recording() -> MutexGuard<'static, Option<Recording>> {
     RECORDING.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Begins with all files of the directory and of those in it, as things that are on the disk.
+/// Starts a recording. All existing files below `dir` count as durable.
 pub fn begin(dir: &Path) {
     let dir = fs::canonicalize(dir).expect("the directory is there");
     let mut new = Recording { dir: dir.clone(), ..Recording::default() };
     let mut dirs = vec![dir.clone()];
     while let Some(inside) = dirs.pop() {
         for entry in fs::read_dir(inside).expect("it lists").flatten() {
-            let (path, about) = (entry.path(), entry.metadata().expect("it is there"));
-            if about.is_dir() {
+            let (path, metadata) = (entry.path(), entry.metadata().expect("it is there"));
+            if metadata.is_dir() {
                 dirs.push(path);
                 continue;
             }
-            let file = new.id(about.ino());
+            let file = new.id(metadata.ino());
             new.names.insert(new.name(&path).expect("it is inside"), file);
             new.contents.insert(file, fs::read(path).expect("it reads"));
         }
@@ -103,7 +103,8 @@ pub fn acknowledged(entries: u64) {
 }
 
 impl Recording {
-    /// How many were acknowledged before an event, if any was in this recording.
+    /// The number of entries acknowledged before event `at`, or `None` if the recording has no acknowledgement before
+    /// it.
     pub fn acknowledged_before(&self, at: usize) -> Option<u64> {
         self.events[..at].iter().rev().find_map(|event| match event {
             Event::Acknowledged { entries } => Some(*entries),
@@ -122,13 +123,13 @@ impl Recording {
         Some(path.strip_prefix(&self.dir).ok()?.to_str()?.to_owned())
     }
 
-    /// The file behind a descriptor, if it is one of ours.
+    /// The file that a descriptor refers to, if it is below the recorded directory.
     fn file(&mut self, descriptor: c_int) -> Option<FileId> {
         let link = format!("/proc/self/fd/{descriptor}");
         let name = self.name(&fs::read_link(&link).ok()?)?;
-        let about = fs::metadata(link).ok().filter(|about| about.is_file())?;
-        let is_new = !self.files.contains_key(&about.ino());
-        let file = self.id(about.ino());
+        let metadata = fs::metadata(link).ok().filter(|metadata| metadata.is_file())?;
+        let is_new = !self.files.contains_key(&metadata.ino());
+        let file = self.id(metadata.ino());
         if is_new {
             self.events.push(Event::Named { file, name });
         }
@@ -136,15 +137,15 @@ impl Recording {
     }
 }
 
-/// Notes a change before it is made, and afterwards that it was.
+/// Records a change before the system call, and its completion afterwards.
 fn changing(descriptor: c_int, change: impl FnOnce(FileId) -> Event, make: impl FnOnce() -> i64) -> i64 {
-    let noted = recording().as_mut().and_then(|recording| {
+    let recorded = recording().as_mut().and_then(|recording| {
         let file = recording.file(descriptor)?;
         recording.events.push(change(file));
         Some(recording.events.len() - 1)
     });
     let made = make();
-    if let (Some(change), Some(recording)) = (noted, &mut *recording()) {
+    if let (Some(change), Some(recording)) = (recorded, &mut *recording()) {
         recording.events.push(Event::Done { change });
     }
     made
@@ -162,16 +163,16 @@ fn syncing(descriptor: c_int, make: impl FnOnce() -> i64) -> i64 {
 }
 
 /// # Safety
-/// As of the function of the C library.
+/// The same requirements as for the libc function.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn pwrite64(file: c_int, data: *const c_void, count: usize, offset: i64) -> isize {
     let bytes = || unsafe { slice::from_raw_parts(data.cast::<u8>(), count) }.to_vec();
-    let note = |file| Event::Write { file, offset: offset as u64, bytes: bytes() };
-    changing(file, note, || unsafe { libc::syscall(libc::SYS_pwrite64, file, data, count, offset) }) as isize
+    let event = |file| Event::Write { file, offset: offset as u64, bytes: bytes() };
+    changing(file, event, || unsafe { libc::syscall(libc::SYS_pwrite64, file, data, count, offset) }) as isize
 }
 
 /// # Safety
-/// As of the function of the C library.
+/// The same requirements as for the libc function.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn write(file: c_int, data: *const c_void, count: usize) -> isize {
     let make = || unsafe { libc::syscall(libc::SYS_write, file, data, count) };
@@ -184,29 +185,29 @@ pub unsafe extern "C" fn write(file: c_int, data: *const c_void, count: usize) -
 }
 
 /// # Safety
-/// As of the function of the C library.
+/// The same requirements as for the libc function.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn ftruncate64(file: c_int, bytes: i64) -> c_int {
-    let note = |file| Event::Length { file, bytes: bytes as u64 };
-    changing(file, note, || unsafe { libc::syscall(libc::SYS_ftruncate, file, bytes) }) as c_int
+    let event = |file| Event::Length { file, bytes: bytes as u64 };
+    changing(file, event, || unsafe { libc::syscall(libc::SYS_ftruncate, file, bytes) }) as c_int
 }
 
 /// # Safety
-/// As of the function of the C library.
+/// The same requirements as for the libc function.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn fsync(file: c_int) -> c_int {
     syncing(file, || unsafe { libc::syscall(libc::SYS_fsync, file) }) as c_int
 }
 
 /// # Safety
-/// As of the function of the C library.
+/// The same requirements as for the libc function.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn fdatasync(file: c_int) -> c_int {
     syncing(file, || unsafe { libc::syscall(libc::SYS_fdatasync, file) }) as c_int
 }
 
 /// # Safety
-/// As of the function of the C library.
+/// The same requirements as for the libc function.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn rename(from: *const c_char, to: *const c_char) -> c_int {
     let made = unsafe { libc::syscall(libc::SYS_renameat, libc::AT_FDCWD, from, libc::AT_FDCWD, to) };
@@ -215,11 +216,11 @@ pub unsafe extern "C" fn rename(from: *const c_char, to: *const c_char) -> c_int
 }
 
 /// # Safety
-/// As of the function of the C library.
+/// The same requirements as for the libc function.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn unlink(name: *const c_char) -> c_int {
     let path = unsafe { CStr::from_ptr(name) };
-    let inode = path.to_str().ok().and_then(|path| fs::metadata(path).ok()).map(|about| about.ino());
+    let inode = path.to_str().ok().and_then(|path| fs::metadata(path).ok()).map(|metadata| metadata.ino());
     let made = unsafe { libc::syscall(libc::SYS_unlinkat, libc::AT_FDCWD, name, 0) };
     renamed(path, None, made);
     // Another file may get its inode.

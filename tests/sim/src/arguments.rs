@@ -1,12 +1,12 @@
-//! The command line, by hand: three modes and a few numbers need no library.
+//! Command-line parsing. Four modes and a few numbers do not need a library.
 
 pub(crate) const USAGE: &str = "\
 usage: everlog-sim [--seeds N] [--first S] [--threads T] [--coverage]
-       everlog-sim --seed S [--whole] [--planted NAME]
-       everlog-sim --planted NAME [--first S] [--threads T]
-       everlog-sim --list-planted
+       everlog-sim --seed S [--whole] [--mutant NAME]
+       everlog-sim --mutant NAME [--first S] [--threads T]
+       everlog-sim --list-mutants
 
-A release build has no planted bugs.";
+A release build has no mutants.";
 
 const SEEDS_DEFAULT: u64 = 200;
 
@@ -14,7 +14,7 @@ const SEEDS_DEFAULT: u64 = 200;
 pub(crate) struct Arguments {
     pub(crate) mode: Mode,
     pub(crate) threads: usize,
-    /// The whole trace, not only what concerns the failure.
+    /// Print the whole trace, not only the lines about the failing workflow.
     pub(crate) whole: bool,
     pub(crate) coverage: bool,
     pub(crate) mutant: Option<String>,
@@ -29,7 +29,7 @@ pub(crate) enum Mode {
     One {
         seed: u64,
     },
-    /// Runs seeds until one of them finds the planted bug.
+    /// Runs seeds until one of them kills the mutant.
     Catch {
         first: u64,
     },
@@ -37,23 +37,23 @@ pub(crate) enum Mode {
 }
 
 impl Arguments {
-    pub(crate) fn parse(mut words: impl Iterator<Item = String>) -> Result<Arguments, String> {
+    pub(crate) fn parse(mut args: impl Iterator<Item = String>) -> Result<Arguments, String> {
         let (mut first, mut count, mut seed) = (1, SEEDS_DEFAULT, None);
         let (mut whole, mut coverage, mut list, mut mutant) = (false, false, false, None);
         let mut threads = std::thread::available_parallelism().map_or(1, usize::from);
-        while let Some(word) = words.next() {
-            let mut value = || words.next().ok_or_else(|| format!("{word} needs a value"));
+        while let Some(arg) = args.next() {
+            let mut value = || args.next().ok_or_else(|| format!("{arg} needs a value"));
             let number = |text: String| text.parse::<u64>().map_err(|why| format!("{text}: {why}"));
-            match word.as_str() {
+            match arg.as_str() {
                 "--seeds" => count = number(value()?)?,
                 "--first" => first = number(value()?)?,
                 "--seed" => seed = Some(number(value()?)?),
                 "--threads" => threads = number(value()?)? as usize,
-                "--planted" => mutant = Some(value()?),
-                "--list-planted" => list = true,
+                "--mutant" => mutant = Some(value()?),
+                "--list-mutants" => list = true,
                 "--whole" => whole = true,
                 "--coverage" => coverage = true,
-                _ => return Err(format!("{word} is not known")),
+                _ => return Err(format!("unknown argument {arg}")),
             }
         }
         let mode = match seed {

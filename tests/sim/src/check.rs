@@ -1,4 +1,4 @@
-//! The judges: each file holds one promise against the evidence of a finished run.
+//! The checkers. Each module checks one invariant, most of them against the final state of a simulation.
 
 mod activities;
 mod children;
@@ -10,10 +10,10 @@ mod limits;
 mod online;
 mod operations;
 mod pauses;
+mod quiescence;
 mod reads;
 mod replicas;
 mod resets;
-mod rest;
 mod schedules;
 mod signals;
 mod standalone;
@@ -27,7 +27,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use everlog_engine::{
     base::{event::event_type, key::RunKey},
-    shard::World,
+    shard::StateReader,
     workflow::execution::Execution,
 };
 use everlog_proto::api::{enums::v1::EventType, history::v1::HistoryEvent};
@@ -39,11 +39,11 @@ use crate::{
     sim::{Sim, Violation},
 };
 
-/// Everything that is known when a run has come to rest.
+/// The committed state and the recorded calls of a simulation that has reached quiescence.
 pub struct Evidence<'a> {
     pub sim: &'a Sim,
     pub runs: Vec<Run>,
-    /// Positions in `runs`, which are in the order in which they began.
+    /// Indexes into `runs`, in start order.
     pub by_workflow: BTreeMap<String, Vec<usize>>,
 }
 
@@ -77,18 +77,18 @@ const CHECKS: [Check; 20] = [
     updates::check,
     standalone::check,
     standalone_operation::check,
-    rest::check,
+    quiescence::check,
 ];
 
 pub fn all(sim: &mut Sim) {
     let evidence = Evidence::gather(sim);
-    let broken = CHECKS.iter().find_map(|check| check(&evidence).err());
-    if let Some(violation) = broken {
-        sim.fail(violation.promise, violation.workflow.as_deref(), violation.text);
+    let violated = CHECKS.iter().find_map(|check| check(&evidence).err());
+    if let Some(violation) = violated {
+        sim.fail(violation.invariant, violation.workflow.as_deref(), violation.text);
     }
 }
 
-/// Says what is still open although it had all the time it needs.
+/// Reports a liveness violation: something is still open after the liveness deadline.
 pub fn unfinished(sim: &mut Sim) {
     let open = sim.logs.iter().flat_map(|log| log.open.keys()).next().map(|key| key.workflow_id.to_string());
     let text = match &open {
@@ -102,21 +102,21 @@ pub fn unfinished(sim: &mut Sim) {
             format!("a client still waits: {waits:?}")
         }
     };
-    sim.fail("after the faults have ended everything comes to its end (I18)", open.as_deref(), text);
+    sim.fail("all work finishes after the faults stop (I18)", open.as_deref(), text);
 }
 
-pub fn broken(promise: &'static str, workflow: &str, text: String) -> Checked {
-    Err(Violation { promise, workflow: Some(workflow.to_owned()), text })
+pub fn violated(invariant: &'static str, workflow: &str, text: String) -> Checked {
+    Err(Violation { invariant, workflow: Some(workflow.to_owned()), text })
 }
 
 impl<'a> Evidence<'a> {
     fn gather(sim: &'a Sim) -> Evidence<'a> {
         let mut runs: Vec<Run> = Vec::new();
         for (shard, log) in sim.logs.iter().enumerate() {
-            let states = log.begun.iter().filter_map(|key| World::execution(&log.truth, key));
+            let states = log.begun.iter().filter_map(|key| StateReader::execution(&log.reference, key));
             runs.extend(states.map(|state| {
                 let execution = (*state).clone();
-                let events = log.truth.history(execution.key());
+                let events = log.reference.history(execution.key());
                 Run { shard, execution, events }
             }));
         }
@@ -127,7 +127,7 @@ impl<'a> Evidence<'a> {
         Evidence { sim, runs, by_workflow }
     }
 
-    /// Runs of a workflow, in the order in which they began.
+    /// Runs of a workflow, in start order.
     pub fn of(&self, workflow: &str) -> impl Iterator<Item = &Run> {
         self.by_workflow.get(workflow).into_iter().flatten().map(|position| &self.runs[*position])
     }
@@ -136,13 +136,12 @@ impl<'a> Evidence<'a> {
         self.of(&key.workflow.workflow_id).find(|run| run.execution.key() == key)
     }
 
-    /// Workflows of which a run may have been deleted on request.
+    /// Whether a client may have deleted a run of this workflow.
     pub fn may_be_deleted(&self, workflow: &str) -> bool {
         self.ops(workflow).any(|op| op.kind == OpKind::Delete)
     }
 
-    /// Runs in whose place resets have put others: those that were gone back in, and what had continued them. What
-    /// counts of them is in the runs that the resets have made.
+    /// Runs superseded by a reset: the base runs and their successors. Their effects count in the new runs only.
     pub fn superseded(&self) -> BTreeSet<&str> {
         let mut superseded = BTreeSet::new();
         for base in self.runs.iter().filter(|run| !run.execution.reset_run_id().is_empty()) {
@@ -166,7 +165,7 @@ impl Run {
         self.execution.workflow_id()
     }
 
-    /// The id of the last event that a reset has taken over from another run.
+    /// The id of the last event that a reset copied from the base run, or 0.
     pub fn last_copied(&self) -> i64 {
         self.execution.resets.copied.last().map_or(0, |copied| copied.last_event_id)
     }

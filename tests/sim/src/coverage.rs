@@ -1,19 +1,19 @@
-//! Vacuity gates: a green run means nothing unless the hard cases happened in it.
+//! Coverage points. They guard against vacuous passes: a pass means nothing unless the hard cases occurred.
 
 use std::collections::BTreeMap;
 
-/// What has to come up in a few hundred seeds, or a green run says little.
+/// Points that a few hundred seeds must reach.
 const REQUIRED: [&str; 105] = [
     "an activity waited for a slot",
     "a workflow waited for a slot",
-    "a buffered event got its place",
+    "a buffered event was flushed",
     "a call to a handler was lost",
     "a call to a handler was made twice",
     "a child was started",
     "a child ended",
     "a child was terminated by its parent's close",
     "a message between workflows was rejected and repeated",
-    "a sender did not hear what became of its message",
+    "the outcome of a message was lost",
     "a signal reached another workflow",
     "a close met an event that its worker had not seen",
     "a closed run sent a signal",
@@ -26,33 +26,33 @@ const REQUIRED: [&str; 105] = [
     "a held workflow task timed out",
     "a leader was deposed",
     "a marker was recorded",
-    "a message was doubled",
+    "a message was duplicated",
     "a message was lost",
     "a node crashed",
     "a node lost what it had applied since its checkpoint",
-    "a node was cut off",
+    "a node was partitioned",
     "a node was paused",
-    "a paused workflow was let go on",
+    "a workflow was unpaused",
     "a workflow was paused while a worker had its task",
     "a proposal of an old term was rejected",
-    "a proposal was given up by a leader that went on leading",
+    "a proposal timed out without a leader change",
     "a proposal was lost with its leader",
     "a query met a paused workflow",
     "a query travelled with a workflow task",
     "a query was answered directly",
     "a run was deleted",
     "a run was ended by a reset",
-    "a signal was applied again",
+    "a signal was reapplied",
     "a signal came too late",
     "a spent token was used again",
     "a stale leader proposed",
-    "a stale leader was rejected a read barrier",
+    "a stale leader failed a read index request",
     "a sticky queue had lost its worker",
     "a sticky task met an empty cache",
     "a sticky task timed out",
     "a task came too late for its poll",
-    "a task was handed out to a poller that had gone",
-    "a task was lost on its way to the worker",
+    "a task was dispatched to a cancelled poll",
+    "a poll response was lost",
     "a timer fired",
     "a timer was cancelled",
     "a timer was cancelled after it had fired unseen",
@@ -91,11 +91,11 @@ const REQUIRED: [&str; 105] = [
     "acknowledged: watch",
     "an update was rejected",
     "an update was accepted and abandoned",
-    "an update was applied again",
-    "an update took its time",
-    "a task that brought only updates was forgotten",
+    "an update was reapplied",
+    "an update outlasted its long poll",
+    "a speculative task was discarded",
     "an update met a run that was about to end",
-    "an update was noted",
+    "an update was admitted",
     "an activity timed out",
     "an activity was abandoned",
     "an activity was answered twice",
@@ -125,7 +125,7 @@ impl Coverage {
         }
     }
 
-    /// Hard cases that never came up.
+    /// Required points that were never reached.
     pub fn missing(&self) -> Vec<&'static str> {
         REQUIRED.into_iter().filter(|point| !self.0.contains_key(point)).collect()
     }

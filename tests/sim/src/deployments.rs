@@ -1,6 +1,6 @@
-//! A deployment in the simulation: one client makes it, and then one version after the other the current one,
-//! asking for each until it is answered. Every change carries the conflict token of the one before, so what
-//! comes late or twice changes nothing.
+//! The deployment workload. One client creates a deployment and makes one version after another current, retrying each
+//! change until it is acknowledged. Every change carries the previous change's conflict token, so late and duplicated
+//! requests have no effect.
 
 use everlog_engine::{
     base::reject::Reject,
@@ -8,24 +8,24 @@ use everlog_engine::{
         DeploymentKey, DeploymentState,
         request::{DeploymentReply, DeploymentRequest, SetCurrent, token_bytes},
     },
-    shard::World,
+    shard::StateReader,
     workflow::reply::Reply,
 };
 
 use crate::{
-    agenda::{Asker, Event, Message},
+    event_queue::{Caller, Event, Message},
     random::Random,
     sim::{NAMESPACE, Sim},
 };
 
-/// What somebody wants of a deployment, and how far he has come.
+/// The planned changes of the deployment, and the client's progress.
 #[derive(Clone, Debug)]
 pub struct Changes {
     pub key: DeploymentKey,
     pub wanted: usize,
-    /// Changes that were answered.
+    /// Number of acknowledged changes.
     pub made: usize,
-    /// Of the last answer; none before the deployment was created.
+    /// Conflict token of the last reply; `None` until the deployment is created.
     token: Option<i64>,
 }
 
@@ -55,21 +55,21 @@ impl Changes {
 }
 
 impl Sim {
-    /// The client asks for its next change, at whatever node, until it is told that it was made.
+    /// Sends the next change to a random node, and schedules a retry.
     pub fn change_deployment(&mut self) {
         if self.deployment.is_done() {
             return;
         }
         let request = (self.deployment.key.clone(), self.deployment.next());
         let node = self.random.below(self.nodes.len());
-        let asker = Asker::DeploymentClient { made: self.deployment.made };
-        self.send(None, node, Message::request(request, asker));
+        let caller = Caller::DeploymentClient { made: self.deployment.made };
+        self.send(None, node, Message::request(request, caller));
         let at = self.now + self.random.millis(300, 3_000);
-        self.agenda.plan(at, Event::ChangeDeployment);
+        self.event_queue.schedule(at, Event::ChangeDeployment);
     }
 
     pub fn deployment_answered(&mut self, made: usize, reply: &Result<Reply, Reject>) {
-        // Answers to what was answered before tell nothing new.
+        // Ignore late replies to earlier changes.
         if made != self.deployment.made {
             return;
         }
@@ -90,9 +90,9 @@ impl Sim {
         self.deployment.is_done()
     }
 
-    /// As it was committed.
+    /// The deployment's committed state.
     pub fn deployment_state(&self) -> Option<std::sync::Arc<DeploymentState>> {
         let log = &self.logs[self.shard_of_slot(self.deployment.key.slot())];
-        World::deployment(&log.truth, &self.deployment.key)
+        StateReader::deployment(&log.reference, &self.deployment.key)
     }
 }

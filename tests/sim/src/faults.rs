@@ -1,7 +1,7 @@
-//! The nemesis: crashes, cuts, pauses, deposed leaders, workers that die or forget.
+//! The nemesis: node crashes, partitions, pauses, deposed leaders, and workers that crash or lose their cache.
 
 use crate::{
-    agenda::{Event, Recovery},
+    event_queue::{Event, Recovery},
     sim::Sim,
 };
 
@@ -12,27 +12,29 @@ impl Sim {
         }
         let mean = self.settings.fault_every.as_millis() as u64;
         let next = self.now + self.random.millis(mean / 4, mean * 7 / 4);
-        self.agenda.plan(next, Event::Fault);
+        self.event_queue.schedule(next, Event::Fault);
         let node = self.victim();
         match self.random.below(12) {
             0 | 1 => {
                 let down = self.random.millis(50, 6_000);
                 self.crash(node);
-                self.agenda.plan(self.now + down, Event::EndFault { node, fault: Recovery::Restart });
+                self.event_queue
+                    .schedule(self.now + down, Event::EndFault { node, fault: Recovery::Restart });
             }
             2..=4 if self.nodes.len() > 1 => {
-                self.trace.say(self.now, None, || format!("node {node} is cut off"));
-                self.coverage.hit("a node was cut off");
+                self.trace.log(self.now, None, || format!("node {node} is partitioned"));
+                self.coverage.hit("a node was partitioned");
                 self.nodes[node].isolated = true;
                 let cut = self.random.millis(200, 12_000);
-                self.agenda.plan(self.now + cut, Event::EndFault { node, fault: Recovery::Reconnect });
+                self.event_queue
+                    .schedule(self.now + cut, Event::EndFault { node, fault: Recovery::Reconnect });
             }
             5 => {
                 let until = self.now + self.random.millis(100, 9_000);
-                self.trace.say(self.now, None, || format!("node {node} is paused"));
+                self.trace.log(self.now, None, || format!("node {node} is paused"));
                 self.coverage.hit("a node was paused");
                 self.nodes[node].paused_until = Some(until);
-                self.agenda.plan(until, Event::EndFault { node, fault: Recovery::Resume });
+                self.event_queue.schedule(until, Event::EndFault { node, fault: Recovery::Resume });
             }
             6..=8 => {
                 let shard = self.random.below(self.settings.shards);
@@ -57,11 +59,11 @@ impl Sim {
         }
     }
 
-    /// Half of the time somebody who leads.
+    /// Picks a node: a shard's leader half of the time.
     fn victim(&mut self) -> usize {
         let shard = self.random.below(self.settings.shards);
         match self.logs[shard].leader {
-            Some(leader) if self.random.rng(0.5) => leader,
+            Some(leader) if self.random.gen_bool(0.5) => leader,
             _ => self.random.below(self.nodes.len()),
         }
     }
@@ -70,14 +72,14 @@ impl Sim {
         if !self.nodes[node].alive {
             return;
         }
-        self.trace.say(self.now, None, || format!("node {node} crashes"));
+        self.trace.log(self.now, None, || format!("node {node} crashes"));
         self.coverage.hit("a node crashed");
-        if self.nodes[node].shells.iter().any(|shell| shell.applied > shell.checkpoint.1) {
+        if self.nodes[node].drivers.iter().any(|driver| driver.applied > driver.checkpoint.1) {
             self.coverage.hit("a node lost what it had applied since its checkpoint");
         }
         for shard in 0..self.settings.shards {
             if self.logs[shard].leader == Some(node) {
-                // It can come back only by an election.
+                // It can become the leader again only through an election.
                 self.logs[shard].leader = None;
             }
         }
@@ -87,11 +89,11 @@ impl Sim {
     pub fn end_fault(&mut self, node: usize, fault: Recovery) {
         match fault {
             Recovery::Restart if !self.nodes[node].alive => {
-                self.trace.say(self.now, None, || format!("node {node} is back"));
+                self.trace.log(self.now, None, || format!("node {node} is back"));
                 self.nodes[node].alive = true;
             }
             Recovery::Reconnect if self.nodes[node].isolated => {
-                self.trace.say(self.now, None, || format!("node {node} is reconnected"));
+                self.trace.log(self.now, None, || format!("node {node} is reconnected"));
                 self.nodes[node].isolated = false;
             }
             Recovery::Resume
@@ -99,20 +101,21 @@ impl Sim {
                     .paused_until
                     .is_some_and(|until| until <= self.now || !self.is_faulty()) =>
             {
-                self.trace.say(self.now, None, || format!("node {node} goes on"));
+                self.trace.log(self.now, None, || format!("node {node} resumes"));
                 self.nodes[node].paused_until = None;
             }
             _ => return,
         }
-        let life = self.nodes[node].life;
+        let incarnation = self.nodes[node].incarnation;
         for shard in 0..self.settings.shards {
             let (soon, later) = (self.random.millis(0, 50), self.random.millis(0, 200));
-            let (first, second) = (Event::Apply { node, life, shard }, Event::Learn { node, life, shard });
-            let (first, second) = if self.random.rng(0.5) { (first, second) } else { (second, first) };
-            self.agenda.plan(self.now + soon, first);
-            self.agenda.plan(self.now + soon + later, second);
+            let (first, second) =
+                (Event::Apply { node, incarnation, shard }, Event::Learn { node, incarnation, shard });
+            let (first, second) = if self.random.gen_bool(0.5) { (first, second) } else { (second, first) };
+            self.event_queue.schedule(self.now + soon, first);
+            self.event_queue.schedule(self.now + soon + later, second);
             let term = self.logs[shard].term;
-            self.agenda.plan(self.now, Event::Commit { shard, term });
+            self.event_queue.schedule(self.now, Event::Commit { shard, term });
         }
     }
 }

@@ -1,14 +1,14 @@
-//! Handlers behind the Nexus endpoint: some answer at once, others start a workflow that ends the operation.
+//! Simulated Nexus handlers. Some reply synchronously; others start a workflow that completes the operation.
 //!
-//! What a handler is asked is in the operation's name; it knows a request that comes again by its id, as the
-//! id of the workflow that it starts. Calls and answers get lost and come twice like everything else.
+//! The operation's name encodes the handler's behaviour. Handlers are idempotent: the id of the workflow that they
+//! start is derived from the request id. Calls and replies are lost and duplicated like all other messages.
 
 use everlog_engine::{
     base::{codec::Proto, key::WorkflowKey, reject::Reject},
     workflow::{
-        message::{Body, Entity, Message as Carried, Outcome},
+        message::{Body, Message as WorkflowMessage, MessageKey, Outcome},
         nexus::{
-            Call, CallOf, Outcome as Called,
+            Call, CallOf, Outcome as NexusOutcome,
             callback::{SYSTEM_URL, TOKEN_HEADER},
         },
         reply::Reply,
@@ -24,18 +24,18 @@ use everlog_proto::api::{
 };
 
 use crate::{
-    agenda::{Answer, Asker, Event, Message},
+    event_queue::{Answer, Caller, Event, Message},
     machine::{Input, QUEUE},
     sim::{NAMESPACE, Sim},
 };
 
-/// The endpoint that programs know.
+/// The Nexus endpoint that programs call.
 pub const ENDPOINT: &str = "handlers";
-/// What a handler answers that answers at once.
+/// The result of a synchronous operation.
 pub const AT_ONCE: &str = "now";
 
-/// What an operation of a step is called: the step, the program that carries it out, if one does, and how
-/// often the handler is unavailable before.
+/// Encodes an operation name: the step, the handler workflow's program (if any), and the number of calls that fail
+/// first.
 pub fn operation_name(step: usize, program: Option<usize>, failures: i32) -> String {
     let program = program.map_or_else(|| AT_ONCE.to_owned(), |program| program.to_string());
     format!("{step}.{program}.{failures}")
@@ -46,46 +46,46 @@ pub fn step_of(operation: &str) -> Option<usize> {
     operation.split('.').next()?.parse().ok()
 }
 
-/// The id of the workflow that carries out an operation.
+/// The id of an operation's handler workflow.
 pub fn workflow_of(request_id: &str) -> String {
     format!("h-{request_id}")
 }
 
 impl Sim {
-    /// A call leaves for the handler.
-    pub fn call_handler(&mut self, node: usize, message: Carried) {
-        if self.strikes(self.settings.message_lost) {
+    /// Sends a call to the handler, unless it is lost.
+    pub fn call_handler(&mut self, node: usize, message: WorkflowMessage) {
+        if self.injects(self.settings.message_lost) {
             self.coverage.hit("a call to a handler was lost");
             return;
         }
-        if self.strikes(self.settings.message_doubled) {
+        if self.injects(self.settings.message_duplicated) {
             self.coverage.hit("a call to a handler was made twice");
             self.handle_call(node, message.clone());
         }
         self.handle_call(node, message);
     }
 
-    fn handle_call(&mut self, node: usize, message: Carried) {
+    fn handle_call(&mut self, node: usize, message: WorkflowMessage) {
         let Body::NexusCall(call) = &message.body else { return };
-        if let Entity::Operation(owed) = message.entity {
-            if let Some(outcome) = self.handle_own_call(&message, call, owed) {
+        if let MessageKey::Operation(pending) = message.key {
+            if let Some(outcome) = self.handle_standalone_call(&message, call, pending) {
                 self.handled(node, message, outcome);
             }
             return;
         }
-        let (CallOf::Start { request_id, callback, .. }, Entity::NexusStart(_, made)) =
-            (&call.what, message.entity)
+        let (CallOf::Start { request_id, callback, .. }, MessageKey::NexusStart(_, made)) =
+            (&call.what, message.key)
         else {
             return;
         };
-        let (program, failures) = asked(call);
+        let (program, failures) = parse_operation(call);
         if made < failures {
             let failure = Box::new(Proto(Failure { message: "busy".into(), ..Failure::default() }));
-            return self.handled(node, message, Called::Error { failure, retryable: true });
+            return self.handled(node, message, NexusOutcome::Error { failure, retryable: true });
         }
         let Some(program) = program else {
             let payload = Payload { data: AT_ONCE.as_bytes().to_vec(), ..Payload::default() };
-            let outcome = Called::Succeeded { payload: Some(Proto(payload)), links: Vec::new() };
+            let outcome = NexusOutcome::Succeeded { payload: Some(Proto(payload)), links: Vec::new() };
             return self.handled(node, message, outcome);
         };
         let nexus = callback::Nexus {
@@ -108,50 +108,53 @@ impl Sim {
             ..Default::default()
         };
         let workflow = WorkflowKey::new(&message.from.workflow.namespace_id, &request.workflow_id);
-        let asker = Asker::Handler { node, life: self.nodes[node].life, message: Box::new(message) };
+        let caller =
+            Caller::Handler { node, incarnation: self.nodes[node].incarnation, message: Box::new(message) };
         let request = (workflow, Request::Start(Box::new(request)));
-        self.send(Some(node), node, Message::request(request, asker));
+        self.send(Some(node), node, Message::request(request, caller));
     }
 
-    /// The handler's workflow was started, or has been before.
+    /// Handles the reply to the start of a handler workflow. "Already started" counts as success.
     pub fn handler_started(
         &mut self,
         node: usize,
-        life: u64,
-        message: Carried,
+        incarnation: u64,
+        message: WorkflowMessage,
         reply: Result<Reply, Reject>,
     ) {
-        if !self.is_life(node, life) {
+        if !self.is_node_incarnation(node, incarnation) {
             return;
         }
         let outcome = match reply {
             Ok(Reply::Started(_)) | Err(Reject::AlreadyStarted { .. }) => {
-                Called::Started { operation_token: "token".into(), links: Vec::new() }
+                NexusOutcome::Started { operation_token: "token".into(), links: Vec::new() }
             }
             _ => {
                 let failure = Box::new(Proto(Failure { message: "lost".into(), ..Failure::default() }));
-                Called::Error { failure, retryable: true }
+                NexusOutcome::Error { failure, retryable: true }
             }
         };
         self.handled(node, message, outcome);
     }
 
-    /// The answer is on its way back to the operation's shard.
-    fn handled(&mut self, node: usize, message: Carried, outcome: Called) {
+    /// Sends the handler's reply to the operation's shard.
+    fn handled(&mut self, node: usize, message: WorkflowMessage, outcome: NexusOutcome) {
         let at = self.now + self.latency();
         let reply = Ok(Reply::Message(Outcome::Nexus(Box::new(outcome))));
-        let to = Asker::Sender { node, life: self.nodes[node].life, message: Box::new(message) };
-        self.agenda.plan(at, Event::Answer { to, answer: Box::new(Answer { reply, events: Vec::new() }) });
+        let to =
+            Caller::Sender { node, incarnation: self.nodes[node].incarnation, message: Box::new(message) };
+        self.event_queue
+            .schedule(at, Event::Answer { to, answer: Box::new(Answer { reply, events: Vec::new() }) });
     }
 }
 
-fn asked(call: &Call) -> (Option<usize>, i32) {
+fn parse_operation(call: &Call) -> (Option<usize>, i32) {
     let mut parts = call.operation.split('.').skip(1);
     let program = parts.next().and_then(|program| program.parse().ok());
     (program, parts.next().and_then(|failures| failures.parse().ok()).unwrap_or_default())
 }
 
-/// The endpoints that a completed task may name.
+/// The endpoints that the commands of a workflow task may name.
 pub fn endpoints() -> std::collections::BTreeMap<String, String> {
     [(ENDPOINT.to_owned(), format!("{NAMESPACE}-endpoint"))].into()
 }

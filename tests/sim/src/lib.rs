@@ -1,15 +1,17 @@
-//! Ring 1 of the proof: the real engine, simulated bit by bit.
+//! Deterministic simulation testing of the engine, in the style of FoundationDB and TigerBeetle.
 //!
-//! One seed decides everything: how many nodes and shards, which workflows, who crashes when, which
-//! message gets lost. The shards and queues are those of the server; the log, the network, the clocks,
-//! the clients and the workers are simulated, in one thread and without real time. When a run has come
-//! to rest, checkers compare what was promised to callers with what the histories say.
+//! One seed determines everything: the number of nodes and shards, the workload, and every crash and lost message.
+//! Shards and task queues are the server's own code. The log, network, clocks, clients and workers are simulated, on
+//! one thread and in virtual time. At quiescence, the checkers compare what callers observed with the committed
+//! histories.
 
-pub mod agenda;
 pub mod check;
 pub mod coverage;
 pub mod deployments;
+pub mod driver;
+pub mod event_queue;
 pub mod faults;
+pub mod format;
 pub mod handler;
 pub mod log;
 pub mod machine;
@@ -22,11 +24,9 @@ pub mod record;
 pub mod resets;
 pub mod rpc;
 pub mod run;
-pub mod scenario;
 pub mod schedules;
 pub mod session;
 pub mod settings;
-pub mod shell;
 pub mod sim;
 pub mod standalone;
 pub mod standalone_operation;
@@ -35,4 +35,4 @@ pub mod updates;
 pub mod worker;
 
 pub use coverage::Coverage;
-pub use run::{Failure, Outcome, many, one, scenario};
+pub use run::{Failure, Outcome, many, one, trace_text};

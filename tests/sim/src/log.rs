@@ -1,9 +1,8 @@
-//! A replicated log that keeps Raft's promises and no more.
+//! A model of a replicated log that gives Raft's guarantees and no more.
 //!
-//! What is committed stays, in one order, for everybody. What is proposed may be committed late, may be
-//! committed although its proposer was deposed meanwhile, or may vanish with its leader; the proposer
-//! learns which of it late or never. A proposal is appended only by the leader of exactly its term. The
-//! rules by which leaders come and go are in [`crate::raft`]; here is what they act on.
+//! Committed entries are durable and totally ordered. A proposal may commit late, commit after its proposer was
+//! deposed, or be lost with its leader; the proposer learns the outcome late or never. Only the leader of the
+//! proposal's own term appends it. This module has the state; [`crate::raft`] has the transitions.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -19,11 +18,11 @@ use everlog_engine::{
     testing::MemoryTables,
 };
 
-/// Which shell proposed something: a restarted node is another shell.
+/// Identity of a proposal. A restarted node is a new incarnation, and so a different proposer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Proposer {
     pub node: usize,
-    pub life: u64,
+    pub incarnation: u64,
     pub proposal: u64,
 }
 
@@ -32,14 +31,14 @@ pub struct Proposer {
 pub struct Pending {
     pub record: Record,
     pub ready_at: Time,
-    /// The leader could reach others when it appended this: a successor may have it.
+    /// The leader could reach a quorum when it appended this, so a successor may have it.
     pub reached_others: bool,
 }
 
 #[derive(Clone, Debug)]
 pub struct Record {
     pub term: u64,
-    /// None for the entry that opens a term.
+    /// `None` for a no-op entry, such as the first of a term.
     pub change: Option<Proposed>,
 }
 
@@ -47,12 +46,12 @@ pub struct Record {
 pub struct Proposed {
     pub by: Proposer,
     pub bytes: Arc<Vec<u8>>,
-    /// What the proposer computed; only its own apply makes use of it.
+    /// The entry with its prepared states, which the proposer applies without decoding.
     pub entry: Arc<Entry>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Fate {
+pub enum ProposalStatus {
     Open,
     Committed,
     Lost,
@@ -64,26 +63,26 @@ pub struct Log {
     pub leader: Option<usize>,
     pub pending: VecDeque<Pending>,
     pub committed: Vec<Record>,
-    /// The fold of everything committed, ahead of every node.
-    pub truth: MemoryTables,
-    /// Digests of the tables at some indexes, to compare members with each other.
+    /// The reference state: all committed entries applied, ahead of every node.
+    pub reference: MemoryTables,
+    /// Digests of the reference state by log index, to compare replicas against.
     pub digests: BTreeMap<usize, u64>,
-    /// Runs that are open in `truth`, by workflow.
+    /// Runs that are open in `reference`, by workflow.
     pub open: BTreeMap<WorkflowKey, RunKey>,
     pub open_runs: usize,
-    /// All runs in the order in which they began.
+    /// All runs, in start order.
     pub begun: Vec<RunKey>,
 }
 
 impl Log {
-    pub fn fate(&self, by: Proposer) -> Fate {
+    pub fn proposal_status(&self, by: Proposer) -> ProposalStatus {
         let is = |record: &Record| record.change.as_ref().is_some_and(|change| change.by == by);
         if self.pending.iter().any(|pending| is(&pending.record)) {
-            Fate::Open
+            ProposalStatus::Open
         } else if self.committed.iter().rev().any(is) {
-            Fate::Committed
+            ProposalStatus::Committed
         } else {
-            Fate::Lost
+            ProposalStatus::Lost
         }
     }
 }

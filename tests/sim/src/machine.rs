@@ -1,8 +1,8 @@
 //! The workflow code of the simulated workers: a deterministic interpreter of programs.
 //!
-//! It works as an SDK does. Events are applied in order; at each workflow task that was completed, and at
-//! the one that is held now, the program runs as far as it can and yields commands. Replaying a history
-//! must yield the same commands again, which the checkers make use of.
+//! It works like an SDK. Events are applied in order. At each completed workflow task, and at the current one, the
+//! program runs until it blocks and yields commands. Replaying a history must yield the same commands, which the
+//! checkers rely on.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -37,7 +37,7 @@ use crate::{
 /// All workers poll this queue for workflow tasks and for activities.
 pub const QUEUE: &str = "work";
 
-/// What a run is told when it begins: its program, how far former runs got, and what they left over.
+/// A run's input: its program, and the progress and unconsumed signals of earlier runs.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Input {
     pub program: usize,
@@ -80,11 +80,11 @@ pub fn failure(message: &str) -> Failure {
     }
 }
 
-/// What the program does at one workflow task.
+/// The program's output for one workflow task.
 #[derive(Clone, Debug, Default)]
 pub struct Advance {
     pub commands: Vec<Command>,
-    /// The task is only kept alive: a local activity still runs.
+    /// The completion is a workflow task heartbeat: a local activity is still running.
     pub heartbeat: bool,
 }
 
@@ -122,9 +122,9 @@ pub struct Machine<'a> {
     programs: &'a [Program],
     program: Option<&'a Program>,
     input: Input,
-    /// A run that continues this one has them too.
+    /// Passed on by continue-as-new.
     search_attributes: Option<SearchAttributes>,
-    /// The step of the program at which this run stands; it grows beyond `input.step`.
+    /// The current step. It starts at `input.step`.
     step: usize,
     activities: BTreeMap<String, Activity>,
     timers: BTreeMap<String, Timer>,
@@ -132,18 +132,18 @@ pub struct Machine<'a> {
     /// By step.
     children: BTreeMap<usize, Child>,
     operations: BTreeMap<usize, Operation>,
-    /// Its workflow id and the end of its run id: what its children are named after.
+    /// Prefix of its children's ids: the workflow id and a suffix of the run id.
     name: String,
     heartbeats: u32,
     cancel_requested: bool,
     attempt: i32,
     closed: bool,
-    /// Signals that this run was sent.
+    /// Number of signals that this run has received.
     pub signals_seen: usize,
 }
 
-/// Replays a history. The outcome of the last, unfinished workflow task comes last, if there is one;
-/// for each completed task the commands are given with the id of its Completed event.
+/// Replays a history. Returns the interpreter, the commands of each completed workflow task with the id of its
+/// Completed event, and the commands of the last task if it is still started.
 pub fn replay<'a>(
     programs: &'a [Program],
     events: &[HistoryEvent],
@@ -293,20 +293,20 @@ impl<'a> Machine<'a> {
         }
     }
 
-    /// Runs the program until it has to wait or ends.
+    /// Runs the program until it blocks or closes.
     fn advance(&mut self) -> Advance {
         let mut out = Advance::default();
         let Some(program) = self.program else { return out };
         if self.closed {
             return out;
         }
-        if self.cancel_requested && program.heeds_cancel {
+        if self.cancel_requested && program.honors_cancel {
             let attributes = CancelWorkflowExecutionCommandAttributes::default();
             self.close(&mut out, Attrs::CancelWorkflowExecutionCommandAttributes(attributes));
             return out;
         }
         while let Some(step) = program.steps.get(self.step) {
-            if !self.carry_out(step, &mut out) {
+            if !self.execute(step, &mut out) {
                 return out;
             }
             self.step += 1;
@@ -323,8 +323,8 @@ impl<'a> Machine<'a> {
         out
     }
 
-    /// Whether the step is done.
-    fn carry_out(&mut self, step: &Step, out: &mut Advance) -> bool {
+    /// Advances one step. Returns whether the step is done.
+    fn execute(&mut self, step: &Step, out: &mut Advance) -> bool {
         let index = self.step;
         match step {
             Step::Activities(specs) => {
@@ -374,13 +374,13 @@ impl<'a> Machine<'a> {
                 done
             }
             Step::Local { heartbeats } => {
-                // A heartbeat carries no commands, so what is there goes first.
+                // A heartbeat carries no commands, so pending commands are sent first.
                 if self.heartbeats < *heartbeats {
                     if out.commands.is_empty() {
                         out.heartbeat = true;
                         self.heartbeats += 1;
                     } else {
-                        // The worker asks for another task at once to go on with the local activity.
+                        // The worker forces a new task to continue the local activity.
                         out.heartbeat = true;
                     }
                     return false;

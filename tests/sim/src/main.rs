@@ -1,15 +1,15 @@
-//! `everlog-sim`: runs seeds of the simulation and says how many passed.
+//! `everlog-sim`: runs seeds of the simulation and reports how many passed.
 
 use std::process::ExitCode;
 
 mod arguments;
 
 use arguments::{Arguments, Mode};
-use everlog_sim::{Coverage, Outcome, many, one, scenario};
+use everlog_sim::{Coverage, Outcome, many, one, trace_text};
 
-/// A planted bug that so many seeds don't find would not be found.
+/// A mutant that survives this many seeds counts as not caught.
 const CATCH_SEEDS_MAX: u64 = 2_000;
-/// From so many seeds on, every hard case must have come up.
+/// With at least this many seeds, every required coverage point must be reached.
 const VACUITY_SEEDS_MIN: u64 = 200;
 
 fn main() -> ExitCode {
@@ -20,17 +20,17 @@ fn main() -> ExitCode {
             return ExitCode::from(2);
         }
     };
-    // A panic is an outcome like others; its message is shown with the seed.
+    // A panic is reported like any other failure, with its seed.
     std::panic::set_hook(Box::new(|_| {}));
     if let Some(name) = &arguments.mutant
-        && let Err(why) = plant(name)
+        && let Err(why) = enable_mutant(name)
     {
         eprintln!("{why}");
         return ExitCode::from(2);
     }
     match &arguments.mode {
         Mode::ListMutants => {
-            for (_, name, what) in everlog_engine::base::mutant::BUGS {
+            for (_, name, what) in everlog_engine::base::mutant::MUTANTS {
                 println!("{name:<32} {what}");
             }
             ExitCode::SUCCESS
@@ -38,25 +38,25 @@ fn main() -> ExitCode {
         Mode::Catch { first } => {
             catch(arguments.mutant.as_deref().unwrap_or_default(), *first, arguments.threads)
         }
-        Mode::One { seed } => tell(*seed, arguments.whole),
+        Mode::One { seed } => run_one(*seed, arguments.whole),
         Mode::Many { first, count } => run(*first, *count, arguments.threads, arguments.coverage),
     }
 }
 
 #[cfg(debug_assertions)]
-fn plant(name: &str) -> Result<(), String> {
-    match everlog_engine::base::mutant::plant(name) {
+fn enable_mutant(name: &str) -> Result<(), String> {
+    match everlog_engine::base::mutant::enable(name) {
         true => Ok(()),
-        false => Err(format!("there is no planted bug {name}; see --list-planted")),
+        false => Err(format!("unknown mutant {name}; see --list-mutants")),
     }
 }
 
 #[cfg(not(debug_assertions))]
-fn plant(_: &str) -> Result<(), String> {
-    Err("a release build has no planted bugs".into())
+fn enable_mutant(_: &str) -> Result<(), String> {
+    Err("a release build has no mutants".into())
 }
 
-/// Runs seeds until the planted bug is found.
+/// Runs seeds until one catches the mutant.
 fn catch(name: &str, first: u64, threads: usize) -> ExitCode {
     let (mut runs, mut caught) = (0u64, None);
     many(first, CATCH_SEEDS_MAX, threads, |outcome| {
@@ -66,7 +66,7 @@ fn catch(name: &str, first: u64, threads: usize) -> ExitCode {
     });
     match caught {
         Some((seed, failure)) => {
-            println!("seed {seed}: {}: {}", failure.promise, failure.text);
+            println!("seed {seed}: {}: {}", failure.invariant, failure.text);
             println!("caught {name} after {runs} seeds");
             ExitCode::SUCCESS
         }
@@ -77,16 +77,16 @@ fn catch(name: &str, first: u64, threads: usize) -> ExitCode {
     }
 }
 
-fn tell(seed: u64, whole: bool) -> ExitCode {
+fn run_one(seed: u64, whole: bool) -> ExitCode {
     let outcome = one(seed, true);
-    println!("{}", scenario(seed, whole));
+    println!("{}", trace_text(seed, whole));
     let failed = u64::from(outcome.failure.is_some());
     println!("{} passed, {failed} failed", 1 - failed);
     if failed == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
 fn run(first: u64, count: u64, threads: usize, show_coverage: bool) -> ExitCode {
-    const SCENARIOS_MAX: usize = 3;
+    const TRACES_MAX: usize = 3;
     let (mut passed, mut failures, mut coverage) = (0u64, Vec::new(), Coverage::default());
     many(first, count, threads, |outcome| {
         coverage.add(&outcome.coverage);
@@ -98,17 +98,21 @@ fn run(first: u64, count: u64, threads: usize, show_coverage: bool) -> ExitCode 
     });
     failures.sort_by_key(|outcome| outcome.seed);
     let mut failed = failures.len() as u64;
-    for outcome in failures.iter().take(SCENARIOS_MAX) {
+    for outcome in failures.iter().take(TRACES_MAX) {
         show(outcome);
     }
-    for outcome in failures.iter().skip(SCENARIOS_MAX) {
-        println!("seed {} fails too: {}", outcome.seed, outcome.failure.as_ref().map_or("", |f| &f.promise));
+    for outcome in failures.iter().skip(TRACES_MAX) {
+        println!(
+            "seed {} fails too: {}",
+            outcome.seed,
+            outcome.failure.as_ref().map_or("", |f| &f.invariant)
+        );
     }
     match is_deterministic(first) {
         true => passed += 1,
         false => {
             failed += 1;
-            println!("seed {first} is not the same twice");
+            println!("seed {first} is not deterministic");
         }
     }
     if count >= VACUITY_SEEDS_MIN {
@@ -117,7 +121,7 @@ fn run(first: u64, count: u64, threads: usize, show_coverage: bool) -> ExitCode 
             true => passed += 1,
             false => {
                 failed += 1;
-                println!("never came up: {}", missing.join("; "));
+                println!("coverage points never reached: {}", missing.join("; "));
             }
         }
     }
@@ -136,8 +140,8 @@ fn is_deterministic(seed: u64) -> bool {
 
 fn show(outcome: &Outcome) {
     let Some(failure) = &outcome.failure else { return };
-    println!("{}", scenario(outcome.seed, false));
-    println!("seed {} broke a promise: {}", outcome.seed, failure.promise);
+    println!("{}", trace_text(outcome.seed, false));
+    println!("seed {} violated an invariant: {}", outcome.seed, failure.invariant);
     println!("  {}", failure.text);
     println!("repeat with: cargo run --release -p everlog-sim -- --seed {}\n", outcome.seed);
 }

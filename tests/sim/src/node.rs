@@ -1,5 +1,5 @@
-//! A node: its queues, and for each shard a shell with the real [`Shard`], the tables it has applied and
-//! what it believes of the log. A crash loses all of it but the checkpoint.
+//! A simulated node: its task queues and one driver per shard. A driver has the real [`Shard`], its applied tables and
+//! its view of the log. A crash loses everything but the checkpoint.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -14,19 +14,19 @@ use everlog_engine::{
     testing::MemoryTables,
 };
 
-use crate::agenda::{Asker, PollBy};
+use crate::event_queue::{Caller, PollBy};
 
 pub struct Node {
     pub id: usize,
-    /// Counts restarts; what was meant for a former life is dropped.
-    pub life: u64,
+    /// Incremented by each crash. Events for an earlier incarnation are dropped.
+    pub incarnation: u64,
     pub alive: bool,
-    /// Cut off from the other nodes, though not from clients and workers.
+    /// Partitioned from the other nodes, but not from clients and workers.
     pub isolated: bool,
     pub paused_until: Option<Time>,
     /// How far this node's clock is ahead.
     pub skew: Duration,
-    pub shells: Vec<Driver>,
+    pub drivers: Vec<Driver>,
     pub queues: Queues,
     pub polls: BTreeMap<PollId, PollBy>,
     pub next_poll: PollId,
@@ -38,35 +38,35 @@ pub struct Node {
 pub struct Driver {
     pub shard: Shard,
     pub inbox: Vec<Input>,
-    pub turn_at: Option<Time>,
-    /// Turns in a row that had nothing to do and yet want another one at once.
-    pub idle_turns: u32,
-    pub calls: BTreeMap<Call, Asker>,
+    pub tick_at: Option<Time>,
+    /// Consecutive ticks that did nothing, yet requested another tick immediately.
+    pub idle_ticks: u32,
+    pub calls: BTreeMap<Call, Caller>,
     pub next_call: Call,
-    /// Proposals whose fate this shell has not been told.
+    /// Proposals whose outcome this driver does not know yet.
     pub outstanding: BTreeSet<u64>,
-    /// A proposal of this turn was given up: what became of it is settled behind the turn's proposals.
-    pub settles: bool,
+    /// A proposal of this tick timed out, so a no-op entry must follow the tick's proposals.
+    pub needs_noop: bool,
     pub tables: MemoryTables,
     pub applied: usize,
     pub checkpoint: (MemoryTables, usize),
     pub known_term: u64,
     pub known_leader: Option<usize>,
-    /// The term in which the shard was told to lead.
-    pub leads_in: Option<u64>,
+    /// The term in which the shard received `BecomeLeader`.
+    pub leader_term: Option<u64>,
 }
 
 impl Node {
     pub fn new(id: usize, skew: Duration, shards: usize, limits: &Arc<Limits>) -> Node {
-        let shells = (0..shards).map(|shard| Driver::new(shard, shards, limits)).collect();
+        let drivers = (0..shards).map(|shard| Driver::new(shard, shards, limits)).collect();
         Node {
             id,
-            life: 1,
+            incarnation: 1,
             alive: true,
             isolated: false,
             paused_until: None,
             skew,
-            shells,
+            drivers,
             queues: Queues::new(),
             polls: BTreeMap::new(),
             next_poll: 1,
@@ -80,25 +80,25 @@ impl Node {
         now + self.skew
     }
 
-    /// Whether others hear from this node now.
+    /// Whether other nodes can currently exchange messages with this one.
     pub fn is_reachable(&self) -> bool {
         self.alive && !self.isolated && self.paused_until.is_none()
     }
 
     /// Loses everything but what is on disk.
     pub fn crash(&mut self) {
-        self.life += 1;
+        self.incarnation += 1;
         self.alive = false;
         self.paused_until = None;
         self.queues = Queues::new();
         self.polls.clear();
         self.takes.clear();
         self.queue_wake = None;
-        let shards = self.shells.len();
-        for (shard, shell) in self.shells.iter_mut().enumerate() {
-            let (tables, applied) = shell.checkpoint.clone();
+        let shards = self.drivers.len();
+        for (shard, driver) in self.drivers.iter_mut().enumerate() {
+            let (tables, applied) = driver.checkpoint.clone();
             let limits = tables.limits.clone();
-            *shell = Driver {
+            *driver = Driver {
                 tables: tables.clone(),
                 applied,
                 checkpoint: (tables, applied),
@@ -116,18 +116,18 @@ impl Driver {
         Driver {
             shard: Shard::new((0..SLOTS).filter(of).collect()),
             inbox: Vec::new(),
-            turn_at: None,
-            idle_turns: 0,
+            tick_at: None,
+            idle_ticks: 0,
             calls: BTreeMap::new(),
             next_call: 1,
             outstanding: BTreeSet::new(),
-            settles: false,
+            needs_noop: false,
             tables: tables.clone(),
             applied: 0,
             checkpoint: (tables, 0),
             known_term: 0,
             known_leader: None,
-            leads_in: None,
+            leader_term: None,
         }
     }
 }

@@ -1,8 +1,7 @@
-//! Random workflow programs, and what must come of each.
+//! Random workflow programs, and the oracle for their results.
 //!
-//! A program is a list of steps drawn from the seed. Its result names, step by step, what happened; for
-//! most steps only one outcome is legal whatever the faults, for some (a race against a timer, an
-//! activity that may run once) there are a few. So every workflow knows its own expected end.
+//! A program is a list of steps drawn from the seed. Its result lists the outcome of each step. Most steps have one
+//! legal outcome whatever the faults; some (a race against a timer, an activity with limited attempts) have a few.
 
 use std::time::Duration;
 
@@ -11,11 +10,11 @@ use crate::{handler::AT_ONCE, random::Random};
 #[derive(Clone, Debug)]
 pub struct Program {
     pub steps: Vec<Step>,
-    /// Runs of the workflow's own retry policy that fail before one may complete.
+    /// Number of runs that fail, under the workflow's retry policy, before one may complete.
     pub failing_runs: i32,
-    /// Ends with a cancelled workflow as soon as it is asked to; others ignore the request.
-    pub heeds_cancel: bool,
-    /// The workflow task timeout, and whether the first task is taken eagerly by the client.
+    /// Whether the workflow closes as cancelled on a cancel request, or ignores it.
+    pub honors_cancel: bool,
+    /// The workflow task timeout.
     pub task_timeout: Duration,
 }
 
@@ -23,7 +22,7 @@ pub struct Program {
 pub enum Step {
     Activities(Vec<ActivitySpec>),
     Timer(Duration),
-    /// Waits for so many signals, and notes which they were.
+    /// Waits for this many signals, and records them.
     Signals(usize),
     /// Whichever comes first; the timer is cancelled if the signal wins.
     SignalOrTimer(Duration),
@@ -31,21 +30,20 @@ pub enum Step {
     Local {
         heartbeats: u32,
     },
-    /// Cancels the activity unless it has ended by then.
+    /// Cancels the activity after the duration, unless it has closed.
     CancelActivity(ActivitySpec, Duration),
-    /// Carries on in a new run.
+    /// Continues in a new run.
     ContinueAsNew,
-    /// Starts a child workflow, sends it so many signals, and waits for its end.
+    /// Starts a child workflow, sends it `signals` signals, and waits for its result.
     Child {
         program: usize,
         signals: usize,
     },
-    /// Starts a child that outlives the run, sends it a signal, and goes on at once: often to the run's end.
+    /// Starts an abandoned child, signals it and continues without waiting, often to the run's close.
     AbandonedChild {
         program: usize,
     },
-    /// A Nexus operation, carried out by a workflow or answered at once, by a handler that is unavailable so
-    /// often before.
+    /// A Nexus operation, backed by a workflow or synchronous. The first `failures` calls fail.
     Operation {
         program: Option<usize>,
         failures: i32,
@@ -54,13 +52,13 @@ pub enum Step {
 
 #[derive(Clone, Debug, PartialEq)]
 pub struct ActivitySpec {
-    /// 0 means without end.
+    /// 0 means unlimited.
     pub attempts_max: i32,
-    /// So many attempts fail by themselves.
+    /// Number of attempts that fail even without faults.
     pub failures: i32,
     pub heartbeats: bool,
     pub eager: bool,
-    /// Runs until it is asked to stop.
+    /// Runs until it is cancelled.
     pub endless: bool,
     pub start_to_close: Duration,
     pub schedule_to_close: Option<Duration>,
@@ -68,12 +66,12 @@ pub struct ActivitySpec {
 
 impl Program {
     pub fn draw(random: &mut Random, hot: bool) -> Program {
-        let failing_runs = if !hot && random.rng(0.15) { random.between(1, 2) as i32 } else { 0 };
+        let failing_runs = if !hot && random.gen_bool(0.15) { random.between(1, 2) as i32 } else { 0 };
         let steps = random.between(1, if hot { 2 } else { 6 });
         let mut program = Program {
             steps: Vec::new(),
             failing_runs,
-            heeds_cancel: random.rng(0.7),
+            honors_cancel: random.gen_bool(0.7),
             task_timeout: random.millis(1_500, 10_000),
         };
         for _ in 0..steps {
@@ -94,15 +92,15 @@ impl Program {
     pub fn signals_needed(&self) -> usize {
         let needed = |step: &Step| match step {
             Step::Signals(count) => *count,
-            // A signal that ends a race is missing elsewhere.
+            // A signal that wins the race is consumed, so later steps need one more.
             Step::SignalOrTimer(_) => 1,
             _ => 0,
         };
         self.steps.iter().map(needed).sum()
     }
 
-    /// Whether each of its runs comes to its end again from any point, with the signals that it has got: no race
-    /// may leave out one that is needed after the other end of it.
+    /// Whether a run can complete again from any reset point with the signals that it has received. A race excludes
+    /// that: with the other outcome it may consume a signal that a later step needs.
     pub fn can_be_reset(&self) -> bool {
         let is_open = |step: &Step| matches!(step, Step::SignalOrTimer(_)) || step.starts_another();
         self.failing_runs == 0 && !self.steps.iter().any(is_open)
@@ -112,7 +110,7 @@ impl Program {
         self.steps.iter().any(|step| matches!(step, Step::ContinueAsNew))
     }
 
-    /// Whether a result is one that this program may have. `sent` are the signals ever sent to it.
+    /// Checks that a result is legal for this program. `sent` returns whether a signal was ever sent to it.
     pub fn check_result(
         &self,
         programs: &[Program],
@@ -183,7 +181,7 @@ impl Program {
             }
         }
         match words.next() {
-            Some(word) => Err(format!("the result goes on with {word}")),
+            Some(word) => Err(format!("the result has the extra item {word}")),
             None => Ok(()),
         }
     }
@@ -243,7 +241,7 @@ impl Step {
                 10 => Step::Local { heartbeats: random.below(3) as u32 },
                 11 => {
                     let spec = ActivitySpec {
-                        endless: random.rng(0.8),
+                        endless: random.gen_bool(0.8),
                         heartbeats: true,
                         ..ActivitySpec::draw(random)
                     };
@@ -251,7 +249,7 @@ impl Step {
                 }
                 12 | 13 => Step::ContinueAsNew,
                 16 | 17 => Step::Operation {
-                    program: random.rng(0.7).then_some(0),
+                    program: random.gen_bool(0.7).then_some(0),
                     failures: random.below(3) as i32,
                 },
                 14 | 15 => Step::Child { program: 0, signals: random.below(3) },
@@ -267,16 +265,17 @@ impl ActivitySpec {
         let attempts_max = *random.pick(&[0, 0, 0, 1, 1, 3]);
         ActivitySpec {
             attempts_max,
-            failures: if random.rng(0.3) { random.between(1, 4) as i32 } else { 0 },
-            heartbeats: random.rng(0.3),
-            eager: random.rng(0.3),
+            failures: if random.gen_bool(0.3) { random.between(1, 4) as i32 } else { 0 },
+            heartbeats: random.gen_bool(0.3),
+            eager: random.gen_bool(0.3),
             endless: false,
             start_to_close: random.millis(500, 3_000),
-            schedule_to_close: (attempts_max != 0 && random.rng(0.3)).then(|| random.millis(1_000, 8_000)),
+            schedule_to_close: (attempts_max != 0 && random.gen_bool(0.3))
+                .then(|| random.millis(1_000, 8_000)),
         }
     }
 
-    /// Legal ends, as far as the schedule and faults outside the engine allow them.
+    /// Whether the outcome is legal for this retry policy under any faults.
     fn allows(&self, outcome: &str) -> bool {
         let bounded = self.attempts_max != 0;
         match outcome {

@@ -1,8 +1,8 @@
-//! How leaders come and go, and what becomes of proposals.
+//! A model of Raft: elections, and the outcome of proposals.
 //!
-//! The rules of Raft as far as a shard can tell: one leader a term; it appends, and commits what a
-//! majority can have; a successor has everything committed and a prefix of what was not; a node that was
-//! deposed hears of it late. Who is elected and what survives is drawn; what Raft excludes is never drawn.
+//! It covers what a shard can observe. Each term has one leader, which appends entries and commits them when it reaches
+//! a quorum. A successor has all committed entries and a prefix of the uncommitted ones. A deposed leader finds out
+//! late. The winner and the surviving prefix are random; behaviour that Raft excludes never occurs.
 
 use std::{collections::VecDeque, sync::Arc};
 
@@ -14,21 +14,21 @@ use everlog_engine::{
 use xxhash_rust::xxh3::Xxh3;
 
 use crate::{
-    agenda::Event,
-    log::{Fate, Pending, Proposed, Proposer, Record},
+    event_queue::Event,
+    log::{Pending, ProposalStatus, Proposed, Proposer, Record},
     random::Random,
     sim::Sim,
 };
 
-/// Members are compared with each other at every so many entries.
+/// Replicas are compared at this interval.
 const DIGEST_EVERY_ENTRIES: usize = 16;
-/// How often a leader does not hear in time what became of its proposal.
-const GIVEN_UP: f64 = 0.004;
+/// Probability that a leader times out waiting for the outcome of a proposal.
+const PROPOSAL_TIMEOUT_RATE: f64 = 0.004;
 /// Rounds without a leader before there is an election.
 const LEADERLESS_ROUNDS_MIN: u32 = 2;
 
 impl Sim {
-    /// Nodes that hear each other.
+    /// Nodes that can reach each other.
     fn reachable(&self) -> Vec<usize> {
         self.nodes.iter().filter(|node| node.is_reachable()).map(|node| node.id).collect()
     }
@@ -40,7 +40,7 @@ impl Sim {
 
     pub fn election(&mut self, shard: usize) {
         let again = self.now + self.random.millis(200, 600);
-        self.agenda.plan(again, Event::Election { shard });
+        self.event_queue.schedule(again, Event::Election { shard });
         if self.logs[shard].leader.is_some_and(|leader| self.has_quorum(leader)) {
             self.leaderless[shard] = 0;
             return;
@@ -53,7 +53,7 @@ impl Sim {
         }
     }
 
-    /// A new term begins, led by this node, which must be able to reach a majority.
+    /// Starts a new term with this leader, which must be able to reach a quorum.
     pub fn elect(&mut self, shard: usize, new: usize) {
         let old = self.logs[shard].leader;
         let pending = std::mem::take(&mut self.logs[shard].pending);
@@ -76,70 +76,70 @@ impl Sim {
         log.pending = kept;
         let term = log.term;
         self.leaderless[shard] = 0;
-        self.trace.say(self.now, None, || {
-            format!("shard {shard}: node {new} leads in term {term}, before: {old:?}")
+        self.trace.log(self.now, None, || {
+            format!("shard {shard}: node {new} is the leader in term {term}, before: {old:?}")
         });
-        self.agenda.plan(commits_at, Event::Commit { shard, term });
+        self.event_queue.schedule(commits_at, Event::Commit { shard, term });
         for node in 0..self.nodes.len() {
             let slow = self.settings.apply_lag_ms_max;
             let delay =
                 if node == new { self.random.millis(0, 1) } else { self.random.millis(0, slow.max(5)) };
-            let life = self.nodes[node].life;
-            self.agenda.plan(self.now + delay, Event::Learn { node, life, shard });
+            let incarnation = self.nodes[node].incarnation;
+            self.event_queue.schedule(self.now + delay, Event::Learn { node, incarnation, shard });
         }
     }
 
-    /// Counts what the change of leader interrupts.
+    /// Counts the coverage point for workflow tasks that the leader change interrupts.
     fn note_lost_tasks(&mut self, shard: usize, old: Option<usize>) {
-        let Some(shell) = old.map(|old| &self.nodes[old].shells[shard]) else { return };
-        let held = self.logs[shard].open.keys().any(|workflow| shell.shard.holds_task(workflow));
+        let Some(driver) = old.map(|old| &self.nodes[old].drivers[shard]) else { return };
+        let held = self.logs[shard].open.keys().any(|workflow| driver.shard.holds_task(workflow));
         if held {
             self.coverage.hit("leader changed while a workflow task was held");
         }
     }
 
     pub fn propose(&mut self, node: usize, shard: usize, proposal: u64, term: u64, entry: Entry) {
-        let (ready_at, slow) = (self.now + self.random.millis(0, 3), self.strikes(0.02));
+        let (ready_at, slow) = (self.now + self.random.millis(0, 3), self.injects(0.02));
         let ready_at = if slow { ready_at + self.random.millis(20, 800) } else { ready_at };
-        let life = self.nodes[node].life;
-        let by = Proposer { node, life, proposal };
+        let incarnation = self.nodes[node].incarnation;
+        let by = Proposer { node, incarnation, proposal };
         let reached_others = self.has_quorum(node);
-        let shell = &mut self.nodes[node].shells[shard];
+        let driver = &mut self.nodes[node].drivers[shard];
         let log = &mut self.logs[shard];
         if log.term == term && log.leader == Some(node) {
-            shell.outstanding.insert(proposal);
+            driver.outstanding.insert(proposal);
             let bytes = Arc::new(entry.encode());
             let change = Some(Proposed { by, bytes, entry: Arc::new(entry) });
             let record = Record { term, change };
-            // In order: nothing overtakes what was appended before.
+            // Entries commit in log order.
             let ready_at = log.pending.back().map_or(ready_at, |before| before.ready_at.max(ready_at));
             log.pending.push_back(Pending { record, ready_at, reached_others });
-            self.agenda.plan(ready_at, Event::Commit { shard, term });
-            if self.strikes(GIVEN_UP) {
-                self.give_up(node, shard, proposal);
+            self.event_queue.schedule(ready_at, Event::Commit { shard, term });
+            if self.injects(PROPOSAL_TIMEOUT_RATE) {
+                self.time_out_proposal(node, shard, proposal);
             }
-        } else if shell.known_term == term {
+        } else if driver.known_term == term {
             self.coverage.hit("a stale leader proposed");
-            shell.outstanding.insert(proposal);
+            driver.outstanding.insert(proposal);
         } else {
             self.coverage.hit("a proposal of an old term was rejected");
             self.push_input(node, shard, Input::Lost { proposal });
         }
     }
 
-    /// The proposer stops to wait, though it may go on leading. It decides nothing more before an empty
-    /// entry behind the proposal is applied: then what became of that one is known as well.
-    fn give_up(&mut self, node: usize, shard: usize, proposal: u64) {
-        self.coverage.hit("a proposal was given up by a leader that went on leading");
-        let shell = &mut self.nodes[node].shells[shard];
-        shell.outstanding.remove(&proposal);
-        shell.settles = true;
+    /// Times out a proposal, although the proposer may remain the leader. The shard decides nothing more until a no-op
+    /// entry after the proposal is applied, which also determines the proposal's outcome.
+    fn time_out_proposal(&mut self, node: usize, shard: usize, proposal: u64) {
+        self.coverage.hit("a proposal timed out without a leader change");
+        let driver = &mut self.nodes[node].drivers[shard];
+        driver.outstanding.remove(&proposal);
+        driver.needs_noop = true;
         self.push_input(node, shard, Input::Lost { proposal });
     }
 
-    /// The empty entry comes behind everything that was proposed in the same turn.
-    pub fn settle(&mut self, node: usize, shard: usize) {
-        if !std::mem::take(&mut self.nodes[node].shells[shard].settles) {
+    /// Appends the no-op entry, if one is needed, after all proposals of this tick.
+    pub fn append_noop(&mut self, node: usize, shard: usize) {
+        if !std::mem::take(&mut self.nodes[node].drivers[shard].needs_noop) {
             return;
         }
         let record = Record { term: self.logs[shard].term, change: None };
@@ -158,7 +158,7 @@ impl Sim {
             && pending.ready_at <= self.now
         {
             let Some(pending) = self.logs[shard].pending.pop_front() else { break };
-            self.take_as_truth(shard, leader, pending.record);
+            self.commit_record(shard, leader, pending.record);
             committed = true;
         }
         if !committed {
@@ -167,23 +167,23 @@ impl Sim {
         for node in 0..self.nodes.len() {
             let slow = self.settings.apply_lag_ms_max;
             let delay = if node == leader { self.random.millis(0, 1) } else { self.random.millis(0, slow) };
-            let life = self.nodes[node].life;
-            self.agenda.plan(self.now + delay, Event::Apply { node, life, shard });
+            let incarnation = self.nodes[node].incarnation;
+            self.event_queue.schedule(self.now + delay, Event::Apply { node, incarnation, shard });
         }
     }
 
-    /// From here on it has happened, whoever knows of it.
-    fn take_as_truth(&mut self, shard: usize, leader: usize, record: Record) {
+    /// Commits an entry and applies it to the reference state. Nodes learn of it later.
+    fn commit_record(&mut self, shard: usize, leader: usize, record: Record) {
         if let Some(change) = &record.change {
-            if change.by.node != leader || change.by.life != self.nodes[leader].life {
+            if change.by.node != leader || change.by.incarnation != self.nodes[leader].incarnation {
                 self.coverage.hit("an entry was committed although its proposer was deposed");
             }
             let log = &mut self.logs[shard];
-            let outcome = log.truth.apply_bytes(&change.bytes, Some(&change.entry));
+            let outcome = log.reference.apply_bytes(&change.bytes, Some(&change.entry));
             match outcome {
                 Ok(changes) => crate::check::online(self, shard, &changes),
                 Err(why) => self.fail(
-                    "every committed entry applies, and folds to what its leader prepared",
+                    "every committed entry applies, and gives the state that its leader prepared",
                     None,
                     why,
                 ),
@@ -192,125 +192,125 @@ impl Sim {
         let log = &mut self.logs[shard];
         log.committed.push(record);
         if log.committed.len().is_multiple_of(DIGEST_EVERY_ENTRIES) {
-            log.digests.insert(log.committed.len(), digest(&log.truth));
+            log.digests.insert(log.committed.len(), digest(&log.reference));
         }
     }
 
-    pub fn apply(&mut self, node: usize, life: u64, shard: usize) {
-        if !self.is_life(node, life) || self.nodes[node].isolated {
+    pub fn apply(&mut self, node: usize, incarnation: u64, shard: usize) {
+        if !self.is_node_incarnation(node, incarnation) || self.nodes[node].isolated {
             return;
         }
         if let Some(until) = self.nodes[node].paused_until {
-            self.agenda.plan(until, Event::Apply { node, life, shard });
+            self.event_queue.schedule(until, Event::Apply { node, incarnation, shard });
             return;
         }
         let mut inputs = Vec::new();
-        let shell = &mut self.nodes[node].shells[shard];
+        let driver = &mut self.nodes[node].drivers[shard];
         let log = &self.logs[shard];
-        let mut broken = None;
-        while let Some(record) = log.committed.get(shell.applied) {
+        let mut violated = None;
+        while let Some(record) = log.committed.get(driver.applied) {
             match &record.change {
                 None if record.term == log.term && log.leader == Some(node) => {
-                    // No two leaders draw the same numbers, or runs of different workflows would share ids.
+                    // Each leader needs its own seed, or runs of different workflows would share ids.
                     let seed = Random::of(shard as u64, record.term).draw();
-                    inputs.push((true, Input::Lead { term: record.term, seed }));
-                    shell.leads_in = Some(record.term);
+                    inputs.push((true, Input::BecomeLeader { term: record.term, seed }));
+                    driver.leader_term = Some(record.term);
                 }
                 None => {}
                 Some(change) => {
-                    let own = change.by.node == node && change.by.life == life;
+                    let own = change.by.node == node && change.by.incarnation == incarnation;
                     let outcome = if own {
-                        apply_prepared(&mut shell.tables, &change.entry)
+                        apply_prepared(&mut driver.tables, &change.entry)
                     } else {
-                        shell.tables.apply_bytes(&change.bytes, None).map(drop)
+                        driver.tables.apply_bytes(&change.bytes, None).map(drop)
                     };
                     if let Err(why) = outcome {
-                        broken = Some(why);
+                        violated = Some(why);
                     }
-                    if own && shell.outstanding.remove(&change.by.proposal) {
+                    if own && driver.outstanding.remove(&change.by.proposal) {
                         inputs.push((false, Input::Committed { proposal: change.by.proposal }));
                     }
                 }
             }
-            shell.applied += 1;
-            if let Some(expected) = log.digests.get(&shell.applied)
-                && *expected != digest(&shell.tables)
+            driver.applied += 1;
+            if let Some(expected) = log.digests.get(&driver.applied)
+                && *expected != digest(&driver.tables)
             {
-                broken = Some(format!("node {node} differs from the others at entry {}", shell.applied));
+                violated = Some(format!("node {node} differs from the others at entry {}", driver.applied));
             }
         }
-        if let Some(why) = broken {
-            self.fail("at the same index all members have the same bytes (I-10)", None, why);
+        if let Some(why) = violated {
+            self.fail("at the same index all members have the same bytes (I4)", None, why);
         }
-        for (leads, input) in inputs {
-            if leads {
-                // What routing needs is known by then.
-                self.learn(node, life, shard);
-                self.trace.say(self.now, None, || format!("shard {shard}: node {node} is told to lead"));
+        for (becomes_leader, input) in inputs {
+            if becomes_leader {
+                // A new leader knows the term and leader by the time it applies its first entry.
+                self.learn(node, incarnation, shard);
+                self.trace.log(self.now, None, || format!("shard {shard}: node {node} becomes the leader"));
             }
             self.push_input(node, shard, input);
         }
     }
 
-    /// A node hears who leads now: a deposed leader stops, routes change, queues move.
-    pub fn learn(&mut self, node: usize, life: u64, shard: usize) {
-        if !self.is_life(node, life) || self.nodes[node].isolated {
+    /// Updates a node's view of the leader: a deposed leader steps down, routes change and queues move.
+    pub fn learn(&mut self, node: usize, incarnation: u64, shard: usize) {
+        if !self.is_node_incarnation(node, incarnation) || self.nodes[node].isolated {
             return;
         }
         if let Some(until) = self.nodes[node].paused_until {
-            self.agenda.plan(until, Event::Learn { node, life, shard });
+            self.event_queue.schedule(until, Event::Learn { node, incarnation, shard });
             return;
         }
         let (term, leader) = (self.logs[shard].term, self.logs[shard].leader);
-        let shell = &mut self.nodes[node].shells[shard];
-        if shell.known_term == term && shell.known_leader == leader {
+        let driver = &mut self.nodes[node].drivers[shard];
+        if driver.known_term == term && driver.known_leader == leader {
             return;
         }
-        let was_leading = shell.leads_in.is_some_and(|led| led < term);
-        shell.known_term = term;
-        shell.known_leader = leader;
+        let was_leader = driver.leader_term.is_some_and(|led| led < term);
+        driver.known_term = term;
+        driver.known_leader = leader;
         let mut lost = Vec::new();
-        for proposal in shell.outstanding.clone() {
-            let fate = self.logs[shard].fate(Proposer { node, life, proposal });
-            // Of what may still be committed the shell hears now that it is unknown, or later the truth.
-            if fate == Fate::Lost || self.random.rng(0.5) {
+        for proposal in driver.outstanding.clone() {
+            let proposal_status = self.logs[shard].proposal_status(Proposer { node, incarnation, proposal });
+            // A proposal that may still commit is either reported as lost now, or as committed later.
+            if proposal_status == ProposalStatus::Lost || self.random.gen_bool(0.5) {
                 lost.push(proposal);
             }
         }
-        let shell = &mut self.nodes[node].shells[shard];
+        let driver = &mut self.nodes[node].drivers[shard];
         for proposal in &lost {
-            shell.outstanding.remove(proposal);
+            driver.outstanding.remove(proposal);
         }
-        let follows_first = self.random.rng(0.5);
-        let steps_down = was_leading && (leader != Some(node) || self.random.rng(0.5));
+        let follows_first = self.random.gen_bool(0.5);
+        let steps_down = was_leader && (leader != Some(node) || self.random.gen_bool(0.5));
         if steps_down {
-            self.nodes[node].shells[shard].leads_in = None;
+            self.nodes[node].drivers[shard].leader_term = None;
         }
         if steps_down && follows_first {
-            self.push_input(node, shard, Input::Follow);
+            self.push_input(node, shard, Input::StepDown);
         }
         for proposal in lost {
             self.push_input(node, shard, Input::Lost { proposal });
         }
         if steps_down && !follows_first {
-            self.push_input(node, shard, Input::Follow);
+            self.push_input(node, shard, Input::StepDown);
         }
         self.queues_move(node);
     }
 
-    /// Whether the leader of this term was still the leader when its followers were asked.
-    pub fn barrier(&mut self, node: usize, life: u64, shard: usize, term: u64, read: u64) {
-        if !self.is_life(node, life) {
+    /// Completes a read index request. It succeeds if the node is still this term's leader and has a quorum.
+    pub fn read_index(&mut self, node: usize, incarnation: u64, shard: usize, term: u64, read: u64) {
+        if !self.is_node_incarnation(node, incarnation) {
             return;
         }
         if let Some(until) = self.nodes[node].paused_until {
-            self.agenda.plan(until, Event::Barrier { node, life, shard, term, read });
+            self.event_queue.schedule(until, Event::ReadIndex { node, incarnation, shard, term, read });
             return;
         }
         let log = &self.logs[shard];
         let confirmed = log.term == term && log.leader == Some(node) && self.has_quorum(node);
         if !confirmed {
-            self.coverage.hit("a stale leader was rejected a read barrier");
+            self.coverage.hit("a stale leader failed a read index request");
         }
         let input = if confirmed { Input::ReadReady { read } } else { Input::ReadFailed { read } };
         self.push_input(node, shard, input);
@@ -318,18 +318,18 @@ impl Sim {
 
     pub fn checkpoint(&mut self, node: usize) {
         let again = self.now + self.random.millis(500, 5_000);
-        self.agenda.plan(again, Event::Checkpoint { node });
+        self.event_queue.schedule(again, Event::Checkpoint { node });
         if self.is_faulty() && self.nodes[node].alive && self.nodes[node].paused_until.is_none() {
-            for shell in &mut self.nodes[node].shells {
-                if shell.checkpoint.1 != shell.applied {
-                    shell.checkpoint = (shell.tables.clone(), shell.applied);
+            for driver in &mut self.nodes[node].drivers {
+                if driver.checkpoint.1 != driver.applied {
+                    driver.checkpoint = (driver.tables.clone(), driver.applied);
                 }
             }
         }
     }
 
-    pub fn is_life(&self, node: usize, life: u64) -> bool {
-        self.nodes[node].alive && self.nodes[node].life == life
+    pub fn is_node_incarnation(&self, node: usize, incarnation: u64) -> bool {
+        self.nodes[node].alive && self.nodes[node].incarnation == incarnation
     }
 }
 
@@ -342,7 +342,7 @@ fn apply_prepared(tables: &mut MemoryTables, entry: &Entry) -> Result<(), String
         .map_err(|error| error.to_string())
 }
 
-/// What members have in common: all rows, byte for byte.
+/// A hash of all rows, which must be equal on all replicas.
 pub fn digest(tables: &MemoryTables) -> u64 {
     let mut hasher = Xxh3::new();
     for (key, value) in tables.rows() {

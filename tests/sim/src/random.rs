@@ -1,4 +1,4 @@
-//! The only source of chance: everything of a run is drawn from one seed.
+//! The only source of randomness: everything in a simulation is drawn from one seed.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ impl Random {
         random
     }
 
-    /// A stream of its own for one part of the run: what that part draws disturbs no other part.
+    /// An independent stream for one part of the simulation, so that its draws do not affect other parts.
     pub fn of(seed: u64, part: u64) -> Random {
         let mut random = Random::new(seed);
         Random::new(random.draw() ^ part.wrapping_mul(0xA24B_AED4_963E_E407))
@@ -32,16 +32,16 @@ impl Random {
         (self.draw() % end as u64) as usize
     }
 
-    /// A number of the range, both ends included.
+    /// A number in `low..=high`.
     pub fn between(&mut self, low: usize, high: usize) -> usize {
         low + self.below(high - low + 1)
     }
 
-    pub fn rng(&mut self, probability: f64) -> bool {
+    pub fn gen_bool(&mut self, probability: f64) -> bool {
         (self.draw() >> 11) as f64 / (1u64 << 53) as f64 <= probability && probability > 0.0
     }
 
-    /// A duration of the range, in milliseconds.
+    /// A duration between `low` and `high` milliseconds, inclusive.
     pub fn millis(&mut self, low: u64, high: u64) -> Duration {
         let micros = low * 1000 + self.draw() % ((high - low) * 1000 + 1);
         Duration::from_micros(micros)

@@ -1,4 +1,4 @@
-//! What was asked, answered and executed: the evidence that the checkers compare with the histories.
+//! The recorded history of requests, replies and executions, which the checkers compare with the committed state.
 
 use everlog_engine::{
     base::{key::RunKey, time::Time},
@@ -15,54 +15,54 @@ use crate::rpc::Outcome;
 
 #[derive(Debug, Default)]
 pub struct Records {
-    /// What open runs have running under limits: themselves, and attempts of activities.
+    /// Usage of the concurrency limits by each open run: (workflows, activity attempts).
     pub limited: std::collections::BTreeMap<RunKey, (usize, usize)>,
     pub ops: Vec<Op>,
     pub completions: Vec<Completion>,
     pub results: Vec<ActivityResult>,
     pub executions: Vec<Execution>,
-    pub told: Vec<Told>,
+    pub observed: Vec<ObservedHistory>,
 }
 
-/// How a call ended, for its caller.
+/// The outcome of a call as its caller sees it: Jepsen's `ok`, `fail` and `info`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Ended {
+pub enum CallStatus {
     Acknowledged,
-    /// Rejected, and no attempt can have been carried out.
+    /// Rejected, and no attempt can have taken effect.
     Rejected,
     Unknown,
 }
 
-impl Ended {
-    pub fn of(outcome: &Outcome) -> Ended {
+impl CallStatus {
+    pub fn of(outcome: &Outcome) -> CallStatus {
         match outcome {
-            Outcome::Done { reply: Reply::QueryRejected(_), .. } => Ended::Rejected,
-            Outcome::Done { .. } => Ended::Acknowledged,
-            Outcome::Rejected { certain: true, .. } => Ended::Rejected,
-            Outcome::Rejected { certain: false, .. } | Outcome::Unknown => Ended::Unknown,
+            Outcome::Done { reply: Reply::QueryRejected(_), .. } => CallStatus::Rejected,
+            Outcome::Done { .. } => CallStatus::Acknowledged,
+            Outcome::Rejected { certain: true, .. } => CallStatus::Rejected,
+            Outcome::Rejected { certain: false, .. } | Outcome::Unknown => CallStatus::Unknown,
         }
     }
 }
 
-/// A call of a client.
+/// A client operation.
 #[derive(Clone, Debug)]
 pub struct Op {
     pub session: usize,
     pub kind: OpKind,
     pub workflow: String,
-    /// Of an update, its id.
+    /// For an update, the update id.
     pub request_id: String,
     pub invoked: Time,
-    pub ended: Option<(Time, Ended)>,
+    pub ended: Option<(Time, CallStatus)>,
     /// It was sent more than once, by its client or by the network.
     pub repeated: bool,
     pub rejection: Option<String>,
-    /// The run that a start or a reset was told of.
+    /// The run named in the reply to a start or a reset.
     pub run_id: Option<String>,
     pub answer: Option<String>,
-    /// The run that was current in the log when the call began, and its version.
+    /// The current run and its committed version at invocation: the lower bound for a linearizable read.
     pub floor: Option<(String, u64)>,
-    /// The run and version that a read told of.
+    /// The run and version that a read returned.
     pub seen: Option<(String, u64)>,
 }
 
@@ -87,12 +87,12 @@ pub enum OpKind {
 }
 
 impl Op {
-    pub fn is(&self, ended: Ended) -> bool {
+    pub fn is(&self, ended: CallStatus) -> bool {
         self.ended.is_some_and(|(_, how)| how == ended)
     }
 
     pub fn note(&mut self, now: Time, outcome: &Outcome) {
-        self.ended = Some((now, Ended::of(outcome)));
+        self.ended = Some((now, CallStatus::of(outcome)));
         match outcome {
             Outcome::Done { reply: Reply::Started(started), .. } => {
                 self.run_id = Some(started.run_id.clone())
@@ -104,15 +104,15 @@ impl Op {
             Outcome::Done { reply: Reply::QueryAnswer { result }, .. } => {
                 self.answer = result.as_ref().map(crate::machine::text_of);
             }
-            Outcome::Done { reply: Reply::Update(reply), .. } => self.answer = said(reply),
+            Outcome::Done { reply: Reply::Update(reply), .. } => self.answer = outcome_text(reply),
             Outcome::Rejected { reject, .. } => self.rejection = Some(format!("{reject:?}")),
             _ => {}
         }
     }
 }
 
-/// What an update came to: `failed: why`, or `event run/id`. None if it is not done.
-fn said(reply: &UpdateReply) -> Option<String> {
+/// An update's outcome as text: `failed: MESSAGE` or `event RUN/ID`. `None` if it has no outcome yet.
+fn outcome_text(reply: &UpdateReply) -> Option<String> {
     match reply.outcome.as_ref()? {
         UpdateOutcome::Event(id) => Some(format!("event {}/{id}", reply.run_id)),
         UpdateOutcome::Value(outcome) => match &outcome.value {
@@ -122,28 +122,28 @@ fn said(reply: &UpdateReply) -> Option<String> {
     }
 }
 
-/// A worker's answer to a workflow task. Its index is in the event that it became.
+/// A worker's completion of a workflow task. The resulting event carries its index.
 #[derive(Clone, Debug)]
 pub struct Completion {
     pub run: RunKey,
     /// Sent with a token that had been used before.
     pub spent: bool,
-    /// The worker was told to go back: nothing is there of the task.
-    pub forgotten: bool,
-    pub ended: Option<Ended>,
+    /// The task was speculative and was discarded: it left no events.
+    pub discarded: bool,
+    pub ended: Option<CallStatus>,
 }
 
-/// A worker's result of an activity. Its index is the result.
+/// A worker's completion of an activity. The result payload carries its index.
 #[derive(Clone, Debug)]
 pub struct ActivityResult {
     pub run: RunKey,
     pub scheduled_event_id: i64,
-    /// None if the activity was named by its id, whatever attempt ran.
+    /// `None` if the activity was completed by id, which names no attempt.
     pub attempt: Option<i32>,
-    pub ended: Option<Ended>,
+    pub ended: Option<CallStatus>,
 }
 
-/// A worker ran an attempt of an activity.
+/// An execution of an activity attempt by a worker.
 #[derive(Clone, Debug)]
 pub struct Execution {
     pub run: RunKey,
@@ -152,30 +152,30 @@ pub struct Execution {
     pub once: bool,
 }
 
-/// The history that a worker's accepted answer was based on.
+/// The history prefix from which a worker computed an accepted completion.
 #[derive(Clone, Debug)]
-pub struct Told {
+pub struct ObservedHistory {
     pub run: RunKey,
     pub events: usize,
     pub digest: u64,
 }
 
-impl Told {
-    pub fn new(run: RunKey, events: &[HistoryEvent]) -> Told {
-        Told { run, events: events.len(), digest: digest(events) }
+impl ObservedHistory {
+    pub fn new(run: RunKey, events: &[HistoryEvent]) -> ObservedHistory {
+        ObservedHistory { run, events: events.len(), digest: digest(events) }
     }
 }
 
-/// Of everything but the task ids, which events that are not written yet don't have.
+/// A hash of the events without their task ids, which unwritten events do not have yet.
 pub fn digest(events: &[HistoryEvent]) -> u64 {
     let mut hasher = Xxh3::new();
     for event in events {
         let mut event = HistoryEvent { task_id: 0, ..event.clone() };
-        // The metadata of a value is a map, whose bytes have no one order.
+        // Payload metadata is a map, whose encoding has no fixed order.
         if let Some(Attributes::WorkflowExecutionStartedEventAttributes(a)) = &mut event.attributes {
             a.search_attributes = None;
         }
-        // Who took a task that only updates needed is not written if something else made it an ordinary one.
+        // The identity of a speculative task's worker is lost if the task is converted to a normal one.
         if let Some(Attributes::WorkflowTaskStartedEventAttributes(a)) = &mut event.attributes {
             a.identity.clear();
         }

@@ -1,8 +1,8 @@
-//! Clients that reset workflows, to any workflow task that the current run has completed.
+//! The reset workload: clients reset the current run to any completed workflow task.
 
 use everlog_engine::{
     base::{event::event_type, key::WorkflowKey},
-    shard::World,
+    shard::StateReader,
     workflow::request::{Request, ResetTo},
 };
 use everlog_proto::api::{
@@ -11,16 +11,16 @@ use everlog_proto::api::{
 
 use crate::sim::{NAMESPACE, Sim};
 
-/// One in so many goes to the first or the last task, wherever that is, as batches do.
+/// One reset in this many targets the first or last task instead of an event id, as batch resets do.
 const TO_AN_END_ONE_IN: usize = 3;
 
 impl Sim {
-    /// None: the current run has completed no workflow task.
+    /// Draws a reset request. `None` if the current run has completed no workflow task.
     pub fn reset_request(&mut self, workflow: &str, request_id: &str) -> Option<Request> {
         let key = WorkflowKey::new(NAMESPACE, workflow);
-        let truth = &self.logs[self.shard_of(&key)].truth;
-        let run_id = World::current(truth, &key)?;
-        let events = truth.history(&key.run(&run_id));
+        let reference = &self.logs[self.shard_of(&key)].reference;
+        let run_id = StateReader::current(reference, &key)?;
+        let events = reference.history(&key.run(&run_id));
         let points: Vec<i64> = events
             .iter()
             .filter(|event| event_type(event) == EventType::WorkflowTaskCompleted)

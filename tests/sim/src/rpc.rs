@@ -1,7 +1,7 @@
-//! Calls from outside: sent to some node, repeated to another if the answer does not come.
+//! RPCs of clients and workers. Each attempt goes to a random node, and is retried on a timeout.
 //!
-//! A caller that has been answered knows; one that has not may never know. `uncertain` remembers that an
-//! attempt got lost or was answered with Unavailable: a later rejection then proves nothing.
+//! Without a reply the outcome is indeterminate. `uncertain` records that an attempt was lost or failed with
+//! Unavailable: a later rejection then does not prove that the request had no effect.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use everlog_engine::{
 use everlog_proto::api::history::v1::HistoryEvent;
 
 use crate::{
-    agenda::{Answer, Asker, Event, Message},
+    event_queue::{Answer, Caller, Event, Message},
     sim::Sim,
 };
 
@@ -30,7 +30,7 @@ pub struct Rpc {
 #[derive(Clone, Copy, Debug)]
 pub enum Owner {
     Session { session: usize, op: usize },
-    Worker { worker: usize, life: u64, job: u64 },
+    Worker { worker: usize, incarnation: u64, job: u64 },
 }
 
 #[derive(Clone, Debug)]
@@ -39,7 +39,7 @@ pub enum Outcome {
         reply: Reply,
         events: Vec<HistoryEvent>,
     },
-    /// Certain means that no attempt can have been carried out.
+    /// `certain` means that no attempt can have taken effect.
     Rejected {
         reject: Reject,
         certain: bool,
@@ -74,13 +74,13 @@ impl Sim {
             self.note_repeated(owner);
         }
         let node = self.random.below(self.nodes.len());
-        let asker = Asker::Rpc { rpc: id, attempt };
-        self.send(None, node, Message::request(request, asker));
-        self.agenda.plan(self.now + timeout, Event::RpcTimeout { rpc: id, attempt });
+        let caller = Caller::Rpc { rpc: id, attempt };
+        self.send(None, node, Message::request(request, caller));
+        self.event_queue.schedule(self.now + timeout, Event::RpcTimeout { rpc: id, attempt });
     }
 
-    /// The network delivers an attempt twice: a rejection may then be of the second delivery.
-    pub fn rpc_doubled(&mut self, id: u64) {
+    /// Records that the network duplicated an attempt: a rejection may then be caused by the duplicate.
+    pub fn rpc_duplicated(&mut self, id: u64) {
         let Some(rpc) = self.rpcs.get_mut(&id) else { return };
         rpc.uncertain = true;
         let owner = rpc.owner;
@@ -119,10 +119,10 @@ impl Sim {
             self.rpc_ends(id, |_| Outcome::Unknown);
             return;
         }
-        // What still comes as an answer to the old attempt comes too late.
+        // Ignore late replies to the old attempt.
         rpc.attempt += 1;
         let at = self.now + self.random.millis(20, 400);
-        self.agenda.plan(at, Event::RpcRetry { rpc: id });
+        self.event_queue.schedule(at, Event::RpcRetry { rpc: id });
     }
 
     fn rpc_ends(&mut self, id: u64, outcome: impl FnOnce(&Rpc) -> Outcome) {
@@ -130,7 +130,9 @@ impl Sim {
         let outcome = outcome(&rpc);
         match rpc.owner {
             Owner::Session { session, op } => self.op_ended(session, op, outcome),
-            Owner::Worker { worker, life, job } => self.job_answered(worker, life, job, outcome),
+            Owner::Worker { worker, incarnation, job } => {
+                self.job_answered(worker, incarnation, job, outcome)
+            }
         }
     }
 }

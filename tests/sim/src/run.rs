@@ -1,4 +1,4 @@
-//! Runs of seeds: one, or many on all cores; and what a failure looks like.
+//! Running seeds, singly or in parallel, and reporting failures.
 
 use std::{
     panic::{AssertUnwindSafe, catch_unwind},
@@ -10,11 +10,11 @@ use std::{
 
 use crate::{coverage::Coverage, settings::Settings, sim::Sim, trace::Trace};
 
-/// What came of one seed.
+/// The result of one seed.
 #[derive(Debug)]
 pub struct Outcome {
     pub seed: u64,
-    /// Equal for equal runs.
+    /// Hash of the trace, for the determinism check.
     pub digest: u64,
     pub coverage: Coverage,
     pub failure: Option<Failure>,
@@ -22,18 +22,18 @@ pub struct Outcome {
 
 #[derive(Clone, Debug)]
 pub struct Failure {
-    pub promise: String,
+    pub invariant: String,
     pub workflow: Option<String>,
     pub text: String,
 }
 
-/// Runs one seed. With `exact`, everything that happens goes into the digest, not only when.
+/// Runs one seed. With `exact`, the digest covers the content of events as well as their times.
 pub fn one(seed: u64, exact: bool) -> Outcome {
     let run = || {
         let mut sim = Sim::new(Settings::draw(seed), Trace::hash_only(exact));
         sim.run();
         let failure = sim.violation.as_ref().map(|violation| Failure {
-            promise: violation.promise.to_owned(),
+            invariant: violation.invariant.to_owned(),
             workflow: violation.workflow.clone(),
             text: violation.text.clone(),
         });
@@ -45,13 +45,13 @@ pub fn one(seed: u64, exact: bool) -> Outcome {
             .cloned()
             .or_else(|| panic.downcast_ref::<&str>().map(|text| (*text).to_owned()))
             .unwrap_or_default();
-        let failure = Failure { promise: "the engine does not panic".into(), workflow: None, text };
+        let failure = Failure { invariant: "the engine does not panic".into(), workflow: None, text };
         Outcome { seed, digest: 0, coverage: Coverage::default(), failure: Some(failure) }
     })
 }
 
-/// Runs seeds on all cores and hands each outcome to `each`, in the order in which they end. Stops early
-/// when `each` says so.
+/// Runs seeds on `threads` threads and passes each outcome to `each`, in completion order. Stops early when `each`
+/// returns false.
 pub fn many(first: u64, count: u64, threads: usize, each: impl FnMut(Outcome) -> bool + Send) {
     let next = AtomicU64::new(0);
     let each = Mutex::new(each);
@@ -74,8 +74,8 @@ pub fn many(first: u64, count: u64, threads: usize, each: impl FnMut(Outcome) ->
     });
 }
 
-/// The readable trace of a seed: all of it, or what concerns the workflow that was wronged.
-pub fn scenario(seed: u64, whole: bool) -> String {
+/// The readable trace of a seed: all of it, or only the lines about the failing workflow.
+pub fn trace_text(seed: u64, whole: bool) -> String {
     let settings = Settings::draw(seed);
     let mut text = format!("{settings:#?}\n");
     let mut sim = Sim::new(settings, Trace::with_text());
@@ -84,14 +84,14 @@ pub fn scenario(seed: u64, whole: bool) -> String {
     text += &sim.trace.text(if whole { None } else { workflow.as_deref() });
     if let Some(workflow) = &workflow {
         text += &format!("\nprogram: {:#?}\n", sim.program_of(workflow));
-        text += &crate::scenario::histories(&sim, workflow);
+        text += &crate::format::histories(&sim, workflow);
     }
     match (&sim.violation, ended) {
         (Some(violation), _) => {
-            text += &format!("\nbroken: {}\n        {}\n", violation.promise, violation.text)
+            text += &format!("\nviolated: {}\n        {}\n", violation.invariant, violation.text)
         }
         (None, Err(_)) => text += "\nthe engine panicked\n",
-        (None, Ok(())) => text += "\nall promises were kept\n",
+        (None, Ok(())) => text += "\nall invariants hold\n",
     }
     text
 }

@@ -1,5 +1,5 @@
-//! Schedules in the simulation: a few clients create one each and ask until they are answered; from then on
-//! the calendar acts. Every schedule takes a fixed number of actions, so its end is known beforehand.
+//! The schedule workload. A few clients each create a schedule, retrying until it is acknowledged. Every schedule takes
+//! a fixed number of actions, so the expected result is known in advance.
 
 use std::time::Duration;
 
@@ -7,11 +7,11 @@ use everlog_engine::{
     base::{reject::Reject, time::proto_duration},
     schedule::{
         ScheduleKey,
-        ask::{Ask, Asked},
+        outbound::{OutboundReply, OutboundRequest},
         request::ScheduleRequest,
-        turn::fill_in_policies,
+        transaction::fill_in_policies,
     },
-    shard::{Input as ShardInput, World},
+    shard::{Input as ShardInput, StateReader},
     workflow::reply::Reply,
 };
 use everlog_proto::api::{
@@ -27,19 +27,19 @@ use everlog_proto::api::{
 };
 
 use crate::{
-    agenda::{Answer, Asker, Event, Message},
+    event_queue::{Answer, Caller, Event, Message},
     machine::{Input, QUEUE},
     random::Random,
     settings::Settings,
     sim::{NAMESPACE, Sim},
 };
 
-/// How long a question on its way is waited for, beyond what it waits for itself.
-const ASK_TIMEOUT: Duration = Duration::from_secs(10);
+/// Timeout of a schedule's call to a workflow, added to the duration of a long poll.
+const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A schedule that somebody wants.
+/// A schedule of the workload.
 #[derive(Clone, Debug)]
-pub struct Wanted {
+pub struct SimSchedule {
     pub key: ScheduleKey,
     pub interval: Duration,
     pub actions: i64,
@@ -47,18 +47,18 @@ pub struct Wanted {
     created: bool,
 }
 
-pub fn draw(settings: &Settings, random: &mut Random) -> Vec<Wanted> {
-    (0..random.below(4)).map(|number| Wanted::draw(settings, number, random)).collect()
+pub fn draw(settings: &Settings, random: &mut Random) -> Vec<SimSchedule> {
+    (0..random.below(4)).map(|number| SimSchedule::draw(settings, number, random)).collect()
 }
 
-impl Wanted {
-    fn draw(settings: &Settings, number: usize, random: &mut Random) -> Wanted {
+impl SimSchedule {
+    fn draw(settings: &Settings, number: usize, random: &mut Random) -> SimSchedule {
         let id = format!("sched-{number}");
         let interval = Duration::from_secs(random.between(1, 8) as u64);
         let actions = random.between(1, 8) as i64;
-        // Policies under which every time leads to a start; the others depend on how long workflows take.
+        // Under these policies every time starts a workflow; the others depend on how long workflows take.
         let overlap = *random.pick(&[ScheduleOverlapPolicy::AllowAll, ScheduleOverlapPolicy::BufferAll]);
-        // Programs of hot ids wait for nobody.
+        // Programs of hot ids wait for no signals.
         let input = Input { program: settings.workflows, ..Input::default() };
         let action = NewWorkflowExecutionInfo {
             workflow_id: id.clone(),
@@ -87,13 +87,13 @@ impl Wanted {
             request_id: format!("create-{id}"),
             ..CreateScheduleRequest::default()
         };
-        Wanted { key: ScheduleKey::new(NAMESPACE, &id), interval, actions, create, created: false }
+        SimSchedule { key: ScheduleKey::new(NAMESPACE, &id), interval, actions, create, created: false }
     }
 }
 
 impl Sim {
-    /// A client asks for its schedule, at whatever node, until it is told that it is there.
-    pub fn want_schedule(&mut self, index: usize) {
+    /// Sends the create request to a random node, and schedules a retry.
+    pub fn create_schedule(&mut self, index: usize) {
         let wanted = &self.schedules[index];
         if wanted.created {
             return;
@@ -101,10 +101,10 @@ impl Sim {
         let key = wanted.key.clone();
         let request = ScheduleRequest::Create(Box::new(wanted.create.clone()));
         let node = self.random.below(self.nodes.len());
-        let asker = Asker::ScheduleClient { schedule: index };
-        self.send(None, node, Message::request((key, request), asker));
+        let caller = Caller::ScheduleClient { schedule: index };
+        self.send(None, node, Message::request((key, request), caller));
         let at = self.now + self.random.millis(500, 3_000);
-        self.agenda.plan(at, Event::WantSchedule { schedule: index });
+        self.event_queue.schedule(at, Event::CreateSchedule { schedule: index });
     }
 
     pub fn schedule_created(&mut self, index: usize, reply: &Result<Reply, Reject>) {
@@ -114,38 +114,38 @@ impl Sim {
         }
     }
 
-    /// A question of a schedule leaves for its workflow. If nothing comes back, that is an answer too.
-    pub fn ask(
+    /// Sends a schedule's call to a workflow. A timeout is delivered as an Unavailable reply.
+    pub fn call_workflow(
         &mut self,
         node: usize,
         shard: usize,
-        ask: u64,
+        call_id: u64,
         workflow: everlog_engine::base::key::WorkflowKey,
-        request: Ask,
+        request: OutboundRequest,
     ) {
         let timeout = match &request {
-            Ask::Watch { timeout_ms, .. } => Duration::from_millis(*timeout_ms) + ASK_TIMEOUT,
-            _ => ASK_TIMEOUT,
+            OutboundRequest::Watch { timeout_ms, .. } => Duration::from_millis(*timeout_ms) + CALL_TIMEOUT,
+            _ => CALL_TIMEOUT,
         };
         let asked = request.request(&workflow.workflow_id);
-        let life = self.nodes[node].life;
-        let asker = Asker::Schedule { node, life, shard, ask, request: Box::new(request) };
+        let incarnation = self.nodes[node].incarnation;
+        let caller = Caller::Schedule { node, incarnation, shard, call_id, request: Box::new(request) };
         let late = Answer { reply: Err(Reject::Unavailable("no answer".into())), events: Vec::new() };
-        let event = Event::Answer { to: asker.clone(), answer: Box::new(late) };
-        self.agenda.plan(self.now + timeout, event);
-        self.send(Some(node), node, Message::request((workflow, asked), asker));
+        let event = Event::Answer { to: caller.clone(), answer: Box::new(late) };
+        self.event_queue.schedule(self.now + timeout, event);
+        self.send(Some(node), node, Message::request((workflow, asked), caller));
     }
 
-    pub fn asked(
+    pub fn workflow_replied(
         &mut self,
         node: usize,
-        life: u64,
+        incarnation: u64,
         shard: usize,
-        ask: u64,
-        request: &Ask,
+        call_id: u64,
+        request: &OutboundRequest,
         mut answer: Answer,
     ) {
-        if !self.is_life(node, life) {
+        if !self.is_node_incarnation(node, incarnation) {
             return;
         }
         let logs = &self.logs;
@@ -155,23 +155,23 @@ impl Sim {
             |run_id| {
                 let runs = logs.iter().flat_map(|log| log.begun.iter().map(move |run| (log, run)));
                 let (log, run) = runs.into_iter().find(|(_, run)| &*run.run_id == run_id)?;
-                Some(World::execution(&log.truth, run)?.origin.request_id.clone())
+                Some(StateReader::execution(&log.reference, run)?.origin.request_id.clone())
             },
         );
         match &answer {
-            Asked::Started { .. } => self.coverage.hit("a schedule started a workflow"),
-            Asked::Closed(_) => self.coverage.hit("a schedule heard of a workflow's end"),
-            Asked::Rejected(_) => self.coverage.hit("a question of a schedule was repeated"),
-            Asked::Done | Asked::Running => {}
+            OutboundReply::Started { .. } => self.coverage.hit("a schedule started a workflow"),
+            OutboundReply::Closed(_) => self.coverage.hit("a schedule observed a workflow's close"),
+            OutboundReply::Rejected(_) => self.coverage.hit("a schedule's call was retried"),
+            OutboundReply::Done | OutboundReply::Running => {}
         }
-        self.push_input(node, shard, ShardInput::Answered { ask, answer });
+        self.push_input(node, shard, ShardInput::WorkflowReplied { id: call_id, reply: answer });
     }
 
-    /// The state of those that have not.
+    /// Describes the unfinished schedules.
     pub fn schedules_not_done(&self) -> String {
-        let state = |wanted: &Wanted| {
+        let state = |wanted: &SimSchedule| {
             let log = &self.logs[self.shard_of_slot(wanted.key.slot())];
-            World::schedule(&log.truth, &wanted.key)
+            StateReader::schedule(&log.reference, &wanted.key)
         };
         let open = self
             .schedules
@@ -185,7 +185,7 @@ impl Sim {
     pub fn schedules_are_done(&self) -> bool {
         self.schedules.iter().all(|wanted| {
             let log = &self.logs[self.shard_of_slot(wanted.key.slot())];
-            let state = World::schedule(&log.truth, &wanted.key);
+            let state = StateReader::schedule(&log.reference, &wanted.key);
             wanted.created && state.is_some_and(|state| state.counts.actions >= wanted.actions)
         })
     }

@@ -1,14 +1,14 @@
-//! Clients: each session does one thing after the other, and knows what it was told.
+//! The workflow workload. Each client session runs its operations sequentially and records their outcomes.
 //!
-//! Starts and the signals that programs wait for are repeated, always with the same request id, until
-//! there is an answer. Queries, reads and the fights over hot ids give up after a few attempts.
+//! Starts, and signals that programs wait for, are retried with the same request id until there is a reply. Queries,
+//! reads and operations on hot ids give up after a few attempts.
 
 use std::{collections::VecDeque, time::Duration};
 
 use everlog_engine::{base::reject::Reject, semaphore::LIMIT_ATTRIBUTE, workflow::reply::Reply};
 use everlog_engine::{
     base::{key::WorkflowKey, time::proto_duration},
-    shard::World,
+    shard::StateReader,
     workflow::request::{Request, Until},
 };
 use everlog_proto::api::{
@@ -29,7 +29,7 @@ use everlog_proto::api::{
 };
 
 use crate::{
-    agenda::Event,
+    event_queue::Event,
     machine::{Input, QUEUE, payloads},
     program::Program,
     random::Random,
@@ -40,14 +40,14 @@ use crate::{
     updates::update_body,
 };
 
-/// For what has to succeed in the end.
+/// Effectively unlimited, for operations that must eventually succeed.
 const ATTEMPTS_UNTIL_ANSWERED: u32 = 100_000;
 const ATTEMPTS_FEW: u32 = 3;
 const RPC_TIMEOUT: Duration = Duration::from_secs(4);
 const QUERY_TIMEOUT_MS: u64 = 8_000;
 const WATCH_TIMEOUT_MS: u64 = 3_000;
 const UPDATE_TIMEOUT_MS: u64 = 3_000;
-/// A run that has completed no workflow task has no point to go back to yet.
+/// Delay before retrying a reset of a run that has no reset point yet.
 const PAUSE_UNTIL_RESETTABLE: Duration = Duration::from_millis(200);
 
 #[derive(Debug)]
@@ -65,7 +65,7 @@ struct Planned {
     workflow: String,
     program: usize,
     until_answered: bool,
-    /// An update that was asked for before goes on under its id.
+    /// Set when an update is retried, so that it keeps its id.
     update_id: Option<String>,
 }
 
@@ -97,15 +97,15 @@ pub fn draw(settings: &Settings, programs: &[Program], random: &mut Random) -> V
             if of.signals_needed() > 0 { OpKind::SignalWithStart } else { OpKind::Start },
         ]);
         let mut plan = VecDeque::from([op(start, Duration::ZERO, true)]);
-        if random.rng(0.2) {
+        if random.gen_bool(0.2) {
             plan.push_back(op(OpKind::Cancel, random.millis(1, 6_000), true));
-        } else if random.rng(0.05) {
+        } else if random.gen_bool(0.05) {
             plan.push_back(op(OpKind::Terminate, random.millis(1, 6_000), true));
         }
-        let ends_by_itself = plan.len() == 1;
+        let runs_to_completion = plan.len() == 1;
         sessions.push(Session { begin, plan, current: None, hot: false });
         let mut left = of.signals_needed();
-        if left == 0 && random.rng(0.3) {
+        if left == 0 && random.gen_bool(0.3) {
             left = random.between(1, 3);
         } else if left > 0 {
             left += random.below(3);
@@ -122,8 +122,8 @@ pub fn draw(settings: &Settings, programs: &[Program], random: &mut Random) -> V
             let plan = (0..count).map(|_| op(OpKind::Update, random.millis(0, 2_500), true)).collect();
             sessions.push(Session { begin, plan, current: None, hot: false });
         }
-        // One client alone: what reaches the run that a first reset has made is no part of a second one's base.
-        if ends_by_itself && of.can_be_reset() && resets.rng(0.4) {
+        // A single client: events that reach the run created by one reset are not in a concurrent reset's base.
+        if runs_to_completion && of.can_be_reset() && resets.gen_bool(0.4) {
             let count = resets.between(1, 3);
             let plan = (0..count).map(|_| op(OpKind::Reset, resets.millis(50, 5_000), true)).collect();
             sessions.push(Session { begin, plan, current: None, hot: false });
@@ -149,7 +149,7 @@ pub fn draw(settings: &Settings, programs: &[Program], random: &mut Random) -> V
     }
     sessions.extend(draw_pauses(settings, random));
     for hot in 0..settings.hot_ids {
-        let deletes = random.rng(0.3);
+        let deletes = random.gen_bool(0.3);
         for _ in 0..3 {
             let plan = (0..random.between(3, 9)).map(|_| {
                 let kind = *random.pick(&[
@@ -181,14 +181,14 @@ pub fn draw(settings: &Settings, programs: &[Program], random: &mut Random) -> V
     sessions
 }
 
-/// Some workflows are paused and let go on, once or a few times. A pause that the network delivers late may be
-/// the last that a workflow hears; so each is let go on once more, when nothing is on its way any longer.
+/// Draws sessions that pause and unpause workflows. A delayed pause may arrive after the last unpause, so each workflow
+/// is unpaused once more when no message is in flight.
 fn draw_pauses(settings: &Settings, random: &mut Random) -> Vec<Session> {
     const LATE: Duration = Duration::from_secs(15);
     let safety = settings.safety.as_millis() as u64;
     let mut sessions = Vec::new();
     for program in 0..settings.workflows {
-        if !random.rng(0.3) {
+        if !random.gen_bool(0.3) {
             continue;
         }
         let op = |kind, pause| Planned {
@@ -221,9 +221,9 @@ impl Sim {
         let Some(planned) = self.sessions[session].plan.pop_front() else { return };
         let op = self.records.ops.len();
         let key = WorkflowKey::new(NAMESPACE, &planned.workflow);
-        let truth = &self.logs[self.shard_of(&key)].truth;
-        let floor = World::current(truth, &key).and_then(|run_id| {
-            let execution = World::execution(truth, &key.run(&run_id))?;
+        let reference = &self.logs[self.shard_of(&key)].reference;
+        let floor = StateReader::current(reference, &key).and_then(|run_id| {
+            let execution = StateReader::execution(reference, &key.run(&run_id))?;
             Some((run_id, execution.version))
         });
         let request_id = match (&planned.update_id, planned.kind) {
@@ -234,7 +234,7 @@ impl Sim {
         let hot = self.sessions[session].hot;
         let Some(request) = self.request_of(&planned, &request_id, hot) else {
             self.sessions[session].plan.push_front(planned);
-            self.agenda.plan(self.now + PAUSE_UNTIL_RESETTABLE, Event::Session { session });
+            self.event_queue.schedule(self.now + PAUSE_UNTIL_RESETTABLE, Event::Session { session });
             return;
         };
         self.sessions[session].current = Some(planned.clone());
@@ -252,7 +252,7 @@ impl Sim {
             floor,
             seen: None,
         });
-        self.trace.say(self.now, Some(&planned.workflow), || {
+        self.trace.log(self.now, Some(&planned.workflow), || {
             format!("client {session} calls op-{op}: {:?}", planned.kind)
         });
         let attempts = if planned.until_answered { ATTEMPTS_UNTIL_ANSWERED } else { ATTEMPTS_FEW };
@@ -265,7 +265,7 @@ impl Sim {
         self.call(key, request, Owner::Session { session, op }, attempts, timeout);
     }
 
-    /// None: it is too early to ask.
+    /// Builds the request of an operation. `None` if it is too early to send it.
     fn request_of(&mut self, planned: &Planned, request_id: &str, hot: bool) -> Option<Request> {
         let run_id = String::new();
         let execution =
@@ -325,8 +325,8 @@ impl Sim {
             },
             OpKind::Read => Request::Read { run_id },
             OpKind::Watch => {
-                let (seen, until_closed) = (self.random.below(20) as i64, self.random.rng(0.3));
-                let until = if until_closed { Until::Rests } else { Until::Events(seen) };
+                let (seen, until_closed) = (self.random.below(20) as i64, self.random.gen_bool(0.3));
+                let until = if until_closed { Until::ClosedOrPaused } else { Until::Events(seen) };
                 Request::Watch { run_id, until, timeout_ms: WATCH_TIMEOUT_MS }
             }
             OpKind::ResetSticky => Request::ResetSticky { run_id },
@@ -350,7 +350,7 @@ impl Sim {
                     ..Default::default()
                 };
                 let (update, timeout_ms) = (Box::new(update), UPDATE_TIMEOUT_MS);
-                if hot && self.random.rng(0.5) {
+                if hot && self.random.gen_bool(0.5) {
                     let mut start = self.start_request(planned, &format!("{request_id}-start"), hot);
                     start.workflow_id_conflict_policy = WorkflowIdConflictPolicy::UseExisting as i32;
                     start.workflow_start_delay = None;
@@ -381,7 +381,7 @@ impl Sim {
             ..Default::default()
         });
         let task_timeout = proto_duration(program.task_timeout);
-        let delayed = self.random.rng(0.1);
+        let delayed = self.random.gen_bool(0.1);
         StartWorkflowExecutionRequest {
             workflow_id: planned.workflow.clone(),
             workflow_type: Some(WorkflowType { name: "Program".into() }),
@@ -394,7 +394,7 @@ impl Sim {
             workflow_id_reuse_policy: reuse as i32,
             workflow_id_conflict_policy: conflict as i32,
             retry_policy,
-            request_eager_execution: self.random.rng(0.2),
+            request_eager_execution: self.random.gen_bool(0.2),
             search_attributes: self.settings.workflow_limit.map(|limit| {
                 let limit = Payload { data: limit.to_string().into_bytes(), ..Payload::default() };
                 SearchAttributes { indexed_fields: [(LIMIT_ATTRIBUTE.to_owned(), limit)].into() }
@@ -407,10 +407,13 @@ impl Sim {
         let now = self.now;
         self.records.ops[op].note(now, &outcome);
         let ended = self.records.ops[op].clone();
-        self.trace.say(now, Some(&ended.workflow), || {
+        self.trace.log(now, Some(&ended.workflow), || {
             let what =
                 ended.rejection.clone().or(ended.run_id.clone()).or(ended.answer.clone()).unwrap_or_default();
-            format!("client {session} hears of op-{op}: {:?} {what}", ended.ended.map(|(_, how)| how))
+            format!(
+                "client {session} receives the reply to op-{op}: {:?} {what}",
+                ended.ended.map(|(_, how)| how)
+            )
         });
         crate::check::op_ended(self, op);
         let planned = self.sessions[session].current.take();
@@ -432,7 +435,7 @@ impl Sim {
                 self.coverage.hit("a signal came too late");
                 self.sessions[session].plan.clear();
             } else {
-                // Not started yet, or about to close: sent again, as a signal of its own.
+                // Not started yet, or about to close: retry as a new signal.
                 self.sessions[session]
                     .plan
                     .push_front(Planned { pause: Duration::from_millis(300), ..planned });
@@ -442,7 +445,7 @@ impl Sim {
             && ended.answer.is_none()
             && let Some(planned) = asked.clone()
         {
-            // It is still under way: the client asks again, under the same id.
+            // The update is still in flight: retry with the same id.
             self.sessions[session].plan.push_front(Planned { update_id: Some(ended.request_id), ..planned });
         }
         if let Outcome::Done { reply: Reply::Started(started), events } = outcome
@@ -454,7 +457,7 @@ impl Sim {
         }
         if let Some(next) = self.sessions[session].plan.front() {
             let at = now + next.pause;
-            self.agenda.plan(at, Event::Session { session });
+            self.event_queue.schedule(at, Event::Session { session });
         }
     }
 }

@@ -1,9 +1,9 @@
-//! One run: the cast, the clock and the loop.
+//! One simulation: its state, virtual clock and event loop.
 //!
-//! Everything that can happen is an [`Event`] on the [`Agenda`]; the loop takes the earliest, carries it
-//! out, and that plans others. There is one thread, one source of chance and no real time, so a seed
-//! tells the same scenario for ever. First the safety phase with all faults, then faults end and everything
-//! has to come to its expected end within a bounded time.
+//! Everything that happens is an [`Event`] in the [`EventQueue`]. The loop executes the earliest event, which schedules
+//! others. There is one thread, one source of randomness and no real time, so a seed always reproduces the same
+//! execution. Faults are injected in the safety phase. In the liveness phase they stop, and all work must finish within
+//! a deadline. The checkers run after a final phase of quiescence.
 
 use std::{sync::Arc, time::Duration};
 
@@ -14,37 +14,37 @@ use everlog_engine::base::{
 };
 
 use crate::{
-    agenda::{Agenda, Asker, Event, Message, Recovery},
     coverage::Coverage,
     deployments::Changes,
+    event_queue::{Caller, Event, EventQueue, Message, Recovery},
     log::Log,
     node::Node,
     program::{self, Program},
     random::Random,
     record::Records,
     rpc::Rpc,
-    schedules::{self, Wanted},
+    schedules::{self, SimSchedule},
     session::{self, Session},
     settings::Settings,
-    standalone::{self, WantedActivity},
-    standalone_operation::{self, WantedOperation},
+    standalone::{self, SimActivity},
+    standalone_operation::{self, SimOperation},
     trace::Trace,
     worker::Worker,
 };
 
 pub const NAMESPACE: &str = "ns";
 pub const BEGIN: Time = Time(1_700_000_000_000_000_000);
-/// After the faults have ended, everything must be done within this time.
+/// Deadline of the liveness phase.
 pub const LIVENESS_MAX: Duration = Duration::from_secs(30 * 60);
-/// Time to come to rest after the last workflow has ended.
-const REST: Duration = Duration::from_secs(90);
-/// More events than any run needs; a run that gets here goes round in circles.
+/// Time allowed for reaching quiescence after the last workflow has closed.
+const QUIESCENCE: Duration = Duration::from_secs(90);
+/// More events than any seed needs. Exceeding it is reported as a livelock.
 const EVENTS_MAX: u64 = 3_000_000;
 
-/// A promise that was broken.
+/// A violated invariant.
 #[derive(Clone, Debug)]
 pub struct Violation {
-    pub promise: &'static str,
+    pub invariant: &'static str,
     pub workflow: Option<String>,
     pub text: String,
 }
@@ -53,18 +53,18 @@ pub struct Violation {
 pub enum Phase {
     Safety,
     Liveness,
-    Rest,
+    Quiescence,
 }
 
 pub struct Sim {
     pub settings: Settings,
     pub random: Random,
     pub now: Time,
-    pub agenda: Agenda,
+    pub event_queue: EventQueue,
     pub phase: Phase,
     pub limits: Arc<Limits>,
     pub logs: Vec<Log>,
-    /// How often in a row a shard was found without a leader.
+    /// Consecutive election rounds without a leader, by shard.
     pub leaderless: Vec<u32>,
     pub nodes: Vec<Node>,
     pub workers: Vec<Worker>,
@@ -73,10 +73,10 @@ pub struct Sim {
     pub rpcs: std::collections::BTreeMap<u64, Rpc>,
     pub next_rpc: u64,
     pub sessions: Vec<Session>,
-    pub schedules: Vec<Wanted>,
+    pub schedules: Vec<SimSchedule>,
     pub deployment: Changes,
-    pub activities: Vec<WantedActivity>,
-    pub operations: Vec<WantedOperation>,
+    pub activities: Vec<SimActivity>,
+    pub operations: Vec<SimOperation>,
     pub records: Records,
     pub coverage: Coverage,
     pub trace: Trace,
@@ -98,7 +98,7 @@ impl Sim {
         let mut sim = Sim {
             random: Random::of(settings.seed, 3),
             now: BEGIN,
-            agenda: Agenda::default(),
+            event_queue: EventQueue::default(),
             phase: Phase::Safety,
             logs: (0..settings.shards).map(|_| Log::default()).collect(),
             leaderless: vec![0; settings.shards],
@@ -125,17 +125,17 @@ impl Sim {
 
     fn set_up(&mut self) {
         for log in &mut self.logs {
-            log.truth.limits = self.limits.clone();
+            log.reference.limits = self.limits.clone();
         }
         for id in 0..self.settings.nodes {
             let skew = self.random.millis(0, self.settings.clock_skew.as_millis() as u64);
             let node = Node::new(id, skew, self.settings.shards, &self.limits);
             self.nodes.push(node);
             let at = self.now + self.random.millis(500, 3_000);
-            self.agenda.plan(at, Event::Checkpoint { node: id });
+            self.event_queue.schedule(at, Event::Checkpoint { node: id });
         }
         for shard in 0..self.settings.shards {
-            self.agenda.plan(self.now, Event::Election { shard });
+            self.event_queue.schedule(self.now, Event::Election { shard });
         }
         for id in 0..self.settings.workers {
             let worker = Worker::new(id, self.settings.sticky);
@@ -146,55 +146,55 @@ impl Sim {
         self.sessions = session::draw(&self.settings, &self.programs, &mut draw);
         for index in 0..self.sessions.len() {
             let at = self.now + self.sessions[index].begin;
-            self.agenda.plan(at, Event::Session { session: index });
+            self.event_queue.schedule(at, Event::Session { session: index });
         }
         let mut draw = Random::of(self.settings.seed, 5);
         self.schedules = schedules::draw(&self.settings, &mut draw);
         for schedule in 0..self.schedules.len() {
             let at = self.now + draw.millis(500, 10_000);
-            self.agenda.plan(at, Event::WantSchedule { schedule });
+            self.event_queue.schedule(at, Event::CreateSchedule { schedule });
         }
         if !self.deployment_is_done() {
-            self.agenda.plan(self.now + draw.millis(500, 5_000), Event::ChangeDeployment);
+            self.event_queue.schedule(self.now + draw.millis(500, 5_000), Event::ChangeDeployment);
         }
         let mut draw = Random::of(self.settings.seed, 7);
         self.operations = standalone_operation::draw(&mut draw);
         for operation in 0..self.operations.len() {
             let at = self.now + draw.millis(200, 12_000);
-            self.agenda.plan(at, Event::WantOperation { operation });
+            self.event_queue.schedule(at, Event::OperationClientActs { operation });
             if self.operations[operation].is_terminated {
                 let at = at + draw.millis(100, 8_000);
-                self.agenda.plan(at, Event::TerminateOperation { operation });
+                self.event_queue.schedule(at, Event::TerminateOperation { operation });
             }
         }
         let mut draw = Random::of(self.settings.seed, 6);
         self.activities = standalone::draw(&mut draw);
         for activity in 0..self.activities.len() {
             let at = self.now + draw.millis(200, 12_000);
-            self.agenda.plan(at, Event::WantActivity { activity });
+            self.event_queue.schedule(at, Event::ActivityClientActs { activity });
             if self.activities[activity].is_cancelled {
                 let at = at + draw.millis(100, 8_000);
-                self.agenda.plan(at, Event::CancelActivity { activity });
+                self.event_queue.schedule(at, Event::CancelActivity { activity });
             }
         }
         let first_fault = self.now + self.random.millis(500, 4_000);
-        self.agenda.plan(first_fault, Event::Fault);
-        self.agenda.plan(self.now + self.settings.safety, Event::SafetyEnds);
+        self.event_queue.schedule(first_fault, Event::Fault);
+        self.event_queue.schedule(self.now + self.settings.safety, Event::SafetyEnds);
     }
 
-    /// Runs to the end, or to the first broken promise.
+    /// Runs to the end, or to the first violation.
     pub fn run(&mut self) {
         let mut events: u64 = 0;
         let liveness_ends = BEGIN + self.settings.safety + LIVENESS_MAX;
-        let mut rest_ends = Time::NEVER;
+        let mut quiescence_ends = Time::NEVER;
         while self.violation.is_none() {
-            let Some((at, event)) = self.agenda.pop() else { break };
+            let Some((at, event)) = self.event_queue.pop() else { break };
             self.now = self.now.max(at);
             events += 1;
             if events > EVENTS_MAX {
-                self.fail("the system comes to rest", None, "too many events".into());
+                self.fail("the system reaches quiescence", None, "too many events".into());
             }
-            if self.now >= rest_ends {
+            if self.now >= quiescence_ends {
                 break;
             }
             if self.phase == Phase::Liveness && (self.now > liveness_ends || self.is_done()) {
@@ -202,26 +202,28 @@ impl Sim {
                     crate::check::unfinished(self);
                     break;
                 }
-                self.phase = Phase::Rest;
-                rest_ends = self.now + REST;
+                self.phase = Phase::Quiescence;
+                quiescence_ends = self.now + QUIESCENCE;
             }
             self.trace.hash(self.now, &event);
-            self.carry_out(event);
+            self.execute(event);
         }
         if self.violation.is_none() {
             crate::check::all(self);
         }
     }
 
-    fn carry_out(&mut self, event: Event) {
+    fn execute(&mut self, event: Event) {
         match event {
-            Event::Turn { node, life, shard, woken } => self.turn(node, life, shard, woken),
-            Event::QueueWake { node, life } => self.queue_wake(node, life),
+            Event::Tick { node, incarnation, shard, woken } => self.tick(node, incarnation, shard, woken),
+            Event::QueueWake { node, incarnation } => self.queue_wake(node, incarnation),
             Event::Arrive { node, message } => self.arrive(node, message),
             Event::Commit { shard, term } => self.commit(shard, term),
-            Event::Apply { node, life, shard } => self.apply(node, life, shard),
-            Event::Learn { node, life, shard } => self.learn(node, life, shard),
-            Event::Barrier { node, life, shard, term, read } => self.barrier(node, life, shard, term, read),
+            Event::Apply { node, incarnation, shard } => self.apply(node, incarnation, shard),
+            Event::Learn { node, incarnation, shard } => self.learn(node, incarnation, shard),
+            Event::ReadIndex { node, incarnation, shard, term, read } => {
+                self.read_index(node, incarnation, shard, term, read)
+            }
             Event::Checkpoint { node } => self.checkpoint(node),
             Event::Election { shard } => self.election(shard),
             Event::Fault => self.fault(),
@@ -231,25 +233,29 @@ impl Sim {
             Event::RpcTimeout { rpc, attempt } => self.rpc_timed_out(rpc, attempt),
             Event::RpcRetry { rpc } => self.rpc_attempt(rpc),
             Event::Session { session } => self.session_acts(session),
-            Event::WantSchedule { schedule } => self.want_schedule(schedule),
+            Event::CreateSchedule { schedule } => self.create_schedule(schedule),
             Event::ChangeDeployment => self.change_deployment(),
-            Event::WantOperation { operation } => self.want_operation(operation),
+            Event::OperationClientActs { operation } => self.operation_client_acts(operation),
             Event::TerminateOperation { operation } => self.terminate_operation(operation),
             Event::OperationEnds { operation } => self.operation_ends(operation),
-            Event::WantActivity { activity } => self.want_activity(activity),
+            Event::ActivityClientActs { activity } => self.activity_client_acts(activity),
             Event::CancelActivity { activity } => self.cancel_activity(activity),
             Event::AttemptActs { activity, attempt } => self.attempt_acts(activity, attempt),
-            Event::Poll { worker, life, slot } => self.poll(worker, life, slot),
-            Event::Polled { worker, life, slot, poll, task } => self.polled(worker, life, slot, poll, task),
-            Event::PollTimeout { worker, life, slot, poll } => self.poll_timed_out(worker, life, slot, poll),
-            Event::WorkerActs { worker, life, job } => self.worker_acts(worker, life, job),
+            Event::Poll { worker, incarnation, slot } => self.poll(worker, incarnation, slot),
+            Event::Polled { worker, incarnation, slot, poll, task } => {
+                self.polled(worker, incarnation, slot, poll, task)
+            }
+            Event::PollTimeout { worker, incarnation, slot, poll } => {
+                self.poll_timed_out(worker, incarnation, slot, poll)
+            }
+            Event::WorkerActs { worker, incarnation, job } => self.worker_acts(worker, incarnation, job),
             Event::WorkerRestarts { worker } => self.worker_restarts(worker),
         }
     }
 
     fn end_safety(&mut self) {
         self.phase = Phase::Liveness;
-        self.trace.say(self.now, None, || "faults end".into());
+        self.trace.log(self.now, None, || "faults end".into());
         for node in 0..self.nodes.len() {
             for fault in [Recovery::Restart, Recovery::Reconnect, Recovery::Resume] {
                 self.end_fault(node, fault);
@@ -257,14 +263,14 @@ impl Sim {
         }
     }
 
-    /// Whether faults may happen now.
+    /// Whether faults are being injected.
     pub fn is_faulty(&self) -> bool {
         self.phase == Phase::Safety
     }
 
-    /// A draw that only succeeds while faults may happen.
-    pub fn strikes(&mut self, probability: f64) -> bool {
-        self.is_faulty() && self.random.rng(probability)
+    /// Draws whether to inject a fault. Always false after the safety phase.
+    pub fn injects(&mut self, probability: f64) -> bool {
+        self.is_faulty() && self.random.gen_bool(probability)
     }
 
     fn is_done(&self) -> bool {
@@ -276,14 +282,14 @@ impl Sim {
             && self.logs.iter().all(|log| log.open_runs == 0)
     }
 
-    pub fn fail(&mut self, promise: &'static str, workflow: Option<&str>, text: String) {
+    pub fn fail(&mut self, invariant: &'static str, workflow: Option<&str>, text: String) {
         if self.violation.is_none() {
-            self.trace.say(self.now, workflow, || format!("BROKEN: {promise}: {text}"));
-            self.violation = Some(Violation { promise, workflow: workflow.map(str::to_owned), text });
+            self.trace.log(self.now, workflow, || format!("VIOLATED: {invariant}: {text}"));
+            self.violation = Some(Violation { invariant, workflow: workflow.map(str::to_owned), text });
         }
     }
 
-    /// The program of a workflow id, which its number names.
+    /// The program of a workflow, from the number in its id.
     pub fn program_of(&self, workflow: &str) -> Option<&Program> {
         let (kind, number) = workflow.split_once('-')?;
         let number: usize = number.parse().ok()?;
@@ -298,42 +304,42 @@ impl Sim {
         usize::from(slot) * self.settings.shards / usize::from(SLOTS)
     }
 
-    /// A message on its way: lost, late or doubled as the network likes. `from` is None for clients and
-    /// workers, who reach every node. Returns whether it will arrive.
+    /// Sends a message, which the network may drop, delay or duplicate. `from` is `None` for clients and workers, which
+    /// reach every node. Returns whether the message will arrive.
     pub fn send(&mut self, from: Option<usize>, to: usize, message: Message) -> bool {
-        let at_home = from == Some(to);
+        let is_local = from == Some(to);
         if let Some(from) = from
-            && !at_home
+            && !is_local
             && (self.nodes[from].isolated || self.nodes[to].isolated)
         {
             return false;
         }
-        if at_home {
+        if is_local {
             let at = self.now + self.random.millis(0, 1);
-            self.agenda.plan(at, Event::Arrive { node: to, message });
+            self.event_queue.schedule(at, Event::Arrive { node: to, message });
             return true;
         }
-        if self.strikes(self.settings.message_lost) {
+        if self.injects(self.settings.message_lost) {
             self.coverage.hit("a message was lost");
             return false;
         }
-        if self.strikes(self.settings.message_doubled)
-            && let Some(double) = doubled(&message)
+        if self.injects(self.settings.message_duplicated)
+            && let Some(double) = duplicate_of(&message)
         {
-            self.coverage.hit("a message was doubled");
-            if let Message::Request { asker: Asker::Rpc { rpc, .. }, .. } = &message {
-                self.rpc_doubled(*rpc);
+            self.coverage.hit("a message was duplicated");
+            if let Message::Request { caller: Caller::Rpc { rpc, .. }, .. } = &message {
+                self.rpc_duplicated(*rpc);
             }
             let at = self.now + self.random.millis(1, 3_000);
-            self.agenda.plan(at, Event::Arrive { node: to, message: double });
+            self.event_queue.schedule(at, Event::Arrive { node: to, message: double });
         }
         let at = self.now + self.latency();
-        self.agenda.plan(at, Event::Arrive { node: to, message });
+        self.event_queue.schedule(at, Event::Arrive { node: to, message });
         true
     }
 
     pub fn latency(&mut self) -> Duration {
-        if self.strikes(self.settings.message_slow) {
+        if self.injects(self.settings.message_slow) {
             self.random.millis(50, 4_000)
         } else {
             self.random.millis(0, 4)
@@ -341,11 +347,11 @@ impl Sim {
     }
 }
 
-/// What the network may deliver twice, with nobody waiting for the second answer.
-fn doubled(message: &Message) -> Option<Message> {
+/// A duplicate of the message, if it can be duplicated. The reply to a duplicate is discarded.
+fn duplicate_of(message: &Message) -> Option<Message> {
     match message {
         Message::Request { request, hops, .. } => {
-            Some(Message::Request { request: request.clone(), asker: Asker::Nobody, hops: *hops })
+            Some(Message::Request { request: request.clone(), caller: Caller::Detached, hops: *hops })
         }
         Message::Offer { .. }
         | Message::OfferRejected { .. }

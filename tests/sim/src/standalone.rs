@@ -1,15 +1,14 @@
-//! Activities that run on their own in the simulation: clients start one each, asking until they are answered,
-//! and then ask until they hear how it ended. Workers say what they have to say once, perhaps late; what gets
-//! lost is left to timeouts and retries.
+//! The standalone activity workload. Each client starts one activity, retrying until it is acknowledged, and then polls
+//! for the outcome. Workers do not retry their responses; timeouts and activity retries recover lost ones.
 
 use std::time::Duration;
 
 use everlog_engine::{
     base::{reject::Reject, time::proto_duration, token::TaskToken},
-    shard::World,
+    shard::StateReader,
     standalone::{
         Kind, Standalone, StandaloneKey,
-        request::{Asked, AttemptRef, StandaloneRequest, Until},
+        request::{AttemptRef, StandaloneRequest, StopRequest, Until},
         state::Status,
     },
     workflow::reply::Reply,
@@ -24,62 +23,62 @@ use everlog_proto::api::{
 };
 
 use crate::{
-    agenda::{About, Asker, Event, Message},
+    event_queue::{CallKind, Caller, Event, Message},
     machine::{QUEUE, payloads},
     random::Random,
     sim::{NAMESPACE, Sim},
 };
 
-const WANTED_MAX: usize = 6;
-/// How long the client of an activity waits for its end, before it asks again.
+const COUNT_MAX: usize = 6;
+/// Duration of one long poll for the outcome.
 const END_POLL: Duration = Duration::from_secs(3);
 
-/// An activity that somebody wants.
+/// A standalone activity of the workload.
 #[derive(Clone, Debug)]
-pub struct WantedActivity {
+pub struct SimActivity {
     pub key: StandaloneKey,
     pub attempts_max: i32,
     /// Attempts that fail before one succeeds.
     failures: usize,
     start_to_close: Duration,
     start: StartActivityExecutionRequest,
-    /// As the answer to the start named it.
+    /// From the reply to the start.
     pub run_id: Option<String>,
     pub is_cancelled: bool,
-    /// Its client need not ask again.
+    /// The cancel request needs no more retries.
     cancel_acknowledged: bool,
-    /// What workers were given.
+    /// Attempts dispatched to workers.
     pub attempts: Vec<Attempt>,
-    /// Its client asks for the end. Nobody's question keeps the others in a leader's memory.
+    /// Whether the client polls for the outcome. Without a poll, nothing keeps it in the leader's memory.
     is_awaited: bool,
-    /// What the client was told of the end.
-    pub told: Option<Status>,
+    /// The final status that the client observed.
+    pub observed: Option<Status>,
 }
 
-/// An attempt in the hands of a worker.
+/// An attempt dispatched to a worker.
 #[derive(Clone, Debug)]
 pub struct Attempt {
     token: TaskToken,
     fails: bool,
-    /// The worker was told that this is how the activity ends, or goes on.
+    /// The worker's response was acknowledged.
     pub acknowledged: bool,
 }
 
 impl Attempt {
-    /// Whether its worker says that it succeeded.
+    /// Whether the worker reports success.
     pub fn completes(&self) -> bool {
         !self.fails
     }
 }
 
-pub fn draw(random: &mut Random) -> Vec<WantedActivity> {
-    (0..random.below(WANTED_MAX)).map(|number| WantedActivity::draw(number, random)).collect()
+pub fn draw(random: &mut Random) -> Vec<SimActivity> {
+    (0..random.below(COUNT_MAX)).map(|number| SimActivity::draw(number, random)).collect()
 }
 
-impl WantedActivity {
-    fn draw(number: usize, random: &mut Random) -> WantedActivity {
+impl SimActivity {
+    fn draw(number: usize, random: &mut Random) -> SimActivity {
         let id = format!("alone-{number}");
-        // Without a bound of attempts it ends with a success, however much is lost.
+        // With unlimited attempts it eventually succeeds, however many messages are lost.
         let attempts_max = *random.pick(&[0, 0, 1, 3]);
         let start_to_close = random.millis(500, 3_000);
         let policy = RetryPolicy {
@@ -95,87 +94,87 @@ impl WantedActivity {
             activity_type: Some(ActivityType { name: "alone".into() }),
             task_queue: Some(TaskQueue { name: QUEUE.into(), ..TaskQueue::default() }),
             start_to_close_timeout: Some(proto_duration(start_to_close)),
-            start_delay: random.rng(0.3).then(|| proto_duration(random.millis(100, 4_000))),
+            start_delay: random.gen_bool(0.3).then(|| proto_duration(random.millis(100, 4_000))),
             retry_policy: Some(policy),
             ..StartActivityExecutionRequest::default()
         };
-        WantedActivity {
+        SimActivity {
             key: StandaloneKey::new(Kind::Activity, NAMESPACE, &id),
             attempts_max,
             failures: random.below(3),
             start_to_close,
             start,
             run_id: None,
-            is_cancelled: random.rng(0.2),
+            is_cancelled: random.gen_bool(0.2),
             cancel_acknowledged: false,
             attempts: Vec::new(),
-            is_awaited: random.rng(0.6),
-            told: None,
+            is_awaited: random.gen_bool(0.6),
+            observed: None,
         }
     }
 }
 
 impl Sim {
-    /// A client asks at whatever node: first for the start, then for the end.
-    pub fn want_activity(&mut self, index: usize) {
+    /// Sends the start, or later a poll for the outcome, to a random node.
+    pub fn activity_client_acts(&mut self, index: usize) {
         let wanted = &self.activities[index];
-        let (request, about) = match &wanted.run_id {
-            _ if wanted.told.is_some() => return,
+        let (request, call_kind) = match &wanted.run_id {
+            _ if wanted.observed.is_some() => return,
             Some(_) if !wanted.is_awaited => return,
-            None => (StandaloneRequest::StartActivity(Box::new(wanted.start.clone())), About::Start),
+            None => (StandaloneRequest::StartActivity(Box::new(wanted.start.clone())), CallKind::Start),
             Some(run_id) => {
                 let (run_id, until) = (run_id.clone(), Until::Closed);
                 let timeout_ms = END_POLL.as_millis() as u64;
-                (StandaloneRequest::Watch { run_id, until, timeout_ms }, About::End)
+                (StandaloneRequest::Watch { run_id, until, timeout_ms }, CallKind::End)
             }
         };
-        self.tell_activity(index, request, about);
+        self.send_to_activity(index, request, call_kind);
         let at = self.now + END_POLL + self.random.millis(0, 2_000);
-        self.agenda.plan(at, Event::WantActivity { activity: index });
+        self.event_queue.schedule(at, Event::ActivityClientActs { activity: index });
     }
 
     pub fn cancel_activity(&mut self, index: usize) {
         if self.activities[index].cancel_acknowledged {
             return;
         }
-        let asked = Asked {
+        let stop = StopRequest {
             run_id: String::new(),
             request_id: format!("cancel-{index}"),
             identity: "client".into(),
             reason: "no longer wanted".into(),
         };
-        self.tell_activity(index, StandaloneRequest::Cancel(asked), About::Cancel);
+        self.send_to_activity(index, StandaloneRequest::Cancel(stop), CallKind::Cancel);
         let at = self.now + self.random.millis(500, 3_000);
-        self.agenda.plan(at, Event::CancelActivity { activity: index });
+        self.event_queue.schedule(at, Event::CancelActivity { activity: index });
     }
 
-    fn tell_activity(&mut self, index: usize, request: StandaloneRequest, about: About) {
+    fn send_to_activity(&mut self, index: usize, request: StandaloneRequest, call_kind: CallKind) {
         let key = self.activities[index].key.clone();
         let node = self.random.below(self.nodes.len());
-        let asker = Asker::Activity { activity: index, about };
-        self.send(None, node, Message::request((key, request), asker));
+        let caller = Caller::Activity { activity: index, call_kind };
+        self.send(None, node, Message::request((key, request), caller));
     }
 
-    /// A worker has got an attempt.
+    /// Runs an attempt on a worker.
     pub fn take_standalone(&mut self, worker: usize, token: TaskToken) {
         let id = &*token.run.workflow.workflow_id;
         let Some(index) = self.activities.iter().position(|wanted| wanted.key.id() == id) else { return };
-        self.trace.say(self.now, Some(id), || format!("worker {worker} runs {:?}", token.task));
+        self.trace.log(self.now, Some(id), || format!("worker {worker} runs {:?}", token.task));
         let fails = self.activities[index].attempts.len() < self.activities[index].failures;
         let attempt = self.activities[index].attempts.len();
         self.activities[index].attempts.push(Attempt { token, fails, acknowledged: false });
-        if self.strikes(self.settings.activity_abandoned) {
-            self.coverage.hit("an attempt of an activity on its own was abandoned");
+        if self.injects(self.settings.activity_abandoned) {
+            self.coverage.hit("an attempt of a standalone activity was abandoned");
             return;
         }
-        let slow = self.strikes(self.settings.activity_slow);
+        let slow = self.injects(self.settings.activity_slow);
         let longest = self.activities[index].start_to_close.as_millis() as u64;
         let (low, high) = if slow { (longest, longest * 2) } else { (0, 300) };
         let at = self.now + self.random.millis(low, high);
-        self.agenda.plan(at, Event::AttemptActs { activity: index, attempt });
-        if self.strikes(self.settings.answer_doubled) {
+        self.event_queue.schedule(at, Event::AttemptActs { activity: index, attempt });
+        if self.injects(self.settings.response_duplicated) {
             let at = at + self.random.millis(0, 5_000);
-            self.agenda.plan(at, Event::AttemptActs { activity: index, attempt });
+            self.event_queue.schedule(at, Event::AttemptActs { activity: index, attempt });
         }
     }
 
@@ -197,55 +196,55 @@ impl Sim {
             let request = RespondActivityTaskCompletedRequest { result, identity, ..Default::default() };
             StandaloneRequest::CompleteActivity { reference, request: Box::new(request) }
         };
-        self.tell_activity(index, request, About::Attempt(number));
+        self.send_to_activity(index, request, CallKind::Attempt(number));
     }
 
-    pub fn activity_answered(&mut self, index: usize, about: About, reply: &Result<Reply, Reject>) {
+    pub fn activity_answered(&mut self, index: usize, call_kind: CallKind, reply: &Result<Reply, Reject>) {
         let wanted = &mut self.activities[index];
         let reply = match reply {
             Ok(reply) => reply,
-            // It is over, and asking again will not change that.
-            Err(Reject::FailedPrecondition(_)) if matches!(about, About::Cancel) => {
+            // The activity has closed, so a retry cannot succeed.
+            Err(Reject::FailedPrecondition(_)) if matches!(call_kind, CallKind::Cancel) => {
                 wanted.cancel_acknowledged = true;
                 return;
             }
             Err(_) => return,
         };
-        match (about, reply) {
-            (About::Start, Reply::StandaloneStarted { run_id, .. }) => match &wanted.run_id {
+        match (call_kind, reply) {
+            (CallKind::Start, Reply::StandaloneStarted { run_id, .. }) => match &wanted.run_id {
                 None => {
                     wanted.run_id = Some(run_id.clone());
-                    self.coverage.hit("an activity on its own was started");
+                    self.coverage.hit("a standalone activity was started");
                 }
                 Some(known) if known != run_id => {
                     let (id, text) = (wanted.key.id().to_owned(), format!("{known} and {run_id}"));
-                    self.fail("a start that is repeated gets the same answer (I10)", Some(&id), text);
+                    self.fail("a repeated start gets the same reply (I6)", Some(&id), text);
                 }
                 Some(_) => {}
             },
-            (About::End, Reply::Standalone(Some(state))) => {
-                wanted.told = Some(state.status);
-                self.coverage.hit("the end of an activity on its own was heard of");
+            (CallKind::End, Reply::Standalone(Some(state))) => {
+                wanted.observed = Some(state.status);
+                self.coverage.hit("a standalone activity's outcome was observed");
             }
-            (About::Cancel, _) => {
+            (CallKind::Cancel, _) => {
                 wanted.cancel_acknowledged = true;
-                self.coverage.hit("an activity on its own was to be cancelled");
+                self.coverage.hit("a standalone activity was to be cancelled");
             }
-            (About::Attempt(number), Reply::Done) => wanted.attempts[number].acknowledged = true,
+            (CallKind::Attempt(number), Reply::Done) => wanted.attempts[number].acknowledged = true,
             _ => {}
         }
     }
 
-    /// What all members have agreed upon of an activity that was started.
-    pub fn activity_state(&self, wanted: &WantedActivity) -> Option<std::sync::Arc<Standalone>> {
+    /// The committed state of a started activity.
+    pub fn activity_state(&self, wanted: &SimActivity) -> Option<std::sync::Arc<Standalone>> {
         let log = &self.logs[self.shard_of_slot(wanted.key.slot())];
-        World::standalone(&log.truth, &wanted.key.run(wanted.run_id.as_ref()?))
+        StateReader::standalone(&log.reference, &wanted.key.run(wanted.run_id.as_ref()?))
     }
 
-    /// Whether its client has heard of the end, or it has come to one of which nobody asks.
-    fn is_over(&self, wanted: &WantedActivity) -> bool {
+    /// Whether the client has observed the outcome or, if it does not poll, the activity has closed.
+    fn is_over(&self, wanted: &SimActivity) -> bool {
         match wanted.is_awaited {
-            true => wanted.told.is_some(),
+            true => wanted.observed.is_some(),
             false => self.activity_state(wanted).is_some_and(|state| !state.is_running()),
         }
     }
@@ -254,7 +253,7 @@ impl Sim {
         self.activities.iter().all(|wanted| self.is_over(wanted))
     }
 
-    /// The state of those that are not.
+    /// Describes the unfinished activities.
     pub fn activities_not_done(&self) -> String {
         let open = self.activities.iter().filter(|wanted| !self.is_over(wanted));
         open.map(|wanted| format!("{:?}: {:?}", wanted.key, self.activity_state(wanted))).collect()

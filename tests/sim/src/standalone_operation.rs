@@ -1,20 +1,20 @@
-//! Nexus operations that run on their own in the simulation: clients start one each and ask until they hear how
-//! it ended. Handlers answer at once, or go on and tell the end later, until they are told that it was taken.
+//! The standalone Nexus operation workload. Each client starts one operation and polls for the outcome. Handlers reply
+//! synchronously, or send a completion later and retry it until it is acknowledged.
 
 use std::time::Duration;
 
 use everlog_engine::{
     base::{codec::Proto, reject::Reject, time::Time},
-    shard::World,
+    shard::StateReader,
     standalone::{
         Kind, Standalone, StandaloneKey,
-        request::{Asked, StandaloneRequest, Until},
+        request::{StandaloneRequest, StopRequest, Until},
         state::Status,
     },
     workflow::{
-        message::{Message as Carried, Outcome},
+        message::{Message as WorkflowMessage, Outcome},
         nexus::{
-            Call, CallOf, Outcome as Called, Owed,
+            Call, CallOf, Outcome as NexusOutcome, PendingCall,
             callback::{Completion, End, OperationRef},
         },
         reply::Reply,
@@ -25,47 +25,47 @@ use everlog_proto::api::{
 };
 
 use crate::{
-    agenda::{About, Asker, Event, Message},
+    event_queue::{CallKind, Caller, Event, Message},
     handler::ENDPOINT,
     random::Random,
     sim::{NAMESPACE, Sim},
 };
 
-const WANTED_MAX: usize = 5;
-/// How long the client of an operation waits for its end, before it asks again.
+const COUNT_MAX: usize = 5;
+/// Duration of one long poll for the outcome.
 const END_POLL: Duration = Duration::from_secs(3);
 const AT_ONCE: &str = "at once";
 const LATER: &str = "later";
 
-/// An operation that somebody wants.
+/// A standalone Nexus operation of the workload.
 #[derive(Clone, Debug)]
-pub struct WantedOperation {
+pub struct SimOperation {
     pub key: StandaloneKey,
     start: StartNexusOperationExecutionRequest,
     /// Calls that fail before one succeeds.
     failures: i32,
-    /// As the answer to the start named it.
+    /// From the reply to the start.
     pub run_id: Option<String>,
     pub is_terminated: bool,
-    termination_settled: bool,
-    /// What the handler was handed, if it goes on with it: it tells the end with that.
+    termination_acknowledged: bool,
+    /// The callback with which an asynchronous handler completes the operation.
     callback: Option<OperationRef>,
-    /// The handler was told that the end counts.
-    pub is_taken: bool,
-    end_settled: bool,
-    /// What the client was told of the end.
-    pub told: Option<Status>,
+    /// The handler's completion was accepted.
+    pub is_completion_accepted: bool,
+    completion_acknowledged: bool,
+    /// The final status that the client observed.
+    pub observed: Option<Status>,
 }
 
-pub fn draw(random: &mut Random) -> Vec<WantedOperation> {
-    (0..random.below(WANTED_MAX)).map(|number| WantedOperation::draw(number, random)).collect()
+pub fn draw(random: &mut Random) -> Vec<SimOperation> {
+    (0..random.below(COUNT_MAX)).map(|number| SimOperation::draw(number, random)).collect()
 }
 
-impl WantedOperation {
-    fn draw(number: usize, random: &mut Random) -> WantedOperation {
+impl SimOperation {
+    fn draw(number: usize, random: &mut Random) -> SimOperation {
         let id = format!("operation-{number}");
-        let operation = if random.rng(0.5) { AT_ONCE } else { LATER };
-        WantedOperation {
+        let operation = if random.gen_bool(0.5) { AT_ONCE } else { LATER };
+        SimOperation {
             key: StandaloneKey::new(Kind::Operation, NAMESPACE, &id),
             start: StartNexusOperationExecutionRequest {
                 namespace: NAMESPACE.into(),
@@ -78,61 +78,63 @@ impl WantedOperation {
             },
             failures: *random.pick(&[0, 0, 1, 2]),
             run_id: None,
-            is_terminated: random.rng(0.2),
-            termination_settled: false,
+            is_terminated: random.gen_bool(0.2),
+            termination_acknowledged: false,
             callback: None,
-            is_taken: false,
-            end_settled: false,
-            told: None,
+            is_completion_accepted: false,
+            completion_acknowledged: false,
+            observed: None,
         }
     }
 
-    /// What it results in if it succeeds.
+    /// The expected result on success.
     pub fn result(&self) -> &str {
         &self.start.operation
     }
 }
 
 impl Sim {
-    /// A client asks at whatever node: first for the start, then for the end.
-    pub fn want_operation(&mut self, index: usize) {
+    /// Sends the start, or later a poll for the outcome, to a random node.
+    pub fn operation_client_acts(&mut self, index: usize) {
         let wanted = &self.operations[index];
-        let (request, about) = match &wanted.run_id {
-            _ if wanted.told.is_some() => return,
+        let (request, call_kind) = match &wanted.run_id {
+            _ if wanted.observed.is_some() => return,
             None => {
                 let request = Box::new(wanted.start.clone());
-                (StandaloneRequest::StartOperation { request, endpoint_id: ENDPOINT.into() }, About::Start)
+                (StandaloneRequest::StartOperation { request, endpoint_id: ENDPOINT.into() }, CallKind::Start)
             }
             Some(run_id) => {
                 let (run_id, until) = (run_id.clone(), Until::Closed);
                 let timeout_ms = END_POLL.as_millis() as u64;
-                (StandaloneRequest::Watch { run_id, until, timeout_ms }, About::End)
+                (StandaloneRequest::Watch { run_id, until, timeout_ms }, CallKind::End)
             }
         };
-        self.tell_operation(index, request, about);
+        self.send_to_operation(index, request, call_kind);
         let at = self.now + END_POLL + self.random.millis(0, 2_000);
-        self.agenda.plan(at, Event::WantOperation { operation: index });
+        self.event_queue.schedule(at, Event::OperationClientActs { operation: index });
     }
 
     pub fn terminate_operation(&mut self, index: usize) {
-        if self.operations[index].termination_settled {
+        if self.operations[index].termination_acknowledged {
             return;
         }
-        let asked = Asked {
+        let stop = StopRequest {
             run_id: String::new(),
             request_id: format!("terminate-{index}"),
             identity: "client".into(),
             reason: "no longer wanted".into(),
         };
-        self.tell_operation(index, StandaloneRequest::Terminate(asked), About::Cancel);
+        self.send_to_operation(index, StandaloneRequest::Terminate(stop), CallKind::Cancel);
         let at = self.now + self.random.millis(500, 3_000);
-        self.agenda.plan(at, Event::TerminateOperation { operation: index });
+        self.event_queue.schedule(at, Event::TerminateOperation { operation: index });
     }
 
-    /// The handler that goes on with an operation tells its end.
+    /// Sends an asynchronous handler's completion, and schedules a retry.
     pub fn operation_ends(&mut self, index: usize) {
         let wanted = &self.operations[index];
-        let Some(callback) = wanted.callback.clone().filter(|_| !wanted.end_settled) else { return };
+        let Some(callback) = wanted.callback.clone().filter(|_| !wanted.completion_acknowledged) else {
+            return;
+        };
         let completion = Completion {
             operation: Some(callback.clone()),
             operation_token: "token".into(),
@@ -147,93 +149,106 @@ impl Sim {
             by_run: format!("handler-{index}"),
             from_namespace: NAMESPACE.into(),
         };
-        self.tell_operation(index, request, About::Attempt(0));
+        self.send_to_operation(index, request, CallKind::Attempt(0));
         let at = self.now + self.random.millis(500, 3_000);
-        self.agenda.plan(at, Event::OperationEnds { operation: index });
+        self.event_queue.schedule(at, Event::OperationEnds { operation: index });
     }
 
-    fn tell_operation(&mut self, index: usize, request: StandaloneRequest, about: About) {
+    fn send_to_operation(&mut self, index: usize, request: StandaloneRequest, call_kind: CallKind) {
         let key = self.operations[index].key.clone();
         let node = self.random.below(self.nodes.len());
-        let asker = Asker::Operation { operation: index, about };
-        self.send(None, node, Message::request((key, request), asker));
+        let caller = Caller::Operation { operation: index, call_kind };
+        self.send(None, node, Message::request((key, request), caller));
     }
 
-    /// The handler is called. What it answers goes back the way that calls of workflows go.
-    pub fn handle_own_call(&mut self, message: &Carried, call: &Call, owed: Owed) -> Option<Called> {
+    /// Handles a call of a standalone operation. The reply takes the same path as for a workflow's call.
+    pub fn handle_standalone_call(
+        &mut self,
+        message: &WorkflowMessage,
+        call: &Call,
+        pending: PendingCall,
+    ) -> Option<NexusOutcome> {
         let id = &*message.from.workflow.workflow_id;
         let index = self.operations.iter().position(|wanted| wanted.key.id() == id)?;
-        let (CallOf::Start { callback, .. }, Owed::Start(made)) = (&call.what, owed) else {
-            return Some(Called::Taken);
+        let (CallOf::Start { callback, .. }, PendingCall::Start(made)) = (&call.what, pending) else {
+            return Some(NexusOutcome::Accepted);
         };
         if made < self.operations[index].failures {
             let failure = Box::new(Proto(Failure { message: "busy".into(), ..Failure::default() }));
-            return Some(Called::Error { failure, retryable: true });
+            return Some(NexusOutcome::Error { failure, retryable: true });
         }
         if call.operation == AT_ONCE {
             let payload = Some(Proto(payload(AT_ONCE)));
-            return Some(Called::Succeeded { payload, links: Vec::new() });
+            return Some(NexusOutcome::Succeeded { payload, links: Vec::new() });
         }
         if self.operations[index].callback.replace(callback.clone()).is_none() {
             let at = self.now + self.random.millis(0, 4_000);
-            self.agenda.plan(at, Event::OperationEnds { operation: index });
+            self.event_queue.schedule(at, Event::OperationEnds { operation: index });
         }
-        Some(Called::Started { operation_token: "token".into(), links: Vec::new() })
+        Some(NexusOutcome::Started { operation_token: "token".into(), links: Vec::new() })
     }
 
-    /// What came of a call is told to the operation.
-    pub fn own_call_answered(&mut self, node: usize, message: Carried, call: Owed, outcome: Outcome) {
+    /// Reports the outcome of a call to the operation.
+    pub fn standalone_call_answered(
+        &mut self,
+        node: usize,
+        message: WorkflowMessage,
+        call: PendingCall,
+        outcome: Outcome,
+    ) {
         let Outcome::Nexus(outcome) = outcome else { return };
         let key = StandaloneKey { kind: Kind::Operation, named: message.from.workflow };
         let run_id = message.from.run_id.to_string();
         let request = Box::new((key, StandaloneRequest::OperationCalled { run_id, call, outcome }).into());
-        let told = Message::Request { request, asker: Asker::Nobody, hops: 1 };
-        self.send(Some(node), node, told);
+        let observed = Message::Request { request, caller: Caller::Detached, hops: 1 };
+        self.send(Some(node), node, observed);
     }
 
-    pub fn operation_answered(&mut self, index: usize, about: About, reply: &Result<Reply, Reject>) {
+    pub fn operation_answered(&mut self, index: usize, call_kind: CallKind, reply: &Result<Reply, Reject>) {
         let wanted = &mut self.operations[index];
-        match (about, reply) {
-            (About::Start, Ok(Reply::StandaloneStarted { run_id, .. })) => match &wanted.run_id {
+        match (call_kind, reply) {
+            (CallKind::Start, Ok(Reply::StandaloneStarted { run_id, .. })) => match &wanted.run_id {
                 None => {
                     wanted.run_id = Some(run_id.clone());
-                    self.coverage.hit("an operation on its own was started");
+                    self.coverage.hit("a standalone operation was started");
                 }
                 Some(known) if known != run_id => {
                     let (id, text) = (wanted.key.id().to_owned(), format!("{known} and {run_id}"));
-                    self.fail("a start that is repeated gets the same answer (I10)", Some(&id), text);
+                    self.fail("a repeated start gets the same reply (I6)", Some(&id), text);
                 }
                 Some(_) => {}
             },
-            (About::End, Ok(Reply::Standalone(Some(state)))) => {
-                wanted.told = Some(state.status);
-                self.coverage.hit("the end of an operation on its own was heard of");
+            (CallKind::End, Ok(Reply::Standalone(Some(state)))) => {
+                wanted.observed = Some(state.status);
+                self.coverage.hit("a standalone operation's outcome was observed");
             }
-            (About::Cancel, Ok(_) | Err(Reject::FailedPrecondition(_))) => wanted.termination_settled = true,
-            (About::Attempt(_), Ok(Reply::Message(Outcome::Nexus(outcome)))) => {
-                wanted.end_settled = true;
-                if **outcome == Called::Taken {
-                    wanted.is_taken = true;
-                    self.coverage.hit("an operation on its own was told its end");
+            (CallKind::Cancel, Ok(_) | Err(Reject::FailedPrecondition(_))) => {
+                wanted.termination_acknowledged = true
+            }
+            (CallKind::Attempt(_), Ok(Reply::Message(Outcome::Nexus(outcome)))) => {
+                wanted.completion_acknowledged = true;
+                if **outcome == NexusOutcome::Accepted {
+                    wanted.is_completion_accepted = true;
+                    self.coverage.hit("a standalone operation was completed by callback");
                 }
             }
             _ => {}
         }
     }
 
-    /// What all members have agreed upon of an operation that was started.
-    pub fn operation_state(&self, wanted: &WantedOperation) -> Option<std::sync::Arc<Standalone>> {
+    /// The committed state of a started operation.
+    pub fn operation_state(&self, wanted: &SimOperation) -> Option<std::sync::Arc<Standalone>> {
         let log = &self.logs[self.shard_of_slot(wanted.key.slot())];
-        World::standalone(&log.truth, &wanted.key.run(wanted.run_id.as_ref()?))
+        StateReader::standalone(&log.reference, &wanted.key.run(wanted.run_id.as_ref()?))
     }
 
     pub fn operations_are_done(&self) -> bool {
-        self.operations.iter().all(|wanted| wanted.told.is_some())
+        self.operations.iter().all(|wanted| wanted.observed.is_some())
     }
 
-    /// The state of those that are not.
+    /// Describes the unfinished operations.
     pub fn operations_not_done(&self) -> String {
-        let open = self.operations.iter().filter(|wanted| wanted.told.is_none());
+        let open = self.operations.iter().filter(|wanted| wanted.observed.is_none());
         open.map(|wanted| format!("{:?}: {:?}", wanted.key, self.operation_state(wanted))).collect()
     }
 }

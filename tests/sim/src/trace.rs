@@ -1,11 +1,11 @@
-//! What happened, as a hash always and as text when somebody wants to read it.
+//! The trace of a simulation: always a hash, and text on request.
 
 use std::fmt::Write as _;
 
 use everlog_engine::base::time::Time;
 use xxhash_rust::xxh3::Xxh3;
 
-use crate::{agenda::Event, sim::BEGIN};
+use crate::{event_queue::Event, sim::BEGIN};
 
 #[derive(Default)]
 pub struct Trace {
@@ -23,7 +23,7 @@ pub struct Line {
 }
 
 impl Trace {
-    /// A trace that is only compared. `full` hashes events with every word in them.
+    /// A trace that is only compared. With `full`, the content of events is hashed as well as their times.
     pub fn hash_only(full: bool) -> Trace {
         Trace { full_hash: full, ..Trace::default() }
     }
@@ -44,7 +44,7 @@ impl Trace {
         }
     }
 
-    pub fn say(&mut self, now: Time, workflow: Option<&str>, text: impl FnOnce() -> String) {
+    pub fn log(&mut self, now: Time, workflow: Option<&str>, text: impl FnOnce() -> String) {
         if let Some(lines) = &mut self.lines {
             lines.push(Line { at: now, workflow: workflow.map(str::to_owned), text: text() });
         }
@@ -54,7 +54,7 @@ impl Trace {
         self.hasher.digest()
     }
 
-    /// The lines that concern one workflow or nobody in particular; all of them for None.
+    /// The lines about one workflow, and those about no workflow. All lines for `None`.
     pub fn text(&self, workflow: Option<&str>) -> String {
         let mut text = String::new();
         for line in self.lines.iter().flatten() {
@@ -70,8 +70,8 @@ impl Trace {
     }
 }
 
-/// The words of a printed event, in an order of their own. Maps inside messages have none: each time they are
-/// printed, or become the bytes of which a history's hash is made, it may be another one.
+/// The tokens of a printed event, sorted. Maps inside messages have no fixed order, neither when printed nor in the
+/// encoding from which a history's hash is computed, so that hash is left out.
 fn words_of(event: &str) -> Vec<&str> {
     let mut words: Vec<&str> = event
         .split(|c: char| !c.is_alphanumeric() && c != '_')

@@ -1,4 +1,4 @@
-//! Updates: what workers make of them, which their ids decide, so that every worker makes the same of them.
+//! Update handling in workers. The update id determines the decision, so that all workers agree.
 
 use std::collections::BTreeSet;
 
@@ -13,21 +13,21 @@ use prost::Name;
 
 use crate::machine::{failure, payloads};
 
-/// What a worker does with an update.
+/// A worker's decision on an update.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Verdict {
+pub enum Decision {
     Reject,
     AcceptNow,
     /// Accepted at once, completed with a later task.
     AcceptAndAnswerLater,
 }
 
-pub fn verdict(update_id: &str) -> Verdict {
+pub fn decision(update_id: &str) -> Decision {
     match update_id.strip_prefix("u-").and_then(|number| number.parse::<usize>().ok()).unwrap_or_default() % 4
     {
-        0 => Verdict::Reject,
-        1 => Verdict::AcceptAndAnswerLater,
-        _ => Verdict::AcceptNow,
+        0 => Decision::Reject,
+        1 => Decision::AcceptAndAnswerLater,
+        _ => Decision::AcceptNow,
     }
 }
 
@@ -44,41 +44,41 @@ pub fn update_body(update_id: &str) -> Request {
     }
 }
 
-/// What a worker says about updates with its answer to a task.
+/// The update messages and commands of a workflow task completion.
 #[derive(Debug, Default)]
-pub struct Said {
+pub struct UpdateMessages {
     pub commands: Vec<Command>,
     pub messages: Vec<Message>,
 }
 
-/// The answers to the updates that a task brings, and to those that the history has as accepted.
-pub fn said(brought: &[Message], events: &[HistoryEvent], closes: bool) -> Said {
-    let mut said = Said::default();
+/// Builds the responses to the updates that a task delivers, and to accepted updates that are still open.
+pub fn update_messages(brought: &[Message], events: &[HistoryEvent], closes: bool) -> UpdateMessages {
+    let mut update_messages = UpdateMessages::default();
     let brought = brought.iter().map(|message| message.protocol_instance_id.clone());
     for id in &brought.chain(admitted(events)).collect::<BTreeSet<String>>() {
-        match verdict(id) {
-            Verdict::Reject => {
+        match decision(id) {
+            Decision::Reject => {
                 let rejection = Rejection { failure: Some(failure("unwanted")), ..Default::default() };
-                said.messages.push(packed(id, "reject", &rejection));
+                update_messages.messages.push(packed(id, "reject", &rejection));
             }
-            // A run that ends has no ear for them.
+            // A closing run ignores them.
             _ if closes => {}
-            verdict => {
-                said.say(id, "accept", &acceptance(id));
-                if verdict == Verdict::AcceptNow {
-                    said.say(id, "respond", &response(id));
+            decision => {
+                update_messages.push_message(id, "accept", &acceptance(id));
+                if decision == Decision::AcceptNow {
+                    update_messages.push_message(id, "respond", &response(id));
                 }
             }
         }
     }
     for id in open(events).iter().filter(|_| !closes) {
-        said.say(id, "respond", &response(id));
+        update_messages.push_message(id, "respond", &response(id));
     }
-    said
+    update_messages
 }
 
-impl Said {
-    fn say<M: prost::Message + Name>(&mut self, id: &str, what: &str, body: &M) {
+impl UpdateMessages {
+    fn push_message<M: prost::Message + Name>(&mut self, id: &str, what: &str, body: &M) {
         let message = packed(id, what, body);
         let attributes = ProtocolMessageCommandAttributes { message_id: message.id.clone() };
         self.commands.push(Command {
@@ -90,7 +90,7 @@ impl Said {
     }
 }
 
-/// Updates that a reset has applied again: they come as events, and no message brings them.
+/// Updates reapplied by a reset. They arrive as events, not as messages.
 fn admitted(events: &[HistoryEvent]) -> Vec<String> {
     let mut admitted = Vec::new();
     for event in events {

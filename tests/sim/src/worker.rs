@@ -1,5 +1,5 @@
-//! Simulated workers: they poll, run programs and activities, answer queries; and they crash, forget,
-//! dawdle, answer twice, or break rules that the server must hold.
+//! Simulated workers. They poll, run programs and activities, and answer queries. They also crash, lose their cache,
+//! stall, respond twice, and break rules that the server must enforce.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -30,25 +30,25 @@ use everlog_proto::api::{
 };
 
 use crate::{
-    agenda::{Event, Message, PollBy},
+    event_queue::{Event, Message, PollBy},
     machine::{self, Advance, QUEUE, failure, payloads, text_of},
     program::{ActivitySpec, Step},
-    record::{ActivityResult, Completion, Ended, Execution, Told},
+    record::{ActivityResult, CallStatus, Completion, Execution, ObservedHistory},
     rpc::{Outcome, Owner},
     sim::{NAMESPACE, Sim},
-    updates::{self, Said},
+    updates::{self, UpdateMessages},
 };
 
 const SLOTS: [QueueKind; 5] =
     [QueueKind::Workflow, QueueKind::Workflow, QueueKind::Sticky, QueueKind::Activity, QueueKind::Activity];
 const STICKY_TIMEOUT: Duration = Duration::from_secs(3);
 const RPC_TIMEOUT: Duration = Duration::from_secs(4);
-/// Heartbeats after which an endless activity gives up by itself.
+/// Number of heartbeats after which an endless activity gives up.
 const HEARTBEATS_MAX: u32 = 60;
-/// Tokens of answered tasks that a worker keeps, to try them again.
+/// Number of used task tokens that a worker keeps in order to reuse them.
 const SPENT_TOKENS_MAX: usize = 8;
 
-/// What a poll brings.
+/// The task that a poll returns.
 #[derive(Clone, Debug)]
 pub enum PolledTask {
     Workflow(PollWorkflowTaskQueueResponse, Vec<HistoryEvent>),
@@ -58,7 +58,7 @@ pub enum PolledTask {
 #[derive(Debug)]
 pub struct Worker {
     id: usize,
-    life: u64,
+    incarnation: u64,
     alive: bool,
     sticky: bool,
     /// Histories by run, as far as this worker knows them.
@@ -67,21 +67,21 @@ pub struct Worker {
     next_poll: u64,
     jobs: BTreeMap<u64, Job>,
     next_job: u64,
-    /// Tokens of tasks that were answered, for a worker that does not know that.
+    /// Tokens of completed tasks, to simulate a worker that completes a task again.
     spent_tokens: Vec<TaskToken>,
 }
 
 #[derive(Clone, Debug)]
 enum Job {
     Workflow(Box<WorkflowJob>),
-    /// An answer is on its way; what it means is noted under this index.
+    /// A completion is in flight. `completion` is the index of its record.
     Completing {
         completion: usize,
         token: TaskToken,
         closes: bool,
-        told: Told,
+        observed: ObservedHistory,
     },
-    /// A failure of a task, a query's answer, a heartbeat that nobody waits for.
+    /// A call whose reply is ignored: a task failure, a query result or a heartbeat.
     Other,
     Query {
         token: TaskToken,
@@ -121,7 +121,7 @@ impl Worker {
     pub fn new(id: usize, sticky: bool) -> Worker {
         Worker {
             id,
-            life: 1,
+            incarnation: 1,
             alive: true,
             sticky,
             cache: BTreeMap::new(),
@@ -134,11 +134,11 @@ impl Worker {
     }
 
     fn sticky_queue(&self) -> String {
-        format!("sticky-{}-{}", self.id, self.life)
+        format!("sticky-{}-{}", self.id, self.incarnation)
     }
 
     fn identity(&self) -> String {
-        format!("worker-{}-{}", self.id, self.life)
+        format!("worker-{}-{}", self.id, self.incarnation)
     }
 
     fn begin(&mut self, job: Job) -> u64 {
@@ -156,18 +156,18 @@ impl Worker {
         })
     }
 
-    pub fn is_at_rest(&self) -> bool {
+    pub fn is_idle(&self) -> bool {
         self.jobs.is_empty()
     }
 }
 
 impl Sim {
     pub fn start_polls(&mut self, worker: usize) {
-        let life = self.workers[worker].life;
+        let incarnation = self.workers[worker].incarnation;
         for (slot, kind) in SLOTS.iter().enumerate() {
             if *kind != QueueKind::Sticky || self.workers[worker].sticky {
                 let at = self.now + self.random.millis(0, 50);
-                self.agenda.plan(at, Event::Poll { worker, life, slot });
+                self.event_queue.schedule(at, Event::Poll { worker, incarnation, slot });
             }
         }
     }
@@ -176,16 +176,16 @@ impl Sim {
         if !self.workers[worker].alive {
             return;
         }
-        self.trace.say(self.now, None, || format!("worker {worker} crashes"));
+        self.trace.log(self.now, None, || format!("worker {worker} crashes"));
         self.coverage.hit("a worker crashed");
-        if !self.workers[worker].is_at_rest() {
+        if !self.workers[worker].is_idle() {
             self.coverage.hit("a worker crashed in the middle of a task");
         }
         let old = &mut self.workers[worker];
-        let life = old.life + 1;
-        *old = Worker { life, alive: false, ..Worker::new(old.id, old.sticky) };
+        let incarnation = old.incarnation + 1;
+        *old = Worker { incarnation, alive: false, ..Worker::new(old.id, old.sticky) };
         let at = self.now + self.random.millis(50, 8_000);
-        self.agenda.plan(at, Event::WorkerRestarts { worker });
+        self.event_queue.schedule(at, Event::WorkerRestarts { worker });
     }
 
     pub fn worker_restarts(&mut self, worker: usize) {
@@ -193,12 +193,12 @@ impl Sim {
         self.start_polls(worker);
     }
 
-    fn is_worker_life(&self, worker: usize, life: u64) -> bool {
-        self.workers[worker].alive && self.workers[worker].life == life
+    fn is_worker_incarnation(&self, worker: usize, incarnation: u64) -> bool {
+        self.workers[worker].alive && self.workers[worker].incarnation == incarnation
     }
 
-    pub fn poll(&mut self, worker: usize, life: u64, slot: usize) {
-        if !self.is_worker_life(worker, life) || self.workers[worker].polls[slot].is_some() {
+    pub fn poll(&mut self, worker: usize, incarnation: u64, slot: usize) {
+        if !self.is_worker_incarnation(worker, incarnation) || self.workers[worker].polls[slot].is_some() {
             return;
         }
         let now = self.now;
@@ -210,39 +210,41 @@ impl Sim {
         let kind = SLOTS[slot];
         let name = if kind == QueueKind::Sticky { process.sticky_queue() } else { QUEUE.to_owned() };
         let key = QueueKey::unversioned(NAMESPACE, &name, kind);
-        let by = PollBy { worker, life, slot, poll };
+        let by = PollBy { worker, incarnation, slot, poll };
         let poller = Box::new(Poller {
             identity: process.identity(),
-            request_id: format!("{worker}.{life}.{slot}.{poll}"),
+            request_id: format!("{worker}.{incarnation}.{slot}.{poll}"),
             deadline: Some(now + timeout),
             ..Poller::default()
         });
         let node = self.random.below(self.nodes.len());
         self.send(None, node, Message::Poll { key, poller, by, hops: 0 });
-        self.agenda.plan(now + timeout, Event::PollTimeout { worker, life, slot, poll });
+        self.event_queue.schedule(now + timeout, Event::PollTimeout { worker, incarnation, slot, poll });
     }
 
-    pub fn poll_timed_out(&mut self, worker: usize, life: u64, slot: usize, poll: u64) {
-        if !self.is_worker_life(worker, life) || self.workers[worker].polls[slot] != Some(poll) {
+    pub fn poll_timed_out(&mut self, worker: usize, incarnation: u64, slot: usize, poll: u64) {
+        if !self.is_worker_incarnation(worker, incarnation) || self.workers[worker].polls[slot] != Some(poll)
+        {
             return;
         }
         self.workers[worker].polls[slot] = None;
-        let by = PollBy { worker, life, slot, poll };
+        let by = PollBy { worker, incarnation, slot, poll };
         for node in 0..self.nodes.len() {
             self.send(None, node, Message::CancelPoll { by });
         }
-        self.poll(worker, life, slot);
+        self.poll(worker, incarnation, slot);
     }
 
     pub fn polled(
         &mut self,
         worker: usize,
-        life: u64,
+        incarnation: u64,
         slot: usize,
         poll: u64,
         task: Option<Box<PolledTask>>,
     ) {
-        if !self.is_worker_life(worker, life) || self.workers[worker].polls[slot] != Some(poll) {
+        if !self.is_worker_incarnation(worker, incarnation) || self.workers[worker].polls[slot] != Some(poll)
+        {
             if task.is_some() {
                 self.coverage.hit("a task came too late for its poll");
             }
@@ -250,7 +252,7 @@ impl Sim {
         }
         self.workers[worker].polls[slot] = None;
         let pause = if task.is_some() { self.random.millis(0, 5) } else { self.random.millis(20, 200) };
-        self.agenda.plan(self.now + pause, Event::Poll { worker, life, slot });
+        self.event_queue.schedule(self.now + pause, Event::Poll { worker, incarnation, slot });
         match task.map(|task| *task) {
             Some(PolledTask::Workflow(response, events)) => self.take_workflow_task(worker, response, events),
             Some(PolledTask::Activity(task)) => self.take_activity(worker, task),
@@ -258,7 +260,7 @@ impl Sim {
         }
     }
 
-    /// A client that started a workflow, and is a worker too, got its first task with the answer.
+    /// Runs the first workflow task of an eager start, which came with the start's reply.
     pub fn take_eager_task(
         &mut self,
         worker: usize,
@@ -280,19 +282,19 @@ impl Sim {
             self.fail("a task token decodes", None, "it does not".into());
             return;
         };
-        if self.strikes(self.settings.task_abandoned) {
+        if self.injects(self.settings.task_abandoned) {
             self.coverage.hit("a workflow task was abandoned");
             return;
         }
         let workflow = token.run.workflow.workflow_id.to_string();
         let run_id = token.run.run_id.to_string();
-        self.trace.say(self.now, Some(&workflow), || {
+        self.trace.log(self.now, Some(&workflow), || {
             let last = new.last().map_or(0, |event| event.event_id);
             format!("worker {worker} gets {:?} with events up to {last}", token.task)
         });
         let events = match new.first().map(|event| event.event_id) {
             Some(1) => Some(new),
-            // As long as an answer for this run is on its way, what is cached may not stand.
+            // While a completion for this run is in flight, the cache may be invalid.
             _ if self.workers[worker].is_busy_with(&token) => None,
             first => self.workers[worker].cache.get(&run_id).and_then(|known| {
                 let next = known.last().map_or(0, |event| event.event_id) + 1;
@@ -317,7 +319,7 @@ impl Sim {
             self.fail_task(worker, token, request);
             return;
         };
-        let slow = self.strikes(self.settings.task_slow);
+        let slow = self.injects(self.settings.task_slow);
         if slow {
             self.coverage.hit("a workflow task was answered after its timeout");
         }
@@ -327,21 +329,21 @@ impl Sim {
     }
 
     fn begin_job(&mut self, worker: usize, job: Job, low: u64, high: u64) {
-        let life = self.workers[worker].life;
+        let incarnation = self.workers[worker].incarnation;
         let job = self.workers[worker].begin(job);
         let at = self.now + self.random.millis(low, high);
-        self.agenda.plan(at, Event::WorkerActs { worker, life, job });
+        self.event_queue.schedule(at, Event::WorkerActs { worker, incarnation, job });
     }
 
     fn call_for(&mut self, worker: usize, job: Job, token: &TaskToken, request: Request, attempts: u32) {
-        let life = self.workers[worker].life;
+        let incarnation = self.workers[worker].incarnation;
         let job = self.workers[worker].begin(job);
-        let owner = Owner::Worker { worker, life, job };
+        let owner = Owner::Worker { worker, incarnation, job };
         self.call(token.run.workflow.clone(), request, owner, attempts, RPC_TIMEOUT);
     }
 
-    pub fn worker_acts(&mut self, worker: usize, life: u64, job: u64) {
-        if !self.is_worker_life(worker, life) {
+    pub fn worker_acts(&mut self, worker: usize, incarnation: u64, job: u64) {
+        if !self.is_worker_incarnation(worker, incarnation) {
             return;
         }
         match self.workers[worker].jobs.remove(&job) {
@@ -356,7 +358,7 @@ impl Sim {
     }
 
     fn answer_task(&mut self, worker: usize, task: WorkflowJob) {
-        if self.strikes(self.settings.task_failed) {
+        if self.injects(self.settings.task_failed) {
             self.coverage.hit("a workflow task failed");
             let request = RespondWorkflowTaskFailedRequest {
                 cause: WorkflowTaskFailedCause::WorkflowWorkerUnhandledFailure as i32,
@@ -367,11 +369,18 @@ impl Sim {
             self.fail_task(worker, task.token, request);
             return;
         }
-        if self.strikes(0.05)
+        if self.injects(0.05)
             && let Some(token) = self.workers[worker].spent_tokens.first().cloned()
         {
             self.coverage.hit("a spent token was used again");
-            self.complete(worker, &token, &[], Advance::default(), Said::default(), Default::default());
+            self.complete(
+                worker,
+                &token,
+                &[],
+                Advance::default(),
+                UpdateMessages::default(),
+                Default::default(),
+            );
         }
         let programs = self.programs.clone();
         let (_, _, held) = machine::replay(&programs, &task.events);
@@ -381,9 +390,9 @@ impl Sim {
             self.fail("a workflow task is given the history that belongs to it", Some(&workflow), text);
             return;
         };
-        if self.strikes(self.settings.bad_command) && !closes(&advance.commands) {
+        if self.injects(self.settings.bad_command) && !closes(&advance.commands) {
             self.coverage.hit("a completion had a bad command");
-            // After some good ones: all of them must be without effect.
+            // After some valid commands, which must then have no effect either.
             advance.commands.push(Command {
                 command_type: CommandType::StartTimer as i32,
                 attributes: Some(Attrs::StartTimerCommandAttributes(StartTimerCommandAttributes::default())),
@@ -399,13 +408,22 @@ impl Sim {
             let result_type = QueryResultType::Answered as i32;
             results.insert(id.clone(), WorkflowQueryResult { result_type, answer, ..Default::default() });
         }
-        if self.strikes(self.settings.answer_doubled) {
+        if self.injects(self.settings.response_duplicated) {
             self.coverage.hit("a workflow task was answered twice");
-            let said = updates::said(&task.response.messages, &task.events, closes(&advance.commands));
-            self.complete(worker, &task.token, &task.events, advance.clone(), said, Default::default());
+            let update_messages =
+                updates::update_messages(&task.response.messages, &task.events, closes(&advance.commands));
+            self.complete(
+                worker,
+                &task.token,
+                &task.events,
+                advance.clone(),
+                update_messages,
+                Default::default(),
+            );
         }
-        let said = updates::said(&task.response.messages, &task.events, closes(&advance.commands));
-        self.complete(worker, &task.token, &task.events, advance, said, results);
+        let update_messages =
+            updates::update_messages(&task.response.messages, &task.events, closes(&advance.commands));
+        self.complete(worker, &task.token, &task.events, advance, update_messages, results);
     }
 
     fn complete(
@@ -414,13 +432,13 @@ impl Sim {
         token: &TaskToken,
         events: &[HistoryEvent],
         advance: Advance,
-        said: Said,
+        update_messages: UpdateMessages,
         query_results: std::collections::HashMap<String, WorkflowQueryResult>,
     ) {
         let completion = self.records.completions.len();
         let run_id = token.run.run_id.to_string();
         let closes = closes(&advance.commands);
-        let (inline, inlines) = (self.settings.inline_tasks, self.random.rng(0.7));
+        let (inline, inlines) = (self.settings.inline_tasks, self.random.gen_bool(0.7));
         let process = &mut self.workers[worker];
         if closes {
             process.cache.remove(&run_id);
@@ -432,19 +450,19 @@ impl Sim {
             schedule_to_start_timeout: Some(proto_duration(STICKY_TIMEOUT)),
         });
         let inline = inline && inlines && process.sticky;
-        let goes_back = completion.is_multiple_of(2);
-        // The command that ends a run is the last.
+        let may_discard = completion.is_multiple_of(2);
+        // The command that closes a run must be last.
         let mut commands = advance.commands.clone();
         let last = if closes { commands.pop() } else { None };
-        commands.extend(said.commands);
+        commands.extend(update_messages.commands);
         commands.extend(last);
         #[allow(deprecated, reason = "a field that workers may fill and histories show: it names the answer")]
         let request = RespondWorkflowTaskCompletedRequest {
             identity: process.identity(),
             binary_checksum: format!("completion-{completion}"),
             commands,
-            messages: said.messages,
-            capabilities: Some(Capabilities { discard_speculative_workflow_task_with_events: goes_back }),
+            messages: update_messages.messages,
+            capabilities: Some(Capabilities { discard_speculative_workflow_task_with_events: may_discard }),
             force_create_new_workflow_task: advance.heartbeat,
             return_new_workflow_task: inline,
             sticky_attributes,
@@ -452,7 +470,7 @@ impl Sim {
             ..Default::default()
         };
         let workflow = token.run.workflow.workflow_id.to_string();
-        self.trace.say(self.now, Some(&workflow), || {
+        self.trace.log(self.now, Some(&workflow), || {
             let kinds: Vec<String> =
                 advance.commands.iter().map(|c| format!("{:?}", c.command_type())).collect();
             format!("worker {worker} completes {:?} as {completion}: {}", token.task, kinds.join(", "))
@@ -460,15 +478,15 @@ impl Sim {
         self.records.completions.push(Completion {
             run: token.run.clone(),
             spent: events.is_empty(),
-            forgotten: false,
+            discarded: false,
             ended: None,
         });
-        let told = Told::new(token.run.clone(), events);
+        let observed = ObservedHistory::new(token.run.clone(), events);
         let endpoints = crate::handler::endpoints();
         let namespaces = Namespaces { own: NAMESPACE.into(), endpoints, ..Namespaces::default() };
         let request =
             Request::CompleteWorkflowTask { token: token.clone(), request: Box::new(request), namespaces };
-        let job = Job::Completing { completion, token: token.clone(), closes, told };
+        let job = Job::Completing { completion, token: token.clone(), closes, observed };
         self.call_for(worker, job, token, request, 4);
     }
 
@@ -509,7 +527,7 @@ impl Sim {
             self.fail("an activity task carries its input", Some(&workflow), format!("{task:?}"));
             return;
         };
-        self.trace.say(self.now, Some(&workflow), || {
+        self.trace.log(self.now, Some(&workflow), || {
             format!("worker {worker} runs {} attempt {}", task.activity_id, task.attempt)
         });
         self.records.executions.push(Execution {
@@ -517,13 +535,13 @@ impl Sim {
             scheduled_event_id,
             once: spec.attempts_max == 1,
         });
-        if self.strikes(self.settings.activity_abandoned) {
+        if self.injects(self.settings.activity_abandoned) {
             self.coverage.hit("an activity was abandoned");
             return;
         }
-        let fails = task.attempt <= spec.failures || self.strikes(self.settings.activity_failed);
-        let slow = self.strikes(self.settings.activity_slow);
-        let heartbeats = spec.heartbeats && (spec.endless || self.random.rng(0.7));
+        let fails = task.attempt <= spec.failures || self.injects(self.settings.activity_failed);
+        let slow = self.injects(self.settings.activity_slow);
+        let heartbeats = spec.heartbeats && (spec.endless || self.random.gen_bool(0.7));
         let heartbeats_left = match (heartbeats, spec.endless) {
             (false, _) => 0,
             (true, true) => HEARTBEATS_MAX,
@@ -564,19 +582,19 @@ impl Sim {
             job.waits_for_heartbeat = true;
             let details = Some(Box::new(Proto(payloads(&format!("{} left", job.heartbeats_left)))));
             self.workers[worker].jobs.insert(id, Job::Activity(Box::new(job)));
-            let owner = Owner::Worker { worker, life: self.workers[worker].life, job: id };
+            let owner = Owner::Worker { worker, incarnation: self.workers[worker].incarnation, job: id };
             let request = Request::HeartbeatActivity { reference, details, identity };
             self.call(token.run.workflow, request, owner, 1, Duration::from_secs(1));
             return;
         }
-        let by_id = job.end == End::Complete && self.strikes(0.1);
+        let by_id = job.end == End::Complete && self.injects(0.1);
         let reference = if by_id {
             self.coverage.hit("an activity was completed by its id");
             ActivityRef::Id { run_id: token.run.run_id.to_string(), activity_id: job.activity_id.clone() }
         } else {
             reference
         };
-        if job.end == End::Complete && self.strikes(self.settings.answer_doubled) {
+        if job.end == End::Complete && self.injects(self.settings.response_duplicated) {
             self.coverage.hit("an activity was answered twice");
             self.end_activity(worker, &job, reference.clone(), by_id);
         }
@@ -596,7 +614,7 @@ impl Sim {
                     attempt: (!by_id).then_some(job.attempt),
                     ended: None,
                 });
-                self.trace.say(self.now, Some(&workflow), || {
+                self.trace.log(self.now, Some(&workflow), || {
                     format!(
                         "worker {worker} completes {} attempt {} as {result}",
                         job.activity_id, job.attempt
@@ -625,23 +643,22 @@ impl Sim {
         self.call_for(worker, Job::Other, &job.token, request, 4);
     }
 
-    /// What a worker asked for has been answered, or will never be.
-    pub fn job_answered(&mut self, worker: usize, life: u64, job: u64, outcome: Outcome) {
-        let lives = self.is_worker_life(worker, life);
-        // What was acknowledged counts, whether or not the worker lives to hear it. A dead worker's job is
-        // gone, and with it the index, so only the living are looked at.
+    /// Handles the outcome of a worker's call.
+    pub fn job_answered(&mut self, worker: usize, incarnation: u64, job: u64, outcome: Outcome) {
+        let lives = self.is_worker_incarnation(worker, incarnation);
+        // A crashed worker's job is gone, and with it the index of its record, so that outcome stays unknown.
         if !lives {
             return;
         }
         match self.workers[worker].jobs.remove(&job) {
-            Some(Job::Completing { completion, token, closes, told }) => {
-                self.completed(worker, completion, token, closes, told, outcome);
+            Some(Job::Completing { completion, token, closes, observed }) => {
+                self.completed(worker, completion, token, closes, observed, outcome);
             }
             Some(Job::Resulting { result }) => {
                 if let Outcome::Rejected { .. } = &outcome {
                     self.coverage.hit("an activity's completion was rejected");
                 }
-                self.records.results[result].ended = Some(Ended::of(&outcome));
+                self.records.results[result].ended = Some(CallStatus::of(&outcome));
             }
             Some(Job::Activity(mut activity)) if activity.waits_for_heartbeat => {
                 activity.waits_for_heartbeat = false;
@@ -657,7 +674,7 @@ impl Sim {
                 }
                 let at = self.now + self.random.millis(50, 300);
                 self.workers[worker].jobs.insert(job, Job::Activity(activity));
-                self.agenda.plan(at, Event::WorkerActs { worker, life, job });
+                self.event_queue.schedule(at, Event::WorkerActs { worker, incarnation, job });
             }
             _ => {}
         }
@@ -669,10 +686,10 @@ impl Sim {
         completion: usize,
         token: TaskToken,
         closes: bool,
-        told: Told,
+        observed: ObservedHistory,
         outcome: Outcome,
     ) {
-        self.records.completions[completion].ended = Some(Ended::of(&outcome));
+        self.records.completions[completion].ended = Some(CallStatus::of(&outcome));
         let Outcome::Done { reply: Reply::Completed(reply), events } = outcome else {
             if closes {
                 self.coverage.hit("a completion that closes was rejected or got lost");
@@ -687,14 +704,14 @@ impl Sim {
             self.workers[worker].spent_tokens.remove(0);
         }
         let reset_to = reply.response.reset_history_event_id;
-        if reply.is_forgotten {
-            self.coverage.hit("a task that brought only updates was forgotten");
-            self.records.completions[completion].forgotten = true;
+        if reply.is_discarded {
+            self.coverage.hit("a speculative task was discarded");
+            self.records.completions[completion].discarded = true;
             if let Some(events) = self.workers[worker].cache.get_mut(&run_id) {
                 events.retain(|event| event.event_id <= reset_to);
             }
-        } else if told.events > 0 {
-            self.records.told.push(told);
+        } else if observed.events > 0 {
+            self.records.observed.push(observed);
         }
         if let Some(inline) = reply.workflow_task {
             self.coverage.hit("a workflow task came with the completion of the one before");

@@ -1,4 +1,4 @@
-//! Commands as the server takes them.
+//! Conversion of commands to the API's protobuf messages.
 
 use everlog_proto::api::command::v1::command::Attributes;
 use everlog_proto::api::command::v1::{
@@ -26,7 +26,7 @@ use crate::replay::{marker, update};
 use crate::time::to_wire;
 
 impl Command {
-    /// The command as the server takes it. What it says to the client of an update goes into `messages`.
+    /// Converts the command. Update protocol messages are appended to `messages`.
     pub(crate) fn into_wire(
         self,
         eager: bool,
@@ -87,9 +87,11 @@ impl Command {
                     RequestCancelNexusOperationCommandAttributes { scheduled_event_id },
                 ),
             ),
-            Command::AcceptUpdate(update) => (CommandType::ProtocolMessage, say(messages, update.accepted())),
+            Command::AcceptUpdate(update) => {
+                (CommandType::ProtocolMessage, push_message(messages, update.accepted()))
+            }
             Command::AnswerUpdate { id, outcome } => {
-                (CommandType::ProtocolMessage, say(messages, update::answered(id, outcome)))
+                (CommandType::ProtocolMessage, push_message(messages, update::answered(id, outcome)))
             }
             Command::Patch { id, deprecated } => record(marker::patch(id, deprecated)?),
             Command::Value { seq, name, data } => record(marker::value(seq, name, data)?),
@@ -235,8 +237,8 @@ fn cancel(target: Target, child_workflow_only: bool) -> Attributes {
     )
 }
 
-/// Adds a message, and points to it: so it has a place among the commands.
-fn say(messages: &mut Vec<Message>, message: Message) -> Attributes {
+/// Appends a protocol message and returns a command that refers to it, which orders it among the other commands.
+fn push_message(messages: &mut Vec<Message>, message: Message) -> Attributes {
     let message_id = message.id.clone();
     messages.push(message);
     Attributes::ProtocolMessageCommandAttributes(ProtocolMessageCommandAttributes { message_id })

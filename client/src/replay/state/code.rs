@@ -1,4 +1,4 @@
-//! What the code of a workflow does to the shared state, through `Cx` and its futures.
+//! Operations of workflow code on the shared state, through `Cx` and its futures.
 
 use std::collections::BTreeMap;
 use std::task::{Poll, Waker};
@@ -9,7 +9,7 @@ use everlog_proto::api::failure::v1::Failure;
 
 use super::{
     CARRIED_BYTES_MAX, Kind, LastCall, LocalCall, LocalTask, Phase, QueryHandler, Recorded, Resolution,
-    RunState, Slot, Ticket, UpdateCheck, Updates, weight,
+    RunState, Slot, Ticket, UpdateValidator, Updates, carried_size,
 };
 use crate::activity::ActivityOptions;
 use crate::codec;
@@ -28,7 +28,7 @@ impl RunState {
         })
     }
 
-    /// The id of a child that is given none.
+    /// Generates a default child workflow id.
     pub(crate) fn child_id(&self) -> String {
         self.inner.borrow_mut().child_ids.uuid().to_string()
     }
@@ -74,19 +74,19 @@ impl RunState {
             return Poll::Ready(Ok(resolution));
         }
         if inner.cancelled && !ticket.shielded {
-            if !matches!(&slot.phase, Phase::Issued { kind, .. } if kind.stops_slowly()) {
+            if !matches!(&slot.phase, Phase::Issued { kind, .. } if kind.awaits_cancellation()) {
                 inner.abandon(ticket.seq);
                 return Poll::Ready(Err(Cancelled));
             }
             if !std::mem::replace(&mut slot.stopping, true) {
-                inner.given_up.insert(ticket.seq);
+                inner.pending_cancels.insert(ticket.seq);
             }
         }
         slot.waker = Some(waker.clone());
         Poll::Pending
     }
 
-    /// Ready when a child runs, or is known never to.
+    /// Ready when a child has started, or has failed to start.
     pub(crate) fn poll_started(&self, ticket: Ticket, waker: &Waker) -> Poll<Result<(), CallError<Error>>> {
         {
             let inner = &mut *self.inner.borrow_mut();
@@ -104,7 +104,7 @@ impl RunState {
         self.poll_slot(ticket, waker).map(|_| Err(CallError::Cancelled))
     }
 
-    /// The code does not wait for it, and lets it go on.
+    /// Detaches a future: the operation continues and its outcome is discarded.
     pub(crate) fn detach(&self, ticket: Ticket) {
         let inner = &mut *self.inner.borrow_mut();
         match inner.slots.get_mut(&ticket.seq) {
@@ -114,9 +114,9 @@ impl RunState {
         }
     }
 
-    /// The code has dropped a future that was not finished.
+    /// Cancels a future that was dropped unfinished.
     pub(crate) fn abandon(&self, ticket: Ticket) {
-        // While the workflow itself is dropped nothing is cancelled, and the borrow may be taken.
+        // Dropping the whole workflow cancels nothing, and the state may already be borrowed then.
         if let Ok(mut inner) = self.inner.try_borrow_mut()
             && !inner.closing
         {
@@ -155,8 +155,8 @@ impl RunState {
         }
     }
 
-    /// Takes the updates of one name from now on.
-    pub(crate) fn take_updates(&self, name: &str, check: UpdateCheck) {
+    /// Registers the validator for updates named `name`, and starts accepting them.
+    pub(crate) fn register_updates(&self, name: &str, check: UpdateValidator) {
         let inner = &mut *self.inner.borrow_mut();
         let channel = inner.updates.remove(name).map(|updates| updates.channel).unwrap_or_default();
         inner.updates.insert(name.to_owned(), Updates { check, channel });
@@ -195,7 +195,7 @@ impl RunState {
         }
     }
 
-    /// Answers an update. Not while the workflow itself is dropped: what it has not answered then, the server does.
+    /// Completes an update. Does nothing while the workflow is being dropped: the server fails unfinished updates.
     pub(crate) fn answer_update(&self, id: String, outcome: Result<Payloads, Box<Failure>>) {
         if let Ok(mut inner) = self.inner.try_borrow_mut()
             && !inner.closing
@@ -206,32 +206,32 @@ impl RunState {
 
     /// A field of the header.
     pub(crate) fn header(&self, name: &str) -> Option<Payload> {
-        self.inner.borrow().kept.header.get(name).cloned()
+        self.inner.borrow().inherited.header.get(name).cloned()
     }
 
-    /// The header, for what the workflow starts.
+    /// The header to propagate to activities and children.
     pub(crate) fn header_to_wire(&self) -> Option<Header> {
-        let fields = &self.inner.borrow().kept.header;
+        let fields = &self.inner.borrow().inherited.header;
         (!fields.is_empty()).then(|| Header { fields: fields.clone().into_iter().collect() })
     }
 
     /// A field of the memo.
     pub(crate) fn memo(&self, name: &str) -> Option<Payload> {
-        self.inner.borrow().kept.memo.get(name).cloned()
+        self.inner.borrow().inherited.memo.get(name).cloned()
     }
 
     /// A search attribute.
     pub(crate) fn search_attribute(&self, name: &str) -> Option<Payload> {
-        self.inner.borrow().kept.search_attributes.get(name).cloned()
+        self.inner.borrow().inherited.search_attributes.get(name).cloned()
     }
 
-    /// Takes a message if there is one, without waiting. Those later in the step count: the server lets the run
-    /// close once it has handed them over.
+    /// Takes a signal without waiting. Signals later in the current step are included, because the server allows the
+    /// run to close once it has delivered them.
     pub(crate) fn try_signal(&self, name: &str) -> Option<Payloads> {
         let inner = &mut *self.inner.borrow_mut();
         inner.take_message(name).or_else(|| {
             let (_, input) = inner.upcoming.get_mut(name)?.pop_front()?;
-            inner.unread_bytes -= weight(&input);
+            inner.unread_bytes -= carried_size(&input);
             Some(input)
         })
     }
@@ -259,8 +259,7 @@ impl RunState {
         }
     }
 
-    /// The recorded value of a side effect, or the word to compute it. `None` means that the history
-    /// disagrees; the caller then waits for ever, and the engine reports it.
+    /// Looks up a side effect. `None` means non-determinism: the caller then stays pending, and the engine reports it.
     pub(crate) fn value(&self, name: &str) -> (Seq, Option<Recorded>) {
         let inner = &mut *self.inner.borrow_mut();
         let seq = inner.counters.next(Series::Value);
@@ -309,26 +308,26 @@ impl RunState {
 
     pub(crate) fn upsert_search_attributes(&self, fields: BTreeMap<String, Payload>) {
         let inner = &mut *self.inner.borrow_mut();
-        inner.kept.search_attributes.extend(fields.clone());
-        // Nothing takes an attribute away.
-        inner.kept.search_attributes.retain(|_, value| !value.data.is_empty());
+        inner.inherited.search_attributes.extend(fields.clone());
+        // A null value removes the attribute.
+        inner.inherited.search_attributes.retain(|_, value| !value.data.is_empty());
         inner.push(Command::SearchAttributes(fields));
     }
 
     pub(crate) fn upsert_memo(&self, fields: BTreeMap<String, Payload>) {
         let inner = &mut *self.inner.borrow_mut();
-        inner.kept.memo.extend(fields.clone());
-        inner.kept.memo.retain(|key, value| !(fields.contains_key(key) && codec::is_nothing(value)));
+        inner.inherited.memo.extend(fields.clone());
+        inner.inherited.memo.retain(|key, value| !(fields.contains_key(key) && codec::is_nothing(value)));
         inner.push(Command::Memo(fields));
     }
 
-    /// The next run, with all that it keeps.
+    /// The next run, with all inherited attributes.
     pub(crate) fn next_run_of(&self, workflow: &str, input: Payloads) -> ContinueAsNew {
         ContinueAsNew {
             workflow: workflow.to_owned(),
             queue: self.info.task_queue.clone(),
             input,
-            ..self.inner.borrow().kept.clone()
+            ..self.inner.borrow().inherited.clone()
         }
     }
 
@@ -338,7 +337,7 @@ impl RunState {
         inner.next_run = Some(next);
     }
 
-    /// Whether the next run can be given all messages that nobody has received.
+    /// Whether all unread signals can be carried over continue-as-new.
     pub(crate) fn can_carry_unread(&self) -> bool {
         self.inner.borrow().unread_bytes <= CARRIED_BYTES_MAX
     }
@@ -378,7 +377,7 @@ impl RunState {
         Ticket { seq: inner.counters.next(series), shielded, rejected: inner.cancelled && !shielded }
     }
 
-    /// Adds a command that begins something.
+    /// Appends a command that starts a future, and allocates its slot.
     pub(crate) fn begin(
         &self,
         series: Series,

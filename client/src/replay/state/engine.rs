@@ -1,4 +1,4 @@
-//! What the engine does to the shared state, when it applies events.
+//! Operations of the engine on the shared state, as it applies events.
 
 use std::rc::Rc;
 use std::task::Waker;
@@ -7,8 +7,8 @@ use everlog_proto::api::common::v1::{Payload, Payloads};
 use everlog_proto::api::history::v1::history_event::Attributes;
 
 use super::{
-    Ahead, Channel, Inner, Kind, LocalCall, LocalTask, Phase, QueryHandler, Resolution, RunState, Slot,
-    UpdateCheck, generators, weight,
+    Channel, Inner, Kind, LocalCall, LocalTask, LookAhead, Phase, QueryHandler, Resolution, RunState, Slot,
+    UpdateValidator, carried_size, generators,
 };
 use crate::replay::check::Divergence;
 use crate::replay::command::{Command, ContinueAsNew};
@@ -17,7 +17,7 @@ use crate::replay::seq::Seq;
 use crate::replay::update::Update;
 
 impl RunState {
-    pub(in crate::replay) fn open(&self, opening: &Opening, replaying: bool, ahead: Ahead) {
+    pub(in crate::replay) fn open(&self, opening: &Opening, replaying: bool, ahead: LookAhead) {
         let inner = &mut *self.inner.borrow_mut();
         inner.now = opening.now;
         inner.replaying = replaying;
@@ -31,7 +31,7 @@ impl RunState {
         for event in &opening.events {
             if let Some(Attributes::WorkflowExecutionSignaledEventAttributes(signal)) = &event.attributes {
                 let input = signal.input.clone().unwrap_or_default();
-                inner.unread_bytes += weight(&input);
+                inner.unread_bytes += carried_size(&input);
                 inner
                     .upcoming
                     .entry(signal.signal_name.clone())
@@ -41,11 +41,11 @@ impl RunState {
         }
     }
 
-    /// Resolves a future. False if there is none with this number that could be resolved.
+    /// Resolves a future. Returns false if there is none with this sequence number.
     pub(in crate::replay) fn resolve(&self, seq: Seq, resolution: Resolution) -> bool {
         let inner = &mut *self.inner.borrow_mut();
         let Some(slot) = inner.slots.get_mut(&seq) else { return false };
-        // What is finished need not, and may not, be cancelled any more.
+        // A resolved future must not be cancelled; the server would reject the command.
         inner.commands.retain(|command| command.cancels() != Some(seq));
         if slot.abandoned {
             inner.slots.remove(&seq);
@@ -58,22 +58,22 @@ impl RunState {
         true
     }
 
-    /// Resolves the future that an event began. False if there is none.
+    /// Resolves a future by its initiating event id. Returns false if there is none.
     pub(in crate::replay) fn resolve_begun(&self, begun_event_id: i64, resolution: Resolution) -> bool {
-        let seq = self.inner.borrow_mut().begun.remove(&begun_event_id);
+        let seq = self.inner.borrow_mut().initiated.remove(&begun_event_id);
         seq.is_some_and(|seq| self.resolve(seq, resolution))
     }
 
-    /// A child runs. If it has been given up meanwhile, it can be told now.
+    /// Marks a child as started. A cancellation deferred until then is now issued.
     pub(in crate::replay) fn child_started(&self, initiated_event_id: i64) -> bool {
         let inner = &mut *self.inner.borrow_mut();
-        let Some(&seq) = inner.begun.get(&initiated_event_id) else { return false };
+        let Some(&seq) = inner.initiated.get(&initiated_event_id) else { return false };
         let Some(slot) = inner.slots.get_mut(&seq) else { return false };
         if let Phase::Issued { kind: Kind::Child { is_started, .. }, .. } = &mut slot.phase {
             *is_started = true;
         }
         if slot.stopping {
-            inner.given_up.insert(seq);
+            inner.pending_cancels.insert(seq);
         }
         if let Some(waker) = slot.waker.take() {
             waker.wake();
@@ -81,16 +81,16 @@ impl RunState {
         true
     }
 
-    /// The check of the updates of one name, if the workflow takes them.
-    pub(in crate::replay) fn update_check(&self, name: &str) -> Result<UpdateCheck, String> {
+    /// The validator for updates named `name`, or a rejection message if none is registered.
+    pub(in crate::replay) fn update_validator(&self, name: &str) -> Result<UpdateValidator, String> {
         let inner = self.inner.borrow();
         inner.updates.get(name).map(|updates| Rc::clone(&updates.check)).ok_or_else(|| {
             let known: Vec<_> = inner.updates.keys().map(String::as_str).collect();
-            format!("unknown update {name:?}; this workflow takes: {}", known.join(", "))
+            format!("unknown update {name:?}; known updates: {}", known.join(", "))
         })
     }
 
-    /// Hands an update to the code, if it takes those of this name.
+    /// Accepts an update and queues it for workflow code, if its name is registered.
     pub(in crate::replay) fn accept_update(&self, update: Update) {
         let inner = &mut *self.inner.borrow_mut();
         let (name, input) = update.input();
@@ -100,7 +100,7 @@ impl RunState {
         }
     }
 
-    /// The event of a signal is reached. The code may have taken it before.
+    /// Applies a signal event, unless `try_signal` has already consumed it.
     pub(in crate::replay) fn reach_signal(&self, name: &str, event_id: i64) {
         let inner = &mut *self.inner.borrow_mut();
         if let Some((_, input)) =
@@ -110,10 +110,10 @@ impl RunState {
         }
     }
 
-    /// A message that the run before has not received.
+    /// Queues a signal carried over from the previous run.
     pub(in crate::replay) fn deliver(&self, name: &str, input: Payloads) {
         let inner = &mut *self.inner.borrow_mut();
-        inner.unread_bytes += weight(&input);
+        inner.unread_bytes += carried_size(&input);
         inner.channels.entry(name.to_owned()).or_default().push(input);
     }
 
@@ -135,27 +135,27 @@ impl RunState {
             || inner.slots.values().any(|slot| !slot.abandoned && slot.waker.is_some())
     }
 
-    /// Turns the futures that were given up during a poll into cancel commands, lowest number first.
-    pub(in crate::replay) fn settle_given_up(&self) {
-        self.inner.borrow_mut().settle_given_up();
+    /// Emits the cancel commands of futures dropped during a poll, in sequence order.
+    pub(in crate::replay) fn emit_cancels(&self) {
+        self.inner.borrow_mut().emit_cancels();
     }
 
-    /// The workflow closes: a child that ends with it, by its policy, is not asked to stop as well.
-    pub(in crate::replay) fn settle_last_given_up(&self) {
+    /// Emits the last cancel commands as the workflow closes, except for children covered by their parent close policy.
+    pub(in crate::replay) fn emit_final_cancels(&self) {
         let inner = &mut *self.inner.borrow_mut();
         let slots = &inner.slots;
-        inner.given_up.retain(|seq| {
+        inner.pending_cancels.retain(|seq| {
             let phase = slots.get(seq).map(|slot| &slot.phase);
             !matches!(phase, Some(Phase::Issued { kind: Kind::Child { outlives_parent: false, .. }, .. }))
         });
-        inner.settle_given_up();
+        inner.emit_cancels();
     }
 
     pub(in crate::replay) fn push(&self, command: Command) {
         self.inner.borrow_mut().commands.push(command);
     }
 
-    /// Takes the commands of the step, which the server will know from now on.
+    /// Takes the commands of the step and marks their slots as issued.
     pub(in crate::replay) fn take_commands(&self) -> Vec<Command> {
         let inner = &mut *self.inner.borrow_mut();
         let commands = std::mem::take(&mut inner.commands);
@@ -186,20 +186,20 @@ impl RunState {
         commands
     }
 
-    /// Learns the ids of the events that commands left.
-    pub(in crate::replay) fn learn_events(&self, begun: Vec<(Seq, i64)>) {
+    /// Records the ids of the events that commands produced.
+    pub(in crate::replay) fn record_event_ids(&self, initiated: Vec<(Seq, i64)>) {
         let inner = &mut *self.inner.borrow_mut();
-        for (seq, id) in begun {
+        for (seq, id) in initiated {
             if let Some(Slot { phase: Phase::Issued { event_id, kind }, .. }) = inner.slots.get_mut(&seq) {
                 *event_id = Some(id);
                 if !matches!(kind, Kind::Timer) {
-                    inner.begun.insert(id, seq);
+                    inner.initiated.insert(id, seq);
                 }
             }
         }
     }
 
-    /// Local activities that nobody runs yet; they count as running from now on.
+    /// Takes the local activities that have not started yet, and marks them as running.
     pub(in crate::replay) fn take_locals(&self) -> Vec<LocalTask> {
         let inner = &mut *self.inner.borrow_mut();
         let mut tasks = Vec::new();
@@ -218,7 +218,7 @@ impl RunState {
         self.inner.borrow().slots.values().any(running)
     }
 
-    /// What was asked of a local activity that has no outcome yet.
+    /// The invocation of an unresolved local activity.
     pub(in crate::replay) fn local_call(&self, seq: Seq) -> Option<LocalCall> {
         match &self.inner.borrow().slots.get(&seq)?.phase {
             Phase::LocalRunning(call) => Some((**call).clone()),
@@ -235,7 +235,7 @@ impl RunState {
         self.inner.borrow_mut().next_run.take()
     }
 
-    /// The messages that nobody has received.
+    /// Takes the unread signals.
     pub(in crate::replay) fn take_unread(&self) -> Vec<(String, Payloads)> {
         let inner = &mut *self.inner.borrow_mut();
         inner.unread_bytes = 0;
@@ -262,7 +262,7 @@ impl RunState {
         self.inner.borrow().queries.keys().cloned().collect()
     }
 
-    /// The names of the signals and of the updates that the workflow has met so far.
+    /// The signal and update names seen so far.
     pub(in crate::replay) fn message_names(&self) -> (Vec<String>, Vec<String>) {
         let inner = self.inner.borrow();
         (inner.channels.keys().cloned().collect(), inner.updates.keys().cloned().collect())
@@ -272,7 +272,7 @@ impl RunState {
         self.inner.borrow().published.clone()
     }
 
-    /// What the workflow waits for, a line each.
+    /// One line per pending wait, for the stack trace query.
     pub(in crate::replay) fn waits(&self) -> Vec<String> {
         let inner = self.inner.borrow();
         let slots = inner.slots.iter().filter(|(_, slot)| !slot.abandoned && slot.waker.is_some());
@@ -287,8 +287,8 @@ impl RunState {
 }
 
 impl Inner {
-    pub(super) fn settle_given_up(&mut self) {
-        for seq in std::mem::take(&mut self.given_up) {
+    pub(super) fn emit_cancels(&mut self) {
+        for seq in std::mem::take(&mut self.pending_cancels) {
             match self.slots.get(&seq).map(|slot| &slot.phase) {
                 Some(Phase::Issued { kind: Kind::Timer, .. }) => {
                     self.commands.push(Command::CancelTimer { seq });
@@ -301,7 +301,7 @@ impl Inner {
                     let scheduled_event_id = *scheduled_event_id;
                     self.commands.push(Command::CancelOperation { seq, scheduled_event_id });
                 }
-                // One that has not been started yet is told as soon as it is.
+                // A child that has not started yet is cancelled once it starts.
                 Some(Phase::Issued { kind: Kind::Child { id, is_started: true, .. }, .. }) => {
                     self.commands.push(Command::CancelChild { seq, id: id.clone() });
                 }

@@ -1,4 +1,4 @@
-//! Code that has changed under a running workflow is found out, and the place is named.
+//! Incompatible code changes are detected, and the error names the location.
 
 use expect_test::{Expect, expect};
 
@@ -36,7 +36,7 @@ fn recorded() -> Sim {
     sim
 }
 
-/// A text without the places in the code, which move.
+/// Strips source locations, which change with edits.
 fn without_lines(text: &str) -> String {
     let mut parts = text.split(" at client/");
     let first = parts.next().unwrap_or_default().to_owned();
@@ -50,7 +50,7 @@ fn check<W: Workflow>(changed: impl FnOnce() -> W, message: Expect) {
     sim.change_code(changed);
     match sim.try_task() {
         Err(TaskError::Divergence(divergence)) => message.assert_eq(&without_lines(&divergence.to_string())),
-        other => panic!("not found out: {other:?}"),
+        other => panic!("not detected: {other:?}"),
     }
 }
 
@@ -97,7 +97,7 @@ async fn no_timer(cx: &Cx) -> Result<u64> {
 }
 
 #[test]
-fn a_step_that_was_taken_out() {
+fn a_removed_step() {
     check(
         no_timer,
         expect![[
@@ -114,7 +114,7 @@ async fn one_more(cx: &Cx) -> Result<u64> {
 }
 
 #[test]
-fn a_step_that_was_put_in() {
+fn an_inserted_step() {
     check(
         one_more,
         expect![
@@ -132,7 +132,7 @@ async fn one_more_at_the_end(cx: &Cx) -> Result<u64> {
 }
 
 #[test]
-fn a_step_that_was_put_in_behind_the_others() {
+fn an_appended_step() {
     check(
         one_more_at_the_end,
         expect![
@@ -148,7 +148,7 @@ async fn returns_early(cx: &Cx) -> Result<u64> {
 }
 
 #[test]
-fn an_end_that_comes_too_early() {
+fn an_early_return() {
     check(
         returns_early,
         expect![[
@@ -164,7 +164,7 @@ async fn waits_only(cx: &Cx) -> Result<u64> {
 }
 
 #[test]
-fn code_that_asks_for_nothing() {
+fn code_that_produces_no_command() {
     check(
         waits_only,
         expect![
@@ -205,9 +205,9 @@ async fn random_order(cx: &Cx) -> Result<u64> {
 
 #[test]
 #[should_panic(expected = "a replay gives other commands")]
-fn the_order_of_a_hash_set_is_found_out_by_the_first_test() {
-    // Each set has an order of its own: the chance that two agree on which 32 of the 64 calls are charges
-    // is one in 10^18.
+fn hash_set_order_is_detected_by_the_first_test() {
+    // Each set has its own order: the probability that two agree on which 32 of the 64 calls are charges is one in
+    // 10^18.
     Sim::new(random_order, ()).task();
 }
 
@@ -218,7 +218,7 @@ async fn other_input(cx: &Cx) -> Result<u64> {
     Ok(cx.call(charge, cents + 1).await?)
 }
 
-/// Else the receipt for five cents would be taken for that of six.
+/// Otherwise the result of charging five cents would be used for a charge of six.
 #[test]
 fn another_input() {
     check(
@@ -271,7 +271,7 @@ async fn shop_with_coffee(cx: &Cx) -> Result<()> {
 }
 
 #[test]
-fn a_field_that_an_input_has_gained_is_no_difference() {
+fn adding_a_field_to_an_input_is_compatible() {
     let mut sim = Sim::new(shop, ());
     sim.task_with_locals(|_| Ok(crate::codec::encode(&()).unwrap()));
     sim.done(2, ());

@@ -1,4 +1,4 @@
-//! Code that could never be replayed fails its first task, and says why.
+//! Code that cannot be replayed fails its first task with a clear error.
 
 use std::sync::Mutex;
 
@@ -47,7 +47,7 @@ async fn races_a_channel(cx: &Cx) -> Result<()> {
 #[test]
 fn being_woken_from_outside_fails_the_next_task() {
     let mut sim = Sim::new(races_a_channel, ());
-    // The fresh run of the simulation takes the place of the first one's sender, which wakes it.
+    // The simulator's fresh replay replaces the first run's sender, which wakes that run.
     let _ = sim.try_task();
     let sender = SENDER.lock().unwrap().take();
     let _ = sender.map(|sender| sender.send(()));
@@ -64,7 +64,7 @@ async fn sleeps_by_tokio(cx: &Cx) -> Result<()> {
 }
 
 #[test]
-fn an_async_runtime_is_not_there() {
+fn no_async_runtime_is_available() {
     let error = Sim::new(sleeps_by_tokio, ()).try_task().unwrap_err();
     assert!(matches!(&error, TaskError::Panicked(message) if message.contains("reactor")), "{error}");
 }
@@ -79,7 +79,7 @@ async fn panics(cx: &Cx, how: u8) -> Result<()> {
 }
 
 #[test]
-fn a_panic_fails_the_task_and_leaves_the_workflow_alone() {
+fn a_panic_fails_the_task_but_not_the_workflow() {
     let mut sim = Sim::new(panics, 1);
     sim.task();
     sim.fire(1);
@@ -99,7 +99,7 @@ async fn spins(cx: &Cx) -> Result<()> {
 }
 
 #[test]
-fn waking_oneself_for_ever_fails_the_task() {
+fn waking_oneself_forever_fails_the_task() {
     let error = Sim::new(spins, ()).try_task().unwrap_err();
     assert!(matches!(error, TaskError::Spinning(_)), "{error}");
 }
@@ -117,7 +117,7 @@ async fn takes_a_text(cx: &Cx, text: String) -> Result<String> {
 }
 
 #[test]
-fn an_input_that_does_not_fit_fails_the_task_and_not_the_workflow() {
+fn a_mismatched_input_fails_the_task_but_not_the_workflow() {
     let mut sim = Sim::new(takes_a_number, 7);
     sim.change_code(takes_a_text);
     let error = sim.try_task().unwrap_err();
@@ -128,7 +128,7 @@ struct Loud<'a>(&'a Cx);
 
 impl Drop for Loud<'_> {
     fn drop(&mut self) {
-        // Whatever a destructor asks for while the run is put away must leave no trace.
+        // Calls made by a destructor during eviction must produce no commands.
         drop(self.0.sleep(SECOND).summary("from a destructor"));
     }
 }
@@ -195,7 +195,7 @@ async fn takes_the_picky(cx: &Cx, _input: Picky) -> Result<()> {
     Ok(cx.sleep(Duration::from_secs(1)).await?)
 }
 
-/// The thread has other workflows to run.
+/// The panic must not kill the thread, which runs other workflows too.
 #[test]
 fn a_panic_while_the_input_is_read_fails_the_task() {
     let error = Sim::new(takes_the_picky, Picky).try_task().unwrap_err();

@@ -1,4 +1,4 @@
-//! What workflows do, told as the commands of their tasks.
+//! Workflow scenarios, asserted as the commands of each task.
 
 use serde_json::json;
 
@@ -26,7 +26,7 @@ async fn mail(to: String, text: String) -> Result<()> {
 }
 
 #[workflow]
-async fn in_turn(cx: &Cx, cents: u64) -> Result<String> {
+async fn sequential(cx: &Cx, cents: u64) -> Result<String> {
     cx.sleep(SECOND).await?;
     let receipt = match cx.call(charge, cents).await {
         Ok(receipt) => receipt,
@@ -39,7 +39,7 @@ async fn in_turn(cx: &Cx, cents: u64) -> Result<String> {
 
 #[test]
 fn one_thing_after_another() {
-    let mut sim = Sim::new(in_turn, 500);
+    let mut sim = Sim::new(sequential, 500);
     assert_eq!(sim.task(), "StartTimer(id 1, 1s)");
     sim.fire(1);
     assert_eq!(sim.task(), "ScheduleActivity(charge, id 1)");
@@ -53,7 +53,7 @@ fn one_thing_after_another() {
 
 #[test]
 fn the_error_of_an_activity_keeps_its_type() {
-    let mut sim = Sim::new(in_turn, 500);
+    let mut sim = Sim::new(sequential, 500);
     sim.task();
     sim.fire(1);
     sim.task();
@@ -65,8 +65,8 @@ fn the_error_of_an_activity_keeps_its_type() {
 }
 
 #[test]
-fn a_task_that_timed_out_left_nothing_behind() {
-    let mut sim = Sim::new(in_turn, 500);
+fn a_timed_out_task_has_no_effect() {
+    let mut sim = Sim::new(sequential, 500);
     sim.task_times_out();
     assert_eq!(sim.task(), "StartTimer(id 1, 1s)");
     sim.fire(1);
@@ -116,12 +116,12 @@ fn the_winner_follows_the_order_of_events_not_of_branches() {
 fn a_signal_that_comes_before_the_first_task_is_kept() {
     let mut sim = Sim::new(race, ());
     sim.signal("inbox", "early");
-    // Built and given up in the same task: the server never hears of them.
+    // Created and dropped in the same task, so no command reaches the server.
     assert_eq!(sim.task(), "StartTimer(id 2, 1s)");
 }
 
 #[test]
-fn a_signal_that_does_not_fit_is_passed_over() {
+fn an_undecodable_signal_is_skipped() {
     let mut sim = Sim::new(race, ());
     sim.task();
     sim.signal("inbox", 17);
@@ -188,10 +188,10 @@ async fn forgets(cx: &Cx) -> Result<()> {
 }
 
 #[test]
-fn a_detached_call_goes_on_and_a_dropped_one_never_was() {
+fn a_detached_call_keeps_running_and_a_dropped_one_is_never_sent() {
     let mut sim = Sim::new(forgets, ());
     assert_eq!(sim.task(), "ScheduleActivity(charge, id 1), StartTimer(id 1, 1s)");
-    sim.done(1, "nobody looks");
+    sim.done(1, "ignored");
     assert_eq!(sim.task(), "");
     sim.fire(1);
     assert_eq!(sim.task(), "CompleteWorkflow");
@@ -213,7 +213,7 @@ async fn counts(cx: &Cx, rounds: u32) -> Result<u32> {
 }
 
 #[test]
-fn unread_messages_go_along_with_continue_as_new() {
+fn unread_signals_carry_over_continue_as_new() {
     let mut sim = Sim::new(counts, 0);
     assert_eq!(sim.task(), "");
     sim.signal("inbox", 10);
@@ -324,7 +324,7 @@ async fn rng(cx: &Cx) -> Result<Vec<String>> {
     Ok(vec![once.to_string(), format!("{first:?}"), format!("{second:?}"), twice.to_string()])
 }
 
-/// Stands for the outside world, which never says the same thing twice.
+/// A non-deterministic source that never returns the same value twice.
 struct Counter(std::sync::atomic::AtomicU32);
 
 impl Counter {
@@ -336,7 +336,7 @@ impl Counter {
 static COUNTER: Counter = Counter(std::sync::atomic::AtomicU32::new(0));
 
 #[test]
-fn values_are_computed_once_and_chance_repeats_itself() {
+fn side_effects_and_random_numbers_are_stable_in_replay() {
     let mut sim = Sim::new(rng, ());
     assert_eq!(sim.task(), "RecordMarker(value \"once\", id 1), StartTimer(id 1, 1s)");
     sim.evict();
@@ -420,7 +420,7 @@ async fn locally(cx: &Cx) -> Result<String> {
 }
 
 #[test]
-fn local_activities_leave_markers_in_the_order_in_which_they_ended() {
+fn local_activities_record_markers_in_completion_order() {
     let mut sim = Sim::new(locally, ());
     let mut left = 3;
     let commands = sim.task_with_locals(|_| {
@@ -461,7 +461,7 @@ async fn roll_out(version: String) -> Result<()> {
 
 #[workflow]
 async fn release(cx: &Cx) -> Result<String> {
-    // Text for a `String`, and a result that is called like the activity.
+    // Passes a `&str` for a `String`, and shadows the activity's name with a variable.
     let roll_out = cx.call(roll_out, "1.0").await;
     cx.shielded(async { cx.call(mail, ("ada".to_owned(), format!("{roll_out:?}"))).await }).await?;
     Ok("told".to_owned())
@@ -474,7 +474,7 @@ fn a_cancelled_call_waits_until_an_activity_that_heartbeats_has_stopped() {
     sim.cancel();
     assert_eq!(sim.task(), "RequestCancelActivity(id 1)");
     sim.signal("other", ());
-    assert_eq!(sim.task(), "", "it is asked once");
+    assert_eq!(sim.task(), "", "cancellation is requested once");
     sim.stopped(1);
     assert_eq!(sim.task(), "ScheduleActivity(mail, id 2)");
     sim.done(2, ());
@@ -492,7 +492,7 @@ async fn read_late(cx: &Cx, run: u32) -> Result<usize> {
 }
 
 #[test]
-fn more_unread_messages_than_a_next_run_can_be_given_stay_where_they_are() {
+fn too_many_unread_signals_restart_the_workflow_in_the_same_run() {
     let mut sim = Sim::new(read_late, 0);
     sim.task();
     let text = "x".repeat(1 << 20);
@@ -500,7 +500,7 @@ fn more_unread_messages_than_a_next_run_can_be_given_stay_where_they_are() {
         sim.signal("inbox", &text);
     }
     sim.fire(1);
-    assert_eq!(sim.task(), "StartTimer(id 2, 1s)", "the workflow has begun again in the same run");
+    assert_eq!(sim.task(), "StartTimer(id 2, 1s)", "the workflow restarted in the same run");
     sim.fire(2);
     assert_eq!(sim.task(), "StartTimer(id 3, 1s)");
     sim.fire(3);
@@ -577,8 +577,8 @@ fn a_failed_call_keeps_its_kind_through_the_question_mark() {
     let call: CallError<Error> = crate::failure::to_call_error(Some(&remote));
     let error = Error::from(call);
     assert_eq!(AppError::kind(&error), "SoldOut");
-    let told: Result<()> = (|| Err(anyhow::anyhow!("no disk").context("cannot save"))?)();
-    assert_eq!(told.unwrap_err().to_string(), "cannot save: no disk");
+    let result: Result<()> = (|| Err(anyhow::anyhow!("no disk").context("cannot save"))?)();
+    assert_eq!(result.unwrap_err().to_string(), "cannot save: no disk");
 }
 
 #[workflow]
@@ -600,7 +600,7 @@ fn a_workflow_that_drains_its_inbox_gets_all_messages_of_its_last_task() {
 }
 
 #[test]
-fn a_cancellation_goes_along_with_continue_as_new() {
+fn a_cancellation_carries_over_continue_as_new() {
     let mut sim = Sim::new(counts, 0);
     sim.task();
     sim.signal("inbox", 10);
@@ -624,7 +624,7 @@ fn a_value_is_the_same_the_first_time_as_in_a_replay() {
 }
 
 #[workflow]
-async fn hands_on(cx: &Cx, is_one: bool) -> Result<String> {
+async fn returns_call_result(cx: &Cx, is_one: bool) -> Result<String> {
     if is_one {
         cx.call(charge, 1).priority(1).await
     } else {
@@ -635,7 +635,7 @@ async fn hands_on(cx: &Cx, is_one: bool) -> Result<String> {
 #[test]
 fn the_outcome_of_calls_may_be_that_of_the_workflow() {
     for is_one in [true, false] {
-        let mut sim = Sim::new(hands_on, is_one);
+        let mut sim = Sim::new(returns_call_result, is_one);
         sim.task();
         sim.failed(1, declined("PayError", PayError { cents: 7 }));
         assert_eq!(sim.task(), "FailWorkflow(declined, 7 short)");

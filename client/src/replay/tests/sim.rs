@@ -1,4 +1,4 @@
-//! A server for one workflow, in memory.
+//! An in-memory server for one workflow.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -127,7 +127,7 @@ impl Sim {
         text
     }
 
-    /// A workflow task that the worker takes and never answers.
+    /// A workflow task that is started and then times out.
     pub(super) fn task_times_out(&mut self) {
         self.start_task();
         self.run = None;
@@ -180,7 +180,7 @@ impl Sim {
         );
     }
 
-    /// An activity that was asked to stop has stopped.
+    /// An activity confirms its cancellation.
     pub(super) fn stopped(&mut self, seq: u64) {
         let scheduled_event_id = self.scheduled(seq);
         self.add(
@@ -233,7 +233,7 @@ impl Sim {
         run.advance(steps(self.events.clone(), 0, 0)?)
     }
 
-    /// The history, a line an event.
+    /// The history, one line per event.
     pub(super) fn history(&self) -> String {
         self.events.iter().map(|event| format!("{} {}\n", event.event_id, describe(event))).collect()
     }
@@ -316,7 +316,7 @@ impl Sim {
         });
     }
 
-    /// Writes the event that a command leaves.
+    /// Records the event of a command.
     fn record(&mut self, command: Command) {
         match command {
             Command::StartTimer { seq, after, .. } => self.add(
@@ -332,7 +332,7 @@ impl Sim {
             Command::CancelTimer { seq } => {
                 assert!(
                     !self.has_fired(seq.number),
-                    "the server rejects to cancel timer {seq}, which has fired"
+                    "the server would reject cancelling timer {seq}, which has fired"
                 );
                 self.add(
                     EventType::TimerCanceled,
@@ -442,7 +442,7 @@ fn show(commands: &[Command]) -> String {
     commands.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
 }
 
-/// A failure that an activity with an error of type `kind` leaves.
+/// The failure of an activity that returned an error of type `kind`.
 pub(super) fn declined(kind: &str, value: impl Serialize) -> Failure {
     let mut failure = failure::plain("declined", kind, false);
     if let Some(everlog_proto::api::failure::v1::failure::FailureInfo::ApplicationFailureInfo(info)) =

@@ -1,11 +1,11 @@
-//! The workflows that a worker keeps between their tasks.
+//! The worker's workflow cache.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use everlog_client::prelude::*;
 use everlog_testing::{Env, hours};
 
-/// How many workflows are in memory.
+/// The number of workflows in memory.
 static KEPT: AtomicUsize = AtomicUsize::new(0);
 
 struct Counted;
@@ -25,7 +25,7 @@ async fn holds(cx: &Cx, text: String) -> Result<usize> {
 }
 
 #[everlog_testing::test]
-async fn large_workflows_leave_the_cache_and_go_on(env: &Env) -> Result<()> {
+async fn large_workflows_are_evicted_and_still_complete(env: &Env) -> Result<()> {
     let worker = Worker::new(env.client(), "large").workflow(holds).threads(1).cached_bytes(350_000);
     let scenario = async {
         let mut handles = Vec::new();

@@ -1,4 +1,4 @@
-//! A test on three nodes, whose leader dies.
+//! A test on three nodes whose leader is killed.
 
 use everlog_client::prelude::*;
 use everlog_testing::{Env, days};

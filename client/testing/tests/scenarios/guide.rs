@@ -1,4 +1,4 @@
-//! The programs of the guide, `docs/rust.md`. Each is a test, and runs.
+//! The programs of the guide, `docs/rust.md`, as tests.
 
 mod agent;
 mod approval;

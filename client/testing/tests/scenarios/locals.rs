@@ -20,7 +20,7 @@ async fn adds(cx: &Cx, count: u32) -> Result<u32> {
 }
 
 #[everlog_testing::test]
-async fn queries_leave_a_task_alone_that_waits_for_a_local_activity(env: &Env) -> Result<()> {
+async fn queries_do_not_disturb_a_task_that_waits_for_a_local_activity(env: &Env) -> Result<()> {
     env.activity(slowly);
     let handle = env.start(adds, 40_u32).await?;
     for before in 0..40 {
@@ -43,7 +43,7 @@ async fn gives_up(cx: &Cx) -> Result<bool> {
 }
 
 #[everlog_testing::test]
-async fn all_attempts_of_a_local_activity_share_its_time(env: &Env) -> Result<()> {
+async fn schedule_to_close_covers_all_attempts_of_a_local_activity(env: &Env) -> Result<()> {
     env.activity(never);
     let handle = env.start(gives_up, ()).execution_timeout(Duration::from_secs(60)).await?;
     assert!(handle.result().await?);

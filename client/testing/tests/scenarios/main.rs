@@ -1,12 +1,12 @@
-//! What workflows can do, against a whole server.
+//! Workflow features, tested against an embedded server.
 
+mod activities;
 mod cache;
+mod children;
 mod cluster;
 mod guide;
 mod locals;
-mod neighbours;
 mod operations;
 mod resets;
 mod updates;
-mod windows;
 mod workflows;

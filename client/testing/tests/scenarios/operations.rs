@@ -39,7 +39,7 @@ async fn customer(cx: &Cx, name: String) -> Result<Vec<String>> {
 }
 
 #[everlog_testing::test]
-async fn an_operation_is_carried_out_by_another_worker(env: &Env) -> Result<()> {
+async fn an_operation_is_handled_by_another_worker(env: &Env) -> Result<()> {
     let target = Target { namespace: "default".into(), task_queue: "bank".into() };
     let target = EndpointTarget { variant: Some(Variant::Worker(target)) };
     let spec = EndpointSpec { name: "bank".into(), target: Some(target), ..Default::default() };

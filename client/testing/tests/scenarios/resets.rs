@@ -21,7 +21,7 @@ async fn lottery(cx: &Cx) -> Result<(u32, u64)> {
 }
 
 #[everlog_testing::test]
-async fn it_keeps_its_past_gets_its_updates_again_and_draws_new_numbers(env: &Env) -> Result<()> {
+async fn a_reset_run_keeps_its_history_reapplies_updates_and_reseeds(env: &Env) -> Result<()> {
     env.activity(note);
     let handle = env.start(lottery, ()).id("lottery").await?;
     env.skip(hours(1)).await;

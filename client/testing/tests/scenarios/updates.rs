@@ -1,4 +1,4 @@
-//! Messages that are answered.
+//! Workflow updates.
 
 use everlog_client::prelude::*;
 use everlog_testing::{Env, days};
@@ -32,14 +32,14 @@ async fn approval(cx: &Cx, approver: String) -> Result<Option<bool>> {
 }
 
 #[everlog_testing::test]
-async fn an_update_is_checked_and_answered(env: &Env) -> Result<()> {
+async fn an_update_is_validated_and_completed(env: &Env) -> Result<()> {
     let asked = env.start(approval, "ada").await?;
     let rejected = asked.update::<String>("decide", decision("bob", true)).await;
     assert_eq!(rejected.expect_err("bob may not").to_string(), "not yours");
     let rejected = asked.update::<String>("decide", 7).await;
     assert!(rejected.expect_err("not a decision").to_string().contains("Decision"));
     let rejected = asked.update::<String>("paint", 7).await;
-    assert!(rejected.expect_err("no such update").to_string().contains("this workflow takes: decide"));
+    assert!(rejected.expect_err("no such update").to_string().contains("known updates: decide"));
     let answer: String = asked.update("decide", decision("ada", true)).id("d-1").await?;
     assert_eq!(answer, "approved");
     let again: String = asked.update("decide", decision("ada", false)).id("d-1").await?;
@@ -88,7 +88,7 @@ async fn updates_are_answered_in_their_order(env: &Env) -> Result<()> {
     let unlucky = counting.update::<u64>("add", 13).await;
     assert_eq!(unlucky.expect_err("unlucky").to_string(), "unlucky");
     let silent = counting.update::<u64>("add", 0).await;
-    assert_eq!(silent.expect_err("no answer").to_string(), "the workflow gave no answer");
+    assert_eq!(silent.expect_err("no answer").to_string(), "the workflow dropped the update without a reply");
     counting.send(()).await?;
     assert_eq!(counting.result().await?, 19);
     Ok(())

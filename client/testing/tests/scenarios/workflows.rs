@@ -10,7 +10,7 @@ async fn charge(cents: u64) -> Result<u64> {
     Ok(cents)
 }
 
-/// Goes on until somebody sends a message.
+/// Runs until it receives a signal.
 #[workflow]
 async fn subscription(cx: &Cx, cents: u64) -> Result<u64> {
     let cancelled = cx.inbox::<()>();
@@ -71,7 +71,7 @@ async fn a_result_is_not_waited_for(env: &Env) {
     assert_eq!(year.result().await.expect("a result"), 7);
 }
 
-/// The test of a mistake: the text with which it fails.
+/// Runs a test that must fail, and returns its panic message.
 fn mistake<T: everlog_testing::Outcome>(test: impl AsyncFnOnce(&Env) -> T) -> String {
     let failed = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
         everlog_testing::__private::run(1, 0, test)
@@ -80,7 +80,7 @@ fn mistake<T: everlog_testing::Outcome>(test: impl AsyncFnOnce(&Env) -> T) -> St
     panic.downcast_ref::<String>().cloned().unwrap_or_default()
 }
 
-/// The macro sees no hash map here.
+/// The lint cannot see the hash set in this helper.
 fn prices() -> impl Iterator<Item = u64> {
     (0..20).collect::<std::collections::HashSet<u64>>().into_iter()
 }
@@ -99,7 +99,7 @@ fn the_order_of_a_hash_map_is_found() {
         env.activity(charge);
         env.start(charges_in_any_order, ()).await.expect("it starts").result().await.expect("a result");
     });
-    assert!(why.contains("does something else when it is run again"), "{why}");
+    assert!(why.contains("is not deterministic"), "{why}");
     assert!(why.contains("workflows.rs"), "{why}");
 }
 
@@ -110,16 +110,16 @@ async fn waits_for_nobody(cx: &Cx) -> Result<()> {
 }
 
 #[test]
-fn a_wait_in_vain_is_found() {
+fn a_stall_is_detected() {
     let why = mistake(async |env: &Env| {
         env.start(waits_for_nobody, ()).id("w").await?.result().await.map_err(Error::from)
     });
-    assert!(why.contains("nothing can happen any more"), "{why}");
+    assert!(why.contains("the test is stalled"), "{why}");
     assert!(why.contains("waits_for_nobody \"w\" is open"), "{why}");
 }
 
 #[test]
-fn an_activity_that_is_not_there_is_found() {
+fn an_unregistered_activity_is_detected() {
     let why = mistake(async |env: &Env| env.start(patient, ()).await?.result().await.map_err(Error::from));
     assert!(why.contains("no activity named \"unreliable\""), "{why}");
 }

@@ -1,4 +1,6 @@
-//! An API key is `everlog.NAME.SECRET`. The secret has 256 random bits, so a fast hash keeps it safe.
+//! API keys, of the form `everlog.NAME.SECRET`.
+//!
+//! The cluster stores only a SHA-256 hash. The secret has 256 random bits, so no slow password hash is needed.
 
 use std::sync::Arc;
 
@@ -15,7 +17,7 @@ pub fn generate(name: &str) -> String {
     format!("{PREFIX}{name}.{}", secret())
 }
 
-/// 256 bits that nobody can guess, fit for a URL.
+/// Returns 256 random bits in URL-safe base64.
 pub fn secret() -> String {
     URL_SAFE_NO_PAD.encode(rand::random::<[u8; 32]>())
 }
@@ -24,22 +26,21 @@ pub fn hash(key: &str) -> Vec<u8> {
     digest(&SHA256, key.as_bytes()).as_ref().to_vec()
 }
 
-pub(super) async fn verify(backend: &dyn Backend, key: &str) -> Result<Arc<ApiKey>, Status> {
+pub(super) async fn verify(backend: &Backend, key: &str) -> Result<Arc<ApiKey>, Status> {
     let unknown = || Status::unauthenticated("unknown key");
     let (name, _) = key.strip_prefix(PREFIX).and_then(|rest| rest.split_once('.')).ok_or_else(unknown)?;
     let hash = hash(key);
-    let find = || backend.cluster_state().api_keys.get(name).filter(|known| known.hash == hash).cloned();
+    let find = || backend.metadata.state().api_keys.get(name).filter(|known| known.hash == hash).cloned();
     if find().is_none() {
-        // It may be new, or this node may have just started.
-        backend
-            .refresh_cluster()
-            .await
-            .map_err(|_| Status::unavailable("keys cannot be checked now, please retry"))?;
+        // The key may be new, or this node may have just started.
+        backend.metadata.refresh().await.map_err(|_| {
+            Status::unavailable("cannot verify the API key: the cluster state is unavailable; retry later")
+        })?;
     }
     let known = find().ok_or_else(unknown)?;
-    if backend.now() < known.expires {
+    if backend.node.now() < known.expires {
         Ok(known)
     } else {
-        Err(Status::unauthenticated(format!("the key {name} has ended")))
+        Err(Status::unauthenticated(format!("API key {name} has expired")))
     }
 }

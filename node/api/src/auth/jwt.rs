@@ -1,11 +1,11 @@
-//! JSON Web Tokens, checked against the public keys of their issuer.
+//! Verifies JSON Web Tokens against their issuer's JSON Web Key Set (JWKS), which is cached and refreshed on demand.
 
 use std::{
     sync::{
         Arc, PoisonError, RwLock,
         atomic::{AtomicBool, Ordering},
     },
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use anyhow::{Context, ensure};
@@ -19,14 +19,15 @@ use jsonwebtoken::{
 use ring::signature as ring_signature;
 use serde_json::Value;
 use tokio::sync::{Mutex, OwnedMutexGuard};
+use tokio::time::Instant;
 use tonic::Status;
 
 use everlog_common::{config, tls};
 
-/// A token of an unknown key has the keys fetched again, but not more often than this.
-const FETCH_EVERY_MIN: Duration = Duration::from_secs(2);
+/// A token with an unknown key id triggers a fetch of the key set, at most once in this interval.
+const FETCH_INTERVAL_MIN: Duration = Duration::from_secs(2);
 const FETCH_TIMEOUT: Duration = Duration::from_secs(5);
-/// By how many seconds the issuer's clock may differ.
+/// Tolerated clock skew between the issuer and this node.
 const LEEWAY_SECONDS: u64 = 5;
 const TOKEN_BYTES_MAX: usize = 64 << 10;
 
@@ -36,29 +37,29 @@ pub(super) struct Claims {
     pub(super) groups: Vec<String>,
 }
 
-/// Each with its id, if it has one.
+/// Public keys, each with its `kid` if it has one.
 type Keys = Arc<[(Option<String>, DecodingKey)]>;
 
-/// A cheap handle.
+/// A token verifier. Clones share the key cache.
 #[derive(Clone)]
 pub(super) struct Verifier {
     config: Arc<config::Jwt>,
-    /// None if the keys are in a file.
+    /// `None` if the keys are read from a file.
     client: Option<reqwest::Client>,
     keys: Arc<RwLock<Keys>>,
-    /// The last fetch has failed.
+    /// Whether the last fetch failed.
     is_stale: Arc<AtomicBool>,
-    /// When they were last fetched. It is locked meanwhile.
+    /// The time of the last fetch. The lock is held during a fetch.
     fetched: Arc<Mutex<Option<Instant>>>,
 }
 
 impl Verifier {
     pub(super) fn new(config: config::Jwt) -> anyhow::Result<Verifier> {
-        // It fails if it was done before.
+        // An error only means that a provider is already installed.
         let _ = RING.install_default();
         let (client, keys) = match config.keys.contains("://") {
             true => (Some(tls::client_for(&config.keys, FETCH_TIMEOUT)?), Keys::default()),
-            false => (None, parse(&std::fs::read(&config.keys).context("`auth.jwt.keys` cannot be read")?)?),
+            false => (None, parse(&std::fs::read(&config.keys).context("cannot read `auth.jwt.keys`")?)?),
         };
         Ok(Verifier {
             config: config.into(),
@@ -77,7 +78,9 @@ impl Verifier {
         let keys = self.keys_with(&header.kid).await;
         let is_new = header.kid.is_some() && keys.iter().all(|(id, _)| *id != header.kid);
         if keys.is_empty() || (is_new && self.is_stale.load(Ordering::Relaxed)) {
-            return Err(Status::unavailable("tokens cannot be checked now, please retry"));
+            return Err(Status::unavailable(
+                "cannot verify the token: the issuer's keys are unavailable; retry later",
+            ));
         }
         let mut validation = Validation::new(header.alg);
         (validation.leeway, validation.validate_nbf) = (LEEWAY_SECONDS, true);
@@ -87,30 +90,31 @@ impl Verifier {
             validation.set_issuer(&[&self.config.issuer]);
             validation.required_spec_claims.insert("iss".to_owned());
         }
-        let fitting = keys.iter().filter(|(id, _)| header.kid.is_none() || *id == header.kid);
-        let tried = fitting
+        let candidates = keys.iter().filter(|(id, _)| header.kid.is_none() || *id == header.kid);
+        let tried = candidates
             .map(|(_, key)| jsonwebtoken::decode::<Value>(token, key, &validation))
             .min_by_key(Result::is_err);
-        let tried = tried.ok_or_else(|| Status::unauthenticated("token of an unknown key"))?;
+        let tried = tried.ok_or_else(|| Status::unauthenticated("token is signed with an unknown key"))?;
         let claims = tried.map_err(|why| Status::unauthenticated(format!("token: {why}")))?.claims;
         Ok(Claims {
             name: claim(&claims, &self.config.name_claim)
                 .pop()
-                .ok_or_else(|| Status::unauthenticated("token without a name"))?,
+                .ok_or_else(|| Status::unauthenticated("token has no name claim"))?,
             permissions: claim(&claims, &self.config.permissions_claim),
             groups: claim(&claims, &self.config.groups_claim),
         })
     }
 
-    /// Only a token of an unknown key waits for the issuer, and the first one after a long silence.
+    /// Returns the cached keys, and refreshes them when due. Only a token with an unknown key id, and the first token
+    /// after a long idle period, waits for the issuer.
     async fn keys_with(&self, id: &Option<String>) -> Keys {
         let keys = || self.keys.read().unwrap_or_else(PoisonError::into_inner).clone();
         let is_known = || keys().iter().any(|(known, _)| id.is_none() || known == id);
         if !is_known() {
-            let asked = Instant::now();
+            let requested_at = Instant::now();
             let fetched = self.fetched.clone().lock_owned().await;
-            if !is_known() && *fetched < Some(asked) {
-                // It goes on if the caller hangs up.
+            if !is_known() && *fetched < Some(requested_at) {
+                // Spawned, so that the fetch continues if the caller disconnects.
                 let _ = tokio::spawn(self.clone().fetch(fetched)).await;
             }
         } else if let Ok(fetched) = self.fetched.clone().try_lock_owned()
@@ -125,10 +129,12 @@ impl Verifier {
         keys()
     }
 
-    /// The old keys stay if it fails.
+    /// Reloads the key set. On failure the old keys stay in use.
     async fn fetch(self, mut fetched: OwnedMutexGuard<Option<Instant>>) {
-        tokio::time::sleep(fetched.map_or(Duration::ZERO, |at| FETCH_EVERY_MIN.saturating_sub(at.elapsed())))
-            .await;
+        tokio::time::sleep(
+            fetched.map_or(Duration::ZERO, |at| FETCH_INTERVAL_MIN.saturating_sub(at.elapsed())),
+        )
+        .await;
         let keys = async {
             match &self.client {
                 Some(client) => {
@@ -142,34 +148,34 @@ impl Verifier {
         match keys {
             Ok(keys) => *self.keys.write().unwrap_or_else(PoisonError::into_inner) = keys,
             Err(error) => {
-                tracing::warn!(from = self.config.keys, "the keys for tokens cannot be read: {error:#}")
+                tracing::warn!(from = self.config.keys, "cannot load the JWT key set: {error:#}")
             }
         }
         *fetched = Some(Instant::now());
     }
 }
 
-/// Keys of unknown kinds, and those for encryption, are passed over.
+/// Parses a JWKS, skipping encryption keys and keys of unknown types.
 fn parse(set: &[u8]) -> anyhow::Result<Keys> {
-    let set: Value = serde_json::from_slice(set).context("`auth.jwt.keys` is no JSON Web Key Set")?;
+    let set: Value = serde_json::from_slice(set).context("`auth.jwt.keys` is not a JSON Web Key Set")?;
     let keys =
         set["keys"].as_array().into_iter().flatten().filter(|key| key["use"] != "enc").filter_map(|key| {
             let key: Jwk = serde_json::from_value(key.clone()).ok()?;
             Some((key.common.key_id.clone(), DecodingKey::from_jwk(&key).ok()?))
         });
     let keys: Keys = keys.collect();
-    ensure!(!keys.is_empty(), "`auth.jwt.keys` has no key for signatures");
+    ensure!(!keys.is_empty(), "`auth.jwt.keys` contains no signing key");
     Ok(keys)
 }
 
-/// The texts of a claim, by its name or by its path.
+/// Returns the string values of a claim, given by name or by dotted path.
 fn claim(claims: &Value, name: &str) -> Vec<String> {
     let found = claims.get(name).unwrap_or_else(|| name.split('.').fold(claims, |outer, step| &outer[step]));
     let all = found.as_array().map_or(std::slice::from_ref(found), Vec::as_slice);
     all.iter().filter_map(Value::as_str).map(str::to_owned).collect()
 }
 
-/// The library's own providers would bring a second implementation of all algorithms.
+/// Signature verification with `ring`. The providers of `jsonwebtoken` would add a second cryptography library.
 static RING: CryptoProvider = CryptoProvider {
     signer_factory: |_, _| Err(ErrorKind::InvalidAlgorithm.into()),
     verifier_factory: |algorithm, key| match algorithm.family() == key.family() {
@@ -192,7 +198,7 @@ impl signature::Verifier<Vec<u8>> for PublicKey {
         use ring_signature::*;
         let rsa = |parameters| match self.1.kind() {
             DecodingKeyKind::RsaModulusExponent { n, e } => {
-                // Some issuers write the modulus with a sign.
+                // Some issuers encode the modulus with a leading sign byte.
                 let n = n.strip_prefix(&[0]).unwrap_or(n);
                 RsaPublicKeyComponents { n, e: &e[..] }.verify(parameters, message, signed).is_ok()
             }

@@ -1,6 +1,6 @@
-//! Signatures of the tokens that workers and Nexus handlers get: HMAC-SHA256 under a key of the cluster.
+//! Signatures of task tokens and Nexus callback tokens: HMAC-SHA256 under a cluster-wide key.
 //!
-//! All that a token says can be read in a history. Only the signature shows that its bearer was given the task.
+//! Every field of a token can be read from a history. Only the signature proves that the bearer was given the task.
 
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
 use everlog_engine::{
@@ -12,7 +12,7 @@ use ring::hmac;
 
 const SIGNATURE_BYTES: usize = 32;
 
-/// Signs and verifies. Each kind of token begins with its own letter, so none passes for another.
+/// Signs and verifies tokens. Each kind of token starts with a different tag, so one cannot be used as another.
 pub struct Signer(hmac::Key);
 
 impl Signer {
@@ -26,14 +26,14 @@ impl Signer {
         token.extend(signature.as_ref());
     }
 
-    /// None unless this cluster has made it.
+    /// Verifies and decodes a task token. Returns `None` unless this cluster signed it.
     pub fn task_token(&self, signed: &[u8]) -> Option<TaskToken> {
         let (token, signature) = signed.split_last_chunk::<SIGNATURE_BYTES>()?;
         hmac::verify(&self.0, token, signature).ok()?;
         TaskToken::decode(token).ok()
     }
 
-    /// The value of the header with which a handler completes an operation.
+    /// Returns the signed token with which a Nexus handler completes `operation`.
     pub fn callback_token(&self, operation: &OperationRef) -> String {
         let token = operation.encode();
         let signature = URL_SAFE_NO_PAD.encode(hmac::sign(&self.0, token.as_bytes()));
@@ -64,7 +64,7 @@ mod tests {
     }
 
     #[test]
-    fn a_task_token_counts_only_as_it_was_signed() {
+    fn a_task_token_needs_a_valid_signature() {
         let token = |namespace| TaskToken {
             run: WorkflowKey::new(namespace, "w").run("r"),
             task: TokenTask::Nexus { id: 1 },
@@ -81,7 +81,7 @@ mod tests {
 
     #[test]
     fn a_callback_token_names_its_operation_with_and_without_a_signature() {
-        let operation = |id| OperationRef::on_its_own(WorkflowKey::new("n", "w").run("r"), id);
+        let operation = |id| OperationRef::for_standalone(WorkflowKey::new("n", "w").run("r"), id);
         let signed = signer(1).callback_token(&operation("a"));
         assert_eq!(OperationRef::decode(&signed), Some(operation("a")));
         assert!(signer(1).has_signed(&signed) && !signer(2).has_signed(&signed));

@@ -1,17 +1,17 @@
-//! The addresses that callbacks may go to: none, unless an administrator has named them.
+//! The allowlist of callback addresses (`callback.allowedAddresses`). It is empty by default.
 
-use reqwest::Url;
 use serde_json::Value;
+use url::Url;
 
 #[derive(Clone, Debug, PartialEq)]
 pub struct AllowedAddress {
-    /// A host, with its port if the URL names one. `*` stands for any text.
+    /// A host, with its port if the URL has one. `*` matches any text.
     pattern: String,
-    /// Whether `http` will do.
+    /// Whether plain `http` is allowed.
     allows_insecure: bool,
 }
 
-/// Reads the setting.
+/// Parses the setting. The error describes the expected format.
 pub(super) fn allowed(value: &Value) -> Result<Vec<AllowedAddress>, &'static str> {
     let one = |rule: &Value| {
         let field = |name: &str| {
@@ -24,7 +24,8 @@ pub(super) fn allowed(value: &Value) -> Result<Vec<AllowedAddress>, &'static str
     all.ok_or(r#"a list such as [{"Pattern": "*.example.com", "AllowInsecure": false}]"#)
 }
 
-/// The first rule that matches decides. The URL that is returned is the one that was judged.
+/// Checks a URL against the first rule that matches its host. Callers must request the returned URL, because that is
+/// the one that was checked.
 pub fn check(rules: &[AllowedAddress], written: &str) -> Result<Url, String> {
     let unknown = || format!("invalid url: url does not match any configured callback address: {written}");
     let url = Url::parse(written)
@@ -33,7 +34,7 @@ pub fn check(rules: &[AllowedAddress], written: &str) -> Result<Url, String> {
         .ok_or_else(unknown)?;
     let host = url.host_str().unwrap_or_default();
     let with_port = format!("{host}:{}", url.port_or_known_default().unwrap_or_default());
-    // The parser forgets a port that is the scheme's own.
+    // `Url` drops the port if it is the scheme's default.
     let names_port = url.port().is_some() || written.to_ascii_lowercase().contains(&with_port);
     let address = if names_port { &with_port } else { host };
     let rule = rules.iter().find(|rule| matches(&rule.pattern, address)).ok_or_else(unknown)?;

@@ -1,10 +1,9 @@
-//! Limits and switches under the names that users of Temporal know.
+//! Dynamic configuration: limits and feature flags under Temporal's key names.
 //!
-//! A key may have one value for everyone and others for single namespaces. Keys are compared without
-//! regard to case, as Temporal does. A key that is not known here is a warning and no error:
-//! people bring the file that they have. Known keys that change nothing here pass in silence.
-//! A value that cannot be read is an error: a limit that is silently not in force is worse than a node
-//! that doesn't start.
+//! A key has a global value and optional per-namespace overrides. Keys are case-insensitive, as in Temporal. An unknown
+//! key is only a warning, because users bring their existing files; known keys that have no effect here are ignored
+//! silently. An invalid value is an error, because a limit that is silently not enforced is worse than a node that does
+//! not start.
 
 use std::{
     collections::HashMap,
@@ -12,41 +11,38 @@ use std::{
     time::Duration,
 };
 
-use everlog_engine::{base::limits::Limits, deployment::request::DrainageTimes};
+use everlog_engine::{base::limits::Limits, cluster::Namespace, deployment::request::DrainageTimes};
 use serde_json::Value;
 
-use crate::{
-    backend::Namespace,
-    checks::{
-        addresses::{AllowedAddress, allowed},
-        rate::Rate,
-    },
+use crate::checks::{
+    addresses::{AllowedAddress, allowed},
+    rate::Rate,
 };
 
-/// All that can be set, as it is in force for one namespace.
+/// The effective settings of one namespace.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Settings {
     pub limits: Limits,
     pub api: ApiLimits,
 }
 
-/// Limits of the public API itself.
+/// Limits and feature flags that the API enforces, as opposed to the engine's [`Limits`].
 #[derive(Clone, Debug, PartialEq)]
 pub struct ApiLimits {
-    /// `frontend.namespaceRPS`, for each node. Zero, the default, admits everything: what the real
-    /// server admits by default is a fraction of what a node of ours does.
+    /// `frontend.namespaceRPS`, per node. The default, zero, means unlimited: Temporal's default is a fraction of what
+    /// one Everlog node can serve.
     pub calls_per_second_max: f64,
     /// `frontend.namespaceBurstRatio`
     pub burst_seconds: f64,
-    /// `frontend.namespaceRPS.visibility`, zero likewise.
+    /// `frontend.namespaceRPS.visibility`. Zero means unlimited.
     pub visibility_calls_per_second_max: f64,
-    /// `frontend.namespaceCount`: calls of one method that may wait at once.
+    /// `frontend.namespaceCount`: concurrent long polls per method.
     pub waiting_calls_max: usize,
-    /// `quota.openWorkflows`. Zero is no limit, as for the next two.
+    /// `quota.openWorkflows`. Zero means unlimited, as for the other quotas.
     pub open_workflows_max: usize,
     /// `quota.storedBytes`
     pub stored_bytes_max: usize,
-    /// `quota.connections`, for each node.
+    /// `quota.connections`, per node.
     pub connections_max: usize,
     /// `frontend.visibilityMaxPageSize`
     pub visibility_page_rows_max: usize,
@@ -86,12 +82,12 @@ pub struct ApiLimits {
     pub list_by_filter_disabled: bool,
     /// `frontend.MaxConcurrentBatchOperationPerNamespace`
     pub batches_max: usize,
-    /// `system.namespaceMinRetentionLocal`: the shortest retention that a namespace may have.
+    /// `system.namespaceMinRetentionLocal`: the minimum retention of a namespace.
     pub retention_min: Duration,
-    /// `matching.wv.VersionDrainageStatusVisibilityGracePeriod`: how long after it got its last new workflow a
-    /// version is looked at for the first time. The same for all namespaces.
+    /// `matching.wv.VersionDrainageStatusVisibilityGracePeriod`: the delay before the first drainage check of a version
+    /// that no longer gets new workflows. Only the global value is used.
     pub drainage_grace: Duration,
-    /// `matching.wv.VersionDrainageStatusRefreshInterval`: how often after that.
+    /// `matching.wv.VersionDrainageStatusRefreshInterval`: the interval of later drainage checks.
     pub drainage_refresh: Duration,
     /// `nexusoperation.enableStandalone`
     pub standalone_nexus_operations: bool,
@@ -99,7 +95,8 @@ pub struct ApiLimits {
     pub workflow_pause: bool,
     /// `frontend.WorkflowTimeSkippingEnabled`
     pub time_skipping: bool,
-    /// `history.enableUpdateCallbacks`. On by default: Temporal's default takes a callback and never calls it.
+    /// `history.enableUpdateCallbacks`. On by default, because Temporal's default accepts a callback and never calls
+    /// it.
     pub update_callbacks: bool,
     /// `activity.enableCallbacks`
     pub activity_callbacks: bool,
@@ -175,12 +172,12 @@ pub enum Error {
     Value { key: String, value: String, expected: &'static str },
 }
 
-/// What was configured. It does not change while the node runs.
+/// The parsed configuration. It does not change while the node runs.
 #[derive(Debug)]
 pub struct DynamicConfig {
-    everyone: Arc<Settings>,
+    global: Arc<Settings>,
     namespaces: HashMap<String, Arc<Settings>>,
-    /// Limits with the retention of the namespace, by its name.
+    /// Cache for [`DynamicConfig::limits`], by namespace name.
     limits: Mutex<HashMap<String, Arc<Limits>>>,
 }
 
@@ -191,9 +188,10 @@ impl Default for DynamicConfig {
 }
 
 impl DynamicConfig {
-    /// Reads pairs as they are written in a file or on a command line. Unknown keys are returned for a
-    /// warning. A value is a number, a word, a duration, or, as in Temporal's files, a list of
-    /// `{"value": .., "constraints": {"namespace": ".."}}`.
+    /// Parses key-value pairs from a file or the command line, and returns the configuration with warnings to log.
+    ///
+    /// A value is a number, a string, a duration or, as in Temporal's files, a list of `{"value": .., "constraints":
+    /// {"namespace": ".."}}`. Fails on the first invalid value.
     pub fn read<K: AsRef<str>, V: AsRef<str>>(
         pairs: impl IntoIterator<Item = (K, V)>,
     ) -> Result<(DynamicConfig, Vec<String>), Error> {
@@ -226,20 +224,20 @@ impl DynamicConfig {
         Ok((DynamicConfig::build(values), unknown))
     }
 
-    /// The settings for a namespace, by its name.
+    /// Returns the effective settings of the namespace with this name.
     pub fn settings(&self, namespace: &str) -> &Arc<Settings> {
-        self.namespaces.get(namespace).unwrap_or(&self.everyone)
+        self.namespaces.get(namespace).unwrap_or(&self.global)
     }
 
     pub fn drainage(&self) -> DrainageTimes {
-        DrainageTimes { grace: self.everyone.api.drainage_grace, refresh: self.everyone.api.drainage_refresh }
+        DrainageTimes { grace: self.global.api.drainage_grace, refresh: self.global.api.drainage_refresh }
     }
 
     pub fn api(&self, namespace: &str) -> &ApiLimits {
         &self.settings(namespace).api
     }
 
-    /// The limits that the engine works with, the namespace's own retention among them.
+    /// Returns the engine's limits for a namespace, including its retention.
     pub fn limits(&self, namespace: &Namespace) -> Arc<Limits> {
         let mut cached = self.limits.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(limits) = cached.get(&namespace.name)
@@ -254,19 +252,19 @@ impl DynamicConfig {
     }
 
     fn build(values: Vec<(&'static Setting, Option<String>, Value)>) -> DynamicConfig {
-        let mut everyone = Settings::default();
+        let mut global = Settings::default();
         for (setting, _, value) in values.iter().filter(|(_, namespace, _)| namespace.is_none()) {
-            // Checked when it was read.
-            let _ = (setting.set)(&mut everyone, value);
+            // `read` has validated the value.
+            let _ = (setting.set)(&mut global, value);
         }
         let mut namespaces: HashMap<String, Settings> = HashMap::new();
         for (setting, namespace, value) in values {
             let Some(namespace) = namespace else { continue };
-            let settings = namespaces.entry(namespace).or_insert_with(|| everyone.clone());
+            let settings = namespaces.entry(namespace).or_insert_with(|| global.clone());
             let _ = (setting.set)(settings, &value);
         }
         DynamicConfig {
-            everyone: Arc::new(everyone),
+            global: Arc::new(global),
             namespaces: namespaces.into_iter().map(|(name, settings)| (name, Arc::new(settings))).collect(),
             limits: Mutex::default(),
         }
@@ -275,7 +273,7 @@ impl DynamicConfig {
 
 struct Setting {
     key: &'static str,
-    /// Sets the value, or says what was expected.
+    /// Applies the value. The error describes the expected format.
     set: fn(&mut Settings, &Value) -> Result<(), &'static str>,
 }
 
@@ -283,7 +281,7 @@ fn find(key: &str) -> Option<&'static Setting> {
     SETTINGS.iter().find(|setting| setting.key.eq_ignore_ascii_case(key))
 }
 
-/// Switches of features that cannot be switched off here.
+/// Feature flags that cannot be disabled in Everlog.
 const ALWAYS_ON: &[&str] = &[
     "activity.startDelayEnabled",
     "component.nexusoperations.recordCancelRequestCompletionEvents",
@@ -300,9 +298,9 @@ const ALWAYS_ON: &[&str] = &[
     "system.enableSendTargetVersionChanged",
 ];
 
-/// Keys that test environments pass, and that mean nothing here.
-const WITHOUT_EFFECT: &[&str] = &[
-    // Parts of Temporal: its caches, databases, services and engines.
+/// Keys that test environments commonly set, and that have no effect in Everlog.
+const IGNORED: &[&str] = &[
+    // Internals of Temporal: its caches, databases, services and engines.
     "frontend.enableServerVersionCheck",
     "frontend.persistenceMaxQPS",
     "history.enableCHASMCallbacks",
@@ -323,7 +321,7 @@ const WITHOUT_EFFECT: &[&str] = &[
     "frontend.enableActivityEagerExecution",
     "frontend.enableEagerWorkflowStart",
     "frontend.forceSearchAttributesCacheRefreshOnRead",
-    // Features that are missing. Their calls are rejected, and no capability names them.
+    // Unimplemented features. Their calls are rejected, and no capability advertises them.
     "frontend.WorkerCommandsEnabled",
     "frontend.enableBatchOperationsForStandaloneActivities",
     "frontend.workerVersioningDataAPIs",
@@ -336,20 +334,20 @@ const WITHOUT_EFFECT: &[&str] = &[
     "worker.removableBuildIdDurationSinceDefault",
 ];
 
-/// The warning about a key that is no setting, if it needs one.
+/// Returns the warning for a key that is not in `SETTINGS`, if it needs one.
 fn warning(key: &str, value: &Value) -> Option<Error> {
     let is_among = |keys: &[&str]| keys.iter().any(|known| known.eq_ignore_ascii_case(key));
     if is_among(ALWAYS_ON) {
         let is_on = match value {
-            Value::Array(list) => list.iter().all(|constrained| switch(&constrained["value"]) == Ok(true)),
-            value => switch(value) == Ok(true),
+            Value::Array(list) => list.iter().all(|constrained| boolean(&constrained["value"]) == Ok(true)),
+            value => boolean(value) == Ok(true),
         };
         return (!is_on).then(|| Error::AlwaysOn { key: key.to_owned() });
     }
-    (!is_among(WITHOUT_EFFECT)).then(|| Error::UnknownKey { key: key.to_owned() })
+    (!is_among(IGNORED)).then(|| Error::UnknownKey { key: key.to_owned() })
 }
 
-/// One line for each key: the field and how its value is read.
+/// Defines `SETTINGS`. Each line maps a key to a field and a parser.
 macro_rules! settings {
     ($($key:literal => $part:ident.$field:ident: $read:ident,)*) => {
         const SETTINGS: &[Setting] = &[$(Setting {
@@ -390,9 +388,9 @@ settings! {
     "history.workflowTaskRetryMaxInterval" => limits.workflow_task_retry_interval_max: duration,
     "history.continueAsNewMinInterval" => limits.continue_as_new_interval_min: duration,
     "history.workflowIdReuseMinimalInterval" => limits.workflow_id_reuse_interval_min: duration,
-    "system.enableEagerWorkflowStart" => limits.eager_workflow_start: switch,
-    "system.enableCrossNamespaceCommands" => limits.cross_namespace_commands: switch,
-    "system.enableActivityEagerExecution" => limits.eager_activities: switch,
+    "system.enableEagerWorkflowStart" => limits.eager_workflow_start: boolean,
+    "system.enableCrossNamespaceCommands" => limits.cross_namespace_commands: boolean,
+    "system.enableActivityEagerExecution" => limits.eager_activities: boolean,
     "history.maxInFlightUpdates" => limits.updates_in_flight_max: count,
     "history.maxInFlightUpdatePayloads" => limits.updates_in_flight_bytes_max: count,
     "history.maxTotalUpdates" => limits.updates_total_max: count,
@@ -401,9 +399,9 @@ settings! {
     "component.nexusoperations.limit.operation.concurrency" => limits.pending_nexus_operations_max: count,
     "component.nexusoperations.limit.header.size" => limits.nexus_header_bytes_max: count,
     "callback.maxPerExecution" => limits.callbacks_max: count,
-    "history.enableUpdateCallbacks" => api.update_callbacks: switch,
-    "activity.enableCallbacks" => api.activity_callbacks: switch,
-    "history.enableSignalWithStartFromWorkflow" => api.signal_with_start_from_workflow: switch,
+    "history.enableUpdateCallbacks" => api.update_callbacks: boolean,
+    "activity.enableCallbacks" => api.activity_callbacks: boolean,
+    "history.enableSignalWithStartFromWorkflow" => api.signal_with_start_from_workflow: boolean,
     "callback.allowedAddresses" => api.callback_addresses: allowed,
     "component.callbacks.allowedAddresses" => api.callback_addresses: allowed,
     "component.nexusoperations.callback.endpoint.template" => api.callback_url_template: url_template,
@@ -421,20 +419,20 @@ settings! {
     "frontend.historyMaxPageSize" => api.history_page_rows_max: count,
     "frontend.maxLinksPerRequest" => api.links_max: count,
     "frontend.linkMaxSize" => api.link_bytes_max: count,
-    "frontend.disableListVisibilityByFilter" => api.list_by_filter_disabled: switch,
+    "frontend.disableListVisibilityByFilter" => api.list_by_filter_disabled: boolean,
     "limit.workerBuildIdSize" => api.build_id_bytes_max: count,
     "matching.longPollExpirationInterval" => api.poll_timeout: duration,
-    "frontend.enableCancelWorkerPollsOnShutdown" => api.cancel_polls_on_shutdown: switch,
+    "frontend.enableCancelWorkerPollsOnShutdown" => api.cancel_polls_on_shutdown: boolean,
     "history.longPollExpirationInterval" => api.history_poll_timeout: duration,
     "activity.longPollTimeout" => api.activity_poll_timeout: duration,
-    "activity.enableStandalone" => api.standalone_activities: switch,
-    "frontend.enableSchedules" => api.schedules: switch,
-    "frontend.enableBatcher" => api.batches: switch,
-    "frontend.enableUpdateWorkflowExecution" => api.updates: switch,
-    "system.enableDeploymentVersions" => api.deployments: switch,
-    "frontend.WorkerHeartbeatsEnabled" => api.worker_heartbeats: switch,
-    "frontend.pollerAutoscalingAutoEnroll" => api.pollers_scale_by_default: switch,
-    "system.enableTokenNamespaceEnforcement" => api.token_namespace_enforced: switch,
+    "activity.enableStandalone" => api.standalone_activities: boolean,
+    "frontend.enableSchedules" => api.schedules: boolean,
+    "frontend.enableBatcher" => api.batches: boolean,
+    "frontend.enableUpdateWorkflowExecution" => api.updates: boolean,
+    "system.enableDeploymentVersions" => api.deployments: boolean,
+    "frontend.WorkerHeartbeatsEnabled" => api.worker_heartbeats: boolean,
+    "frontend.pollerAutoscalingAutoEnroll" => api.pollers_scale_by_default: boolean,
+    "system.enableTokenNamespaceEnforcement" => api.token_namespace_enforced: boolean,
     "frontend.MaxConcurrentBatchOperationPerNamespace" => api.batches_max: count,
     "system.namespaceMinRetentionLocal" => api.retention_min: duration,
     "matching.maxDeployments" => limits.deployments_max: count,
@@ -442,9 +440,9 @@ settings! {
     "matching.maxTaskQueuesInDeploymentVersion" => limits.queues_in_version_max: count,
     "matching.wv.VersionDrainageStatusVisibilityGracePeriod" => api.drainage_grace: duration,
     "matching.wv.VersionDrainageStatusRefreshInterval" => api.drainage_refresh: duration,
-    "nexusoperation.enableStandalone" => api.standalone_nexus_operations: switch,
-    "frontend.WorkflowPauseEnabled" => api.workflow_pause: switch,
-    "frontend.WorkflowTimeSkippingEnabled" => api.time_skipping: switch,
+    "nexusoperation.enableStandalone" => api.standalone_nexus_operations: boolean,
+    "frontend.WorkflowPauseEnabled" => api.workflow_pause: boolean,
+    "frontend.WorkflowTimeSkippingEnabled" => api.time_skipping: boolean,
 }
 
 fn number(value: &Value) -> Result<f64, &'static str> {
@@ -453,7 +451,7 @@ fn number(value: &Value) -> Result<f64, &'static str> {
         Value::String(text) => text.trim().parse().ok(),
         _ => None,
     };
-    number.filter(|number: &f64| number.is_finite() && *number >= 0.0).ok_or("a number that is not negative")
+    number.filter(|number: &f64| number.is_finite() && *number >= 0.0).ok_or("a non-negative number")
 }
 
 fn signed_count(value: &Value) -> Result<i64, &'static str> {
@@ -462,7 +460,7 @@ fn signed_count(value: &Value) -> Result<i64, &'static str> {
         Value::String(text) => text.trim().parse().ok(),
         _ => None,
     };
-    number.filter(|number| *number >= 0).ok_or("a whole number that is not negative")
+    number.filter(|number| *number >= 0).ok_or("a non-negative integer")
 }
 
 fn count(value: &Value) -> Result<usize, &'static str> {
@@ -476,18 +474,18 @@ fn url_template(value: &Value) -> Result<String, &'static str> {
         .as_str()
         .filter(is_known)
         .map(str::to_owned)
-        .ok_or("a URL with {{.NamespaceName}} or {{.NamespaceID}} at most")
+        .ok_or("a URL whose only placeholders are {{.NamespaceName}} and {{.NamespaceID}}")
 }
 
-fn switch(value: &Value) -> Result<bool, &'static str> {
+fn boolean(value: &Value) -> Result<bool, &'static str> {
     match value {
-        Value::Bool(switch) => Ok(*switch),
+        Value::Bool(boolean) => Ok(*boolean),
         Value::String(text) => text.trim().parse().map_err(|_| "true or false"),
         _ => Err("true or false"),
     }
 }
 
-/// A number of seconds, or numbers with units as in `1h30m` or `1.5s`.
+/// Parses a number of seconds, or a duration with units such as `1h30m` or `1.5s`.
 pub fn duration(value: &Value) -> Result<Duration, &'static str> {
     const EXPECTED: &str = "a duration such as 10s, 500ms or 1h30m";
     let text = match value {
@@ -522,8 +520,6 @@ pub fn duration(value: &Value) -> Result<Duration, &'static str> {
 
 #[cfg(test)]
 mod tests {
-    use everlog_proto::api::enums::v1::NamespaceState;
-
     use super::*;
 
     fn read(pairs: &[(&str, &str)]) -> Result<(DynamicConfig, Vec<String>), Error> {
@@ -531,7 +527,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_are_those_that_users_know() {
+    fn temporal_keys_are_parsed() {
         let (config, unknown) = read(&[
             ("limit.blobSize.error", "1024"),
             ("LIMIT.MAXIDLENGTH", "10"),
@@ -552,14 +548,14 @@ mod tests {
         assert_eq!(unknown, ["`frontend.unheardOf` is not a setting of this server"]);
     }
 
-    /// A row is "| `key` | unit | `default` | what it is |".
+    /// A row of the table is "| `key` | unit | `default` | description |".
     #[test]
     fn the_document_lists_every_key_with_its_default() {
         let document = include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/configuration.md"));
         let (_, rest) =
             document.split_once("| key | unit | default | |").expect("the document has the table");
         let rows = rest.trim_start().lines().skip(1).take_while(|line| line.starts_with('|'));
-        let mut told = Vec::new();
+        let mut documented = Vec::new();
         for row in rows {
             let (key, default) = match row.split('`').collect::<Vec<_>>()[..] {
                 [_, key, _, default, ..] => (key, default),
@@ -567,19 +563,19 @@ mod tests {
             };
             let (config, unknown) = read(&[(key, default)]).expect(row);
             assert_eq!(unknown, [""; 0], "{row}");
-            assert_eq!(*config.everyone, Settings::default(), "{key} has another default");
-            told.push(key);
+            assert_eq!(*config.global, Settings::default(), "{key} has another default");
+            documented.push(key);
         }
-        told.sort_unstable();
+        documented.sort_unstable();
         let mut keys: Vec<&str> = SETTINGS.iter().map(|setting| setting.key).collect();
         keys.sort_unstable();
-        assert_eq!(told, keys);
+        assert_eq!(documented, keys);
     }
 
     #[test]
-    fn keys_that_change_nothing_pass_in_silence_and_are_in_the_document() {
+    fn ignored_keys_cause_no_warning_and_are_documented() {
         let document = include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/configuration.md"));
-        for key in ALWAYS_ON.iter().chain(WITHOUT_EFFECT) {
+        for key in ALWAYS_ON.iter().chain(IGNORED) {
             assert!(find(key).is_none() && document.contains(&format!("`{key}`")), "{key}");
             assert_eq!(read(&[(*key, "true")]).unwrap().1, [""; 0]);
         }
@@ -617,15 +613,9 @@ mod tests {
     #[test]
     fn the_engine_gets_the_retention_of_the_namespace() {
         let config = DynamicConfig::default();
-        let mut namespace = Namespace {
-            id: "id".into(),
-            name: "n".into(),
-            state: NamespaceState::Registered,
-            description: String::new(),
-            owner_email: String::new(),
-            data: Default::default(),
-            retention: Duration::from_secs(7),
-        };
+        let cluster = everlog_engine::cluster::Cluster::initial(1);
+        let mut namespace = Namespace::clone(cluster.namespaces.values().next().unwrap());
+        namespace.retention = Duration::from_secs(7);
         assert_eq!(config.limits(&namespace).retention, Duration::from_secs(7));
         namespace.retention = Duration::from_secs(8);
         assert_eq!(config.limits(&namespace).retention, Duration::from_secs(8));

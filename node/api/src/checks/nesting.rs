@@ -1,52 +1,53 @@
-//! How deep the messages of a request may be nested.
+//! Limits the nesting depth of requests.
 //!
-//! What a request carries is met again deeper than it came: in an event, in a history, as the cause of another
-//! failure. So a request is rejected well below what can be read, once, before anything decodes it.
+//! Parts of a request are later embedded more deeply: in an event, in a history, or as the cause of another failure. To
+//! keep those decodable, the limit is well below the decoder's recursion limit. It is checked once, on the encoded
+//! request.
 
 use everlog_engine::base::nesting::{self, Schema, Unknown, is_deeper};
 use everlog_proto::prost::{Message as _, Name};
 use prost_reflect::{Kind, MessageDescriptor};
 use tonic::Status;
 
-use crate::http::POOL;
+use crate::proto::POOL;
 
-/// How much deeper than in its request a message may be met. The most is a failure of a Nexus handler: each
-/// of its causes gets details, it becomes the cause of another, and that is in an event of a history.
+/// The most levels that embedding can add. The worst case is the failure of a Nexus handler: each of its causes gets
+/// details, it becomes the cause of another failure, and that is stored in an event of a history.
 const ADDED_LEVELS_MAX: usize = 12;
-/// Messages inside each other in a request.
+/// The maximum nesting depth of a request.
 const LEVELS_MAX: usize = nesting::LEVELS_MAX - ADDED_LEVELS_MAX;
 
-/// Rejects a message that is nested too deep for what is asked by the method at `path`.
+/// Rejects a request for the method at `path` if it is nested too deeply.
 pub(crate) fn check(path: &str, message: &[u8]) -> Result<(), Status> {
-    fault(message, || input(path))
-        .map_or(Ok(()), |fault| Err(Status::invalid_argument(format!("the request {fault}"))))
+    depth_error(message, || input(path))
+        .map_or(Ok(()), |error| Err(Status::invalid_argument(format!("the request {error}"))))
 }
 
-/// The same bound for a message of the API that comes in no request.
-pub fn fault_of<M: Name>(message: &[u8]) -> Option<String> {
-    fault(message, || POOL.get_message_by_name(&M::full_name()))
+/// Applies the same limit to an API message that is not part of a request. Returns the reason if it is too deep.
+pub fn depth_error_of<M: Name>(message: &[u8]) -> Option<String> {
+    depth_error(message, || POOL.get_message_by_name(&M::full_name()))
 }
 
-fn fault(message: &[u8], kind: impl FnOnce() -> Option<MessageDescriptor>) -> Option<String> {
-    // Payloads may look like messages. Only types can tell, which takes longer.
+fn depth_error(message: &[u8], kind: impl FnOnce() -> Option<MessageDescriptor>) -> Option<String> {
+    // Payload bytes can look like nested messages. Only the slower, schema-aware pass can distinguish them.
     let is_too_deep = is_deeper(message, LEVELS_MAX, &Unknown)
         && kind().is_none_or(|kind| is_deeper(message, LEVELS_MAX, &Known(kind)));
     is_too_deep.then(|| format!("has more than {LEVELS_MAX} messages nested inside each other"))
 }
 
-/// The type of a method's requests.
+/// Returns the request type of the method at `path`.
 fn input(path: &str) -> Option<MessageDescriptor> {
     let (service, name) = path.strip_prefix('/')?.split_once('/')?;
     let service = POOL.get_service_by_name(service)?;
     service.methods().find(|method| method.name() == name).map(|method| method.input())
 }
 
-/// A type of the API.
+/// The schema of a message type of the API.
 struct Known(MessageDescriptor);
 
 impl Schema for Known {
     fn fields(&self, message: &[u8]) -> impl Fn(u32) -> Option<Known> {
-        // A message of any type says which. It is decoded later, if anybody knows that type.
+        // An `Any` names its type. If that type is known, the value will be decoded later, so it counts.
         let is_any = self.0.full_name() == "google.protobuf.Any";
         let any = is_any.then(|| prost_types::Any::decode(message).ok()).flatten();
         let name = any.as_ref().and_then(|any| any.type_url.rsplit('/').next());
@@ -79,7 +80,7 @@ mod tests {
 
     use super::*;
 
-    /// A failure that has so many levels, itself counted.
+    /// Returns a chain of `levels` failures.
     fn failure(levels: usize) -> Failure {
         let cause = (levels > 1).then(|| Box::new(failure(levels - 1)));
         Failure { cause, ..Failure::default() }
@@ -90,8 +91,8 @@ mod tests {
         NexusFailure { cause, ..NexusFailure::default() }
     }
 
-    fn is_let_in(method: &str, request: &impl prost::Message) -> bool {
-        check(&format!("/{}/{method}", crate::WORKFLOW_SERVICE), &request.encode_to_vec()).is_ok()
+    fn is_accepted(method: &str, request: &impl prost::Message) -> bool {
+        check(&format!("/{}/{method}", crate::proto::WORKFLOW_SERVICE), &request.encode_to_vec()).is_ok()
     }
 
     fn start(levels: usize) -> StartWorkflowExecutionRequest {
@@ -107,8 +108,8 @@ mod tests {
     }
 
     #[test]
-    fn whatever_carries_a_failure_has_the_same_bound() {
-        #[allow(deprecated, reason = "older workers say it so")]
+    fn all_requests_with_a_failure_have_the_same_depth_limit() {
+        #[allow(deprecated, reason = "older workers send this field")]
         let nexus = |levels| RespondNexusTaskFailedRequest {
             error: Some(HandlerError { failure: Some(nexus_failure(levels - 1)), ..Default::default() }),
             ..Default::default()
@@ -131,13 +132,13 @@ mod tests {
         let response = "type.googleapis.com/temporal.api.update.v1.Response";
         for levels in LEVELS_MAX - 1..=LEVELS_MAX + 1 {
             let fits = levels <= LEVELS_MAX;
-            assert_eq!(is_let_in("StartWorkflowExecution", &start(levels)), fits, "{levels}");
-            assert_eq!(is_let_in("RespondActivityTaskFailed", &activity(levels)), fits, "{levels}");
-            assert_eq!(is_let_in("RespondNexusTaskFailed", &nexus(levels)), fits, "{levels}");
-            assert_eq!(is_let_in("RespondWorkflowTaskCompleted", &command(levels)), fits, "{levels}");
-            assert_eq!(is_let_in("ExecuteMultiOperation", &operation(levels)), fits, "{levels}");
+            assert_eq!(is_accepted("StartWorkflowExecution", &start(levels)), fits, "{levels}");
+            assert_eq!(is_accepted("RespondActivityTaskFailed", &activity(levels)), fits, "{levels}");
+            assert_eq!(is_accepted("RespondNexusTaskFailed", &nexus(levels)), fits, "{levels}");
+            assert_eq!(is_accepted("RespondWorkflowTaskCompleted", &command(levels)), fits, "{levels}");
+            assert_eq!(is_accepted("ExecuteMultiOperation", &operation(levels)), fits, "{levels}");
             assert_eq!(
-                is_let_in("RespondWorkflowTaskCompleted", &updated(response, levels)),
+                is_accepted("RespondWorkflowTaskCompleted", &updated(response, levels)),
                 fits,
                 "{levels}"
             );
@@ -145,17 +146,17 @@ mod tests {
     }
 
     #[test]
-    fn bytes_that_look_nested_are_let_in() {
+    fn bytes_that_look_nested_are_accepted() {
         let data = failure(5 * LEVELS_MAX).encode_to_vec();
         let input = Some(Payloads { payloads: vec![Payload { data, ..Default::default() }] });
         let signal = SignalWorkflowExecutionRequest { input, ..Default::default() };
         assert!(is_deeper(&signal.encode_to_vec(), LEVELS_MAX, &Unknown), "it looks nested");
-        assert!(is_let_in("SignalWorkflowExecution", &signal));
-        assert!(is_let_in("RespondWorkflowTaskCompleted", &updated("of/nobody", 5 * LEVELS_MAX)));
+        assert!(is_accepted("SignalWorkflowExecution", &signal));
+        assert!(is_accepted("RespondWorkflowTaskCompleted", &updated("of/missing", 5 * LEVELS_MAX)));
     }
 
     #[test]
-    fn groups_that_nobody_knows_count() {
+    fn unknown_groups_count_as_nesting() {
         const START: u8 = (100 << 3 | 3) as u8 & 0x7f | 0x80;
         const END: u8 = (100 << 3 | 4) as u8 & 0x7f | 0x80;
         let nested = |levels| [[START, 6].repeat(levels), [END, 6].repeat(levels)].concat();

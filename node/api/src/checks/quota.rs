@@ -1,6 +1,7 @@
-//! How much of the cluster a namespace may hold: open workflows, stored bytes, connections. A limit of zero is none.
+//! Per-namespace quotas for open workflows, stored bytes and connections. A limit of zero means unlimited.
 //!
-//! No call waits for a measurement. It meets the last one, and begins the next if that is due.
+//! Usage is measured in the background. A call is checked against the last measurement and starts the next one if it is
+//! due, so no call waits, and usage can overshoot a quota in between.
 
 use std::{
     collections::HashMap,
@@ -13,12 +14,15 @@ use everlog_proto::api::enums::v1::ResourceExhaustedCause as Cause;
 use tokio::time::{Instant, sleep};
 use tonic::Status;
 
-use crate::{backend::Backend, status};
+use crate::{
+    backend::{Backend, ListKind},
+    status,
+};
 
-/// Behind a measurement comes a pause: so many times its own length, within bounds.
-const PAUSE_MIN: Duration = Duration::from_millis(500);
-const PAUSE_MAX: Duration = Duration::from_secs(60);
-const PAUSE_FACTOR: u32 = 20;
+/// The interval between measurements is `INTERVAL_FACTOR` times the duration of the last one, clamped to this range.
+const INTERVAL_MIN: Duration = Duration::from_millis(500);
+const INTERVAL_MAX: Duration = Duration::from_secs(60);
+const INTERVAL_FACTOR: u32 = 20;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Resource {
@@ -29,21 +33,21 @@ pub enum Resource {
 #[derive(Default)]
 pub struct Quotas {
     usage: Arc<Mutex<HashMap<(String, Resource), Usage>>>,
-    /// By namespace, and by the address of the connection's token.
+    /// Open connections by namespace id, keyed by the address of each connection's liveness token.
     connections: Mutex<HashMap<String, HashMap<usize, Weak<()>>>>,
 }
 
 #[derive(Default)]
 struct Usage {
     amount: u64,
-    /// A measurement or its pause is under way.
+    /// Whether a measurement is running, or the interval after it has not elapsed yet.
     is_fresh: bool,
 }
 
 impl Quotas {
     pub fn check(
         &self,
-        backend: &Arc<dyn Backend>,
+        backend: &Backend,
         namespace_id: &str,
         resource: Resource,
         max: usize,
@@ -57,32 +61,39 @@ impl Quotas {
         })
     }
 
-    fn used(&self, backend: &Arc<dyn Backend>, key: (String, Resource)) -> u64 {
+    fn used(&self, backend: &Backend, key: (String, Resource)) -> u64 {
         let mut all = lock(&self.usage);
         let usage = all.entry(key.clone()).or_default();
         if !std::mem::replace(&mut usage.is_fresh, true) {
-            let (all, backend) = (self.usage.clone(), backend.clone());
+            let (all, visibility) = (self.usage.clone(), backend.visibility.clone());
             tokio::spawn(async move {
                 let began = Instant::now();
                 let measured = match key.1 {
                     Resource::OpenWorkflows => {
                         let open = format!("ExecutionStatus IN ('Running', 'Paused') AND ({ALL_DIVISIONS})");
-                        backend.count(&key.0, &open).await.map(|open| open.count.unsigned_abs())
+                        visibility
+                            .count(ListKind::Workflows, &key.0, &open)
+                            .await
+                            .map(|open| open.response().count.unsigned_abs())
                     }
-                    Resource::StoredBytes => backend.stored_bytes(&key.0).await,
+                    Resource::StoredBytes => visibility.stored_bytes(&key.0).await,
                 };
                 match measured {
                     Ok(amount) => lock(&all).entry(key.clone()).or_default().amount = amount,
-                    Err(error) => tracing::warn!(?key, ?error, "a quota goes by an older measurement"),
+                    Err(error) => tracing::warn!(
+                        ?key,
+                        ?error,
+                        "cannot measure quota usage; using the previous measurement"
+                    ),
                 }
-                sleep((began.elapsed() * PAUSE_FACTOR).clamp(PAUSE_MIN, PAUSE_MAX)).await;
+                sleep((began.elapsed() * INTERVAL_FACTOR).clamp(INTERVAL_MIN, INTERVAL_MAX)).await;
                 lock(&all).entry(key).or_default().is_fresh = false;
             });
         }
         usage.amount
     }
 
-    /// A connection counts for a namespace from its first call there until it ends or is asked to.
+    /// Counts a connection against a namespace's quota, from its first call there until it closes or is asked to close.
     pub fn connect(&self, namespace_id: &str, connection: &Weak<()>, max: usize) -> Result<(), Status> {
         if max == 0 || connection.strong_count() == 0 {
             return Ok(());
@@ -109,7 +120,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_connection_keeps_its_place_in_a_namespace_until_it_ends() {
+    fn a_connection_counts_against_the_quota_until_it_closes() {
         let (quotas, one, other) = (Quotas::default(), Arc::new(()), Arc::new(()));
         let (first, second) = (Arc::downgrade(&one), Arc::downgrade(&other));
         assert!(quotas.connect("a", &first, 1).is_ok());

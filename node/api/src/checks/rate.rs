@@ -1,8 +1,8 @@
-//! How much of one node a namespace may take: calls a second, and calls that wait.
+//! Per-namespace limits on one node: calls per second, and concurrent long polls.
 //!
-//! A bucket fills with `rate` tokens a second up to `rate * burst`; a call takes one. Lists and counts
-//! have a bucket of their own, because each of them is work for every shard. Calls that another node
-//! forwarded were counted there.
+//! Rates use a token bucket that refills at `rate` tokens per second, up to `rate * burst`. Lists and counts have a
+//! separate bucket, because each of them fans out to every shard. Forwarded calls are counted only on the node that
+//! first received them.
 
 use std::{
     collections::HashMap,
@@ -14,7 +14,7 @@ use std::{
 
 use everlog_engine::base::time::Time;
 
-/// Buckets and counters that are kept; beyond this, those that are full or unused are dropped.
+/// At this many buckets or counters, full buckets and idle counters are evicted.
 const ENTRIES_MAX: usize = 10_000;
 
 #[derive(Default)]
@@ -29,7 +29,7 @@ pub enum Class {
     Visibility,
 }
 
-/// Calls a second, and how many seconds' worth may come at once. A rate of zero admits everything.
+/// A rate limit with its burst, in seconds' worth of calls. A rate of zero means unlimited.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Rate {
     pub calls_per_second: f64,
@@ -42,7 +42,7 @@ struct Bucket {
 }
 
 impl RateLimits {
-    /// Takes a token, if there is one.
+    /// Takes a token. Returns `false` if the bucket is empty.
     pub fn admit(&self, namespace_id: &str, class: Class, rate: Rate, now: Time) -> bool {
         if rate.calls_per_second <= 0.0 {
             return true;
@@ -50,7 +50,7 @@ impl RateLimits {
         let full = (rate.calls_per_second * rate.burst_seconds).max(1.0);
         let mut buckets = self.buckets.lock().unwrap_or_else(PoisonError::into_inner);
         if buckets.len() >= ENTRIES_MAX {
-            // A bucket that has had time to fill is as good as a new one.
+            // A full bucket is equivalent to a new one.
             buckets.retain(|_, bucket| bucket.level(rate, full, now) < full);
         }
         let bucket =
@@ -64,14 +64,14 @@ impl RateLimits {
         true
     }
 
-    /// Counts a call that may wait for long. None if too many of its kind wait already.
+    /// Registers a long poll. Returns `None` if `max` calls of this operation are already waiting.
     pub fn wait(&self, namespace_id: &str, operation: &'static str, max: usize) -> Option<Waiting> {
         let mut waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
         if waiting.len() >= ENTRIES_MAX {
             waiting.retain(|_, count| count.load(Ordering::Relaxed) > 0);
         }
         let count = waiting.entry((namespace_id.to_owned(), operation)).or_default();
-        // The lock is held, so nobody else adds; a guard that is dropped meanwhile only subtracts.
+        // Increments happen only under the lock; a concurrently dropped guard can only decrement.
         if count.load(Ordering::Relaxed) >= max {
             return None;
         }
@@ -86,7 +86,7 @@ impl Bucket {
     }
 }
 
-/// A call that is counted as long as this lives.
+/// A guard that counts one long poll until it is dropped.
 pub struct Waiting(Arc<AtomicUsize>);
 
 impl Drop for Waiting {
@@ -111,12 +111,12 @@ mod tests {
         assert_eq!(admitted(start), 20);
         assert_eq!(admitted(start + Duration::from_millis(500)), 5);
         assert_eq!(admitted(start + Duration::from_secs(60)), 20);
-        // A clock that steps back gives nothing away.
+        // A clock that steps backwards adds no tokens.
         assert_eq!(admitted(start), 0);
     }
 
     #[test]
-    fn namespaces_and_classes_are_apart() {
+    fn namespaces_and_classes_have_separate_buckets() {
         let limits = RateLimits::default();
         let one = Rate { calls_per_second: 1.0, burst_seconds: 1.0 };
         assert!(limits.admit("a", Class::Execution, one, Time(0)));
@@ -126,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn a_waiting_call_frees_its_place() {
+    fn a_finished_long_poll_is_no_longer_counted() {
         let limits = RateLimits::default();
         let first = limits.wait("n", "Poll", 2).unwrap();
         let _second = limits.wait("n", "Poll", 2).unwrap();

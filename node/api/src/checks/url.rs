@@ -1,101 +1,67 @@
-//! As much of Go's `url.Parse` as decides whether a URL is taken, and in which words it is not.
+//! URL validation with the error texts of Go's `url.Parse`, which Temporal uses.
+//!
+//! The `url` crate does the parsing. It is stricter than Go about hosts and ports (an empty host, port 99999), and
+//! whatever Temporal accepts must be accepted here, so only the errors that Go also reports are errors.
 
-/// The scheme in small letters, empty if there is none; or what is wrong with the URL.
-pub(crate) fn scheme(url: &str) -> Result<String, String> {
-    let fault = |what: &str| Err(format!("parse {}: {what}", quoted(url)));
-    if url.bytes().any(|byte| byte < b' ' || byte == 0x7F) {
-        return fault("net/url: invalid control character in URL");
-    }
-    let (url_without_fragment, fragment) = url.split_once('#').unwrap_or((url, ""));
-    let Some((scheme, rest)) = split_scheme(url_without_fragment) else {
-        return fault("missing protocol scheme");
-    };
-    let rest = rest.split('?').next().unwrap_or_default();
-    if scheme.is_empty() && !rest.starts_with('/') {
-        let first = rest.split('/').next().unwrap_or_default();
-        if first.contains(':') {
-            return fault("first path segment in URL cannot contain colon");
-        }
-    }
-    if !scheme.is_empty() && !rest.starts_with('/') {
-        // Opaque: nothing of it is looked at.
-        return Ok(scheme.to_ascii_lowercase());
-    }
-    let (authority, path) = match rest.strip_prefix("//") {
-        Some(rest) => rest.split_at(rest.find('/').unwrap_or(rest.len())),
-        None => ("", rest),
-    };
-    for (text, is_host) in [(authority, true), (path, false), (fragment, false)] {
-        let faulty = if is_host { authority_fault(text) } else { escape_fault(text) };
-        if let Some(what) = faulty {
-            return fault(&what);
-        }
-    }
-    Ok(scheme.to_ascii_lowercase())
+use url::{ParseError, Url};
+
+/// Returns the URL's scheme in lower case, or an empty string for a relative URL.
+pub(crate) fn scheme(text: &str) -> Result<String, String> {
+    parse_scheme(text).map_err(|reason| {
+        let quoted = format!("{text:?}").replace("\\u{7f}", "\\x7f");
+        format!("parse {quoted}: {reason}")
+    })
 }
 
-/// None if the URL begins with its colon.
-fn split_scheme(url: &str) -> Option<(&str, &str)> {
-    for (at, byte) in url.bytes().enumerate() {
-        match byte {
-            b'a'..=b'z' | b'A'..=b'Z' => {}
-            b'0'..=b'9' | b'+' | b'-' | b'.' if at > 0 => {}
-            b':' if at == 0 => return None,
-            b':' => return Some((&url[..at], &url[at + 1..])),
-            _ => break,
+fn parse_scheme(text: &str) -> Result<String, String> {
+    if text.split('#').next().is_some_and(|url| url.contains(|c: char| c.is_ascii_control())) {
+        return Err("net/url: invalid control character in URL".into());
+    }
+    let (scheme, rest) = text.split_once(':').unwrap_or((text, ""));
+    let authority = rest.strip_prefix("//").and_then(|rest| rest.split(['/', '?', '#']).next());
+    match (Url::parse(text), authority) {
+        // The `url` crate ignores spaces around a URL, and Go does not.
+        (Ok(_), _) if text.starts_with(' ') => Err("first path segment in URL cannot contain colon".into()),
+        (Ok(_), Some(authority)) if authority.ends_with(' ') => {
+            Err("invalid character \" \" in host name".into())
         }
+        (Err(ParseError::RelativeUrlWithoutBase), _) if text.starts_with(':') => {
+            Err("missing protocol scheme".into())
+        }
+        (Err(ParseError::RelativeUrlWithoutBase), Some(_)) if !scheme.contains(['/', '?', '#']) => {
+            Err("first path segment in URL cannot contain colon".into())
+        }
+        (Err(ParseError::RelativeUrlWithoutBase), _) => Ok(String::new()),
+        (Ok(url), Some(_)) => check_escapes(url.path()).map(|()| url.scheme().to_owned()),
+        (Err(error), Some(authority)) => {
+            check_authority(error, authority).map(|()| scheme.to_ascii_lowercase())
+        }
+        (_, None) => Ok(scheme.to_ascii_lowercase()),
     }
-    Some(("", url))
 }
 
-fn authority_fault(authority: &str) -> Option<String> {
-    let host = authority.rsplit_once('@').map_or(authority, |(_, host)| host);
-    let port = if host.starts_with('[') {
-        let Some(end) = host.rfind(']') else { return Some("missing ']' in host".into()) };
-        &host[end + 1..]
-    } else {
-        host.rfind(':').map_or("", |at| &host[at..])
-    };
-    let is_port = port.is_empty()
-        || port.strip_prefix(':').is_some_and(|digits| digits.bytes().all(|byte| byte.is_ascii_digit()));
-    if !is_port {
-        return Some(format!("invalid port {} after host", quoted(port)));
+/// Fails if Go also rejects an authority for which the `url` crate returned `error`.
+fn check_authority(error: ParseError, authority: &str) -> Result<(), String> {
+    let port = authority.rsplit(':').next().unwrap_or_default();
+    match error {
+        ParseError::InvalidIpv6Address if !authority.contains(']') => Err("missing ']' in host".into()),
+        ParseError::InvalidPort if !port.bytes().all(|byte| byte.is_ascii_digit()) => {
+            Err(format!("invalid port \":{port}\" after host"))
+        }
+        _ if authority.contains(' ') => Err("invalid character \" \" in host name".into()),
+        _ => Ok(()),
     }
-    let bad = host
-        .chars()
-        .find(|c| c.is_ascii() && !c.is_ascii_alphanumeric() && !"-_.~!$&'()*+,;=:[]<>\"%".contains(*c));
-    bad.map(|bad| format!("invalid character {} in host name", quoted(&bad.to_string())))
-        .or_else(|| escape_fault(host))
 }
 
-fn escape_fault(text: &str) -> Option<String> {
-    let bytes = text.as_bytes();
+/// Checks that every `%` is followed by two hex digits. The WHATWG parsers pass other sequences through; Go does not.
+pub(crate) fn check_escapes(text: &str) -> Result<(), String> {
     for (at, _) in text.match_indices('%') {
-        let escaped = bytes.get(at + 1..at + 3).is_some_and(|hex| hex.iter().all(u8::is_ascii_hexdigit));
-        if !escaped {
-            let end = (at + 3).min(bytes.len());
-            let shown = String::from_utf8_lossy(&bytes[at..end]);
-            return Some(format!("invalid URL escape {}", quoted(&shown)));
+        let escape: String = text[at..].chars().take(3).collect();
+        if escape.bytes().filter(u8::is_ascii_hexdigit).count() < 2 {
+            return Err(format!("invalid URL escape {escape:?}"));
         }
     }
-    None
-}
-
-/// As Go quotes a string.
-fn quoted(text: &str) -> String {
-    let mut quoted = String::from("\"");
-    for c in text.chars() {
-        match c {
-            '"' | '\\' => quoted.extend(['\\', c]),
-            '\n' => quoted.push_str("\\n"),
-            '\t' => quoted.push_str("\\t"),
-            '\r' => quoted.push_str("\\r"),
-            c if c.is_control() => quoted.push_str(&format!("\\x{:02x}", c as u32)),
-            c => quoted.push(c),
-        }
-    }
-    quoted.push('"');
-    quoted
+    Ok(())
 }
 
 #[cfg(test)]
@@ -103,29 +69,45 @@ mod tests {
     use super::*;
 
     #[test]
-    fn urls_are_taken_and_rejected_as_by_the_real_server() {
+    fn urls_that_temporal_accepts_are_accepted() {
         for (url, expected) in [
             ("http://localhost:1/nexus", "http"),
             ("HTTP://host", "http"),
             ("http:/path", "http"),
             ("http://", "http"),
+            ("http://:80", "http"),
+            ("http://host:99999/", "http"),
+            ("http://1.2.3.4.5/", "http"),
+            ("http://[fe80::1%25en0]:80/", "http"),
+            ("http://host/a b", "http"),
+            ("http://host/%41?a=%zz", "http"),
             ("ftp://host/", "ftp"),
             ("host", ""),
+            ("no url", ""),
             ("//host/path", ""),
-            ("http://host/a b", "http"),
             ("mailto:somebody", "mailto"),
         ] {
             assert_eq!(scheme(url).as_deref(), Ok(expected), "{url}");
         }
-        for (url, fault) in [
+    }
+
+    #[test]
+    fn malformed_urls_are_rejected_with_temporals_texts() {
+        for (url, reason) in [
             ("http://host:port/", r#"invalid port ":port" after host"#),
             ("http://[::1/", "missing ']' in host"),
             ("http://a b/", r#"invalid character " " in host name"#),
             ("http://host/%zz", r#"invalid URL escape "%zz""#),
+            ("http://host ", r#"invalid character " " in host name"#),
+            (" http://host", "first path segment in URL cannot contain colon"),
             (":no-scheme", "missing protocol scheme"),
             ("1http://host", "first path segment in URL cannot contain colon"),
         ] {
-            assert_eq!(scheme(url), Err(format!("parse {url:?}: {fault}")));
+            assert_eq!(scheme(url), Err(format!("parse {url:?}: {reason}")));
         }
+        assert_eq!(
+            scheme("http://host\x7f").unwrap_err(),
+            r#"parse "http://host\x7f": net/url: invalid control character in URL"#
+        );
     }
 }

@@ -1,7 +1,7 @@
-//! Checks that several methods share, with the words of Temporal.
+//! Validation that several methods share, with Temporal's error texts.
 //!
-//! Lengths are in bytes, as there. What a request leaves open and Temporal fills in is filled in
-//! here, because the history shows it.
+//! Lengths are in bytes, as in Temporal. Defaults that Temporal fills into a request are filled in here too, because
+//! they appear in the history.
 
 use std::time::Duration;
 
@@ -29,11 +29,11 @@ use crate::checks::dynamic_config::ApiLimits;
 
 type Check<T = ()> = Result<T, Status>;
 
-/// Longer timeouts than this are cut to it.
+/// Longer timeouts are clamped to this.
 const TIMEOUT_MAX: Duration = Duration::from_secs(100 * 365 * 24 * 60 * 60);
 const FAIRNESS_KEY_BYTES_MAX: usize = 64;
 const QUEUE_RESERVED_PREFIX: &str = "/_sys/";
-/// Where Temporal runs its own workflows of a namespace.
+/// The task queue of Temporal's per-namespace system workflows.
 const QUEUE_INTERNAL: &str = "temporal-sys-per-ns-tq";
 const TIMEOUT_TYPE_PREFIX: &str = "TemporalTimeout:";
 
@@ -41,7 +41,7 @@ fn invalid<T>(message: impl Into<String>) -> Check<T> {
     Err(Status::invalid_argument(message))
 }
 
-/// The execution that a request names.
+/// Validates and returns the execution that a request names.
 pub(crate) fn execution(execution: Option<&WorkflowExecution>) -> Check<&WorkflowExecution> {
     let Some(execution) = execution else { return invalid("Execution is not set on request.") };
     if execution.workflow_id.is_empty() {
@@ -53,7 +53,7 @@ pub(crate) fn execution(execution: Option<&WorkflowExecution>) -> Check<&Workflo
     Ok(execution)
 }
 
-/// The same of a request that Temporal does not look at before it loads the execution.
+/// Like [`execution`], with the texts of methods that Temporal validates only when it loads the execution.
 pub(crate) fn loaded(workflow_id: &str, run_id: &str) -> Check {
     if workflow_id.is_empty() {
         return invalid("Can't load workflow execution. WorkflowId not set.");
@@ -71,11 +71,11 @@ pub(crate) fn new_workflow_id(id: &str, limits: &Limits) -> Check {
     allowed_length("WorkflowId", id, limits)
 }
 
-/// In the words in which Temporal speaks of ids of new workflows, and of all that signal-with-start names.
+/// Checks a length, with the text that Temporal uses for new workflow ids and for the fields of signal-with-start.
 pub(crate) fn allowed_length(what: &str, text: &str, limits: &Limits) -> Check {
-    let (bytes, most) = (text.len(), limits.id_bytes_max);
-    if bytes > most {
-        return invalid(format!("{what} exceeds maximum allowed length ({bytes}/{most})"));
+    let (bytes, limit) = (text.len(), limits.id_bytes_max);
+    if bytes > limit {
+        return invalid(format!("{what} exceeds maximum allowed length ({bytes}/{limit})"));
     }
     Ok(())
 }
@@ -102,7 +102,7 @@ pub(crate) fn request_id(id: &str, limits: &Limits) -> Check {
     Ok(())
 }
 
-/// A task queue that is polled or looked at. Its kind is filled in.
+/// Validates a task queue to poll or describe, and defaults its kind to normal.
 pub(crate) fn task_queue<'a>(queue: &'a mut Option<TaskQueue>, limits: &Limits) -> Check<&'a TaskQueue> {
     let queue = named_queue(queue, limits)?;
     if queue.kind != TaskQueueKind::Sticky as i32 && !queue.normal_name.is_empty() {
@@ -134,8 +134,8 @@ fn named_queue<'a>(queue: &'a mut Option<TaskQueue>, limits: &Limits) -> Check<&
     Ok(queue)
 }
 
-/// What is wrong with the name of a queue that an endpoint leads to.
-pub(crate) fn queue_name_fault(name: &str, limits: &Limits) -> Option<String> {
+/// Returns the reason if `name` is not a valid target queue for a Nexus endpoint.
+pub(crate) fn queue_name_error(name: &str, limits: &Limits) -> Option<String> {
     if name.is_empty() {
         Some("taskQueue is not set".into())
     } else if name.len() > limits.id_bytes_max {
@@ -147,7 +147,7 @@ pub(crate) fn queue_name_fault(name: &str, limits: &Limits) -> Option<String> {
     }
 }
 
-/// A task queue on which a user's workflow may run.
+/// Validates the task queue of a new workflow.
 pub(crate) fn start_queue(queue: &mut Option<TaskQueue>, limits: &Limits) -> Check {
     let queue = named_queue(queue, limits)?;
     if queue.name == QUEUE_INTERNAL {
@@ -156,8 +156,8 @@ pub(crate) fn start_queue(queue: &mut Option<TaskQueue>, limits: &Limits) -> Che
     Ok(())
 }
 
-/// Why a duration is none, if so.
-fn duration_fault(duration: &prost_types::Duration) -> Option<&'static str> {
+/// Returns the reason if a duration is malformed or negative.
+fn duration_error(duration: &prost_types::Duration) -> Option<&'static str> {
     let mixed = duration.seconds != 0 && duration.nanos != 0;
     if mixed && (duration.seconds < 0) != (duration.nanos < 0) {
         return Some("duration has seconds and nanos with different signs");
@@ -165,11 +165,11 @@ fn duration_fault(duration: &prost_types::Duration) -> Option<&'static str> {
     is_negative(Some(duration)).then_some("negative duration")
 }
 
-/// A timeout of a start; `name` is the field's name in the rejection.
+/// Validates and clamps a timeout of a start request. `name` is the field's name in the error.
 pub(crate) fn timeout(timeout: &mut Option<prost_types::Duration>, name: &str) -> Check {
     let Some(set) = timeout else { return Ok(()) };
-    if let Some(fault) = duration_fault(set) {
-        return invalid(format!("An invalid {name} is set on request. cause: {fault}"));
+    if let Some(error) = duration_error(set) {
+        return invalid(format!("An invalid {name} is set on request. cause: {error}"));
     }
     if set.seconds >= TIMEOUT_MAX.as_secs() as i64 {
         *set = proto_duration(TIMEOUT_MAX);
@@ -177,7 +177,7 @@ pub(crate) fn timeout(timeout: &mut Option<prost_types::Duration>, name: &str) -
     Ok(())
 }
 
-/// A retry policy, filled up with the defaults.
+/// Fills in the defaults of a retry policy and validates it.
 pub(crate) fn retry_policy(policy: &mut Option<RetryPolicy>, limits: &Limits) -> Check {
     let Some(policy) = policy else { return Ok(()) };
     let is_zero = |duration: &Option<prost_types::Duration>| {
@@ -188,7 +188,7 @@ pub(crate) fn retry_policy(policy: &mut Option<RetryPolicy>, limits: &Limits) ->
     }
     if is_zero(&policy.maximum_interval) {
         let initial = set_duration(policy.initial_interval.as_ref()).unwrap_or_default();
-        // Temporal multiplies by whole numbers too.
+        // Temporal also truncates the coefficient to an integer.
         let factor = limits.retry_maximum_interval_coefficient as u32;
         policy.maximum_interval = Some(proto_duration(initial.saturating_mul(factor)));
     }
@@ -200,18 +200,18 @@ pub(crate) fn retry_policy(policy: &mut Option<RetryPolicy>, limits: &Limits) ->
 
 fn check_retry_policy(policy: &RetryPolicy) -> Check {
     if policy.maximum_attempts == 1 {
-        // There are no retries, so nothing else matters.
+        // Without retries, the other fields are irrelevant.
         return Ok(());
     }
-    let fault = |duration: &Option<prost_types::Duration>| duration.as_ref().and_then(duration_fault);
-    if let Some(fault) = fault(&policy.initial_interval) {
-        return invalid(format!("invalid InitialInterval set on retry policy: {fault}"));
+    let error = |duration: &Option<prost_types::Duration>| duration.as_ref().and_then(duration_error);
+    if let Some(error) = error(&policy.initial_interval) {
+        return invalid(format!("invalid InitialInterval set on retry policy: {error}"));
     }
     if policy.backoff_coefficient < 1.0 || policy.backoff_coefficient.is_nan() {
         return invalid("BackoffCoefficient cannot be less than 1 on retry policy.");
     }
-    if let Some(fault) = fault(&policy.maximum_interval) {
-        return invalid(format!("invalid MaximumInterval set on retry policy: {fault}"));
+    if let Some(error) = error(&policy.maximum_interval) {
+        return invalid(format!("invalid MaximumInterval set on retry policy: {error}"));
     }
     let maximum = set_duration(policy.maximum_interval.as_ref());
     if maximum.is_some() && maximum < set_duration(policy.initial_interval.as_ref()) {
@@ -230,14 +230,14 @@ fn check_retry_policy(policy: &RetryPolicy) -> Check {
     Ok(())
 }
 
-/// Both spellings of the API are known: `StartToClose` and `TIMEOUT_TYPE_START_TO_CLOSE`.
+/// Accepts both spellings: `StartToClose` and `TIMEOUT_TYPE_START_TO_CLOSE`.
 fn is_timeout_type(name: &str) -> bool {
     const SHORT: [&str; 4] = ["StartToClose", "ScheduleToStart", "ScheduleToClose", "Heartbeat"];
     SHORT.contains(&name)
         || TimeoutType::from_str_name(name).is_some_and(|kind| kind != TimeoutType::Unspecified)
 }
 
-/// Cron and start delay exclude each other.
+/// Validates a start delay, which cannot be combined with a cron schedule.
 pub(crate) fn start_delay(cron: &str, delay: &mut Option<prost_types::Duration>) -> Check {
     if !cron.is_empty() && delay.is_some() {
         return invalid("CronSchedule and WorkflowStartDelay may not be used together.");
@@ -353,7 +353,7 @@ fn workflow_event_link(event: &link::WorkflowEvent) -> Check {
     Ok(())
 }
 
-/// A payload-carrying part of a request.
+/// Checks a field that carries payloads against `limit.blobSize.error`.
 pub(crate) fn blob(message: Option<&impl Message>, limits: &Limits) -> Check {
     if is_too_large(message, limits) {
         return invalid("Blob data size exceeds limit.");
@@ -365,17 +365,17 @@ pub(crate) fn is_too_large(message: Option<&impl Message>, limits: &Limits) -> b
     message.is_some_and(|message| message.encoded_len() > limits.blob_bytes_max)
 }
 
-/// A memo with which something begins.
+/// Removes the null fields of an initial memo and checks its size.
 pub(crate) fn memo(memo: &mut Option<Memo>, limits: &Limits) -> Check {
-    leave_out_nulls(memo);
+    remove_nulls(memo);
     if memo.as_ref().is_some_and(|memo| memo.encoded_len() > limits.memo_bytes_max) {
         return invalid("Memo size exceeds limit.");
     }
     Ok(())
 }
 
-/// A field that says "null" is as good as not given.
-pub(crate) fn leave_out_nulls(memo: &mut Option<Memo>) {
+/// Removes null fields, and the memo itself if that leaves it empty.
+pub(crate) fn remove_nulls(memo: &mut Option<Memo>) {
     if let Some(memo) = memo {
         memo.fields.retain(|_, payload| !is_null(payload));
     }
@@ -403,7 +403,7 @@ mod tests {
             assert_eq!(text(new_workflow_id(&"w".repeat(length), &limits)), "");
             assert_eq!(text(identity(&"w".repeat(length), &limits)), "");
         }
-        // Bytes count, not characters.
+        // The limit is in bytes, not characters.
         assert_eq!(
             text(new_workflow_id("éééééé", &limits)),
             "WorkflowId exceeds maximum allowed length (12/10)"
@@ -442,7 +442,7 @@ mod tests {
     }
 
     #[test]
-    fn timeouts_are_not_negative_and_end() {
+    fn timeouts_are_non_negative_and_clamped() {
         for (timeout_given, rejected) in [
             (None, ""),
             (seconds(0, 0), ""),
@@ -455,7 +455,7 @@ mod tests {
             let mut given = timeout_given;
             let expected = match rejected {
                 "" => String::new(),
-                fault => format!("An invalid Name is set on request. cause: {fault}"),
+                error => format!("An invalid Name is set on request. cause: {error}"),
             };
             assert_eq!(text(timeout(&mut given, "Name")), expected);
         }
@@ -465,7 +465,7 @@ mod tests {
     }
 
     #[test]
-    fn retry_policies_are_filled_up_and_checked() {
+    fn retry_policies_are_defaulted_and_validated() {
         let limits = Limits::default();
         let check = |policy: RetryPolicy| {
             let mut policy = Some(policy);
@@ -524,7 +524,7 @@ mod tests {
     }
 
     #[test]
-    fn links_are_few_and_complete() {
+    fn links_are_limited_and_must_be_complete() {
         let api = ApiLimits::default();
         let event = link::WorkflowEvent {
             namespace: "n".into(),

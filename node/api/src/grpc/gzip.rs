@@ -1,8 +1,8 @@
-//! Compression of single messages.
+//! gzip compression of single gRPC messages.
 //!
-//! Official clients compress every request, and most are a few hundred bytes: to set a decompressor up costs
-//! far more than to run it, since its tables and window are cleared and moved about. So each thread keeps one
-//! of each kind and resets it. The frame around the deflated bytes (RFC 1952) is read and written here.
+//! The official clients compress every request, and most requests are a few hundred bytes. Creating a decompressor then
+//! costs far more than running it, because its tables and window must be cleared and moved. So each thread keeps one
+//! raw DEFLATE compressor and decompressor and resets them, and the gzip framing (RFC 1952) is handled here.
 
 use std::cell::RefCell;
 
@@ -10,22 +10,22 @@ use flate2::{Compress, Compression, Crc, Decompress, FlushCompress, FlushDecompr
 
 const MAGIC: [u8; 2] = [0x1f, 0x8b];
 const DEFLATED: u8 = 8;
-/// Flags of optional parts of the header.
+/// Flags for the optional header fields.
 const HEADER_CHECKSUM: u8 = 1 << 1;
 const EXTRA: u8 = 1 << 2;
 const NAME: u8 = 1 << 3;
 const COMMENT: u8 = 1 << 4;
-/// Magic, method, flags, four bytes of time, two that say what compressed it.
+/// Magic, method, flags, modification time (4 bytes), extra flags and operating system.
 const HEADER_BYTES: usize = 10;
-/// Checksum and length of the message.
+/// CRC-32 and length of the uncompressed message.
 const TRAILER_BYTES: usize = 8;
-/// The header of what is compressed here: no time, no optional part, an unknown system.
+/// The header that we write: no time, no optional fields, unknown operating system.
 const HEADER: [u8; HEADER_BYTES] = [MAGIC[0], MAGIC[1], DEFLATED, 0, 0, 0, 0, 0, 0, 0xff];
-/// Room made for a message before anything of it is known, so that a few bytes cannot claim megabytes.
+/// Caps the initial allocation relative to the compressed size, so that a tiny frame cannot reserve megabytes.
 const EXPANSION_EXPECTED_MAX: usize = 8;
-const ROOM_BYTES_MIN: usize = 256;
+const CAPACITY_BYTES_MIN: usize = 256;
 
-/// The texts are those of the Go library that Temporal runs on.
+/// A malformed frame. The texts are those of the Go library that Temporal uses.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum GzipError {
     #[error("gzip: invalid header")]
@@ -43,12 +43,13 @@ thread_local! {
     static DEFLATE: RefCell<Compress> = RefCell::new(Compress::new(Compression::fast(), false));
 }
 
-/// The message in a gzip frame. Stops soon after `bytes_max`: a longer answer says only that it is too long.
+/// Decompresses a gzip frame. Stops soon after `bytes_max`: a longer result is incomplete and only signals that the
+/// message is too large.
 pub(crate) fn decompress(frame: &[u8], bytes_max: usize) -> Result<Vec<u8>, GzipError> {
     let deflated = after_header(frame)?;
     let expected = announced_length(deflated).min(deflated.len().saturating_mul(EXPANSION_EXPECTED_MAX));
-    // One byte more than was announced, so that the end is seen in the first pass.
-    let mut message = Vec::with_capacity(expected.max(ROOM_BYTES_MIN).min(bytes_max) + 1);
+    // One byte of spare capacity lets the first pass reach the end of the stream.
+    let mut message = Vec::with_capacity(expected.max(CAPACITY_BYTES_MIN).min(bytes_max) + 1);
     let used = INFLATE.with_borrow_mut(|inflate| {
         inflate.reset(false);
         loop {
@@ -71,16 +72,16 @@ pub(crate) fn decompress(frame: &[u8], bytes_max: usize) -> Result<Vec<u8>, Gzip
     Ok(message)
 }
 
-/// Appends the message in a gzip frame.
+/// Compresses `message` and appends the gzip frame to `frame`.
 pub(crate) fn compress(message: &[u8], frame: &mut Vec<u8>) {
     frame.extend(HEADER);
     DEFLATE.with_borrow_mut(|deflate| {
         deflate.reset();
         loop {
-            frame.reserve(ROOM_BYTES_MIN.max(message.len() / 2));
+            frame.reserve(CAPACITY_BYTES_MIN.max(message.len() / 2));
             let rest = &message[deflate.total_in() as usize..];
             let status = deflate.compress_vec(rest, frame, FlushCompress::Finish);
-            if status.expect("compression into memory has nothing to fail on") == Status::StreamEnd {
+            if status.expect("compressing into memory cannot fail") == Status::StreamEnd {
                 break;
             }
         }
@@ -111,7 +112,7 @@ fn after_header(frame: &[u8]) -> Result<&[u8], GzipError> {
     Ok(rest)
 }
 
-/// What the frame says of the message's length; a hint until the message is there.
+/// Returns the uncompressed length from the trailer. It is unverified, so it is only a hint.
 fn announced_length(deflated: &[u8]) -> usize {
     deflated.last_chunk::<4>().map_or(0, |length| u32::from_le_bytes(*length) as usize)
 }
@@ -150,8 +151,8 @@ mod tests {
         vec![Vec::new(), b"x".to_vec(), b"payload ".repeat(40), vec![0; BYTES_MAX], noise.collect()]
     }
 
-    /// As another program would compress it, with every optional part.
-    fn framed_by_another(message: &[u8]) -> Vec<u8> {
+    /// Compresses with `flate2`'s own framing and all optional header fields.
+    fn framed_by_flate2(message: &[u8]) -> Vec<u8> {
         let builder = GzBuilder::new().filename("name").comment("why").extra(vec![1; 300]);
         let mut encoder = builder.write(Vec::new(), Compression::best());
         encoder.write_all(message).unwrap();
@@ -159,11 +160,11 @@ mod tests {
     }
 
     #[test]
-    fn what_others_compress_is_read_and_what_we_compress_is_read_by_others() {
+    fn frames_interoperate_with_flate2() {
         for message in messages() {
             let mut ours = Vec::new();
             compress(&message, &mut ours);
-            for frame in [framed_by_another(&message), ours.clone()] {
+            for frame in [framed_by_flate2(&message), ours.clone()] {
                 assert_eq!(decompress(&frame, BYTES_MAX).unwrap(), message);
             }
             let mut read = Vec::new();
@@ -173,9 +174,9 @@ mod tests {
     }
 
     #[test]
-    fn a_frame_that_is_cut_or_damaged_is_rejected_and_spoils_nothing() {
+    fn a_truncated_or_corrupt_frame_is_rejected_and_the_decompressor_recovers() {
         let message = b"payload ".repeat(40);
-        let frame = framed_by_another(&message);
+        let frame = framed_by_flate2(&message);
         for length in 0..frame.len() {
             assert!(decompress(&frame[..length], BYTES_MAX).is_err(), "cut at {length}");
         }
@@ -191,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn it_stops_soon_after_the_bound() {
+    fn decompression_stops_soon_after_the_limit() {
         let mut bomb = Vec::new();
         compress(&vec![0; 64 << 20], &mut bomb);
         let read = decompress(&bomb, 1000).unwrap();

@@ -1,17 +1,17 @@
-//! Figures of the public API, under the names that dashboards of Temporal have.
+//! Metrics of the public API, under Temporal's names so that its dashboards work.
 
 use std::time::Duration;
 
+use everlog_common::metrics::{Durations, Metrics, durations};
 use prometheus_client::metrics::{counter::Counter, family::Family};
 
-use crate::Observer;
-use everlog_common::metrics::{Durations, Metrics, durations};
+use crate::shared::Observer;
 
 type Labels<const N: usize> = [(&'static str, &'static str); N];
 
 const SERVICE: (&str, &str) = ("service_name", "frontend");
 
-/// Counters of errors, each with its gRPC codes. The first one has the faults of the server.
+/// Error counters and the gRPC codes that each counts. The first counts server-side errors.
 const ERRORS: [(&str, &[&str]); 6] = [
     ("service_errors", &["internal", "unavailable", "unknown", "data_loss"]),
     ("service_errors_invalid_argument", &["invalid_argument"]),
@@ -38,7 +38,7 @@ const ACTIONS: [&str; 13] = [
     "PatchSchedule",
 ];
 
-/// Counts and times the calls that clients make to one node. Labels are methods and codes, never what users chose.
+/// Counts and times the calls that clients make to one node. Labels are methods and codes, never user input.
 pub struct ApiMetrics {
     requests: Family<Labels<2>, Counter>,
     latency: Durations<Labels<2>>,
@@ -48,7 +48,7 @@ pub struct ApiMetrics {
 }
 
 impl ApiMetrics {
-    /// The counter of a step for which Temporal calls one of its inner services.
+    /// Returns the request counter of a step for which Temporal would call one of its internal services.
     pub fn inner_requests(&self, service: &'static str, operation: &'static str) -> Counter {
         self.requests.get_or_create_owned(&[("service_name", service), ("operation", operation)])
     }
@@ -62,12 +62,12 @@ impl ApiMetrics {
             requests: metrics.add("service_requests", "Calls of the public API", Family::default()),
             latency: metrics.add(
                 "service_latency",
-                "Seconds that they took, long polls included",
+                "Latency of public API calls in seconds, including long polls",
                 durations(),
             ),
             actions: metrics.add(
                 "action",
-                "Calls and commands that do something for a user",
+                "Calls and commands that Temporal counts as actions",
                 Family::default(),
             ),
             errors_by_type: metrics.add("service_error_with_type", "Errors by gRPC code", Family::default()),
@@ -75,7 +75,7 @@ impl ApiMetrics {
                 (
                     metrics.add(
                         name,
-                        &format!("Calls that ended with {}", codes.join(", ")),
+                        &format!("Calls that failed with {}", codes.join(", ")),
                         Family::default(),
                     ),
                     codes,

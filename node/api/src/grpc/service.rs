@@ -1,8 +1,8 @@
-//! The way that every call takes, whatever it asks.
+//! The request pipeline that all methods share.
 //!
-//! Read the message, find the method, admit the call, let the handler answer, write the answer. What can
-//! go wrong on that way goes wrong here once for all methods: a broken message, an unknown method, an
-//! expired deadline, a handler that panics. None of it stops the node.
+//! It looks up the method, authenticates the caller, reads the message, runs admission and the handler, and writes the
+//! response. Malformed messages, unknown methods, expired deadlines and handler panics are all turned into a status
+//! here; none of them stops the node. The HTTP API and the system endpoint enter through `invoke`.
 
 mod admission;
 mod foreign_token;
@@ -18,40 +18,39 @@ use std::{
 };
 
 use bytes::Bytes;
+use everlog_common::{
+    limits::{FORWARDED_BYTES_MAX, REQUEST_BYTES_MAX},
+    tls::Remote,
+    traces,
+};
 use futures::{FutureExt, future::BoxFuture, stream::BoxStream};
 use http::{HeaderMap, Request, Response, StatusCode};
 use tokio::time::{Instant, timeout, timeout_at};
 use tonic::{Code, Status, body::Body, server::NamedService};
 
 use crate::{
-    NoObserver, Observer, Shared,
-    auth::{Caller, Need},
-    call::{self, Answer, Call},
+    auth::{Caller, Requirement},
+    call::{self, Call, CallResult},
     checks::nesting,
     grpc::wire::{self, Encoding},
+    proto::{EVENT_SERVICE, OPERATOR_SERVICE, TEST_SERVICE, WORKFLOW_SERVICE},
+    shared::{NoObserver, Observer, Shared},
     status,
 };
-use everlog_common::limits::{FORWARDED_BYTES_MAX, REQUEST_BYTES_MAX};
-use everlog_common::{tls::Remote, traces};
 
-pub const WORKFLOW_SERVICE: &str = "temporal.api.workflowservice.v1.WorkflowService";
-pub const OPERATOR_SERVICE: &str = "temporal.api.operatorservice.v1.OperatorService";
-pub const EVENT_SERVICE: &str = "everlog.events.v1.EventService";
-pub const TEST_SERVICE: &str = "temporal.api.testservice.v1.TestService";
-
-/// How long a request's message may take to arrive.
+/// The timeout for receiving a request message.
 const MESSAGE_WAIT_MAX: Duration = Duration::from_secs(60);
 
-/// A method that is served.
+/// An entry of the method table.
 struct Method {
     /// `/package.Service/Name`
     path: &'static str,
     operation: &'static str,
-    need: Need,
-    run: fn(Call) -> BoxFuture<'static, Answer>,
+    requirement: Requirement,
+    run: fn(Call) -> methods::Dispatched,
 }
 
-/// Who calls: a client, or another node on behalf of one.
+/// The sender of a call: a client, or a peer that forwards a client's call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Origin {
     Client,
@@ -82,11 +81,11 @@ impl Api {
             let pages = Box::pin(self.pages(request, encoding)).await;
             return pages.map_or_else(|status| wire::rejection(&status), wire::stream);
         }
-        // The node that a client has called counts the call.
+        // Only the node that the client called records metrics.
         let shared = self.shared.clone();
         let observer = if self.origin == Origin::Client { &*shared.observer } else { &NoObserver };
-        match observed(observer, method, self.run(method, request, encoding)).await {
-            Ok(message) => wire::answer(&message, encoding),
+        match observe(observer, method, self.run(method, request, encoding)).await {
+            Ok(message) => wire::response(&message, encoding),
             Err(status) => wire::rejection(&status),
         }
     }
@@ -95,18 +94,18 @@ impl Api {
         self,
         request: Request<Body>,
         encoding: Encoding,
-    ) -> Result<BoxStream<'static, Answer>, Status> {
+    ) -> Result<BoxStream<'static, CallResult>, Status> {
         let (head, body) = request.into_parts();
         let remote = Remote::of(&head.extensions);
-        // Nothing of a stranger is read.
+        // Authenticate before reading the body.
         caller(&self.shared, stream::PATH, &head.headers, &remote).await?;
-        let mut held = self.shared.held.begin();
+        let mut reservation = self.shared.in_flight.begin();
         let message =
-            timeout(MESSAGE_WAIT_MAX, wire::read(body, encoding, REQUEST_BYTES_MAX, &mut held)).await;
+            timeout(MESSAGE_WAIT_MAX, wire::read(body, encoding, REQUEST_BYTES_MAX, &mut reservation)).await;
         stream::pages(self.shared, remote, &head.headers, message.map_err(|_| deadline_exceeded())??).await
     }
 
-    async fn run(self, method: &'static Method, request: Request<Body>, encoding: Encoding) -> Answer {
+    async fn run(self, method: &'static Method, request: Request<Body>, encoding: Encoding) -> CallResult {
         let (head, body) = request.into_parts();
         let arrived = Instant::now();
         let timeout = call::timeout(&head.headers)?;
@@ -114,8 +113,7 @@ impl Api {
         let remote = (self.origin == Origin::Client).then(|| Remote::of(&head.extensions));
         let caller = match &remote {
             Some(remote) => {
-                Caller::authenticate(&self.shared, method.operation, method.need, &head.headers, remote)
-                    .await?
+                self.shared.authenticate(method.operation, method.requirement, &head.headers, remote).await?
             }
             None => Caller::forwarded(&head.headers),
         };
@@ -124,15 +122,15 @@ impl Api {
             Origin::Node => FORWARDED_BYTES_MAX,
         };
         let read_until = deadline.unwrap_or(arrived + MESSAGE_WAIT_MAX).min(arrived + MESSAGE_WAIT_MAX);
-        let mut held = self.shared.held.begin();
-        let message = timeout_at(read_until, wire::read(body, encoding, bytes_max, &mut held))
+        let mut reservation = self.shared.in_flight.begin();
+        let message = timeout_at(read_until, wire::read(body, encoding, bytes_max, &mut reservation))
             .await
             .map_err(|_| deadline_exceeded())??;
-        handled(self.shared, method, caller, &head.headers, message, deadline, remote).await
+        dispatch(self.shared, method, caller, &head.headers, message, deadline, remote).await
     }
 }
 
-/// Finds out who is about to [`ask`].
+/// Authenticates the caller of the method at `path`, in preparation for [`invoke`].
 pub(crate) async fn caller(
     shared: &Shared,
     path: &str,
@@ -140,48 +138,51 @@ pub(crate) async fn caller(
     remote: &Remote,
 ) -> Result<Caller, Status> {
     let method = methods::find(path).ok_or_else(|| unknown_method(path))?;
-    Caller::authenticate(shared, method.operation, method.need, headers, remote).await
+    shared.authenticate(method.operation, method.requirement, headers, remote).await
 }
 
-/// Asks what a client asks that does not speak gRPC: by the method's full path, with the headers that a gRPC
-/// call would have and the message that it would carry.
-pub(crate) async fn ask(
+/// Invokes a method without gRPC framing, given its full path and the headers and message of the equivalent gRPC call.
+pub(crate) async fn invoke(
     shared: Arc<Shared>,
     caller: Caller,
     remote: Remote,
     path: &str,
     headers: &HeaderMap,
     message: Bytes,
-) -> Answer {
+) -> CallResult {
     let method = methods::find(path).ok_or_else(|| unknown_method(path))?;
     let arrived = Instant::now();
-    observed(&*shared.observer.clone(), method, async move {
+    observe(&*shared.observer.clone(), method, async move {
         let deadline = call::timeout(headers)?.map(|timeout| arrived + timeout);
-        let mut held = shared.held.begin();
-        held.add(message.len())?;
-        handled(shared, method, caller, headers, message, deadline, Some(remote)).await
+        let mut reservation = shared.in_flight.begin();
+        reservation.add(message.len())?;
+        dispatch(shared, method, caller, headers, message, deadline, Some(remote)).await
     })
     .await
 }
 
-/// Counts and times a call, and lives through its panic.
-async fn observed(observer: &dyn Observer, method: &Method, call: impl Future<Output = Answer>) -> Answer {
+/// Records the metrics of a call, and turns a panic into `INTERNAL`.
+async fn observe(
+    observer: &dyn Observer,
+    method: &Method,
+    call: impl Future<Output = CallResult>,
+) -> CallResult {
     let began = Instant::now();
     observer.began(method.operation);
-    let answer = AssertUnwindSafe(call).catch_unwind().await;
-    let answer = answer.unwrap_or_else(|panic| {
+    let response = AssertUnwindSafe(call).catch_unwind().await;
+    let response = response.unwrap_or_else(|panic| {
         let reason = panic_text(panic.as_ref());
         tracing::error!(operation = method.operation, reason, "a handler panicked");
-        Err(Status::internal("something went wrong inside, please retry"))
+        Err(Status::internal("internal error: the request handler panicked; retry the request"))
     });
-    let answer = answer.map_err(status::with_short_text);
-    let error = answer.as_ref().err().map(|status| code_name(status.code()));
+    let response = response.map_err(status::with_short_text);
+    let error = response.as_ref().err().map(|status| code_name(status.code()));
     observer.ended(method.operation, began.elapsed(), error);
-    answer
+    response
 }
 
-/// Lets a call's handler answer, for as long as the caller waits.
-async fn handled(
+/// Runs a method until it returns or the caller's deadline expires.
+async fn dispatch(
     shared: Arc<Shared>,
     method: &Method,
     caller: Caller,
@@ -189,9 +190,9 @@ async fn handled(
     message: Bytes,
     deadline: Option<Instant>,
     client: Option<Remote>,
-) -> Answer {
+) -> CallResult {
     nesting::check(method.path, &message)?;
-    // A forwarded call has had its turn.
+    // The forwarding node has already applied the limit on large requests.
     let bytes = if client.is_some() { message.len() } else { 0 };
     let call = Call {
         shared: shared.clone(),
@@ -201,15 +202,16 @@ async fn handled(
         metadata: call::forwarded_metadata(headers),
         client: call::client(headers),
         caller,
-        need: method.need,
+        requirement: method.requirement,
         deadline,
         forwarded: client.is_none(),
         connection: client.map(|client| client.connection),
     };
-    let answer = traces::call(method.path, headers, shared.turns.handle(bytes, (method.run)(call)));
+    let run = async { (method.run)(call)?.await };
+    let response = traces::call(method.path, headers, shared.large_requests.handle(bytes, run));
     match deadline {
-        Some(deadline) => timeout_at(deadline, answer).await.unwrap_or_else(|_| Err(deadline_exceeded())),
-        None => answer.await,
+        Some(deadline) => timeout_at(deadline, response).await.unwrap_or_else(|_| Err(deadline_exceeded())),
+        None => response.await,
     }
 }
 
@@ -225,10 +227,10 @@ fn unknown_method(path: &str) -> Status {
 
 fn panic_text(panic: &(dyn std::any::Any + Send)) -> &str {
     let text = panic.downcast_ref::<&str>().copied();
-    text.or_else(|| panic.downcast_ref::<String>().map(String::as_str)).unwrap_or("no reason given")
+    text.or_else(|| panic.downcast_ref::<String>().map(String::as_str)).unwrap_or("no panic message")
 }
 
-/// The code's name as it is written in metrics.
+/// Returns the metric label for a gRPC code.
 fn code_name(code: Code) -> &'static str {
     match code {
         Code::Ok => "ok",
@@ -251,19 +253,19 @@ fn code_name(code: Code) -> &'static str {
     }
 }
 
-/// One service by its name, for tonic's router.
+/// Defines a service type for tonic's router.
 macro_rules! named_service {
     ($service:ident, $name:expr) => {
         #[derive(Clone)]
         pub struct $service(Api);
 
         impl $service {
-            /// For clients.
+            /// Creates the service for clients.
             pub fn public(shared: Arc<Shared>) -> $service {
                 $service(Api { shared, origin: Origin::Client })
             }
 
-            /// For calls that other nodes forward.
+            /// Creates the service for calls that peers forward.
             pub fn forwarded(shared: Arc<Shared>) -> $service {
                 $service(Api { shared, origin: Origin::Node })
             }

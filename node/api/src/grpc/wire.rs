@@ -1,9 +1,8 @@
-//! One gRPC request and its answer as bytes.
+//! gRPC framing over HTTP/2, on encoded messages.
 //!
-//! The API's calls are unary: one message in, one out. Between the two the frontend needs the message as
-//! it came, because a call may have to go to another node, and wants to hand out answers that it put
-//! together from stored bytes. So messages are not decoded here. The texts of the rejections are those of
-//! the Go library that Temporal runs on; clients match some of them.
+//! Messages are not decoded here, unlike in tonic's generated servers: a request may have to be forwarded unchanged,
+//! and responses with history are assembled from stored bytes. Error texts are those of grpc-go, which Temporal uses,
+//! because clients match on some of them.
 
 use bytes::{Bytes, BytesMut};
 use futures::{StreamExt as _, stream::BoxStream};
@@ -12,18 +11,15 @@ use http_body_util::{BodyExt, Full, StreamBody};
 use hyper::body::Frame;
 use tonic::{Status, body::Body};
 
-use crate::{
-    grpc::{gzip, held::Held},
-    status,
-};
+use crate::{checks::in_flight::Reservation, grpc::gzip, status};
 
-/// Smaller answers are not worth compressing.
+/// Smaller responses are not worth compressing.
 const COMPRESSED_BYTES_MIN: usize = 1 << 10;
-/// Most clients take 16 KiB of headers. A text of the length that Temporal allows fits, with its details.
+/// Most clients accept 16 KiB of headers. An error text of Temporal's maximum length fits, with its details.
 const HEADERS_BYTES_MAX: usize = 16_000;
-/// HTTP/2 counts so much for a header beside its name and value.
+/// The overhead that HTTP/2 counts per header, in addition to its name and value.
 const HEADER_BYTES: usize = 32;
-/// A message is preceded by a byte that says whether it is compressed, and four with its length.
+/// The frame prefix: a compression flag and a 4-byte length.
 const PREFIX_BYTES: usize = 5;
 
 const GRPC_CONTENT_TYPE: &str = "application/grpc";
@@ -31,7 +27,7 @@ const GRPC_ENCODING: HeaderName = HeaderName::from_static("grpc-encoding");
 const GRPC_ACCEPT_ENCODING: HeaderName = HeaderName::from_static("grpc-accept-encoding");
 const GRPC_STATUS: HeaderName = HeaderName::from_static("grpc-status");
 
-/// How the messages of one call are compressed.
+/// The message compression of one call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Encoding {
     Identity,
@@ -39,7 +35,7 @@ pub enum Encoding {
 }
 
 impl Encoding {
-    /// What the caller used, and will be answered in.
+    /// Returns the request's encoding, which is also used for the response.
     pub fn of(headers: &HeaderMap) -> Result<Encoding, Status> {
         match headers.get(GRPC_ENCODING).map(HeaderValue::as_bytes) {
             None | Some(b"" | b"identity") => Ok(Encoding::Identity),
@@ -52,18 +48,18 @@ impl Encoding {
     }
 }
 
-/// Whether this is a gRPC request at all.
+/// Returns whether the request has a gRPC content type.
 pub fn is_grpc<B>(request: &Request<B>) -> bool {
     let content_type = request.headers().get(CONTENT_TYPE).map(HeaderValue::as_bytes);
     content_type.is_some_and(|value| value.starts_with(GRPC_CONTENT_TYPE.as_bytes()))
 }
 
-/// The one message of a request, whose bytes are counted as they come.
+/// Reads and decompresses the message of a unary request, reserving its bytes as they arrive.
 pub async fn read(
     body: Body,
     encoding: Encoding,
     bytes_max: usize,
-    held: &mut Held,
+    reservation: &mut Reservation,
 ) -> Result<Bytes, Status> {
     let mut body = body;
     let mut received = BytesMut::new();
@@ -71,7 +67,7 @@ pub async fn read(
     while let Some(frame) = body.frame().await {
         let frame = frame.map_err(|status| Status::cancelled(status.to_string()))?;
         let Ok(data) = frame.into_data() else { continue };
-        held.add(data.len())?;
+        reservation.add(data.len())?;
         received.extend_from_slice(&data);
         if length.is_none() && received.len() >= PREFIX_BYTES {
             length = Some(announced_length(&received, bytes_max)?);
@@ -90,7 +86,7 @@ pub async fn read(
         (0, _) => Ok(message),
         (1, Encoding::Gzip) => {
             let message = decompress(&message, bytes_max)?;
-            held.add(message.len())?;
+            reservation.add(message.len())?;
             Ok(message)
         }
         (1, Encoding::Identity) => {
@@ -120,8 +116,8 @@ fn decompress(message: &[u8], bytes_max: usize) -> Result<Bytes, Status> {
     Ok(decompressed.into())
 }
 
-/// The answer to a call that went well.
-pub fn answer(message: &Bytes, encoding: Encoding) -> Response<Body> {
+/// Builds the response of a successful unary call.
+pub fn response(message: &Bytes, encoding: Encoding) -> Response<Body> {
     let mut framed = Vec::with_capacity(PREFIX_BYTES + message.len());
     framed.extend([0; PREFIX_BYTES]);
     let compress = encoding == Encoding::Gzip && message.len() >= COMPRESSED_BYTES_MIN;
@@ -152,7 +148,7 @@ pub fn answer(message: &Bytes, encoding: Encoding) -> Response<Body> {
     response
 }
 
-/// The answer to a call with many messages, which end with an error.
+/// Builds a streaming response. An error in `messages` becomes the trailers.
 pub fn stream(messages: BoxStream<'static, Result<Bytes, Status>>) -> Response<Body> {
     let frames = messages.map(|message| {
         Ok::<_, Status>(match message {
@@ -172,8 +168,10 @@ pub fn stream(messages: BoxStream<'static, Result<Bytes, Status>>) -> Response<B
     response
 }
 
-/// The answer to a call that is rejected. Its text and its details are headers: where they quote more than clients take,
-/// as Temporal does, the caller would lose the rejection and every other call on the connection.
+/// Builds the response of a failed call.
+///
+/// The error's text and details are sent as headers, and are truncated to what clients accept. Oversized headers, which
+/// Temporal can send, would make the client lose this error and every other call on the connection.
 pub fn rejection(status: &Status) -> Response<Body> {
     let mut response = status.clone().into_http();
     let mut kept = HEADERS_BYTES_MAX;
@@ -188,26 +186,15 @@ fn header_bytes(headers: &HeaderMap) -> usize {
     headers.iter().map(|(name, value)| name.as_str().len() + value.len() + HEADER_BYTES).sum()
 }
 
-/// What a message that is no message is answered with.
-pub fn malformed(error: &prost::DecodeError) -> Status {
-    let reason = error.to_string();
-    let reason = if reason.contains("UTF-8") {
-        "string field contains invalid UTF-8"
-    } else {
-        "proto:\u{a0}cannot parse invalid wire-format data"
-    };
-    Status::internal(format!("grpc: error unmarshalling request: {reason}"))
-}
-
 #[cfg(test)]
 mod tests {
     use tonic::Code;
 
     use super::*;
-    use crate::grpc::held::HeldBytes;
+    use crate::checks::in_flight::InFlightBytes;
 
-    fn held() -> Held {
-        HeldBytes::default().begin()
+    fn reservation() -> Reservation {
+        InFlightBytes::default().begin()
     }
 
     fn framed(flag: u8, message: &[u8]) -> Body {
@@ -226,7 +213,7 @@ mod tests {
     #[tokio::test]
     async fn a_message_may_be_as_large_as_the_limit_and_no_larger() {
         for (length, allowed) in [(9, true), (10, true), (11, false)] {
-            let read = read(framed(0, &vec![7; length]), Encoding::Identity, 10, &mut held()).await;
+            let read = read(framed(0, &vec![7; length]), Encoding::Identity, 10, &mut reservation()).await;
             assert_eq!(read.is_ok(), allowed, "{length}");
             if let Err(status) = read {
                 assert_eq!(status.code(), Code::ResourceExhausted);
@@ -236,17 +223,18 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_small_message_may_not_blow_up() {
+    async fn a_decompression_bomb_is_rejected() {
         let bomb = gzip(&vec![0; 100_000]);
         assert!(bomb.len() < 1000);
-        let read_bomb = read(framed(1, &bomb), Encoding::Gzip, 1000, &mut held()).await.unwrap_err();
+        let read_bomb = read(framed(1, &bomb), Encoding::Gzip, 1000, &mut reservation()).await.unwrap_err();
         assert_eq!(read_bomb.code(), Code::ResourceExhausted);
-        let read = read(framed(1, &gzip(&vec![5; 1000])), Encoding::Gzip, 1000, &mut held()).await.unwrap();
+        let read =
+            read(framed(1, &gzip(&vec![5; 1000])), Encoding::Gzip, 1000, &mut reservation()).await.unwrap();
         assert_eq!(read, vec![5; 1000]);
     }
 
     #[tokio::test]
-    async fn a_damaged_request_is_rejected() {
+    async fn a_malformed_frame_is_rejected() {
         let rejected = [
             (Body::empty(), Encoding::Identity),
             (Body::new(Full::new(Bytes::from_static(&[0, 0, 0]))), Encoding::Identity),
@@ -257,31 +245,35 @@ mod tests {
             (framed(7, b"x"), Encoding::Identity),
         ];
         for (body, encoding) in rejected {
-            assert_eq!(read(body, encoding, 100, &mut held()).await.unwrap_err().code(), Code::Internal);
+            assert_eq!(
+                read(body, encoding, 100, &mut reservation()).await.unwrap_err().code(),
+                Code::Internal
+            );
         }
     }
 
     #[tokio::test]
-    async fn an_answer_is_compressed_if_the_request_was() {
+    async fn a_response_is_compressed_if_the_request_was() {
         for (length, encoding, flag) in [
             (5000, Encoding::Identity, 0),
             (5000, Encoding::Gzip, 1),
             (COMPRESSED_BYTES_MIN - 1, Encoding::Gzip, 0),
         ] {
             let message = Bytes::from(vec![3; length]);
-            let response = answer(&message, encoding);
+            let response = response(&message, encoding);
             assert_eq!(response.headers().contains_key(GRPC_ENCODING), encoding == Encoding::Gzip);
             let collected = response.into_body().collect().await.unwrap();
             assert_eq!(collected.trailers().unwrap()[GRPC_STATUS], "0");
             let bytes = collected.to_bytes();
             assert_eq!(bytes[0], flag);
-            let again = read(Body::new(Full::new(bytes)), encoding, length, &mut held()).await.unwrap();
+            let again =
+                read(Body::new(Full::new(bytes)), encoding, length, &mut reservation()).await.unwrap();
             assert_eq!(again, message);
         }
     }
 
     #[test]
-    fn a_rejection_fits_into_the_headers_that_clients_take() {
+    fn an_error_fits_the_header_size_limit_of_clients() {
         let text = |character: &str| character.repeat(4_000 / character.len());
         let statuses = [
             status::not_found(text("x")),

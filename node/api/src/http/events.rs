@@ -1,4 +1,4 @@
-//! Events of the event log as JSON. None of them may stop a consumer, whatever a worker has put into it.
+//! Events of the event log as JSON. No event may block a consumer, whatever a worker has put into it.
 
 use everlog_proto::{
     api::history::v1::HistoryEvent,
@@ -7,7 +7,8 @@ use everlog_proto::{
 
 use super::json_line;
 
-/// One line. An event that has no JSON, for a time or a duration out of range, keeps only its id, time and type.
+/// Writes an event as one line. If it has no JSON form, because a time or duration is out of range, its history event
+/// is reduced to id, time and type.
 pub fn json_of_event(event: &Event, shorthand: bool) -> anyhow::Result<String> {
     json_line(event, shorthand).or_else(|_| {
         let bare =

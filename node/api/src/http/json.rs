@@ -1,10 +1,10 @@
-//! Messages of the API as JSON, and back.
+//! Conversion between API messages and JSON.
 //!
-//! It is the JSON that protobuf defines for its messages, but for payloads, which may be written in short: a
-//! payload of plain JSON as the value that it holds. The library has no place for a type whose JSON is its own,
-//! so the walk over messages is ours; descriptors, dynamic messages and the JSON of well-known types are its.
+//! This is protobuf's JSON mapping plus Temporal's payload shorthand, in which a `json/plain` payload is written as its
+//! value. `prost-reflect` has no hook for types with custom JSON, so the traversal is ours; descriptors, dynamic
+//! messages and the JSON of well-known types come from the library.
 //!
-//! `text` is what is read, `payload` what is short, `read` and `write` are the two ways.
+//! `text` splits the input, `payload` implements the shorthand, and `read` and `write` are the two directions.
 
 mod payload;
 mod read;
@@ -15,10 +15,10 @@ pub(super) use read::{Reader, Scalar, field_of, scalar_of_text};
 pub(super) use text::first_value;
 pub(super) use write::{indent, write};
 
-/// Messages inside messages, as deep as the encoded form may have them.
+/// The maximum nesting depth, equal to the recursion limit of the binary encoding.
 const DEPTH_MAX: usize = 100;
 
-/// Types of the library `google.protobuf` whose JSON is no object of their fields.
+/// Returns whether `name` is a well-known type with a special JSON mapping.
 pub(super) fn is_well_known(name: &str) -> bool {
     let Some(name) = name.strip_prefix("google.protobuf.") else { return false };
     matches!(

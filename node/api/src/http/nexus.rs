@@ -1,15 +1,17 @@
-//! Nexus for callers from elsewhere: they start and cancel operations of our workers, and complete operations of ours.
+//! The Nexus HTTP routes: external callers start and cancel operations on our workers, and external handlers complete
+//! operations that this cluster started.
 //!
-//! Each route needs `write` in the namespace that it leads to. Where it leads to none, it needs that role in the
-//! cluster, so a rejection tells nothing about what exists.
+//! Each route requires `write` in its target namespace. If there is no such namespace, it requires that role
+//! cluster-wide, so a rejection reveals nothing about what exists.
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use axum::body::Body;
 use bytes::Bytes;
+use everlog_common::{audit::on_behalf, tls::Remote};
 use everlog_engine::{
-    base::{access::Role, audit::Attempt, codec::Proto, go_duration, time::Time},
-    cluster::EndpointTarget,
+    base::{access::Role, audit::AuditedCall, codec::Proto, go_duration, time::Time},
+    cluster::{EndpointTarget, Namespace},
     workflow::nexus::{
         Outcome,
         callback::{self, Completion, End, OPERATION_TOKEN_HEADER, OperationRef, SYSTEM_URL, TOKEN_HEADER},
@@ -34,30 +36,28 @@ use tonic::{Code, Status};
 
 use super::{parameter, unescape};
 use crate::{
-    Shared,
-    auth::{Caller, Need},
-    backend::{Namespace, NexusAnswered},
+    auth::{Caller, Requirement},
+    backend::{NexusTaskOutcome, namespace_state},
     checks::rate::Class,
     nexus::{self, content, failure, header},
-    route::Failure,
+    shared::Shared,
     status,
 };
-use everlog_common::{audit::on_behalf, tls::Remote};
 
-const NEED: Need = Need::Role(Role::Write);
-/// The longest that a caller waits for a worker.
+const REQUIREMENT: Requirement = Requirement::Role(Role::Write);
+/// The maximum time to wait for a worker.
 const WAIT_MAX: Duration = Duration::from_secs(60);
-/// What is left of a caller's time for the way of the answer.
-const WAY_MARGIN: Duration = Duration::from_secs(1);
-/// All headers of a request, with its query.
+/// The part of the caller's timeout that is reserved for returning the response.
+const RESPONSE_MARGIN: Duration = Duration::from_secs(1);
+/// The maximum total size of a request's headers and query.
 const HEAD_BYTES_MAX: usize = 64 << 10;
-/// Headers that workers do not see, besides those of the transport.
+/// Headers that are hidden from workers, in addition to hop-by-hop headers.
 const WITHHELD: [&str; 4] = ["authorization", "authorization-extras", "cookie", nexus::FAILURE_SUPPORT];
-/// Says that an error is the worker's.
+/// The header that attributes an error to the worker.
 const SOURCE: &str = "temporal-nexus-failure-source";
 
 pub(super) enum Route {
-    /// With the rest of the path.
+    /// A request to an endpoint. `rest` holds the remaining path segments.
     Endpoint {
         id: String,
         rest: Vec<String>,
@@ -95,7 +95,7 @@ impl Route {
         })
     }
 
-    /// As the audit log and the count of waiting calls know it.
+    /// Returns the operation name for the audit log and the long poll limit.
     fn operation(&self) -> &'static str {
         match self {
             Route::Endpoint { .. } => "DispatchNexusTaskByEndpoint",
@@ -105,7 +105,7 @@ impl Route {
     }
 }
 
-/// An error of the server's own.
+/// A handler error that originates in the server, not in a worker.
 struct Rejection {
     kind: &'static str,
     retry: Retry,
@@ -135,21 +135,21 @@ impl From<Status> for Rejection {
 }
 
 type Served = Result<Response<Body>, Rejection>;
-/// A namespace that the caller may write to, and how a change there is recorded.
-type Admitted = Result<(Arc<Namespace>, Option<Box<Attempt>>), Rejection>;
+/// A namespace that the caller may write to, and the audit record for changes to it.
+type Admitted = Result<(Arc<Namespace>, Option<Box<AuditedCall>>), Rejection>;
 
 pub(super) async fn serve(shared: &Shared, route: Route, request: Request<Body>) -> Response<Body> {
     let (head, body) = request.into_parts();
     let served = async {
         let remote = Remote::of(&head.extensions);
-        let caller = Caller::authenticate(shared, route.operation(), NEED, &head.headers, &remote).await?;
-        let asked = Asked { shared, caller, head: &head, operation: route.operation() };
+        let caller = shared.authenticate(route.operation(), REQUIREMENT, &head.headers, &remote).await?;
+        let call = NexusCall { shared, caller, head: &head, operation: route.operation() };
         match &route {
-            Route::Endpoint { id, rest } => asked.at_endpoint(id, rest, body).await,
+            Route::Endpoint { id, rest } => call.at_endpoint(id, rest, body).await,
             Route::Queue { namespace, queue, rest } => {
-                asked.dispatch(&asked.admit(namespace).await?.0, queue, "", rest, body).await
+                call.dispatch(&call.admit(namespace).await?.0, queue, "", rest, body).await
             }
-            Route::Completion { namespace } => asked.complete(namespace.as_deref(), body).await,
+            Route::Completion { namespace } => call.complete(namespace.as_deref(), body).await,
         }
     };
     served.await.unwrap_or_else(|Rejection { kind, retry, message }| {
@@ -157,63 +157,67 @@ pub(super) async fn serve(shared: &Shared, route: Route, request: Request<Body>)
     })
 }
 
-struct Asked<'a> {
+struct NexusCall<'a> {
     shared: &'a Shared,
     caller: Caller,
     head: &'a Parts,
     operation: &'static str,
 }
 
-impl Asked<'_> {
-    /// Lets the caller into a namespace.
+impl NexusCall<'_> {
+    /// Authorizes and admits the caller to a namespace.
     async fn admit(&self, name: &str) -> Admitted {
         let shared = self.shared;
-        let attempt = self.caller.check(shared, NEED, Some(name))?;
+        let audited = self.caller.check(&shared.backend, REQUIREMENT, Some(name))?;
         let namespace = shared.namespace(name).await.map_err(|status| match status.code() {
             Code::NotFound => rejection("NOT_FOUND", format!("namespace not found: {name:?}")),
             _ => status.into(),
         })?;
         let allowed = [NamespaceState::Registered, NamespaceState::Deprecated];
-        if !allowed.contains(&namespace.state) {
-            return Err(status::namespace_state(name, namespace.state, &allowed).into());
+        if !allowed.contains(&namespace_state(&namespace)) {
+            return Err(status::namespace_state(name, namespace_state(&namespace), &allowed).into());
         }
-        if !shared.rates.admit(&namespace.id, Class::Execution, shared.api(name).rate(), shared.backend.now())
-        {
+        if !shared.rates.admit(
+            &namespace.id,
+            Class::Execution,
+            shared.api(name).rate(),
+            shared.backend.node.now(),
+        ) {
             return Err(status::rate_limited().into());
         }
         let headers = self.head.headers.iter().map(|(name, value)| name.as_str().len() + value.len());
         if headers.sum::<usize>() + self.head.uri.query().map_or(0, str::len) > HEAD_BYTES_MAX {
             return Err(bad("headers exceed size limit"));
         }
-        Ok((namespace, attempt))
+        Ok((namespace, audited))
     }
 
-    /// The same by its id. `missing` is for those who may know that there is none.
+    /// Like `admit`, by namespace id. `missing` is returned only to callers who may learn that it does not exist.
     async fn admit_by_id(&self, id: &str, missing: Rejection) -> Admitted {
         match self.shared.namespace_by_id(id).await {
             Ok(namespace) => self.admit(&namespace.name).await,
-            Err(status) if status.code() == Code::NotFound => Err(self.nowhere(missing)),
+            Err(status) if status.code() == Code::NotFound => Err(self.unless_forbidden(missing)),
             Err(status) => Err(status.into()),
         }
     }
 
-    /// The rejection of a request that leads to no namespace.
-    fn nowhere(&self, rejection: Rejection) -> Rejection {
-        self.caller.check(self.shared, NEED, None).map_or_else(Rejection::from, |_| rejection)
+    /// Returns `rejection` for a request without a target namespace, unless the caller lacks the cluster-wide role.
+    fn unless_forbidden(&self, rejection: Rejection) -> Rejection {
+        self.caller.check(&self.shared.backend, REQUIREMENT, None).map_or_else(Rejection::from, |_| rejection)
     }
 
     async fn at_endpoint(&self, id: &str, rest: &[String], body: Body) -> Served {
         let backend = &self.shared.backend;
-        if !backend.cluster_state().endpoints.contains_key(id) {
-            backend.refresh_cluster().await.map_err(|error| Failure::from(error).into_status())?;
+        if !backend.metadata.state().endpoints.contains_key(id) {
+            backend.metadata.refresh().await.map_err(Status::from)?;
         }
-        let Some(endpoint) = backend.cluster_state().endpoints.get(id).cloned() else {
+        let Some(endpoint) = backend.metadata.state().endpoints.get(id).cloned() else {
             let missing = rejection("NOT_FOUND", "nexus endpoint not found");
-            return Err(self.nowhere(Rejection { retry: Retry::NonRetryable, ..missing }));
+            return Err(self.unless_forbidden(Rejection { retry: Retry::NonRetryable, ..missing }));
         };
         let invalid = bad("invalid endpoint target");
         let EndpointTarget::Worker { namespace_id, queue } = &endpoint.spec.target else {
-            return Err(self.nowhere(invalid));
+            return Err(self.unless_forbidden(invalid));
         };
         let (namespace, _) = self.admit_by_id(namespace_id, invalid).await?;
         self.dispatch(&namespace, queue, &endpoint.spec.name, rest, body).await
@@ -241,7 +245,7 @@ impl Asked<'_> {
         let within = within.ok_or_else(|| bad("invalid request timeout header"))?.min(WAIT_MAX);
         let waiting = shared.rates.wait(&namespace.id, self.operation, api.waiting_calls_max);
         let _waiting = waiting.ok_or_else(status::too_many_polls)?;
-        let (body, mut held) = (super::read(body).await?, shared.held.begin());
+        let (body, mut reservation) = (super::read(body).await?, shared.in_flight.begin());
         let variant = match rest.iter().map(String::as_str).collect::<Vec<_>>()[..] {
             [service, operation] => self.start(service, operation, &body, limits.blob_bytes_max)?,
             [service, operation, "cancel"] => cancel(service, operation, self.token())?,
@@ -253,8 +257,7 @@ impl Asked<'_> {
             true => name.starts_with("content-") || name.starts_with(nexus::CALLBACK_PREFIX),
             false => name == OPERATION_TOKEN_HEADER,
         };
-        let is_shown =
-            |name: &&str| !(is_own(name) || nexus::is_of_transport(name) || WITHHELD.contains(name));
+        let is_shown = |name: &&str| !(is_own(name) || nexus::is_hop_by_hop(name) || WITHHELD.contains(name));
         let names = headers.keys().map(|name| name.as_str()).filter(is_shown);
         let mut shown: HashMap<_, _> =
             names.map(|name| (name.to_owned(), header(headers, name).to_owned())).collect();
@@ -262,16 +265,16 @@ impl Asked<'_> {
         let has_causes = header(headers, nexus::FAILURE_SUPPORT) == "true";
         let request = api::Request {
             header: shown,
-            scheduled_time: Some(shared.backend.now().proto()),
+            scheduled_time: Some(shared.backend.node.now().proto()),
             endpoint: endpoint.to_owned(),
             capabilities: Some(request::Capabilities { temporal_failure_responses: has_causes }),
             variant: Some(variant),
         };
-        held.add(request.encoded_len())?;
+        reservation.add(request.encoded_len())?;
         drop(body);
-        let within = within.saturating_sub(WAY_MARGIN).max(within / 2);
-        Ok(answer(
-            shared.backend.dispatch_nexus_task(&namespace.id, queue, request, within).await,
+        let within = within.saturating_sub(RESPONSE_MARGIN).max(within / 2);
+        Ok(task_response(
+            shared.backend.matching.dispatch_nexus_task(&namespace.id, queue, request, within).await,
             is_start,
             has_causes,
         ))
@@ -290,7 +293,7 @@ impl Asked<'_> {
             Some((inner.to_owned(), header(headers, name.as_str()).to_owned()))
         });
         let callback = self.parameter("callback");
-        // The handler would attach it with its own roles, which may reach further than the caller's.
+        // The handler would attach the callback with its own roles, which may exceed the caller's.
         let token = header(headers, &format!("{}{TOKEN_HEADER}", nexus::CALLBACK_PREFIX));
         if callback == SYSTEM_URL
             && OperationRef::decode(token).is_some()
@@ -314,21 +317,21 @@ impl Asked<'_> {
         let invalid = || bad("invalid callback token");
         let token =
             Some(header(headers, TOKEN_HEADER)).filter(|token| self.shared.signer().has_signed(token));
-        let ((namespace, attempt), operation) = match (named, token.and_then(OperationRef::decode)) {
+        let ((namespace, audited), operation) = match (named, token.and_then(OperationRef::decode)) {
             (Some(name), operation) => (self.admit(name).await?, operation),
-            (None, None) => return Err(self.nowhere(invalid())),
+            (None, None) => return Err(self.unless_forbidden(invalid())),
             (None, Some(it)) => (self.admit_by_id(&it.run.workflow.namespace_id, invalid()).await?, Some(it)),
         };
         let operation =
             operation.filter(|it| *it.run.workflow.namespace_id == *namespace.id).ok_or_else(invalid)?;
-        let (body, mut held) = (super::read(body).await?, self.shared.held.begin());
-        held.add(body.len())?;
+        let (body, mut reservation) = (super::read(body).await?, self.shared.in_flight.begin());
+        reservation.add(body.len())?;
         let end = self.end(&body, self.shared.dynamic.limits(&namespace).blob_bytes_max)?;
         let operation_token = header(headers, OPERATION_TOKEN_HEADER).to_owned();
         if operation_token.len() > nexus::OPERATION_TOKEN_BYTES_MAX {
             return Err(bad("operation token length exceeds allowed limit"));
         }
-        let now = self.shared.backend.now();
+        let now = self.shared.backend.node.now();
         let started = Time::from_http_date(header(headers, nexus::START_TIME));
         let completion = Completion {
             operation: Some(operation),
@@ -338,13 +341,13 @@ impl Asked<'_> {
             links: self.links()?.iter().filter_map(links::from_nexus).map(Proto).collect(),
             end,
         };
-        match on_behalf(attempt, self.shared.backend.complete_nexus_operation(completion)).await {
+        match on_behalf(audited, self.shared.backend.shards.complete_nexus_operation(completion)).await {
             Ok(Outcome::Error { failure, .. }) => {
                 let (kind, why) = callback::rejection_parts(&failure);
                 Err(rejection(nexus::kind_of(nexus::status_of(kind)).unwrap_or_default(), why))
             }
             Ok(_) => Ok(response(200, HeaderMap::new(), Vec::new())),
-            Err(error) => Err(Failure::from(error).into_status().into()),
+            Err(error) => Err(Status::from(error).into()),
         }
     }
 
@@ -391,7 +394,7 @@ impl Asked<'_> {
     }
 }
 
-#[allow(deprecated, reason = "older workers look for the id")]
+#[allow(deprecated, reason = "older workers read the id")]
 fn cancel(service: &str, operation: &str, token: String) -> Result<request::Variant, Rejection> {
     if token.is_empty() {
         return Err(bad("missing operation token"));
@@ -404,24 +407,24 @@ fn cancel(service: &str, operation: &str, token: String) -> Result<request::Vari
     }))
 }
 
-/// What the caller hears of the worker's answer.
-fn answer(answered: NexusAnswered, is_start: bool, has_causes: bool) -> Response<Body> {
+/// Converts the outcome of a Nexus task to the HTTP response.
+fn task_response(outcome: NexusTaskOutcome, is_start: bool, has_causes: bool) -> Response<Body> {
     let own = |kind: &str, message| {
         (kind.to_owned(), Retry::Unspecified, failure::handler_error(kind, Retry::Unspecified, message, None))
     };
-    let (kind, retry, failure) = match answered {
-        NexusAnswered::Completed(_) if !is_start => return response(202, HeaderMap::new(), Vec::new()),
-        NexusAnswered::Completed(Proto(api::Response {
+    let (kind, retry, failure) = match outcome {
+        NexusTaskOutcome::Completed(_) if !is_start => return response(202, HeaderMap::new(), Vec::new()),
+        NexusTaskOutcome::Completed(Proto(api::Response {
             variant:
                 Some(response::Variant::StartOperation(api::StartOperationResponse { variant: Some(start) })),
         })) => return started(start, has_causes),
-        NexusAnswered::Completed(_) => own("INTERNAL", "empty outcome"),
-        NexusAnswered::Failed { error: Some(Proto(error)), .. } => {
+        NexusTaskOutcome::Completed(_) => own("INTERNAL", "empty outcome"),
+        NexusTaskOutcome::Failed { error: Some(Proto(error)), .. } => {
             let retry = error.retry_behavior();
             let failure = failure::handler_error(&error.error_type, retry, "", error.failure);
             (error.error_type, retry, failure)
         }
-        NexusAnswered::Failed { failure, .. } => {
+        NexusTaskOutcome::Failed { failure, .. } => {
             let failure = failure.unwrap_or_default().0;
             let (kind, retry) = match &failure.failure_info {
                 Some(FailureInfo::NexusHandlerFailureInfo(info)) => {
@@ -431,11 +434,11 @@ fn answer(answered: NexusAnswered, is_start: bool, has_causes: bool) -> Response
             };
             (kind, retry, failure::to_nexus(failure))
         }
-        NexusAnswered::TimedOut | NexusAnswered::Moved => own("UPSTREAM_TIMEOUT", "upstream timeout"),
+        NexusTaskOutcome::TimedOut | NexusTaskOutcome::Moved => own("UPSTREAM_TIMEOUT", "upstream timeout"),
     };
     let mut headers = HeaderMap::new();
     nexus::set(&mut headers, SOURCE, "worker");
-    // A caller that knows no causes finds the type in the status.
+    // A caller without support for causes gets only the cause; the HTTP status carries the error type.
     error(&kind, retry, failure.cause.as_deref().filter(|_| !has_causes).unwrap_or(&failure), headers)
 }
 

@@ -1,4 +1,4 @@
-//! The message of a request: what its body says, then its path, then its query.
+//! Builds a request message from the HTTP body, then the path variables, then the query parameters.
 
 use percent_encoding::percent_decode_str;
 use prost_reflect::{Cardinality, DynamicMessage, FieldDescriptor, MapKey, Value};
@@ -8,8 +8,9 @@ use super::{
     json::{self, Reader, field_of, scalar_of_text},
     routes::{Body, Route, set, variable},
 };
+use crate::checks::url::check_escapes;
 
-/// Puts a message together.
+/// Builds the request message of `route`. `values` are the path variables, still percent-encoded.
 pub(super) fn message(
     route: &Route,
     values: &[&str],
@@ -45,7 +46,8 @@ pub(super) fn message(
     Ok(message)
 }
 
-/// Sets what the query says and the path does not. Names that no field has are ignored, as there they are.
+/// Sets fields from query parameters, except those bound to the path or the body. Unknown names are ignored, as in
+/// Temporal.
 fn parameters(route: &Route, message: &mut DynamicMessage, query: &str) -> Result<(), Status> {
     for (name, texts) in grouped(query)? {
         let (path, key) = match name.strip_suffix(']').and_then(|name| name.split_once('[')) {
@@ -68,7 +70,7 @@ fn parameters(route: &Route, message: &mut DynamicMessage, query: &str) -> Resul
     Ok(())
 }
 
-/// The value of a field of which a query says one or more.
+/// Parses the values of one query parameter. `key` is the map key in `field[key]=value`.
 fn value_of(field: &FieldDescriptor, key: Option<&str>, texts: &[String]) -> Result<Value, String> {
     let name = field.name();
     let parsed = |field: &FieldDescriptor, text: &String| -> Result<Value, String> {
@@ -83,10 +85,10 @@ fn value_of(field: &FieldDescriptor, key: Option<&str>, texts: &[String]) -> Res
     };
     if field.is_map() {
         let kind = field.kind();
-        let entry = kind.as_message().ok_or("a map without entries")?;
+        let entry = kind.as_message().ok_or("map field has no entry type")?;
         let key = key.ok_or_else(|| format!("no key for map field {name:?}"))?;
         let key = scalar_of_text(&entry.map_entry_key_field().kind(), key)?;
-        let key = key.into_map_key().ok_or("a key of no kind")?;
+        let key = key.into_map_key().ok_or("unsupported map key type")?;
         let value = parsed(&entry.map_entry_value_field(), texts.last().ok_or("no value")?)?;
         return Ok(Value::Map([(key, value)].into()));
     }
@@ -99,7 +101,7 @@ fn value_of(field: &FieldDescriptor, key: Option<&str>, texts: &[String]) -> Res
     }
 }
 
-/// Adds to a map, which may be a field of a field.
+/// Adds entries to the map at a field path.
 fn extend(
     message: &mut DynamicMessage,
     fields: &[FieldDescriptor],
@@ -113,16 +115,14 @@ fn extend(
     }
 }
 
-/// The names of a query with all that it says of each, in the order of their first appearance.
+/// Parses a query and groups its values by name, in order of first appearance.
 fn grouped(query: &str) -> Result<Vec<(String, Vec<String>)>, Status> {
+    check_escapes(query).map_err(Status::invalid_argument)?;
+    if percent_decode_str(query).decode_utf8().is_err() {
+        return Err(Status::invalid_argument("the query is not valid UTF-8"));
+    }
     let mut all: Vec<(String, Vec<String>)> = Vec::new();
-    for pair in query.split('&').filter(|pair| !pair.is_empty()) {
-        let (name, text) = pair.split_once('=').unwrap_or((pair, ""));
-        let decoded = |text: &str| {
-            unescape(&text.replace('+', " "))
-                .ok_or_else(|| Status::invalid_argument(format!("invalid URL escape {text:?}")))
-        };
-        let (name, text) = (decoded(name)?, decoded(text)?);
+    for (name, text) in form_urlencoded::parse(query.as_bytes()).into_owned() {
         match all.iter_mut().find(|(known, _)| *known == name) {
             Some((_, texts)) => texts.push(text),
             None => all.push((name, vec![text])),
@@ -131,27 +131,13 @@ fn grouped(query: &str) -> Result<Vec<(String, Vec<String>)>, Status> {
     Ok(all)
 }
 
-/// What a query says first of a name.
+/// Returns the first value of a query parameter.
 pub(crate) fn parameter(query: &str, name: &str) -> Option<String> {
-    let all = grouped(query).ok()?;
-    all.into_iter().find(|(known, _)| known == name).and_then(|(_, texts)| texts.into_iter().next())
+    form_urlencoded::parse(query.as_bytes()).find(|(key, _)| key == name).map(|(_, value)| value.into_owned())
 }
 
-/// Whether a query has a name, whatever it says of it.
-pub(super) fn has(query: &str, name: &str) -> bool {
-    query.split('&').any(|pair| pair.split('=').next() == Some(name))
-}
-
-/// Replaces what is written as `%` and two digits. Nothing is what is no such text, or none at all.
+/// Percent-decodes a path or a segment. Returns `None` for a malformed escape or invalid UTF-8.
 pub(crate) fn unescape(text: &str) -> Option<String> {
-    let mut rest = text.bytes();
-    while let Some(byte) = rest.next() {
-        if byte == b'%' {
-            let mut is_digit = || rest.next().is_some_and(|digit| digit.is_ascii_hexdigit());
-            if !(is_digit() && is_digit()) {
-                return None;
-            }
-        }
-    }
+    check_escapes(text).ok()?;
     percent_decode_str(text).decode_utf8().ok().map(|text| text.into_owned())
 }

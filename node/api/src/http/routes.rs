@@ -1,17 +1,16 @@
-//! Where each method is found over HTTP: as the API's annotations say, and nowhere by hand.
+//! The HTTP routing table, derived entirely from the `google.api.http` annotations of the API.
 
 use std::{collections::HashMap, sync::LazyLock};
 
-use everlog_proto::PUBLIC_DESCRIPTORS;
 use http::Method;
 use prost_reflect::{
     Cardinality, DescriptorPool, DynamicMessage, FieldDescriptor, MessageDescriptor, MethodDescriptor, Value,
 };
 
 use super::json::{Scalar, field_of, scalar_of_text};
-use crate::grpc::service::{EVENT_SERVICE, OPERATOR_SERVICE, WORKFLOW_SERVICE};
+use crate::proto::{EVENT_SERVICE, OPERATOR_SERVICE, POOL, WORKFLOW_SERVICE};
 
-/// The annotation that says it.
+/// The method option that defines HTTP bindings.
 const ANNOTATION: &str = "google.api.http";
 const VERBS: [(&str, Method); 5] = [
     ("get", Method::GET),
@@ -21,18 +20,14 @@ const VERBS: [(&str, Method); 5] = [
     ("patch", Method::PATCH),
 ];
 
-/// All types of the API.
-pub(crate) static POOL: LazyLock<DescriptorPool> =
-    LazyLock::new(|| DescriptorPool::decode(PUBLIC_DESCRIPTORS).expect("our build wrote them"));
-
 /// All routes.
 pub(super) static ROUTES: LazyLock<Routes> =
-    LazyLock::new(|| Routes::read(&POOL).expect("a test reads them"));
+    LazyLock::new(|| Routes::read(&POOL).expect("a test checks that all annotations are supported"));
 
-/// One way to call a method.
+/// One HTTP binding of a method.
 #[derive(Clone, Debug)]
 pub(super) struct Route {
-    /// The method as gRPC names it: `/package.Service/Name`.
+    /// The method's gRPC path: `/package.Service/Name`.
     pub(super) path: String,
     pub(super) verb: Method,
     pub(super) template: Vec<Segment>,
@@ -41,34 +36,34 @@ pub(super) struct Route {
     pub(super) output: MessageDescriptor,
 }
 
-/// A part of a path between two slashes.
+/// A segment of a path template.
 #[derive(Clone, Debug)]
 pub(super) enum Segment {
     Literal(String),
-    /// The value of a field, which may be a field of a field.
+    /// A variable, bound to a field path.
     Variable(Vec<FieldDescriptor>),
 }
 
-/// What the body of a request is.
+/// The part of the request message that the HTTP body contains.
 #[derive(Clone, Debug)]
 pub(super) enum Body {
     None,
-    /// The whole message, but for what the path says.
+    /// The whole message, except for the fields bound to the path.
     Whole,
-    /// One field of it.
+    /// A single field.
     Field(FieldDescriptor),
 }
 
-/// What is found for a path.
+/// The result of a route lookup.
 pub(super) enum Found<'a> {
-    /// A route, and the values of its variables as they stand in the path.
+    /// A route and the percent-encoded values of its variables.
     Route(&'static Route, Vec<&'a str>),
-    /// There is one, but for another verb.
+    /// The path matches a route with a different HTTP method.
     OtherVerb,
     Nothing,
 }
 
-/// All routes, by how many segments they have. Among those, literals precede variables.
+/// All routes, grouped by number of segments. Within a group, literals take precedence over variables.
 pub(super) struct Routes {
     by_length: HashMap<usize, Vec<Route>>,
 }
@@ -98,7 +93,7 @@ impl Routes {
         self.by_length.values().flatten()
     }
 
-    /// Finds the route of a path that is not yet unescaped: a slash that belongs to a value is `%2F`.
+    /// Finds the route for a percent-encoded path, in which a slash within a value is `%2F`.
     pub(super) fn find<'a>(&'static self, verb: &Method, path: &'a str) -> Found<'a> {
         let segments: Vec<&str> = path.strip_prefix('/').unwrap_or(path).split('/').collect();
         let mut found = Found::Nothing;
@@ -126,7 +121,7 @@ impl Route {
         Some(values)
     }
 
-    /// The fields that the path says, in the order of their values.
+    /// Returns the field paths of the template's variables, in order.
     pub(super) fn variables(&self) -> impl Iterator<Item = &Vec<FieldDescriptor>> {
         self.template.iter().filter_map(|segment| match segment {
             Segment::Variable(fields) => Some(fields),
@@ -135,7 +130,7 @@ impl Route {
     }
 }
 
-/// The routes of a method.
+/// Returns the routes of a method.
 fn of_method(pool: &DescriptorPool, method: &MethodDescriptor) -> Result<Vec<Route>, String> {
     let annotation = pool.get_extension_by_name(ANNOTATION).ok_or("the annotation is unknown")?;
     let options = method.options();
@@ -143,7 +138,7 @@ fn of_method(pool: &DescriptorPool, method: &MethodDescriptor) -> Result<Vec<Rou
         return Ok(Vec::new());
     }
     let value = options.get_extension(&annotation);
-    let rule = value.as_message().ok_or("an annotation that is no message")?;
+    let rule = value.as_message().ok_or("the annotation is not a message")?;
     let more = rule.get_field_by_name("additional_bindings");
     let more = more.as_deref().and_then(Value::as_list).unwrap_or_default();
     let rules = std::iter::once(rule).chain(more.iter().filter_map(Value::as_message));
@@ -163,19 +158,22 @@ fn of_rule(rule: &DynamicMessage, method: &MethodDescriptor) -> Result<Route, St
         .ok_or_else(|| rejected("no path"))?;
     let input = method.input();
     if !text("response_body").is_empty() {
-        return Err(rejected("an answer that is a part of the message"));
+        return Err(rejected("`response_body` is not supported"));
     }
     let body = match text("body").as_str() {
         "" => Body::None,
         "*" => Body::Whole,
-        name => Body::Field(input.get_field_by_name(name).ok_or_else(|| rejected("a body without a field"))?),
+        name => Body::Field(
+            input.get_field_by_name(name).ok_or_else(|| rejected("`body` names an unknown field"))?,
+        ),
     };
-    let segments = path.strip_prefix('/').ok_or_else(|| rejected("a path without a root"))?.split('/');
+    let segments =
+        path.strip_prefix('/').ok_or_else(|| rejected("the path does not start with a slash"))?.split('/');
     let segment = |part: &str| match part.strip_prefix('{').and_then(|part| part.strip_suffix('}')) {
         Some(names) => field_of(&input, names)
             .map(Segment::Variable)
-            .ok_or_else(|| rejected("a variable without a field")),
-        None if part.contains(['{', '}', '*', ':']) => Err(rejected("a path of another form")),
+            .ok_or_else(|| rejected("a path variable names an unknown field")),
+        None if part.contains(['{', '}', '*', ':']) => Err(rejected("unsupported path template")),
         None => Ok(Segment::Literal(part.to_owned())),
     };
     Ok(Route {
@@ -188,7 +186,7 @@ fn of_rule(rule: &DynamicMessage, method: &MethodDescriptor) -> Result<Route, St
     })
 }
 
-/// Sets a field of a field from its text. Nothing is set if a field on the way can't have one.
+/// Sets the field at a field path. Does nothing if an intermediate field is not a message.
 pub(super) fn set(message: &mut DynamicMessage, fields: &[FieldDescriptor], value: Value) {
     let Some((field, inner)) = fields.split_first() else { return };
     if inner.is_empty() {
@@ -199,11 +197,11 @@ pub(super) fn set(message: &mut DynamicMessage, fields: &[FieldDescriptor], valu
     }
 }
 
-/// The value of a variable of a path.
+/// Parses the value of a path variable.
 pub(super) fn variable(fields: &[FieldDescriptor], text: &str) -> Scalar {
-    let field = fields.last().ok_or("a variable without a field")?;
+    let field = fields.last().ok_or("a path variable names an unknown field")?;
     if field.cardinality() == Cardinality::Repeated {
-        return Err("a list in a path".to_owned());
+        return Err("a path variable cannot be a repeated field".to_owned());
     }
     scalar_of_text(&field.kind(), text)
 }
@@ -214,9 +212,9 @@ mod tests {
 
     #[test]
     fn every_annotation_is_a_route() {
-        let routes = Routes::read(&POOL).expect("all annotations are of a form that is known");
+        let routes = Routes::read(&POOL).expect("all annotations are supported");
         let methods: std::collections::BTreeSet<&str> = routes.iter().map(|route| &*route.path).collect();
-        // Counted in the API's sources: rules, and the methods that have some.
+        // Lower bounds, counted in the API's sources: annotated methods, and bindings.
         assert!(methods.len() > 100 && routes.iter().count() > 220, "{} methods", methods.len());
         assert_eq!(POOL.get_message_by_name("google.rpc.Status").map(|kind| kind.fields().len()), Some(3));
     }
@@ -230,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn a_known_path_with_another_verb_is_told_apart() {
+    fn a_wrong_verb_is_distinguished_from_an_unknown_path() {
         assert!(matches!(ROUTES.find(&Method::PUT, "/cluster"), Found::OtherVerb));
         assert!(matches!(ROUTES.find(&Method::GET, "/clusters"), Found::Nothing));
     }

@@ -1,24 +1,26 @@
-//! The HTTP API, told with a node that answers as it is told.
+//! Scenario tests of the HTTP API against the fake backend.
 
 use axum::body::Body as Bytes;
-use everlog_engine::{base::reject::Reject, workflow::request::Request as Asked};
+use everlog_engine::{base::reject::Reject, workflow::request::Request as WorkflowRequest};
 use http::{HeaderMap, Method, Request, StatusCode};
 use http_body_util::BodyExt as _;
 use prost_reflect::{Cardinality, DynamicMessage, Kind, MessageDescriptor, Value};
 
 use super::{
-    Http, Style, answer, json,
+    Http, Style, json,
     request::message,
-    routes::{Body, POOL, ROUTES, set},
+    response,
+    routes::{Body, ROUTES, set},
 };
-use crate::{backend::CallError, grpc::service, testing::Fake};
+use crate::{backend::CallError, grpc::service, proto::POOL, testing::Fake};
 
-/// A value that has to be escaped wherever it stands.
+/// A value that needs escaping in both paths and queries.
 const HARD: &str = "a/b &c=d%é+";
 const HARD_ESCAPED: &str = "a%2Fb%20%26c%3Dd%25%C3%A9%2B";
 
-/// Every field that a query can say: those that stand alone, of the message or of messages in it.
-fn said(kind: &MessageDescriptor, path: &str, into: &mut DynamicMessage, query: &mut Vec<String>) {
+/// Sets every field that a query can express, in both `into` and `query`: scalars of the message and its direct
+/// children.
+fn fill_query(kind: &MessageDescriptor, path: &str, into: &mut DynamicMessage, query: &mut Vec<String>) {
     for field in kind.fields() {
         let name = format!("{path}{}", field.json_name());
         let (value, text) = match field.kind() {
@@ -43,12 +45,12 @@ fn said(kind: &MessageDescriptor, path: &str, into: &mut DynamicMessage, query: 
                 let read = json::Reader::new(&quoted, false).message(&inner, part);
                 (Value::Message(read.expect("a duration")), text)
             }
-            // Its short form is tried elsewhere.
+            // The JSON tests cover payloads.
             Kind::Message(inner) if inner.full_name() == "temporal.api.common.v1.Payload" => continue,
             Kind::Message(inner) if !json::is_well_known(inner.full_name()) && path.is_empty() => {
                 if field.cardinality() != Cardinality::Repeated && field.containing_oneof().is_none() {
                     let mut nested = DynamicMessage::new(inner.clone());
-                    said(&inner, &format!("{name}."), &mut nested, query);
+                    fill_query(&inner, &format!("{name}."), &mut nested, query);
                     into.set_field(&field, Value::Message(nested));
                 }
                 continue;
@@ -67,11 +69,11 @@ fn said(kind: &MessageDescriptor, path: &str, into: &mut DynamicMessage, query: 
 }
 
 #[test]
-fn every_route_carries_what_its_message_can_say() {
+fn every_route_transcodes_all_its_fields() {
     for route in ROUTES.iter() {
         let mut expected = DynamicMessage::new(route.input.clone());
         let mut query = Vec::new();
-        said(&route.input, "", &mut expected, &mut query);
+        fill_query(&route.input, "", &mut expected, &mut query);
         let body = match route.body {
             Body::Whole => json::write(&expected, true).expect("it can be written"),
             _ => String::new(),
@@ -90,14 +92,18 @@ fn every_route_carries_what_its_message_can_say() {
 struct Caller(Fake);
 
 impl Caller {
-    async fn ask(self, request: http::request::Builder, body: &str) -> (StatusCode, String, Vec<Asked>) {
+    async fn invoke(
+        self,
+        request: http::request::Builder,
+        body: &str,
+    ) -> (StatusCode, String, Vec<WorkflowRequest>) {
         let server = self.0.serve();
         let http = Http::new(server.shared.clone());
         let request = request.body(Bytes::from(body.to_owned())).expect("a request");
         let (head, body) = http.serve(request).await.into_parts();
         let body = body.collect().await.expect("a body").to_bytes();
-        let asked = std::mem::take(&mut *server.fake.asked.lock().unwrap());
-        (head.status, String::from_utf8_lossy(&body).into_owned(), asked)
+        let requests = std::mem::take(&mut *server.fake.requests.lock().unwrap());
+        (head.status, String::from_utf8_lossy(&body).into_owned(), requests)
     }
 }
 
@@ -106,29 +112,29 @@ const SIGNAL: &str = "/api/v1/namespaces/default/workflows/a%2Fb/signal/go";
 #[tokio::test]
 async fn a_signal_reaches_the_workflow_that_the_path_names() {
     let body = r#"{"input":["x"],"signalName":"not this","workflowExecution":{"workflowId":"nor this"}}"#;
-    let (status, answer, asked) = Caller(Fake::default()).ask(Request::post(SIGNAL), body).await;
-    assert_eq!(status, StatusCode::OK, "{answer}");
-    let [Asked::Signal(signal)] = asked.as_slice() else { panic!("{asked:?}") };
+    let (status, response, requests) = Caller(Fake::default()).invoke(Request::post(SIGNAL), body).await;
+    assert_eq!(status, StatusCode::OK, "{response}");
+    let [WorkflowRequest::Signal(signal)] = requests.as_slice() else { panic!("{requests:?}") };
     assert_eq!(signal.signal_name, "go");
 }
 
 #[tokio::test]
 async fn a_rejection_has_its_code_and_its_details() {
     let rejecting = Fake {
-        answers: Box::new(|_| Err(CallError::Reject(Reject::NotFound("nobody".into())))),
+        replies: Box::new(|_| Err(CallError::Reject(Reject::NotFound("missing".into())))),
         ..Fake::default()
     };
-    let (status, body, _) = Caller(rejecting).ask(Request::post(SIGNAL), "{}").await;
+    let (status, body, _) = Caller(rejecting).invoke(Request::post(SIGNAL), "{}").await;
     assert_eq!(status, StatusCode::NOT_FOUND);
     let detail = r#"{"@type":"type.googleapis.com/temporal.api.errordetails.v1.NotFoundFailure"}"#;
-    assert_eq!(body, format!(r#"{{"code":5,"message":"nobody","details":[{detail}]}}"#));
+    assert_eq!(body, format!(r#"{{"code":5,"message":"missing","details":[{detail}]}}"#));
 }
 
 #[tokio::test]
-async fn a_method_that_is_not_served_is_said_to_be_unknown() {
+async fn an_unknown_method_is_not_implemented() {
     let shared = Fake::default().serve().shared;
     let path = "/temporal.api.workflowservice.v1.WorkflowService/Nothing";
-    let asked = service::ask(
+    let requests = service::invoke(
         shared,
         crate::auth::Caller::Trusted(None),
         everlog_common::tls::Remote::default(),
@@ -137,12 +143,12 @@ async fn a_method_that_is_not_served_is_said_to_be_unknown() {
         Vec::new().into(),
     )
     .await;
-    let rejection = answer::rejection(&asked.expect_err("there is no such method"), Style::PLAIN);
+    let rejection = response::rejection(&requests.expect_err("there is no such method"), Style::PLAIN);
     assert_eq!(rejection.status(), StatusCode::NOT_IMPLEMENTED);
 }
 
 #[tokio::test]
-async fn pages_of_other_sites_may_not_act() {
+async fn cross_site_writes_are_rejected() {
     for (verb, site, expected) in [
         (Method::POST, "cross-site", StatusCode::FORBIDDEN),
         (Method::POST, "same-site", StatusCode::FORBIDDEN),
@@ -150,14 +156,14 @@ async fn pages_of_other_sites_may_not_act() {
         (Method::POST, "none", StatusCode::OK),
     ] {
         let request = Request::builder().method(verb).uri(SIGNAL).header("sec-fetch-site", site);
-        assert_eq!(Caller(Fake::default()).ask(request, "{}").await.0, expected, "{site}");
+        assert_eq!(Caller(Fake::default()).invoke(request, "{}").await.0, expected, "{site}");
     }
 }
 
 #[tokio::test]
 async fn a_body_has_a_limit() {
     let body = format!("{{\"identity\":\"{}\"}}", "x".repeat(4 << 20));
-    let (status, body, _) = Caller(Fake::default()).ask(Request::post(SIGNAL), &body).await;
+    let (status, body, _) = Caller(Fake::default()).invoke(Request::post(SIGNAL), &body).await;
     assert_eq!(
         (status, body.as_str()),
         (StatusCode::BAD_REQUEST, r#"{"code":3,"message":"http: request body too large"}"#)

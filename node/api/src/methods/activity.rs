@@ -1,8 +1,7 @@
-//! What workers, and others who know an activity's id, say about its attempts.
+//! Heartbeats, completions, failures and cancellations of activity attempts.
 //!
-//! By a token the worker means the attempt that it holds; by an id whoever calls means the attempt that
-//! runs now, whichever it is. What is too large to keep is the activity's own verdict: the engine turns it
-//! into a failure.
+//! A task token addresses the attempt that it was issued for; an activity id addresses the current attempt. Oversized
+//! payloads are not rejected here: the engine turns them into a failure of the activity.
 
 use everlog_engine::{
     base::{codec::Proto, key::WorkflowKey, token::TokenTask},
@@ -32,33 +31,26 @@ use everlog_proto::api::{
 use tonic::Status;
 use uuid::Uuid;
 
-use crate::route::{Failure, Repeat, to_home};
+use crate::route::{Retry, RouteError, to_leader};
 use crate::{
-    call::{Answer, Scope, encode},
+    call::{CallResult, Scope, encode},
     checks::validate,
     methods::{
         standalone,
-        workflow::{ask, unexpected},
+        workflow::{call_local, unexpected},
     },
     status,
 };
 
-/// An attempt, and what it belongs to.
+/// An attempt and the entity that owns it.
 enum Target {
-    Workflow {
-        key: WorkflowKey,
-        reference: ActivityRef,
-    },
-    /// An activity that runs on its own.
-    Standalone {
-        key: StandaloneKey,
-        reference: AttemptRef,
-    },
+    Workflow { key: WorkflowKey, reference: ActivityRef },
+    Standalone { key: StandaloneKey, reference: AttemptRef },
 }
 
-/// What is said about an attempt.
+/// A worker's report about an attempt.
 #[derive(Clone)]
-enum Said {
+enum AttemptReport {
     Completed(Box<RespondActivityTaskCompletedRequest>),
     Failed(Box<RespondActivityTaskFailedRequest>),
     Canceled(Box<RespondActivityTaskCanceledRequest>),
@@ -73,26 +65,26 @@ impl Target {
         }
     }
 
-    /// Tells it to whoever this node leads.
-    async fn tell(&self, scope: &Scope, shard: u64, said: Said) -> Result<Reply, Failure> {
+    /// Sends a report to the owning entity, in a shard that this node leads.
+    async fn report(&self, scope: &Scope, shard: u64, report: AttemptReport) -> Result<Reply, RouteError> {
         match self {
             Target::Workflow { key, reference } => {
-                ask(scope, shard, key, said.for_workflow(reference.clone())).await
+                call_local(scope, shard, key, report.for_workflow(reference.clone())).await
             }
             Target::Standalone { key, reference } => {
-                standalone::ask(scope, shard, key, said.for_standalone(reference.clone())).await
+                standalone::call_local(scope, shard, key, report.for_standalone(reference.clone())).await
             }
         }
     }
 }
 
-impl Said {
+impl AttemptReport {
     fn for_workflow(self, reference: ActivityRef) -> Request {
         match self {
-            Said::Completed(request) => Request::CompleteActivity { reference, request },
-            Said::Failed(request) => Request::FailActivity { reference, request },
-            Said::Canceled(request) => Request::CancelActivity { reference, request },
-            Said::Heartbeat { details, identity } => {
+            AttemptReport::Completed(request) => Request::CompleteActivity { reference, request },
+            AttemptReport::Failed(request) => Request::FailActivity { reference, request },
+            AttemptReport::Canceled(request) => Request::CancelActivity { reference, request },
+            AttemptReport::Heartbeat { details, identity } => {
                 Request::HeartbeatActivity { reference, details, identity }
             }
         }
@@ -100,46 +92,50 @@ impl Said {
 
     fn for_standalone(self, reference: AttemptRef) -> StandaloneRequest {
         match self {
-            Said::Completed(request) => StandaloneRequest::CompleteActivity { reference, request },
-            Said::Failed(request) => StandaloneRequest::FailActivity { reference, request },
-            Said::Canceled(request) => StandaloneRequest::CancelActivity { reference, request },
-            Said::Heartbeat { details, identity } => {
+            AttemptReport::Completed(request) => StandaloneRequest::CompleteActivity { reference, request },
+            AttemptReport::Failed(request) => StandaloneRequest::FailActivity { reference, request },
+            AttemptReport::Canceled(request) => StandaloneRequest::CancelActivity { reference, request },
+            AttemptReport::Heartbeat { details, identity } => {
                 StandaloneRequest::HeartbeatActivity { reference, details, identity }
             }
         }
     }
 }
 
-pub(crate) async fn heartbeat(scope: Scope, request: RecordActivityTaskHeartbeatRequest) -> Answer {
+pub(crate) async fn heartbeat(scope: Scope, request: RecordActivityTaskHeartbeatRequest) -> CallResult {
     let target = by_token(&scope)?;
-    beat(&scope, target, request.details, request.identity, |heard| encode(&heard)).await
+    record_heartbeat(&scope, target, request.details, request.identity, |response| encode(&response)).await
 }
 
-pub(crate) async fn heartbeat_by_id(scope: Scope, request: RecordActivityTaskHeartbeatByIdRequest) -> Answer {
+pub(crate) async fn heartbeat_by_id(
+    scope: Scope,
+    request: RecordActivityTaskHeartbeatByIdRequest,
+) -> CallResult {
     let target = by_id(&scope, &request.workflow_id, &request.run_id, &request.activity_id, None)?;
-    beat(&scope, target, request.details, request.identity, |heard| {
+    record_heartbeat(&scope, target, request.details, request.identity, |response| {
         encode(&RecordActivityTaskHeartbeatByIdResponse {
-            cancel_requested: heard.cancel_requested,
-            activity_paused: heard.activity_paused,
-            activity_reset: heard.activity_reset,
+            cancel_requested: response.cancel_requested,
+            activity_paused: response.activity_paused,
+            activity_reset: response.activity_reset,
         })
     })
     .await
 }
 
-async fn beat(
+async fn record_heartbeat(
     scope: &Scope,
     target: Target,
     details: Option<Payloads>,
     identity: String,
-    answer: impl Fn(RecordActivityTaskHeartbeatResponse) -> bytes::Bytes + Sync,
-) -> Answer {
-    let beat = Said::Heartbeat { details: details.map(|details| Box::new(Proto(details))), identity };
-    let (target, beat, answer) = (&target, &beat, &answer);
-    to_home(&scope.call, scope.namespace_id(), target.id(), Repeat::Unsafe, |shard| async move {
-        match target.tell(scope, shard, beat.clone()).await? {
+    respond: impl Fn(RecordActivityTaskHeartbeatResponse) -> bytes::Bytes + Sync,
+) -> CallResult {
+    let heartbeat =
+        AttemptReport::Heartbeat { details: details.map(|details| Box::new(Proto(details))), identity };
+    let (target, heartbeat, respond) = (&target, &heartbeat, &respond);
+    to_leader(&scope.call, scope.namespace_id(), target.id(), Retry::Unsafe, |shard| async move {
+        match target.report(scope, shard, heartbeat.clone()).await? {
             Reply::Heartbeat { cancel_requested, paused, reset } => {
-                Ok(answer(RecordActivityTaskHeartbeatResponse {
+                Ok(respond(RecordActivityTaskHeartbeatResponse {
                     cancel_requested,
                     activity_paused: paused,
                     activity_reset: reset,
@@ -151,17 +147,17 @@ async fn beat(
     .await
 }
 
-pub(crate) async fn completed(scope: Scope, request: RespondActivityTaskCompletedRequest) -> Answer {
+pub(crate) async fn completed(scope: Scope, request: RespondActivityTaskCompletedRequest) -> CallResult {
     let target = by_token(&scope)?;
     validate::identity(&request.identity, &scope.limits)?;
-    let completion = Said::Completed(Box::new(request));
-    settle(&scope, target, completion, encode(&RespondActivityTaskCompletedResponse {})).await
+    let completion = AttemptReport::Completed(Box::new(request));
+    finish_attempt(&scope, target, completion, encode(&RespondActivityTaskCompletedResponse {})).await
 }
 
 pub(crate) async fn completed_by_id(
     scope: Scope,
     request: RespondActivityTaskCompletedByIdRequest,
-) -> Answer {
+) -> CallResult {
     let identity = Some(request.identity.as_str());
     let target = by_id(&scope, &request.workflow_id, &request.run_id, &request.activity_id, identity)?;
     let request = RespondActivityTaskCompletedRequest {
@@ -169,11 +165,11 @@ pub(crate) async fn completed_by_id(
         identity: request.identity,
         ..Default::default()
     };
-    let completion = Said::Completed(Box::new(request));
-    settle(&scope, target, completion, encode(&RespondActivityTaskCompletedByIdResponse {})).await
+    let completion = AttemptReport::Completed(Box::new(request));
+    finish_attempt(&scope, target, completion, encode(&RespondActivityTaskCompletedByIdResponse {})).await
 }
 
-pub(crate) async fn failed(scope: Scope, request: RespondActivityTaskFailedRequest) -> Answer {
+pub(crate) async fn failed(scope: Scope, request: RespondActivityTaskFailedRequest) -> CallResult {
     let target = by_token(&scope)?;
     let no_application_failure = request.failure.as_ref().is_some_and(|failure| {
         use everlog_proto::api::failure::v1::failure::FailureInfo;
@@ -184,11 +180,11 @@ pub(crate) async fn failed(scope: Scope, request: RespondActivityTaskFailedReque
     }
     validate::identity(&request.identity, &scope.limits)?;
     let failures = oversize(&request, &scope.limits);
-    let failed = Said::Failed(Box::new(request));
-    settle(&scope, target, failed, encode(&RespondActivityTaskFailedResponse { failures })).await
+    let failed = AttemptReport::Failed(Box::new(request));
+    finish_attempt(&scope, target, failed, encode(&RespondActivityTaskFailedResponse { failures })).await
 }
 
-pub(crate) async fn failed_by_id(scope: Scope, request: RespondActivityTaskFailedByIdRequest) -> Answer {
+pub(crate) async fn failed_by_id(scope: Scope, request: RespondActivityTaskFailedByIdRequest) -> CallResult {
     let identity = Some(request.identity.as_str());
     let target = by_id(&scope, &request.workflow_id, &request.run_id, &request.activity_id, identity)?;
     let request = RespondActivityTaskFailedRequest {
@@ -198,18 +194,21 @@ pub(crate) async fn failed_by_id(scope: Scope, request: RespondActivityTaskFaile
         ..Default::default()
     };
     let failures = oversize(&request, &scope.limits);
-    let failed = Said::Failed(Box::new(request));
-    settle(&scope, target, failed, encode(&RespondActivityTaskFailedByIdResponse { failures })).await
+    let failed = AttemptReport::Failed(Box::new(request));
+    finish_attempt(&scope, target, failed, encode(&RespondActivityTaskFailedByIdResponse { failures })).await
 }
 
-pub(crate) async fn canceled(scope: Scope, request: RespondActivityTaskCanceledRequest) -> Answer {
+pub(crate) async fn canceled(scope: Scope, request: RespondActivityTaskCanceledRequest) -> CallResult {
     let target = by_token(&scope)?;
     validate::identity(&request.identity, &scope.limits)?;
-    let canceled = Said::Canceled(Box::new(request));
-    settle(&scope, target, canceled, encode(&RespondActivityTaskCanceledResponse {})).await
+    let canceled = AttemptReport::Canceled(Box::new(request));
+    finish_attempt(&scope, target, canceled, encode(&RespondActivityTaskCanceledResponse {})).await
 }
 
-pub(crate) async fn canceled_by_id(scope: Scope, request: RespondActivityTaskCanceledByIdRequest) -> Answer {
+pub(crate) async fn canceled_by_id(
+    scope: Scope,
+    request: RespondActivityTaskCanceledByIdRequest,
+) -> CallResult {
     let identity = Some(request.identity.as_str());
     let target = by_id(&scope, &request.workflow_id, &request.run_id, &request.activity_id, identity)?;
     let request = RespondActivityTaskCanceledRequest {
@@ -217,16 +216,21 @@ pub(crate) async fn canceled_by_id(scope: Scope, request: RespondActivityTaskCan
         identity: request.identity,
         ..Default::default()
     };
-    let canceled = Said::Canceled(Box::new(request));
-    settle(&scope, target, canceled, encode(&RespondActivityTaskCanceledByIdResponse {})).await
+    let canceled = AttemptReport::Canceled(Box::new(request));
+    finish_attempt(&scope, target, canceled, encode(&RespondActivityTaskCanceledByIdResponse {})).await
 }
 
-/// Ends an attempt. A second try of the same finds it ended, and says so.
-async fn settle(scope: &Scope, target: Target, said: Said, answer: bytes::Bytes) -> Answer {
-    let (target, said, answer) = (&target, &said, &answer);
-    to_home(&scope.call, scope.namespace_id(), target.id(), Repeat::Unsafe, |shard| async move {
-        target.tell(scope, shard, said.clone()).await?;
-        Ok(answer.clone())
+/// Finishes an attempt. Not idempotent: a retry finds the attempt closed and is rejected.
+async fn finish_attempt(
+    scope: &Scope,
+    target: Target,
+    report: AttemptReport,
+    response: bytes::Bytes,
+) -> CallResult {
+    let (target, report, response) = (&target, &report, &response);
+    to_leader(&scope.call, scope.namespace_id(), target.id(), Retry::Unsafe, |shard| async move {
+        target.report(scope, shard, report.clone()).await?;
+        Ok(response.clone())
     })
     .await
 }

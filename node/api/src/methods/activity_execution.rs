@@ -1,7 +1,7 @@
-//! Activities that run on their own: start, describe, wait for, list, end.
+//! Standalone activities: start, describe, poll, list, count, cancel, terminate and delete.
 //!
-//! What workers and operators say about them comes through the methods that serve the activities of
-//! workflows too ([`crate::methods::activity`], [`crate::methods::activity_operations`]).
+//! Worker responses and operator commands use the same handlers as for workflow activities
+//! ([`crate::methods::activity`], [`crate::methods::activity_operations`]).
 
 use everlog_engine::{
     base::time::Time,
@@ -9,7 +9,8 @@ use everlog_engine::{
         Kind, Standalone, StandaloneKey,
         activity::{self, Shown},
         callback,
-        request::{Asked, StandaloneRequest, Until},
+        list::activity_entry,
+        request::{StandaloneRequest, StopRequest, Until},
     },
     workflow::{decide::activity::normalise_start, reply::Reply},
 };
@@ -28,34 +29,35 @@ use everlog_proto::api::{
 };
 use tonic::Status;
 
-use crate::route::{Failure, Repeat};
 use crate::{
-    call::{Answer, Scope, encode},
-    checks::{search_attributes, validate},
+    backend::ListKind,
+    call::{CallResult, Scope, encode},
+    checks::validate,
     methods::{
-        callbacks,
+        callbacks, search_attributes,
         standalone::{
-            SeenToken, ask_at_home, check_asked, check_length, check_metadata, check_named, check_run_id,
-            name_request, tell, timeout_ms,
+            SeenToken, call_leader, check_length, check_metadata, check_named, check_run_id,
+            check_stop_request, ensure_request_id, submit, timeout_ms,
         },
         visibility,
     },
+    route::Retry,
 };
 
 pub(crate) fn key(scope: &Scope, activity_id: &str) -> StandaloneKey {
     StandaloneKey::new(Kind::Activity, scope.namespace_id(), activity_id)
 }
 
-pub(crate) async fn start(mut scope: Scope, mut request: StartActivityExecutionRequest) -> Answer {
-    let is_named = !name_request(&mut request.request_id);
+pub(crate) async fn start(mut scope: Scope, mut request: StartActivityExecutionRequest) -> CallResult {
+    let has_request_id = !ensure_request_id(&mut request.request_id);
     prepare_start(&scope, &mut request)?;
-    if !is_named {
+    if !has_request_id {
         scope.call.rewrite(&request);
     }
     let (namespace, activity_id) = (scope.namespace.name.clone(), request.activity_id.clone());
     let key = key(&scope, &activity_id);
     let start = StandaloneRequest::StartActivity(Box::new(request));
-    ask_at_home(&scope, &key, Repeat::Safe, start, |reply| match reply {
+    call_leader(&scope, &key, Retry::Safe, start, &|reply| match reply {
         Reply::StandaloneStarted { run_id, started } => {
             let activity = link::Activity {
                 namespace: namespace.clone(),
@@ -70,7 +72,7 @@ pub(crate) async fn start(mut scope: Scope, mut request: StartActivityExecutionR
     .await
 }
 
-/// The order of the checks is part of the contract: the first fault is the one that is reported.
+/// Validates a start request and fills in defaults. The order of the checks must match Temporal's.
 fn prepare_start(scope: &Scope, request: &mut StartActivityExecutionRequest) -> Result<(), Status> {
     let invalid = |message: String| Status::invalid_argument(message);
     normalise_start(request, &scope.limits).map_err(invalid)?;
@@ -110,7 +112,7 @@ fn prepare_start(scope: &Scope, request: &mut StartActivityExecutionRequest) -> 
     validate::links(&request.links, api)
 }
 
-pub(crate) async fn describe(scope: Scope, request: DescribeActivityExecutionRequest) -> Answer {
+pub(crate) async fn describe(scope: Scope, request: DescribeActivityExecutionRequest) -> CallResult {
     check_named(&scope, "activity", &request.activity_id)?;
     if !request.long_poll_token.is_empty() && request.run_id.is_empty() {
         return Err(Status::invalid_argument("run id is required when long poll token is provided"));
@@ -128,8 +130,8 @@ pub(crate) async fn describe(scope: Scope, request: DescribeActivityExecutionReq
             timeout_ms: timeout_ms(&scope, Kind::Activity),
         }
     };
-    let now = || scope.call.shared.backend.now();
-    ask_at_home(&scope, &key, Repeat::Safe, read, |reply| match reply {
+    let now = || scope.call.shared.backend.node.now();
+    call_leader(&scope, &key, Retry::Safe, read, &|reply| match reply {
         Reply::Standalone(Some(state)) => Some(encode(&description(&state, &request, now()))),
         Reply::Standalone(None) => Some(encode(&DescribeActivityExecutionResponse::default())),
         _ => None,
@@ -146,7 +148,7 @@ fn description(
         heartbeat_details: request.include_heartbeat_details,
         last_failure: request.include_last_failure,
     };
-    let input = state.given.input.clone().filter(|_| request.include_input);
+    let input = state.args.input.clone().filter(|_| request.include_input);
     DescribeActivityExecutionResponse {
         run_id: state.run_id().to_owned(),
         info: Some(activity::info(state, shown, now)),
@@ -157,7 +159,7 @@ fn description(
     }
 }
 
-pub(crate) async fn poll(scope: Scope, request: PollActivityExecutionRequest) -> Answer {
+pub(crate) async fn poll(scope: Scope, request: PollActivityExecutionRequest) -> CallResult {
     check_named(&scope, "activity", &request.activity_id)?;
     check_run_id(&request.run_id)?;
     let key = key(&scope, &request.activity_id);
@@ -167,7 +169,7 @@ pub(crate) async fn poll(scope: Scope, request: PollActivityExecutionRequest) ->
         until: Until::Closed,
         timeout_ms: timeout_ms(&scope, Kind::Activity),
     };
-    ask_at_home(&scope, &key, Repeat::Safe, watch, |reply| match reply {
+    call_leader(&scope, &key, Retry::Safe, watch, &|reply| match reply {
         Reply::Standalone(Some(state)) => Some(encode(&PollActivityExecutionResponse {
             run_id: state.run_id().to_owned(),
             outcome: activity::outcome(&state),
@@ -178,21 +180,23 @@ pub(crate) async fn poll(scope: Scope, request: PollActivityExecutionRequest) ->
     .await
 }
 
-pub(crate) async fn list(scope: Scope, request: ListActivityExecutionsRequest) -> Answer {
-    let rows = visibility::page_rows(&scope, request.page_size);
-    let backend = &scope.call.shared.backend;
-    let page =
-        backend.list_activities(scope.namespace_id(), &request.query, rows, &request.next_page_token).await;
-    let page = page.map_err(|error| Failure::from(error).into_status())?;
+pub(crate) async fn list(scope: Scope, request: ListActivityExecutionsRequest) -> CallResult {
+    let page = visibility::list_rows(
+        &scope,
+        ListKind::Activities,
+        &request.query,
+        request.page_size,
+        &request.next_page_token,
+    )
+    .await?;
     Ok(encode(&ListActivityExecutionsResponse {
-        executions: page.executions,
+        executions: page.rows.iter().map(activity_entry).collect(),
         next_page_token: page.next_page_token,
     }))
 }
 
-pub(crate) async fn count(scope: Scope, request: CountActivityExecutionsRequest) -> Answer {
-    let counted = scope.call.shared.backend.count_activities(scope.namespace_id(), &request.query).await;
-    let counted = counted.map_err(|error| Failure::from(error).into_status())?.response();
+pub(crate) async fn count(scope: Scope, request: CountActivityExecutionsRequest) -> CallResult {
+    let counted = visibility::count_rows(&scope, ListKind::Activities, &request.query).await?;
     let groups = counted
         .groups
         .into_iter()
@@ -201,42 +205,48 @@ pub(crate) async fn count(scope: Scope, request: CountActivityExecutionsRequest)
     Ok(encode(&CountActivityExecutionsResponse { count: counted.count, groups }))
 }
 
-pub(crate) async fn cancel(mut scope: Scope, mut request: RequestCancelActivityExecutionRequest) -> Answer {
-    if name_request(&mut request.request_id) {
+pub(crate) async fn cancel(
+    mut scope: Scope,
+    mut request: RequestCancelActivityExecutionRequest,
+) -> CallResult {
+    if ensure_request_id(&mut request.request_id) {
         scope.call.rewrite(&request);
     }
-    let asked = Asked {
+    let details = StopRequest {
         run_id: request.run_id,
         request_id: request.request_id,
         identity: request.identity,
         reason: request.reason,
     };
-    check_asked(&scope, "activity", &request.activity_id, &asked)?;
-    let answer = encode(&RequestCancelActivityExecutionResponse {});
+    check_stop_request(&scope, "activity", &request.activity_id, &details)?;
+    let response = encode(&RequestCancelActivityExecutionResponse {});
     let key = key(&scope, &request.activity_id);
-    tell(&scope, &key, Repeat::Safe, StandaloneRequest::Cancel(asked), answer).await
+    submit(&scope, &key, Retry::Safe, StandaloneRequest::Cancel(details), response).await
 }
 
-pub(crate) async fn terminate(mut scope: Scope, mut request: TerminateActivityExecutionRequest) -> Answer {
-    if name_request(&mut request.request_id) {
+pub(crate) async fn terminate(
+    mut scope: Scope,
+    mut request: TerminateActivityExecutionRequest,
+) -> CallResult {
+    if ensure_request_id(&mut request.request_id) {
         scope.call.rewrite(&request);
     }
-    let asked = Asked {
+    let details = StopRequest {
         run_id: request.run_id,
         request_id: request.request_id,
         identity: request.identity,
         reason: request.reason,
     };
-    check_asked(&scope, "activity", &request.activity_id, &asked)?;
-    let answer = encode(&TerminateActivityExecutionResponse {});
+    check_stop_request(&scope, "activity", &request.activity_id, &details)?;
+    let response = encode(&TerminateActivityExecutionResponse {});
     let key = key(&scope, &request.activity_id);
-    tell(&scope, &key, Repeat::Safe, StandaloneRequest::Terminate(asked), answer).await
+    submit(&scope, &key, Retry::Safe, StandaloneRequest::Terminate(details), response).await
 }
 
-pub(crate) async fn delete(scope: Scope, request: DeleteActivityExecutionRequest) -> Answer {
+pub(crate) async fn delete(scope: Scope, request: DeleteActivityExecutionRequest) -> CallResult {
     check_named(&scope, "activity", &request.activity_id)?;
     check_run_id(&request.run_id)?;
     let key = key(&scope, &request.activity_id);
     let deletion = StandaloneRequest::Delete { run_id: request.run_id };
-    tell(&scope, &key, Repeat::Unsafe, deletion, encode(&DeleteActivityExecutionResponse {})).await
+    submit(&scope, &key, Retry::Unsafe, deletion, encode(&DeleteActivityExecutionResponse {})).await
 }

@@ -1,11 +1,12 @@
-//! What operators do to the activities of a workflow: pause, unpause, reset, set other options.
+//! Operator commands on activities: pause, unpause, reset and update options.
 //!
-//! Each operation has two methods. The older names a workflow, and its activities by id, by type or all. The
-//! newer names one activity: of a workflow, then it is turned into the older here, so that the engine knows
-//! one of each; or, without a workflow's id, one that runs on its own.
+//! Each command has two methods. The older one names a workflow and selects its activities by id, by type, or all. The
+//! newer one names a single activity. With a workflow id it is converted to the older request, so that the engine
+//! handles only one form; without one it addresses a standalone activity.
 
 use std::collections::BTreeSet;
 
+use everlog_common::random;
 use everlog_engine::{
     base::{key::WorkflowKey, time},
     standalone::request::StandaloneRequest,
@@ -31,35 +32,35 @@ use everlog_proto::api::{
 use tonic::Status;
 use uuid::Uuid;
 
-use crate::route::{Repeat, to_home};
+use crate::route::{Retry, to_leader};
 use crate::{
-    call::{Answer, Scope, encode},
+    call::{CallResult, Scope, encode},
     methods::{
         activity_execution::key,
-        standalone::{self, check_length, check_named, check_reason, check_run_id, name_request},
-        workflow::{ask, unexpected},
+        standalone::{self, check_length, check_named, check_reason, check_run_id, ensure_request_id},
+        workflow::{call_local, unexpected},
     },
 };
 
-pub(crate) async fn pause(scope: Scope, request: PauseActivityRequest) -> Answer {
+pub(crate) async fn pause(scope: Scope, request: PauseActivityRequest) -> CallResult {
     let workflow_id = named(request.execution.as_ref(), request.activity.is_some())?;
-    tell(&scope, workflow_id, Request::PauseActivity(Box::new(request)), encode(&PauseActivityResponse {}))
+    submit(&scope, workflow_id, Request::PauseActivity(Box::new(request)), encode(&PauseActivityResponse {}))
         .await
 }
 
-pub(crate) async fn unpause(scope: Scope, request: UnpauseActivityRequest) -> Answer {
+pub(crate) async fn unpause(scope: Scope, request: UnpauseActivityRequest) -> CallResult {
     let workflow_id = named(request.execution.as_ref(), request.activity.is_some())?;
-    let answer = encode(&UnpauseActivityResponse {});
-    tell(&scope, workflow_id, Request::UnpauseActivity(Box::new(request)), answer).await
+    let response = encode(&UnpauseActivityResponse {});
+    submit(&scope, workflow_id, Request::UnpauseActivity(Box::new(request)), response).await
 }
 
-pub(crate) async fn reset(scope: Scope, request: ResetActivityRequest) -> Answer {
+pub(crate) async fn reset(scope: Scope, request: ResetActivityRequest) -> CallResult {
     let workflow_id = named(request.execution.as_ref(), request.activity.is_some())?;
-    tell(&scope, workflow_id, Request::ResetActivity(Box::new(request)), encode(&ResetActivityResponse {}))
+    submit(&scope, workflow_id, Request::ResetActivity(Box::new(request)), encode(&ResetActivityResponse {}))
         .await
 }
 
-pub(crate) async fn update_options(scope: Scope, request: UpdateActivityOptionsRequest) -> Answer {
+pub(crate) async fn update_options(scope: Scope, request: UpdateActivityOptionsRequest) -> CallResult {
     let workflow_id = named(request.execution.as_ref(), request.activity.is_some())?;
     change(&scope, workflow_id, request, |activity_options| {
         encode(&UpdateActivityOptionsResponse { activity_options: Some(activity_options) })
@@ -67,9 +68,12 @@ pub(crate) async fn update_options(scope: Scope, request: UpdateActivityOptionsR
     .await
 }
 
-pub(crate) async fn pause_execution(mut scope: Scope, mut request: PauseActivityExecutionRequest) -> Answer {
+pub(crate) async fn pause_execution(
+    mut scope: Scope,
+    mut request: PauseActivityExecutionRequest,
+) -> CallResult {
     if request.workflow_id.is_empty() {
-        if name_request(&mut request.request_id) {
+        if ensure_request_id(&mut request.request_id) {
             scope.call.rewrite(&request);
         }
         let names = Names::new(&request.request_id, &request.activity_id, &request.identity, &request.run_id);
@@ -77,8 +81,8 @@ pub(crate) async fn pause_execution(mut scope: Scope, mut request: PauseActivity
         check_reason(&scope, &request.reason)?;
         let key = key(&scope, &request.activity_id);
         let pause = StandaloneRequest::PauseActivity(Box::new(request));
-        let answer = encode(&PauseActivityExecutionResponse {});
-        return standalone::tell(&scope, &key, Repeat::Safe, pause, answer).await;
+        let response = encode(&PauseActivityExecutionResponse {});
+        return standalone::submit(&scope, &key, Retry::Safe, pause, response).await;
     }
     let execution = of_workflow(&request.workflow_id, &request.run_id, &request.activity_id)?;
     let pause = PauseActivityRequest {
@@ -86,23 +90,23 @@ pub(crate) async fn pause_execution(mut scope: Scope, mut request: PauseActivity
         execution: Some(execution),
         identity: request.identity,
         reason: request.reason,
-        // Without an id nobody can tell the second pause from the first, which is rejected then.
-        request_id: or_new(request.request_id),
+        // Without a request id, a retried pause cannot be deduplicated and would be rejected.
+        request_id: or_generated(request.request_id),
         activity: Some(pause_activity_request::Activity::Id(request.activity_id)),
     };
-    let answer = encode(&PauseActivityExecutionResponse {});
-    tell(&scope, request.workflow_id, Request::PauseActivity(Box::new(pause)), answer).await
+    let response = encode(&PauseActivityExecutionResponse {});
+    submit(&scope, request.workflow_id, Request::PauseActivity(Box::new(pause)), response).await
 }
 
-pub(crate) async fn unpause_execution(scope: Scope, request: UnpauseActivityExecutionRequest) -> Answer {
+pub(crate) async fn unpause_execution(scope: Scope, request: UnpauseActivityExecutionRequest) -> CallResult {
     if request.workflow_id.is_empty() {
         let names = Names::new(&request.request_id, &request.activity_id, &request.identity, &request.run_id);
         names.check(&scope)?;
         check_jitter(request.jitter.as_ref())?;
         let key = key(&scope, &request.activity_id);
         let unpause = StandaloneRequest::UnpauseActivity(Box::new(request));
-        let answer = encode(&UnpauseActivityExecutionResponse {});
-        return standalone::tell(&scope, &key, Repeat::Unsafe, unpause, answer).await;
+        let response = encode(&UnpauseActivityExecutionResponse {});
+        return standalone::submit(&scope, &key, Retry::Unsafe, unpause, response).await;
     }
     let execution = of_workflow(&request.workflow_id, &request.run_id, &request.activity_id)?;
     let unpause = UnpauseActivityRequest {
@@ -113,19 +117,19 @@ pub(crate) async fn unpause_execution(scope: Scope, request: UnpauseActivityExec
         activity: Some(unpause_activity_request::Activity::Id(request.activity_id)),
         ..Default::default()
     };
-    let answer = encode(&UnpauseActivityExecutionResponse {});
-    tell(&scope, request.workflow_id, Request::UnpauseActivity(Box::new(unpause)), answer).await
+    let response = encode(&UnpauseActivityExecutionResponse {});
+    submit(&scope, request.workflow_id, Request::UnpauseActivity(Box::new(unpause)), response).await
 }
 
-pub(crate) async fn reset_execution(scope: Scope, request: ResetActivityExecutionRequest) -> Answer {
+pub(crate) async fn reset_execution(scope: Scope, request: ResetActivityExecutionRequest) -> CallResult {
     if request.workflow_id.is_empty() {
         let names = Names::new(&request.request_id, &request.activity_id, &request.identity, &request.run_id);
         names.check(&scope)?;
         check_jitter(request.jitter.as_ref())?;
         let key = key(&scope, &request.activity_id);
         let reset = StandaloneRequest::ResetActivity(Box::new(request));
-        let answer = encode(&ResetActivityExecutionResponse {});
-        return standalone::tell(&scope, &key, Repeat::Unsafe, reset, answer).await;
+        let response = encode(&ResetActivityExecutionResponse {});
+        return standalone::submit(&scope, &key, Retry::Unsafe, reset, response).await;
     }
     let execution = of_workflow(&request.workflow_id, &request.run_id, &request.activity_id)?;
     let reset = ResetActivityRequest {
@@ -138,21 +142,21 @@ pub(crate) async fn reset_execution(scope: Scope, request: ResetActivityExecutio
         restore_original_options: request.restore_original_options,
         activity: Some(reset_activity_request::Activity::Id(request.activity_id)),
     };
-    let answer = encode(&ResetActivityExecutionResponse {});
-    tell(&scope, request.workflow_id, Request::ResetActivity(Box::new(reset)), answer).await
+    let response = encode(&ResetActivityExecutionResponse {});
+    submit(&scope, request.workflow_id, Request::ResetActivity(Box::new(reset)), response).await
 }
 
 pub(crate) async fn update_execution_options(
     scope: Scope,
     mut request: UpdateActivityExecutionOptionsRequest,
-) -> Answer {
+) -> CallResult {
     if request.workflow_id.is_empty() {
         let names = Names::new(&request.request_id, &request.activity_id, &request.identity, &request.run_id);
         names.check(&scope)?;
         check_update(&scope, &mut request)?;
         let key = key(&scope, &request.activity_id);
         let update = StandaloneRequest::UpdateActivityOptions(Box::new(request));
-        return standalone::ask_at_home(&scope, &key, Repeat::Safe, update, |reply| match reply {
+        return standalone::call_leader(&scope, &key, Retry::Safe, update, &|reply| match reply {
             Reply::ActivityOptions(options) => {
                 Some(encode(&UpdateActivityExecutionOptionsResponse { activity_options: Some(*options) }))
             }
@@ -176,7 +180,7 @@ pub(crate) async fn update_execution_options(
     .await
 }
 
-/// How a request names an activity that runs on its own, and itself. None of the texts is checked yet.
+/// The identifiers in a request for a standalone activity, not yet validated.
 struct Names<'r> {
     request_id: &'r str,
     activity_id: &'r str,
@@ -204,7 +208,7 @@ fn check_jitter(jitter: Option<&prost_types::Duration>) -> Result<(), Status> {
     }
 }
 
-/// Options of an activity that can be changed while it runs on its own.
+/// The options of a standalone activity that can be updated.
 const CHANGEABLE: [&str; 15] = [
     "taskQueue.name",
     "scheduleToCloseTimeout",
@@ -246,11 +250,11 @@ fn check_update(scope: &Scope, request: &mut UpdateActivityExecutionOptionsReque
     check_options(options, &fields, &scope.limits).map_err(Status::invalid_argument)
 }
 
-fn or_new(request_id: String) -> String {
-    if request_id.is_empty() { Uuid::new_v4().to_string() } else { request_id }
+fn or_generated(request_id: String) -> String {
+    if request_id.is_empty() { random::uuid().to_string() } else { request_id }
 }
 
-/// The workflow that an older request is about, if it says which activities.
+/// Validates the target of an older request and returns its workflow id.
 fn named(execution: Option<&WorkflowExecution>, names_activity: bool) -> Result<String, Status> {
     let execution = execution.filter(|execution| !execution.workflow_id.is_empty());
     let Some(execution) = execution else {
@@ -266,7 +270,7 @@ fn named(execution: Option<&WorkflowExecution>, names_activity: bool) -> Result<
     Ok(execution.workflow_id.clone())
 }
 
-/// The run that a newer request is about.
+/// Validates the target of a newer request and returns its workflow execution.
 fn of_workflow(workflow_id: &str, run_id: &str, activity_id: &str) -> Result<WorkflowExecution, Status> {
     if activity_id.is_empty() {
         return Err(Status::invalid_argument("activity ID is required"));
@@ -277,12 +281,13 @@ fn of_workflow(workflow_id: &str, run_id: &str, activity_id: &str) -> Result<Wor
     Ok(WorkflowExecution { workflow_id: workflow_id.to_owned(), run_id: run_id.to_owned() })
 }
 
-/// Asks for something that is answered with nothing but yes or no. Done twice it is rejected, or does more.
-async fn tell(scope: &Scope, workflow_id: String, request: Request, answer: bytes::Bytes) -> Answer {
-    let (key, request, answer) = (&WorkflowKey::new(scope.namespace_id(), &workflow_id), &request, &answer);
-    to_home(&scope.call, scope.namespace_id(), &workflow_id, Repeat::Unsafe, |shard| async move {
-        ask(scope, shard, key, request.clone()).await?;
-        Ok(answer.clone())
+/// Sends a command whose reply carries no data. Not idempotent: a retry is rejected, or is applied twice.
+async fn submit(scope: &Scope, workflow_id: String, request: Request, response: bytes::Bytes) -> CallResult {
+    let (key, request, response) =
+        (&WorkflowKey::new(scope.namespace_id(), &workflow_id), &request, &response);
+    to_leader(&scope.call, scope.namespace_id(), &workflow_id, Retry::Unsafe, |shard| async move {
+        call_local(scope, shard, key, request.clone()).await?;
+        Ok(response.clone())
     })
     .await
 }
@@ -291,13 +296,13 @@ async fn change(
     scope: &Scope,
     workflow_id: String,
     request: UpdateActivityOptionsRequest,
-    answer: impl Fn(ActivityOptions) -> bytes::Bytes + Sync,
-) -> Answer {
+    respond: impl Fn(ActivityOptions) -> bytes::Bytes + Sync,
+) -> CallResult {
     let key = &WorkflowKey::new(scope.namespace_id(), &workflow_id);
-    let (request, answer) = (&Request::UpdateActivityOptions(Box::new(request)), &answer);
-    to_home(&scope.call, scope.namespace_id(), &workflow_id, Repeat::Safe, |shard| async move {
-        match ask(scope, shard, key, request.clone()).await? {
-            Reply::ActivityOptions(options) => Ok(answer(*options)),
+    let (request, respond) = (&Request::UpdateActivityOptions(Box::new(request)), &respond);
+    to_leader(&scope.call, scope.namespace_id(), &workflow_id, Retry::Safe, |shard| async move {
+        match call_local(scope, shard, key, request.clone()).await? {
+            Reply::ActivityOptions(options) => Ok(respond(*options)),
             _ => Err(unexpected("change of activity options").into()),
         }
     })

@@ -1,5 +1,4 @@
-//! Operations on many workflows at once: started, stopped, looked at. What is kept of them is part of the
-//! cluster's state.
+//! Batch operations: start, stop, describe and list. Their records are part of the cluster state.
 
 use everlog_engine::{
     base::codec::Proto,
@@ -20,14 +19,14 @@ use everlog_proto::api::{
 };
 use tonic::Status;
 
-use crate::route::Failure;
 use crate::{
-    call::{Answer, Scope, encode},
+    call::{CallResult, Scope, encode},
     checks::validate,
     methods::{reset, time_skipping},
+    status,
 };
 
-pub(crate) async fn start(scope: Scope, mut request: StartBatchOperationRequest) -> Answer {
+pub(crate) async fn start(scope: Scope, mut request: StartBatchOperationRequest) -> CallResult {
     check(&request)?;
     check_targets(&request)?;
     check_operation(&request)?;
@@ -46,12 +45,12 @@ pub(crate) async fn start(scope: Scope, mut request: StartBatchOperationRequest)
         time_skipping::check(&scope, &mut options.time_skipping_config)?;
     }
     if !request.visibility_query.is_empty() {
-        // Whether it makes sense is seen when the batch is carried out.
+        // Only a syntax check. The query is resolved when the batch runs.
         visibility::check_batch(&request.visibility_query)
             .map_err(|error| invalid(format!("invalid visibility query: {}", error.reason())))?;
     }
     if request.job_id.len() > scope.limits.id_bytes_max {
-        // There it is the id of a workflow.
+        // In Temporal, the job id is a workflow id.
         return Err(invalid("WorkflowId exceeds length limit."));
     }
     let start = Request::StartBatch {
@@ -63,7 +62,7 @@ pub(crate) async fn start(scope: Scope, mut request: StartBatchOperationRequest)
     Ok(encode(&StartBatchOperationResponse {}))
 }
 
-pub(crate) async fn stop(scope: Scope, request: StopBatchOperationRequest) -> Answer {
+pub(crate) async fn stop(scope: Scope, request: StopBatchOperationRequest) -> CallResult {
     job_id(&request.job_id)?;
     if request.reason.is_empty() {
         return Err(invalid("Reason is not set on request."));
@@ -73,16 +72,16 @@ pub(crate) async fn stop(scope: Scope, request: StopBatchOperationRequest) -> An
     Ok(encode(&StopBatchOperationResponse {}))
 }
 
-pub(crate) async fn describe(scope: Scope, request: DescribeBatchOperationRequest) -> Answer {
+pub(crate) async fn describe(scope: Scope, request: DescribeBatchOperationRequest) -> CallResult {
     job_id(&request.job_id)?;
-    let cluster = now(&scope).await?;
+    let cluster = fresh_cluster(&scope).await?;
     let batch = batches::find(&cluster, scope.namespace_id(), &request.job_id);
-    let batch = batch.map_err(|reject| Failure::from(reject).into_status())?;
+    let batch = batch.map_err(status::of_reject)?;
     Ok(encode(&batch.description()))
 }
 
-pub(crate) async fn list(scope: Scope, request: ListBatchOperationsRequest) -> Answer {
-    let cluster = now(&scope).await?;
+pub(crate) async fn list(scope: Scope, request: ListBatchOperationsRequest) -> CallResult {
+    let cluster = fresh_cluster(&scope).await?;
     let first = match request.next_page_token.as_slice() {
         [] => 0,
         token => {
@@ -90,25 +89,25 @@ pub(crate) async fn list(scope: Scope, request: ListBatchOperationsRequest) -> A
         }
     };
     let all = batches::listed(&cluster, scope.namespace_id());
-    let most =
+    let limit =
         usize::try_from(request.page_size).ok().filter(|size| *size > 0).unwrap_or(batches::BATCHES_MAX);
-    let operation_info: Vec<_> = all.iter().skip(first).take(most).map(|batch| batch.info()).collect();
+    let operation_info: Vec<_> = all.iter().skip(first).take(limit).map(|batch| batch.info()).collect();
     let next = first + operation_info.len();
     let next_page_token =
-        if operation_info.len() == most { (next as u64).to_be_bytes().to_vec() } else { Vec::new() };
+        if operation_info.len() == limit { (next as u64).to_be_bytes().to_vec() } else { Vec::new() };
     Ok(encode(&ListBatchOperationsResponse { operation_info, next_page_token }))
 }
 
 async fn change(scope: &Scope, request: Request) -> Result<(), Status> {
-    let changed = scope.call.shared.backend.change_cluster(request).await;
-    changed.map(|_| ()).map_err(|error| Failure::from(error).into_status())
+    scope.call.shared.backend.metadata.change(request).await?;
+    Ok(())
 }
 
-/// The cluster's state with all that was acknowledged before.
-async fn now(scope: &Scope) -> Result<std::sync::Arc<everlog_engine::cluster::Cluster>, Status> {
+/// Returns the cluster state, including every change acknowledged before this call.
+async fn fresh_cluster(scope: &Scope) -> Result<std::sync::Arc<everlog_engine::cluster::Cluster>, Status> {
     let backend = &scope.call.shared.backend;
-    backend.refresh_cluster().await.map_err(|error| Failure::from(error).into_status())?;
-    Ok(backend.cluster_state())
+    backend.metadata.refresh().await?;
+    Ok(backend.metadata.state())
 }
 
 fn job_id(id: &str) -> Result<(), Status> {
@@ -117,13 +116,13 @@ fn job_id(id: &str) -> Result<(), Status> {
 
 fn check(request: &StartBatchOperationRequest) -> Result<(), Status> {
     job_id(&request.job_id)?;
-    #[allow(deprecated, reason = "clients name workflows so")]
-    let ways = [
+    #[allow(deprecated, reason = "clients still use this field")]
+    let selectors = [
         !request.visibility_query.is_empty(),
         !request.executions.is_empty(),
         !request.target_executions.is_empty(),
     ];
-    let named = ways.into_iter().filter(|way| *way).count();
+    let named = selectors.into_iter().filter(|is_set| *is_set).count();
     if named == 0 || request.reason.is_empty() || request.operation.is_none() {
         return Err(invalid(
             "must provide required parameters: BatchType,Reason,Namespace, AND one of (Query OR Executions OR \
@@ -136,17 +135,17 @@ fn check(request: &StartBatchOperationRequest) -> Result<(), Status> {
     Ok(())
 }
 
-/// Operations on workflows are not for activities that run on their own.
+/// Checks that all targets are workflows.
 fn check_targets(request: &StartBatchOperationRequest) -> Result<(), Status> {
     let kind = kind_of(request.operation.as_ref());
-    for (place, target) in request.target_executions.iter().enumerate() {
+    for (index, target) in request.target_executions.iter().enumerate() {
         if target.r#type() != ExecutionType::Workflow {
             let found = match target.r#type() {
                 ExecutionType::Activity => "Activity",
                 _ => "Unspecified",
             };
             return Err(invalid(format!(
-                "target_executions[{place}] has type {found}, but operation \
+                "target_executions[{index}] has type {found}, but operation \
                  *workflowservice.StartBatchOperationRequest_{kind} requires Workflow"
             )));
         }
@@ -209,12 +208,12 @@ fn check_operation(request: &StartBatchOperationRequest) -> Result<(), Status> {
             Operation::CancelActivitiesOperation(_)
             | Operation::TerminateActivitiesOperation(_)
             | Operation::DeleteActivitiesOperation(_),
-        ) => Err(Status::unimplemented("batches of activities that run on their own are not there yet")),
+        ) => Err(Status::unimplemented("batch operations on standalone activities are not supported")),
         _ => Ok(()),
     }
 }
 
-#[allow(deprecated, reason = "older clients say only this")]
+#[allow(deprecated, reason = "older clients send only this field")]
 fn check_reset(operation: &BatchOperationReset) -> Result<(), Status> {
     match &operation.options {
         Some(options) if options.target.is_none() => Err(invalid("batch reset missing target")),

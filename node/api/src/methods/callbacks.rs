@@ -1,4 +1,4 @@
-//! Whom a request may ask to be told of the end of a workflow, an update or an activity.
+//! Validation and authorization of completion callbacks for workflows, updates and activities.
 
 use everlog_engine::{
     base::{access::Role, limits::Limits},
@@ -8,7 +8,7 @@ use everlog_proto::api::common::v1::{Callback, callback};
 use tonic::Status;
 
 use crate::{
-    auth::Need,
+    auth::Requirement,
     call::Scope,
     checks::{
         addresses::{self, AllowedAddress},
@@ -21,7 +21,7 @@ const URL_BYTES_MAX: usize = 1000;
 /// `frontend.callbackHeaderMaxLength`
 const HEADER_BYTES_MAX: usize = 8 << 10;
 
-/// Checks callbacks, and their caller's right to them. The names of their headers get small letters.
+/// Validates and authorizes callbacks, and converts their header names to lower case.
 pub(crate) fn prepare(scope: &Scope, callbacks: &mut [Callback], is_enabled: bool) -> Result<(), Status> {
     if !is_enabled && !callbacks.is_empty() {
         return rejected("completion callbacks are not enabled for this namespace");
@@ -30,8 +30,9 @@ pub(crate) fn prepare(scope: &Scope, callbacks: &mut [Callback], is_enabled: boo
     authorize(scope, callbacks)
 }
 
-/// A callback completes an operation, and whoever reads that operation can write its token. So a token that the cluster
-/// has not signed for a handler needs `write` in the operation's namespace. Other servers judge their own tokens.
+/// Authorizes callbacks to this cluster. A callback completes a Nexus operation, and anyone who can read the operation
+/// can construct its token. So an unsigned token requires `write` in the operation's namespace. Other servers verify
+/// their own tokens.
 fn authorize(scope: &Scope, callbacks: &[Callback]) -> Result<(), Status> {
     let (caller, shared) = (&scope.call.caller, &scope.call.shared);
     for callback in callbacks {
@@ -42,18 +43,23 @@ fn authorize(scope: &Scope, callbacks: &[Callback]) -> Result<(), Status> {
         let tokens = nexus.header.iter().filter(|(name, _)| name.eq_ignore_ascii_case(TOKEN_HEADER));
         let unsigned = tokens.filter(|(_, token)| !shared.signer().has_signed(token));
         for operation in unsigned.filter_map(|(_, token)| OperationRef::decode(token)) {
-            let namespace = shared.backend.namespace_by_id(&operation.run.workflow.namespace_id);
-            caller.check(shared, Need::Role(Role::Write), namespace.as_ref().map(|it| it.name.as_str()))?;
+            let namespace =
+                shared.cluster().namespace_by_id(&operation.run.workflow.namespace_id).ok().cloned();
+            caller.check(
+                &shared.backend,
+                Requirement::Role(Role::Write),
+                namespace.as_ref().map(|it| it.name.as_str()),
+            )?;
         }
     }
     Ok(())
 }
 
-/// Callbacks are few, and lead to this cluster or to an allowed address.
+/// Checks the number and size of callbacks, and that each targets this cluster or an allowed address.
 fn check(callbacks: &mut [Callback], limits: &Limits, allowed: &[AllowedAddress]) -> Result<(), Status> {
-    let most = limits.callbacks_max;
-    if callbacks.len() > most {
-        return rejected(format!("cannot attach more than {most} callbacks to an execution"));
+    let limit = limits.callbacks_max;
+    if callbacks.len() > limit {
+        return rejected(format!("cannot attach more than {limit} callbacks to an execution"));
     }
     for callback in callbacks {
         let nexus = match &mut callback.variant {

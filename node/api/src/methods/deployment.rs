@@ -1,9 +1,10 @@
-//! Worker deployments: what a client gives is checked here, then the deployment decides.
+//! Worker deployments. Requests are validated here and decided by the deployment entity.
 //!
-//! The order of the checks and their words are those of Temporal.
+//! The order of the checks and their error texts are Temporal's.
 
 use std::collections::HashMap;
 
+use everlog_common::random;
 use everlog_engine::{
     base::reject::Reject,
     deployment::{
@@ -29,32 +30,31 @@ use everlog_proto::{
 };
 use serde_bytes::ByteBuf;
 use tonic::Status;
-use uuid::Uuid;
 
-use crate::route::{Failure, ROUTE_TIMEOUT, Repeat, to_slot};
 use crate::{
-    call::{Answer, Scope, encode},
+    call::{CallResult, Scope, encode},
     checks::validate,
     methods::workflow,
+    route::{ROUTE_TIMEOUT, Retry, to_slot_leader},
 };
 
-/// What Temporal adds to a version's name to make a workflow id of it, halved between the two names
-/// of a version: that is how long each may be.
+/// The bytes that Temporal adds to a version's name to form a workflow id. The deployment name and the build id may
+/// each use half of the remaining id length.
 const ID_OVERHEAD_BYTES: usize = 39;
 
-pub(crate) async fn create(mut scope: Scope, mut request: CreateWorkerDeploymentRequest) -> Answer {
+pub(crate) async fn create(mut scope: Scope, mut request: CreateWorkerDeploymentRequest) -> CallResult {
     check_named(&request.deployment_name)?;
     check_name("WorkerDeploymentName", &request.deployment_name, &scope)?;
     if request.request_id.is_empty() {
-        request.request_id = Uuid::new_v4().to_string();
+        request.request_id = random::uuid().to_string();
         scope.call.rewrite(&request);
     }
-    let asked = DeploymentRequest::Create {
+    let entity_request = DeploymentRequest::Create {
         request_id: request.request_id,
         identity: request.identity,
-        others: others(&scope),
+        others: count_deployments(&scope),
     };
-    ask(&scope, &request.deployment_name, Repeat::Safe, asked, |reply| match reply {
+    call_leader(&scope, &request.deployment_name, Retry::Safe, entity_request, &|reply| match reply {
         DeploymentReply::Created { conflict_token } => {
             Some(encode(&CreateWorkerDeploymentResponse { conflict_token: token_bytes(conflict_token) }))
         }
@@ -66,7 +66,7 @@ pub(crate) async fn create(mut scope: Scope, mut request: CreateWorkerDeployment
 pub(crate) async fn create_version(
     mut scope: Scope,
     mut request: CreateWorkerDeploymentVersionRequest,
-) -> Answer {
+) -> CallResult {
     let version = WorkerVersion::from_api(&request.deployment_version.clone().unwrap_or_default());
     check_named(&version.deployment)?;
     if version.build_id.is_empty() {
@@ -82,22 +82,22 @@ pub(crate) async fn create_version(
         }
     }
     if request.request_id.is_empty() {
-        request.request_id = Uuid::new_v4().to_string();
+        request.request_id = random::uuid().to_string();
         scope.call.rewrite(&request);
     }
-    let asked = DeploymentRequest::CreateVersion {
+    let entity_request = DeploymentRequest::CreateVersion {
         build_id: version.build_id,
         request_id: request.request_id,
         identity: request.identity,
     };
     let done = encode(&CreateWorkerDeploymentVersionResponse {});
-    ask(&scope, &version.deployment, Repeat::Safe, asked, |_| Some(done.clone())).await
+    call_leader(&scope, &version.deployment, Retry::Safe, entity_request, &|_| Some(done.clone())).await
 }
 
-/// What Temporal knows by name, though its development server can use none of them.
+/// The compute providers that Temporal recognizes, although its development server can use none of them.
 const PROVIDERS: [&str; 5] = ["aws-agentcore", "aws-ecs", "aws-lambda", "gcp-cloud-run", "subprocess"];
 
-/// Workers are not started by this server, so there is nobody who could provide them.
+/// Returns the error for a compute provider. Everlog does not start workers, so it supports none.
 fn no_provider(group: &str, provider: &str) -> Status {
     if PROVIDERS.contains(&provider) {
         let message = format!("{group}: Could not instantiate compute provider with type '{provider}'");
@@ -106,10 +106,10 @@ fn no_provider(group: &str, provider: &str) -> Status {
     Status::invalid_argument(format!("entry {group}: invalid compute provider type '{provider}'"))
 }
 
-pub(crate) async fn describe(scope: Scope, request: DescribeWorkerDeploymentRequest) -> Answer {
+pub(crate) async fn describe(scope: Scope, request: DescribeWorkerDeploymentRequest) -> CallResult {
     check_name("WorkerDeploymentName", &request.deployment_name, &scope)?;
-    let asked = DeploymentRequest::Describe;
-    ask(&scope, &request.deployment_name, Repeat::Safe, asked, |reply| match reply {
+    let entity_request = DeploymentRequest::Describe;
+    call_leader(&scope, &request.deployment_name, Retry::Safe, entity_request, &|reply| match reply {
         DeploymentReply::State(state) => Some(encode(&DescribeWorkerDeploymentResponse {
             conflict_token: token_bytes(state.head.conflict_token),
             worker_deployment_info: Some(describe::deployment(&state)),
@@ -123,7 +123,7 @@ pub(crate) async fn describe(scope: Scope, request: DescribeWorkerDeploymentRequ
 pub(crate) async fn describe_version(
     scope: Scope,
     request: DescribeWorkerDeploymentVersionRequest,
-) -> Answer {
+) -> CallResult {
     let version =
         named(request.deployment_version.as_ref(), &request.version, "deployment version cannot be empty")?;
     check_reserved("WorkerDeploymentName", &version.deployment)?;
@@ -133,10 +133,11 @@ pub(crate) async fn describe_version(
     let report_stats = request.report_task_queue_stats;
     let key = &DeploymentKey::new(scope.namespace_id(), &version.deployment);
     let (scope, version) = (&scope, &version);
-    to_slot(&scope.call, DeploymentKey::SLOT, Repeat::Safe, |shard| async move {
+    to_slot_leader(&scope.call, DeploymentKey::SLOT, Retry::Safe, |shard| async move {
         let deadline = scope.call.deadline_or(ROUTE_TIMEOUT);
         let backend = &scope.call.shared.backend;
-        let reply = backend.call(shard, (key.clone(), DeploymentRequest::Describe).into(), deadline).await;
+        let reply =
+            backend.shards.call(shard, (key.clone(), DeploymentRequest::Describe).into(), deadline).await;
         let state = match reply {
             Ok(Reply::Deployment(DeploymentReply::State(state))) => state,
             Ok(_) => return Err(workflow::unexpected("describe").into()),
@@ -154,7 +155,7 @@ pub(crate) async fn describe_version(
                 ..VersionTaskQueue::default()
             };
             if report_stats {
-                let seen = backend.queue_seen(scope.namespace_id(), version, queue).await?;
+                let seen = backend.versioning.queue_stats(scope.namespace_id(), version, queue).await?;
                 shown.stats_by_priority_key = seen.stats_by_priority().collect();
                 shown.stats = Some(seen.stats());
             }
@@ -168,12 +169,11 @@ pub(crate) async fn describe_version(
     .await
 }
 
-pub(crate) async fn list(scope: Scope, request: ListWorkerDeploymentsRequest) -> Answer {
-    let most = scope.call.shared.api(&scope.namespace.name).visibility_page_rows_max;
+pub(crate) async fn list(scope: Scope, request: ListWorkerDeploymentsRequest) -> CallResult {
+    let limit = scope.call.shared.api(&scope.namespace.name).visibility_page_rows_max;
     let rows =
-        usize::try_from(request.page_size).ok().filter(|rows| (1..=most).contains(rows)).unwrap_or(most);
-    let listed = scope.call.shared.backend.list_deployments(scope.namespace_id()).await;
-    let states = listed.map_err(|error| Failure::from(error).into_status())?;
+        usize::try_from(request.page_size).ok().filter(|rows| (1..=limit).contains(rows)).unwrap_or(limit);
+    let states = scope.call.shared.backend.versioning.list_deployments(scope.namespace_id()).await?;
     let after = std::str::from_utf8(&request.next_page_token).unwrap_or_default();
     let from = match after {
         "" => 0,
@@ -190,22 +190,25 @@ pub(crate) async fn list(scope: Scope, request: ListWorkerDeploymentsRequest) ->
 }
 
 #[allow(deprecated)]
-pub(crate) async fn set_current(scope: Scope, request: SetWorkerDeploymentCurrentVersionRequest) -> Answer {
+pub(crate) async fn set_current(
+    scope: Scope,
+    request: SetWorkerDeploymentCurrentVersionRequest,
+) -> CallResult {
     check_named(&request.deployment_name)?;
     check_name_only("WorkerDeploymentName", &request.deployment_name, &scope)?;
     let build_id = build_id_of(&scope, &request.deployment_name, &request.version, &request.build_id)?;
     let ignores_missing = request.ignore_missing_task_queues;
     let busy = busy(&scope, &request.deployment_name, build_id.as_deref(), ignores_missing).await?;
-    let asked = DeploymentRequest::SetCurrent(SetCurrent {
+    let entity_request = DeploymentRequest::SetCurrent(SetCurrent {
         build_id,
         identity: request.identity.clone(),
         conflict_token: request.conflict_token.clone(),
         allow_no_pollers: request.allow_no_pollers,
         busy,
-        others: others(&scope),
+        others: count_deployments(&scope),
     });
     let name = request.deployment_name.as_str();
-    ask(&scope, name, Repeat::Unsafe, asked, |reply| match reply {
+    call_leader(&scope, name, Retry::Unsafe, entity_request, &|reply| match reply {
         DeploymentReply::Current { conflict_token, previous } => {
             let previous = previous.map(|build_id| WorkerVersion::new(name, &build_id));
             Some(encode(&SetWorkerDeploymentCurrentVersionResponse {
@@ -220,7 +223,10 @@ pub(crate) async fn set_current(scope: Scope, request: SetWorkerDeploymentCurren
 }
 
 #[allow(deprecated)]
-pub(crate) async fn set_ramping(scope: Scope, request: SetWorkerDeploymentRampingVersionRequest) -> Answer {
+pub(crate) async fn set_ramping(
+    scope: Scope,
+    request: SetWorkerDeploymentRampingVersionRequest,
+) -> CallResult {
     check_name_only("WorkerDeploymentName", &request.deployment_name, &scope)?;
     if !(0.0..=100.0).contains(&request.percentage) {
         return Err(Status::invalid_argument("Percentage must be between 0 and 100 (inclusive)"));
@@ -229,16 +235,16 @@ pub(crate) async fn set_ramping(scope: Scope, request: SetWorkerDeploymentRampin
     let ignores_missing = request.ignore_missing_task_queues;
     let busy = busy(&scope, &request.deployment_name, build_id.as_deref(), ignores_missing).await?;
     let is_unset = build_id.is_none() && request.percentage == 0.0;
-    let asked = DeploymentRequest::SetRamping(SetRamping {
+    let entity_request = DeploymentRequest::SetRamping(SetRamping {
         busy,
         ramp: (!is_unset).then_some(Ramp { build_id, percentage: request.percentage }),
         identity: request.identity.clone(),
         conflict_token: request.conflict_token.clone(),
         allow_no_pollers: request.allow_no_pollers,
-        others: others(&scope),
+        others: count_deployments(&scope),
     });
     let name = request.deployment_name.as_str();
-    ask(&scope, name, Repeat::Unsafe, asked, |reply| match reply {
+    call_leader(&scope, name, Retry::Unsafe, entity_request, &|reply| match reply {
         DeploymentReply::Ramping { conflict_token, previous } => {
             let version = previous
                 .as_ref()
@@ -259,19 +265,19 @@ pub(crate) async fn set_ramping(scope: Scope, request: SetWorkerDeploymentRampin
     .await
 }
 
-pub(crate) async fn set_manager(scope: Scope, request: SetWorkerDeploymentManagerRequest) -> Answer {
+pub(crate) async fn set_manager(scope: Scope, request: SetWorkerDeploymentManagerRequest) -> CallResult {
     check_name_only("WorkerDeploymentName", &request.deployment_name, &scope)?;
     let manager = match &request.new_manager_identity {
         Some(NewManagerIdentity::ManagerIdentity(identity)) => identity.clone(),
         Some(NewManagerIdentity::Self_(true)) => request.identity.clone(),
         Some(NewManagerIdentity::Self_(false)) | None => String::new(),
     };
-    let asked = DeploymentRequest::SetManager {
+    let entity_request = DeploymentRequest::SetManager {
         manager,
         identity: request.identity.clone(),
         conflict_token: request.conflict_token.clone(),
     };
-    ask(&scope, &request.deployment_name, Repeat::Unsafe, asked, |reply| match reply {
+    call_leader(&scope, &request.deployment_name, Retry::Unsafe, entity_request, &|reply| match reply {
         DeploymentReply::Manager { conflict_token, previous } => {
             Some(encode(&manager_set(conflict_token, previous)))
         }
@@ -292,7 +298,7 @@ fn manager_set(conflict_token: i64, previous: String) -> SetWorkerDeploymentMana
 pub(crate) async fn update_metadata(
     scope: Scope,
     request: UpdateWorkerDeploymentVersionMetadataRequest,
-) -> Answer {
+) -> CallResult {
     if request.upsert_entries.is_empty() && request.remove_entries.is_empty() {
         return Err(Status::invalid_argument(
             "At least one of remove_entries or upsert_entries must be provided",
@@ -301,13 +307,13 @@ pub(crate) async fn update_metadata(
     let version = named(request.deployment_version.as_ref(), &request.version, EMPTY_VERSION)?;
     validate::blob(Some(&request), &scope.limits)?;
     let upsert = request.upsert_entries.iter();
-    let asked = DeploymentRequest::UpdateMetadata {
+    let entity_request = DeploymentRequest::UpdateMetadata {
         build_id: version.build_id,
         upsert: upsert.map(|(key, payload)| (key.clone(), ByteBuf::from(payload.encode_to_vec()))).collect(),
         remove: request.remove_entries.clone(),
         identity: request.identity.clone(),
     };
-    ask(&scope, &version.deployment, Repeat::Safe, asked, |reply| match reply {
+    call_leader(&scope, &version.deployment, Retry::Safe, entity_request, &|reply| match reply {
         DeploymentReply::Metadata(metadata) => {
             let entries: HashMap<String, Payload> = metadata
                 .into_iter()
@@ -322,41 +328,44 @@ pub(crate) async fn update_metadata(
 }
 
 #[allow(deprecated)]
-pub(crate) async fn delete_version(scope: Scope, request: DeleteWorkerDeploymentVersionRequest) -> Answer {
+pub(crate) async fn delete_version(
+    scope: Scope,
+    request: DeleteWorkerDeploymentVersionRequest,
+) -> CallResult {
     let version = named(request.deployment_version.as_ref(), &request.version, EMPTY_VERSION)?;
     check_length("WorkerDeploymentName", &version.deployment, &scope)?;
     let backend = &scope.call.shared.backend;
     let mut is_polled = false;
     let key = DeploymentKey::new(scope.namespace_id(), &version.deployment);
     if let Some(known) =
-        backend.deployment(&key).and_then(|state| state.versions.get(&version.build_id).cloned())
+        backend.versioning.deployment(&key).and_then(|state| state.versions.get(&version.build_id).cloned())
     {
         for queue in &known.queues {
-            let seen = backend.queue_seen(scope.namespace_id(), &version, queue).await;
-            is_polled |= seen.map_err(|error| Failure::from(error).into_status())?.is_polled;
+            is_polled |=
+                backend.versioning.queue_stats(scope.namespace_id(), &version, queue).await?.is_polled;
         }
     }
-    let asked = DeploymentRequest::DeleteVersion {
+    let entity_request = DeploymentRequest::DeleteVersion {
         build_id: version.build_id,
         skip_drainage: request.skip_drainage,
         identity: request.identity.clone(),
         is_polled,
     };
     let done = encode(&DeleteWorkerDeploymentVersionResponse {});
-    ask(&scope, &version.deployment, Repeat::Safe, asked, |_| Some(done.clone())).await
+    call_leader(&scope, &version.deployment, Retry::Safe, entity_request, &|_| Some(done.clone())).await
 }
 
-pub(crate) async fn delete(scope: Scope, request: DeleteWorkerDeploymentRequest) -> Answer {
+pub(crate) async fn delete(scope: Scope, request: DeleteWorkerDeploymentRequest) -> CallResult {
     check_name_only("WorkerDeploymentName", &request.deployment_name, &scope)?;
     let done = encode(&DeleteWorkerDeploymentResponse {});
-    let asked = DeploymentRequest::Delete;
-    ask(&scope, &request.deployment_name, Repeat::Safe, asked, |_| Some(done.clone())).await
+    let entity_request = DeploymentRequest::Delete;
+    call_leader(&scope, &request.deployment_name, Retry::Safe, entity_request, &|_| Some(done.clone())).await
 }
 
 pub(crate) async fn update_compute(
     scope: Scope,
     request: UpdateWorkerDeploymentVersionComputeConfigRequest,
-) -> Answer {
+) -> CallResult {
     let version = WorkerVersion::from_api(&request.deployment_version.clone().unwrap_or_default());
     check_named(&version.deployment)?;
     let done = encode(&UpdateWorkerDeploymentVersionComputeConfigResponse {});
@@ -375,10 +384,10 @@ pub(crate) async fn update_compute(
     ));
     let key = &DeploymentKey::new(scope.namespace_id(), &version.deployment);
     let (scope, missing, done) = (&scope, &missing, &done);
-    to_slot(&scope.call, DeploymentKey::SLOT, Repeat::Safe, |shard| async move {
+    to_slot_leader(&scope.call, DeploymentKey::SLOT, Retry::Safe, |shard| async move {
         let deadline = scope.call.deadline_or(ROUTE_TIMEOUT);
         let backend = &scope.call.shared.backend;
-        match backend.call(shard, (key.clone(), DeploymentRequest::Describe).into(), deadline).await {
+        match backend.shards.call(shard, (key.clone(), DeploymentRequest::Describe).into(), deadline).await {
             Ok(Reply::Deployment(DeploymentReply::State(state))) if state.versions.contains_key(build_id) => {
             }
             Ok(_) | Err(crate::backend::CallError::Reject(_)) => return Err(missing.clone().into()),
@@ -395,7 +404,7 @@ pub(crate) async fn update_compute(
 pub(crate) async fn validate_compute(
     _scope: Scope,
     request: ValidateWorkerDeploymentVersionComputeConfigRequest,
-) -> Answer {
+) -> CallResult {
     match request.compute_config_scaling_groups.iter().min_by_key(|(name, _)| name.as_str()) {
         Some((name, update)) => {
             let group = update.scaling_group.as_ref();
@@ -409,35 +418,36 @@ pub(crate) async fn validate_compute(
     }
 }
 
-/// Asks a deployment where it lives.
-async fn ask(
+/// Sends a request to a deployment on its shard's leader. `respond` encodes the reply, or returns `None` if it has the
+/// wrong type.
+async fn call_leader(
     scope: &Scope,
     name: &str,
-    repeat: Repeat,
+    retry: Retry,
     request: DeploymentRequest,
-    answer: impl Fn(DeploymentReply) -> Option<bytes::Bytes> + Send + Sync,
-) -> Answer {
+    respond: &(dyn Fn(DeploymentReply) -> Option<bytes::Bytes> + Sync),
+) -> CallResult {
     let key = &DeploymentKey::new(scope.namespace_id(), name);
-    let (request, answer) = (&request, &answer);
-    to_slot(&scope.call, DeploymentKey::SLOT, repeat, |shard| async move {
+    let request = &request;
+    to_slot_leader(&scope.call, DeploymentKey::SLOT, retry, |shard| async move {
         let deadline = scope.call.deadline_or(ROUTE_TIMEOUT);
         let backend = &scope.call.shared.backend;
-        let reply = backend.call(shard, (key.clone(), request.clone()).into(), deadline).await?;
+        let reply = backend.shards.call(shard, (key.clone(), request.clone()).into(), deadline).await?;
         if matches!(request, DeploymentRequest::SetCurrent(_) | DeploymentRequest::SetRamping(_)) {
-            backend.in_force(key).await;
+            backend.versioning.await_routing(key).await;
         }
-        let answered = if let Reply::Deployment(reply) = reply { answer(reply) } else { None };
-        answered.ok_or_else(|| workflow::unexpected(request.kind()).into())
+        let response = if let Reply::Deployment(reply) = reply { respond(reply) } else { None };
+        response.ok_or_else(|| workflow::unexpected(request.kind()).into())
     })
     .await
 }
 
-/// Deployments that there are besides one that may be made.
-fn others(scope: &Scope) -> usize {
-    scope.call.shared.backend.deployments(scope.namespace_id())
+/// Counts the namespace's existing deployments, for the limit on creating another.
+fn count_deployments(scope: &Scope) -> usize {
+    scope.call.shared.backend.versioning.count_deployments(scope.namespace_id())
 }
 
-/// The queues of the current version that have work and that the proposed one does not have.
+/// Returns the current version's queues that have tasks and that the proposed version does not poll.
 async fn busy(
     scope: &Scope,
     name: &str,
@@ -445,21 +455,20 @@ async fn busy(
     ignore: bool,
 ) -> Result<Vec<PolledQueue>, Status> {
     let backend = &scope.call.shared.backend;
-    let state = backend.deployment(&DeploymentKey::new(scope.namespace_id(), name));
+    let state = backend.versioning.deployment(&DeploymentKey::new(scope.namespace_id(), name));
     let (Some(state), Some(build_id), false) = (state, build_id, ignore) else { return Ok(Vec::new()) };
     let Some(current) = state.head.routing.current.clone() else { return Ok(Vec::new()) };
     let version = state.named(&current);
     let mut busy = Vec::new();
-    for queue in left_behind(&state, &current, build_id) {
-        let seen = backend.queue_seen(scope.namespace_id(), &version, queue).await;
-        if seen.map_err(|error| Failure::from(error).into_status())?.is_busy {
+    for queue in missing_queues(&state, &current, build_id) {
+        if backend.versioning.queue_stats(scope.namespace_id(), &version, queue).await?.is_busy {
             busy.push(queue.clone());
         }
     }
     Ok(busy)
 }
 
-fn left_behind<'a>(
+fn missing_queues<'a>(
     state: &'a DeploymentState,
     current: &str,
     build_id: &'a str,
@@ -471,7 +480,7 @@ fn left_behind<'a>(
 const EMPTY_VERSION: &str =
     "invalid version string \"\", expected format is \"<deployment_name>.<build_id>\"";
 
-/// The version that a request names in the newer or in the older way.
+/// Returns the version that a request names, as a message or as a deprecated version string.
 fn named(
     version: Option<&WorkerDeploymentVersion>,
     text: &str,
@@ -496,7 +505,7 @@ pub(crate) fn bad_version(text: &str) -> Status {
     ))
 }
 
-/// The build that a change of the routing names; none for the workers without a version.
+/// Returns the build id that a routing change targets, or `None` for unversioned workers.
 fn build_id_of(scope: &Scope, name: &str, text: &str, build_id: &str) -> Result<Option<String>, Status> {
     if text == UNVERSIONED || (text.is_empty() && build_id.is_empty()) {
         return Ok(None);
@@ -536,7 +545,7 @@ fn check_named(name: &str) -> Result<(), Status> {
     Ok(())
 }
 
-/// A name that something new is to have.
+/// Validates a new deployment name or build id.
 pub(crate) fn check_name(field: &str, name: &str, scope: &Scope) -> Result<(), Status> {
     check_name_only(field, name, scope)?;
     if field == "WorkerDeploymentName" {
@@ -573,7 +582,7 @@ fn check_reserved(field: &str, name: &str) -> Result<(), Status> {
     Ok(())
 }
 
-/// How a type of tasks reads in messages.
+/// Returns the name of a task queue type in error messages.
 pub(crate) fn type_name(kind: i32) -> &'static str {
     if kind == TaskQueueType::Activity as i32 { "Activity" } else { "Workflow" }
 }

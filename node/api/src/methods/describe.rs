@@ -1,4 +1,4 @@
-//! A workflow as its state tells it, now.
+//! `DescribeWorkflowExecution`, computed from the run's current state.
 
 use std::collections::HashMap;
 
@@ -30,23 +30,23 @@ use everlog_proto::api::{
     workflowservice::v1::{DescribeWorkflowExecutionRequest, DescribeWorkflowExecutionResponse},
 };
 
-use crate::route::{Repeat, to_home};
+use crate::route::{Retry, to_leader};
 use crate::{
-    call::{Answer, Scope, encode},
+    call::{CallResult, Scope, encode},
     checks::validate,
-    methods::workflow::{ask, unexpected},
+    methods::workflow::{call_local, unexpected},
 };
 
-/// How "never" reads in Temporal's answer: the first moment of the year 1.
+/// Go's zero time, the start of year 1, which Temporal reports for "never".
 const GO_ZERO_TIME: prost_types::Timestamp = prost_types::Timestamp { seconds: -62_135_596_800, nanos: 0 };
 
-pub(crate) async fn describe(scope: Scope, request: DescribeWorkflowExecutionRequest) -> Answer {
+pub(crate) async fn describe(scope: Scope, request: DescribeWorkflowExecutionRequest) -> CallResult {
     let execution = validate::execution(request.execution.as_ref())?;
     let (scope, key) = (&scope, &WorkflowKey::new(scope.namespace_id(), &execution.workflow_id));
-    to_home(&scope.call, scope.namespace_id(), &execution.workflow_id, Repeat::Safe, |shard| async move {
+    to_leader(&scope.call, scope.namespace_id(), &execution.workflow_id, Retry::Safe, |shard| async move {
         let read = Request::Read { run_id: execution.run_id.clone() };
-        match ask(scope, shard, key, read).await? {
-            Reply::State(state) => Ok(encode(&description(&state, scope.call.shared.backend.now()))),
+        match call_local(scope, shard, key, read).await? {
+            Reply::State(state) => Ok(encode(&description(&state, scope.call.shared.backend.node.now()))),
             _ => Err(unexpected("read").into()),
         }
     })
@@ -55,7 +55,7 @@ pub(crate) async fn describe(scope: Scope, request: DescribeWorkflowExecutionReq
 
 fn description(state: &StateReply, now: Time) -> DescribeWorkflowExecutionResponse {
     let execution = &state.execution;
-    let now = execution.own_time(now);
+    let now = execution.run_time(now);
     let workflow_task = state.workflow_task();
     DescribeWorkflowExecutionResponse {
         execution_config: Some(config(execution)),
@@ -146,16 +146,16 @@ fn info(state: &StateReply) -> WorkflowExecutionInfo {
         task_queue: execution.task_queue().to_owned(),
         first_run_id: start.first_execution_run_id.clone(),
         priority: start.priority.clone(),
-        #[allow(deprecated, reason = "workers without deployments say only this")]
+        #[allow(deprecated, reason = "unversioned workers report only this field")]
         most_recent_worker_version_stamp: (!execution.builds.latest.is_empty())
             .then(|| WorkerVersionStamp { build_id: execution.builds.latest.clone(), use_versioning: false }),
         ..WorkflowExecutionInfo::default()
     }
 }
 
-/// The Started event of a first attempt is written late, and counted from the start.
+/// Returns whether a first attempt's Started event is not stored yet. It already counts towards the history length.
 fn is_started_event_due(state: &StateReply) -> bool {
-    state.started.is_some() && state.execution.tasks.owed.as_ref().is_some_and(|task| task.written)
+    state.started.is_some() && state.execution.tasks.pending.as_ref().is_some_and(|task| task.written)
 }
 
 fn payloads<'a, P: 'a + std::ops::Deref<Target = everlog_proto::api::common::v1::Payload>>(
@@ -180,7 +180,7 @@ fn pending_task(state: &StateReply, task: &WorkflowTask) -> PendingWorkflowTaskI
 }
 
 fn extended(execution: &Execution, now: Time) -> WorkflowExecutionExtendedInfo {
-    // A start that came with a signal is found at the signal's place: both have one id.
+    // A signal-with-start has one request id for both events, and it maps to the signal's event id.
     let with_signal = execution.requests.signal_ids.contains(&execution.origin.request_id);
     let started = RequestIdInfo {
         event_type: EventType::WorkflowExecutionStarted as i32,
@@ -209,7 +209,7 @@ fn extended(execution: &Execution, now: Time) -> WorkflowExecutionExtendedInfo {
     }
 }
 
-/// None if the run never had to do with it.
+/// Returns `None` if the run never used time skipping.
 fn time_skipping_info(execution: &Execution, now: Time) -> Option<TimeSkippingInfo> {
     let skipping = &execution.skipping;
     let is_used = skipping.config.is_some() || !skipping.skipped.is_zero();

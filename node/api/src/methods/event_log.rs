@@ -1,4 +1,4 @@
-//! The event log of a namespace: its switch, its pages, and cursors as callers see them.
+//! The event log of a namespace: its retention setting, reads, and the encoding of cursors.
 
 use std::time::Duration;
 
@@ -28,31 +28,27 @@ use prost::{
 use tokio::time::{Instant, sleep};
 use tonic::Status;
 
-use crate::{
-    call::{Answer, Scope, encode},
-    route::Failure,
-};
+use crate::call::{CallResult, Scope, encode};
 
 const WAIT_MAX: Duration = Duration::from_secs(20);
-/// A call that waits is answered so long before its deadline.
+/// A long poll returns this long before its deadline.
 const DEADLINE_MARGIN: Duration = Duration::from_secs(1);
-const LOOK_EVERY: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// A cursor's kind and version.
 const CURSOR_PREFIX: [u8; 2] = [b'c', 1];
 
-pub(crate) async fn update(scope: Scope, request: UpdateEventLogRequest) -> Answer {
+pub(crate) async fn update(scope: Scope, request: UpdateEventLogRequest) -> CallResult {
     let retention = request.retention.as_ref();
     if let Some(fault) = fault(retention).or(retention.is_none().then_some("it is not set")) {
         return Err(Status::invalid_argument(format!("invalid retention: {fault}")));
     }
-    let updated = scope.call.shared.backend.retain_events(scope.namespace_id(), duration(retention)).await;
-    updated.map_err(|error| Failure::from(error).into_status())?;
+    scope.call.shared.backend.event_log.set_retention(scope.namespace_id(), duration(retention)).await?;
     Ok(encode(&UpdateEventLogResponse {}))
 }
 
-pub(crate) async fn read(scope: Scope, request: ReadEventsRequest) -> Answer {
+pub(crate) async fn read(scope: Scope, request: ReadEventsRequest) -> CallResult {
     let backend = &scope.call.shared.backend;
-    let log = LogId::new(&backend.cluster().cluster_id, scope.namespace_id());
+    let log = LogId::new(&backend.metadata.info().cluster_id, scope.namespace_id());
     let mut event_types = request.event_types;
     event_types.sort_unstable();
     event_types.dedup();
@@ -74,18 +70,18 @@ pub(crate) async fn read(scope: Scope, request: ReadEventsRequest) -> Answer {
     let timeout = scope.call.remaining().map_or(WAIT_MAX, |left| left.saturating_sub(DEADLINE_MARGIN));
     let until = Instant::now() + timeout.min(WAIT_MAX);
     loop {
-        let page = backend.read_events(&query).await.map_err(|error| Failure::from(error).into_status())?;
+        let page = backend.event_log.read(&query).await?;
         if !request.wait || !page.events.is_empty() || Instant::now() >= until {
             return Ok(encode(&log.response(&scope.namespace.name, page)?));
         }
         if page.is_caught_up {
-            sleep(LOOK_EVERY).await;
+            sleep(POLL_INTERVAL).await;
         }
         query.start = Start::At(Cursor::of(&page.to));
     }
 }
 
-/// Names the log of one namespace in one cluster. A restore makes another cluster.
+/// Identifies the log of one namespace in one cluster. A cluster restored from a backup has a different id.
 #[derive(Clone, Copy)]
 struct LogId(u64);
 
@@ -107,8 +103,10 @@ impl LogId {
             "latest" => Ok(Start::Latest),
             _ => match parse(cursor) {
                 Some((log, cursor)) if log == self.0 => Ok(Start::At(cursor)),
-                Some(_) => Err(Status::failed_precondition("the cursor is of another cluster or namespace")),
-                None => Err(Status::invalid_argument("the cursor is damaged")),
+                Some(_) => {
+                    Err(Status::failed_precondition("the cursor belongs to another cluster or namespace"))
+                }
+                None => Err(Status::invalid_argument("the cursor is invalid")),
             },
         }
     }
@@ -156,7 +154,7 @@ fn parse(cursor: &str) -> Option<(u64, Cursor)> {
     Some((u64::from_be_bytes(*log), Cursor { numbers, epochs: u64::from_be_bytes(*epochs) }))
 }
 
-/// A cursor with one wrong letter would skip events.
+/// Detects corrupted cursors, which would otherwise skip events silently.
 fn checksum(bytes: &[u8]) -> [u8; 4] {
     (xxhash_rust::xxh3::xxh3_64(bytes) as u32).to_be_bytes()
 }
@@ -176,14 +174,14 @@ mod tests {
     }
 
     #[test]
-    fn a_cursor_is_what_it_was() {
+    fn the_cursor_encoding_is_stable() {
         let cursor = LogId::new("cluster", "ns").cursor(&sample()).into_bytes();
         let path = concat!(env!("CARGO_MANIFEST_DIR"), "/golden/event-cursor-1.bin");
         assert_eq!(everlog_engine::testing::golden_file(path, || cursor.clone()), cursor);
     }
 
     #[test]
-    fn a_cursor_counts_unchanged_and_in_its_own_log_only() {
+    fn a_modified_or_foreign_cursor_is_rejected() {
         let log = LogId::new("cluster", "ns");
         let cursor = log.cursor(&sample());
         assert_eq!(log.start(&cursor).unwrap(), Start::At(sample()));

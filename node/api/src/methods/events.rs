@@ -1,8 +1,8 @@
-//! Histories as bytes.
+//! Builds history pages from stored bytes.
 //!
-//! Events are stored as they are served: encoded, several to a row, each row a `History` message of its
-//! own. Put end to end, rows are one longer `History`. So a history is cut and joined here without
-//! decoding an event; all that is read is where each one begins and which id it has.
+//! Events are stored in their wire format, and each row is an encoded `History` message. Concatenated rows are
+//! therefore one longer `History`. So pages are sliced and joined without decoding events; only each event's offset and
+//! id are read.
 
 use bytes::Bytes;
 use everlog_engine::{base::key::RunKey, workflow::reply::WorkflowTaskReply};
@@ -13,11 +13,11 @@ use prost::{
 };
 use tonic::Status;
 
-use crate::route::Failure;
 use crate::{
-    Shared,
     backend::{HistoryRead, Order},
     methods::history::Token,
+    route::RouteError,
+    shared::Shared,
 };
 
 /// `History.events`
@@ -27,24 +27,24 @@ const EVENT_ID: u32 = 1;
 /// `PollWorkflowTaskQueueResponse.history`
 const POLL_HISTORY: u32 = 8;
 
-/// Rows of a page at most. A row is what one commit wrote, so a page has about so many events.
+/// The maximum number of rows per page. A row holds the events of one commit.
 pub(crate) const PAGE_ROWS_MAX: usize = 256;
-/// Bytes after which a page ends.
+/// A page ends after the row that exceeds this size.
 pub(crate) const PAGE_BYTES_MAX: usize = 4 << 20;
 
 #[derive(Debug, thiserror::Error)]
-enum Damaged {
-    #[error("an event is cut short")]
-    Cut,
+enum CorruptRow {
+    #[error("an event is truncated")]
+    Truncated,
     #[error(transparent)]
     Wire(#[from] prost::DecodeError),
 }
 
-/// Some events of a run, in the encoding of `History`.
+/// Consecutive events of a run, encoded as a `History` message.
 #[derive(Debug, Default)]
 pub(crate) struct Page {
     pub(crate) history: Vec<u8>,
-    /// The ids of the first and the last event, in the order of reading. None if the page is empty.
+    /// The ids of the first and last event, in read order. `None` if the page is empty.
     pub(crate) span: Option<(i64, i64)>,
 }
 
@@ -64,7 +64,7 @@ impl Page {
     }
 }
 
-/// Reads events `from..=to` in an order, as far as one page goes.
+/// Reads up to one page of the events `from..=to`.
 pub(crate) async fn read_page(
     shared: &Shared,
     run: &RunKey,
@@ -72,12 +72,12 @@ pub(crate) async fn read_page(
     to: i64,
     order: Order,
     rows_max: usize,
-) -> Result<Page, Failure> {
+) -> Result<Page, RouteError> {
     let read = HistoryRead { from, to, order, rows_max, bytes_max: PAGE_BYTES_MAX };
-    let rows = shared.backend.history(run, read).await?;
+    let rows = shared.backend.shards.history(run, read).await?;
     let mut page = Page { history: Vec::with_capacity(rows.iter().map(Bytes::len).sum()), span: None };
     for row in &rows {
-        let events = RawEvent::all(row).map_err(|error| damaged(run, &error))?;
+        let events = RawEvent::all(row).map_err(|error| corrupt(run, &error))?;
         let wanted = |event: &&RawEvent<'_>| (from..=to).contains(&event.id);
         match order {
             Order::Forward => events.iter().filter(wanted).for_each(|event| page.push_raw(event)),
@@ -87,14 +87,14 @@ pub(crate) async fn read_page(
     Ok(page)
 }
 
-fn damaged(run: &RunKey, error: &Damaged) -> Status {
-    tracing::error!(?run, %error, "a history row is damaged");
+fn corrupt(run: &RunKey, error: &CorruptRow) -> Status {
+    tracing::error!(?run, %error, "a history row is corrupt");
     Status::data_loss("history is corrupted")
 }
 
-/// The encoded answer of a poll: the response with the history that goes with it. A history that is too
-/// long for one message is continued with `GetWorkflowExecutionHistory`.
-pub(crate) async fn workflow_task(shared: &Shared, task: &WorkflowTaskReply) -> Result<Bytes, Failure> {
+/// Encodes a workflow task with its history. If the history exceeds one page, the response has a token for
+/// `GetWorkflowExecutionHistory`.
+pub(crate) async fn workflow_task(shared: &Shared, task: &WorkflowTaskReply) -> Result<Bytes, RouteError> {
     let span = &task.history;
     let mut response = task.response.clone();
     shared.signer().sign(&mut response.task_token);
@@ -115,10 +115,10 @@ pub(crate) async fn workflow_task(shared: &Shared, task: &WorkflowTaskReply) -> 
     Ok(with_message(&response, POLL_HISTORY, Some(&page.history)))
 }
 
-/// A message with one more field, which is encoded already.
+/// Encodes `message` and appends an already encoded message as field number `field`.
 pub(crate) fn with_message(message: &impl Message, field: u32, encoded: Option<&[u8]>) -> Bytes {
     let mut bytes = Vec::with_capacity(message.encoded_len() + encoded.map_or(0, |bytes| bytes.len() + 12));
-    // Into a vector, which grows, nothing fails to fit.
+    // Encoding into a `Vec` cannot fail.
     message.encode_raw(&mut bytes);
     if let Some(encoded) = encoded {
         encode_key(field, WireType::LengthDelimited, &mut bytes);
@@ -128,14 +128,14 @@ pub(crate) fn with_message(message: &impl Message, field: u32, encoded: Option<&
     bytes.into()
 }
 
-/// One event inside a `History`, with its key and length.
+/// One encoded event within a `History`, including its field key and length prefix.
 struct RawEvent<'a> {
     id: i64,
     bytes: &'a [u8],
 }
 
 impl RawEvent<'_> {
-    fn all(history: &[u8]) -> Result<Vec<RawEvent<'_>>, Damaged> {
+    fn all(history: &[u8]) -> Result<Vec<RawEvent<'_>>, CorruptRow> {
         let mut events = Vec::new();
         let mut rest = history;
         while !rest.is_empty() {
@@ -147,7 +147,7 @@ impl RawEvent<'_> {
             }
             let length = usize::try_from(decode_varint(&mut rest)?).unwrap_or(usize::MAX);
             let Some((event, after)) = rest.split_at_checked(length) else {
-                return Err(Damaged::Cut);
+                return Err(CorruptRow::Truncated);
             };
             rest = after;
             let bytes = &start[..start.len() - rest.len()];
@@ -157,8 +157,8 @@ impl RawEvent<'_> {
     }
 }
 
-/// The id is the first field as we encode it, but any order is legal.
-fn event_id(mut event: &[u8]) -> Result<i64, Damaged> {
+/// Reads an encoded event's id. We write it first, but protobuf allows any field order.
+fn event_id(mut event: &[u8]) -> Result<i64, CorruptRow> {
     while !event.is_empty() {
         let (field, wire_type) = decode_key(&mut event)?;
         if field == EVENT_ID && wire_type == WireType::Varint {

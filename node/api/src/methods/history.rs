@@ -1,13 +1,12 @@
-//! Reading histories: pages, long polls, the close event.
+//! History reads: pages, long polls, and the close event.
 //!
-//! A page token is bound to the run of the first page: if the workflow goes on in another run meanwhile,
-//! the reader still gets one history. It names the next event and nothing else, so any leader of the
-//! shard can go on from it.
+//! A page token is bound to the run of the first page, so a reader gets a single history even if the workflow continues
+//! in a new run. Apart from the run it holds only the next event id and the direction, so it survives a change of
+//! leader.
 //!
-//! A task that a worker holds has a Started event that is written only with the task's completion. A
-//! reader who looks now gets it as it will be, because Temporal has it in the history. The
-//! Scheduled and Started events of a later attempt are shown only to clients that replay: they were handed
-//! to the worker, and a replay without them would end too early.
+//! The Started event of a running workflow task is stored only when the task completes. Readers get it synthesized,
+//! because in Temporal it is already in the history. The Scheduled and Started events of a retried (transient) task are
+//! shown only to clients that replay: the worker received them, and a replay without them would end too early.
 
 use std::time::Duration;
 
@@ -32,23 +31,23 @@ use everlog_proto::api::{
 use serde::{Deserialize, Serialize};
 use tonic::Status;
 
-use crate::route::{Failure, Repeat, to_home};
+use crate::route::{Retry, RouteError, to_leader};
 use crate::{
     backend::Order,
-    call::{Answer, Scope},
+    call::{CallResult, Scope},
     checks::validate,
     methods::{
         events::{Page, read_page, with_message},
-        workflow::{ask, ask_within, unexpected},
+        workflow::{call_local, call_local_within, unexpected},
     },
 };
 
-/// The field `history` of both responses.
+/// The field number of `history` in both responses.
 const HISTORY: u32 = 1;
-/// A long poll is answered so long before its caller gives up.
-pub(crate) const ANSWERED_BEFORE: Duration = Duration::from_secs(1);
+/// A long poll returns this long before the caller's deadline.
+pub(crate) const LONG_POLL_MARGIN: Duration = Duration::from_secs(1);
 
-/// Where the next page begins.
+/// A history page token: the position of the next page.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Token {
     run_id: String,
@@ -74,7 +73,7 @@ impl Token {
         codec::encode(TOKEN_KIND, TOKEN_VERSION, self)
     }
 
-    /// The token of a request, if it has one; it must be about the run that the request names.
+    /// Decodes a request's token, if it has one. The token must match the request's run id and direction.
     fn from_request(bytes: &[u8], run_id: &str, order: u8) -> Result<Option<Token>, Status> {
         if bytes.is_empty() {
             return Ok(None);
@@ -90,7 +89,7 @@ impl Token {
     }
 }
 
-pub(crate) async fn forward(scope: Scope, request: GetWorkflowExecutionHistoryRequest) -> Answer {
+pub(crate) async fn forward(scope: Scope, request: GetWorkflowExecutionHistoryRequest) -> CallResult {
     let execution = validate::execution(request.execution.as_ref())?;
     let token = Token::from_request(&request.next_page_token, &execution.run_id, FORWARD)?;
     let run_id = token.as_ref().map_or(execution.run_id.as_str(), |token| &token.run_id).to_owned();
@@ -100,20 +99,20 @@ pub(crate) async fn forward(scope: Scope, request: GetWorkflowExecutionHistoryRe
         key: &key,
         run_id,
         token,
-        rows_max: page_rows(&scope, request.maximum_page_size),
+        rows_max: page_size_of(&scope, request.maximum_page_size),
         waits: request.wait_new_event,
     };
     let close_only = request.history_event_filter_type() == HistoryEventFilterType::CloseEvent;
-    // A test server may skip the time until then.
-    let time = scope.call.shared.backend.time_skipping().filter(|_| close_only && read.waits);
+    // A test server may skip time while a client awaits a result.
+    let time = scope.call.shared.backend.node.time_skipping().filter(|_| close_only && read.waits);
     let _awaited = time.map(|time| time.await_result());
-    to_home(&scope.call, scope.namespace_id(), &execution.workflow_id, Repeat::Safe, |shard| async move {
+    to_leader(&scope.call, scope.namespace_id(), &execution.workflow_id, Retry::Safe, |shard| async move {
         if close_only { read.close_event(shard).await } else { read.events(shard).await }
     })
     .await
 }
 
-pub(crate) async fn reverse(scope: Scope, request: GetWorkflowExecutionHistoryReverseRequest) -> Answer {
+pub(crate) async fn reverse(scope: Scope, request: GetWorkflowExecutionHistoryReverseRequest) -> CallResult {
     let execution = validate::execution(request.execution.as_ref())?;
     let token = Token::from_request(&request.next_page_token, &execution.run_id, BACKWARD)?;
     let run_id = token.as_ref().map_or(execution.run_id.as_str(), |token| &token.run_id).to_owned();
@@ -123,24 +122,24 @@ pub(crate) async fn reverse(scope: Scope, request: GetWorkflowExecutionHistoryRe
         key: &key,
         run_id,
         token,
-        rows_max: page_rows(&scope, request.maximum_page_size),
+        rows_max: page_size_of(&scope, request.maximum_page_size),
         waits: false,
     };
-    to_home(&scope.call, scope.namespace_id(), &execution.workflow_id, Repeat::Safe, |shard| async move {
+    to_leader(&scope.call, scope.namespace_id(), &execution.workflow_id, Retry::Safe, |shard| async move {
         read.events_reversed(shard).await
     })
     .await
 }
 
-fn page_rows(scope: &Scope, asked: i32) -> usize {
+fn page_size_of(scope: &Scope, requested: i32) -> usize {
     let max = scope.call.shared.api(&scope.namespace.name).history_page_rows_max.max(1);
-    match usize::try_from(asked) {
+    match usize::try_from(requested) {
         Ok(0) | Err(_) => max,
-        Ok(asked) => asked.min(max),
+        Ok(requested) => requested.min(max),
     }
 }
 
-/// A read of one run, which may have to be tried more than once.
+/// A history read of one run. Routing may execute it more than once.
 struct Read<'a> {
     scope: &'a Scope,
     key: &'a WorkflowKey,
@@ -151,38 +150,39 @@ struct Read<'a> {
 }
 
 impl Read<'_> {
-    /// The event that closed the run, or the last one of a run that is paused. While it runs, nothing, or, if the
-    /// reader waits, nothing yet.
-    async fn close_event(&self, shard: u64) -> Result<Bytes, Failure> {
+    /// Returns the run's close event, or its last event if it is paused. For an active run the page is empty, and a
+    /// long poll gets a token to poll again.
+    async fn close_event(&self, shard: u64) -> Result<Bytes, RouteError> {
         let state = match self.waits {
-            true => self.watch(shard, Until::Rests).await?,
+            true => self.watch(shard, Until::ClosedOrPaused).await?,
             false => self.state(shard).await?,
         };
         let execution = &state.execution;
-        if goes_on(execution) {
+        if is_active(execution) {
             let next = self.token.as_ref().map_or(1, |token| token.next);
             let token = self.waits.then(|| Token::forward(execution.run_id(), next));
-            return Ok(answer(token, Page::default()));
+            return Ok(response(token, Page::default()));
         }
         if let Some(event) = self.written_when_started(&state).last() {
             let mut page = Page::default();
             page.push(event);
-            return Ok(answer(None, page));
+            return Ok(response(None, page));
         }
         let last = execution.history_length();
-        Ok(answer(None, self.page(&state, last, last, Order::Forward).await?))
+        Ok(response(None, self.page(&state, last, last, Order::Forward).await?))
     }
 
-    /// Events from the token on. At the end of a running run a reader who waits gets what comes next.
-    async fn events(&self, shard: u64) -> Result<Bytes, Failure> {
+    /// Returns a page of events from the token's position. At the end of an active run, a long poll waits for new
+    /// events.
+    async fn events(&self, shard: u64) -> Result<Bytes, RouteError> {
         let from = self.token.as_ref().map_or(1, |token| token.next);
         let mut state = self.state(shard).await?;
         let at_end = |state: &StateReply| from > state.execution.history_length();
-        if self.waits && at_end(&state) && goes_on(&state.execution) {
+        if self.waits && at_end(&state) && is_active(&state.execution) {
             state = self.watch(shard, Until::Events(from - 1)).await?;
         }
         let execution = &state.execution;
-        let follows = self.waits && goes_on(execution);
+        let follows = self.waits && is_active(execution);
         let mut page = Page::default();
         let mut next = from;
         if !at_end(&state) {
@@ -194,10 +194,10 @@ impl Read<'_> {
             self.unwritten(&state).iter().for_each(|event| page.push(event));
         }
         let token = (!complete || follows).then(|| Token::forward(execution.run_id(), next));
-        Ok(answer(token, page))
+        Ok(response(token, page))
     }
 
-    async fn events_reversed(&self, shard: u64) -> Result<Bytes, Failure> {
+    async fn events_reversed(&self, shard: u64) -> Result<Bytes, RouteError> {
         let state = self.state(shard).await?;
         let execution = &state.execution;
         let mut history = Page::default();
@@ -218,7 +218,7 @@ impl Read<'_> {
         Ok(with_message(&response, HISTORY, Some(&history.history)))
     }
 
-    async fn page(&self, state: &StateReply, from: i64, to: i64, order: Order) -> Result<Page, Failure> {
+    async fn page(&self, state: &StateReply, from: i64, to: i64, order: Order) -> Result<Page, RouteError> {
         let run = state.execution.key();
         let page = read_page(&self.scope.call.shared, run, from, to, order, self.rows_max).await?;
         if page.span.is_none() {
@@ -227,7 +227,7 @@ impl Read<'_> {
         Ok(page)
     }
 
-    /// What this reader gets after the last event that is written.
+    /// Returns the synthesized events that this client gets after the last stored event.
     fn unwritten(&self, state: &StateReply) -> Vec<HistoryEvent> {
         if self.scope.call.client.replays() {
             return anonymous(state);
@@ -235,51 +235,51 @@ impl Read<'_> {
         self.written_when_started(state)
     }
 
-    /// The Started event of a first attempt, which counts as written from the start.
+    /// Returns the Started event of a running first attempt, which all clients see before it is stored.
     fn written_when_started(&self, state: &StateReply) -> Vec<HistoryEvent> {
-        match &state.execution.tasks.owed {
+        match &state.execution.tasks.pending {
             Some(task) if task.written => unwritten_events(&state.execution, None, state.started.as_ref()),
             _ => Vec::new(),
         }
     }
 
-    async fn state(&self, shard: u64) -> Result<StateReply, Failure> {
+    async fn state(&self, shard: u64) -> Result<StateReply, RouteError> {
         let read = Request::Read { run_id: self.run_id.clone() };
-        match ask(self.scope, shard, self.key, read).await? {
+        match call_local(self.scope, shard, self.key, read).await? {
             Reply::State(state) => Ok(state),
             _ => Err(unexpected("read").into()),
         }
     }
 
-    /// The state as soon as there is what the reader waits for, or at the end of the long poll.
-    async fn watch(&self, shard: u64, until: Until) -> Result<StateReply, Failure> {
-        let longest = self.scope.call.shared.api(&self.scope.namespace.name).history_poll_timeout;
-        let remaining = self.scope.call.remaining().unwrap_or(longest + ANSWERED_BEFORE);
-        let timeout = remaining.saturating_sub(ANSWERED_BEFORE).min(longest);
+    /// Waits until `until` holds or the long poll times out, and returns the run's state.
+    async fn watch(&self, shard: u64, until: Until) -> Result<StateReply, RouteError> {
+        let timeout_max = self.scope.call.shared.api(&self.scope.namespace.name).history_poll_timeout;
+        let remaining = self.scope.call.remaining().unwrap_or(timeout_max + LONG_POLL_MARGIN);
+        let timeout = remaining.saturating_sub(LONG_POLL_MARGIN).min(timeout_max);
         let watch = Request::Watch {
             run_id: self.run_id.clone(),
             until,
             timeout_ms: u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX),
         };
-        match ask_within(self.scope, shard, self.key, watch, longest + ANSWERED_BEFORE).await? {
+        match call_local_within(self.scope, shard, self.key, watch, timeout_max + LONG_POLL_MARGIN).await? {
             Reply::State(state) => Ok(state),
             _ => Err(unexpected("watch").into()),
         }
     }
 }
 
-/// Whether readers may wait for more of a run: to Temporal one that is paused is as good as closed.
-fn goes_on(execution: &Execution) -> bool {
+/// Returns whether a long poll should wait for more events. Temporal treats a paused run as closed here.
+fn is_active(execution: &Execution) -> bool {
     execution.is_running() && !execution.is_paused()
 }
 
-fn answer(token: Option<Token>, page: Page) -> Bytes {
+fn response(token: Option<Token>, page: Page) -> Bytes {
     let next_page_token = token.map(|token| token.encode()).unwrap_or_default();
     let response = GetWorkflowExecutionHistoryResponse { next_page_token, ..Default::default() };
     with_message(&response, HISTORY, Some(&page.history))
 }
 
-/// The unwritten events of a retried task, as history reads have them: without the holder's name.
+/// Returns the synthesized workflow task events. Those of a transient task omit the worker's identity, as in Temporal.
 fn anonymous(state: &StateReply) -> Vec<HistoryEvent> {
     let speculative = state.speculative.as_ref();
     let mut events = unwritten_events(&state.execution, speculative, state.started.as_ref());
@@ -299,7 +299,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_token_is_what_it_was() {
+    fn the_token_encoding_is_stable() {
         const PATH: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/golden/history-token-1.bin");
         let decode = |bytes: &[u8]| codec::decode(TOKEN_KIND, TOKEN_VERSION, bytes);
         check_golden(PATH, Sampler::make::<Token>, Token::encode, decode);

@@ -1,18 +1,19 @@
-//! Namespaces: the cluster keeps them, every node knows them.
+//! Namespace management. Namespaces are part of the cluster state, which every node replicates.
 
 use std::time::Duration;
 
 use everlog_engine::{
     base::{
+        codec::Proto,
         reject::Reject,
         time::{is_negative, proto_duration, set_duration},
     },
-    cluster,
+    cluster::{self, Namespace},
 };
 use everlog_proto::api::{
     enums::v1::{ArchivalState, NamespaceState, ReplicationState},
     namespace::v1::{
-        BadBinaries, NamespaceConfig, NamespaceInfo,
+        BadBinaries, NamespaceConfig, NamespaceInfo, UpdateNamespaceInfo,
         namespace_info::{Capabilities, Limits as ShownLimits},
     },
     operatorservice::v1::{DeleteNamespaceRequest, DeleteNamespaceResponse},
@@ -24,62 +25,54 @@ use everlog_proto::api::{
     },
 };
 use tonic::Status;
-use uuid::Uuid;
 
-use crate::backend::DEFAULT_NAMESPACE;
-use crate::route::Failure;
 use crate::{
-    Shared,
-    backend::{Namespace, NamespaceChange},
-    call::{Answer, Call, encode},
+    backend::{CallError, DEFAULT_NAMESPACE, namespace_state},
+    call::{Call, CallResult, encode},
+    shared::Shared,
     status,
 };
 
-/// The namespaces of a page, if the request does not say.
+/// The default page size of `ListNamespaces`.
 const PAGE_NAMESPACES: usize = 100;
 
-/// What one completion of a workflow task may weigh: ten times the largest message, in pages.
+/// The advertised size limit of a paginated workflow task completion: ten times the maximum message size.
 const COMPLETION_BYTES_MAX: i64 = 40 << 20;
 
-pub(crate) async fn register(call: Call, request: RegisterNamespaceRequest) -> Answer {
+pub(crate) async fn register(call: Call, request: RegisterNamespaceRequest) -> CallResult {
     let shared = &call.shared;
     check_name(shared, &request.namespace)?;
     if request.is_global_namespace {
         return Err(Status::invalid_argument("Cannot register global namespace when not enabled"));
     }
     let retention = retention(shared, request.workflow_execution_retention_period.as_ref())?;
-    let cluster = shared.backend.cluster().cluster_name;
+    let cluster = shared.backend.metadata.info().cluster_name;
     if !request.active_cluster_name.is_empty() && request.active_cluster_name != cluster {
         let name = &request.active_cluster_name;
         return Err(Status::invalid_argument(format!("Invalid cluster name: {name}")));
     }
     let name = request.namespace;
-    let namespace = Namespace {
-        id: Uuid::new_v4().to_string(),
-        name: name.clone(),
-        state: NamespaceState::Registered,
+    let supported = RegisterNamespaceRequest {
+        namespace: name.clone(),
         description: request.description,
         owner_email: request.owner_email,
-        data: request.data.into_iter().collect(),
-        retention,
+        data: request.data,
+        workflow_execution_retention_period: Some(proto_duration(retention)),
+        ..Default::default()
     };
     let taken = || Reject::NamespaceAlreadyExists(format!("Namespace \"{name}\" already exists"));
-    if shared.backend.namespace(&name).is_some() {
+    if shared.cluster().namespace(&name).is_ok() {
         return Err(status::of_reject(taken()));
     }
-    shared.backend.register_namespace(namespace).await.map_err(|error| {
-        match Failure::from(error) {
-            // Another node registered it in the meantime; the answer is the same.
-            Failure::Status(rejected) if rejected.code() == tonic::Code::AlreadyExists => {
-                status::of_reject(taken())
-            }
-            failure => failure.into_status(),
-        }
-    })?;
-    Ok(encode(&RegisterNamespaceResponse {}))
+    match shared.backend.metadata.change(cluster::Request::RegisterNamespace(Proto(supported))).await {
+        Ok(_) => Ok(encode(&RegisterNamespaceResponse {})),
+        // Another node registered the name concurrently; report it with the same text.
+        Err(CallError::Reject(Reject::NamespaceAlreadyExists(_))) => Err(status::of_reject(taken())),
+        Err(error) => Err(error.into()),
+    }
 }
 
-pub(crate) async fn describe(call: Call, request: DescribeNamespaceRequest) -> Answer {
+pub(crate) async fn describe(call: Call, request: DescribeNamespaceRequest) -> CallResult {
     let shared = &call.shared;
     let namespace = match (request.namespace.is_empty(), request.id.is_empty()) {
         (true, true) => return Err(Status::invalid_argument("Namespace not set on request.")),
@@ -97,7 +90,7 @@ pub(crate) async fn describe(call: Call, request: DescribeNamespaceRequest) -> A
     Ok(encode(&description(shared, &namespace)))
 }
 
-pub(crate) async fn list(call: Call, request: ListNamespacesRequest) -> Answer {
+pub(crate) async fn list(call: Call, request: ListNamespacesRequest) -> CallResult {
     let shared = &call.shared;
     let include_deleted = request.namespace_filter.is_some_and(|filter| filter.include_deleted);
     let page = match usize::try_from(request.page_size) {
@@ -105,15 +98,15 @@ pub(crate) async fn list(call: Call, request: ListNamespacesRequest) -> Answer {
         Ok(page) => page,
         Err(_) => return Err(Status::invalid_argument("Invalid PageSize.")),
     };
-    // The token is the last name that was seen, so namespaces that come and go disturb nobody.
+    // The token is the last name returned, so concurrent registrations and deletions do not shift pages.
     let seen = String::from_utf8(request.next_page_token)
         .map_err(|_| Status::invalid_argument("Invalid NextPageToken."))?;
-    let mut namespaces = shared.backend.namespaces();
+    let mut namespaces = shared.cluster().namespaces.values().cloned().collect::<Vec<_>>();
     namespaces.sort_by(|a, b| a.name.cmp(&b.name));
     let shown: Vec<_> = namespaces
         .into_iter()
         .filter(|namespace| seen.is_empty() || namespace.name > seen)
-        .filter(|namespace| include_deleted || namespace.state != NamespaceState::Deleted)
+        .filter(|namespace| include_deleted || namespace_state(namespace) != NamespaceState::Deleted)
         .filter(|namespace| call.caller.may_read(&namespace.name))
         .take(page)
         .collect();
@@ -123,7 +116,7 @@ pub(crate) async fn list(call: Call, request: ListNamespacesRequest) -> Answer {
     Ok(encode(&ListNamespacesResponse { namespaces, next_page_token }))
 }
 
-pub(crate) async fn update(call: Call, request: UpdateNamespaceRequest) -> Answer {
+pub(crate) async fn update(call: Call, request: UpdateNamespaceRequest) -> CallResult {
     let shared = &call.shared;
     check_name(shared, &request.namespace)?;
     let namespace = shared.namespace(&request.namespace).await?;
@@ -134,26 +127,16 @@ pub(crate) async fn update(call: Call, request: UpdateNamespaceRequest) -> Answe
             namespace.name
         )));
     }
-    let mut change = NamespaceChange::default();
-    if let Some(info) = request.update_info {
-        let state = info.state();
-        if state != NamespaceState::Unspecified && state != namespace.state {
-            // A namespace on its way out does not come back.
-            if (state as i32) < namespace.state as i32 {
-                return Err(Status::invalid_argument("Invalid namespace state update."));
-            }
-            change.state = Some(state);
-        }
-        change.description = Some(info.description).filter(|text| !text.is_empty());
-        change.owner_email = Some(info.owner_email).filter(|text| !text.is_empty());
-        change.data = info.data.into_iter().collect();
+    let mut info = request.update_info.unwrap_or_default();
+    if info.state() == NamespaceState::Unspecified || info.state == namespace.state {
+        info.set_state(NamespaceState::Unspecified);
+    } else if info.state < namespace.state {
+        // States only advance: registered, deprecated, deleted.
+        return Err(Status::invalid_argument("Invalid namespace state update."));
     }
-    if let Some(config) = request.config
-        && config.workflow_execution_retention_ttl.is_some()
-    {
-        change.retention = Some(retention(shared, config.workflow_execution_retention_ttl.as_ref())?);
-    }
-    let updated = change_namespace(shared, &namespace.id, change).await?;
+    let ttl = request.config.and_then(|config| config.workflow_execution_retention_ttl);
+    let retention = ttl.map(|ttl| retention(shared, Some(&ttl))).transpose()?;
+    let updated = change_namespace(shared, &namespace, info, retention).await?;
     let description = description(shared, &updated);
     Ok(encode(&UpdateNamespaceResponse {
         namespace_info: description.namespace_info,
@@ -164,40 +147,51 @@ pub(crate) async fn update(call: Call, request: UpdateNamespaceRequest) -> Answe
     }))
 }
 
-pub(crate) async fn deprecate(call: Call, request: DeprecateNamespaceRequest) -> Answer {
+pub(crate) async fn deprecate(call: Call, request: DeprecateNamespaceRequest) -> CallResult {
     let shared = &call.shared;
     check_name(shared, &request.namespace)?;
     let namespace = shared.namespace(&request.namespace).await?;
     let allowed = [NamespaceState::Registered, NamespaceState::Deprecated];
-    if !allowed.contains(&namespace.state) {
-        return Err(status::namespace_state(&namespace.name, namespace.state, &allowed));
+    if !allowed.contains(&namespace_state(&namespace)) {
+        return Err(status::namespace_state(&namespace.name, namespace_state(&namespace), &allowed));
     }
-    let change = NamespaceChange { state: Some(NamespaceState::Deprecated), ..NamespaceChange::default() };
-    change_namespace(shared, &namespace.id, change).await?;
+    let info = UpdateNamespaceInfo { state: NamespaceState::Deprecated as i32, ..Default::default() };
+    change_namespace(shared, &namespace, info, None).await?;
     Ok(encode(&DeprecateNamespaceResponse {}))
 }
 
-/// The name is free at once; what the namespace has goes in the background.
-pub(crate) async fn delete(call: Call, request: DeleteNamespaceRequest) -> Answer {
+/// Deletes a namespace. Its name becomes available immediately; its contents are deleted in the background.
+pub(crate) async fn delete(call: Call, request: DeleteNamespaceRequest) -> CallResult {
     let shared = &call.shared;
     let delay = set_duration(request.namespace_delete_delay.as_ref());
     let deletion =
         cluster::Request::DeleteNamespace { name: request.namespace, id: request.namespace_id, delay };
-    let deleted = shared.backend.change_cluster(deletion).await;
-    match deleted.map_err(|error| Failure::from(error).into_status())? {
+    match shared.backend.metadata.change(deletion).await? {
         cluster::Reply::Namespace(namespace) => {
             Ok(encode(&DeleteNamespaceResponse { deleted_namespace: namespace.name }))
         }
-        _ => Err(Status::internal("unexpected answer to the deletion of a namespace")),
+        _ => Err(Status::internal("unexpected reply to a namespace deletion request")),
     }
 }
 
+/// Commits an update and returns the updated namespace. Empty fields of `info` are left unchanged; its data is merged.
 async fn change_namespace(
     shared: &Shared,
-    id: &str,
-    change: NamespaceChange,
+    namespace: &Namespace,
+    info: UpdateNamespaceInfo,
+    retention: Option<Duration>,
 ) -> Result<std::sync::Arc<Namespace>, Status> {
-    shared.backend.update_namespace(id, change).await.map_err(|error| Failure::from(error).into_status())
+    let request = UpdateNamespaceRequest {
+        namespace: namespace.name.clone(),
+        update_info: Some(info),
+        config: retention.map(|retention| NamespaceConfig {
+            workflow_execution_retention_ttl: Some(proto_duration(retention)),
+            ..Default::default()
+        }),
+        ..Default::default()
+    };
+    shared.backend.metadata.change(cluster::Request::UpdateNamespace(Proto(request))).await?;
+    shared.cluster().namespace_by_id(&namespace.id).cloned().map_err(status::of_reject)
 }
 
 fn check_name(shared: &Shared, name: &str) -> Result<(), Status> {
@@ -221,16 +215,16 @@ fn retention(shared: &Shared, given: Option<&prost_types::Duration>) -> Result<D
 fn description(shared: &Shared, namespace: &Namespace) -> DescribeNamespaceResponse {
     let settings = shared.dynamic.settings(&namespace.name);
     let shown = |bytes: usize| i64::try_from(bytes).unwrap_or(i64::MAX);
-    let cluster_name = shared.backend.cluster().cluster_name;
+    let cluster_name = shared.backend.metadata.info().cluster_name;
     DescribeNamespaceResponse {
         namespace_info: Some(NamespaceInfo {
             name: namespace.name.clone(),
-            state: namespace.state as i32,
+            state: namespace.state,
             description: namespace.description.clone(),
             owner_email: namespace.owner_email.clone(),
             data: namespace.data.clone().into_iter().collect(),
             id: namespace.id.clone(),
-            // What is not named here does not work, and workers do without it.
+            // Capabilities that are not listed are unsupported, and SDKs do not use them.
             capabilities: Some(Capabilities {
                 eager_workflow_start: settings.limits.eager_workflow_start,
                 sync_update: settings.api.updates,
@@ -265,7 +259,7 @@ fn description(shared: &Shared, namespace: &Namespace) -> DescribeNamespaceRespo
         replication_config: Some(NamespaceReplicationConfig {
             active_cluster_name: cluster_name.clone(),
             clusters: vec![ClusterReplicationConfig { cluster_name, ..Default::default() }],
-            // The one that is there from the beginning was never registered, and so has no state.
+            // The default namespace was never registered, so it has no replication state.
             state: if namespace.name == DEFAULT_NAMESPACE {
                 ReplicationState::Unspecified
             } else {

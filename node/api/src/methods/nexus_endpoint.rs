@@ -1,10 +1,10 @@
-//! Nexus endpoints as operators make them: what a specification may say, and in which words it may not.
+//! Nexus endpoint management and validation.
 //!
-//! Faults of one specification are reported together, as Temporal does (nexus_endpoint_client.go).
+//! All errors in one specification are reported together, as in Temporal (nexus_endpoint_client.go).
 
 use everlog_engine::{
     base::codec::Proto,
-    cluster::{EndpointSpec, EndpointTarget, Request},
+    cluster::{EndpointSpec, EndpointTarget, Reply, Request},
 };
 use everlog_proto::{
     api::{
@@ -21,9 +21,8 @@ use everlog_proto::{
 use tonic::{Code, Status};
 use uuid::Uuid;
 
-use crate::route::Failure;
 use crate::{
-    call::{Answer, Call, encode},
+    call::{Call, CallResult, encode},
     checks::{url, validate},
     status,
 };
@@ -38,34 +37,34 @@ const DESCRIPTION_BYTES_MAX: usize = 20_000;
 const PAGE_ENDPOINTS_DEFAULT: usize = 100;
 /// `limit.endpointListMaxPageSize`
 const PAGE_ENDPOINTS_MAX: usize = 1_000;
-/// What a name must match, as rejections quote it.
+/// The pattern for endpoint names, as quoted in errors.
 const NAME_PATTERN: &str = r"^[a-zA-Z][a-zA-Z0-9\-]*[a-zA-Z0-9]$";
 
-pub(crate) async fn create(call: Call, request: CreateNexusEndpointRequest) -> Answer {
+pub(crate) async fn create(call: Call, request: CreateNexusEndpointRequest) -> CallResult {
     let spec = checked(&call, request.spec).await?;
     let endpoint = change(&call, Request::CreateEndpoint(spec)).await?;
     Ok(encode(&CreateNexusEndpointResponse { endpoint }))
 }
 
-pub(crate) async fn update(call: Call, request: UpdateNexusEndpointRequest) -> Answer {
+pub(crate) async fn update(call: Call, request: UpdateNexusEndpointRequest) -> CallResult {
     let spec = checked(&call, request.spec).await?;
     let (id, version) = (request.id, request.version);
     let endpoint = change(&call, Request::UpdateEndpoint { id, version, spec }).await?;
     Ok(encode(&UpdateNexusEndpointResponse { endpoint }))
 }
 
-pub(crate) async fn delete(call: Call, request: DeleteNexusEndpointRequest) -> Answer {
-    let mut faults = id_faults(&request.id);
+pub(crate) async fn delete(call: Call, request: DeleteNexusEndpointRequest) -> CallResult {
+    let mut errors = id_errors(&request.id);
     if request.version <= 0 {
-        faults.push("endpoint version is non-positive".into());
+        errors.push("endpoint version is non-positive".into());
     }
-    reject(faults)?;
+    reject(errors)?;
     change(&call, Request::DeleteEndpoint { id: request.id }).await?;
     Ok(encode(&DeleteNexusEndpointResponse {}))
 }
 
-pub(crate) async fn get(call: Call, request: GetNexusEndpointRequest) -> Answer {
-    reject(id_faults(&request.id))?;
+pub(crate) async fn get(call: Call, request: GetNexusEndpointRequest) -> CallResult {
+    reject(id_errors(&request.id))?;
     let known = all(&call).await?;
     match known.into_iter().find(|endpoint| endpoint.id == request.id) {
         Some(endpoint) => Ok(encode(&GetNexusEndpointResponse { endpoint: Some(endpoint) })),
@@ -73,14 +72,14 @@ pub(crate) async fn get(call: Call, request: GetNexusEndpointRequest) -> Answer 
     }
 }
 
-/// A page of all endpoints by id, or the one of a name.
-pub(crate) async fn list(call: Call, request: ListNexusEndpointsRequest) -> Answer {
+/// Lists endpoints in id order, or returns the one with the requested name.
+pub(crate) async fn list(call: Call, request: ListNexusEndpointsRequest) -> CallResult {
     if !request.name.is_empty() {
         let known = all(&call).await?;
         let named = known.into_iter().filter(|e| e.spec.as_ref().is_some_and(|s| s.name == request.name));
         return Ok(encode(&ListNexusEndpointsResponse { endpoints: named.collect(), ..Default::default() }));
     }
-    let most = match usize::try_from(request.page_size) {
+    let limit = match usize::try_from(request.page_size) {
         Err(_) => return Err(Status::invalid_argument("page_size is negative")),
         Ok(0) => PAGE_ENDPOINTS_DEFAULT,
         Ok(size) if size > PAGE_ENDPOINTS_MAX => {
@@ -89,7 +88,7 @@ pub(crate) async fn list(call: Call, request: ListNexusEndpointsRequest) -> Answ
         }
         Ok(size) => size,
     };
-    // The token is the id of the last endpoint of the page before.
+    // The token is the id of the last endpoint on the previous page.
     let after = match request.next_page_token.as_slice() {
         [] => None,
         token => Some(
@@ -101,36 +100,38 @@ pub(crate) async fn list(call: Call, request: ListNexusEndpointsRequest) -> Answ
     };
     let known = all(&call).await?;
     let rest = known.into_iter().filter(|e| after.is_none_or(|after| e.id.as_str() > after));
-    let endpoints: Vec<nexus::Endpoint> = rest.take(most).collect();
-    let last = endpoints.last().filter(|_| endpoints.len() == most);
+    let endpoints: Vec<nexus::Endpoint> = rest.take(limit).collect();
+    let last = endpoints.last().filter(|_| endpoints.len() == limit);
     let next_page_token = last.map(|last| last.id.clone().into_bytes()).unwrap_or_default();
     Ok(encode(&ListNexusEndpointsResponse { next_page_token, endpoints }))
 }
 
-/// What a change that was acknowledged before led to is seen, whichever node was asked.
+/// Returns all endpoints, including every change acknowledged before this call by any node.
 async fn all(call: &Call) -> Result<Vec<nexus::Endpoint>, Status> {
-    let backend = &call.shared.backend;
-    backend.refresh_cluster().await.map_err(|error| Failure::from(error).into_status())?;
-    Ok(backend.endpoints())
+    call.shared.refresh().await?;
+    let cluster = call.shared.cluster();
+    Ok(cluster.endpoints.values().map(|endpoint| cluster.shown_endpoint(endpoint)).collect())
 }
 
 async fn change(call: &Call, change: Request) -> Result<Option<nexus::Endpoint>, Status> {
-    let changed = call.shared.backend.change_endpoint(change).await;
-    changed.map_err(|error| Failure::from(error).into_status())
+    match call.shared.backend.metadata.change(change).await? {
+        Reply::Endpoint(endpoint) => Ok(Some(call.shared.cluster().shown_endpoint(&endpoint))),
+        _ => Ok(None),
+    }
 }
 
 async fn checked(call: &Call, spec: Option<nexus::EndpointSpec>) -> Result<EndpointSpec, Status> {
     let nexus::EndpointSpec { name, description, target } = spec.unwrap_or_default();
-    let mut faults = name_faults(&name);
+    let mut errors = name_errors(&name);
     let Some(variant) = target.and_then(|target| target.variant) else {
-        faults.push("empty target variant".into());
-        return Err(rejection(&faults));
+        errors.push("empty target variant".into());
+        return Err(rejection(&errors));
     };
     let target = match variant {
         Variant::Worker(worker) => {
             let mut namespace_id = String::new();
             if worker.namespace.is_empty() {
-                faults.push("target namespace not set".into());
+                errors.push("target namespace not set".into());
             } else {
                 match call.shared.namespace(&worker.namespace).await {
                     Ok(namespace) => namespace_id = namespace.id.clone(),
@@ -144,39 +145,39 @@ async fn checked(call: &Call, spec: Option<nexus::EndpointSpec>) -> Result<Endpo
                 }
             }
             let limits = &call.shared.dynamic.settings(&worker.namespace).limits;
-            if let Some(fault) = validate::queue_name_fault(&worker.task_queue, limits) {
-                faults.push(format!("invalid target task queue: {fault:?}"));
+            if let Some(fault) = validate::queue_name_error(&worker.task_queue, limits) {
+                errors.push(format!("invalid target task queue: {fault:?}"));
             }
             EndpointTarget::Worker { namespace_id, queue: worker.task_queue }
         }
         Variant::External(external) => {
-            faults.extend(url_fault(&external.url));
+            errors.extend(url_error(&external.url));
             EndpointTarget::External { url: external.url }
         }
     };
     if description.as_ref().is_some_and(|d| d.encoded_len() > DESCRIPTION_BYTES_MAX) {
-        faults.push(format!("description size exceeds limit of {DESCRIPTION_BYTES_MAX}"));
+        errors.push(format!("description size exceeds limit of {DESCRIPTION_BYTES_MAX}"));
     }
-    reject(faults)?;
+    reject(errors)?;
     Ok(EndpointSpec { name, description: description.map(Proto), target })
 }
 
-fn reject(faults: Vec<String>) -> Result<(), Status> {
-    if faults.is_empty() { Ok(()) } else { Err(rejection(&faults)) }
+fn reject(errors: Vec<String>) -> Result<(), Status> {
+    if errors.is_empty() { Ok(()) } else { Err(rejection(&errors)) }
 }
 
-fn rejection(faults: &[String]) -> Status {
-    Status::invalid_argument(faults.join(", "))
+fn rejection(errors: &[String]) -> Status {
+    Status::invalid_argument(errors.join(", "))
 }
 
-fn name_faults(name: &str) -> Vec<String> {
-    let mut faults = Vec::new();
+fn name_errors(name: &str) -> Vec<String> {
+    let mut errors = Vec::new();
     if name.is_empty() {
-        faults.push("endpoint name not set".to_owned());
-        return faults;
+        errors.push("endpoint name not set".to_owned());
+        return errors;
     }
     if name.len() > NAME_BYTES_MAX {
-        faults.push(format!("endpoint name exceeds length limit of {NAME_BYTES_MAX}"));
+        errors.push(format!("endpoint name exceeds length limit of {NAME_BYTES_MAX}"));
     }
     let bytes = name.as_bytes();
     let fits = bytes.len() > 1
@@ -184,12 +185,12 @@ fn name_faults(name: &str) -> Vec<String> {
         && bytes[bytes.len() - 1].is_ascii_alphanumeric()
         && bytes.iter().all(|byte| byte.is_ascii_alphanumeric() || *byte == b'-');
     if !fits {
-        faults.push(format!("endpoint name must match the regex: {NAME_PATTERN:?}"));
+        errors.push(format!("endpoint name must match the regex: {NAME_PATTERN:?}"));
     }
-    faults
+    errors
 }
 
-fn url_fault(text: &str) -> Option<String> {
+fn url_error(text: &str) -> Option<String> {
     if text.is_empty() {
         return Some("empty target URL".into());
     }
@@ -205,8 +206,8 @@ fn url_fault(text: &str) -> Option<String> {
     }
 }
 
-/// Ids are UUIDs in any of four spellings, of which only one is ever found.
-fn id_faults(id: &str) -> Vec<String> {
+/// Validates an endpoint id. All four spellings of a UUID are valid, but lookups match only the canonical one.
+fn id_errors(id: &str) -> Vec<String> {
     let fault = match id.len() {
         0 => return vec!["endpoint ID not set".into()],
         32 | 36 | 38 | 45 => "invalid UUID format".to_owned(),

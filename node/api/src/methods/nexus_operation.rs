@@ -1,15 +1,16 @@
-//! Nexus operations that run on their own: start, describe, wait for, list, end. Off unless they are switched on,
-//! as in Temporal.
+//! Standalone Nexus operations: start, describe, poll, list, count, cancel, terminate and delete. They are disabled by
+//! default, as in Temporal.
 //!
-//! Handlers get their calls, and answer them, through the methods that serve the operations of workflows too
+//! Workers receive and respond to their tasks through the same methods as for workflow operations
 //! ([`crate::methods::nexus_task`]).
 
 use everlog_engine::{
     base::time::{self, Time, duration},
     standalone::{
         Kind, Standalone, StandaloneKey,
+        list::operation_entry,
         operation::{self, Ended},
-        request::{Asked, StandaloneRequest, Until},
+        request::{StandaloneRequest, StopRequest, Until},
     },
     workflow::{decide::nexus::RESERVED_HEADERS, reply::Reply},
 };
@@ -32,16 +33,18 @@ use everlog_proto::api::{
 use tonic::Status;
 use uuid::Uuid;
 
-use crate::route::{Failure, Repeat};
 use crate::{
-    call::{Answer, Scope, encode},
-    checks::search_attributes,
+    backend::ListKind,
+    call::{CallResult, Scope, encode},
     methods::{
+        search_attributes,
         standalone::{
-            SeenToken, ask_at_home, check_bytes, check_metadata, check_size, name_request, tell, timeout_ms,
+            SeenToken, call_leader, check_bytes, check_metadata, check_size, ensure_request_id, submit,
+            timeout_ms,
         },
         visibility,
     },
+    route::Retry,
     status,
 };
 
@@ -59,18 +62,18 @@ fn check_enabled(scope: &Scope) -> Result<(), Status> {
     Err(Status::unimplemented("Standalone Nexus operation is disabled"))
 }
 
-pub(crate) async fn start(mut scope: Scope, mut request: StartNexusOperationExecutionRequest) -> Answer {
+pub(crate) async fn start(mut scope: Scope, mut request: StartNexusOperationExecutionRequest) -> CallResult {
     check_enabled(&scope)?;
-    let is_named = !name_request(&mut request.request_id);
+    let has_request_id = !ensure_request_id(&mut request.request_id);
     prepare_start(&scope, &mut request)?;
     let endpoint_id = endpoint_id(&scope, &request.endpoint).await?;
-    if !is_named {
+    if !has_request_id {
         scope.call.rewrite(&request);
     }
     let key = key(&scope, &request.operation_id);
     let request = Box::new(request);
     let start = StandaloneRequest::StartOperation { request, endpoint_id };
-    ask_at_home(&scope, &key, Repeat::Safe, start, |reply| match reply {
+    call_leader(&scope, &key, Retry::Safe, start, &|reply| match reply {
         Reply::StandaloneStarted { run_id, started } => {
             Some(encode(&StartNexusOperationExecutionResponse { run_id, started }))
         }
@@ -79,19 +82,17 @@ pub(crate) async fn start(mut scope: Scope, mut request: StartNexusOperationExec
     .await
 }
 
-/// Looked for once more behind everything that was acknowledged before, if this node does not know it.
+/// Resolves an endpoint name. On a miss it refreshes the cluster state first, because the endpoint may be new.
 async fn endpoint_id(scope: &Scope, name: &str) -> Result<String, Status> {
-    let backend = &scope.call.shared.backend;
-    let mut endpoint = backend.endpoint_by_name(name);
-    if endpoint.is_none() {
-        backend.refresh_cluster().await.map_err(|error| Failure::from(error).into_status())?;
-        endpoint = backend.endpoint_by_name(name);
+    let shared = &scope.call.shared;
+    let find = || shared.cluster().endpoint_by_name(name).map(|endpoint| endpoint.id.clone());
+    if find().is_none() {
+        shared.refresh().await?;
     }
-    let unknown = || status::not_found(format!("could not find Nexus endpoint by name: {name}"));
-    Ok(endpoint.ok_or_else(unknown)?.id)
+    find().ok_or_else(|| status::not_found(format!("could not find Nexus endpoint by name: {name}")))
 }
 
-/// The order of the checks is part of the contract: the first fault is the one that is reported.
+/// Validates and normalizes a start request. The order of the checks must match Temporal's.
 fn prepare_start(scope: &Scope, request: &mut StartNexusOperationExecutionRequest) -> Result<(), Status> {
     let invalid = |message: String| Err(Status::invalid_argument(message));
     let limits = &scope.limits;
@@ -117,9 +118,9 @@ fn prepare_start(scope: &Scope, request: &mut StartNexusOperationExecutionReques
             return invalid(format!("{name} is invalid: {fault}"));
         }
     }
-    let most = duration(request.schedule_to_close_timeout.as_ref());
+    let limit = duration(request.schedule_to_close_timeout.as_ref());
     for timeout in [&mut request.schedule_to_start_timeout, &mut request.start_to_close_timeout] {
-        if !most.is_zero() && duration(timeout.as_ref()) > most {
+        if !limit.is_zero() && duration(timeout.as_ref()) > limit {
             *timeout = request.schedule_to_close_timeout;
         }
     }
@@ -140,11 +141,11 @@ fn prepare_start(scope: &Scope, request: &mut StartNexusOperationExecutionReques
         .into_iter()
         .map(|(name, value)| (name.to_lowercase(), value))
         .collect();
-    // Kept as they were given: descriptions show them so.
+    // Not annotated with types, because descriptions return them exactly as given.
     search_attributes::validate(scope, request.search_attributes.as_ref())
 }
 
-/// Reserved too, for operations that run on their own.
+/// A header that is reserved for standalone operations, in addition to `RESERVED_HEADERS`.
 const REDIRECTION_HEADER: &str = "xdc-redirection";
 
 fn check_id(scope: &Scope, operation_id: &str) -> Result<(), Status> {
@@ -165,15 +166,15 @@ fn check_run_id(run_id: &str) -> Result<(), Status> {
     Ok(())
 }
 
-fn check_asked(scope: &Scope, operation_id: &str, asked: &Asked) -> Result<(), Status> {
-    check_length(scope, "request_id", &asked.request_id)?;
+fn check_stop_request(scope: &Scope, operation_id: &str, details: &StopRequest) -> Result<(), Status> {
+    check_length(scope, "request_id", &details.request_id)?;
     check_id(scope, operation_id)?;
-    check_run_id(&asked.run_id)?;
-    check_length(scope, "identity", &asked.identity)?;
-    check_bytes("reason", asked.reason.len(), REASON_BYTES_MAX, "length")
+    check_run_id(&details.run_id)?;
+    check_length(scope, "identity", &details.identity)?;
+    check_bytes("reason", details.reason.len(), REASON_BYTES_MAX, "length")
 }
 
-pub(crate) async fn describe(scope: Scope, request: DescribeNexusOperationExecutionRequest) -> Answer {
+pub(crate) async fn describe(scope: Scope, request: DescribeNexusOperationExecutionRequest) -> CallResult {
     check_enabled(&scope)?;
     check_id(&scope, &request.operation_id)?;
     let token = &request.long_poll_token;
@@ -193,8 +194,8 @@ pub(crate) async fn describe(scope: Scope, request: DescribeNexusOperationExecut
             timeout_ms: timeout_ms(&scope, Kind::Operation),
         }
     };
-    let now = || scope.call.shared.backend.now();
-    ask_at_home(&scope, &key, Repeat::Safe, read, |reply| match reply {
+    let now = || scope.call.shared.backend.node.now();
+    call_leader(&scope, &key, Retry::Safe, read, &|reply| match reply {
         Reply::Standalone(Some(state)) => Some(encode(&description(&state, &request, now()))),
         Reply::Standalone(None) => Some(encode(&DescribeNexusOperationExecutionResponse::default())),
         _ => None,
@@ -222,7 +223,7 @@ fn description(
     }
 }
 
-pub(crate) async fn poll(scope: Scope, request: PollNexusOperationExecutionRequest) -> Answer {
+pub(crate) async fn poll(scope: Scope, request: PollNexusOperationExecutionRequest) -> CallResult {
     check_enabled(&scope)?;
     let until = match Stage::try_from(request.wait_stage) {
         Ok(Stage::Started) => Until::Started,
@@ -240,7 +241,7 @@ pub(crate) async fn poll(scope: Scope, request: PollNexusOperationExecutionReque
         until,
         timeout_ms: timeout_ms(&scope, Kind::Operation),
     };
-    ask_at_home(&scope, &key, Repeat::Safe, watch, |reply| match reply {
+    call_leader(&scope, &key, Retry::Safe, watch, &|reply| match reply {
         Reply::Standalone(Some(state)) => Some(encode(&stage(&state))),
         Reply::Standalone(None) => Some(encode(&PollNexusOperationExecutionResponse::default())),
         _ => None,
@@ -261,26 +262,26 @@ fn stage(state: &Standalone) -> PollNexusOperationExecutionResponse {
     }
 }
 
-pub(crate) async fn list(scope: Scope, request: ListNexusOperationExecutionsRequest) -> Answer {
+pub(crate) async fn list(scope: Scope, request: ListNexusOperationExecutionsRequest) -> CallResult {
     check_enabled(&scope)?;
-    let rows = visibility::page_rows(&scope, request.page_size);
-    let backend = &scope.call.shared.backend;
-    let page =
-        backend.list_operations(scope.namespace_id(), &request.query, rows, &request.next_page_token).await;
-    let mut page = page.map_err(|error| Failure::from(error).into_status())?;
-    for operation in &mut page.operations {
-        search_attributes::note_types(&scope, operation.search_attributes.as_mut());
+    let page = visibility::list_rows(
+        &scope,
+        ListKind::Operations,
+        &request.query,
+        request.page_size,
+        &request.next_page_token,
+    )
+    .await?;
+    let mut operations: Vec<_> = page.rows.iter().map(operation_entry).collect();
+    for operation in &mut operations {
+        search_attributes::annotate_types(&scope, operation.search_attributes.as_mut());
     }
-    Ok(encode(&ListNexusOperationExecutionsResponse {
-        operations: page.operations,
-        next_page_token: page.next_page_token,
-    }))
+    Ok(encode(&ListNexusOperationExecutionsResponse { operations, next_page_token: page.next_page_token }))
 }
 
-pub(crate) async fn count(scope: Scope, request: CountNexusOperationExecutionsRequest) -> Answer {
+pub(crate) async fn count(scope: Scope, request: CountNexusOperationExecutionsRequest) -> CallResult {
     check_enabled(&scope)?;
-    let counted = scope.call.shared.backend.count_operations(scope.namespace_id(), &request.query).await;
-    let counted = counted.map_err(|error| Failure::from(error).into_status())?.response();
+    let counted = visibility::count_rows(&scope, ListKind::Operations, &request.query).await?;
     let groups = counted
         .groups
         .into_iter()
@@ -292,48 +293,48 @@ pub(crate) async fn count(scope: Scope, request: CountNexusOperationExecutionsRe
 pub(crate) async fn cancel(
     mut scope: Scope,
     mut request: RequestCancelNexusOperationExecutionRequest,
-) -> Answer {
+) -> CallResult {
     check_enabled(&scope)?;
-    if name_request(&mut request.request_id) {
+    if ensure_request_id(&mut request.request_id) {
         scope.call.rewrite(&request);
     }
-    let asked = Asked {
+    let details = StopRequest {
         run_id: request.run_id,
         request_id: request.request_id,
         identity: request.identity,
         reason: request.reason,
     };
-    check_asked(&scope, &request.operation_id, &asked)?;
-    let answer = encode(&RequestCancelNexusOperationExecutionResponse {});
+    check_stop_request(&scope, &request.operation_id, &details)?;
+    let response = encode(&RequestCancelNexusOperationExecutionResponse {});
     let key = key(&scope, &request.operation_id);
-    tell(&scope, &key, Repeat::Safe, StandaloneRequest::Cancel(asked), answer).await
+    submit(&scope, &key, Retry::Safe, StandaloneRequest::Cancel(details), response).await
 }
 
 pub(crate) async fn terminate(
     mut scope: Scope,
     mut request: TerminateNexusOperationExecutionRequest,
-) -> Answer {
+) -> CallResult {
     check_enabled(&scope)?;
-    if name_request(&mut request.request_id) {
+    if ensure_request_id(&mut request.request_id) {
         scope.call.rewrite(&request);
     }
-    let asked = Asked {
+    let details = StopRequest {
         run_id: request.run_id,
         request_id: request.request_id,
         identity: request.identity,
         reason: request.reason,
     };
-    check_asked(&scope, &request.operation_id, &asked)?;
-    let answer = encode(&TerminateNexusOperationExecutionResponse {});
+    check_stop_request(&scope, &request.operation_id, &details)?;
+    let response = encode(&TerminateNexusOperationExecutionResponse {});
     let key = key(&scope, &request.operation_id);
-    tell(&scope, &key, Repeat::Safe, StandaloneRequest::Terminate(asked), answer).await
+    submit(&scope, &key, Retry::Safe, StandaloneRequest::Terminate(details), response).await
 }
 
-pub(crate) async fn delete(scope: Scope, request: DeleteNexusOperationExecutionRequest) -> Answer {
+pub(crate) async fn delete(scope: Scope, request: DeleteNexusOperationExecutionRequest) -> CallResult {
     check_enabled(&scope)?;
     check_id(&scope, &request.operation_id)?;
     check_run_id(&request.run_id)?;
     let key = key(&scope, &request.operation_id);
     let deletion = StandaloneRequest::Delete { run_id: request.run_id };
-    tell(&scope, &key, Repeat::Unsafe, deletion, encode(&DeleteNexusOperationExecutionResponse {})).await
+    submit(&scope, &key, Retry::Unsafe, deletion, encode(&DeleteNexusOperationExecutionResponse {})).await
 }

@@ -1,6 +1,6 @@
-//! What workers answer to Nexus requests.
+//! Worker responses to Nexus tasks.
 //!
-//! The answer goes to the home of the queue that the request came from, where whoever made it waits.
+//! A response is routed to the owner of the task's queue, where the original request is waiting.
 
 use everlog_engine::base::{codec::Proto, token::TokenTask};
 use everlog_proto::api::{
@@ -15,25 +15,25 @@ use serde_json::Value;
 use tonic::Status;
 
 use crate::{
-    backend::NexusAnswered,
-    route::{Failure as RouteFailure, Repeat, to_home},
+    backend::NexusTaskOutcome,
+    route::{Retry, RouteError, to_leader},
 };
 use crate::{
-    call::{Answer, Scope, encode},
+    call::{CallResult, Scope, encode},
     checks::validate,
     nexus::OPERATION_TOKEN_BYTES_MAX,
     status,
 };
 
-pub(crate) async fn completed(scope: Scope, request: RespondNexusTaskCompletedRequest) -> Answer {
+pub(crate) async fn completed(scope: Scope, request: RespondNexusTaskCompletedRequest) -> CallResult {
     check_response(request.response.as_ref())?;
-    let answered = NexusAnswered::Completed(Proto(request.response.unwrap_or_default()));
-    answer(&scope, answered, encode(&RespondNexusTaskCompletedResponse {})).await
+    let outcome = NexusTaskOutcome::Completed(Proto(request.response.unwrap_or_default()));
+    respond(&scope, outcome, encode(&RespondNexusTaskCompletedResponse {})).await
 }
 
-pub(crate) async fn failed(scope: Scope, request: RespondNexusTaskFailedRequest) -> Answer {
+pub(crate) async fn failed(scope: Scope, request: RespondNexusTaskFailedRequest) -> CallResult {
     validate::identity(&request.identity, &scope.limits)?;
-    #[allow(deprecated, reason = "older workers say it so")]
+    #[allow(deprecated, reason = "older workers send this field")]
     let (error, failure) = (request.error, request.failure);
     match (&error, &failure) {
         (None, None) => return Err(Status::invalid_argument("request must contain error or failure")),
@@ -46,8 +46,8 @@ pub(crate) async fn failed(scope: Scope, request: RespondNexusTaskFailedRequest)
         }
         (Some(error), _) => check_details(error.failure.as_ref())?,
     }
-    let answered = NexusAnswered::Failed { error: error.map(Proto), failure: failure.map(Proto) };
-    answer(&scope, answered, encode(&RespondNexusTaskFailedResponse {})).await
+    let outcome = NexusTaskOutcome::Failed { error: error.map(Proto), failure: failure.map(Proto) };
+    respond(&scope, outcome, encode(&RespondNexusTaskFailedResponse {})).await
 }
 
 fn check_response(response: Option<&Response>) -> Result<(), Status> {
@@ -56,11 +56,11 @@ fn check_response(response: Option<&Response>) -> Result<(), Status> {
     };
     match &start.variant {
         Some(start_operation_response::Variant::AsyncSuccess(started)) => {
-            #[allow(deprecated, reason = "older workers call it an id")]
+            #[allow(deprecated, reason = "older workers send the token as an id")]
             let id = &started.operation_id;
             let token = if started.operation_token.is_empty() { id } else { &started.operation_token };
             if token.is_empty() {
-                // As Temporal spells it.
+                // The typo is Temporal's.
                 return Err(Status::invalid_argument("missing opration token in response"));
             }
             if token.len() > OPERATION_TOKEN_BYTES_MAX {
@@ -71,7 +71,7 @@ fn check_response(response: Option<&Response>) -> Result<(), Status> {
             }
             Ok(())
         }
-        #[allow(deprecated, reason = "older workers say it so")]
+        #[allow(deprecated, reason = "older workers send this field")]
         Some(start_operation_response::Variant::OperationError(error)) => {
             check_details(error.failure.as_ref())
         }
@@ -79,7 +79,7 @@ fn check_response(response: Option<&Response>) -> Result<(), Status> {
     }
 }
 
-/// Details are JSON, since HTTP carries them elsewhere.
+/// Checks that failure details are JSON, because they are sent on in an HTTP body.
 fn check_details(failure: Option<&Failure>) -> Result<(), Status> {
     let details = failure.map_or(&[][..], |failure| &failure.details);
     if details.is_empty() || serde_json::from_slice::<Value>(details).is_ok() {
@@ -88,17 +88,18 @@ fn check_details(failure: Option<&Failure>) -> Result<(), Status> {
     Err(Status::invalid_argument("failure details must be JSON serializable"))
 }
 
-async fn answer(scope: &Scope, answered: NexusAnswered, answer: bytes::Bytes) -> Answer {
+async fn respond(scope: &Scope, outcome: NexusTaskOutcome, response: bytes::Bytes) -> CallResult {
     let unknown = || status::not_found("Nexus task not found or already expired");
     let Some(token) = &scope.token else { return Err(unknown()) };
     let TokenTask::Nexus { id } = token.task else { return Err(unknown()) };
     let queue = &token.workflow().workflow_id;
-    let (answered, answer) = (&answered, &answer);
-    to_home(&scope.call, scope.namespace_id(), queue, Repeat::Unsafe, |_| async move {
-        if scope.call.shared.backend.answer_nexus_task(scope.namespace_id(), id, answered.clone()).await? {
-            Ok(answer.clone())
+    let (outcome, response) = (&outcome, &response);
+    to_leader(&scope.call, scope.namespace_id(), queue, Retry::Unsafe, |_| async move {
+        let matching = &scope.call.shared.backend.matching;
+        if matching.respond_nexus_task(scope.namespace_id(), id, outcome.clone()).await {
+            Ok(response.clone())
         } else {
-            Err(RouteFailure::Status(unknown()))
+            Err(RouteError::Status(unknown()))
         }
     })
     .await

@@ -1,8 +1,11 @@
-//! What operators ask of the whole cluster.
+//! Operator methods for search attributes and cluster listing.
 
 use std::collections::HashMap;
 
-use everlog_engine::visibility::{predefined_attributes, system_attributes};
+use everlog_engine::{
+    cluster::Request,
+    visibility::{predefined_attributes, system_attributes},
+};
 use everlog_proto::api::{
     operatorservice::v1::{
         AddSearchAttributesRequest, AddSearchAttributesResponse, ClusterMetadata, ListClustersRequest,
@@ -13,44 +16,43 @@ use everlog_proto::api::{
 };
 use tonic::Status;
 
-use crate::route::Failure;
-use crate::{
-    backend::SearchAttributesChange,
-    call::{Answer, Call, encode},
-};
+use crate::call::{Call, CallResult, encode};
 
-/// The names of all attributes that queries may use, without those of single namespaces.
-pub(crate) async fn get_search_attributes(_: Call, _: GetSearchAttributesRequest) -> Answer {
+/// Returns the system and predefined search attributes, without any namespace's custom ones.
+pub(crate) async fn get_search_attributes(_: Call, _: GetSearchAttributesRequest) -> CallResult {
     Ok(encode(&GetSearchAttributesResponse { keys: built_in() }))
 }
 
-pub(crate) async fn list_search_attributes(call: Call, request: ListSearchAttributesRequest) -> Answer {
+pub(crate) async fn list_search_attributes(call: Call, request: ListSearchAttributesRequest) -> CallResult {
     if request.namespace.is_empty() {
         return Err(Status::invalid_argument("Namespace is not set on request."));
     }
     let namespace = call.shared.namespace(&request.namespace).await?;
-    let custom = call.shared.backend.search_attributes(&namespace.id).unwrap_or_default();
+    let custom = namespace.custom_attributes();
     Ok(encode(&ListSearchAttributesResponse {
-        custom_attributes: custom.into_iter().map(|(name, kind)| (name, kind as i32)).collect(),
+        custom_attributes: custom.into_iter().map(|(name, kind)| (name, kind.api())).collect(),
         system_attributes: built_in(),
         storage_schema: HashMap::new(),
     }))
 }
 
-/// Adding what is there already, with the same type, changes nothing.
-pub(crate) async fn add_search_attributes(call: Call, request: AddSearchAttributesRequest) -> Answer {
+/// Adds custom search attributes. Adding an existing attribute with the same type is a no-op.
+pub(crate) async fn add_search_attributes(call: Call, request: AddSearchAttributesRequest) -> CallResult {
     check(&request.namespace, request.search_attributes.is_empty())?;
     let namespace = call.shared.namespace(&request.namespace).await?;
-    let change = SearchAttributesChange::Add(request.search_attributes.into_iter().collect());
-    change_search_attributes(&call, &namespace.name, change).await?;
+    let (namespace, attributes) = (namespace.name.clone(), request.search_attributes.into_iter().collect());
+    call.shared.backend.metadata.change(Request::AddSearchAttributes { namespace, attributes }).await?;
     Ok(encode(&AddSearchAttributesResponse {}))
 }
 
-pub(crate) async fn remove_search_attributes(call: Call, request: RemoveSearchAttributesRequest) -> Answer {
+pub(crate) async fn remove_search_attributes(
+    call: Call,
+    request: RemoveSearchAttributesRequest,
+) -> CallResult {
     check(&request.namespace, request.search_attributes.is_empty())?;
     let namespace = call.shared.namespace(&request.namespace).await?;
-    let change = SearchAttributesChange::Remove(request.search_attributes);
-    change_search_attributes(&call, &namespace.name, change).await?;
+    let (namespace, attributes) = (namespace.name.clone(), request.search_attributes);
+    call.shared.backend.metadata.change(Request::RemoveSearchAttributes { namespace, attributes }).await?;
     Ok(encode(&RemoveSearchAttributesResponse {}))
 }
 
@@ -64,18 +66,9 @@ fn check(namespace: &str, is_empty: bool) -> Result<(), Status> {
     Ok(())
 }
 
-async fn change_search_attributes(
-    call: &Call,
-    namespace: &str,
-    change: SearchAttributesChange,
-) -> Result<(), Status> {
-    let changed = call.shared.backend.change_search_attributes(namespace, change).await;
-    changed.map_err(|error| Failure::from(error).into_status())
-}
-
-/// There is one cluster, this one.
-pub(crate) async fn list_clusters(call: Call, _: ListClustersRequest) -> Answer {
-    let cluster = call.shared.backend.cluster();
+/// Returns only this cluster, since there is no multi-cluster replication.
+pub(crate) async fn list_clusters(call: Call, _: ListClustersRequest) -> CallResult {
+    let cluster = call.shared.backend.metadata.info();
     Ok(encode(&ListClustersResponse {
         clusters: vec![ClusterMetadata {
             cluster_name: cluster.cluster_name,

@@ -1,4 +1,4 @@
-//! Whole workflows held back by hand, and let go on.
+//! Pause and unpause workflows.
 
 use everlog_engine::{base::limits::Limits, workflow::request::Request};
 use everlog_proto::api::workflowservice::v1::{
@@ -7,14 +7,14 @@ use everlog_proto::api::workflowservice::v1::{
 };
 use tonic::Status;
 
-use crate::route::Repeat;
+use crate::route::Retry;
 use crate::{
-    call::{Answer, Scope, encode},
+    call::{CallResult, Scope, encode},
     checks::validate,
-    methods::workflow::tell,
+    methods::workflow::submit,
 };
 
-pub(crate) async fn pause(scope: Scope, request: PauseWorkflowExecutionRequest) -> Answer {
+pub(crate) async fn pause(scope: Scope, request: PauseWorkflowExecutionRequest) -> CallResult {
     let name = &scope.namespace.name;
     if !scope.call.shared.api(name).workflow_pause {
         return Err(Status::unimplemented(format!("workflow pause is not enabled for namespace: {name}")));
@@ -22,17 +22,17 @@ pub(crate) async fn pause(scope: Scope, request: PauseWorkflowExecutionRequest) 
     check_lengths(&request.reason, &request.request_id, &request.identity, &scope.limits)?;
     validate::loaded(&request.workflow_id, &request.run_id)?;
     let workflow_id = request.workflow_id.clone();
-    // Between the first try and the second somebody may have let the workflow go on.
-    tell(&scope, &workflow_id, Repeat::Unsafe, Request::PauseWorkflow(Box::new(request))).await?;
+    // Not safe to retry: someone may unpause the workflow between two attempts.
+    submit(&scope, &workflow_id, Retry::Unsafe, Request::PauseWorkflow(Box::new(request))).await?;
     Ok(encode(&PauseWorkflowExecutionResponse {}))
 }
 
-/// Also where pausing is switched off: what was paused before can go on.
-pub(crate) async fn unpause(scope: Scope, request: UnpauseWorkflowExecutionRequest) -> Answer {
+/// Works even if pausing is disabled, so that paused workflows can always be resumed.
+pub(crate) async fn unpause(scope: Scope, request: UnpauseWorkflowExecutionRequest) -> CallResult {
     check_lengths(&request.reason, &request.request_id, &request.identity, &scope.limits)?;
     validate::loaded(&request.workflow_id, &request.run_id)?;
     let workflow_id = request.workflow_id.clone();
-    tell(&scope, &workflow_id, Repeat::Unsafe, Request::UnpauseWorkflow(Box::new(request))).await?;
+    submit(&scope, &workflow_id, Retry::Unsafe, Request::UnpauseWorkflow(Box::new(request))).await?;
     Ok(encode(&UnpauseWorkflowExecutionResponse {}))
 }
 

@@ -1,11 +1,11 @@
-//! Workers wait for tasks.
+//! Long polls for workflow, activity and Nexus tasks.
 //!
-//! A poll goes to the queue's home and stays there until a task comes or time is up. It is answered empty
-//! a moment before the caller gives up, because an answer that crosses with the end of the call would
-//! take a task away that nobody got.
+//! A poll is routed to the queue's owner and waits there for a task. It returns empty shortly before the caller's
+//! deadline, because a task in a response that races the deadline would be started without reaching a worker.
 
 use std::time::Duration;
 
+use everlog_common::random;
 use everlog_proto::api::{
     enums::v1::TaskQueueKind,
     taskqueue::v1::TaskQueue,
@@ -16,20 +16,19 @@ use everlog_proto::api::{
 };
 use tokio::time::Instant;
 use tonic::Status;
-use uuid::Uuid;
 
-use crate::route::{Repeat, to_home};
+use crate::route::{Retry, to_leader};
 use crate::{
     backend::{POLL_ID, Poll},
-    call::{Answer, Scope, encode},
+    call::{CallResult, Scope, encode},
     checks::validate,
-    methods::{events, history::ANSWERED_BEFORE, workflow_task::worker_version},
+    methods::{events, history::LONG_POLL_MARGIN, workflow_task::worker_version},
 };
 
-/// A caller who waits less would be answered before a task could come.
+/// The minimum poll timeout. With a shorter one, the poll would return before a task could arrive.
 const TIMEOUT_MIN: Duration = Duration::from_secs(2);
 
-pub(crate) async fn workflow_task(scope: Scope, mut request: PollWorkflowTaskQueueRequest) -> Answer {
+pub(crate) async fn workflow_task(scope: Scope, mut request: PollWorkflowTaskQueueRequest) -> CallResult {
     check_timeout(&scope)?;
     validate::identity(&request.identity, &scope.limits)?;
     #[allow(deprecated)]
@@ -41,14 +40,15 @@ pub(crate) async fn workflow_task(scope: Scope, mut request: PollWorkflowTaskQue
     let poll =
         Poll { build_id, deployment, ..poll(&scope, queue, &request.identity, &request.worker_instance_key) };
     let (scope, poll) = (&scope, &poll);
-    // Naming the poll is all that makes a second try safe: a task is given twice to one name only.
-    to_home(&scope.call, scope.namespace_id(), &poll.queue, Repeat::Safe, |_| async move {
-        match scope.call.shared.backend.poll_workflow_task(poll.clone()).await? {
+    // The poll's request id makes a retry safe: a task is redelivered only to the same id.
+    to_leader(&scope.call, scope.namespace_id(), &poll.queue, Retry::Safe, |_| async move {
+        match scope.call.shared.backend.matching.poll_workflow_task(poll.clone()).await? {
             Some((task, delivery)) => {
-                let answer = events::workflow_task(&scope.call.shared, &task).await;
-                // A task whose history cannot be read must not go round in circles: it times out.
+                let response = events::workflow_task(&scope.call.shared, &task).await;
+                // Confirm even if the history is unreadable, so that the task times out instead of being redelivered in
+                // a loop.
                 delivery.confirm();
-                answer
+                response
             }
             None => Ok(encode(&PollWorkflowTaskQueueResponse::default())),
         }
@@ -56,7 +56,7 @@ pub(crate) async fn workflow_task(scope: Scope, mut request: PollWorkflowTaskQue
     .await
 }
 
-pub(crate) async fn activity_task(scope: Scope, mut request: PollActivityTaskQueueRequest) -> Answer {
+pub(crate) async fn activity_task(scope: Scope, mut request: PollActivityTaskQueueRequest) -> CallResult {
     check_timeout(&scope)?;
     let queue = validate::task_queue(&mut request.task_queue, &scope.limits)?.clone();
     validate::identity(&request.identity, &scope.limits)?;
@@ -71,22 +71,22 @@ pub(crate) async fn activity_task(scope: Scope, mut request: PollActivityTaskQue
         ..poll(&scope, &queue, &request.identity, &request.worker_instance_key)
     };
     let (scope, poll) = (&scope, &poll);
-    to_home(&scope.call, scope.namespace_id(), &poll.queue, Repeat::Safe, |_| async move {
-        let task = scope.call.shared.backend.poll_activity_task(poll.clone()).await?;
+    to_leader(&scope.call, scope.namespace_id(), &poll.queue, Retry::Safe, |_| async move {
+        let task = scope.call.shared.backend.matching.poll_activity_task(poll.clone()).await?;
         let Some(mut task) = task else { return Ok(encode(&PollActivityTaskQueueResponse::default())) };
-        hand_out(scope, &mut task);
+        finalize_activity_task(scope, &mut task);
         Ok(encode(&*task))
     })
     .await
 }
 
-/// Adds what the engine does not know to an activity task.
-pub(super) fn hand_out(scope: &Scope, task: &mut PollActivityTaskQueueResponse) {
+/// Adds the namespace name and the token signature, which the engine does not have, to an activity task.
+pub(super) fn finalize_activity_task(scope: &Scope, task: &mut PollActivityTaskQueueResponse) {
     task.workflow_namespace = scope.namespace.name.clone();
     scope.call.shared.signer().sign(&mut task.task_token);
 }
 
-pub(crate) async fn nexus_task(scope: Scope, mut request: PollNexusTaskQueueRequest) -> Answer {
+pub(crate) async fn nexus_task(scope: Scope, mut request: PollNexusTaskQueueRequest) -> CallResult {
     check_timeout(&scope)?;
     let queue = validate::task_queue(&mut request.task_queue, &scope.limits)?.clone();
     validate::identity(&request.identity, &scope.limits)?;
@@ -94,13 +94,13 @@ pub(crate) async fn nexus_task(scope: Scope, mut request: PollNexusTaskQueueRequ
     let stamp = request.worker_version_capabilities.as_ref().map(version_stamp);
     worker_version(&scope, stamp.as_ref(), request.deployment_options.as_ref(), Some(&queue))?;
     if !scope.call.forwarded {
-        super::worker::hear(&scope, &request.worker_heartbeat);
+        super::worker::record_heartbeats(&scope, &request.worker_heartbeat);
     }
     let build_id = stamp.map(|stamp| stamp.build_id).unwrap_or_default();
     let poll = Poll { build_id, ..poll(&scope, &queue, &request.identity, &request.worker_instance_key) };
     let (scope, poll) = (&scope, &poll);
-    to_home(&scope.call, scope.namespace_id(), &poll.queue, Repeat::Safe, |_| async move {
-        let task = scope.call.shared.backend.poll_nexus_task(poll.clone()).await?;
+    to_leader(&scope.call, scope.namespace_id(), &poll.queue, Retry::Safe, |_| async move {
+        let task = scope.call.shared.backend.matching.poll_nexus_task(poll.clone()).await?;
         let Some(mut task) = task else { return Ok(encode(&PollNexusTaskQueueResponse::default())) };
         scope.call.shared.signer().sign(&mut task.task_token);
         Ok(encode(&*task))
@@ -109,7 +109,7 @@ pub(crate) async fn nexus_task(scope: Scope, mut request: PollNexusTaskQueueRequ
 }
 
 fn check_timeout(scope: &Scope) -> Result<(), Status> {
-    // A forwarded poll was checked where it came from, and has waited a little since.
+    // A forwarded poll was checked by the first node, and has used some of its timeout since.
     match scope.call.remaining() {
         Some(remaining) if remaining < TIMEOUT_MIN && !scope.call.forwarded => {
             Err(Status::failed_precondition("Context timeout is too short."))
@@ -120,9 +120,9 @@ fn check_timeout(scope: &Scope) -> Result<(), Status> {
 }
 
 fn poll(scope: &Scope, queue: &TaskQueue, identity: &str, worker_instance_key: &str) -> Poll {
-    let longest = scope.call.shared.api(&scope.namespace.name).poll_timeout;
-    let longest = longest + ANSWERED_BEFORE;
-    let deadline = scope.call.deadline_or(longest).min(Instant::now() + longest);
+    let timeout_max = scope.call.shared.api(&scope.namespace.name).poll_timeout;
+    let timeout_max = timeout_max + LONG_POLL_MARGIN;
+    let deadline = scope.call.deadline_or(timeout_max).min(Instant::now() + timeout_max);
     let named =
         scope.call.metadata.get(POLL_ID).filter(|_| scope.call.forwarded).and_then(|id| id.to_str().ok());
     Poll {
@@ -133,7 +133,7 @@ fn poll(scope: &Scope, queue: &TaskQueue, identity: &str, worker_instance_key: &
         normal_queue: queue.normal_name.clone(),
         identity: identity.to_owned(),
         worker_instance_key: worker_instance_key.to_owned(),
-        request_id: named.map_or_else(|| Uuid::new_v4().to_string(), str::to_owned),
+        request_id: named.map_or_else(|| random::uuid().to_string(), str::to_owned),
         build_id: String::new(),
         deployment: None,
         sdk_name: scope.call.client.name.clone(),

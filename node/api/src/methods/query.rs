@@ -1,4 +1,4 @@
-//! Queries: asked by clients, answered by workers, kept by nobody.
+//! Workflow queries and workers' responses to them. Queries are never persisted.
 
 use std::time::Duration;
 
@@ -16,18 +16,18 @@ use everlog_proto::api::{
 use tokio::time::Instant;
 use tonic::Status;
 
-use crate::route::{Failure, Repeat, to_home};
+use crate::route::{Retry, RouteError, to_leader};
 use crate::{
-    call::{Answer, Scope, encode},
+    call::{CallResult, Scope, encode},
     checks::validate,
-    methods::workflow::{ask, ask_within, unexpected},
+    methods::workflow::{call_local, call_local_within, unexpected},
     status,
 };
 
-/// How long a query waits for a worker, however long its caller would.
+/// The maximum time that a query waits for a worker, regardless of the caller's deadline.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(30);
 
-pub(crate) async fn query(scope: Scope, request: QueryWorkflowRequest) -> Answer {
+pub(crate) async fn query(scope: Scope, request: QueryWorkflowRequest) -> CallResult {
     let execution = validate::execution(request.execution.as_ref())?;
     let Some(query) = &request.query else {
         return Err(Status::invalid_argument("WorkflowQuery is not set on request."));
@@ -41,22 +41,22 @@ pub(crate) async fn query(scope: Scope, request: QueryWorkflowRequest) -> Answer
         reject => reject,
     };
     let (scope, key) = (&scope, &WorkflowKey::new(scope.namespace_id(), &execution.workflow_id));
-    to_home(&scope.call, scope.namespace_id(), &execution.workflow_id, Repeat::Safe, |shard| async move {
+    to_leader(&scope.call, scope.namespace_id(), &execution.workflow_id, Retry::Safe, |shard| async move {
         let timeout = scope.call.remaining().unwrap_or(QUERY_TIMEOUT).min(QUERY_TIMEOUT);
         let deadline = Instant::now() + timeout;
-        let asked = Request::Query {
+        let entity_request = Request::Query {
             run_id: execution.run_id.clone(),
             query: Box::new(query.clone()),
             reject,
             timeout_ms: u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX),
         };
-        let answered = ask_within(scope, shard, key, asked, QUERY_TIMEOUT).await;
-        // When time is up, it is all the same whether the workflow says so or does not get to it any more.
-        let answered = match answered {
-            Err(Failure::Lost) if Instant::now() >= deadline => Err(timed_out().into()),
-            answered => answered,
+        let result = call_local_within(scope, shard, key, entity_request, QUERY_TIMEOUT).await;
+        // At the deadline, report a query timeout whether or not the shard's own timeout fired first.
+        let result = match result {
+            Err(RouteError::Lost) if Instant::now() >= deadline => Err(timed_out().into()),
+            result => result,
         };
-        let response = match answered? {
+        let response = match result? {
             Reply::QueryAnswer { result } => {
                 QueryWorkflowResponse { query_result: result, ..Default::default() }
             }
@@ -74,7 +74,7 @@ fn timed_out() -> Reject {
     Reject::DeadlineExceeded(TIMED_OUT.into())
 }
 
-pub(crate) async fn respond(scope: Scope, mut request: RespondQueryTaskCompletedRequest) -> Answer {
+pub(crate) async fn respond(scope: Scope, mut request: RespondQueryTaskCompletedRequest) -> CallResult {
     let Some(token) = scope.token.clone() else {
         return Err(Status::invalid_argument("Error deserializing task token."));
     };
@@ -88,9 +88,10 @@ pub(crate) async fn respond(scope: Scope, mut request: RespondQueryTaskCompleted
     }
     let (scope, token, request) = (&scope, &token, &request);
     let key = token.workflow();
-    to_home(&scope.call, scope.namespace_id(), &key.workflow_id, Repeat::Safe, |shard| async move {
-        let answer = Request::AnswerQuery { token: token.clone(), request: Box::new(request.clone()) };
-        ask(scope, shard, key, answer).await?;
+    to_leader(&scope.call, scope.namespace_id(), &key.workflow_id, Retry::Safe, |shard| async move {
+        let entity_request =
+            Request::AnswerQuery { token: token.clone(), request: Box::new(request.clone()) };
+        call_local(scope, shard, key, entity_request).await?;
         Ok(encode(&RespondQueryTaskCompletedResponse {}))
     })
     .await

@@ -1,8 +1,8 @@
-//! Going back to an earlier point of a workflow, and other options for one that runs.
+//! Workflow reset, and updates of a workflow's execution options.
 
 use everlog_engine::{
     base::key::WorkflowKey,
-    workflow::{reply::Reply, request::Request, versioning::newest_format_version},
+    workflow::{reply::Reply, request::Request, versioning::normalized_override},
 };
 use everlog_proto::api::{
     workflow::v1::{PostResetOperation, VersioningOverride, post_reset_operation::Variant},
@@ -14,17 +14,17 @@ use everlog_proto::api::{
 use tonic::Status;
 use uuid::Uuid;
 
-use crate::route::{Failure, Repeat, to_home};
+use crate::route::{Retry, RouteError, to_leader};
 use crate::{
-    call::{Answer, Scope, encode},
+    call::{CallResult, Scope, encode},
     checks::validate,
     methods::{
         time_skipping, versioning,
-        workflow::{ask, unexpected},
+        workflow::{call_local, unexpected},
     },
 };
 
-pub(crate) async fn reset(scope: Scope, mut request: ResetWorkflowExecutionRequest) -> Answer {
+pub(crate) async fn reset(scope: Scope, mut request: ResetWorkflowExecutionRequest) -> CallResult {
     if request.request_id.is_empty() {
         return Err(Status::invalid_argument("RequestId is not set on request."));
     }
@@ -39,17 +39,18 @@ pub(crate) async fn reset(scope: Scope, mut request: ResetWorkflowExecutionReque
         }
     }
     check_signals(&scope, &request.post_reset_operations)?;
-    let given = overrides_behind(&request);
-    let asked = Request::Reset { request: Box::new(request), to: None };
-    let (scope, key, asked, given, run_id) = (&scope, &key, &asked, &given, &execution.run_id);
-    to_home(&scope.call, scope.namespace_id(), &execution.workflow_id, Repeat::Safe, |shard| async move {
+    let given = post_reset_overrides(&request);
+    let entity_request = Request::Reset { request: Box::new(request), to: None };
+    let (scope, key, entity_request, given, run_id) =
+        (&scope, &key, &entity_request, &given, &execution.run_id);
+    to_leader(&scope.call, scope.namespace_id(), &execution.workflow_id, Retry::Safe, |shard| async move {
         if !given.is_empty() {
             let queue = run_of(scope, shard, key, run_id).await?.queue;
             for given in given {
                 versioning::check_override(scope, Some(given), &queue)?;
             }
         }
-        match ask(scope, shard, key, asked.clone()).await? {
+        match call_local(scope, shard, key, entity_request.clone()).await? {
             Reply::Reset { run_id } => Ok(encode(&ResetWorkflowExecutionResponse { run_id })),
             _ => Err(unexpected("reset").into()),
         }
@@ -57,7 +58,7 @@ pub(crate) async fn reset(scope: Scope, mut request: ResetWorkflowExecutionReque
     .await
 }
 
-/// Signals that come with a reset have the limits of all signals.
+/// Applies the usual signal limits to post-reset signals.
 pub(crate) fn check_signals(scope: &Scope, operations: &[PostResetOperation]) -> Result<(), Status> {
     for operation in operations {
         if let Some(Variant::SignalWorkflow(signal)) = &operation.variant {
@@ -69,8 +70,8 @@ pub(crate) fn check_signals(scope: &Scope, operations: &[PostResetOperation]) ->
     Ok(())
 }
 
-/// What new options of a reset say about versions.
-fn overrides_behind(request: &ResetWorkflowExecutionRequest) -> Vec<VersioningOverride> {
+/// Returns the versioning overrides in a reset's post-reset operations.
+fn post_reset_overrides(request: &ResetWorkflowExecutionRequest) -> Vec<VersioningOverride> {
     let updates = request.post_reset_operations.iter().filter_map(|operation| match &operation.variant {
         Some(Variant::UpdateWorkflowOptions(update)) => update.workflow_execution_options.as_ref(),
         _ => None,
@@ -83,9 +84,9 @@ struct Found {
     is_running: bool,
 }
 
-/// What an override has to fit.
-async fn run_of(scope: &Scope, shard: u64, key: &WorkflowKey, run_id: &str) -> Result<Found, Failure> {
-    match ask(scope, shard, key, Request::Read { run_id: run_id.to_owned() }).await? {
+/// Reads the properties of a run that a versioning override is validated against.
+async fn run_of(scope: &Scope, shard: u64, key: &WorkflowKey, run_id: &str) -> Result<Found, RouteError> {
+    match call_local(scope, shard, key, Request::Read { run_id: run_id.to_owned() }).await? {
         Reply::State(state) => Ok(Found {
             queue: state.execution.task_queue().to_owned(),
             is_running: state.execution.is_running(),
@@ -97,7 +98,7 @@ async fn run_of(scope: &Scope, shard: u64, key: &WorkflowKey, run_id: &str) -> R
 pub(crate) async fn update_options(
     scope: Scope,
     mut request: UpdateWorkflowExecutionOptionsRequest,
-) -> Answer {
+) -> CallResult {
     let execution = request.workflow_execution.clone().unwrap_or_default();
     if execution.workflow_id.is_empty() {
         return Err(Status::invalid_argument("WorkflowId is not set on request."));
@@ -114,25 +115,26 @@ pub(crate) async fn update_options(
     check_mask(&mask.paths)?;
     time_skipping::check(&scope, &mut options.time_skipping_config)?;
     let given = options.versioning_override.clone();
-    if !versioning::pins_where_it_is(given.as_ref()) {
-        versioning::check_format_version(given.as_ref())?;
+    if !versioning::pins_current_version(given.as_ref()) {
+        versioning::check_override_fields(given.as_ref())?;
     }
     validate::priority(options.priority.as_ref())?;
-    // A second time the options are the same, and nothing is written; but for an override in its older form, and
-    // for a fast-forward, which begins anew.
-    let is_same = given == newest_format_version(given.as_ref()) && options.time_skipping_config.is_none();
-    let repeat = if is_same { Repeat::Safe } else { Repeat::Unsafe };
+    // A retry sets the same options and writes nothing, except for an override in the deprecated format, and for a
+    // fast-forward, which would restart.
+    let is_same = given == normalized_override(given.as_ref()) && options.time_skipping_config.is_none();
+    let retry = if is_same { Retry::Safe } else { Retry::Unsafe };
     let key = WorkflowKey::new(scope.namespace_id(), &execution.workflow_id);
-    let asked = Request::UpdateOptions(Box::new(request));
-    let (scope, key, asked, given, run_id) = (&scope, &key, &asked, &given, &execution.run_id);
-    to_home(&scope.call, scope.namespace_id(), &execution.workflow_id, repeat, |shard| async move {
+    let entity_request = Request::UpdateOptions(Box::new(request));
+    let (scope, key, entity_request, given, run_id) =
+        (&scope, &key, &entity_request, &given, &execution.run_id);
+    to_leader(&scope.call, scope.namespace_id(), &execution.workflow_id, retry, |shard| async move {
         if given.is_some() {
             let run = run_of(scope, shard, key, run_id).await?;
             if run.is_running {
                 versioning::check_queue(scope, given.as_ref(), &run.queue)?;
             }
         }
-        match ask(scope, shard, key, asked.clone()).await? {
+        match call_local(scope, shard, key, entity_request.clone()).await? {
             Reply::WorkflowOptions(options) => Ok(encode(&UpdateWorkflowExecutionOptionsResponse {
                 workflow_execution_options: Some(*options),
                 ..Default::default()
@@ -143,7 +145,7 @@ pub(crate) async fn update_options(
     .await
 }
 
-/// The fields of the options, and of the messages in them.
+/// The valid update mask paths: each field of the options with its subfields.
 const FIELDS: [(&str, &[&str]); 3] = [
     (
         "versioning_override",

@@ -1,8 +1,9 @@
-//! Asking what runs on its own, whatever its kind: where it lives, and for how long one may wait.
+//! Routing, long polls and validation that standalone activities and standalone Nexus operations share.
 
 use std::time::Duration;
 
 use bytes::Bytes;
+use everlog_common::random;
 use everlog_engine::{
     base::{codec, limits::Limits, time::Time},
     standalone::{Kind, Standalone, StandaloneKey, StandaloneRun, request::StandaloneRequest},
@@ -16,66 +17,68 @@ use serde::{Deserialize, Serialize};
 use tonic::Status;
 use uuid::Uuid;
 
-use crate::call::{Answer, Scope};
-use crate::route::{Failure, ROUTE_TIMEOUT, Repeat, to_home};
+use crate::call::{CallResult, Scope};
+use crate::route::{ROUTE_TIMEOUT, Retry, RouteError, to_leader};
 
-/// A long poll is answered so long before its caller gives up, who would not get the answer otherwise.
+/// A long poll returns this long before the caller's deadline, so that the response arrives in time.
 const POLL_BUFFER: Duration = Duration::from_secs(1);
 
-/// One question to something of a shard that this node leads.
-pub(crate) async fn ask(
+/// Sends a request to a standalone entity in a shard that this node leads.
+pub(crate) async fn call_local(
     scope: &Scope,
     shard: u64,
     key: &StandaloneKey,
     request: StandaloneRequest,
-) -> Result<Reply, Failure> {
+) -> Result<Reply, RouteError> {
     let deadline = scope.call.deadline_or(ROUTE_TIMEOUT);
-    Ok(scope.call.shared.backend.call(shard, (key.clone(), request).into(), deadline).await?)
+    Ok(scope.call.shared.backend.shards.call(shard, (key.clone(), request).into(), deadline).await?)
 }
 
-/// Asks where it lives.
-pub(crate) async fn ask_at_home(
+/// Sends a request to a standalone entity on its shard's leader. `respond` encodes the reply, or returns `None` if it
+/// has the wrong type.
+pub(crate) async fn call_leader(
     scope: &Scope,
     key: &StandaloneKey,
-    repeat: Repeat,
+    retry: Retry,
     request: StandaloneRequest,
-    answer: impl Fn(Reply) -> Option<Bytes> + Send + Sync,
-) -> Answer {
-    let (request, answer) = (&request, &answer);
-    to_home(&scope.call, scope.namespace_id(), key.id(), repeat, |shard| async move {
-        let reply = ask(scope, shard, key, request.clone()).await?;
-        answer(reply).ok_or_else(|| crate::methods::workflow::unexpected(request.kind()).into())
+    respond: &(dyn Fn(Reply) -> Option<Bytes> + Sync),
+) -> CallResult {
+    let request = &request;
+    to_leader(&scope.call, scope.namespace_id(), key.id(), retry, |shard| async move {
+        let reply = call_local(scope, shard, key, request.clone()).await?;
+        respond(reply).ok_or_else(|| crate::methods::workflow::unexpected(request.kind()).into())
     })
     .await
 }
 
-/// Asks for something that is answered with nothing but yes or no.
-pub(crate) async fn tell(
+/// Like [`call_leader`], for a request whose reply carries no data.
+pub(crate) async fn submit(
     scope: &Scope,
     key: &StandaloneKey,
-    repeat: Repeat,
+    retry: Retry,
     request: StandaloneRequest,
-    answer: Bytes,
-) -> Answer {
-    ask_at_home(scope, key, repeat, request, |_| Some(answer.clone())).await
+    response: Bytes,
+) -> CallResult {
+    call_leader(scope, key, retry, request, &|_| Some(response.clone())).await
 }
 
-/// How long a long poll may wait, in milliseconds.
+/// Returns the timeout of a long poll, in milliseconds.
 pub(crate) fn timeout_ms(scope: &Scope, kind: Kind) -> u64 {
     let api = scope.call.shared.api(&scope.namespace.name);
-    let longest = match kind {
+    let timeout_max = match kind {
         Kind::Activity => api.activity_poll_timeout,
         Kind::Operation => api.history_poll_timeout,
     };
-    let timeout = scope.call.remaining().map_or(longest, |remaining| remaining.saturating_sub(POLL_BUFFER));
-    timeout.min(longest).as_millis() as u64
+    let timeout =
+        scope.call.remaining().map_or(timeout_max, |remaining| remaining.saturating_sub(POLL_BUFFER));
+    timeout.min(timeout_max).as_millis() as u64
 }
 
-/// Named before anybody else sees it, so that this node may repeat it. True if it had no name.
-pub(crate) fn name_request(request_id: &mut String) -> bool {
+/// Generates a missing request id before routing, so that retries are idempotent. Returns whether it was missing.
+pub(crate) fn ensure_request_id(request_id: &mut String) -> bool {
     let is_new = request_id.is_empty();
     if is_new {
-        *request_id = Uuid::new_v4().to_string();
+        *request_id = random::uuid().to_string();
     }
     is_new
 }
@@ -83,7 +86,7 @@ pub(crate) fn name_request(request_id: &mut String) -> bool {
 const TOKEN_KIND: u8 = b'P';
 const TOKEN_VERSION: u8 = 3;
 
-/// What the reader of a description has seen.
+/// The long poll token of a description: the run, and the number of state changes that the client has seen.
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct SeenToken {
     run: StandaloneRun,
@@ -99,7 +102,7 @@ impl SeenToken {
         codec::encode(TOKEN_KIND, TOKEN_VERSION, self)
     }
 
-    /// What was seen, if the token is about the run that a request names.
+    /// Decodes a token and returns its number of changes. The token must belong to `run`.
     pub(crate) fn seen(token: &[u8], run: &StandaloneRun) -> Result<i64, Status> {
         let token: SeenToken = codec::decode(TOKEN_KIND, TOKEN_VERSION, token)
             .map_err(|_| Status::invalid_argument("invalid long poll token"))?;
@@ -110,7 +113,7 @@ impl SeenToken {
     }
 }
 
-/// What every request checks that names something which runs on its own, and perhaps a run of it.
+/// Validates the id of a standalone entity. `what` is its kind, for the error text.
 pub(crate) fn check_named(scope: &Scope, what: &str, id: &str) -> Result<(), Status> {
     if id.is_empty() {
         return Err(Status::invalid_argument(format!("{what} ID is required")));
@@ -127,7 +130,7 @@ pub(crate) fn check_length(scope: &Scope, what: &str, value: &str) -> Result<(),
     Ok(())
 }
 
-/// Summary and details that users give.
+/// Checks the sizes of the user's summary and details.
 pub(crate) fn check_metadata(metadata: Option<&UserMetadata>, limits: &Limits) -> Result<(), Status> {
     let Some(metadata) = metadata else { return Ok(()) };
     check_size("user_metadata.summary", metadata.summary.as_ref(), limits.summary_bytes_max)?;
@@ -160,18 +163,18 @@ pub(crate) fn check_reason(scope: &Scope, reason: &str) -> Result<(), Status> {
     Ok(())
 }
 
-/// What a request checks that asks for an end, and says who asks and why.
-pub(crate) fn check_asked(
+/// Validates a cancel or terminate request.
+pub(crate) fn check_stop_request(
     scope: &Scope,
     what: &str,
     id: &str,
-    asked: &everlog_engine::standalone::request::Asked,
+    details: &everlog_engine::standalone::request::StopRequest,
 ) -> Result<(), Status> {
     check_named(scope, what, id)?;
-    check_length(scope, "request ID", &asked.request_id)?;
-    check_length(scope, "identity", &asked.identity)?;
-    check_run_id(&asked.run_id)?;
-    check_reason(scope, &asked.reason)
+    check_length(scope, "request ID", &details.request_id)?;
+    check_length(scope, "identity", &details.identity)?;
+    check_run_id(&details.run_id)?;
+    check_reason(scope, &details.reason)
 }
 
 #[cfg(test)]
@@ -181,7 +184,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_token_is_what_it_was() {
+    fn the_token_encoding_is_stable() {
         const PATH: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/golden/seen-token-3.bin");
         let decode = |bytes: &[u8]| codec::decode(TOKEN_KIND, TOKEN_VERSION, bytes);
         check_golden(PATH, Sampler::make::<SeenToken>, SeenToken::encode, decode);

@@ -1,5 +1,6 @@
-//! Starting workflows: what the request leaves open is settled here, then the workflow decides.
+//! Workflow start and signal-with-start. Requests are validated and defaulted here, and decided by the workflow.
 
+use everlog_common::random;
 use everlog_engine::{
     base::key::WorkflowKey,
     workflow::{
@@ -16,26 +17,26 @@ use everlog_proto::api::{
     },
 };
 use tonic::Status;
-use uuid::Uuid;
 
-use crate::route::{Repeat, to_home};
 use crate::{
-    call::{Answer, Scope, encode},
-    checks::{search_attributes, validate},
-    methods::{callbacks, events, time_skipping, versioning, workflow},
+    call::{CallResult, Scope, encode},
+    checks::validate,
+    methods::{callbacks, events, search_attributes, time_skipping, versioning, workflow},
+    route::{Retry, to_leader},
 };
 
-pub(crate) async fn start(mut scope: Scope, mut request: StartWorkflowExecutionRequest) -> Answer {
+pub(crate) async fn start(mut scope: Scope, mut request: StartWorkflowExecutionRequest) -> CallResult {
     prepare_start(&scope, &mut request)?;
     if request.request_id.is_empty() {
-        // Named before anybody else sees it, so that this node may repeat it.
-        request.request_id = Uuid::new_v4().to_string();
+        // Generate the request id before routing, so that retries are idempotent.
+        request.request_id = random::uuid().to_string();
         scope.call.rewrite(&request);
     }
     let key = WorkflowKey::new(scope.namespace_id(), &request.workflow_id);
     let (scope, request, key) = (&scope, &request, &key);
-    to_home(&scope.call, scope.namespace_id(), &request.workflow_id, Repeat::Safe, |shard| async move {
-        let reply = workflow::ask(scope, shard, key, Request::Start(Box::new(request.clone()))).await?;
+    to_leader(&scope.call, scope.namespace_id(), &request.workflow_id, Retry::Safe, |shard| async move {
+        let reply =
+            workflow::call_local(scope, shard, key, Request::Start(Box::new(request.clone()))).await?;
         let Reply::Started(started) = reply else { return Err(workflow::unexpected("start").into()) };
         let eager = match &started.eager_task {
             Some(task) => Some(events::workflow_task(&scope.call.shared, task).await?),
@@ -58,17 +59,17 @@ pub(crate) async fn start(mut scope: Scope, mut request: StartWorkflowExecutionR
 pub(crate) async fn signal_with_start(
     mut scope: Scope,
     mut request: SignalWithStartWorkflowExecutionRequest,
-) -> Answer {
+) -> CallResult {
     prepare_signal_with_start(&scope, &mut request)?;
     if request.request_id.is_empty() {
-        request.request_id = Uuid::new_v4().to_string();
+        request.request_id = random::uuid().to_string();
         scope.call.rewrite(&request);
     }
     let key = WorkflowKey::new(scope.namespace_id(), &request.workflow_id);
     let (scope, request, key) = (&scope, &request, &key);
-    to_home(&scope.call, scope.namespace_id(), &request.workflow_id, Repeat::Safe, |shard| async move {
-        let asked = Request::SignalWithStart(Box::new(request.clone()));
-        let reply = workflow::ask(scope, shard, key, asked).await?;
+    to_leader(&scope.call, scope.namespace_id(), &request.workflow_id, Retry::Safe, |shard| async move {
+        let entity_request = Request::SignalWithStart(Box::new(request.clone()));
+        let reply = workflow::call_local(scope, shard, key, entity_request).await?;
         let Reply::Started(started) = reply else {
             return Err(workflow::unexpected("signal with start").into());
         };
@@ -89,7 +90,7 @@ pub(crate) async fn signal_with_start(
     .await
 }
 
-/// The order of the checks is part of the contract: the first fault is the one that is reported.
+/// Validates a start request and fills in defaults. The order of the checks must match Temporal's.
 pub(crate) fn prepare_start(
     scope: &Scope,
     request: &mut StartWorkflowExecutionRequest,
@@ -126,10 +127,10 @@ pub(crate) fn prepare_start(
     validate::priority(request.priority.as_ref())?;
     callbacks::prepare(scope, &mut request.completion_callbacks, true)?;
     validate::links(&request.links, api)?;
-    // What a callback tells of is not told twice.
-    let told = request.completion_callbacks.iter().flat_map(|callback| &callback.links);
-    let told: Vec<_> = told.cloned().collect();
-    request.links.retain(|link| !told.contains(link));
+    // Drop links that a callback already carries.
+    let callback_links = request.completion_callbacks.iter().flat_map(|callback| &callback.links);
+    let callback_links: Vec<_> = callback_links.cloned().collect();
+    request.links.retain(|link| !callback_links.contains(link));
     validate::blob(request.input.as_ref(), limits)?;
     validate::memo(&mut request.memo, limits)?;
     let queue = request.task_queue.as_ref().map_or("", |queue| &queue.name);
@@ -186,15 +187,16 @@ pub(crate) fn prepare_signal_with_start(
     time_skipping::check(scope, &mut request.time_skipping_config)
 }
 
-/// The deprecated reuse policy brings its own conflict policy, so that one stays open then.
+/// Fills in the default id policies. The deprecated `TerminateIfRunning` implies a conflict policy, so that stays
+/// unset.
 #[allow(deprecated)]
 fn default_policies(reuse: i32, conflict: i32, default: Conflict) -> (i32, i32) {
     let reuse = if reuse == Reuse::Unspecified as i32 { Reuse::AllowDuplicate as i32 } else { reuse };
-    let open = conflict == Conflict::Unspecified as i32 && reuse != Reuse::TerminateIfRunning as i32;
-    (reuse, if open { default as i32 } else { conflict })
+    let is_unset = conflict == Conflict::Unspecified as i32 && reuse != Reuse::TerminateIfRunning as i32;
+    (reuse, if is_unset { default as i32 } else { conflict })
 }
 
-/// Points to the event that a start wrote, or to the request that was attached to another's run.
+/// Returns a link to the Started event, or to the request if it was attached to an existing run.
 pub(crate) fn start_link(scope: &Scope, workflow_id: &str, started: &Started) -> Link {
     match &started.attached_request_id {
         Some(request_id) => request_link(
@@ -216,7 +218,7 @@ pub(crate) fn start_link(scope: &Scope, workflow_id: &str, started: &Started) ->
     }
 }
 
-/// Points to whatever event a request led to.
+/// Returns a link that refers to an event by the id of the request that caused it.
 pub(crate) fn request_link(
     scope: &Scope,
     workflow_id: &str,

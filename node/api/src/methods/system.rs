@@ -1,4 +1,4 @@
-//! What the server is and can do. Only what works is advertised: a client believes it.
+//! Server and cluster information. Clients rely on the capabilities, so only working features are advertised.
 
 use everlog_proto::api::{
     version::v1::VersionInfo,
@@ -7,20 +7,19 @@ use everlog_proto::api::{
         get_system_info_response::Capabilities,
     },
 };
-
 use tonic::Status;
 
 use crate::{
-    call::{Answer, Call, encode},
-    grpc::version::{self, SERVER_VERSION},
+    call::{Call, CallResult, encode},
+    checks::version::{self, SERVER_VERSION},
 };
 
-/// How the stores are called, where Temporal names a database.
+/// The store name reported where Temporal names its database.
 const STORE: &str = "everlog";
 
-pub(crate) async fn system_info(call: Call, _: GetSystemInfoRequest) -> Answer {
-    // Clients ask this first. One that has started the server itself uses its namespace in the next moment.
-    call.shared.backend.has_begun().map_err(Status::unavailable)?;
+pub(crate) async fn system_info(call: Call, _: GetSystemInfoRequest) -> CallResult {
+    // Clients call this first, and one that launched the server uses its namespace right afterwards.
+    call.shared.backend.node.check_initialized().map_err(Status::unavailable)?;
     Ok(encode(&info()))
 }
 
@@ -44,8 +43,8 @@ pub fn info() -> GetSystemInfoResponse {
     }
 }
 
-pub(crate) async fn cluster_info(call: Call, _: GetClusterInfoRequest) -> Answer {
-    let cluster = call.shared.backend.cluster();
+pub(crate) async fn cluster_info(call: Call, _: GetClusterInfoRequest) -> CallResult {
+    let cluster = call.shared.backend.metadata.info();
     Ok(encode(&GetClusterInfoResponse {
         supported_clients: version::supported().collect(),
         server_version: SERVER_VERSION.to_owned(),

@@ -1,10 +1,13 @@
-//! Task queues as operators and stopping workers see them.
+//! Task queue descriptions and configuration, and worker shutdown.
 
 mod concurrency;
 
 use std::collections::HashMap;
 
-use everlog_engine::base::key::slot;
+use everlog_engine::{
+    base::{codec::Proto, key::slot},
+    cluster,
+};
 use everlog_proto::api::{
     enums::v1::{DescribeTaskQueueMode, TaskQueueKind, TaskQueueType},
     taskqueue::v1::{TaskQueuePartitionMetadata, TaskQueueTypeInfo, TaskQueueVersionInfo},
@@ -16,18 +19,18 @@ use everlog_proto::api::{
 };
 use tonic::Status;
 
-use crate::route::{Failure, Repeat, to_home};
 use crate::{
     backend::{Place, WorkerShutdown},
-    call::{Answer, Scope, encode},
+    call::{CallResult, Scope, encode},
     checks::validate,
+    route::{Retry, RouteError, to_leader},
 };
 
-/// How Temporal writes the part of a queue; ours have one part.
+/// The prefix of Temporal's partition names. Everlog's queues have a single partition.
 const PARTITION_PREFIX: &str = "/_sys/";
 
 #[allow(deprecated)]
-pub(crate) async fn describe(scope: Scope, mut request: DescribeTaskQueueRequest) -> Answer {
+pub(crate) async fn describe(scope: Scope, mut request: DescribeTaskQueueRequest) -> CallResult {
     let enhanced = request.api_mode() == DescribeTaskQueueMode::Enhanced;
     if !enhanced
         && let Some(queue) = &mut request.task_queue
@@ -54,29 +57,30 @@ pub(crate) async fn describe(scope: Scope, mut request: DescribeTaskQueueRequest
         request.task_queue_types = vec![TaskQueueType::Workflow as i32, TaskQueueType::Activity as i32];
     }
     let (scope, request) = (&scope, &request);
-    to_home(&scope.call, scope.namespace_id(), &queue.name, Repeat::Safe, |_| async move {
+    to_leader(&scope.call, scope.namespace_id(), &queue.name, Retry::Safe, |_| async move {
         let described = if enhanced {
             describe_types(scope, request).await?
         } else {
             let backend = &scope.call.shared.backend;
-            backend.describe_task_queue(scope.namespace_id(), request.clone()).await?
+            backend.matching.describe_task_queue(scope.namespace_id(), request.clone()).await?
         };
-        Ok(concurrency::answer(&described, concurrency::IN_DESCRIPTION, described.config.as_ref()))
+        Ok(concurrency::encode_response(&described, concurrency::IN_DESCRIPTION, described.config.as_ref()))
     })
     .await
 }
 
-/// The enhanced form tells of several types of tasks, by the version of the workers that take them. There
-/// are no versions, so everything is under the empty one.
+/// Describes a queue in enhanced mode, which reports several task types per build id. Build id versioning is not
+/// supported, so everything is reported under the empty build id.
 #[allow(deprecated)]
 async fn describe_types(
     scope: &Scope,
     request: &DescribeTaskQueueRequest,
-) -> Result<DescribeTaskQueueResponse, Failure> {
+) -> Result<DescribeTaskQueueResponse, RouteError> {
     let mut types = HashMap::new();
     for kind in &request.task_queue_types {
         let one = DescribeTaskQueueRequest { task_queue_type: *kind, report_stats: true, ..request.clone() };
-        let described = scope.call.shared.backend.describe_task_queue(scope.namespace_id(), one).await?;
+        let described =
+            scope.call.shared.backend.matching.describe_task_queue(scope.namespace_id(), one).await?;
         let info = TaskQueueTypeInfo {
             pollers: if request.report_pollers { described.pollers } else { Vec::new() },
             stats: described.stats.filter(|_| request.report_stats),
@@ -90,23 +94,31 @@ async fn describe_types(
     })
 }
 
-/// Every node knows what was set; the leader of shard 0 decides it.
-pub(crate) async fn configure(scope: Scope, mut request: UpdateTaskQueueConfigRequest) -> Answer {
+/// Updates a queue's configuration, which is part of the cluster state and so is replicated to every node.
+pub(crate) async fn configure(scope: Scope, mut request: UpdateTaskQueueConfigRequest) -> CallResult {
     concurrency::read(&scope.call.message, &mut request)?;
-    let backend = &scope.call.shared.backend;
-    let config = backend.configure_task_queue(scope.namespace_id(), request).await;
-    let config = config.map_err(|error| Failure::from(error).into_status())?;
-    let response = UpdateTaskQueueConfigResponse { config: Some(config) };
-    Ok(concurrency::answer(&response, concurrency::IN_UPDATE, response.config.as_ref()))
+    let (namespace_id, request) = (scope.namespace.id.clone(), Proto(request));
+    let change = cluster::Request::ConfigureTaskQueue { namespace_id, request };
+    let cluster::Reply::TaskQueue(settings) = scope.call.shared.backend.metadata.change(change).await? else {
+        return Err(Status::internal("unexpected reply to a task queue configuration request"));
+    };
+    let response = UpdateTaskQueueConfigResponse { config: Some(settings.config()) };
+    Ok(concurrency::encode_response(&response, concurrency::IN_UPDATE, response.config.as_ref()))
 }
 
-/// A queue has one home and no parts.
-pub(crate) async fn partitions(scope: Scope, mut request: ListTaskQueuePartitionsRequest) -> Answer {
+/// Lists the queue's single partition, with its owner.
+pub(crate) async fn partitions(scope: Scope, mut request: ListTaskQueuePartitionsRequest) -> CallResult {
     let queue = validate::task_queue(&mut request.task_queue, &scope.limits)?;
     let only = TaskQueuePartitionMetadata {
         key: queue.name.clone(),
-        owner_host_name: match scope.call.shared.backend.locate(slot(scope.namespace_id(), &queue.name)) {
-            Place::Here(_) => scope.call.shared.backend.cluster().address,
+        owner_host_name: match scope
+            .call
+            .shared
+            .backend
+            .shards
+            .locate(slot(scope.namespace_id(), &queue.name))
+        {
+            Place::Here(_) => scope.call.shared.backend.metadata.info().address,
             Place::There(node) => format!("node {node}"),
             Place::Unknown => String::new(),
         },
@@ -117,18 +129,18 @@ pub(crate) async fn partitions(scope: Scope, mut request: ListTaskQueuePartition
     }))
 }
 
-/// A worker says goodbye, and may wait for its polls to end.
-pub(crate) async fn shutdown_worker(scope: Scope, request: ShutdownWorkerRequest) -> Answer {
+/// Handles a worker's shutdown notice. The worker may be waiting for its polls to return.
+pub(crate) async fn shutdown_worker(scope: Scope, request: ShutdownWorkerRequest) -> CallResult {
     let shared = &scope.call.shared;
     if let Some(last) = &request.worker_heartbeat {
-        super::worker::hear(&scope, std::slice::from_ref(last));
+        super::worker::record_heartbeats(&scope, std::slice::from_ref(last));
     }
-    let ends_polls = shared.api(&scope.namespace.name).cancel_polls_on_shutdown;
+    let cancels_polls = shared.api(&scope.namespace.name).cancel_polls_on_shutdown;
     let worker = WorkerShutdown {
         namespace_id: scope.namespace.id.clone(),
         sticky_queue: request.sticky_task_queue,
-        worker_instance_key: if ends_polls { request.worker_instance_key } else { String::new() },
+        worker_instance_key: if cancels_polls { request.worker_instance_key } else { String::new() },
     };
-    shared.backend.shutdown_worker(worker).await;
+    shared.backend.workers.shutdown_worker(worker).await;
     Ok(encode(&ShutdownWorkerResponse {}))
 }

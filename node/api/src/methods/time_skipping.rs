@@ -1,4 +1,4 @@
-//! Single workflows that skip time, if a key allows it, as in Temporal.
+//! Time skipping for individual workflows, enabled by `frontend.WorkflowTimeSkippingEnabled` as in Temporal.
 
 use everlog_engine::{
     base::key::WorkflowKey,
@@ -17,20 +17,20 @@ use everlog_proto::api::{
 };
 use tonic::Status;
 
-use crate::route::{Failure, Repeat, to_home};
+use crate::route::{Retry, RouteError, to_leader};
 use crate::{
-    call::{Answer, Scope, encode},
+    call::{CallResult, Scope, encode},
     checks::validate,
     methods::{
-        history::ANSWERED_BEFORE,
-        workflow::{ask_within, unexpected},
+        history::LONG_POLL_MARGIN,
+        workflow::{call_local_within, unexpected},
     },
 };
 
-/// As often a run skips time that was told nothing else, so that one which only fails comes to an end.
+/// The default limit on skips, so that a workflow that keeps failing stops skipping eventually.
 const SKIPS_MAX: i32 = 200;
 
-/// Fills up what a caller has left open.
+/// Validates a time-skipping configuration and fills in defaults.
 pub(crate) fn check(scope: &Scope, config: &mut Option<TimeSkippingConfig>) -> Result<(), Status> {
     let Some(config) = config else { return Ok(()) };
     check_is_on(scope)?;
@@ -65,14 +65,14 @@ fn invalid(why: &str) -> Status {
     Status::invalid_argument(format!("Time skipping config invalid: {why}"))
 }
 
-/// Waits until a workflow has reached the moment of a fast-forward, through all runs of its chain.
-pub(crate) async fn poll(scope: Scope, request: PollWorkflowExecutionTimeSkippingRequest) -> Answer {
+/// Waits until a workflow reaches the target time of a fast-forward, following its chain of runs.
+pub(crate) async fn poll(scope: Scope, request: PollWorkflowExecutionTimeSkippingRequest) -> CallResult {
     check_is_on(&scope)?;
     let execution = validate::execution(request.workflow_execution.as_ref())?;
     check_id(&request.fast_forward_id)?;
     let key = &WorkflowKey::new(scope.namespace_id(), &execution.workflow_id);
     let (scope, id, run_id) = (&scope, &request.fast_forward_id, &execution.run_id);
-    to_home(&scope.call, scope.namespace_id(), &execution.workflow_id, Repeat::Safe, |shard| async move {
+    to_leader(&scope.call, scope.namespace_id(), &execution.workflow_id, Retry::Safe, |shard| async move {
         loop {
             let state = watch(scope, shard, key, run_id, id).await?;
             let (result, failed_reason) = match forwarded(&state.execution, id) {
@@ -97,14 +97,14 @@ async fn watch(
     key: &WorkflowKey,
     run_id: &str,
     id: &str,
-) -> Result<StateReply, Failure> {
+) -> Result<StateReply, RouteError> {
     let timeout = scope.call.shared.api(&scope.namespace.name).history_poll_timeout;
     let watch = Request::Watch {
         run_id: run_id.to_owned(),
         until: Until::Forwarded(id.to_owned()),
         timeout_ms: u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX),
     };
-    match ask_within(scope, shard, key, watch, timeout + ANSWERED_BEFORE).await? {
+    match call_local_within(scope, shard, key, watch, timeout + LONG_POLL_MARGIN).await? {
         Reply::State(state) => Ok(state),
         _ => Err(unexpected("watch").into()),
     }

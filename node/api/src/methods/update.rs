@@ -1,10 +1,11 @@
-//! Updates: asked for by clients, accepted and completed by workers, and waited for.
+//! Workflow updates: requesting one, and polling for its outcome.
 //!
-//! A call waits until the update has got as far as its caller wants to know, at most for the time of a long
-//! poll; then it is answered with how far it got, and the caller asks again.
+//! A call waits until the update reaches the requested stage or the long poll times out. In the latter case it returns
+//! the stage reached so far, and the client polls again.
 
 use std::time::Duration;
 
+use everlog_common::random;
 use everlog_engine::{
     base::{
         key::{RunKey, WorkflowKey},
@@ -18,7 +19,7 @@ use everlog_engine::{
 use everlog_proto::api::{
     common::v1::{Link, WorkflowExecution, link},
     enums::v1::{EventType, UpdateWorkflowExecutionLifecycleStage as Stage},
-    failure::v1::Failure as ApiFailure,
+    failure::v1::Failure,
     history::v1::{History, history_event::Attributes},
     update::v1::{Outcome, UpdateRef, outcome},
     workflowservice::v1::{
@@ -29,39 +30,39 @@ use everlog_proto::api::{
 use prost::Message;
 use tokio::time::Instant;
 use tonic::Status;
-use uuid::Uuid;
 
-use crate::route::{Failure, Repeat, to_home};
+use crate::route::{Retry, RouteError, to_leader};
 use crate::{
     backend::{CallError, Order},
-    call::{Answer, Scope, encode},
+    call::{CallResult, Scope, encode},
     checks::validate,
     methods::{
-        callbacks, events::read_page, history::ANSWERED_BEFORE, start::request_link, workflow::unexpected,
+        callbacks, events::read_page, history::LONG_POLL_MARGIN, start::request_link, workflow::unexpected,
     },
     status,
 };
 
-/// Where an update that came to nothing points to: there is no event of it.
+/// The reason in the link of a rejected update, which has no event to link to.
 const REJECTED: &str = "Update rejected";
 
-pub(crate) async fn update(mut scope: Scope, mut request: UpdateWorkflowExecutionRequest) -> Answer {
+pub(crate) async fn update(mut scope: Scope, mut request: UpdateWorkflowExecutionRequest) -> CallResult {
     prepare(&scope, &mut request)?;
-    // Named before anybody else sees it, so that this node may repeat it.
+    // `prepare` may have generated the update id, which makes retries idempotent.
     scope.call.rewrite(&request);
     let execution = request.workflow_execution.clone().unwrap_or_default();
     let key = WorkflowKey::new(scope.namespace_id(), &execution.workflow_id);
     let (scope, request, key) = (&scope, &request, &key);
-    to_home(&scope.call, scope.namespace_id(), &execution.workflow_id, Repeat::Safe, |shard| async move {
+    to_leader(&scope.call, scope.namespace_id(), &execution.workflow_id, Retry::Safe, |shard| async move {
         let timeout = Timeout::of(scope);
-        let asked = Request::Update { request: Box::new(request.clone()), timeout_ms: timeout.timeout_ms() };
-        let reply = timeout.ask(scope, shard, key, asked, stage_of(request)).await?;
+        let entity_request =
+            Request::Update { request: Box::new(request.clone()), timeout_ms: timeout.timeout_ms() };
+        let reply = timeout.call_local(scope, shard, key, entity_request, stage_of(request)).await?;
         Ok(encode(&response(scope, key, request, reply).await?))
     })
     .await
 }
 
-pub(crate) async fn poll(scope: Scope, request: PollWorkflowExecutionUpdateRequest) -> Answer {
+pub(crate) async fn poll(scope: Scope, request: PollWorkflowExecutionUpdateRequest) -> CallResult {
     let Some(reference) = &request.update_ref else {
         return Err(Status::invalid_argument("UpdateRef is not set on request."));
     };
@@ -70,18 +71,18 @@ pub(crate) async fn poll(scope: Scope, request: PollWorkflowExecutionUpdateReque
     let stage = request.wait_policy.as_ref().map_or(Stage::Unspecified, |policy| policy.lifecycle_stage());
     let key = WorkflowKey::new(scope.namespace_id(), &execution.workflow_id);
     let (scope, key, run_id, update_id) = (&scope, &key, &execution.run_id, &reference.update_id);
-    // A test server may skip the time until then.
-    let time = scope.call.shared.backend.time_skipping().filter(|_| stage == Stage::Completed);
+    // A test server may skip time while a client awaits a result.
+    let time = scope.call.shared.backend.node.time_skipping().filter(|_| stage == Stage::Completed);
     let _awaited = time.map(|time| time.await_result());
-    to_home(&scope.call, scope.namespace_id(), &execution.workflow_id, Repeat::Safe, |shard| async move {
+    to_leader(&scope.call, scope.namespace_id(), &execution.workflow_id, Retry::Safe, |shard| async move {
         let timeout = Timeout::of(scope);
-        let asked = Request::PollUpdate {
+        let entity_request = Request::PollUpdate {
             run_id: run_id.clone(),
             update_id: update_id.clone(),
             stage,
             timeout_ms: timeout.timeout_ms(),
         };
-        let reply = timeout.ask(scope, shard, key, asked, stage).await?;
+        let reply = timeout.call_local(scope, shard, key, entity_request, stage).await?;
         let outcome = outcome(scope, key, &reply).await?;
         Ok(encode(&PollWorkflowExecutionUpdateResponse {
             outcome,
@@ -92,7 +93,7 @@ pub(crate) async fn poll(scope: Scope, request: PollWorkflowExecutionUpdateReque
     .await
 }
 
-/// The order of the checks is part of the contract. What the request leaves open is filled in.
+/// Validates an update request and fills in defaults. The order of the checks must match Temporal's.
 pub(crate) fn prepare(scope: &Scope, request: &mut UpdateWorkflowExecutionRequest) -> Result<(), Status> {
     let invalid = |message: &str| Err(Status::invalid_argument(message));
     validate::execution(request.workflow_execution.as_ref())?;
@@ -102,7 +103,7 @@ pub(crate) fn prepare(scope: &Scope, request: &mut UpdateWorkflowExecutionReques
         return invalid("UpdateId length exceeds limit.");
     }
     if meta.update_id.is_empty() {
-        meta.update_id = Uuid::new_v4().to_string();
+        meta.update_id = random::uuid().to_string();
     }
     match &body.input {
         None => return invalid("Update input is not set on request."),
@@ -133,19 +134,19 @@ pub(crate) fn stage_of(request: &UpdateWorkflowExecutionRequest) -> Stage {
     request.wait_policy.as_ref().map_or(Stage::Unspecified, |policy| policy.lifecycle_stage())
 }
 
-/// How long a call waits for an update.
+/// The time that a call waits for an update.
 pub(crate) struct Timeout {
     timeout: Duration,
-    /// The caller gives up before the server would.
-    is_callers: bool,
+    /// Whether the caller's deadline expires before the server's long poll timeout.
+    is_client_deadline: bool,
 }
 
 impl Timeout {
     pub(crate) fn of(scope: &Scope) -> Timeout {
-        let longest = scope.call.shared.api(&scope.namespace.name).history_poll_timeout;
-        match scope.call.remaining().filter(|remaining| *remaining < longest) {
-            Some(remaining) => Timeout { timeout: remaining, is_callers: true },
-            None => Timeout { timeout: longest, is_callers: false },
+        let timeout_max = scope.call.shared.api(&scope.namespace.name).history_poll_timeout;
+        match scope.call.remaining().filter(|remaining| *remaining < timeout_max) {
+            Some(remaining) => Timeout { timeout: remaining, is_client_deadline: true },
+            None => Timeout { timeout: timeout_max, is_client_deadline: false },
         }
     }
 
@@ -153,8 +154,9 @@ impl Timeout {
         u64::try_from(self.timeout.as_millis()).unwrap_or(u64::MAX)
     }
 
-    /// Asks and waits until the update has reached the stage. A caller who gives up gets nothing less.
-    pub(crate) async fn ask(
+    /// Sends a request and waits for `stage`. If the caller's own deadline expires first, the result is
+    /// `DEADLINE_EXCEEDED` instead of an earlier stage.
+    pub(crate) async fn call_local(
         &self,
         scope: &Scope,
         shard: u64,
@@ -162,9 +164,9 @@ impl Timeout {
         request: Request,
         stage: Stage,
     ) -> Result<Box<UpdateReply>, CallError> {
-        let deadline = Instant::now() + self.timeout + ANSWERED_BEFORE;
-        match scope.call.shared.backend.call(shard, (key.clone(), request).into(), deadline).await? {
-            Reply::Update(reply) if reply.stage < stage && self.is_callers => {
+        let deadline = Instant::now() + self.timeout + LONG_POLL_MARGIN;
+        match scope.call.shared.backend.shards.call(shard, (key.clone(), request).into(), deadline).await? {
+            Reply::Update(reply) if reply.stage < stage && self.is_client_deadline => {
                 Err(Reject::DeadlineExceeded("context deadline exceeded".into()).into())
             }
             Reply::Update(reply) => Ok(reply),
@@ -173,13 +175,13 @@ impl Timeout {
     }
 }
 
-/// What the caller of an update is told.
+/// Builds the response to an update request.
 pub(crate) async fn response(
     scope: &Scope,
     key: &WorkflowKey,
     request: &UpdateWorkflowExecutionRequest,
     reply: Box<UpdateReply>,
-) -> Result<UpdateWorkflowExecutionResponse, Failure> {
+) -> Result<UpdateWorkflowExecutionResponse, RouteError> {
     let outcome = outcome(scope, key, &reply).await?;
     let body = request.request.as_ref();
     let update_id = body.and_then(|body| body.meta.as_ref()).map_or("", |meta| &meta.update_id);
@@ -194,11 +196,10 @@ pub(crate) async fn response(
     })
 }
 
-/// Points to the event that says that the update was accepted. One that failed points to the workflow alone, as
-/// if it had been rejected.
+/// Returns a link to the update's Accepted event. A failed update links only to the workflow, like a rejected one.
 fn link(scope: &Scope, key: &WorkflowKey, run_id: &str, request_id: &str, outcome: Option<&Outcome>) -> Link {
     let failed = match outcome.and_then(|outcome| outcome.value.as_ref()) {
-        Some(outcome::Value::Failure(failure)) => *failure != ApiFailure::default(),
+        Some(outcome::Value::Failure(failure)) => *failure != Failure::default(),
         _ => false,
     };
     if !failed {
@@ -225,8 +226,12 @@ fn reference_to(key: &WorkflowKey, run_id: &str, update_id: &str) -> UpdateRef {
     }
 }
 
-/// The outcome of an update that has one: told with the answer, or to be read in the history.
-async fn outcome(scope: &Scope, key: &WorkflowKey, reply: &UpdateReply) -> Result<Option<Outcome>, Failure> {
+/// Returns the update's outcome, if it has one: from the reply, or from the history event that the reply refers to.
+async fn outcome(
+    scope: &Scope,
+    key: &WorkflowKey,
+    reply: &UpdateReply,
+) -> Result<Option<Outcome>, RouteError> {
     match &reply.outcome {
         None => Ok(None),
         Some(UpdateOutcome::Value(outcome)) => Ok(Some((**outcome).clone())),
@@ -234,13 +239,13 @@ async fn outcome(scope: &Scope, key: &WorkflowKey, reply: &UpdateReply) -> Resul
     }
 }
 
-async fn written(scope: &Scope, run: &RunKey, event_id: i64) -> Result<Outcome, Failure> {
+async fn written(scope: &Scope, run: &RunKey, event_id: i64) -> Result<Outcome, RouteError> {
     let page = read_page(&scope.call.shared, run, event_id, event_id, Order::Forward, 1).await?;
     let history = History::decode(page.history.as_slice()).unwrap_or_default();
     match history.events.into_iter().next().and_then(|event| event.attributes) {
         Some(Attributes::WorkflowExecutionUpdateCompletedEventAttributes(a)) => {
             Ok(a.outcome.unwrap_or_default())
         }
-        _ => Err(Reject::Internal(format!("event {event_id} has no outcome of an update")).into()),
+        _ => Err(Reject::Internal(format!("event {event_id} is not an update completion")).into()),
     }
 }

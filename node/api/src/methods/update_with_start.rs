@@ -1,5 +1,6 @@
-//! Several operations in one call. The only ones that go together are a start and an update.
+//! `ExecuteMultiOperation`, whose only supported combination is update-with-start.
 
+use everlog_common::random;
 use everlog_engine::{
     base::{key::WorkflowKey, reject::Reject},
     workflow::{reply::UpdateReply, request::Request},
@@ -7,16 +8,15 @@ use everlog_engine::{
 use everlog_proto::api::workflowservice::v1::{
     ExecuteMultiOperationRequest, ExecuteMultiOperationResponse, StartWorkflowExecutionRequest,
     StartWorkflowExecutionResponse, UpdateWorkflowExecutionRequest,
-    execute_multi_operation_request::{Operation, operation::Operation as Asked},
-    execute_multi_operation_response::{Response, response::Response as Answered},
+    execute_multi_operation_request::{Operation, operation::Operation as OperationRequest},
+    execute_multi_operation_response::{Response, response::Response as OperationResponse},
 };
 use tonic::Status;
-use uuid::Uuid;
 
-use crate::route::{Failure, Repeat, to_home};
+use crate::route::{Retry, RouteError, to_leader};
 use crate::{
     backend::CallError,
-    call::{Answer, Scope, encode},
+    call::{CallResult, Scope, encode},
     methods::{
         start::{prepare_start, start_link},
         update::{self, Timeout, stage_of},
@@ -25,7 +25,7 @@ use crate::{
     status::{self, Operation as Done},
 };
 
-pub(crate) async fn execute(mut scope: Scope, request: ExecuteMultiOperationRequest) -> Answer {
+pub(crate) async fn execute(mut scope: Scope, request: ExecuteMultiOperationRequest) -> CallResult {
     let (mut start, mut update) = parts(&request.operations)?;
     let started = prepare(&scope, &mut start);
     let updated = prepare_update(&scope, &start, started.is_ok(), &mut update);
@@ -34,26 +34,26 @@ pub(crate) async fn execute(mut scope: Scope, request: ExecuteMultiOperationRequ
         return Err(status::operations([outcome(started), outcome(updated)]));
     }
     if start.request_id.is_empty() {
-        start.request_id = Uuid::new_v4().to_string();
+        start.request_id = random::uuid().to_string();
     }
-    // Named before anybody else sees it, so that this node may repeat it.
+    // Forward the generated request id and update id, which make retries idempotent.
     scope.call.rewrite(&ExecuteMultiOperationRequest {
         operations: vec![
-            Operation { operation: Some(Asked::StartWorkflow(start.clone())) },
-            Operation { operation: Some(Asked::UpdateWorkflow(update.clone())) },
+            Operation { operation: Some(OperationRequest::StartWorkflow(start.clone())) },
+            Operation { operation: Some(OperationRequest::UpdateWorkflow(update.clone())) },
         ],
         ..request
     });
     let key = WorkflowKey::new(scope.namespace_id(), &start.workflow_id);
     let (scope, key, start, update) = (&scope, &key, &start, &update);
-    to_home(&scope.call, scope.namespace_id(), &start.workflow_id, Repeat::Safe, |shard| async move {
-        let reply = match ask(scope, shard, key, start, update).await {
-            // The workflow ended while the update waited: another one may be started for it.
-            Err(error) if is_aborted(&error) => match ask(scope, shard, key, start, update).await {
+    to_leader(&scope.call, scope.namespace_id(), &start.workflow_id, Retry::Safe, |shard| async move {
+        let reply = match call_local(scope, shard, key, start, update).await {
+            // The workflow closed while the update was waiting. Retry once, which may start a new run.
+            Err(error) if is_aborted(&error) => match call_local(scope, shard, key, start, update).await {
                 Err(error) if is_aborted(&error) => return Err(aborted_again().into()),
-                answer => answer?,
+                result => result?,
             },
-            answer => answer?,
+            result => result?,
         };
         Ok(encode(&response(scope, key, update, reply).await?))
     })
@@ -63,9 +63,9 @@ pub(crate) async fn execute(mut scope: Scope, request: ExecuteMultiOperationRequ
 fn parts(
     operations: &[Operation],
 ) -> Result<(StartWorkflowExecutionRequest, UpdateWorkflowExecutionRequest), Status> {
-    let asked: Vec<_> = operations.iter().map(|operation| operation.operation.as_ref()).collect();
-    match asked.as_slice() {
-        [Some(Asked::StartWorkflow(start)), Some(Asked::UpdateWorkflow(update))] => {
+    let entity_request: Vec<_> = operations.iter().map(|operation| operation.operation.as_ref()).collect();
+    match entity_request.as_slice() {
+        [Some(OperationRequest::StartWorkflow(start)), Some(OperationRequest::UpdateWorkflow(update))] => {
             Ok((start.clone(), update.clone()))
         }
         _ => Err(Status::invalid_argument("Operations have to be exactly [Start, Update].")),
@@ -90,7 +90,7 @@ fn prepare(scope: &Scope, start: &mut StartWorkflowExecutionRequest) -> Result<(
 fn prepare_update(
     scope: &Scope,
     start: &StartWorkflowExecutionRequest,
-    is_start_sound: bool,
+    is_start_valid: bool,
     update: &mut UpdateWorkflowExecutionRequest,
 ) -> Result<(), Status> {
     check_namespace(scope, &update.namespace)?;
@@ -102,7 +102,7 @@ fn prepare_update(
     if !execution.run_id.is_empty() {
         return Err(Status::invalid_argument("RunId is not allowed."));
     }
-    if is_start_sound && execution.workflow_id != start.workflow_id {
+    if is_start_valid && execution.workflow_id != start.workflow_id {
         return Err(Status::invalid_argument("WorkflowId is not consistent with previous operation(s)."));
     }
     Ok(())
@@ -115,7 +115,7 @@ fn check_namespace(scope: &Scope, name: &str) -> Result<(), Status> {
     Ok(())
 }
 
-async fn ask(
+async fn call_local(
     scope: &Scope,
     shard: u64,
     key: &WorkflowKey,
@@ -123,15 +123,15 @@ async fn ask(
     update: &UpdateWorkflowExecutionRequest,
 ) -> Result<Box<UpdateReply>, CallError> {
     let timeout = Timeout::of(scope);
-    let asked = Request::UpdateWithStart {
+    let entity_request = Request::UpdateWithStart {
         start: Box::new(start.clone()),
         update: Box::new(update.clone()),
         timeout_ms: timeout.timeout_ms(),
     };
-    timeout.ask(scope, shard, key, asked, stage_of(update)).await
+    timeout.call_local(scope, shard, key, entity_request, stage_of(update)).await
 }
 
-/// Whether a workflow that was there before has ended without having accepted the update.
+/// Returns whether an already running workflow closed without accepting the update.
 fn is_aborted(error: &CallError) -> bool {
     matches!(
         error,
@@ -140,7 +140,7 @@ fn is_aborted(error: &CallError) -> bool {
     )
 }
 
-/// It happened twice in a row. The caller may try again.
+/// Returns the error for an update that was aborted twice in a row. The client may retry.
 fn aborted_again() -> Status {
     let message = status::of_reject(Reject::UpdateAborted).message().to_owned();
     status::operations([Done::Aborted, Done::Rejected(Status::aborted(message))])
@@ -151,7 +151,7 @@ async fn response(
     key: &WorkflowKey,
     update: &UpdateWorkflowExecutionRequest,
     mut reply: Box<UpdateReply>,
-) -> Result<ExecuteMultiOperationResponse, Failure> {
+) -> Result<ExecuteMultiOperationResponse, RouteError> {
     let started = reply.started.take().ok_or_else(|| unexpected("update with start"))?;
     let started = StartWorkflowExecutionResponse {
         link: reply.is_linked.then(|| start_link(scope, &key.workflow_id, &started)),
@@ -164,6 +164,9 @@ async fn response(
     let updated = update::response(scope, key, update, reply).await?;
     let wrap = |response| Response { response: Some(response) };
     Ok(ExecuteMultiOperationResponse {
-        responses: vec![wrap(Answered::StartWorkflow(started)), wrap(Answered::UpdateWorkflow(updated))],
+        responses: vec![
+            wrap(OperationResponse::StartWorkflow(started)),
+            wrap(OperationResponse::UpdateWorkflow(updated)),
+        ],
     })
 }

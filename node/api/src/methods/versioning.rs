@@ -1,4 +1,4 @@
-//! What clients say about versions by hand.
+//! Validation of versioning overrides.
 
 use everlog_engine::{
     deployment::{DeploymentKey, WorkerVersion, state::PolledQueue},
@@ -18,17 +18,17 @@ use crate::{
     methods::deployment::{bad_version, type_name},
 };
 
-/// Checks an override, and that its version has the queue of the workflow.
+/// Validates an override, and checks that its version polls the workflow's queue.
 pub(crate) fn check_override(
     scope: &Scope,
     given: Option<&VersioningOverride>,
     queue: &str,
 ) -> Result<(), Status> {
-    check_format_version(given)?;
+    check_override_fields(given)?;
     check_queue(scope, given, queue)
 }
 
-/// Checks that the version of an override has the queue of the workflow. The oldest form is believed.
+/// Checks that an override's version polls the workflow's queue. The oldest override format is not checked.
 #[allow(deprecated, reason = "older clients send the older form")]
 pub(crate) fn check_queue(
     scope: &Scope,
@@ -45,7 +45,7 @@ pub(crate) fn check_queue(
     let key = DeploymentKey::new(scope.namespace_id(), &version.deployment);
     let kind = TaskQueueType::Workflow as i32;
     let polled = PolledQueue { name: queue.to_owned(), kind };
-    let known = scope.call.shared.backend.deployment(&key);
+    let known = scope.call.shared.backend.versioning.deployment(&key);
     if known.is_none_or(|state| !state.has_queue(&version.build_id, &polled)) {
         return Err(Status::failed_precondition(format!(
             "Pinned version '{}' is not present in task queue '{queue}' of type '{}'",
@@ -56,17 +56,17 @@ pub(crate) fn check_queue(
     Ok(())
 }
 
-/// Whether an override pins a run to the version that it is on already.
-pub(crate) fn pins_where_it_is(given: Option<&VersioningOverride>) -> bool {
+/// Returns whether an override pins a run to the version that it is currently on.
+pub(crate) fn pins_current_version(given: Option<&VersioningOverride>) -> bool {
     let Some(ApiOverride::Pinned(pinned)) = given.and_then(|given| given.r#override.as_ref()) else {
         return false;
     };
     pinned.version.is_none() && pinned.behavior != PinnedOverrideBehavior::Unspecified as i32
 }
 
-/// Checks an override by itself.
+/// Validates the fields of an override, without looking up its deployment.
 #[allow(deprecated, reason = "older clients send the older form")]
-pub(crate) fn check_format_version(given: Option<&VersioningOverride>) -> Result<(), Status> {
+pub(crate) fn check_override_fields(given: Option<&VersioningOverride>) -> Result<(), Status> {
     let Some(given) = given else { return Ok(()) };
     let invalid = |why: &str| Err(Status::invalid_argument(why));
     match &given.r#override {

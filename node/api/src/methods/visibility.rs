@@ -1,14 +1,15 @@
-//! Lists and counts of workflows.
+//! Lists and counts of workflows, and the paging that all visibility methods share.
 //!
-//! The older forms of listing are filters that the newer form can express, so they are rewritten into
-//! its query language.
+//! The legacy list methods have filters that the query language can express, so they are rewritten as queries. Queries
+//! are not parsed here.
 
-use everlog_engine::base::time::Time;
+use everlog_engine::{base::time::Time, visibility::Row};
 use everlog_proto::api::{
     enums::v1::WorkflowExecutionStatus,
     filter::v1::StartTimeFilter,
+    workflow::v1::WorkflowExecutionInfo,
     workflowservice::v1::{
-        CountWorkflowExecutionsRequest, ListClosedWorkflowExecutionsRequest,
+        CountWorkflowExecutionsRequest, CountWorkflowExecutionsResponse, ListClosedWorkflowExecutionsRequest,
         ListClosedWorkflowExecutionsResponse, ListOpenWorkflowExecutionsRequest,
         ListOpenWorkflowExecutionsResponse, ListWorkflowExecutionsRequest, ListWorkflowExecutionsResponse,
         ScanWorkflowExecutionsRequest, ScanWorkflowExecutionsResponse,
@@ -17,26 +18,25 @@ use everlog_proto::api::{
 };
 use tonic::Status;
 
-use crate::route::Failure;
 use crate::{
-    backend::WorkflowPage,
-    call::{Answer, Scope, encode},
+    backend::{ListKind, ListPage},
+    call::{CallResult, Scope, encode},
     status,
 };
 
-pub(crate) async fn list(scope: Scope, request: ListWorkflowExecutionsRequest) -> Answer {
-    let page = page(&scope, &request.query, request.page_size, &request.next_page_token).await?;
-    let WorkflowPage { executions, next_page_token } = page;
+pub(crate) async fn list(scope: Scope, request: ListWorkflowExecutionsRequest) -> CallResult {
+    let (executions, next_page_token) =
+        workflows(&scope, &request.query, request.page_size, &request.next_page_token).await?;
     Ok(encode(&ListWorkflowExecutionsResponse { executions, next_page_token }))
 }
 
-pub(crate) async fn scan(scope: Scope, request: ScanWorkflowExecutionsRequest) -> Answer {
-    let page = page(&scope, &request.query, request.page_size, &request.next_page_token).await?;
-    let WorkflowPage { executions, next_page_token } = page;
+pub(crate) async fn scan(scope: Scope, request: ScanWorkflowExecutionsRequest) -> CallResult {
+    let (executions, next_page_token) =
+        workflows(&scope, &request.query, request.page_size, &request.next_page_token).await?;
     Ok(encode(&ScanWorkflowExecutionsResponse { executions, next_page_token }))
 }
 
-pub(crate) async fn list_open(scope: Scope, request: ListOpenWorkflowExecutionsRequest) -> Answer {
+pub(crate) async fn list_open(scope: Scope, request: ListOpenWorkflowExecutionsRequest) -> CallResult {
     use list_open_workflow_executions_request::Filters;
     let mut terms = vec!["ExecutionStatus = 'Running'".to_owned()];
     terms.extend(time_terms("StartTime", request.start_time_filter.as_ref())?);
@@ -49,12 +49,12 @@ pub(crate) async fn list_open(scope: Scope, request: ListOpenWorkflowExecutionsR
         None => {}
     }
     let query = terms.join(" AND ");
-    let page = page(&scope, &query, request.maximum_page_size, &request.next_page_token).await?;
-    let WorkflowPage { executions, next_page_token } = page;
+    let (executions, next_page_token) =
+        workflows(&scope, &query, request.maximum_page_size, &request.next_page_token).await?;
     Ok(encode(&ListOpenWorkflowExecutionsResponse { executions, next_page_token }))
 }
 
-pub(crate) async fn list_closed(scope: Scope, request: ListClosedWorkflowExecutionsRequest) -> Answer {
+pub(crate) async fn list_closed(scope: Scope, request: ListClosedWorkflowExecutionsRequest) -> CallResult {
     use list_closed_workflow_executions_request::Filters;
     let mut terms = vec!["ExecutionStatus != 'Running'".to_owned()];
     terms.extend(time_terms("CloseTime", request.start_time_filter.as_ref())?);
@@ -75,29 +75,45 @@ pub(crate) async fn list_closed(scope: Scope, request: ListClosedWorkflowExecuti
         None => {}
     }
     let query = terms.join(" AND ");
-    let page = page(&scope, &query, request.maximum_page_size, &request.next_page_token).await?;
-    let WorkflowPage { executions, next_page_token } = page;
+    let (executions, next_page_token) =
+        workflows(&scope, &query, request.maximum_page_size, &request.next_page_token).await?;
     Ok(encode(&ListClosedWorkflowExecutionsResponse { executions, next_page_token }))
 }
 
-pub(crate) async fn count(scope: Scope, request: CountWorkflowExecutionsRequest) -> Answer {
-    let counted = scope.call.shared.backend.count(scope.namespace_id(), &request.query).await;
-    Ok(encode(&counted.map_err(|error| Failure::from(error).into_status())?))
+pub(crate) async fn count(scope: Scope, request: CountWorkflowExecutionsRequest) -> CallResult {
+    Ok(encode(&count_rows(&scope, ListKind::Workflows, &request.query).await?))
 }
 
-/// How many rows a page has, if a caller wants so many.
-pub(crate) fn page_rows(scope: &Scope, asked: i32) -> usize {
+/// Counts the matching rows. The responses for all kinds have the same fields as the one for workflows.
+pub(crate) async fn count_rows(
+    scope: &Scope,
+    kind: ListKind,
+    query: &str,
+) -> Result<CountWorkflowExecutionsResponse, Status> {
+    Ok(scope.call.shared.backend.visibility.count(kind, scope.namespace_id(), query).await?.response())
+}
+
+/// Returns one page of matching rows. A page size that is not positive, or too large, selects the limit.
+pub(crate) async fn list_rows(
+    scope: &Scope,
+    kind: ListKind,
+    query: &str,
+    page_size: i32,
+    token: &[u8],
+) -> Result<ListPage, Status> {
     let max = scope.call.shared.api(&scope.namespace.name).visibility_page_rows_max.max(1);
-    match usize::try_from(asked) {
-        Ok(0) | Err(_) => max,
-        Ok(asked) => asked.min(max),
-    }
+    let rows = usize::try_from(page_size).ok().filter(|rows| *rows > 0).map_or(max, |rows| rows.min(max));
+    Ok(scope.call.shared.backend.visibility.list(kind, scope.namespace_id(), query, rows, token).await?)
 }
 
-async fn page(scope: &Scope, query: &str, asked: i32, token: &[u8]) -> Result<WorkflowPage, Status> {
-    let rows = page_rows(scope, asked);
-    let page = scope.call.shared.backend.list(scope.namespace_id(), query, rows, token).await;
-    page.map_err(|error| Failure::from(error).into_status())
+async fn workflows(
+    scope: &Scope,
+    query: &str,
+    page_size: i32,
+    token: &[u8],
+) -> Result<(Vec<WorkflowExecutionInfo>, Vec<u8>), Status> {
+    let page = list_rows(scope, ListKind::Workflows, query, page_size, token).await?;
+    Ok((page.rows.iter().map(Row::info).collect(), page.next_page_token))
 }
 
 pub(crate) fn check_filter_allowed(scope: &Scope) -> Result<(), Status> {
@@ -110,7 +126,7 @@ pub(crate) fn check_filter_allowed(scope: &Scope) -> Result<(), Status> {
     Ok(())
 }
 
-/// The moments between which a field must lie, either of them if it is set.
+/// Converts a time filter to query terms, one for each end that is set.
 fn time_terms(field: &str, filter: Option<&StartTimeFilter>) -> Result<Vec<String>, Status> {
     let Some(filter) = filter else { return Ok(Vec::new()) };
     let earliest = filter.earliest_time.as_ref().map(Time::from_proto);
@@ -132,12 +148,12 @@ fn rfc3339(moment: Time) -> String {
     moment.proto().to_string()
 }
 
-/// A comparison with a text, however it is spelt.
+/// Returns an equality term, with `text` escaped.
 fn equals(field: &str, text: &str) -> String {
     format!("{field} = '{}'", text.replace('\\', "\\\\").replace('\'', "''"))
 }
 
-/// The name of a status in queries; none for those that a closed workflow cannot have.
+/// Returns the name of a status in queries, or `None` if it is not a closed status.
 fn status_name(status: WorkflowExecutionStatus) -> Option<&'static str> {
     use WorkflowExecutionStatus::*;
     match status {
@@ -156,7 +172,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_text_cannot_end_its_quotes() {
+    fn quotes_are_escaped() {
         assert_eq!(equals("WorkflowId", "it's"), "WorkflowId = 'it''s'");
     }
 

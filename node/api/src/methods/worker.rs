@@ -1,4 +1,4 @@
-//! Workers as they describe themselves, and as operators look at them.
+//! Worker heartbeats, and listing and describing workers.
 
 use everlog_engine::{base::codec, worker::WorkerQuery};
 use everlog_proto::api::{
@@ -11,31 +11,28 @@ use everlog_proto::api::{
 use tonic::Status;
 
 use crate::{
-    backend::{Choice, WorkerPage},
-    route::Failure,
-};
-use crate::{
-    call::{Answer, Scope, encode},
+    backend::{WorkerFilter, WorkerPage},
+    call::{CallResult, Scope, encode},
     status,
 };
 
 const TOKEN_KIND: u8 = b'J';
 const TOKEN_VERSION: u8 = 1;
 
-/// Notes what workers say of themselves, unless that is switched off.
-pub(crate) fn hear(scope: &Scope, heartbeats: &[WorkerHeartbeat]) {
+/// Records worker heartbeats, unless they are disabled for the namespace.
+pub(crate) fn record_heartbeats(scope: &Scope, heartbeats: &[WorkerHeartbeat]) {
     if scope.call.shared.api(&scope.namespace.name).worker_heartbeats {
-        scope.call.shared.backend.hear_workers(scope.namespace_id(), heartbeats);
+        scope.call.shared.backend.workers.record_heartbeats(scope.namespace_id(), heartbeats);
     }
 }
 
-pub(crate) async fn heartbeat(scope: Scope, request: RecordWorkerHeartbeatRequest) -> Answer {
-    hear(&scope, &request.worker_heartbeat);
+pub(crate) async fn heartbeat(scope: Scope, request: RecordWorkerHeartbeatRequest) -> CallResult {
+    record_heartbeats(&scope, &request.worker_heartbeat);
     Ok(encode(&RecordWorkerHeartbeatResponse {}))
 }
 
-pub(crate) async fn list(scope: Scope, request: ListWorkersRequest) -> Answer {
-    let choice = choice(&request.query, request.include_system_workers)?;
+pub(crate) async fn list(scope: Scope, request: ListWorkersRequest) -> CallResult {
+    let filter = filter(&request.query, request.include_system_workers)?;
     let after = match request.next_page_token.as_slice() {
         [] => None,
         token => Some(
@@ -44,15 +41,15 @@ pub(crate) async fn list(scope: Scope, request: ListWorkersRequest) -> Answer {
         ),
     };
     let size = usize::try_from(request.page_size).unwrap_or_default();
-    let listed = scope.call.shared.backend.list_workers(scope.namespace_id(), &choice, after, size).await;
-    let WorkerPage { workers, next } = listed.map_err(|error| Failure::from(error).into_status())?;
-    Ok(encode(&answer(workers, next)))
+    let WorkerPage { workers, next } =
+        scope.call.shared.backend.workers.list_workers(scope.namespace_id(), &filter, after, size).await;
+    Ok(encode(&response(workers, next)))
 }
 
 #[allow(deprecated, reason = "clients still read the full form, and Temporal still sends it")]
-fn answer(workers: Vec<WorkerHeartbeat>, next: Option<String>) -> ListWorkersResponse {
+fn response(workers: Vec<WorkerHeartbeat>, next: Option<String>) -> ListWorkersResponse {
     ListWorkersResponse {
-        workers: workers.iter().map(in_short).collect(),
+        workers: workers.iter().map(list_info).collect(),
         workers_info: workers
             .into_iter()
             .map(|worker| WorkerInfo { worker_heartbeat: Some(worker) })
@@ -63,26 +60,24 @@ fn answer(workers: Vec<WorkerHeartbeat>, next: Option<String>) -> ListWorkersRes
     }
 }
 
-pub(crate) async fn count(scope: Scope, request: CountWorkersRequest) -> Answer {
-    let choice = choice(&request.query, request.include_system_workers)?;
-    let counted = scope.call.shared.backend.count_workers(scope.namespace_id(), &choice).await;
-    let count = counted.map_err(|error| Failure::from(error).into_status())?;
+pub(crate) async fn count(scope: Scope, request: CountWorkersRequest) -> CallResult {
+    let filter = filter(&request.query, request.include_system_workers)?;
+    let count = scope.call.shared.backend.workers.count_workers(scope.namespace_id(), &filter).await;
     Ok(encode(&CountWorkersResponse { count }))
 }
 
-pub(crate) async fn describe(scope: Scope, request: DescribeWorkerRequest) -> Answer {
+pub(crate) async fn describe(scope: Scope, request: DescribeWorkerRequest) -> CallResult {
     let backend = &scope.call.shared.backend;
-    let found = backend.describe_worker(scope.namespace_id(), &request.worker_instance_key).await;
-    let worker = found.map_err(|error| Failure::from(error).into_status())?;
+    let worker = backend.workers.describe_worker(scope.namespace_id(), &request.worker_instance_key).await?;
     Ok(encode(&DescribeWorkerResponse { worker_info: Some(WorkerInfo { worker_heartbeat: Some(worker) }) }))
 }
 
-fn choice(query: &str, with_system: bool) -> Result<Choice, Status> {
+fn filter(query: &str, with_system: bool) -> Result<WorkerFilter, Status> {
     let query = WorkerQuery::parse(query).map_err(status::of_reject)?;
-    Ok(Choice { query, with_system })
+    Ok(WorkerFilter { query, with_system })
 }
 
-fn in_short(worker: &WorkerHeartbeat) -> WorkerListInfo {
+fn list_info(worker: &WorkerHeartbeat) -> WorkerListInfo {
     let host = worker.host_info.clone().unwrap_or_default();
     WorkerListInfo {
         worker_instance_key: worker.worker_instance_key.clone(),
@@ -106,8 +101,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_page_token_is_what_it_was() {
-        let token = answer(Vec::new(), Some("worker".to_owned())).next_page_token;
+    fn the_page_token_encoding_is_stable() {
+        let token = response(Vec::new(), Some("worker".to_owned())).next_page_token;
         let path = concat!(env!("CARGO_MANIFEST_DIR"), "/golden/worker-token-1.bin");
         let golden = everlog_engine::testing::golden_file(path, || token.clone());
         assert_eq!(golden, token);

@@ -1,4 +1,4 @@
-//! What workers answer to workflow tasks.
+//! Workflow task completions and failures.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,7 +19,7 @@ use everlog_proto::api::{
     common::v1::WorkerVersionStamp,
     deployment::v1::WorkerDeploymentOptions,
     enums::v1::{TaskQueueKind, TaskQueueType, VersioningBehavior, WorkerVersioningMode},
-    failure::v1::{ApplicationFailureInfo, Failure as ApiFailure, ServerFailureInfo, failure::FailureInfo},
+    failure::v1::{ApplicationFailureInfo, Failure, ServerFailureInfo, failure::FailureInfo},
     taskqueue::v1::TaskQueue,
     workflowservice::v1::{
         RespondWorkflowTaskCompletedRequest, RespondWorkflowTaskFailedRequest,
@@ -28,19 +28,19 @@ use everlog_proto::api::{
 };
 use tonic::Status;
 
-use crate::route::{Failure, Repeat, to_home};
 use crate::{
-    auth::Need,
-    call::{Answer, Scope, encode},
-    checks::{search_attributes, validate},
+    auth::Requirement,
+    call::{CallResult, Scope, encode},
+    checks::validate,
     methods::{
-        events, poll, system_endpoint,
-        workflow::{ask, unexpected},
+        events, poll, search_attributes, system_endpoint,
+        workflow::{call_local, unexpected},
     },
+    route::{Retry, RouteError, to_leader},
     status,
 };
 
-pub(crate) async fn completed(scope: Scope, mut request: RespondWorkflowTaskCompletedRequest) -> Answer {
+pub(crate) async fn completed(scope: Scope, mut request: RespondWorkflowTaskCompletedRequest) -> CallResult {
     validate::identity(&request.identity, &scope.limits)?;
     let sticky_queue =
         request.sticky_attributes.as_ref().and_then(|sticky| sticky.worker_task_queue.as_ref());
@@ -55,32 +55,32 @@ pub(crate) async fn completed(scope: Scope, mut request: RespondWorkflowTaskComp
     }
     let token = workflow_token(&scope)?;
     let mut namespaces = namespaces(&scope, &request)?;
-    for (place, command) in request.commands.iter_mut().enumerate() {
+    for (index, command) in request.commands.iter_mut().enumerate() {
         if let Err(status) = check_attributes(&scope, command) {
             if status.code() == tonic::Code::Unimplemented {
                 return Err(status);
             }
-            namespaces.rejected_attributes.insert(place, status.message().to_owned());
+            namespaces.rejected_attributes.insert(index, status.message().to_owned());
         }
     }
     let (scope, token, request, namespaces) = (&scope, &token, &request, &namespaces);
     let key = token.workflow();
-    // A second completion finds its task gone, and says so: the worker goes on to the next.
-    to_home(&scope.call, scope.namespace_id(), &key.workflow_id, Repeat::Unsafe, |shard| async move {
+    // Not idempotent: a retry finds the task gone and gets `NOT_FOUND`, after which the worker moves on.
+    to_leader(&scope.call, scope.namespace_id(), &key.workflow_id, Retry::Unsafe, |shard| async move {
         let completion = Request::CompleteWorkflowTask {
             token: token.clone(),
             request: Box::new(request.clone()),
             namespaces: namespaces.clone(),
         };
-        let mut completed = match ask(scope, shard, key, completion).await? {
+        let mut completed = match call_local(scope, shard, key, completion).await? {
             Reply::Completed(completed) => completed,
             Reply::HeartbeatTimedOut => {
-                return Err(Failure::Status(status::not_found("workflow task heartbeat timeout")));
+                return Err(RouteError::Status(status::not_found("workflow task heartbeat timeout")));
             }
             _ => return Err(unexpected("workflow task completion").into()),
         };
         for task in &mut completed.response.activity_tasks {
-            poll::hand_out(scope, task);
+            poll::finalize_activity_task(scope, task);
         }
         let next = match &completed.workflow_task {
             Some(task) => Some(events::workflow_task(&scope.call.shared, task).await?),
@@ -92,7 +92,7 @@ pub(crate) async fn completed(scope: Scope, mut request: RespondWorkflowTaskComp
     .await
 }
 
-pub(crate) async fn failed(scope: Scope, mut request: RespondWorkflowTaskFailedRequest) -> Answer {
+pub(crate) async fn failed(scope: Scope, mut request: RespondWorkflowTaskFailedRequest) -> CallResult {
     validate::identity(&request.identity, &scope.limits)?;
     if validate::is_too_large(request.failure.as_ref(), &scope.limits) {
         request.failure = Some(oversized_failure(request.failure.take()));
@@ -100,19 +100,19 @@ pub(crate) async fn failed(scope: Scope, mut request: RespondWorkflowTaskFailedR
     let token = workflow_token(&scope)?;
     let (scope, token, request) = (&scope, &token, &request);
     let key = token.workflow();
-    to_home(&scope.call, scope.namespace_id(), &key.workflow_id, Repeat::Unsafe, |shard| async move {
+    to_leader(&scope.call, scope.namespace_id(), &key.workflow_id, Retry::Unsafe, |shard| async move {
         let failed = Request::FailWorkflowTask { token: token.clone(), request: Box::new(request.clone()) };
-        ask(scope, shard, key, failed).await?;
+        call_local(scope, shard, key, failed).await?;
         Ok(encode(&RespondWorkflowTaskFailedResponse {}))
     })
     .await
 }
 
-/// The namespaces that commands name. One that does not exist fails the call and not the task.
+/// Resolves and authorizes the namespaces that commands refer to. An unknown one fails the call, not the task.
 fn namespaces(scope: &Scope, request: &RespondWorkflowTaskCompletedRequest) -> Result<Namespaces, Status> {
     let mut ids = BTreeMap::new();
     for command in &request.commands {
-        #[allow(deprecated, reason = "workers fill it in all the same")]
+        #[allow(deprecated, reason = "workers still set this field")]
         let name = match &command.attributes {
             Some(Attributes::StartChildWorkflowExecutionCommandAttributes(a)) => &a.namespace,
             Some(Attributes::SignalExternalWorkflowExecutionCommandAttributes(a)) => &a.namespace,
@@ -122,9 +122,8 @@ fn namespaces(scope: &Scope, request: &RespondWorkflowTaskCompletedRequest) -> R
         if name.is_empty() || *name == scope.namespace.name || ids.contains_key(name) {
             continue;
         }
-        scope.call.caller.check(&scope.call.shared, Need::Role(Role::Write), Some(name))?;
-        let found = scope.call.shared.backend.namespace(name);
-        let id = found.ok_or_else(|| status::namespace_not_found(name))?.id.clone();
+        scope.call.caller.check(&scope.call.shared.backend, Requirement::Role(Role::Write), Some(name))?;
+        let id = scope.call.shared.cluster().namespace(name).map_err(status::of_reject)?.id.clone();
         ids.insert(name.clone(), id);
     }
     let endpoints = endpoints(scope, request);
@@ -132,7 +131,7 @@ fn namespaces(scope: &Scope, request: &RespondWorkflowTaskCompletedRequest) -> R
     Ok(Namespaces { own: scope.namespace.name.clone(), ids, endpoints, queues, ..Namespaces::default() })
 }
 
-/// The endpoints that commands name, as far as this node knows them.
+/// Resolves the Nexus endpoints that commands refer to, omitting those that this node does not know.
 fn endpoints(scope: &Scope, request: &RespondWorkflowTaskCompletedRequest) -> BTreeMap<String, String> {
     let named = request.commands.iter().filter_map(|command| match &command.attributes {
         Some(Attributes::ScheduleNexusOperationCommandAttributes(a)) => Some(&a.endpoint),
@@ -142,24 +141,23 @@ fn endpoints(scope: &Scope, request: &RespondWorkflowTaskCompletedRequest) -> BT
         if name == SYSTEM_ENDPOINT {
             return Some((name.clone(), String::new()));
         }
-        let endpoint = scope.call.shared.backend.endpoint_by_name(name)?;
-        Some((name.clone(), endpoint.id))
+        Some((name.clone(), scope.call.shared.cluster().endpoint_by_name(name)?.id.clone()))
     });
     known.collect()
 }
 
-/// The queues for workflows that the worker's version has: children and successors there stay with it.
+/// Returns the workflow queues of the worker's version. Children and successor runs on them inherit the version.
 fn queues_of_worker(scope: &Scope, worker: Option<&WorkerDeploymentOptions>) -> BTreeSet<String> {
     let Some(version) = WorkerVersion::of_worker(worker) else { return BTreeSet::new() };
     let key = DeploymentKey::new(scope.namespace_id(), &version.deployment);
-    let known = scope.call.shared.backend.deployment(&key);
+    let known = scope.call.shared.backend.versioning.deployment(&key);
     let queues = known.iter().flat_map(|state| state.versions.get(&version.build_id)).flat_map(|v| &v.queues);
     let workflows = TaskQueueType::Workflow as i32;
     queues.filter(|queue| queue.kind == workflows).map(|queue| queue.name.clone()).collect()
 }
 
-/// Checks search attributes and requests to the system's endpoint.
-/// Leaves out of what a new run begins with what says "null".
+/// Validates a command's search attributes, or its request to the system endpoint. Also removes null values from the
+/// memo and search attributes of a new run.
 fn check_attributes(scope: &Scope, command: &mut Command) -> Result<(), Status> {
     let (memo, attributes) = match &mut command.attributes {
         Some(Attributes::UpsertWorkflowSearchAttributesCommandAttributes(a)) => {
@@ -176,39 +174,39 @@ fn check_attributes(scope: &Scope, command: &mut Command) -> Result<(), Status> 
         }
         _ => return Ok(()),
     };
-    validate::leave_out_nulls(memo);
+    validate::remove_nulls(memo);
     search_attributes::check_new_of_command(scope, attributes)
 }
 
 fn workflow_token(scope: &Scope) -> Result<TaskToken, Status> {
     match &scope.token {
         Some(token) if matches!(token.task, TokenTask::Workflow { .. }) => Ok(token.clone()),
-        // A token of another kind of task names no workflow task that could be found.
+        // A token for another kind of task cannot match any workflow task.
         _ => Err(status::not_found("Workflow task not found.")),
     }
 }
 
-/// How much is kept of a failure that is too large: as much as Temporal warns of.
+/// The size to which an oversized failure is truncated: Temporal's blob size warning threshold.
 const FAILURE_KEPT_BYTES_MAX: usize = 512 << 10;
 
-/// Stands for a failure that is too large to keep.
-fn oversized_failure(failure: Option<ApiFailure>) -> ApiFailure {
-    ApiFailure {
+/// Replaces an oversized failure with a server failure whose cause is the truncated original.
+fn oversized_failure(failure: Option<Failure>) -> Failure {
+    Failure {
         message: "Failure exceeds size limit.".to_owned(),
         failure_info: Some(FailureInfo::ServerFailureInfo(ServerFailureInfo { non_retryable: true })),
-        cause: failure.map(|failure| Box::new(cut(failure))),
-        ..ApiFailure::default()
+        cause: failure.map(|failure| Box::new(truncated(failure))),
+        ..Failure::default()
     }
 }
 
-/// What happened and where, without whatever makes it large: details, causes, most of the stack.
-fn cut(failure: ApiFailure) -> ApiFailure {
-    let mut room = FAILURE_KEPT_BYTES_MAX;
+/// Keeps the message, source, type and as much of the stack trace as fits. Drops details and causes.
+fn truncated(failure: Failure) -> Failure {
+    let mut budget = FAILURE_KEPT_BYTES_MAX;
     let mut keep = |mut text: String| {
-        if text.len() > room {
-            text.truncate(text.floor_char_boundary(room));
+        if text.len() > budget {
+            text.truncate(text.floor_char_boundary(budget));
         }
-        room -= text.len();
+        budget -= text.len();
         text
     };
     let message = keep(failure.message);
@@ -225,10 +223,10 @@ fn cut(failure: ApiFailure) -> ApiFailure {
         _ => None,
     };
     let stack_trace = keep(failure.stack_trace);
-    ApiFailure { message, source, stack_trace, failure_info, ..ApiFailure::default() }
+    Failure { message, source, stack_trace, failure_info, ..Failure::default() }
 }
 
-/// What a worker says about its version.
+/// Validates the version information that a worker sends.
 #[allow(deprecated)]
 pub(crate) fn worker_version(
     scope: &Scope,
@@ -272,16 +270,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_failure_that_is_too_large_keeps_what_matters_most() {
-        let failure = ApiFailure {
+    fn an_oversized_failure_keeps_its_message_and_type() {
+        let failure = Failure {
             message: "é".repeat(10),
             stack_trace: "s".repeat(3 << 20),
-            cause: Some(Box::new(ApiFailure { message: "c".repeat(1 << 20), ..ApiFailure::default() })),
+            cause: Some(Box::new(Failure { message: "c".repeat(1 << 20), ..Failure::default() })),
             failure_info: Some(FailureInfo::ApplicationFailureInfo(ApplicationFailureInfo {
                 r#type: "Mine".into(),
                 ..Default::default()
             })),
-            ..ApiFailure::default()
+            ..Failure::default()
         };
         let kept = oversized_failure(Some(failure));
         assert_eq!(kept.message, "Failure exceeds size limit.");
@@ -291,7 +289,7 @@ mod tests {
         assert!(
             matches!(cause.failure_info, Some(FailureInfo::ApplicationFailureInfo(info)) if info.r#type == "Mine")
         );
-        let long = cut(ApiFailure { message: "é".repeat(FAILURE_KEPT_BYTES_MAX), ..ApiFailure::default() });
+        let long = truncated(Failure { message: "é".repeat(FAILURE_KEPT_BYTES_MAX), ..Failure::default() });
         assert_eq!(long.message.len(), FAILURE_KEPT_BYTES_MAX);
     }
 }

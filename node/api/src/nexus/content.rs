@@ -1,5 +1,7 @@
-//! A payload as the body of a request or an answer. Common encodings have a content type of their own, so that any
-//! program reads them; every other payload travels whole, in its encoded form.
+//! Converts between payloads and HTTP bodies.
+//!
+//! Common encodings map to standard content types, so that any program can read them. Every other payload is sent as an
+//! encoded `Payload` message.
 
 use std::collections::HashMap;
 
@@ -10,9 +12,9 @@ use super::{JSON, set};
 
 const PREFIX: &str = "content-";
 const WHOLE: &str = "application/x-temporal-payload";
-/// The encoding of a content that has none of ours. Its headers are its metadata.
+/// The payload encoding for an unknown content type. The content headers become its metadata.
 const FOREIGN: &str = "unknown/nexus-content";
-/// Encodings and their types; none means no type at all.
+/// Payload encodings and their content types. An empty type means no `Content-Type` header.
 const TYPES: [(&str, &str); 5] = [
     ("binary/null", ""),
     ("binary/plain", "application/octet-stream"),
@@ -21,7 +23,7 @@ const TYPES: [(&str, &str); 5] = [
     ("binary/protobuf", "application/x-protobuf"),
 ];
 
-/// Adds the headers of the content, and returns its body.
+/// Adds a payload's content headers to `headers` and returns the body.
 pub fn write(payload: Payload, headers: &mut HeaderMap) -> Vec<u8> {
     if let Some(own) = headers_of(&payload) {
         headers.extend(own);
@@ -31,7 +33,7 @@ pub fn write(payload: Payload, headers: &mut HeaderMap) -> Vec<u8> {
     payload.encode_to_vec()
 }
 
-/// None unless the payload can be read back from them as it is.
+/// Returns the content headers for a payload, or `None` if it would not survive a round trip through them.
 fn headers_of(payload: &Payload) -> Option<HeaderMap> {
     let text = |name: &str| std::str::from_utf8(payload.metadata.get(name)?).ok();
     let (encoding, mut headers) = (text("encoding")?, HeaderMap::new());
@@ -49,7 +51,7 @@ fn headers_of(payload: &Payload) -> Option<HeaderMap> {
     (is_kept && payload.external_payloads.is_empty()).then_some(headers)
 }
 
-/// None if it claims to be an encoded payload, and is none.
+/// Converts a body to a payload. Returns `None` if it claims to be an encoded `Payload` but cannot be decoded.
 pub fn read(headers: &HeaderMap, body: &[u8]) -> Option<Payload> {
     match metadata(headers, body.is_empty()) {
         Some(metadata) => Some(Payload { metadata, data: body.to_vec(), ..Payload::default() }),
@@ -57,7 +59,7 @@ pub fn read(headers: &HeaderMap, body: &[u8]) -> Option<Payload> {
     }
 }
 
-/// None if the body is a whole payload.
+/// Derives payload metadata from content headers. Returns `None` if the body is an encoded `Payload`.
 fn metadata(headers: &HeaderMap, is_empty: bool) -> Option<HashMap<String, Vec<u8>>> {
     let own = headers.iter().filter_map(|(name, value)| Some((name.as_str().strip_prefix(PREFIX)?, value)));
     let own = own.filter(|(name, _)| !["length", "encoding"].contains(name));
@@ -89,7 +91,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_payload_comes_back_as_it_was() {
+    fn every_payload_round_trips() {
         for (metadata, data, kind) in [
             ("encoding=json/plain", "1", JSON),
             ("encoding=binary/null", "", ""),

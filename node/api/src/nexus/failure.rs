@@ -1,4 +1,4 @@
-//! Failures in the form of Nexus, which HTTP carries and older workers send, and as ours.
+//! Converts between Temporal failures and Nexus failures, which HTTP carries and older workers send.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -14,25 +14,26 @@ use everlog_proto::api::{
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use crate::http::{json_of_message, message_of_json};
+use crate::proto::{json_of_message, message_of_json};
 
-/// Types in the metadata of a failure.
+/// Values of the `type` metadata of a Nexus failure.
 const OF_TEMPORAL: &str = "temporal.api.failure.v1.Failure";
 const HANDLER_ERROR: &str = "nexus.HandlerError";
 const OPERATION_ERROR: &str = "nexus.OperationError";
-/// In the metadata of an operation's error: its cause alone counts.
+/// The metadata key that marks an operation error as a mere wrapper around its cause.
 const UNWRAP: &str = "unwrap-error";
-/// A failure with its causes, as many as a request of the API may have. Further ones are dropped.
+/// The maximum length of a chain of causes, the same as in an API request. Further causes are dropped.
 const CHAIN_FAILURES_MAX: usize = 86;
 
-/// How a failure that says nothing of its kind is called.
+/// The application failure type for a Nexus failure of unknown type.
 const KIND: &str = "NexusFailure";
 
-/// Bytes of details that a failure has with all its causes. Each repeats those of the causes behind it, so a few
-/// megabytes behind many causes would become hundreds.
+/// The maximum total size of the details in a chain of causes. Each failure's details repeat those of all its causes,
+/// so a few megabytes at the end of a long chain would otherwise become hundreds.
 const DETAILS_BYTES_MAX: usize = 4 << 20;
 
-/// What does not fit into a failure of ours is its details.
+/// The JSON form of a Nexus failure, for writing. It also holds the fields that a Temporal failure lacks, as its
+/// details.
 #[derive(Default, Serialize)]
 #[serde(rename_all = "camelCase")]
 struct Details<'a> {
@@ -61,7 +62,7 @@ impl<'a> Details<'a> {
     }
 }
 
-/// The same as it is read.
+/// The JSON form of a Nexus failure, for reading.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct Read {
@@ -114,21 +115,21 @@ pub fn handler_error(kind: &str, retry: Retry, message: &str, cause: Option<Nexu
     typed(HANDLER_ERROR, message, &details, cause)
 }
 
-/// The error of an operation that ended in this state, around its cause.
+/// Wraps `cause` in the error of an operation that closed in `state`.
 pub fn wrapped(state: &str, cause: NexusFailure) -> NexusFailure {
     let mut wrapper = typed(OPERATION_ERROR, "operation error", &json!({ "state": state }), Some(cause));
     wrapper.metadata.insert(UNWRAP.to_owned(), "true".to_owned());
     wrapper
 }
 
-/// The state that the error of an operation names.
+/// Returns the state of an operation error, or `None` for other failures.
 pub fn state_of(failure: &NexusFailure) -> Option<String> {
     let details: Value =
         serde_json::from_slice(&failure.details).ok().filter(|_| type_of(failure) == OPERATION_ERROR)?;
     Some(details["state"].as_str()?.to_owned())
 }
 
-/// Why an operation did not succeed.
+/// Converts the failure of a failed or canceled operation, unwrapping it if needed.
 pub fn of_operation(mut failure: NexusFailure, is_canceled: bool) -> Failure {
     let is_wrapper =
         type_of(&failure) == OPERATION_ERROR && failure.metadata.get(UNWRAP).is_some_and(|it| it == "true");
@@ -139,7 +140,7 @@ pub fn of_operation(mut failure: NexusFailure, is_canceled: bool) -> Failure {
     failure
 }
 
-/// Readers that know no causes find them in the details of the first failure.
+/// Converts a Temporal failure. For readers without support for causes, the outermost details repeat the whole chain.
 pub fn to_nexus(failure: Failure) -> NexusFailure {
     with_causes(failure, true)
 }
@@ -150,7 +151,7 @@ fn with_causes(mut failure: Failure, is_first: bool) -> NexusFailure {
     let cause = if is_first { failure.cause.clone() } else { failure.cause.take() };
     let cause = cause.map(|cause| with_causes(*cause, false));
     let written = match &failure.failure_info {
-        // Encoded attributes have no place in the error of a handler.
+        // A handler error cannot carry encoded attributes.
         Some(FailureInfo::NexusHandlerFailureInfo(info)) if failure.encoded_attributes.is_none() => {
             handler_error(&info.r#type, info.retry_behavior(), &message, cause)
         }
@@ -160,11 +161,11 @@ fn with_causes(mut failure: Failure, is_first: bool) -> NexusFailure {
 }
 
 pub fn of_nexus(failure: NexusFailure) -> Failure {
-    cut(with_details(failure, &mut { DETAILS_BYTES_MAX }))
+    truncated(with_details(failure, &mut { DETAILS_BYTES_MAX }))
 }
 
-/// JSON may be nested deeper than an event can be read.
-fn cut(mut failure: Failure) -> Failure {
+/// Truncates the chain of causes, because JSON can be nested more deeply than a history event may be.
+fn truncated(mut failure: Failure) -> Failure {
     let last = (1..CHAIN_FAILURES_MAX).try_fold(&mut failure, |failure, _| failure.cause.as_deref_mut());
     if let Some(last) = last {
         last.cause = None;
@@ -172,7 +173,7 @@ fn cut(mut failure: Failure) -> Failure {
     failure
 }
 
-/// What the details say, if the failure is of a type that we know.
+/// Decodes the details of a failure whose type is known.
 fn of_known_type(failure: &NexusFailure) -> Option<Failure> {
     let info = match type_of(failure) {
         OF_TEMPORAL => return message_of_json(std::str::from_utf8(&failure.details).ok()?).ok(),
@@ -199,9 +200,9 @@ pub fn retry(is_retryable: Option<bool>) -> Retry {
     is_retryable.map_or(Retry::Unspecified, |is| if is { Retry::Retryable } else { Retry::NonRetryable })
 }
 
-fn with_details(failure: NexusFailure, room: &mut usize) -> Failure {
+fn with_details(failure: NexusFailure, budget: &mut usize) -> Failure {
     if let Some(known) = of_known_type(&failure) {
-        let outer = with_info(failure, known.failure_info, room);
+        let outer = with_info(failure, known.failure_info, budget);
         let cause = outer.cause.or(known.cause);
         return Failure {
             source: known.source,
@@ -210,40 +211,41 @@ fn with_details(failure: NexusFailure, room: &mut usize) -> Failure {
             ..outer
         };
     }
-    let info = details(&failure, room).map(|details| {
+    let info = details(&failure, budget).map(|details| {
         FailureInfo::ApplicationFailureInfo(ApplicationFailureInfo {
             r#type: KIND.into(),
             details: Some(details),
             ..ApplicationFailureInfo::default()
         })
     });
-    with_info(failure, info, room)
+    with_info(failure, info, budget)
 }
 
-/// An operation of a workflow that was cancelled. Of why, nothing but the words is kept.
+/// Converts the failure of a workflow's canceled operation. The outermost failure keeps only its message and stack
+/// trace.
 pub fn canceled(failure: NexusFailure) -> Failure {
     let info = FailureInfo::CanceledFailureInfo(CanceledFailureInfo::default());
-    cut(with_info(failure, Some(info), &mut { DETAILS_BYTES_MAX }))
+    truncated(with_info(failure, Some(info), &mut { DETAILS_BYTES_MAX }))
 }
 
-fn with_info(failure: NexusFailure, failure_info: Option<FailureInfo>, room: &mut usize) -> Failure {
+fn with_info(failure: NexusFailure, failure_info: Option<FailureInfo>, budget: &mut usize) -> Failure {
     Failure {
         message: failure.message,
         stack_trace: failure.stack_trace,
         failure_info,
-        cause: failure.cause.map(|cause| Box::new(with_details(*cause, room))),
+        cause: failure.cause.map(|cause| Box::new(with_details(*cause, budget))),
         ..Failure::default()
     }
 }
 
-fn details(failure: &NexusFailure, room: &mut usize) -> Option<Payloads> {
-    if (failure.metadata.is_empty() && failure.details.is_empty()) || *room == 0 {
+fn details(failure: &NexusFailure, budget: &mut usize) -> Option<Payloads> {
+    if (failure.metadata.is_empty() && failure.details.is_empty()) || *budget == 0 {
         return None;
     }
     let details = Details { message: "", stack_trace: "", ..Details::of(failure) };
     let data = serde_json::to_vec(&details).ok()?;
-    let left = room.checked_sub(data.len());
-    *room = left.unwrap_or_default();
+    let left = budget.checked_sub(data.len());
+    *budget = left.unwrap_or_default();
     left?;
     Some(Payloads { payloads: vec![payload::json(data)] })
 }
@@ -255,7 +257,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_failure_of_ours_comes_back_as_it_was() {
+    fn a_temporal_failure_round_trips() {
         let info =
             ApplicationFailureInfo { r#type: "Mine".into(), non_retryable: true, ..Default::default() };
         let cause = Failure {
@@ -271,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn no_json_becomes_a_failure_that_cannot_be_read() {
+    fn deeply_nested_json_is_truncated_to_a_decodable_failure() {
         let chain =
             |count, last: &str| format!("{}{last}{}", r#"{"cause":"#.repeat(count), "}".repeat(count));
         let inside = format!(r#"{{"metadata":{{"type":"{OF_TEMPORAL}"}},"details":{}}}"#, chain(50, "{}"));
@@ -286,7 +288,7 @@ mod tests {
     }
 
     #[test]
-    fn details_behind_many_causes_do_not_add_up() {
+    fn the_details_of_a_long_chain_are_limited() {
         let text = |bytes| serde_json::to_vec(&"x".repeat(bytes)).unwrap();
         let nested = |causes, bytes| {
             let last = NexusFailure { details: text(bytes), ..NexusFailure::default() };

@@ -1,4 +1,4 @@
-//! Before a call is looked at: its namespace, its token, its rate, and what cannot be read at all.
+//! Admission: namespaces, task tokens, rate limits, and malformed requests.
 
 use everlog_engine::base::{
     key::WorkflowKey,
@@ -39,7 +39,7 @@ fn workflow_token(namespace_id: &str) -> Vec<u8> {
 }
 
 #[tokio::test]
-async fn the_namespace_is_looked_at_first() {
+async fn the_namespace_is_checked_first() {
     let server = Fake::default().serve();
     let rejection = async |namespace: &str| {
         let request = StartWorkflowExecutionRequest { namespace: namespace.into(), ..Default::default() };
@@ -63,7 +63,7 @@ async fn the_namespace_is_looked_at_first() {
 #[tokio::test]
 async fn a_namespace_that_is_new_to_this_node_is_found() {
     let fake = Fake::default();
-    fake.unheard.lock().unwrap().push(namespace("fresh", "id-of-fresh"));
+    fake.unapplied.lock().unwrap().push(namespace("fresh", "id-of-fresh"));
     let server = fake.serve();
     let request = StartWorkflowExecutionRequest { namespace: "fresh".into(), ..Default::default() };
     assert_eq!(
@@ -73,11 +73,11 @@ async fn a_namespace_that_is_new_to_this_node_is_found() {
 }
 
 #[tokio::test]
-async fn a_namespace_on_its_way_out_starts_nothing() {
+async fn a_deprecated_namespace_rejects_starts() {
     let fake = Fake::default();
     let mut leaving = namespace("leaving", "id");
-    leaving.state = NamespaceState::Deprecated;
-    fake.unheard.lock().unwrap().push(leaving);
+    leaving.state = NamespaceState::Deprecated as i32;
+    fake.unapplied.lock().unwrap().push(leaving);
     let server = fake.serve();
     let request = StartWorkflowExecutionRequest { namespace: "leaving".into(), ..start() };
     assert_eq!(
@@ -120,7 +120,7 @@ async fn a_token_belongs_to_its_namespace() {
 }
 
 #[tokio::test]
-async fn a_token_is_good_for_its_own_kind_of_task() {
+async fn a_token_is_valid_only_for_its_kind_of_task() {
     let server = Fake::default().serve();
     let task_token = workflow_token(NAMESPACE_ID);
     let completed =
@@ -129,16 +129,16 @@ async fn a_token_is_good_for_its_own_kind_of_task() {
         server.rejection("RespondActivityTaskCompleted", &completed).await,
         "invalid activityID or activity already timed out or invoking workflow is completed"
     );
-    let answered = RespondQueryTaskCompletedRequest { task_token, ..Default::default() };
+    let query_response = RespondQueryTaskCompletedRequest { task_token, ..Default::default() };
     assert_eq!(
-        server.rejection("RespondQueryTaskCompleted", &answered).await,
+        server.rejection("RespondQueryTaskCompleted", &query_response).await,
         "query task not found, or already expired"
     );
-    assert!(server.fake.asked.lock().unwrap().is_empty());
+    assert!(server.fake.requests.lock().unwrap().is_empty());
 }
 
 #[tokio::test]
-async fn calls_of_a_namespace_are_limited_by_the_second() {
+async fn calls_are_rate_limited_per_namespace() {
     let (dynamic, _) = DynamicConfig::read([
         ("frontend.namespaceRPS", r#"[{"value": 2, "constraints": {"namespace": "default"}}]"#),
         ("frontend.namespaceBurstRatio", "1"),
@@ -157,13 +157,13 @@ async fn calls_of_a_namespace_are_limited_by_the_second() {
     }
     assert_eq!(rejections, ["", "", "namespace rate limit exceeded"]);
     assert_eq!(server.rejection("SignalWorkflowExecution", &signal(OTHER)).await, "");
-    // The node that the client called has counted the call.
+    // A forwarded call was already counted by the node that the client called.
     let server = server.called_by_node();
     assert_eq!(server.rejection("SignalWorkflowExecution", &signal(NAMESPACE)).await, "");
 }
 
 #[tokio::test]
-async fn a_client_of_the_future_is_turned_away() {
+async fn a_client_that_is_too_new_is_rejected() {
     let server = Fake::default().serve().with("client-name", "temporal-go").with("client-version", "2.0.0");
     assert_eq!(
         server.rejection("StartWorkflowExecution", &start()).await,
@@ -173,7 +173,7 @@ async fn a_client_of_the_future_is_turned_away() {
 }
 
 #[tokio::test]
-async fn what_cannot_be_read_is_rejected_and_the_node_goes_on() {
+async fn malformed_requests_and_panics_do_not_stop_the_node() {
     let server = Fake::default().serve();
     let malformed = async |message: &'static [u8]| {
         let rejected = server.call_raw("StartWorkflowExecution", message.into()).await.unwrap_err();
@@ -199,7 +199,7 @@ async fn what_cannot_be_read_is_rejected_and_the_node_goes_on() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_deadline_is_kept() {
+async fn the_deadline_is_enforced() {
     let server = Fake::default().serve().with("grpc-timeout", "3S");
     let poll = PollActivityTaskQueueRequest {
         namespace: NAMESPACE.into(),
@@ -213,7 +213,7 @@ async fn a_deadline_is_kept() {
 }
 
 #[tokio::test]
-async fn what_is_nested_too_deep_is_rejected_at_every_door() {
+async fn deep_nesting_is_rejected_at_every_entry_point() {
     let mut cause = Failure::default();
     let mut json = "{}".to_owned();
     for _ in 0..99 {
@@ -229,13 +229,13 @@ async fn what_is_nested_too_deep_is_rejected_at_every_door() {
     let http = Http::new(Fake::default().serve().shared);
     let body = format!("{{\"continuedFailure\":{json}}}");
     let request = http::Request::post("/api/v1/namespaces/default/workflows/w").body(body.into()).unwrap();
-    let answer = http.serve(request).await.into_body().collect().await.unwrap().to_bytes();
-    assert_eq!(answer, format!("{{\"code\":3,\"message\":\"{text}\"}}"));
+    let response = http.serve(request).await.into_body().collect().await.unwrap().to_bytes();
+    assert_eq!(response, format!("{{\"code\":3,\"message\":\"{text}\"}}"));
 }
 
 #[tokio::test]
-async fn without_room_nothing_new_begins_and_what_runs_goes_on() {
-    let server = Fake { is_short_of_room: true, ..Fake::default() }.serve();
+async fn low_disk_space_rejects_only_new_work() {
+    let server = Fake { is_low_on_disk: true, ..Fake::default() }.serve();
     let rejected = server.call::<StartWorkflowExecutionResponse>("StartWorkflowExecution", &start()).await;
     let rejected = rejected.unwrap_err();
     assert_eq!(rejected.code, Code::ResourceExhausted);
@@ -245,15 +245,14 @@ async fn without_room_nothing_new_begins_and_what_runs_goes_on() {
         ..TerminateWorkflowExecutionRequest::default()
     };
     let ended = server.call::<TerminateWorkflowExecutionResponse>("TerminateWorkflowExecution", &terminate);
-    ended.await.expect("what makes room is done");
+    ended.await.expect("requests that free space are admitted");
 }
 
 #[tokio::test]
-async fn a_full_disk_admits_only_batches_that_end_or_delete_runs() {
+async fn a_full_disk_admits_only_batches_that_close_or_delete_runs() {
     use everlog_proto::api::batch::v1::BatchOperationSignal;
     use start_batch_operation_request::Operation;
 
-    let server = Fake { is_short_of_room: true, ..Fake::default() }.serve();
     let signal = BatchOperationSignal { signal: "s".into(), ..Default::default() };
     for (operation, expected) in [
         (Operation::DeletionOperation(Default::default()), None),
@@ -269,6 +268,7 @@ async fn a_full_disk_admits_only_batches_that_end_or_delete_runs() {
             operation: Some(operation),
             ..Default::default()
         };
+        let server = Fake { is_low_on_disk: true, ..Fake::default() }.serve();
         let started = server.call::<StartBatchOperationResponse>("StartBatchOperation", &request).await;
         assert_eq!(started.err().map(|status| status.code), expected, "{request:?}");
     }

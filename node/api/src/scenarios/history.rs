@@ -1,4 +1,4 @@
-//! Histories page by page, as they grow, and backwards.
+//! History reads: pagination, long polls, and reverse order.
 
 use everlog_engine::workflow::{
     reply::Reply,
@@ -10,14 +10,14 @@ use everlog_proto::api::{
     workflowservice::v1::*,
 };
 
-use crate::testing::{Fake, NAMESPACE, RUN_ID, Server, held, run, state};
+use crate::testing::{Fake, NAMESPACE, RUN_ID, Server, run, state, with_started_task};
 
 const ROWS: [&[i64]; 4] = [&[1, 2], &[3], &[4, 5, 6], &[7]];
 
-fn fake(answers: impl Fn(&Request) -> Reply + Send + Sync + 'static) -> Fake {
+fn fake(replies: impl Fn(&Request) -> Reply + Send + Sync + 'static) -> Fake {
     Fake {
         rows: ROWS.map(<[i64]>::to_vec).to_vec(),
-        answers: Box::new(move |request| Ok(answers(request))),
+        replies: Box::new(move |request| Ok(replies(request))),
         ..Fake::default()
     }
 }
@@ -56,7 +56,7 @@ async fn a_history_is_read_page_by_page() {
     let (events, token) = read(&server, &request).await;
     assert_eq!(events, [4, 5, 6, 7]);
     assert!(token.is_empty());
-    // A page size that makes no sense is the largest.
+    // An invalid page size selects the limit.
     for maximum_page_size in [0, -1, i32::MAX] {
         let request = GetWorkflowExecutionHistoryRequest { maximum_page_size, ..self::request() };
         assert_eq!(read(&server, &request).await.0.len(), 7);
@@ -71,8 +71,8 @@ async fn a_token_is_bound_to_its_run() {
     request.next_page_token = token.clone();
     request.execution.as_mut().unwrap().run_id = RUN_ID.into();
     assert_eq!(read(&server, &request).await.0, [3]);
-    let asked = server.fake.asked.lock().unwrap().last().unwrap().clone();
-    assert!(matches!(asked, Request::Read { run_id } if run_id == RUN_ID));
+    let requests = server.fake.requests.lock().unwrap().last().unwrap().clone();
+    assert!(matches!(requests, Request::Read { run_id } if run_id == RUN_ID));
     let rejection = async |run_id: &str, next_page_token: Vec<u8>| {
         let execution = Some(WorkflowExecution { workflow_id: "w".into(), run_id: run_id.into() });
         let request = GetWorkflowExecutionHistoryRequest { execution, next_page_token, ..self::request() };
@@ -98,7 +98,7 @@ async fn a_token_is_bound_to_its_run() {
 }
 
 #[tokio::test]
-async fn a_follower_waits_for_the_next_event() {
+async fn a_long_poll_waits_for_the_next_event() {
     let server = fake(|request| match request {
         Request::Watch { until: Until::Events(7), .. } => state(run(7, WorkflowExecutionStatus::Running)),
         Request::Read { .. } => state(run(7, WorkflowExecutionStatus::Running)),
@@ -109,20 +109,20 @@ async fn a_follower_waits_for_the_next_event() {
     let (events, token) = read(&server, &request).await;
     assert_eq!(events.len(), 7);
     request.next_page_token = token.clone();
-    // The long poll ended without an event: the reader comes again with the same token.
+    // The long poll timed out without an event, so the client gets the same token again.
     assert_eq!(read(&server, &request).await, (vec![], token));
 }
 
 #[tokio::test]
-async fn following_ends_with_the_run() {
+async fn a_long_poll_of_a_closed_run_returns_no_token() {
     let server = closed().serve();
     let request = GetWorkflowExecutionHistoryRequest { wait_new_event: true, ..request() };
     let (events, token) = read(&server, &request).await;
     assert_eq!((events.len(), token.len()), (7, 0));
 }
 
-#[tokio::test]
-async fn a_long_poll_ends_before_its_caller_gives_up() {
+#[tokio::test(start_paused = true)]
+async fn a_long_poll_returns_before_the_deadline() {
     for (timeout, expected) in [("3S", 2_000), ("500m", 0), ("90S", 20_000)] {
         let server = fake(|request| match request {
             Request::Watch { .. } => state(run(7, WorkflowExecutionStatus::Running)),
@@ -137,14 +137,16 @@ async fn a_long_poll_ends_before_its_caller_gives_up() {
         };
         let (events, token) = read(&server, &request).await;
         assert!(events.is_empty() && !token.is_empty());
-        let asked = server.fake.asked.lock().unwrap();
-        let Request::Watch { until: Until::Rests, timeout_ms, .. } = &asked[0] else { panic!("{asked:?}") };
-        assert!(timeout_ms.abs_diff(expected) < 100, "{timeout}: {timeout_ms}");
+        let requests = server.fake.requests.lock().unwrap();
+        let Request::Watch { until: Until::ClosedOrPaused, timeout_ms, .. } = &requests[0] else {
+            panic!("{requests:?}")
+        };
+        assert_eq!(*timeout_ms, expected, "{timeout}");
     }
 }
 
 #[tokio::test]
-async fn the_close_event_alone() {
+async fn the_close_event_filter_returns_only_that_event() {
     let close = HistoryEventFilterType::CloseEvent as i32;
     let request = GetWorkflowExecutionHistoryRequest { history_event_filter_type: close, ..request() };
     assert_eq!(read(&closed().serve(), &request).await, (vec![7], vec![]));
@@ -154,8 +156,8 @@ async fn the_close_event_alone() {
 }
 
 #[tokio::test]
-async fn who_replays_sees_what_the_worker_was_told() {
-    // (attempt, client, events after the seven that are written)
+async fn replaying_clients_see_transient_events() {
+    // (attempt, client, expected events after the seven stored ones)
     let cases: [(i32, &str, &[i64]); 6] = [
         (1, "temporal-python", &[8]),
         (1, "temporal-cli", &[8]),
@@ -165,21 +167,22 @@ async fn who_replays_sees_what_the_worker_was_told() {
         (3, "", &[]),
     ];
     for (attempt, client, more) in cases {
-        let server = fake(move |_| Reply::State(held(7, attempt))).serve().with("client-name", client);
+        let server =
+            fake(move |_| Reply::State(with_started_task(7, attempt))).serve().with("client-name", client);
         let (events, token) = read(&server, &request()).await;
         assert_eq!(events[7..], *more, "{attempt} {client}");
         assert!(token.is_empty());
-        // Only the last page has them.
+        // Only the last page includes them.
         let first = GetWorkflowExecutionHistoryRequest { maximum_page_size: 1, ..request() };
         assert_eq!(read(&server, &first).await.0, [1, 2]);
-        // Who follows gets them when they are written.
+        // A long poll gets them only once they are stored.
         let follow = GetWorkflowExecutionHistoryRequest { wait_new_event: true, ..request() };
         assert_eq!(read(&server, &follow).await.0.len(), 7);
     }
 }
 
 #[tokio::test]
-async fn backwards_from_the_newest() {
+async fn reverse_reads_start_at_the_newest_event() {
     let request = |next_page_token| GetWorkflowExecutionHistoryReverseRequest {
         namespace: NAMESPACE.into(),
         execution: self::request().execution,
@@ -198,6 +201,6 @@ async fn backwards_from_the_newest() {
     let (events, token) = read(&server, token).await;
     assert_eq!(events, [3, 2, 1]);
     assert!(token.is_empty());
-    let server = fake(|_| Reply::State(held(7, 1))).serve();
+    let server = fake(|_| Reply::State(with_started_task(7, 1))).serve();
     assert_eq!(read(&server, Vec::new()).await.0, [8, 7, 6, 5, 4]);
 }

@@ -1,4 +1,4 @@
-//! Namespaces from their registration on, lists of workflows, and what the server says of itself.
+//! Namespace management, advertised capabilities, list requests, and start validation.
 
 use everlog_engine::workflow::{
     reply::{Reply, Started},
@@ -46,7 +46,7 @@ async fn a_namespace_is_registered_once() {
     let described: DescribeNamespaceResponse = server.call("DescribeNamespace", &describe).await.unwrap();
     let info = described.namespace_info.unwrap();
     assert_eq!(info.limits.unwrap().blob_size_limit_error, 2 << 20);
-    // Nothing is promised that is not done.
+    // Implemented features are advertised.
     let capabilities = info.capabilities.unwrap();
     assert!(capabilities.eager_workflow_start && capabilities.worker_heartbeats);
     assert!(capabilities.poller_autoscaling && capabilities.worker_poll_complete_on_shutdown);
@@ -56,7 +56,7 @@ async fn a_namespace_is_registered_once() {
 }
 
 #[tokio::test]
-async fn a_feature_that_is_switched_off_is_rejected_and_not_advertised() {
+async fn a_disabled_feature_is_rejected_and_not_advertised() {
     let off = [
         "activity.enableStandalone",
         "frontend.enableSchedules",
@@ -87,7 +87,7 @@ async fn a_feature_that_is_switched_off_is_rejected_and_not_advertised() {
 }
 
 #[tokio::test]
-async fn a_namespace_is_changed_in_parts() {
+async fn a_namespace_update_changes_only_the_given_fields() {
     let server = Fake::default().serve();
     let update = async |info: UpdateNamespaceInfo, retention: Option<prost_types::Duration>| {
         let config = NamespaceConfig { workflow_execution_retention_ttl: retention, ..Default::default() };
@@ -125,7 +125,7 @@ async fn namespaces_are_listed_in_pages() {
     loop {
         let request = ListNamespacesRequest { page_size: 1, next_page_token, ..Default::default() };
         let page: ListNamespacesResponse = server.call("ListNamespaces", &request).await.unwrap();
-        // A full page has a token, and so the last one has nothing.
+        // A full page has a token, so the last page is empty.
         assert_eq!(page.namespaces.is_empty(), page.next_page_token.is_empty());
         names.extend(page.namespaces.into_iter().map(|namespace| namespace.namespace_info.unwrap().name));
         next_page_token = page.next_page_token;
@@ -133,11 +133,11 @@ async fn namespaces_are_listed_in_pages() {
             break;
         }
     }
-    assert_eq!(names, ["default", "other"]);
+    assert_eq!(names, ["default", "other", "temporal-system"]);
 }
 
 #[tokio::test]
-async fn older_lists_are_queries() {
+async fn legacy_lists_are_rewritten_as_queries() {
     let server = Fake::default().serve();
     let open = ListOpenWorkflowExecutionsRequest {
         namespace: NAMESPACE.into(),
@@ -158,8 +158,8 @@ async fn older_lists_are_queries() {
 }
 
 #[tokio::test]
-async fn a_start_is_settled_before_it_is_decided() {
-    let answers = |_: &Request| {
+async fn a_start_gets_its_defaults_before_it_reaches_the_shard() {
+    let replies = |_: &Request| {
         Ok(Reply::Started(Started {
             run_id: "run".into(),
             first_run_id: "first".into(),
@@ -169,20 +169,20 @@ async fn a_start_is_settled_before_it_is_decided() {
             eager_task: None,
         }))
     };
-    let server = Fake { answers: Box::new(answers), ..Fake::default() }.serve();
+    let server = Fake { replies: Box::new(replies), ..Fake::default() }.serve();
     let response: StartWorkflowExecutionResponse =
         server.call("StartWorkflowExecution", &start()).await.unwrap();
     assert_eq!((response.run_id.as_str(), response.first_execution_run_id.as_str()), ("run", "first"));
     assert!(response.started && response.link.is_some());
-    let asked = server.fake.asked.lock().unwrap();
-    let [Request::Start(request)] = &asked[..] else { panic!("{asked:?}") };
+    let requests = server.fake.requests.lock().unwrap();
+    let [Request::Start(request)] = &requests[..] else { panic!("{requests:?}") };
     assert_eq!(request.workflow_id_reuse_policy(), WorkflowIdReusePolicy::AllowDuplicate);
     assert_eq!(request.workflow_id_conflict_policy(), WorkflowIdConflictPolicy::Fail);
     assert!(!request.request_id.is_empty());
 }
 
 #[tokio::test]
-async fn the_first_fault_is_reported() {
+async fn the_first_validation_error_is_reported() {
     let (dynamic, _) = DynamicConfig::read([("limit.blobSize.error", "100")]).unwrap();
     let server = Fake::default().serve_with(dynamic);
     let rejection = async |request: StartWorkflowExecutionRequest| {

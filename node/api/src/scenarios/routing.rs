@@ -1,4 +1,4 @@
-//! Where calls go, and what happens when a leader is lost on the way.
+//! Forwarding, and retries when a leader is lost.
 
 use std::{
     collections::VecDeque,
@@ -54,25 +54,25 @@ fn at(places: impl IntoIterator<Item = Place>) -> Mutex<VecDeque<Place>> {
     Mutex::new(places.into_iter().collect())
 }
 
-/// Answers the first calls with errors.
+/// Returns a fake whose first calls fail with `errors`.
 fn failing(errors: Vec<CallError>, then: fn(&Request) -> Reply) -> Fake {
     let calls = AtomicUsize::new(0);
-    let answers = move |request: &Request| match errors.get(calls.fetch_add(1, Ordering::Relaxed)) {
+    let replies = move |request: &Request| match errors.get(calls.fetch_add(1, Ordering::Relaxed)) {
         Some(error) => Err(error.clone()),
         None => Ok(then(request)),
     };
-    Fake { answers: Box::new(answers), ..Fake::default() }
+    Fake { replies: Box::new(replies), ..Fake::default() }
 }
 
 #[tokio::test]
-async fn a_start_is_named_before_it_leaves() {
+async fn a_start_gets_a_request_id_before_it_is_forwarded() {
     let fake = Fake { places: at([Place::There(2)]), ..Fake::default() };
     let response = StartWorkflowExecutionResponse { run_id: "there".into(), ..Default::default() };
     fake.forwards.lock().unwrap().push_back(Ok(response.encode_to_vec().into()));
     let server = fake.serve().with("client-name", "temporal-python").with("authorization", "secret");
-    let answer: StartWorkflowExecutionResponse =
+    let response: StartWorkflowExecutionResponse =
         server.call("StartWorkflowExecution", &start()).await.unwrap();
-    assert_eq!(answer.run_id, "there");
+    assert_eq!(response.run_id, "there");
     let forwarded = server.fake.forwarded.lock().unwrap();
     let (node, path, message, metadata) = &forwarded[0];
     assert_eq!(*node, 2);
@@ -84,11 +84,11 @@ async fn a_start_is_named_before_it_leaves() {
 }
 
 #[tokio::test]
-async fn a_named_call_is_forwarded_as_it_came() {
+async fn a_call_with_a_request_id_is_forwarded_unchanged() {
     let fake = Fake { places: at([Place::There(3)]), ..Fake::default() };
     fake.forwards.lock().unwrap().push_back(Ok(Default::default()));
     let server = fake.serve();
-    // A field that this version doesn't know must arrive there too.
+    // An unknown field must be forwarded too.
     let mut message = signal("named").encode_to_vec();
     message.extend([0xf8, 0x7f, 0x01]);
     server.call_raw("SignalWorkflowExecution", message.clone().into()).await.unwrap();
@@ -104,25 +104,25 @@ async fn a_leader_that_moved_is_followed() {
     fake.forwards.lock().unwrap().push_back(Err(not_applied("not here")));
     fake.forwards.lock().unwrap().push_back(Ok(Default::default()));
     let server = fake.serve();
-    // Even a signal without a name may be sent again: it has reached nobody.
+    // Even a signal without a request id is retried, because no attempt was applied.
     server.call_raw("SignalWorkflowExecution", signal("").encode_to_vec().into()).await.unwrap();
-    assert_eq!(server.fake.asked.lock().unwrap().len(), 1);
+    assert_eq!(server.fake.requests.lock().unwrap().len(), 1);
     assert_eq!(server.fake.forwarded.lock().unwrap().len(), 2);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_call_whose_fate_is_unknown_is_repeated_only_if_it_is_named() {
+async fn a_call_with_an_unknown_outcome_is_retried_only_with_a_request_id() {
     let lost = || vec![CallError::from(Reject::Unavailable("the leader is gone".into()))];
     let server = failing(lost(), done).serve();
     server.call_raw("SignalWorkflowExecution", signal("named").encode_to_vec().into()).await.unwrap();
-    assert_eq!(server.fake.asked.lock().unwrap().len(), 2);
+    assert_eq!(server.fake.requests.lock().unwrap().len(), 2);
 
     let server = failing(lost(), done).serve();
     let rejected = server.call_raw("SignalWorkflowExecution", signal("").encode_to_vec().into()).await;
     assert_eq!(rejected.unwrap_err().code, Code::Unavailable);
-    assert_eq!(server.fake.asked.lock().unwrap().len(), 1);
+    assert_eq!(server.fake.requests.lock().unwrap().len(), 1);
 
-    // The same if another node lost it.
+    // The same holds for a forwarded call.
     let fake = Fake { places: at([Place::There(2)]), ..Fake::default() };
     fake.forwards.lock().unwrap().push_back(Err(Status::unavailable("reset")));
     let server = fake.serve();
@@ -132,7 +132,7 @@ async fn a_call_whose_fate_is_unknown_is_repeated_only_if_it_is_named() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn nobody_is_looked_for_without_end() {
+async fn the_search_for_a_leader_times_out() {
     let server = Fake { places: at([Place::Unknown]), ..Fake::default() }.serve();
     let began = tokio::time::Instant::now();
     let rejected = server.call_raw("SignalWorkflowExecution", signal("named").encode_to_vec().into()).await;
@@ -147,7 +147,7 @@ async fn nobody_is_looked_for_without_end() {
 }
 
 #[tokio::test]
-async fn a_forwarded_call_goes_no_further() {
+async fn a_forwarded_call_is_not_forwarded_again() {
     for (place, leader) in [(Place::There(7), Some("7")), (Place::Unknown, None)] {
         let server = Fake { places: at([place]), ..Fake::default() }.serve().called_by_node();
         let rejected = server
@@ -171,20 +171,20 @@ async fn a_forwarded_call_that_was_lost_does_not_claim_to_have_changed_nothing()
 }
 
 #[tokio::test]
-async fn a_rejection_is_an_answer() {
+async fn a_rejection_is_passed_to_the_client() {
     let fake = Fake { places: at([Place::There(2)]), ..Fake::default() };
     fake.forwards.lock().unwrap().push_back(Err(Status::not_found("no such workflow")));
     let server = fake.serve();
     assert_eq!(server.rejection("SignalWorkflowExecution", &signal("named")).await, "no such workflow");
 
-    let answers = |_: &Request| Ok(Reply::Rejected(Reject::InvalidArgument("written, yet rejected".into())));
-    let server = Fake { answers: Box::new(answers), ..Fake::default() }.serve();
+    let replies = |_: &Request| Ok(Reply::Rejected(Reject::InvalidArgument("written, yet rejected".into())));
+    let server = Fake { replies: Box::new(replies), ..Fake::default() }.serve();
     assert_eq!(server.rejection("SignalWorkflowExecution", &signal("named")).await, "written, yet rejected");
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_node_that_hangs_is_not_waited_for() {
-    // It leads for a while after it was asked; then this node takes over.
+    // Node 2 stays the leader for a while after the call was forwarded; then this node takes over.
     let hung = Place::There(2);
     let serve =
         || Fake { places: at([hung, hung, hung, Place::Here(1)]), hangs: true, ..Fake::default() }.serve();
@@ -192,11 +192,11 @@ async fn a_node_that_hangs_is_not_waited_for() {
     let began = tokio::time::Instant::now();
     server.call_raw("SignalWorkflowExecution", signal("named").encode_to_vec().into()).await.unwrap();
     assert!(began.elapsed().as_secs() < 2, "{:?}", began.elapsed());
-    assert_eq!(server.fake.asked.lock().unwrap().len(), 1);
+    assert_eq!(server.fake.requests.lock().unwrap().len(), 1);
 
-    // What may not be repeated waits for the answer, as long as its caller does.
+    // A call that is not idempotent waits for the response until its deadline.
     let server = serve().with("grpc-timeout", "5S");
     let rejected = server.call_raw("SignalWorkflowExecution", signal("").encode_to_vec().into()).await;
     assert_eq!(rejected.unwrap_err().code, Code::DeadlineExceeded);
-    assert!(server.fake.asked.lock().unwrap().is_empty());
+    assert!(server.fake.requests.lock().unwrap().is_empty());
 }

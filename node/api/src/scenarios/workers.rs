@@ -1,4 +1,4 @@
-//! Workers: waiting for tasks, answering them.
+//! Workers: polling for tasks and responding to them.
 
 use std::time::Duration;
 
@@ -55,13 +55,13 @@ async fn polled(server: &Server) -> (Vec<i64>, bool) {
 async fn a_task_brings_its_history() {
     let rows = vec![vec![1, 2], vec![3, 4, 5]];
     assert_eq!(polled(&serve(task(1, 5), rows.clone())).await, (vec![1, 2, 3, 4, 5, 6, 7], false));
-    // A worker that knows the beginning gets the rest, though it was written together with older events.
+    // A sticky worker gets only the new events, even if they share a row with older ones.
     assert_eq!(polled(&serve(task(4, 5), rows.clone())).await, (vec![4, 5, 6, 7], false));
     assert_eq!(polled(&serve(task(6, 5), rows)).await, (vec![6, 7], false));
 }
 
 #[tokio::test]
-async fn a_long_history_goes_on_elsewhere() {
+async fn a_long_history_is_continued_by_a_page_token() {
     let rows: Vec<Vec<i64>> = (1..=300).map(|id| vec![id]).collect();
     let (events, more) = polled(&serve(task(1, 300), rows)).await;
     assert_eq!(events, (1..=256).collect::<Vec<_>>());
@@ -69,7 +69,7 @@ async fn a_long_history_goes_on_elsewhere() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_empty_poll_ends_before_its_caller_gives_up() {
+async fn an_empty_poll_returns_before_the_deadline() {
     let rejection = async |timeout: Option<&str>| {
         let mut server = Fake::default().serve();
         if let Some(timeout) = timeout {
@@ -88,7 +88,7 @@ async fn an_empty_poll_ends_before_its_caller_gives_up() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_caller_who_leaves_takes_the_poll_along() {
+async fn a_canceled_call_drops_its_poll() {
     let server = Fake::default().serve().with("grpc-timeout", "60S");
     let poll = poll();
     let left = tokio::time::timeout(Duration::from_secs(5), server.rejection("PollWorkflowTaskQueue", &poll));
@@ -99,7 +99,7 @@ async fn a_caller_who_leaves_takes_the_poll_along() {
 }
 
 #[tokio::test]
-async fn a_worker_must_say_what_it_polls() {
+async fn poll_requests_are_validated() {
     let server = Fake::default().serve().with("grpc-timeout", "60S");
     let rejection = async |request: PollWorkflowTaskQueueRequest| {
         server.rejection("PollWorkflowTaskQueue", &request).await
@@ -117,10 +117,10 @@ async fn a_worker_must_say_what_it_polls() {
 }
 
 #[tokio::test]
-async fn the_next_task_comes_with_the_answer_to_the_last() {
-    let answers = |_: &Request| {
+async fn a_completion_response_carries_the_next_task() {
+    let replies = |_: &Request| {
         Ok(Reply::Completed(Box::new(CompletedReply {
-            is_forgotten: false,
+            is_discarded: false,
             response: RespondWorkflowTaskCompletedResponse {
                 reset_history_event_id: 9,
                 ..Default::default()
@@ -128,7 +128,7 @@ async fn the_next_task_comes_with_the_answer_to_the_last() {
             workflow_task: Some(Box::new(task(3, 4))),
         })))
     };
-    let fake = Fake { answers: Box::new(answers), rows: vec![vec![1, 2, 3], vec![4]], ..Fake::default() };
+    let fake = Fake { replies: Box::new(replies), rows: vec![vec![1, 2, 3], vec![4]], ..Fake::default() };
     let token = TaskToken {
         run: WorkflowKey::new(NAMESPACE_ID, "w").run(RUN_ID),
         task: TokenTask::Workflow { scheduled_event_id: 2, started_event_id: 3, attempt: 1, nonce: 1 },
@@ -144,8 +144,8 @@ async fn the_next_task_comes_with_the_answer_to_the_last() {
 }
 
 #[tokio::test]
-async fn heartbeats_of_a_task_end() {
-    let fake = Fake { answers: Box::new(|_| Ok(Reply::HeartbeatTimedOut)), ..Fake::default() };
+async fn a_workflow_task_heartbeat_timeout_is_not_found() {
+    let fake = Fake { replies: Box::new(|_| Ok(Reply::HeartbeatTimedOut)), ..Fake::default() };
     let token = TaskToken {
         run: WorkflowKey::new(NAMESPACE_ID, "w").run(RUN_ID),
         task: TokenTask::Workflow { scheduled_event_id: 2, started_event_id: 3, attempt: 1, nonce: 1 },
@@ -178,22 +178,22 @@ async fn an_activity_may_be_named_by_its_id() {
     assert_eq!(rejection("", "", "a").await, "");
     assert_eq!(rejection("w", "x", "a").await, "RunId is not valid UUID.");
     assert_eq!(rejection("w", "", "a").await, "");
-    let asked = server.fake.asked.lock().unwrap();
+    let requests = server.fake.requests.lock().unwrap();
     assert!(matches!(
-        &asked[..],
+        &requests[..],
         [Request::CompleteActivity { reference: ActivityRef::Id { run_id, activity_id }, .. }]
             if run_id.is_empty() && activity_id == "a"
     ));
-    // Without a workflow's id it is one that runs on its own.
-    let alone = server.fake.asked_alone.lock().unwrap();
+    // Without a workflow id, the request addresses a standalone activity.
+    let standalone = server.fake.standalone_requests.lock().unwrap();
     assert!(matches!(
-        &alone[..],
+        &standalone[..],
         [StandaloneRequest::CompleteActivity { reference: AttemptRef::Id { run_id }, .. }] if run_id.is_empty()
     ));
 }
 
 #[tokio::test]
-async fn an_activity_fails_as_an_application_does() {
+async fn an_activity_failure_must_be_an_application_failure() {
     let token = TaskToken {
         run: WorkflowKey::new(NAMESPACE_ID, "w").run(RUN_ID),
         task: TokenTask::Activity {
@@ -215,7 +215,7 @@ async fn an_activity_fails_as_an_application_does() {
 }
 
 #[tokio::test]
-async fn an_answer_to_a_query_that_is_too_large_fails_the_query() {
+async fn an_oversized_query_result_fails_the_query() {
     let token = TaskToken {
         run: WorkflowKey::new(NAMESPACE_ID, "w").run(RUN_ID),
         task: TokenTask::Query { id: 4, nonce: 1 },
@@ -229,8 +229,8 @@ async fn an_answer_to_a_query_that_is_too_large_fails_the_query() {
     };
     let server = Fake::default().serve();
     assert_eq!(server.rejection("RespondQueryTaskCompleted", &request).await, "");
-    let asked = server.fake.asked.lock().unwrap();
-    let [Request::AnswerQuery { request, .. }] = &asked[..] else { panic!("{asked:?}") };
+    let requests = server.fake.requests.lock().unwrap();
+    let [Request::AnswerQuery { request, .. }] = &requests[..] else { panic!("{requests:?}") };
     assert_eq!(request.completed_type(), QueryResultType::Failed);
     assert_eq!(request.error_message, "Blob data size exceeds limit.");
     assert!(request.query_result.is_none());

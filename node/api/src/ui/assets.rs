@@ -1,4 +1,4 @@
-//! The files of the UI, out of one directory and nothing outside of it.
+//! Serves the UI's static files from one directory, and never a file outside it.
 
 use std::path::{Path, PathBuf};
 
@@ -7,16 +7,16 @@ use http::{HeaderValue, Response, StatusCode, header};
 
 use crate::http::unescape;
 
-/// What every path that is no file shows: the UI finds its way from there.
+/// Served for every path that is not a file, because the UI does its own routing.
 pub(super) const INDEX: &str = "index.html";
-/// Files below it never change; their names do.
+/// Files under this prefix have content-hashed names and never change.
 const IMMUTABLE: &str = "_app/immutable/";
-/// Here a file that is not there is a mistake, and no path of the UI.
+/// Under this prefix, a missing file is a 404 instead of a UI route.
 const FILES_ONLY: &str = "_app/";
 pub(super) const UNKNOWN_TYPE: &str = "application/octet-stream";
 const FOREVER: &str = "public, max-age=31536000, immutable";
 
-/// A directory of files. A cheap handle.
+/// A directory of static files.
 #[derive(Clone)]
 pub(super) struct Assets {
     dir: PathBuf,
@@ -27,7 +27,7 @@ impl Assets {
         Assets { dir: dir.to_owned() }
     }
 
-    pub(super) async fn answer(&self, path: &str) -> Response<Body> {
+    pub(super) async fn respond(&self, path: &str) -> Response<Body> {
         let name = unescape(path.trim_start_matches('/')).filter(|name| is_plain(name));
         let bytes = match &name {
             Some(name) => self.read(name).await,
@@ -43,13 +43,13 @@ impl Assets {
             Some(bytes) => file(INDEX, bytes),
             None => text(
                 StatusCode::NOT_FOUND,
-                "The files of the Web UI are not there yet. The node gets them from the `temporal` program or from `ui.assets`; \
-                 its log says more. The cluster's own page is /everlog.\n",
+                "The Web UI's files are not available yet. The node gets them from the `temporal` CLI or from `ui.assets`; \
+                 see its log for details. The cluster status page is at /everlog.\n",
             ),
         }
     }
 
-    /// A file of the directory, wherever its links lead, as long as that is in the directory.
+    /// Reads a file, following symbolic links only if they stay within the directory.
     async fn read(&self, name: &str) -> Option<Vec<u8>> {
         let dir = tokio::fs::canonicalize(&self.dir).await.ok()?;
         let path = tokio::fs::canonicalize(dir.join(name)).await.ok()?;
@@ -58,7 +58,7 @@ impl Assets {
     }
 }
 
-/// Whether a name can only mean what is below the directory.
+/// Returns whether `name` is a relative path without hidden, parent or special components.
 fn is_plain(name: &str) -> bool {
     let is_plain =
         |part: &str| !part.is_empty() && !part.starts_with('.') && !part.contains(['\\', ':', '\0']);
@@ -82,7 +82,7 @@ fn text(status: StatusCode, text: &'static str) -> Response<Body> {
     response
 }
 
-/// By the name's ending; what is unknown is bytes, which no browser shows.
+/// Returns the content type for a file extension. Unknown files are served as bytes, which browsers do not render.
 pub(super) fn content_type(name: &str) -> &'static str {
     match name.rsplit('.').next().unwrap_or_default() {
         "html" => "text/html; charset=utf-8",

@@ -1,7 +1,7 @@
-//! Markdown that users wrote, as a page that the UI shows in a frame.
+//! Renders user-written Markdown as a page that the UI shows in a frame.
 //!
-//! Whoever may start a workflow may write it, so the page can do nothing: no script, no form, nothing that it
-//! would fetch, and HTML within the Markdown is text.
+//! Anyone who can start a workflow controls the content, so the page is sandboxed: no scripts, no forms, no external
+//! resources, and embedded HTML is escaped.
 
 use axum::body::Body;
 use http::{HeaderValue, Response, header};
@@ -18,7 +18,7 @@ const STYLE: &str = "body { margin: 0; padding: 1rem; font-family: sans-serif; o
      body[data-theme^='dark'] { background: #141414; color: #f8fafc; } \
      body[data-theme^='dark'] a { color: #8098f9; }";
 
-/// The page of the Markdown in a query.
+/// Renders the query parameter `content`.
 pub(super) fn page(query: &str) -> Response<Body> {
     let content = parameter(query, "content").unwrap_or_default();
     let theme = parameter(query, "theme").filter(|theme| is_word(theme)).unwrap_or_default();

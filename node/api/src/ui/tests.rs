@@ -1,4 +1,4 @@
-//! The port of the Web UI, asked without a browser.
+//! Tests of the Web UI port, without a browser.
 
 use std::fs;
 
@@ -15,7 +15,7 @@ struct Port {
 }
 
 impl Port {
-    /// A port with a few files, and one beside their directory.
+    /// Creates a UI with a few files, and one file outside its directory.
     fn new() -> Port {
         let dir = tempfile::tempdir().expect("a directory");
         let assets = dir.path().join("assets");
@@ -28,20 +28,20 @@ impl Port {
         Port { ui: Ui::new(http, &assets), _dir: dir }
     }
 
-    async fn ask(&self, request: http::request::Builder, body: &'static str) -> (Response<()>, String) {
-        let answer = self.ui.clone().serve(request.body(Body::from(body)).expect("a request")).await;
-        let (head, body) = answer.into_parts();
+    async fn invoke(&self, request: http::request::Builder, body: &'static str) -> (Response<()>, String) {
+        let response = self.ui.clone().serve(request.body(Body::from(body)).expect("a request")).await;
+        let (head, body) = response.into_parts();
         let body = body.collect().await.expect("a body").to_bytes();
         (Response::from_parts(head, ()), String::from_utf8_lossy(&body).into_owned())
     }
 
     async fn get(&self, path: &str) -> (Response<()>, String) {
-        self.ask(Request::get(path), "").await
+        self.invoke(Request::get(path), "").await
     }
 }
 
 #[tokio::test]
-async fn files_are_served_and_every_other_path_is_the_page() {
+async fn files_are_served_and_other_paths_get_the_index() {
     let port = Port::new();
     let (head, body) = port.get("/_app/immutable/x.js").await;
     assert_eq!((head.status(), body.as_str()), (StatusCode::OK, "1"));
@@ -78,7 +78,7 @@ async fn nothing_outside_of_the_dir_is_served() {
 }
 
 #[tokio::test]
-async fn pages_of_other_sites_may_not_act() {
+async fn cross_site_writes_are_rejected() {
     let port = Port::new();
     let path = "/api/v1/namespaces/default/workflows/w/signal/go";
     let post = || Request::builder().method(Method::POST).uri(path);
@@ -97,7 +97,7 @@ async fn pages_of_other_sites_may_not_act() {
         ),
     ] {
         let what = format!("{request:?}");
-        let (head, body) = port.ask(request, "{}").await;
+        let (head, body) = port.invoke(request, "{}").await;
         assert_eq!(head.status(), expected, "{what}: {body}");
     }
     let (head, _) = port.get("/").await;
@@ -106,7 +106,7 @@ async fn pages_of_other_sites_may_not_act() {
 }
 
 #[tokio::test]
-async fn the_api_is_written_for_the_ui() {
+async fn api_responses_use_the_style_of_the_ui() {
     let port = Port::new();
     let (head, body) = port.get("/api/v1/system-info").await;
     assert_eq!(head.headers()["content-type"], "application/json");
@@ -121,7 +121,7 @@ async fn the_api_is_written_for_the_ui() {
 }
 
 #[test]
-fn html_in_markdown_is_text() {
+fn html_in_markdown_is_escaped() {
     assert_eq!(rendered("# a <b>c</b>"), "<h1>a &lt;b&gt;c&lt;/b&gt;</h1>\n");
     assert_eq!(rendered("<script>x</script>"), "&lt;script&gt;x&lt;/script&gt;");
 }

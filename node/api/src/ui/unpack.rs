@@ -1,28 +1,31 @@
-//! Gets the files of the Web UI out of the `temporal` program, which carries them and hands them out only as a server.
+//! Extracts the Web UI's files from the `temporal` CLI, which embeds them and exposes them only over HTTP.
 //!
-//! The page is fetched, then all that it names, until nothing new is named.
+//! It starts a temporary development server and crawls it: the index page, then every file that is referenced.
 
 use std::{collections::BTreeSet, path::Path, process::Stdio, time::Duration};
 
 use anyhow::{Context, Result, ensure};
-use reqwest::{Client, Url};
+use reqwest::Client;
 use tokio::process::Command;
+use url::Url;
 
 use super::assets::{INDEX, UNKNOWN_TYPE, content_type};
 
-/// Files that browsers ask for by themselves, or that scripts name in parts.
+/// Files that the crawl would miss: browsers request them implicitly, or scripts build their names.
 const KNOWN: [&str; 6] =
     [INDEX, "_app/version.json", "favicon.ico", "site.webmanifest", "logo192.png", "logo512.png"];
 const TIMEOUT: Duration = Duration::from_secs(120);
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Fills the directory, unless it is there.
+/// Fills `dir` unless it exists. A failure is logged.
 pub async fn unpack(dir: std::path::PathBuf) {
     if !dir.exists() {
         match tokio::time::timeout(TIMEOUT, fill(&dir)).await.unwrap_or_else(|late| Err(late.into())) {
             Ok(()) => tracing::info!(dir = %dir.display(), "the Web UI is unpacked"),
             Err(error) => {
-                tracing::warn!("there is no Web UI, only the cluster's page at /everlog: {error:#}")
+                tracing::warn!(
+                    "cannot unpack the Web UI; serving only the cluster status page at /everlog: {error:#}"
+                )
             }
         }
     }
@@ -33,7 +36,7 @@ async fn fill(dir: &Path) -> Result<()> {
     let (port, ui_port) = (free()?, free()?);
     let found = Command::new("temporal").arg("--version").output().await;
     found.context("install the `temporal` program and start the node again, or set `ui.assets`")?;
-    // The end of its input ends the server, however this process ends.
+    // The server is killed when its stdin closes, however this process exits.
     let script = format!(
         "temporal server start-dev --ip 127.0.0.1 --port {port} --ui-port {ui_port} & read _; kill -9 $!"
     );
@@ -47,7 +50,7 @@ async fn fill(dir: &Path) -> Result<()> {
     let client = Client::builder().no_proxy().tls_certs_only([]).build()?;
     let root: Url = format!("http://127.0.0.1:{ui_port}/").parse()?;
     while client.get(root.clone()).send().await.is_err() {
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     let fresh = dir.with_extension("partial");
     let (mut waiting, mut seen) =
@@ -56,12 +59,12 @@ async fn fill(dir: &Path) -> Result<()> {
         if url.origin() != root.origin() || !seen.insert(url.clone()) {
             continue;
         }
-        let (name, answer) = (url.path().trim_start_matches('/'), client.get(url.clone()).send().await?);
-        // The server answers with its page for a file that it does not have.
+        let (name, response) = (url.path().trim_start_matches('/'), client.get(url.clone()).send().await?);
+        // The server returns the index page for missing files.
         let is_page =
-            answer.headers().get("content-type").is_some_and(|it| it.as_bytes().starts_with(b"text/html"));
-        if answer.status().is_success() && is_page == (name == INDEX) {
-            let (bytes, path) = (answer.bytes().await?, fresh.join(name));
+            response.headers().get("content-type").is_some_and(|it| it.as_bytes().starts_with(b"text/html"));
+        if response.status().is_success() && is_page == (name == INDEX) {
+            let (bytes, path) = (response.bytes().await?, fresh.join(name));
             tokio::fs::create_dir_all(path.parent().unwrap_or(&path)).await?;
             tokio::fs::write(path, &bytes).await?;
             for named in names(str::from_utf8(&bytes).unwrap_or_default()) {
@@ -73,7 +76,7 @@ async fn fill(dir: &Path) -> Result<()> {
     Ok(tokio::fs::rename(fresh, dir).await?)
 }
 
-/// All that looks like the path of a file in a script, a style or a page.
+/// Returns everything in a script, stylesheet or page that looks like a file path.
 fn names(text: &str) -> impl Iterator<Item = &str> {
     let is_path = |name: &&str| name.bytes().all(|it| it.is_ascii_alphanumeric() || b"_@./-".contains(&it));
     let pieces = text.split(['"', '\'', '`', '(', ')', '?', '#']).filter(is_path);

@@ -1,4 +1,4 @@
-//! Puts the layers of a configuration on top of each other.
+//! Merges the layers of the configuration: file, environment, command line.
 
 use std::path::{Path, PathBuf};
 
@@ -6,7 +6,7 @@ use toml::{Table, Value};
 
 use super::Config;
 
-/// The first part of every variable that is ours.
+/// The prefix of the environment variables that set configuration keys.
 pub const ENVIRONMENT_PREFIX: &str = "EVERLOG__";
 
 #[derive(Debug, thiserror::Error)]
@@ -17,7 +17,7 @@ pub enum Error {
     Parse { origin: String, message: String },
     #[error("`{0}` is not of the form key=value")]
     NotAnAssignment(String),
-    #[error("`{key}` from {origin} goes through `{part}`, which is a value and not a section")]
+    #[error("`{key}` from {origin} is invalid: `{part}` is a value, not a section")]
     NotASection { key: String, origin: &'static str, part: String },
     #[error("{key} {why}")]
     Invalid { key: &'static str, why: &'static str },
@@ -25,7 +25,8 @@ pub enum Error {
     Render(String),
 }
 
-/// Reads the file if there is one, then lays the environment and the assignments `a.b=value` over it.
+/// Reads the file if there is one, overrides it with the environment and then with the assignments `a.b=value`, and
+/// validates the result.
 pub fn load(
     file: Option<&Path>,
     environment: impl IntoIterator<Item = (String, String)>,
@@ -41,7 +42,7 @@ pub fn load(
     };
     for (name, value) in environment {
         if let Some(rest) = name.strip_prefix(ENVIRONMENT_PREFIX) {
-            // The names below `dynamic` are the only ones with capitals.
+            // Only the keys under `dynamic` contain capitals.
             let key = match rest.split_once("__") {
                 Some((section, name)) if section.eq_ignore_ascii_case("dynamic") => format!("dynamic.{name}"),
                 _ => rest.to_lowercase().replace("__", "."),
@@ -59,7 +60,7 @@ pub fn load(
     let mut config: Config = Value::Table(table)
         .try_into()
         .map_err(|error| Error::Parse { origin: "configuration".to_owned(), message: error.to_string() })?;
-    // A node whose list of peers says where it is listens there, unless it is told to listen elsewhere.
+    // A node listens on its address in `peers`, unless `listen` is set.
     if let Some(me) = config.peers.iter().find(|peer| peer.id == config.node_id) {
         let (api, peer) = (me.api.parse(), me.peer.parse());
         config.api.listen = api.ok().filter(|_| !has_api).unwrap_or(config.api.listen);
@@ -70,13 +71,13 @@ pub fn load(
 }
 
 fn parse(text: &str, origin: &str) -> Result<Table, Error> {
-    // Parsed once as the whole type as well: then an error names the line of the file.
+    // Also parse it as a `Config`, so that an error names the line of the file.
     let wrong = |message: String| Error::Parse { origin: origin.to_owned(), message };
     toml::from_str::<Config>(text).map_err(|error| wrong(error.to_string()))?;
     toml::from_str(text).map_err(|error| wrong(error.to_string()))
 }
 
-/// Puts a value where a dotted key points. Below `dynamic` the rest is one key, dots included.
+/// Sets the value at a dotted key. Under `dynamic` the rest is one key, including dots.
 fn set(table: &mut Table, key: &str, value: Value, origin: &'static str) -> Result<(), Error> {
     let mut at = table;
     let mut rest = key;
@@ -92,13 +93,13 @@ fn set(table: &mut Table, key: &str, value: Value, origin: &'static str) -> Resu
             break;
         }
     }
-    // Quoted as in a file, it is the same key.
+    // Accept a key in quotes, as in the file.
     let name = rest.strip_prefix('"').and_then(|rest| rest.strip_suffix('"')).unwrap_or(rest);
     at.insert(name.to_owned(), value);
     Ok(())
 }
 
-/// A value as the file would have it: a number, a truth, an array; anything else is a string.
+/// Parses a TOML value, such as a number, a boolean or an array. Anything else is a string.
 fn scalar(text: &str) -> Value {
     toml::from_str::<Table>(&format!("value = {text}"))
         .ok()
@@ -131,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_listens_where_its_peers_look_for_it() {
+    fn a_node_listens_on_its_address_in_peers() {
         let peers = r#"peers=[{ id = 2, peer = "127.0.0.1:7302", api = "127.0.0.1:7202" }]"#.to_owned();
         let mut given = vec![peers, "node_id=2".to_owned()];
         let config = load(None, [], &given).expect("loads");

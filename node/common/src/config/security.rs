@@ -1,4 +1,4 @@
-//! The keys for TLS, identities and roles. `docs/security.md` explains them.
+//! The configuration of TLS, authentication and roles. See `docs/security.md`.
 
 use std::{collections::BTreeMap, net::SocketAddr, path::PathBuf};
 
@@ -7,21 +7,21 @@ use serde::{Deserialize, Serialize};
 
 use super::{Config, Error, require};
 
-/// The name that `everlog cert` gives to nodes and operators.
+/// The name in the certificates that `everlog cert` issues to nodes and operators.
 pub const PEER_NAME: &str = "everlog-peer";
 
-/// A running cluster goes through these in order, node by node.
+/// The enforcement level. A running cluster is migrated through these in order, node by node.
 #[derive(Clone, Copy, Debug, Default, Deserialize, Serialize, PartialEq, Eq)]
 #[serde(rename_all = "lowercase")]
 pub enum Mode {
     Off,
-    /// Used where the other side can, and demanded of nobody.
+    /// Used if the other side supports it, but not required.
     Permissive,
     #[default]
     Required,
 }
 
-/// Files in PEM. They are read again when they change.
+/// PEM files, which are reloaded when they change.
 #[derive(Clone, Debug, Deserialize, Serialize, PartialEq)]
 #[serde(deny_unknown_fields)]
 pub struct Tls {
@@ -29,10 +29,10 @@ pub struct Tls {
     pub mode: Mode,
     pub certificate: PathBuf,
     pub key: PathBuf,
-    /// Who must have signed the other side's certificate.
+    /// The certificate authority that must have signed the other side's certificate.
     pub authority: Option<PathBuf>,
-    /// The other side must have a certificate with one of these names. Empty: it needs none, or [`PEER_NAME`]
-    /// as a peer.
+    /// The other side's certificate must have one of these names. Empty means that a client needs no certificate, and a
+    /// peer needs the name [`PEER_NAME`].
     #[serde(default)]
     pub names: Vec<String>,
 }
@@ -70,7 +70,7 @@ impl Default for Jwt {
 }
 
 impl Config {
-    /// Whether every caller of the API is encrypted and known.
+    /// Whether the API requires both TLS and authentication.
     pub fn is_api_protected(&self) -> bool {
         let has_roles = self.auth.as_ref().is_some_and(|auth| auth.mode == Mode::Required);
         self.api
@@ -103,10 +103,10 @@ impl Config {
                 "auth.certificates",
                 "needs `api.tls.authority`",
             )?;
-            let is_whole =
+            let is_complete =
                 |jwt: &Jwt| ![&jwt.keys, &jwt.audience].contains(&&String::new()) && jwt.refresh_seconds > 0;
             require(
-                auth.jwt.iter().all(is_whole),
+                auth.jwt.iter().all(is_complete),
                 "auth.jwt",
                 "needs `keys`, an `audience`, and `refresh_seconds` above 0",
             )?;

@@ -1,8 +1,8 @@
-//! `/metrics`, `/livez`, `/readyz` and `/clusterz` on their own port.
+//! The endpoints `/metrics`, `/livez`, `/readyz` and `/clusterz`.
 //!
-//! Alive means that the process answers; it does not ask for a quorum, or a minority that was cut off
-//! would be killed for no fault of its own. Ready means that no other node would serve callers better.
-//! Faults of the cluster, which no load balancer could route around, fail the checks of `/clusterz` instead.
+//! Liveness means only that the process answers. It needs no quorum, or a partitioned minority would be restarted for
+//! no reason. Readiness means that no other node would serve callers better. Faults of the whole cluster, which a load
+//! balancer cannot route around, fail `/clusterz` instead.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -18,24 +18,24 @@ use prometheus_client::metrics::{family::Family, gauge::Gauge};
 
 use super::Metrics;
 
-/// A list of named checks. A node has one for its readiness, and one for the health of the cluster.
+/// A registry of named checks. A node has one for its readiness, and one for the health of the cluster.
 #[derive(Clone, Default)]
-pub struct Health {
+pub struct HealthChecks {
     checks: Arc<Mutex<Vec<(&'static str, Check)>>>,
 }
 
 type Check = Box<dyn Fn() -> Result<(), String> + Send + Sync>;
 
-impl Health {
+impl HealthChecks {
     /// Adds a check. It must not block.
     pub fn check(&self, name: &'static str, check: impl Fn() -> Result<(), String> + Send + Sync + 'static) {
         self.checks.lock().unwrap_or_else(PoisonError::into_inner).push((name, Box::new(check)));
     }
 
-    /// Reports the checks as figures.
+    /// Registers a gauge that is 1 for each failing check.
     pub fn report(&self, metrics: &Metrics, name: &str, help: &str) {
         let failing = metrics.add(name, help, Family::<_, Gauge>::default());
-        // Checks know parts of the node that know the figures.
+        // Weak, because checks reference components that reference the metrics.
         let checks = Arc::downgrade(&self.checks);
         metrics.on_scrape(move || {
             let Some(checks) = checks.upgrade() else { return };
@@ -45,13 +45,13 @@ impl Health {
         });
     }
 
-    /// The checks that fail, each with its reason.
+    /// Returns the failing checks with their reasons.
     pub fn failures(&self) -> Vec<(&'static str, String)> {
         let checks = self.checks.lock().unwrap_or_else(PoisonError::into_inner);
         checks.iter().filter_map(|(name, check)| Some((*name, check().err()?))).collect()
     }
 
-    /// Whether all checks pass, and a line for each.
+    /// Returns whether all checks pass, and a report with a line for each.
     pub fn ready(&self) -> (bool, String) {
         let mut all = true;
         let mut lines = String::new();
@@ -68,7 +68,7 @@ impl Health {
     }
 }
 
-pub fn routes(metrics: Metrics, readiness: Health, cluster: Health) -> Router {
+pub fn routes(metrics: Metrics, readiness: HealthChecks, cluster: HealthChecks) -> Router {
     Router::new()
         .route("/metrics", get(read_metrics).with_state(metrics))
         .route("/livez", get(|| async { "ok\n" }))
@@ -81,7 +81,7 @@ async fn read_metrics(State(metrics): State<Metrics>) -> impl IntoResponse {
 }
 
 async fn read_checks(
-    State((health, good)): State<(Health, &'static str)>,
+    State((health, good)): State<(HealthChecks, &'static str)>,
     RawQuery(query): RawQuery,
 ) -> impl IntoResponse {
     let verbose =
@@ -89,7 +89,7 @@ async fn read_checks(
     match health.ready() {
         (true, lines) if verbose => (StatusCode::OK, format!("{lines}{good}\n")),
         (true, _) => (StatusCode::OK, format!("{good}\n")),
-        // Who is told no wants to know why, asked or not.
+        // A failure always includes the details.
         (false, lines) => (StatusCode::SERVICE_UNAVAILABLE, format!("{lines}not {good}\n")),
     }
 }

@@ -1,4 +1,4 @@
-//! Figures of the process. Some have the names that Temporal's runtime gives to their nearest relatives.
+//! Metrics of the process. Some use the names of their nearest equivalents in Temporal's Go runtime.
 
 use prometheus_client::metrics::{counter::Counter, family::Family, gauge::Gauge};
 
@@ -14,7 +14,7 @@ pub fn report(metrics: &Metrics) {
     let memory = [
         ("VmRSS:", gauge("process_resident_memory_bytes", "Bytes of memory in use")),
         ("RssAnon:", gauge("memory_allocated", "Bytes of memory in use that no file backs")),
-        ("RssAnon:", gauge("memory_heap", "The same")),
+        ("RssAnon:", gauge("memory_heap", "Same as memory_allocated")),
     ];
     metrics.on_scrape(move || {
         tasks.set(runtime.metrics().num_alive_tasks() as i64);

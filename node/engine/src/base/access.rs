@@ -1,4 +1,4 @@
-//! Who calls, and the roles that a caller has.
+//! Principals, roles and permissions.
 
 use std::{fmt, str::FromStr};
 
@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 /// Temporal's name for "all namespaces, and the cluster" (common/authorization/default_jwt_claim_mapper.go).
 const SYSTEM: &str = "temporal-system";
 
-/// A caller whose credential was checked.
+/// An authenticated caller.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Principal {
     /// `jwt`, `api-key` or `certificate`. Empty for a caller without a valid credential.
@@ -30,13 +30,13 @@ const ROLES: [(Role, &str); 4] =
 /// A role in one namespace or in all of them, written `namespace:role`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Permission {
-    /// None: all, and the cluster.
+    /// `None` grants the role in all namespaces and on the cluster.
     pub namespace: Option<String>,
     pub role: Role,
 }
 
 impl Permission {
-    /// No namespace means the cluster.
+    /// Whether this permission grants `role` in `namespace`, or on the cluster if that is `None`.
     pub fn allows(&self, role: Role, namespace: Option<&str>) -> bool {
         self.role >= role && (self.namespace.is_none() || self.namespace.as_deref() == namespace)
     }
@@ -53,7 +53,10 @@ impl FromStr for Permission {
             },
         );
         read.ok_or_else(|| {
-            format!("`{text}` is not NAMESPACE:read|worker|write|admin; `{SYSTEM}` means all namespaces")
+            format!(
+                "invalid permission `{text}`: expected NAMESPACE:read|worker|write|admin; \
+                 `{SYSTEM}` means all namespaces"
+            )
         })
     }
 }

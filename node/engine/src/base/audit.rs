@@ -1,6 +1,6 @@
-//! The audit log: who did what. The record of an act travels in the same entry of the log as its effect.
+//! The audit log. An audit event is committed in the same Raft entry as the change it describes.
 //!
-//! An [`Envelope`] lies around that entry. Its records become rows of the shard's first slot, ordered by time.
+//! An [`Envelope`] wraps that entry. Its events become rows in the shard's first slot, ordered by time.
 
 use serde::{Deserialize, Serialize};
 
@@ -15,12 +15,12 @@ use crate::base::{
 pub const ENVELOPE_KIND: u8 = b'U';
 const RECORD_KIND: u8 = b'u';
 const VERSION: u8 = 1;
-/// Callers choose these texts.
+/// Maximum length of the fields that callers control. Longer values are truncated.
 const TEXT_BYTES_MAX: usize = 1_000;
 
-/// A call that changed something, or was rejected.
+/// A call that changed something or was rejected.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Act {
+pub struct AuditEvent {
     pub principal: Principal,
     /// The address of the caller's connection.
     pub from: String,
@@ -31,28 +31,28 @@ pub struct Act {
     pub outcome: String,
 }
 
-/// A call on its way to a decision.
+/// A call that is to be audited once it has been decided.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Attempt {
-    pub act: Act,
-    /// It is recorded only if it changes something: workers call all the time.
+pub struct AuditedCall {
+    pub event: AuditEvent,
+    /// Record the call only if it changes something. Set for the frequent calls of workers.
     pub is_routine: bool,
 }
 
-impl Act {
-    /// The same with the result of its decision.
-    pub fn decided(self, has_changed: bool, reject: Option<&Reject>) -> Act {
+impl AuditEvent {
+    /// Fills in the outcome of the decision.
+    pub fn decided(self, has_changed: bool, reject: Option<&Reject>) -> AuditEvent {
         let outcome = match (reject, has_changed) {
             (Some(reject), true) => format!("done, rejected: {}", variant(reject)),
             (Some(reject), false) => format!("rejected: {}", variant(reject)),
             (None, true) => "done".to_owned(),
-            // A repetition, or an update that a worker is still to decide.
+            // A duplicate request, or an update that a worker has yet to accept.
             (None, false) => "accepted".to_owned(),
         };
-        Act { outcome, ..self }.shortened()
+        AuditEvent { outcome, ..self }.shortened()
     }
 
-    pub fn shortened(mut self) -> Act {
+    pub fn shortened(mut self) -> AuditEvent {
         for text in [&mut self.principal.name, &mut self.namespace, &mut self.entity, &mut self.outcome] {
             text.truncate(text.floor_char_boundary(TEXT_BYTES_MAX));
             text.shrink_to_fit();
@@ -61,20 +61,20 @@ impl Act {
     }
 }
 
-/// The name of an enum's variant, without its content, which may be a user's data.
+/// The name of an enum variant without its fields, which may contain user data.
 pub fn variant(value: &impl std::fmt::Debug) -> String {
     format!("{value:?}").chars().take_while(char::is_ascii_alphanumeric).collect()
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AuditRecord {
-    /// Later than that of any record before it in its slot.
+    /// Strictly increasing within a slot.
     pub at: Time,
     pub slot: u16,
-    /// The entry with the act.
+    /// Shard and index of the Raft entry that carried the event.
     pub shard: u16,
     pub index: u64,
-    pub act: Act,
+    pub event: AuditEvent,
 }
 
 impl AuditRecord {
@@ -90,14 +90,14 @@ impl AuditRecord {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Envelope {
     pub at: Time,
-    pub acts: Vec<Act>,
-    /// Records that have outlived their retention, by slot and time.
+    pub events: Vec<AuditEvent>,
+    /// Records to delete because their retention has passed, by slot and time.
     pub expired: Vec<(u16, Time)>,
 }
 
 impl Envelope {
-    /// `entry` is empty if the acts had no effect.
-    pub fn around(&self, entry: &[u8]) -> Vec<u8> {
+    /// Encodes the envelope followed by `entry`, which is empty if the calls changed nothing.
+    pub fn wrap(&self, entry: &[u8]) -> Vec<u8> {
         let mut bytes = vec![ENVELOPE_KIND, VERSION];
         codec::append_framed(&mut bytes, self);
         bytes.extend_from_slice(entry);
@@ -110,12 +110,12 @@ impl Envelope {
     }
 
     pub fn apply(self, rows: &mut impl Rows, slot: u16, shard: u16, index: u64) {
-        // The clocks of leaders differ, and a reader who goes on behind a time must miss nothing.
+        // Keep times strictly increasing despite clock skew between leaders: readers resume after a time.
         let latest = rows::kind_start(slot, Kind::Audit);
         let mut at = Time(rows.get(&latest).and_then(|it| it.try_into().ok()).map_or(0, i64::from_be_bytes));
-        for act in self.acts {
+        for event in self.events {
             at = self.at.max(Time(at.0.saturating_add(1)));
-            rows.put_new(row_key(slot, at), AuditRecord { at, slot, shard, index, act }.encode());
+            rows.put_new(row_key(slot, at), AuditRecord { at, slot, shard, index, event }.encode());
         }
         rows.put(latest, at.0.to_be_bytes().into());
         self.expired.into_iter().for_each(|(slot, at)| rows.delete(row_key(slot, at)));
@@ -131,12 +131,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_envelope_is_read_as_it_was() {
-        let act = Act { operation: "Signal".into(), entity: "workflow w".into(), ..Act::default() };
-        let envelope = Envelope { at: Time(7), acts: vec![act], expired: vec![(64, Time(3))] };
+    fn an_envelope_round_trips() {
+        let event =
+            AuditEvent { operation: "Signal".into(), entity: "workflow w".into(), ..AuditEvent::default() };
+        let envelope = Envelope { at: Time(7), events: vec![event], expired: vec![(64, Time(3))] };
         let path = concat!(env!("CARGO_MANIFEST_DIR"), "/golden/envelope-1.bin");
-        let stored = crate::testing::golden_file(path, || envelope.around(b"entry"));
-        assert_eq!(stored, envelope.around(b"entry"));
+        let stored = crate::testing::golden_file(path, || envelope.wrap(b"entry"));
+        assert_eq!(stored, envelope.wrap(b"entry"));
         assert_eq!(Envelope::open(&stored).unwrap(), (envelope, &b"entry"[..]));
     }
 }

@@ -1,7 +1,7 @@
-//! How values become bytes: `[kind][version]`, then bincode over frozen structs.
+//! The storage encoding: `[kind][version]`, followed by bincode.
 //!
-//! bincode is not self-describing, so a struct that was ever stored never changes: a new shape is a new
-//! version, converted on read. API messages are stored as their own protobuf bytes.
+//! bincode is not self-describing, so the layout of a stored struct is frozen. A new layout gets a new version and the
+//! old one is converted on read. API messages are stored as protobuf bytes.
 
 use std::{fmt, ops::Deref};
 
@@ -12,7 +12,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, de::DeserializeOwn
 
 #[derive(Debug, thiserror::Error)]
 pub enum CodecError {
-    #[error("record is empty or cut short")]
+    #[error("record is empty or truncated")]
     Short,
     #[error("record has kind {found}, expected {expected}")]
     Kind { expected: u8, found: u8 },
@@ -22,13 +22,13 @@ pub enum CodecError {
     Decode(#[from] bincode::Error),
 }
 
-/// Without a limit: how large something may grow is decided before it is written. What claims to be larger than
-/// its bytes is damaged, and found to be.
+/// No size limit: sizes are checked before a value is written. A length that exceeds the input is still detected as
+/// corruption.
 fn options() -> impl Options {
     bincode::DefaultOptions::new().with_fixint_encoding().reject_trailing_bytes().with_no_limit()
 }
 
-/// Encodes `value` behind its kind and version.
+/// Encodes `value`, prefixed with its kind and version.
 pub fn encode<T: Serialize>(kind: u8, version: u8, value: &T) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(256);
     bytes.extend([kind, version]);
@@ -36,22 +36,22 @@ pub fn encode<T: Serialize>(kind: u8, version: u8, value: &T) -> Vec<u8> {
     bytes
 }
 
-fn append<T: Serialize>(bytes: &mut Vec<u8>, value: &T) {
+pub fn append<T: Serialize>(bytes: &mut Vec<u8>, value: &T) {
     options().serialize_into(bytes, value).expect("plain data always encodes into memory");
 }
 
-/// How many bytes a value takes.
+/// The encoded size of `value` in bytes.
 pub fn size<T: Serialize>(value: &T) -> usize {
     options().serialized_size(value).map_or(usize::MAX, |bytes| bytes as usize)
 }
 
-/// Proves that whoever decodes the value's bytes gets a value.
-pub fn prove<T: Serialize + DeserializeOwned>(value: &T) -> Result<(), CodecError> {
+/// Checks that the encoding of `value` can be decoded again.
+pub fn check_round_trip<T: Serialize + DeserializeOwned>(value: &T) -> Result<(), CodecError> {
     options().deserialize::<T>(&options().serialize(value)?)?;
     Ok(())
 }
 
-/// Appends `value` behind its length.
+/// Appends `value`, prefixed with its length.
 pub fn append_framed<T: Serialize>(bytes: &mut Vec<u8>, value: &T) {
     let at = bytes.len();
     bytes.extend([0; size_of::<u64>()]);
@@ -61,7 +61,7 @@ pub fn append_framed<T: Serialize>(bytes: &mut Vec<u8>, value: &T) {
     bytes[at..from].copy_from_slice(&length.to_le_bytes());
 }
 
-/// Takes what [`append_framed`] wrote from the front of `bytes`.
+/// Splits a frame written by [`append_framed`] off the front of `bytes`.
 pub fn take_framed<'a>(bytes: &mut &'a [u8]) -> Result<&'a [u8], CodecError> {
     let (length, rest) = bytes.split_first_chunk().ok_or(CodecError::Short)?;
     let length = usize::try_from(u64::from_le_bytes(*length)).map_err(|_| CodecError::Short)?;
@@ -70,7 +70,7 @@ pub fn take_framed<'a>(bytes: &mut &'a [u8]) -> Result<&'a [u8], CodecError> {
     Ok(framed)
 }
 
-/// Appends a part of a state behind its name and version. One that says nothing is left out.
+/// Appends a section of a state, prefixed with its name and version. A section with the default value is omitted.
 pub fn append_part<T: Serialize + Default + PartialEq>(bytes: &mut Vec<u8>, name: u8, version: u8, part: &T) {
     if *part != T::default() {
         bytes.extend([name, version]);
@@ -78,7 +78,7 @@ pub fn append_part<T: Serialize + Default + PartialEq>(bytes: &mut Vec<u8>, name
     }
 }
 
-/// Takes what [`append_part`] wrote from the front of `bytes`: name, version and body.
+/// Splits a section written by [`append_part`] off the front of `bytes`. Returns its name, version and body.
 pub fn take_part<'a>(bytes: &mut &'a [u8]) -> Result<(u8, u8, &'a [u8]), CodecError> {
     let ([name, version], rest) = bytes.split_first_chunk().ok_or(CodecError::Short)?;
     *bytes = rest;
@@ -98,7 +98,7 @@ pub fn decode_body<T: DeserializeOwned>(body: &[u8]) -> Result<T, CodecError> {
     Ok(options().deserialize(body)?)
 }
 
-/// The body of a record that has had only one version so far.
+/// Checks kind and version of a record that has only one version, and returns its body.
 pub fn body(kind: u8, version: u8, bytes: &[u8]) -> Result<&[u8], CodecError> {
     match open(kind, bytes)? {
         (found, body) if found == version => Ok(body),
@@ -106,12 +106,12 @@ pub fn body(kind: u8, version: u8, bytes: &[u8]) -> Result<&[u8], CodecError> {
     }
 }
 
-/// Decodes such a record.
+/// Decodes a record that has only one version.
 pub fn decode<T: DeserializeOwned>(kind: u8, version: u8, bytes: &[u8]) -> Result<T, CodecError> {
     decode_body(body(kind, version, bytes)?)
 }
 
-/// An API message inside a bincode record: stored as its protobuf bytes, which are the same for equal messages.
+/// An API message inside a bincode record, stored as deterministic protobuf: equal messages have equal bytes.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Proto<M>(pub M);
 

@@ -1,4 +1,4 @@
-//! What a kind of entity says of itself, so that entries can change it and an operator can set it apart.
+//! The interface that each kind of entity implements, so that log entries can change it and it can be quarantined.
 
 use std::{
     any::Any,
@@ -8,25 +8,26 @@ use std::{
 
 use super::rows::{ApplyError, Rows};
 
-/// Names an entity. Each kind implements it beside its rows.
+/// The key of an entity. Each kind implements this in its `rows` module.
 pub trait EntityKey: Clone + Ord + fmt::Debug {
-    /// What an entry says of one entity.
+    /// The change to one entity in one log entry.
     type Change;
 
     fn of_change(change: &Self::Change) -> Self;
-    /// What it is, its namespace's id, and its own.
+    /// The kind's name, the namespace id and the entity's id.
     fn named(&self) -> (&'static str, &str, &str);
-    /// If the change does not fit, some of it may be written.
+    /// Applies a committed change. On error some rows may already be written: see [`Rows::attempt`].
     fn apply(rows: &mut impl Rows, change: &Self::Change) -> Result<(), ApplyError>;
-    /// Removes all its rows. Those in lists are found by way of its state, if that is readable.
+    /// Deletes all rows of the entity. Visibility rows are found through its state, so they remain if that is
+    /// unreadable.
     fn remove(&self, rows: &mut impl Rows);
 
-    /// The rows by which a leader finds out that it wants something. An unreadable state names none.
-    fn waking(&self, _rows: &impl Rows) -> Vec<Vec<u8>> {
+    /// Keys of the rows through which a leader finds the entity's pending work. Empty if the state is unreadable.
+    fn wake_rows(&self, _rows: &impl Rows) -> Vec<Vec<u8>> {
         Vec::new()
     }
 
-    /// The entities with this id that an operator may set apart.
+    /// The entities with this id that an operator may quarantine.
     fn with_id(_namespace_id: &str, _id: &str) -> Vec<Self> {
         Vec::new()
     }
@@ -37,8 +38,8 @@ pub trait EntityKey: Clone + Ord + fmt::Debug {
     }
 }
 
-/// Runs what may fail or panic. Its rows are taken back then, so it leaves nothing half done.
-pub fn guarded<T, E: fmt::Display>(work: impl FnOnce() -> Result<T, E>) -> Result<T, String> {
+/// Runs `work`, turning an error or a panic into a message. Callers roll back its writes, which makes it unwind-safe.
+pub fn catch_panic<T, E: fmt::Display>(work: impl FnOnce() -> Result<T, E>) -> Result<T, String> {
     match catch_unwind(AssertUnwindSafe(work)) {
         Ok(done) => done.map_err(|error| error.to_string()),
         Err(panic) => Err(format!("panicked: {}", text_of(&*panic))),
@@ -47,5 +48,5 @@ pub fn guarded<T, E: fmt::Display>(work: impl FnOnce() -> Result<T, E>) -> Resul
 
 fn text_of(panic: &(dyn Any + Send)) -> &str {
     let text = panic.downcast_ref::<&str>().copied();
-    text.or_else(|| panic.downcast_ref::<String>().map(String::as_str)).unwrap_or("for no reason given")
+    text.or_else(|| panic.downcast_ref::<String>().map(String::as_str)).unwrap_or("no message")
 }

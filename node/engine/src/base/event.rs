@@ -1,4 +1,4 @@
-//! Records about event types that several verbs lean on.
+//! Classification of history events.
 
 use everlog_proto::api::{
     enums::v1::EventType,
@@ -10,10 +10,10 @@ pub fn event_type(event: &HistoryEvent) -> EventType {
     EventType::try_from(event.event_type).unwrap_or(EventType::Unspecified)
 }
 
-/// Whether an event has to wait for its id while a workflow task is running.
+/// Whether an event of this type is buffered while a workflow task is running.
 ///
-/// The worker that holds the task computes against the history it was given; what happens meanwhile gets
-/// its place after the task's completion (historybuilder/event_store.go, bufferEvent).
+/// The worker computes against the history it was given, so events that arrive meanwhile get their ids after the task
+/// completes (Temporal: historybuilder/event_store.go, bufferEvent).
 pub fn waits_for_task(event_type: EventType) -> bool {
     use EventType::*;
     !matches!(
@@ -47,7 +47,8 @@ pub fn waits_for_task(event_type: EventType) -> bool {
     )
 }
 
-/// Completions come last when buffered events get their ids, so that each follows its Started event.
+/// Whether the event is a completion. Completions are flushed from the buffer last, so that each follows its Started
+/// event.
 pub fn is_completion(event: &HistoryEvent) -> bool {
     use EventType::*;
     matches!(
@@ -68,7 +69,7 @@ pub fn is_completion(event: &HistoryEvent) -> bool {
     )
 }
 
-/// Whether the event ends the run.
+/// Whether the event closes the run.
 pub fn is_close(event_type: EventType) -> bool {
     use EventType::*;
     matches!(
@@ -93,7 +94,7 @@ pub fn finished_activity(event: &HistoryEvent) -> Option<i64> {
     }
 }
 
-/// The initiated event id of the child that this event finishes or says not to have started, if it does.
+/// The initiated event id of the child workflow whose close or failed start this event reports, if any.
 pub fn finished_child(event: &HistoryEvent) -> Option<i64> {
     match event.attributes.as_ref()? {
         Attributes::StartChildWorkflowExecutionFailedEventAttributes(a) => Some(a.initiated_event_id),
@@ -106,7 +107,7 @@ pub fn finished_child(event: &HistoryEvent) -> Option<i64> {
     }
 }
 
-/// The scheduled event id of the Nexus operation that this event ends, if it does.
+/// The scheduled event id of the Nexus operation that this event finishes, if any.
 pub fn finished_operation(event: &HistoryEvent) -> Option<i64> {
     match event.attributes.as_ref()? {
         Attributes::NexusOperationCompletedEventAttributes(a) => Some(a.scheduled_event_id),
@@ -117,7 +118,7 @@ pub fn finished_operation(event: &HistoryEvent) -> Option<i64> {
     }
 }
 
-/// What a Started event began: the scheduled event id of an activity, the initiated event id of a child.
+/// For a Started event, the scheduled event id of its activity or the initiated event id of its child.
 pub fn started_of(event: &HistoryEvent) -> Option<i64> {
     match event.attributes.as_ref()? {
         Attributes::ActivityTaskStartedEventAttributes(a) => Some(a.scheduled_event_id),
@@ -126,7 +127,7 @@ pub fn started_of(event: &HistoryEvent) -> Option<i64> {
     }
 }
 
-/// Gives a completion the id of the Started event that was written just before it.
+/// Sets `started_event_id` of a completion. `started` pairs scheduled or initiated ids with the ids of Started events.
 pub fn wire_started_id(event: &mut HistoryEvent, started: &[(i64, i64)]) {
     let Some(scheduled) = finished_activity(event).or_else(|| finished_child(event)) else { return };
     let Some((_, started_id)) = started.iter().find(|(id, _)| *id == scheduled) else { return };

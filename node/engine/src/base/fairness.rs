@@ -1,13 +1,13 @@
-//! Who is served first: priorities, and fairness keys, by which tasks of a queue take turns.
+//! Task priorities and fairness keys.
 
 use serde::{Deserialize, Serialize};
 
 pub const PRIORITY_MIN: i32 = 1;
 pub const PRIORITY_MAX: i32 = 5;
-/// What a task without a priority gets: the middle, so that there is room on both sides.
+/// The default priority: the middle of the range, so that tasks can be ranked above and below it.
 pub const PRIORITY_DEFAULT: i32 = 3;
 
-/// The priority in force for the API's priority key: 1 is served first, 0 means that none was given.
+/// The effective priority for the API's priority key: 1 is dispatched first, 0 means unset.
 pub fn priority(key: i32) -> i32 {
     match key {
         ..=0 => PRIORITY_DEFAULT,
@@ -15,11 +15,11 @@ pub fn priority(key: i32) -> i32 {
     }
 }
 
-/// With whom a task shares its turns.
+/// The fairness key and weight of a task. Keys share a queue in proportion to their weights.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Fairness {
     pub key: String,
-    /// 0: none was given.
+    /// 0 means unset.
     pub weight: f32,
 }
 

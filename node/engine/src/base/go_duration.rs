@@ -1,4 +1,4 @@
-//! Durations as users of Temporal write them: `1h30m`, `1.5s`, `2d`, `300ms`.
+//! Durations in Go's syntax, with Temporal's extension for days: `1h30m`, `1.5s`, `2d`, `300ms`.
 
 const NANOSECOND: i64 = 1;
 const MICROSECOND: i64 = 1_000 * NANOSECOND;
@@ -8,7 +8,7 @@ const MINUTE: i64 = 60 * SECOND;
 const HOUR: i64 = 60 * MINUTE;
 const DAY: i64 = 24 * HOUR;
 
-/// In nanoseconds, or nothing if `text` is no such duration or is too long.
+/// Parses a duration into nanoseconds. Returns `None` if `text` is malformed or overflows.
 pub fn parse(text: &str) -> Option<i64> {
     let (negative, unsigned) = match text.strip_prefix('-') {
         Some(rest) => (true, rest),
@@ -36,7 +36,7 @@ pub fn parse(text: &str) -> Option<i64> {
     Some(if negative { -total } else { total })
 }
 
-/// `hh:mm:ss`, with hours as many as there are.
+/// Parses `hh:mm:ss` into nanoseconds. Hours may exceed 23.
 pub fn parse_clock(text: &str) -> Option<i64> {
     let mut parts = text.split(':');
     let (hours, minutes, seconds) = (parts.next()?, parts.next()?, parts.next()?);

@@ -1,20 +1,20 @@
-//! Who is who, and where it lives.
+//! Keys of workflows and runs, and their hash partitioning.
 //!
-//! One routing rule serves workflow ids and task-queue names alike: a hash of the namespace and the
-//! key gives one of [`SLOTS`] slots, the cluster's slot map gives the slot's shard. The slot, never the
-//! shard, is part of storage keys, so shards can be split and moved without rewriting data.
+//! Workflow ids and task queue names are routed alike: a hash of namespace and name selects one of [`SLOTS`] slots, and
+//! the cluster's slot map assigns the slot to a shard. Storage keys contain the slot and never the shard, so shards can
+//! be split and moved without rewriting data.
 
 use std::{fmt, sync::Arc};
 
 use serde::{Deserialize, Serialize};
 
-/// How many slots the key space is cut into. Fixed for ever: it is part of every storage key.
+/// Number of hash slots. It can never change, because the slot is part of every storage key.
 pub const SLOTS: u16 = 4096;
-/// Slots that always belong to the same shard: what lists and counts read lies together for all of them,
-/// so that a list need not look into every slot. As many as there are when a shard is as small as it can be.
+/// Size of a block: consecutive slots that always belong to the same shard, and so the smallest possible shard.
+/// Visibility rows are keyed by block, so that a list or count need not scan every slot.
 pub const SLOTS_PER_BLOCK: u16 = 64;
 
-/// The block of a slot, named by its first slot.
+/// The block of a slot, identified by its first slot.
 pub fn block(slot: u16) -> u16 {
     slot / SLOTS_PER_BLOCK * SLOTS_PER_BLOCK
 }
@@ -34,7 +34,7 @@ pub struct RunKey {
     pub run_id: Arc<str>,
 }
 
-/// What runs standalone. Appended to, never reordered: it is stored.
+/// The kind of a standalone execution. Stored: append variants, never reorder them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum StandaloneKind {
     Activity,
@@ -43,7 +43,7 @@ pub enum StandaloneKind {
 }
 
 impl StandaloneKind {
-    /// Sets the kinds apart in keys of rows.
+    /// The byte that identifies the kind in row keys.
     pub(crate) fn letter(self) -> u8 {
         match self {
             StandaloneKind::Activity => b'a',
@@ -55,7 +55,7 @@ impl StandaloneKind {
         [StandaloneKind::Activity, StandaloneKind::Operation].into_iter().find(|kind| kind.letter() == letter)
     }
 
-    /// How messages call one.
+    /// The kind's name in error messages.
     pub fn noun(self) -> &'static str {
         match self {
             StandaloneKind::Activity => "activity",

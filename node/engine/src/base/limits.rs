@@ -1,17 +1,18 @@
-//! Every bound has a name, its unit last. The values are Temporal's defaults, and each carries the
-//! dynamic-config key under which users know it. Which of them users may change is the node's to say, and
-//! which are checked yet those of `docs/configuration.md`.
+//! Per-namespace limits.
+//!
+//! The defaults are Temporal's, and each field is documented with its dynamic config key there. The node decides which
+//! limits users can change; see `docs/configuration.md`.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-/// The limits in force for one namespace.
+/// The effective limits of one namespace.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Limits {
     /// `limit.blobSize.error`
     pub blob_bytes_max: usize,
-    /// `limit.blobSize.warn`: what an oversized failure is cut to.
+    /// `limit.blobSize.warn`: the size to which an oversized failure is truncated.
     pub blob_bytes_warn: usize,
-    /// `limit.mutableStateActivityFailureSize.error`: what is kept of the failure of an attempt.
+    /// `limit.mutableStateActivityFailureSize.error`: the size to which the stored failure of an attempt is truncated.
     pub activity_failure_bytes_max: usize,
     /// `limit.memoSize.error`
     pub memo_bytes_max: usize,
@@ -33,7 +34,7 @@ pub struct Limits {
     pub pending_signals_max: usize,
     /// `limit.numPendingCancelRequests.error`
     pub pending_cancels_max: usize,
-    /// Whether commands may name other namespaces than their workflow's own.
+    /// Whether commands may target another namespace than that of their workflow.
     pub cross_namespace_commands: bool,
     /// `history.maximumSignalsPerExecution`
     pub signals_max: i64,
@@ -53,14 +54,14 @@ pub struct Limits {
     pub workflow_task_retry_interval_max: Duration,
     /// `history.workflowTaskCriticalAttempts` and beyond: the timeout grows with each further attempt.
     pub workflow_task_attempts_before_backoff: i32,
-    /// `system.numConsecutiveWorkflowTaskProblemsToTriggerSearchAttribute`: so many workflow tasks fail in a row
-    /// before `TemporalReportedProblems` says so. Zero is never.
+    /// `system.numConsecutiveWorkflowTaskProblemsToTriggerSearchAttribute`: consecutive workflow task failures after
+    /// which `TemporalReportedProblems` is set. Zero disables it.
     pub task_problems_before_report: usize,
     /// `history.defaultActivityRetryPolicy` and `history.defaultWorkflowRetryPolicy`, initial interval.
     pub retry_initial_interval: Duration,
-    /// The same, backoff coefficient.
+    /// Backoff coefficient of the default retry policies.
     pub retry_backoff_coefficient: f64,
-    /// The same, maximum interval as a multiple of the initial one.
+    /// Maximum interval of the default retry policies, as a multiple of the initial interval.
     pub retry_maximum_interval_coefficient: f64,
     /// `limit.userMetadataSummarySize`
     pub summary_bytes_max: usize,
@@ -70,7 +71,7 @@ pub struct Limits {
     pub state_bytes_max: usize,
     /// `history.continueAsNewMinInterval`
     pub continue_as_new_interval_min: Duration,
-    /// `history.workflowIdReuseMinimalInterval`; off, as in the real development server.
+    /// `history.workflowIdReuseMinimalInterval`; disabled, as in Temporal's development server.
     pub workflow_id_reuse_interval_min: Duration,
     /// `frontend.searchAttributesNumberOfKeysLimit`
     pub search_attribute_keys_max: usize,
@@ -80,13 +81,14 @@ pub struct Limits {
     pub search_attributes_bytes_max: usize,
     /// How long a closed run is kept; the namespace's own setting.
     pub retention: Duration,
-    /// Whether it goes then. While the time is in doubt, it is kept for longer.
+    /// Whether closed runs are deleted after their retention. False while the clock cannot be trusted.
     pub deletes_closed: bool,
-    /// The cluster's feature level. A decision may yield no record that came with a later one.
+    /// The cluster's feature level. A decision must not yield records that a later level introduced.
     pub feature_level: u32,
-    /// How many attempts of activities may run at once, by the name of their queue.
+    /// Limit on concurrent activity attempts, by task queue name.
     pub queue_concurrency: Arc<BTreeMap<String, u32>>,
-    /// Not on a node that starts: until it has caught up with the cluster, it may have older and higher numbers.
+    /// False on a starting node: until it has caught up with the cluster, `queue_concurrency` may be stale and too
+    /// high.
     pub knows_queue_concurrency: bool,
     /// `system.enableEagerWorkflowStart`
     pub eager_workflow_start: bool,
@@ -94,13 +96,12 @@ pub struct Limits {
     pub eager_activities: bool,
     /// `history.maxInFlightUpdates`: updates of a run that are not completed yet. Zero is no limit.
     pub updates_in_flight_max: usize,
-    /// `history.maxInFlightUpdatePayloads`: what the requests of updates that wait weigh together. Zero is no
-    /// limit.
+    /// `history.maxInFlightUpdatePayloads`: total size of the requests of in-flight updates. Zero is no limit.
     pub updates_in_flight_bytes_max: usize,
-    /// `history.maxTotalUpdates`: updates that a run may have in its life. Zero is no limit.
+    /// `history.maxTotalUpdates`: updates over the lifetime of a run. Zero is no limit.
     pub updates_total_max: usize,
-    /// `history.maxTotalUpdates.suggestContinueAsNewThreshold`: which part of them may be used up before
-    /// workers are advised to continue as new.
+    /// `history.maxTotalUpdates.suggestContinueAsNewThreshold`: the fraction of `updates_total_max` at which
+    /// continue-as-new is suggested.
     pub suggest_continue_as_new_updates_part: f64,
     /// `component.nexusoperations.limit.operation.concurrency`
     pub pending_nexus_operations_max: usize,

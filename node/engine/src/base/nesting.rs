@@ -1,20 +1,20 @@
-//! How deep messages are nested inside each other, told from their bytes alone.
+//! Measures the nesting depth of a protobuf message without decoding it.
 //!
-//! Whoever reads protobuf stops somewhere: replicas, and the core of most SDKs, at 100 messages inside each
-//! other. A message that was made here can be written whatever its depth, and is then read by nobody.
+//! Protobuf decoders have a recursion limit: 100 levels in our replicas and in the core of most SDKs. Encoders have
+//! none, so without this check we could write a message that cannot be read back.
 
 use prost::encoding::{WireType, decode_key, decode_varint};
 
-/// Messages inside each other that can be read.
+/// The recursion limit of protobuf decoders.
 pub const LEVELS_MAX: usize = 100;
 
-/// What the fields of a message are.
+/// Type information that distinguishes nested messages from other length-delimited fields.
 pub trait Schema: Sized {
-    /// Looks at a message of this type. The answer tells the type of the message in a field, if one is there.
+    /// Returns a lookup from a field number of `message` to that field's message type, if it has one.
     fn fields(&self, message: &[u8]) -> impl Fn(u32) -> Option<Self>;
 }
 
-/// Nobody knows. All that may be a message counts as one, so what is found is too much, and never too little.
+/// No type information: every length-delimited field counts as a message. The measured depth is an upper bound.
 pub struct Unknown;
 
 impl Schema for Unknown {
@@ -23,15 +23,15 @@ impl Schema for Unknown {
     }
 }
 
-/// Whether more than so many levels of messages are in a message. What is malformed has no levels: its decoder
-/// rejects it.
+/// Whether `message` nests more than `levels` messages deep. False for malformed input, which the decoder rejects
+/// anyway.
 pub fn is_deeper<S: Schema>(mut message: &[u8], levels: usize, schema: &S) -> bool {
     // A level takes two bytes at least: a key and a length.
     if message.len() < 2 * (levels + 1) {
         return false;
     }
     let fields = schema.fields(message);
-    // Groups are unknown to the API, and whoever skips them goes as deep.
+    // The API has no groups, but a decoder that skips unknown groups recurses into them.
     let mut groups = 0;
     while !message.is_empty() {
         let Ok((field, wire_type)) = decode_key(&mut message) else { return false };

@@ -1,14 +1,14 @@
-//! What the shard and the queues have to say, until their shells have taken it.
+//! Output buffers of the shard and the queues, which their drivers drain.
 
 use std::collections::VecDeque;
 
-/// Room for so many outputs is kept. A burst needs far more, once.
-const ROOM_KEPT: usize = 32;
+/// Capacity that an empty buffer keeps. A burst needs far more, but only briefly.
+const RETAINED_CAPACITY: usize = 32;
 
-/// The oldest output. Who has taken the last one leaves no more room behind than a usual turn fills.
+/// Pops the oldest output. Shrinks the buffer once it is drained.
 pub(crate) fn take_next<T>(outputs: &mut VecDeque<T>) -> Option<T> {
-    if outputs.is_empty() && outputs.capacity() > ROOM_KEPT {
-        outputs.shrink_to(ROOM_KEPT);
+    if outputs.is_empty() && outputs.capacity() > RETAINED_CAPACITY {
+        outputs.shrink_to(RETAINED_CAPACITY);
     }
     outputs.pop_front()
 }

@@ -2,7 +2,7 @@
 
 use everlog_proto::api::common::v1::{Payload, Payloads};
 
-/// A value that is JSON already.
+/// A payload for data that is already JSON.
 pub fn json(data: impl Into<Vec<u8>>) -> Payload {
     let metadata = [("encoding".to_owned(), b"json/plain".to_vec())].into();
     Payload { metadata, data: data.into(), ..Payload::default() }
@@ -28,7 +28,7 @@ pub(crate) fn text(text: &str) -> Payloads {
     Payloads { payloads: vec![json(quoted(text))] }
 }
 
-/// A text as JSON, byte for byte as Go writes it: Temporal's payloads are made so.
+/// Encodes a JSON string byte for byte as Go does, so that our payloads equal Temporal's.
 pub(crate) fn quoted(text: &str) -> String {
     let mut json = String::with_capacity(text.len() + 2);
     json.push('"');

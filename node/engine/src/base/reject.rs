@@ -1,5 +1,5 @@
-//! A legal "no". Each variant maps to one gRPC status with its typed detail, in one function of the
-//! frontend; the engine knows the words, not the codes.
+//! Expected errors of a request. The API layer maps each variant to a gRPC status with its typed detail; the engine
+//! supplies only the message.
 
 use everlog_proto::api::{enums::v1::WorkflowExecutionStatus, failure::v1::Failure};
 use serde::{Deserialize, Serialize};
@@ -23,50 +23,50 @@ pub enum Reject {
     FailedPrecondition(String),
     /// A query or update that cannot be served because no workflow task can run now.
     WorkflowNotReady(String),
-    /// The worker's handler failed; its failure travels in the detail.
+    /// The worker's query handler failed. Its failure is returned in the error detail.
     QueryFailed {
         message: String,
         failure: Option<Box<Proto<Failure>>>,
     },
-    /// The per-workflow cause BUSY_WORKFLOW.
+    /// Resource exhausted with cause BUSY_WORKFLOW.
     BusyWorkflow(String),
-    /// As many batches run in the namespace as may.
+    /// The namespace has reached its limit of concurrent batch operations.
     ConcurrentBatches(String),
     /// A limit of the whole system, such as a full inbox or queue.
     Overloaded(String),
     PermissionDenied(String),
     DeadlineExceeded(String),
-    /// Ask again: the answer depends on a leader that is being replaced.
+    /// Retryable, for example because the leader is changing.
     Unavailable(String),
     Unimplemented(String),
-    /// A transition failed its own check. The request is rejected, the log stays clean.
+    /// An internal check failed. The request is rejected and nothing is written to the log.
     Internal(String),
-    /// Too many updates are under way.
+    /// Too many updates are in flight.
     TooManyUpdates(String),
     /// The workflow closed before it accepted the update.
     UpdateAborted,
-    /// An update with a start: the start was rejected.
+    /// Update-with-start: the start was rejected.
     StartRejected(Box<Reject>),
-    /// An update with a start: the update was rejected, whether or not a workflow was started for it.
+    /// Update-with-start: the update was rejected. `started` is true if a workflow was started for it.
     UpdateRejected {
         reject: Box<Reject>,
         started: bool,
     },
-    /// Something of this name is there.
+    /// An object with this name already exists.
     AlreadyExists(String),
-    /// The id is taken by something that runs, or has run, on its own.
+    /// The id is in use by a running or closed standalone execution.
     StandaloneAlreadyStarted {
         kind: StandaloneKind,
         start_request_id: String,
         run_id: String,
     },
-    /// A deployment, its version or the namespace has as many as it may have.
+    /// A limit on deployments, versions or task queues per version has been reached.
     DeploymentsFull(String),
-    /// A cursor points at events that are gone.
+    /// A cursor points at events that have expired.
     OutOfRange(String),
 }
 
-/// The texts of Temporal that more than one verb needs.
+/// Temporal's error messages that several requests share.
 impl Reject {
     pub fn workflow_not_found(workflow_id: &str) -> Reject {
         Reject::NotFound(format!("workflow not found for ID: {workflow_id}"))
@@ -95,7 +95,7 @@ impl Reject {
     }
 }
 
-/// How a status reads in the answer to a rejected query.
+/// Whether a run with this status is open.
 pub fn is_open(status: WorkflowExecutionStatus) -> bool {
     matches!(status, WorkflowExecutionStatus::Running | WorkflowExecutionStatus::Paused)
 }

@@ -1,8 +1,8 @@
-//! Rows of the tables, and the keys under which they lie.
+//! The key layout of the state tables, and the interface through which applying an entry writes to them.
 //!
-//! The slot leads every key, so slots can move to another shard without rewriting; what lists read is kept
-//! by the block of slots instead (`key::block`). All rows of a change are written in the same apply: a list, a
-//! wake-up and a history never disagree. Keys carry lengths, so no id can run into its neighbour.
+//! Every key starts with its slot, so slots can move to another shard without rewriting. Visibility rows use the block
+//! of the slot instead (`key::block`). All rows of a change are written atomically, so indexes, wake-ups and history
+//! are always consistent. Strings in keys are length-prefixed, so no id is a prefix of another.
 
 use std::{fmt::Debug, sync::Arc};
 
@@ -12,80 +12,80 @@ use crate::base::{
     time::Time,
 };
 
-/// What a row is, as the byte that follows the slot.
+/// The kind of a row: the key byte that follows the slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Kind {
-    /// What is set apart, and why.
+    /// Quarantined entities, with the reason.
     Quarantine = b'A',
     /// Workflow id to its latest run.
     Current = b'C',
     /// The state of a worker deployment.
     Deployment = b'D',
-    /// The event log of a namespace in a block, by number.
+    /// The event log of a namespace in a block, by sequence number.
     EventLog = b'E',
-    /// Whether that log is on, and which numbers it has.
+    /// The head of that event log: whether it is enabled, and its range of sequence numbers.
     EventLogHead = b'F',
     /// The state of a run.
     Execution = b'X',
-    /// Events of a run, one row a change.
+    /// History events of a run, one row per change.
     History = b'H',
-    /// Runs in list order, by what lists often ask for.
+    /// Secondary indexes of runs on commonly filtered fields, in list order.
     Index = b'I',
-    /// The row of a schedule in lists, in list order.
+    /// Visibility rows of schedules, in list order.
     ScheduleList = b'L',
-    /// How many runs there are.
+    /// Run counts.
     Tally = b'N',
-    /// Runs that owe tasks: what a new leader looks at first.
-    Owed = b'O',
+    /// Runs with pending tasks. A new leader scans these first.
+    PendingTasks = b'O',
     /// The state of a schedule.
     Schedule = b'S',
-    /// Schedules by the time at which something falls due.
+    /// Schedules by their next wake-up time.
     ScheduleWake = b'T',
     /// Records of the audit log, by time.
     Audit = b'U',
-    /// The row of a run in lists, in list order.
+    /// Visibility rows of runs, in list order.
     Visibility = b'V',
-    /// Runs by the time at which something falls due.
+    /// Runs by their next wake-up time.
     Wake = b'W',
     /// The tickets of semaphores.
     Semaphore = b'Y',
-    /// Semaphores that have something to say.
+    /// Semaphores with waiters or unconfirmed grants.
     SemaphoreWake = b'Z',
-    // In lower case the same of what runs on its own.
+    // Lower-case letters are the corresponding rows of standalone executions.
     /// Id to its latest run.
     StandaloneCurrent = b'c',
-    /// Rows in lists, in list order.
+    /// Visibility rows, in list order.
     StandaloneList = b'v',
-    /// By the time at which something falls due.
+    /// Executions by their next wake-up time.
     StandaloneWake = b'w',
-    /// States.
+    /// The state of a standalone execution.
     Standalone = b'x',
 }
 
-/// A state that tables keep as it is while it is fresh: it is encoded only if it outlives the next checkpoint.
+/// A state that the memtable holds as a value. It is encoded only if it is still current at the next checkpoint.
 pub trait StoredState: Send + Sync + Sized + 'static {
     fn encode(&self) -> Vec<u8>;
     fn decode(bytes: &[u8]) -> Result<Self, CodecError>;
-    /// How much memory it takes, roughly.
+    /// Approximate memory use in bytes.
     fn approximate_bytes(&self) -> usize;
 }
 
-/// Tables as an apply sees them: reads include its own writes.
+/// The state tables while an entry is applied. Point reads see the entry's own writes.
 pub trait Rows {
     fn get(&self, key: &[u8]) -> Option<Vec<u8>>;
     fn state<S: StoredState>(&self, key: &[u8]) -> Result<Option<Arc<S>>, CodecError>;
     fn put_state<S: StoredState>(&mut self, key: Vec<u8>, state: Arc<S>);
-    /// Puts a state that is not there, as [`put_new`](Rows::put_new) does.
+    /// Inserts a state under a key that must not exist; see [`put_new`](Rows::put_new).
     fn put_new_state<S: StoredState>(&mut self, key: Vec<u8>, state: Arc<S>) {
         self.put_state(key, state);
     }
     fn put(&mut self, key: Vec<u8>, value: Vec<u8>);
-    /// Puts a row that is not there: if it goes soon, it leaves no trace.
+    /// Inserts a row under a key that must not exist. If it is deleted soon, no tombstone is needed.
     fn put_new(&mut self, key: Vec<u8>, value: Vec<u8>) {
         self.put(key, value);
     }
-    /// Puts a row that may be there, as a new one if it is not.
+    /// Inserts or overwrites a row, using [`put_new`](Rows::put_new) if it does not exist.
     fn upsert(&mut self, key: Vec<u8>, value: Vec<u8>) {
         match self.get(&key) {
             None => self.put_new(key, value),
@@ -94,14 +94,14 @@ pub trait Rows {
     }
     fn delete(&mut self, key: Vec<u8>);
     fn delete_range(&mut self, from: Vec<u8>, to: Vec<u8>);
-    /// Removes the rows whose keys are this and a number in eight bytes.
-    fn delete_numbered(&mut self, beginning: Vec<u8>) {
-        let end = end_of(&beginning);
-        self.delete_range(beginning, end);
+    /// Deletes the rows whose keys consist of `prefix` and an eight-byte number.
+    fn delete_numbered(&mut self, prefix: Vec<u8>) {
+        let end = end_of(&prefix);
+        self.delete_range(prefix, end);
     }
-    /// Rows of a range as they were before this entry.
+    /// The rows in `from..to` as they were before this entry.
     fn scan(&self, from: Vec<u8>, to: Vec<u8>) -> Vec<Row>;
-    /// Does something as a whole: if it fails, nothing of it was written.
+    /// Runs `work` atomically: if it fails, its writes are rolled back.
     fn attempt<T, E>(&mut self, work: impl FnOnce(&mut Self) -> Result<T, E>) -> Result<T, E>
     where
         Self: Sized;
@@ -109,24 +109,24 @@ pub trait Rows {
 
 #[derive(Debug, thiserror::Error)]
 pub enum ApplyError {
-    #[error("change of {whose} follows version {expected}, it is at {found}")]
-    Version { whose: String, expected: u64, found: u64 },
+    #[error("change of {entity} expects version {expected}, but the state has version {found}")]
+    Version { entity: String, expected: u64, found: u64 },
     #[error(transparent)]
     Codec(#[from] CodecError),
 }
 
-/// Rejects a change that follows another version than the state has.
-pub(crate) fn check_version(whose: &dyn Debug, expected: u64, found: u64) -> Result<(), ApplyError> {
+/// Fails if a change was decided against another version than the state has.
+pub(crate) fn check_version(entity: &dyn Debug, expected: u64, found: u64) -> Result<(), ApplyError> {
     if found == expected {
         return Ok(());
     }
-    Err(ApplyError::Version { whose: format!("{whose:?}"), expected, found })
+    Err(ApplyError::Version { entity: format!("{entity:?}"), expected, found })
 }
 
 /// Key and value.
 pub type Row = (Vec<u8>, Vec<u8>);
 
-/// A row in the place of another.
+/// Replaces the row `old` with `new`. Either may be absent.
 pub(crate) fn replace(rows: &mut impl Rows, old: Option<Row>, new: Option<Row>) {
     if old == new {
         return;
@@ -141,7 +141,7 @@ pub(crate) fn replace(rows: &mut impl Rows, old: Option<Row>, new: Option<Row>) 
     }
 }
 
-/// All keys of a slot lie in `slot_start(slot)..slot_start(slot + 1)`.
+/// The first key of a slot. Its keys are `slot_start(slot)..slot_start(slot + 1)`.
 pub fn slot_start(slot: u16) -> Vec<u8> {
     slot.to_be_bytes().to_vec()
 }
@@ -152,7 +152,7 @@ pub fn kind_start(slot: u16, kind: Kind) -> Vec<u8> {
     key
 }
 
-/// The end of all keys of a kind in a slot.
+/// The exclusive upper bound of the keys of a kind in a slot.
 pub fn kind_end(slot: u16, kind: Kind) -> Vec<u8> {
     let mut key = slot_start(slot);
     key.push(kind as u8 + 1);
@@ -165,14 +165,14 @@ pub fn current_key(workflow: &WorkflowKey) -> Vec<u8> {
     key
 }
 
-/// The rows of runs that owe tasks begin here, or behind that of a run.
-pub fn owed_after(slot: u16, run: Option<&RunKey>) -> Vec<u8> {
-    let behind = |run| {
-        let mut key = run_row(Kind::Owed, run);
+/// The key at which a scan for runs with pending tasks starts: after `run`, or at the start of the slot.
+pub fn pending_after(slot: u16, run: Option<&RunKey>) -> Vec<u8> {
+    let after = |run| {
+        let mut key = run_row(Kind::PendingTasks, run);
         key.push(0);
         key
     };
-    run.map_or_else(|| kind_start(slot, Kind::Owed), behind)
+    run.map_or_else(|| kind_start(slot, Kind::PendingTasks), after)
 }
 
 /// Whether a key is that of a run's state.
@@ -184,7 +184,7 @@ pub fn execution_key(run: &RunKey) -> Vec<u8> {
     run_row(Kind::Execution, run)
 }
 
-/// All rows of a run's history have keys that begin like this, and end in the number of their first event.
+/// The key prefix of a run's history rows. It is followed by the id of the row's first event.
 pub fn history_start(run: &RunKey) -> Vec<u8> {
     run_row(Kind::History, run)
 }
@@ -207,51 +207,51 @@ pub fn wake_key(at: Time, run: &RunKey) -> Vec<u8> {
     key
 }
 
-/// Rows of a kind that lie in the order of time, from a moment on, begin here.
+/// The key prefix of time-ordered rows at `at`. The sign bit is flipped so that times sort bytewise.
 pub fn time_key(slot: u16, kind: Kind, at: Time) -> Vec<u8> {
     let mut key = kind_start(slot, kind);
     key.extend((at.0 as u64 ^ (1 << 63)).to_be_bytes());
     key
 }
 
-/// The time in the key of such a row, and what follows it.
+/// Splits a key built on [`time_key`] into its time and the remainder.
 pub(crate) fn split_time(key: &[u8]) -> Option<(Time, &[u8])> {
     const TIME_AT: usize = 3;
     let (time, rest) = key.get(TIME_AT..)?.split_first_chunk::<8>()?;
     Some((Time((u64::from_be_bytes(*time) ^ (1 << 63)) as i64), rest))
 }
 
-/// When a wake row was written.
+/// The time at which a wake-up row was written, from its value.
 pub fn wake_written(value: &[u8]) -> Time {
     Time(value.try_into().map_or(0, i64::from_be_bytes))
 }
 
-/// When and whom a wake row wakes.
+/// The time and the run in the key of a wake-up row.
 pub fn parse_wake(key: &[u8]) -> Option<(Time, RunKey)> {
     let (time, rest) = split_time(key)?;
     Some((time, parse_run(rest)?))
 }
 
-/// The run that an Owed or Execution row belongs to.
+/// The run in the key of a [`Kind::PendingTasks`] or [`Kind::Execution`] row.
 pub fn parse_run_row(key: &[u8]) -> Option<RunKey> {
     parse_run(key.get(3..)?)
 }
 
-/// The states of all runs of a workflow lie behind this.
+/// The key prefix of the states of all runs of a workflow.
 pub fn executions_start(workflow: &WorkflowKey) -> Vec<u8> {
     let mut key = kind_start(workflow.slot(), Kind::Execution);
     push_workflow(&mut key, workflow);
     key
 }
 
-/// The states of a namespace's runs or schedules in a slot lie behind this.
+/// The key prefix of a namespace's rows of one kind in a slot.
 pub fn namespace_start(slot: u16, kind: Kind, namespace_id: &str) -> Vec<u8> {
     let mut key = kind_start(slot, kind);
     push_text(&mut key, namespace_id);
     key
 }
 
-/// The histories of all runs of a workflow lie between these.
+/// The key range of the histories of all runs of a workflow.
 pub(crate) fn histories_of(workflow: &WorkflowKey) -> (Vec<u8>, Vec<u8>) {
     let mut from = kind_start(workflow.slot(), Kind::History);
     push_workflow(&mut from, workflow);
@@ -259,7 +259,7 @@ pub(crate) fn histories_of(workflow: &WorkflowKey) -> (Vec<u8>, Vec<u8>) {
     (from, to)
 }
 
-/// What lies behind all keys that begin like this.
+/// The exclusive upper bound of all keys with the prefix `start`.
 pub fn end_of(start: &[u8]) -> Vec<u8> {
     let mut end = start.to_vec();
     while let Some(last) = end.pop() {
@@ -302,7 +302,7 @@ fn parse_run(mut bytes: &[u8]) -> Option<RunKey> {
     Some(WorkflowKey::new(namespace_id, workflow_id).run(run_id))
 }
 
-/// A text that [`push_text`] wrote, and what follows it.
+/// Splits a string written by [`push_text`] off the front of `bytes`.
 pub(crate) fn take_text(bytes: &[u8]) -> Option<(&str, &[u8])> {
     let (length, rest) = bytes.split_first_chunk::<2>()?;
     let (text, rest) = rest.split_at_checked(u16::from_be_bytes(*length) as usize)?;

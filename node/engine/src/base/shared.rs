@@ -1,9 +1,8 @@
-//! Parts of a state that are shared between its versions until one of them changes.
+//! Copy-on-write parts of a state.
 //!
-//! Every decision works on a scratch copy of the run's state, and the version before it lives on: in the
-//! tables, until a checkpoint, and in the leader's memory until the batch is committed. Most decisions change
-//! little of it, so the larger parts are shared by all versions, and copied by the one that changes them.
-//! Stored they look as if they were not shared.
+//! Every decision works on a scratch copy of the run's state while the previous version stays alive: in the memtable
+//! until a checkpoint, and in the leader's memory until the batch is committed. Most decisions change little, so
+//! versions share the larger parts and copy one only to modify it. `Shared<T>` is encoded exactly like `T`.
 
 use std::{
     ops::{Deref, DerefMut},
@@ -16,7 +15,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 pub struct Shared<T>(Arc<T>);
 
 impl<T> Shared<T> {
-    /// Whether both are known to be equal without a look at them. Two that are not may be equal all the same.
+    /// Whether both point to the same value. Values at different addresses may still be equal.
     pub fn is_same(&self, other: &Shared<T>) -> bool {
         Arc::ptr_eq(&self.0, &other.0)
     }
@@ -54,7 +53,7 @@ impl<T> Deref for Shared<T> {
     }
 }
 
-/// Whoever changes a part that others share gets one of its own first.
+/// Clones the value first if it is shared.
 impl<T: Clone> DerefMut for Shared<T> {
     fn deref_mut(&mut self) -> &mut T {
         Arc::make_mut(&mut self.0)
@@ -95,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn it_is_stored_as_what_it_holds() {
+    fn it_is_encoded_like_its_content() {
         let bytes = crate::base::codec::encode(1, 1, &vec![7_u64, 8]);
         assert_eq!(crate::base::codec::encode(1, 1, &Shared::from(vec![7_u64, 8])), bytes);
         assert_eq!(crate::base::codec::decode::<Shared<Vec<u64>>>(1, 1, &bytes).unwrap(), vec![7, 8].into());

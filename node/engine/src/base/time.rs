@@ -1,4 +1,4 @@
-//! Time is a value: the engine is told what time it is and never asks.
+//! Time as a value: the engine is given the time and never reads a clock.
 
 use std::{
     fmt,
@@ -8,21 +8,21 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-/// A moment, in nanoseconds since the Unix epoch.
+/// A point in time, in nanoseconds since the Unix epoch.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Time(pub i64);
 
 const NANOS_PER_SECOND: i64 = 1_000_000_000;
 
 impl Time {
-    /// Later than every moment that a workflow can name.
+    /// Later than any time that a workflow can specify.
     pub const NEVER: Time = Time(i64::MAX);
 
     pub fn from_proto(timestamp: &prost_types::Timestamp) -> Time {
         Time(timestamp.seconds.saturating_mul(NANOS_PER_SECOND).saturating_add(i64::from(timestamp.nanos)))
     }
 
-    /// As HTTP writes a date, in whole seconds.
+    /// Formats as an HTTP date (RFC 9110), in whole seconds.
     pub fn http_date(self) -> String {
         jiff::fmt::rfc2822::DateTimePrinter::new()
             .timestamp_to_rfc9110_string(&self.civil())
@@ -50,7 +50,7 @@ impl Time {
         }
     }
 
-    /// The time that lies between `earlier` and this moment; none if `earlier` is later.
+    /// The time elapsed since `earlier`, or zero if `earlier` is later.
     pub fn since(self, earlier: Time) -> Duration {
         Duration::from_nanos(self.0.saturating_sub(earlier.0).max(0) as u64)
     }
@@ -78,7 +78,7 @@ impl fmt::Display for Time {
     }
 }
 
-/// The API's optional duration as ours: absent, zero and negative all mean "not set".
+/// Converts an API duration, capped at [`DURATION_MAX`]. Absent, zero and negative all mean "not set".
 pub fn set_duration(duration: Option<&prost_types::Duration>) -> Option<Duration> {
     let duration = duration?;
     let nanos = i128::from(duration.seconds) * i128::from(NANOS_PER_SECOND) + i128::from(duration.nanos);
@@ -101,10 +101,10 @@ pub fn proto_duration(duration: Duration) -> prost_types::Duration {
     }
 }
 
-/// Longer durations are cut to this: a hundred years.
+/// The cap on durations: a hundred years.
 pub const DURATION_MAX: Duration = Duration::from_secs(100 * 365 * 24 * 60 * 60);
 
-/// What is wrong with a duration, in Temporal's words. None at all is fine.
+/// Temporal's error message for an invalid duration. An absent duration is valid.
 pub fn fault(duration: Option<&prost_types::Duration>) -> Option<&'static str> {
     let duration = duration?;
     match (duration.seconds.signum(), duration.nanos.signum()) {

@@ -1,7 +1,7 @@
-//! Task tokens: what a worker hands back to say which task it means.
+//! Task tokens, which a worker returns to identify its task.
 //!
-//! A token names the run, the event, the attempt and one particular start of it. It is opaque to
-//! workers; a damaged one does not decode. The node signs it on its way out (`api/auth/signature.rs`).
+//! A token identifies the run, the event, the attempt and one particular start of that attempt. It is opaque to workers
+//! and carries a checksum, so a corrupt token does not decode. The API layer signs tokens before it returns them.
 
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
@@ -33,22 +33,22 @@ pub enum TokenTask {
         activity_id: String,
         started: Time,
         request_id: String,
-        /// Which count of attempts the attempt belongs to.
+        /// Distinguishes attempts with the same number, since the attempt counter can be reset.
         generation: u32,
     },
     Query {
         id: u64,
         nonce: u64,
     },
-    /// An attempt of an activity that runs on its own; `run` names that activity.
+    /// An attempt of a standalone activity, which `run` identifies.
     StandaloneActivity {
         attempt: i32,
         started: Time,
         request_id: String,
-        /// Which count of attempts the attempt belongs to.
+        /// Distinguishes attempts with the same number, since the attempt counter can be reset.
         generation: u32,
     },
-    /// A Nexus request; the token's run is none, its workflow id the name of the queue.
+    /// A Nexus request. The token has no run id, and its workflow id is the name of the task queue.
     Nexus {
         id: u64,
     },
@@ -59,7 +59,7 @@ const TOKEN_VERSION: u8 = 1;
 const CHECKSUM_BYTES: usize = 8;
 
 impl TaskToken {
-    /// The poll for which an attempt of an activity was started.
+    /// The request id of the poll that started this activity attempt.
     pub fn request_id(&self) -> Option<&str> {
         match &self.task {
             TokenTask::Activity { request_id, .. } | TokenTask::StandaloneActivity { request_id, .. } => {

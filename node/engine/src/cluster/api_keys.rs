@@ -24,7 +24,8 @@ pub(super) fn create(cluster: &Cluster, key: &ApiKey) -> Result<(Vec<Record>, Re
     let is_plain = key.name.bytes().all(|it| it.is_ascii_alphanumeric() || b"-_".contains(&it));
     if !is_plain || key.name.is_empty() || codec::size(key) > KEY_BYTES_MAX {
         let why = format!(
-            "a key's name has letters, digits, - and _, and with its roles at most {KEY_BYTES_MAX} bytes"
+            "an API key's name may contain only letters, digits, - and _; name and roles are limited to \
+             {KEY_BYTES_MAX} bytes"
         );
         return Err(Reject::InvalidArgument(why));
     }
@@ -33,17 +34,19 @@ pub(super) fn create(cluster: &Cluster, key: &ApiKey) -> Result<(Vec<Record>, Re
         .try_for_each(|it| it.parse::<Permission>().map(drop))
         .map_err(Reject::InvalidArgument)?;
     if cluster.api_keys.get(&key.name).is_some_and(|known| **known != *key) {
-        return Err(Reject::FailedPrecondition(format!("there is a key {} already", key.name)));
+        return Err(Reject::FailedPrecondition(format!("API key {} already exists", key.name)));
     }
     if cluster.api_keys.len() >= KEYS_MAX {
-        return Err(Reject::FailedPrecondition(format!("there are {KEYS_MAX} keys already")));
+        return Err(Reject::FailedPrecondition(format!(
+            "the cluster has reached its maximum of {KEYS_MAX} API keys"
+        )));
     }
     Ok((vec![Record::ApiKey(key.clone())], Reply::Done))
 }
 
 pub(super) fn revoke(cluster: &Cluster, name: &str) -> Result<(Vec<Record>, Reply), Reject> {
     let key =
-        cluster.api_keys.get(name).ok_or_else(|| Reject::NotFound(format!("there is no key {name}")))?;
+        cluster.api_keys.get(name).ok_or_else(|| Reject::NotFound(format!("API key {name} not found")))?;
     Ok((vec![Record::ApiKeyRevoked { name: key.name.clone() }], Reply::Done))
 }
 

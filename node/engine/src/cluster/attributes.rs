@@ -1,4 +1,4 @@
-//! Search attributes: which there are, of which type, and how custom ones are added to a namespace.
+//! Adding and removing the custom search attributes of a namespace.
 
 use std::collections::BTreeMap;
 
@@ -11,12 +11,12 @@ use crate::{
     visibility::{ValueType, predefined_attributes, system_attributes},
 };
 
-/// Custom search attributes of one type in one namespace. Fields are numbered with two digits.
+/// Maximum custom search attributes per type and namespace. Field names end in two digits.
 const PER_TYPE_MAX: usize = 99;
 const NAME_BYTES_MAX: usize = 1_000;
-/// Names that begin like this belong to the system.
+/// Prefix of names that are reserved for the system.
 const RESERVED_PREFIX: &str = "Temporal";
-/// Names of columns that are no search attributes, and cannot become any.
+/// Names of Temporal's visibility columns that cannot be used as search attributes.
 const RESERVED: [&str; 4] = ["NamespaceId", "MemoEncoding", "Memo", "VisibilityTaskKey"];
 
 impl Namespace {
@@ -46,7 +46,7 @@ pub(super) fn add(
         let Some(value_type) = ValueType::from_api(*value_type) else {
             return Err(invalid(format!("Unknown search attribute type: {value_type}.")));
         };
-        // As in Temporal, an attribute that is there already is left alone, whatever its type.
+        // As in Temporal, an existing attribute is left unchanged, whatever its type.
         if !namespace.search_attributes.contains_key(name) {
             let field = free_field(&namespace.search_attributes, value_type)?;
             let attribute = SearchAttribute { value_type: value_type.api(), field };
@@ -72,7 +72,7 @@ pub(super) fn remove(
     Ok(if namespace == **before { (Vec::new(), Reply::Done) } else { put(namespace) })
 }
 
-/// UpdateNamespace's way to name attributes: field to alias, no alias to free the field.
+/// Applies the aliases of an UpdateNamespace request: a map from field to alias, where an empty alias frees the field.
 pub(super) fn change_aliases(
     attributes: &mut BTreeMap<String, SearchAttribute>,
     aliases: &BTreeMap<&String, &String>,
@@ -101,9 +101,9 @@ pub(super) fn change_aliases(
 fn find<'a>(
     cluster: &'a Cluster,
     namespace: &str,
-    nothing_asked: bool,
+    is_empty: bool,
 ) -> Result<&'a std::sync::Arc<Namespace>, Reject> {
-    if nothing_asked {
+    if is_empty {
         return Err(invalid("SearchAttributes are not set on request.".into()));
     }
     if namespace.is_empty() {

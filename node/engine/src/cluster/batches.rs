@@ -1,9 +1,9 @@
-//! Batches: one operation on many workflows, which the leader of shard 0 carries out.
+//! Batch operations: one operation on many workflows, executed by the leader of shard 0.
 //!
-//! How far a batch has come is part of the cluster's state, so the next leader goes on from there. A page of targets
-//! is written down before the first of them is operated on: what a list tells then may be another thing after that,
-//! since those that were terminated are not among the running ones any more, and those that were reset have other
-//! runs. Each target is operated on at least once, under a request id that follows from the batch and the target.
+//! Progress is checkpointed in the cluster state, so a new leader resumes where the old one stopped. A page of targets
+//! is committed before any of them is processed, because processing changes the result of the query: terminated
+//! workflows are no longer running, and reset ones have new runs. Each target is processed at least once, with a
+//! request id derived from the batch and the target, so that duplicates can be detected.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -19,22 +19,22 @@ use prost::Message;
 use serde::{Deserialize, Serialize};
 
 use super::{Cluster, Record, Reply};
-use crate::base::{codec::Proto, reject::Reject, stamp::Stamp, time::Time};
+use crate::base::{codec::Proto, context::DecisionContext, reject::Reject, time::Time};
 
-/// Batches of one namespace that are kept; the oldest that have ended give way.
+/// Maximum batch operations kept per namespace. The oldest closed ones are evicted.
 pub const BATCHES_MAX: usize = 100;
-/// What the batches of a namespace may weigh: every node has all of them in memory.
+/// Maximum combined size of a namespace's batch requests. Every node holds them in memory.
 pub const BATCHES_BYTES_MAX: usize = 16 << 20;
 
 /// By namespace id and job id.
 pub type Batches = BTreeMap<(String, String), Arc<Batch>>;
 
-/// Stored as it is, in records and in snapshots: frozen.
+/// A batch operation. Stored in records and snapshots, so its layout is frozen.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Batch {
     pub namespace_id: String,
     pub job_id: String,
-    /// Tells this batch from others that had its job id.
+    /// Distinguishes this batch from earlier ones with the same job id.
     pub run_id: String,
     pub start_request_id: String,
     pub request: Proto<StartBatchOperationRequest>,
@@ -42,32 +42,32 @@ pub struct Batch {
     pub state: i32,
     pub start_time: Time,
     pub close_time: Option<Time>,
-    /// How many targets there are, once they were counted.
+    /// The number of targets, once they have been counted.
     pub total: Option<i64>,
     pub completed: i64,
     pub failed: i64,
-    /// Behind the last target that was operated on: a place in a list, or a number.
+    /// The position after the last processed target: a list position or an index.
     pub cursor: Vec<u8>,
-    /// The targets behind the cursor that are operated on now.
+    /// The targets after the cursor that are being processed.
     pub page: Option<Page>,
-    /// A batch that has ended is forgotten after this moment.
+    /// The time after which a closed batch may be deleted.
     pub keep_until: Option<Time>,
 }
 
-/// Targets that are operated on together, and counted when all of them are done.
+/// Targets that are processed together and counted when all are done.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Page {
     /// Workflow ids and run ids.
     pub targets: Vec<(String, String)>,
-    /// The cursor behind them.
+    /// The cursor after these targets.
     pub to: Vec<u8>,
-    /// There are no more.
+    /// Whether this is the last page.
     pub ends: bool,
 }
 
-/// How far a batch has come, in place of what was known of it before.
+/// The mutable fields of a batch. Applying this record overwrites them.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Moved {
+pub struct BatchUpdate {
     pub namespace_id: String,
     pub job_id: String,
     pub cursor: Vec<u8>,
@@ -80,22 +80,22 @@ pub struct Moved {
     pub keep_until: Option<Time>,
 }
 
-/// A step of a batch that runs.
+/// A progress report for a running batch.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Step {
     pub namespace_id: String,
     pub job_id: String,
     pub run_id: String,
-    /// Where the batch is believed to be. Whoever is mistaken is no longer the one who carries it out.
+    /// The expected cursor (compare-and-swap). A mismatch means that another executor has taken over.
     pub from: Vec<u8>,
     pub what: Progress,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Progress {
-    /// These targets are next; and how many there are in all, if they were counted now.
+    /// The next page of targets, and the total if it was just counted.
     Page { page: Page, total: Option<i64> },
-    /// All of the page were operated on.
+    /// All targets of the page were processed.
     Done { completed: i64, failed: i64 },
 }
 
@@ -104,7 +104,7 @@ pub(super) fn start(
     namespace_id: &str,
     request: &StartBatchOperationRequest,
     running_max: usize,
-    stamp: &Stamp<'_>,
+    ctx: &DecisionContext<'_>,
 ) -> Result<(Vec<Record>, Reply), Reject> {
     let own: Vec<&Arc<Batch>> = of_namespace(cluster, namespace_id).collect();
     if own.iter().filter(|batch| batch.is_running()).count() >= running_max {
@@ -113,32 +113,35 @@ pub(super) fn start(
     if let Some(known) = cluster.batches.get(&key(namespace_id, &request.job_id)) {
         return Err(already_started(known));
     }
-    let mut ended: Vec<&Arc<Batch>> = own.iter().copied().filter(|batch| !batch.is_running()).collect();
-    ended.sort_by_key(|batch| batch.close_time);
+    let mut closed: Vec<&Arc<Batch>> = own.iter().copied().filter(|batch| !batch.is_running()).collect();
+    closed.sort_by_key(|batch| batch.close_time);
     let too_many = (own.len() + 1).saturating_sub(BATCHES_MAX);
     let mut bytes =
         request.encoded_len() + own.iter().map(|batch| batch.request.encoded_len()).sum::<usize>();
     let mut records = Vec::new();
-    for (place, batch) in ended.iter().enumerate() {
-        if place < too_many
+    for (index, batch) in closed.iter().enumerate() {
+        if index < too_many
             || bytes > BATCHES_BYTES_MAX
-            || batch.keep_until.is_some_and(|until| until <= stamp.now)
+            || batch.keep_until.is_some_and(|until| until <= ctx.now)
         {
             bytes -= batch.request.encoded_len();
-            records.push(forgotten(batch));
+            records.push(deletion(batch));
         }
     }
     if bytes > BATCHES_BYTES_MAX {
-        return Err(Reject::Overloaded("the batches of this namespace take too much room".into()));
+        return Err(Reject::Overloaded(
+            "the batch operations of this namespace exceed their size limit; retry when some have closed"
+                .into(),
+        ));
     }
     let batch = Batch {
         namespace_id: namespace_id.to_owned(),
         job_id: request.job_id.clone(),
-        run_id: stamp.uuid(),
-        start_request_id: stamp.uuid(),
+        run_id: ctx.uuid(),
+        start_request_id: ctx.uuid(),
         request: Proto(request.clone()),
         state: State::Running as i32,
-        start_time: stamp.now,
+        start_time: ctx.now,
         close_time: None,
         total: Some(targets_of(request).len() as i64).filter(|total| *total > 0),
         completed: 0,
@@ -155,60 +158,60 @@ pub(super) fn stop(
     cluster: &Cluster,
     namespace_id: &str,
     job_id: &str,
-    stamp: &Stamp<'_>,
+    ctx: &DecisionContext<'_>,
 ) -> Result<(Vec<Record>, Reply), Reject> {
     let batch = find(cluster, namespace_id, job_id)?;
     if !batch.is_running() {
         return Err(Reject::already_completed());
     }
-    let moved = ended(cluster, Moved::from_batch(batch), State::Failed, stamp);
-    Ok((vec![Record::BatchMoved(moved)], Reply::Done))
+    let update = closed(cluster, BatchUpdate::from_batch(batch), State::Failed, ctx);
+    Ok((vec![Record::BatchUpdated(update)], Reply::Done))
 }
 
 pub(super) fn step(
     cluster: &Cluster,
     step: &Step,
-    stamp: &Stamp<'_>,
+    ctx: &DecisionContext<'_>,
 ) -> Result<(Vec<Record>, Reply), Reject> {
     let batch = find(cluster, &step.namespace_id, &step.job_id)?;
     if !batch.is_running() || batch.run_id != step.run_id || batch.cursor != step.from {
         return Err(Reject::already_completed());
     }
-    let mut moved = Moved::from_batch(batch);
-    match (&step.what, moved.page.take()) {
+    let mut update = BatchUpdate::from_batch(batch);
+    match (&step.what, update.page.take()) {
         (Progress::Page { page, total }, None) => {
-            moved.page = Some(page.clone());
-            moved.total = total.or(moved.total);
+            update.page = Some(page.clone());
+            update.total = total.or(update.total);
         }
         (Progress::Done { completed, failed }, Some(page)) => {
-            moved.cursor = page.to;
-            moved.failed += failed;
-            // A target that was met twice counts once.
-            let rest = moved.total.map_or(i64::MAX, |total| (total - moved.failed).max(0));
-            moved.completed = (moved.completed + completed).min(rest);
+            update.cursor = page.to;
+            update.failed += failed;
+            // A target that was listed twice counts once.
+            let rest = update.total.map_or(i64::MAX, |total| (total - update.failed).max(0));
+            update.completed = (update.completed + completed).min(rest);
             if page.ends {
-                moved = ended(cluster, moved, State::Completed, stamp);
+                update = closed(cluster, update, State::Completed, ctx);
             }
         }
         _ => return Err(Reject::already_completed()),
     }
-    Ok((vec![Record::BatchMoved(moved)], Reply::Done))
+    Ok((vec![Record::BatchUpdated(update)], Reply::Done))
 }
 
-fn ended(cluster: &Cluster, moved: Moved, state: State, stamp: &Stamp<'_>) -> Moved {
-    let retention = cluster.namespace_by_id(&moved.namespace_id).map(|namespace| namespace.retention);
-    Moved {
+fn closed(cluster: &Cluster, update: BatchUpdate, state: State, ctx: &DecisionContext<'_>) -> BatchUpdate {
+    let retention = cluster.namespace_by_id(&update.namespace_id).map(|namespace| namespace.retention);
+    BatchUpdate {
         page: None,
         state: state as i32,
-        close_time: Some(stamp.now),
-        keep_until: Some(stamp.now + retention.unwrap_or_default()),
-        ..moved
+        close_time: Some(ctx.now),
+        keep_until: Some(ctx.now + retention.unwrap_or_default()),
+        ..update
     }
 }
 
-impl Moved {
-    fn from_batch(batch: &Batch) -> Moved {
-        Moved {
+impl BatchUpdate {
+    fn from_batch(batch: &Batch) -> BatchUpdate {
+        BatchUpdate {
             namespace_id: batch.namespace_id.clone(),
             job_id: batch.job_id.clone(),
             cursor: batch.cursor.clone(),
@@ -227,27 +230,28 @@ pub(super) fn put(cluster: &mut Cluster, batch: Batch) {
     cluster.batches.insert(key(&batch.namespace_id, &batch.job_id), Arc::new(batch));
 }
 
-pub(super) fn moved(cluster: &mut Cluster, moved: &Moved) {
-    if let Some(batch) = cluster.batches.get_mut(&key(&moved.namespace_id, &moved.job_id)) {
+pub(super) fn apply_update(cluster: &mut Cluster, update: &BatchUpdate) {
+    if let Some(batch) = cluster.batches.get_mut(&key(&update.namespace_id, &update.job_id)) {
         let batch = Arc::make_mut(batch);
-        batch.cursor = moved.cursor.clone();
-        batch.page = moved.page.clone();
-        (batch.total, batch.completed, batch.failed) = (moved.total, moved.completed, moved.failed);
-        (batch.state, batch.close_time, batch.keep_until) = (moved.state, moved.close_time, moved.keep_until);
+        batch.cursor = update.cursor.clone();
+        batch.page = update.page.clone();
+        (batch.total, batch.completed, batch.failed) = (update.total, update.completed, update.failed);
+        (batch.state, batch.close_time, batch.keep_until) =
+            (update.state, update.close_time, update.keep_until);
     }
 }
 
-pub(super) fn forget(cluster: &mut Cluster, namespace_id: &str, job_id: &str) {
+pub(super) fn delete(cluster: &mut Cluster, namespace_id: &str, job_id: &str) {
     cluster.batches.remove(&key(namespace_id, job_id));
 }
 
-fn forgotten(batch: &Batch) -> Record {
-    Record::BatchForgotten { namespace_id: batch.namespace_id.clone(), job_id: batch.job_id.clone() }
+fn deletion(batch: &Batch) -> Record {
+    Record::BatchDeleted { namespace_id: batch.namespace_id.clone(), job_id: batch.job_id.clone() }
 }
 
-/// Records that forget the batches of a namespace that is gone.
+/// Records that delete the batches of a purged namespace.
 pub(super) fn purge(cluster: &Cluster, namespace_id: &str) -> Vec<Record> {
-    of_namespace(cluster, namespace_id).map(|batch| forgotten(batch)).collect()
+    of_namespace(cluster, namespace_id).map(|batch| deletion(batch)).collect()
 }
 
 fn already_started(batch: &Batch) -> Reject {
@@ -289,7 +293,7 @@ pub fn of_namespace<'a>(cluster: &'a Cluster, namespace_id: &str) -> impl Iterat
         .take_while(move |batch| batch.namespace_id == namespace_id)
 }
 
-/// The batches of a namespace as lists have them: those that run first, then the latest.
+/// The batches of a namespace in list order: running ones first, then the most recently closed.
 pub fn listed(cluster: &Cluster, namespace_id: &str) -> Vec<Arc<Batch>> {
     let mut batches: Vec<Arc<Batch>> = of_namespace(cluster, namespace_id).cloned().collect();
     batches.sort_by_key(|batch| {
@@ -298,7 +302,7 @@ pub fn listed(cluster: &Cluster, namespace_id: &str) -> Vec<Arc<Batch>> {
     batches
 }
 
-/// The targets that a request names one by one, however it names them.
+/// The targets that a request lists explicitly, in either of its two fields.
 pub fn targets_of(request: &StartBatchOperationRequest) -> Vec<Execution> {
     #[allow(deprecated, reason = "clients name workflows so")]
     let workflows = request.executions.iter().map(|execution| Execution {

@@ -14,7 +14,7 @@ use everlog_proto::api::{
 use super::{Namespace, namespace::CLUSTER_NAME};
 use crate::{base::time::proto_duration, visibility::predefined_attributes, visibility::system_attributes};
 
-/// What this build can do. It is given by whoever knows; nothing is advertised that does not work.
+/// The capabilities that this build advertises. The API layer fills them in, with working features only.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct Features {
     pub capabilities: Capabilities,
@@ -24,7 +24,7 @@ pub struct Features {
 }
 
 impl Namespace {
-    /// The answer to DescribeNamespace, and a line of ListNamespaces.
+    /// The response to DescribeNamespace, also an item of ListNamespaces.
     pub fn describe(
         &self,
         features: &Features,
@@ -38,7 +38,7 @@ impl Namespace {
         }
     }
 
-    /// The answer to UpdateNamespace.
+    /// The response to UpdateNamespace.
     pub fn updated(
         &self,
         features: &Features,
@@ -52,7 +52,7 @@ impl Namespace {
         }
     }
 
-    /// The answer to ListSearchAttributes.
+    /// The response to ListSearchAttributes.
     pub fn list_search_attributes(&self) -> ListSearchAttributesResponse {
         let system = system_attributes().iter().chain(predefined_attributes());
         ListSearchAttributesResponse {
@@ -108,7 +108,7 @@ impl Namespace {
     }
 }
 
-/// There is one cluster, and nothing is replicated to another.
+/// A fixed configuration: there is no multi-cluster replication.
 fn replication() -> NamespaceReplicationConfig {
     NamespaceReplicationConfig {
         active_cluster_name: CLUSTER_NAME.to_owned(),

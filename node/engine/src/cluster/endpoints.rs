@@ -1,7 +1,7 @@
-//! Nexus endpoints: names, the same for the whole cluster, behind which operations are carried out.
+//! Nexus endpoints: cluster-wide names that route operations to their handlers.
 //!
-//! Workflows name an endpoint; where its handlers are is the endpoint's own affair, and may change while
-//! operations are under way. What a specification may say is checked by the frontend.
+//! Workflows refer to an endpoint by name. Its target may change while operations are in flight. The API layer
+//! validates endpoint specs.
 
 use std::sync::Arc;
 
@@ -12,18 +12,18 @@ use everlog_proto::api::{
 use serde::{Deserialize, Serialize};
 
 use super::{Cluster, Record, Reply};
-use crate::base::{codec::Proto, reject::Reject, stamp::Stamp, time::Time};
+use crate::base::{codec::Proto, context::DecisionContext, reject::Reject, time::Time};
 
-/// Endpoints of one cluster; each costs every node some memory.
+/// Maximum number of endpoints. Each costs memory on every node.
 pub const ENDPOINTS_MAX: usize = 10_000;
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Endpoint {
     pub id: String,
-    /// Counts the changes from 1: whoever changes it says which version was seen.
+    /// Starts at 1 and is incremented by each update, which must supply the current version.
     pub version: i64,
     pub spec: EndpointSpec,
-    /// Temporal forgets it with the first change, and so do we: descriptions are compared.
+    /// Cleared by the first update, as in Temporal: the differential tests compare this field.
     pub created: Option<Time>,
     pub modified: Option<Time>,
 }
@@ -39,19 +39,21 @@ pub struct EndpointSpec {
 pub enum EndpointTarget {
     /// Workers that poll this queue for Nexus tasks.
     Worker { namespace_id: String, queue: String },
-    /// Somebody else's server, spoken to by HTTP.
+    /// An external server, called over HTTP.
     External { url: String },
 }
 
-pub(super) fn create(cluster: &Cluster, spec: &EndpointSpec, stamp: &Stamp) -> Decided {
+pub(super) fn create(cluster: &Cluster, spec: &EndpointSpec, ctx: &DecisionContext) -> Decided {
     if cluster.endpoint_by_name(&spec.name).is_some() {
         return Err(already_registered("creating", &spec.name));
     }
     if cluster.endpoints.len() >= ENDPOINTS_MAX {
-        return Err(Reject::FailedPrecondition(format!("there are {ENDPOINTS_MAX} endpoints already")));
+        return Err(Reject::FailedPrecondition(format!(
+            "the maximum of {ENDPOINTS_MAX} endpoints is reached"
+        )));
     }
-    let created = Some(stamp.now);
-    decided(Endpoint { id: stamp.uuid(), version: 1, spec: spec.clone(), created, modified: None })
+    let created = Some(ctx.now);
+    decided(Endpoint { id: ctx.uuid(), version: 1, spec: spec.clone(), created, modified: None })
 }
 
 pub(super) fn update(
@@ -59,7 +61,7 @@ pub(super) fn update(
     id: &str,
     version: i64,
     spec: &EndpointSpec,
-    stamp: &Stamp,
+    ctx: &DecisionContext,
 ) -> Decided {
     let Some(before) = cluster.endpoints.get(id) else {
         let message = format!("error updating Nexus endpoint. endpoint ID {id} not found");
@@ -79,7 +81,7 @@ pub(super) fn update(
         version: before.version + 1,
         spec: spec.clone(),
         created: None,
-        modified: Some(stamp.now),
+        modified: Some(ctx.now),
     })
 }
 
@@ -107,7 +109,7 @@ impl Cluster {
         self.endpoint_names.get(name).and_then(|id| self.endpoints.get(id))
     }
 
-    /// The endpoint that an operation means: by id, or by name if it was deleted and made anew.
+    /// The endpoint of an operation: by id, or by name if it was deleted and recreated.
     pub fn endpoint(&self, id: &str, name: &str) -> Option<&Arc<Endpoint>> {
         self.endpoints.get(id).or_else(|| self.endpoint_by_name(name))
     }
@@ -124,7 +126,7 @@ impl Cluster {
         }
     }
 
-    /// As the API shows it. A namespace that is gone is shown by its id.
+    /// Converts an endpoint for the API. A purged namespace is shown by its id.
     pub fn shown_endpoint(&self, endpoint: &Endpoint) -> nexus::Endpoint {
         let variant = match &endpoint.spec.target {
             EndpointTarget::Worker { namespace_id, queue } => {

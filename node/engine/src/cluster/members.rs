@@ -1,32 +1,32 @@
-//! The nodes of the cluster and how they come and go.
+//! Cluster membership.
 //!
-//! The placement of shards follows this list. A node joins as a learner, and is a voter once it votes in all of its
-//! shards. It is leaving until no group has it any more. Its id is never used again: a node that lost its disk must not
-//! vote as if it still knew what it once promised.
+//! Shard placement follows the member list. A node joins as a learner and becomes a voter once it votes in all of its
+//! shards. A removed node is *leaving* until no Raft group contains it. Node ids are never reused: a node that lost its
+//! disk has lost its votes and its log, and must not vote under its old identity.
 //!
-//! `live` are the nodes that answered when the request was made.
+//! `live` always lists the nodes that responded when the request was made.
 
 use serde::{Deserialize, Serialize};
 
 use super::{Cluster, FEATURE_LEVEL, MEMBERS_MAX, NODES_MAX, Record, Reply, ShardPlacement};
-use crate::base::{reject::Reject, stamp::Stamp, time::Time};
+use crate::base::{context::DecisionContext, reject::Reject, time::Time};
 
 pub type NodeId = u64;
 type Decided = Result<(Vec<Record>, Reply), Reject>;
 
-/// Of a name or an address.
+/// Maximum length of a name, zone or address.
 const TEXT_BYTES_MAX: usize = 300;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeInfo {
     pub id: NodeId,
-    /// The operator's name for it. A node that joins under this name takes its place.
+    /// The name given by the operator. A node that joins under this name replaces this one.
     pub name: String,
-    /// Nodes of one zone may fail together. Empty means a zone of its own.
+    /// The failure domain. A node with an empty zone shares its failure domain with no other node.
     pub zone: String,
-    /// Where other nodes reach it.
+    /// The address for other nodes.
     pub peer_address: String,
-    /// Where clients and workers reach it.
+    /// The address for clients and workers.
     pub public_address: String,
     /// The newest feature level that its build can read.
     pub feature_level: u32,
@@ -44,11 +44,11 @@ pub enum MemberState {
     /// Receives the log and does not vote.
     Learner,
     Voter,
-    /// Votes, and leads nothing.
+    /// Votes, but is not the leader of any shard.
     Draining,
-    /// Gone for ever; the id stays taken.
+    /// Removed permanently. The id is not reused.
     Removed,
-    /// The groups are letting go of it.
+    /// Being removed from its Raft groups.
     Leaving,
 }
 
@@ -63,83 +63,87 @@ impl Member {
 }
 
 impl Cluster {
-    /// The members that are still there.
+    /// The members that have not been removed.
     pub fn active_members(&self) -> impl Iterator<Item = &Member> {
         self.members.values().filter(|member| member.state != MemberState::Removed)
     }
 
     /// The members that a joining node would replace.
     pub fn replaced_by(&self, node: &NodeInfo) -> impl Iterator<Item = &Member> {
-        self.members.values().filter(|member| member.stays() && is_alike(&member.info, node))
+        self.members.values().filter(|member| member.stays() && has_same_identity(&member.info, node))
     }
 
-    /// The replicas that each shard should have. A cluster that has never had a second node lacks none.
+    /// The target number of replicas per shard. It is 1 for a cluster that has never had a second node.
     pub fn replication_factor(&self) -> usize {
         if self.members.len() > 1 { self.placement.replicas.into() } else { 1 }
     }
 
     fn member(&self, node: NodeId) -> Result<&Member, Reject> {
         match self.members.get(&node) {
-            None => Err(Reject::NotFound(format!("node {node} is no member of the cluster"))),
+            None => Err(Reject::NotFound(format!("node {node} is not a member of the cluster"))),
             Some(member) if member.state == MemberState::Removed => Err(was_removed(node)),
             Some(member) => Ok(member),
         }
     }
 }
 
-/// The records that make a new cluster of this one's state: with one node, and with any number of shards.
+/// Records that turn this state into a new cluster with `node` as its only member and `shards` shards.
 pub fn force_new_cluster(cluster: &Cluster, node: NodeInfo, shards: u16, now: Time) -> Vec<Record> {
-    let founded =
-        Record::Founded { cluster_id: cluster.id.clone(), feature_level: cluster.feature_level, shards };
+    let bootstrapped =
+        Record::Bootstrapped { cluster_id: cluster.id.clone(), feature_level: cluster.feature_level, shards };
     let removed = cluster.active_members().map(|member| in_state(member, MemberState::Removed));
     let voters = vec![[node.id].into(); shards.into()];
     let placed = Record::Placed(ShardPlacement { voters, replicas: cluster.placement.replicas });
     let first = Record::Member(Member { info: node, state: MemberState::Voter, joined: now });
-    removed.chain([founded, first, placed]).collect()
+    removed.chain([bootstrapped, first, placed]).collect()
 }
 
-pub(super) fn enroll(cluster: &Cluster, voters: &[NodeInfo], stamp: &Stamp) -> Decided {
+pub(super) fn enroll(cluster: &Cluster, voters: &[NodeInfo], ctx: &DecisionContext) -> Decided {
     voters.iter().try_for_each(|node| check(cluster, node))?;
     let voter = |node: &NodeInfo| {
-        Record::Member(Member { info: node.clone(), state: MemberState::Voter, joined: stamp.now })
+        Record::Member(Member { info: node.clone(), state: MemberState::Voter, joined: ctx.now })
     };
     Ok((voters.iter().filter(|_| cluster.members.is_empty()).map(voter).collect(), Reply::Done))
 }
 
-pub(super) fn join(cluster: &Cluster, node: &NodeInfo, live: &[NodeId], stamp: &Stamp) -> Decided {
+pub(super) fn join(cluster: &Cluster, node: &NodeInfo, live: &[NodeId], ctx: &DecisionContext) -> Decided {
     check(cluster, node)?;
     let Some(id) = cluster.members.keys().next_back().and_then(|last| last.checked_add(1)) else {
         return Err(Reject::Unavailable("the cluster does not know its members yet".into()));
     };
     if cluster.members.len() >= MEMBERS_MAX {
-        return Err(reject(format!("the cluster has had {MEMBERS_MAX} members, which is the limit")));
+        return Err(reject(format!(
+            "the cluster has reached its maximum of {MEMBERS_MAX} members, including removed ones"
+        )));
     }
     let (replaced, others): (Vec<&Member>, Vec<&Member>) = cluster
         .members
         .values()
         .filter(|member| member.stays())
-        .partition(|member| is_alike(&member.info, node));
-    let is_nowhere = |address: &str| address.starts_with("0.0.0.0:") || address.starts_with("[::]:");
-    if let Some(other) = others.iter().find(|other| is_nowhere(&other.info.peer_address)) {
+        .partition(|member| has_same_identity(&member.info, node));
+    let is_unspecified = |address: &str| address.starts_with("0.0.0.0:") || address.starts_with("[::]:");
+    if let Some(other) = others.iter().find(|other| is_unspecified(&other.info.peer_address)) {
         return Err(reject(format!(
-            "node {} names no address: start it with `peer.advertise`",
+            "node {} has no routable address: start it with `peer.advertise`",
             other.info.id
         )));
     }
     if others.len() >= NODES_MAX {
-        return Err(reject(format!("the cluster has {NODES_MAX} nodes, which is the limit")));
+        return Err(reject(format!("the cluster has reached its maximum of {NODES_MAX} nodes")));
     }
     let mut records = Vec::new();
     for old in replaced {
         let NodeInfo { id, name, peer_address, .. } = &old.info;
         if live.contains(id) {
-            return Err(reject(format!("node {id} has the name {name}, and is alive at {peer_address}")));
+            return Err(reject(format!(
+                "node {id} already has the name {name} and is alive at {peer_address}"
+            )));
         }
         check_quorum_without(cluster, old, live)?;
         records.push(in_state(old, MemberState::Leaving));
     }
     let info = NodeInfo { id, ..node.clone() };
-    records.push(Record::Member(Member { info, state: MemberState::Learner, joined: stamp.now }));
+    records.push(Record::Member(Member { info, state: MemberState::Learner, joined: ctx.now }));
     Ok((records, Reply::Joined(id)))
 }
 
@@ -147,17 +151,17 @@ pub(super) fn announce(cluster: &Cluster, node: &NodeInfo) -> Decided {
     check(cluster, node)?;
     let member = cluster.member(node.id)?;
     let mut others = cluster.members.values().filter(|other| other.stays() && other.info.id != node.id);
-    // A node without a name goes by its address, which a member that has moved too may still be listed at.
+    // An unnamed node uses its address as its name, and another member that also moved may still be listed under it.
     let is_named = node.name != node.peer_address;
     if let Some(other) = others.find(|other| is_named && other.info.name == node.name) {
-        return Err(reject(format!("node {} has the name {} already", other.info.id, node.name)));
+        return Err(reject(format!("node {} already has the name {}", other.info.id, node.name)));
     }
     let changed =
         (member.info != *node).then(|| Record::Member(Member { info: node.clone(), ..member.clone() }));
     Ok((changed.into_iter().collect(), Reply::Done))
 }
 
-/// Moves a member on if it is in the state `from`. In any other state it stays.
+/// Moves a member from state `from` to `to`. Does nothing in any other state.
 pub(super) fn advance(cluster: &Cluster, node: NodeId, from: MemberState, to: MemberState) -> Decided {
     let member = cluster.member(node)?;
     Ok(((member.state == from).then(|| in_state(member, to)).into_iter().collect(), Reply::Done))
@@ -169,7 +173,7 @@ pub(super) fn drain(cluster: &Cluster, node: NodeId, live: &[NodeId]) -> Decided
     }
     let others = || cluster.active_members().filter(|other| other.votes() && other.info.id != node);
     if let Some(other) = others().find(|other| other.state == MemberState::Draining) {
-        return Err(reject(format!("node {} is drained already; drain one node at a time", other.info.id)));
+        return Err(reject(format!("node {} is already drained; drain one node at a time", other.info.id)));
     }
     let (alive, voters) =
         (others().filter(|other| live.contains(&other.info.id)).count(), others().count() + 1);
@@ -190,18 +194,18 @@ pub(super) fn remove(
     }
     let member = cluster.member(node)?;
     check_quorum_without(cluster, member, live)?;
-    let left = cluster.members.values().filter(|member| member.stays()).count() - 1;
+    let remaining = cluster.members.values().filter(|member| member.stays()).count() - 1;
     let replicas = cluster.replication_factor();
-    if member.votes() && left < replicas && !allow_fewer_replicas {
+    if member.votes() && remaining < replicas && !allow_fewer_replicas {
         return Err(reject(format!(
-            "cannot remove node {node}: each shard would have {left} of {replicas} replicas. Add a node first, \
+            "cannot remove node {node}: each shard would have {remaining} of {replicas} replicas. Add a node first, \
              or accept that with --allow-fewer-replicas"
         )));
     }
     Ok((vec![in_state(member, MemberState::Leaving)], Reply::Done))
 }
 
-/// A drained node does not count as alive: it may be stopped at any moment.
+/// Checks that the other voters have a quorum. A drained node does not count as alive: it may stop at any moment.
 fn check_quorum_without(cluster: &Cluster, member: &Member, live: &[NodeId]) -> Result<(), Reject> {
     let node = member.info.id;
     let others = || cluster.active_members().filter(|other| other.votes() && other.info.id != node);
@@ -220,24 +224,24 @@ pub(super) fn raise_feature_level(cluster: &Cluster, level: u32) -> Decided {
         return Ok((Vec::new(), Reply::Done));
     }
     if level > FEATURE_LEVEL {
-        return Err(reject(format!("this build knows feature levels up to {FEATURE_LEVEL}")));
+        return Err(reject(format!("this build supports feature levels up to {FEATURE_LEVEL}")));
     }
-    if let Some(behind) = cluster.active_members().find(|member| member.info.feature_level < level) {
+    if let Some(outdated) = cluster.active_members().find(|member| member.info.feature_level < level) {
         return Err(reject(format!(
             "node {} reads feature levels up to {}",
-            behind.info.id, behind.info.feature_level
+            outdated.info.id, outdated.info.feature_level
         )));
     }
     Ok((vec![Record::FeatureLevelRaised { level }], Reply::Done))
 }
 
 fn check(cluster: &Cluster, node: &NodeInfo) -> Result<(), Reject> {
-    let is_healthy = |text: &String| (1..=TEXT_BYTES_MAX).contains(&text.len());
-    if ![&node.name, &node.peer_address, &node.public_address].into_iter().all(is_healthy)
+    let is_valid = |text: &String| (1..=TEXT_BYTES_MAX).contains(&text.len());
+    if ![&node.name, &node.peer_address, &node.public_address].into_iter().all(is_valid)
         || node.zone.len() > TEXT_BYTES_MAX
     {
         return Err(Reject::InvalidArgument(format!(
-            "a node's name, zone and addresses have 1 to {TEXT_BYTES_MAX} bytes"
+            "a node's name, zone and addresses must have 1 to {TEXT_BYTES_MAX} bytes"
         )));
     }
     if node.feature_level < cluster.feature_level {
@@ -249,7 +253,7 @@ fn check(cluster: &Cluster, node: &NodeInfo) -> Result<(), Reject> {
     Ok(())
 }
 
-fn is_alike(one: &NodeInfo, other: &NodeInfo) -> bool {
+fn has_same_identity(one: &NodeInfo, other: &NodeInfo) -> bool {
     one.name == other.name || one.peer_address == other.peer_address
 }
 
@@ -259,7 +263,7 @@ fn in_state(member: &Member, state: MemberState) -> Record {
 
 fn no_quorum(node: NodeId, alive: usize, voters: usize) -> Reject {
     reject(format!(
-        "without node {node}, {alive} of {voters} voters would be in service, which is no majority"
+        "without node {node}, {alive} of {voters} voters would be in service, which is not a quorum"
     ))
 }
 

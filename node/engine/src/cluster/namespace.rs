@@ -1,4 +1,4 @@
-//! Namespaces: registered, updated, deprecated, deleted. The texts are Temporal's.
+//! Registering, updating, deprecating and deleting namespaces. The error messages are Temporal's.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -14,27 +14,27 @@ use super::{
     batches,
 };
 use crate::base::{
+    context::DecisionContext,
     reject::Reject,
-    stamp::Stamp,
     time::{Time, is_negative, set_duration},
 };
 
-/// The name under which Temporal keeps its own workflows. Clients look for it.
+/// The namespace of Temporal's system workflows. Clients expect it to exist.
 pub const SYSTEM_NAMESPACE: &str = "temporal-system";
 pub const SYSTEM_NAMESPACE_ID: &str = "32049b68-7872-4094-8e63-d0dd59896a83";
 
-/// The only cluster that replication can name: this one.
+/// The name of this cluster, and the only one that a replication config may use.
 pub(super) const CLUSTER_NAME: &str = "active";
 
 const SYSTEM_RETENTION: Duration = Duration::from_secs(7 * 24 * 60 * 60);
 /// `frontend.maxBadBinaries`
 const BAD_BINARIES_MAX: usize = 10;
-/// A deleted namespace keeps its runs so long: until every node has heard that it takes no calls any more.
+/// Default delay before the runs of a deleted namespace are purged, so that every node has stopped accepting its calls.
 const PURGE_DELAY: Duration = Duration::from_secs(1);
-/// How much of its id becomes part of the name of a deleted namespace.
+/// Minimum length of the id prefix that is appended to the name of a deleted namespace.
 const DELETED_SUFFIX_BYTES: usize = 5;
 
-/// Stored as it is, in records and in snapshots: frozen.
+/// A namespace. Stored in records and snapshots, so its layout is frozen.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Namespace {
     pub id: String,
@@ -47,7 +47,7 @@ pub struct Namespace {
     /// How long closed runs are kept.
     pub retention: Duration,
     pub bad_binaries: BTreeMap<String, BadBinary>,
-    /// The custom search attributes, by the name that users know.
+    /// The custom search attributes, by their user-facing name.
     pub search_attributes: BTreeMap<String, SearchAttribute>,
     pub created: Time,
 }
@@ -91,7 +91,7 @@ impl Namespace {
 pub(super) fn register(
     cluster: &Cluster,
     request: &RegisterNamespaceRequest,
-    stamp: &Stamp,
+    ctx: &DecisionContext,
 ) -> Result<(Vec<Record>, Reply), Reject> {
     let name = &request.namespace;
     check_name(name)?;
@@ -104,10 +104,12 @@ pub(super) fn register(
     }
     check_clusters(&request.active_cluster_name, &request.clusters)?;
     if cluster.namespaces.len() >= NAMESPACES_MAX {
-        return Err(Reject::FailedPrecondition(format!("there are {NAMESPACES_MAX} namespaces already")));
+        return Err(Reject::FailedPrecondition(format!(
+            "the maximum of {NAMESPACES_MAX} namespaces is reached"
+        )));
     }
     let namespace = Namespace {
-        id: stamp.uuid(),
+        id: ctx.uuid(),
         name: name.clone(),
         state: NamespaceState::Registered as i32,
         description: request.description.clone(),
@@ -116,7 +118,7 @@ pub(super) fn register(
         retention,
         bad_binaries: BTreeMap::new(),
         search_attributes: BTreeMap::new(),
-        created: stamp.now,
+        created: ctx.now,
     };
     check_size(&namespace)?;
     Ok(put(namespace))
@@ -125,7 +127,7 @@ pub(super) fn register(
 pub(super) fn update(
     cluster: &Cluster,
     request: &UpdateNamespaceRequest,
-    stamp: &Stamp,
+    ctx: &DecisionContext,
 ) -> Result<(Vec<Record>, Reply), Reject> {
     check_name(&request.namespace)?;
     let before = cluster.namespace(&request.namespace)?;
@@ -149,7 +151,7 @@ pub(super) fn update(
         }
         let added = config.bad_binaries.iter().flat_map(|bad| &bad.binaries).map(|(checksum, bad)| {
             let (reason, operator) = (bad.reason.clone(), bad.operator.clone());
-            (checksum.clone(), BadBinary { reason, operator, created: stamp.now })
+            (checksum.clone(), BadBinary { reason, operator, created: ctx.now })
         });
         namespace.bad_binaries.extend(added);
         if namespace.bad_binaries.len() > BAD_BINARIES_MAX {
@@ -192,13 +194,13 @@ pub(super) fn deprecate(cluster: &Cluster, name: &str) -> Result<(Vec<Record>, R
     Ok(put(namespace))
 }
 
-/// The name is free again at once. The runs are found by the id, which stays until they are gone.
+/// Renames the namespace, which frees its name immediately. Its id remains until its runs are purged.
 pub(super) fn delete(
     cluster: &Cluster,
     name: &str,
     id: &str,
     delay: Option<Duration>,
-    stamp: &Stamp<'_>,
+    ctx: &DecisionContext<'_>,
 ) -> Result<(Vec<Record>, Reply), Reject> {
     let mut namespace = (**cluster.namespace_by(name, id)?).clone();
     if namespace.id == SYSTEM_NAMESPACE_ID {
@@ -213,7 +215,7 @@ pub(super) fn delete(
     });
     namespace.name = long_enough.unwrap_or_else(|| namespace.id.clone());
     namespace.state = NamespaceState::Deleted as i32;
-    let at = stamp.now + delay.unwrap_or(PURGE_DELAY);
+    let at = ctx.now + delay.unwrap_or(PURGE_DELAY);
     let due = Record::NamespacePurgeDue { id: namespace.id.clone(), at };
     let (mut records, reply) = put(namespace);
     records.push(due);
@@ -249,7 +251,7 @@ fn check_name(name: &str) -> Result<(), Reject> {
     Ok(())
 }
 
-/// How short it may be, the settings of the API say.
+/// Converts a retention period. The API layer enforces the configured minimum.
 fn retention(period: Option<&prost_types::Duration>) -> Result<Duration, Reject> {
     set_duration(period)
         .filter(|retention| !is_negative(period) && !retention.is_zero())

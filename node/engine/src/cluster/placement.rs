@@ -1,7 +1,7 @@
-//! Which nodes keep which shard.
+//! Placement of shard replicas on nodes.
 //!
-//! The replicas of a shard lie in as many zones as possible. Within that, all nodes keep equally many shards: keys are
-//! hashed, so that is equal load. A replica moves only if it must for one of these reasons.
+//! The replicas of a shard are spread over as many zones as possible. Subject to that, all nodes get equally many
+//! shards, which is equal load because keys are hashed. A replica moves only to satisfy one of these two rules.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,12 +12,12 @@ use crate::base::reject::Reject;
 
 pub const REPLICAS_DEFAULT: u8 = 3;
 
-/// The goal that the leaders move their groups towards.
+/// The desired placement. Each shard's leader changes its group's membership to match it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ShardPlacement {
-    /// Of each shard, as far as there are so many nodes.
+    /// The replication factor. A shard has fewer replicas if there are too few nodes.
     pub replicas: u8,
-    /// By shard. Empty until the cluster knows its members.
+    /// The voters of each shard. Empty until the initial members are enrolled.
     pub voters: Vec<BTreeSet<NodeId>>,
 }
 
@@ -30,16 +30,18 @@ impl Default for ShardPlacement {
 pub(super) fn set_replicas(cluster: &Cluster, replicas: u8) -> Result<(Vec<Record>, Reply), Reject> {
     let is_single = cluster.members.values().filter(|member| member.stays()).count() == 1;
     if !(matches!(replicas, 3 | 5) || (replicas == 1 && is_single)) {
-        return Err(Reject::InvalidArgument("a shard has 3 or 5 replicas, or 1 on a single node".into()));
+        return Err(Reject::InvalidArgument(
+            "the replication factor must be 3 or 5, or 1 on a single node".into(),
+        ));
     }
-    Ok((follow(cluster, replicas).into_iter().collect(), Reply::Done))
+    Ok((rebalance(cluster, replicas).into_iter().collect(), Reply::Done))
 }
 
-/// The placement that suits the members, if it is another than the present one.
-pub(super) fn follow(cluster: &Cluster, replicas: u8) -> Option<Record> {
+/// Recomputes the placement for the current members. Returns `None` if it is unchanged.
+pub(super) fn rebalance(cluster: &Cluster, replicas: u8) -> Option<Record> {
     let staying = cluster.members.values().filter(|member| member.stays());
     let zones: Zones<'_> = staying.map(|member| (member.info.id, &*member.info.zone)).collect();
-    // One replica is for a single node only.
+    // A replication factor of 1 is only for a single node.
     let replicas = if zones.len() > 1 { replicas.max(REPLICAS_DEFAULT) } else { replicas };
     let mut voters = cluster.placement.voters.clone();
     if !zones.is_empty() {
@@ -68,7 +70,7 @@ fn place(shards: &mut [BTreeSet<NodeId>], zones: &Zones<'_>, replicas: usize) {
             nodes.give(shard, best);
         }
     }
-    // Each move lowers the pairs of replicas in one zone, or else the sum of the squares of the loads. So this ends.
+    // Terminates: each move reduces the number of same-zone replica pairs, or else the sum of the squared loads.
     while let Some((shard, from, to)) = nodes.best_move(shards) {
         nodes.take(&mut shards[shard], from);
         nodes.give(&mut shards[shard], to);
@@ -77,12 +79,12 @@ fn place(shards: &mut [BTreeSet<NodeId>], zones: &Zones<'_>, replicas: usize) {
 
 struct Nodes<'a> {
     zones: &'a Zones<'a>,
-    /// How many shards each one keeps.
+    /// The number of shards on each node.
     loads: BTreeMap<NodeId, usize>,
 }
 
 impl Nodes<'_> {
-    /// The shard's other replicas in the node's zone, then the node's other shards.
+    /// The cost of a replica on `node`: the shard's other replicas in its zone, then the node's other shards.
     fn cost(&self, shard: &BTreeSet<NodeId>, node: NodeId) -> (usize, usize) {
         let zone = self.zones[&node];
         let beside =
@@ -98,7 +100,7 @@ impl Nodes<'_> {
             .min_by_key(|node| self.cost(shard, *node))
     }
 
-    /// The worst placed replica that has a better place: its shard, its node and the better one.
+    /// The most costly replica that has a cheaper node, as (shard, from, to).
     fn best_move(&self, shards: &[BTreeSet<NodeId>]) -> Option<(usize, NodeId, NodeId)> {
         let mut replicas = Vec::new();
         for (at, shard) in shards.iter().enumerate() {
@@ -130,7 +132,8 @@ mod tests {
 
     use super::*;
 
-    /// Places anew, and checks the rules. Returns the replicas that are copied, and the shards of each node.
+    /// Recomputes the placement and checks the rules. Returns the number of copied replicas and the distinct node
+    /// loads.
     fn change(
         shards: &mut [BTreeSet<NodeId>],
         zones: &Zones<'_>,
@@ -155,31 +158,32 @@ mod tests {
         (copied.sum(), zones.keys().map(load).collect())
     }
 
-    /// `docs/scaling.md` quotes these figures.
+    /// `docs/scaling.md` quotes these numbers.
     #[test]
     fn a_cluster_in_three_zones_grows_to_a_hundred_nodes() {
-        let (mut shards, mut zones, mut told) = (vec![BTreeSet::new(); 64], Zones::new(), String::new());
+        let (mut shards, mut zones, mut output) = (vec![BTreeSet::new(); 64], Zones::new(), String::new());
         for node in 1..=100 {
             zones.insert(node, ["a", "b", "c"][node as usize % 3]);
             let (copied, loads) = change(&mut shards, &zones, 3);
             assert_eq!(
                 copied,
                 shards.iter().filter(|shard| shard.contains(&node)).count(),
-                "only it is filled"
+                "only the new node receives replicas"
             );
             if [3, 6, 12, 24, 48, 100].contains(&node) {
-                writeln!(told, "{node} nodes keep {loads:?} shards each; the last one got {copied}").unwrap();
+                writeln!(output, "{node} nodes have {loads:?} shards each; the last one got {copied}")
+                    .unwrap();
             }
         }
         expect![[r#"
-            3 nodes keep {64} shards each; the last one got 64
-            6 nodes keep {32} shards each; the last one got 32
-            12 nodes keep {16} shards each; the last one got 16
-            24 nodes keep {8} shards each; the last one got 8
-            48 nodes keep {4} shards each; the last one got 4
-            100 nodes keep {1, 2} shards each; the last one got 1
+            3 nodes have {64} shards each; the last one got 64
+            6 nodes have {32} shards each; the last one got 32
+            12 nodes have {16} shards each; the last one got 16
+            24 nodes have {8} shards each; the last one got 8
+            48 nodes have {4} shards each; the last one got 4
+            100 nodes have {1, 2} shards each; the last one got 1
         "#]]
-        .assert_eq(&told);
+        .assert_eq(&output);
     }
 
     #[test]
@@ -193,7 +197,7 @@ mod tests {
                 }
                 let replicas = [3, 5][step as usize / 50 % 2];
                 change(&mut shards, &zones, replicas);
-                assert_eq!(change(&mut shards, &zones, replicas).0, 0, "it comes to rest");
+                assert_eq!(change(&mut shards, &zones, replicas).0, 0, "the placement is stable");
             }
         }
     }

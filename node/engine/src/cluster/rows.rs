@@ -1,4 +1,4 @@
-//! How the cluster's state lies in the tables: a row for each object, so that a change writes what it changes.
+//! Storage layout of the cluster state: one row per object, so that a change rewrites only what it touches.
 
 use std::{borrow::Cow, ops::Range};
 
@@ -8,7 +8,6 @@ use super::{
     ApiKey, Cluster, Endpoint, Member, Namespace, Record, ShardPlacement, SigningKey, SlotMap, TaskQueueId,
     TaskQueueSettings,
     batches::{self, Batch},
-    evolve,
 };
 use crate::base::{
     codec::{self, CodecError},
@@ -16,16 +15,16 @@ use crate::base::{
     time::Time,
 };
 
-/// Before all slots' rows of shard 0.
+/// The prefix of all cluster rows in shard 0. It is outside the key range of every slot.
 const START: &[u8] = b"\xff\xffcluster";
 
 const OBJECT_KIND: u8 = b'K';
 const OBJECT_VERSION: u8 = 1;
 
-/// A row that is put, or removed if it has no value.
+/// A key and its new value, or `None` to delete the row.
 pub type Written = (Vec<u8>, Option<Vec<u8>>);
 
-/// What has a row of its own, by what names it.
+/// Identifies an object that has its own row.
 enum Name {
     Head,
     Member(u64),
@@ -39,7 +38,7 @@ enum Name {
     SigningKey,
 }
 
-/// A row's content. Frozen, and appended to.
+/// The value of a row. Stored: append variants, never modify them.
 #[derive(Debug, Serialize, Deserialize)]
 enum Object<'a> {
     Head { id: Cow<'a, str>, version: u64, feature_level: u32, slots: Cow<'a, SlotMap> },
@@ -54,22 +53,22 @@ enum Object<'a> {
     SigningKey(SigningKey),
 }
 
-/// The keys of all rows lie in here.
+/// The key range of all cluster rows.
 pub fn range() -> Range<Vec<u8>> {
     START.to_vec()..end_of(START)
 }
 
-/// Folds a record, and tells what it writes.
+/// Applies a record and returns the rows to write.
 pub fn apply(cluster: &mut Cluster, record: &Record) -> Vec<Written> {
     let mut names = changed(cluster, record);
     names.push(Name::Head);
-    evolve(cluster, record);
+    super::apply(cluster, record);
     names.iter().map(|name| (name.key(), cluster.object(name).map(|object| object.encode()))).collect()
 }
 
 fn changed(cluster: &Cluster, record: &Record) -> Vec<Name> {
     match record {
-        Record::Founded { .. } | Record::FeatureLevelRaised { .. } => Vec::new(),
+        Record::Bootstrapped { .. } | Record::FeatureLevelRaised { .. } => Vec::new(),
         Record::Member(member) => vec![Name::Member(member.info.id)],
         Record::Namespace(namespace) => vec![Name::Namespace(namespace.id.clone())],
         Record::NamespacePurged { id } => {
@@ -81,8 +80,8 @@ fn changed(cluster: &Cluster, record: &Record) -> Vec<Name> {
         Record::Placed(_) => vec![Name::Placement],
         Record::TaskQueue(settings) => vec![Name::TaskQueue(settings.id())],
         Record::Batch(batch) => vec![Name::Batch(batch.namespace_id.clone(), batch.job_id.clone())],
-        Record::BatchMoved(moved) => vec![Name::Batch(moved.namespace_id.clone(), moved.job_id.clone())],
-        Record::BatchForgotten { namespace_id, job_id } => {
+        Record::BatchUpdated(update) => vec![Name::Batch(update.namespace_id.clone(), update.job_id.clone())],
+        Record::BatchDeleted { namespace_id, job_id } => {
             vec![Name::Batch(namespace_id.clone(), job_id.clone())]
         }
         Record::Endpoint(endpoint) => vec![Name::Endpoint(endpoint.id.clone())],
@@ -148,7 +147,7 @@ impl Cluster {
         })
     }
 
-    /// Reads the state from the values of its rows. Without any, nothing has changed since the beginning.
+    /// Rebuilds the state from the values of its rows, on top of [`Cluster::initial`].
     pub fn of_rows<V: AsRef<[u8]>>(
         shards: u16,
         rows: impl IntoIterator<Item = V>,
@@ -179,7 +178,7 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// What everybody keeps of the cluster, but for batches, which have a bound of their own.
+    /// The size that counts against `CLUSTER_BYTES_MAX`. Batch operations have a separate maximum.
     pub(super) fn bytes(&self) -> usize {
         let namespaces = self.namespaces.values().map(|namespace| codec::size(&**namespace));
         let queues = self.task_queues.values().map(|settings| codec::size(&**settings));
@@ -209,7 +208,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rows_are_what_they_were() {
+    fn rows_match_the_golden_file() {
         let make = crate::testing::Sampler::make::<Object<'static>>;
         let decode = |bytes: &[u8]| codec::decode(OBJECT_KIND, OBJECT_VERSION, bytes);
         let path = concat!(env!("CARGO_MANIFEST_DIR"), "/golden/cluster-1.bin");
@@ -217,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_are_what_they_were() {
+    fn keys_match_the_golden_file() {
         let names = [
             Name::Head,
             Name::Member(7),

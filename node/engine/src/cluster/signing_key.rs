@@ -1,10 +1,10 @@
-//! The secret with which all nodes sign the tokens that they hand out.
+//! The secret with which all nodes sign the tokens they issue.
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// A cluster gets it before its first namespace. Until then it is all zeros.
+/// Set before the first namespace is registered, and all zeros until then.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SigningKey(pub [u8; 32]);
 
@@ -14,7 +14,7 @@ impl SigningKey {
     }
 }
 
-/// No log shows it.
+/// Omits the secret, to keep it out of logs.
 impl fmt::Debug for SigningKey {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter.write_str("SigningKey")

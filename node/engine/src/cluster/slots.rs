@@ -1,10 +1,10 @@
-//! Which shard owns which slot.
+//! The assignment of slots to shards.
 
 use serde::{Deserialize, Serialize};
 
 use crate::base::key::{SLOTS, SLOTS_PER_BLOCK};
 
-/// Each shard is a Raft group with its own heartbeats: more of them than this cost more than they bring.
+/// Maximum number of shards. Each is a Raft group with its own heartbeats, so more would cost more than they gain.
 pub const SHARDS_MAX: u16 = 64;
 const BLOCKS: u16 = SLOTS / SLOTS_PER_BLOCK;
 
@@ -21,7 +21,7 @@ struct Range {
 }
 
 impl SlotMap {
-    /// Contiguous ranges of whole blocks, as equal as these allow.
+    /// Divides the slots into contiguous ranges of whole blocks, as evenly as possible.
     pub fn even(shards: u16) -> SlotMap {
         let shards = shards.clamp(1, SHARDS_MAX);
         let first = |shard: u16| shard * BLOCKS / shards * SLOTS_PER_BLOCK;

@@ -1,4 +1,4 @@
-//! Settings of task queues: rates and weights that operators set. The texts are Temporal's.
+//! Rate limits and fairness weights that operators set on task queues. The error messages are Temporal's.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -11,25 +11,25 @@ use serde::{Deserialize, Serialize};
 
 use super::{Cluster, Record, Reply};
 use crate::{
-    base::{reject::Reject, stamp::Stamp, time::Time},
+    base::{context::DecisionContext, reject::Reject, time::Time},
     semaphore::{QUEUE_LIMIT_KEY, SLOTS_MAX},
 };
 
-/// Queues with settings of their own, in one namespace.
+/// Maximum task queues with custom settings per namespace.
 pub const TASK_QUEUES_SET_MAX: usize = 10_000;
-/// `matching.maxFairnessKeyWeightOverrides`: keys with a weight of their own, in a request and at a queue.
+/// `matching.maxFairnessKeyWeightOverrides`: maximum weight overrides per request and per queue.
 const WEIGHTS_MAX: usize = 1_000;
-/// Reasons and identities.
+/// Maximum length of a reason or an identity.
 const TEXT_BYTES_MAX: usize = 1_000;
-/// As in the priorities of tasks.
+/// Maximum length of a fairness key, as in a task's priority.
 const FAIRNESS_KEY_BYTES_MAX: usize = 64;
-/// Names that begin so are parts of queues and not queues.
+/// Temporal reserves this prefix for task queue partitions.
 const PARTITION_PREFIX: &str = "/_sys/";
 
 /// Namespace id, name and the API's `TaskQueueType`.
 pub type TaskQueueId = (String, String, i32);
 
-/// Stored as it is, in records and in snapshots: frozen.
+/// The settings of a task queue. Stored in records and snapshots, so its layout is frozen.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct TaskQueueSettings {
     pub namespace_id: String,
@@ -41,10 +41,10 @@ pub struct TaskQueueSettings {
     pub weights: BTreeMap<String, f32>,
 }
 
-/// A rate that was set, or taken away, with who did it.
+/// The last change to a rate limit, with its author.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct RateSetting {
-    /// Tasks a second. None: the rate was taken away.
+    /// Tasks per second, or `None` if the limit was removed.
     pub per_second: Option<f32>,
     pub reason: String,
     pub identity: String,
@@ -56,12 +56,12 @@ impl TaskQueueSettings {
         (self.namespace_id.clone(), self.name.clone(), self.kind)
     }
 
-    /// How many of its tasks may run at once.
+    /// The limit on concurrently running tasks, if set.
     pub fn concurrency(&self) -> Option<u32> {
         self.weights.get(QUEUE_LIMIT_KEY).map(|limit| *limit as u32)
     }
 
-    /// As the API shows them.
+    /// Converts the settings for the API.
     pub fn config(&self) -> TaskQueueConfig {
         TaskQueueConfig {
             queue_rate_limit: self.queue_rate.as_ref().map(RateSetting::config),
@@ -88,7 +88,7 @@ pub(super) fn configure(
     cluster: &Cluster,
     namespace_id: &str,
     request: &UpdateTaskQueueConfigRequest,
-    stamp: &Stamp,
+    ctx: &DecisionContext,
 ) -> Result<(Vec<Record>, Reply), Reject> {
     check(request)?;
     let id = (namespace_id.to_owned(), request.task_queue.clone(), request.task_queue_type);
@@ -97,7 +97,7 @@ pub(super) fn configure(
         && cluster.task_queues.keys().filter(|id| id.0 == namespace_id).count() >= TASK_QUEUES_SET_MAX
     {
         return Err(Reject::FailedPrecondition(format!(
-            "there are {TASK_QUEUES_SET_MAX} task queues with settings of their own already"
+            "the namespace has reached its maximum of {TASK_QUEUES_SET_MAX} task queues with custom settings"
         )));
     }
     let mut settings = before.map_or_else(TaskQueueSettings::default, |before| (**before).clone());
@@ -106,7 +106,7 @@ pub(super) fn configure(
         per_second: update.rate_limit.as_ref().map(|limit| limit.requests_per_second),
         reason: update.reason.clone(),
         identity: request.identity.clone(),
-        at: stamp.now,
+        at: ctx.now,
     };
     if let Some(update) = &request.update_queue_rate_limit {
         settings.queue_rate = Some(setting(update));
@@ -123,7 +123,7 @@ pub(super) fn configure(
     Ok((vec![Record::TaskQueue(settings)], reply))
 }
 
-/// What can be said without looking at the queue, in Temporal's order.
+/// Validates the request alone, in the same order as Temporal.
 fn check(request: &UpdateTaskQueueConfigRequest) -> Result<(), Reject> {
     let rates = [
         ("UpdateQueueRateLimit", "rate limit", &request.update_queue_rate_limit),
@@ -211,7 +211,7 @@ fn invalid(message: String) -> Reject {
 }
 
 impl Cluster {
-    /// What was set for a queue.
+    /// The custom settings of a task queue, if any.
     pub fn task_queue(
         &self,
         namespace_id: &str,

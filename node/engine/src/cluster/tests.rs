@@ -1,4 +1,4 @@
-//! Scenarios: each line asks the cluster for something; below stands what it answered and decided.
+//! Snapshot tests of the cluster state machine: each request is followed by its records or its rejection.
 
 mod batch_scenarios;
 mod namespaces;
@@ -18,20 +18,20 @@ use expect_test::{Expect, expect};
 use super::*;
 use crate::base::limits::Limits;
 
-/// Asks one after the other, and checks after each that a stored cluster and a stored entry read back.
+/// Runs the requests in order, and checks after each that the entry and the rows round-trip.
 fn check(mut cluster: Cluster, requests: Vec<Request>, expected: Expect) -> Cluster {
     let limits = Limits::default();
     let mut text = String::new();
     let mut stored = rows::whole(&cluster);
     for (i, request) in requests.into_iter().enumerate() {
-        let stamp = Stamp::new(Time(1_000_000_000 * i as i64), i as u64, &limits);
-        writeln!(text, "{}", told(&request)).unwrap();
-        match decide(&cluster, &request, &stamp) {
+        let ctx = DecisionContext::new(Time(1_000_000_000 * i as i64), i as u64, &limits);
+        writeln!(text, "{}", format_request(&request)).unwrap();
+        match decide(&cluster, &request, &ctx) {
             Ok((records, _)) => {
                 let read = decode_records(&encode_records(&records)).unwrap();
                 assert_eq!(read, records);
                 for record in &read {
-                    writeln!(text, "  {}", folded(record)).unwrap();
+                    writeln!(text, "  {}", format_record(record)).unwrap();
                     write(&mut stored, &mut cluster, record);
                 }
             }
@@ -44,7 +44,7 @@ fn check(mut cluster: Cluster, requests: Vec<Request>, expected: Expect) -> Clus
     cluster
 }
 
-/// Folds a record, and writes its rows.
+/// Applies a record and writes its rows.
 fn write(rows: &mut BTreeMap<Vec<u8>, Vec<u8>>, cluster: &mut Cluster, record: &Record) {
     for (key, value) in rows::apply(cluster, record) {
         assert!(rows::range().contains(&key));
@@ -55,7 +55,7 @@ fn write(rows: &mut BTreeMap<Vec<u8>, Vec<u8>>, cluster: &mut Cluster, record: &
     }
 }
 
-fn told(request: &Request) -> String {
+fn format_request(request: &Request) -> String {
     match request {
         Request::RegisterNamespace(request) => format!("register {:.20}", request.namespace),
         Request::Enroll { voters } => format!("enroll {} nodes", voters.len()),
@@ -74,7 +74,7 @@ fn told(request: &Request) -> String {
     }
 }
 
-fn folded(record: &Record) -> String {
+fn format_record(record: &Record) -> String {
     match record {
         Record::Batch(batch) => format!("batch {} {:?}, of {:?}", batch.job_id, batch.kind(), batch.total),
         Record::Namespace(n) => format!(
@@ -128,7 +128,7 @@ fn other_cluster() -> ClusterReplicationConfig {
     ClusterReplicationConfig { cluster_name: "other".to_owned(), ..Default::default() }
 }
 
-fn asked(request: RegisterNamespaceRequest) -> Request {
+fn registration(request: RegisterNamespaceRequest) -> Request {
     Request::RegisterNamespace(Proto(request))
 }
 
@@ -162,7 +162,7 @@ fn with_orders() -> Cluster {
     let mut orders = Namespace::system(Time(0));
     (orders.name, orders.id) = ("orders".to_owned(), "11111111-2222-4333-8444-555555555555".to_owned());
     (orders.description, orders.owner_email) = (String::new(), String::new());
-    evolve(&mut cluster, &Record::Namespace(orders));
+    apply(&mut cluster, &Record::Namespace(orders));
     cluster
 }
 
@@ -196,9 +196,9 @@ fn a_node_that_joins_replaces_a_dead_one_of_its_name_or_address() {
               3 replicas on [{1, 2, 3}, {1, 2, 3}]
             enroll 1 nodes
             "n3" joins at 10.0.0.9:7234, alive are [1, 2, 3]
-              FailedPrecondition("node 3 has the name n3, and is alive at 10.0.0.3:7234")
+              FailedPrecondition("node 3 already has the name n3 and is alive at 10.0.0.3:7234")
             "n3" joins at 10.0.0.9:7234, alive are [1]
-              FailedPrecondition("without node 3, 1 of 2 voters would be in service, which is no majority")
+              FailedPrecondition("without node 3, 1 of 2 voters would be in service, which is not a quorum")
             "n3" joins at 10.0.0.9:7234, alive are [1, 2]
               node 3 at Leaving
               node 4 at Learner
@@ -208,12 +208,12 @@ fn a_node_that_joins_replaces_a_dead_one_of_its_name_or_address() {
               node 5 at Learner
               3 replicas on [{1, 2, 5}, {1, 2, 5}]
             "" joins at 10.0.0.8:7234, alive are [1, 2]
-              InvalidArgument("a node's name, zone and addresses have 1 to 300 bytes")
+              InvalidArgument("a node's name, zone and addresses must have 1 to 300 bytes")
             "n8" joins at 10.0.0.8:7234, alive are [1, 2]
               FailedPrecondition("node n8 reads feature level 0, the cluster writes 1: upgrade the node first")
             node 1 is n1 at 10.0.0.1:7234
             node 1 is n2 at 10.0.0.1:7234
-              FailedPrecondition("node 2 has the name n2 already")
+              FailedPrecondition("node 2 already has the name n2")
             node 1 is first at 10.0.0.1:7234
               node 1 at Voter
         "#]],
@@ -263,22 +263,22 @@ fn nodes_come_and_go_and_their_ids_are_never_used_again() {
               node 3 at Voter
               3 replicas on [{1, 2, 3}, {1, 2, 3}]
             Drain { node: 1, live: [1, 2] }
-              FailedPrecondition("without node 1, 1 of 3 voters would be in service, which is no majority")
+              FailedPrecondition("without node 1, 1 of 3 voters would be in service, which is not a quorum")
             Drain { node: 1, live: [1, 2, 3] }
               node 1 at Draining
             Drain { node: 1, live: [2, 3] }
             Drain { node: 2, live: [1, 2, 3] }
-              FailedPrecondition("node 1 is drained already; drain one node at a time")
+              FailedPrecondition("node 1 is already drained; drain one node at a time")
             Remove { node: 3, live: [1, 2, 3], allow_fewer_replicas: true }
-              FailedPrecondition("without node 3, 1 of 2 voters would be in service, which is no majority")
+              FailedPrecondition("without node 3, 1 of 2 voters would be in service, which is not a quorum")
             Resume { node: 1 }
               node 1 at Voter
             SetReplicas { replicas: 1 }
-              InvalidArgument("a shard has 3 or 5 replicas, or 1 on a single node")
+              InvalidArgument("the replication factor must be 3 or 5, or 1 on a single node")
             Remove { node: 3, live: [1, 2], allow_fewer_replicas: false }
               FailedPrecondition("cannot remove node 3: each shard would have 2 of 3 replicas. Add a node first, or accept that with --allow-fewer-replicas")
             Remove { node: 3, live: [1, 3], allow_fewer_replicas: true }
-              FailedPrecondition("without node 3, 1 of 2 voters would be in service, which is no majority")
+              FailedPrecondition("without node 3, 1 of 2 voters would be in service, which is not a quorum")
             Remove { node: 3, live: [1, 2], allow_fewer_replicas: true }
               node 3 at Leaving
               3 replicas on [{1, 2}, {1, 2}]
@@ -300,17 +300,17 @@ fn nodes_come_and_go_and_their_ids_are_never_used_again() {
             Promote { node: 4 }
               node 4 at Voter
             Promote { node: 5 }
-              NotFound("node 5 is no member of the cluster")
+              NotFound("node 5 is not a member of the cluster")
             Remove { node: 1, live: [1, 2, 4], allow_fewer_replicas: true }
               node 1 at Leaving
               3 replicas on [{4}, {4}]
             RaiseFeatureLevel { level: 1 }
             RaiseFeatureLevel { level: 2 }
-              FailedPrecondition("this build knows feature levels up to 1")
+              FailedPrecondition("this build supports feature levels up to 1")
             SetReplicas { replicas: 5 }
               5 replicas on [{4}, {4}]
             SetReplicas { replicas: 2 }
-              InvalidArgument("a shard has 3 or 5 replicas, or 1 on a single node")
+              InvalidArgument("the replication factor must be 3 or 5, or 1 on a single node")
             SetReplicas { replicas: 1 }
               1 replicas on [{4}, {4}]
             "n5" joins at 10.0.0.5:7234, alive are [4]
@@ -321,15 +321,15 @@ fn nodes_come_and_go_and_their_ids_are_never_used_again() {
 }
 
 #[test]
-fn bytes_behind_the_records_are_rejected() {
+fn trailing_bytes_are_rejected() {
     assert!(decode_records(&[encode_records(&[]), vec![0]].concat()).is_err());
 }
 
 #[test]
-fn what_everybody_keeps_of_the_cluster_has_a_bound() {
+fn the_size_of_the_cluster_state_is_limited() {
     let mut cluster = Cluster::initial(1);
     let limits = Limits::default();
-    let stamp = Stamp::new(Time(0), 1, &limits);
+    let ctx = DecisionContext::new(Time(0), 1, &limits);
     let large = |number: usize| {
         let mut namespace = Namespace::system(Time(0));
         (namespace.id, namespace.name) = (format!("id-{number}"), format!("large-{number}"));
@@ -337,10 +337,10 @@ fn what_everybody_keeps_of_the_cluster_has_a_bound() {
         Record::Namespace(namespace)
     };
     for number in 0..CLUSTER_BYTES_MAX >> 20 {
-        evolve(&mut cluster, &large(number));
+        apply(&mut cluster, &large(number));
     }
-    let rejected = decide(&cluster, &asked(register("one-more")), &stamp);
+    let rejected = decide(&cluster, &registration(register("one-more")), &ctx);
     assert!(matches!(rejected, Err(Reject::FailedPrecondition(_))), "{rejected:?}");
     let gone = Request::DeprecateNamespace { name: "large-0".to_owned() };
-    assert!(decide(&cluster, &gone, &stamp).is_ok(), "what does not grow is no matter");
+    assert!(decide(&cluster, &gone, &ctx).is_ok(), "a request that adds nothing is accepted");
 }

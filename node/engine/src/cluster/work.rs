@@ -1,4 +1,4 @@
-//! What a batch asks of one of its targets.
+//! Translates a batch operation into a request to one of its targets.
 
 use everlog_proto::api::{
     batch::v1::{
@@ -23,17 +23,17 @@ use crate::{
     workflow::{
         message::derived_id,
         request::{Request, ResetTo},
-        versioning::newest_format_version,
+        versioning::normalized_override,
     },
 };
 
-/// One target of a batch, on its way to the node that leads its shard.
+/// One target of a batch operation, sent to the leader of the target's shard.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Work {
     pub target: RunKey,
     /// The batch's request without its targets.
     pub request: Proto<StartBatchOperationRequest>,
-    /// The same whenever this is done again.
+    /// Deterministic, so that retries are deduplicated.
     pub request_id: String,
 }
 
@@ -48,15 +48,15 @@ impl Work {
         Work { target, request: Proto(request), request_id }
     }
 
-    /// What is left to do for a workflow of a namespace that was deleted.
+    /// The deletion of a run whose namespace was deleted.
     pub fn deletion(target: RunKey) -> Work {
         let operation = Operation::DeletionOperation(BatchOperationDeletion::default());
         let request = StartBatchOperationRequest { operation: Some(operation), ..Default::default() };
         Work { target, request: Proto(request), request_id: String::new() }
     }
 
-    /// What the workflow is asked; none if the operation is about something else.
-    pub fn ask(&self) -> Option<Request> {
+    /// The request to the workflow, or `None` if the operation does not apply to workflows.
+    pub fn workflow_request(&self) -> Option<Request> {
         let execution = WorkflowExecution {
             workflow_id: self.target.workflow.workflow_id.to_string(),
             run_id: self.target.run_id.to_string(),
@@ -96,8 +96,8 @@ impl Work {
             Operation::UpdateWorkflowOptionsOperation(operation) => {
                 let mut options = operation.workflow_execution_options.clone();
                 if let Some(options) = &mut options {
-                    // In the older form it would be written again whenever this is done again.
-                    options.versioning_override = newest_format_version(options.versioning_override.as_ref());
+                    // In the deprecated representation, every retry would count as a change and be written again.
+                    options.versioning_override = normalized_override(options.versioning_override.as_ref());
                 }
                 Request::UpdateOptions(Box::new(UpdateWorkflowExecutionOptionsRequest {
                     workflow_execution: Some(execution),
@@ -125,7 +125,7 @@ impl Work {
             Some(Target::LastWorkflowTask(())) => (0, Some(ResetTo::LastTask)),
             Some(Target::FirstWorkflowTask(())) | None => (0, Some(ResetTo::FirstTask)),
         };
-        #[allow(deprecated, reason = "older clients say only this")]
+        #[allow(deprecated, reason = "older clients set only these fields")]
         let request = ResetWorkflowExecutionRequest {
             workflow_execution: Some(execution),
             reason: self.request.reason.clone(),
@@ -141,7 +141,7 @@ impl Work {
     }
 }
 
-#[allow(deprecated, reason = "older clients say only this")]
+#[allow(deprecated, reason = "older clients set only these fields")]
 fn options_of(operation: &BatchOperationReset) -> ResetOptions {
     if let Some(options) = &operation.options {
         return options.clone();

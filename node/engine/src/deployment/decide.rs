@@ -1,65 +1,63 @@
-//! Decides what is asked of a deployment. The order of the checks and the texts are Temporal's
+//! Decides requests to a deployment. The order of the checks and the error messages are Temporal's
 //! (service/worker/workerdeployment).
 
 use everlog_proto::api::enums::v1::VersionDrainageStatus;
 
 use super::{
     name::dotted_or_unversioned,
-    record::{DeploymentRecord, evolve},
+    record::{DeploymentRecord, apply},
     request::{
         DeploymentReply, DeploymentRequest, SetCurrent, SetRamping, not_found, token_bytes,
         version_not_found, workflow_not_found,
     },
     state::{DeploymentState, Drainage, Head, PolledQueue, Ramp, Version},
 };
-use crate::base::{limits::Limits, reject::Reject, stamp::Stamp};
+use crate::base::{context::DecisionContext, limits::Limits, reject::Reject};
 
-/// The metadata of all versions of a deployment: every node has it in memory.
+/// Maximum combined size of the metadata of a deployment's versions. Every node holds it in memory.
 pub const METADATA_BYTES_MAX: usize = 16 << 20;
 
 type Decided = Result<DeploymentReply, Reject>;
 
-/// A decision in the making: the state so far, and the records that led to it.
+/// A decision in progress: the state so far, and the records that produced it.
 #[derive(Debug)]
-pub struct DeploymentTurn<'a> {
-    pub stamp: &'a Stamp<'a>,
+pub struct DeploymentTransaction<'a> {
+    pub ctx: &'a DecisionContext<'a>,
     pub state: DeploymentState,
     pub records: Vec<DeploymentRecord>,
 }
 
-/// Rejects before it adds a record. `exists` is false for a deployment that was never there or is gone.
-pub fn decide(turn: &mut DeploymentTurn<'_>, exists: bool, request: &DeploymentRequest) -> Decided {
-    let name = turn.state.key.name().to_owned();
+/// Decides a request. A rejection adds no records. `exists` is false if the deployment was never created or is deleted.
+pub fn decide(tx: &mut DeploymentTransaction<'_>, exists: bool, request: &DeploymentRequest) -> Decided {
+    let name = tx.state.key.name().to_owned();
     let needs = |missing: fn(&str) -> Reject| if exists { Ok(()) } else { Err(missing(&name)) };
     match request {
         DeploymentRequest::Create { request_id, identity, others } => {
-            create(turn, exists, request_id, identity, *others)
+            create(tx, exists, request_id, identity, *others)
         }
         DeploymentRequest::CreateVersion { build_id, request_id, identity } => {
             needs(not_found)?;
-            create_version(turn, build_id, request_id, identity)
+            create_version(tx, build_id, request_id, identity)
         }
-        DeploymentRequest::Polled { build_id, queue, others } => {
-            polled(turn, exists, build_id, queue, *others)
-        }
-        DeploymentRequest::SetCurrent(asked) => {
-            if !asked.allow_no_pollers {
+        DeploymentRequest::Polled { build_id, queue, others } => polled(tx, exists, build_id, queue, *others),
+        DeploymentRequest::SetCurrent(request) => {
+            if !request.allow_no_pollers {
                 needs(not_found)?;
             }
-            set_current(turn, exists, asked)
+            set_current(tx, exists, request)
         }
-        DeploymentRequest::SetRamping(asked) => {
-            if !asked.allow_no_pollers {
+        DeploymentRequest::SetRamping(request) => {
+            if !request.allow_no_pollers {
                 needs(not_found)?;
             }
-            set_ramping(turn, exists, asked)
+            set_ramping(tx, exists, request)
         }
         DeploymentRequest::SetManager { manager, identity, conflict_token } => {
             needs(workflow_not_found)?;
-            set_manager(turn, manager, identity, conflict_token)
+            set_manager(tx, manager, identity, conflict_token)
         }
         DeploymentRequest::UpdateMetadata { build_id, upsert, remove, identity } => {
-            let Some(mut version) = turn.state.versions.get(build_id).cloned() else {
+            let Some(mut version) = tx.state.versions.get(build_id).cloned() else {
                 return Err(Reject::NotFound(format!(
                     "workflow not found for ID: temporal-sys-worker-deployment-version:{name}:{build_id}"
                 )));
@@ -67,49 +65,49 @@ pub fn decide(turn: &mut DeploymentTurn<'_>, exists: bool, request: &DeploymentR
             version.metadata.extend(upsert.clone());
             version.metadata.retain(|key, _| !remove.contains(key));
             version.last_modifier.clone_from(identity);
-            check_metadata(turn, build_id, &version)?;
+            check_metadata(tx, build_id, &version)?;
             let metadata = (*version.metadata).clone();
-            turn.put_version(build_id, version);
+            tx.put_version(build_id, version);
             Ok(DeploymentReply::Metadata(metadata))
         }
         DeploymentRequest::DeleteVersion { build_id, skip_drainage, identity, is_polled } => {
             needs(workflow_not_found)?;
-            delete_version(turn, build_id, *skip_drainage, identity, *is_polled)
+            delete_version(tx, build_id, *skip_drainage, identity, *is_polled)
         }
         DeploymentRequest::Delete => {
             if !exists {
                 return Ok(DeploymentReply::Done);
             }
-            if !turn.state.versions.is_empty() {
+            if !tx.state.versions.is_empty() {
                 return reject("deployment has versions, can't be deleted");
             }
-            turn.record(DeploymentRecord::Deleted);
+            tx.record(DeploymentRecord::Deleted);
             Ok(DeploymentReply::Done)
         }
         DeploymentRequest::Describe => {
             needs(not_found)?;
-            Ok(DeploymentReply::State(turn.state.clone().into()))
+            Ok(DeploymentReply::State(tx.state.clone().into()))
         }
         DeploymentRequest::Counted { build_id, are_open } => {
-            counted(turn, build_id, *are_open);
+            counted(tx, build_id, *are_open);
             Ok(DeploymentReply::Done)
         }
     }
 }
 
-/// Temporal keeps a version in one payload, and so it can be as large as one.
-fn check_metadata(turn: &DeploymentTurn<'_>, build_id: &str, version: &Version) -> Result<(), Reject> {
-    let had = turn.state.versions.get(build_id).map_or(0, Version::metadata_bytes);
+/// Checks the size of the metadata. Temporal stores a version in one payload, so the blob size limit applies.
+fn check_metadata(tx: &DeploymentTransaction<'_>, build_id: &str, version: &Version) -> Result<(), Reject> {
+    let had = tx.state.versions.get(build_id).map_or(0, Version::metadata_bytes);
     let bytes = version.metadata_bytes();
     if bytes <= had {
         return Ok(());
     }
-    if bytes > turn.stamp.limits.blob_bytes_max {
+    if bytes > tx.ctx.limits.blob_bytes_max {
         return Err(Reject::InvalidArgument("Blob data size exceeds limit.".into()));
     }
-    if turn.state.metadata_bytes() - had + bytes > METADATA_BYTES_MAX {
+    if tx.state.metadata_bytes() - had + bytes > METADATA_BYTES_MAX {
         return full(format!(
-            "the metadata of this deployment's versions would take more than {METADATA_BYTES_MAX} bytes"
+            "the metadata of this deployment's versions would exceed {METADATA_BYTES_MAX} bytes"
         ));
     }
     Ok(())
@@ -124,111 +122,107 @@ fn reject<T>(message: impl Into<String>) -> Result<T, Reject> {
 }
 
 fn create(
-    turn: &mut DeploymentTurn<'_>,
+    tx: &mut DeploymentTransaction<'_>,
     exists: bool,
     request_id: &str,
     identity: &str,
     others: usize,
 ) -> Decided {
     if exists {
-        let head = &turn.state.head;
+        let head = &tx.state.head;
         if head.create_request_id.as_deref() == Some(request_id) {
             return Ok(DeploymentReply::Created { conflict_token: head.conflict_token });
         }
         let by_polls =
             if head.create_request_id.is_none() { " (auto-created from worker polls)" } else { "" };
-        let name = turn.state.key.name();
+        let name = tx.state.key.name();
         return Err(Reject::AlreadyExists(format!(
             "Worker Deployment with name \"{name}\" already exists{by_polls}"
         )));
     }
-    check_deployments(others, turn.stamp.limits)?;
+    check_deployments(others, tx.ctx.limits)?;
     let last_modifier = identity.to_owned();
-    turn.put_head(Head {
-        create_request_id: Some(request_id.to_owned()),
-        last_modifier,
-        ..fresh_head(turn.stamp)
-    });
-    Ok(DeploymentReply::Created { conflict_token: turn.state.head.conflict_token })
+    tx.put_head(Head { create_request_id: Some(request_id.to_owned()), last_modifier, ..fresh_head(tx.ctx) });
+    Ok(DeploymentReply::Created { conflict_token: tx.state.head.conflict_token })
 }
 
-fn fresh_head(stamp: &Stamp<'_>) -> Head {
-    // From the clock, so that a deployment that was deleted and made again has other tokens.
-    Head { create_time: stamp.now, conflict_token: stamp.now.0, ..Head::default() }
+fn fresh_head(ctx: &DecisionContext<'_>) -> Head {
+    // Derived from the clock, so that a deleted and recreated deployment has different tokens.
+    Head { create_time: ctx.now, conflict_token: ctx.now.0, ..Head::default() }
 }
 
 fn check_deployments(others: usize, limits: &Limits) -> Result<(), Reject> {
-    let most = limits.deployments_max;
-    if others >= most {
-        return full(format!("reached maximum deployments in namespace ({most})"));
+    let limit = limits.deployments_max;
+    if others >= limit {
+        return full(format!("reached maximum deployments in namespace ({limit})"));
     }
     Ok(())
 }
 
 fn create_version(
-    turn: &mut DeploymentTurn<'_>,
+    tx: &mut DeploymentTransaction<'_>,
     build_id: &str,
     request_id: &str,
     identity: &str,
 ) -> Decided {
-    if let Some(version) = turn.state.versions.get(build_id) {
+    if let Some(version) = tx.state.versions.get(build_id) {
         if version.create_request_id.as_deref() == Some(request_id) {
             return Ok(DeploymentReply::Done);
         }
         return Err(Reject::AlreadyExists(format!(
             "Worker Deployment Version \"{}\" already exists",
-            turn.state.named(build_id).dotted()
+            tx.state.named(build_id).dotted()
         )));
     }
-    make_room(turn, build_id)?;
+    ensure_version_capacity(tx, build_id)?;
     let version = Version {
-        create_time: turn.stamp.now,
+        create_time: tx.ctx.now,
         create_request_id: Some(request_id.to_owned()),
         last_modifier: identity.to_owned(),
         ..Version::default()
     };
-    turn.put_version(build_id, version);
-    turn.put_head(Head { last_modifier: identity.to_owned(), ..turn.state.head.clone() });
+    tx.put_version(build_id, version);
+    tx.put_head(Head { last_modifier: identity.to_owned(), ..tx.state.head.clone() });
     Ok(DeploymentReply::Done)
 }
 
-/// A full deployment forgets the oldest version that nobody needs any more.
-fn make_room(turn: &mut DeploymentTurn<'_>, build_id: &str) -> Result<(), Reject> {
-    let most = turn.stamp.limits.versions_in_deployment_max;
-    if turn.state.versions.len() < most {
+/// At the version limit, deletes the oldest version that is drained or was never polled. Fails if there is none.
+fn ensure_version_capacity(tx: &mut DeploymentTransaction<'_>, build_id: &str) -> Result<(), Reject> {
+    let limit = tx.ctx.limits.versions_in_deployment_max;
+    if tx.state.versions.len() < limit {
         return Ok(());
     }
-    let unneeded = turn.state.versions.iter().filter(|(build_id, version)| {
+    let unneeded = tx.state.versions.iter().filter(|(build_id, version)| {
         let was_never_polled = version.queues.is_empty();
         (was_never_polled || version.drainage_status() == VersionDrainageStatus::Drained)
-            && !turn.state.is_current(build_id)
-            && !turn.state.is_ramping(build_id)
+            && !tx.state.is_current(build_id)
+            && !tx.state.is_ramping(build_id)
     });
     match unneeded.min_by_key(|(_, version)| version.create_time).map(|(build_id, _)| build_id.clone()) {
         Some(build_id) => {
-            turn.record(DeploymentRecord::VersionDeleted { build_id });
+            tx.record(DeploymentRecord::VersionDeleted { build_id });
             Ok(())
         }
         None => full(format!(
-            "cannot add version {} since maximum number of versions ({most}) have been registered in the \
+            "cannot add version {} since maximum number of versions ({limit}) have been registered in the \
              deployment",
-            turn.state.named(build_id).dotted()
+            tx.state.named(build_id).dotted()
         )),
     }
 }
 
 fn polled(
-    turn: &mut DeploymentTurn<'_>,
+    tx: &mut DeploymentTransaction<'_>,
     exists: bool,
     build_id: &str,
     queue: &PolledQueue,
     others: usize,
 ) -> Decided {
-    if exists && turn.state.has_queue(build_id, queue) {
+    if exists && tx.state.has_queue(build_id, queue) {
         return Ok(DeploymentReply::Done);
     }
-    let limits = turn.stamp.limits;
-    let known = turn.state.versions.get(build_id).filter(|_| exists).cloned();
+    let limits = tx.ctx.limits;
+    let known = tx.state.versions.get(build_id).filter(|_| exists).cloned();
     if known.as_ref().is_some_and(|version| version.queues.len() >= limits.queues_in_version_max) {
         return full(format!(
             "cannot add task queue {} since maximum number of task queues ({}) have been registered in deployment",
@@ -237,100 +231,100 @@ fn polled(
     }
     if !exists {
         check_deployments(others, limits)?;
-        turn.put_head(fresh_head(turn.stamp));
+        tx.put_head(fresh_head(tx.ctx));
     }
     let mut version = match known {
         Some(version) => version,
         None => {
-            make_room(turn, build_id)?;
-            Version { create_time: turn.stamp.now, ..Version::default() }
+            ensure_version_capacity(tx, build_id)?;
+            Version { create_time: tx.ctx.now, ..Version::default() }
         }
     };
     version.queues.insert(queue.clone());
-    turn.put_version(build_id, version);
+    tx.put_version(build_id, version);
     Ok(DeploymentReply::Done)
 }
 
-fn set_current(turn: &mut DeploymentTurn<'_>, exists: bool, asked: &SetCurrent) -> Decided {
-    let before = turn.state.head.routing.clone();
+fn set_current(tx: &mut DeploymentTransaction<'_>, exists: bool, request: &SetCurrent) -> Decided {
+    let before = tx.state.head.routing.clone();
     let previous = before.current.clone();
-    if let Some(build_id) = &asked.build_id {
-        check_version(turn, build_id, asked.allow_no_pollers)?;
+    if let Some(build_id) = &request.build_id {
+        check_version(tx, build_id, request.allow_no_pollers)?;
     }
-    check_manager(turn, &asked.identity)?;
-    let same = exists && previous == asked.build_id;
-    if same && (turn.state.head.last_modifier == asked.identity || asked.build_id.is_none()) {
-        let conflict_token = turn.state.head.conflict_token;
+    check_manager(tx, &request.identity)?;
+    let same = exists && previous == request.build_id;
+    if same && (tx.state.head.last_modifier == request.identity || request.build_id.is_none()) {
+        let conflict_token = tx.state.head.conflict_token;
         return Ok(DeploymentReply::Current { conflict_token, previous });
     }
-    check_token(turn, &asked.conflict_token)?;
-    if let Some(build_id) = &asked.build_id {
-        check_queues(turn, build_id, &asked.busy, "current")?;
+    check_token(tx, &request.conflict_token)?;
+    if let Some(build_id) = &request.build_id {
+        check_queues(tx, build_id, &request.busy, "current")?;
     }
-    begin(turn, exists, asked.build_id.as_deref(), asked.others)?;
-    let now = turn.stamp.now;
-    let mut head = Head { last_modifier: asked.identity.clone(), ..turn.state.head.clone() };
+    create_missing(tx, exists, request.build_id.as_deref(), request.others)?;
+    let now = tx.ctx.now;
+    let mut head = Head { last_modifier: request.identity.clone(), ..tx.state.head.clone() };
     if !same {
         let routing = &mut head.routing;
-        routing.current.clone_from(&asked.build_id);
+        routing.current.clone_from(&request.build_id);
         routing.current_changed = Some(now);
         routing.revision += 1;
-        let was_ramping = routing.ramp.as_ref().is_some_and(|ramp| ramp.build_id == asked.build_id);
+        let was_ramping = routing.ramp.as_ref().is_some_and(|ramp| ramp.build_id == request.build_id);
         if was_ramping {
-            end_ramp(turn.stamp, &mut head);
+            end_ramp(tx.ctx, &mut head);
         }
     }
-    turn.put_head_changed(head);
+    tx.put_head_changed(head);
     if !same {
         if let Some(build_id) = &previous {
-            drain(turn, build_id);
+            drain(tx, build_id);
         }
-        if let Some(build_id) = &asked.build_id {
-            activate(turn, build_id, |version| {
+        if let Some(build_id) = &request.build_id {
+            activate(tx, build_id, |version| {
                 version.current_since = Some(now);
                 version.last_current = Some(now);
                 version.drainage = Some(Drainage { status: 0, changed: now, checked: now });
             });
         }
     }
-    Ok(DeploymentReply::Current { conflict_token: turn.state.head.conflict_token, previous })
+    Ok(DeploymentReply::Current { conflict_token: tx.state.head.conflict_token, previous })
 }
 
-fn set_ramping(turn: &mut DeploymentTurn<'_>, exists: bool, asked: &SetRamping) -> Decided {
-    let before = turn.state.head.routing.clone();
+fn set_ramping(tx: &mut DeploymentTransaction<'_>, exists: bool, request: &SetRamping) -> Decided {
+    let before = tx.state.head.routing.clone();
     let previous = before.ramp.clone();
-    let build_id = asked.ramp.as_ref().and_then(|ramp| ramp.build_id.clone());
+    let build_id = request.ramp.as_ref().and_then(|ramp| ramp.build_id.clone());
     if let Some(build_id) = &build_id {
-        check_version(turn, build_id, asked.allow_no_pollers)?;
+        check_version(tx, build_id, request.allow_no_pollers)?;
     }
-    check_manager(turn, &asked.identity)?;
-    let same = previous == asked.ramp;
-    if exists && same && (turn.state.head.last_modifier == asked.identity || asked.ramp.is_none()) {
-        let conflict_token = turn.state.head.conflict_token;
+    check_manager(tx, &request.identity)?;
+    let same = previous == request.ramp;
+    if exists && same && (tx.state.head.last_modifier == request.identity || request.ramp.is_none()) {
+        let conflict_token = tx.state.head.conflict_token;
         return Ok(DeploymentReply::Ramping { conflict_token, previous });
     }
-    if let Some(ramp) = &asked.ramp
+    if let Some(ramp) = &request.ramp
         && ramp.build_id == before.current
     {
-        let version = ramp.build_id.as_ref().map(|build_id| turn.state.named(build_id));
+        let version = ramp.build_id.as_ref().map(|build_id| tx.state.named(build_id));
         return reject(format!(
             "requested ramping version {} is already current",
             dotted_or_unversioned(version.as_ref())
         ));
     }
-    check_token(turn, &asked.conflict_token)?;
+    check_token(tx, &request.conflict_token)?;
     if let Some(build_id) = &build_id {
-        check_queues(turn, build_id, &asked.busy, "ramping")?;
+        check_queues(tx, build_id, &request.busy, "ramping")?;
     }
-    begin(turn, exists, build_id.as_deref(), asked.others)?;
-    let now = turn.stamp.now;
-    let mut head = Head { last_modifier: asked.identity.clone(), ..turn.state.head.clone() };
+    create_missing(tx, exists, build_id.as_deref(), request.others)?;
+    let now = tx.ctx.now;
+    let mut head = Head { last_modifier: request.identity.clone(), ..tx.state.head.clone() };
     let moves =
-        previous.as_ref().map(|ramp| &ramp.build_id) != asked.ramp.as_ref().map(|ramp| &ramp.build_id);
+        previous.as_ref().map(|ramp| &ramp.build_id) != request.ramp.as_ref().map(|ramp| &ramp.build_id);
     if !same {
         head.routing.revision += 1;
-        match &asked.ramp {
-            None => end_ramp(turn.stamp, &mut head),
+        match &request.ramp {
+            None => end_ramp(tx.ctx, &mut head),
             Some(ramp) => {
                 head.routing.ramp = Some(ramp.clone());
                 head.routing.percentage_changed = Some(now);
@@ -340,60 +334,60 @@ fn set_ramping(turn: &mut DeploymentTurn<'_>, exists: bool, asked: &SetRamping) 
             }
         }
     }
-    turn.put_head_changed(head);
+    tx.put_head_changed(head);
     if moves {
         if let Some(Ramp { build_id: Some(build_id), .. }) = &previous {
-            drain(turn, build_id);
+            drain(tx, build_id);
         }
         if let Some(build_id) = &build_id {
-            activate(turn, build_id, |version| {
+            activate(tx, build_id, |version| {
                 version.ramping_since = Some(now);
                 version.drainage = None;
             });
         }
-        if let (Some(Ramp { build_id: None, .. }), Some(current)) = (&asked.ramp, &before.current) {
-            settle_current(turn, current);
+        if let (Some(Ramp { build_id: None, .. }), Some(current)) = (&request.ramp, &before.current) {
+            clear_drainage(tx, current);
         }
     } else if !same && let Some(build_id) = &build_id {
-        activate(turn, build_id, |_| ());
+        activate(tx, build_id, |_| ());
     }
-    Ok(DeploymentReply::Ramping { conflict_token: turn.state.head.conflict_token, previous })
+    Ok(DeploymentReply::Ramping { conflict_token: tx.state.head.conflict_token, previous })
 }
 
-/// A change may be the first that is heard of its deployment or version, if it may be.
-fn begin(
-    turn: &mut DeploymentTurn<'_>,
+/// Creates the deployment and the version if they do not exist, as `allow_no_pollers` permits.
+fn create_missing(
+    tx: &mut DeploymentTransaction<'_>,
     exists: bool,
     build_id: Option<&str>,
     others: usize,
 ) -> Result<(), Reject> {
     if !exists {
-        check_deployments(others, turn.stamp.limits)?;
-        turn.put_head(fresh_head(turn.stamp));
+        check_deployments(others, tx.ctx.limits)?;
+        tx.put_head(fresh_head(tx.ctx));
     }
     if let Some(build_id) = build_id
-        && !turn.state.versions.contains_key(build_id)
+        && !tx.state.versions.contains_key(build_id)
     {
-        make_room(turn, build_id)?;
-        let version = Version { create_time: turn.stamp.now, ..Version::default() };
-        turn.put_version(build_id, version);
+        ensure_version_capacity(tx, build_id)?;
+        let version = Version { create_time: tx.ctx.now, ..Version::default() };
+        tx.put_version(build_id, version);
     }
     Ok(())
 }
 
-fn end_ramp(stamp: &Stamp<'_>, head: &mut Head) {
+fn end_ramp(ctx: &DecisionContext<'_>, head: &mut Head) {
     head.routing.ramp = None;
-    head.routing.ramp_changed = Some(stamp.now);
-    head.routing.percentage_changed = Some(stamp.now);
+    head.routing.ramp_changed = Some(ctx.now);
+    head.routing.percentage_changed = Some(ctx.now);
 }
 
-/// New tasks go elsewhere from here on.
-fn drain(turn: &mut DeploymentTurn<'_>, build_id: &str) {
-    if turn.state.is_current(build_id) || turn.state.is_ramping(build_id) {
+/// Starts draining a version, unless it is still current or ramping.
+fn drain(tx: &mut DeploymentTransaction<'_>, build_id: &str) {
+    if tx.state.is_current(build_id) || tx.state.is_ramping(build_id) {
         return;
     }
-    let now = turn.stamp.now;
-    let Some(mut version) = turn.state.versions.get(build_id).cloned() else { return };
+    let now = tx.ctx.now;
+    let Some(mut version) = tx.state.versions.get(build_id).cloned() else { return };
     if version.current_since.take().is_some() {
         version.last_current = Some(now);
     }
@@ -402,33 +396,33 @@ fn drain(turn: &mut DeploymentTurn<'_>, build_id: &str) {
     version.last_deactivation = Some(now);
     let status = VersionDrainageStatus::Draining as i32;
     version.drainage = Some(Drainage { status, changed: now, checked: now });
-    turn.put_version(build_id, version);
+    tx.put_version(build_id, version);
 }
 
-fn activate(turn: &mut DeploymentTurn<'_>, build_id: &str, how: impl FnOnce(&mut Version)) {
-    let now = turn.stamp.now;
-    let Some(mut version) = turn.state.versions.get(build_id).cloned() else { return };
+fn activate(tx: &mut DeploymentTransaction<'_>, build_id: &str, how: impl FnOnce(&mut Version)) {
+    let now = tx.ctx.now;
+    let Some(mut version) = tx.state.versions.get(build_id).cloned() else { return };
     version.routing_changed = Some(now);
     version.first_activation.get_or_insert(now);
     version.last_deactivation = None;
-    if turn.state.is_ramping(build_id) {
+    if tx.state.is_ramping(build_id) {
         version.current_since = None;
     } else {
         version.ramping_since = None;
     }
     how(&mut version);
-    turn.put_version(build_id, version);
+    tx.put_version(build_id, version);
 }
 
-/// A current version that shares its tasks with workers without a version forgets that it once drained.
-fn settle_current(turn: &mut DeploymentTurn<'_>, build_id: &str) {
-    let Some(mut version) = turn.state.versions.get(build_id).cloned() else { return };
+/// Clears the drainage info of the current version, when a ramp to unversioned workers starts.
+fn clear_drainage(tx: &mut DeploymentTransaction<'_>, build_id: &str) {
+    let Some(mut version) = tx.state.versions.get(build_id).cloned() else { return };
     version.drainage = None;
-    turn.put_version(build_id, version);
+    tx.put_version(build_id, version);
 }
 
-fn check_manager(turn: &DeploymentTurn<'_>, identity: &str) -> Result<(), Reject> {
-    let manager = &turn.state.head.manager;
+fn check_manager(tx: &DeploymentTransaction<'_>, identity: &str) -> Result<(), Reject> {
+    let manager = &tx.state.head.manager;
     if manager.is_empty() || manager == identity {
         return Ok(());
     }
@@ -438,31 +432,36 @@ fn check_manager(turn: &DeploymentTurn<'_>, identity: &str) -> Result<(), Reject
     ))
 }
 
-fn check_token(turn: &DeploymentTurn<'_>, token: &[u8]) -> Result<(), Reject> {
-    if token.is_empty() || token == token_bytes(turn.state.head.conflict_token) {
+fn check_token(tx: &DeploymentTransaction<'_>, token: &[u8]) -> Result<(), Reject> {
+    if token.is_empty() || token == token_bytes(tx.state.head.conflict_token) {
         return Ok(());
     }
     reject("conflict token mismatch")
 }
 
-fn check_version(turn: &DeploymentTurn<'_>, build_id: &str, allow_no_pollers: bool) -> Result<(), Reject> {
-    if allow_no_pollers || turn.state.versions.contains_key(build_id) {
+fn check_version(
+    tx: &DeploymentTransaction<'_>,
+    build_id: &str,
+    allow_no_pollers: bool,
+) -> Result<(), Reject> {
+    if allow_no_pollers || tx.state.versions.contains_key(build_id) {
         return Ok(());
     }
-    Err(version_not_found(turn.state.key.name(), build_id))
+    Err(version_not_found(tx.state.key.name(), build_id))
 }
 
-/// Queues of the current version that have work would be left to the workers without a version.
+/// Fails if active task queues of the current version are missing from the new one and would become unversioned.
 fn check_queues(
-    turn: &DeploymentTurn<'_>,
+    tx: &DeploymentTransaction<'_>,
     build_id: &str,
     busy: &[PolledQueue],
     kind: &str,
 ) -> Result<(), Reject> {
-    let state = &turn.state;
+    let state = &tx.state;
     let Some(current) = &state.head.routing.current else { return Ok(()) };
-    let is_left = |queue: &PolledQueue| state.has_queue(current, queue) && !state.has_queue(build_id, queue);
-    if !busy.iter().any(is_left) {
+    let is_missing =
+        |queue: &PolledQueue| state.has_queue(current, queue) && !state.has_queue(build_id, queue);
+    if !busy.iter().any(is_missing) {
         return Ok(());
     }
     reject(format!(
@@ -473,54 +472,51 @@ fn check_queues(
 }
 
 fn set_manager(
-    turn: &mut DeploymentTurn<'_>,
+    tx: &mut DeploymentTransaction<'_>,
     manager: &str,
     identity: &str,
     conflict_token: &[u8],
 ) -> Decided {
-    let previous = turn.state.head.manager.clone();
-    if previous != manager || turn.state.head.last_modifier != identity {
+    let previous = tx.state.head.manager.clone();
+    if previous != manager || tx.state.head.last_modifier != identity {
         if previous != manager {
-            check_token(turn, conflict_token)?;
+            check_token(tx, conflict_token)?;
         }
-        let head = Head {
-            manager: manager.to_owned(),
-            last_modifier: identity.to_owned(),
-            ..turn.state.head.clone()
-        };
-        turn.put_head_changed(head);
+        let head =
+            Head { manager: manager.to_owned(), last_modifier: identity.to_owned(), ..tx.state.head.clone() };
+        tx.put_head_changed(head);
     }
-    Ok(DeploymentReply::Manager { conflict_token: turn.state.head.conflict_token, previous })
+    Ok(DeploymentReply::Manager { conflict_token: tx.state.head.conflict_token, previous })
 }
 
 fn delete_version(
-    turn: &mut DeploymentTurn<'_>,
+    tx: &mut DeploymentTransaction<'_>,
     build_id: &str,
     skip_drainage: bool,
     identity: &str,
     is_polled: bool,
 ) -> Decided {
-    let Some(version) = turn.state.versions.get(build_id).cloned() else { return Ok(DeploymentReply::Done) };
-    let name = turn.state.named(build_id).colon();
-    if turn.state.is_current(build_id) || turn.state.is_ramping(build_id) {
+    let Some(version) = tx.state.versions.get(build_id).cloned() else { return Ok(DeploymentReply::Done) };
+    let name = tx.state.named(build_id).colon();
+    if tx.state.is_current(build_id) || tx.state.is_ramping(build_id) {
         return reject(format!("version '{name}' cannot be deleted since it is current or ramping"));
     }
-    check_manager(turn, identity)?;
+    check_manager(tx, identity)?;
     if !skip_drainage && version.drainage_status() == VersionDrainageStatus::Draining {
         return reject(format!("version '{name}' cannot be deleted since it is draining"));
     }
     if is_polled {
         return reject(format!("version '{name}' cannot be deleted since it has active pollers"));
     }
-    turn.record(DeploymentRecord::VersionDeleted { build_id: build_id.to_owned() });
-    turn.put_head(Head { last_modifier: identity.to_owned(), ..turn.state.head.clone() });
+    tx.record(DeploymentRecord::VersionDeleted { build_id: build_id.to_owned() });
+    tx.put_head(Head { last_modifier: identity.to_owned(), ..tx.state.head.clone() });
     Ok(DeploymentReply::Done)
 }
 
-/// What was counted is of interest only while the version drains: it may be current again meanwhile.
-fn counted(turn: &mut DeploymentTurn<'_>, build_id: &str, are_open: bool) {
-    let Some(mut version) = turn.state.versions.get(build_id).cloned() else { return };
-    let now = turn.stamp.now;
+/// Updates the drainage status from a count of pinned workflows. Ignored if the version has been reactivated meanwhile.
+fn counted(tx: &mut DeploymentTransaction<'_>, build_id: &str, are_open: bool) {
+    let Some(mut version) = tx.state.versions.get(build_id).cloned() else { return };
+    let now = tx.ctx.now;
     let drained = VersionDrainageStatus::Drained as i32;
     let Some(drainage) = &mut version.drainage else { return };
     if drainage.status == 0 {
@@ -531,16 +527,16 @@ fn counted(turn: &mut DeploymentTurn<'_>, build_id: &str, are_open: bool) {
     if drainage.status != status {
         (drainage.status, drainage.changed) = (status, now);
     }
-    turn.put_version(build_id, version);
+    tx.put_version(build_id, version);
 }
 
-impl<'a> DeploymentTurn<'a> {
-    pub fn new(stamp: &'a Stamp<'a>, state: DeploymentState) -> DeploymentTurn<'a> {
-        DeploymentTurn { stamp, state, records: Vec::new() }
+impl<'a> DeploymentTransaction<'a> {
+    pub fn new(ctx: &'a DecisionContext<'a>, state: DeploymentState) -> DeploymentTransaction<'a> {
+        DeploymentTransaction { ctx, state, records: Vec::new() }
     }
 
     fn record(&mut self, record: DeploymentRecord) {
-        evolve(&mut self.state, &record);
+        apply(&mut self.state, &record);
         self.records.push(record);
     }
 
@@ -550,10 +546,10 @@ impl<'a> DeploymentTurn<'a> {
         }
     }
 
-    /// A change that others who change it at the same time have to know of.
+    /// Writes the head with a new conflict token.
     fn put_head_changed(&mut self, mut head: Head) {
-        // Greater than every one before, also of a deployment of this name that was deleted.
-        head.conflict_token = self.stamp.now.0.max(head.conflict_token + 1);
+        // Greater than all earlier tokens, including those of a deleted deployment with this name.
+        head.conflict_token = self.ctx.now.0.max(head.conflict_token + 1);
         self.put_head(head);
     }
 
@@ -563,7 +559,7 @@ impl<'a> DeploymentTurn<'a> {
     }
 }
 
-/// The rejection of a version that is not there, by the calls that only read.
+/// The error of read-only calls for a version that does not exist.
 pub fn no_version() -> Reject {
     Reject::NotFound("Worker Deployment Version not found".to_owned())
 }

@@ -1,4 +1,4 @@
-//! A deployment as the API shows it.
+//! Converts deployments for the API.
 
 use everlog_proto::api::{
     deployment::v1::{
@@ -54,7 +54,7 @@ fn newest_first(state: &DeploymentState) -> impl Iterator<Item = (&String, &Vers
     versions.into_iter()
 }
 
-#[allow(deprecated, reason = "older clients read the texts")]
+#[allow(deprecated, reason = "older clients read the version strings")]
 fn routing(state: &DeploymentState) -> RoutingConfig {
     let routing = &state.head.routing;
     let current = routing.current.as_ref().map(|build_id| state.named(build_id));
@@ -84,7 +84,7 @@ fn drainage(drainage: &Drainage) -> VersionDrainageInfo {
     }
 }
 
-#[allow(deprecated, reason = "older clients read the text")]
+#[allow(deprecated, reason = "older clients read the version string")]
 fn summary(state: &DeploymentState, build_id: &str, version: &Version) -> WorkerDeploymentVersionSummary {
     let named = state.named(build_id);
     WorkerDeploymentVersionSummary {
@@ -104,7 +104,7 @@ fn summary(state: &DeploymentState, build_id: &str, version: &Version) -> Worker
     }
 }
 
-#[allow(deprecated, reason = "older clients read the text")]
+#[allow(deprecated, reason = "older clients read the version string")]
 pub fn version(state: &DeploymentState, build_id: &str) -> Option<WorkerDeploymentVersionInfo> {
     let version = state.versions.get(build_id)?;
     let named = state.named(build_id);
@@ -135,7 +135,7 @@ pub fn version(state: &DeploymentState, build_id: &str) -> Option<WorkerDeployme
     })
 }
 
-/// What a version is called where there may be none.
+/// The version string of unversioned workers.
 pub fn unversioned() -> String {
     UNVERSIONED.to_owned()
 }

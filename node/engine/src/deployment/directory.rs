@@ -1,4 +1,4 @@
-//! All deployments as a node has applied them, and what follows from them: where a task belongs.
+//! The node's in-memory view of all deployments, and the routing of tasks to versions.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -13,30 +13,30 @@ use super::{
 };
 use crate::base::time::Time;
 
-/// What a run says about the workers that may have one of its tasks.
+/// The versioning state of a run, which constrains the workers that may get its tasks.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Placement {
-    /// The version that the run is on, if any.
+    /// The run's current version, if any.
     pub version: Option<WorkerVersion>,
-    /// It stays there, whatever the deployment says.
+    /// Whether the run is pinned to `version`, regardless of the routing config.
     pub pinned: bool,
-    /// The task goes to the ramping version if there is one, whatever its share.
+    /// Route the task to the ramping version, if there is one, regardless of the ramp percentage.
     pub ramping: bool,
-    /// Of the routing that brought it there.
+    /// The revision of the routing config that selected `version`.
     pub revision: i64,
-    /// The workflow's own queue, if the task waits at another: a sticky queue, or that of an activity.
+    /// The workflow's normal task queue, if the task is in another one: a sticky queue or an activity's queue.
     pub normal_queue: String,
 }
 
-/// Where tasks that are free go.
+/// The version that unpinned tasks are routed to.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Target {
-    /// None: the workers without a version.
+    /// `None` means unversioned workers.
     pub version: Option<WorkerVersion>,
     pub revision: i64,
 }
 
-/// Which deployments there are. A soft copy: the rows are the truth.
+/// A cache of all deployments. The rows are the source of truth.
 #[derive(Clone, Debug, Default)]
 pub struct Directory {
     deployments: BTreeMap<DeploymentKey, Arc<DeploymentState>>,
@@ -45,7 +45,7 @@ pub struct Directory {
 }
 
 impl Directory {
-    /// Takes in a state that was applied. One that is older than what is known is of no interest.
+    /// Adds or updates an applied state. A state that is not newer than the cached one is ignored.
     pub fn put(&mut self, state: &Arc<DeploymentState>) {
         let before = self.deployments.get(&state.key).cloned();
         if before.as_ref().is_some_and(|before| before.version >= state.version) {
@@ -85,7 +85,7 @@ impl Directory {
         self.deployments.values()
     }
 
-    /// Deployments of a namespace.
+    /// The number of deployments in a namespace.
     pub fn count(&self, namespace_id: &str) -> usize {
         self.deployments.keys().filter(|key| key.namespace_id() == namespace_id).count()
     }
@@ -95,8 +95,8 @@ impl Directory {
         self.get(&key).is_some_and(|state| state.has_queue(&version.build_id, queue))
     }
 
-    /// Where a free task of this workflow goes in this queue. Of several deployments that have the queue the
-    /// one that was changed last decides.
+    /// The target for an unpinned task of this workflow. If several deployments have the queue, the one whose routing
+    /// changed last wins.
     pub fn target(
         &self,
         namespace_id: &str,
@@ -120,7 +120,7 @@ impl Directory {
         self.current(namespace_id, queue)
     }
 
-    /// Where free tasks go that are not ramped.
+    /// The target for unpinned tasks outside the ramp.
     pub fn current(&self, namespace_id: &str, queue: &PolledQueue) -> Target {
         let current = latest(self.of_queue(namespace_id, queue).into_iter().filter_map(|state| {
             let routing = &state.head.routing;
@@ -134,7 +134,7 @@ impl Directory {
         target.unwrap_or_default()
     }
 
-    /// The deployment whose ramp counts for a queue, if any does.
+    /// The deployment whose ramp applies to a queue, if any.
     pub fn ramping(&self, namespace_id: &str, queue: &PolledQueue) -> Option<&DeploymentState> {
         latest(self.of_queue(namespace_id, queue).into_iter().filter_map(|state| {
             let routing = &state.head.routing;
@@ -149,8 +149,8 @@ impl Directory {
         keys.filter_map(|key| self.deployments.get(&key).map(|state| &**state)).collect()
     }
 
-    /// The version whose workers may have a task of this queue; none for workers without one.
-    pub fn lane(
+    /// The version whose workers may get a task of this queue, or `None` for unversioned workers.
+    pub fn dispatch_version(
         &self,
         namespace_id: &str,
         queue: &PolledQueue,
@@ -166,7 +166,7 @@ impl Directory {
         }
         let target = self.target(namespace_id, queue, workflow_id, placement);
         match (&placement.version, &target.version) {
-            // The run has seen a later routing than this node has.
+            // The run has seen a newer routing config than this node has applied.
             (Some(on), Some(to))
                 if on.deployment == to.deployment && target.revision < placement.revision =>
             {
@@ -181,7 +181,7 @@ fn latest<T>(dated: impl Iterator<Item = (Time, T)>) -> Option<T> {
     dated.max_by_key(|(time, _)| *time).map(|(_, value)| value)
 }
 
-/// Where a workflow stands in a ramp: 0 up to 100, always the same, and evenly spread over workflow ids.
+/// A workflow's position in a ramp: a stable hash of its id, uniform in `0.0..100.0`.
 fn percentile(workflow_id: &str) -> f32 {
     const PARTS: u64 = 1_000_000;
     let part = xxhash_rust::xxh3::xxh3_64(workflow_id.as_bytes()) % PARTS;

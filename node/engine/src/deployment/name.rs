@@ -1,4 +1,4 @@
-//! How a version of workers is named: by its deployment and a build id.
+//! Worker version names: a deployment name and a build id.
 
 use everlog_proto::api::{
     deployment::v1::{WorkerDeploymentOptions, WorkerDeploymentVersion},
@@ -6,7 +6,7 @@ use everlog_proto::api::{
 };
 use serde::{Deserialize, Serialize};
 
-/// What stands for "no version" where the API wants a text.
+/// The API's version string for unversioned workers.
 pub const UNVERSIONED: &str = "__unversioned__";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -20,7 +20,7 @@ impl WorkerVersion {
         WorkerVersion { deployment: deployment.to_owned(), build_id: build_id.to_owned() }
     }
 
-    /// The version of a worker that wants to be versioned.
+    /// The version of a worker, if it has opted into versioning.
     pub fn of_worker(options: Option<&WorkerDeploymentOptions>) -> Option<WorkerVersion> {
         let options = options?;
         (options.worker_versioning_mode == WorkerVersioningMode::Versioned as i32)
@@ -35,7 +35,7 @@ impl WorkerVersion {
         WorkerDeploymentVersion { deployment_name: self.deployment.clone(), build_id: self.build_id.clone() }
     }
 
-    /// As older clients write it: the deployment's name has no dot, a build id may have some.
+    /// The format of older clients. The deployment name contains no dot; the build id may.
     pub fn dotted(&self) -> String {
         format!("{}.{}", self.deployment, self.build_id)
     }
@@ -46,13 +46,13 @@ impl WorkerVersion {
         is_named.then(|| WorkerVersion::new(deployment, build_id))
     }
 
-    /// As search attributes have it.
+    /// The format used in search attributes.
     pub fn colon(&self) -> String {
         format!("{}:{}", self.deployment, self.build_id)
     }
 }
 
-/// The older text of what may be no version at all.
+/// The format of older clients for an optional version.
 pub fn dotted_or_unversioned(version: Option<&WorkerVersion>) -> String {
     version.map_or_else(|| UNVERSIONED.to_owned(), WorkerVersion::dotted)
 }

@@ -1,4 +1,4 @@
-//! What happens to a deployment, as the log has it. Appended to, never reordered.
+//! Log records of a deployment. Stored: append variants, never reorder them.
 
 use std::sync::Arc;
 
@@ -14,27 +14,27 @@ pub enum DeploymentRecord {
     Deleted,
 }
 
-/// What happened to one deployment in one entry.
+/// The records of one deployment in one log entry.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct DeploymentChange {
     pub key: DeploymentKey,
-    /// The version of the state that these records follow.
+    /// The state version that these records apply to.
     pub version: u64,
     pub records: Vec<DeploymentRecord>,
-    /// The state after these records, as the leader computed it. Never stored: replicas fold.
+    /// The resulting state, as the leader computed it. Not stored: followers apply the records.
     #[serde(skip)]
     pub prepared: Option<Arc<DeploymentState>>,
 }
 
-pub fn evolve_change(state: &mut DeploymentState, change: &DeploymentChange) {
+pub fn apply_change(state: &mut DeploymentState, change: &DeploymentChange) {
     for record in &change.records {
-        evolve(state, record);
+        apply(state, record);
     }
     state.version += 1;
 }
 
-/// Never fails: what was committed has happened.
-pub fn evolve(state: &mut DeploymentState, record: &DeploymentRecord) {
+/// Applies a committed record. This cannot fail.
+pub fn apply(state: &mut DeploymentState, record: &DeploymentRecord) {
     match record {
         DeploymentRecord::Head(head) => state.head = (**head).clone(),
         DeploymentRecord::Version { build_id, version } => {

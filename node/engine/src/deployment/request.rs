@@ -1,21 +1,21 @@
-//! What can be asked of a deployment, and what it answers.
+//! Requests to a deployment, and their replies.
 
 use std::{collections::BTreeMap, sync::Arc};
 
 use super::state::{DeploymentState, PolledQueue, Ramp};
 use crate::{
     base::{reject::Reject, time::Time},
-    schedule::state::Given,
+    schedule::state::Encoded,
 };
 use serde::{Deserialize, Serialize};
 
-/// A request to the deployment that its key names. Names and numbers have been validated.
+/// A request to a deployment. The API layer has validated names and numbers.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum DeploymentRequest {
     Create {
         request_id: String,
         identity: String,
-        /// Deployments that the namespace has already, as far as this node knows.
+        /// The number of other deployments in the namespace, as far as this node knows.
         others: usize,
     },
     CreateVersion {
@@ -39,7 +39,7 @@ pub enum DeploymentRequest {
     },
     UpdateMetadata {
         build_id: String,
-        upsert: BTreeMap<String, Given>,
+        upsert: BTreeMap<String, Encoded>,
         remove: Vec<String>,
         identity: String,
     },
@@ -47,12 +47,12 @@ pub enum DeploymentRequest {
         build_id: String,
         skip_drainage: bool,
         identity: String,
-        /// Whether workers of the version have polled lately.
+        /// Whether workers of the version have polled recently.
         is_polled: bool,
     },
     Delete,
     Describe,
-    /// Somebody counted the workflows that are pinned to a version that drains.
+    /// Reports whether open workflows are still pinned to a draining version.
     Counted {
         build_id: String,
         are_open: bool,
@@ -61,20 +61,20 @@ pub enum DeploymentRequest {
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct SetCurrent {
-    /// None: the workers without a version.
+    /// `None` means unversioned workers.
     pub build_id: Option<String>,
     pub identity: String,
     #[serde(with = "serde_bytes")]
     pub conflict_token: Vec<u8>,
     pub allow_no_pollers: bool,
-    /// Queues with work that must not be left behind; empty if that does not matter.
+    /// Active task queues that the new version must have. Empty to skip the check.
     pub busy: Vec<PolledQueue>,
     pub others: usize,
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct SetRamping {
-    /// None: nothing is ramped any more.
+    /// `None` removes the ramp.
     pub ramp: Option<Ramp>,
     pub identity: String,
     #[serde(with = "serde_bytes")]
@@ -91,7 +91,7 @@ pub enum DeploymentReply {
     Current { conflict_token: i64, previous: Option<String> },
     Ramping { conflict_token: i64, previous: Option<Ramp> },
     Manager { conflict_token: i64, previous: String },
-    Metadata(BTreeMap<String, Given>),
+    Metadata(BTreeMap<String, Encoded>),
     State(Arc<DeploymentState>),
 }
 
@@ -114,19 +114,19 @@ impl DeploymentRequest {
     }
 }
 
-/// As clients carry it.
+/// Encodes a conflict token for clients.
 pub fn token_bytes(conflict_token: i64) -> Vec<u8> {
     conflict_token.to_be_bytes().to_vec()
 }
 
-/// The texts of Temporal.
+/// Temporal's error for a missing deployment.
 pub(super) fn not_found(name: &str) -> Reject {
     Reject::NotFound(format!(
         "no Worker Deployment found with name '{name}'; does your Worker Deployment have pollers?"
     ))
 }
 
-/// Where Temporal speaks of the workflow that a deployment is there.
+/// Temporal's error where it exposes the workflow that implements a deployment.
 pub(super) fn workflow_not_found(name: &str) -> Reject {
     Reject::NotFound(format!("workflow not found for ID: temporal-sys-worker-deployment:{name}"))
 }
@@ -135,7 +135,7 @@ pub(super) fn version_not_found(name: &str, build_id: &str) -> Reject {
     Reject::NotFound(format!("build ID '{build_id}' not found in Worker Deployment '{name}'"))
 }
 
-/// When a count of pinned workflows says something: not before lists show those that were just started.
+/// Timing of drainage checks. The grace period lets recently started workflows become visible before the first count.
 #[derive(Clone, Copy, Debug)]
 pub struct DrainageTimes {
     pub grace: std::time::Duration,
@@ -143,7 +143,7 @@ pub struct DrainageTimes {
 }
 
 impl DrainageTimes {
-    /// Whether a version that drains is to be looked at now.
+    /// Whether a draining version is due for a check.
     pub fn is_due(&self, changed: Time, checked: Time, now: Time) -> bool {
         now >= changed + self.grace && (checked <= changed || now >= checked + self.refresh)
     }

@@ -1,12 +1,12 @@
-//! How deployments lie in the tables: a row for the deployment, followed by one for each of its versions, so that a
-//! change writes what it changes.
+//! Storage layout of a deployment: a head row followed by one row per version, so that a change rewrites only what it
+//! touches.
 
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
 use super::{
-    record::{DeploymentChange, DeploymentRecord, evolve_change},
+    record::{DeploymentChange, DeploymentRecord, apply_change},
     state::{DeploymentKey, DeploymentState, Head, Version},
 };
 use crate::base::{
@@ -18,14 +18,14 @@ use crate::base::{
 const ROW_KIND: u8 = b'D';
 const ROW_VERSION: u8 = 1;
 
-/// A row's content. Frozen, and appended to.
+/// The value of a row. Stored: append variants, never modify them.
 #[derive(Debug, Serialize, Deserialize)]
 enum Stored {
     Head { key: DeploymentKey, version: u64, head: Head },
     Version { build_id: String, version: Version },
 }
 
-/// Applies one committed change, as those of workflows are applied.
+/// Applies a committed change and returns the new state.
 pub fn apply(rows: &mut impl Rows, change: &DeploymentChange) -> Result<Arc<DeploymentState>, ApplyError> {
     let (from, to) = range(&change.key);
     let found = states(rows.get(&from))?.pop().map_or(0, |state| state.version);
@@ -36,7 +36,7 @@ pub fn apply(rows: &mut impl Rows, change: &DeploymentChange) -> Result<Arc<Depl
             let before = rows.scan(from.clone(), to.clone()).into_iter().map(|(_, value)| value);
             let mut state =
                 states(before)?.pop().unwrap_or_else(|| DeploymentState::fresh(change.key.clone()));
-            evolve_change(&mut state, change);
+            apply_change(&mut state, change);
             Arc::new(state)
         }
     };
@@ -66,7 +66,7 @@ pub fn all(state: &DeploymentState) -> impl Iterator<Item = rows::Row> {
     [(state_key(&state.key), head_row(state))].into_iter().chain(versions)
 }
 
-/// The deployments that rows tell of, in the order of their keys.
+/// Decodes deployments from row values in key order.
 pub fn states<V: AsRef<[u8]>>(rows: impl IntoIterator<Item = V>) -> Result<Vec<DeploymentState>, CodecError> {
     let mut states: Vec<DeploymentState> = Vec::new();
     for row in rows {
@@ -83,7 +83,7 @@ pub fn states<V: AsRef<[u8]>>(rows: impl IntoIterator<Item = V>) -> Result<Vec<D
     Ok(states)
 }
 
-/// The rows of a deployment lie between these.
+/// The key range of a deployment's rows.
 pub fn range(key: &DeploymentKey) -> (Vec<u8>, Vec<u8>) {
     let from = state_key(key);
     let to = rows::end_of(&from);
@@ -148,7 +148,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rows_are_what_they_were() {
+    fn rows_match_the_golden_file() {
         let encode = |row: &Stored| codec::encode(ROW_KIND, ROW_VERSION, row);
         let decode = |bytes: &[u8]| codec::decode(ROW_KIND, ROW_VERSION, bytes);
         let path = concat!(env!("CARGO_MANIFEST_DIR"), "/golden/deployment-1.bin");
@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_are_what_they_were() {
+    fn keys_match_the_golden_file() {
         let key = DeploymentKey::new("namespace", "shop");
         let path = concat!(env!("CARGO_MANIFEST_DIR"), "/golden/deployment-keys-1.bin");
         crate::testing::check_golden_keys(path, [state_key(&key), version_key(&key, "build")]);

@@ -1,37 +1,37 @@
-//! What a deployment does, request by request.
+//! Snapshot tests of deployments, and tests of version routing.
 
 use std::{fmt::Write, sync::Arc};
 
 use expect_test::{Expect, expect};
 
 use super::{
-    decide::{DeploymentTurn, decide},
+    decide::{DeploymentTransaction, decide},
     describe,
     request::{DeploymentReply, DeploymentRequest, DrainageTimes, SetCurrent, SetRamping, token_bytes},
     state::{DeploymentKey, DeploymentState, PolledQueue, Ramp},
     *,
 };
-use crate::base::{limits::Limits, stamp::Stamp, time::Time};
+use crate::base::{context::DecisionContext, limits::Limits, time::Time};
 
-/// Tells a scenario to one deployment: a line a request, a line an answer. Every request takes a second.
+/// Runs a scenario against one deployment, one request per line. The clock advances one second per request.
 fn check(scenario: &str, expected: Expect) {
-    let mut teller = Teller::default();
+    let mut runner = Runner::default();
     for line in scenario.lines().map(str::trim).filter(|line| !line.is_empty()) {
-        teller.tell(line);
+        runner.step(line);
     }
-    expected.assert_eq(&teller.told);
+    expected.assert_eq(&runner.output);
 }
 
 #[derive(Default)]
-struct Teller {
+struct Runner {
     state: Option<DeploymentState>,
     now: Time,
-    told: String,
+    output: String,
     limits: Limits,
 }
 
-impl Teller {
-    fn tell(&mut self, line: &str) {
+impl Runner {
+    fn step(&mut self, line: &str) {
         self.now = self.now + std::time::Duration::from_secs(1);
         let words: Vec<&str> = line.split_whitespace().collect();
         if let ["limits", deployments, versions, queues] = words[..] {
@@ -40,7 +40,7 @@ impl Teller {
             self.limits.queues_in_version_max = queues.parse().unwrap();
             return;
         }
-        let _ = writeln!(self.told, "> {line}");
+        let _ = writeln!(self.output, "> {line}");
         if line == "show" {
             self.show();
             return;
@@ -48,20 +48,20 @@ impl Teller {
         let request = self.request(&words);
         let before = self.state.clone();
         let fresh = DeploymentState::fresh(DeploymentKey::new("n", "shop"));
-        let stamp = Stamp::new(self.now, 1, &self.limits);
-        let mut turn = DeploymentTurn::new(&stamp, before.clone().unwrap_or(fresh));
-        let answer = decide(&mut turn, before.is_some(), &request);
-        let records = turn.records.len();
+        let ctx = DecisionContext::new(self.now, 1, &self.limits);
+        let mut tx = DeploymentTransaction::new(&ctx, before.clone().unwrap_or(fresh));
+        let answer = decide(&mut tx, before.is_some(), &request);
+        let records = tx.records.len();
         match answer {
             Ok(reply) => {
                 if records > 0 {
-                    self.state = Some(turn.state).filter(|state| !state.deleted);
+                    self.state = Some(tx.state).filter(|state| !state.deleted);
                 }
-                let _ = writeln!(self.told, "  {} ({records} facts)", reply_text(&reply));
+                let _ = writeln!(self.output, "  {} ({records} records)", reply_text(&reply));
             }
             Err(reject) => {
-                assert_eq!(records, 0, "who rejects has done nothing");
-                let _ = writeln!(self.told, "  {reject:?}");
+                assert_eq!(records, 0, "a rejection adds no records");
+                let _ = writeln!(self.output, "  {reject:?}");
             }
         }
     }
@@ -117,7 +117,7 @@ impl Teller {
                 conflict_token: token,
             },
             "counted" => DeploymentRequest::Counted { build_id: words[1].to_owned(), are_open: is("open") },
-            "forget" => DeploymentRequest::DeleteVersion {
+            "delete-version" => DeploymentRequest::DeleteVersion {
                 build_id: words[1].to_owned(),
                 skip_drainage: is("skip"),
                 identity,
@@ -130,13 +130,13 @@ impl Teller {
                 identity,
             },
             "delete" => DeploymentRequest::Delete,
-            other => panic!("{other} is no request"),
+            other => panic!("{other} is not a request"),
         }
     }
 
     fn show(&mut self) {
         let Some(state) = &self.state else {
-            self.told.push_str("  nothing\n");
+            self.output.push_str("  nothing\n");
             return;
         };
         let info = describe::deployment(state);
@@ -145,7 +145,7 @@ impl Teller {
             version.as_ref().map_or("none".to_owned(), |version| version.build_id.clone())
         };
         let _ = writeln!(
-            self.told,
+            self.output,
             "  current {} ramping {} {}% revision {}",
             build(&routing.current_deployment_version),
             build(&routing.ramping_deployment_version),
@@ -155,7 +155,7 @@ impl Teller {
         for version in info.version_summaries {
             let status =
                 version.status().as_str_name().trim_start_matches("WORKER_DEPLOYMENT_VERSION_STATUS_");
-            let _ = writeln!(self.told, "  {} {status}", build(&version.deployment_version));
+            let _ = writeln!(self.output, "  {} {status}", build(&version.deployment_version));
         }
     }
 }
@@ -173,7 +173,7 @@ fn reply_text(reply: &DeploymentReply) -> String {
 }
 
 #[test]
-fn a_version_comes_with_its_first_poll_and_no_other_poll_writes_anything() {
+fn only_the_first_poll_of_a_version_on_a_queue_writes() {
     check(
         "polled 1
          polled 1
@@ -182,13 +182,13 @@ fn a_version_comes_with_its_first_poll_and_no_other_poll_writes_anything() {
          show",
         expect![[r#"
             > polled 1
-              done (2 facts)
+              done (2 records)
             > polled 1
-              done (0 facts)
+              done (0 records)
             > polled 1 other
-              done (1 facts)
+              done (1 records)
             > polled 2
-              done (1 facts)
+              done (1 records)
             > show
               current none ramping none 0% revision 0
               2 INACTIVE
@@ -217,41 +217,41 @@ fn versions_become_current_and_drain() {
          show",
         expect![[r#"
             > polled 1
-              done (2 facts)
+              done (2 records)
             > polled 2
-              done (1 facts)
+              done (1 records)
             > current 1
-              current before: None (2 facts)
+              current before: None (2 records)
             > current 1
-              current before: Some("1") (0 facts)
+              current before: Some("1") (0 records)
             > current 2
-              current before: Some("1") (3 facts)
+              current before: Some("1") (3 records)
             > show
               current 2 ramping none 0% revision 2
               2 CURRENT
               1 DRAINING
             > counted 1 open
-              done (1 facts)
+              done (1 records)
             > show
               current 2 ramping none 0% revision 2
               2 CURRENT
               1 DRAINING
             > counted 1
-              done (1 facts)
+              done (1 records)
             > show
               current 2 ramping none 0% revision 2
               2 CURRENT
               1 DRAINED
             > counted 2
-              done (0 facts)
+              done (0 records)
             > current 1
-              current before: Some("2") (3 facts)
+              current before: Some("2") (3 records)
             > show
               current 1 ramping none 0% revision 3
               2 DRAINING
               1 CURRENT
             > current none
-              current before: Some("1") (2 facts)
+              current before: Some("1") (2 records)
             > show
               current none ramping none 0% revision 4
               2 DRAINING
@@ -279,19 +279,19 @@ fn a_ramp_grows_and_ends_when_its_version_becomes_current() {
          show",
         expect![[r#"
             > polled 1
-              done (2 facts)
+              done (2 records)
             > polled 2
-              done (1 facts)
+              done (1 records)
             > ramp 1 10
-              ramp before: None (2 facts)
+              ramp before: None (2 records)
             > ramp 1 20
-              ramp before: Some(Ramp { build_id: Some("1"), percentage: 10.0 }) (2 facts)
+              ramp before: Some(Ramp { build_id: Some("1"), percentage: 10.0 }) (2 records)
             > show
               current none ramping 1 20% revision 2
               2 INACTIVE
               1 RAMPING
             > current 1
-              current before: None (2 facts)
+              current before: None (2 records)
             > show
               current 1 ramping none 0% revision 3
               2 INACTIVE
@@ -299,17 +299,17 @@ fn a_ramp_grows_and_ends_when_its_version_becomes_current() {
             > ramp 1 5
               FailedPrecondition("requested ramping version shop.1 is already current")
             > ramp 2 5
-              ramp before: None (2 facts)
+              ramp before: None (2 records)
             > ramp none 7
-              ramp before: Some(Ramp { build_id: Some("2"), percentage: 5.0 }) (3 facts)
+              ramp before: Some(Ramp { build_id: Some("2"), percentage: 5.0 }) (3 records)
             > show
               current 1 ramping none 7% revision 5
               2 DRAINING
               1 CURRENT
             > ramp off
-              ramp before: Some(Ramp { build_id: None, percentage: 7.0 }) (1 facts)
+              ramp before: Some(Ramp { build_id: None, percentage: 7.0 }) (1 records)
             > ramp off
-              ramp before: None (0 facts)
+              ramp before: None (0 records)
             > show
               current 1 ramping none 0% revision 6
               2 DRAINING
@@ -319,7 +319,7 @@ fn a_ramp_grows_and_ends_when_its_version_becomes_current() {
 }
 
 #[test]
-fn what_is_rejected_changes_nothing() {
+fn a_rejected_request_changes_nothing() {
     check(
         "current 1
          polled 1
@@ -331,10 +331,10 @@ fn what_is_rejected_changes_nothing() {
          current 2 busy=q
          current 2 busy=other
          current 9 anyway
-         forget 9
-         forget 2
-         forget 2 skip polled
-         forget 2 skip
+         delete-version 9
+         delete-version 2
+         delete-version 2 skip polled
+         delete-version 2 skip
          manager boss
          current 1
          current 1 by=boss
@@ -344,37 +344,37 @@ fn what_is_rejected_changes_nothing() {
             > current 1
               NotFound("no Worker Deployment found with name 'shop'; does your Worker Deployment have pollers?")
             > polled 1
-              done (2 facts)
+              done (2 records)
             > current 9
               NotFound("build ID '9' not found in Worker Deployment 'shop'")
             > current 1 token=no
               FailedPrecondition("conflict token mismatch")
             > current 1 token=now
-              current before: None (2 facts)
+              current before: None (2 records)
             > current 1 token=no
-              current before: Some("1") (0 facts)
+              current before: Some("1") (0 records)
             > polled 2 other
-              done (1 facts)
+              done (1 records)
             > current 2 busy=q
               FailedPrecondition("proposed current version 'shop:2' is missing active task queues from the current version; these would become unversioned if it is set as the current version")
             > current 2 busy=other
-              current before: Some("1") (3 facts)
+              current before: Some("1") (3 records)
             > current 9 anyway
-              current before: Some("2") (4 facts)
-            > forget 9
+              current before: Some("2") (4 records)
+            > delete-version 9
               FailedPrecondition("version 'shop:9' cannot be deleted since it is current or ramping")
-            > forget 2
+            > delete-version 2
               FailedPrecondition("version 'shop:2' cannot be deleted since it is draining")
-            > forget 2 skip polled
+            > delete-version 2 skip polled
               FailedPrecondition("version 'shop:2' cannot be deleted since it has active pollers")
-            > forget 2 skip
-              done (1 facts)
+            > delete-version 2 skip
+              done (1 records)
             > manager boss
-              manager before: "" (1 facts)
+              manager before: "" (1 records)
             > current 1
               FailedPrecondition("ManagerIdentity 'boss' is set and does not match user identity 'me'; to proceed, set your own identity as the ManagerIdentity, remove the ManagerIdentity, or wait for the other client to do so")
             > current 1 by=boss
-              current before: Some("9") (3 facts)
+              current before: Some("9") (3 records)
             > delete
               FailedPrecondition("deployment has versions, can't be deleted")
             > create r
@@ -384,7 +384,7 @@ fn what_is_rejected_changes_nothing() {
 }
 
 #[test]
-fn limits_are_kept_and_what_has_drained_makes_room() {
+fn limits_are_enforced_and_drained_versions_are_evicted() {
     check(
         "limits 2 2 1
          polled 1 others=2
@@ -401,21 +401,21 @@ fn limits_are_kept_and_what_has_drained_makes_room() {
             > polled 1 others=2
               DeploymentsFull("reached maximum deployments in namespace (2)")
             > polled 1 others=1
-              done (2 facts)
+              done (2 records)
             > polled 1 more
               DeploymentsFull("cannot add task queue more since maximum number of task queues (1) have been registered in deployment")
             > polled 2
-              done (1 facts)
+              done (1 records)
             > polled 3
               DeploymentsFull("cannot add version shop.3 since maximum number of versions (2) have been registered in the deployment")
             > current 1
-              current before: None (2 facts)
+              current before: None (2 records)
             > current 2
-              current before: Some("1") (3 facts)
+              current before: Some("1") (3 records)
             > counted 1
-              done (1 facts)
+              done (1 records)
             > polled 3
-              done (2 facts)
+              done (2 records)
             > show
               current 2 ramping none 0% revision 2
               3 INACTIVE
@@ -425,9 +425,9 @@ fn limits_are_kept_and_what_has_drained_makes_room() {
 }
 
 fn state_of(words: &[&str]) -> Arc<DeploymentState> {
-    let mut teller = Teller::default();
-    words.iter().for_each(|line| teller.tell(line));
-    let mut state = teller.state.unwrap();
+    let mut runner = Runner::default();
+    words.iter().for_each(|line| runner.step(line));
+    let mut state = runner.state.unwrap();
     state.version = words.len() as u64;
     Arc::new(state)
 }
@@ -437,12 +437,12 @@ fn queue(name: &str) -> PolledQueue {
 }
 
 #[test]
-fn tasks_go_where_their_run_is_or_where_the_deployment_says() {
+fn tasks_follow_their_pinned_version_or_the_routing_config() {
     let mut directory = Directory::default();
     directory.put(&state_of(&["polled 1", "polled 2", "polled 2 new", "current 1"]));
-    let lane = |directory: &Directory, name: &str, is_activity: bool, placement: &Placement| {
-        let lane = directory.lane("n", &queue(name), "w", is_activity, placement);
-        lane.map_or("none".to_owned(), |version| version.build_id)
+    let dispatch_version = |directory: &Directory, name: &str, is_activity: bool, placement: &Placement| {
+        let dispatch_version = directory.dispatch_version("n", &queue(name), "w", is_activity, placement);
+        dispatch_version.map_or("none".to_owned(), |version| version.build_id)
     };
     let free = Placement::default();
     let pinned = |build: &str| Placement {
@@ -450,25 +450,33 @@ fn tasks_go_where_their_run_is_or_where_the_deployment_says() {
         pinned: true,
         ..Placement::default()
     };
-    assert_eq!(lane(&directory, "q", false, &free), "1", "the current version");
-    assert_eq!(lane(&directory, "new", false, &free), "none", "the current version does not have this queue");
-    assert_eq!(lane(&directory, "q", false, &pinned("2")), "2");
-    assert_eq!(lane(&directory, "new", true, &pinned("1")), "none", "an activity elsewhere is free");
-    assert_eq!(lane(&directory, "new", false, &pinned("1")), "1", "a workflow never is");
+    assert_eq!(dispatch_version(&directory, "q", false, &free), "1", "the current version");
+    assert_eq!(
+        dispatch_version(&directory, "new", false, &free),
+        "none",
+        "the current version does not have this queue"
+    );
+    assert_eq!(dispatch_version(&directory, "q", false, &pinned("2")), "2");
+    assert_eq!(
+        dispatch_version(&directory, "new", true, &pinned("1")),
+        "none",
+        "an activity on a foreign queue is unpinned"
+    );
+    assert_eq!(dispatch_version(&directory, "new", false, &pinned("1")), "1", "a workflow task stays pinned");
     let seen_later =
         Placement { version: Some(WorkerVersion::new("shop", "2")), revision: 5, ..Placement::default() };
-    assert_eq!(lane(&directory, "q", false, &seen_later), "2", "this node is behind what the run has seen");
+    assert_eq!(dispatch_version(&directory, "q", false, &seen_later), "2", "this node lags the run");
     let ramping = Placement { ramping: true, ..Placement::default() };
-    assert_eq!(lane(&directory, "q", false, &ramping), "1", "there is no ramp");
+    assert_eq!(dispatch_version(&directory, "q", false, &ramping), "1", "there is no ramp");
     let mut ramped = Directory::default();
     ramped.put(&state_of(&["polled 1", "polled 2", "current 1", "ramp 2 0"]));
-    assert_eq!(lane(&ramped, "q", false, &free), "1");
-    assert_eq!(lane(&ramped, "q", false, &ramping), "2", "whatever its share");
+    assert_eq!(dispatch_version(&ramped, "q", false, &free), "1");
+    assert_eq!(dispatch_version(&ramped, "q", false, &ramping), "2", "whatever its share");
     directory.put(&state_of(&["polled 1", "polled 2", "polled 2 new", "current 1", "current 2"]));
-    assert_eq!(lane(&directory, "q", false, &free), "2");
-    assert_eq!(lane(&directory, "q", false, &pinned("1")), "1");
+    assert_eq!(dispatch_version(&directory, "q", false, &free), "2");
+    assert_eq!(dispatch_version(&directory, "q", false, &pinned("1")), "1");
     directory.put(&state_of(&["polled 1", "current 1"]));
-    assert_eq!(lane(&directory, "q", false, &free), "2", "an older state is of no interest");
+    assert_eq!(dispatch_version(&directory, "q", false, &free), "2", "an older state is ignored");
 }
 
 #[test]
@@ -486,11 +494,11 @@ fn a_ramp_takes_its_share_and_always_the_same_workflows() {
     let (none, some, more, all) = (share(0.0), share(10.0), share(30.0), share(100.0));
     assert_eq!((none.len(), all.len()), (0, 10_000));
     assert!((900..1_100).contains(&some.len()) && (2_800..3_200).contains(&more.len()));
-    assert!(some.iter().all(|id| more.contains(id)), "a ramp that grows takes nobody back");
+    assert!(some.iter().all(|id| more.contains(id)), "a ramp that grows keeps its workflows");
 }
 
 #[test]
-fn a_version_that_drains_is_looked_at_after_a_while_and_then_again_and_again() {
+fn drainage_is_checked_after_the_grace_period_and_then_periodically() {
     let minutes = |minutes: u64| std::time::Duration::from_secs(60 * minutes);
     let times = DrainageTimes { grace: minutes(3), refresh: minutes(5) };
     let start = Time(0);
@@ -501,20 +509,29 @@ fn a_version_that_drains_is_looked_at_after_a_while_and_then_again_and_again() {
 }
 
 #[test]
-fn metadata_has_a_bound_for_each_version_and_for_all() {
-    let mut scenario = Teller::default();
-    scenario.tell("create r");
+fn metadata_is_limited_per_version_and_in_total() {
+    let mut scenario = Runner::default();
+    scenario.step("create r");
     let large = 2 << 20;
     for build in 0..9 {
-        scenario.tell(&format!("version {build}"));
-        scenario.told.clear();
-        scenario.tell(&format!("metadata {build} key {}", large - 3));
-        let is_taken = scenario.told.contains("metadata (1 facts)");
-        assert_eq!(is_taken, build < super::decide::METADATA_BYTES_MAX / large, "{build}: {}", scenario.told);
+        scenario.step(&format!("version {build}"));
+        scenario.output.clear();
+        scenario.step(&format!("metadata {build} key {}", large - 3));
+        let is_accepted = scenario.output.contains("metadata (1 records)");
+        assert_eq!(
+            is_accepted,
+            build < super::decide::METADATA_BYTES_MAX / large,
+            "{build}: {}",
+            scenario.output
+        );
     }
-    scenario.told.clear();
-    scenario.tell("metadata 0 other 10");
-    assert!(scenario.told.contains("Blob data size exceeds limit."), "{}", scenario.told);
-    scenario.tell("metadata 0 key 10");
-    assert!(scenario.told.contains("metadata (1 facts)"), "less is always taken: {}", scenario.told);
+    scenario.output.clear();
+    scenario.step("metadata 0 other 10");
+    assert!(scenario.output.contains("Blob data size exceeds limit."), "{}", scenario.output);
+    scenario.step("metadata 0 key 10");
+    assert!(
+        scenario.output.contains("metadata (1 records)"),
+        "shrinking is always accepted: {}",
+        scenario.output
+    );
 }

@@ -1,4 +1,4 @@
-//! The state of one deployment: the fold of its records.
+//! The state of a deployment: the result of applying its records.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -11,15 +11,15 @@ use serde::{Deserialize, Serialize};
 use super::name::WorkerVersion;
 use crate::{
     base::{key::WorkflowKey, shared::Shared, time::Time},
-    schedule::state::Given,
+    schedule::state::Encoded,
 };
 
-/// Which deployment.
+/// The namespace id and name of a deployment.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct DeploymentKey(WorkflowKey);
 
 impl DeploymentKey {
-    /// Every node needs all deployments, so they lie in the shard that every node has.
+    /// Every node needs all deployments, so they are stored in shard 0, which every node replicates.
     pub const SLOT: u16 = 0;
 
     pub fn new(namespace_id: &str, name: &str) -> DeploymentKey {
@@ -45,7 +45,7 @@ impl fmt::Debug for DeploymentKey {
     }
 }
 
-/// Version 1 of the stored form, frozen.
+/// The state of a deployment. Format version 1, frozen.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct DeploymentState {
     pub key: DeploymentKey,
@@ -53,48 +53,48 @@ pub struct DeploymentState {
     pub head: Head,
     /// By build id.
     pub versions: BTreeMap<String, Version>,
-    /// Nothing is left of it.
+    /// Whether the deployment has been deleted.
     pub deleted: bool,
 }
 
-/// All of a deployment but its versions.
+/// The fields of a deployment other than its versions.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Head {
     pub create_time: Time,
-    /// Of the call that created it; none if a worker did by polling.
+    /// The request id of the call that created it, or `None` if a poll created it.
     pub create_request_id: Option<String>,
-    /// Grows with every change by hand that concurrent changes may have to know of.
+    /// Increased by every manual change, for optimistic concurrency control.
     pub conflict_token: i64,
     pub routing: Routing,
     pub last_modifier: String,
-    /// Who alone may change it, if anybody.
+    /// The only identity allowed to change the deployment. Empty if there is none.
     pub manager: String,
 }
 
-/// Where tasks that are free to go anywhere go.
+/// The routing config for unpinned tasks.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Routing {
-    /// Build ids; no version means the workers without one.
+    /// The build id of the current version. `None` means unversioned workers.
     pub current: Option<String>,
     pub current_changed: Option<Time>,
     pub ramp: Option<Ramp>,
     pub ramp_changed: Option<Time>,
     pub percentage_changed: Option<Time>,
-    /// Grows with every change, so that a newer routing is told from an older.
+    /// Incremented by every change, so that routing configs can be ordered.
     pub revision: i64,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Ramp {
     pub build_id: Option<String>,
-    /// Of workflow ids, 0 to 100.
+    /// The share of workflow ids, from 0 to 100.
     pub percentage: f32,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Version {
     pub create_time: Time,
-    /// Of the call that created it; none if a worker did by polling.
+    /// The request id of the call that created it, or `None` if a poll created it.
     pub create_request_id: Option<String>,
     pub routing_changed: Option<Time>,
     pub current_since: Option<Time>,
@@ -105,8 +105,8 @@ pub struct Version {
     pub drainage: Option<Drainage>,
     /// The queues for which its workers have polled.
     pub queues: BTreeSet<PolledQueue>,
-    /// What users attach to it: payloads as they were given, since maps in messages have no one encoding.
-    pub metadata: Shared<BTreeMap<String, Given>>,
+    /// User metadata. Payloads are kept as received, because protobuf maps have no canonical encoding.
+    pub metadata: Shared<BTreeMap<String, Encoded>>,
     pub last_modifier: String,
 }
 
@@ -127,7 +127,7 @@ pub struct Drainage {
 }
 
 impl DeploymentState {
-    /// When it was changed last, by hand or by a new version. Its token is such a time.
+    /// The time of the last manual change or new version. The conflict token is a timestamp.
     pub fn changed_at(&self) -> Time {
         let versions = self.versions.values().map(|version| version.create_time);
         versions.fold(Time(self.head.conflict_token), Time::max)
@@ -170,7 +170,7 @@ impl DeploymentState {
         }
     }
 
-    /// What the metadata of its versions takes.
+    /// The combined size in bytes of the metadata of all versions.
     pub fn metadata_bytes(&self) -> usize {
         self.versions.values().map(Version::metadata_bytes).sum()
     }
@@ -186,7 +186,7 @@ impl Version {
         VersionDrainageStatus::try_from(status).unwrap_or(VersionDrainageStatus::Unspecified)
     }
 
-    /// Made by hand, and no worker has come yet.
+    /// Whether the version was created manually and has never been polled or activated.
     fn is_only_created(&self) -> bool {
         self.create_request_id.is_some() && self.queues.is_empty() && self.first_activation.is_none()
     }

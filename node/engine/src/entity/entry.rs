@@ -1,13 +1,13 @@
-//! An entry of a shard's log: what one turn has decided, entity by entity.
+//! An entry of a shard's Raft log: the decisions of one tick, grouped by entity.
 //!
-//! Its bytes are stored, and mean the same for ever.
+//! Entries are stored, so the meaning of their bytes must never change.
 
 use std::iter::repeat;
 
 pub use super::Part;
 use crate::{
     base::{
-        audit::Act,
+        audit::AuditEvent,
         codec::{self, CodecError},
         time::Time,
         token::{TaskToken, TokenTask},
@@ -17,17 +17,17 @@ use crate::{
     workflow::record::{Change, InternalRecord, Record},
 };
 
-/// What a shard proposes: the changes of one turn.
+/// The changes that a shard proposes together.
 #[derive(Clone, Debug, Default)]
 pub struct Entry {
     /// When it was proposed.
     pub at: Time,
     pub parts: Vec<Part>,
-    /// They travel in an [`Envelope`](crate::base::audit::Envelope) around the bytes of the rest.
-    pub acts: Vec<Act>,
+    /// Not part of [`Entry::encode`]: they are stored in an [`Envelope`](crate::base::audit::Envelope) that wraps it.
+    pub audit_events: Vec<AuditEvent>,
 }
 
-/// A part as it lies in an entry: whom it is about can be told without decoding the rest.
+/// An encoded part. Its entity is framed separately, so that it is known even if the body cannot be decoded.
 #[derive(Debug)]
 pub struct Frame<'a> {
     pub entity: Entity,
@@ -50,10 +50,10 @@ impl Entry {
     pub fn decode(bytes: &[u8]) -> Result<Entry, CodecError> {
         let (at, frames) = Entry::frames(bytes)?;
         let parts = frames.iter().map(|frame| Part::decode(frame.body)).collect::<Result<_, _>>()?;
-        Ok(Entry { at, parts, acts: Vec::new() })
+        Ok(Entry { at, parts, audit_events: Vec::new() })
     }
 
-    /// When an entry was proposed, and its parts, none of them decoded.
+    /// Splits an entry into its proposal time and its encoded parts.
     pub fn frames(bytes: &[u8]) -> Result<(Time, Vec<Frame<'_>>), CodecError> {
         let body = codec::body(ENTRY_KIND, ENTRY_VERSION, bytes)?;
         let (at, mut rest) = body.split_at_checked(size_of::<Time>()).ok_or(CodecError::Short)?;
@@ -65,7 +65,7 @@ impl Entry {
         Ok((codec::decode_body(at)?, frames))
     }
 
-    /// The changes of runs of workflows.
+    /// The changes to workflow runs.
     pub fn of_runs(&self) -> impl Iterator<Item = &Change> {
         self.parts.iter().flat_map(|part| if let Part::Workflow(changes) = part { &changes[..] } else { &[] })
     }
@@ -76,7 +76,7 @@ impl Part {
         codec::decode_body(body)
     }
 
-    /// The attempts of activities that it starts. These tokens say enough to return a task, and not to complete it.
+    /// Tokens for the activity attempts that this part starts. They suffice to return a task, but not to complete it.
     pub fn started_activities(&self) -> Vec<TaskToken> {
         let mut tokens = Vec::new();
         if let Part::Workflow(changes) = self {

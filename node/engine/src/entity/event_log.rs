@@ -1,12 +1,12 @@
-//! The event log of a namespace: starts, ends, failures, signals and schedule actions, kept for consumers.
+//! The event log of a namespace: a change feed of starts, closes, failures, signals and schedule actions.
 //!
-//! The fold writes it, in the same apply as the history, so the Raft log carries nothing more. Each block of slots has
-//! a [`Head`] and numbers its events without a gap. A consumer's position is one number for each block, so the head
-//! says exactly whether it has missed anything. The head is also the switch: no leader has to know of it.
+//! It is derived while an entry is applied, atomically with the history, so it adds nothing to the Raft log. Each block
+//! of slots has a [`Head`] and numbers its events without gaps. A consumer's position is one number per block, so the
+//! head shows exactly whether it has missed events. The head also enables the log, so leaders need not know of it.
 //!
-//! After a rollback, as to an older copy of a data directory, other events get the same numbers. So each record also
-//! has an *epoch*: a hash of the epoch before it and of the nanosecond in which its entry was proposed. Replicas agree
-//! on it, and once two logs diverge, all their later epochs differ. So no node has to notice the rollback.
+//! After a rollback, such as a restore of an older data directory, different events get the same numbers. So each
+//! record also has an *epoch*: a hash chain over the proposal times of the entries. Replicas agree on it, and once two
+//! logs diverge, all their later epochs differ. A stale cursor is thus detected without any node noticing the rollback.
 
 pub mod read;
 #[cfg(test)]
@@ -40,7 +40,7 @@ use crate::{
     workflow::{execution::Execution, record::Change, run_rows},
 };
 
-pub const ORDER_KIND: u8 = b'L';
+pub const COMMAND_KIND: u8 = b'L';
 const HEAD_KIND: u8 = b'h';
 const RECORD_KIND: u8 = b'e';
 const VERSION: u8 = 1;
@@ -49,20 +49,20 @@ const VERSION: u8 = 1;
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Head {
     pub namespace_id: String,
-    /// Zero: the log is off.
+    /// Zero disables the log.
     pub retention: Duration,
     /// Rows with a lower number are deleted.
     removed: u64,
     /// The oldest event that may be read.
     first: u64,
     next: u64,
-    /// Times never go back in a block, whatever the clocks of its leaders say.
+    /// The time of the newest record. It keeps times monotonic within a block despite clock skew between leaders.
     latest: Time,
-    /// The epoch of the last record, also when that has expired.
+    /// The epoch of the last record, even if that has expired.
     epoch: u64,
 }
 
-/// One row: events of one change. Its key has the number of the last one.
+/// One row: the events of one change, keyed by the number of the last one.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Record {
     at: Time,
@@ -86,10 +86,10 @@ pub enum Logged {
     },
 }
 
-/// An entry of the Raft log that changes event logs.
+/// A Raft log entry that configures or trims event logs.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub enum Order {
-    /// For all blocks of the shard.
+pub enum EventLogCommand {
+    /// Sets the retention in all blocks of the shard.
     Retain { namespace_id: String, retention: Duration },
     /// Deletes the oldest rows of a block.
     Expire { namespace_id: String, block: u16, numbers: Vec<u64> },
@@ -112,10 +112,10 @@ macro_rules! stored {
 stored! {
     Head: HEAD_KIND,
     Record: RECORD_KIND,
-    Order: ORDER_KIND,
+    EventLogCommand: COMMAND_KIND,
 }
 
-/// Whether the log takes history events of this type. Part of the fold: a change needs a feature level.
+/// Whether history events of this type are logged. Replicas must agree on this, so changing it needs a feature level.
 pub fn is_logged(kind: EventType) -> bool {
     use EventType::*;
     is_close(kind)
@@ -133,15 +133,16 @@ pub fn is_logged(kind: EventType) -> bool {
         )
 }
 
-impl Order {
-    /// `blocks` are those of the shard.
+impl EventLogCommand {
+    /// Applies the command. `blocks` are the shard's blocks.
     pub fn apply(&self, rows: &mut impl Rows, blocks: &[u16]) -> Result<(), CodecError> {
         match self {
-            Order::Retain { namespace_id, retention } => {
+            EventLogCommand::Retain { namespace_id, retention } => {
                 for block in blocks {
                     let mut head = Head::load(rows, *block, namespace_id)?;
                     if retention.is_zero() && head.is_on() {
-                        // One number stands for all that is not logged from now on: every cursor has missed it.
+                        // Skip one number to represent the events that will not be logged, so that every existing
+                        // cursor has a gap.
                         head.next += 1;
                         head.first = head.next;
                         // A clock that was ahead would keep later events from expiring.
@@ -151,7 +152,7 @@ impl Order {
                     rows.put(head_key(*block, namespace_id), head.encode());
                 }
             }
-            Order::Expire { namespace_id, block, numbers } => {
+            EventLogCommand::Expire { namespace_id, block, numbers } => {
                 let mut head = Head::load(rows, *block, namespace_id)?;
                 for number in numbers {
                     rows.delete(record_key(*block, namespace_id, *number));
@@ -188,7 +189,7 @@ impl Head {
     }
 }
 
-/// Logs a change that has led to `after`.
+/// Logs the events of a change that resulted in the state `after`.
 pub(super) fn of_run(
     rows: &mut impl Rows,
     at: Time,
@@ -205,7 +206,7 @@ pub(super) fn of_run(
     if !head.is_on() {
         return Ok(());
     }
-    // No filter asks for the memo, which may have megabytes.
+    // Filters cannot use the memo, which may be megabytes in size.
     let run = Row { memo: Default::default(), ..Row::of(after) };
     for events in run_rows::in_rows(&events) {
         let events = events.iter().map(|event| Logged::History {
@@ -217,7 +218,7 @@ pub(super) fn of_run(
     Ok(())
 }
 
-/// Logs the actions of a change that is about to be applied: the state after it has only the last few.
+/// Logs the actions of a change before it is applied: the resulting state keeps only the most recent actions.
 pub(super) fn of_schedule(rows: &mut impl Rows, at: Time, change: &ScheduleChange) -> Result<(), CodecError> {
     if !change.records.iter().any(|record| matches!(record, ScheduleRecord::Launched { .. })) {
         return Ok(());
@@ -230,7 +231,7 @@ pub(super) fn of_schedule(rows: &mut impl Rows, at: Time, change: &ScheduleChang
     let mut state = ScheduleState::decode(&state)?;
     for record in &change.records {
         let taken = state.counts.actions;
-        schedule::record::evolve(&mut state, record);
+        schedule::record::apply(&mut state, record);
         if let Some(action) = state.recent.last().filter(|_| state.counts.actions > taken) {
             let event =
                 Logged::ScheduleAction { schedule_id: key.schedule_id().to_owned(), action: action.clone() };
@@ -240,18 +241,18 @@ pub(super) fn of_schedule(rows: &mut impl Rows, at: Time, change: &ScheduleChang
     Ok(())
 }
 
-/// The run that an action has started, as far as its schedule knows it.
+/// A visibility row for the run that an action started, with the fields that the schedule knows.
 fn started_by(state: &ScheduleState, action: &Action) -> Row {
-    let asked = schedule::start::action(&state.schedule()).cloned().unwrap_or_default();
+    let start_info = schedule::start::action(&state.schedule()).cloned().unwrap_or_default();
     let by = payload::attribute("Keyword", payload::quoted(state.key.schedule_id()));
-    let attributes = asked.search_attributes.unwrap_or_default().indexed_fields.into_iter();
+    let attributes = start_info.search_attributes.unwrap_or_default().indexed_fields.into_iter();
     let attributes = attributes.chain([(schedule::start::STARTED_BY.to_owned(), by)]);
     Row {
         namespace_id: state.key.namespace_id().to_owned(),
         workflow_id: action.workflow_id.clone(),
         run_id: action.run_id.clone(),
-        workflow_type: asked.workflow_type.unwrap_or_default().name,
-        task_queue: asked.task_queue.unwrap_or_default().name,
+        workflow_type: start_info.workflow_type.unwrap_or_default().name,
+        task_queue: start_info.task_queue.unwrap_or_default().name,
         status: WorkflowExecutionStatus::Running as i32,
         start_time: action.taken.0,
         execution_time: action.taken.0,
@@ -278,7 +279,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_are_what_they_were() {
+    fn keys_match_the_golden_file() {
         let path = concat!(env!("CARGO_MANIFEST_DIR"), "/golden/event-log-keys-1.bin");
         crate::testing::check_golden_keys(path, [head_key(64, "namespace"), record_key(64, "namespace", 7)]);
     }

@@ -1,4 +1,4 @@
-//! The open entities of a server whose clock skips the time in which nobody does anything.
+//! Tracks the open entities for time skipping: the test server's clock jumps forward while all of them are idle.
 
 #[cfg(test)]
 mod scenarios;
@@ -20,23 +20,23 @@ use crate::{
     },
 };
 
-/// What was applied of all that is open.
+/// The applied states of all open entities.
 #[derive(Debug, Default)]
-pub struct Pending {
+pub struct OpenEntities {
     runs: BTreeMap<RunKey, Arc<Execution>>,
     standalones: BTreeMap<StandaloneRun, Arc<Standalone>>,
     schedules: BTreeMap<ScheduleKey, Arc<ScheduleState>>,
 }
 
-impl Pending {
-    /// Takes in an entry that was applied to these rows.
+impl OpenEntities {
+    /// Updates the states from an entry that was just applied to `rows`.
     pub fn apply(&mut self, entry: &Entry, rows: &impl Rows) {
         for part in &entry.parts {
             match part {
                 Part::Workflow(changes) => {
                     for change in changes {
                         let execution = state::<Execution>(rows, &execution_key(&change.run));
-                        put(&mut self.runs, &change.run, execution.filter(|it| !pending::is_settled(it)));
+                        put(&mut self.runs, &change.run, execution.filter(|it| !pending::is_finished(it)));
                     }
                 }
                 Part::Standalone(changes) => {
@@ -55,28 +55,28 @@ impl Pending {
         }
     }
 
-    /// When something falls due. That is now while anybody works, or is to; never if all wait for the world. Nobody
-    /// works on an attempt of an activity that was left to somebody else.
-    pub fn next_due(&self, now: Time, is_left: &dyn Fn(&RunKey, &Activity) -> bool) -> Option<Time> {
+    /// The next time at which something is due: `now` while any task is running or ready, `None` if everything waits
+    /// for external input. Activity attempts for which `completes_async` is true do not count as running.
+    pub fn next_due(&self, now: Time, completes_async: &dyn Fn(&RunKey, &Activity) -> bool) -> Option<Time> {
         let runs = self.runs.iter().filter_map(|(run, execution)| {
-            match pending::is_worked_on(execution, now, |activity| is_left(run, activity)) {
+            match pending::has_active_work(execution, now, |activity| completes_async(run, activity)) {
                 true => Some(now),
                 false => pending::wake_at(execution),
             }
         });
-        let standalones = self.standalones.values().filter_map(|state| match state.is_worked_on(now) {
+        let standalones = self.standalones.values().filter_map(|state| match state.has_active_work(now) {
             true => Some(now),
             false => state.next_due(now),
         });
-        let schedules = self.schedules.values().filter_map(|state| match self.has_news(state) {
+        let schedules = self.schedules.values().filter_map(|state| match self.has_pending_work(state) {
             true => Some(now),
             false => state.wake,
         });
         runs.chain(standalones).chain(schedules).min()
     }
 
-    /// Whether a schedule is about to act, or to hear that a workflow of its has ended.
-    fn has_news(&self, state: &ScheduleState) -> bool {
+    /// Whether a schedule is about to act, or to learn that one of its workflows has closed.
+    fn has_pending_work(&self, state: &ScheduleState) -> bool {
         let listens = !state.buffered.is_empty() || state.pauses_on_failure();
         !state.launching.is_empty()
             || state.running.iter().any(|running| {
@@ -91,7 +91,7 @@ impl Pending {
     }
 }
 
-/// A state that cannot be read is out of service, and waits for nothing.
+/// Reads a state. An unreadable state is treated as absent: it has nothing due.
 fn state<S: StoredState>(rows: &impl Rows, key: &[u8]) -> Option<Arc<S>> {
     rows.state(key).ok().flatten()
 }

@@ -1,11 +1,11 @@
-//! What is set apart: a committed change that does not apply costs its entity, and nothing else.
+//! Quarantine: a committed change that cannot be applied disables only its own entity.
 //!
-//! What was committed must be applied by every member, in the same way, for ever. If a part of an entry cannot
-//! be decoded, does not follow the version that its entity has, or makes the fold panic, nothing of that part
-//! is written but a row that says so. Every member meets the same bytes with the same rows before them, so all
-//! of them do the same. From then on the entity is out of service: nobody asks it anything, no time wakes it,
-//! no task of it is offered, and later changes of it are passed over, until an operator [orders](Order)
-//! otherwise.
+//! Every replica must apply every committed entry, deterministically, or the shard stops. If a part of an entry cannot
+//! be decoded, does not match its entity's version, or panics when applied, its writes are rolled back and a
+//! [`Quarantine`] row is written instead. All replicas apply the same bytes to the same rows, so they all do the same.
+//!
+//! A quarantined entity is out of service: requests are rejected, timers do not fire, tasks are not offered and later
+//! changes are skipped, until an operator releases or removes it with a [`QuarantineCommand`].
 
 #[cfg(test)]
 mod scenarios;
@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-pub use crate::base::entity::guarded;
+pub use crate::base::entity::catch_panic;
 use crate::{
     base::{
         codec::{self, CodecError},
@@ -32,27 +32,27 @@ use crate::{
     workflow::run_rows,
 };
 
-/// The row that says that an entity is set apart.
+/// The key of the row that marks an entity as quarantined.
 pub fn row_key(entity: &Entity) -> Vec<u8> {
-    let (what, namespace_id, id) = entity.named();
+    let (kind, namespace_id, id) = entity.named();
     let mut key = rows::kind_start(entity.slot(), Kind::Quarantine);
-    for text in [what, namespace_id, &id] {
+    for text in [kind, namespace_id, &id] {
         rows::push_text(&mut key, text);
     }
     key
 }
 
-/// Why and since when an entity is set apart.
+/// The cause and time of an entity's quarantine.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Quarantine {
     pub entity: Entity,
-    /// The entry that did it.
+    /// Index and term of the entry that caused it.
     pub index: u64,
     pub term: u64,
     /// When the entry was proposed.
     pub at: Time,
     pub reason: String,
-    /// What was to be applied.
+    /// The encoded change that failed to apply. Empty for a manual quarantine.
     #[serde(with = "serde_bytes")]
     pub change: Vec<u8>,
 }
@@ -69,82 +69,84 @@ impl Quarantine {
         codec::decode(QUARANTINE_KIND, QUARANTINE_VERSION, bytes)
     }
 
-    /// What everybody hears who asks for the entity.
+    /// The error for requests to the entity.
     pub fn rejection(&self) -> Reject {
         Reject::FailedPrecondition(format!(
-            "{} is set apart since entry {} of its shard: {}. An operator can release or remove it: everlog cluster apart",
+            "{} is quarantined since entry {} of its shard: {}. To release or remove it, see `everlog cluster quarantine`",
             self.entity, self.index, self.reason
         ))
     }
 }
 
-/// What an operator wants to become of an entity.
+/// An operator's command, stored as a log entry.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub enum Order {
-    /// Out of service from now on, whatever it is busy with.
-    Quarantined { entity: Entity, reason: String, at: Time },
-    /// Goes on from its last good state.
+pub enum QuarantineCommand {
+    /// Takes the entity out of service, even if it has work in flight.
+    Quarantine { entity: Entity, reason: String, at: Time },
+    /// Resumes the entity from its last good state.
     Release(Entity),
-    /// Nothing is left of an entity that is set apart.
+    /// Deletes all rows of a quarantined entity.
     Remove(Entity),
 }
 
-pub const ORDER_KIND: u8 = b'O';
-const ORDER_VERSION: u8 = 1;
+pub const COMMAND_KIND: u8 = b'O';
+const COMMAND_VERSION: u8 = 1;
 
-impl Order {
+impl QuarantineCommand {
     pub fn encode(&self) -> Vec<u8> {
-        codec::encode(ORDER_KIND, ORDER_VERSION, self)
+        codec::encode(COMMAND_KIND, COMMAND_VERSION, self)
     }
 
-    pub fn decode(bytes: &[u8]) -> Result<Order, CodecError> {
-        codec::decode(ORDER_KIND, ORDER_VERSION, bytes)
+    pub fn decode(bytes: &[u8]) -> Result<QuarantineCommand, CodecError> {
+        codec::decode(COMMAND_KIND, COMMAND_VERSION, bytes)
     }
 
     pub fn entity(&self) -> &Entity {
         match self {
-            Order::Quarantined { entity, .. } | Order::Release(entity) | Order::Remove(entity) => entity,
+            QuarantineCommand::Quarantine { entity, .. }
+            | QuarantineCommand::Release(entity)
+            | QuarantineCommand::Remove(entity) => entity,
         }
     }
 }
 
-/// Where in a log an entry stands.
+/// The position of an entry in its shard's log, and the shard's properties needed to apply it.
 #[derive(Clone, Copy, Debug)]
-pub struct Place {
+pub struct LogPosition {
     /// The first slot of the shard.
     pub slot: u16,
     pub index: u64,
     pub term: u64,
-    /// False only if no namespace has its event log on in this shard.
+    /// False only if no namespace has its event log enabled in this shard.
     pub has_event_log: bool,
 }
 
-impl Place {
-    /// Of which nobody can tell whom it is about.
+impl LogPosition {
+    /// The quarantine record for an entry that cannot be attributed to an entity.
     pub fn unreadable(&self, at: Time, reason: String, bytes: &[u8]) -> Quarantine {
         let entity = Entity::Entry { slot: self.slot, index: self.index };
-        self.apart(entity, at, reason, bytes.to_vec())
+        self.quarantine(entity, at, reason, bytes.to_vec())
     }
 
-    fn apart(&self, entity: Entity, at: Time, reason: String, change: Vec<u8>) -> Quarantine {
+    fn quarantine(&self, entity: Entity, at: Time, reason: String, change: Vec<u8>) -> Quarantine {
         Quarantine { entity, index: self.index, term: self.term, at, reason, change }
     }
 }
 
-/// What came of an entry, beside its rows.
+/// The results of applying an entry, other than its rows.
 #[derive(Debug, Default)]
 pub struct Outcome {
     pub deployments: Vec<Arc<DeploymentState>>,
     pub quarantined: Vec<Quarantine>,
-    pub back: Vec<Entity>,
+    pub cleared: Vec<Entity>,
     /// See [`Part::started_activities`].
     pub started: Vec<TaskToken>,
 }
 
-/// Applies an entry of a shard, each part as a whole or not at all. Whoever has prepared the entry needs not decode it.
+/// Applies a log entry, each part atomically. The leader passes the entry as `prepared` to avoid decoding it.
 pub fn apply(
     rows: &mut impl Rows,
-    place: Place,
+    position: LogPosition,
     bytes: &[u8],
     prepared: Option<&Entry>,
     is_quarantined: impl Fn(&Entity) -> bool,
@@ -153,14 +155,14 @@ pub fn apply(
     let (at, frames) = match Entry::frames(bytes) {
         Ok(frames) => frames,
         Err(error) => {
-            let apart = place.unreadable(Time(0), error.to_string(), bytes);
-            quarantined(rows, &apart);
-            outcome.quarantined.push(apart);
+            let quarantine = position.unreadable(Time(0), error.to_string(), bytes);
+            write_quarantine(rows, &quarantine);
+            outcome.quarantined.push(quarantine);
             return outcome;
         }
     };
     let mut prepared = prepared.into_iter().flat_map(|entry| &entry.parts);
-    let logged_at = place.has_event_log.then_some(at);
+    let logged_at = position.has_event_log.then_some(at);
     for Frame { entity, body } in frames {
         let prepared = prepared.next();
         if is_quarantined(&entity) {
@@ -173,23 +175,22 @@ pub fn apply(
             };
             apply_part(rows, part, logged_at).map(|deployments| (deployments, part.started_activities()))
         };
-        match rows.attempt(|rows| guarded(|| apply(rows))) {
+        match rows.attempt(|rows| catch_panic(|| apply(rows))) {
             Ok((deployments, started)) => {
                 outcome.deployments.extend(deployments);
                 outcome.started.extend(started);
             }
             Err(reason) => {
-                let apart = place.apart(entity, at, reason, body.to_vec());
-                quarantined(rows, &apart);
-                outcome.quarantined.push(apart);
+                let quarantine = position.quarantine(entity, at, reason, body.to_vec());
+                write_quarantine(rows, &quarantine);
+                outcome.quarantined.push(quarantine);
             }
         }
     }
     outcome
 }
 
-/// Applies what an entry says of one entity. If it does not fit, some of it may be written. With a time,
-/// event logs get their share.
+/// Applies one part. On error some rows may already be written. With `logged_at`, event logs are also written.
 pub fn apply_part(
     rows: &mut impl Rows,
     part: &Part,
@@ -212,27 +213,27 @@ pub fn apply_part(
     Ok(Vec::new())
 }
 
-/// Carries out what an operator wants. What has been done already is not done again.
-pub fn obey(rows: &mut impl Rows, place: Place, order: &Order) -> Outcome {
+/// Applies an operator's command. Idempotent.
+pub fn apply_command(rows: &mut impl Rows, position: LogPosition, command: &QuarantineCommand) -> Outcome {
     let mut outcome = Outcome::default();
-    let is_quarantined = rows.get(&row_key(order.entity())).is_some();
-    match order {
-        Order::Quarantined { entity, reason, at } if !is_quarantined => {
-            let apart = place.apart(entity.clone(), *at, reason.clone(), Vec::new());
-            quarantined(rows, &apart);
-            outcome.quarantined.push(apart);
+    let is_quarantined = rows.get(&row_key(command.entity())).is_some();
+    match command {
+        QuarantineCommand::Quarantine { entity, reason, at } if !is_quarantined => {
+            let quarantine = position.quarantine(entity.clone(), *at, reason.clone(), Vec::new());
+            write_quarantine(rows, &quarantine);
+            outcome.quarantined.push(quarantine);
         }
-        Order::Release(entity) if is_quarantined => {
-            for key in waking(rows, entity) {
+        QuarantineCommand::Release(entity) if is_quarantined => {
+            for key in wake_rows(rows, entity) {
                 rows.put(key, Vec::new());
             }
             rows.delete(row_key(entity));
-            outcome.back.push(entity.clone());
+            outcome.cleared.push(entity.clone());
         }
-        Order::Remove(entity) if is_quarantined => {
+        QuarantineCommand::Remove(entity) if is_quarantined => {
             entity.remove(rows);
             if let Entity::Deployment(key) = entity {
-                // Later than whatever was known.
+                // Newer than any cached version.
                 let gone = DeploymentState {
                     version: u64::MAX,
                     deleted: true,
@@ -241,21 +242,21 @@ pub fn obey(rows: &mut impl Rows, place: Place, order: &Order) -> Outcome {
                 outcome.deployments.push(Arc::new(gone));
             }
             rows.delete(row_key(entity));
-            outcome.back.push(entity.clone());
+            outcome.cleared.push(entity.clone());
         }
         _ => {}
     }
     outcome
 }
 
-/// Notes it, and takes away the rows by which a leader would find the entity.
-pub fn quarantined(rows: &mut impl Rows, apart: &Quarantine) {
-    for key in waking(rows, &apart.entity) {
+/// Writes the quarantine row and deletes the rows that would wake the entity.
+pub fn write_quarantine(rows: &mut impl Rows, quarantine: &Quarantine) {
+    for key in wake_rows(rows, &quarantine.entity) {
         rows.delete(key);
     }
-    rows.put(row_key(&apart.entity), apart.encode());
+    rows.put(row_key(&quarantine.entity), quarantine.encode());
 }
 
-fn waking(rows: &impl Rows, entity: &Entity) -> Vec<Vec<u8>> {
-    guarded(|| Ok::<_, CodecError>(entity.waking(rows))).unwrap_or_default()
+fn wake_rows(rows: &impl Rows, entity: &Entity) -> Vec<Vec<u8>> {
+    catch_panic(|| Ok::<_, CodecError>(entity.wake_rows(rows))).unwrap_or_default()
 }

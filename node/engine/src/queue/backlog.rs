@@ -1,11 +1,11 @@
-//! The tasks that wait, in the order in which they will be served, and those that were just handed out.
+//! The backlog of a queue in dispatch order, and the set of recently matched tasks.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::{
     BACKLOG_TASKS_MAX, MATCH_REMEMBERED, MATCHES_REMEMBERED_MAX, TASK_LEASE,
     config::Config,
-    fairness::Turns,
+    fairness::StrideScheduler,
     task::{Task, TaskKey},
 };
 use crate::base::{fairness::PRIORITY_MAX, time::Time};
@@ -14,17 +14,17 @@ use crate::base::{fairness::PRIORITY_MAX, time::Time};
 const RANK_QUERY: i32 = 0;
 
 /// Rank, fairness key, age, and order of arrival.
-type Place = (i32, String, Time, u64);
+type Position = (i32, String, Time, u64);
 /// Rank, age, and order of arrival.
 type Age = (i32, Time, u64);
 
 #[derive(Debug, Default)]
 pub(super) struct Backlog {
-    tasks: BTreeMap<Place, Waiting>,
-    places: BTreeMap<TaskKey, Place>,
+    tasks: BTreeMap<Position, Waiting>,
+    positions: BTreeMap<TaskKey, Position>,
     ages: BTreeSet<Age>,
-    turns: Turns,
-    deadlines: BTreeSet<(Time, Place)>,
+    scheduler: StrideScheduler,
+    deadlines: BTreeSet<(Time, Position)>,
     counts: [usize; PRIORITY_MAX as usize + 1],
     arrivals: u64,
     swept_at: Time,
@@ -38,34 +38,34 @@ struct Waiting {
 
 pub(super) enum Insert {
     Added,
-    /// It was here already.
+    /// The task was already queued; its lease is renewed.
     Refreshed,
-    /// Added, at the cost of the task that would have been served last.
+    /// Added by evicting this task, which would have been dispatched last.
     Displaced(Task),
-    /// The backlog is full of tasks that go before this one.
+    /// The backlog is full of tasks that rank before this one.
     Rejected(Task),
 }
 
 impl Backlog {
     pub(super) fn insert(&mut self, now: Time, task: Task, config: &Config) -> Insert {
-        if let Some(place) = self.places.get(&task.key) {
-            if let Some(waiting) = self.tasks.get_mut(place) {
+        if let Some(position) = self.positions.get(&task.key) {
+            if let Some(waiting) = self.tasks.get_mut(position) {
                 waiting.offered_at = now;
-                // The number of a query is used again when its run has left memory.
+                // Update the deadline: query ids are reused after their run has been evicted from memory.
                 let before = std::mem::replace(&mut waiting.task.deadline, task.deadline);
                 if let Some(deadline) = before {
-                    self.deadlines.remove(&(deadline, place.clone()));
+                    self.deadlines.remove(&(deadline, position.clone()));
                 }
-                self.deadlines.extend(task.deadline.map(|deadline| (deadline, place.clone())));
+                self.deadlines.extend(task.deadline.map(|deadline| (deadline, position.clone())));
             }
             return Insert::Refreshed;
         }
         let rank = if task.is_query() { RANK_QUERY } else { task.priority() };
-        let place = (rank, task.fairness.key.clone(), task.queued_at, self.arrivals);
+        let position = (rank, task.fairness.key.clone(), task.queued_at, self.arrivals);
         let mut displaced = None;
         if self.tasks.len() >= BACKLOG_TASKS_MAX {
             match self.tasks.last_key_value() {
-                Some((last, _)) if age(last) > age(&place) => displaced = self.take(&last.clone()),
+                Some((last, _)) if age(last) > age(&position) => displaced = self.take(&last.clone()),
                 _ => return Insert::Rejected(task),
             }
         }
@@ -74,84 +74,84 @@ impl Backlog {
         }
         self.arrivals += 1;
         self.counts[rank as usize] += 1;
-        self.ages.insert(age(&place));
-        self.turns.add(rank, &task.fairness, config);
-        self.places.insert(task.key.clone(), place.clone());
+        self.ages.insert(age(&position));
+        self.scheduler.add(rank, &task.fairness, config);
+        self.positions.insert(task.key.clone(), position.clone());
         if let Some(deadline) = task.deadline {
-            self.deadlines.insert((deadline, place.clone()));
+            self.deadlines.insert((deadline, position.clone()));
         }
-        self.tasks.insert(place, Waiting { task, offered_at: now });
+        self.tasks.insert(position, Waiting { task, offered_at: now });
         displaced.map_or(Insert::Added, Insert::Displaced)
     }
 
-    /// Whether a task may be served now, as far as the rates of keys go.
+    /// Whether the per-key rate limits allow any task to be dispatched now.
     pub(super) fn is_ready(&mut self, now: Time, config: &Config) -> bool {
-        self.turns.next(now, RANK_QUERY, config).is_some()
+        self.scheduler.next(now, RANK_QUERY, config).is_some()
     }
 
-    /// The task that is served next: of the first rank, of the key whose turn it is, the oldest.
+    /// Removes the next task: the oldest one of the next fairness key in the first rank.
     pub(super) fn pop(&mut self, now: Time, config: &Config) -> Option<Task> {
-        let (rank, key) = self.turns.next(now, RANK_QUERY, config)?;
+        let (rank, key) = self.scheduler.next(now, RANK_QUERY, config)?;
         let first = (rank, key, Time(i64::MIN), 0);
-        let place = self.tasks.range(first..).next()?.0.clone();
-        let fairness = &self.tasks.get(&place)?.task.fairness;
-        self.turns.serve(now, rank, fairness, RANK_QUERY, config);
-        self.take(&place)
+        let position = self.tasks.range(first..).next()?.0.clone();
+        let fairness = &self.tasks.get(&position)?.task.fairness;
+        self.scheduler.serve(now, rank, fairness, RANK_QUERY, config);
+        self.take(&position)
     }
 
-    /// Since when the oldest query waits.
+    /// The time at which the oldest query was queued.
     pub(super) fn oldest_query(&self) -> Option<Time> {
         self.ages.first().filter(|(rank, ..)| *rank == RANK_QUERY).map(|(_, queued_at, _)| *queued_at)
     }
 
-    /// A task out of turn: the oldest query, if there is one.
+    /// Removes a task regardless of fairness and rate limits: the oldest query, if there is one.
     pub(super) fn pop_any(&mut self) -> Option<Task> {
-        let place = self.tasks.first_key_value()?.0.clone();
-        self.take(&place)
+        let position = self.tasks.first_key_value()?.0.clone();
+        self.take(&position)
     }
 
-    /// Other rates are in force.
-    pub(super) fn reconsider(&mut self) {
-        self.turns.reconsider();
+    /// Re-evaluates throttled keys after a change of the rate limits.
+    pub(super) fn reset_rate_limits(&mut self) {
+        self.scheduler.reset_rate_limits();
     }
 
-    /// When a key that is held back may be served.
+    /// The earliest time at which a throttled key may be dispatched.
     pub(super) fn first_release(&self) -> Time {
-        self.turns.first_release()
+        self.scheduler.first_release()
     }
 
     pub(super) fn pop_expired(&mut self, now: Time) -> Option<Task> {
-        let (deadline, place) = self.deadlines.first()?.clone();
-        if deadline > now { None } else { self.take(&place) }
+        let (deadline, position) = self.deadlines.first()?.clone();
+        if deadline > now { None } else { self.take(&position) }
     }
 
     pub(super) fn remove(&mut self, key: &TaskKey) {
-        if let Some(place) = self.places.get(key).cloned() {
-            self.take(&place);
+        if let Some(position) = self.positions.get(key).cloned() {
+            self.take(&position);
         }
     }
 
     pub(super) fn remove_where(&mut self, mut condition: impl FnMut(&Task) -> bool) -> Vec<Task> {
         let chosen = self.tasks.iter().filter(|(_, waiting)| condition(&waiting.task));
-        let places: Vec<Place> = chosen.map(|(place, _)| place.clone()).collect();
-        places.iter().filter_map(|place| self.take(place)).collect()
+        let positions: Vec<Position> = chosen.map(|(position, _)| position.clone()).collect();
+        positions.iter().filter_map(|position| self.take(position)).collect()
     }
 
-    /// Drops the tasks that their shards have stopped to offer. That need not be punctual, so it is one
-    /// pass now and then instead of an index that every repeated offer would have to update.
+    /// Drops tasks whose lease has expired. This need not be prompt, so it is a periodic scan rather than an index that
+    /// every repeated offer would have to update.
     pub(super) fn sweep(&mut self, now: Time) {
         if self.is_empty() || now < self.sweep_at() {
             return;
         }
         self.swept_at = now;
-        let stale: Vec<Place> = self
+        let stale: Vec<Position> = self
             .tasks
             .iter()
             .filter(|(_, waiting)| now >= waiting.offered_at + TASK_LEASE)
-            .map(|(place, _)| place.clone())
+            .map(|(position, _)| position.clone())
             .collect();
-        for place in stale {
-            self.take(&place);
+        for position in stale {
+            self.take(&position);
         }
     }
 
@@ -167,12 +167,12 @@ impl Backlog {
         self.tasks.is_empty()
     }
 
-    /// The tasks that wait, without queries.
+    /// The number of waiting tasks, excluding queries.
     pub(super) fn count(&self) -> usize {
         self.tasks.len() - self.counts[RANK_QUERY as usize]
     }
 
-    /// How many tasks of a priority wait, or of all, and since when the oldest does. Queries don't count.
+    /// The number of tasks with this priority, or of all tasks, and when the oldest was queued. Excludes queries.
     pub(super) fn stats(&self, priority: Option<i32>) -> (usize, Option<Time>) {
         let oldest = |rank: i32| {
             let range = (rank, Time(i64::MIN), 0)..(rank + 1, Time(i64::MIN), 0);
@@ -184,24 +184,24 @@ impl Backlog {
         }
     }
 
-    fn take(&mut self, place: &Place) -> Option<Task> {
-        let Waiting { task, .. } = self.tasks.remove(place)?;
-        self.places.remove(&task.key);
-        self.ages.remove(&age(place));
-        self.turns.remove(place.0, &place.1);
-        self.counts[place.0 as usize] -= 1;
+    fn take(&mut self, position: &Position) -> Option<Task> {
+        let Waiting { task, .. } = self.tasks.remove(position)?;
+        self.positions.remove(&task.key);
+        self.ages.remove(&age(position));
+        self.scheduler.remove(position.0, &position.1);
+        self.counts[position.0 as usize] -= 1;
         if let Some(deadline) = task.deadline {
-            self.deadlines.remove(&(deadline, place.clone()));
+            self.deadlines.remove(&(deadline, position.clone()));
         }
         Some(task)
     }
 }
 
-fn age((rank, _, queued_at, arrival): &Place) -> Age {
+fn age((rank, _, queued_at, arrival): &Position) -> Age {
     (*rank, *queued_at, *arrival)
 }
 
-/// Tasks that were handed out a moment ago: their shard may offer them once more before it knows.
+/// Recently matched tasks, used to ignore offers that a shard repeats before it learns of the match.
 #[derive(Debug, Default)]
 pub(super) struct Matched {
     until: BTreeMap<TaskKey, Time>,
@@ -212,7 +212,7 @@ impl Matched {
     pub(super) fn insert(&mut self, now: Time, key: TaskKey) {
         self.expire(now);
         if self.order.len() >= MATCHES_REMEMBERED_MAX {
-            self.forget_first();
+            self.evict_first();
         }
         let until = now + MATCH_REMEMBERED;
         self.until.insert(key.clone(), until);
@@ -229,19 +229,19 @@ impl Matched {
 
     pub(super) fn expire(&mut self, now: Time) {
         while self.order.front().is_some_and(|(until, _)| *until <= now) {
-            self.forget_first();
+            self.evict_first();
         }
         if self.order.is_empty() {
             self.order.shrink_to_fit();
         }
     }
 
-    /// When all of them may be forgotten.
+    /// The time at which the last entry expires.
     pub(super) fn last_until(&self) -> Option<Time> {
         self.order.back().map(|(until, _)| *until)
     }
 
-    fn forget_first(&mut self) {
+    fn evict_first(&mut self) {
         if let Some((until, key)) = self.order.pop_front()
             && self.until.get(&key) == Some(&until)
         {

@@ -1,23 +1,22 @@
-//! What operators have set for a queue.
+//! The operator's settings for a queue.
 
 use std::collections::BTreeMap;
 
 use crate::cluster::TaskQueueSettings;
 
-/// Rates and weights of one queue. Without any of them a queue is as fast as its workers ask for, and all keys
-/// weigh the same.
+/// Rate limits and weights of one queue. By default the workers set the rate and the tasks carry their own weights.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Config {
-    /// Tasks a second, in place of what workers ask for.
+    /// Tasks per second. Overrides the rate that workers request.
     pub per_second: Option<f64>,
-    /// Tasks a second for each fairness key, to be multiplied by its weight.
+    /// Tasks per second for each fairness key, multiplied by the key's weight.
     pub key_per_second: Option<f64>,
-    /// In place of the weights that tasks bring with them.
+    /// Overrides of the weights that tasks carry, by fairness key.
     pub weights: BTreeMap<String, f64>,
 }
 
 impl Config {
-    /// Rates that are no numbers limit nothing.
+    /// Converts stored settings. Rates that are NaN or infinite are ignored.
     pub fn of(settings: &TaskQueueSettings) -> Config {
         let rate = |per_second: Option<f32>| per_second.map(f64::from).filter(|rate| rate.is_finite());
         Config {

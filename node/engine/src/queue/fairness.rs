@@ -1,9 +1,9 @@
-//! Whose turn it is within a priority: tasks with different fairness keys share the workers by weight.
+//! Weighted fairness between the keys of one priority, by stride scheduling.
 //!
-//! Each key has a pass, a clock that a task of it moves on by one over its weight; the key whose next task ends
-//! first on that clock is served next. A key that comes back after a while starts where the others are, so that
-//! nobody saves up turns by being away. Keys may also have a rate each: one that has used it up is left out
-//! until its next token, and the others go on.
+//! Each key has a *pass*: a virtual time that each dispatched task advances by the inverse of its weight. The key with
+//! the lowest pass is served next. A key that returns after being idle starts at the current virtual time, so it
+//! accumulates no credit. Keys may also be rate-limited: a key without tokens is skipped until it has one, and the
+//! others proceed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,44 +11,43 @@ use super::{config::Config, rate::RateLimit};
 use crate::base::fairness::Fairness;
 use crate::base::time::Time;
 
-/// By how much a task of weight 1 moves its key's clock on.
+/// The stride of a task with weight 1.
 const PASS_PER_TASK: f64 = 1e6;
-/// Weights beyond these count as these, as in Temporal.
+/// Weights are clamped to this range, as in Temporal.
 const WEIGHT_MIN: f64 = 0.001;
 const WEIGHT_MAX: f64 = 1_000.0;
-/// Keys whose rate one queue remembers; the oldest tokens are forgotten beyond it.
+/// Maximum per-key token buckets per queue. Beyond it some are evicted, full ones first.
 const RATED_KEYS_MAX: usize = 10_000;
 
 /// The tasks of one key at one rank.
 type Group = (i32, String);
 
-/// The order in which the keys of a backlog are served. Every key that has tasks at a rank is either in turn or
-/// held back.
+/// The dispatch order of the keys in a backlog. Every key with tasks at a rank is either runnable or throttled.
 #[derive(Debug, Default)]
-pub(super) struct Turns {
-    in_turn: BTreeSet<(i32, u64, String)>,
-    held: BTreeSet<(Time, i32, String)>,
+pub(super) struct StrideScheduler {
+    runnable: BTreeSet<(i32, u64, String)>,
+    throttled: BTreeSet<(Time, i32, String)>,
     groups: BTreeMap<Group, GroupState>,
-    /// Where the clock of the key that was served last is, by rank.
-    reached: BTreeMap<i32, u64>,
+    /// The current virtual time of each rank: the pass of the key that was served last.
+    virtual_time: BTreeMap<i32, u64>,
     rates: BTreeMap<String, RateLimit>,
 }
 
-/// How many tasks of a group wait, and when its turn comes.
+/// The number of tasks in a group, and its position in the dispatch order.
 #[derive(Debug)]
 struct GroupState {
     tasks: usize,
-    /// Where the clock will be after the next task.
+    /// The group's virtual time after its next task.
     pass: u64,
-    /// Of the task that came last.
+    /// The weight of the most recently added task.
     weight: f64,
-    held_until: Option<Time>,
+    throttled_until: Option<Time>,
 }
 
-/// The weight in force: the operator's, else the task's, else 1.
+/// The effective weight: the operator's override, else the task's, else 1.
 fn weight(config: &Config, fairness: &Fairness) -> f64 {
-    let asked = config.weights.get(&fairness.key).copied();
-    let weight = asked.unwrap_or(f64::from(fairness.weight));
+    let requested = config.weights.get(&fairness.key).copied();
+    let weight = requested.unwrap_or(f64::from(fairness.weight));
     if weight > 0.0 { weight.clamp(WEIGHT_MIN, WEIGHT_MAX) } else { 1.0 }
 }
 
@@ -56,26 +55,26 @@ fn stride(weight: f64) -> u64 {
     (PASS_PER_TASK / weight) as u64
 }
 
-impl Turns {
-    /// A task of this key waits.
+impl StrideScheduler {
+    /// Counts a task that was added to the backlog.
     pub(super) fn add(&mut self, rank: i32, fairness: &Fairness, config: &Config) {
         let key = &fairness.key;
-        let reached = self.reached.get(&rank).copied().unwrap_or_default();
+        let virtual_time = self.virtual_time.get(&rank).copied().unwrap_or_default();
         let weight = weight(config, fairness);
         let state = self.groups.entry((rank, key.clone())).or_insert_with(|| GroupState {
             tasks: 0,
-            pass: reached + stride(weight),
+            pass: virtual_time + stride(weight),
             weight,
-            held_until: None,
+            throttled_until: None,
         });
         state.tasks += 1;
         state.weight = weight;
         if state.tasks == 1 {
-            self.in_turn.insert((rank, state.pass, key.clone()));
+            self.runnable.insert((rank, state.pass, key.clone()));
         }
     }
 
-    /// A task of this key waits no more.
+    /// Uncounts a task that left the backlog.
     pub(super) fn remove(&mut self, rank: i32, key: &str) {
         let group = (rank, key.to_owned());
         let Some(state) = self.groups.get_mut(&group) else { return };
@@ -83,19 +82,19 @@ impl Turns {
         if state.tasks > 0 {
             return;
         }
-        let (pass, held_until) = (state.pass, state.held_until);
+        let (pass, throttled_until) = (state.pass, state.throttled_until);
         self.groups.remove(&group);
-        match held_until {
-            Some(until) => self.held.remove(&(until, rank, group.1)),
-            None => self.in_turn.remove(&(rank, pass, group.1)),
+        match throttled_until {
+            Some(until) => self.throttled.remove(&(until, rank, group.1)),
+            None => self.runnable.remove(&(rank, pass, group.1)),
         };
     }
 
-    /// The rank and key to be served next. Those that have used up their rate are held back on the way.
+    /// The rank and key to serve next. Throttles any key ahead of it that has exhausted its rate limit.
     pub(super) fn next(&mut self, now: Time, rated_above: i32, config: &Config) -> Option<(i32, String)> {
         self.release(now);
         loop {
-            let (rank, pass, key) = self.in_turn.first()?.clone();
+            let (rank, pass, key) = self.runnable.first()?.clone();
             let group = (rank, key.clone());
             let weight = self.groups.get(&group).map_or(1.0, |state| state.weight);
             let per_second = config.key_per_second.filter(|_| rank > rated_above);
@@ -103,15 +102,15 @@ impl Turns {
             if until <= now {
                 return Some(group);
             }
-            self.in_turn.remove(&(rank, pass, key.clone()));
-            self.held.insert((until, rank, key));
+            self.runnable.remove(&(rank, pass, key.clone()));
+            self.throttled.insert((until, rank, key));
             if let Some(state) = self.groups.get_mut(&group) {
-                state.held_until = Some(until);
+                state.throttled_until = Some(until);
             }
         }
     }
 
-    /// A task of this key is served.
+    /// Charges a dispatched task to its key.
     pub(super) fn serve(
         &mut self,
         now: Time,
@@ -126,49 +125,49 @@ impl Turns {
         }
         let Some(state) = self.groups.get_mut(&(rank, fairness.key.clone())) else { return };
         let before = (rank, state.pass, fairness.key.clone());
-        self.reached.insert(rank, state.pass);
+        self.virtual_time.insert(rank, state.pass);
         state.pass += stride(weight);
         let after = (rank, state.pass, fairness.key.clone());
-        if self.in_turn.remove(&before) {
-            self.in_turn.insert(after);
+        if self.runnable.remove(&before) {
+            self.runnable.insert(after);
         }
     }
 
-    /// Other rates may be in force: whoever is held back is looked at anew.
-    pub(super) fn reconsider(&mut self) {
+    /// Resets all token buckets and unthrottles all keys, after a change of the rate limits.
+    pub(super) fn reset_rate_limits(&mut self) {
         self.rates.clear();
-        while let Some(first) = self.held.pop_first() {
+        while let Some(first) = self.throttled.pop_first() {
             self.put_back(first);
         }
     }
 
-    /// When the first key that is held back may be served.
+    /// The earliest time at which a throttled key may be served.
     pub(super) fn first_release(&self) -> Time {
-        self.held.first().map_or(Time::NEVER, |(until, ..)| *until)
+        self.throttled.first().map_or(Time::NEVER, |(until, ..)| *until)
     }
 
     fn release(&mut self, now: Time) {
-        while self.held.first().is_some_and(|(until, ..)| *until <= now) {
-            if let Some(first) = self.held.pop_first() {
+        while self.throttled.first().is_some_and(|(until, ..)| *until <= now) {
+            if let Some(first) = self.throttled.pop_first() {
                 self.put_back(first);
             }
         }
     }
 
     fn put_back(&mut self, (_, rank, key): (Time, i32, String)) {
-        let reached = self.reached.get(&rank).copied().unwrap_or_default();
+        let virtual_time = self.virtual_time.get(&rank).copied().unwrap_or_default();
         if let Some(state) = self.groups.get_mut(&(rank, key.clone())) {
-            state.held_until = None;
-            state.pass = state.pass.max(reached);
-            self.in_turn.insert((rank, state.pass, key));
+            state.throttled_until = None;
+            state.pass = state.pass.max(virtual_time);
+            self.runnable.insert((rank, state.pass, key));
         }
     }
 
-    /// The rate of a key, which begins full.
+    /// The token bucket of a key. A new one starts full.
     fn rate(&mut self, now: Time, key: &str, per_second: f64) -> &mut RateLimit {
         if self.rates.len() >= RATED_KEYS_MAX && !self.rates.contains_key(key) {
             self.rates.retain(|_, rate| !rate.is_full(now));
-            // Several at once, for looking through all of them takes long.
+            // Evict a tenth at once, to amortize the scan.
             while self.rates.len() > RATED_KEYS_MAX / 10 * 9 {
                 self.rates.pop_first();
             }

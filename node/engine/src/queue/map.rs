@@ -1,4 +1,4 @@
-//! All queues that live on this node, and when each wants to be looked at.
+//! All queues that this node owns, with an index of their timers.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -16,22 +16,21 @@ use crate::{
     deployment::WorkerVersion,
 };
 
-/// The queues of a node. One owner calls in, drains [`Queues::poll_output`], and returns at
-/// [`Queues::wake_at`].
+/// The queues of a node. A single driver calls in, drains [`Queues::poll_output`], and wakes up at [`Queues::wake_at`].
 #[derive(Debug, Default)]
 pub struct Queues {
     queues: BTreeMap<QueueKey, Entry>,
     wakes: BTreeSet<(Time, QueueKey)>,
-    /// At which queue a poll waits.
+    /// The queue at which each poll is waiting.
     polls: BTreeMap<PollId, QueueKey>,
-    /// Each sticky queue, behind the normal queue of its worker.
+    /// Pairs of a normal queue and a sticky queue of one of its workers.
     sticky: BTreeSet<(QueueKey, QueueKey)>,
     outputs: VecDeque<Output>,
-    /// What operators have set, also for queues that are not in use.
+    /// Operator settings, including those of queues that are not in memory.
     configs: BTreeMap<QueueKey, Arc<Config>>,
     /// When queues last moved between nodes.
     moved_at: Option<Time>,
-    /// The workers that have shut down lately, by [`worker_hash`], and when each is forgotten.
+    /// Workers that shut down recently, by [`worker_hash`], and when each entry expires.
     shut_down: BTreeSet<u128>,
     shutdowns: VecDeque<(Time, u128)>,
 }
@@ -40,41 +39,41 @@ pub struct Queues {
 struct Entry {
     queue: Queue,
     wake: Time,
-    /// Of a sticky queue: the normal queue that its polls name.
+    /// For a sticky queue, the normal queue that its polls name.
     normal: Option<QueueKey>,
 }
 
-/// The tasks that wait in one queue.
+/// Backlog statistics of one queue.
 #[derive(Clone, Debug)]
 pub struct BacklogStats {
     pub queue: QueueKey,
     pub tasks: usize,
-    /// Of the oldest one.
+    /// The age of the oldest task.
     pub age: std::time::Duration,
     pub is_polled: bool,
 }
 
-/// What DescribeTaskQueue tells of one queue.
+/// The data for DescribeTaskQueue.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Description {
     pub pollers: Vec<PollerInfo>,
     pub stats: TaskQueueStats,
     pub stats_by_priority: BTreeMap<i32, TaskQueueStats>,
-    /// The limit that workers have set, in tasks a second.
+    /// The rate limit set by workers, in tasks per second.
     pub worker_rate: Option<f64>,
 }
 
 impl Description {
-    /// Of a queue that nobody has used.
-    pub fn of_nothing() -> Description {
+    /// The description of an unused queue.
+    pub fn empty() -> Description {
         let stats =
             TaskQueueStats { approximate_backlog_age: Some(Default::default()), ..Default::default() };
         let stats_by_priority = BTreeMap::from([(PRIORITY_DEFAULT, stats)]);
         Description { stats, stats_by_priority, ..Description::default() }
     }
 
-    /// Two versions of a queue as one.
-    fn and(mut self, other: Description) -> Description {
+    /// Combines the descriptions of two versions of a task queue.
+    fn merge(mut self, other: Description) -> Description {
         self.pollers.extend(other.pollers);
         self.pollers.sort_by_key(|poller| {
             let seen = poller.last_access_time.as_ref();
@@ -89,7 +88,7 @@ impl Description {
     }
 }
 
-/// Stands for a worker, however long its key is.
+/// A fixed-size id for a worker, whose key may be arbitrarily long.
 fn worker_hash(namespace_id: &str, worker_instance_key: &str) -> u128 {
     xxhash_rust::xxh3::xxh3_128(format!("{namespace_id}\0{worker_instance_key}").as_bytes())
 }
@@ -110,9 +109,9 @@ impl Queues {
         Queues::default()
     }
 
-    /// A shard owes this task. To repeat an offer is harmless, and necessary: see [`super::TASK_LEASE`].
+    /// Offers a pending task. Offers are idempotent and must be repeated: see [`super::TASK_LEASE`].
     pub fn offer(&mut self, now: Time, key: &QueueKey, task: Task) {
-        if !self.has_room_for(key) {
+        if !self.has_capacity_for(key) {
             self.outputs.push_back(Output::TaskRejected {
                 queue: key.clone(),
                 task,
@@ -123,14 +122,14 @@ impl Queues {
         self.with(now, key, |queue, out| queue.offer(now, task, out));
     }
 
-    /// A worker waits for a task. The answer is a [`Output::Match`] or a [`Output::PollerTimedOut`].
+    /// Adds a long poll. It results in [`Output::Match`], [`Output::PollerTimedOut`] or [`Output::PollerRejected`].
     pub fn poll(&mut self, now: Time, key: &QueueKey, poller: Poller) {
-        self.forget_shutdowns(now);
+        self.expire_shutdowns(now);
         if self.has_shut_down(key, &poller) {
             self.outputs.push_back(Output::PollerTimedOut { queue: key.clone(), poller });
             return;
         }
-        if !self.has_room_for(key) {
+        if !self.has_capacity_for(key) {
             self.outputs.push_back(Output::PollerRejected { queue: key.clone(), poller });
             return;
         }
@@ -151,43 +150,44 @@ impl Queues {
         }
     }
 
-    /// The caller has gone. There is no answer.
+    /// Removes a poll whose caller has disconnected. Produces no output.
     pub fn cancel_poll(&mut self, now: Time, id: PollId) {
         if let Some(key) = self.polls.remove(&id) {
             self.with(now, &key, |queue, _| queue.cancel_poll(now, id));
         }
     }
 
-    /// The task is no longer owed.
+    /// Removes a task that is no longer pending.
     pub fn withdraw(&mut self, now: Time, key: &QueueKey, task: &TaskKey) {
         if self.queues.contains_key(key) {
             self.with(now, key, |queue, _| queue.withdraw(task));
         }
     }
 
-    /// The match came to nothing: if the task is offered again, it is taken again at once.
+    /// Reports that a match was not confirmed, so that a new offer of the task is accepted immediately.
     pub fn match_failed(&mut self, now: Time, key: &QueueKey, task: &TaskKey) {
         if self.queues.contains_key(key) {
             self.with(now, key, |queue, _| queue.match_failed(task));
         }
     }
 
-    /// What the sticky queues of this node know of the workers of a normal queue, which may live elsewhere.
+    /// The state of a normal queue's workers according to this node's sticky queues. Another node may own the normal
+    /// queue.
     pub fn sticky_workers(&self, now: Time, normal: &QueueKey) -> StickyWorkers {
         let first = (normal.clone(), QueueKey::unversioned("", "", QueueKind::Workflow));
         let pairs = self.sticky.range(first..).take_while(|(other, _)| other == normal);
         StickyWorkers::among(now, pairs.filter_map(|(_, key)| self.queues.get(key)).map(|entry| &entry.queue))
     }
 
-    /// The answer to [`Output::Silent`]: no worker is busy.
+    /// Responds to [`Output::NoPollers`]: no worker is busy, so overdue queries are rejected.
     pub fn workers_absent(&mut self, now: Time, key: &QueueKey) {
         if self.queues.contains_key(key) {
             self.with(now, key, |queue, out| queue.reject_queries(now, out));
         }
     }
 
-    /// A worker stops: its polls get their empty answer now, at whichever queue they wait, and so do those that come
-    /// late. Either name may be empty.
+    /// Handles a worker's shutdown: its waiting polls at all queues return empty now, and so do late ones.
+    /// `worker_instance_key` and `sticky_queue` may be empty.
     pub fn shut_down_worker(
         &mut self,
         now: Time,
@@ -199,7 +199,7 @@ impl Queues {
         if !worker_instance_key.is_empty() && self.shut_down.insert(hash) {
             self.shutdowns.push_back((now + SHUTDOWN_REMEMBERED, hash));
         }
-        self.forget_shutdowns(now);
+        self.expire_shutdowns(now);
         let is_own = |key: &QueueKey| key.kind == QueueKind::Sticky && *key.name == *sticky_queue;
         let queues = self.queues.range(QueueKey::unversioned(namespace_id, "", QueueKind::Workflow)..);
         let keys: Vec<QueueKey> = queues
@@ -214,13 +214,13 @@ impl Queues {
         }
     }
 
-    /// Whether the worker behind a poll has said lately that it stops.
+    /// Whether the poller's worker has recently reported its shutdown.
     pub fn has_shut_down(&self, key: &QueueKey, poller: &Poller) -> bool {
         !self.shut_down.is_empty()
             && self.shut_down.contains(&worker_hash(&key.namespace_id, &poller.worker_instance_key))
     }
 
-    fn forget_shutdowns(&mut self, now: Time) {
+    fn expire_shutdowns(&mut self, now: Time) {
         while let Some(&(until, hash)) = self.shutdowns.front()
             && (until <= now || self.shutdowns.len() > SHUTDOWNS_REMEMBERED_MAX)
         {
@@ -229,7 +229,7 @@ impl Queues {
         }
     }
 
-    /// Operators have set rates and weights: these, and no others.
+    /// Replaces all operator settings.
     pub fn configure(&mut self, now: Time, configs: BTreeMap<QueueKey, Config>) {
         let before = std::mem::take(&mut self.configs);
         self.configs = configs.into_iter().map(|(key, config)| (key, Arc::new(config))).collect();
@@ -240,14 +240,15 @@ impl Queues {
             }
             let config = self.configs.get(&key).cloned().unwrap_or_default();
             let versions = self.queues.range(key.clone()..).map(|(other, _)| other.clone());
-            let versions: Vec<QueueKey> = versions.take_while(|other| other.is_one_with(&key)).collect();
+            let versions: Vec<QueueKey> =
+                versions.take_while(|other| other.is_same_task_queue(&key)).collect();
             for version in versions {
                 self.with(now, &version, |queue, out| queue.configure(now, config.clone(), out));
             }
         }
     }
 
-    /// Does what has fallen due by `now`.
+    /// Processes the timeouts that are due at `now`.
     pub fn expire(&mut self, now: Time) {
         while let Some((wake, key)) = self.wakes.first()
             && *wake <= now
@@ -266,17 +267,17 @@ impl Queues {
         take_next(&mut self.outputs)
     }
 
-    /// Nothing, if the queue has not been used for a while. All versions of it together, or only the key's.
+    /// Describes the key's version, or all versions combined. Returns `None` if the queue has not been used recently.
     pub fn describe(&self, now: Time, key: &QueueKey, all_versions: bool) -> Option<Description> {
         if !all_versions {
             return self.queues.get(key).map(|entry| entry.queue.describe(now));
         }
         let first = key.of_version(None);
-        let versions = self.queues.range(first..).take_while(|(other, _)| other.is_one_with(key));
-        versions.map(|(_, entry)| entry.queue.describe(now)).reduce(Description::and)
+        let versions = self.queues.range(first..).take_while(|(other, _)| other.is_same_task_queue(key));
+        versions.map(|(_, entry)| entry.queue.describe(now)).reduce(Description::merge)
     }
 
-    /// The queues in which tasks wait, but for those of single workers.
+    /// Statistics of the non-sticky queues that have a backlog.
     pub fn backlogs(&self, now: Time) -> impl Iterator<Item = BacklogStats> {
         let shared = self.queues.iter().filter(|(key, _)| key.kind != QueueKind::Sticky);
         shared.filter_map(move |(key, Entry { queue, .. })| {
@@ -290,14 +291,14 @@ impl Queues {
         })
     }
 
-    /// Whether a worker has polled the queue lately.
+    /// Whether a worker has polled the queue recently.
     pub fn is_polled(&self, now: Time, key: &QueueKey) -> bool {
         self.queues.get(key).is_some_and(|entry| entry.queue.was_polled(now))
     }
 
-    /// Where tasks belong has changed: `place` says of each task in which version's queue it may wait, or
-    /// nothing if this queue is not for it any more.
-    pub fn place_anew(
+    /// Reassigns tasks after a routing change. `place` returns the version for each task, or `None` to reject the task
+    /// from this queue.
+    pub fn reassign_versions(
         &mut self,
         now: Time,
         mut place: impl FnMut(&QueueKey, &Task) -> Option<Option<Arc<WorkerVersion>>>,
@@ -331,11 +332,11 @@ impl Queues {
         }
     }
 
-    /// This node no longer is the home of these queues: polls get their empty answer and ask again where
-    /// the queue is now; tasks are forgotten, since their shards will offer them there.
+    /// Closes the queues that this node no longer owns. Polls return empty and are retried at the new owner. Tasks are
+    /// dropped, since their shards will offer them there.
     pub fn close_where(&mut self, now: Time, mut moved: impl FnMut(&QueueKey) -> bool) {
         self.moved_at = Some(now);
-        // Their wake-ups come too early then, which does no harm.
+        // This makes their wake-ups fire early, which is harmless.
         self.queues.values_mut().for_each(|entry| entry.queue.await_workers(now));
         let keys: Vec<QueueKey> = self.queues.keys().filter(|key| moved(key)).cloned().collect();
         for key in keys {
@@ -352,7 +353,7 @@ impl Queues {
         self.queues.is_empty()
     }
 
-    fn has_room_for(&self, key: &QueueKey) -> bool {
+    fn has_capacity_for(&self, key: &QueueKey) -> bool {
         self.queues.len() < QUEUES_MAX || self.queues.contains_key(key)
     }
 
@@ -364,8 +365,8 @@ impl Queues {
         }
     }
 
-    /// Lets `act` work on a queue, and brings the index of wake-ups and of polls up to date.
-    fn with(&mut self, now: Time, key: &QueueKey, act: impl FnOnce(&mut Queue, &mut VecDeque<Output>)) {
+    /// Runs `operation` on a queue, creating it if needed, then updates the indexes of wake-ups and polls.
+    fn with(&mut self, now: Time, key: &QueueKey, operation: impl FnOnce(&mut Queue, &mut VecDeque<Output>)) {
         let first_output = self.outputs.len();
         let (configs, moved_at) = (&self.configs, self.moved_at);
         let entry = self.queues.entry(key.clone()).or_insert_with(|| {
@@ -374,7 +375,7 @@ impl Queues {
             moved_at.into_iter().for_each(|at| queue.await_workers(at));
             Entry { queue, wake: Time::NEVER, normal: None }
         });
-        act(&mut entry.queue, &mut self.outputs);
+        operation(&mut entry.queue, &mut self.outputs);
         for output in self.outputs.range(first_output..) {
             if let Output::Match(super::Match { poller, .. })
             | Output::PollerTimedOut { poller, .. }

@@ -1,4 +1,4 @@
-//! Polls that wait, and who has polled lately.
+//! Waiting polls, and the history of recent pollers.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -14,38 +14,38 @@ use crate::base::{key::RunKey, time::Time};
 
 /// For how long a poller is listed after its last poll.
 const POLLER_LISTED: Duration = Duration::from_secs(5 * 60);
-/// Pollers that one queue lists.
+/// Maximum pollers listed per queue.
 const POLLERS_LISTED_MAX: usize = 1_000;
-/// What the list says of a poller that has set no rate: Temporal's default.
+/// The rate shown for a poller that has set none: Temporal's default.
 pub const RATE_PER_SECOND_DEFAULT: f64 = 100_000.0;
 
-/// Given by the shell, each greater than the one before: that is the order in which polls are served.
+/// Assigned by the driver in increasing order. Polls are served in this order.
 pub type PollId = u64;
 
-/// A worker's call that waits for a task.
+/// A worker's long poll.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Poller {
     pub id: PollId,
     pub identity: String,
     /// Empty for workers that don't send it.
     pub worker_instance_key: String,
-    /// What a poll of a sticky queue names as its worker's normal queue. Older workers leave it empty.
+    /// For a poll of a sticky queue, the worker's normal queue. Older workers leave it empty.
     pub normal_queue: String,
-    /// Names this poll, so that a repeated start of the same task for it gets the same answer.
+    /// Identifies this poll, which makes starting a task for it idempotent.
     pub request_id: String,
-    /// When the caller stops to listen.
+    /// The caller's deadline.
     pub deadline: Option<Time>,
-    /// The worker's wish for the whole queue; only activity queues heed it.
+    /// The worker's rate limit for the whole queue. Only activity queues use it.
     pub max_tasks_per_second: Option<f64>,
     pub version_capabilities: Option<WorkerVersionCapabilities>,
     pub deployment_options: Option<WorkerDeploymentOptions>,
-    /// The worker's client, as its calls name it.
+    /// The worker's SDK, as reported by its calls.
     pub sdk_name: String,
     pub sdk_version: String,
 }
 
 impl Poller {
-    /// The best name that its worker has.
+    /// The worker's instance key, or its identity if it sends no key.
     pub(super) fn worker(&self) -> &str {
         if self.worker_instance_key.is_empty() { &self.identity } else { &self.worker_instance_key }
     }
@@ -59,7 +59,7 @@ impl Poller {
 pub(super) struct Waiting {
     polls: BTreeMap<PollId, Place>,
     ends: BTreeSet<(Time, PollId)>,
-    /// How many of the polls ask for a rate.
+    /// The number of polls that request a rate limit.
     with_rate: usize,
 }
 
@@ -80,14 +80,14 @@ impl Waiting {
         self.polls.insert(poller.id, Place { since: now, end, poller });
     }
 
-    /// The poll that is to be served next, and since when it has waited.
+    /// Removes the next poll to be served. Also returns when it started waiting.
     pub(super) fn pop(&mut self) -> Option<(Time, Poller)> {
         let (id, place) = self.polls.first_key_value()?;
         let (id, since) = (*id, place.since);
         Some((since, self.remove(id)?))
     }
 
-    /// Takes out a poll whose time is over.
+    /// Removes a poll that has timed out.
     pub(super) fn pop_ended(&mut self, now: Time) -> Option<Poller> {
         let (end, id) = *self.ends.first()?;
         if end > now { None } else { self.remove(id) }
@@ -110,7 +110,7 @@ impl Waiting {
         self.polls.values().any(|place| place.poller.is_of(worker_instance_key))
     }
 
-    pub(super) fn asks_for_rate(&self) -> bool {
+    pub(super) fn requests_rate(&self) -> bool {
         self.with_rate > 0
     }
 
@@ -127,7 +127,7 @@ impl Waiting {
     }
 }
 
-/// Who has polled lately, by identity.
+/// Recent pollers, by identity.
 #[derive(Debug, Default)]
 pub(super) struct PollerHistory {
     pollers: BTreeMap<String, Seen>,
@@ -136,8 +136,8 @@ pub(super) struct PollerHistory {
 #[derive(Debug)]
 struct Seen {
     at: Time,
-    /// The run whose task its last poll ended with.
-    took: Option<RunKey>,
+    /// The run of the task that its last poll received.
+    received: Option<RunKey>,
     version_capabilities: Option<WorkerVersionCapabilities>,
     deployment_options: Option<WorkerDeploymentOptions>,
 }
@@ -145,7 +145,7 @@ struct Seen {
 impl PollerHistory {
     pub(super) fn seen(&mut self, now: Time, poller: &Poller) {
         if let Some(seen) = self.pollers.get_mut(&poller.identity) {
-            (seen.at, seen.took) = (now, None);
+            (seen.at, seen.received) = (now, None);
             return;
         }
         if self.pollers.len() >= POLLERS_LISTED_MAX {
@@ -156,7 +156,7 @@ impl PollerHistory {
         }
         let seen = Seen {
             at: now,
-            took: None,
+            received: None,
             version_capabilities: poller.version_capabilities.clone(),
             deployment_options: poller.deployment_options.clone(),
         };
@@ -167,25 +167,25 @@ impl PollerHistory {
         self.pollers.len()
     }
 
-    pub(super) fn took(&mut self, identity: &str, run: &RunKey) {
+    pub(super) fn received(&mut self, identity: &str, run: &RunKey) {
         if let Some(seen) = self.pollers.get_mut(identity) {
-            seen.took = Some(run.clone());
+            seen.received = Some(run.clone());
         }
     }
 
-    /// The runs of the tasks after which workers did not poll again, the latest first.
-    pub(super) fn last_taken(&self, most: usize) -> Vec<RunKey> {
-        let taken = self.pollers.values().filter_map(|seen| Some((seen.at, seen.took.as_ref()?)));
+    /// The runs of the tasks after which workers have not polled again, most recent first.
+    pub(super) fn last_received(&self, most: usize) -> Vec<RunKey> {
+        let taken = self.pollers.values().filter_map(|seen| Some((seen.at, seen.received.as_ref()?)));
         let mut taken: Vec<_> = taken.collect();
         taken.sort_unstable();
         taken.into_iter().rev().take(most).map(|(_, run)| run.clone()).collect()
     }
 
-    pub(super) fn forget(&mut self, identity: &str) {
+    pub(super) fn remove(&mut self, identity: &str) {
         self.pollers.remove(identity);
     }
 
-    /// As DescribeTaskQueue shows them, the latest first.
+    /// The pollers for DescribeTaskQueue, most recent first.
     pub(super) fn list(&self, now: Time, rate: Option<f64>) -> Vec<PollerInfo> {
         let mut seen: Vec<_> =
             self.pollers.iter().filter(|(_, seen)| now < seen.at + POLLER_LISTED).collect();

@@ -1,11 +1,11 @@
-//! Random calls against a plain model of what a queue promises: a task is matched at most once per round
-//! of offers, none is lost while there are pollers, and within a priority the oldest goes first.
+//! Model-based test of a queue with random calls. Properties: a task is matched at most once per round of offers, none
+//! is lost while there are pollers, and within a priority the oldest is dispatched first.
 
 use std::{collections::BTreeMap, time::Duration};
 
 use super::*;
 use crate::{
-    base::{fairness::Fairness, key::WorkflowKey, stamp::Stamp},
+    base::{context::DecisionContext, fairness::Fairness, key::WorkflowKey},
     deployment::Placement,
     shard::OfferedTask,
 };
@@ -15,14 +15,14 @@ const CALLS: usize = 400;
 
 #[derive(Default)]
 struct Model {
-    /// Tasks that were taken in and not handed out.
+    /// Tasks that were accepted and not yet matched.
     waiting: BTreeMap<TaskKey, (i32, Time)>,
     matched: BTreeMap<TaskKey, Time>,
     polls: BTreeMap<PollId, Time>,
 }
 
 #[test]
-fn a_queue_keeps_its_promises() {
+fn a_queue_matches_its_model() {
     let mut matches = 0;
     for seed in 0..SEEDS {
         matches += run(seed);
@@ -32,8 +32,8 @@ fn a_queue_keeps_its_promises() {
 
 fn run(seed: u64) -> usize {
     let limits = crate::base::limits::Limits::default();
-    let stamp = Stamp::new(Time(0), seed, &limits);
-    let below = |bound: u64| stamp.rng() % bound;
+    let ctx = DecisionContext::new(Time(0), seed, &limits);
+    let below = |bound: u64| ctx.rng() % bound;
     let key = QueueKey::unversioned("n", "q", QueueKind::Workflow);
     let (mut queues, mut model) = (Queues::new(), Model::default());
     let mut now = Time(1_000_000_000_000);
@@ -112,7 +112,7 @@ impl Model {
             self.waiting,
             self.polls
         );
-        assert!(self.polls.values().all(|end| *end > now), "seed {seed}: a poll was forgotten");
+        assert!(self.polls.values().all(|end| *end > now), "seed {seed}: a poll outlived its timeout");
     }
 }
 

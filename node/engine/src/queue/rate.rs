@@ -1,4 +1,4 @@
-//! How fast tasks may leave a queue, and how fast they come and go.
+//! The dispatch rate limit of a queue, and meters for its add and dispatch rates.
 
 use std::time::Duration;
 
@@ -9,10 +9,10 @@ use crate::base::{
 
 const NANOS_PER_SECOND: f64 = 1e9;
 
-/// A token bucket that holds one second's worth of tasks, at least one.
+/// A token bucket with a burst of one second's worth of tasks, at least one.
 ///
-/// Instead of counting tokens it keeps the moment at which the bucket will be full again: one number that
-/// needs no refilling.
+/// It stores the time at which the bucket will be full instead of a token count (the generic cell rate algorithm), so
+/// it needs no refilling.
 #[derive(Debug)]
 pub(super) struct RateLimit {
     per_second: f64,
@@ -20,8 +20,8 @@ pub(super) struct RateLimit {
 }
 
 impl RateLimit {
-    /// A poll says how fast the queue may go; the latest poll wins. What was spent stays spent, but a
-    /// debt made at a low rate is not paid off at that rate for ever.
+    /// Sets the rate, creating the limit if needed. Spent tokens stay spent, but a debt incurred at a low rate is
+    /// capped to one bucket at the new rate. Invalid rates are ignored.
     pub(super) fn update(limit: &mut Option<RateLimit>, now: Time, per_second: f64) {
         if !per_second.is_finite() || per_second < 0.0 {
             return;
@@ -29,7 +29,7 @@ impl RateLimit {
         limit.get_or_insert_with(|| RateLimit::new(now, per_second)).set(now, per_second);
     }
 
-    /// With all its tokens.
+    /// A full bucket.
     pub(super) fn new(now: Time, per_second: f64) -> RateLimit {
         RateLimit { per_second, full_at: now }
     }
@@ -53,7 +53,7 @@ impl RateLimit {
         if self.per_second == 0.0 { Time::NEVER } else { self.full_at - self.burst() }
     }
 
-    /// Nothing was taken lately, or it has come back.
+    /// Whether the bucket has all its tokens.
     pub(super) fn is_full(&self, now: Time) -> bool {
         self.full_at <= now
     }
@@ -62,7 +62,7 @@ impl RateLimit {
         Duration::from_nanos(self.nanos_per_task() as u64)
     }
 
-    /// The time that a full bucket is ahead of its rate: all its tokens but the one to be taken now.
+    /// The burst tolerance: the time to refill all tokens but one.
     fn burst(&self) -> Duration {
         let more = self.per_second.ceil().max(1.0) - 1.0;
         Duration::from_nanos((more * self.nanos_per_task()) as u64)
@@ -77,12 +77,12 @@ const BUCKETS: usize = 10;
 const BUCKET: Duration = Duration::from_secs(3);
 const WINDOW: Duration = Duration::from_secs(BUCKETS as u64 * BUCKET.as_secs());
 
-/// Rates over the last half minute.
+/// Add and dispatch rates over a sliding window of 30 seconds.
 #[derive(Debug, Default)]
 pub(super) struct Meters {
     added: [Meter; PRIORITY_MAX as usize],
     dispatched: [Meter; PRIORITY_MAX as usize],
-    held_back_at: Option<Time>,
+    throttled_at: Option<Time>,
 }
 
 impl Meters {
@@ -94,13 +94,13 @@ impl Meters {
         self.dispatched[index(priority)].count(now);
     }
 
-    /// A task and a poll were both there, and the rate limit kept them apart.
-    pub(super) fn held_back(&mut self, now: Time) {
-        self.held_back_at = Some(now);
+    /// Notes that a rate limit prevented a match.
+    pub(super) fn throttled(&mut self, now: Time) {
+        self.throttled_at = Some(now);
     }
 
-    pub(super) fn was_held_back(&self, now: Time) -> bool {
-        self.held_back_at.is_some_and(|at| now < at + WINDOW)
+    pub(super) fn was_throttled(&self, now: Time) -> bool {
+        self.throttled_at.is_some_and(|at| now < at + WINDOW)
     }
 
     pub(super) fn add_rate(&self, now: Time, priority: Option<i32>) -> f32 {
@@ -123,7 +123,7 @@ fn index(priority: i32) -> usize {
     (priority - PRIORITY_MIN) as usize
 }
 
-/// A ring of counters; a counter whose time is long past counts as zero.
+/// A ring of counters, one per time bucket. Counters outside the window are ignored.
 #[derive(Debug, Default)]
 struct Meter {
     counts: [(i64, u32); BUCKETS],

@@ -1,21 +1,21 @@
-//! What workers that scale their polls are told: one more, or one less.
+//! Poller autoscaling: hints for workers to add or remove a concurrent poll.
 //!
-//! The rules and figures are Temporal's. A worker whose poll sat idle for a while has too many; a
-//! backlog that grows old, or tasks that come faster than they go, want more. Decisions to add are few, or
-//! every poll of a burst would ask for one more before the first has helped.
+//! The rules and thresholds are Temporal's. A worker whose poll sat idle has too many polls. An aging backlog, or an
+//! add rate above the dispatch rate, calls for more. Scale-up decisions are rate-limited; otherwise every poll of a
+//! burst would add a poller before the first one has had an effect.
 
 use std::time::Duration;
 
 use super::rate::RateLimit;
 use crate::base::time::Time;
 
-/// `matching.pollerScalingWaitTime`: a poll that waited so long was not needed.
+/// `matching.pollerScalingWaitTime`: scale down if a poll waited this long.
 const IDLE_WAIT: Duration = Duration::from_secs(1);
-/// `matching.pollerScalingBacklogAgeScaleUp`: a backlog that is older wants more polls.
+/// `matching.pollerScalingBacklogAgeScaleUp`: scale up if the backlog is older than this.
 const BACKLOG_AGE_MAX: Duration = Duration::from_millis(200);
 /// `matching.pollerScalingDecisionsPerSecond`, for each poller of the queue.
 const DECISIONS_PER_SECOND: f64 = 10.0;
-/// Tasks that come for each task that goes.
+/// Scale up if the ratio of add rate to dispatch rate exceeds this.
 const ADDED_PER_DISPATCHED_MAX: f32 = 1.2;
 
 #[derive(Debug, Default)]
@@ -24,13 +24,13 @@ pub(super) struct Scaling {
 }
 
 impl Scaling {
-    /// `behind` is the age of the oldest task that waits, `rates` are tasks added and dispatched a second.
+    /// Returns -1, 0 or 1. `rates` are the tasks added and dispatched per second.
     pub(super) fn decide(
         &mut self,
         now: Time,
         waited: Duration,
         pollers: usize,
-        behind: Option<Duration>,
+        backlog_age: Option<Duration>,
         rates: (f32, f32),
     ) -> i32 {
         if waited >= IDLE_WAIT {
@@ -41,8 +41,8 @@ impl Scaling {
             return 0;
         }
         let (added, dispatched) = rates;
-        let is_behind = behind.is_some_and(|age| age > BACKLOG_AGE_MAX);
-        i32::from(is_behind || added / dispatched > ADDED_PER_DISPATCHED_MAX)
+        let is_backlog_old = backlog_age.is_some_and(|age| age > BACKLOG_AGE_MAX);
+        i32::from(is_backlog_old || added / dispatched > ADDED_PER_DISPATCHED_MAX)
     }
 }
 
@@ -53,29 +53,29 @@ mod tests {
     const NOW: Time = Time(1_000_000_000_000);
     const EVEN: (f32, f32) = (1.0, 1.0);
 
-    fn decide(waited_ms: u64, behind_ms: Option<u64>, rates: (f32, f32)) -> i32 {
-        let behind = behind_ms.map(Duration::from_millis);
-        Scaling::default().decide(NOW, Duration::from_millis(waited_ms), 1, behind, rates)
+    fn decide(waited_ms: u64, backlog_age_ms: Option<u64>, rates: (f32, f32)) -> i32 {
+        let backlog_age = backlog_age_ms.map(Duration::from_millis);
+        Scaling::default().decide(NOW, Duration::from_millis(waited_ms), 1, backlog_age, rates)
     }
 
     #[test]
-    fn an_idle_poll_is_one_too_many_and_a_backlog_wants_one_more() {
-        assert_eq!(decide(1_000, Some(5_000), (9.0, 1.0)), -1, "it waited, whatever came since");
+    fn an_idle_poll_scales_down_and_a_backlog_scales_up() {
+        assert_eq!(decide(1_000, Some(5_000), (9.0, 1.0)), -1, "it waited, whatever the backlog");
         assert_eq!(decide(999, None, EVEN), 0);
         assert_eq!(decide(0, Some(200), EVEN), 0);
         assert_eq!(decide(0, Some(201), EVEN), 1);
         assert_eq!(decide(0, None, (1.2, 1.0)), 0);
         assert_eq!(decide(0, None, (1.3, 1.0)), 1);
-        assert_eq!(decide(0, None, (0.0, 0.0)), 0, "nothing comes and nothing goes");
+        assert_eq!(decide(0, None, (0.0, 0.0)), 0, "the queue is idle");
     }
 
     #[test]
-    fn a_burst_of_polls_asks_for_few_more() {
+    fn scale_up_decisions_are_rate_limited() {
         let mut scaling = Scaling::default();
-        let behind = Some(Duration::from_secs(1));
-        let mut asked =
-            |now| (0..100).map(|_| scaling.decide(now, Duration::ZERO, 1, behind, EVEN)).sum::<i32>();
-        assert_eq!(asked(NOW), 10);
-        assert_eq!(asked(NOW + Duration::from_millis(500)), 5);
+        let backlog_age = Some(Duration::from_secs(1));
+        let mut requested =
+            |now| (0..100).map(|_| scaling.decide(now, Duration::ZERO, 1, backlog_age, EVEN)).sum::<i32>();
+        assert_eq!(requested(NOW), 10);
+        assert_eq!(requested(NOW + Duration::from_millis(500)), 5);
     }
 }

@@ -1,4 +1,4 @@
-//! Scenarios: each line is a call at a moment, and below it stands what came out.
+//! Snapshot tests of queues: each line is a call, followed by its outputs.
 
 mod fairness;
 mod workers;
@@ -14,25 +14,25 @@ use crate::{
     shard::OfferedTask,
 };
 
-/// Runs a scenario. `at <seconds>` moves the clock and lets due things happen; queues are `normal`, `sticky`
-/// and `activity`; a task is a name with options, a poll a number with options.
+/// Runs a scenario. `at <seconds>` advances the clock and fires due timers. The queues are `normal`, `sticky` and
+/// `activity`. A task is a name with options, a poll a number with options.
 fn check(scenario: &str, expected: Expect) {
-    let mut teller = Teller::default();
+    let mut runner = Runner::default();
     for line in scenario.lines().map(str::trim).filter(|line| !line.is_empty()) {
-        teller.tell(line);
+        runner.step(line);
     }
-    expected.assert_eq(&teller.text);
+    expected.assert_eq(&runner.text);
 }
 
 #[derive(Default)]
-struct Teller {
+struct Runner {
     queues: Queues,
     now: Time,
     text: String,
 }
 
-impl Teller {
-    fn tell(&mut self, line: &str) {
+impl Runner {
+    fn step(&mut self, line: &str) {
         writeln!(self.text, "{line}").unwrap();
         let words: Vec<&str> = line.split_whitespace().collect();
         let option = |name: &str| words.iter().find_map(|word| word.strip_prefix(name)?.strip_prefix('='));
@@ -88,7 +88,7 @@ impl Teller {
         self.drain();
     }
 
-    /// Steps from wake-up to wake-up, as a shell would.
+    /// Steps from wake-up to wake-up, as the driver would.
     fn advance(&mut self, until: Time) {
         while self.queues.wake_at() <= until {
             self.now = self.queues.wake_at().max(self.now);
@@ -103,13 +103,13 @@ impl Teller {
         while let Some(output) = self.queues.poll_output() {
             let text = match output {
                 Output::Match(m) => {
-                    format!("{} to {}, {} behind", name(&m.task), m.poller.id, m.backlog_count_hint)
+                    format!("{} to {}, backlog {}", name(&m.task), m.poller.id, m.backlog_count_hint)
                 }
                 Output::PollerTimedOut { poller, .. } => format!("nothing for {}", poller.id),
-                Output::Silent { queue, mut runs } => {
+                Output::NoPollers { queue, mut runs } => {
                     match self.queues.sticky_workers(self.now, &queue) {
                         StickyWorkers::Present => continue,
-                        StickyWorkers::Silent(more) => runs.extend(more),
+                        StickyWorkers::NotPolling(more) => runs.extend(more),
                     }
                     if runs.is_empty() {
                         self.queues.workers_absent(self.now, &queue);
@@ -191,7 +191,7 @@ fn name(task: &Task) -> String {
 }
 
 #[test]
-fn whoever_comes_first_waits_for_the_other() {
+fn tasks_wait_for_polls_and_polls_for_tasks() {
     check(
         "
         offer normal a
@@ -207,15 +207,15 @@ fn whoever_comes_first_waits_for_the_other() {
             offer normal a
             offer normal b
             poll normal 1
-              0s a to 1, 1 behind
+              0s a to 1, backlog 1
             poll normal 2
-              0s b to 2, 0 behind
+              0s b to 2, backlog 0
             poll normal 3
             poll normal 4
             offer normal c
-              0s c to 3, 0 behind
+              0s c to 3, backlog 0
             offer normal d
-              0s d to 4, 0 behind
+              0s d to 4, backlog 0
         "#]],
     );
 }
@@ -233,9 +233,9 @@ fn workflow_and_activity_tasks_never_mix() {
             poll activity 1
             offer normal a
             poll normal 2
-              0s a to 2, 0 behind
+              0s a to 2, backlog 0
             offer activity b
-              0s b to 1, 0 behind
+              0s b to 1, backlog 0
         "#]],
     );
 }
@@ -270,19 +270,19 @@ fn priority_then_age_then_arrival_and_queries_overtake() {
             offer normal default since=85 priority=3
             offer normal query since=100 deadline=130
             poll normal 1
-              100s query to 1, 6 behind
+              100s query to 1, backlog 6
             poll normal 2
-              100s high to 2, 5 behind
+              100s high to 2, backlog 5
             poll normal 3
-              100s early to 3, 4 behind
+              100s early to 3, backlog 4
             poll normal 4
-              100s default to 4, 3 behind
+              100s default to 4, backlog 3
             poll normal 5
-              100s late to 5, 2 behind
+              100s late to 5, backlog 2
             poll normal 6
-              100s low to 6, 1 behind
+              100s low to 6, backlog 1
             poll normal 7
-              100s lower-than-lowest to 7, 0 behind
+              100s lower-than-lowest to 7, backlog 0
         "#]],
     );
 }
@@ -304,13 +304,13 @@ fn a_repeated_offer_is_the_same_task() {
             offer normal a
             offer normal a
             poll normal 1
-              0s a to 1, 0 behind
+              0s a to 1, backlog 0
             poll normal 2
             at 4
             offer normal a
             at 5
             offer normal a
-              5s a to 2, 0 behind
+              5s a to 2, backlog 0
         "#]],
     );
 }
@@ -330,11 +330,11 @@ fn a_failed_match_can_be_made_again_at_once_and_the_poller_keeps_its_place() {
             poll normal 1
             poll normal 2
             offer normal a
-              0s a to 1, 0 behind
+              0s a to 1, backlog 0
             fail normal a
             poll normal 1
             offer normal a
-              0s a to 1, 0 behind
+              0s a to 1, backlog 0
         "#]],
     );
 }
@@ -358,19 +358,19 @@ fn a_withdrawn_task_and_a_cancelled_poll_are_gone() {
             offer normal b
             withdraw normal a
             poll normal 1
-              0s b to 1, 0 behind
+              0s b to 1, backlog 0
             poll normal 2
             poll normal 3
             cancel 2
             offer normal c
-              0s c to 3, 0 behind
+              0s c to 3, backlog 0
             offer normal d
         "#]],
     );
 }
 
 #[test]
-fn a_poll_ends_before_its_caller_gives_up() {
+fn a_poll_returns_before_its_deadline() {
     check(
         "
         poll normal 1
@@ -394,7 +394,7 @@ fn a_poll_ends_before_its_caller_gives_up() {
 }
 
 #[test]
-fn a_query_that_nobody_could_take_is_rejected() {
+fn a_query_without_a_poller_is_rejected() {
     check(
         "
         offer normal query deadline=5
@@ -408,13 +408,13 @@ fn a_query_that_nobody_could_take_is_rejected() {
             at 20
               5s query rejected: NoPoller
             poll normal 1
-              20s a to 1, 0 behind
+              20s a to 1, backlog 0
         "#]],
     );
 }
 
 #[test]
-fn a_query_waits_on_if_there_was_a_worker_lately() {
+fn a_query_keeps_waiting_after_a_recent_poll() {
     check(
         "
         offer normal query-0
@@ -428,14 +428,14 @@ fn a_query_waits_on_if_there_was_a_worker_lately() {
         expect![[r#"
             offer normal query-0
             poll normal 1
-              0s query-0 to 1, 0 behind
+              0s query-0 to 1, backlog 0
             offer normal query deadline=15
             at 19
             poll normal 2
-              19s query to 2, 0 behind
+              19s query to 2, backlog 0
             offer normal query-2 deadline=46
             at 50
-              39s query-2 rejected: Silent(20s)
+              39s query-2 rejected: WorkersAbsent(20s)
         "#]],
     );
 }
@@ -462,7 +462,7 @@ fn a_sticky_queue_without_its_worker_rejects() {
               0s a rejected: NoPoller
             poll sticky 1
             offer sticky b
-              0s b to 1, 0 behind
+              0s b to 1, backlog 0
             at 5
             offer sticky c
             at 9.9
@@ -475,7 +475,7 @@ fn a_sticky_queue_without_its_worker_rejects() {
             poll sticky 2
             at 75
             offer sticky f
-              75s f to 2, 0 behind
+              75s f to 2, backlog 0
         "#]],
     );
 }
@@ -516,7 +516,7 @@ fn a_worker_that_shuts_down_gets_its_polls_back() {
             poll normal 5 instance=x
               0s nothing for 5
             offer normal b
-              0s b to 2, 0 behind
+              0s b to 2, backlog 0
             at 31
             poll normal 6 instance=x
         "#]],
@@ -552,14 +552,14 @@ fn workers_limit_the_rate_of_an_activity_queue() {
             poll activity 3 rate=2
             poll activity 4 rate=2
             offer activity a
-              10s a to 1, 0 behind
+              10s a to 1, backlog 0
             offer activity b
-              10s b to 2, 0 behind
+              10s b to 2, backlog 0
             offer activity c
             offer activity d
             at 11
-              10.5s c to 3, 1 behind
-              11s d to 4, 0 behind
+              10.5s c to 3, backlog 1
+              11s d to 4, backlog 0
             describe activity
               worker at 11s, rate 2
               all: 0 waiting for 0s, in 0.13/s, out 0.13/s, rate limited
@@ -567,11 +567,11 @@ fn workers_limit_the_rate_of_an_activity_queue() {
             poll activity 5 rate=0.1
             offer activity e
             at 15
-              12s e to 5, 0 behind
+              12s e to 5, backlog 0
             poll activity 6 rate=10
             offer activity f
             at 60
-              15.1s f to 6, 0 behind
+              15.1s f to 6, backlog 0
         "#]],
     );
 }
@@ -590,18 +590,18 @@ fn the_rate_of_a_workflow_queue_is_not_limited_and_zero_stops_an_activity_queue(
         expect![[r#"
             poll normal 1 rate=0
             offer normal a
-              0s a to 1, 0 behind
+              0s a to 1, backlog 0
             poll activity 2 rate=0
             offer activity b
             at 50
             poll activity 3 rate=5
-              50s b to 2, 0 behind
+              50s b to 2, backlog 0
         "#]],
     );
 }
 
 #[test]
-fn a_description_tells_backlog_rates_and_pollers() {
+fn a_description_has_backlog_rates_and_pollers() {
     check(
         "
         at 100
@@ -628,9 +628,9 @@ fn a_description_tells_backlog_rates_and_pollers() {
               priority 1: 2 waiting for 40s, in 0.07/s, out 0.00/s
               priority 3: 1 waiting for 30s, in 0.07/s, out 0.00/s
             poll normal 1 identity=w1
-              100s query to 1, 3 behind
+              100s query to 1, backlog 3
             poll normal 2 identity=w2
-              100s b to 2, 2 behind
+              100s b to 2, backlog 2
             at 110
             describe normal
               w1 at 100s, rate 100000
@@ -650,11 +650,11 @@ fn a_description_tells_backlog_rates_and_pollers() {
 }
 
 #[test]
-fn what_nobody_repeats_is_forgotten_and_idle_queues_are_dropped() {
+fn expired_leases_and_idle_queues_are_dropped() {
     check(
         "
         offer normal kept
-        offer normal forgotten
+        offer normal dropped
         at 500
         offer normal kept
         at 730
@@ -667,7 +667,7 @@ fn what_nobody_repeats_is_forgotten_and_idle_queues_are_dropped() {
         ",
         expect![[r#"
             offer normal kept
-            offer normal forgotten
+            offer normal dropped
             at 500
             offer normal kept
             at 730
@@ -675,7 +675,7 @@ fn what_nobody_repeats_is_forgotten_and_idle_queues_are_dropped() {
               all: 1 waiting for 730s, in 0.00/s, out 0.00/s
               priority 3: 1 waiting for 730s, in 0.00/s, out 0.00/s
             poll normal 1
-              730s kept to 1, 0 behind
+              730s kept to 1, backlog 0
             at 1029
             describe normal
               worker at 730s, rate 100000
@@ -689,7 +689,7 @@ fn what_nobody_repeats_is_forgotten_and_idle_queues_are_dropped() {
 }
 
 #[test]
-fn a_queue_that_moves_sends_its_polls_away() {
+fn a_queue_that_moves_returns_its_polls() {
     check(
         "
         poll normal 1
@@ -711,7 +711,7 @@ fn a_queue_that_moves_sends_its_polls_away() {
 }
 
 #[test]
-fn a_full_backlog_rejects_what_would_be_served_last() {
+fn a_full_backlog_rejects_the_lowest_ranked_task() {
     let mut queues = Queues::new();
     let now = Time(1_000_000_000_000);
     for i in 0..BACKLOG_TASKS_MAX {

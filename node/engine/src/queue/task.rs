@@ -1,4 +1,4 @@
-//! What waits in a queue: the name of a task, not the task itself.
+//! A queued task: a reference to the task, without its payload.
 
 use crate::{
     base::{
@@ -10,7 +10,7 @@ use crate::{
     shard::OfferedTask,
 };
 
-/// Names one attempt of one task. Two offers with the same key are the same task.
+/// Identifies one attempt of one task. Offers with equal keys are the same task.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct TaskKey {
     pub run: RunKey,
@@ -22,31 +22,33 @@ pub struct Task {
     pub key: TaskKey,
     /// The shard that offers the task and that a match is reported to.
     pub shard: u16,
-    /// When the task became due. Within a priority the oldest goes first, also after it was offered anew.
+    /// When the task became due. Within a priority the oldest is dispatched first; repeated offers keep this time.
     pub queued_at: Time,
-    /// The API's priority key: 1 is served first, 0 means that none was given.
+    /// The API's priority key: 1 is dispatched first, 0 means unset.
     pub priority_key: i32,
     pub fairness: Fairness,
-    /// When nobody waits for a Nexus request any more; when a query is too late to wait for a worker to come.
+    /// For a Nexus request, the caller's deadline. For a query, the time after which it no longer waits for absent
+    /// workers.
     pub deadline: Option<Time>,
-    /// What its run says about the workers that may have it.
+    /// The versioning state of the task's run.
     pub placement: Placement,
 }
 
 impl TaskKey {
-    /// A Nexus request is known by its number alone.
+    /// The key of a Nexus request, which is identified by its id alone.
     pub fn nexus(namespace_id: &str, id: u64) -> TaskKey {
         TaskKey { run: WorkflowKey::new(namespace_id, "").run(""), task: OfferedTask::Nexus { id } }
     }
 }
 
 impl Task {
-    /// The priority in force.
+    /// The effective priority.
     pub fn priority(&self) -> i32 {
         fairness::priority(self.priority_key)
     }
 
-    /// Someone waits for the answer to a query, and it costs the worker little: it overtakes the backlog.
+    /// Whether this is a query. Queries bypass the backlog, because a caller is waiting and they are cheap for the
+    /// worker.
     pub(super) fn is_query(&self) -> bool {
         matches!(self.key.task, OfferedTask::Query { .. })
     }

@@ -1,4 +1,4 @@
-//! In which lane of its queue a task waits: the version of the workers that may have it.
+//! Routes a task to the versioned queue of the workers that may run it.
 
 use std::sync::Arc;
 
@@ -7,36 +7,37 @@ use everlog_proto::api::enums::v1::TaskQueueType;
 use super::{Match, QueueKey, QueueKind, Task};
 use crate::{
     deployment::{Directory, WorkerVersion, state::PolledQueue},
-    workflow::request::Routed,
+    workflow::request::TaskRouting,
 };
 
-/// The lane of a task in this queue, as a [`QueueKey`] names it. None if the task has to leave a sticky queue.
+/// The [`QueueKey::version`] for a task in this queue, or `None` if the task must leave a sticky queue.
 pub fn place(directory: &Directory, key: &QueueKey, task: &Task) -> Option<Option<Arc<WorkerVersion>>> {
     let placement = &task.placement;
     let queue = queue_of(key, task);
     let is_activity = key.kind == QueueKind::Activity;
     let workflow_id = &task.key.run.workflow.workflow_id;
-    let lane = directory.lane(&key.namespace_id, &queue, workflow_id, is_activity, placement);
-    // A worker's own queue holds runs that are on its version: those that move on leave it.
-    let stays = key.kind != QueueKind::Sticky || lane == placement.version;
-    stays.then(|| lane.map(Arc::new))
+    let routed_to =
+        directory.dispatch_version(&key.namespace_id, &queue, workflow_id, is_activity, placement);
+    // A sticky queue holds only runs that stay on its worker's version.
+    let stays = key.kind != QueueKind::Sticky || routed_to == placement.version;
+    stays.then(|| routed_to.map(Arc::new))
 }
 
-/// What is known of versions when a worker takes a task.
-pub fn routed(directory: &Directory, matched: &Match) -> Routed {
+/// The versioning information that a run needs when a worker starts its task.
+pub fn routed(directory: &Directory, matched: &Match) -> TaskRouting {
     let Match { queue: key, task, .. } = matched;
     let placement = &task.placement;
     let queue = queue_of(key, task);
     let target = directory.target(&key.namespace_id, &queue, &task.key.run.workflow.workflow_id, placement);
     let version = key.version.as_deref();
-    // A run that comes to the worker's version has to find its own queue there.
+    // A run can move to the worker's version only if that version polls the run's workflow task queue.
     let own = if placement.normal_queue.is_empty() { &*key.name } else { &placement.normal_queue };
     let own = polled_queue(own, QueueKind::Workflow);
     let lacks = |version: Option<&WorkerVersion>, queue: &PolledQueue| {
         version.is_some_and(|version| !directory.has_queue(&key.namespace_id, version, queue))
     };
     let independent = lacks(placement.version.as_ref(), &queue) || lacks(version, &own);
-    Routed {
+    TaskRouting {
         version: version.cloned(),
         revision: target.revision.max(placement.revision),
         target: target.version,
@@ -49,7 +50,7 @@ fn queue_of(key: &QueueKey, task: &Task) -> PolledQueue {
     polled_queue(name, key.kind)
 }
 
-/// A queue as deployments name it: sticky ones are those that they stand for.
+/// A queue as deployments identify it. Sticky queues count as workflow task queues.
 pub fn polled_queue(name: &str, kind: QueueKind) -> PolledQueue {
     let kind = match kind {
         QueueKind::Activity => TaskQueueType::Activity,
@@ -119,21 +120,22 @@ mod tests {
 
     #[test]
     fn a_task_waits_for_the_current_version_unless_its_run_is_pinned() {
-        let lane = |name: &str, kind, placement| placed(&directory(), name, kind, placement);
-        assert_eq!(lane("orders", QueueKind::Workflow, on(None, false)), "2");
-        assert_eq!(lane("orders", QueueKind::Workflow, on(Some("1"), false)), "2");
-        assert_eq!(lane("orders", QueueKind::Workflow, on(Some("1"), true)), "1");
-        assert_eq!(lane("orders", QueueKind::Activity, on(Some("1"), true)), "2", "1 lacks this queue");
-        assert_eq!(lane("mail", QueueKind::Activity, on(Some("2"), true)), "unversioned");
+        let routed_to = |name: &str, kind, placement| placed(&directory(), name, kind, placement);
+        assert_eq!(routed_to("orders", QueueKind::Workflow, on(None, false)), "2");
+        assert_eq!(routed_to("orders", QueueKind::Workflow, on(Some("1"), false)), "2");
+        assert_eq!(routed_to("orders", QueueKind::Workflow, on(Some("1"), true)), "1");
+        assert_eq!(routed_to("orders", QueueKind::Activity, on(Some("1"), true)), "2", "1 lacks this queue");
+        assert_eq!(routed_to("mail", QueueKind::Activity, on(Some("2"), true)), "unversioned");
     }
 
     #[test]
     fn a_sticky_queue_keeps_only_runs_that_stay_on_their_version() {
-        let lane = |directory: &Directory, placement| placed(directory, "own", QueueKind::Sticky, placement);
-        assert_eq!(lane(&directory(), on(Some("2"), false)), "2", "the normal queue decides");
-        assert_eq!(lane(&directory(), on(Some("1"), true)), "1");
-        assert_eq!(lane(&directory(), on(Some("1"), false)), "leaves");
-        assert_eq!(lane(&directory(), on(None, false)), "leaves");
-        assert_eq!(lane(&Directory::default(), on(None, false)), "unversioned");
+        let routed_to =
+            |directory: &Directory, placement| placed(directory, "own", QueueKind::Sticky, placement);
+        assert_eq!(routed_to(&directory(), on(Some("2"), false)), "2", "the normal queue decides");
+        assert_eq!(routed_to(&directory(), on(Some("1"), true)), "1");
+        assert_eq!(routed_to(&directory(), on(Some("1"), false)), "leaves");
+        assert_eq!(routed_to(&directory(), on(None, false)), "leaves");
+        assert_eq!(routed_to(&Directory::default(), on(None, false)), "unversioned");
     }
 }

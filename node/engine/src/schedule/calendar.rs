@@ -1,9 +1,9 @@
-//! One calendar: sets of seconds, minutes, hours, days, months, weekdays and years.
+//! A compiled calendar: bit sets of seconds, minutes, hours, days, months, weekdays and years.
 //!
-//! A moment matches if its civil time in the zone is in every set. Where clocks are set back a civil time
-//! comes twice and matches twice; where they are set forward the skipped times match never.
-//! A calendar with `dst=once` in its comment matches the first of the two, and for skipped times the moment of
-//! the change.
+//! An instant matches if every field of its civil time in the zone is in the corresponding set. When daylight saving
+//! time ends, a repeated civil time matches twice; when it starts, a skipped civil time never matches. A calendar with
+//! `dst=once` in its comment matches only the first of two repeated times, and matches a skipped time at the instant of
+//! the transition.
 
 use everlog_proto::api::schedule::v1::{Range, StructuredCalendarSpec};
 use jiff::{civil::Date, tz::Offset};
@@ -11,12 +11,12 @@ use jiff::{civil::Date, tz::Offset};
 use super::zone::timestamp;
 
 pub(super) const YEAR_MIN: i32 = 2000;
-/// Later times are never searched for.
+/// The last year that is searched.
 pub(super) const YEAR_MAX: i32 = 2100;
 const EPOCH: Date = jiff::civil::date(1970, 1, 1);
-/// A word in a comment: every SDK can set one, and keeps it through an update.
+/// The option is a word in the comment, because every SDK can set a comment and preserves it in an update.
 const ONCE: &str = "dst=once";
-/// Sets of all seconds or minutes, and of all hours.
+/// The full sets of seconds or minutes, and of hours.
 const ALL_60: u64 = (1 << 60) - 1;
 const ALL_24: u64 = (1 << 24) - 1;
 
@@ -28,14 +28,14 @@ pub(super) struct Calendar {
     day: u64,
     month: u64,
     weekday: u64,
-    /// From [`YEAR_MIN`] on; none means every year.
+    /// Bit 0 is [`YEAR_MIN`]. `None` matches every year.
     year: Option<u128>,
-    /// Each of its civil times comes once, whatever the clocks do.
+    /// `dst=once`: each civil time matches exactly once, regardless of transitions.
     pub(super) once: bool,
 }
 
 impl Calendar {
-    /// None if it names no time at all.
+    /// Compiles a calendar. Returns `None` if any of its sets is empty.
     pub(super) fn new(spec: &StructuredCalendarSpec) -> Option<Calendar> {
         let calendar = Calendar {
             second: bits(&spec.second, 59),
@@ -59,8 +59,9 @@ impl Calendar {
     }
 }
 
-/// The first civil time at or after this one that a calendar may name: it does if this is the time asked about.
-pub(super) fn next_named<'a>(calendars: impl Iterator<Item = &'a Calendar>, civil: Civil) -> Civil {
+/// A lower bound of the first civil time at or after `civil` that any calendar matches. Equals `civil` exactly if
+/// `civil` matches.
+pub(super) fn next_matching<'a>(calendars: impl Iterator<Item = &'a Calendar>, civil: Civil) -> Civil {
     let weekday = civil.weekday();
     let mut named = Sets::default();
     for calendar in calendars.filter(|calendar| calendar.has_year(civil.year)) {
@@ -79,8 +80,9 @@ pub(super) fn next_named<'a>(calendars: impl Iterator<Item = &'a Calendar>, civi
     named.next(civil)
 }
 
-/// The first civil time at or after this one that no calendar may name: none does if this is the time asked about.
-pub(super) fn next_free(calendars: &[Calendar], civil: Civil) -> Civil {
+/// A lower bound of the first civil time at or after `civil` that no calendar matches. Equals `civil` exactly if none
+/// matches it.
+pub(super) fn next_unexcluded(calendars: &[Calendar], civil: Civil) -> Civil {
     let weekday = civil.weekday();
     let mut taken = Sets::default();
     for calendar in calendars.iter().filter(|calendar| calendar.has_year(civil.year)) {
@@ -103,7 +105,7 @@ pub(super) fn next_free(calendars: &[Calendar], civil: Civil) -> Civil {
     Sets { month: !0, hour: ALL_24 & !hour, minute: ALL_60 & !minute, second: ALL_60 & !second }.next(civil)
 }
 
-/// Months of a year, hours of a day, minutes of an hour, seconds of a minute: those in which a civil time lies.
+/// The candidate months, hours, minutes and seconds within the current year, day, hour and minute, respectively.
 #[derive(Clone, Copy, Debug, Default)]
 struct Sets {
     month: u64,
@@ -113,8 +115,8 @@ struct Sets {
 }
 
 impl Sets {
-    /// The first civil time at or after this one that may be in the sets. They say nothing of what lies behind the
-    /// current month, day, hour or minute, so the search for another one ends at its beginning.
+    /// The first candidate at or after `civil`. The sets are valid only within the current month, day, hour or minute,
+    /// so a search that leaves one stops at the start of the next.
     fn next(&self, civil: Civil) -> Civil {
         if !has(self.month, civil.month) {
             return civil.next_month();
@@ -140,13 +142,13 @@ fn has(set: u64, value: i32) -> bool {
     set >> value & 1 == 1
 }
 
-/// The first value of a set from this one on.
+/// The smallest member of a set that is at least `value`.
 fn next_in(set: u64, value: i32) -> Option<i32> {
     let rest = set >> value;
     (rest != 0).then(|| value + rest.trailing_zeros() as i32)
 }
 
-/// The values up to `max` that lie in one of the ranges, whatever nonsense the ranges say.
+/// The set of values up to `max` that the ranges contain. Accepts invalid ranges.
 fn bits(ranges: &[Range], max: i32) -> u64 {
     ranges.iter().flat_map(|range| values(range, 0, max)).fold(0, |set, value| set | 1 << value)
 }
@@ -156,7 +158,7 @@ fn years(ranges: &[Range]) -> u128 {
     years.fold(0, |set, year| set | 1 << (year - YEAR_MIN))
 }
 
-/// The values of a range between two others.
+/// The values of a range within `min..=max`.
 pub(super) fn values(range: &Range, min: i32, max: i32) -> impl Iterator<Item = i32> {
     let step = range.step.max(1);
     let (start, end) = (i64::from(range.start), range.end.max(range.start).min(max));
@@ -167,7 +169,7 @@ pub(super) fn values(range: &Range, min: i32, max: i32) -> impl Iterator<Item = 
     (first..=end).step_by(step as usize)
 }
 
-/// A civil time, of whatever zone.
+/// A civil date and time, without a zone.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Civil {
     year: i32,
@@ -179,7 +181,7 @@ pub(super) struct Civil {
 }
 
 impl Civil {
-    /// Of seconds since the epoch, as if in UTC.
+    /// Converts seconds since the epoch, as if in UTC.
     pub(super) fn at(second: i64) -> Civil {
         let civil = Offset::UTC.to_datetime(timestamp(second));
         Civil {
@@ -237,7 +239,7 @@ impl Civil {
     }
 }
 
-/// The last date there is for a year beyond 9999, which no search reaches.
+/// Saturates at `Date::MAX` for a year beyond 9999, which no search reaches.
 fn date(year: i32, month: i32, day: i32) -> Date {
     Date::new(year as i16, month as i8, day as i8).unwrap_or(Date::MAX)
 }
@@ -264,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn no_second_is_too_far_away() {
+    fn extreme_seconds_do_not_overflow() {
         // The first and the last second of a `Time`.
         for second in [i64::MIN / 1_000_000_000 - 1, i64::MAX / 1_000_000_000] {
             assert_eq!(Civil::at(second).seconds(), second);

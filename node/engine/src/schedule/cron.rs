@@ -1,8 +1,8 @@
-//! The cron schedules of workflows.
+//! The `cron_schedule` of a workflow.
 //!
-//! They look like the cron strings of schedules and are read by another rule, the one of the library that the
-//! real server uses for them: five fields, `?` is `*`, weekdays go from 0 to 6, and a day of the month and a
-//! weekday that are both restricted need only one of them to match.
+//! The syntax resembles the cron strings of Schedules, but follows the library that Temporal uses for it: there are
+//! five fields, `?` equals `*`, weekdays range from 0 to 6, and if both the day of the month and the weekday are
+//! restricted, either one may match.
 
 use std::time::Duration;
 
@@ -12,16 +12,16 @@ use super::{
     calendar::Calendar,
     cron_string,
     month_end::MonthEnd,
-    search::{Found, Named, Steps},
+    search::{Found, Matcher, Steps},
     spec::LATEST_SECOND,
     zone::Zone,
 };
 use crate::base::{go_duration, time::Time};
 
-/// Longer cron schedules are rejected; one that names each value of each field has some 400 bytes.
+/// Maximum length of a cron schedule. Listing every value of every field takes about 400 bytes.
 const CRON_BYTES_MAX: usize = 4096;
 
-/// Why a workflow's cron schedule cannot be followed.
+/// The reason why a cron schedule is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CronError {
     #[error("longer than {CRON_BYTES_MAX} bytes")]
@@ -42,7 +42,7 @@ pub enum CronError {
     Never,
 }
 
-/// The text with which a start is rejected whose cron schedule has `error`.
+/// Temporal's error message for a start with an invalid cron schedule.
 pub fn rejection(error: &CronError) -> &'static str {
     match error {
         CronError::Never => "invalid CronSchedule, no time can be found to satisfy the schedule",
@@ -50,14 +50,9 @@ pub fn rejection(error: &CronError) -> &'static str {
     }
 }
 
-/// The first time of a workflow's cron schedule after `after`. None if the schedule is invalid or names no
-/// further time.
-pub fn next_cron_time(schedule: &str, after: Time) -> Option<Time> {
-    CronSchedule::parse(schedule).ok()?.next(after)
-}
-
-/// How long to wait at `now` for the next run, where the last was due at `last`: in whole seconds, so never too
-/// short. Times that have passed meanwhile are left out. None if there is no further time.
+/// The delay from `now` until the next run, given that the previous one was due at `last`, rounded up to whole seconds.
+/// Times that have already passed are skipped. Returns `None` if the schedule is empty or invalid, or has no further
+/// time.
 pub fn backoff(schedule: &str, last: Time, now: Time) -> Option<Duration> {
     if schedule.is_empty() {
         return None;
@@ -67,12 +62,12 @@ pub fn backoff(schedule: &str, last: Time, now: Time) -> Option<Duration> {
     if next < now
         && let CronSchedule::Every { seconds } = schedule
     {
-        // Like the loop below, at once.
+        // Skip the missed intervals in one step.
         let interval = seconds * SECOND_NANOS;
         let missed = (now.0 - next.0 + interval - 1) / interval;
         next = Time(next.0 + missed * interval);
     }
-    // Calendars have no memory: the first time at or after now is the first after the moment before.
+    // A calendar does not depend on the previous run, so search from just before now.
     if next < now {
         next = schedule.next(Time(now.0 - 1))?;
     }
@@ -80,18 +75,18 @@ pub fn backoff(schedule: &str, last: Time, now: Time) -> Option<Duration> {
     Some(Duration::from_secs(wait.as_secs() + u64::from(wait.subsec_nanos() > 0)))
 }
 
-/// Whether a workflow's cron schedule can be followed.
+/// Validates a cron schedule, including that it matches at least one time.
 pub fn check(schedule: &str) -> Result<(), CronError> {
-    // A date that comes at all comes in any twelve years, so the last ones of the calendar stand for all.
+    // Any date that occurs at all occurs within every twelve years, so searching the last twelve suffices.
     const SINCE: Time = Time((LATEST_SECOND - 12 * 366 * 86_400) * SECOND_NANOS);
     CronSchedule::parse(schedule)?.next(SINCE).map(|_| ()).ok_or(CronError::Never)
 }
 
 #[derive(Debug)]
 enum CronSchedule {
-    /// Matches if one of the calendars does.
-    Calendars(Named),
-    /// Whole seconds after the last time, whatever that was.
+    /// Matches if any of the calendars does.
+    Calendars(Matcher),
+    /// A fixed number of seconds after the previous time.
     Every { seconds: i64 },
 }
 
@@ -129,7 +124,7 @@ impl CronSchedule {
             return Err(CronError::Missing);
         }
         if let Some(interval) = text.strip_prefix("@every ") {
-            // Durations of this library know no days.
+            // Unlike in Schedules, the unit `d` is not allowed here.
             let nanos = go_duration::parse(interval).filter(|_| !interval.contains('d'));
             let nanos = nanos.ok_or(CronError::Duration(text.to_owned()))?;
             return Ok(CronSchedule::Every { seconds: (nanos / SECOND_NANOS).max(1) });
@@ -162,14 +157,14 @@ impl CronSchedule {
             [calendars(day, "*")?, calendars("*", weekday)?].concat()
         };
         let calendars = calendars.iter().filter_map(Calendar::new).collect();
-        Ok(CronSchedule::Calendars(Named { zone, calendars, intervals: Vec::new() }))
+        Ok(CronSchedule::Calendars(Matcher { zone, calendars, intervals: Vec::new() }))
     }
 
     fn next(&self, after: Time) -> Option<Time> {
         let after = after.0.div_euclid(SECOND_NANOS);
         let second = match self {
             CronSchedule::Every { seconds } => Some(after + seconds),
-            // A dozen calendars at most, and named zones: short, whatever they say.
+            // No budget is needed: there are at most a dozen calendars, and only built-in zones.
             CronSchedule::Calendars(named) => {
                 match named.next(after + 1, LATEST_SECOND - 1, &[], &mut Steps::new(usize::MAX)) {
                     Found::At(second) => Some(second),
@@ -181,7 +176,7 @@ impl CronSchedule {
     }
 }
 
-/// A star means that the field does not restrict, even in a list; a star with a step above one does not.
+/// Whether a field contains a star, even within a list. A star with a step above one is a restriction.
 fn is_unrestricted(field: &str) -> bool {
     field.split(',').any(|part| matches!(part, "*" | "?" | "*/1" | "?/1"))
 }
@@ -230,7 +225,7 @@ mod tests {
     const NOW: Time = Time(1_795_455_060 * SECOND_NANOS);
 
     fn next(schedule: &str) -> Option<i64> {
-        next_cron_time(schedule, NOW).map(|time| (time.0 - NOW.0) / SECOND_NANOS)
+        CronSchedule::parse(schedule).ok()?.next(NOW).map(|time| (time.0 - NOW.0) / SECOND_NANOS)
     }
 
     #[test]
@@ -257,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn two_restricted_days_are_a_choice() {
+    fn either_restricted_day_field_may_match() {
         // The first of the month or a Tuesday: tomorrow is Tuesday.
         assert_eq!(next("31 17 1 * TUE"), Some(86_400));
         // The twenty-fifth is on Wednesday.
@@ -279,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_schedule_is_rejected() {
+    fn invalid_schedules_are_rejected() {
         for bad in [
             "",
             "1 2 3",
@@ -292,10 +287,10 @@ mod tests {
             &format!("{}0 * * * *", "0,".repeat(2048)),
         ] {
             assert!(check(bad).is_err(), "{bad}");
-            assert_eq!(next_cron_time(bad, NOW), None);
+            assert_eq!(next(bad), None);
         }
-        for good in ["0 12 * * MON-FRI", "5,10-20/5 1 * jan,mar-may 0", "TZ=UTC @daily"] {
-            assert_eq!(check(good), Ok(()), "{good}");
+        for valid in ["0 12 * * MON-FRI", "5,10-20/5 1 * jan,mar-may 0", "TZ=UTC @daily"] {
+            assert_eq!(check(valid), Ok(()), "{valid}");
         }
     }
 }

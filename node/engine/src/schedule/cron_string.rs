@@ -1,5 +1,7 @@
-//! Cron strings of schedules: five to seven fields, `@daily` and the like, `@every`, a zone in front, a
-//! comment behind. They are only another way to write calendars and intervals.
+//! The cron strings of Schedules, which are translated to calendars and intervals.
+//!
+//! A string has five to seven fields, a descriptor such as `@daily`, or `@every`. It may have a time zone prefix and a
+//! trailing comment.
 
 use everlog_proto::api::schedule::v1::{CalendarSpec, IntervalSpec, StructuredCalendarSpec};
 
@@ -9,7 +11,7 @@ use crate::base::{
     time::{Time, proto_duration},
 };
 
-/// What a cron string means.
+/// A parsed cron string.
 #[derive(Debug)]
 pub(super) enum Cron {
     Calendars { calendars: Vec<StructuredCalendarSpec>, zone: String },
@@ -44,7 +46,7 @@ pub(super) fn parse(text: &str) -> Result<Cron, SpecError> {
     Ok(Cron::Calendars { calendars: calendars(&spec)?, zone: zone.to_owned() })
 }
 
-/// A calendar that was given as text. One with an `L` becomes several.
+/// Converts a calendar with text fields to structured calendars. One that uses `L` yields several.
 pub(super) fn calendars(spec: &CalendarSpec) -> Result<Vec<StructuredCalendarSpec>, SpecError> {
     let mut month_end = MonthEnd::default();
     let plain = StructuredCalendarSpec {
@@ -88,17 +90,17 @@ fn interval_of(text: &str) -> Result<IntervalSpec, SpecError> {
 }
 
 fn duration(text: &str) -> Result<prost_types::Duration, SpecError> {
-    let nanos = go_duration::parse(text).ok_or_else(|| SpecError::Duration(fault(text)))?;
+    let nanos = go_duration::parse(text).ok_or_else(|| SpecError::Duration(duration_error(text)))?;
     Ok(if nanos < 0 {
-        // Too small or negative is for the check of the interval to say.
+        // Keep the sign: the validation of the interval reports the error.
         prost_types::Duration { seconds: nanos / 1_000_000_000, nanos: (nanos % 1_000_000_000) as i32 }
     } else {
         proto_duration(Time(nanos).since(Time(0)))
     })
 }
 
-/// What Temporal's parser says of a duration that is none.
-fn fault(text: &str) -> String {
+/// Temporal's error message for an invalid duration.
+fn duration_error(text: &str) -> String {
     let mut rest = text.trim_start_matches(['-', '+']);
     while !rest.is_empty() {
         let unit = rest.trim_start_matches(|c: char| c.is_ascii_digit() || c == '.');

@@ -1,4 +1,4 @@
-//! What a schedule does about a request.
+//! Handling of client requests to a schedule, and of replies from its workflows.
 
 use std::collections::BTreeMap;
 
@@ -16,43 +16,43 @@ use everlog_proto::{
 use prost::Message;
 
 use super::{
-    ask::{Asked, Closed, is_passing},
+    outbound::{Closed, OutboundReply, is_retryable},
     record::{Creation, ScheduleRecord},
     request::{self, ScheduleReply, ScheduleRequest, parse_token, token_bytes},
-    state::{Action, Backfill, Flags, Given},
-    turn::{Cause, ScheduleTurn},
+    state::{Action, Backfill, Encoded, Flags},
+    transaction::{Cause, ScheduleTransaction},
 };
 use crate::base::{reject::Reject, time::Time};
 
-/// Times that one answer lists.
+/// Maximum number of times in a `ListScheduleMatchingTimes` response.
 pub const MATCHING_TIMES_MAX: usize = 1000;
-/// Backfills begin at their start time, so the search does so a moment earlier.
+/// A backfill includes its start time, so its search starts this much earlier.
 const BACKFILL_LEAD_NANOS: i64 = 1_000_000;
 
-/// Decides a request. `exists` tells whether there is a state at all.
+/// Handles a request. `exists` is false if the schedule has no state.
 pub fn decide(
-    turn: &mut ScheduleTurn<'_>,
+    tx: &mut ScheduleTransaction<'_>,
     exists: bool,
-    asked: &ScheduleRequest,
+    command: &ScheduleRequest,
 ) -> Result<ScheduleReply, Reject> {
-    let id = turn.state.key.schedule_id().to_owned();
-    if let ScheduleRequest::Create(create) = asked {
-        return self::create(turn, exists, create);
+    let id = tx.state.key.schedule_id().to_owned();
+    if let ScheduleRequest::Create(create) = command {
+        return self::create(tx, exists, create);
     }
     if !exists {
         return Err(request::not_found(&id));
     }
-    match asked {
-        // The specification of a schedule that has ended still has its times.
-        ScheduleRequest::MatchingTimes { after, until } => matching_times(turn, *after, *until),
-        ScheduleRequest::Describe if !turn.state.is_open() => Err(request::not_open()),
-        _ if !turn.state.is_open() => Err(request::ended()),
-        ScheduleRequest::Describe => Ok(ScheduleReply::Described(Box::new(describe(turn)))),
-        ScheduleRequest::Update(update) => self::update(turn, update),
-        ScheduleRequest::Patch(patch) => Ok(self::patch(turn, patch)),
+    match command {
+        // Matching times can be listed even for a closed schedule.
+        ScheduleRequest::MatchingTimes { after, until } => matching_times(tx, *after, *until),
+        ScheduleRequest::Describe if !tx.state.is_open() => Err(request::not_open()),
+        _ if !tx.state.is_open() => Err(request::ended()),
+        ScheduleRequest::Describe => Ok(ScheduleReply::Described(Box::new(describe(tx)))),
+        ScheduleRequest::Update(update) => self::update(tx, update),
+        ScheduleRequest::Patch(patch) => Ok(self::patch(tx, patch)),
         ScheduleRequest::Delete => {
-            let keep_until = turn.stamp.now + turn.stamp.limits.retention;
-            turn.record(ScheduleRecord::Ended { keep_until });
+            let keep_until = tx.ctx.now + tx.ctx.limits.retention;
+            tx.record(ScheduleRecord::Ended { keep_until });
             Ok(ScheduleReply::Done)
         }
         ScheduleRequest::Create(_) => Err(request::exists(&id)),
@@ -60,11 +60,11 @@ pub fn decide(
 }
 
 fn create(
-    turn: &mut ScheduleTurn<'_>,
+    tx: &mut ScheduleTransaction<'_>,
     exists: bool,
     create: &CreateScheduleRequest,
 ) -> Result<ScheduleReply, Reject> {
-    let state = &turn.state;
+    let state = &tx.state;
     if exists && state.create_request_id == create.request_id {
         return Ok(ScheduleReply::Created { conflict_token: state.conflict_token });
     }
@@ -72,29 +72,29 @@ fn create(
         return Err(request::exists(state.key.schedule_id()));
     }
     let (definition, flags) = define(create.schedule.clone().unwrap_or_default());
-    turn.record(ScheduleRecord::Created(Box::new(Creation {
-        at: turn.stamp.now,
+    tx.record(ScheduleRecord::Created(Box::new(Creation {
+        at: tx.ctx.now,
         namespace: create.namespace.clone(),
-        incarnation: turn.stamp.uuid(),
+        incarnation: tx.ctx.uuid(),
         request_id: create.request_id.clone(),
         definition,
         flags,
-        memo: create.memo.as_ref().map(|memo| given(&memo.fields)).unwrap_or_default(),
+        memo: create.memo.as_ref().map(|memo| encode_payloads(&memo.fields)).unwrap_or_default(),
         search_attributes: create
             .search_attributes
             .as_ref()
-            .map(|attributes| given(&attributes.indexed_fields))
+            .map(|attributes| encode_payloads(&attributes.indexed_fields))
             .unwrap_or_default(),
     })));
-    let conflict_token = turn.state.conflict_token;
+    let conflict_token = tx.state.conflict_token;
     if let Some(patch) = &create.initial_patch {
-        apply_patch(turn, patch);
+        apply_patch(tx, patch);
     }
     Ok(ScheduleReply::Created { conflict_token })
 }
 
-/// The part of a schedule that clients define, and the part that the engine changes too.
-fn define(mut schedule: Schedule) -> (Given, Flags) {
+/// Splits a schedule into its encoded definition and the flags, which the engine also changes.
+fn define(mut schedule: Schedule) -> (Encoded, Flags) {
     let state = schedule.state.take().unwrap_or_default();
     let flags = Flags {
         notes: state.notes,
@@ -102,61 +102,63 @@ fn define(mut schedule: Schedule) -> (Given, Flags) {
         limited_actions: state.limited_actions,
         remaining_actions: state.remaining_actions,
     };
-    (Given::from(schedule.encode_to_vec()), flags)
+    (Encoded::from(schedule.encode_to_vec()), flags)
 }
 
-fn given<'a>(fields: impl IntoIterator<Item = (&'a String, &'a Payload)>) -> BTreeMap<String, Given> {
-    fields.into_iter().map(|(name, payload)| (name.clone(), Given::from(encode_ordered(payload)))).collect()
+fn encode_payloads<'a>(
+    fields: impl IntoIterator<Item = (&'a String, &'a Payload)>,
+) -> BTreeMap<String, Encoded> {
+    fields.into_iter().map(|(name, payload)| (name.clone(), Encoded::from(encode_ordered(payload)))).collect()
 }
 
-fn update(turn: &mut ScheduleTurn<'_>, update: &UpdateScheduleRequest) -> Result<ScheduleReply, Reject> {
-    if is_repeated(turn, &update.request_id) {
+fn update(tx: &mut ScheduleTransaction<'_>, update: &UpdateScheduleRequest) -> Result<ScheduleReply, Reject> {
+    if is_repeated(tx, &update.request_id) {
         return Ok(ScheduleReply::Done);
     }
     let token = parse_token(&update.conflict_token);
-    if token != 0 && token != turn.state.conflict_token {
+    if token != 0 && token != tx.state.conflict_token {
         return Err(Reject::FailedPrecondition("mismatched conflict token".to_owned()));
     }
     let (definition, flags) = define(update.schedule.clone().unwrap_or_default());
     let search_attributes =
-        update.search_attributes.as_ref().map(|attributes| given(&attributes.indexed_fields));
-    let memo = update.memo.as_ref().map(|memo| given(&memo.fields));
-    turn.record(ScheduleRecord::Updated { at: turn.stamp.now, definition, search_attributes, memo });
-    turn.record(ScheduleRecord::Flagged(flags));
-    turn.process_times();
+        update.search_attributes.as_ref().map(|attributes| encode_payloads(&attributes.indexed_fields));
+    let memo = update.memo.as_ref().map(|memo| encode_payloads(&memo.fields));
+    tx.record(ScheduleRecord::Updated { at: tx.ctx.now, definition, search_attributes, memo });
+    tx.record(ScheduleRecord::Flagged(flags));
+    tx.process_times();
     Ok(ScheduleReply::Done)
 }
 
-fn patch(turn: &mut ScheduleTurn<'_>, request: &PatchScheduleRequest) -> ScheduleReply {
-    if !is_repeated(turn, &request.request_id)
+fn patch(tx: &mut ScheduleTransaction<'_>, request: &PatchScheduleRequest) -> ScheduleReply {
+    if !is_repeated(tx, &request.request_id)
         && let Some(patch) = &request.patch
     {
-        apply_patch(turn, patch);
+        apply_patch(tx, patch);
     }
     ScheduleReply::Done
 }
 
-fn is_repeated(turn: &mut ScheduleTurn<'_>, request_id: &str) -> bool {
-    if turn.state.request_ids.iter().any(|seen| seen == request_id) {
+fn is_repeated(tx: &mut ScheduleTransaction<'_>, request_id: &str) -> bool {
+    if tx.state.request_ids.iter().any(|seen| seen == request_id) {
         return true;
     }
     if !request_id.is_empty() {
-        turn.record(ScheduleRecord::RequestSeen(request_id.to_owned()));
+        tx.record(ScheduleRecord::RequestSeen(request_id.to_owned()));
     }
     false
 }
 
-fn apply_patch(turn: &mut ScheduleTurn<'_>, patch: &everlog_proto::api::schedule::v1::SchedulePatch) {
+fn apply_patch(tx: &mut ScheduleTransaction<'_>, patch: &everlog_proto::api::schedule::v1::SchedulePatch) {
     if let Some(trigger) = &patch.trigger_immediately {
-        let at = trigger.scheduled_time.as_ref().map_or(turn.stamp.now, Time::from_proto);
-        if !turn.buffer(at, at, trigger.overlap_policy, Cause::Trigger) {
-            turn.record(ScheduleRecord::Dropped(1));
+        let at = trigger.scheduled_time.as_ref().map_or(tx.ctx.now, Time::from_proto);
+        if !tx.buffer(at, at, trigger.overlap_policy, Cause::Trigger) {
+            tx.record(ScheduleRecord::Dropped(1));
         }
     }
     for backfill in &patch.backfill_request {
         let time =
             |time: &Option<prost_types::Timestamp>| time.as_ref().map(Time::from_proto).unwrap_or_default();
-        turn.add_backfill(Backfill {
+        tx.add_backfill(Backfill {
             after: Time(time(&backfill.start_time).0.saturating_sub(BACKFILL_LEAD_NANOS)),
             until: time(&backfill.end_time),
             overlap: backfill.overlap_policy,
@@ -164,7 +166,7 @@ fn apply_patch(turn: &mut ScheduleTurn<'_>, patch: &everlog_proto::api::schedule
     }
     for (notes, paused) in [(&patch.pause, true), (&patch.unpause, false)] {
         if !notes.is_empty() {
-            turn.change_flags(|flags| {
+            tx.change_flags(|flags| {
                 flags.paused = paused;
                 flags.notes = notes.clone();
             });
@@ -173,15 +175,15 @@ fn apply_patch(turn: &mut ScheduleTurn<'_>, patch: &everlog_proto::api::schedule
 }
 
 fn matching_times(
-    turn: &mut ScheduleTurn<'_>,
+    tx: &mut ScheduleTransaction<'_>,
     after: Option<Time>,
     until: Option<Time>,
 ) -> Result<ScheduleReply, Reject> {
     let (Some(after), Some(until)) = (after, until) else { return Err(request::no_range()) };
-    if let Err(error) = &turn.compiled.spec {
+    if let Err(error) = &tx.compiled.spec {
         return Err(Reject::InvalidArgument(format!("invalid schedule: {error}")));
     }
-    let times = turn.search(after, until, MATCHING_TIMES_MAX);
+    let times = tx.search(after, until, MATCHING_TIMES_MAX);
     let more = !times.complete && times.due.len() < MATCHING_TIMES_MAX;
     Ok(ScheduleReply::Times {
         times: times.due.into_iter().map(|due| due.at).collect(),
@@ -189,10 +191,10 @@ fn matching_times(
     })
 }
 
-fn describe(turn: &mut ScheduleTurn<'_>) -> DescribeScheduleResponse {
-    let future_times = turn.described_times();
-    let state = &turn.state;
-    let mut schedule = turn.compiled.schedule.clone();
+fn describe(tx: &mut ScheduleTransaction<'_>) -> DescribeScheduleResponse {
+    let future_times = tx.described_times();
+    let state = &tx.state;
+    let mut schedule = tx.compiled.schedule.clone();
     schedule.state = Some(ApiState {
         notes: state.flags.notes.clone(),
         paused: state.flags.paused,
@@ -219,13 +221,7 @@ fn describe(turn: &mut ScheduleTurn<'_>) -> DescribeScheduleResponse {
         future_action_times: future_times.into_iter().map(Time::proto).collect(),
         create_time: Some(state.create_time.proto()),
         update_time: state.update_time.map(Time::proto),
-        invalid_schedule_error: turn
-            .compiled
-            .spec
-            .as_ref()
-            .err()
-            .map(ToString::to_string)
-            .unwrap_or_default(),
+        invalid_schedule_error: tx.compiled.spec.as_ref().err().map(ToString::to_string).unwrap_or_default(),
         ..ScheduleInfo::default()
     };
     DescribeScheduleResponse {
@@ -250,39 +246,39 @@ pub fn action_result(action: &Action) -> ScheduleActionResult {
     }
 }
 
-fn payloads<M: FromIterator<(String, Payload)>>(given: &BTreeMap<String, Given>) -> M {
+fn payloads<M: FromIterator<(String, Payload)>>(given: &BTreeMap<String, Encoded>) -> M {
     given.iter().filter_map(|(name, bytes)| Some((name.clone(), Payload::decode(&bytes[..]).ok()?))).collect()
 }
 
-/// A workflow has answered a launch. Returns whether the question is to be asked again.
-pub(crate) fn launch_answered(turn: &mut ScheduleTurn<'_>, number: u64, answer: &Asked) -> bool {
-    let Some(launch) = turn.state.launching.iter().find(|launch| launch.start.number == number) else {
+/// Handles the reply to a launch. Returns whether the request should be retried.
+pub(crate) fn on_launch_reply(tx: &mut ScheduleTransaction<'_>, number: u64, reply: &OutboundReply) -> bool {
+    let Some(launch) = tx.state.launching.iter().find(|launch| launch.start.number == number) else {
         return false;
     };
-    match answer {
-        Asked::Started { run_id } => {
-            // It was started this moment: no need to look.
-            turn.seen_running.insert(run_id.clone());
-            turn.record(ScheduleRecord::Launched { number, run_id: run_id.clone(), at: turn.stamp.now });
+    match reply {
+        OutboundReply::Started { run_id } => {
+            // It has just started, so its status needs no check.
+            tx.seen_running.insert(run_id.clone());
+            tx.record(ScheduleRecord::Launched { number, run_id: run_id.clone(), at: tx.ctx.now });
             false
         }
-        Asked::Rejected(reject) if is_passing(reject) && launch.give_up_at > turn.stamp.now => true,
+        OutboundReply::Rejected(reject) if is_retryable(reject) && launch.give_up_at > tx.ctx.now => true,
         _ => {
-            turn.record(ScheduleRecord::LaunchFailed { number });
+            tx.record(ScheduleRecord::LaunchFailed { number });
             false
         }
     }
 }
 
-/// A chain of runs that this schedule started has ended.
-pub(crate) fn closed(turn: &mut ScheduleTurn<'_>, run_id: &str, closed: &Closed) {
-    let Some(running) = turn.state.running.iter().find(|running| running.run_id == run_id) else { return };
+/// Records that a chain of runs started by this schedule has closed, and applies `pause_on_failure`.
+pub(crate) fn closed(tx: &mut ScheduleTransaction<'_>, run_id: &str, closed: &Closed) {
+    let Some(running) = tx.state.running.iter().find(|running| running.run_id == run_id) else { return };
     let workflow_id = running.workflow_id.clone();
-    let result = closed.result.as_ref().map(|result| Given::from(result.encode_to_vec()));
-    let failure = closed.failure.as_ref().map(|failure| Given::from(failure.encode_to_vec()));
-    turn.record(ScheduleRecord::Closed { run_id: run_id.to_owned(), status: closed.status, result, failure });
-    let policies = turn.compiled.schedule.policies.unwrap_or_default();
-    if !policies.pause_on_failure || turn.state.flags.paused {
+    let result = closed.result.as_ref().map(|result| Encoded::from(result.encode_to_vec()));
+    let failure = closed.failure.as_ref().map(|failure| Encoded::from(failure.encode_to_vec()));
+    tx.record(ScheduleRecord::Closed { run_id: run_id.to_owned(), status: closed.status, result, failure });
+    let policies = tx.compiled.schedule.policies.unwrap_or_default();
+    if !policies.pause_on_failure || tx.state.flags.paused {
         return;
     }
     let notes = match WorkflowExecutionStatus::try_from(closed.status) {
@@ -293,7 +289,7 @@ pub(crate) fn closed(turn: &mut ScheduleTurn<'_>, run_id: &str, closed: &Closed)
         Ok(WorkflowExecutionStatus::TimedOut) => format!("paused due to workflow timeout: {workflow_id}"),
         _ => return,
     };
-    turn.change_flags(|flags| {
+    tx.change_flags(|flags| {
         flags.paused = true;
         flags.notes = notes;
     });

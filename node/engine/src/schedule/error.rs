@@ -1,4 +1,4 @@
-//! Why a specification cannot be followed, in the words of Temporal.
+//! Errors in a schedule specification, with Temporal's messages.
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SpecError {
@@ -34,7 +34,7 @@ pub enum SpecError {
     ZoneData,
     #[error("invalid calendar spec: {}", join(.0))]
     Calendar(Vec<SpecError>),
-    /// Temporal takes it, and computes.
+    /// A limit of Everlog; Temporal has none.
     #[error("specification is larger than {} bytes", super::spec::SPEC_BYTES_MAX)]
     TooLarge,
     #[error("comment is too long")]
@@ -47,9 +47,9 @@ pub enum SpecError {
     PhaseTooLarge,
 }
 
-/// A specification can have more faults than an answer has room for.
-const FAULTS_SHOWN_MAX: usize = 20;
+/// Maximum number of errors in one message, which keeps the response small.
+const ERRORS_SHOWN_MAX: usize = 20;
 
 fn join(errors: &[SpecError]) -> String {
-    errors.iter().take(FAULTS_SHOWN_MAX).map(SpecError::to_string).collect::<Vec<_>>().join(", ")
+    errors.iter().take(ERRORS_SHOWN_MAX).map(SpecError::to_string).collect::<Vec<_>>().join(", ")
 }

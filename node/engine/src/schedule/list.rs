@@ -1,4 +1,4 @@
-//! A schedule in lists: a row like those of workflows, so that the same filters work on it.
+//! The visibility row of a schedule. It has the format of a workflow's row, so that the same filters apply.
 
 use everlog_proto::{
     api::{
@@ -13,23 +13,23 @@ use prost::Message;
 use super::{
     decide::action_result,
     start,
-    state::{Given, ScheduleState},
+    state::{Encoded, ScheduleState},
 };
 use crate::{
     base::{payload, time::Time},
     visibility::Row,
 };
 
-/// Under this name the row's memo has what lists show of the schedule.
+/// The memo key under which the row stores the `ScheduleListInfo`.
 const INFO: &str = "ScheduleInfo";
 const PAUSED: &str = "TemporalSchedulePaused";
-/// Actions, and calendars of each kind, that lists show.
+/// Maximum numbers of recent actions, and of calendars of each kind, in a list entry.
 const LISTED_ACTIONS_MAX: usize = 5;
 const LISTED_CALENDARS_MAX: usize = 10;
 
 pub(super) fn row(state: &ScheduleState) -> Row {
     let mut memo = state.memo.clone();
-    memo.insert(INFO.to_owned(), Given::from(encode_ordered(&info(state))));
+    memo.insert(INFO.to_owned(), Encoded::from(encode_ordered(&info(state))));
     let mut search_attributes = state.search_attributes.clone();
     search_attributes.insert(PAUSED.to_owned(), flag(state.flags.paused));
     Row {
@@ -45,7 +45,7 @@ pub(super) fn row(state: &ScheduleState) -> Row {
     }
 }
 
-/// What a list shows of a row.
+/// Converts a row to an entry of `ListSchedules`.
 pub fn entry(row: &Row) -> ScheduleListEntry {
     let info = row.memo.get(INFO).and_then(|bytes| ScheduleListInfo::decode(&bytes[..]).ok());
     let mut shown = row.info();
@@ -85,7 +85,7 @@ fn info(state: &ScheduleState) -> ScheduleListInfo {
     }
 }
 
-/// A payload's bytes, always the same for one value.
-fn flag(value: bool) -> Given {
-    Given::from(encode_ordered(&payload::attribute("Bool", value.to_string())))
+/// A `Bool` search attribute in its deterministic encoding.
+fn flag(value: bool) -> Encoded {
+    Encoded::from(encode_ordered(&payload::attribute("Bool", value.to_string())))
 }

@@ -1,8 +1,8 @@
-//! `L` in cron: days that are counted from the end of the month.
+//! The cron extension `L`: days counted from the end of the month.
 //!
-//! Among the days of the month `L` is the last and `L-2` two before it; among weekdays `5L` or `friL` is the last
-//! Friday. The API has no field for them, so they become plain calendars, one for each length that a month has.
-//! Every SDK reads those, and sends them back in an update.
+//! As a day of the month, `L` is the last day and `L-2` is two days before it. As a weekday, `5L` or `friL` is the last
+//! Friday. The API has no field for these, so they are expanded to plain calendars, one for each month length. Every
+//! SDK can read those and send them back in an update.
 
 use everlog_proto::api::schedule::v1::{Range, StructuredCalendarSpec};
 
@@ -10,18 +10,19 @@ use super::calendar::{YEAR_MAX, YEAR_MIN, days_in_month, values};
 
 const DAYS_MAX: i32 = 31;
 const WEEK_DAYS: i32 = 7;
-const LEAP_YEARS_APART: i32 = 4;
+const LEAP_YEAR_INTERVAL: i32 = 4;
 
-/// The parts of a calendar's two fields of days that have an `L`.
+/// The items with an `L` in the day-of-month and day-of-week fields.
 #[derive(Debug, Default)]
 pub(super) struct MonthEnd {
-    /// Bit n stands for the day that is n days before the last.
+    /// Bit n represents the day n days before the last.
     days_before: u32,
     weekdays: Vec<Range>,
 }
 
 impl MonthEnd {
-    /// Reads the days of the month. `parse` reads the parts without an `L`, whose ranges are returned.
+    /// Parses a day-of-month field. Keeps the items with an `L`, and returns the ranges that `parse` yields for the
+    /// rest.
     pub(super) fn days<E>(
         &mut self,
         field: &str,
@@ -42,7 +43,7 @@ impl MonthEnd {
         rest.map_or(Ok(Vec::new()), |rest| parse(&rest))
     }
 
-    /// The same for the days of the week.
+    /// Like [`days`](Self::days), for a day-of-week field.
     pub(super) fn weekdays<E>(
         &mut self,
         field: &str,
@@ -57,7 +58,7 @@ impl MonthEnd {
         rest.map_or(Ok(Vec::new()), |rest| parse(&rest))
     }
 
-    /// The calendars that mean `plain` with these days added to its two fields.
+    /// Expands `plain`, with the `L` items added to its two day fields, into plain calendars.
     pub(super) fn calendars(&self, plain: StructuredCalendarSpec) -> Vec<StructuredCalendarSpec> {
         if self.days_before == 0 && self.weekdays.is_empty() {
             return vec![plain];
@@ -71,11 +72,11 @@ impl MonthEnd {
             let month = ranges((1..=12).filter(is_as_long).filter(|month| has(&plain.month, *month)), 1);
             let mut year = plain.year.clone();
             if length < 30 {
-                let years = (0..LEAP_YEARS_APART)
-                    .flat_map(|first| (YEAR_MIN + first..=YEAR_MAX).step_by(LEAP_YEARS_APART as usize))
+                let years = (0..LEAP_YEAR_INTERVAL)
+                    .flat_map(|first| (YEAR_MIN + first..=YEAR_MAX).step_by(LEAP_YEAR_INTERVAL as usize))
                     .filter(|year| days_in_month(*year, 2) == length)
                     .filter(|year| plain.year.is_empty() || has(&plain.year, *year));
-                year = ranges(years, LEAP_YEARS_APART);
+                year = ranges(years, LEAP_YEAR_INTERVAL);
                 if year.is_empty() {
                     continue;
                 }
@@ -100,13 +101,13 @@ impl MonthEnd {
     }
 }
 
-/// A field without the parts that `take` takes; none if it takes all.
+/// Removes the items that `take` accepts from a comma-separated field. Returns `None` if none are left.
 fn without(field: &str, mut take: impl FnMut(&str) -> Option<()>) -> Option<String> {
     let rest: Vec<&str> = field.trim().split(',').filter(|part| take(part).is_none()).collect();
     (!rest.is_empty()).then(|| rest.join(","))
 }
 
-/// Values that follow each other by `step` share a range.
+/// Compresses values into ranges with the given step.
 fn ranges(values: impl Iterator<Item = i32>, step: i32) -> Vec<Range> {
     let mut ranges: Vec<Range> = Vec::new();
     for value in values {

@@ -1,4 +1,4 @@
-//! One field of a calendar as text: `*`, `5`, `1-5`, `*/10`, `mon-fri/2`, and lists of these.
+//! The parser of a single calendar field: `*`, `5`, `1-5`, `*/10`, `mon-fri/2`, and lists of these.
 
 use everlog_proto::api::schedule::v1::Range;
 
@@ -7,16 +7,16 @@ use super::{
     calendar::{YEAR_MAX, YEAR_MIN},
 };
 
-/// A field: its name in rejections, its bounds, and the names that it knows for values.
+/// A calendar field: its name in error messages, its bounds, and the names of its values.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Field {
     pub(super) name: &'static str,
     min: i32,
     max: i32,
     names: &'static [&'static str],
-    /// How much of a name has to be given.
+    /// The shortest accepted abbreviation of a name.
     prefix_bytes_min: usize,
-    /// What an absent field means.
+    /// The value of an empty field.
     default: &'static str,
 }
 
@@ -35,7 +35,7 @@ const MONTHS: [&str; 12] = [
     "december",
 ];
 const WEEKDAYS: [&str; 7] = ["sunday", "monday", "tuesday", "wednesday", "thursday", "friday", "saturday"];
-/// Sunday's other number.
+/// The alternative number of Sunday.
 const SUNDAY_TOO: i32 = 7;
 
 const fn plain(name: &'static str, min: i32, max: i32, default: &'static str) -> Field {
@@ -64,7 +64,7 @@ impl Field {
         SpecError::NotInRange { field: self.name, min: self.min, max: self.max }
     }
 
-    /// A number or a name, within the field's bounds.
+    /// Parses a number or a name within the field's bounds.
     fn value(&self, text: &str) -> Option<i32> {
         if text.len() >= self.prefix_bytes_min && self.prefix_bytes_min > 0 {
             let lower = text.to_lowercase();
@@ -76,11 +76,11 @@ impl Field {
     }
 }
 
-/// The ranges that a field's text means.
+/// Parses the text of a field into ranges.
 pub(super) fn parse(field: Field, text: &str) -> Result<Vec<Range>, SpecError> {
     let text = text.trim();
     let text = if text.is_empty() { field.default } else { text };
-    // All years are no restriction, which is said by saying nothing.
+    // An empty list represents all years.
     if field.is_year() && text == "*" {
         return Ok(Vec::new());
     }
@@ -88,8 +88,8 @@ pub(super) fn parse(field: Field, text: &str) -> Result<Vec<Range>, SpecError> {
     for part in text.split(',') {
         let (start, end, step) = bounds(field, part)?;
         if field.is_weekday() && end == SUNDAY_TOO {
-            // Days from 0 on have their Sunday. Temporal takes those from 1 to 7 for these, and so
-            // leaves Sunday out; so does this.
+            // A range from 0 already includes Sunday. Temporal treats `1-7` the same way and thus omits Sunday; so do
+            // we.
             let has_sunday = (SUNDAY_TOO - start) % step == 0;
             if has_sunday && (start > 1 || step > 1) {
                 ranges.push(Range { start: 0, end: 0, step: 1 });
@@ -117,7 +117,7 @@ fn bounds(field: Field, part: &str) -> Result<(i32, i32, i32), SpecError> {
         ["*"] => (field.min, field.max),
         [single] => {
             let start = field.value(single).ok_or_else(|| field.not_in_range())?;
-            // With a step a single value begins a range that goes to the end.
+            // A single value with a step starts a range that extends to the maximum.
             (start, if step.is_some() { field.max } else { start })
         }
         [start, end] => {

@@ -1,7 +1,7 @@
-//! What happens to a schedule, as the log has it, and what it means for the state.
+//! The log records of a schedule, and how they are applied to its state.
 //!
-//! Only the leader knows calendars and clocks: a record says what came of them, so replicas and later versions
-//! fold the same state. Like all that is stored, the enum is appended to and never reordered.
+//! Only the leader evaluates calendars and clocks. A record holds the result, so replicas and later versions compute
+//! the same state. The enum is stored: append variants, and never reorder them.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -9,7 +9,7 @@ use everlog_proto::api::enums::v1::WorkflowExecutionStatus;
 use serde::{Deserialize, Serialize};
 
 use super::state::{
-    Action, Backfill, BufferedStart, Flags, Given, Launch, RECENT_ACTIONS_MAX, REQUEST_IDS_MAX, Running,
+    Action, Backfill, BufferedStart, Encoded, Flags, Launch, RECENT_ACTIONS_MAX, REQUEST_IDS_MAX, Running,
     ScheduleKey, ScheduleState, Stop,
 };
 use crate::base::time::Time;
@@ -17,14 +17,14 @@ use crate::base::time::Time;
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum ScheduleRecord {
     Created(Box<Creation>),
-    /// An absent memo and absent search attributes stay as they are.
+    /// The memo and the search attributes are unchanged if absent.
     Updated {
         at: Time,
-        definition: Given,
-        search_attributes: Option<BTreeMap<String, Given>>,
-        memo: Option<BTreeMap<String, Given>>,
+        definition: Encoded,
+        search_attributes: Option<BTreeMap<String, Encoded>>,
+        memo: Option<BTreeMap<String, Encoded>>,
     },
-    /// The flags changed; every such change raises the conflict token.
+    /// The flags changed. Increments the conflict token.
     Flagged(Flags),
     RequestSeen(String),
     Processed(Time),
@@ -32,9 +32,9 @@ pub enum ScheduleRecord {
     Skipped(i64),
     Dropped(i64),
     Buffered(BufferedStart),
-    /// Starts that leave the buffer without a launch, by number.
+    /// Removes starts from the buffer without launching them, by number.
     Unbuffered(Vec<u64>),
-    /// A start leaves the buffer for another shard.
+    /// A buffered start is sent to its workflow's shard.
     Launching(Launch),
     Launched {
         number: u64,
@@ -45,31 +45,33 @@ pub enum ScheduleRecord {
         number: u64,
     },
     BackfillAdded(Backfill),
-    /// The first backfill goes on after this time.
+    /// The first backfill has progressed to this time.
     BackfillMoved(Time),
     BackfillEnded,
-    /// All that runs has to make room.
-    StopWanted {
+    /// All running workflows must be cancelled or terminated.
+    StopDecided {
         terminate: bool,
     },
-    StopTold {
+    StopDelivered {
         run_id: String,
     },
     Closed {
         run_id: String,
         status: i32,
-        result: Option<Given>,
-        failure: Option<Given>,
+        result: Option<Encoded>,
+        failure: Option<Encoded>,
     },
-    Foreseen {
+    /// The next wake-up and the future action times have changed.
+    WakeUpPlanned {
         wake: Option<Time>,
         future: Vec<Time>,
     },
-    /// Deleted, or at its end.
+    /// The schedule was deleted, or has expired after being idle.
     Ended {
         keep_until: Time,
     },
-    Forgotten,
+    /// The retention period of a closed schedule is over.
+    Purged,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -78,35 +80,35 @@ pub struct Creation {
     pub namespace: String,
     pub incarnation: String,
     pub request_id: String,
-    pub definition: Given,
+    pub definition: Encoded,
     pub flags: Flags,
-    pub memo: BTreeMap<String, Given>,
-    pub search_attributes: BTreeMap<String, Given>,
+    pub memo: BTreeMap<String, Encoded>,
+    pub search_attributes: BTreeMap<String, Encoded>,
 }
 
-/// What happened to one schedule in one entry.
+/// The records of one schedule in one log entry.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct ScheduleChange {
     pub key: ScheduleKey,
-    /// The version of the state that these records follow.
+    /// The version of the state to which the records apply.
     pub version: u64,
     pub records: Vec<ScheduleRecord>,
-    /// The state after these records, as the leader computed it. Never stored: replicas fold.
+    /// The resulting state as computed by the leader. Never stored; replicas apply the records.
     #[serde(skip)]
     pub prepared: Option<Arc<ScheduleState>>,
 }
 
 const CONFLICT_TOKEN_FIRST: i64 = 1;
 
-pub fn evolve_change(state: &mut ScheduleState, change: &ScheduleChange) {
+pub fn apply_change(state: &mut ScheduleState, change: &ScheduleChange) {
     for record in &change.records {
-        evolve(state, record);
+        apply(state, record);
     }
     state.version += 1;
 }
 
-/// Never fails: what was committed has happened.
-pub fn evolve(state: &mut ScheduleState, record: &ScheduleRecord) {
+/// Applies a record. Infallible, because the record is already committed.
+pub fn apply(state: &mut ScheduleState, record: &ScheduleRecord) {
     match record {
         ScheduleRecord::Created(creation) => {
             let (key, version) = (state.key.clone(), state.version);
@@ -178,21 +180,21 @@ pub fn evolve(state: &mut ScheduleState, record: &ScheduleRecord) {
                 state.backfills.remove(0);
             }
         }
-        ScheduleRecord::StopWanted { terminate } => {
+        ScheduleRecord::StopDecided { terminate } => {
             for running in &mut state.running {
                 running.stop = Some(Stop { terminate: *terminate, delivered: false });
             }
         }
-        ScheduleRecord::StopTold { run_id } => {
-            let told = state.running.iter_mut().filter(|running| running.run_id == *run_id);
-            told.filter_map(|running| running.stop.as_mut()).for_each(|stop| stop.delivered = true);
+        ScheduleRecord::StopDelivered { run_id } => {
+            let stopped = state.running.iter_mut().filter(|running| running.run_id == *run_id);
+            stopped.filter_map(|running| running.stop.as_mut()).for_each(|stop| stop.delivered = true);
         }
         ScheduleRecord::Closed { run_id, status, result, failure } => {
             state.running.retain(|running| running.run_id != *run_id);
             for action in state.recent.iter_mut().filter(|action| action.run_id == *run_id) {
                 action.status = *status;
             }
-            // A failure does not take away the result before it; a result ends the failure.
+            // A failure keeps the previous result, and a result clears the previous failure.
             if result.is_some() {
                 state.last_result = result.clone();
                 state.last_failure = None;
@@ -200,7 +202,7 @@ pub fn evolve(state: &mut ScheduleState, record: &ScheduleRecord) {
                 state.last_failure = failure.clone();
             }
         }
-        ScheduleRecord::Foreseen { wake, future } => {
+        ScheduleRecord::WakeUpPlanned { wake, future } => {
             state.wake = *wake;
             state.future = future.clone();
         }
@@ -208,7 +210,7 @@ pub fn evolve(state: &mut ScheduleState, record: &ScheduleRecord) {
             state.closed_until = Some(*keep_until);
             state.wake = None;
         }
-        ScheduleRecord::Forgotten => state.forgotten = true,
+        ScheduleRecord::Purged => state.purged = true,
     }
 }
 

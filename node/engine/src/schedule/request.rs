@@ -1,4 +1,4 @@
-//! What can be asked of a schedule, and what it answers.
+//! Client requests to a schedule, their replies and their errors.
 
 use everlog_proto::api::{
     failure::v1::{ApplicationFailureInfo, Failure, failure::FailureInfo},
@@ -9,8 +9,7 @@ use everlog_proto::api::{
 
 use crate::base::{codec::Proto, reject::Reject, time::Time};
 
-/// A request to the schedule that its key names. Those with a definition have been validated, and their
-/// specification is canonical.
+/// A request to one schedule. Any definition in it has been validated, and its specification is canonical.
 #[derive(Clone, Debug)]
 pub enum ScheduleRequest {
     Create(Box<CreateScheduleRequest>),
@@ -18,7 +17,7 @@ pub enum ScheduleRequest {
     Patch(Box<PatchScheduleRequest>),
     Delete,
     Describe,
-    /// The times between two moments, both of which have to be given.
+    /// Lists the action times between two instants. Both are required.
     MatchingTimes {
         after: Option<Time>,
         until: Option<Time>,
@@ -34,27 +33,27 @@ pub enum ScheduleReply {
     Described(Box<DescribeScheduleResponse>),
     Times {
         times: Vec<Time>,
-        /// There may be more behind this time: the search was too long for one turn.
+        /// Set if the search ran out of budget: there may be more times after this one.
         searched: Option<Time>,
     },
 }
 
-/// As clients carry it.
+/// Encodes a conflict token for clients.
 pub fn token_bytes(conflict_token: i64) -> Vec<u8> {
     conflict_token.to_be_bytes().to_vec()
 }
 
-/// A token that is too short to be one makes no condition.
+/// Decodes a conflict token. A token that is too short becomes 0, which means no precondition.
 pub(super) fn parse_token(bytes: &[u8]) -> i64 {
     bytes.first_chunk().map_or(0, |bytes| i64::from_be_bytes(*bytes))
 }
 
-/// The texts speak of the workflow that a schedule is on Temporal: clients know them.
+/// The message names Temporal's scheduler workflow, because clients depend on it.
 pub(super) fn not_found(schedule_id: &str) -> Reject {
     Reject::NotFound(format!("workflow not found for ID: temporal-sys-scheduler:{schedule_id}"))
 }
 
-/// As Temporal's workflow answers a query that makes no sense to it.
+/// The error with which Temporal's scheduler workflow answers a query without a time range.
 pub(super) fn no_range() -> Reject {
     let message = "missing or invalid query";
     let failure = Failure {

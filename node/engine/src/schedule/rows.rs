@@ -1,10 +1,10 @@
-//! How schedules lie in the tables: the state by id, a wake-up by time, a row for lists.
+//! The stored rows of a schedule: its state by id, its wake-up by time, and its visibility row.
 
 use std::sync::Arc;
 
 use super::{
     list,
-    record::{ScheduleChange, evolve_change},
+    record::{ScheduleChange, apply_change},
     state::{ScheduleKey, ScheduleState},
 };
 use crate::base::{
@@ -14,7 +14,7 @@ use crate::base::{
     time::Time,
 };
 
-/// Applies one committed change, as those of workflows are applied.
+/// Applies one committed change to the rows, and returns the new state.
 pub fn apply(rows: &mut impl Rows, change: &ScheduleChange) -> Result<Arc<ScheduleState>, ApplyError> {
     let key = state_key(&change.key);
     let before = rows.get(&key).map(|bytes| ScheduleState::decode(&bytes)).transpose()?;
@@ -24,7 +24,7 @@ pub fn apply(rows: &mut impl Rows, change: &ScheduleChange) -> Result<Arc<Schedu
         Some(prepared) => prepared.clone(),
         None => {
             let mut state = before.clone().unwrap_or_else(|| ScheduleState::fresh(change.key.clone()));
-            evolve_change(&mut state, change);
+            apply_change(&mut state, change);
             Arc::new(state)
         }
     };
@@ -32,7 +32,7 @@ pub fn apply(rows: &mut impl Rows, change: &ScheduleChange) -> Result<Arc<Schedu
     let wake = |state: &ScheduleState| Some((wake_row(state)?, Vec::new()));
     rows::replace(rows, before.and_then(wake), wake(&after));
     rows::replace(rows, before.and_then(list_row), list_row(&after));
-    if after.forgotten {
+    if after.purged {
         rows.delete(key);
     } else {
         rows.put(key, after.encode());
@@ -40,12 +40,12 @@ pub fn apply(rows: &mut impl Rows, change: &ScheduleChange) -> Result<Arc<Schedu
     Ok(after)
 }
 
-/// The key under which a schedule is found when it is due.
+/// The key of the schedule's wake-up row, if it has one.
 pub fn wake_row(state: &ScheduleState) -> Option<Vec<u8>> {
     state.wake_row().map(|at| wake_key(at, &state.key))
 }
 
-/// Key and value of the row in lists.
+/// The key and value of the visibility row. Only open schedules have one.
 pub fn list_row(state: &ScheduleState) -> Option<rows::Row> {
     let row = state.is_open().then(|| list::row(state))?;
     Some((list_key(&state.key, &row), row.encode()))
@@ -63,7 +63,7 @@ fn wake_key(at: Time, key: &ScheduleKey) -> Vec<u8> {
     bytes
 }
 
-/// When and whom a wake row wakes.
+/// Extracts the time and the schedule from the key of a wake-up row.
 pub fn parse_wake(key: &[u8]) -> Option<(Time, ScheduleKey)> {
     let (time, rest) = rows::split_time(key)?;
     let (namespace_id, rest) = rows::take_text(rest)?;
@@ -71,7 +71,7 @@ pub fn parse_wake(key: &[u8]) -> Option<(Time, ScheduleKey)> {
     Some((time, ScheduleKey::new(namespace_id, schedule_id)))
 }
 
-/// Rows of a namespace's schedules in list order, those of the slot's block, lie behind this.
+/// The key prefix of a namespace's schedule visibility rows in the block of `slot`.
 pub fn list_start(slot: u16, namespace_id: &str) -> Vec<u8> {
     let mut bytes = rows::kind_start(block(slot), Kind::ScheduleList);
     rows::push_text(&mut bytes, namespace_id);
@@ -108,7 +108,7 @@ impl EntityKey for ScheduleKey {
         apply(rows, change).map(drop)
     }
 
-    fn waking(&self, rows: &impl Rows) -> Vec<Vec<u8>> {
+    fn wake_rows(&self, rows: &impl Rows) -> Vec<Vec<u8>> {
         state(rows, self).iter().filter_map(wake_row).collect()
     }
 

@@ -1,4 +1,4 @@
-//! What schedules do, as scenarios. They begin at 01:46:40.
+//! Scenario tests of schedules. The clock starts at 01:46:40.
 
 use expect_test::{Expect, expect};
 
@@ -7,15 +7,15 @@ use crate::{
     testing::{Scenario, check},
 };
 
-/// Only what is said while the scenario is told, without the histories at its end.
-fn check_said(scenario: &str, expect: Expect) {
-    let mut teller = Scenario::new(Limits::default());
-    scenario.lines().map(str::trim).filter(|line| !line.is_empty()).for_each(|line| teller.tell(line));
-    expect.assert_eq(&teller.said());
+/// Checks only the output of the scenario's commands, without the final histories.
+fn check_output(scenario: &str, expect: Expect) {
+    let mut runner = Scenario::new(Limits::default());
+    scenario.lines().map(str::trim).filter(|line| !line.is_empty()).for_each(|line| runner.step(line));
+    expect.assert_eq(&runner.output());
 }
 
 #[test]
-fn a_time_comes() {
+fn a_due_time_starts_a_workflow() {
     check(
         "schedule job every=60s
          wait     30s
@@ -24,14 +24,14 @@ fn a_time_comes() {
             job: 1 actions, 1 running, token 1, next +80s
             1 WorkflowExecutionStarted
             2 WorkflowTaskScheduled on q
-            todo: workflow task on q
+            pending: workflow task on q
         "#]],
     );
 }
 
 #[test]
 fn a_workflow_is_skipped_while_another_runs() {
-    check_said(
+    check_output(
         "schedule job every=60s
          wait     200s
          describe-schedule job
@@ -48,7 +48,7 @@ fn a_workflow_is_skipped_while_another_runs() {
 
 #[test]
 fn buffered_starts_follow_each_other() {
-    check_said(
+    check_output(
         "schedule job every=60s overlap=buffer-all
          wait     200s
          describe-schedule job
@@ -67,10 +67,10 @@ fn buffered_starts_follow_each_other() {
     );
 }
 
-/// A thousand starts wait at most; what comes then is dropped, until one has begun.
+/// The buffer holds a thousand starts. Further ones are dropped until one is launched.
 #[test]
 fn a_buffer_is_full() {
-    check_said(
+    check_output(
         "schedule job every=60s overlap=buffer-all
          wait     59970s
          describe-schedule job
@@ -97,7 +97,7 @@ fn a_buffer_is_full() {
 }
 
 #[test]
-fn others_make_room() {
+fn overlapping_workflows_are_cancelled_or_terminated() {
     check(
         "schedule job every=60s overlap=cancel-other
          wait     100s
@@ -126,14 +126,14 @@ fn others_make_room() {
             -- job-2001-09-09T01:50:00Z
             1 WorkflowExecutionStarted
             2 WorkflowTaskScheduled on q
-            todo: workflow task on q
+            pending: workflow task on q
         "#]],
     );
 }
 
 #[test]
 fn an_update_replaces_the_memo_if_it_has_one() {
-    check_said(
+    check_output(
         "schedule job memo=a,b
          update   job
          describe-schedule job
@@ -151,8 +151,8 @@ fn an_update_replaces_the_memo_if_it_has_one() {
 }
 
 #[test]
-fn all_at_once() {
-    check_said(
+fn allow_all_starts_workflows_concurrently() {
+    check_output(
         "schedule job every=60s overlap=allow-all
          wait     200s
          describe-schedule job",
@@ -162,20 +162,20 @@ fn all_at_once() {
     );
 }
 
-/// They meet a start by the calendar, each other, and each other behind a backfill and a new leader.
+/// Triggers collide with a scheduled start, with each other, and again after a backfill and a leader change.
 #[test]
 fn triggers_of_one_second_run_each() {
-    check_said(
+    check_output(
         "schedule job every=60s overlap=allow-all
          wait     20s
          trigger  job
          describe-schedule job
          wait     1s
          trigger  job
-         mute
+         drop-replies
          trigger  job
          trigger  job
-         unmute
+         deliver-replies
          new-leader
          describe-schedule job
          backfill job from=1h to=80m
@@ -193,16 +193,16 @@ fn triggers_of_one_second_run_each() {
     );
 }
 
-/// Each nominal time is acted upon once, whenever leaders change and whatever is lost.
+/// Each nominal time is acted on once, despite leader changes and lost messages.
 #[test]
 fn leaders_change() {
-    check_said(
+    check_output(
         "schedule job every=60s overlap=allow-all
-         deaf
+         drop-messages
          wait     30s
          new-leader
          describe-schedule job
-         hearing
+         deliver-messages
          wait     5s
          new-leader
          wait     60s
@@ -215,10 +215,10 @@ fn leaders_change() {
     );
 }
 
-/// A launch that a former leader had proposed and that was never committed is made by the next one.
+/// The next leader repeats a launch that its predecessor proposed but never committed.
 #[test]
 fn a_launch_is_lost() {
-    check_said(
+    check_output(
         "schedule job every=60s
          hold
          wait     30s
@@ -231,16 +231,16 @@ fn a_launch_is_lost() {
     );
 }
 
-/// The answer to a start is lost, and the workflow has continued as new by the time it is asked for again.
+/// The reply to a start is lost, and the workflow has continued as new by the time of the retry.
 #[test]
-fn a_started_workflow_has_gone_on() {
-    check_said(
+fn a_retried_start_finds_its_continued_workflow() {
+    check_output(
         "schedule job every=60s limit=1
-         mute
+         drop-replies
          wait     30s
          take     job-2001-09-09T01:47:00Z
          finish   job-2001-09-09T01:47:00Z again
-         unmute
+         deliver-replies
          new-leader
          describe-schedule job",
         expect![[r#"
@@ -251,7 +251,7 @@ fn a_started_workflow_has_gone_on() {
 
 #[test]
 fn late_times_are_missed() {
-    check_said(
+    check_output(
         "schedule job every=60s catchup=30s overlap=allow-all
          hold
          wait     200s
@@ -265,8 +265,8 @@ fn late_times_are_missed() {
 }
 
 #[test]
-fn a_pause_is_not_made_up_for() {
-    check_said(
+fn times_during_a_pause_are_skipped() {
+    check_output(
         "schedule job every=60s paused
          wait     200s
          unpause  job notes=go
@@ -289,7 +289,7 @@ fn a_pause_is_not_made_up_for() {
 
 #[test]
 fn actions_are_limited() {
-    check_said(
+    check_output(
         "schedule job every=60s limit=2 overlap=allow-all
          describe-schedule job
          wait     600s
@@ -306,7 +306,7 @@ fn actions_are_limited() {
 
 #[test]
 fn a_failure_pauses() {
-    check_said(
+    check_output(
         "schedule job every=60s pause-on-failure
          wait     30s
          take     job-2001-09-09T01:47:00Z
@@ -322,8 +322,8 @@ fn a_failure_pauses() {
 }
 
 #[test]
-fn the_past_is_filled_in() {
-    check_said(
+fn a_backfill_starts_past_times() {
+    check_output(
         "schedule job every=60s
          backfill job from=0s to=20m overlap=allow-all
          describe-schedule job
@@ -341,7 +341,7 @@ fn the_past_is_filled_in() {
 
 #[test]
 fn requests_are_repeated_and_rejected() {
-    check_said(
+    check_output(
         "schedule job every=60s request=a
          schedule job every=60s request=a
          schedule job every=60s request=b
@@ -378,8 +378,8 @@ fn requests_are_repeated_and_rejected() {
 }
 
 #[test]
-fn an_idle_schedule_ends() {
-    check_said(
+fn an_idle_schedule_expires() {
+    check_output(
         "schedule job paused
          schedule once every=60s limit=1
          wait     167h
@@ -398,9 +398,9 @@ fn an_idle_schedule_ends() {
     );
 }
 
-/// What a run returned is given to the next one, and so is how a run failed.
+/// The next run receives the last completion result and the last failure.
 #[test]
-fn results_are_carried_on() {
+fn results_are_passed_to_the_next_run() {
     let mut scenario = Scenario::new(Limits::default());
     for line in [
         "schedule job every=60s",
@@ -412,7 +412,7 @@ fn results_are_carried_on() {
         "finish job-2001-09-09T01:48:00Z fail=second",
         "wait 60s",
     ] {
-        scenario.tell(line);
+        scenario.step(line);
     }
     let mut carried = String::new();
     let mut executions = scenario.tables.executions();
@@ -432,23 +432,23 @@ fn results_are_carried_on() {
     .assert_eq(&carried);
 }
 
-/// Whoever sleeps costs no memory.
+/// A sleeping schedule uses no memory.
 #[test]
 fn schedules_sleep() {
     let mut scenario = Scenario::new(Limits::default());
     for number in 0..50 {
-        scenario.tell(&format!("schedule job{number} every=1h"));
+        scenario.step(&format!("schedule job{number} every=1h"));
     }
     assert_eq!(scenario.schedules_in_memory(), 0);
-    scenario.tell("wait 3h");
+    scenario.step("wait 3h");
     assert_eq!(scenario.tables.executions().len(), 50, "one run each, the others are skipped");
     assert_eq!(scenario.schedules_in_memory(), 0);
 }
 
-/// Its search leads days ahead, which costs nobody anything; one through years of the past does, and is given up.
+/// A fruitless search that advances days ahead is harmless. One through years of backfill is abandoned.
 #[test]
-fn who_only_computes_is_paused() {
-    check_said(
+fn a_schedule_with_a_fruitless_search_is_paused() {
+    check_output(
         "schedule job every=1s never
          wait     100h
          describe-schedule job

@@ -1,9 +1,8 @@
-//! A schedule's specification: which times it names, after which other time.
+//! The specification of a schedule: validation, the canonical form, and the computation of action times.
 //!
-//! Whatever way a specification was written in, it is kept in one canonical form: structured calendars and
-//! intervals, with all defaults filled in. The times are the union of all of them, less those that are
-//! excluded, within the start and the end. Jitter moves each time by an amount that depends on nothing but
-//! the schedule and that time, so that asking twice gives the same answer.
+//! Every specification is stored in one canonical form: structured calendars and intervals, with all defaults filled
+//! in. Its times are the union of those, minus the exclusions, between the start and the end time. Jitter delays each
+//! time by an amount that depends only on the schedule and that time, so the result is deterministic.
 
 use everlog_proto::api::schedule::v1::{IntervalSpec, Range, ScheduleSpec, StructuredCalendarSpec};
 use prost::Message;
@@ -13,53 +12,53 @@ use super::{
     SpecError,
     calendar::{Calendar, YEAR_MAX, YEAR_MIN},
     cron_string::{self, Cron},
-    search::{Found, Named, Steps},
+    search::{Found, Matcher, Steps},
     zone::Zone,
 };
 use crate::base::time::{Time, duration};
 
-/// Longer comments of calendars are rejected.
+/// Maximum length of a calendar's comment.
 const COMMENT_BYTES_MAX: usize = 200;
-/// Longer specifications are rejected: each of their calendars takes part in each search.
+/// Maximum encoded size of a specification. It is limited because every search examines every calendar.
 pub const SPEC_BYTES_MAX: usize = 128 * 1024;
 const SECOND_NANOS: i64 = 1_000_000_000;
 /// The end of [`YEAR_MAX`].
 pub(super) const LATEST_SECOND: i64 = 4_133_980_800;
 
-/// A specification that is ready to be asked.
+/// A compiled specification.
 #[derive(Clone, Debug)]
 pub struct Spec {
-    named: Named,
+    named: Matcher,
     excluded: Vec<Calendar>,
     start: Option<Time>,
     end: Option<Time>,
     jitter_ms: u64,
 }
 
-/// A time of a schedule: as specified, and as moved by jitter.
+/// An action time, before and after jitter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Due {
     pub nominal: Time,
     pub at: Time,
 }
 
-/// What a search for times has found.
+/// The result of a search for action times.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Times {
     pub due: Vec<Due>,
-    /// The search for the times behind these begins here.
+    /// The search for further times continues after this one.
     pub searched: Time,
-    /// There are no more in the span that was searched.
+    /// The searched span has no further times.
     pub complete: bool,
 }
 
 impl Spec {
-    /// From the canonical form.
+    /// Compiles a specification in [`canonical`] form.
     pub fn new(spec: &ScheduleSpec) -> Result<Spec, SpecError> {
         let seconds = |span: &Option<prost_types::Duration>| duration(span.as_ref()).as_secs() as i64;
         let interval = |i: &IntervalSpec| (seconds(&i.interval).max(1), seconds(&i.phase));
         Ok(Spec {
-            named: Named {
+            named: Matcher {
                 zone: zone(spec)?,
                 calendars: calendars(&spec.structured_calendar),
                 intervals: spec.interval.iter().map(interval).collect(),
@@ -71,12 +70,12 @@ impl Spec {
         })
     }
 
-    /// Up to `most` times after `after`, none of them past `until`. The seed belongs to the schedule.
-    pub fn times(&self, seed: u64, after: Time, until: Time, most: usize, steps: &mut Steps) -> Times {
+    /// Finds up to `limit` action times in `(after, until]`, within the budget `steps`. `seed` determines the jitter.
+    pub fn times(&self, seed: u64, after: Time, until: Time, limit: usize, steps: &mut Steps) -> Times {
         let start = Time(self.start.unwrap_or_default().0.saturating_sub(SECOND_NANOS));
         let last = self.end.map_or(until, |end| end.min(until)).0.div_euclid(SECOND_NANOS);
         let mut times = Times { due: Vec::new(), searched: after, complete: false };
-        while times.due.len() < most {
+        while times.due.len() < limit {
             let from = times.searched.max(start).0.div_euclid(SECOND_NANOS) + 1;
             match self.named.next(from, last.min(LATEST_SECOND - 1), &self.excluded, steps) {
                 Found::At(nominal) => {
@@ -103,26 +102,26 @@ impl Spec {
         times
     }
 
-    /// No time is moved past the one that follows it.
+    /// Adds jitter to a time, but never moves it past the next one.
     fn jittered(&self, seed: u64, nominal: i64, steps: &mut Steps) -> Time {
         if self.jitter_ms == 0 {
             return time(nominal);
         }
-        // Half a time is none, so this search always ends; it is short, for jitter is.
+        // A time without its jitter is useless, so this search has no budget. The jitter bounds its length.
         let mut all = Steps::new(usize::MAX);
         let farthest = nominal + (self.jitter_ms / 1000) as i64 + 1;
-        let most = match self.named.next(nominal + 1, farthest, &[], &mut all) {
+        let limit = match self.named.next(nominal + 1, farthest, &[], &mut all) {
             Found::At(next) => self.jitter_ms.min((next - nominal) as u64 * 1000),
             Found::Nothing | Found::Unfinished(_) => self.jitter_ms,
         };
         steps.take(all.taken());
         let rng = xxh3_64_with_seed(&nominal.to_be_bytes(), seed) >> 32;
-        let millis = ((u128::from(rng) * u128::from(most)) >> 32) as i64;
+        let millis = ((u128::from(rng) * u128::from(limit)) >> 32) as i64;
         Time(time(nominal).0 + millis * 1_000_000)
     }
 }
 
-/// Each calendar that names any time, once.
+/// Compiles calendars, dropping duplicates and those that match nothing.
 fn calendars(given: &[StructuredCalendarSpec]) -> Vec<Calendar> {
     let mut calendars: Vec<Calendar> = given.iter().filter_map(Calendar::new).collect();
     calendars.sort_unstable();
@@ -142,7 +141,7 @@ fn zone(spec: &ScheduleSpec) -> Result<Zone, SpecError> {
     }
 }
 
-/// The form in which a specification is kept and shown, or what is wrong with it.
+/// Validates a specification and converts it to the form in which it is stored and described.
 pub fn canonical(given: &ScheduleSpec) -> Result<ScheduleSpec, SpecError> {
     check_size(given)?;
     let mut spec = given.clone();
@@ -171,7 +170,7 @@ fn check_size(spec: &ScheduleSpec) -> Result<(), SpecError> {
     if spec.encoded_len() > SPEC_BYTES_MAX { Err(SpecError::TooLarge) } else { Ok(()) }
 }
 
-/// All cron strings have to agree on a zone, with each other and with the specification.
+/// Converts the cron strings. Their time zones must agree with each other and with that of the specification.
 fn take_cron_strings(spec: &mut ScheduleSpec) -> Result<(), SpecError> {
     let mut agreed: Option<String> = None;
     for text in std::mem::take(&mut spec.cron_string) {

@@ -1,4 +1,4 @@
-//! What specifications mean, shown; and what must hold whatever they say.
+//! Snapshot tests and property tests of schedule specifications.
 
 use std::fmt::Write as _;
 
@@ -10,7 +10,7 @@ use expect_test::expect;
 use super::{
     Spec, SpecError, Steps,
     spec::{Due, canonical},
-    turn::STEPS_PER_TURN_MAX,
+    transaction::STEPS_PER_TX_MAX,
 };
 use crate::base::time::Time;
 
@@ -32,8 +32,8 @@ fn compile(given: &ScheduleSpec) -> Result<Spec, SpecError> {
     Spec::new(&canonical(given)?)
 }
 
-fn due(spec: &Spec, after: Time, most: usize) -> Vec<Due> {
-    spec.times(SEED, after, Time::NEVER, most, &mut Steps::new(usize::MAX)).due
+fn due(spec: &Spec, after: Time, limit: usize) -> Vec<Due> {
+    spec.times(SEED, after, Time::NEVER, limit, &mut Steps::new(usize::MAX)).due
 }
 
 fn shown(due: &[Due]) -> String {
@@ -41,8 +41,8 @@ fn shown(due: &[Due]) -> String {
 }
 
 /// The next times of a specification, as UTC.
-fn times(spec: &ScheduleSpec, most: usize) -> String {
-    compile(spec).map_or_else(|error| error.to_string(), |spec| shown(&due(&spec, NOW, most)))
+fn times(spec: &ScheduleSpec, limit: usize) -> String {
+    compile(spec).map_or_else(|error| error.to_string(), |spec| shown(&due(&spec, NOW, limit)))
 }
 
 #[test]
@@ -56,7 +56,7 @@ fn weekdays_at_noon() {
     .assert_eq(&times(&cron("0 12 * * MON-WED,FRI"), 4));
 }
 
-/// At 2:30 on the day when clocks go forward there is no such time; when they go back there are two.
+/// 2:30 does not occur on the day when clocks go forward, and occurs twice when they go back.
 #[test]
 fn clocks_change() {
     let spec = ScheduleSpec {
@@ -96,7 +96,7 @@ fn once_a_day_across_a_change_of_clocks() {
     .assert_eq(&shown.join("\n"));
 }
 
-/// Whatever the time of day, and wherever the search is interrupted.
+/// Holds for any time of day, and wherever the search is interrupted.
 #[test]
 fn a_year_has_each_daily_time_once_a_day() {
     for zone in ["America/New_York", "America/Santiago", "Australia/Lord_Howe", "Antarctica/Troll"] {
@@ -116,7 +116,7 @@ fn a_year_has_each_daily_time_once_a_day() {
     }
 }
 
-/// Against a calendar that is asked day by day, around a leap year and around 2100, which is none.
+/// Compares with a day-by-day evaluation, around a leap year and around 2100, which is not one.
 #[test]
 fn days_are_counted_from_the_end_of_the_month() {
     use jiff::civil::{Date, Weekday, date};
@@ -280,7 +280,7 @@ fn sunday_has_two_numbers() {
 }
 
 #[test]
-fn a_canonical_form_is_its_own() {
+fn canonicalization_is_idempotent() {
     for text in [
         "0 12 * * MON-WED,FRI # noon",
         "*/5 2/3 * jan *",
@@ -342,10 +342,9 @@ impl Rng {
     }
 }
 
-/// Times rise; jitter moves a time forward, yet never past the next one; asking from between two times gives
-/// the later one; and a time that is named is one that a search from just before it finds.
+/// Times ascend; jitter delays a time, but never past the next one; and a search from just before a time finds it.
 #[test]
-fn times_rise_and_are_stable() {
+fn times_ascend_and_are_stable() {
     let mut rng = Rng(42);
     for case in 0..300 {
         let given = rng.spec();
@@ -367,11 +366,11 @@ fn all(start: i32, end: i32) -> Vec<Range> {
     vec![Range { start, end, step: 1 }]
 }
 
-/// Whatever jumps the search takes, it finds what asking for every second finds.
+/// The search finds exactly the times that a test of every second finds.
 #[test]
 fn the_search_skips_nothing() {
     let mut rng = Rng(7);
-    // Clocks change there and then; Samoa left a day out.
+    // Transitions of several zones. Samoa skipped a whole day.
     let changes = [
         ("Europe/Berlin", 1_774_746_000),
         ("Europe/Berlin", 1_792_890_000),
@@ -403,7 +402,7 @@ fn the_search_skips_nothing() {
         let zone = jiff::tz::TimeZone::get(&given.timezone_name).unwrap();
         let tried: Vec<i64> = (start + 1..=end).filter(|second| names(&given, &zone, *second)).collect();
         let spec = compile(&given).unwrap();
-        // In pieces, as turns search.
+        // Search with small budgets, as transactions do.
         let (mut found, mut after) = (Vec::new(), Time(start * SECOND));
         loop {
             let steps = &mut Steps::new(1 + rng.below(500) as usize);
@@ -419,20 +418,20 @@ fn the_search_skips_nothing() {
     }
 }
 
-/// Whether a specification names a second, field by field.
+/// The oracle: whether a specification matches a second, field by field.
 fn names(spec: &ScheduleSpec, zone: &jiff::tz::TimeZone, second: i64) -> bool {
     let civil = zone.to_datetime(jiff::Timestamp::from_second(second).unwrap());
-    let lies = |ranges: &[Range], value: i8| {
+    let contains = |ranges: &[Range], value: i8| {
         let value = i32::from(value);
         ranges.iter().any(|r| (r.start..=r.end).step_by(r.step as usize).any(|named| named == value))
     };
     let matches = |calendar: &StructuredCalendarSpec| {
-        lies(&calendar.second, civil.second())
-            && lies(&calendar.minute, civil.minute())
-            && lies(&calendar.hour, civil.hour())
-            && lies(&calendar.day_of_month, civil.day())
-            && lies(&calendar.month, civil.month())
-            && lies(&calendar.day_of_week, civil.weekday().to_sunday_zero_offset())
+        contains(&calendar.second, civil.second())
+            && contains(&calendar.minute, civil.minute())
+            && contains(&calendar.hour, civil.hour())
+            && contains(&calendar.day_of_month, civil.day())
+            && contains(&calendar.month, civil.month())
+            && contains(&calendar.day_of_week, civil.weekday().to_sunday_zero_offset())
     };
     let hits = |i: &IntervalSpec| {
         let (interval, phase) = (i.interval.unwrap().seconds, i.phase.unwrap().seconds);
@@ -442,7 +441,7 @@ fn names(spec: &ScheduleSpec, zone: &jiff::tz::TimeZone, second: i64) -> bool {
         && !spec.exclude_structured_calendar.iter().any(matches)
 }
 
-/// A zone file of the first version, which has no rule for the time after its last change.
+/// A version 1 TZif file, which has no rule for the time after its last transition.
 fn zone_file(changes: &[i32]) -> Vec<u8> {
     let counts = [0, 0, 0, changes.len() as u32, 1, 4];
     let mut file = b"TZif".to_vec();
@@ -455,9 +454,9 @@ fn zone_file(changes: &[i32]) -> Vec<u8> {
     file
 }
 
-/// Each search ends, and goes forward, whatever a zone file says.
+/// Every search advances and terminates, whatever the TZif file contains.
 #[test]
-fn zone_files_end_no_search() {
+fn searches_terminate_with_any_zone_file() {
     let now = (NOW.0 / SECOND) as i32;
     let mut files = vec![
         zone_file(&[]),
@@ -470,7 +469,7 @@ fn zone_files_end_no_search() {
     for _ in 0..200 {
         let mut damaged = zone_file(&[now - 50, now + 2, now + 3, now + 40]);
         for _ in 0..1 + rng.below(4) {
-            // Behind the header, which says how much there is of what.
+            // Skip the header, which holds the section lengths.
             let at = 44 + rng.below(damaged.len() as i64 - 44) as usize;
             damaged[at] = rng.below(256) as u8;
         }
@@ -495,7 +494,7 @@ fn zone_files_end_no_search() {
         };
         let Ok(spec) = compile(&given) else { continue };
         read += 1;
-        let mut steps = Steps::new(STEPS_PER_TURN_MAX);
+        let mut steps = Steps::new(STEPS_PER_TX_MAX);
         let times = spec.times(SEED, NOW, Time::NEVER, 100, &mut steps);
         let seconds: Vec<i64> = times.due.iter().map(|due| (due.at.0 - NOW.0) / SECOND).collect();
         assert_eq!(seconds, (1..=100).collect::<Vec<_>>(), "{given:?}");
@@ -504,7 +503,7 @@ fn zone_files_end_no_search() {
     assert!(read > 50, "{read} files could be read");
 }
 
-/// A few seconds of each day are free; all others are excluded, in halves of each minute.
+/// All but a few seconds of each day are excluded, in half minutes.
 #[test]
 fn many_exclusions_cost_little() {
     let calendar = |hour: &[Range], minute: &[Range], second: &[Range]| StructuredCalendarSpec {
@@ -529,15 +528,15 @@ fn many_exclusions_cost_little() {
         exclude_structured_calendar: excluded,
         ..ScheduleSpec::default()
     };
-    let mut steps = Steps::new(STEPS_PER_TURN_MAX);
+    let mut steps = Steps::new(STEPS_PER_TX_MAX);
     let times = compile(&spec).unwrap().times(SEED, NOW, Time::NEVER, 50, &mut steps);
     assert_eq!(times.due.len(), 50);
     assert_eq!(times.due[25].at.proto().to_string(), "2026-11-25T12:30:00Z");
-    assert!(steps.taken() < STEPS_PER_TURN_MAX / 10, "{steps:?}");
+    assert!(steps.taken() < STEPS_PER_TX_MAX / 10, "{steps:?}");
 }
 
 #[test]
-fn specifications_have_a_size() {
+fn oversized_specifications_are_rejected() {
     let given = ScheduleSpec { cron_string: vec!["@hourly".to_owned(); 10_000], ..ScheduleSpec::default() };
     assert_eq!(canonical(&given).unwrap_err(), SpecError::TooLarge);
 }

@@ -1,4 +1,4 @@
-//! The questions that a state of a schedule has for workflows, put together from its definition.
+//! Builds the start, cancel and terminate requests that a schedule sends to workflows.
 
 use everlog_proto::api::{
     common::v1::{Payload, Payloads, SearchAttributes},
@@ -11,13 +11,13 @@ use everlog_proto::api::{
 use prost::Message;
 
 use super::{
-    ask::{Ask, Stopping},
+    outbound::{OutboundRequest, StopRequest},
     state::{Launch, Running, ScheduleState},
-    turn::seconds_text,
+    transaction::seconds_text,
 };
 use crate::base::{
     codec::Proto,
-    mutant::{self, Bug},
+    mutant::{self, Mutant},
     payload,
 };
 
@@ -29,13 +29,13 @@ pub fn action(schedule: &Schedule) -> Option<&NewWorkflowExecutionInfo> {
     Some(action)
 }
 
-/// The start that a launch stands for.
-pub(crate) fn ask(state: &ScheduleState, schedule: &Schedule, launch: &Launch) -> Ask {
+/// The start request of a launch.
+pub(crate) fn request(state: &ScheduleState, schedule: &Schedule, launch: &Launch) -> OutboundRequest {
     let action = action(schedule).cloned().unwrap_or_default();
     let mut fields = action.search_attributes.map(|attributes| attributes.indexed_fields).unwrap_or_default();
     fields.insert(STARTED_FOR.to_owned(), text(&seconds_text(launch.start.nominal), "Datetime"));
     fields.insert(STARTED_BY.to_owned(), text(state.key.schedule_id(), "Keyword"));
-    // A start by the calendar is the only one of its time. Whoever triggers one may want another.
+    // A scheduled time has exactly one run, whereas a trigger or backfill may repeat one.
     let reuse = if launch.start.manual {
         WorkflowIdReusePolicy::AllowDuplicate
     } else {
@@ -53,7 +53,7 @@ pub(crate) fn ask(state: &ScheduleState, schedule: &Schedule, launch: &Launch) -
         workflow_run_timeout: action.workflow_run_timeout,
         workflow_task_timeout: action.workflow_task_timeout,
         identity: identity(state),
-        request_id: if mutant::is(Bug::LaunchRenamed) {
+        request_id: if mutant::is(Mutant::ScheduleStartIdChanged) {
             format!("{}-{}", launch.request_id, state.version)
         } else {
             launch.request_id.clone()
@@ -71,27 +71,31 @@ pub(crate) fn ask(state: &ScheduleState, schedule: &Schedule, launch: &Launch) -
         priority: action.priority,
         ..Default::default()
     };
-    Ask::Start(Box::new(Proto(start)))
+    OutboundRequest::Start(Box::new(Proto(start)))
 }
 
-/// What a running workflow that has to make room is told; none if it need not, or has been.
-pub(crate) fn stop(state: &ScheduleState, running: &Running) -> Option<Ask> {
+/// The request that stops a running workflow, if one is needed and not yet delivered.
+pub(crate) fn stop(state: &ScheduleState, running: &Running) -> Option<OutboundRequest> {
     let stop = running.stop.filter(|stop| !stop.delivered)?;
     let how = if stop.terminate { "terminated" } else { "cancelled" };
-    let stopping = Stopping {
+    let stop_request = StopRequest {
         first_run_id: running.run_id.clone(),
         request_id: format!("{}-{how}", running.run_id),
         identity: identity(state),
         reason: format!("{how} by schedule overlap policy"),
     };
-    Some(if stop.terminate { Ask::Terminate(stopping) } else { Ask::Cancel(stopping) })
+    Some(if stop.terminate {
+        OutboundRequest::Terminate(stop_request)
+    } else {
+        OutboundRequest::Cancel(stop_request)
+    })
 }
 
 fn identity(state: &ScheduleState) -> String {
     format!("temporal-scheduler-{}-{}", state.namespace, state.key.schedule_id())
 }
 
-/// A text as a search attribute's value.
+/// A string as a search attribute payload of type `kind`.
 fn text(text: &str, kind: &str) -> Payload {
     payload::attribute(kind, payload::quoted(text))
 }

@@ -1,8 +1,8 @@
-//! The state of one schedule: the fold of its records.
+//! The state of one schedule: the result of applying its records.
 //!
-//! What clients gave (the definition, memo, search attributes, results) is kept as the bytes that the log
-//! carries: messages with maps have no one encoding, and replicas must write the same bytes. What the engine
-//! changes itself (paused, notes, remaining actions) is kept beside it.
+//! Client data (the definition, memo, search attributes and results) is kept as the bytes from the log, because
+//! protobuf maps have no canonical encoding and replicas must write identical bytes. The values that the engine changes
+//! (paused, notes, remaining actions) are kept separately.
 
 use std::{collections::BTreeMap, fmt, time::Duration};
 
@@ -13,22 +13,22 @@ use serde::{Deserialize, Serialize};
 use crate::base::{
     codec::{self, CodecError},
     key::WorkflowKey,
-    mutant::{self, Bug},
+    mutant::{self, Mutant},
     time::Time,
 };
 
 pub const SCHEDULE_KIND: u8 = b'S';
 const SCHEDULE_VERSION: u8 = 1;
 
-/// Request ids of updates and patches that are remembered.
+/// Number of request ids of updates and patches that are kept for deduplication.
 pub const REQUEST_IDS_MAX: usize = 100;
-/// Actions that a description shows.
+/// Number of recent actions that `DescribeSchedule` returns.
 pub const RECENT_ACTIONS_MAX: usize = 10;
 
-/// Bytes of a message as they were given.
-pub type Given = serde_bytes::ByteBuf;
+/// An encoded protobuf message, kept byte for byte.
+pub type Encoded = serde_bytes::ByteBuf;
 
-/// Which schedule. Its id is hashed to a slot as workflow ids are, but names another thing.
+/// The identity of a schedule. It is hashed to a slot like a workflow id, but is a separate id space.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct ScheduleKey(WorkflowKey);
 
@@ -56,50 +56,50 @@ impl fmt::Debug for ScheduleKey {
     }
 }
 
-/// Version 1 of the stored form, frozen.
+/// The state of a schedule. Stored in format version 1, which must not change.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ScheduleState {
     pub key: ScheduleKey,
     pub version: u64,
-    /// The namespace's name at the creation, with which the schedule signs.
+    /// The name of the namespace at creation, used in the identity of the schedule's requests.
     pub namespace: String,
-    /// Names this creation: a schedule that is created again under the same id is another one.
+    /// A unique id of this creation, which distinguishes it from earlier schedules with the same id.
     pub incarnation: String,
-    /// Specification, action and policies, canonical. Their `state` is in `flags`.
-    pub definition: Given,
+    /// The canonical specification, action and policies. The API's `state` is in `flags`.
+    pub definition: Encoded,
     pub flags: Flags,
-    pub memo: BTreeMap<String, Given>,
-    pub search_attributes: BTreeMap<String, Given>,
+    pub memo: BTreeMap<String, Encoded>,
+    pub search_attributes: BTreeMap<String, Encoded>,
     pub create_request_id: String,
     pub request_ids: Vec<String>,
     pub conflict_token: i64,
     pub create_time: Time,
     pub update_time: Option<Time>,
-    /// Times up to here have had their consequences.
+    /// All action times up to this one have been processed.
     pub last_processed: Time,
     /// The number of the next start.
     pub next_start: u64,
-    /// Starts that were due and wait for their turn.
+    /// Starts that are due but not yet launched.
     pub buffered: Vec<BufferedStart>,
-    /// Starts that were decided and that another shard has not answered yet.
+    /// Starts that were sent to a workflow's shard and await its reply.
     pub launching: Vec<Launch>,
-    /// Workflows that count as running, by the first run of their chain.
+    /// Workflows that are considered running.
     pub running: Vec<Running>,
     pub recent: Vec<Action>,
-    /// The time of the latest trigger whose workflow nobody looks at. Backfills may push it out of `recent`.
+    /// The time of the latest trigger whose workflow is not tracked. Kept because backfills may evict it from `recent`.
     pub last_untracked_trigger: Option<Time>,
     pub backfills: Vec<Backfill>,
     pub counts: Counts,
-    pub last_result: Option<Given>,
-    pub last_failure: Option<Given>,
-    /// When the schedule has to be looked at again, if nothing happens before.
+    pub last_result: Option<Encoded>,
+    pub last_failure: Option<Encoded>,
+    /// The time at which the schedule must next be processed.
     pub wake: Option<Time>,
-    /// The next times, as lists show them.
+    /// The next action times, for list entries.
     pub future: Vec<Time>,
-    /// Deleted or finished; kept so long for callers who ask again.
+    /// Set when the schedule is deleted or expires. The state is kept until then for retried requests.
     pub closed_until: Option<Time>,
-    /// Nothing is left of it.
-    pub forgotten: bool,
+    /// The retention period is over, and the state is deleted.
+    pub purged: bool,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -125,23 +125,23 @@ pub struct BufferedStart {
     pub nominal: Time,
     /// The nominal time as moved by jitter.
     pub at: Time,
-    /// The API's `ScheduleOverlapPolicy` as given; zero means the schedule's own, whatever it is by then.
+    /// The API's `ScheduleOverlapPolicy` as given. Zero means the schedule's policy at the time of the decision.
     pub overlap: i32,
-    /// Triggered or backfilled: neither a pause nor a limit of actions keeps it back.
+    /// Triggered or backfilled, and therefore exempt from a pause and from the action limit.
     pub manual: bool,
-    /// Triggered: a run of its own, even if another start has the same time.
+    /// Triggered: gets its own run even if another start has the same time.
     pub triggered: bool,
 }
 
-/// A start on its way. Its request id makes sure that it happens once, however often it is asked for.
+/// An in-flight start. Its request id makes retries idempotent.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Launch {
     pub start: BufferedStart,
     pub workflow_id: String,
     pub request_id: String,
-    /// The workflow counts as running, and what comes of it is carried on.
+    /// The workflow counts as running for the overlap policy, and its outcome is passed to the next run.
     pub tracked: bool,
-    /// A start that has not been answered by then is given up.
+    /// The deadline for retries.
     pub give_up_at: Time,
 }
 
@@ -153,11 +153,11 @@ pub struct Running {
     pub stop: Option<Stop>,
 }
 
-/// A running workflow has to make room.
+/// A decision of the overlap policy to stop a running workflow.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Stop {
     pub terminate: bool,
-    /// The workflow has been asked to cancel, or terminated.
+    /// The cancellation or termination has been delivered.
     pub delivered: bool,
 }
 
@@ -168,14 +168,14 @@ pub struct Action {
     pub taken: Time,
     pub workflow_id: String,
     pub run_id: String,
-    /// The API's `WorkflowExecutionStatus`, as far as it is known.
+    /// The last known `WorkflowExecutionStatus`.
     pub status: i32,
 }
 
-/// Times of the past that are to be acted upon.
+/// A range of past action times to process.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Backfill {
-    /// Times after this moment are still to come.
+    /// The times after this one are not yet processed.
     pub after: Time,
     pub until: Time,
     pub overlap: i32,
@@ -189,7 +189,7 @@ impl ScheduleState {
             version: 0,
             namespace: String::new(),
             incarnation: String::new(),
-            definition: Given::new(),
+            definition: Encoded::new(),
             flags: Flags::default(),
             memo: BTreeMap::new(),
             search_attributes: BTreeMap::new(),
@@ -212,35 +212,35 @@ impl ScheduleState {
             wake: None,
             future: Vec::new(),
             closed_until: None,
-            forgotten: false,
+            purged: false,
         }
     }
 
     pub fn is_open(&self) -> bool {
-        self.closed_until.is_none() && !self.forgotten
+        self.closed_until.is_none() && !self.purged
     }
 
-    /// The definition as a message. What was accepted once can be decoded.
+    /// Decodes the definition, which cannot fail because it was validated.
     pub fn schedule(&self) -> Schedule {
         Schedule::decode(&self.definition[..]).unwrap_or_default()
     }
 
-    /// Whether somebody has to be asked for something: a leader does not let it out of its sight.
-    pub fn owes(&self) -> bool {
-        let launches = !self.launching.is_empty() && !mutant::is(Bug::LaunchForgotten);
+    /// Whether a request to a workflow is pending, so that the leader must keep the schedule in memory.
+    pub fn has_pending_requests(&self) -> bool {
+        let launches = !self.launching.is_empty() && !mutant::is(Mutant::ScheduleStartLost);
         let waits = !self.buffered.is_empty() && !self.running.is_empty();
         let stops = self.running.iter().any(|running| running.stop.is_some_and(|stop| !stop.delivered));
         let watches = !self.running.is_empty() && self.pauses_on_failure();
         self.is_open() && (launches || waits || stops || watches)
     }
 
-    /// When a leader that does not have it in memory must look at it.
+    /// The time at which a leader must load the schedule, if it is not in memory.
     pub fn wake_row(&self) -> Option<Time> {
-        if self.forgotten {
+        if self.purged {
             None
         } else if self.closed_until.is_some() {
             self.closed_until
-        } else if self.owes() {
+        } else if self.has_pending_requests() {
             Some(Time(0))
         } else {
             self.wake
@@ -251,13 +251,13 @@ impl ScheduleState {
         self.schedule().policies.is_some_and(|policies| policies.pause_on_failure)
     }
 
-    /// The moment from which an idle schedule's time to live is counted.
+    /// The time from which [`IDLE_TTL`] is counted.
     pub fn last_event(&self) -> Time {
         let acted = self.recent.last().map(|action| action.taken);
         [Some(self.create_time), self.update_time, acted].into_iter().flatten().max().unwrap_or_default()
     }
 
-    /// Whether an action may be taken: by the calendar, or because somebody wants it now.
+    /// Whether an action may be taken. Manual actions are always allowed.
     pub fn may_act(&self, manual: bool) -> bool {
         manual || !self.flags.paused && (!self.flags.limited_actions || self.flags.remaining_actions > 0)
     }
@@ -271,5 +271,5 @@ impl ScheduleState {
     }
 }
 
-/// How long a schedule lives on without anything to do.
-pub const IDLE_LIFE: Duration = Duration::from_secs(7 * 24 * 60 * 60);
+/// An idle schedule expires after this time.
+pub const IDLE_TTL: Duration = Duration::from_secs(7 * 24 * 60 * 60);

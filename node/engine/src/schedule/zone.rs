@@ -1,7 +1,7 @@
-//! Time zones: which offset from UTC holds at a moment, and until when.
+//! Time zones: the UTC offset at an instant, and its transitions.
 //!
-//! The database is compiled in, so every node of a cluster that runs one version answers alike, and no
-//! file of the machine matters. Only leaders ask; what they found out is what the log says.
+//! The tz database is compiled in, so all nodes of one version agree and no file of the host matters. Only leaders
+//! consult it, and they write the results to the log.
 
 use jiff::{Timestamp, tz::TimeZone};
 
@@ -11,9 +11,9 @@ use super::SpecError;
 pub(super) struct Zone(TimeZone);
 
 impl Zone {
-    /// The zone of this name, in the database's own spelling. Empty is UTC.
+    /// Looks up a zone by its case-sensitive IANA name. The empty name is UTC.
     pub(super) fn named(name: &str) -> Result<Zone, SpecError> {
-        // A machine's local zone says nothing in a cluster; servers run in UTC.
+        // A host's local zone is meaningless in a cluster, so `Local` is UTC.
         if matches!(name, "" | "UTC" | "Local") {
             return Ok(Zone(TimeZone::UTC));
         }
@@ -26,31 +26,31 @@ impl Zone {
         }
     }
 
-    /// A zone that comes with the schedule, in the format of the zone files.
+    /// Parses the TZif data that a specification supplies.
     pub(super) fn from_data(name: &str, data: &[u8]) -> Result<Zone, SpecError> {
         TimeZone::tzif(name, data).map(Zone).map_err(|_| SpecError::ZoneData)
     }
 
-    /// Seconds east of UTC at a moment, in seconds since the epoch.
+    /// The offset in seconds east of UTC at `second`, which counts from the epoch.
     pub(super) fn offset(&self, second: i64) -> i64 {
         self.0.to_offset(timestamp(second)).seconds().into()
     }
 
-    /// The next moment at which another offset may begin to hold: always a later one. Behind the last change of a
-    /// zone file without a rule for the time after it, the library names that change again.
+    /// The first transition strictly after `second`. The check is needed because `jiff` repeats the last transition of
+    /// a file that has no rule for later times.
     pub(super) fn next_change(&self, second: i64) -> Option<i64> {
         let change = self.0.following(timestamp(second)).next()?.timestamp().as_second();
         (change > second).then_some(change)
     }
 
-    /// The latest such moment up to and including this one.
+    /// The last transition at or before `second`.
     pub(super) fn last_change(&self, second: i64) -> Option<i64> {
         let change = self.0.preceding(timestamp(second.saturating_add(1))).next()?.timestamp().as_second();
         (change <= second).then_some(change)
     }
 }
 
-/// The nearest moment that the library can name.
+/// Converts seconds since the epoch, saturating at the range of `jiff`.
 pub(super) fn timestamp(second: i64) -> Timestamp {
     let second = second.clamp(Timestamp::MIN.as_second(), Timestamp::MAX.as_second());
     Timestamp::from_second(second).unwrap_or(Timestamp::UNIX_EPOCH)

@@ -1,4 +1,4 @@
-//! How a semaphore lies in the tables: a row for each ticket, in the order of the line.
+//! Storage layout of a semaphore: one row per ticket, in waiting order.
 
 use super::{Holder, SemaphoreChange, SemaphoreKey, SemaphoreRecord, Slot, Ticket};
 use crate::base::{
@@ -29,35 +29,35 @@ impl Slot {
     }
 }
 
-/// All tickets of a semaphore lie behind this.
+/// The key prefix of all tickets of a semaphore.
 pub fn start(key: &SemaphoreKey) -> Vec<u8> {
     let mut row = rows::namespace_start(key.0.slot(), Kind::Semaphore, &key.0.namespace_id);
     rows::push_text(&mut row, key.name());
     row
 }
 
-/// The row of a place in a list.
-pub fn key(semaphore: &SemaphoreKey, list: List, place: &[u8]) -> Vec<u8> {
-    [&start(semaphore)[..], &[list as u8][..], place].concat()
+/// The row key for a [`position`] in a list.
+pub fn key(semaphore: &SemaphoreKey, list: List, position: &[u8]) -> Vec<u8> {
+    [&start(semaphore)[..], &[list as u8][..], position].concat()
 }
 
-/// Names a ticket, and sorts as the line does.
-pub fn place(ticket: &Ticket) -> Vec<u8> {
-    let mut place = vec![ticket.priority as u8];
-    place.extend((ticket.since.0 as u64 ^ (1 << 63)).to_be_bytes());
-    rows::push_text(&mut place, &ticket.run.workflow.workflow_id);
-    rows::push_text(&mut place, &ticket.run.run_id);
+/// The key suffix of a ticket. It is unique and sorts in waiting order.
+pub fn position(ticket: &Ticket) -> Vec<u8> {
+    let mut position = vec![ticket.priority as u8];
+    position.extend((ticket.since.0 as u64 ^ (1 << 63)).to_be_bytes());
+    rows::push_text(&mut position, &ticket.run.workflow.workflow_id);
+    rows::push_text(&mut position, &ticket.run.run_id);
     let holder = match ticket.holder {
         Holder::StandaloneActivity => -1,
         Holder::Workflow => 0,
         Holder::Activity(scheduled_event_id) => scheduled_event_id,
     };
-    place.extend(holder.to_be_bytes());
-    place.extend(ticket.number.to_be_bytes());
-    place
+    position.extend(holder.to_be_bytes());
+    position.extend(ticket.number.to_be_bytes());
+    position
 }
 
-/// The row by which a sweep finds a busy semaphore. Its time is always past.
+/// The key of the row through which the periodic sweep finds a busy semaphore. Its time is always in the past.
 pub fn wake_key(key: &SemaphoreKey) -> Vec<u8> {
     let mut row = rows::time_key(key.0.slot(), Kind::SemaphoreWake, Time(0));
     rows::push_text(&mut row, &key.0.namespace_id);
@@ -82,7 +82,7 @@ impl EntityKey for SemaphoreKey {
     }
 
     fn apply(rows: &mut impl Rows, change: &Self::Change) -> Result<(), ApplyError> {
-        let row = |list, ticket| key(&change.key, list, &place(ticket));
+        let row = |list, ticket| key(&change.key, list, &position(ticket));
         for record in &change.records {
             match record {
                 SemaphoreRecord::Waits(ticket) => {
@@ -99,7 +99,7 @@ impl EntityKey for SemaphoreKey {
         Ok(())
     }
 
-    fn waking(&self, _: &impl Rows) -> Vec<Vec<u8>> {
+    fn wake_rows(&self, _: &impl Rows) -> Vec<Vec<u8>> {
         vec![wake_key(self)]
     }
 

@@ -1,9 +1,9 @@
-//! Actors of one kind: for each entity that something happens to, a struct with a queue, not a task.
+//! The actors of one entity kind. An actor is a struct with a mailbox, not an async task (virtual actors).
 //!
-//! An actor is activated by its first request, or by a row whose time has come. While a batch of its is on its way
-//! through the log, requests wait; when it is committed, all that wait are decided together into the next batch. An
-//! actor that has nothing to do is dropped: its rows wake it. If others have been told of something that it owes, only
-//! that is kept, so that a hundred thousand tasks that wait for a worker cost little.
+//! An actor is activated by its first request or by a due wake-up row. It has at most one batch in flight; requests
+//! that arrive meanwhile are decided together after the commit. An idle actor is evicted, and its rows wake it again.
+//! If it has outstanding offers or messages it is *parked* instead: only their retry state is kept, so that a hundred
+//! thousand tasks waiting for a worker cost little memory.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -13,137 +13,146 @@ use std::{
 };
 
 use super::{
-    Answer, Call, OfferedTask, Output, World,
+    Call, CallReply, OfferedTask, Output, StateReader,
     outgoing::{Outgoing, Parked},
-    proposer::{Proposer, Weight, not_led},
+    proposer::{Proposer, Weight, not_leader},
 };
 use crate::{
     base::{
-        audit::{Act, Attempt},
+        audit::{AuditEvent, AuditedCall},
+        context::DecisionContext,
         entity::EntityKey,
         reject::Reject,
         rows,
-        stamp::Stamp,
         time::Time,
     },
     entity::entry::Part,
     workflow::reply::Reply,
 };
 
-/// Requests that may wait for one actor.
+/// Maximum waiting requests and long polls per actor.
 pub const ACTOR_WAITING_MAX: usize = 20_000;
-/// Due entities of a kind that are woken in one turn.
-pub const WAKES_PER_TURN_MAX: usize = 512;
-/// Due entities of a kind whose decisions are on their way through the log. Who calls meanwhile waits for no more than
-/// these, however many fall due in the same second.
+/// Maximum due entities of a kind that are woken per tick.
+pub const WAKES_PER_TICK_MAX: usize = 512;
+/// Maximum woken entities of a kind whose decisions are uncommitted. This bounds the delay for client calls, however
+/// many timers fire in the same second.
 pub(super) const WOKEN_MAX: usize = 12;
-/// As many more are woken after this time, however long the log takes.
+/// After this time another [`WOKEN_MAX`] entities are woken, however slow the log is.
 pub(super) const WOKEN_TIMEOUT: Duration = Duration::from_millis(50);
-/// An actor tells others what it owes, and looks at the time, when no request waits for it; or after this time.
+/// An actor sends its offers and checks its timers when its mailbox is empty, and at least this often under steady
+/// load.
 const BUSY_MAX: Duration = Duration::from_millis(20);
-/// Rows that fall due within one such span are read slot by slot, since those of a slot share their blocks.
-const SLOT_TURN: Duration = Duration::from_secs(10);
-/// Steps that the actors of a kind may take in one turn, where a decision is a search.
-const STEPS_PER_TURN_MAX: usize = crate::schedule::turn::STEPS_PER_TURN_MAX;
+/// Rows that are due within the same interval of this length are read slot by slot, since a slot's rows share storage
+/// blocks.
+const SLOT_GROUPING: Duration = Duration::from_secs(10);
+/// The budget of search steps per kind and tick, for decisions that search, such as those of schedules.
+const STEPS_PER_TICK_MAX: usize = crate::schedule::transaction::STEPS_PER_TX_MAX;
 
-/// A kind of thing that a shard keeps. Each has a file beside this one.
+/// The in-memory state and behaviour of one entity. Each kind implements this in a sibling module.
 pub(super) trait Actor: Debug + Sized {
     type Key: EntityKey;
     type Request: Debug;
-    /// The records of one turn.
+    /// The records of one batch.
     type Changes: Debug + Default;
 
-    /// Rows that wake entities, if time does.
+    /// The kind of wake-up rows, if the entity has timers.
     const WAKE_ROWS: Option<rows::Kind>;
-    /// Set if those rows name no time. A sweep then wakes all that have one, slowly, and begins again after this pause.
+    /// Set if the wake-up rows carry no time. A slow sweep then wakes all entities that have one, and restarts after
+    /// this pause.
     const SWEEP_PAUSE: Option<Duration> = None;
-    /// Actors kept in memory after they have nothing more to do, and for how long.
+    /// How many idle actors stay in memory, and for how long.
     const IDLE_MAX: usize = 0;
     const IDLE_KEPT: Duration = Duration::ZERO;
 
-    /// As the tables have it.
-    fn load(key: &Self::Key, world: &dyn World) -> Self;
+    /// Loads the actor from the tables.
+    fn load(key: &Self::Key, reader: &dyn StateReader) -> Self;
 
-    /// Decides one request. Whoever asked is answered through the batch, or later.
+    /// Decides one request. The reply is added to this batch or a later one.
     fn decide(
         &mut self,
         call: Option<Call>,
         request: Self::Request,
-        stamp: &Stamp<'_>,
+        ctx: &DecisionContext<'_>,
         batch: &mut Batch<Self::Changes>,
-        world: &dyn World,
+        reader: &dyn StateReader,
     );
 
-    /// Decides what follows from the time that has passed.
-    fn wake(&mut self, _stamp: &Stamp<'_>, _batch: &mut Batch<Self::Changes>, _world: &dyn World) {}
+    /// Processes the timers that are due.
+    fn wake(
+        &mut self,
+        _ctx: &DecisionContext<'_>,
+        _batch: &mut Batch<Self::Changes>,
+        _reader: &dyn StateReader,
+    ) {
+    }
 
-    /// Whether it waits for an answer of which the tables know nothing.
-    fn is_asking(&self) -> bool {
+    /// Whether it awaits a response that the tables do not show.
+    fn awaits_response(&self) -> bool {
         false
     }
 
-    /// Whether nothing of it remains: whoever comes next meets one that has never been.
-    fn is_gone(&self) -> bool {
+    /// Whether the entity was just deleted. Further requests wait for the commit, and then find no entity.
+    fn is_deleted(&self) -> bool {
         false
     }
 
-    /// What the batch says in the log, with the states that it leads to. None if it changes nothing.
-    fn seal(&mut self, stamp: &Stamp<'_>, batch: &mut Batch<Self::Changes>) -> Option<Part>;
+    /// Finishes the batch into a part of a log entry, with the resulting states. Returns `None` if nothing changed.
+    fn seal(&mut self, ctx: &DecisionContext<'_>, batch: &mut Batch<Self::Changes>) -> Option<Part>;
 
-    /// Answers for long polls that have what they wait for, or have waited long enough.
-    fn watched(&mut self, _now: Time) -> Vec<Answer> {
+    /// Replies to the long polls that are satisfied or have timed out.
+    fn watched(&mut self, _now: Time) -> Vec<CallReply> {
         Vec::new()
     }
 
-    /// Everything decided is committed: lets go of what is in the tables and not needed in memory. Returns when
-    /// the rows of that want to be looked at.
-    fn let_go(&mut self) -> Option<Time> {
+    /// Evicts state that is no longer needed. Called when all decisions are committed. Returns the earliest wake-up
+    /// time of the evicted state.
+    fn trim(&mut self) -> Option<Time> {
         None
     }
 
-    /// How many long polls wait.
+    /// The number of waiting long polls.
     fn watchers(&self) -> usize {
         0
     }
 
-    /// The caller is gone: nobody hears its answer.
-    fn forget(&mut self, _call: Call) {}
+    /// Drops a call whose caller has disconnected.
+    fn cancel_call(&mut self, _call: Call) {}
 
-    /// Everybody who waits for something in here.
+    /// All calls that are waiting in this actor.
     fn into_calls(self) -> Vec<Call>;
 
-    /// Tells others what is owed.
-    fn reach_out(&mut self, _key: &Self::Key, _now: Time, _proposer: &mut Proposer) {}
+    /// Sends the offers, messages and calls that are due.
+    fn send_pending(&mut self, _key: &Self::Key, _now: Time, _proposer: &mut Proposer) {}
 
-    /// What others have been told, by run.
+    /// The retry state of each run.
     fn outgoing(&mut self) -> impl Iterator<Item = (&Arc<str>, &mut Outgoing)> {
         std::iter::empty()
     }
 
-    /// What others have been told may be lost: it is to be said anew.
+    /// Makes all offers and messages due again, since a leader change may have lost them.
     fn leaders_changed(&mut self) {
-        self.outgoing().for_each(|(_, outgoing)| outgoing.forget());
+        self.outgoing().for_each(|(_, outgoing)| outgoing.reset());
     }
 
-    /// When something falls due.
+    /// The time of the next timer.
     fn wake_at(&self, _now: Time) -> Option<Time> {
         None
     }
 
-    /// Whether there is anything to decide at this moment, or only something to be repeated.
+    /// Whether there is something to decide now, as opposed to only retries to send.
     fn is_due(&self, _now: Time) -> bool {
         true
     }
 
-    /// Whether there is nothing in memory that the tables do not have, but what others have been told.
+    /// Whether the actor holds nothing beyond the tables and its retry state, and so can be evicted.
     fn is_idle(&self, now: Time) -> bool;
 
-    /// When its rows wake its runs.
+    /// The time of each run's wake-up row.
     fn row_wakes(&self) -> Vec<(&str, Time)> {
         Vec::new()
     }
 
-    /// The entity, and its run if it has runs, that a row wakes.
+    /// The entity in the key of a wake-up row, and the run id if it has runs.
     fn of_wake_row(_row: &[u8]) -> Option<(Self::Key, String)> {
         None
     }
@@ -153,55 +162,54 @@ pub(super) trait Actor: Debug + Sized {
         true
     }
 
-    /// Brings a run into memory, if it exists.
-    fn load_run(&mut self, _run_id: &str, _world: &dyn World) {}
+    /// Loads a run, if it exists.
+    fn load_run(&mut self, _run_id: &str, _reader: &dyn StateReader) {}
 }
 
-/// What the requests of one turn to one actor led to.
+/// The decisions of one actor in one tick.
 #[derive(Debug, Default)]
 pub(super) struct Batch<C> {
     pub(super) changes: C,
-    /// Answers that leave when the changes are committed or, if there are none, when the log has confirmed that
-    /// this node still leads.
-    pub(super) replies: Vec<Answer>,
-    /// Answers that need neither.
-    pub(super) at_once: Vec<Answer>,
-    /// Requests that wait for the changes.
+    /// Replies that are sent after the commit or, if there are no changes, after a read index.
+    pub(super) replies: Vec<CallReply>,
+    /// Replies that need neither.
+    pub(super) immediate: Vec<CallReply>,
+    /// The kinds of the requests that wait for the changes, for metrics.
     pub(super) kinds: Vec<&'static str>,
     pub(super) weight: Weight,
     /// The output bytes in the weight, by run id.
     outputs: BTreeMap<Arc<str>, usize>,
-    /// Cost of the decisions, where they are searches.
+    /// The search steps used by the decisions.
     pub(super) steps: usize,
 }
 
 impl<C> Batch<C> {
-    /// The record of a call that was just decided. Before it, the batch `had` so many records.
-    fn record(&mut self, call: Option<Call>, attempt: Attempt, had: usize) -> Option<Act> {
+    /// The audit event for a call that was just decided. `had` is the batch's record count before the decision.
+    fn record(&mut self, call: Option<Call>, audited: AuditedCall, had: usize) -> Option<AuditEvent> {
         let has_changed = self.weight.records() > had;
-        let answer = self.replies.iter().chain(&self.at_once).rfind(|(caller, _)| Some(*caller) == call);
+        let answer = self.replies.iter().chain(&self.immediate).rfind(|(caller, _)| Some(*caller) == call);
         let reject = match answer {
             Some((_, Err(reject) | Ok(Reply::Rejected(reject)))) => Some(reject),
             _ => None,
         };
-        let act = (has_changed || !attempt.is_routine).then(|| attempt.act.decided(has_changed, reject));
-        self.weight.add(act.as_slice());
-        act
+        let event = (has_changed || !audited.is_routine).then(|| audited.event.decided(has_changed, reject));
+        self.weight.add(event.as_slice());
+        event
     }
 
-    /// Weighs the rows of a run. They are written once, however many requests of the batch change it.
+    /// Counts the rows of a run. They are written once, however many requests in the batch change it.
     pub(super) fn weigh_run(&mut self, run_id: &Arc<str>, output_bytes: usize) {
         let weighed = self.outputs.entry(run_id.clone()).or_default();
         self.weight.add_output(output_bytes.saturating_sub(*weighed));
         *weighed = output_bytes.max(*weighed);
     }
 
-    /// What does not fit into this entry waits until it is committed.
+    /// Whether further requests must wait until this batch is committed.
     fn is_full(&self) -> bool {
-        // To split the requests to one large run would only write it more often.
+        // Splitting the requests to one large run would only write its state more often.
         let is_heavy =
             if self.outputs.len() > 1 { self.weight.is_full() } else { self.weight.is_full_of_records() };
-        is_heavy || self.steps >= STEPS_PER_TURN_MAX
+        is_heavy || self.steps >= STEPS_PER_TICK_MAX
     }
 }
 
@@ -210,43 +218,43 @@ struct Active<A: Actor> {
     actor: A,
     /// In order of arrival.
     waiting: VecDeque<Waiting<A::Request>>,
-    /// A batch is on its way through the log.
+    /// Whether a batch is proposed and not yet committed.
     in_flight: bool,
-    /// Answers that leave when the batch is committed.
-    replies: Vec<Answer>,
+    /// Replies that are sent when the batch is committed.
+    replies: Vec<CallReply>,
     wake: Option<Time>,
     idle_since: Option<Time>,
-    /// Since when requests have kept it from reaching out.
+    /// Since when waiting requests have delayed [`Actor::send_pending`].
     busy_since: Option<Time>,
-    /// Its time has come, and what follows from that is not committed yet.
+    /// Whether a timer woke it and the resulting decisions are not committed yet.
     woken: bool,
 }
 
 #[derive(Debug)]
 enum Waiting<R> {
-    /// Those without a call are the shard's own.
+    /// A request, without a call if it is internal to the shard.
     Request(Option<Call>, R),
     Wake,
 }
 
-/// An actor that is not in memory, of which others have been told something.
+/// An evicted actor that has outstanding offers or messages.
 #[derive(Debug)]
 struct Asleep {
     runs: Vec<(Arc<str>, Parked)>,
-    /// When there is something to decide.
+    /// The time of its next timer.
     due: Option<Time>,
-    /// The first row that would wake one of these runs.
+    /// The time of the earliest wake-up row of these runs.
     row: Option<Time>,
-    /// As the index of wake-ups has it.
+    /// Its entry in [`Actors::wakes`].
     wake: Option<Time>,
 }
 
-/// Rows of one slot that wake entities that are not in memory.
+/// The scan position in the wake-up rows of one slot.
 #[derive(Debug, Default)]
 struct Sleeping {
-    /// When the first of them is due.
+    /// When the first unread row is due.
     at: Option<Time>,
-    /// Rows up to this one have been brought into memory.
+    /// The key of the last row that was read.
     read: Vec<u8>,
 }
 
@@ -254,22 +262,22 @@ struct Sleeping {
 pub(super) struct Actors<A: Actor> {
     active: BTreeMap<A::Key, Active<A>>,
     parked: BTreeMap<A::Key, Asleep>,
-    /// Actors with waiting requests and no batch on its way.
+    /// Actors with waiting requests and no batch in flight.
     ready: BTreeSet<A::Key>,
-    /// Those of the ready whose turn it is. The others wait, so that nobody is passed over.
+    /// The ready actors of the current round. The others wait for the next round, so that none starves.
     round: BTreeSet<A::Key>,
-    /// Active and parked ones, by the time at which they want to be looked at.
+    /// Active and parked actors by their next wake-up time.
     wakes: BTreeSet<(Time, A::Key)>,
-    /// Actors that may be dropped, least recently used first.
+    /// Actors that may be evicted, least recently used first.
     idle: BTreeSet<(Time, A::Key)>,
     sleeping: BTreeMap<u16, Sleeping>,
-    /// How many are woken.
+    /// The number of actors with [`Active::woken`] set.
     woken: usize,
-    /// When more may be woken than [`WOKEN_MAX`].
-    patient_until: Time,
-    /// While more is due than may be woken, rows and actors take turns.
+    /// Until this time, no more than [`WOKEN_MAX`] actors may be woken.
+    throttled_until: Time,
+    /// Alternates the priority of rows and in-memory actors while more is due than may be woken.
     are_rows_first: bool,
-    /// A sweep goes on at this time. It commits nothing, so the log does not set its pace.
+    /// When the sweep continues. It commits nothing, so it is paced by time instead of by the log.
     sweep_at: Time,
 }
 
@@ -284,7 +292,7 @@ impl<A: Actor> Default for Actors<A> {
             idle: BTreeSet::new(),
             sleeping: BTreeMap::new(),
             woken: 0,
-            patient_until: Time(0),
+            throttled_until: Time(0),
             are_rows_first: false,
             sweep_at: Time(0),
         }
@@ -292,7 +300,7 @@ impl<A: Actor> Default for Actors<A> {
 }
 
 impl<A: Actor> Actors<A> {
-    /// How many are in memory.
+    /// The number of actors in memory.
     pub(super) fn len(&self) -> usize {
         self.active.len()
     }
@@ -301,16 +309,16 @@ impl<A: Actor> Actors<A> {
         self.active.get(key).map(|active| &active.actor)
     }
 
-    pub(super) fn lead(&mut self, slots: &[u16], world: &dyn World) {
+    pub(super) fn become_leader(&mut self, slots: &[u16], reader: &dyn StateReader) {
         for slot in slots {
-            if let Some(at) = first_wake::<A>(*slot, Time(i64::MIN), world) {
+            if let Some(at) = first_wake::<A>(*slot, Time(i64::MIN), reader) {
                 self.sleep(*slot, at);
             }
         }
     }
 
-    /// Everything that only the leader knew is gone. Returns the callers that wait.
-    pub(super) fn follow(&mut self) -> Vec<Call> {
+    /// Drops all leader-only state. Returns the waiting calls.
+    pub(super) fn step_down(&mut self) -> Vec<Call> {
         let active = std::mem::take(self).active.into_values();
         let calls = active.flat_map(|active| {
             let waiting = active.waiting.into_iter().filter_map(|waiting| match waiting {
@@ -329,46 +337,46 @@ impl<A: Actor> Actors<A> {
         call: Call,
         key: &A::Key,
         request: impl Into<A::Request>,
-        world: &dyn World,
+        reader: &dyn StateReader,
         proposer: &mut Proposer,
     ) {
-        if !proposer.leads() {
-            return proposer.answer(call, Err(not_led()));
+        if !proposer.is_leader() {
+            return proposer.reply(call, Err(not_leader()));
         }
-        let active = self.activate(key, world);
+        let active = self.activate(key, reader);
         if active.waiting.len() + active.actor.watchers() >= ACTOR_WAITING_MAX {
             let message = format!("too many requests wait for this {}", key.named().0);
-            return proposer.answer(call, Err(Reject::BusyWorkflow(message)));
+            return proposer.reply(call, Err(Reject::BusyWorkflow(message)));
         }
         active.waiting.push_back(Waiting::Request(Some(call), request.into()));
         self.touch(now, key, proposer);
     }
 
-    /// Tells an actor what it has asked for. It is in memory for as long as it waits for that.
-    pub(super) fn tell(&mut self, now: Time, key: &A::Key, answer: A::Request, proposer: &mut Proposer) {
+    /// Delivers a response to an actor. An actor stays in memory while it awaits one.
+    pub(super) fn deliver(&mut self, now: Time, key: &A::Key, answer: A::Request, proposer: &mut Proposer) {
         if let Some(active) = self.active.get_mut(key) {
             active.waiting.push_back(Waiting::Request(None, answer));
             self.touch(now, key, proposer);
         }
     }
 
-    pub(super) fn forget(&mut self, now: Time, call: Call, key: &A::Key, proposer: &mut Proposer) {
+    pub(super) fn cancel_call(&mut self, now: Time, call: Call, key: &A::Key, proposer: &mut Proposer) {
         if let Some(active) = self.active.get_mut(key) {
-            active.actor.forget(call);
+            active.actor.cancel_call(call);
             self.touch(now, key, proposer);
         }
     }
 
-    /// Looks at a run because of a row of its.
+    /// Loads a run and processes its timers, because its wake-up row is due.
     pub(super) fn wake(
         &mut self,
         now: Time,
         key: &A::Key,
         run_id: &str,
-        world: &dyn World,
+        reader: &dyn StateReader,
         proposer: &mut Proposer,
     ) {
-        self.activate(key, world).actor.load_run(run_id, world);
+        self.activate(key, reader).actor.load_run(run_id, reader);
         self.push_wake(key);
         self.touch(now, key, proposer);
     }
@@ -379,25 +387,25 @@ impl<A: Actor> Actors<A> {
         self.woken += usize::from(!std::mem::replace(&mut active.woken, true));
     }
 
-    /// Brings a run into memory that owes something, and tells others of that.
+    /// Loads a run with pending tasks or messages, and sends them.
     pub(super) fn take_over(
         &mut self,
         now: Time,
         key: &A::Key,
         run_id: &str,
-        world: &dyn World,
+        reader: &dyn StateReader,
         proposer: &mut Proposer,
     ) {
-        self.activate(key, world).actor.load_run(run_id, world);
+        self.activate(key, reader).actor.load_run(run_id, reader);
         self.touch(now, key, proposer);
     }
 
-    /// Whether it is active or parked.
+    /// Whether the actor is active or parked.
     pub(super) fn knows(&self, key: &A::Key) -> bool {
         self.active.contains_key(key) || self.parked.contains_key(key)
     }
 
-    /// Parks one that was never active, with the offers of a run and the time of that run's wake-up row.
+    /// Parks an actor without activating it, given the offers of a run and the time of that run's wake-up row.
     pub(super) fn park(&mut self, key: A::Key, run_id: Arc<str>, outgoing: Outgoing, row: Option<Time>) {
         let wake = outgoing.again_at().into_iter().chain(row).min();
         self.wakes.extend(wake.map(|at| (at, key.clone())));
@@ -405,37 +413,38 @@ impl<A: Actor> Actors<A> {
         self.parked.insert(key, Asleep { runs, due: row, row, wake });
     }
 
-    /// Slots with rows that wake something.
+    /// The slots that have wake-up rows.
     pub(super) fn sleeping_slots(&self) -> impl Iterator<Item = u16> {
         self.sleeping.keys().copied()
     }
 
-    /// Decides what waits and what is due.
-    pub(super) fn end_turn(&mut self, now: Time, world: &dyn World, proposer: &mut Proposer) {
-        self.wake_due(now, world, proposer);
-        self.decide(now, world, proposer);
+    /// Decides the waiting requests and due timers.
+    pub(super) fn end_tick(&mut self, now: Time, reader: &dyn StateReader, proposer: &mut Proposer) {
+        self.wake_due(now, reader, proposer);
+        self.decide(now, reader, proposer);
         self.drop_idle(now);
     }
 
-    /// Wakes what is due: actors in memory, and the others by their rows.
-    fn wake_due(&mut self, now: Time, world: &dyn World, proposer: &mut Proposer) {
-        let room = if now < self.patient_until { WOKEN_MAX.saturating_sub(self.woken) } else { WOKEN_MAX };
-        let full = self.woken + room;
+    /// Wakes due actors: those in memory by their timers, the others by their rows.
+    fn wake_due(&mut self, now: Time, reader: &dyn StateReader, proposer: &mut Proposer) {
+        let permits =
+            if now < self.throttled_until { WOKEN_MAX.saturating_sub(self.woken) } else { WOKEN_MAX };
+        let full = self.woken + permits;
         for by_rows in [self.are_rows_first, !self.are_rows_first] {
             match by_rows {
-                true => self.wake_slots(now, full, world, proposer),
-                false => self.wake_at_hand(now, full, world, proposer),
+                true => self.wake_slots(now, full, reader, proposer),
+                false => self.wake_in_memory(now, full, reader, proposer),
             }
         }
-        if room > 0 && self.woken >= full {
-            self.patient_until = now + WOKEN_TIMEOUT;
+        if permits > 0 && self.woken >= full {
+            self.throttled_until = now + WOKEN_TIMEOUT;
             self.are_rows_first ^= true;
         }
     }
 
-    /// Wakes active and parked ones, until so many are woken.
-    fn wake_at_hand(&mut self, now: Time, full: usize, world: &dyn World, proposer: &mut Proposer) {
-        let mut budget = WAKES_PER_TURN_MAX;
+    /// Wakes active and parked actors until `full` are woken.
+    fn wake_in_memory(&mut self, now: Time, full: usize, reader: &dyn StateReader, proposer: &mut Proposer) {
+        let mut budget = WAKES_PER_TICK_MAX;
         while budget > 0
             && self.woken < full
             && let Some((_, key)) = self.wakes.first().filter(|(at, _)| *at <= now).cloned()
@@ -445,7 +454,7 @@ impl<A: Actor> Actors<A> {
             if self.repeat(now, &key, proposer) {
                 continue;
             }
-            let active = self.activate(&key, world);
+            let active = self.activate(&key, reader);
             active.wake = None;
             if active.actor.is_due(now) {
                 self.push_wake(&key);
@@ -454,14 +463,14 @@ impl<A: Actor> Actors<A> {
         }
     }
 
-    /// Wakes by rows, until so many are woken: the slots that have waited longest first.
-    fn wake_slots(&mut self, now: Time, full: usize, world: &dyn World, proposer: &mut Proposer) {
+    /// Wakes entities by their rows until `full` are woken, starting with the most overdue slots.
+    fn wake_slots(&mut self, now: Time, full: usize, reader: &dyn StateReader, proposer: &mut Proposer) {
         if now < self.sweep_at {
             return;
         }
         let woken = self.woken;
         let due = |(slot, sleeping): (&u16, &Sleeping)| {
-            sleeping.at.filter(|at| *at <= now).map(|at| (at.0 / SLOT_TURN.as_nanos() as i64, *slot))
+            sleeping.at.filter(|at| *at <= now).map(|at| (at.0 / SLOT_GROUPING.as_nanos() as i64, *slot))
         };
         let mut slots: Vec<_> = self.sleeping.iter().filter_map(due).collect();
         slots.sort_unstable();
@@ -469,14 +478,14 @@ impl<A: Actor> Actors<A> {
             if self.woken >= full {
                 break;
             }
-            self.wake_slot(now, slot, full - self.woken, world, proposer);
+            self.wake_slot(now, slot, full - self.woken, reader, proposer);
         }
         if A::SWEEP_PAUSE.is_some() && self.woken > woken {
             self.sweep_at = now + WOKEN_TIMEOUT;
         }
     }
 
-    /// Repeats the offers of one that is not in memory. False if it is needed there.
+    /// Repeats the offers of a parked actor. Returns false if the actor has to be activated.
     fn repeat(&mut self, now: Time, key: &A::Key, proposer: &mut Proposer) -> bool {
         let Some(asleep) = self.parked.get_mut(key) else { return false };
         if asleep.due.is_some_and(|due| due <= now) {
@@ -484,7 +493,7 @@ impl<A: Actor> Actors<A> {
         }
         for (_, parked) in &mut asleep.runs {
             let Some(offers) = parked.repeated(now) else { return false };
-            offers.into_iter().for_each(|offer| proposer.say(Output::Offer(offer)));
+            offers.into_iter().for_each(|offer| proposer.emit(Output::Offer(offer)));
         }
         let again = asleep.runs.iter().filter_map(|(_, parked)| parked.again_at());
         asleep.wake = again.chain(asleep.due).min();
@@ -492,25 +501,32 @@ impl<A: Actor> Actors<A> {
         true
     }
 
-    /// Wakes what the rows of a slot say is due.
-    fn wake_slot(&mut self, now: Time, slot: u16, most: usize, world: &dyn World, proposer: &mut Proposer) {
+    /// Wakes up to `limit` entities whose rows in this slot are due.
+    fn wake_slot(
+        &mut self,
+        now: Time,
+        slot: u16,
+        limit: usize,
+        reader: &dyn StateReader,
+        proposer: &mut Proposer,
+    ) {
         let Some(kind) = A::WAKE_ROWS else { return };
         let mut from = self.sleeping.get(&slot).map_or_else(Vec::new, |sleeping| sleeping.read.clone());
         match from.is_empty() {
             true => from = rows::kind_start(slot, kind),
             false => from.push(0),
         }
-        let mut found = world.first_rows(from, rows::kind_end(slot, kind), most + 1);
+        let mut found = reader.first_rows(from, rows::kind_end(slot, kind), limit + 1);
         let time_of = |row: &[u8]| rows::split_time(row).map_or(Time(i64::MIN), |(at, _)| at);
-        let due = found.partition_point(|(row, _)| time_of(row) <= now).min(most);
-        // Rows before that belong to what is in memory from here on.
+        let due = found.partition_point(|(row, _)| time_of(row) <= now).min(limit);
+        // From now on, the rows before `next` are tracked by their actors in memory.
         let next = found.get(due).map(|(row, _)| time_of(row));
         found.truncate(due);
         for (row, _) in &found {
             if let Some((key, run_id)) = A::of_wake_row(row)
-                && !self.is_at_hand(&key, &run_id)
+                && !self.is_in_memory(&key, &run_id)
             {
-                self.wake(now, &key, &run_id, world, proposer);
+                self.wake(now, &key, &run_id, reader, proposer);
             }
         }
         let sleeping = self.sleeping.entry(slot).or_default();
@@ -526,14 +542,14 @@ impl<A: Actor> Actors<A> {
         }
     }
 
-    /// Whether the index of wake-ups has a run.
-    fn is_at_hand(&self, key: &A::Key, run_id: &str) -> bool {
+    /// Whether a run is covered by [`Actors::wakes`], so that its row can be ignored.
+    fn is_in_memory(&self, key: &A::Key, run_id: &str) -> bool {
         let is_active = self.active.get(key).is_some_and(|active| active.actor.has_run(run_id));
         let is_parked = |parked: &Asleep| parked.runs.iter().any(|(id, _)| **id == *run_id);
         is_active || self.parked.get(key).is_some_and(is_parked)
     }
 
-    /// A row of this slot wakes something at this time.
+    /// Notes that this slot has a wake-up row at `at`, rewinding its scan position if needed.
     fn sleep(&mut self, slot: u16, at: Time) {
         let Some(kind) = A::WAKE_ROWS else { return };
         let sleeping = self.sleeping.entry(slot).or_default();
@@ -544,15 +560,15 @@ impl<A: Actor> Actors<A> {
         }
     }
 
-    /// Decides what waits.
-    fn decide(&mut self, now: Time, world: &dyn World, proposer: &mut Proposer) {
+    /// Decides the waiting requests, round-robin over the ready actors.
+    fn decide(&mut self, now: Time, reader: &dyn StateReader, proposer: &mut Proposer) {
         let mut steps = 0;
-        while steps < STEPS_PER_TURN_MAX
+        while steps < STEPS_PER_TICK_MAX
             && let Some(key) = self.next_ready()
         {
             let Some(mut active) = self.active.remove(&key) else { continue };
-            steps += active.decide(now, &key, world, proposer);
-            let rows = if active.in_flight { None } else { active.actor.let_go() };
+            steps += active.decide(now, &key, reader, proposer);
+            let rows = if active.in_flight { None } else { active.actor.trim() };
             self.active.insert(key.clone(), active);
             if let Some(at) = rows {
                 self.sleep(key.slot(), at);
@@ -576,15 +592,15 @@ impl<A: Actor> Actors<A> {
     pub(super) fn committed(&mut self, now: Time, key: &A::Key, proposer: &mut Proposer) {
         let Some(active) = self.active.get_mut(key) else { return };
         active.in_flight = false;
-        proposer.answer_all(std::mem::take(&mut active.replies));
-        proposer.answer_all(active.actor.watched(now));
-        if let Some(at) = active.actor.let_go() {
+        proposer.reply_all(std::mem::take(&mut active.replies));
+        proposer.reply_all(active.actor.watched(now));
+        if let Some(at) = active.actor.trim() {
             self.sleep(key.slot(), at);
         }
         self.touch(now, key, proposer);
     }
 
-    /// A queue rejected a task of this run, or nobody could be reached with a message of it.
+    /// Schedules early retries after a queue rejected a task of this run or a message could not be delivered.
     pub(super) fn rejected(&mut self, now: Time, key: &A::Key, run_id: &str, proposer: &mut Proposer) {
         if let Some(active) = self.active.get_mut(key) {
             let of_run = active.actor.outgoing().filter(|(id, _)| ***id == *run_id);
@@ -594,12 +610,12 @@ impl<A: Actor> Actors<A> {
             let of_run = parked.runs.iter_mut().filter(|(id, _)| **id == *run_id);
             if let Some(at) = of_run.filter_map(|(_, parked)| parked.rejected(now)).min() {
                 let at = parked.wake.map_or(at, |wake| wake.min(at));
-                self.look_at(key.clone(), at);
+                self.reschedule(key.clone(), at);
             }
         }
     }
 
-    /// A queue has no room for a task of this run.
+    /// Suspends the offers of a task whose queue is full.
     pub(super) fn hold(
         &mut self,
         now: Time,
@@ -615,7 +631,7 @@ impl<A: Actor> Actors<A> {
         } else if let Some(parked) = self.parked.get_mut(key) {
             parked.runs.iter_mut().filter(|(id, _)| **id == *run_id).for_each(|(_, run)| run.hold(task));
             if parked.runs.iter().all(|(_, run)| run.is_empty()) && parked.row.is_none_or(|row| row > now) {
-                // Its rows wake it from now on, like one of which nobody was told.
+                // Nothing is left to retry, so its rows wake it from now on.
                 let Some(Asleep { row, wake, .. }) = self.parked.remove(key) else { return };
                 if let Some(wake) = wake {
                     self.wakes.remove(&(wake, key.clone()));
@@ -627,34 +643,34 @@ impl<A: Actor> Actors<A> {
         }
     }
 
-    /// A run owes a task that was held back: it is offered again.
+    /// Offers the deferred tasks of a run again.
     pub(super) fn release(
         &mut self,
         now: Time,
         key: &A::Key,
         run_id: &str,
-        world: &dyn World,
+        reader: &dyn StateReader,
         proposer: &mut Proposer,
     ) {
-        let active = self.activate(key, world);
-        active.actor.load_run(run_id, world);
+        let active = self.activate(key, reader);
+        active.actor.load_run(run_id, reader);
         let of_run = active.actor.outgoing().filter(|(id, _)| ***id == *run_id);
         of_run.for_each(|(_, outgoing)| outgoing.release());
         self.touch(now, key, proposer);
     }
 
-    /// The queues of some slots have moved: their tasks are to be offered anew, now. Other backlogs are left alone, or
-    /// each election would cost as much as all of them, and cause the next.
-    pub(super) fn forget_offers(&mut self, now: Time, slots: &BTreeSet<u16>, proposer: &mut Proposer) {
+    /// Repeats the offers to queues in `slots`, which have moved. Other parked offers are not repeated; otherwise each
+    /// election would cost as much as all backlogs together, and trigger the next election.
+    pub(super) fn repeat_offers(&mut self, now: Time, slots: &BTreeSet<u16>, proposer: &mut Proposer) {
         let moved = self.parked.iter_mut().filter_map(|(key, parked)| {
             let had = parked
                 .runs
                 .iter_mut()
-                .fold(false, |had, (_, parked)| parked.forget_offers(now, slots) || had);
+                .fold(false, |had, (_, parked)| parked.repeat_offers(now, slots) || had);
             had.then(|| key.clone())
         });
         for key in moved.collect::<Vec<_>>() {
-            self.look_at(key, now);
+            self.reschedule(key, now);
         }
         for key in self.active.keys().cloned().collect::<Vec<_>>() {
             let active = self.active.get_mut(&key).into_iter();
@@ -663,8 +679,8 @@ impl<A: Actor> Actors<A> {
         }
     }
 
-    /// A parked one wants to be looked at earlier.
-    fn look_at(&mut self, key: A::Key, at: Time) {
+    /// Sets an earlier wake-up time for a parked actor.
+    fn reschedule(&mut self, key: A::Key, at: Time) {
         let Some(parked) = self.parked.get_mut(&key) else { return };
         if let Some(old) = parked.wake.replace(at) {
             self.wakes.remove(&(old, key.clone()));
@@ -672,14 +688,14 @@ impl<A: Actor> Actors<A> {
         self.wakes.insert((at, key));
     }
 
-    fn activate(&mut self, key: &A::Key, world: &dyn World) -> &mut Active<A> {
+    fn activate(&mut self, key: &A::Key, reader: &dyn StateReader) -> &mut Active<A> {
         let parked = &mut self.parked;
         self.active.entry(key.clone()).or_insert_with(|| {
-            let mut actor = A::load(key, world);
+            let mut actor = A::load(key, reader);
             let parked = parked.remove(key);
             let wake = parked.as_ref().and_then(|parked| parked.wake);
             for (run_id, parked) in parked.into_iter().flat_map(|parked| parked.runs) {
-                actor.load_run(&run_id, world);
+                actor.load_run(&run_id, reader);
                 if let Some((_, outgoing)) = actor.outgoing().find(|(id, _)| **id == run_id) {
                     *outgoing = parked.unpark();
                 }
@@ -690,7 +706,7 @@ impl<A: Actor> Actors<A> {
         })
     }
 
-    /// Puts an actor where it belongs: among the ready, the waking, the idle.
+    /// Updates the actor's entries in the ready, wake-up and idle sets, and sends its due offers and messages.
     fn touch(&mut self, now: Time, key: &A::Key, proposer: &mut Proposer) {
         let Some(active) = self.active.get_mut(key) else { return };
         if let Some(old) = active.wake.take() {
@@ -704,10 +720,10 @@ impl<A: Actor> Actors<A> {
         }
         if !active.waiting.is_empty() {
             self.ready.insert(key.clone());
-            // Under steady requests one waits at every commit.
+            // Under steady load the mailbox is never empty at a commit.
             if *active.busy_since.get_or_insert(now) + BUSY_MAX <= now {
                 active.busy_since = Some(now);
-                active.actor.reach_out(key, now, proposer);
+                active.actor.send_pending(key, now, proposer);
                 if active.actor.wake_at(now).is_some_and(|at| at <= now) {
                     active.waiting.push_back(Waiting::Wake);
                 }
@@ -716,7 +732,7 @@ impl<A: Actor> Actors<A> {
         }
         active.busy_since = None;
         self.woken -= usize::from(std::mem::take(&mut active.woken));
-        active.actor.reach_out(key, now, proposer);
+        active.actor.send_pending(key, now, proposer);
         let repeated = active.actor.outgoing().filter_map(|(_, outgoing)| outgoing.again_at()).min();
         active.wake = active.actor.wake_at(now).into_iter().chain(repeated).min();
         if let Some(wake) = active.wake {
@@ -728,7 +744,7 @@ impl<A: Actor> Actors<A> {
         }
     }
 
-    /// Sleeping entities cost no memory: their rows wake them. Those that others have been told of cost little.
+    /// Evicts idle actors, whose rows wake them again. Those with outstanding offers or messages are parked.
     pub(super) fn drop_idle(&mut self, now: Time) {
         while let Some((since, key)) = self.idle.pop_first() {
             if self.idle.len() < A::IDLE_MAX && since + A::IDLE_KEPT > now {
@@ -736,7 +752,7 @@ impl<A: Actor> Actors<A> {
                 break;
             }
             let Some(Active { mut actor, wake, .. }) = self.active.remove(&key) else { continue };
-            // The row of a task that waits may lie in the past, and says nothing of its timeouts then.
+            // The wake-up row of a waiting task may be in the past, and then does not cover the run's timeouts.
             let has_past_row = actor.row_wakes().iter().any(|(_, at)| *at <= now);
             let park = |(id, outgoing): (&Arc<str>, &mut Outgoing)| {
                 let stays = has_past_row && outgoing.is_held();
@@ -752,7 +768,7 @@ impl<A: Actor> Actors<A> {
                 self.sleep(key.slot(), A::SWEEP_PAUSE.map_or(at, |pause| now + pause));
             }
             if !runs.is_empty() {
-                // As of its last turn: a retry that has fallen due since was not offered yet.
+                // Use the time at which it became idle: a retry that became due since has not been offered yet.
                 let (due, row) = (actor.wake_at(since), first_row(true));
                 self.parked.insert(key, Asleep { runs, due, row, wake });
             } else if let Some(wake) = wake {
@@ -761,14 +777,15 @@ impl<A: Actor> Actors<A> {
         }
     }
 
-    /// Whether anything is decided, written or asked at this moment.
+    /// Whether any actor has a batch in flight, a waiting request or an outstanding response.
     pub(super) fn is_busy(&self) -> bool {
-        let is_busy =
-            |active: &Active<A>| active.in_flight || !active.waiting.is_empty() || active.actor.is_asking();
+        let is_busy = |active: &Active<A>| {
+            active.in_flight || !active.waiting.is_empty() || active.actor.awaits_response()
+        };
         self.active.values().any(is_busy)
     }
 
-    /// When something wants to be done, if nothing happens before.
+    /// The next time at which there is work to do, if no input arrives before.
     pub(super) fn wake_at(&self) -> Option<Time> {
         if !self.round.is_empty() || !self.ready.is_empty() {
             return Some(Time(0));
@@ -778,45 +795,51 @@ impl<A: Actor> Actors<A> {
         let sleeping = sleeping.map(|at| at.max(self.sweep_at));
         let idle = self.idle.first().map(|(since, _)| *since + A::IDLE_KEPT);
         let at = [active, sleeping, idle].into_iter().flatten().min()?;
-        // Before that, what is committed makes room.
-        Some(if self.woken >= WOKEN_MAX { at.max(self.patient_until) } else { at })
+        // Before that time, only a commit allows further wake-ups.
+        Some(if self.woken >= WOKEN_MAX { at.max(self.throttled_until) } else { at })
     }
 }
 
 impl<A: Actor> Active<A> {
-    /// Decides what waits, and hands in what it led to. Returns how many steps that took.
-    fn decide(&mut self, now: Time, key: &A::Key, world: &dyn World, proposer: &mut Proposer) -> usize {
-        let limits = world.limits(key.named().1);
+    /// Decides the waiting requests and passes the result to the proposer. Returns the search steps used.
+    fn decide(
+        &mut self,
+        now: Time,
+        key: &A::Key,
+        reader: &dyn StateReader,
+        proposer: &mut Proposer,
+    ) -> usize {
+        let limits = reader.limits(key.named().1);
         let mut batch = Batch::default();
-        let mut acts = Vec::new();
+        let mut audit_events = Vec::new();
         while !batch.is_full()
-            && !self.actor.is_gone()
+            && !self.actor.is_deleted()
             && let Some(waiting) = self.waiting.pop_front()
         {
-            let mut stamp = Stamp::new(now, proposer.next_seed(), &limits);
+            let mut ctx = DecisionContext::new(now, proposer.next_seed(), &limits);
             match waiting {
                 Waiting::Request(call, request) => {
-                    let (attempt, had) =
-                        (call.and_then(|call| proposer.take_attempt(call)), batch.weight.records());
-                    stamp.principal = attempt.as_ref().map(|attempt| &attempt.act.principal);
-                    self.actor.decide(call, request, &stamp, &mut batch, world);
-                    acts.extend(attempt.and_then(|attempt| batch.record(call, attempt, had)));
+                    let (audited, had) =
+                        (call.and_then(|call| proposer.take_audited(call)), batch.weight.records());
+                    ctx.principal = audited.as_ref().map(|audited| &audited.event.principal);
+                    self.actor.decide(call, request, &ctx, &mut batch, reader);
+                    audit_events.extend(audited.and_then(|audited| batch.record(call, audited, had)));
                 }
-                Waiting::Wake => self.actor.wake(&stamp, &mut batch, world),
+                Waiting::Wake => self.actor.wake(&ctx, &mut batch, reader),
             }
         }
-        // Nothing is left to chance any more.
-        let part = self.actor.seal(&Stamp::new(now, 0, &limits), &mut batch);
-        proposer.answer_all(batch.at_once);
-        let has_acts = !acts.is_empty();
-        proposer.record(acts.into_iter());
+        // Sealing uses no randomness.
+        let part = self.actor.seal(&DecisionContext::new(now, 0, &limits), &mut batch);
+        proposer.reply_all(batch.immediate);
+        let has_audit_events = !audit_events.is_empty();
+        proposer.record(audit_events.into_iter());
         match part {
             None => {
-                if has_acts {
+                if has_audit_events {
                     proposer.weigh(batch.weight);
                 }
-                proposer.answer_after_read(batch.replies);
-                proposer.answer_after_read(self.actor.watched(now));
+                proposer.reply_after_read(batch.replies);
+                proposer.reply_after_read(self.actor.watched(now));
             }
             Some(part) => {
                 self.in_flight = true;
@@ -828,9 +851,9 @@ impl<A: Actor> Active<A> {
     }
 }
 
-/// The first row of a slot that wakes something at a time or later.
-fn first_wake<A: Actor>(slot: u16, from: Time, world: &dyn World) -> Option<Time> {
+/// The time of the first wake-up row in a slot at or after `from`.
+fn first_wake<A: Actor>(slot: u16, from: Time, reader: &dyn StateReader) -> Option<Time> {
     let kind = A::WAKE_ROWS?;
-    let rows = world.first_rows(rows::time_key(slot, kind, from), rows::kind_end(slot, kind), 1);
+    let rows = reader.first_rows(rows::time_key(slot, kind, from), rows::kind_end(slot, kind), 1);
     rows.first().and_then(|(row, _)| rows::split_time(row)).map(|(at, _)| at)
 }

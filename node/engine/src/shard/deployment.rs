@@ -1,22 +1,22 @@
-//! A deployment in memory. Nothing of it waits for time.
+//! The actor of a deployment. It has no timers.
 
 use std::sync::Arc;
 
 use super::{
-    Call, World,
+    Call, StateReader,
     actors::{Actor, Batch},
-    proposer::prove,
+    proposer::validate,
 };
 use crate::{
     base::{
-        mutant::{self, Bug},
+        context::DecisionContext,
+        mutant::{self, Mutant},
         rows::Kind,
-        stamp::Stamp,
         time::Time,
     },
     deployment::{
         DeploymentKey, DeploymentState,
-        decide::{DeploymentTurn, decide},
+        decide::{DeploymentTransaction, decide},
         record::{DeploymentChange, DeploymentRecord},
         request::DeploymentRequest,
     },
@@ -27,7 +27,7 @@ use crate::{
 #[derive(Debug)]
 pub(super) struct Deployment {
     key: DeploymentKey,
-    /// With everything decided so far, committed or on its way.
+    /// Includes all decisions so far, committed or in flight.
     state: Option<Arc<DeploymentState>>,
 }
 
@@ -38,41 +38,41 @@ impl Actor for Deployment {
 
     const WAKE_ROWS: Option<Kind> = None;
 
-    fn load(key: &DeploymentKey, world: &dyn World) -> Deployment {
-        Deployment { key: key.clone(), state: world.deployment(key) }
+    fn load(key: &DeploymentKey, reader: &dyn StateReader) -> Deployment {
+        Deployment { key: key.clone(), state: reader.deployment(key) }
     }
 
     fn decide(
         &mut self,
         call: Option<Call>,
         request: DeploymentRequest,
-        stamp: &Stamp<'_>,
+        ctx: &DecisionContext<'_>,
         batch: &mut Batch<Vec<DeploymentRecord>>,
-        _: &dyn World,
+        _: &dyn StateReader,
     ) {
         let state = self.state.as_deref().cloned();
         let before = state.unwrap_or_else(|| DeploymentState::fresh(self.key.clone()));
-        let mut turn = DeploymentTurn::new(stamp, before);
-        let outcome = decide(&mut turn, self.state.is_some(), &request);
-        let outcome = outcome.and_then(|reply| prove(&turn.records).map(|()| reply));
-        if outcome.is_ok() && !turn.records.is_empty() {
+        let mut tx = DeploymentTransaction::new(ctx, before);
+        let outcome = decide(&mut tx, self.state.is_some(), &request);
+        let outcome = outcome.and_then(|reply| validate(&tx.records).map(|()| reply));
+        if outcome.is_ok() && !tx.records.is_empty() {
             batch.kinds.push(request.kind());
-            batch.weight.add(&turn.records);
-            batch.changes.append(&mut turn.records);
-            self.state = Some(Arc::new(turn.state));
+            batch.weight.add(&tx.records);
+            batch.changes.append(&mut tx.records);
+            self.state = Some(Arc::new(tx.state));
         }
         batch.replies.extend(call.map(|call| (call, outcome.map(Reply::Deployment))));
     }
 
-    fn is_gone(&self) -> bool {
+    fn is_deleted(&self) -> bool {
         self.state.as_ref().is_some_and(|state| state.deleted)
     }
 
-    fn seal(&mut self, _: &Stamp<'_>, batch: &mut Batch<Vec<DeploymentRecord>>) -> Option<Part> {
+    fn seal(&mut self, _: &DecisionContext<'_>, batch: &mut Batch<Vec<DeploymentRecord>>) -> Option<Part> {
         let records = std::mem::take(&mut batch.changes);
         let state = self.state.as_mut().filter(|_| !records.is_empty())?;
-        if mutant::is(Bug::VersionChangeAnsweredEarly) {
-            batch.at_once.append(&mut batch.replies);
+        if mutant::is(Mutant::VersionChangeAnsweredEarly) {
+            batch.immediate.append(&mut batch.replies);
         }
         let version = state.version;
         Arc::make_mut(state).version += 1;
@@ -80,8 +80,8 @@ impl Actor for Deployment {
         Some(Part::Deployment(DeploymentChange { key, version, records, prepared }))
     }
 
-    fn let_go(&mut self) -> Option<Time> {
-        if self.is_gone() {
+    fn trim(&mut self) -> Option<Time> {
+        if self.is_deleted() {
             self.state = None;
         }
         None

@@ -1,8 +1,8 @@
-//! Telling others what a run owes, again and again until it is done.
+//! At-least-once delivery of a run's offers and messages, with exponential backoff.
 //!
-//! A queue is soft state on some node. It may have lost a task, so an offer that leads to nothing is
-//! repeated, at growing intervals; a queue that has the task already ignores the repetition. Messages to
-//! other workflows and calls of Nexus handlers are repeated likewise: the receiver or its answer may be lost.
+//! A queue is soft state on some node and may lose a task, so an offer is repeated until the task is started. A queue
+//! that already has the task ignores the duplicate. Messages to other workflows and calls to Nexus handlers are retried
+//! in the same way, since the request or its reply may be lost.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -12,34 +12,34 @@ use std::{
 use super::{Offer, OfferedTask};
 use crate::{
     base::{key::slot, time::Time},
-    workflow::message::{Entity, Message},
+    workflow::message::{Message, MessageKey},
 };
 
 const OFFER_INTERVAL_MIN: Duration = Duration::from_secs(2);
 const OFFER_INTERVAL_MAX: Duration = Duration::from_secs(5 * 60);
-/// How soon a task is offered again after it could not be: soon at first, since the queue may only be moving.
+/// The backoff after a failed offer. It starts short, since the queue may only be moving.
 const OFFER_AFTER_REJECTION_MIN: Duration = Duration::from_millis(200);
 const OFFER_AFTER_REJECTION_MAX: Duration = Duration::from_secs(10);
-/// More doublings than any of these intervals needs.
+/// Enough doublings to reach each of these maximums.
 const DOUBLINGS_MAX: u32 = 10;
-/// A call that was not answered for so long was lost: its own timeouts are shorter.
+/// A call without a reply after this long is presumed lost: its own timeouts are shorter.
 const CALL_LOST_AFTER: Duration = Duration::from_secs(30);
-/// How long a child waits for its release before it asks for it.
-const ASK_AFTER: Duration = Duration::from_secs(2);
+/// How long a child waits for its parent's release before it requests it.
+const REQUEST_RELEASE_AFTER: Duration = Duration::from_secs(2);
 
-/// What others have been told of a run: when it is to be repeated, and how often it was said.
+/// The retry state of a run's offers and messages.
 #[derive(Debug, Default)]
 pub(super) struct Outgoing {
     offered: BTreeMap<OfferedTask, Offered>,
-    sent: BTreeMap<Entity, Backoff>,
+    sent: BTreeMap<MessageKey, Backoff>,
 }
 
-/// The same while the run is not in memory: a hundred thousand tasks may wait for workers. Offers are repeated without
-/// it.
+/// A compact [`Outgoing`] for a run that is not in memory. A hundred thousand tasks may be waiting for workers, and
+/// their offers are repeated without loading the runs.
 #[derive(Debug, Default)]
 pub(super) struct Parked {
     offered: Vec<Offered>,
-    sent: Vec<(Entity, Backoff)>,
+    sent: Vec<(MessageKey, Backoff)>,
 }
 
 #[derive(Debug)]
@@ -55,14 +55,14 @@ struct Backoff {
 }
 
 impl Backoff {
-    /// Now, after so many times before.
+    /// The backoff after sending now, with `times` earlier attempts.
     fn again(now: Time, times: u32) -> Backoff {
         let interval = doubled(OFFER_INTERVAL_MIN, times).min(OFFER_INTERVAL_MAX);
         Backoff { again_at: now + interval, times: times + 1 }
     }
 
-    /// It was rejected.
-    fn put_off(&mut self, now: Time) {
+    /// Schedules an early retry after a rejection.
+    fn retry_soon(&mut self, now: Time) {
         let interval = doubled(OFFER_AFTER_REJECTION_MIN, self.times.saturating_sub(1));
         self.again_at = self.again_at.min(now + interval.min(OFFER_AFTER_REJECTION_MAX));
     }
@@ -73,7 +73,7 @@ fn doubled(interval: Duration, times: u32) -> Duration {
 }
 
 impl Outgoing {
-    /// The offer of a task, if it is time for that, which is noted.
+    /// Returns the offer for a task if it is due, and advances its backoff.
     pub(super) fn offer(
         &mut self,
         task: OfferedTask,
@@ -90,29 +90,31 @@ impl Outgoing {
         Some(offer)
     }
 
-    /// Tasks that are no longer owed are forgotten.
-    pub(super) fn keep_offers(&mut self, is_owed: impl Fn(&OfferedTask) -> bool) {
+    /// Drops the state of tasks that are no longer pending.
+    pub(super) fn keep_offers(&mut self, is_pending: impl Fn(&OfferedTask) -> bool) {
         if !self.offered.is_empty() {
-            self.offered.retain(|task, _| is_owed(task));
+            self.offered.retain(|task, _| is_pending(task));
         }
     }
 
-    /// The messages that are to be sent now, of all that are owed.
+    /// Composes those of the `pending` messages that are due, and advances their backoff.
     pub(super) fn messages(
         &mut self,
-        owed: Vec<Entity>,
+        pending: Vec<MessageKey>,
         now: Time,
-        mut compose: impl FnMut(Entity) -> Option<Message>,
+        mut compose: impl FnMut(MessageKey) -> Option<Message>,
     ) -> Vec<Message> {
-        if owed.is_empty() && self.sent.is_empty() {
+        if pending.is_empty() && self.sent.is_empty() {
             return Vec::new();
         }
         let mut sent = BTreeMap::new();
         let mut messages = Vec::new();
-        for entity in owed {
+        for entity in pending {
             let backoff = match self.sent.get(&entity) {
-                // The parent's word is on its way, most likely.
-                None if entity == Entity::Release => Backoff { again_at: now + ASK_AFTER, times: 0 },
+                // The parent's message is most likely in flight.
+                None if entity == MessageKey::Release => {
+                    Backoff { again_at: now + REQUEST_RELEASE_AFTER, times: 0 }
+                }
                 Some(before) if before.again_at > now => *before,
                 before => {
                     messages.extend(compose(entity));
@@ -133,21 +135,21 @@ impl Outgoing {
         !self.sent.is_empty()
     }
 
-    /// When something is to be repeated.
+    /// The time of the next retry.
     pub(super) fn again_at(&self) -> Option<Time> {
         let offered = self.offered.values().map(|offered| &offered.backoff);
         offered.chain(self.sent.values()).map(|backoff| backoff.again_at).min()
     }
 
-    /// A queue rejected a task, or nobody could be reached with a message.
+    /// Schedules early retries after a queue rejected a task or a message could not be delivered.
     pub(super) fn rejected(&mut self, now: Time) {
         let messages =
             self.sent.iter_mut().filter(|(entity, _)| !entity.is_call()).map(|(_, backoff)| backoff);
         let offered = self.offered.values_mut().map(|offered| &mut offered.backoff);
-        offered.chain(messages).for_each(|backoff| backoff.put_off(now));
+        offered.chain(messages).for_each(|backoff| backoff.retry_soon(now));
     }
 
-    /// A queue has no room for a task: [somebody](super::held_back) says when it is offered again.
+    /// Suspends retries of a task whose queue is full. [`DeferredTasks`](super::deferred::DeferredTasks) resumes them.
     pub(super) fn hold(&mut self, task: &OfferedTask) {
         if let Some(offered) = self.offered.get_mut(task) {
             offered.backoff.again_at = Time::NEVER;
@@ -158,18 +160,18 @@ impl Outgoing {
         self.offered.values().any(|offered| offered.backoff.again_at == Time::NEVER)
     }
 
-    /// What was held back is offered now.
+    /// Makes the deferred tasks due now.
     pub(super) fn release(&mut self) {
         self.offered.retain(|_, offered| offered.backoff.again_at < Time::NEVER);
     }
 
-    /// Everything is to be said anew, but for calls, which somebody is making.
-    pub(super) fn forget(&mut self) {
+    /// Makes all offers and messages due now, except for calls, which are still in flight.
+    pub(super) fn reset(&mut self) {
         self.offered.clear();
         self.sent.retain(|entity, _| entity.is_call());
     }
 
-    /// None if nobody has been told anything.
+    /// Converts to the compact representation. Returns `None` if there is nothing to retry.
     pub(super) fn park(mut self) -> Option<Parked> {
         self.release();
         let offered = self.offered.into_values().collect();
@@ -184,7 +186,7 @@ impl Parked {
         Outgoing { offered: offered.collect(), sent: BTreeMap::from_iter(self.sent) }
     }
 
-    /// The offers that are to be repeated now. None if there is something else to say, for which the run is needed.
+    /// The offers that are due now, or `None` if a message is due, which requires loading the run.
     pub(super) fn repeated(&mut self, now: Time) -> Option<Vec<Offer>> {
         if self.sent.iter().any(|(_, backoff)| backoff.again_at <= now) {
             return None;
@@ -202,16 +204,16 @@ impl Parked {
         offered.chain(self.sent.iter().map(|(_, backoff)| backoff)).map(|backoff| backoff.again_at).min()
     }
 
-    /// Says when the first of the tasks is to be offered again.
+    /// Schedules early retries after a rejection. Returns the time of the first.
     pub(super) fn rejected(&mut self, now: Time) -> Option<Time> {
         let backoff = self.offered.iter_mut().map(|offered| {
-            offered.backoff.put_off(now);
+            offered.backoff.retry_soon(now);
             offered.backoff.again_at
         });
         backoff.min()
     }
 
-    /// A queue has no room for a task.
+    /// Drops the offer of a task whose queue is full.
     pub(super) fn hold(&mut self, task: &OfferedTask) {
         self.offered.retain(|offered| offered.offer.task != *task);
     }
@@ -220,8 +222,8 @@ impl Parked {
         self.offered.is_empty() && self.sent.is_empty()
     }
 
-    /// Messages, and offers to the queues of these slots, are to be sent anew, now. Whether there are any.
-    pub(super) fn forget_offers(&mut self, now: Time, slots: &BTreeSet<u16>) -> bool {
+    /// Makes all messages, and the offers to queues in `slots`, due now. Returns whether there are any.
+    pub(super) fn repeat_offers(&mut self, now: Time, slots: &BTreeSet<u16>) -> bool {
         let has_moved = |offer: &Offer| slots.contains(&slot(&offer.run.workflow.namespace_id, &offer.queue));
         let offered = self.offered.iter_mut().filter(|offered| has_moved(&offered.offer));
         let messages =

@@ -1,25 +1,23 @@
-//! The part of a shard that all its actors share while this node leads: the entry in the making, and answers on
-//! their way.
+//! The leader state that all actors of a shard share: the entry being built, proposals in flight and pending reads.
 //!
-//! Everything that is proposed goes through here, whatever it speaks of, and so has the same bounds. An entity
-//! stops to decide when it has filled an entry on its own; what still waits for it is decided when that is
-//! committed.
+//! Every proposal passes through here, so the same size limits apply to all kinds of entities. An entity stops deciding
+//! once it has filled an entry alone; its remaining requests are decided after the commit.
 //!
-//! An entry is also weighed by its output: a termination of a few bytes rewrites a state and all its index rows, and
-//! every replica holds the rows of one entry in memory together.
+//! An entry is also limited by the rows it writes: a termination of a few bytes rewrites a state and all its index
+//! rows, and every replica holds the rows of one entry in memory at once.
 //!
-//! Before an entity takes over what a request led to, its records are proven: an entry has room for them, and
-//! the decoder of the replicas reads them. The leader is the last who can reject. What is in the log, every
-//! member has to apply, now and at each start.
+//! Before an actor accepts a decision, its records are validated: they must fit into an entry, and followers must be
+//! able to decode them. This is the last chance to reject. Once an entry is committed, every replica has to apply it,
+//! now and on every replay.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use serde::{Serialize, de::DeserializeOwned};
 
-use super::{Answer, Call, Output, schedule::Question};
+use super::{Call, CallReply, Output, schedule::WorkflowCall};
 use crate::{
     base::{
-        audit::{Act, Attempt},
+        audit::{AuditEvent, AuditedCall},
         codec,
         key::WorkflowKey,
         nesting::{self, is_deeper},
@@ -31,25 +29,25 @@ use crate::{
         Entity,
         entry::{Entry, Part},
     },
-    schedule::{ScheduleKey, ask::Ask, record::ScheduleRecord},
+    schedule::{ScheduleKey, outbound::OutboundRequest, record::ScheduleRecord},
     standalone::record::StandaloneRecord,
     workflow::{record::Record, reply::Reply},
 };
 
-/// Records in one entry, roughly; a turn with more to decide proposes several entries.
+/// Soft limit on the records in an entry. A tick that decides more proposes several entries.
 pub const ENTRY_RECORDS_MAX: usize = 4096;
-/// The same in bytes. An entry ends with the request that crosses the bound, so that requests of a few
-/// megabytes each, however many wait, never add up to an entry that no log or network would take.
+/// Soft limit on the bytes in an entry. The request that crosses it is the entry's last, so that many waiting requests
+/// of several megabytes never add up to an entry too large for the log or the network.
 pub const ENTRY_BYTES_FULL: usize = 4 << 20;
-/// Memory that the rows of one entry may take, by an estimate that errs on the high side. An entry ends with the
-/// entity that crosses it.
+/// Soft limit on the memory for the rows of an entry, by a conservative estimate. The entity that crosses it is the
+/// entry's last.
 pub(super) const ENTRY_OUTPUT_BYTES_FULL: usize = 16 << 20;
-/// What a single request may add to an entry. The most is a reset, which copies a history.
+/// Maximum size of the records of one request. The largest is a reset, which copies a history.
 pub const REQUEST_RECORDS_BYTES_MAX: usize = 64 << 20;
-/// No entry is larger: an entity's last request can cross the bound, and so can an entry's last entity.
+/// Hard maximum of an entry: an entity's last request can cross the soft limit, and so can the entry's last entity.
 pub const ENTRY_BYTES_MAX: usize = 2 * ENTRY_BYTES_FULL + REQUEST_RECORDS_BYTES_MAX;
 
-/// How much has been decided.
+/// The size of a set of decisions, measured against the limits of an entry.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Weight {
     records: usize,
@@ -63,7 +61,7 @@ impl Weight {
         self.bytes += records.iter().map(codec::size).sum::<usize>();
     }
 
-    /// Adds memory that the apply will take for rows.
+    /// Adds to the estimated memory for the rows that applying will write.
     pub(super) fn add_output(&mut self, bytes: usize) {
         self.output_bytes += bytes;
     }
@@ -72,7 +70,7 @@ impl Weight {
         self.records
     }
 
-    /// Whether whatever else there is belongs into another entry.
+    /// Whether further decisions must go into another entry.
     pub(super) fn is_full(&self) -> bool {
         self.is_full_of_records() || self.output_bytes >= ENTRY_OUTPUT_BYTES_FULL
     }
@@ -82,21 +80,21 @@ impl Weight {
     }
 }
 
-/// A record that may come from outside.
-pub(super) trait Provable: Serialize + DeserializeOwned {
-    /// Whether it is known to be readable without a try.
+/// A record that may contain user input, and so has to be validated before it is proposed.
+pub(super) trait Validate: Serialize + DeserializeOwned {
+    /// Whether the record is known to be decodable without a trial decode.
     fn is_readable(&self) -> bool {
         false
     }
 }
 
-impl Provable for ScheduleRecord {}
-impl Provable for DeploymentRecord {}
-impl Provable for StandaloneRecord {}
+impl Validate for ScheduleRecord {}
+impl Validate for DeploymentRecord {}
+impl Validate for StandaloneRecord {}
 
-impl Provable for Record {
-    /// An event was encoded by us, so only its depth can make it unreadable. To look costs much less than to
-    /// decode.
+impl Validate for Record {
+    /// We encoded the event ourselves, so only its nesting depth can make it undecodable. Checking that is much cheaper
+    /// than decoding.
     fn is_readable(&self) -> bool {
         match self {
             Record::Event(event) | Record::Flushed(event) => {
@@ -107,81 +105,82 @@ impl Provable for Record {
     }
 }
 
-/// Proves that what a request led to can be in the log.
-pub(super) fn prove<F: Provable>(records: &[F]) -> Result<(), Reject> {
-    let rejected = |why: String| Reject::InvalidArgument(format!("what follows cannot be stored: {why}"));
+/// Checks that the records of a request fit into an entry and can be decoded.
+pub(super) fn validate<F: Validate>(records: &[F]) -> Result<(), Reject> {
+    let rejected =
+        |why: String| Reject::InvalidArgument(format!("the result of this request cannot be stored: {why}"));
     let bytes: usize = records.iter().map(codec::size).sum();
     if bytes > REQUEST_RECORDS_BYTES_MAX {
         return Err(rejected(format!(
-            "it takes {bytes} bytes, and {REQUEST_RECORDS_BYTES_MAX} are the most"
+            "its size of {bytes} bytes exceeds the maximum of {REQUEST_RECORDS_BYTES_MAX}"
         )));
     }
-    let mut doubtful = records.iter().filter(|record| !record.is_readable());
-    doubtful.try_for_each(codec::prove).map_err(|error| rejected(error.to_string()))
+    let mut unchecked = records.iter().filter(|record| !record.is_readable());
+    unchecked.try_for_each(codec::check_round_trip).map_err(|error| rejected(error.to_string()))
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Proposer {
-    /// Set while this node leads.
+    /// Set while this node is the leader.
     term: Option<u64>,
     seed: u64,
     decisions: u64,
     draft: Draft,
-    /// The entities of each entry that is on its way.
+    /// The entities of each proposal in flight.
     proposals: BTreeMap<u64, Vec<Entity>>,
     next_proposal: u64,
-    /// Answers that wait until the log confirms that this node still leads.
-    reads: BTreeMap<u64, Vec<Answer>>,
-    reads_of_turn: Vec<Answer>,
+    /// Replies that wait for a read index to confirm leadership.
+    reads: BTreeMap<u64, Vec<CallReply>>,
+    reads_of_tick: Vec<CallReply>,
     next_read: u64,
-    /// Questions of schedules to workflows.
-    asks: BTreeMap<u64, (ScheduleKey, Question)>,
-    next_ask: u64,
-    /// Of the calls that are not decided yet.
-    attempts: BTreeMap<Call, Attempt>,
+    /// Calls in flight from schedules to workflows.
+    workflow_calls: BTreeMap<u64, (ScheduleKey, WorkflowCall)>,
+    next_workflow_call: u64,
+    /// Audit information of the calls that are not decided yet.
+    audited: BTreeMap<Call, AuditedCall>,
     outputs: VecDeque<Output>,
 }
 
 #[derive(Debug, Default)]
 struct Draft {
     entry: Entry,
-    /// Requests that wait for this entry.
+    /// The kinds of the requests that wait for this entry, for metrics.
     kinds: Vec<&'static str>,
     entities: Vec<Entity>,
     weight: Weight,
 }
 
 impl Proposer {
-    pub(super) fn lead(&mut self, term: u64, seed: u64) {
+    pub(super) fn become_leader(&mut self, term: u64, seed: u64) {
         self.term = Some(term);
         self.seed = seed;
     }
 
-    pub(super) fn leads(&self) -> bool {
+    pub(super) fn is_leader(&self) -> bool {
         self.term.is_some()
     }
 
-    /// Whatever only the leader knew is gone; these callers, and those who wait here, are told to ask the new one.
-    pub(super) fn follow(&mut self, calls: Vec<Call>) {
+    /// Drops all leader-only state. `calls` and the pending reads get a retryable error.
+    pub(super) fn step_down(&mut self, calls: Vec<Call>) {
         self.term = None;
         self.draft = Draft::default();
         self.proposals.clear();
-        self.asks.clear();
-        self.attempts.clear();
+        self.workflow_calls.clear();
+        self.audited.clear();
         let reads = std::mem::take(&mut self.reads).into_values().flatten();
-        let waiting: Vec<Answer> = reads.chain(std::mem::take(&mut self.reads_of_turn)).collect();
+        let waiting: Vec<CallReply> = reads.chain(std::mem::take(&mut self.reads_of_tick)).collect();
         for call in calls.into_iter().chain(waiting.into_iter().map(|(call, _)| call)) {
-            self.answer(call, Err(not_led()));
+            self.reply(call, Err(not_leader()));
         }
     }
 
-    /// Chance for one decision.
+    /// The random seed for the next decision.
     pub(super) fn next_seed(&mut self) -> u64 {
         self.decisions += 1;
         self.seed ^ self.decisions.wrapping_mul(0xD6E8_FEB8_6659_FD93)
     }
 
-    pub(super) fn say(&mut self, output: Output) {
+    pub(super) fn emit(&mut self, output: Output) {
         self.outputs.push_back(output);
     }
 
@@ -189,52 +188,58 @@ impl Proposer {
         take_next(&mut self.outputs)
     }
 
-    pub(super) fn answer(&mut self, call: Call, reply: Result<Reply, Reject>) {
-        self.attempts.remove(&call);
-        self.say(Output::Reply { call, reply });
+    pub(super) fn reply(&mut self, call: Call, reply: Result<Reply, Reject>) {
+        self.audited.remove(&call);
+        self.emit(Output::Reply { call, reply });
     }
 
-    pub(super) fn answer_all(&mut self, answers: Vec<Answer>) {
-        self.outputs.extend(answers.into_iter().map(|(call, reply)| Output::Reply { call, reply }));
+    pub(super) fn reply_all(&mut self, replies: Vec<CallReply>) {
+        self.outputs.extend(replies.into_iter().map(|(call, reply)| Output::Reply { call, reply }));
     }
 
-    /// Answers at the end of this turn, once the log has confirmed that this node still leads.
-    pub(super) fn answer_after_read(&mut self, answers: Vec<Answer>) {
-        self.reads_of_turn.extend(answers);
+    /// Sends replies once the read index requested at the end of this tick has confirmed leadership.
+    pub(super) fn reply_after_read(&mut self, replies: Vec<CallReply>) {
+        self.reads_of_tick.extend(replies);
     }
 
     pub(super) fn read_ended(&mut self, read: u64, is_confirmed: bool) {
         for (call, reply) in self.reads.remove(&read).unwrap_or_default() {
-            self.answer(call, if is_confirmed { reply } else { Err(not_led()) });
+            self.reply(call, if is_confirmed { reply } else { Err(not_leader()) });
         }
     }
 
-    /// Asks a workflow for a schedule.
-    pub(super) fn ask(&mut self, key: ScheduleKey, question: Question, workflow: WorkflowKey, request: Ask) {
-        self.next_ask += 1;
-        self.asks.insert(self.next_ask, (key, question));
-        self.say(Output::Ask { ask: self.next_ask, workflow, request });
+    /// Sends a schedule's call to a workflow.
+    pub(super) fn call_workflow(
+        &mut self,
+        key: ScheduleKey,
+        workflow_call: WorkflowCall,
+        workflow: WorkflowKey,
+        request: OutboundRequest,
+    ) {
+        self.next_workflow_call += 1;
+        self.workflow_calls.insert(self.next_workflow_call, (key, workflow_call));
+        self.emit(Output::CallWorkflow { id: self.next_workflow_call, workflow, request });
     }
 
-    /// Who has asked this. Answers to questions of a former term are not waited for.
-    pub(super) fn answered(&mut self, ask: u64) -> Option<(ScheduleKey, Question)> {
-        self.asks.remove(&ask)
+    /// Completes a call and returns its schedule. Returns `None` for a call of an earlier term.
+    pub(super) fn call_completed(&mut self, id: u64) -> Option<(ScheduleKey, WorkflowCall)> {
+        self.workflow_calls.remove(&id)
     }
 
-    pub(super) fn expect(&mut self, call: Call, attempt: Attempt) {
-        self.attempts.insert(call, attempt);
+    pub(super) fn audit(&mut self, call: Call, audited: AuditedCall) {
+        self.audited.insert(call, audited);
     }
 
-    pub(super) fn take_attempt(&mut self, call: Call) -> Option<Attempt> {
-        self.attempts.remove(&call)
+    pub(super) fn take_audited(&mut self, call: Call) -> Option<AuditedCall> {
+        self.audited.remove(&call)
     }
 
-    /// Adds records to the entry that gets the next part. Their weight comes with that part.
-    pub(super) fn record(&mut self, acts: impl Iterator<Item = Act>) {
-        self.draft.entry.acts.extend(acts);
+    /// Adds audit events to the entry that gets the next part. Their weight is counted with that part.
+    pub(super) fn record(&mut self, audit_events: impl Iterator<Item = AuditEvent>) {
+        self.draft.entry.audit_events.extend(audit_events);
     }
 
-    /// Adds what one entity has decided.
+    /// Adds the change of one entity to the entry.
     pub(super) fn add(&mut self, part: Part, kinds: Vec<&'static str>, weight: Weight) {
         self.draft.entities.push(part.entity());
         self.draft.entry.parts.push(part);
@@ -242,7 +247,7 @@ impl Proposer {
         self.weigh(weight);
     }
 
-    /// Ends the entry if it is full with so much more.
+    /// Adds to the entry's weight, and proposes the entry if it is full.
     pub(super) fn weigh(&mut self, weight: Weight) {
         self.draft.weight.records += weight.records;
         self.draft.weight.bytes += weight.bytes;
@@ -252,25 +257,27 @@ impl Proposer {
         }
     }
 
-    /// Proposes what was decided since the last entry.
+    /// Proposes the current entry, unless it is empty.
     fn propose(&mut self) {
         let Draft { entry, kinds, entities, .. } = std::mem::take(&mut self.draft);
-        let Some(term) = self.term.filter(|_| !entities.is_empty() || !entry.acts.is_empty()) else { return };
+        let Some(term) = self.term.filter(|_| !entities.is_empty() || !entry.audit_events.is_empty()) else {
+            return;
+        };
         self.next_proposal += 1;
         self.proposals.insert(self.next_proposal, entities);
-        self.say(Output::Propose { proposal: self.next_proposal, term, entry, kinds });
+        self.emit(Output::Propose { proposal: self.next_proposal, term, entry, kinds });
     }
 
-    pub(super) fn end_turn(&mut self) {
+    pub(super) fn end_tick(&mut self) {
         self.propose();
-        if !self.reads_of_turn.is_empty() {
+        if !self.reads_of_tick.is_empty() {
             self.next_read += 1;
-            self.reads.insert(self.next_read, std::mem::take(&mut self.reads_of_turn));
-            self.say(Output::ReadIndex { read: self.next_read });
+            self.reads.insert(self.next_read, std::mem::take(&mut self.reads_of_tick));
+            self.emit(Output::ReadIndex { read: self.next_read });
         }
     }
 
-    pub(super) fn is_under_way(&self, proposal: u64) -> bool {
+    pub(super) fn is_in_flight(&self, proposal: u64) -> bool {
         self.proposals.contains_key(&proposal)
     }
 
@@ -280,6 +287,6 @@ impl Proposer {
     }
 }
 
-pub(super) fn not_led() -> Reject {
+pub(super) fn not_leader() -> Reject {
     Reject::Unavailable("the leader of this workflow's shard is changing, please retry".into())
 }

@@ -1,4 +1,4 @@
-//! What the shard does with many requests at once, with large ones, and with many tasks that nobody takes.
+//! Tests of the shard under many concurrent requests, large requests and large task backlogs.
 
 use std::{collections::VecDeque, time::Duration};
 
@@ -36,7 +36,7 @@ use crate::{
     entity::entry::Entry,
     schedule::{
         request::ScheduleRequest,
-        state::{Given, ScheduleKey},
+        state::{Encoded, ScheduleKey},
     },
     standalone::{Kind, StandaloneKey, request::StandaloneRequest},
     testing::{MemoryTables, Scenario, Written},
@@ -55,21 +55,21 @@ fn signal(bytes: usize) -> Request {
     }))
 }
 
-/// Sends signals while an entry is on its way, so that all of them are decided together. Returns the
-/// bytes of the entries that they became.
+/// Sends signals while an entry is in flight, so that they are decided together. Returns the sizes of the resulting
+/// entries.
 fn entries_of(signals: usize, bytes: usize) -> Vec<usize> {
     let mut scenario = Scenario::new(Limits::default());
-    scenario.tell("start order");
-    scenario.tell("hold");
-    scenario.tell("signal order first");
+    scenario.step("start order");
+    scenario.step("hold");
+    scenario.step("signal order first");
     for _ in 0..signals {
         scenario.call("order", signal(bytes));
     }
-    scenario.tell("commit");
+    scenario.step("commit");
     let sizes = scenario.sizes.clone();
     let signals_there = scenario.end().lines().filter(|line| line.contains("Signaled")).count();
     assert_eq!(signals_there, signals + 1, "every signal is there once");
-    // Those of the start and of the first signal come first.
+    // Skip the entries of the start and the first signal.
     sizes[2..].to_vec()
 }
 
@@ -79,16 +79,16 @@ fn a_thousand_signals_are_one_entry() {
 }
 
 #[test]
-fn large_signals_are_cut_into_entries_that_a_log_can_take() {
+fn large_signals_are_split_into_bounded_entries() {
     const SIGNALS: usize = 40;
     let sizes = entries_of(SIGNALS, SIGNAL_BYTES);
-    let most = ENTRY_BYTES_FULL + 2 * SIGNAL_BYTES;
-    assert!(sizes.iter().all(|size| *size <= most), "{sizes:?} are at most {most}");
-    assert!(sizes.len() >= SIGNALS * SIGNAL_BYTES / most, "{sizes:?}");
+    let limit = ENTRY_BYTES_FULL + 2 * SIGNAL_BYTES;
+    assert!(sizes.iter().all(|size| *size <= limit), "{sizes:?} are at most {limit}");
+    assert!(sizes.len() >= SIGNALS * SIGNAL_BYTES / limit, "{sizes:?}");
 }
 
 #[test]
-fn steady_requests_keep_back_neither_offers_nor_time_outs() {
+fn steady_requests_starve_neither_offers_nor_timeouts() {
     let (mut shard, mut tables, mut now) =
         (Shard::new((0..SLOTS).collect()), MemoryTables::default(), Time(1));
     let start = StartWorkflowExecutionRequest {
@@ -99,13 +99,13 @@ fn steady_requests_keep_back_neither_offers_nor_time_outs() {
         ..Default::default()
     };
     let key = WorkflowKey::new("n", "order");
-    shard.handle(now, Input::Lead { term: 1, seed: 7 }, &tables);
+    shard.handle(now, Input::BecomeLeader { term: 1, seed: 7 }, &tables);
     shard.handle(now, Input::request(0, (key.clone(), Request::Start(Box::new(start)))), &tables);
     let mut is_offered = false;
     for call in 1..120 {
-        shard.end_turn(now, &tables);
+        shard.end_tick(now, &tables);
         let outputs: Vec<Output> = std::iter::from_fn(|| shard.poll()).collect();
-        // The next signal comes while the entry of the last one is on its way.
+        // The next signal arrives while the previous entry is in flight.
         now = now + Duration::from_millis(10);
         shard.handle(now, Input::request(call, (key.clone(), signal(1))), &tables);
         for output in outputs {
@@ -119,35 +119,35 @@ fn steady_requests_keep_back_neither_offers_nor_time_outs() {
     assert_eq!((is_offered, tables.executions()[0].is_running()), (true, false));
 }
 
-/// The bytes of the entries that large requests become which wait while the first is on its way.
+/// The sizes of the entries when the `large` requests arrive while `first` is in flight.
 fn entries_of_all(first: Input, large: impl IntoIterator<Item = Input>) -> Vec<usize> {
     let (mut shard, mut tables, now) = (Shard::new((0..SLOTS).collect()), MemoryTables::default(), Time(1));
-    let (mut on_their_way, mut sizes) = (VecDeque::new(), Vec::new());
-    let mut turn = |shard: &mut Shard, tables: &MemoryTables, on_their_way: &mut VecDeque<_>| {
-        shard.end_turn(now, tables);
+    let (mut in_flight, mut sizes) = (VecDeque::new(), Vec::new());
+    let mut tick = |shard: &mut Shard, tables: &MemoryTables, in_flight: &mut VecDeque<_>| {
+        shard.end_tick(now, tables);
         while let Some(output) = shard.poll() {
             if let Output::Propose { proposal, entry, .. } = output {
                 sizes.push(entry.encode().len());
-                on_their_way.push_back((proposal, entry));
+                in_flight.push_back((proposal, entry));
             }
         }
     };
-    shard.handle(now, Input::Lead { term: 1, seed: 7 }, &tables);
+    shard.handle(now, Input::BecomeLeader { term: 1, seed: 7 }, &tables);
     shard.handle(now, first, &tables);
-    turn(&mut shard, &tables, &mut on_their_way);
+    tick(&mut shard, &tables, &mut in_flight);
     for input in large {
         shard.handle(now, input, &tables);
     }
-    while let Some((proposal, entry)) = on_their_way.pop_front() {
+    while let Some((proposal, entry)) = in_flight.pop_front() {
         tables.apply(&entry).expect("a committed entry applies");
         shard.handle(now, Input::Committed { proposal }, &tables);
-        turn(&mut shard, &tables, &mut on_their_way);
+        tick(&mut shard, &tables, &mut in_flight);
     }
     sizes
 }
 
 #[test]
-fn whatever_an_entry_speaks_of_has_the_same_bound() {
+fn the_entry_size_limit_applies_to_all_entity_kinds() {
     const REQUESTS: u64 = 40;
     const BYTES: usize = SIGNAL_BYTES;
     let payload = || Payload { data: vec![b'x'; BYTES], ..Payload::default() };
@@ -159,7 +159,7 @@ fn whatever_an_entry_speaks_of_has_the_same_bound() {
     let create = DeploymentRequest::Create { request_id: "r".into(), identity: String::new(), others: 0 };
     let version = DeploymentRequest::CreateVersion { build_id, request_id, identity };
     let metadata = (2..=REQUESTS).map(|call| {
-        let upsert = [("key".to_owned(), Given::from(payload().encode_to_vec()))].into();
+        let upsert = [("key".to_owned(), Encoded::from(payload().encode_to_vec()))].into();
         let (build_id, identity) = ("1".to_owned(), String::new());
         deployment(call, DeploymentRequest::UpdateMetadata { build_id, upsert, remove: vec![], identity })
     });
@@ -195,31 +195,31 @@ fn whatever_an_entry_speaks_of_has_the_same_bound() {
     }
 }
 
-/// The most that one entry writes, when requests arrive together at workflows that were started like this.
+/// The largest write of one entry when `runs` workflows, started with `start`, all receive `request` in one tick.
 fn most_written(
     runs: usize,
     start: &StartWorkflowExecutionRequest,
     request: impl Fn() -> Request,
 ) -> Written {
     let (mut shard, mut tables, now) = (Shard::new((0..SLOTS).collect()), MemoryTables::default(), Time(1));
-    shard.handle(now, Input::Lead { term: 1, seed: 7 }, &tables);
+    shard.handle(now, Input::BecomeLeader { term: 1, seed: 7 }, &tables);
     let mut together = |request: &dyn Fn() -> Request| {
         for run in 0..runs {
             let key = WorkflowKey::new("n", &run.to_string());
             shard.handle(now, Input::request(run as u64, (key, request())), &tables);
         }
-        shard.end_turn(now, &tables);
-        let (mut most, mut changes) = (Written::default(), 0);
+        shard.end_tick(now, &tables);
+        let (mut limit, mut changes) = (Written::default(), 0);
         while let Some(output) = shard.poll() {
             if let Output::Propose { proposal, entry, .. } = output {
                 tables.apply(&entry).expect("a committed entry applies");
                 shard.handle(now, Input::Committed { proposal }, &tables);
                 changes += entry.parts.len();
-                most = std::cmp::max_by_key(most, std::mem::take(&mut tables.written), |it| it.bytes);
+                limit = std::cmp::max_by_key(limit, std::mem::take(&mut tables.written), |it| it.bytes);
             }
         }
         assert_eq!(changes, runs);
-        most
+        limit
     };
     together(&|| Request::Start(Box::new(start.clone())));
     together(&request)
@@ -248,7 +248,7 @@ fn deletions_of_long_histories_of_one_workflow_id_are_cut_into_several_entries()
     const RUNS: usize = 8;
     let (mut shard, mut tables, now) = (Shard::new((0..SLOTS).collect()), MemoryTables::default(), Time(1));
     let key = WorkflowKey::new("n", "cron");
-    shard.handle(now, Input::Lead { term: 1, seed: 7 }, &tables);
+    shard.handle(now, Input::BecomeLeader { term: 1, seed: 7 }, &tables);
     for run in 0..RUNS {
         let run = key.run(&run.to_string());
         let closed = Execution {
@@ -262,7 +262,7 @@ fn deletions_of_long_histories_of_one_workflow_id_are_cut_into_several_entries()
         let delete = Request::Delete { run_id: run.run_id.to_string() };
         shard.handle(now, Input::request(0, (key.clone(), delete)), &tables);
     }
-    shard.end_turn(now, &tables);
+    shard.end_tick(now, &tables);
     let deleted = std::iter::from_fn(|| shard.poll()).map(|output| match output {
         Output::Propose { entry, .. } => entry.of_runs().count(),
         _ => 0,
@@ -271,9 +271,9 @@ fn deletions_of_long_histories_of_one_workflow_id_are_cut_into_several_entries()
 }
 
 #[test]
-fn what_replicas_could_not_read_is_rejected_alone() {
+fn only_the_request_with_undecodable_records_is_rejected() {
     let (mut shard, mut tables, now) = (Shard::new((0..SLOTS).collect()), MemoryTables::default(), Time(1));
-    shard.handle(now, Input::Lead { term: 1, seed: 7 }, &tables);
+    shard.handle(now, Input::BecomeLeader { term: 1, seed: 7 }, &tables);
     // The event of a start holds the failure one level deeper than the request.
     const READABLE: u64 = nesting::LEVELS_MAX as u64 - 1;
     for levels in READABLE - 1..=READABLE + 1 {
@@ -291,7 +291,7 @@ fn what_replicas_could_not_read_is_rejected_alone() {
         shard.handle(now, input, &tables);
     }
     let mut answers = Vec::new();
-    shard.end_turn(now, &tables);
+    shard.end_tick(now, &tables);
     while let Some(output) = shard.poll() {
         match output {
             Output::Propose { proposal, entry, .. } => {
@@ -321,69 +321,68 @@ fn workflows_that_wait_for_a_worker_keep_no_actor_and_are_offered_again() {
     const WORKFLOWS: usize = 3 * ACTORS_IDLE_MAX;
     let mut scenario = Scenario::new(Limits::default());
     for number in 0..WORKFLOWS {
-        scenario.tell(&format!("start order-{number}"));
+        scenario.step(&format!("start order-{number}"));
     }
     assert_eq!(scenario.actors(), ACTORS_IDLE_MAX, "the others are parked");
     assert_eq!(scenario.offers_of(None), WORKFLOWS);
-    scenario.tell("wait 3s");
+    scenario.step("wait 3s");
     assert_eq!(
         scenario.offers_of(None),
         2 * WORKFLOWS,
         "every task is offered again after the first interval"
     );
     assert_eq!(scenario.actors(), ACTORS_IDLE_MAX);
-    // One that was parked goes on as if it had not been.
-    scenario.tell("take order-0");
-    scenario.tell("finish order-0 complete=done");
-    let told = scenario.end();
-    assert!(told.contains("WorkflowExecutionCompleted"), "{told}");
+    // A parked workflow resumes normally.
+    scenario.step("take order-0");
+    scenario.step("finish order-0 complete=done");
+    let output = scenario.end();
+    assert!(output.contains("WorkflowExecutionCompleted"), "{output}");
 }
 
 #[test]
-fn a_queue_that_rejects_is_asked_again_soon_and_then_less_often() {
+fn rejected_offers_are_retried_with_backoff() {
     const WORKFLOWS: usize = 2 * ACTORS_IDLE_MAX;
     // The first was parked, the last has an actor.
     for number in [0, WORKFLOWS - 1] {
         let mut scenario = Scenario::new(Limits::default());
         for number in 0..WORKFLOWS {
-            scenario.tell(&format!("start order-{number}"));
+            scenario.step(&format!("start order-{number}"));
         }
         let id = &format!("order-{number}");
         let before = scenario.offers_of(Some(id));
         scenario.reject_offer(id);
-        scenario.tell("wait 300ms");
+        scenario.step("wait 300ms");
         assert_eq!(scenario.offers_of(Some(id)), before + 1, "{id} is offered again soon");
         scenario.reject_offer(id);
-        scenario.tell("wait 300ms");
+        scenario.step("wait 300ms");
         assert_eq!(scenario.offers_of(Some(id)), before + 1, "{id} is offered less often now");
         for _ in 0..20 {
             scenario.reject_offer(id);
-            scenario.tell("wait 1s");
+            scenario.step("wait 1s");
         }
         let offers = scenario.offers_of(Some(id));
         assert!((before + 4..before + 9).contains(&offers), "{id} is offered {offers} times");
     }
 }
 
-/// What waits for a full queue costs no look at its runs, whether they were parked or have actors, and is not
-/// forgotten.
+/// Tasks for a full queue are not lost and do not load their runs, whether those are parked or active.
 #[test]
-fn what_a_full_queue_sends_back_is_kept_until_there_is_room() {
+fn tasks_for_a_full_queue_are_deferred_until_it_has_capacity() {
     const WORKFLOWS: usize = 3 * ACTORS_IDLE_MAX;
     let mut scenario = Scenario::new(Limits::default());
     for number in 0..WORKFLOWS {
-        scenario.tell(&format!("start order-{number}"));
+        scenario.step(&format!("start order-{number}"));
     }
     let mut offered = scenario.send_back_offers(0);
     for _ in 0..120 {
-        scenario.tell("wait 500ms");
+        scenario.step("wait 500ms");
         offered = scenario.send_back_offers(offered);
     }
     assert!((WORKFLOWS + 100..WORKFLOWS + 250).contains(&offered), "{offered} offers in a minute");
-    // One that waits can be taken all the same, by a worker that was told of it before.
-    scenario.tell("take order-0");
-    scenario.tell("finish order-0 complete=done");
-    scenario.tell("wait 15s");
+    // A deferred task can still be started by a worker that was matched with it earlier.
+    scenario.step("take order-0");
+    scenario.step("finish order-0 complete=done");
+    scenario.step("wait 15s");
     for number in 1..WORKFLOWS {
         let id = format!("order-{number}");
         assert!(scenario.offers_of(Some(&id)) > 1, "{id} is offered again");
@@ -391,16 +390,16 @@ fn what_a_full_queue_sends_back_is_kept_until_there_is_room() {
     assert!(scenario.end().contains("WorkflowExecutionCompleted"));
 }
 
-/// Tells the same of so many workflows.
-fn tell_each(scenario: &mut Scenario, count: usize, lines: &[&str]) {
+/// Runs the same lines for `count` workflows.
+fn run_each(scenario: &mut Scenario, count: usize, lines: &[&str]) {
     for number in 0..count {
-        lines.iter().for_each(|line| scenario.tell(&line.replace("ID", &format!("order-{number}"))));
+        lines.iter().for_each(|line| scenario.step(&line.replace("ID", &format!("order-{number}"))));
     }
 }
 
-/// The only row of a run whose retry waits lies in the past.
+/// The only wake-up row of a run with a waiting retry is in the past.
 #[test]
-fn timers_fire_while_a_retry_is_held_back() {
+fn timers_fire_while_a_retry_is_deferred() {
     const WORKFLOWS: usize = 100;
     let mut scenario = Scenario::new(Limits::default());
     let lines = [
@@ -410,22 +409,22 @@ fn timers_fire_while_a_retry_is_held_back() {
         "take-activity ID a",
         "fail-activity ID a",
     ];
-    tell_each(&mut scenario, WORKFLOWS, &lines);
-    scenario.tell("wait 2s");
+    run_each(&mut scenario, WORKFLOWS, &lines);
+    scenario.step("wait 2s");
     let mut offered = scenario.offers_of(None);
-    scenario.tell("new-leader");
-    scenario.tell("wait 29s");
+    scenario.step("new-leader");
+    scenario.step("wait 29s");
     for _ in 0..60 {
         offered = scenario.send_back_offers(offered);
-        scenario.tell("wait 500ms");
+        scenario.step("wait 500ms");
     }
     assert_eq!(scenario.end().matches("TimerFired").count(), WORKFLOWS);
 }
 
 #[test]
-fn a_retry_that_falls_due_behind_many_timers_is_offered() {
+fn a_retry_that_is_due_after_many_timers_is_offered() {
     let mut scenario = Scenario::new(Limits::default());
-    tell_each(&mut scenario, 100, &["start ID", "take ID", "finish ID timer=nap,990ms"]);
+    run_each(&mut scenario, 100, &["start ID", "take ID", "finish ID timer=nap,990ms"]);
     for line in [
         "start x",
         "take x",
@@ -435,13 +434,13 @@ fn a_retry_that_falls_due_behind_many_timers_is_offered() {
         "hold",
         "wait 1010ms",
     ] {
-        scenario.tell(line);
+        scenario.step(line);
     }
-    // So many others are asked for that its actor goes while its turn has not come.
-    (0..2 * ACTORS_IDLE_MAX).for_each(|number| scenario.tell(&format!("signal nobody-{number} hello")));
+    // Activate so many other actors that this one is evicted before it is woken.
+    (0..2 * ACTORS_IDLE_MAX).for_each(|number| scenario.step(&format!("signal nobody-{number} hello")));
     let before = scenario.offers_of(Some("x"));
-    scenario.tell("commit");
-    scenario.tell("wait 500ms");
+    scenario.step("commit");
+    scenario.step("wait 500ms");
     assert_eq!(scenario.offers_of(Some("x")), before + 1);
 }
 
@@ -449,38 +448,38 @@ fn a_retry_that_falls_due_behind_many_timers_is_offered() {
 fn a_new_leader_serves_calls_before_it_has_offered_all_tasks() {
     const WORKFLOWS: usize = 300;
     let mut scenario = Scenario::new(Limits::default());
-    tell_each(&mut scenario, WORKFLOWS, &["start ID queue=ID"]);
+    run_each(&mut scenario, WORKFLOWS, &["start ID queue=ID"]);
     let (mut shard, now) =
         (Shard::new((0..SLOTS).collect()), scenario.waits_since("order-0").expect("a task"));
-    shard.handle(now, Input::Lead { term: 2, seed: 7 }, &scenario.tables);
-    let mut turns = Vec::new();
+    shard.handle(now, Input::BecomeLeader { term: 2, seed: 7 }, &scenario.tables);
+    let mut ticks = Vec::new();
     while shard.wake_at().is_some_and(|at| at <= now) {
-        shard.end_turn(now, &scenario.tables);
-        turns.push(
+        shard.end_tick(now, &scenario.tables);
+        ticks.push(
             std::iter::from_fn(|| shard.poll()).filter(|output| matches!(output, Output::Offer(_))).count(),
         );
     }
-    assert_eq!(turns, [64, 64, 64, 64, 44]);
+    assert_eq!(ticks, [64, 64, 64, 64, 44]);
 }
 
 #[test]
 fn a_change_of_leader_repeats_only_the_offers_to_its_queues() {
     let mut scenario = Scenario::new(Limits::default());
-    tell_each(&mut scenario, 20, &["start ID queue=ID"]);
+    run_each(&mut scenario, 20, &["start ID queue=ID"]);
     let (mut shard, now) =
         (Shard::new((0..SLOTS).collect()), scenario.waits_since("order-19").expect("a task"));
     let mut offers_after = |input| {
         shard.handle(now, input, &scenario.tables);
         let mut offers = Vec::new();
         while shard.wake_at().is_some_and(|at| at <= now) {
-            shard.end_turn(now, &scenario.tables);
+            shard.end_tick(now, &scenario.tables);
             while let Some(Output::Offer(offer)) = shard.poll() {
                 offers.push(offer);
             }
         }
         offers
     };
-    let all = offers_after(Input::Lead { term: 2, seed: 7 });
+    let all = offers_after(Input::BecomeLeader { term: 2, seed: 7 });
     assert_eq!(all.len(), 20);
     let slot_of = |offer: &Offer| crate::base::key::slot(&offer.run.workflow.namespace_id, &offer.queue);
     let again = offers_after(Input::QueuesMoved { slots: std::sync::Arc::new([slot_of(&all[3])].into()) });
@@ -492,16 +491,16 @@ fn a_change_of_leader_repeats_only_the_offers_to_its_queues() {
 fn a_new_leader_offers_pending_tasks_without_reading_a_state() {
     const WORKFLOWS: usize = 100;
     let mut scenario = Scenario::new(Limits::default());
-    tell_each(&mut scenario, WORKFLOWS, &["start ID"]);
-    tell_each(&mut scenario, 5, &["take ID", "finish ID activity=a activity=b"]);
+    run_each(&mut scenario, WORKFLOWS, &["start ID"]);
+    run_each(&mut scenario, 5, &["take ID", "finish ID activity=a activity=b"]);
     let (mut shard, mut now) =
         (Shard::new((0..SLOTS).collect()), scenario.waits_since("order-9").expect("a task"));
     now = now + Duration::from_secs(1);
-    shard.handle(now, Input::Lead { term: 2, seed: 7 }, &scenario.tables);
+    shard.handle(now, Input::BecomeLeader { term: 2, seed: 7 }, &scenario.tables);
     let mut offered = std::collections::BTreeSet::new();
     for _ in 0..5 {
         while shard.wake_at().is_some_and(|at| at <= now) {
-            shard.end_turn(now, &scenario.tables);
+            shard.end_tick(now, &scenario.tables);
             assert_eq!(shard.actors(), 0);
             while let Some(Output::Offer(offer)) = shard.poll() {
                 offered.insert((offer.run, offer.task));
@@ -512,71 +511,71 @@ fn a_new_leader_offers_pending_tasks_without_reading_a_state() {
     assert_eq!(offered.len(), WORKFLOWS + 5);
 }
 
-/// Else a queue without workers would fill the memory with workflows that have long been gone.
+/// Otherwise a queue without workers would fill the memory with long-closed workflows.
 #[test]
-fn who_owes_nothing_any_more_is_not_held_back() {
+fn runs_without_pending_tasks_leave_the_deferred_index() {
     const WORKFLOWS: usize = 300;
     let mut scenario = Scenario::new(Limits::default());
     for number in 0..WORKFLOWS {
-        scenario.tell(&format!("start order-{number}"));
+        scenario.step(&format!("start order-{number}"));
     }
     let mut offered = scenario.send_back_offers(0);
-    assert_eq!(scenario.held_back(), WORKFLOWS);
+    assert_eq!(scenario.deferred(), WORKFLOWS);
     for number in 0..WORKFLOWS {
-        scenario.tell(&format!("terminate order-{number}"));
+        scenario.step(&format!("terminate order-{number}"));
     }
-    scenario.tell("wait 15s");
+    scenario.step("wait 15s");
     for number in 0..WORKFLOWS {
-        scenario.tell(&format!("start later-{number}"));
+        scenario.step(&format!("start later-{number}"));
     }
     offered = scenario.send_back_offers(offered);
-    scenario.tell("wait 100ms");
-    assert!(scenario.held_back() <= WORKFLOWS, "{} tasks are held back", scenario.held_back());
+    scenario.step("wait 100ms");
+    assert!(scenario.deferred() <= WORKFLOWS, "{} tasks are deferred", scenario.deferred());
     assert!(offered >= 2 * WORKFLOWS);
 }
 
 #[test]
 fn an_actor_that_is_idle_for_long_is_dropped() {
     let mut scenario = Scenario::new(Limits::default());
-    scenario.tell("start order-1");
-    scenario.tell("take order-1");
-    scenario.tell("finish order-1 timer=nap,1h");
+    scenario.step("start order-1");
+    scenario.step("take order-1");
+    scenario.step("finish order-1 timer=nap,1h");
     assert_eq!(scenario.actors(), 1);
-    scenario.tell("wait 9s");
-    assert_eq!(scenario.actors(), 1, "it may be asked for again soon");
-    scenario.tell("wait 2s");
+    scenario.step("wait 9s");
+    assert_eq!(scenario.actors(), 1, "it stays cached");
+    scenario.step("wait 2s");
     assert_eq!(scenario.actors(), 0, "its row wakes it");
-    scenario.tell("wait 1h");
+    scenario.step("wait 1h");
     assert_eq!(scenario.actors(), 1);
     assert!(scenario.end().contains("TimerFired"));
 }
 
 #[test]
-fn a_new_leader_brings_the_updates_of_more_workflows_than_it_keeps() {
+fn a_new_leader_offers_the_updates_of_more_workflows_than_it_caches() {
     const WORKFLOWS: usize = 2 * ACTORS_IDLE_MAX;
     let mut scenario = Scenario::new(Limits::default());
     let ids: Vec<String> = (0..WORKFLOWS).map(|number| format!("order-{number}")).collect();
     for id in &ids {
         for line in ["start ID", "take ID", "finish ID", "send-update ID change"] {
-            scenario.tell(&line.replace("ID", id));
+            scenario.step(&line.replace("ID", id));
         }
     }
-    scenario.tell("wait 200ms");
+    scenario.step("wait 200ms");
     let before: Vec<usize> = ids.iter().map(|id| scenario.offers_of(Some(id))).collect();
-    scenario.tell("new-leader");
-    scenario.tell("wait 1s");
-    let forgotten =
+    scenario.step("new-leader");
+    scenario.step("wait 1s");
+    let missing =
         ids.iter().zip(before).filter(|(id, before)| scenario.offers_of(Some(id)) == *before).count();
-    assert_eq!(forgotten, 0, "tasks that were to bring an update to a worker are not offered");
+    assert_eq!(missing, 0, "tasks that carry an update are not offered");
 }
 
-/// A call waits behind a few of those that fall due in the same second, and not behind all of them.
+/// A client call waits for only a few of the timers that fire in the same second.
 #[test]
-fn what_falls_due_together_is_woken_little_by_little() {
+fn simultaneous_timers_are_woken_in_small_batches() {
     const WORKFLOWS: usize = 200;
     let (mut shard, mut tables) = (Shard::new((0..SLOTS).collect()), MemoryTables::default());
     let woken = |shard: &mut Shard, tables: &MemoryTables, now| {
-        shard.end_turn(now, tables);
+        shard.end_tick(now, tables);
         let mut proposed = Vec::new();
         while let Some(output) = shard.poll() {
             if let Output::Propose { proposal, entry, .. } = output {
@@ -595,7 +594,7 @@ fn what_falls_due_together_is_woken_little_by_little() {
         |proposed: &[(u64, Entry)]| proposed.iter().map(|(_, entry)| entry.parts.len()).sum::<usize>();
 
     let (start, due) = (Time(1), Time(1) + Duration::from_secs(3600));
-    shard.handle(start, Input::Lead { term: 1, seed: 7 }, &tables);
+    shard.handle(start, Input::BecomeLeader { term: 1, seed: 7 }, &tables);
     for call in 0..WORKFLOWS as u64 {
         let id = format!("order-{call}");
         let request = StartWorkflowExecutionRequest {
@@ -615,25 +614,25 @@ fn what_falls_due_together_is_woken_little_by_little() {
     let first = woken(&mut shard, &tables, due);
     assert_eq!(parts(&first), WOKEN_MAX);
     assert_eq!(parts(&woken(&mut shard, &tables, due)), 0, "the others wait for the log");
-    assert!(shard.wake_at() > Some(due), "and nobody looks at them until then");
+    assert!(shard.wake_at() > Some(due), "and no timer fires until then");
     let later = due + WOKEN_TIMEOUT;
     let second = woken(&mut shard, &tables, later);
-    assert_eq!(parts(&second), WOKEN_MAX, "a slow log does not hold them up for ever");
+    assert_eq!(parts(&second), WOKEN_MAX, "a slow log does not hold them up forever");
     commit(&mut shard, &mut tables, later, first);
     commit(&mut shard, &mut tables, later, second);
-    let (mut all, mut turns) = (2 * WOKEN_MAX, 0);
+    let (mut all, mut ticks) = (2 * WOKEN_MAX, 0);
     while all < WORKFLOWS {
         let proposed = woken(&mut shard, &tables, later);
         all += parts(&proposed);
         commit(&mut shard, &mut tables, later, proposed);
-        turns += 1;
+        ticks += 1;
     }
-    assert_eq!((all, turns), (WORKFLOWS, (WORKFLOWS - 2 * WOKEN_MAX).div_ceil(WOKEN_MAX)));
+    assert_eq!((all, ticks), (WORKFLOWS, (WORKFLOWS - 2 * WOKEN_MAX).div_ceil(WOKEN_MAX)));
 }
 
-/// Rows are what a disk is given to write, so each of them is counted.
+/// Rows determine disk writes, so this snapshot counts each one.
 #[test]
-fn what_a_workflow_writes() {
+fn rows_written_by_a_workflow() {
     let (mut scenario, mut before, mut table) =
         (Scenario::new(Limits::default()), Written::default(), String::new());
     for step in [
@@ -647,7 +646,7 @@ fn what_a_workflow_writes() {
         "finish order-1 complete=done",
         "delete order-1",
     ] {
-        scenario.tell(step);
+        scenario.step(step);
         let now = scenario.written();
         let (rows, bytes) = (now.rows - before.rows, now.bytes - before.bytes);
         let removed = now.removed - before.removed;

@@ -1,9 +1,8 @@
-//! A schedule in memory, with questions of its own to workflows that may live elsewhere.
+//! The actor of a schedule. It calls workflows that may be in other shards.
 //!
-//! It is in memory while something happens to it: requests wait, a start is on its way, a running
-//! workflow has to be watched because others wait behind it. Otherwise its row wakes it. What it asks of
-//! workflows leaves only after the record that it will ask is committed, so that whoever leads next asks the
-//! same question; who is asked twice answers twice the same.
+//! A schedule is in memory while it has work: requests are waiting, a start is in flight, or it watches a running
+//! workflow because actions are buffered. Otherwise its wake-up row activates it. A call to a workflow is sent only
+//! after its intent is committed (the outbox pattern), so a new leader repeats the same call. The calls are idempotent.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -12,76 +11,75 @@ use std::{
 };
 
 use super::{
-    Answer, Call, World,
+    Call, CallReply, StateReader,
     actors::{Actor, Batch},
-    proposer::{Proposer, prove},
+    proposer::{Proposer, validate},
 };
 use crate::{
-    base::{codec, key::WorkflowKey, rows::Kind, stamp::Stamp, time::Time},
+    base::{codec, context::DecisionContext, key::WorkflowKey, rows::Kind, time::Time},
     entity::entry::Part,
     schedule::{
-        self,
-        ask::{Ask, Asked, is_passing},
-        decide,
+        self, decide,
+        outbound::{OutboundReply, OutboundRequest, is_retryable},
         record::{ScheduleChange, ScheduleRecord},
         request::ScheduleRequest,
         start,
         state::{ScheduleKey, ScheduleState},
-        turn::{Compiled, ScheduleTurn},
+        transaction::{Compiled, ScheduleTransaction},
     },
     workflow::reply::Reply,
 };
 
-/// How long a watched workflow is waited for before it is asked again.
+/// The timeout of a long poll on a running workflow.
 const WATCH_TIMEOUT: Duration = Duration::from_secs(20);
-/// How long a description waits for the workflows that it speaks of.
+/// How long a describe request waits for the status of the running workflows.
 const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(1);
-/// Pauses between questions that were not answered.
-const ASK_PAUSE_MIN: Duration = Duration::from_millis(200);
-const ASK_PAUSE_MAX: Duration = Duration::from_secs(30);
-/// A schedule that is due so soon is not worth forgetting.
+/// The backoff between retries of a failed call.
+const RETRY_PAUSE_MIN: Duration = Duration::from_millis(200);
+const RETRY_PAUSE_MAX: Duration = Duration::from_secs(30);
+/// A schedule that is due within this time stays in memory.
 const KEPT_BEFORE_WAKE: Duration = Duration::from_secs(5);
-/// A wake-up that changed nothing is not repeated sooner.
+/// The minimum delay after a wake-up that changed nothing.
 const WAKE_PAUSE: Duration = Duration::from_millis(100);
 
 #[derive(Debug)]
 pub(super) struct Schedule {
     key: ScheduleKey,
-    /// With everything decided so far, committed or on its way.
+    /// Includes all decisions so far, committed or in flight.
     state: Option<Arc<ScheduleState>>,
     compiled: Option<Arc<Compiled>>,
-    /// Descriptions that wait until the running workflows have been looked at.
+    /// Describe requests that wait for the status of the running workflows, with their deadlines.
     describing: Vec<(Call, Time)>,
     seen_running: BTreeSet<String>,
     fruitless: u32,
-    asked: BTreeMap<Question, Attempt>,
+    attempts: BTreeMap<WorkflowCall, Attempt>,
     not_before: Time,
 }
 
 #[derive(Debug)]
 pub(super) enum Inbound {
     Request(ScheduleRequest),
-    /// A workflow has answered.
-    Answer(Question, Asked),
+    /// A workflow's reply.
+    Reply(WorkflowCall, OutboundReply),
 }
 
-/// What is asked; together with the schedule it names one question.
+/// Identifies a call to a workflow within one schedule.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Question {
+pub(super) enum WorkflowCall {
     Launch(u64),
     Stop {
         run_id: String,
         terminate: bool,
     },
-    /// Whether the workflow still runs, now.
-    Look(String),
-    /// When it will have ended.
+    /// Checks whether the workflow is still running.
+    Check(String),
+    /// Waits for the workflow to close.
     Watch(String),
 }
 
 #[derive(Clone, Copy, Debug, Default)]
 struct Attempt {
-    under_way: bool,
+    in_flight: bool,
     again_at: Time,
     times: u32,
 }
@@ -101,15 +99,15 @@ impl Actor for Schedule {
 
     const WAKE_ROWS: Option<Kind> = Some(Kind::ScheduleWake);
 
-    fn load(key: &ScheduleKey, world: &dyn World) -> Schedule {
+    fn load(key: &ScheduleKey, reader: &dyn StateReader) -> Schedule {
         Schedule {
             key: key.clone(),
-            state: world.schedule(key),
+            state: reader.schedule(key),
             compiled: None,
             describing: Vec::new(),
             seen_running: BTreeSet::new(),
             fruitless: 0,
-            asked: BTreeMap::new(),
+            attempts: BTreeMap::new(),
             not_before: Time::default(),
         }
     }
@@ -118,41 +116,41 @@ impl Actor for Schedule {
         &mut self,
         call: Option<Call>,
         request: Inbound,
-        stamp: &Stamp<'_>,
+        ctx: &DecisionContext<'_>,
         batch: &mut Batch<Records>,
-        _: &dyn World,
+        _: &dyn StateReader,
     ) {
         let exists = self.state.is_some();
         let reads = matches!(&request, Inbound::Request(request) if request.only_reads());
-        let mut turn = self.turn(stamp);
-        if exists && turn.state.is_open() && !reads {
-            turn.process_times();
+        let mut tx = self.transaction(ctx);
+        if exists && tx.state.is_open() && !reads {
+            tx.process_times();
         }
         match (request, call) {
-            (Inbound::Answer(question, answer), _) => {
-                self.answered(&mut turn, question, &answer);
-                self.finish(turn, batch, None);
+            (Inbound::Reply(workflow_call, reply), _) => {
+                self.on_reply(&mut tx, workflow_call, &reply);
+                self.finish(tx, batch, None);
             }
             (Inbound::Request(ScheduleRequest::Describe), Some(call))
-                if turn.state.is_open() && !turn.state.running.is_empty() =>
+                if tx.state.is_open() && !tx.state.running.is_empty() =>
             {
-                turn.seen_running.clear();
-                self.describing.push((call, stamp.now + DESCRIBE_TIMEOUT));
-                self.take(turn, batch);
+                tx.seen_running.clear();
+                self.describing.push((call, ctx.now + DESCRIBE_TIMEOUT));
+                self.accept(tx, batch);
             }
-            (Inbound::Request(request), call) => match decide::decide(&mut turn, exists, &request) {
+            (Inbound::Request(request), call) => match decide::decide(&mut tx, exists, &request) {
                 Err(reject) => {
-                    batch.steps += turn.steps.taken();
+                    batch.steps += tx.steps.taken();
                     batch.replies.extend(call.map(|call| (call, Err(reject))));
                 }
                 Ok(reply) => {
                     let answer = call.map(|call| (call, Ok(Reply::Schedule(reply))));
                     match reads {
                         true => {
-                            self.take(turn, batch);
+                            self.accept(tx, batch);
                             batch.replies.extend(answer);
                         }
-                        false if self.finish(turn, batch, answer) => batch.kinds.push(request.kind()),
+                        false if self.finish(tx, batch, answer) => batch.kinds.push(request.kind()),
                         false => {}
                     }
                 }
@@ -160,25 +158,25 @@ impl Actor for Schedule {
         }
     }
 
-    fn wake(&mut self, stamp: &Stamp<'_>, batch: &mut Batch<Records>, _: &dyn World) {
-        let mut turn = self.turn(stamp);
-        if self.state.is_some() && turn.state.is_open() {
-            turn.process_times();
+    fn wake(&mut self, ctx: &DecisionContext<'_>, batch: &mut Batch<Records>, _: &dyn StateReader) {
+        let mut tx = self.transaction(ctx);
+        if self.state.is_some() && tx.state.is_open() {
+            tx.process_times();
         }
-        if !self.finish(turn, batch, None) {
-            self.not_before = stamp.now + WAKE_PAUSE;
+        if !self.finish(tx, batch, None) {
+            self.not_before = ctx.now + WAKE_PAUSE;
         }
     }
 
-    fn is_gone(&self) -> bool {
-        self.state.as_ref().is_some_and(|state| state.forgotten)
+    fn is_deleted(&self) -> bool {
+        self.state.as_ref().is_some_and(|state| state.purged)
     }
 
-    fn seal(&mut self, stamp: &Stamp<'_>, batch: &mut Batch<Records>) -> Option<Part> {
-        self.answer_descriptions(stamp, batch);
+    fn seal(&mut self, ctx: &DecisionContext<'_>, batch: &mut Batch<Records>) -> Option<Part> {
+        self.reply_to_describes(ctx, batch);
         let records = std::mem::take(&mut batch.changes);
         let state = self.state.as_mut().filter(|_| !records.is_empty())?;
-        // The state, its row in lists, and a record in the event log.
+        // The state, its visibility row, and an event log record.
         batch.weight.add_output(3 * codec::size(&**state));
         let version = state.version;
         Arc::make_mut(state).version += 1;
@@ -186,8 +184,8 @@ impl Actor for Schedule {
         Some(Part::Schedule(ScheduleChange { key, version, records, prepared }))
     }
 
-    fn let_go(&mut self) -> Option<Time> {
-        if self.is_gone() {
+    fn trim(&mut self) -> Option<Time> {
+        if self.is_deleted() {
             (self.state, self.compiled) = (None, None);
         }
         None
@@ -197,7 +195,7 @@ impl Actor for Schedule {
         self.describing.len()
     }
 
-    fn forget(&mut self, call: Call) {
+    fn cancel_call(&mut self, call: Call) {
         self.describing.retain(|(known, _)| *known != call);
     }
 
@@ -205,9 +203,9 @@ impl Actor for Schedule {
         self.describing.into_iter().map(|(call, _)| call).collect()
     }
 
-    fn reach_out(&mut self, key: &ScheduleKey, now: Time, proposer: &mut Proposer) {
-        for (question, workflow, ask) in self.questions(now, key) {
-            proposer.ask(key.clone(), question, workflow, ask);
+    fn send_pending(&mut self, key: &ScheduleKey, now: Time, proposer: &mut Proposer) {
+        for (workflow_call, workflow, request) in self.due_calls(now, key) {
+            proposer.call_workflow(key.clone(), workflow_call, workflow, request);
         }
     }
 
@@ -216,7 +214,8 @@ impl Actor for Schedule {
             .state
             .as_ref()
             .and_then(|state| if state.closed_until.is_some() { state.closed_until } else { state.wake });
-        let again = self.asked.values().filter(|attempt| !attempt.under_way).map(|attempt| attempt.again_at);
+        let again =
+            self.attempts.values().filter(|attempt| !attempt.in_flight).map(|attempt| attempt.again_at);
         let described = self.describing.iter().map(|(_, until)| *until);
         let earliest = planned.into_iter().chain(again).chain(described).min();
         earliest.map(|earliest| earliest.max(self.not_before))
@@ -224,8 +223,8 @@ impl Actor for Schedule {
 
     fn is_idle(&self, now: Time) -> bool {
         self.describing.is_empty()
-            && self.asked.is_empty()
-            && self.state.as_ref().is_none_or(|state| !state.owes())
+            && self.attempts.is_empty()
+            && self.state.as_ref().is_none_or(|state| !state.has_pending_requests())
             && self.wake_at(now).is_none_or(|wake| wake > now + KEPT_BEFORE_WAKE)
     }
 
@@ -240,79 +239,83 @@ impl Actor for Schedule {
 }
 
 impl Schedule {
-    fn turn<'a>(&mut self, stamp: &'a Stamp<'a>) -> ScheduleTurn<'a> {
+    fn transaction<'a>(&mut self, ctx: &'a DecisionContext<'a>) -> ScheduleTransaction<'a> {
         let state = match &self.state {
             Some(state) => (**state).clone(),
             None => ScheduleState::fresh(self.key.clone()),
         };
         let compiled = self.compiled.get_or_insert_with(|| Compiled::new(&state)).clone();
-        ScheduleTurn::new(stamp, state, compiled, self.seen_running.clone(), self.fruitless)
+        ScheduleTransaction::new(ctx, state, compiled, self.seen_running.clone(), self.fruitless)
     }
 
-    /// Takes over what a turn decided, if it can be in the log. Whether it changed anything.
+    /// Accepts a decision if its records are valid. Returns whether it changed anything.
     fn finish(
         &mut self,
-        mut turn: ScheduleTurn<'_>,
+        mut tx: ScheduleTransaction<'_>,
         batch: &mut Batch<Records>,
-        answer: Option<Answer>,
+        answer: Option<CallReply>,
     ) -> bool {
-        turn.settle();
-        if let Err(reject) = prove(&turn.records) {
-            batch.steps += turn.steps.taken();
+        tx.finish();
+        if let Err(reject) = validate(&tx.records) {
+            batch.steps += tx.steps.taken();
             batch.replies.extend(answer.map(|(call, _)| (call, Err(reject))));
             return false;
         }
-        let changes = !turn.records.is_empty();
-        self.take(turn, batch);
+        let changes = !tx.records.is_empty();
+        self.accept(tx, batch);
         batch.replies.extend(answer);
         changes
     }
 
-    fn take(&mut self, turn: ScheduleTurn<'_>, batch: &mut Batch<Records>) {
-        batch.steps += turn.steps.taken();
-        self.fruitless = turn.fruitless;
-        self.seen_running = turn.seen_running;
-        if !turn.records.is_empty() {
-            batch.weight.add(&turn.records);
-            batch.changes.extend(turn.records);
-            self.compiled = Some(turn.compiled);
-            self.state = Some(Arc::new(turn.state));
+    fn accept(&mut self, tx: ScheduleTransaction<'_>, batch: &mut Batch<Records>) {
+        batch.steps += tx.steps.taken();
+        self.fruitless = tx.fruitless;
+        self.seen_running = tx.seen_running;
+        if !tx.records.is_empty() {
+            batch.weight.add(&tx.records);
+            batch.changes.extend(tx.records);
+            self.compiled = Some(tx.compiled);
+            self.state = Some(Arc::new(tx.state));
         }
     }
 
-    fn answered(&mut self, turn: &mut ScheduleTurn<'_>, question: Question, answer: &Asked) {
-        let again = match (&question, answer) {
-            (Question::Launch(number), answer) => decide::launch_answered(turn, *number, answer),
-            (Question::Stop { .. }, Asked::Rejected(reject)) if is_passing(reject) => true,
-            (Question::Stop { run_id, terminate }, _) => {
-                let stop = turn.state.running.iter().find(|running| running.run_id == *run_id);
+    fn on_reply(
+        &mut self,
+        tx: &mut ScheduleTransaction<'_>,
+        workflow_call: WorkflowCall,
+        reply: &OutboundReply,
+    ) {
+        let again = match (&workflow_call, reply) {
+            (WorkflowCall::Launch(number), reply) => decide::on_launch_reply(tx, *number, reply),
+            (WorkflowCall::Stop { .. }, OutboundReply::Rejected(reject)) if is_retryable(reject) => true,
+            (WorkflowCall::Stop { run_id, terminate }, _) => {
+                let stop = tx.state.running.iter().find(|running| running.run_id == *run_id);
                 if stop.and_then(|running| running.stop).is_some_and(|stop| stop.terminate == *terminate) {
-                    turn.record(ScheduleRecord::StopTold { run_id: run_id.clone() });
+                    tx.record(ScheduleRecord::StopDelivered { run_id: run_id.clone() });
                 }
                 false
             }
-            (Question::Look(run_id) | Question::Watch(run_id), Asked::Closed(closed)) => {
-                decide::closed(turn, run_id, closed);
+            (WorkflowCall::Check(run_id) | WorkflowCall::Watch(run_id), OutboundReply::Closed(closed)) => {
+                decide::closed(tx, run_id, closed);
                 false
             }
-            (Question::Look(run_id), Asked::Running) => {
-                turn.seen_running.insert(run_id.clone());
+            (WorkflowCall::Check(run_id), OutboundReply::Running) => {
+                tx.seen_running.insert(run_id.clone());
                 false
             }
-            (Question::Watch(_), Asked::Running) => false,
-            (Question::Look(_) | Question::Watch(_), _) => true,
+            (WorkflowCall::Watch(_), OutboundReply::Running) => false,
+            (WorkflowCall::Check(_) | WorkflowCall::Watch(_), _) => true,
         };
         if again {
-            let attempt = self.asked.entry(question).or_default();
-            let pause = ASK_PAUSE_MIN.saturating_mul(1 << attempt.times.min(10)).min(ASK_PAUSE_MAX);
-            *attempt =
-                Attempt { under_way: false, again_at: turn.stamp.now + pause, times: attempt.times + 1 };
+            let attempt = self.attempts.entry(workflow_call).or_default();
+            let pause = RETRY_PAUSE_MIN.saturating_mul(1 << attempt.times.min(10)).min(RETRY_PAUSE_MAX);
+            *attempt = Attempt { in_flight: false, again_at: tx.ctx.now + pause, times: attempt.times + 1 };
         } else {
-            self.asked.remove(&question);
+            self.attempts.remove(&workflow_call);
         }
     }
 
-    fn answer_descriptions(&mut self, stamp: &Stamp<'_>, batch: &mut Batch<Records>) {
+    fn reply_to_describes(&mut self, ctx: &DecisionContext<'_>, batch: &mut Batch<Records>) {
         if self.describing.is_empty() {
             return;
         }
@@ -321,60 +324,73 @@ impl Schedule {
         });
         let (ready, waiting): (Vec<_>, Vec<_>) = std::mem::take(&mut self.describing)
             .into_iter()
-            .partition(|(_, until)| seen || *until <= stamp.now);
+            .partition(|(_, until)| seen || *until <= ctx.now);
         self.describing = waiting;
         if ready.is_empty() {
             return;
         }
         let exists = self.state.is_some();
-        let mut turn = self.turn(stamp);
-        let reply = decide::decide(&mut turn, exists, &ScheduleRequest::Describe).map(Reply::Schedule);
-        batch.steps += turn.steps.taken();
+        let mut tx = self.transaction(ctx);
+        let reply = decide::decide(&mut tx, exists, &ScheduleRequest::Describe).map(Reply::Schedule);
+        batch.steps += tx.steps.taken();
         batch.replies.extend(ready.into_iter().map(|(call, _)| (call, reply.clone())));
     }
 
-    /// What is to be asked now.
-    fn questions(&mut self, now: Time, key: &ScheduleKey) -> Vec<(Question, WorkflowKey, Ask)> {
+    /// The calls that are due now. Marks them as in flight.
+    fn due_calls(
+        &mut self,
+        now: Time,
+        key: &ScheduleKey,
+    ) -> Vec<(WorkflowCall, WorkflowKey, OutboundRequest)> {
         let Some(state) = self.state.clone().filter(|state| state.is_open()) else {
-            self.asked.clear();
+            self.attempts.clear();
             return Vec::new();
         };
         let workflow = |id: &str| WorkflowKey::new(key.namespace_id(), id);
-        let watch = |run_id: &str, timeout: Duration| Ask::Watch {
+        let watch = |run_id: &str, timeout: Duration| OutboundRequest::Watch {
             first_run_id: run_id.to_owned(),
             timeout_ms: timeout.as_millis() as u64,
         };
-        let mut owed = Vec::new();
+        let mut calls = Vec::new();
         if !state.launching.is_empty() {
             let compiled = self.compiled.get_or_insert_with(|| Compiled::new(&state)).clone();
             for launch in &state.launching {
-                let ask = start::ask(&state, &compiled.schedule, launch);
-                owed.push((Question::Launch(launch.start.number), workflow(&launch.workflow_id), ask));
+                let request = start::request(&state, &compiled.schedule, launch);
+                calls.push((
+                    WorkflowCall::Launch(launch.start.number),
+                    workflow(&launch.workflow_id),
+                    request,
+                ));
             }
         }
         let waits = !state.buffered.is_empty();
         let watches = waits || (!state.running.is_empty() && state.pauses_on_failure());
         for running in &state.running {
             let (run_id, workflow) = (&running.run_id, workflow(&running.workflow_id));
-            if let (Some(ask), Some(stop)) = (start::stop(&state, running), running.stop) {
-                let question = Question::Stop { run_id: run_id.clone(), terminate: stop.terminate };
-                owed.push((question, workflow.clone(), ask));
+            if let (Some(request), Some(stop)) = (start::stop(&state, running), running.stop) {
+                let workflow_call = WorkflowCall::Stop { run_id: run_id.clone(), terminate: stop.terminate };
+                calls.push((workflow_call, workflow.clone(), request));
             }
             if (waits || !self.describing.is_empty()) && !self.seen_running.contains(run_id) {
-                owed.push((Question::Look(run_id.clone()), workflow.clone(), watch(run_id, Duration::ZERO)));
+                calls.push((
+                    WorkflowCall::Check(run_id.clone()),
+                    workflow.clone(),
+                    watch(run_id, Duration::ZERO),
+                ));
             }
             if watches {
-                owed.push((Question::Watch(run_id.clone()), workflow, watch(run_id, WATCH_TIMEOUT)));
+                calls.push((WorkflowCall::Watch(run_id.clone()), workflow, watch(run_id, WATCH_TIMEOUT)));
             }
         }
-        let known: BTreeSet<&Question> = owed.iter().map(|(question, _, _)| question).collect();
-        self.asked.retain(|question, attempt| attempt.under_way || known.contains(question));
-        owed.retain(|(question, _, _)| {
-            let attempt = self.asked.entry(question.clone()).or_default();
-            let due = !attempt.under_way && attempt.again_at <= now;
-            attempt.under_way |= due;
+        let known: BTreeSet<&WorkflowCall> =
+            calls.iter().map(|(workflow_call, _, _)| workflow_call).collect();
+        self.attempts.retain(|workflow_call, attempt| attempt.in_flight || known.contains(workflow_call));
+        calls.retain(|(workflow_call, _, _)| {
+            let attempt = self.attempts.entry(workflow_call.clone()).or_default();
+            let due = !attempt.in_flight && attempt.again_at <= now;
+            attempt.in_flight |= due;
             due
         });
-        owed
+        calls
     }
 }

@@ -1,32 +1,32 @@
-//! What runs standalone in memory: the runs of one id, and who watches them.
+//! The actor of a standalone activity or Nexus operation: the runs of one id, and their long polls.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use super::{
-    Answer, Call, Offer, OfferedTask, Output, World,
+    Call, CallReply, Offer, OfferedTask, Output, StateReader,
     actors::{Actor, Batch},
     outgoing::Outgoing,
-    proposer::{Proposer, prove},
+    proposer::{Proposer, validate},
     semaphore::Tickets,
     workflow::SOFT_RECORDS_DELAY,
 };
 use crate::{
     base::{
         codec,
-        mutant::{self, Bug},
+        context::DecisionContext,
+        mutant::{self, Mutant},
         reject::Reject,
         rows,
-        stamp::Stamp,
         time::Time,
     },
     deployment::Placement,
     entity::entry::Part,
-    semaphore::{Stage, Ticket, Verb},
+    semaphore::{Stage, Ticket, TicketMessage},
     standalone::{
         self, Kind, StandaloneKey, activity, callback, control, operation,
         record::{StandaloneChange, StandaloneRecord},
         request::{StandaloneRequest, Until},
-        turn::Turn,
+        transaction::Transaction,
     },
     workflow::{
         message::{self, Outcome},
@@ -46,9 +46,9 @@ pub(super) struct Standalone {
 
 #[derive(Debug)]
 struct Run {
-    /// With everything decided so far, committed or on its way.
+    /// Includes all decisions so far, committed or in flight.
     state: Arc<standalone::Standalone>,
-    /// Records already in `state` that wait for a change to travel with.
+    /// Soft records: already applied to `state`, and written lazily with the next change.
     soft: Vec<StandaloneRecord>,
     soft_since: Option<Time>,
     outgoing: Outgoing,
@@ -82,12 +82,12 @@ impl Actor for Standalone {
 
     const WAKE_ROWS: Option<rows::Kind> = Some(rows::Kind::StandaloneWake);
 
-    fn load(key: &StandaloneKey, world: &dyn World) -> Standalone {
+    fn load(key: &StandaloneKey, reader: &dyn StateReader) -> Standalone {
         let (runs, watchers) = (BTreeMap::new(), Vec::new());
         let mut standalone =
             Standalone { key: key.clone(), current: None, runs, watchers, tickets: Tickets::default() };
-        if let Some(run_id) = world.standalone_current(key) {
-            standalone.load_run(&run_id, world);
+        if let Some(run_id) = reader.standalone_current(key) {
+            standalone.load_run(&run_id, reader);
             standalone.current = Some(run_id.into());
             standalone.tickets = Tickets::new(tickets(&standalone.runs));
         }
@@ -98,34 +98,34 @@ impl Actor for Standalone {
         &mut self,
         call: Option<Call>,
         request: StandaloneRequest,
-        stamp: &Stamp<'_>,
+        ctx: &DecisionContext<'_>,
         batch: &mut Batch<Changes>,
-        world: &dyn World,
+        reader: &dyn StateReader,
     ) {
         let had = batch.weight.records();
-        let outcome = self.decide_one(stamp, call.unwrap_or_default(), &request, world, batch).transpose();
+        let outcome = self.decide_one(ctx, call.unwrap_or_default(), &request, reader, batch).transpose();
         if batch.weight.records() > had {
             batch.kinds.push(request.kind());
         }
         let (Some(call), Some(outcome)) = (call, outcome) else { return };
-        let is_at_once =
+        let is_immediate =
             batch.changes.is_empty() && matches!(outcome, Ok(Reply::ActivityTask(_) | Reply::TaskGone));
-        if is_at_once { batch.at_once.push((call, outcome)) } else { batch.replies.push((call, outcome)) }
+        if is_immediate { batch.immediate.push((call, outcome)) } else { batch.replies.push((call, outcome)) }
     }
 
-    fn wake(&mut self, stamp: &Stamp<'_>, batch: &mut Batch<Changes>, _: &dyn World) {
+    fn wake(&mut self, ctx: &DecisionContext<'_>, batch: &mut Batch<Changes>, _: &dyn StateReader) {
         for run_id in self.runs.keys().cloned().collect::<Vec<_>>() {
             let Some(run) = self.runs.get(&run_id) else { continue };
-            let is_soft_due = run.soft_until().is_some_and(|until| until <= stamp.now);
-            let mut turn = Turn::new(stamp, (*run.state).clone());
-            control::wake(&mut turn);
-            if is_soft_due || !turn.records.is_empty() {
-                self.keep(turn, batch);
+            let is_soft_due = run.soft_until().is_some_and(|until| until <= ctx.now);
+            let mut tx = Transaction::new(ctx, (*run.state).clone());
+            control::wake(&mut tx);
+            if is_soft_due || !tx.records.is_empty() {
+                self.keep(tx, batch);
             }
         }
     }
 
-    fn seal(&mut self, _: &Stamp<'_>, batch: &mut Batch<Changes>) -> Option<Part> {
+    fn seal(&mut self, _: &DecisionContext<'_>, batch: &mut Batch<Changes>) -> Option<Part> {
         let mut changes = std::mem::take(&mut batch.changes);
         for change in &mut changes {
             if let Some(run) = self.runs.get_mut(&change.run.run.run_id) {
@@ -136,8 +136,8 @@ impl Actor for Standalone {
         (!changes.is_empty()).then_some(Part::Standalone(changes))
     }
 
-    fn watched(&mut self, now: Time) -> Vec<Answer> {
-        let mut answers = Vec::new();
+    fn watched(&mut self, now: Time) -> Vec<CallReply> {
+        let mut replies = Vec::new();
         let (runs, key) = (&self.runs, &self.key);
         self.watchers.retain(|watcher| {
             let state = runs.get(&watcher.run_id).map(|run| &run.state).filter(|state| !state.deleted);
@@ -149,13 +149,13 @@ impl Actor for Standalone {
                 Some(_) if watcher.deadline <= now => Ok(Reply::Standalone(None)),
                 Some(_) => return true,
             };
-            answers.push((watcher.call, reply));
+            replies.push((watcher.call, reply));
             false
         });
-        answers
+        replies
     }
 
-    fn let_go(&mut self) -> Option<Time> {
+    fn trim(&mut self) -> Option<Time> {
         self.runs.retain(|_, run| !run.state.deleted);
         if self.current.as_ref().is_some_and(|current| !self.runs.contains_key(current)) {
             self.current = None;
@@ -167,7 +167,7 @@ impl Actor for Standalone {
         self.watchers.len()
     }
 
-    fn forget(&mut self, call: Call) {
+    fn cancel_call(&mut self, call: Call) {
         self.watchers.retain(|watcher| watcher.call != call);
     }
 
@@ -175,25 +175,25 @@ impl Actor for Standalone {
         self.watchers.into_iter().map(|watcher| watcher.call).collect()
     }
 
-    fn reach_out(&mut self, _: &StandaloneKey, now: Time, proposer: &mut Proposer) {
+    fn send_pending(&mut self, _: &StandaloneKey, now: Time, proposer: &mut Proposer) {
         self.tickets.release_all_but(tickets(&self.runs), proposer);
         for run in self.runs.values_mut() {
             let offer = offer(&run.state, now);
             run.outgoing.keep_offers(|task| offer.as_ref().is_some_and(|offer| offer.task == *task));
             let due = offer.and_then(|offer| run.outgoing.offer(offer.task.clone(), now, |_| offer));
-            due.into_iter().for_each(|offer| proposer.say(Output::Offer(offer)));
+            due.into_iter().for_each(|offer| proposer.emit(Output::Offer(offer)));
             let mut call = match run.state.run.kind {
                 Kind::Activity => {
-                    let asking = run.state.claim().filter(|claim| claim.stage == Stage::Asking);
-                    asking.map(|claim| message::of_ticket(Verb::Acquire, claim.ticket.clone()))
+                    let acquiring = run.state.claim().filter(|claim| claim.stage == Stage::Requested);
+                    acquiring.map(|claim| message::of_ticket(TicketMessage::Acquire, claim.ticket.clone()))
                 }
-                Kind::Operation => operation::owed(&run.state, now),
+                Kind::Operation => operation::due_call(&run.state, now),
             };
-            let mut owed = callback::due(&run.state, now);
-            owed.extend(call.as_ref().map(|message| message.entity));
+            let mut pending = callback::due(&run.state, now);
+            pending.extend(call.as_ref().map(|message| message.key));
             let compose = |entity| callback::compose(&run.state, entity).or_else(|| call.take());
-            for message in run.outgoing.messages(owed, now, compose) {
-                proposer.say(Output::Send(Box::new(message)));
+            for message in run.outgoing.messages(pending, now, compose) {
+                proposer.emit(Output::Send(Box::new(message)));
             }
         }
     }
@@ -209,7 +209,7 @@ impl Actor for Standalone {
     }
 
     fn is_due(&self, now: Time) -> bool {
-        // What a long poll counts may change without a decision.
+        // The change count that a long poll watches can advance without a decision.
         !self.watchers.is_empty() || self.wake_at(now).is_some_and(|at| at <= now)
     }
 
@@ -229,9 +229,9 @@ impl Actor for Standalone {
         self.runs.contains_key(run_id)
     }
 
-    fn load_run(&mut self, run_id: &str, world: &dyn World) {
+    fn load_run(&mut self, run_id: &str, reader: &dyn StateReader) {
         if !self.runs.contains_key(run_id)
-            && let Some(state) = world.standalone(&self.key.run(run_id))
+            && let Some(state) = reader.standalone(&self.key.run(run_id))
         {
             self.runs.insert(run_id.into(), Run::new(state));
         }
@@ -241,31 +241,31 @@ impl Actor for Standalone {
 impl Standalone {
     fn decide_one(
         &mut self,
-        stamp: &Stamp<'_>,
+        ctx: &DecisionContext<'_>,
         call: Call,
         request: &StandaloneRequest,
-        world: &dyn World,
+        reader: &dyn StateReader,
         batch: &mut Batch<Changes>,
     ) -> Result<Option<Reply>, Reject> {
         let current = self.current.as_ref().and_then(|current| self.runs.get(current));
         let current = current.map(|run| &*run.state);
         let started = match request {
             StandaloneRequest::StartActivity(request) => {
-                Some(activity::start(stamp, &self.key, current, request)?)
+                Some(activity::start(ctx, &self.key, current, request)?)
             }
             StandaloneRequest::StartOperation { request, endpoint_id } => {
-                Some(operation::start(stamp, &self.key, current, request, endpoint_id)?)
+                Some(operation::start(ctx, &self.key, current, request, endpoint_id)?)
             }
             _ => None,
         };
         if let Some(started) = started {
-            if let Some(turn) = started.turn {
-                prove(&turn.records)?;
-                self.keep(turn, batch);
+            if let Some(tx) = started.tx {
+                validate(&tx.records)?;
+                self.keep(tx, batch);
             }
             return Ok(Some(started.reply));
         }
-        let run_id = match (self.find(request.run_id(), world), request) {
+        let run_id = match (self.find(request.run_id(), reader), request) {
             (Err(_), StandaloneRequest::Ticket(..)) => return Ok(Some(Reply::Message(Outcome::Unknown))),
             (found, _) => found?,
         };
@@ -273,55 +273,56 @@ impl Standalone {
         match request {
             StandaloneRequest::Read { .. } => return Ok(Some(Reply::Standalone(Some(run.state.clone())))),
             StandaloneRequest::Watch { until, timeout_ms, .. } => {
-                if is_seen(&run.state, *until, stamp.now) {
+                if is_seen(&run.state, *until, ctx.now) {
                     return Ok(Some(Reply::Standalone(Some(run.state.clone()))));
                 }
-                let deadline = stamp.now + Duration::from_millis(*timeout_ms);
+                let deadline = ctx.now + Duration::from_millis(*timeout_ms);
                 self.watchers.push(Watcher { call, run_id, until: *until, deadline });
                 return Ok(None);
             }
             _ => {}
         }
-        let mut turn = Turn::new(stamp, (*run.state).clone());
-        let reply = decide(&mut turn, request)?;
-        prove(&turn.records)?;
-        // That an attempt was handed out may be lost with the leader, unless there must not be another.
-        let is_soft = matches!(request, StandaloneRequest::TakeActivity(_))
-            && turn.state.activity().is_some_and(|body| {
-                !activity::must_be_durable_before_dispatch(&body.activity) || mutant::is(Bug::OnceNotDurable)
+        let mut tx = Transaction::new(ctx, (*run.state).clone());
+        let reply = decide(&mut tx, request)?;
+        validate(&tx.records)?;
+        // The start of an attempt may be lost with the leader, unless the attempt must run at most once.
+        let is_soft = matches!(request, StandaloneRequest::StartActivityTask(_))
+            && tx.state.activity().is_some_and(|body| {
+                !activity::must_be_durable_before_dispatch(&body.activity)
+                    || mutant::is(Mutant::OnceNotDurable)
             });
         if is_soft {
-            self.keep_soft(turn);
-        } else if !turn.records.is_empty() {
-            self.keep(turn, batch);
+            self.keep_soft(tx);
+        } else if !tx.records.is_empty() {
+            self.keep(tx, batch);
         }
         Ok(Some(reply))
     }
 
-    /// The run that a request names; empty means the latest.
-    fn find(&mut self, run_id: &str, world: &dyn World) -> Result<Arc<str>, Reject> {
+    /// Loads the run that a request names. An empty id means the latest run.
+    fn find(&mut self, run_id: &str, reader: &dyn StateReader) -> Result<Arc<str>, Reject> {
         let wanted: Arc<str> = match (run_id.is_empty(), &self.current) {
             (false, _) => run_id.into(),
             (true, Some(current)) => current.clone(),
             (true, None) => return Err(unknown(&self.key)),
         };
-        self.load_run(&wanted, world);
+        self.load_run(&wanted, reader);
         let is_there = self.runs.get(&wanted).is_some_and(|run| !run.state.deleted);
         if is_there { Ok(wanted) } else { Err(unknown(&self.key)) }
     }
 
-    fn keep_soft(&mut self, turn: Turn<'_>) {
-        let Some(run) = self.runs.get_mut(&turn.state.run.run.run_id) else { return };
-        if !turn.records.is_empty() {
-            run.soft_since.get_or_insert(turn.stamp.now);
-            run.soft.extend(turn.records);
-            run.state = Arc::new(turn.state);
+    fn keep_soft(&mut self, tx: Transaction<'_>) {
+        let Some(run) = self.runs.get_mut(&tx.state.run.run.run_id) else { return };
+        if !tx.records.is_empty() {
+            run.soft_since.get_or_insert(tx.ctx.now);
+            run.soft.extend(tx.records);
+            run.state = Arc::new(tx.state);
         }
     }
 
-    /// Takes over what a turn decided, behind the records that waited for it.
-    fn keep(&mut self, turn: Turn<'_>, batch: &mut Batch<Changes>) {
-        let Turn { state, records, .. } = turn;
+    /// Adds a decision to the batch, after the run's soft records.
+    fn keep(&mut self, tx: Transaction<'_>, batch: &mut Batch<Changes>) {
+        let Transaction { state, records, .. } = tx;
         let run_id = state.run.run.run_id.clone();
         if !self.runs.contains_key(&run_id) {
             self.current = Some(run_id.clone());
@@ -332,7 +333,7 @@ impl Standalone {
             .or_insert_with(|| Run::new(Arc::new(standalone::Standalone::fresh(state.run.clone()))));
         let position = batch.changes.iter().position(|change| change.run == state.run);
         let position = position.unwrap_or_else(|| {
-            // The state and its row in lists. Later growth is weighed as records.
+            // The state and its visibility row. Later growth is counted as records.
             batch.weigh_run(&state.run.run.run_id, 2 * codec::size(&state));
             let (run, version) = (state.run.clone(), state.version);
             batch.changes.push(StandaloneChange { run, version, records: Vec::new(), prepared: None });
@@ -356,24 +357,24 @@ fn unknown(key: &StandaloneKey) -> Reject {
     Reject::NotFound(format!("{} not found for ID: {}", key.kind.noun(), key.id()))
 }
 
-/// The task that a worker is to have now.
+/// The offer for the activity's pending task, if it has one.
 fn offer(state: &standalone::Standalone, now: Time) -> Option<Offer> {
-    let owed = matches!(state.run.kind, Kind::Activity).then(|| activity::owed(state, now))??;
+    let pending = matches!(state.run.kind, Kind::Activity).then(|| activity::pending_task(state, now))??;
     Some(Offer {
         run: state.run.run.clone(),
-        queue: owed.queue.to_owned(),
-        task: OfferedTask::StandaloneActivity { attempt: owed.attempt, stamp: owed.stamp },
-        scheduled_time: owed.scheduled_time,
-        priority: owed.priority,
-        fairness: owed.fairness,
-        // Wherever its queue says.
+        queue: pending.queue.to_owned(),
+        task: OfferedTask::StandaloneActivity { attempt: pending.attempt, stamp: pending.stamp },
+        scheduled_time: pending.scheduled_time,
+        priority: pending.priority,
+        fairness: pending.fairness,
+        // Routed by the queue's routing config alone.
         placement: Placement::default(),
         deadline: None,
     })
 }
 
-/// Whether a long poll has what it waits for. A count that is not the one seen says that something happened:
-/// it can also be a smaller one, if what was seen was lost with its leader.
+/// Whether a long poll's condition is met. Any different change count qualifies, even a smaller one: the state that the
+/// caller saw may have been lost with its leader.
 fn is_seen(state: &standalone::Standalone, until: Until, now: Time) -> bool {
     match until {
         Until::Closed => !state.is_running(),
@@ -382,38 +383,38 @@ fn is_seen(state: &standalone::Standalone, until: Until, now: Time) -> bool {
     }
 }
 
-fn decide(turn: &mut Turn<'_>, request: &StandaloneRequest) -> Result<Reply, Reject> {
+fn decide(tx: &mut Transaction<'_>, request: &StandaloneRequest) -> Result<Reply, Reject> {
     match request {
-        StandaloneRequest::Cancel(asked) => control::request_cancel(turn, asked),
-        StandaloneRequest::Terminate(asked) => control::terminate(turn, asked),
-        StandaloneRequest::Delete { .. } => Ok(control::delete(turn)),
-        StandaloneRequest::TakeActivity(take) => Ok(activity::take(turn, take)),
-        StandaloneRequest::Ticket(verb, ticket) => Ok(Reply::Message(activity::hear(turn, *verb, ticket))),
-        StandaloneRequest::ReturnActivity(token) => Ok(activity::take_back(turn, token)),
+        StandaloneRequest::Cancel(request) => control::request_cancel(tx, request),
+        StandaloneRequest::Terminate(request) => control::terminate(tx, request),
+        StandaloneRequest::Delete { .. } => Ok(control::delete(tx)),
+        StandaloneRequest::StartActivityTask(request) => Ok(activity::start_task(tx, request)),
+        StandaloneRequest::Ticket(kind, ticket) => {
+            Ok(Reply::Message(activity::on_semaphore_message(tx, *kind, ticket)))
+        }
+        StandaloneRequest::ReturnActivity(token) => Ok(activity::undo_start(tx, token)),
         StandaloneRequest::CompleteActivity { reference, request } => {
-            activity::complete(turn, reference, request)
+            activity::complete(tx, reference, request)
         }
-        StandaloneRequest::FailActivity { reference, request } => activity::fail(turn, reference, request),
-        StandaloneRequest::CancelActivity { reference, request } => {
-            activity::cancel(turn, reference, request)
-        }
+        StandaloneRequest::FailActivity { reference, request } => activity::fail(tx, reference, request),
+        StandaloneRequest::CancelActivity { reference, request } => activity::cancel(tx, reference, request),
         StandaloneRequest::HeartbeatActivity { reference, details, identity } => {
-            activity::heartbeat(turn, reference, details.as_deref(), identity)
+            activity::heartbeat(tx, reference, details.as_deref(), identity)
         }
-        StandaloneRequest::PauseActivity(request) => activity::pause(turn, request),
-        StandaloneRequest::UnpauseActivity(request) => activity::unpause(turn, request),
-        StandaloneRequest::ResetActivity(request) => activity::reset(turn, request),
-        StandaloneRequest::UpdateActivityOptions(request) => activity::update_options(turn, request),
+        StandaloneRequest::PauseActivity(request) => activity::pause(tx, request),
+        StandaloneRequest::UnpauseActivity(request) => activity::unpause(tx, request),
+        StandaloneRequest::ResetActivity(request) => activity::reset(tx, request),
+        StandaloneRequest::UpdateActivityOptions(request) => activity::update_options(tx, request),
         StandaloneRequest::OperationCalled { call, outcome, .. } => {
-            operation::called(turn, *call, outcome);
+            operation::called(tx, *call, outcome);
             Ok(Reply::Done)
         }
         StandaloneRequest::CallbackDelivered { delivery, outcome, .. } => {
-            callback::record_attempt(turn, *delivery, outcome);
+            callback::record_attempt(tx, *delivery, outcome);
             Ok(Reply::Done)
         }
         StandaloneRequest::CompleteOperation { completion, by_run, from_namespace, .. } => {
-            let outcome = operation::completed(turn, completion, by_run, from_namespace);
+            let outcome = operation::completed(tx, completion, by_run, from_namespace);
             Ok(Reply::Message(Outcome::Nexus(Box::new(outcome))))
         }
         StandaloneRequest::StartActivity(_)

@@ -1,8 +1,8 @@
-//! A workflow in memory: the runs of one workflow id, and who watches them.
+//! The actor of a workflow: the runs of one workflow id, and their long polls.
 
 mod decide;
+mod dedup;
 mod import;
-mod repeated;
 mod reset;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
@@ -10,59 +10,59 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use decide::RunChanges;
 
 use super::{
-    Answer, Call, Offer, OfferedTask, Output, World,
-    actors::{Actor, Actors, Batch, WAKES_PER_TURN_MAX},
-    held_back::HeldBack,
+    Call, CallReply, Offer, OfferedTask, Output, StateReader,
+    actors::{Actor, Actors, Batch, WAKES_PER_TICK_MAX},
+    deferred::DeferredTasks,
     outgoing::Outgoing,
     proposer::Proposer,
     semaphore::Tickets,
 };
 use crate::{
     base::{
+        context::DecisionContext,
         fairness::Fairness,
         key::{RunKey, WorkflowKey},
         rows::{self, Kind},
         shared::Shared,
-        stamp::Stamp,
         time::Time,
     },
     entity::entry::Part,
     semaphore::Ticket,
     workflow::{
+        clock_rollback,
         decide::time_skipping,
         execution::Execution,
+        leader_state::{LeaderState, QUERY_TIMEOUT, QueryState},
         message,
         pending::{self, PendingRow, PendingRowTask, PendingTask},
         record::Record,
         reply::{Reply, StateReply},
         request::{Request, Until},
-        set_back,
         versioning::Versioning,
-        volatile::{QUERY_TIMEOUT, QueryState, Volatile},
     },
 };
 
-/// Workflows kept in memory after they have nothing more to do: they may be asked for again soon.
+/// Maximum idle workflows that stay in memory, as a cache for further requests.
 pub const ACTORS_IDLE_MAX: usize = 128;
-/// How long.
+/// How long an idle workflow stays in memory.
 pub const ACTOR_IDLE_KEPT: Duration = Duration::from_secs(10);
-/// Runs that a new leader looks at together.
-pub const OWING_PAGE_RUNS: usize = 64;
-/// Tasks of one queue that a new leader offers at once.
-const TOLD_AT_ONCE_MAX: usize = 64;
-/// A look at a slot counts for at least so many runs.
-const SLOT_LOOK_COST: usize = 8;
-/// Records that nobody waits for are written with the next change, or after this time.
+/// The number of runs with pending tasks that a new leader scans per tick.
+pub const TAKEOVER_PAGE_RUNS: usize = 64;
+/// Maximum tasks per queue that a new leader offers immediately. The rest are deferred.
+const OFFERED_AT_ONCE_MAX: usize = 64;
+/// The minimum cost of scanning a slot, in runs.
+const SLOT_SCAN_COST: usize = 8;
+/// Maximum delay before soft records are written, if no other change carries them.
 pub(super) const SOFT_RECORDS_DELAY: Duration = Duration::from_millis(100);
-/// How long before its time is up a query is told that there is nobody to answer it.
-const LAST_CALL_BEFORE: Duration = Duration::from_secs(1);
+/// How long before its deadline a query is rejected for lack of workers.
+const NO_POLLER_MARGIN: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
 pub(super) struct Workflow {
     key: WorkflowKey,
     /// The latest run.
     current: Option<Arc<str>>,
-    /// Boxed, because a map makes room for many and nearly all workflows have one.
+    /// Boxed, because a B-tree node allocates space for many values and nearly all workflows have one run.
     runs: BTreeMap<Arc<str>, Box<Run>>,
     watchers: Vec<Watcher>,
     tickets: Tickets,
@@ -70,14 +70,14 @@ pub(super) struct Workflow {
 
 #[derive(Debug)]
 pub(super) struct Run {
-    /// The state with everything decided so far, committed or on its way.
+    /// Includes all decisions so far, committed or in flight.
     execution: Shared<Execution>,
-    volatile: Volatile,
-    /// Records already in `execution` that wait for a change to travel with.
+    leader_state: LeaderState,
+    /// Soft records: already applied to `execution`, and written lazily with the next change. No caller waits for them.
     soft: Vec<Record>,
     soft_since: Option<Time>,
     outgoing: Outgoing,
-    /// On which version of its workers the run was when queues were told of its tasks.
+    /// The run's versioning state when its tasks were last offered.
     offered_on: Shared<Versioning>,
 }
 
@@ -91,34 +91,34 @@ struct Watcher {
 }
 
 impl Run {
-    fn new(execution: impl Into<Shared<Execution>>, volatile: Volatile) -> Box<Run> {
+    fn new(execution: impl Into<Shared<Execution>>, leader_state: LeaderState) -> Box<Run> {
         let execution = execution.into();
         Box::new(Run {
             offered_on: execution.versioning.clone(),
             execution,
-            volatile,
+            leader_state,
             soft: Vec::new(),
             soft_since: None,
             outgoing: Outgoing::default(),
         })
     }
 
-    /// When records that waited for a change have waited long enough.
+    /// The time by which the soft records must be written.
     fn soft_until(&self) -> Option<Time> {
         self.soft_since.map(|since| since + SOFT_RECORDS_DELAY)
     }
 
-    /// The offers that are to be made now.
+    /// The offers that are due now.
     fn offers(&mut self, key: RunKey, now: Time) -> Vec<Offer> {
-        let owed = owed(&self.execution, &self.volatile, now);
+        let due = due_tasks(&self.execution, &self.leader_state, now);
         if self.offered_on != self.execution.versioning {
-            // What was offered to the workers of another version is offered to those of this one.
+            // The version changed, so offer all tasks again to the new version's workers.
             self.outgoing.keep_offers(|_| false);
             self.offered_on = self.execution.versioning.clone();
         }
-        self.outgoing.keep_offers(|task| owed.binary_search_by(|owed| owed.task.cmp(task)).is_ok());
+        self.outgoing.keep_offers(|task| due.binary_search_by(|due| due.task.cmp(task)).is_ok());
         let mut offers = Vec::new();
-        for Owed { task, queue, scheduled_time, priority, fairness, deadline } in owed {
+        for DueTask { task, queue, scheduled_time, priority, fairness, deadline } in due {
             let execution = &self.execution;
             offers.extend(self.outgoing.offer(task, now, |task| Offer {
                 run: key.clone(),
@@ -136,11 +136,11 @@ impl Run {
 }
 
 impl Workflow {
-    /// Brings a run into memory, if it exists.
-    fn load(&mut self, run_id: &str, world: &dyn World) -> Option<&mut Run> {
+    /// Loads a run, if it exists.
+    fn load(&mut self, run_id: &str, reader: &dyn StateReader) -> Option<&mut Run> {
         if !self.runs.contains_key(run_id) {
-            let execution = world.execution(&self.key.run(run_id))?;
-            self.runs.insert(run_id.into(), Run::new(execution, Volatile::default()));
+            let execution = reader.execution(&self.key.run(run_id))?;
+            self.runs.insert(run_id.into(), Run::new(execution, LeaderState::default()));
         }
         self.runs.get_mut(run_id).map(|run| &mut **run)
     }
@@ -149,8 +149,8 @@ impl Workflow {
         let run = self.runs.get(run_id)?;
         Some(StateReply {
             execution: run.execution.arc(),
-            started: run.volatile.started.clone(),
-            speculative: run.volatile.speculative.clone(),
+            started: run.leader_state.started.clone(),
+            speculative: run.leader_state.speculative.clone(),
             is_current: self.current.as_deref() == Some(run_id),
         })
     }
@@ -158,24 +158,24 @@ impl Workflow {
     fn is_seen(&self, watcher: &Watcher) -> bool {
         self.runs.get(&watcher.run_id).is_none_or(|run| {
             let execution = &run.execution;
-            let is_written = run.volatile.speculative.is_none();
-            let unwritten = i64::from(run.volatile.started.is_some() && is_written);
-            let is_told = match &watcher.until {
+            let is_written = run.leader_state.speculative.is_none();
+            let unwritten = i64::from(run.leader_state.started.is_some() && is_written);
+            let is_satisfied = match &watcher.until {
                 Until::Closed => false,
-                Until::Rests => execution.is_paused(),
+                Until::ClosedOrPaused => execution.is_paused(),
                 Until::Events(seen) => {
                     execution.is_paused() || execution.history_length() + unwritten > *seen
                 }
                 Until::Forwarded(id) => time_skipping::forwarded(execution, id).is_some(),
             };
-            is_told || !execution.is_running()
+            is_satisfied || !execution.is_running()
         })
     }
 
     /// Whether a worker holds a workflow task of the current run.
     pub(super) fn holds_task(&self) -> bool {
         let run = self.current.as_ref().and_then(|current| self.runs.get(current));
-        run.is_some_and(|run| run.volatile.started.is_some())
+        run.is_some_and(|run| run.leader_state.started.is_some())
     }
 }
 
@@ -188,12 +188,12 @@ impl Actor for Workflow {
     const IDLE_MAX: usize = ACTORS_IDLE_MAX;
     const IDLE_KEPT: Duration = ACTOR_IDLE_KEPT;
 
-    fn load(key: &WorkflowKey, world: &dyn World) -> Workflow {
+    fn load(key: &WorkflowKey, reader: &dyn StateReader) -> Workflow {
         let (runs, watchers) = (BTreeMap::new(), Vec::new());
         let mut workflow =
             Workflow { key: key.clone(), current: None, runs, watchers, tickets: Tickets::default() };
-        if let Some(run_id) = world.current(key) {
-            workflow.load(&run_id, world);
+        if let Some(run_id) = reader.current(key) {
+            workflow.load(&run_id, reader);
             workflow.current = Some(run_id.into());
             workflow.tickets = Tickets::new(tickets(&workflow.runs));
         }
@@ -204,22 +204,22 @@ impl Actor for Workflow {
         &mut self,
         call: Option<Call>,
         request: Request,
-        stamp: &Stamp<'_>,
+        ctx: &DecisionContext<'_>,
         batch: &mut Batch<RunChanges>,
-        world: &dyn World,
+        reader: &dyn StateReader,
     ) {
-        batch.decide_request(self, call, &request, stamp, world);
+        batch.decide_request(self, call, &request, ctx, reader);
     }
 
-    fn wake(&mut self, stamp: &Stamp<'_>, batch: &mut Batch<RunChanges>, world: &dyn World) {
-        batch.decide_request(self, None, &Request::Wake, stamp, world);
+    fn wake(&mut self, ctx: &DecisionContext<'_>, batch: &mut Batch<RunChanges>, reader: &dyn StateReader) {
+        batch.decide_request(self, None, &Request::Wake, ctx, reader);
     }
 
-    fn seal(&mut self, _: &Stamp<'_>, batch: &mut Batch<RunChanges>) -> Option<Part> {
+    fn seal(&mut self, _: &DecisionContext<'_>, batch: &mut Batch<RunChanges>) -> Option<Part> {
         batch.seal(self)
     }
 
-    fn watched(&mut self, now: Time) -> Vec<Answer> {
+    fn watched(&mut self, now: Time) -> Vec<CallReply> {
         let (done, waiting): (Vec<_>, Vec<_>) = std::mem::take(&mut self.watchers)
             .into_iter()
             .partition(|watcher| watcher.deadline <= now || self.is_seen(watcher));
@@ -228,9 +228,9 @@ impl Actor for Workflow {
         done.into_iter().filter_map(answer).collect()
     }
 
-    fn is_asking(&self) -> bool {
-        let mut volatile = self.runs.values().map(|run| &run.volatile);
-        volatile.any(|known| {
+    fn awaits_response(&self) -> bool {
+        let mut leader_state = self.runs.values().map(|run| &run.leader_state);
+        leader_state.any(|known| {
             known.started.is_some()
                 || known.speculative.is_some()
                 || !known.queries.is_empty()
@@ -238,12 +238,12 @@ impl Actor for Workflow {
         })
     }
 
-    /// Earlier runs of a chain need no memory: their rows wake them.
-    fn let_go(&mut self) -> Option<Time> {
+    /// Evicts earlier runs of the chain. Their wake-up rows reload them.
+    fn trim(&mut self) -> Option<Time> {
         let mut due = Vec::new();
         self.runs.retain(|id, run| {
             let keep = self.current.as_ref() == Some(id)
-                || !run.volatile.queries.is_empty()
+                || !run.leader_state.queries.is_empty()
                 || !run.soft.is_empty()
                 || !pending::messages(&run.execution).is_empty()
                 || self.watchers.iter().any(|watcher| watcher.run_id == *id);
@@ -255,31 +255,31 @@ impl Actor for Workflow {
         due.into_iter().min()
     }
 
-    fn forget(&mut self, call: Call) {
+    fn cancel_call(&mut self, call: Call) {
         self.watchers.retain(|watcher| watcher.call != call);
         for run in self.runs.values_mut() {
-            run.volatile.queries.retain(|_, query| query.call != call);
-            // What it asked for goes on without it.
-            run.volatile.update_waiters.retain(|waiter| waiter.call != call);
+            run.leader_state.queries.retain(|_, query| query.call != call);
+            // The update itself continues without its caller.
+            run.leader_state.update_waiters.retain(|waiter| waiter.call != call);
         }
     }
 
     fn into_calls(self) -> Vec<Call> {
         let in_runs = self.runs.values().flat_map(|run| {
-            let updates = run.volatile.update_waiters.iter().map(|waiter| waiter.call);
-            run.volatile.queries.values().map(|query| query.call).chain(updates)
+            let updates = run.leader_state.update_waiters.iter().map(|waiter| waiter.call);
+            run.leader_state.queries.values().map(|query| query.call).chain(updates)
         });
         in_runs.chain(self.watchers.iter().map(|watcher| watcher.call)).collect()
     }
 
-    fn reach_out(&mut self, key: &WorkflowKey, now: Time, proposer: &mut Proposer) {
+    fn send_pending(&mut self, key: &WorkflowKey, now: Time, proposer: &mut Proposer) {
         self.tickets.release_all_but(tickets(&self.runs), proposer);
         for (id, run) in &mut self.runs {
-            run.offers(key.run(id), now).into_iter().for_each(|offer| proposer.say(Output::Offer(offer)));
-            let owed = pending::due_messages(&run.execution, now);
+            run.offers(key.run(id), now).into_iter().for_each(|offer| proposer.emit(Output::Offer(offer)));
+            let due = pending::due_messages(&run.execution, now);
             let compose = |entity| message::compose(&run.execution, entity);
-            for message in run.outgoing.messages(owed, now, compose) {
-                proposer.say(Output::Send(Box::new(message)));
+            for message in run.outgoing.messages(due, now, compose) {
+                proposer.emit(Output::Send(Box::new(message)));
             }
         }
     }
@@ -290,7 +290,7 @@ impl Actor for Workflow {
 
     fn wake_at(&self, now: Time) -> Option<Time> {
         let runs = self.runs.values().flat_map(|run| {
-            let due = pending::wake_at_of_leader(&run.execution, &run.volatile, now);
+            let due = pending::wake_at_of_leader(&run.execution, &run.leader_state, now);
             [due, run.soft_until()].into_iter().flatten()
         });
         runs.chain(self.watchers.iter().map(|watcher| watcher.deadline)).min()
@@ -304,14 +304,14 @@ impl Actor for Workflow {
         self.watchers.is_empty()
             && self.runs.values().all(|run| {
                 run.soft.is_empty()
-                    && run.volatile.started.is_none()
-                    && run.volatile.queries.is_empty()
-                    && run.volatile.speculative.is_none()
-                    && run.volatile.update_waiters.is_empty()
-                    && run.volatile.updates.iter().all(|update| update.noted && !update.sent)
+                    && run.leader_state.started.is_none()
+                    && run.leader_state.queries.is_empty()
+                    && run.leader_state.speculative.is_none()
+                    && run.leader_state.update_waiters.is_empty()
+                    && run.leader_state.updates.iter().all(|update| update.persisted && !update.sent)
                     && !run.outgoing.has_sent()
-                    && !run.volatile.moved_to_normal
-                    && !pending::lacks_task_for_updates(&run.execution, &run.volatile)
+                    && !run.leader_state.moved_to_normal
+                    && !pending::lacks_task_for_updates(&run.execution, &run.leader_state)
             })
     }
 
@@ -328,43 +328,43 @@ impl Actor for Workflow {
         self.runs.contains_key(run_id)
     }
 
-    fn load_run(&mut self, run_id: &str, world: &dyn World) {
-        self.load(run_id, world);
+    fn load_run(&mut self, run_id: &str, reader: &dyn StateReader) {
+        self.load(run_id, reader);
     }
 }
 
 impl Actors<Workflow> {
-    /// Looks at a page of the runs that owe tasks; calls are served between two pages. Tasks are offered from their
-    /// rows where these suffice. Once a queue has been told of many, the others are held back.
+    /// Scans one page of the runs with pending tasks; calls are served between pages. Tasks are offered directly from
+    /// their rows where possible. After many offers to one queue, its remaining tasks are deferred.
     pub(super) fn take_over_page(
         &mut self,
         now: Time,
         takeover: &mut Takeover,
-        held_back: &mut HeldBack,
-        world: &dyn World,
+        deferred: &mut DeferredTasks,
+        reader: &dyn StateReader,
         proposer: &mut Proposer,
     ) {
-        let mut budget = OWING_PAGE_RUNS;
+        let mut budget = TAKEOVER_PAGE_RUNS;
         while budget > 0
             && let Some(&slot) = takeover.slots.last()
         {
-            let from = rows::owed_after(slot, takeover.last.as_ref());
-            let page = world.first_rows(from, rows::kind_end(slot, Kind::Owed), budget);
-            for (row, owed) in &page {
+            let from = rows::pending_after(slot, takeover.last.as_ref());
+            let page = reader.first_rows(from, rows::kind_end(slot, Kind::PendingTasks), budget);
+            for (row, pending) in &page {
                 let Some(run) = rows::parse_run_row(row) else { continue };
                 takeover.last = Some(run.clone());
-                let owed = PendingRow::decode(owed).unwrap_or_default();
-                if let Some(task) = owed.only_workflow_task() {
-                    let told = takeover.told.entry(task.queue.clone()).or_default();
-                    *told += 1;
-                    if *told > TOLD_AT_ONCE_MAX {
-                        held_back.add_untold(now, run, task);
+                let pending = PendingRow::decode(pending).unwrap_or_default();
+                if let Some(task) = pending.only_workflow_task() {
+                    let offered = takeover.offered.entry(task.queue.clone()).or_default();
+                    *offered += 1;
+                    if *offered > OFFERED_AT_ONCE_MAX {
+                        deferred.add_unoffered(now, run, task);
                         continue;
                     }
                 }
-                // An earlier run of a chain may still owe a message.
-                if !self.offer_from_row(now, &run, owed, proposer) {
-                    self.take_over(now, &run.workflow, &run.run_id, world, proposer);
+                // An earlier run of a chain may still have a pending message.
+                if !self.offer_from_row(now, &run, pending, proposer) {
+                    self.take_over(now, &run.workflow, &run.run_id, reader, proposer);
                 }
             }
             budget -= page.len();
@@ -375,79 +375,86 @@ impl Actors<Workflow> {
         }
     }
 
-    /// Offers the tasks of a run that were held back.
+    /// Offers the deferred tasks of a run.
     pub(super) fn release_run(
         &mut self,
         now: Time,
         run: &RunKey,
-        world: &dyn World,
+        reader: &dyn StateReader,
         proposer: &mut Proposer,
     ) {
-        let owed = world.row(&rows::run_row(Kind::Owed, run)).and_then(|row| PendingRow::decode(&row).ok());
-        if !self.offer_from_row(now, run, owed.unwrap_or_default(), proposer) {
-            self.release(now, &run.workflow, &run.run_id, world, proposer);
+        let pending =
+            reader.row(&rows::run_row(Kind::PendingTasks, run)).and_then(|row| PendingRow::decode(&row).ok());
+        if !self.offer_from_row(now, run, pending.unwrap_or_default(), proposer) {
+            self.release(now, &run.workflow, &run.run_id, reader, proposer);
         }
     }
 
-    /// Offers the tasks of a run without reading its state. False if that is needed, or the leader knows more than
-    /// the row.
-    fn offer_from_row(&mut self, now: Time, run: &RunKey, owed: PendingRow, proposer: &mut Proposer) -> bool {
-        if !owed.suffices(now) || self.knows(&run.workflow) {
+    /// Offers the tasks of a run without loading its state. Returns false if the row is insufficient or the workflow is
+    /// in memory.
+    fn offer_from_row(
+        &mut self,
+        now: Time,
+        run: &RunKey,
+        pending: PendingRow,
+        proposer: &mut Proposer,
+    ) -> bool {
+        if !pending.suffices(now) || self.knows(&run.workflow) {
             return false;
         }
         let mut outgoing = Outgoing::default();
-        for offer in owed.tasks.into_iter().map(|task| offer_of(run, task)) {
+        for offer in pending.tasks.into_iter().map(|task| offer_of(run, task)) {
             if let Some(offer) = outgoing.offer(offer.task.clone(), now, |_| offer) {
-                proposer.say(Output::Offer(offer));
+                proposer.emit(Output::Offer(offer));
             }
         }
-        self.park(run.workflow.clone(), run.run_id.clone(), outgoing, owed.wake_at);
+        self.park(run.workflow.clone(), run.run_id.clone(), outgoing, pending.wake_at);
         true
     }
 
-    /// Wakes sleeping runs whose wake-up was written down later than it is now: a clock was set back, and they would
-    /// sleep for as long as it was wrong. A new leader looks for them, a page in each turn. `unseen` has the slots
-    /// that nobody has looked at, each with the time to go on with.
-    pub(super) fn wake_set_back(
+    /// Wakes runs whose wake-up row was written at a time that is still in the future. The clock has jumped backward,
+    /// and they would otherwise sleep for the length of the jump. A new leader scans one page per tick. `unseen` holds
+    /// the remaining slots, each with the time to resume from.
+    pub(super) fn wake_after_clock_jump(
         &mut self,
         now: Time,
         unseen: &mut BTreeMap<u16, Time>,
-        world: &dyn World,
+        reader: &dyn StateReader,
         proposer: &mut Proposer,
     ) {
-        let mut budget = WAKES_PER_TURN_MAX;
+        let mut budget = WAKES_PER_TICK_MAX;
         while budget > 0
             && let Some((slot, from)) = unseen.pop_first()
         {
             let (first, end) = (rows::time_key(slot, Kind::Wake, from), rows::kind_end(slot, Kind::Wake));
-            let page = world.first_rows(first, end, budget);
+            let page = reader.first_rows(first, end, budget);
             if page.len() == budget
                 && let Some((last, _)) = page.last().and_then(|(row, _)| rows::parse_wake(row))
             {
-                // More than a page at one moment are not looked at again and again.
+                // Always advance, even if more than a page of rows have the same time.
                 unseen.insert(slot, if last > from { last } else { Time(last.0 + 1) });
             }
-            // An empty slot is not free either.
-            budget -= page.len().max(SLOT_LOOK_COST).min(budget);
+            // Scanning an empty slot also has a cost.
+            budget -= page.len().max(SLOT_SCAN_COST).min(budget);
             for (row, written) in &page {
-                if set_back::is_ahead(rows::wake_written(written), now)
+                if clock_rollback::is_ahead(rows::wake_written(written), now)
                     && let Some((_, run)) = rows::parse_wake(row)
                 {
-                    self.wake(now, &run.workflow, &run.run_id, world, proposer);
+                    self.wake(now, &run.workflow, &run.run_id, reader, proposer);
                 }
             }
         }
     }
 }
 
-/// How far a new leader has looked for runs that owe something.
+/// The progress of a new leader's scan for runs with pending tasks.
 #[derive(Debug, Default)]
 pub(super) struct Takeover {
-    /// Those that are left, the current one last.
+    /// The remaining slots, the current one last.
     slots: Vec<u16>,
     last: Option<RunKey>,
-    /// How many tasks were found for each queue.
-    told: BTreeMap<String, usize>,
+    /// The number of tasks found so far, by queue.
+    offered: BTreeMap<String, usize>,
 }
 
 impl Takeover {
@@ -460,13 +467,13 @@ impl Takeover {
     }
 }
 
-fn offer_of(run: &RunKey, owed: PendingRowTask) -> Offer {
-    let PendingRowTask { queue, scheduled_event_id, attempt, fairness, placement, .. } = owed;
-    let task = match owed.activity_stamp {
+fn offer_of(run: &RunKey, pending: PendingRowTask) -> Offer {
+    let PendingRowTask { queue, scheduled_event_id, attempt, fairness, placement, .. } = pending;
+    let task = match pending.activity_stamp {
         Some(stamp) => OfferedTask::Activity { scheduled_event_id, attempt, stamp },
         None => OfferedTask::Workflow { scheduled_event_id, attempt, sticky: false, stamp: 0 },
     };
-    let (scheduled_time, priority) = (owed.since, owed.priority_key);
+    let (scheduled_time, priority) = (pending.since, pending.priority_key);
     Offer { run: run.clone(), queue, task, scheduled_time, priority, placement, fairness, deadline: None }
 }
 
@@ -474,8 +481,8 @@ fn tickets(runs: &BTreeMap<Arc<str>, Box<Run>>) -> impl Iterator<Item = &Ticket>
     runs.values().flat_map(|run| run.execution.claims()).map(|claim| &claim.ticket)
 }
 
-/// A task that a queue is to be told of.
-struct Owed<'a> {
+/// A pending task that is to be offered to its queue.
+struct DueTask<'a> {
     task: OfferedTask,
     queue: &'a str,
     scheduled_time: Time,
@@ -484,10 +491,10 @@ struct Owed<'a> {
     deadline: Option<Time>,
 }
 
-fn owed<'a>(execution: &'a Execution, volatile: &'a Volatile, now: Time) -> Vec<Owed<'a>> {
-    let mut owed: Vec<Owed<'_>> = pending::tasks(execution, volatile, now)
+fn due_tasks<'a>(execution: &'a Execution, leader_state: &'a LeaderState, now: Time) -> Vec<DueTask<'a>> {
+    let mut due: Vec<DueTask<'_>> = pending::tasks(execution, leader_state, now)
         .into_iter()
-        .filter_map(|todo| match todo {
+        .filter_map(|pending_task| match pending_task {
             PendingTask::WorkflowTask {
                 queue,
                 sticky,
@@ -499,7 +506,7 @@ fn owed<'a>(execution: &'a Execution, volatile: &'a Volatile, now: Time) -> Vec<
                 let priority = execution.start.priority.as_ref();
                 let (priority, fairness) = (priority.map_or(0, |p| p.priority_key), Fairness::of(priority));
                 let task = OfferedTask::Workflow { scheduled_event_id, attempt, sticky, stamp };
-                Some(Owed { task, queue, scheduled_time, priority, fairness, deadline: None })
+                Some(DueTask { task, queue, scheduled_time, priority, fairness, deadline: None })
             }
             PendingTask::ActivityTask {
                 queue,
@@ -511,18 +518,18 @@ fn owed<'a>(execution: &'a Execution, volatile: &'a Volatile, now: Time) -> Vec<
                 fairness,
             } => {
                 let task = OfferedTask::Activity { scheduled_event_id, attempt, stamp };
-                Some(Owed { task, queue, scheduled_time, priority, fairness, deadline: None })
+                Some(DueTask { task, queue, scheduled_time, priority, fairness, deadline: None })
             }
             PendingTask::Wake(_) => None,
         })
         .collect();
-    let task_waits = owed.first().is_some_and(|owed| matches!(owed.task, OfferedTask::Workflow { .. }));
-    for (id, query) in &volatile.queries {
-        let scheduled_time = execution.world_time(query.offered);
-        let last_call = execution.world_time(query.deadline) - LAST_CALL_BEFORE;
+    let task_waits = due.first().is_some_and(|due| matches!(due.task, OfferedTask::Workflow { .. }));
+    for (id, query) in &leader_state.queries {
+        let scheduled_time = execution.wall_time(query.offered);
+        let reject_at = execution.wall_time(query.deadline) - NO_POLLER_MARGIN;
         let (sticky, deadline) = match query.state {
-            QueryState::Direct { sticky } => (sticky, (!sticky).then_some(last_call)),
-            // No worker gets it this way, but the queue says if there is none.
+            QueryState::Direct { sticky } => (sticky, (!sticky).then_some(reject_at)),
+            // No worker will get a buffered query from the queue, but the queue reports if there are no workers.
             QueryState::Buffered if task_waits && scheduled_time + QUERY_TIMEOUT <= now => (false, None),
             QueryState::Buffered | QueryState::Attached => continue,
         };
@@ -531,9 +538,9 @@ fn owed<'a>(execution: &'a Execution, volatile: &'a Volatile, now: Time) -> Vec<
             _ => execution.task_queue(),
         };
         let (task, fairness) = (OfferedTask::Query { id: *id, sticky }, Fairness::default());
-        owed.push(Owed { task, queue, scheduled_time, priority: 0, fairness, deadline });
+        due.push(DueTask { task, queue, scheduled_time, priority: 0, fairness, deadline });
     }
-    // In the order of tasks, so that one is found among many.
-    owed.sort_unstable_by(|one, other| one.task.cmp(&other.task));
-    owed
+    // Sorted for binary search.
+    due.sort_unstable_by(|one, other| one.task.cmp(&other.task));
+    due
 }

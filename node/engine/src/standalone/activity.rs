@@ -1,8 +1,8 @@
-//! Activities that run on their own: the attempts of one, from its start to its outcome.
+//! Standalone activities: their attempts, from start to outcome.
 //!
-//! As with a workflow's activity, that an attempt was handed out is recorded and nobody waits for it, unless
-//! it is the only one that is allowed ([`must_be_durable_before_dispatch`]); a token is proof enough that
-//! its attempt was started.
+//! As for a workflow's activity, the start of an attempt is recorded, but dispatch does not wait for the commit unless
+//! only one attempt is allowed ([`must_be_durable_before_dispatch`]). The task token proves that the attempt was
+//! started.
 
 mod describe;
 mod dispatch;
@@ -14,7 +14,7 @@ mod timeout;
 
 pub(super) use describe::status;
 pub use describe::{Shown, info, outcome};
-pub use dispatch::{Owed, hear, owed, take, take_back};
+pub use dispatch::{PendingAttempt, on_semaphore_message, pending_task, start_task, undo_start};
 pub use operations::{pause, reset, unpause};
 pub use options::update as update_options;
 pub use respond::{cancel, complete, fail, heartbeat};
@@ -29,19 +29,19 @@ use everlog_proto::api::{
 use super::{
     record::{ActivityRecord, StandaloneRecord},
     state::{ActivityBody, Standalone, Status},
-    turn::Turn,
+    transaction::Transaction,
 };
 use crate::{
     base::{codec::Proto, time::Time},
     workflow::decide::{
-        activity::{all_deadlines, is_of_schedule, kept},
+        activity::{all_deadlines, is_schedule_timeout, kept},
         retry::{self, Next},
     },
 };
 
 pub use crate::workflow::decide::activity::must_be_durable_before_dispatch;
 
-/// What an activity is up to, in the words of Temporal's messages.
+/// The state of an activity, named as in Temporal's error messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stage {
     Scheduled,
@@ -59,7 +59,7 @@ impl Stage {
             return Stage::Closed(state.status);
         };
         let is_paused = body.activity.is_paused();
-        match is_held(body) {
+        match is_started(body) {
             true if state.cancel.is_some() => Stage::CancelRequested,
             true if body.reset.is_some() => Stage::ResetRequested,
             true if is_paused => Stage::PauseRequested,
@@ -82,61 +82,59 @@ impl Stage {
     }
 }
 
-/// Whether a worker has an attempt.
-pub(super) fn is_held(body: &ActivityBody) -> bool {
+/// Whether a worker has started the current attempt.
+pub(super) fn is_started(body: &ActivityBody) -> bool {
     body.activity.started.is_some()
 }
 
-/// When the next attempt may be handed out, if one may.
+/// The earliest dispatch time of the next attempt. `None` while the activity is started or paused.
 pub(super) fn dispatch_time(body: &ActivityBody) -> Option<Time> {
     let activity = &body.activity;
     (activity.started.is_none() && !activity.is_paused()).then_some(activity.scheduled_time)
 }
 
-/// The timeouts that it can run into as it stands. While it is paused nobody is late to take it.
+/// The timeouts that apply in the current state. Schedule-to-start does not apply while the activity is paused.
 pub(super) fn deadlines(body: &ActivityBody) -> impl Iterator<Item = (TimeoutType, Time)> + use<> {
     let paused = body.activity.is_paused();
     all_deadlines(&body.activity).filter(move |(kind, _)| !paused || *kind != TimeoutType::ScheduleToStart)
 }
 
-fn record(turn: &mut Turn<'_>, record: ActivityRecord) {
-    turn.record(StandaloneRecord::Activity(record));
+fn record(tx: &mut Transaction<'_>, record: ActivityRecord) {
+    tx.record(StandaloneRecord::Activity(record));
 }
 
-/// An attempt is over. Says why there is no other, if there is none; `last` is its failure in that case.
+/// Ends the current attempt and schedules a retry. If there is no retry, returns the reason and stores `last` as the
+/// last failure.
 fn end_attempt(
-    turn: &mut Turn<'_>,
+    tx: &mut Transaction<'_>,
     identity: Option<&str>,
     failure: Option<&Failure>,
     last: Option<&Failure>,
 ) -> Result<(), RetryState> {
-    let now = turn.stamp.now;
-    let Some(body) = turn.state.activity() else { return Err(RetryState::InternalServerError) };
+    let now = tx.ctx.now;
+    let Some(body) = tx.state.activity() else { return Err(RetryState::InternalServerError) };
     let attempt = body.activity.attempt;
     let reset = body.reset;
-    let next = next(&turn.state, body, failure, now);
-    // Of the failure of an attempt that is followed by another less is kept.
-    let bytes_max = turn.stamp.limits.activity_failure_bytes_max;
+    let next = next(&tx.state, body, failure, now);
+    // The failure of an attempt that is retried is truncated.
+    let bytes_max = tx.ctx.limits.activity_failure_bytes_max;
     let kept = match next {
         Next::Retry { .. } => failure.map(|failure| kept(failure, bytes_max)),
         Next::Stop(_) => last.cloned(),
     };
     let (identity, failure) = (identity.map(str::to_owned), Some(kept.map(Proto)));
-    record(turn, ActivityRecord::AttemptEnded { at: now, identity, failure });
+    record(tx, ActivityRecord::AttemptEnded { at: now, identity, failure });
     let after = match next {
         Next::Retry { after } => after,
         Next::Stop(state) => return Err(state),
     };
-    record(
-        turn,
-        ActivityRecord::Retry { attempt: attempt + 1, scheduled_time: now + after, interval: after },
-    );
+    record(tx, ActivityRecord::Retry { attempt: attempt + 1, scheduled_time: now + after, interval: after });
     if let Some(reset) = reset {
         if reset.restores_options {
-            options::restore(turn);
+            options::restore(tx);
         }
         record(
-            turn,
+            tx,
             ActivityRecord::Reset {
                 scheduled_time: now,
                 drops_heartbeats: reset.drops_heartbeats,
@@ -153,10 +151,10 @@ fn next(state: &Standalone, body: &ActivityBody, failure: Option<&Failure>, now:
     if state.cancel.is_some() {
         return Next::Stop(RetryState::CancelRequested);
     }
-    if failure.is_some_and(is_of_schedule) {
+    if failure.is_some_and(is_schedule_timeout) {
         return Next::Stop(RetryState::Timeout);
     }
-    // What is to begin anew has all its attempts before it.
+    // A pending reset restarts the attempt count.
     let attempt = if body.reset.is_some() { 0 } else { activity.attempt };
     retry::next_of_activity(policy, attempt, activity.expiration(), failure, now)
 }

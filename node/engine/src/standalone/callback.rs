@@ -1,4 +1,4 @@
-//! Completion callbacks of a standalone activity. They are delivered as those of a workflow are.
+//! Completion callbacks of a standalone activity, delivered like those of a workflow.
 
 use everlog_proto::api::{
     activity::v1::{CallbackInfo, callback_info},
@@ -9,12 +9,12 @@ use everlog_proto::api::{
 use super::{
     record::StandaloneRecord,
     state::{Standalone, Status},
-    turn::Turn,
+    transaction::Transaction,
 };
 use crate::{
     base::{codec::Proto, reject::Reject, time::Time},
     workflow::{
-        message::{self, Entity, Message},
+        message::{self, Message, MessageKey},
         nexus::{
             Outcome,
             callback::{self, Callback, Delivery, End},
@@ -22,34 +22,38 @@ use crate::{
     },
 };
 
-pub(super) fn attach(turn: &mut Turn<'_>, request_id: &str, callbacks: &[ApiCallback]) -> Result<(), Reject> {
+pub(super) fn attach(
+    tx: &mut Transaction<'_>,
+    request_id: &str,
+    callbacks: &[ApiCallback],
+) -> Result<(), Reject> {
     if callbacks.is_empty() {
         return Ok(());
     }
-    let (there, most) = (turn.state.callbacks.len(), turn.stamp.limits.callbacks_max);
-    if there + callbacks.len() > most {
+    let (attached, max) = (tx.state.callbacks.len(), tx.ctx.limits.callbacks_max);
+    if attached + callbacks.len() > max {
         return Err(Reject::FailedPrecondition(format!(
-            "cannot attach more than {most} callbacks to an activity ({there} callbacks already attached)"
+            "cannot attach more than {max} callbacks to an activity ({attached} callbacks already attached)"
         )));
     }
     let (request_id, callbacks) = (request_id.to_owned(), callbacks.iter().cloned().map(Proto).collect());
-    turn.record(StandaloneRecord::CallbacksAttached { request_id, at: turn.stamp.now, callbacks });
+    tx.record(StandaloneRecord::CallbacksAttached { request_id, at: tx.ctx.now, callbacks });
     Ok(())
 }
 
-/// The callbacks that it has yet to deliver.
-pub(super) fn owed(state: &Standalone) -> impl Iterator<Item = (Delivery, &Callback)> {
+/// The triggered callbacks that are not yet delivered.
+pub(super) fn pending(state: &Standalone) -> impl Iterator<Item = (Delivery, &Callback)> {
     let triggered = state.callbacks.iter().enumerate().filter(|_| !state.is_running() && !state.deleted);
     triggered.filter_map(|(index, callback)| Some((callback.delivery(index)?, callback)))
 }
 
-/// Those of them that may be tried now.
-pub fn due(state: &Standalone, now: Time) -> Vec<Entity> {
-    callback::due(owed(state), now).into_iter().map(Entity::ActivityCallback).collect()
+/// The pending callbacks that may be attempted at `now`.
+pub fn due(state: &Standalone, now: Time) -> Vec<MessageKey> {
+    callback::due(pending(state), now).into_iter().map(MessageKey::ActivityCallback).collect()
 }
 
-pub fn compose(state: &Standalone, entity: Entity) -> Option<Message> {
-    let Entity::ActivityCallback(delivery) = entity else { return None };
+pub fn compose(state: &Standalone, key: MessageKey) -> Option<Message> {
+    let MessageKey::ActivityCallback(delivery) = key else { return None };
     let (callback, outcome) = (state.callbacks.get(delivery.index as usize)?, state.outcome.as_ref()?);
     let end = match state.status {
         Status::Completed => End::with_result(outcome.result.as_deref()),
@@ -64,17 +68,17 @@ pub fn compose(state: &Standalone, entity: Entity) -> Option<Message> {
         run_id: state.run_id().to_owned(),
     });
     let completion = callback.completion(state.start_time, state.close_time?, link, end);
-    Some(message::completion(state.run.run.clone(), entity, callback, completion))
+    Some(message::completion(state.run.run.clone(), key, callback, completion))
 }
 
-pub fn record_attempt(turn: &mut Turn<'_>, delivery: Delivery, outcome: &Outcome) {
-    let (state, stamp) = (&turn.state, turn.stamp);
-    if let Some(tried) = delivery.tried(&state.callbacks, outcome, stamp, stamp.now, state.retain_until) {
-        turn.record(StandaloneRecord::CallbackTried(Box::new(tried)));
+pub fn record_attempt(tx: &mut Transaction<'_>, delivery: Delivery, outcome: &Outcome) {
+    let (state, ctx) = (&tx.state, tx.ctx);
+    if let Some(result) = delivery.attempted(&state.callbacks, outcome, ctx, ctx.now, state.retain_until) {
+        tx.record(StandaloneRecord::CallbackAttempted(Box::new(result)));
     }
 }
 
-/// As descriptions show them.
+/// The callbacks as `DescribeActivityExecution` reports them.
 pub fn infos(state: &Standalone, now: Time) -> Vec<CallbackInfo> {
     let closed = callback_info::trigger::Variant::ActivityClosed(callback_info::ActivityClosed {});
     let infos = state.callbacks.iter().map(|callback| callback.info(!state.is_running(), now));

@@ -1,5 +1,5 @@
-//! Ends that clients ask for: cancel, terminate, delete. The same for every kind, but for what a kind does
-//! when it is to be cancelled and nobody is at work on it.
+//! Cancellation, termination, deletion and timers. They work alike for both kinds, except for the cancellation of an
+//! execution that no worker or handler has started.
 
 use everlog_proto::api::{
     common::v1::Payloads,
@@ -7,26 +7,24 @@ use everlog_proto::api::{
 };
 
 use super::{
-    activity, callback,
-    key::Kind,
-    operation,
+    Kind, activity, callback, operation,
     record::StandaloneRecord,
-    request::{Asked, invalid_transition},
+    request::{StopRequest, invalid_transition},
     state::{CancelRequest, Outcome, Status},
-    turn::Turn,
+    transaction::Transaction,
 };
 use crate::{
     base::{codec::Proto, payload, reject::Reject},
     workflow::reply::Reply,
 };
 
-/// A request that is repeated with its id changes nothing.
-pub fn request_cancel(turn: &mut Turn<'_>, asked: &Asked) -> Result<Reply, Reject> {
-    let state = &turn.state;
+/// Requests cancellation. Idempotent by request id.
+pub fn request_cancel(tx: &mut Transaction<'_>, request: &StopRequest) -> Result<Reply, Reject> {
+    let state = &tx.state;
     if state.run.kind == Kind::Operation && !state.is_running() {
         return Err(Reject::FailedPrecondition("operation already completed".into()));
     }
-    if state.cancel.as_ref().is_some_and(|cancel| cancel.request_id == asked.request_id) {
+    if state.cancel.as_ref().is_some_and(|cancel| cancel.request_id == request.request_id) {
         return Ok(Reply::Done);
     }
     if !state.is_running() {
@@ -38,19 +36,19 @@ pub fn request_cancel(turn: &mut Turn<'_>, asked: &Asked) -> Result<Reply, Rejec
             cancel.request_id
         )));
     }
-    turn.record(StandaloneRecord::CancelRequested(CancelRequest {
-        request_id: asked.request_id.clone(),
-        identity: asked.identity.clone(),
-        reason: asked.reason.clone(),
-        time: turn.stamp.now,
+    tx.record(StandaloneRecord::CancelRequested(CancelRequest {
+        request_id: request.request_id.clone(),
+        identity: request.identity.clone(),
+        reason: request.reason.clone(),
+        time: tx.ctx.now,
     }));
-    let is_over = match turn.state.run.kind {
-        Kind::Activity => !turn.state.activity().is_some_and(activity::is_held),
-        // Its handler is to be asked, once there is one.
+    let cancels_at_once = match tx.state.run.kind {
+        Kind::Activity => !tx.state.activity().is_some_and(activity::is_started),
+        // The cancel request is sent to the handler once the operation has started.
         Kind::Operation => false,
     };
-    if is_over {
-        cancel(turn, Some(payload::text(&asked.reason)), &asked.identity);
+    if cancels_at_once {
+        cancel(tx, Some(payload::text(&request.reason)), &request.identity);
     }
     Ok(Reply::Done)
 }
@@ -59,24 +57,24 @@ pub(super) fn in_terminal_state(kind: Kind, status: Status) -> Reject {
     Reject::FailedPrecondition(format!("{} is in terminal state {}", kind.noun(), status.name()))
 }
 
-/// It was to be cancelled, and is.
-pub(super) fn cancel(turn: &mut Turn<'_>, details: Option<Payloads>, identity: &str) {
+/// Closes an activity as canceled.
+pub(super) fn cancel(tx: &mut Transaction<'_>, details: Option<Payloads>, identity: &str) {
     let info = CanceledFailureInfo { details, identity: identity.to_owned() };
     let failure = Failure {
         message: "Activity canceled".into(),
         failure_info: Some(FailureInfo::CanceledFailureInfo(info)),
         ..Failure::default()
     };
-    turn.close(Status::Canceled, Outcome { result: None, failure: Some(Proto(failure)), retry_state: 0 }, "");
+    tx.close(Status::Canceled, Outcome { result: None, failure: Some(Proto(failure)), retry_state: 0 }, "");
 }
 
-pub fn terminate(turn: &mut Turn<'_>, asked: &Asked) -> Result<Reply, Reject> {
-    let state = &turn.state;
+pub fn terminate(tx: &mut Transaction<'_>, request: &StopRequest) -> Result<Reply, Reject> {
+    let state = &tx.state;
     match state.status {
         Status::Running => {}
-        // Temporal has it so: what was cancelled can still be terminated.
+        // Temporal allows terminating a canceled operation.
         Status::Canceled if state.run.kind == Kind::Operation => {}
-        Status::Terminated if state.terminate_request_id == asked.request_id => return Ok(Reply::Done),
+        Status::Terminated if state.terminate_request_id == request.request_id => return Ok(Reply::Done),
         Status::Terminated => {
             return Err(Reject::FailedPrecondition(format!(
                 "already terminated with request ID {}",
@@ -88,36 +86,36 @@ pub fn terminate(turn: &mut Turn<'_>, asked: &Asked) -> Result<Reply, Reject> {
         }
         status => return Err(invalid_transition(status)),
     }
-    let info = TerminatedFailureInfo { identity: asked.identity.clone() };
+    let info = TerminatedFailureInfo { identity: request.identity.clone() };
     let failure = Failure {
-        message: asked.reason.clone(),
+        message: request.reason.clone(),
         failure_info: Some(FailureInfo::TerminatedFailureInfo(info)),
         ..Failure::default()
     };
     let outcome = Outcome { result: None, failure: Some(Proto(failure)), retry_state: 0 };
-    turn.close(Status::Terminated, outcome, &asked.request_id);
+    tx.close(Status::Terminated, outcome, &request.request_id);
     Ok(Reply::Done)
 }
 
-/// Whoever waits for the run is told that there is none.
-pub fn delete(turn: &mut Turn<'_>) -> Reply {
-    turn.record(StandaloneRecord::Deleted);
+/// Deletes the run. Long polls on it fail with `NotFound`.
+pub fn delete(tx: &mut Transaction<'_>) -> Reply {
+    tx.record(StandaloneRecord::Deleted);
     Reply::Done
 }
 
-/// Something is due.
-pub fn wake(turn: &mut Turn<'_>) {
-    let now = turn.stamp.now;
-    if !turn.state.is_running() {
-        if turn.state.retain_until.is_some_and(|until| until <= now)
-            && callback::owed(&turn.state).next().is_none()
+/// Fires expired timeouts, or deletes a closed run after its retention period.
+pub fn wake(tx: &mut Transaction<'_>) {
+    let now = tx.ctx.now;
+    if !tx.state.is_running() {
+        if tx.state.retain_until.is_some_and(|until| until <= now)
+            && callback::pending(&tx.state).next().is_none()
         {
-            delete(turn);
+            delete(tx);
         }
         return;
     }
-    match turn.state.run.kind {
-        Kind::Activity => activity::time_out(turn),
-        Kind::Operation => operation::time_out(turn),
+    match tx.state.run.kind {
+        Kind::Activity => activity::time_out(tx),
+        Kind::Operation => operation::time_out(tx),
     }
 }

@@ -1,4 +1,4 @@
-//! Runs in lists: rows like those of workflows, so that the same filters work on them.
+//! Visibility rows. They have the format of workflow rows, so the same filters apply.
 
 use everlog_proto::{
     api::{
@@ -17,16 +17,16 @@ use crate::{
         payload::keyword,
         time::{Time, proto_duration},
     },
-    visibility::{Closed, NAMESPACE_DIVISION, OfOperation, Row},
+    visibility::{Closed, NAMESPACE_DIVISION, OperationField, Row},
 };
 
-/// Temporal sets activities apart from workflows by this division, and shows it.
+/// The `TemporalNamespaceDivision` value that Temporal reports for standalone activities.
 const ACTIVITY_DIVISION: &str = "3332429922";
-/// The same for Nexus operations.
+/// The `TemporalNamespaceDivision` value for standalone Nexus operations.
 const OPERATION_DIVISION: &str = "131748067";
 
 pub(super) fn row(state: &Standalone) -> Row {
-    let attributes = state.given.search_attributes.iter();
+    let attributes = state.args.search_attributes.iter();
     let mut row = Row {
         namespace_id: state.run.run.workflow.namespace_id.to_string(),
         workflow_id: state.id().to_owned(),
@@ -54,12 +54,12 @@ pub(super) fn row(state: &Standalone) -> Row {
         let scheduled = &body.operation.scheduled;
         row.status = operation::status(state) as i32;
         row.search_attributes.insert(NAMESPACE_DIVISION.to_owned(), encoded(OPERATION_DIVISION));
-        // It has no memo, which leaves room for what only an operation has.
+        // An operation has no memo, so the memo column holds its own fields.
         row.memo = [
-            (OfOperation::Endpoint, &scheduled.endpoint),
-            (OfOperation::Service, &scheduled.service),
-            (OfOperation::Operation, &scheduled.operation),
-            (OfOperation::RequestId, &scheduled.request_id),
+            (OperationField::Endpoint, &scheduled.endpoint),
+            (OperationField::Service, &scheduled.service),
+            (OperationField::Operation, &scheduled.operation),
+            (OperationField::RequestId, &scheduled.request_id),
         ]
         .map(|(name, text)| (name.key().to_owned(), encoded(text)))
         .into();
@@ -67,7 +67,7 @@ pub(super) fn row(state: &Standalone) -> Row {
     row
 }
 
-/// Whether two states of a run have the same row. Most changes show in no list.
+/// Whether two states of a run have the same visibility row. Most changes do not affect it.
 pub(super) fn is_same(before: &Standalone, after: &Standalone) -> bool {
     let shown = |state: &Standalone| {
         let body = state.activity();
@@ -79,7 +79,7 @@ pub(super) fn is_same(before: &Standalone, after: &Standalone) -> bool {
     shown(before) == shown(after) && queue(before) == queue(after)
 }
 
-/// What a list of activities shows of a row.
+/// Converts a row to an entry of `ListActivityExecutions`.
 pub fn activity_entry(row: &Row) -> ActivityExecutionListInfo {
     let close = row.close_time.map(Time);
     ActivityExecutionListInfo {
@@ -98,16 +98,16 @@ pub fn activity_entry(row: &Row) -> ActivityExecutionListInfo {
     }
 }
 
-/// What a list of operations shows of a row.
+/// Converts a row to an entry of `ListNexusOperationExecutions`.
 pub fn operation_entry(row: &Row) -> NexusOperationExecutionListInfo {
     let close = row.close_time.map(Time);
-    let own = |name: OfOperation| row.of_operation(name).unwrap_or_default();
+    let own = |name: OperationField| row.of_operation(name).unwrap_or_default();
     NexusOperationExecutionListInfo {
         operation_id: row.workflow_id.clone(),
         run_id: row.run_id.clone(),
-        endpoint: own(OfOperation::Endpoint),
-        service: own(OfOperation::Service),
-        operation: own(OfOperation::Operation),
+        endpoint: own(OperationField::Endpoint),
+        service: own(OperationField::Service),
+        operation: own(OperationField::Operation),
         schedule_time: Some(Time(row.start_time).proto()),
         close_time: close.map(Time::proto),
         status: row.status,

@@ -1,22 +1,22 @@
-//! Nexus operations that run on their own: the calls of one, from its start to its outcome.
+//! Standalone Nexus operations: their calls, from start to outcome.
 //!
-//! The calls are owed, made and repeated as those of a workflow's operation ([`crate::workflow::nexus`]); what comes of
-//! them is a record instead of an event.
+//! Calls are scheduled and retried like those of a workflow's operation ([`crate::workflow::nexus`]), but their
+//! outcomes become records instead of history events.
 
 mod calls;
 mod describe;
 mod start;
 
-pub use calls::{called, completed, owed};
+pub use calls::{called, completed, due_call};
 pub(super) use calls::{passed_backoffs, time_out};
 pub use describe::{Ended, info, is_started, outcome, status};
 pub use start::start;
 
 use super::{
     record::{OperationRecord, StandaloneRecord},
-    turn::Turn,
+    transaction::Transaction,
 };
 
-fn record(turn: &mut Turn<'_>, record: OperationRecord) {
-    turn.record(StandaloneRecord::Operation(record));
+fn record(tx: &mut Transaction<'_>, record: OperationRecord) {
+    tx.record(StandaloneRecord::Operation(record));
 }

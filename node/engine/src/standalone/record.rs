@@ -1,5 +1,6 @@
-//! What happens to a run, as the log has it, and what it means for the state. Like all that is stored, the
-//! enums are appended to and never reordered.
+//! Log records of a standalone run, and how they are applied to its state.
+//!
+//! The enums are stored with bincode: append variants, never reorder them.
 
 use std::{sync::Arc, time::Duration};
 
@@ -12,9 +13,10 @@ use everlog_proto::api::{
 use serde::{Deserialize, Serialize};
 
 use super::{
-    key::StandaloneRun,
+    StandaloneRun,
     state::{
-        ActivityBody, Body, CancelRequest, Given, OperationBody, Outcome, ResetRequest, Standalone, Status,
+        ActivityBody, Body, CancelRequest, OperationBody, Outcome, ResetRequest, Standalone, StartArgs,
+        Status,
     },
 };
 use crate::{
@@ -23,8 +25,8 @@ use crate::{
     workflow::{
         execution::{Activity, ActivityStart, Pause},
         nexus::{
-            Attempts, NexusCancel, NexusOperation, Settled,
-            callback::{Callback, Tried},
+            Attempts, NexusCancel, NexusOperation, Resolution,
+            callback::{Callback, DeliveryResult},
         },
     },
 };
@@ -38,7 +40,7 @@ pub enum StandaloneRecord {
     },
     CancelRequested(CancelRequest),
     Closed(Box<Closing>),
-    /// Nothing is left of it.
+    /// The run and all its rows are deleted.
     Deleted,
     Activity(ActivityRecord),
     Operation(OperationRecord),
@@ -47,21 +49,21 @@ pub enum StandaloneRecord {
         at: Time,
         callbacks: Vec<Proto<ApiCallback>>,
     },
-    CallbackTried(Box<Tried>),
+    CallbackAttempted(Box<DeliveryResult>),
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Creation {
     pub at: Time,
     pub request_id: String,
-    pub given: Given,
+    pub args: StartArgs,
     pub links: Vec<Proto<Link>>,
-    pub entity: Entity,
+    pub spec: Spec,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub enum Entity {
-    /// The attributes without input and header, which are in [`Given`].
+pub enum Spec {
+    /// The attributes without input and header, which are in [`StartArgs`].
     Activity {
         scheduled: Proto<ActivityTaskScheduledEventAttributes>,
         start_delay: Option<Duration>,
@@ -77,12 +79,12 @@ pub struct Closing {
     pub at: Time,
     pub status: Status,
     pub outcome: Outcome,
-    /// If it was terminated, by which request.
+    /// The id of the terminate request, or empty.
     pub terminate_request_id: String,
     pub retain_until: Time,
 }
 
-/// What happens to an activity.
+/// A state change of an activity.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum ActivityRecord {
     Started {
@@ -95,27 +97,27 @@ pub enum ActivityRecord {
         time: Time,
         details: Option<Proto<Payloads>>,
     },
-    /// An attempt is over, whoever said so; the activity may be, too.
+    /// An attempt completed, failed or timed out. The activity may close too.
     AttemptEnded {
         at: Time,
-        /// Whoever reported it.
+        /// The identity of the worker or client that reported it.
         identity: Option<String>,
-        /// None if it succeeded; a failure without any reason is inside.
+        /// `None` on success; `Some(None)` for a failure without details.
         failure: Option<Option<Proto<Failure>>>,
     },
-    /// There will be another.
+    /// The next attempt is scheduled.
     Retry {
         attempt: i32,
         scheduled_time: Time,
         interval: Duration,
     },
     Paused(Pause),
-    /// It goes on. A time says that its next attempt may run then, and no longer waits for a back-off.
+    /// The activity was unpaused. If set, `scheduled_time` replaces the backoff of the next attempt.
     Unpaused {
         scheduled_time: Option<Time>,
     },
     ResetRequested(ResetRequest),
-    /// Attempts are counted from one again.
+    /// The attempt count restarts at 1.
     Reset {
         scheduled_time: Time,
         drops_heartbeats: bool,
@@ -127,29 +129,29 @@ pub enum ActivityRecord {
         scheduled_time: Time,
         interval: Option<Duration>,
     },
-    /// The attempt that was started has reached no worker.
+    /// The started attempt never reached a worker.
     Returned,
-    /// The claim of the attempt on a slot of its queue has come so far.
+    /// The new state of the attempt's claim on a concurrency slot of its task queue.
     Claim(Box<Claim>),
 }
 
-/// What happens to a Nexus operation.
+/// A state change of a Nexus operation.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum OperationRecord {
-    /// A call to start it has failed, and is followed by another.
+    /// A start call failed and will be retried.
     StartFailed {
         at: Time,
         failure: Option<Proto<Failure>>,
         next_time: Time,
     },
-    /// A handler works on it.
+    /// The handler started the operation asynchronously.
     Started {
-        /// When that was heard.
+        /// The time at which the server learned of the start.
         at: Time,
         started: Time,
         operation_token: String,
     },
-    /// A call to start it was the last: it is over with that.
+    /// A start call closed the operation.
     StartEnded {
         at: Time,
         /// None if it succeeded.
@@ -160,38 +162,38 @@ pub enum OperationRecord {
         failure: Option<Proto<Failure>>,
         next_time: Time,
     },
-    CancelSettled {
+    CancelResolved {
         at: Time,
-        /// None if the handler has taken it.
+        /// `None` if the handler accepted the request.
         failure: Option<Proto<Failure>>,
     },
-    /// This run says how it ended.
+    /// The handler's run that sent the completion.
     CompletedBy {
         run_id: String,
     },
 }
 
-/// What happened to one run in one entry.
+/// The records of one run in one log entry.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct StandaloneChange {
     pub run: StandaloneRun,
-    /// The version of the state that these records follow.
+    /// The state version that these records apply to.
     pub version: u64,
     pub records: Vec<StandaloneRecord>,
-    /// The state after these records, as the leader computed it. Never stored: replicas fold.
+    /// The resulting state, as computed by the leader. Not stored: followers apply the records.
     #[serde(skip)]
     pub prepared: Option<Arc<Standalone>>,
 }
 
-pub fn evolve_change(state: &mut Standalone, change: &StandaloneChange) {
+pub fn apply_change(state: &mut Standalone, change: &StandaloneChange) {
     for record in &change.records {
-        evolve(state, record);
+        apply(state, record);
     }
     state.version += 1;
 }
 
-/// Never fails: what was committed has happened.
-pub fn evolve(state: &mut Standalone, record: &StandaloneRecord) {
+/// Applies one record. Infallible, because a committed record cannot be rejected.
+pub fn apply(state: &mut Standalone, record: &StandaloneRecord) {
     state.transitions += 1;
     match record {
         StandaloneRecord::Created(creation) => create(state, creation),
@@ -220,21 +222,21 @@ pub fn evolve(state: &mut Standalone, record: &StandaloneRecord) {
             let new = callbacks.iter().map(|callback| Callback::new(callback.0.clone(), *at));
             state.callbacks.extend(new.map(|new| Callback { request_id: request_id.clone(), ..new }));
         }
-        StandaloneRecord::CallbackTried(tried) => {
-            if let Some(callback) = state.callbacks.get_mut(tried.index as usize) {
-                callback.note(tried);
+        StandaloneRecord::CallbackAttempted(result) => {
+            if let Some(callback) = state.callbacks.get_mut(result.index as usize) {
+                callback.apply_result(result);
             }
         }
         StandaloneRecord::Deleted => state.deleted = true,
         StandaloneRecord::Activity(record) => {
             let start_time = state.start_time;
             if let Some(body) = state.activity_mut() {
-                evolve_activity(body, start_time, record);
+                apply_to_activity(body, start_time, record);
             }
         }
         StandaloneRecord::Operation(record) => {
             if let Some(body) = state.operation_mut() {
-                evolve_operation(body, record);
+                apply_to_operation(body, record);
             }
         }
     }
@@ -243,12 +245,12 @@ pub fn evolve(state: &mut Standalone, record: &StandaloneRecord) {
 fn create(state: &mut Standalone, creation: &Creation) {
     state.create_request_id = creation.request_id.clone();
     state.start_time = creation.at;
-    state.given = creation.given.clone().into();
+    state.args = creation.args.clone().into();
     if !creation.links.is_empty() {
         state.links = vec![(creation.request_id.clone(), creation.links.clone())];
     }
-    state.body = match &creation.entity {
-        Entity::Activity { scheduled, start_delay } => {
+    state.body = match &creation.spec {
+        Spec::Activity { scheduled, start_delay } => {
             let first = creation.at + start_delay.unwrap_or_default();
             Body::Activity(Shared::from(ActivityBody {
                 activity: Activity {
@@ -263,7 +265,7 @@ fn create(state: &mut Standalone, creation: &Creation) {
                 ..ActivityBody::default()
             }))
         }
-        Entity::Operation { scheduled, identity } => Body::Operation(Shared::from(OperationBody {
+        Spec::Operation { scheduled, identity } => Body::Operation(Shared::from(OperationBody {
             operation: NexusOperation {
                 scheduled: scheduled.clone(),
                 scheduled_time: creation.at,
@@ -276,7 +278,7 @@ fn create(state: &mut Standalone, creation: &Creation) {
     };
 }
 
-fn evolve_operation(body: &mut OperationBody, record: &OperationRecord) {
+fn apply_to_operation(body: &mut OperationBody, record: &OperationRecord) {
     let operation = &mut body.operation;
     match record {
         OperationRecord::StartFailed { at, failure, next_time } => {
@@ -292,7 +294,7 @@ fn evolve_operation(body: &mut OperationBody, record: &OperationRecord) {
         }
         OperationRecord::StartEnded { at, failure } => match failure {
             Some(_) => operation.start.fail(*at, failure.clone(), Time::NEVER),
-            // What Temporal tells of the last attempt is then that of the one before.
+            // Temporal keeps reporting the previous attempt as the last one.
             None => {
                 operation.start.made += 1;
                 operation.start.next_time = Time::NEVER;
@@ -303,21 +305,21 @@ fn evolve_operation(body: &mut OperationBody, record: &OperationRecord) {
                 cancel.attempts.fail(*at, failure.clone(), *next_time);
             }
         }
-        OperationRecord::CancelSettled { at, failure } => {
+        OperationRecord::CancelResolved { at, failure } => {
             if let Some(cancel) = &mut operation.cancel {
                 match failure {
                     None => cancel.attempts.succeed(*at),
                     Some(_) => cancel.attempts.fail(*at, failure.clone(), Time::NEVER),
                 }
                 let succeeded = failure.is_none();
-                cancel.settled = Some(if succeeded { Settled::Succeeded } else { Settled::Failed });
+                cancel.resolution = Some(if succeeded { Resolution::Succeeded } else { Resolution::Failed });
             }
         }
         OperationRecord::CompletedBy { run_id } => body.completed_by = run_id.clone(),
     }
 }
 
-fn evolve_activity(body: &mut ActivityBody, start_time: Time, record: &ActivityRecord) {
+fn apply_to_activity(body: &mut ActivityBody, start_time: Time, record: &ActivityRecord) {
     let activity = &mut body.activity;
     match record {
         ActivityRecord::Started { attempt, start, sdk_name, sdk_version } => {
@@ -328,7 +330,7 @@ fn evolve_activity(body: &mut ActivityBody, start_time: Time, record: &ActivityR
             }
         }
         ActivityRecord::Claim(claim) => activity.set_claim(Some(claim)),
-        ActivityRecord::Returned => activity.take_back(),
+        ActivityRecord::Returned => activity.undo_start(),
         ActivityRecord::Heartbeat { time, details } => {
             activity.heartbeat_time = Some(*time);
             activity.heartbeat_details = details.clone();
@@ -336,7 +338,7 @@ fn evolve_activity(body: &mut ActivityBody, start_time: Time, record: &ActivityR
         }
         ActivityRecord::AttemptEnded { at, identity, failure } => {
             activity.last_attempt_complete_time = Some(*at);
-            activity.forget_attempt();
+            activity.clear_attempt();
             if let Some(identity) = identity {
                 activity.last_identity = identity.clone();
             }
@@ -399,7 +401,7 @@ fn evolve_activity(body: &mut ActivityBody, start_time: Time, record: &ActivityR
     }
 }
 
-/// The options as they count now.
+/// The current options.
 pub(super) fn options_of(body: &ActivityBody) -> ActivityOptions {
     let scheduled = &body.activity.scheduled;
     ActivityOptions {

@@ -1,4 +1,4 @@
-//! What can be asked of something that runs on its own, and the rejections that every kind shares.
+//! Requests to standalone executions, and the errors that both kinds share.
 
 use everlog_proto::api::workflowservice::v1::{
     PauseActivityExecutionRequest, ResetActivityExecutionRequest, RespondActivityTaskCanceledRequest,
@@ -8,45 +8,45 @@ use everlog_proto::api::workflowservice::v1::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::{key::Kind, state::Status};
+use super::{Kind, state::Status};
 use crate::{
     base::{codec::Proto, reject::Reject, token::TaskToken},
-    semaphore::{Ticket, Verb},
+    semaphore::{Ticket, TicketMessage},
     workflow::nexus::{
-        self, Owed,
+        self, PendingCall,
         callback::{Completion, Delivery},
     },
 };
 
 type Payloads = everlog_proto::api::common::v1::Payloads;
 
-/// A request to whatever its key names. An empty run id means the latest run. What clients ask has been
-/// validated, and what they left open is filled in.
+/// A request to a standalone execution. An empty run id means the latest run. Client requests are already validated and
+/// have their defaults filled in.
 #[derive(Clone, Debug)]
 pub enum StandaloneRequest {
     StartActivity(Box<StartActivityExecutionRequest>),
-    Cancel(Asked),
-    Terminate(Asked),
+    Cancel(StopRequest),
+    Terminate(StopRequest),
     /// Removes the run, running or not.
     Delete {
         run_id: String,
     },
-    /// The state.
+    /// Reads the state.
     Read {
         run_id: String,
     },
-    /// The state, once it is as wanted; nothing after `timeout_ms`.
+    /// Long poll: returns the state once `until` holds, or nothing after `timeout_ms`.
     Watch {
         run_id: String,
         until: Until,
         timeout_ms: u64,
     },
 
-    TakeActivity(TakeStandaloneActivity),
-    /// The poll for which this attempt was taken had ended: no worker has seen it.
+    StartActivityTask(StartStandaloneTask),
+    /// The poll that started this attempt was gone, so no worker received it.
     ReturnActivity(TaskToken),
-    /// A word of the semaphore of its queue.
-    Ticket(Verb, Box<Ticket>),
+    /// A message from the semaphore of the activity's task queue.
+    Ticket(TicketMessage, Box<Ticket>),
     CompleteActivity {
         reference: AttemptRef,
         request: Box<RespondActivityTaskCompletedRequest>,
@@ -73,20 +73,20 @@ pub enum StandaloneRequest {
         request: Box<StartNexusOperationExecutionRequest>,
         endpoint_id: String,
     },
-    /// What came of a call to an operation's handler.
+    /// The outcome of a call to an operation's handler.
     OperationCalled {
         run_id: String,
-        call: Owed,
+        call: PendingCall,
         outcome: Box<nexus::Outcome>,
     },
-    /// The end of an operation, told by the run that carried it out.
+    /// The completion of an operation, sent by the handler's run.
     CompleteOperation {
         run_id: String,
         completion: Box<Completion>,
         by_run: String,
         from_namespace: String,
     },
-    /// What came of an attempt to deliver a callback of an activity.
+    /// The outcome of an attempt to deliver an activity's callback.
     CallbackDelivered {
         run_id: String,
         delivery: Delivery,
@@ -94,9 +94,9 @@ pub enum StandaloneRequest {
     },
 }
 
-/// Who asks for an end, and why.
+/// The fields of a cancel or terminate request.
 #[derive(Clone, Debug)]
-pub struct Asked {
+pub struct StopRequest {
     pub run_id: String,
     pub request_id: String,
     pub identity: String,
@@ -106,32 +106,32 @@ pub struct Asked {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Until {
     Closed,
-    /// A handler works on the operation, or it has closed.
+    /// The handler has started the operation, or it has closed.
     Started,
-    /// Something has happened since the state had made so many transitions.
+    /// The state transition count has advanced beyond `seen`.
     Changed {
         seen: i64,
     },
 }
 
-/// Which attempt a worker means: the one it holds, or whichever runs.
+/// A reference to an attempt: by task token, or the current attempt of a run.
 #[derive(Clone, Debug)]
 pub enum AttemptRef {
     Token(TaskToken),
     Id { run_id: String },
 }
 
-/// A poller wants an attempt that was offered.
+/// A request from the task queue to record an offered attempt as started.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct TakeStandaloneActivity {
+pub struct StartStandaloneTask {
     pub run_id: String,
     pub attempt: i32,
     pub stamp: u32,
     pub identity: String,
     pub request_id: String,
-    /// The build of the worker that takes it, if it says so.
+    /// The worker's build id, or empty.
     pub build_id: String,
-    /// The client of that worker.
+    /// The worker's SDK.
     pub sdk_name: String,
     pub sdk_version: String,
 }
@@ -145,7 +145,7 @@ pub(super) fn invalid_transition(status: Status) -> Reject {
 }
 
 impl Status {
-    /// As messages spell it.
+    /// The name used in error messages.
     pub fn name(self) -> &'static str {
         match self {
             Status::Running => "Running",
@@ -159,18 +159,18 @@ impl Status {
 }
 
 impl StandaloneRequest {
-    /// The run that is meant; empty means the latest.
+    /// The target run; empty means the latest.
     pub(crate) fn run_id(&self) -> &str {
         match self {
             StandaloneRequest::StartActivity(_) | StandaloneRequest::StartOperation { .. } => "",
-            StandaloneRequest::Cancel(asked) | StandaloneRequest::Terminate(asked) => &asked.run_id,
+            StandaloneRequest::Cancel(request) | StandaloneRequest::Terminate(request) => &request.run_id,
             StandaloneRequest::Delete { run_id }
             | StandaloneRequest::Read { run_id }
             | StandaloneRequest::Watch { run_id, .. }
             | StandaloneRequest::CallbackDelivered { run_id, .. }
             | StandaloneRequest::OperationCalled { run_id, .. }
             | StandaloneRequest::CompleteOperation { run_id, .. } => run_id,
-            StandaloneRequest::TakeActivity(take) => &take.run_id,
+            StandaloneRequest::StartActivityTask(request) => &request.run_id,
             StandaloneRequest::Ticket(_, ticket) => &ticket.run.run_id,
             StandaloneRequest::ReturnActivity(token) => &token.run.run_id,
             StandaloneRequest::CompleteActivity { reference, .. }
@@ -195,7 +195,7 @@ impl StandaloneRequest {
             StandaloneRequest::Delete { .. } => "delete",
             StandaloneRequest::Read { .. } => "read",
             StandaloneRequest::Watch { .. } => "watch",
-            StandaloneRequest::TakeActivity(_) => "take_activity_task",
+            StandaloneRequest::StartActivityTask(_) => "start_activity_task",
             StandaloneRequest::CompleteActivity { .. } => "activity",
             StandaloneRequest::FailActivity { .. } => "activity_failed",
             StandaloneRequest::CancelActivity { .. } => "activity_canceled",

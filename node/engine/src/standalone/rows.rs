@@ -1,14 +1,14 @@
-//! How they lie in the tables: the latest run by id, the state by run, a wake-up by time, a row for lists.
+//! Storage layout of standalone executions: the current run by id, the state by run, a wake-up by time, and a
+//! visibility row.
 //!
-//! There is no row for tasks that are owed: the wake-up of an attempt that waits for a worker lies at the
-//! moment from which it may be handed out, so a new leader finds it among what is due.
+//! Pending tasks have no row. The wake-up of an attempt that waits for a worker is keyed by its dispatch time, so a new
+//! leader finds it among the due wake-ups.
 
 use std::sync::Arc;
 
 use super::{
-    key::{Kind as StandaloneKind, StandaloneKey, StandaloneRun},
-    list,
-    record::{StandaloneChange, evolve_change},
+    Kind as StandaloneKind, StandaloneKey, StandaloneRun, list,
+    record::{StandaloneChange, apply_change},
     state::Standalone,
 };
 use crate::base::{
@@ -18,7 +18,7 @@ use crate::base::{
     time::Time,
 };
 
-/// Applies one committed change, as those of workflows are applied.
+/// Applies one committed change, like [`crate::workflow::run_rows::apply`].
 pub fn apply(rows: &mut impl Rows, change: &StandaloneChange) -> Result<Arc<Standalone>, ApplyError> {
     let before = rows.state::<Standalone>(&state_key(&change.run))?;
     let found = before.as_ref().map_or(0, |state| state.version);
@@ -28,7 +28,7 @@ pub fn apply(rows: &mut impl Rows, change: &StandaloneChange) -> Result<Arc<Stan
         None => {
             let fresh = || Standalone::fresh(change.run.clone());
             let mut state = before.as_deref().cloned().unwrap_or_else(fresh);
-            evolve_change(&mut state, change);
+            apply_change(&mut state, change);
             Arc::new(state)
         }
     };
@@ -55,12 +55,12 @@ pub fn apply(rows: &mut impl Rows, change: &StandaloneChange) -> Result<Arc<Stan
     Ok(after)
 }
 
-/// The key under which a run is found when it is due.
+/// The row by which the run is found when it is due.
 pub fn wake_row(state: &Standalone) -> Option<rows::Row> {
     Some((wake_key(state.wake_row()?, &state.run), Vec::new()))
 }
 
-/// Key and value of the row in lists.
+/// The key and value of the visibility row.
 pub fn list_row(state: &Standalone) -> Option<rows::Row> {
     let row = (!state.deleted).then(|| list::row(state))?;
     let mut key = list_start(state.run.slot(), state.run.kind, &state.run.run.workflow.namespace_id);
@@ -87,7 +87,7 @@ pub fn wake_key(at: Time, run: &StandaloneRun) -> Vec<u8> {
     bytes
 }
 
-/// When and whom a wake row wakes.
+/// Parses the key of a wake-up row into its time and run.
 pub fn parse_wake(key: &[u8]) -> Option<(Time, StandaloneRun)> {
     let (time, rest) = rows::split_time(key)?;
     let (letter, rest) = rest.split_first()?;
@@ -98,14 +98,14 @@ pub fn parse_wake(key: &[u8]) -> Option<(Time, StandaloneRun)> {
     Some((time, StandaloneKey::new(kind, namespace_id, id).run(run_id)))
 }
 
-/// Rows of a namespace in list order, those of the slot's block, lie behind this.
+/// The key prefix of a namespace's visibility rows in the slot's block, which are in list order.
 pub fn list_start(slot: u16, kind: StandaloneKind, namespace_id: &str) -> Vec<u8> {
     let mut bytes = kind_start(block(slot), Kind::StandaloneList, kind);
     rows::push_text(&mut bytes, namespace_id);
     bytes
 }
 
-/// The states of a namespace in a slot lie behind these.
+/// The key prefixes of a namespace's states in a slot.
 pub fn namespace_starts(slot: u16, namespace_id: &str) -> [Vec<u8>; 2] {
     [StandaloneKind::Activity, StandaloneKind::Operation].map(|kind| {
         let mut bytes = kind_start(slot, Kind::Standalone, kind);
@@ -151,7 +151,7 @@ impl EntityKey for StandaloneKey {
         changes.iter().try_for_each(|change| apply(rows, change).map(drop))
     }
 
-    fn waking(&self, rows: &impl Rows) -> Vec<Vec<u8>> {
+    fn wake_rows(&self, rows: &impl Rows) -> Vec<Vec<u8>> {
         states(rows, self)
             .iter()
             .filter_map(|(_, state)| wake_row(state.as_ref()?))
@@ -168,7 +168,7 @@ impl EntityKey for StandaloneKey {
     }
 }
 
-/// The runs of an id by the keys of their rows, each with its state if that is readable.
+/// The runs of an id: the row key of each, and its state if that can be decoded.
 fn states(rows: &impl Rows, key: &StandaloneKey) -> Vec<(Vec<u8>, Option<Standalone>)> {
     let mut from = kind_start(key.slot(), Kind::Standalone, key.kind);
     push(&mut from, &key.named);

@@ -1,4 +1,4 @@
-//! What a sequence of requests leads to: the real shard on tables in memory, and a log that commits at once.
+//! Scenario tests of standalone activities: the real shard on in-memory tables, with a log that commits at once.
 
 mod operations;
 
@@ -19,7 +19,7 @@ use expect_test::{Expect, expect};
 use super::{
     Kind, Standalone, StandaloneKey,
     activity::Stage,
-    request::{Asked, AttemptRef, StandaloneRequest, TakeStandaloneActivity, Until},
+    request::{AttemptRef, StandaloneRequest, StartStandaloneTask, StopRequest, Until},
 };
 use crate::{
     base::{
@@ -60,63 +60,63 @@ impl World {
             sent: Vec::new(),
             entries: 0,
         };
-        world.lead();
+        world.change_leader();
         world
     }
 
-    /// Another leader takes over: nothing is left but the tables.
-    fn lead(&mut self) {
+    /// Changes the leader: only the tables survive.
+    fn change_leader(&mut self) {
         self.shard = Shard::new((0..SLOTS).collect());
         self.offers.clear();
         self.sent.clear();
-        self.input(Input::Lead { term: 1, seed: 7 });
+        self.input(Input::BecomeLeader { term: 1, seed: 7 });
     }
 
     fn input(&mut self, input: Input) {
         self.shard.handle(self.now, input, &self.tables);
-        self.turn();
+        self.drain();
     }
 
-    fn turn(&mut self) {
+    fn drain(&mut self) {
         loop {
-            self.shard.end_turn(self.now, &self.tables);
-            let mut is_settled = true;
+            self.shard.end_tick(self.now, &self.tables);
+            let mut is_idle = true;
             while let Some(output) = self.shard.poll() {
                 match output {
                     Output::Propose { proposal, entry, .. } => {
                         self.tables.apply(&entry).expect("an entry that was proposed applies");
                         self.entries += 1;
                         self.shard.handle(self.now, Input::Committed { proposal }, &self.tables);
-                        is_settled = false;
+                        is_idle = false;
                     }
                     Output::ReadIndex { read } => {
                         self.shard.handle(self.now, Input::ReadReady { read }, &self.tables);
-                        is_settled = false;
+                        is_idle = false;
                     }
                     Output::Reply { call, reply } => self.replies.push((call, reply)),
                     Output::Offer(offer) => self.offers.push(offer),
                     Output::Send(message) => self.sent.push(*message),
-                    Output::Ask { .. } => {}
+                    Output::CallWorkflow { .. } => {}
                 }
             }
-            if is_settled {
+            if is_idle {
                 return;
             }
         }
     }
 
-    /// Time passes, with everything that falls due in it.
-    fn pass(&mut self, time: Duration) {
+    /// Advances the clock, firing every timer on the way.
+    fn advance(&mut self, time: Duration) {
         let end = self.now + time;
         while let Some(at) = self.shard.wake_at().filter(|at| *at <= end) {
             self.now = at.max(self.now);
-            self.turn();
+            self.drain();
         }
         self.now = end;
-        self.turn();
+        self.drain();
     }
 
-    /// Asks, without waiting for an answer.
+    /// Sends a request without waiting for the reply.
     fn call(&mut self, request: StandaloneRequest) -> u64 {
         self.call_of(key(), request)
     }
@@ -128,14 +128,14 @@ impl World {
         call
     }
 
-    fn answer(&mut self, call: u64) -> Option<Result<Reply, Reject>> {
+    fn reply_to(&mut self, call: u64) -> Option<Result<Reply, Reject>> {
         let position = self.replies.iter().position(|(caller, _)| *caller == call)?;
         Some(self.replies.remove(position).1)
     }
 
-    fn ask(&mut self, request: StandaloneRequest) -> Result<Reply, Reject> {
+    fn request(&mut self, request: StandaloneRequest) -> Result<Reply, Reject> {
         let call = self.call(request);
-        self.answer(call).expect("it is answered")
+        self.reply_to(call).expect("a reply")
     }
 
     fn start(&mut self, request_id: &str, change: impl FnOnce(&mut StartActivityExecutionRequest)) -> String {
@@ -151,23 +151,23 @@ impl World {
             ..Default::default()
         };
         change(&mut request);
-        match self.ask(StandaloneRequest::StartActivity(Box::new(request))) {
+        match self.request(StandaloneRequest::StartActivity(Box::new(request))) {
             Ok(Reply::StandaloneStarted { run_id, .. }) => run_id,
             other => panic!("{other:?}"),
         }
     }
 
-    /// A worker takes what was offered last.
-    fn take(&mut self) -> PollActivityTaskQueueResponse {
-        let offer = self.offers.pop().expect("something is offered");
-        match self.ask(take_of(&offer, "poll")) {
+    /// Starts the most recently offered task, as a worker's poll would.
+    fn poll(&mut self) -> PollActivityTaskQueueResponse {
+        let offer = self.offers.pop().expect("an offered task");
+        match self.request(start_request(&offer, "poll")) {
             Ok(Reply::ActivityTask(task)) => *task,
             other => panic!("{other:?}"),
         }
     }
 
     fn complete(&mut self, task: &PollActivityTaskQueueResponse) -> Result<Reply, Reject> {
-        self.ask(completion(token(task)))
+        self.request(completion(token(task)))
     }
 
     fn fail(&mut self, task: &PollActivityTaskQueueResponse) -> Result<Reply, Reject> {
@@ -178,11 +178,11 @@ impl World {
             ..Failure::default()
         };
         let request = RespondActivityTaskFailedRequest { failure: Some(failure), ..Default::default() };
-        self.ask(StandaloneRequest::FailActivity { reference: token(task), request: Box::new(request) })
+        self.request(StandaloneRequest::FailActivity { reference: token(task), request: Box::new(request) })
     }
 
     fn state(&mut self, run_id: &str) -> Arc<Standalone> {
-        match self.ask(StandaloneRequest::Read { run_id: run_id.into() }) {
+        match self.request(StandaloneRequest::Read { run_id: run_id.into() }) {
             Ok(Reply::Standalone(Some(state))) => state,
             other => panic!("{other:?}"),
         }
@@ -221,9 +221,9 @@ fn completion(reference: AttemptRef) -> StandaloneRequest {
     StandaloneRequest::CompleteActivity { reference, request: Box::new(request) }
 }
 
-fn take_of(offer: &Offer, poll: &str) -> StandaloneRequest {
+fn start_request(offer: &Offer, poll: &str) -> StandaloneRequest {
     let OfferedTask::StandaloneActivity { attempt, stamp } = offer.task else { panic!("{offer:?}") };
-    StandaloneRequest::TakeActivity(TakeStandaloneActivity {
+    StandaloneRequest::StartActivityTask(StartStandaloneTask {
         run_id: offer.run.run_id.to_string(),
         attempt,
         stamp,
@@ -235,44 +235,44 @@ fn take_of(offer: &Offer, poll: &str) -> StandaloneRequest {
     })
 }
 
-fn asked(request_id: &str) -> Asked {
+fn stop_request(request_id: &str) -> StopRequest {
     let (request_id, identity, reason) = (request_id.to_owned(), "client".to_owned(), "enough".to_owned());
-    Asked { run_id: String::new(), request_id, identity, reason }
+    StopRequest { run_id: String::new(), request_id, identity, reason }
 }
 
 #[test]
-fn a_callback_is_owed_through_failures_and_leaders_until_the_retention_ends() {
-    use crate::workflow::{message::Entity, nexus::Outcome};
+fn callback_survives_failures_and_leader_changes_until_retention_expires() {
+    use crate::workflow::{message::MessageKey, nexus::Outcome};
     let mut world = World::new();
     let run_id = world.start("one", |request| request.completion_callbacks = vec![Default::default()]);
-    let task = world.take();
+    let task = world.poll();
     assert!(world.sent.is_empty());
     world.complete(&task).unwrap();
     let fails = |world: &mut World, made| {
-        let Some(Entity::ActivityCallback(delivery)) = world.sent.pop().map(|sent| sent.entity) else {
+        let Some(MessageKey::ActivityCallback(delivery)) = world.sent.pop().map(|sent| sent.key) else {
             panic!("attempt {made} is not made");
         };
         assert_eq!(delivery.made, made);
         let outcome = Box::new(Outcome::Error { failure: Box::default(), retryable: true });
         world
-            .ask(StandaloneRequest::CallbackDelivered { run_id: run_id.clone(), delivery, outcome })
+            .request(StandaloneRequest::CallbackDelivered { run_id: run_id.clone(), delivery, outcome })
             .unwrap();
     };
-    world.lead();
+    world.change_leader();
     fails(&mut world, 0);
-    world.lead();
+    world.change_leader();
     assert!(world.sent.is_empty(), "it backs off");
-    world.pass(Limits::default().retention + Duration::from_secs(1));
+    world.advance(Limits::default().retention + Duration::from_secs(1));
     fails(&mut world, 1);
-    world.pass(Duration::from_secs(1));
-    assert!(world.ask(StandaloneRequest::Read { run_id }).is_err(), "it is deleted");
+    world.advance(Duration::from_secs(1));
+    assert!(world.request(StandaloneRequest::Read { run_id }).is_err(), "it is deleted");
 }
 
 #[test]
 fn a_start_and_a_completion_cost_an_entry_each() {
     let mut world = World::new();
     world.start("one", |_| {});
-    let task = world.take();
+    let task = world.poll();
     assert_eq!(world.entries, 1);
     world.complete(&task).unwrap();
     assert_eq!(world.entries, 2);
@@ -285,33 +285,33 @@ fn a_start_and_a_completion_cost_an_entry_each() {
 fn the_start_of_the_only_attempt_is_written_first() {
     let mut world = World::new();
     world.start("one", |request| request.retry_policy.as_mut().unwrap().maximum_attempts = 1);
-    world.take();
+    world.poll();
     assert_eq!(world.entries, 2);
 }
 
 #[test]
-fn a_start_is_written_soon_although_nobody_waits_for_it() {
+fn attempt_start_is_written_soon_although_dispatch_does_not_wait() {
     let mut world = World::new();
     world.start("one", |_| {});
-    world.take();
-    world.pass(Duration::from_secs(1));
+    world.poll();
+    world.advance(Duration::from_secs(1));
     assert_eq!(world.entries, 2);
-    world.lead();
+    world.change_leader();
     world.shows(&expect!["Started attempt 1 after 1s"]);
     assert!(world.offers.is_empty());
 }
 
 #[test]
-fn a_new_leader_offers_what_waits_and_honours_the_token_of_what_was_lost() {
+fn new_leader_offers_a_pending_task_and_accepts_the_token_of_a_lost_start() {
     let mut world = World::new();
     world.start("one", |_| {});
-    let task = world.take();
-    // The start of the attempt is lost with its leader.
-    world.lead();
+    let task = world.poll();
+    // The leader change loses the record of the attempt's start.
+    world.change_leader();
     assert_eq!(world.offers.len(), 1);
     world.complete(&task).unwrap();
     let offer = world.offers.pop().unwrap();
-    assert!(matches!(world.ask(take_of(&offer, "late")), Ok(Reply::TaskGone)));
+    assert!(matches!(world.request(start_request(&offer, "late")), Ok(Reply::TaskGone)));
 }
 
 #[test]
@@ -321,14 +321,14 @@ fn an_offer_is_repeated_without_an_actor() {
         request.schedule_to_start_timeout = Some(proto_duration(Duration::from_secs(60)));
     });
     assert_eq!(world.shard.standalones(), 0);
-    world.pass(Duration::from_secs(7));
+    world.advance(Duration::from_secs(7));
     assert_eq!(world.offers.len(), 3);
     assert_eq!(world.entries, 1);
-    world.pass(Duration::from_secs(60));
+    world.advance(Duration::from_secs(60));
     let timed_out = "TimedOut attempt 1 after 67s, failure: activity ScheduleToStart timeout, retry state 3";
     assert_eq!(shown(&mut world), timed_out);
     let offers = world.offers.len();
-    world.pass(Duration::from_secs(600));
+    world.advance(Duration::from_secs(600));
     assert_eq!(world.offers.len(), offers);
 }
 
@@ -347,15 +347,15 @@ fn shown(world: &mut World) -> String {
 }
 
 #[test]
-fn attempts_follow_each_other_until_there_may_be_no_more() {
+fn attempts_are_retried_up_to_the_maximum() {
     let mut world = World::new();
     world.start("one", |request| request.retry_policy.as_mut().unwrap().maximum_attempts = 2);
-    let first = world.take();
+    let first = world.poll();
     world.fail(&first).unwrap();
     world.shows(&expect!["Scheduled attempt 2 after 0ns"]);
     assert!(world.offers.is_empty());
-    world.pass(Duration::from_secs(1));
-    let second = world.take();
+    world.advance(Duration::from_secs(1));
+    let second = world.poll();
     let stale = world.complete(&first).unwrap_err();
     expect!["activity not found for ID: a"].assert_eq(&text(&stale));
     world.fail(&second).unwrap();
@@ -363,15 +363,15 @@ fn attempts_follow_each_other_until_there_may_be_no_more() {
 }
 
 #[test]
-fn an_attempt_that_takes_too_long_is_tried_again() {
+fn timed_out_attempt_is_retried() {
     let mut world = World::new();
     world.start("one", |_| {});
-    world.take();
-    world.pass(Duration::from_secs(10));
+    world.poll();
+    world.advance(Duration::from_secs(10));
     world.shows(&expect!["Scheduled attempt 2 after 10s"]);
-    world.lead();
-    world.pass(Duration::from_secs(1));
-    let task = world.take();
+    world.change_leader();
+    world.advance(Duration::from_secs(1));
+    let task = world.poll();
     assert_eq!(task.attempt, 2);
     world.complete(&task).unwrap();
 }
@@ -381,121 +381,123 @@ fn a_delayed_start_waits_without_memory() {
     let mut world = World::new();
     world.start("one", |request| request.start_delay = Some(proto_duration(Duration::from_secs(5))));
     assert!(world.offers.is_empty());
-    world.lead();
-    world.pass(Duration::from_secs(4));
+    world.change_leader();
+    world.advance(Duration::from_secs(4));
     assert!(world.offers.is_empty());
     assert_eq!(world.shard.standalones(), 0);
-    world.pass(Duration::from_secs(1));
+    world.advance(Duration::from_secs(1));
     assert_eq!(world.offers.len(), 1);
 }
 
 #[test]
-fn the_same_request_starts_once() {
+fn start_is_idempotent() {
     let mut world = World::new();
     let first = world.start("one", |_| {});
     assert_eq!(world.start("one", |_| {}), first);
     let request = StartActivityExecutionRequest { request_id: "two".into(), ..Default::default() };
-    let taken = world.ask(StandaloneRequest::StartActivity(Box::new(request))).unwrap_err();
-    let Reject::StandaloneAlreadyStarted { start_request_id, run_id, .. } = taken else {
-        panic!("{taken:?}")
+    let conflict = world.request(StandaloneRequest::StartActivity(Box::new(request))).unwrap_err();
+    let Reject::StandaloneAlreadyStarted { start_request_id, run_id, .. } = conflict else {
+        panic!("{conflict:?}")
     };
     assert_eq!((start_request_id.as_str(), &run_id), ("one", &first));
-    world.ask(StandaloneRequest::Terminate(asked("end"))).unwrap();
+    world.request(StandaloneRequest::Terminate(stop_request("end"))).unwrap();
     assert_eq!(world.start("one", |_| {}), first);
     let second = world.start("three", |_| {});
     assert_ne!(second, first);
-    // The earlier run is still there, under its own id.
+    // The earlier run can still be read by its run id.
     assert_eq!(world.state(&first).status.name(), "Terminated");
     assert_eq!(world.state("").run_id(), second);
 }
 
 #[test]
-fn whoever_waits_for_the_end_hears_of_it() {
+fn long_poll_returns_on_close() {
     let mut world = World::new();
     let run_id = world.start("one", |_| {});
     let watch =
         |timeout_ms| StandaloneRequest::Watch { run_id: run_id.clone(), until: Until::Closed, timeout_ms };
     let (short, long) = (world.call(watch(1_000)), world.call(watch(60_000)));
-    world.pass(Duration::from_secs(2));
-    assert!(matches!(world.answer(short), Some(Ok(Reply::Standalone(None)))));
-    assert!(world.answer(long).is_none());
-    let task = world.take();
+    world.advance(Duration::from_secs(2));
+    assert!(matches!(world.reply_to(short), Some(Ok(Reply::Standalone(None)))));
+    assert!(world.reply_to(long).is_none());
+    let task = world.poll();
     world.complete(&task).unwrap();
-    assert!(matches!(world.answer(long), Some(Ok(Reply::Standalone(Some(_))))));
+    assert!(matches!(world.reply_to(long), Some(Ok(Reply::Standalone(Some(_))))));
 }
 
 #[test]
-fn cancelled_at_once_if_nobody_holds_it_and_otherwise_by_its_worker() {
+fn cancel_is_immediate_unless_an_attempt_is_started() {
     let mut world = World::new();
     world.start("one", |_| {});
-    world.ask(StandaloneRequest::Cancel(asked("cancel"))).unwrap();
+    world.request(StandaloneRequest::Cancel(stop_request("cancel"))).unwrap();
     world.shows(&expect!["Canceled attempt 1 after 0ns, failure: Activity canceled, retry state 0"]);
     world.start("two", |_| {});
-    let task = world.take();
-    world.ask(StandaloneRequest::Cancel(asked("cancel"))).unwrap();
+    let task = world.poll();
+    world.request(StandaloneRequest::Cancel(stop_request("cancel"))).unwrap();
     world.shows(&expect!["CancelRequested attempt 1 after 0ns"]);
     world.fail(&task).unwrap();
     world.shows(&expect!["Failed attempt 1 after 0ns, failure: broken, retry state 7"]);
 }
 
 #[test]
-fn paused_it_is_neither_handed_out_nor_forgotten() {
+fn paused_activity_is_dispatched_only_after_unpause() {
     let mut world = World::new();
     world.start("one", |_| {});
     let offer = world.offers.pop().unwrap();
     let pause = PauseActivityExecutionRequest { request_id: "p".into(), ..Default::default() };
-    world.ask(StandaloneRequest::PauseActivity(Box::new(pause))).unwrap();
-    assert!(matches!(world.ask(take_of(&offer, "poll")), Ok(Reply::TaskGone)));
-    world.lead();
-    world.pass(Duration::from_secs(100));
+    world.request(StandaloneRequest::PauseActivity(Box::new(pause))).unwrap();
+    assert!(matches!(world.request(start_request(&offer, "poll")), Ok(Reply::TaskGone)));
+    world.change_leader();
+    world.advance(Duration::from_secs(100));
     assert!(world.offers.is_empty());
     world.shows(&expect!["Paused attempt 1 after 100s"]);
-    world.ask(StandaloneRequest::UnpauseActivity(Box::<UnpauseActivityExecutionRequest>::default())).unwrap();
-    let task = world.take();
+    world
+        .request(StandaloneRequest::UnpauseActivity(Box::<UnpauseActivityExecutionRequest>::default()))
+        .unwrap();
+    let task = world.poll();
     world.complete(&task).unwrap();
 }
 
 #[test]
-fn a_reset_of_a_running_attempt_begins_anew_when_that_ends() {
+fn reset_takes_effect_when_the_started_attempt_ends() {
     let mut world = World::new();
     world.start("one", |_| {});
-    let first = world.take();
+    let first = world.poll();
     world.fail(&first).unwrap();
-    world.pass(Duration::from_secs(1));
-    let second = world.take();
-    world.ask(StandaloneRequest::ResetActivity(Box::<ResetActivityExecutionRequest>::default())).unwrap();
+    world.advance(Duration::from_secs(1));
+    let second = world.poll();
+    world.request(StandaloneRequest::ResetActivity(Box::<ResetActivityExecutionRequest>::default())).unwrap();
     world.shows(&expect!["ResetRequested attempt 2 after 1s"]);
     world.fail(&second).unwrap();
     world.shows(&expect!["Scheduled attempt 1 after 1s"]);
-    // The token of the first attempt of the first count is not that of this one.
+    // The token of attempt 1 from before the reset does not match the new attempt 1.
     assert!(world.complete(&first).is_err());
-    let again = world.take();
+    let again = world.poll();
     assert_eq!(again.attempt, 1);
     world.complete(&again).unwrap();
 }
 
 #[test]
-fn it_goes_after_its_retention_and_leaves_nothing() {
+fn all_rows_are_deleted_after_retention() {
     let mut world = World::new();
     let run_id = world.start("one", |_| {});
-    let task = world.take();
+    let task = world.poll();
     world.complete(&task).unwrap();
-    world.pass(Limits::default().retention);
+    world.advance(Limits::default().retention);
     assert!(world.tables.rows().is_empty(), "{:?}", world.tables.rows().keys());
-    let gone = world.ask(StandaloneRequest::Read { run_id }).unwrap_err();
+    let gone = world.request(StandaloneRequest::Read { run_id }).unwrap_err();
     expect!["activity not found for ID: a"].assert_eq(&text(&gone));
 }
 
 #[test]
-fn deleted_while_somebody_waits_and_a_task_is_offered() {
+fn delete_fails_long_polls_and_stops_offers() {
     let mut world = World::new();
     let run_id = world.start("one", |_| {});
     let until = Until::Closed;
     let watch = world.call(StandaloneRequest::Watch { run_id: run_id.clone(), until, timeout_ms: 60_000 });
-    world.ask(StandaloneRequest::Delete { run_id }).unwrap();
-    assert!(matches!(world.answer(watch), Some(Err(Reject::NotFound(_)))));
+    world.request(StandaloneRequest::Delete { run_id }).unwrap();
+    assert!(matches!(world.reply_to(watch), Some(Err(Reject::NotFound(_)))));
     let offers = world.offers.len();
-    world.pass(Duration::from_secs(100));
+    world.advance(Duration::from_secs(100));
     assert_eq!(world.offers.len(), offers);
     assert!(world.tables.rows().is_empty());
 }

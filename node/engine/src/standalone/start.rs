@@ -1,4 +1,4 @@
-//! Whose the id is: a start meets what runs, or has run, under the same id.
+//! Id reuse and conflict policies: how a start treats an existing run with the same id.
 
 use everlog_proto::api::{
     common::v1::{Callback, Link},
@@ -9,35 +9,34 @@ use everlog_proto::api::{
 };
 
 use super::{
-    callback,
-    key::StandaloneKey,
+    StandaloneKey, callback,
     record::{Creation, StandaloneRecord},
     state::{Standalone, Status},
-    turn::Turn,
+    transaction::Transaction,
 };
 use crate::{
-    base::{codec::Proto, reject::Reject, stamp::Stamp},
+    base::{codec::Proto, context::DecisionContext, reject::Reject},
     workflow::reply::Reply,
 };
 
-/// What the policies of all kinds come down to.
+/// The id policies, in a form common to both kinds.
 #[derive(Clone, Copy, Debug)]
 pub struct Policies {
     pub reuse: Reuse,
-    /// What runs is used instead of being in the way.
+    /// Whether a running execution is used instead of rejecting the start.
     pub uses_existing: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reuse {
     Allowed,
-    /// Unless the former run has completed.
+    /// Allowed unless the previous run completed successfully.
     AfterFailure,
     Rejected,
 }
 
 impl Policies {
-    /// Policies that nobody knows count as none given, which callers have rejected before.
+    /// Converts an activity's policies. Unknown values count as unspecified; callers have already rejected them.
     pub fn of_activity(reuse: ActivityIdReusePolicy, conflict: ActivityIdConflictPolicy) -> Policies {
         Policies {
             reuse: match reuse {
@@ -49,7 +48,7 @@ impl Policies {
         }
     }
 
-    /// Policies that nobody knows count as none given.
+    /// Converts an operation's policies. Unknown values count as unspecified.
     pub fn of_operation(
         reuse: NexusOperationIdReusePolicy,
         conflict: NexusOperationIdConflictPolicy,
@@ -67,28 +66,28 @@ impl Policies {
     }
 }
 
-/// A start, whatever of.
+/// The parts of a start request that both kinds share.
 #[derive(Debug)]
 pub struct Start<'s> {
     pub request_id: &'s str,
     pub policies: Policies,
-    /// Links that are to be kept with a run that is used instead.
+    /// Links to attach if an existing run is used.
     pub attached_links: &'s [Link],
-    /// Callbacks of a new run, and whether a run that is used instead gets them.
+    /// Callbacks of a new run. An existing run gets them only with `attaches_callbacks`.
     pub callbacks: &'s [Callback],
     pub attaches_callbacks: bool,
 }
 
-/// What a start led to.
+/// The result of a start.
 pub struct Started<'a> {
-    /// A run that is new, or to which something was attached.
-    pub turn: Option<Turn<'a>>,
+    /// The transaction on the new run, or on an existing run to which something was attached.
+    pub tx: Option<Transaction<'a>>,
     pub reply: Reply,
 }
 
-/// Decides over a start; `create` says what a new run begins with.
+/// Decides a start. `create` builds the first record of a new run.
 pub fn start<'a>(
-    stamp: &'a Stamp<'a>,
+    ctx: &'a DecisionContext<'a>,
     key: &StandaloneKey,
     current: Option<&Standalone>,
     start: &Start<'_>,
@@ -96,8 +95,8 @@ pub fn start<'a>(
 ) -> Result<Started<'a>, Reject> {
     let current = current.filter(|current| !current.deleted);
     if let Some(current) = current {
-        let existing = |turn| Started {
-            turn,
+        let existing = |tx| Started {
+            tx,
             reply: Reply::StandaloneStarted { run_id: current.run_id().to_owned(), started: false },
         };
         let has_attached = current.callbacks.iter().any(|callback| callback.request_id == start.request_id);
@@ -106,17 +105,17 @@ pub fn start<'a>(
         }
         if current.is_running() && start.policies.uses_existing {
             let known = current.links.iter().any(|(request_id, _)| request_id == start.request_id);
-            let mut turn = Turn::new(stamp, current.clone());
+            let mut tx = Transaction::new(ctx, current.clone());
             if start.attaches_callbacks {
-                callback::attach(&mut turn, start.request_id, start.callbacks)?;
+                callback::attach(&mut tx, start.request_id, start.callbacks)?;
             }
             if !known && !start.attached_links.is_empty() {
-                turn.record(StandaloneRecord::LinksAttached {
+                tx.record(StandaloneRecord::LinksAttached {
                     request_id: start.request_id.to_owned(),
                     links: start.attached_links.iter().cloned().map(Proto).collect(),
                 });
             }
-            return Ok(existing((!turn.records.is_empty()).then_some(turn)));
+            return Ok(existing((!tx.records.is_empty()).then_some(tx)));
         }
         let allowed = !current.is_running()
             && match start.policies.reuse {
@@ -132,9 +131,9 @@ pub fn start<'a>(
             });
         }
     }
-    let run_id = stamp.run_id();
-    let mut turn = Turn::new(stamp, Standalone::fresh(key.run(&run_id)));
-    turn.record(StandaloneRecord::Created(Box::new(create())));
-    callback::attach(&mut turn, start.request_id, start.callbacks)?;
-    Ok(Started { turn: Some(turn), reply: Reply::StandaloneStarted { run_id, started: true } })
+    let run_id = ctx.run_id();
+    let mut tx = Transaction::new(ctx, Standalone::fresh(key.run(&run_id)));
+    tx.record(StandaloneRecord::Created(Box::new(create())));
+    callback::attach(&mut tx, start.request_id, start.callbacks)?;
+    Ok(Started { tx: Some(tx), reply: Reply::StandaloneStarted { run_id, started: true } })
 }

@@ -1,7 +1,7 @@
-//! Golden files: bytes as a release has written them, which must be read for ever.
+//! Golden files: bytes written by a release, which must stay readable forever.
 //!
-//! Each holds samples of one stored form, with every variant of every enum in it. A file that is there is never
-//! changed, but for variants that were appended. `UPDATE_EXPECT=1` writes what is missing.
+//! Each file holds samples of one stored format, covering every variant of every enum in it. An existing file changes
+//! only to add appended variants. `UPDATE_EXPECT=1` writes what is missing.
 
 #![allow(clippy::disallowed_methods, reason = "tests compare files; the server is built without them")]
 
@@ -25,10 +25,10 @@ struct Golden {
     samples: Vec<ByteBuf>,
 }
 
-/// What a golden file has. `UPDATE_EXPECT=1` writes a missing one.
+/// Reads a golden file. `UPDATE_EXPECT=1` writes a missing one.
 ///
 /// # Panics
-/// If there is none.
+/// If the file is missing.
 pub fn golden_file(path: &str, written: impl FnOnce() -> Vec<u8>) -> Vec<u8> {
     if !Path::new(path).exists() {
         assert!(is_updated(), "{path} is missing: UPDATE_EXPECT=1 writes it");
@@ -42,7 +42,7 @@ fn is_updated() -> bool {
     env::var_os("UPDATE_EXPECT").is_some()
 }
 
-/// Compares what is written today with the file, and what is read from the file with what was written.
+/// Checks that samples still encode to the bytes in the file, and that those bytes decode to the samples.
 ///
 /// # Panics
 /// If they differ.
@@ -59,7 +59,7 @@ pub fn check_golden<T: Debug, E: Debug>(
     };
     let golden: Golden = codec::decode(KIND, VERSION, &golden_file(path, today)).expect("a golden file");
     let (old, shapes_of_old) = self::samples(golden.shapes.clone(), &make);
-    assert!(shapes_of_old.goes_on(&golden.shapes), "{path}: {CHANGED}\n{:#?}", golden.shapes);
+    assert!(shapes_of_old.extends(&golden.shapes), "{path}: {CHANGED}\n{:#?}", golden.shapes);
     assert_eq!(old.len(), golden.samples.len(), "{path}: {CHANGED}");
     for (sample, bytes) in old.iter().zip(&golden.samples) {
         assert!(encode(sample) == **bytes, "{path}: {CHANGED}\n{sample:#?}");
@@ -72,7 +72,7 @@ pub fn check_golden<T: Debug, E: Debug>(
     }
 }
 
-/// Compares the keys of rows with the file, which has one a line.
+/// Compares row keys with the file, which has one key per line.
 ///
 /// # Panics
 /// If they differ.
@@ -82,12 +82,12 @@ pub fn check_golden_keys(path: &str, keys: impl IntoIterator<Item = Vec<u8>>) {
     assert_eq!(today, String::from_utf8_lossy(&golden), "{path}: {CHANGED}");
 }
 
-const CHANGED: &str = "this is not written, or not read, as it was. Data that a release has stored must stay readable: \
-    give the new form a new version and a golden file of its own, and go on reading the old one (ARCHITECTURE.md, \
-    \"Storage\"). Before the first release: delete the file, run with UPDATE_EXPECT=1, and raise `FORM` in \
-    `consensus/directory.rs`. What only gets another name keeps the old one for serde (`#[serde(rename)]`).";
+const CHANGED: &str = "the stored format has changed. Data that a release has written must stay readable: give the \
+    new format a new version and its own golden file, and keep reading the old one. Before the first release: delete \
+    the file, run with UPDATE_EXPECT=1, and raise `FORMAT_VERSION` in `node/raft/src/data_dir.rs`. After a mere \
+    rename, keep the old name for serde (`#[serde(rename)]`).";
 
-/// As many samples as show every variant, and what they are made of.
+/// Enough samples to cover every variant, and the shapes of their types.
 fn samples<T>(known: Shapes, make: impl Fn(&mut Sampler) -> T) -> (Vec<T>, Shapes) {
     let mut sampler = Sampler::new(known);
     let mut samples = vec![make(&mut sampler)];

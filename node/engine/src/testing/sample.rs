@@ -1,9 +1,9 @@
-//! Values of any type that can be deserialized, made up the same way each time.
+//! Deterministic sample values for any type that implements `Deserialize`.
 //!
-//! Numbers count up, texts are numbered, lists have one element. Of an enum each sample has a variant that was not
-//! there before, so a number of samples has them all, whatever lies in what. The names of variants and fields are
-//! remembered: two fields of one type that change places leave no other trace. Variants may be appended: whoever
-//! knows only the old ones gets the old samples.
+//! Numbers count up, strings are numbered and lists have one element. Each sample uses an enum variant that has not
+//! been used yet, so a series of samples covers all variants, however they are nested. The names of variants and fields
+//! are recorded, since swapping two fields of the same type would not show in the bytes. Variants may be appended: a
+//! sampler restricted to the old variants produces the old samples.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,7 +16,7 @@ use serde::{
     forward_to_deserialize_any,
 };
 
-/// What types are made of, by the names that are stored with none of them.
+/// The names of variants and fields, which bincode does not store.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct Shapes {
     /// Variants of enums.
@@ -26,8 +26,8 @@ pub(super) struct Shapes {
 }
 
 impl Shapes {
-    /// Whether these are the earlier ones, but for variants that were appended.
-    pub(super) fn goes_on(&self, earlier: &Shapes) -> bool {
+    /// Whether these shapes equal `earlier`, except for appended variants.
+    pub(super) fn extends(&self, earlier: &Shapes) -> bool {
         let has = |(name, variants): (&String, &Vec<String>)| {
             self.enums.get(name).is_some_and(|today| today.starts_with(variants))
         };
@@ -35,19 +35,19 @@ impl Shapes {
     }
 }
 
-/// Makes samples until every variant was there.
+/// Generates samples until every variant is covered.
 #[derive(Debug, Default)]
 pub struct Sampler {
-    /// Enums have no more variants than they have here, if they are here.
+    /// Restricts the enums listed here to their listed variants.
     known: Shapes,
-    /// All that was met.
+    /// The shapes encountered so far.
     pub(super) met: Shapes,
     count: u32,
-    /// How many variants of an enum were there.
+    /// The number of variants used so far, by enum.
     used: BTreeMap<String, usize>,
-    /// Which enums lie in a variant.
+    /// The enums nested in each variant.
     within: BTreeMap<(String, usize), BTreeSet<String>>,
-    /// The variants around the value that is being made.
+    /// The stack of variants that enclose the value being generated.
     around: Vec<(String, usize)>,
 }
 
@@ -59,13 +59,13 @@ impl Sampler {
     /// The next sample of a type.
     ///
     /// # Panics
-    /// If its own code rejects what was made up.
+    /// If the type's `Deserialize` rejects the generated value.
     pub fn make<T: for<'de> Deserialize<'de>>(&mut self) -> T {
         T::deserialize(self)
             .unwrap_or_else(|error| panic!("a sample of {}: {error}", std::any::type_name::<T>()))
     }
 
-    /// Whether some variant was not there yet.
+    /// Whether any variant is still uncovered.
     pub(super) fn has_more(&self) -> bool {
         self.met.enums.keys().any(|name| self.is_new(name))
     }
@@ -85,7 +85,7 @@ impl Sampler {
         self.count % 100 + 1
     }
 
-    /// A new variant; else one in which there may be a new one; else the first.
+    /// Picks an unused variant, else one that may contain an unused variant, else the first.
     fn choose(&mut self, name: &str) -> usize {
         for around in &self.around {
             self.within.entry(around.clone()).or_default().insert(name.to_owned());
@@ -139,7 +139,7 @@ impl<'de> Deserializer<'de> for &mut Sampler {
         self.deserialize_str(visitor)
     }
 
-    /// Every message of the API can be read from no bytes.
+    /// Empty bytes decode as any protobuf message.
     fn deserialize_bytes<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
         visitor.visit_byte_buf(Vec::new())
     }
@@ -209,7 +209,7 @@ impl<'de> Deserializer<'de> for &mut Sampler {
         variants: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, Error> {
-        // Enums of one name are told apart by what they begin with.
+        // Enums with the same name are distinguished by their first variant.
         let name = format!("{name}::{}", variants[0]);
         self.met.enums.insert(name.clone(), variants.iter().map(|name| (*name).to_owned()).collect());
         let variant = self.choose(&name);
@@ -334,31 +334,31 @@ mod tests {
     }
 
     #[test]
-    fn every_variant_is_there() {
+    fn every_variant_is_covered() {
         let all =
             [Outer::Nothing, Outer::Some(Some(Inner::One)), Outer::Some(Some(Inner::Two { a: 2, b: 3 }))];
         assert_eq!(samples(Shapes::default()).0, all);
     }
 
     #[test]
-    fn who_knows_fewer_variants_gets_the_old_samples() {
+    fn restricting_variants_gives_the_old_samples() {
         let (all, today) = samples(Shapes::default());
         let mut earlier = today.clone();
         earlier.enums.get_mut("Inner::One").expect("it was met").pop();
         earlier.fields.clear();
         let (old, met) = samples(earlier.clone());
         assert_eq!(old, all[..2]);
-        assert!(met.goes_on(&earlier) && !today.goes_on(&earlier));
+        assert!(met.extends(&earlier) && !today.extends(&earlier));
     }
 
     #[test]
-    fn what_changes_places_is_noticed() {
+    fn reordering_is_detected() {
         let (_, today) = samples(Shapes::default());
         let mut other = today.clone();
         other.enums.values_mut().for_each(|variants| variants.reverse());
-        assert!(!today.goes_on(&other));
+        assert!(!today.extends(&other));
         let mut other = today.clone();
         other.fields = [r#"Inner::One 1 ["b", "a"]"#.to_owned()].into();
-        assert!(!today.goes_on(&other));
+        assert!(!today.extends(&other));
     }
 }

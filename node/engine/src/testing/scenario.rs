@@ -1,4 +1,4 @@
-//! Scenarios: what clients and workers do, as text; the history that comes of it, as text.
+//! A small language for snapshot tests: client and worker actions in, the resulting histories out.
 //!
 //! ```text
 //! start   order queue=q
@@ -8,15 +8,16 @@
 //! wait    5s
 //! ```
 //!
-//! Workflow ids come first; `key=value` words refine a verb. A rejection is shown where it happened, as
-//! `! NotFound: ...`. At the end each run's history is printed, then what is still owed.
+//! A line has a command, a workflow id and `key=value` options. `take` polls a workflow task and `finish` completes it.
+//! A rejection is printed where it occurs, as `! NotFound: ...`. At the end each run's history is printed, followed by
+//! its pending tasks.
 
+mod format;
 mod nexus;
+mod parse;
 mod resets;
 mod schedules;
-mod shown;
 mod updates;
-mod words;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -31,38 +32,38 @@ use everlog_proto::api::{
     workflowservice::v1::*,
 };
 use expect_test::Expect;
-use resets::options_request;
-use shown::{name, shown, shown_reject};
-use words::{
+use format::{format_reject, name, shown};
+use parse::{
     cancel_child, command, duration, failure, pause_request, payloads, routed, signal_request,
     signal_with_start, start_request, sticky, text_of, unpause_request, word, worker_of,
 };
+use resets::options_request;
 
 use super::{MemoryTables, Written};
 use crate::{
     base::{key::WorkflowKey, limits::Limits, reject::Reject, time::Time, token::TaskToken},
-    entity::open::Pending,
-    schedule::ask::Ask,
+    entity::open::OpenEntities,
+    schedule::outbound::OutboundRequest,
     shard::{Call, Input, Offer, OfferedTask, Output, QueueFull, Shard},
     workflow::{
         execution::Execution,
         message::Message,
         reply::Reply,
-        request::{ActivityRef, Namespaces, Request, TakeActivityTask, TakeQuery, TakeWorkflowTask},
+        request::{ActivityRef, Namespaces, Request, StartActivityTask, StartQueryTask, StartWorkflowTask},
     },
 };
 
-/// Tells a scenario and compares what came of it. `UPDATE_EXPECT=1` rewrites expectations.
+/// Runs a scenario and compares its output. `UPDATE_EXPECT=1` rewrites the expectation.
 pub fn check(scenario: &str, expect: Expect) {
     check_with(scenario, Limits::default(), expect);
 }
 
 pub fn check_with(scenario: &str, limits: Limits, expect: Expect) {
-    let mut teller = Scenario::new(limits);
+    let mut runner = Scenario::new(limits);
     for line in scenario.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#')) {
-        teller.tell(line);
+        runner.step(line);
     }
-    expect.assert_eq(&teller.end());
+    expect.assert_eq(&runner.end());
 }
 
 const NAMESPACE: &str = "ns";
@@ -77,32 +78,32 @@ pub struct Scenario {
     term: u64,
     next_call: Call,
     replies: BTreeMap<Call, Result<Reply, Reject>>,
-    /// Messages on their way, and what was told to their senders.
+    /// Messages in flight, by call.
     messages: BTreeMap<Call, Message>,
     /// Calls to Nexus handlers, in the order in which they were made.
     calls: Vec<Message>,
     noted: BTreeSet<Call>,
-    /// Questions of schedules on their way.
-    asks: BTreeMap<Call, (u64, Ask)>,
-    /// Answers to the questions of schedules are lost from here on.
-    mute: bool,
-    /// Messages are lost from here on.
-    deaf: bool,
+    /// Calls in flight from schedules to workflows.
+    asks: BTreeMap<Call, (u64, OutboundRequest)>,
+    /// Whether replies to schedules are dropped.
+    drops_replies: bool,
+    /// Whether messages between entities are dropped.
+    drops_messages: bool,
     offers: Vec<Offer>,
     /// Workflow task tokens, activity tokens and query tokens by workflow id and name.
     tokens: BTreeMap<String, Vec<u8>>,
     queries: BTreeMap<String, Call>,
     /// Names of the queries that the last task carried.
     carried: Vec<String>,
-    /// Entries that were proposed, and the bytes of each.
+    /// The number of proposed entries, and the size of each.
     pub entries: u64,
     pub sizes: Vec<usize>,
     /// The entries that were committed, as they are in the log.
     pub log: Vec<Vec<u8>>,
     hold: bool,
     held: Vec<(u64, crate::entity::entry::Entry)>,
-    told: String,
-    pending: Pending,
+    output: String,
+    pending: OpenEntities,
 }
 
 impl Scenario {
@@ -119,8 +120,8 @@ impl Scenario {
             calls: Vec::new(),
             noted: BTreeSet::new(),
             asks: BTreeMap::new(),
-            mute: false,
-            deaf: false,
+            drops_replies: false,
+            drops_messages: false,
             offers: Vec::new(),
             tokens: BTreeMap::new(),
             queries: BTreeMap::new(),
@@ -130,15 +131,15 @@ impl Scenario {
             log: Vec::new(),
             hold: false,
             held: Vec::new(),
-            told: String::new(),
-            pending: Pending::default(),
+            output: String::new(),
+            pending: OpenEntities::default(),
         };
-        scenario.input(Input::Lead { term: 1, seed: 7 });
+        scenario.input(Input::BecomeLeader { term: 1, seed: 7 });
         scenario
     }
 
-    /// Carries out one line.
-    pub fn tell(&mut self, line: &str) {
+    /// Runs one line.
+    pub fn step(&mut self, line: &str) {
         let mut words = line.split_whitespace();
         let verb = words.next().unwrap_or_default();
         let words: Vec<&str> = words.collect();
@@ -203,24 +204,24 @@ impl Scenario {
                 self.new_leader();
                 Ok(Reply::Done)
             }
-            // A new leader finds that it is earlier than the one before had it.
-            "set-back" => {
+            // The clock jumps backward with a leader change.
+            "clock-back" => {
                 self.now = self.now - duration(id);
                 self.new_leader();
                 Ok(Reply::Done)
             }
-            // From here on messages between workflows are lost.
-            "deaf" => {
-                self.deaf = true;
+            // From here on, messages between workflows are lost.
+            "drop-messages" => {
+                self.drops_messages = true;
                 Ok(Reply::Done)
             }
-            // From here on the answers to schedules are lost.
-            "mute" | "unmute" => {
-                self.mute = verb == "mute";
+            // From here on, replies to schedules are lost.
+            "drop-replies" | "deliver-replies" => {
+                self.drops_replies = verb == "drop-replies";
                 Ok(Reply::Done)
             }
-            "hearing" => {
-                self.deaf = false;
+            "deliver-messages" => {
+                self.drops_messages = false;
                 Ok(Reply::Done)
             }
             // From here on nothing commits until `commit`.
@@ -234,54 +235,52 @@ impl Scenario {
                 Ok(Reply::Done)
             }
             _ => self
-                .tell_nexus(verb, id, &words)
-                .unwrap_or_else(|| self.tell_schedule(verb, id, &words, line)),
+                .nexus_command(verb, id, &words)
+                .unwrap_or_else(|| self.schedule_command(verb, id, &words, line)),
         };
         match outcome {
-            Ok(Reply::TaskGone) => self.say(&format!("! {line}: task gone")),
+            Ok(Reply::TaskGone) => self.print(&format!("! {line}: task gone")),
             Ok(Reply::QueryRejected(rejected)) => {
-                self.say(&format!("! {line}: rejected {}", rejected.status))
+                self.print(&format!("! {line}: rejected {}", rejected.status))
             }
-            Ok(Reply::Started(started)) if !started.started => {
-                self.say(&format!("! {line}: not started anew"))
-            }
+            Ok(Reply::Started(started)) if !started.started => self.print(&format!("! {line}: not started")),
             Ok(_) => {}
-            Err(reject) => self.say(&format!("! {}", shown_reject(&reject))),
+            Err(reject) => self.print(&format!("! {}", format_reject(&reject))),
         }
         self.answered_queries();
     }
 
-    /// What is there at the end of the scenario.
+    /// The output so far, followed by the final histories and pending tasks.
     pub fn end(mut self) -> String {
-        let mut told = std::mem::take(&mut self.told);
+        let mut output = std::mem::take(&mut self.output);
         let mut executions = self.tables.executions();
         executions.sort_by_key(|execution| (execution.workflow_id().to_owned(), execution.start_time));
         let several = executions.len() > 1;
         for execution in &executions {
             if several {
-                let _ = writeln!(told, "-- {}", execution.workflow_id());
+                let _ = writeln!(output, "-- {}", execution.workflow_id());
             }
             for event in self.tables.history(execution.key()) {
-                let _ = writeln!(told, "{}", shown(&event));
+                let _ = writeln!(output, "{}", shown(&event));
             }
             if !execution.tasks.buffered.is_empty() {
                 let names: Vec<String> = execution.tasks.buffered.iter().map(|event| name(event)).collect();
-                let _ = writeln!(told, "buffered: {}", names.join(", "));
+                let _ = writeln!(output, "buffered: {}", names.join(", "));
             }
-            for owed in self.owed(execution) {
-                let _ = writeln!(told, "todo: {owed}");
+            for task in self.pending_tasks(execution) {
+                let _ = writeln!(output, "pending: {task}");
             }
         }
-        told
+        output
     }
 
-    fn owed(&self, execution: &Execution) -> Vec<String> {
+    fn pending_tasks(&self, execution: &Execution) -> Vec<String> {
         use crate::workflow::pending::PendingTask;
         let held = self.held_task(execution.workflow_id());
-        let nothing = crate::workflow::volatile::Volatile::default();
-        let mut owed: Vec<String> = crate::workflow::pending::tasks(execution, &nothing, self.now)
+        let nothing = crate::workflow::leader_state::LeaderState::default();
+        let mut tasks: Vec<String> = crate::workflow::pending::tasks(execution, &nothing, self.now)
             .into_iter()
-            .map(|todo| match todo {
+            .map(|task| match task {
                 PendingTask::WorkflowTask { queue, attempt, .. } => {
                     let held = if held { ", held" } else { "" };
                     let attempt = if attempt > 1 { format!(" attempt {attempt}") } else { String::new() };
@@ -293,21 +292,21 @@ impl Scenario {
                 PendingTask::Wake(_) => String::new(),
             })
             .collect();
-        owed.extend(
+        tasks.extend(
             crate::workflow::pending::messages(execution).iter().map(|entity| format!("message {entity:?}")),
         );
         if let Some(at) = crate::workflow::pending::wake_at(execution).filter(|_| execution.is_running()) {
-            owed.push(format!("wake in {:?}", at.since(self.now)));
+            tasks.push(format!("wake in {:?}", at.since(self.now)));
         }
-        owed
+        tasks
     }
 
     fn held_task(&self, id: &str) -> bool {
         self.shard.holds_task(&WorkflowKey::new(NAMESPACE, id))
     }
 
-    fn say(&mut self, text: &str) {
-        let _ = writeln!(self.told, "{text}");
+    fn print(&mut self, text: &str) {
+        let _ = writeln!(self.output, "{text}");
     }
 
     pub fn request(&mut self, id: &str, request: Request) -> Result<Reply, Reject> {
@@ -328,7 +327,7 @@ impl Scenario {
         self.held.iter().map(|(_, entry)| entry)
     }
 
-    /// What the tables were given to write.
+    /// The write statistics of the tables.
     pub fn written(&self) -> Written {
         self.tables.written
     }
@@ -341,37 +340,36 @@ impl Scenario {
         self.shard.semaphores()
     }
 
-    /// How many tasks wait for queues that had no room for them.
-    pub fn held_back(&self) -> usize {
-        self.shard.held_back()
+    /// The number of tasks deferred because their queues were full.
+    pub fn deferred(&self) -> usize {
+        self.shard.deferred()
     }
 
-    /// How often the tasks of a workflow were offered; of all, without a name.
+    /// The number of offers for a workflow, or for all if `id` is `None`.
     pub fn offers_of(&self, id: Option<&str>) -> usize {
         let is_meant = |offer: &&Offer| id.is_none_or(|id| &*offer.run.workflow.workflow_id == id);
         self.offers.iter().filter(is_meant).count()
     }
 
-    /// Since when the task waits that was offered last of a workflow, as the queue is told.
+    /// The scheduled time in the workflow's latest offer.
     pub fn waits_since(&self, id: &str) -> Option<Time> {
         self.offered(id, |_| true).map(|offer| offer.scheduled_time)
     }
 
-    /// A queue rejects what it was offered last of a workflow.
+    /// Rejects the workflow's latest offer.
     pub fn reject_offer(&mut self, id: &str) {
         if let Some(offer) = self.offered(id, |_| true) {
             self.input(Input::OfferRejected { run: offer.run });
         }
     }
 
-    /// A queue has no room for any of the tasks that it was offered, but for the first so many. Says how many those
-    /// were.
-    pub fn send_back_offers(&mut self, behind: usize) -> usize {
-        let rejected: Vec<Offer> = self.offers[behind..].to_vec();
+    /// Rejects all offers after the first `skip` as if their queues were full. Returns the total number of offers.
+    pub fn send_back_offers(&mut self, skip: usize) -> usize {
+        let rejected: Vec<Offer> = self.offers[skip..].to_vec();
         for Offer { run, queue, task, priority, scheduled_time: queued_at, .. } in rejected {
             self.input(Input::QueueFull(QueueFull {
                 queue,
-                lane: String::new(),
+                versioned_queue: String::new(),
                 run,
                 task,
                 priority,
@@ -387,7 +385,7 @@ impl Scenario {
     }
 
     fn run(&mut self) {
-        self.shard.end_turn(self.now, &self.tables);
+        self.shard.end_tick(self.now, &self.tables);
         while let Some(output) = self.shard.poll() {
             match output {
                 Output::Propose { proposal, entry, .. } => {
@@ -405,14 +403,14 @@ impl Scenario {
                 Output::Reply { call, reply } => self.answered(call, reply),
                 Output::Offer(offer) => self.offers.push(offer),
                 Output::Send(message) => self.send(*message),
-                Output::Ask { ask, workflow, request } => self.ask(ask, workflow, request),
+                Output::CallWorkflow { id: ask, workflow, request } => self.ask(ask, workflow, request),
             }
-            self.shard.end_turn(self.now, &self.tables);
+            self.shard.end_tick(self.now, &self.tables);
         }
     }
 
     fn send(&mut self, mut message: Message) {
-        if self.deaf || self.is_for_a_handler(&message) {
+        if self.drops_messages || self.intercept_nexus_call(&message) {
             return;
         }
         message.from_namespace = NAMESPACE.into();
@@ -422,10 +420,10 @@ impl Scenario {
         self.shard.handle(self.now, Input::request(call, message), &self.tables);
     }
 
-    /// An answer for whoever tells the scenario, or for the workflow that has sent a message.
+    /// Routes a reply to the scenario, or to the entity that sent the message.
     fn answered(&mut self, call: Call, reply: Result<Reply, Reject>) {
         if self.noted.remove(&call) {
-            if let Ok(Reply::Noted(Some(next))) = reply {
+            if let Ok(Reply::OutcomeRecorded(Some(next))) = reply {
                 self.send(*next);
             }
             return;
@@ -439,14 +437,14 @@ impl Scenario {
         };
         let Ok(Reply::Message(outcome)) = reply else { return };
         if matches!(message.body, crate::workflow::message::Body::Ticket(..)) {
-            return message.sequel(&outcome).into_iter().for_each(|next| self.send(next));
+            return message.follow_up(&outcome).into_iter().for_each(|next| self.send(next));
         }
         let call = self.next_call;
         self.next_call += 1;
         self.noted.insert(call);
         let run_id = message.from.run_id.to_string();
         let namespace = NAMESPACE.to_owned();
-        let request = Request::Delivered { run_id, entity: message.entity, outcome, namespace };
+        let request = Request::Delivered { run_id, key: message.key, outcome, namespace };
         let workflow = message.from.workflow;
         self.shard.handle(self.now, Input::request(call, (workflow, request)), &self.tables);
     }
@@ -465,14 +463,14 @@ impl Scenario {
         self.run();
     }
 
-    /// Lets time pass, stopping wherever something falls due.
+    /// Advances the clock, stopping at every wake-up.
     fn wait(&mut self, duration: Duration) {
         let end = self.now + duration;
         while let Some(at) = self.shard.wake_at().filter(|at| *at <= end) {
             self.now = self.now.max(at);
             self.run();
             if self.shard.wake_at().is_some_and(|next| next <= at) {
-                // A task that nobody takes stays due; time goes on.
+                // A task that is never started stays due, so advance the clock anyway.
                 self.now = self.now + Duration::from_millis(1);
             }
         }
@@ -480,15 +478,15 @@ impl Scenario {
         self.run();
     }
 
-    /// Skips the time in which nobody does anything, as the clock of a test server does.
+    /// Skips idle time, as the clock of the time-skipping test server does.
     fn skip(&mut self) {
         match self.pending.next_due(self.now, &|_, _| false).filter(|_| !self.shard.is_busy()) {
             Some(at) if at > self.now => {
-                self.say(&format!("skipped {:?}", at.since(self.now)));
+                self.print(&format!("skipped {:?}", at.since(self.now)));
                 self.wait(at.since(self.now));
             }
-            Some(_) => self.say("not skipped: something is to be done"),
-            None => self.say("not skipped: nothing falls due, or somebody is asked"),
+            Some(_) => self.print("not skipped: work is pending"),
+            None => self.print("not skipped: no timer, or a call is in flight"),
         }
     }
 
@@ -496,7 +494,7 @@ impl Scenario {
         self.term += 1;
         self.held.clear();
         let (term, seed) = (self.term, self.term * 7);
-        self.input(Input::Lead { term, seed });
+        self.input(Input::BecomeLeader { term, seed });
     }
 
     fn offered(&self, id: &str, pick: impl Fn(&OfferedTask) -> bool) -> Option<Offer> {
@@ -509,7 +507,7 @@ impl Scenario {
             return Err(Reject::Internal("no workflow task was offered".into()));
         };
         let OfferedTask::Workflow { scheduled_event_id, attempt, .. } = offer.task else { unreachable!() };
-        let take = TakeWorkflowTask {
+        let take = StartWorkflowTask {
             run_id: offer.run.run_id.to_string(),
             scheduled_event_id,
             attempt,
@@ -517,28 +515,28 @@ impl Scenario {
             identity: WORKER.into(),
             request_id: word(words, "request").unwrap_or("poll").into(),
             build_id: String::new(),
-            routed: routed(words),
+            routing: routed(words),
         };
-        let reply = self.request(id, Request::TakeWorkflowTask(take))?;
+        let reply = self.request(id, Request::StartWorkflowTask(take))?;
         if let Reply::WorkflowTask(task) = &reply {
             self.tokens.insert(id.to_owned(), task.response.task_token.clone());
             if !task.response.queries.is_empty() {
                 let mut ids: Vec<_> = task.response.queries.keys().cloned().collect();
                 ids.sort();
                 self.carried = ids.clone();
-                self.say(&format!("{id}: task carries {} queries", ids.len()));
+                self.print(&format!("{id}: task carries {} queries", ids.len()));
             }
-            self.say_messages(id, &task.response.messages);
+            self.print_updates(id, &task.response.messages);
         }
         Ok(reply)
     }
 
-    /// The updates that a task brings.
-    fn say_messages(&mut self, id: &str, messages: &[everlog_proto::api::protocol::v1::Message]) {
+    /// Prints the updates that a task delivers.
+    fn print_updates(&mut self, id: &str, messages: &[everlog_proto::api::protocol::v1::Message]) {
         if !messages.is_empty() {
             let names: Vec<&str> =
                 messages.iter().map(|message| message.protocol_instance_id.as_str()).collect();
-            self.say(&format!("{id}: task brings {}", names.join(", ")));
+            self.print(&format!("{id}: task delivers {}", names.join(", ")));
         }
     }
 
@@ -591,10 +589,10 @@ impl Scenario {
         if let Reply::Completed(completed) = &reply {
             if completed.response.reset_history_event_id > 0 {
                 let event_id = completed.response.reset_history_event_id;
-                self.say(&format!("{id}: go back to {event_id}"));
+                self.print(&format!("{id}: history reset to {event_id}"));
             }
             if let Some(task) = &completed.workflow_task {
-                self.say_messages(id, &task.response.messages);
+                self.print_updates(id, &task.response.messages);
             }
             if let Some(task) = &completed.workflow_task {
                 self.tokens.insert(id.to_owned(), task.response.task_token.clone());
@@ -621,7 +619,7 @@ impl Scenario {
         let Some(offer) = self.offered(id, |task| {
             matches!(task, OfferedTask::Workflow { sticky: true, .. } | OfferedTask::Query { .. })
         }) else {
-            return Err(Reject::Internal("nothing was offered that has to have a poller".into()));
+            return Err(Reject::Internal("no sticky task or query was offered".into()));
         };
         let (scheduled_event_id, query, sticky) = match offer.task {
             OfferedTask::Workflow { scheduled_event_id, sticky, .. } => (scheduled_event_id, None, sticky),
@@ -640,7 +638,7 @@ impl Scenario {
             return Err(Reject::Internal("no activity task was offered".into()));
         };
         let OfferedTask::Activity { scheduled_event_id, attempt, stamp } = offer.task else { unreachable!() };
-        let take = TakeActivityTask {
+        let take = StartActivityTask {
             run_id: offer.run.run_id.to_string(),
             scheduled_event_id,
             attempt,
@@ -648,9 +646,9 @@ impl Scenario {
             identity: WORKER.into(),
             request_id: word(words, "request").unwrap_or("poll").into(),
             build_id: String::new(),
-            routed: routed(words),
+            routing: routed(words),
         };
-        let reply = self.request(id, Request::TakeActivityTask(take))?;
+        let reply = self.request(id, Request::StartActivityTask(take))?;
         if let Reply::ActivityTask(task) = &reply {
             self.tokens.insert(format!("{id}/{}", task.activity_id), task.task_token.clone());
         }
@@ -694,7 +692,7 @@ impl Scenario {
         };
         let reply = self.request(id, request)?;
         if let Reply::Heartbeat { cancel_requested: true, .. } = reply {
-            self.say(&format!("{id}/{name}: asked to stop"));
+            self.print(&format!("{id}/{name}: cancel requested"));
         }
         Ok(reply)
     }
@@ -731,13 +729,13 @@ impl Scenario {
             match reply {
                 Ok(Reply::QueryAnswer { result }) => {
                     let text = result.map(|result| text_of(&result)).unwrap_or_default();
-                    self.say(&format!("query {name}: {text}"));
+                    self.print(&format!("query {name}: {text}"));
                 }
                 Ok(Reply::Update(reply)) => {
-                    self.say(&format!("update {name}: {}", updates::shown(&reply)));
+                    self.print(&format!("update {name}: {}", updates::shown(&reply)));
                 }
-                Ok(other) => self.say(&format!("query {name}: {other:?}")),
-                Err(reject) => self.say(&format!("query {name}: ! {}", shown_reject(&reject))),
+                Ok(other) => self.print(&format!("query {name}: {other:?}")),
+                Err(reject) => self.print(&format!("query {name}: ! {}", format_reject(&reject))),
             }
         }
     }
@@ -748,10 +746,10 @@ impl Scenario {
         };
         let OfferedTask::Query { id: query, .. } = offer.task else { unreachable!() };
         let run_id = offer.run.run_id.to_string();
-        let take = TakeQuery { run_id, query, queue: offer.queue, identity: WORKER.into() };
-        let reply = self.request(id, Request::TakeQuery(take))?;
+        let take = StartQueryTask { run_id, query, queue: offer.queue, identity: WORKER.into() };
+        let reply = self.request(id, Request::StartQueryTask(take))?;
         if let Reply::WorkflowTask(task) = &reply {
-            self.say(&format!("{id}: query with events {}..={}", task.history.from, task.history.to));
+            self.print(&format!("{id}: query with events {}..={}", task.history.from, task.history.to));
             self.tokens.insert(format!("{id}?"), task.response.task_token.clone());
         }
         Ok(reply)

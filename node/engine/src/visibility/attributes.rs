@@ -4,7 +4,7 @@ use std::fmt;
 
 use everlog_proto::api::enums::v1::IndexedValueType;
 
-/// What values of a search attribute are.
+/// The type of a search attribute.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ValueType {
     Text,
@@ -16,7 +16,7 @@ pub enum ValueType {
     KeywordList,
 }
 
-/// Kept in the row of a run, in fields of their own.
+/// System attributes, which are fields of the visibility row.
 const SYSTEM: [(&str, ValueType); 16] = [
     ("WorkflowId", ValueType::Keyword),
     ("RunId", ValueType::Keyword),
@@ -36,7 +36,7 @@ const SYSTEM: [(&str, ValueType); 16] = [
     ("RootRunId", ValueType::Keyword),
 ];
 
-/// Kept among the custom search attributes of a run, and set by the system.
+/// Predefined attributes, which are set by the system but stored like custom ones.
 const PREDEFINED: [(&str, ValueType); 17] = [
     ("TemporalChangeVersion", ValueType::KeywordList),
     ("BinaryChecksums", ValueType::KeywordList),
@@ -105,7 +105,7 @@ impl ValueType {
     }
 }
 
-/// As the `type` in a payload's metadata and in the texts of Temporal.
+/// The name used in a payload's `type` metadata and in Temporal's messages.
 impl fmt::Display for ValueType {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.name())

@@ -1,4 +1,4 @@
-//! How many rows a page reads: hardly more among a million runs than among a few thousand.
+//! Tests that the number of rows read for a page hardly grows from thousands of runs to a million.
 
 use std::{cell::Cell, collections::BTreeMap, fmt::Write};
 
@@ -15,7 +15,7 @@ use crate::{
 
 const NAMESPACE: &str = "n";
 const PAGE: usize = 100;
-/// Each block is looked into; tallies and index rows come on top of the rows that are shown.
+/// Allows some reads in every block, plus tallies and index rows in addition to the returned rows.
 const READS_MAX: u64 = 40 * 64 + 20 * PAGE as u64;
 
 struct Counted<'a> {
@@ -60,7 +60,7 @@ fn load(runs: u64) -> MemoryTables {
     tables
 }
 
-/// What pages and counts read among so many runs.
+/// Checks the number of reads for pages and counts over this many runs.
 fn check(runs: u64, expected: Expect) {
     let tables = load(runs);
     let blocks: Vec<u16> = (0..SLOTS).step_by(usize::from(SLOTS_PER_BLOCK)).collect();
@@ -80,10 +80,10 @@ fn check(runs: u64, expected: Expect) {
         format!("CloseTime < {}", at(runs / 3)),
         format!("StartTime BETWEEN {} AND {}", at(runs - 500), at(runs)),
     ];
-    let mut figures = format!("{runs} runs, {} rows\n", tables.rows().len());
+    let mut report = format!("{runs} runs, {} rows\n", tables.rows().len());
     let mut note = |reads: u64, found: usize, query: &str| {
         assert!(reads <= READS_MAX, "{reads} rows read for {query}");
-        let _ = writeln!(figures, "{reads:5} read for {found:7} of: {query}");
+        let _ = writeln!(report, "{reads:5} read for {found:7} of: {query}");
     };
     for query in &queries {
         let filter = Filter::parse(query, &attributes).unwrap();
@@ -99,7 +99,7 @@ fn check(runs: u64, expected: Expect) {
         assert_eq!(read_to, None);
         note(stored.reads.get(), counts.total as usize, &format!("the count of {query}"));
     }
-    expected.assert_eq(&figures);
+    expected.assert_eq(&report);
 }
 
 fn search<'a>(filter: &'a Filter, blocks: &'a [u16]) -> Search<'a> {
@@ -184,7 +184,7 @@ fn a_run_has_few_short_index_rows_and_is_found_by_every_keyword() {
     }
 }
 
-/// A run starts each hour, and closes at once but for one, which closes last.
+/// One run starts each hour. All close at once, except one that closes last.
 #[test]
 fn a_sorted_page_reads_few_rows_or_is_rejected() {
     const HOUR: i64 = 3_600_000_000_000;
@@ -203,7 +203,8 @@ fn a_sorted_page_reads_few_rows_or_is_rejected() {
     }
     let first = |query: &str| {
         let filter =
-            Filter::parse_for(Purpose::List, Subject::Workflows, query, &BTreeMap::new(), None).unwrap();
+            Filter::parse_for(Purpose::List, ExecutionKind::Workflows, query, &BTreeMap::new(), None)
+                .unwrap();
         let run_id = |found: &Found| Row::decode(&found.row).unwrap().run_id;
         match (Search { reads_max: 10, ..search(&filter, &[0]) }).list(&tables, 3) {
             Ok(part) => part.rows.iter().map(run_id).collect::<Vec<_>>().join(" "),

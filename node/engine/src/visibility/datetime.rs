@@ -1,4 +1,4 @@
-//! RFC 3339, read as Temporal reads it.
+//! Parsing of RFC 3339 timestamps as Temporal does it, and of relative times.
 
 use jiff::civil::Date;
 
@@ -7,8 +7,8 @@ use crate::base::{go_duration, time::Time};
 const NANOS_PER_SECOND: i128 = 1_000_000_000;
 const EPOCH: Date = jiff::civil::date(1970, 1, 1);
 
-/// `2024-01-02T03:04:05.678+01:00` in nanoseconds since the epoch. Years too far away to be counted in
-/// nanoseconds become the first or the last moment that can.
+/// Parses a timestamp such as `2024-01-02T03:04:05.678+01:00` into nanoseconds since the epoch, saturating at the range
+/// of `i64`.
 pub fn parse(text: &str) -> Option<i64> {
     let mut rest = text.as_bytes();
     let year = number(&mut rest, 4)?;
@@ -28,14 +28,14 @@ pub fn parse(text: &str) -> Option<i64> {
     if !rest.is_empty() || hour > 23 || minute > 59 || second > 59 {
         return None;
     }
-    // Numbers of two and four digits.
+    // The casts are lossless: these numbers have two or four digits.
     let date = Date::new(year as i16, month as i8, day as i8).ok()?;
     let seconds = date.duration_since(EPOCH).as_secs() + hour * 3600 + minute * 60 + second - offset;
     let total = i128::from(seconds) * NANOS_PER_SECOND + i128::from(nanos);
     Some(total.clamp(i128::from(i64::MIN), i128::from(i64::MAX)) as i64)
 }
 
-/// `now`, `now-1h` or `now + 2d12h` in nanoseconds since the epoch.
+/// Parses `now`, `now-1h` or `now + 2d12h` into nanoseconds since the epoch.
 pub(super) fn parse_relative(text: &str, now: Time) -> Option<i64> {
     let shift = text.get(3..).filter(|_| text[..3].eq_ignore_ascii_case("now"))?.trim();
     let nanos = match shift.split_at_checked(1) {

@@ -1,4 +1,4 @@
-//! The names that a query may use, and where the value of each is found in a row.
+//! Name resolution for queries, and extraction of each field's value from a row.
 
 use std::collections::BTreeMap;
 
@@ -7,17 +7,17 @@ use everlog_proto::api::enums::v1::ActivityExecutionStatus;
 use super::{ValueType, predefined_attributes, system_attributes};
 use super::{datetime, json, json::Json, row::Row, value::Value};
 
-/// Sets runs apart that are not users' own. Lists leave such runs out unless the query mentions it.
+/// Marks system runs. Lists omit them unless the query mentions this attribute.
 pub(crate) const NAMESPACE_DIVISION: &str = "TemporalNamespaceDivision";
 
 const RESERVED_PREFIX: &str = "Temporal";
 const SCHEDULE_ID: &str = "ScheduleId";
 const SCHEDULE_PAUSED: &str = "TemporalSchedulePaused";
 
-/// A name of a query, resolved.
+/// A resolved field name.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Field {
-    /// As the query wrote it, for messages.
+    /// The name as written in the query, for error messages.
     pub(super) alias: String,
     pub(super) value_type: ValueType,
     pub(super) source: Source,
@@ -27,42 +27,46 @@ pub(super) struct Field {
 pub(super) enum Source {
     /// A field of every row, by its name.
     System(&'static str),
-    /// The status of what runs on its own, by its name.
+    /// The status of a standalone activity or operation, as a keyword.
     StatusName,
-    /// What only operations have.
-    OfOperation(OfOperation),
-    /// Known, and in no row.
+    /// A field that only Nexus operations have.
+    OperationField(OperationField),
+    /// A valid name for which no row has a value.
     Nothing,
-    /// Among the search attributes of the row.
+    /// A search attribute of the row.
     Attribute(String),
 }
 
-/// What only a Nexus operation that runs on its own has. Its row keeps it where that of a workflow has the memo.
+/// A field that only standalone Nexus operations have. It is stored in the `memo` of their rows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum OfOperation {
+pub enum OperationField {
     Endpoint,
     Service,
     Operation,
     RequestId,
 }
 
-impl OfOperation {
-    const ALL: [OfOperation; 4] =
-        [OfOperation::Endpoint, OfOperation::Service, OfOperation::Operation, OfOperation::RequestId];
+impl OperationField {
+    const ALL: [OperationField; 4] = [
+        OperationField::Endpoint,
+        OperationField::Service,
+        OperationField::Operation,
+        OperationField::RequestId,
+    ];
 
-    /// Its name, in rows and in queries.
+    /// The name of the field in rows and in queries.
     pub(crate) fn key(self) -> &'static str {
         match self {
-            OfOperation::Endpoint => "Endpoint",
-            OfOperation::Service => "Service",
-            OfOperation::Operation => "Operation",
-            OfOperation::RequestId => "RequestId",
+            OperationField::Endpoint => "Endpoint",
+            OperationField::Service => "Service",
+            OperationField::Operation => "Operation",
+            OperationField::RequestId => "RequestId",
         }
     }
 }
 
 impl Field {
-    /// Activities have names of their own for what workflows call otherwise.
+    /// Resolves a name in a query over standalone activities, which rename some workflow fields.
     pub(super) fn resolve_of_activity(name: &str, custom: &BTreeMap<String, ValueType>) -> Option<Field> {
         let source = match name {
             "ActivityId" => Source::System("WorkflowId"),
@@ -74,11 +78,11 @@ impl Field {
         Some(Field { alias: name.to_owned(), value_type: ValueType::Keyword, source })
     }
 
-    /// So have Nexus operations.
+    /// Resolves a name in a query over standalone Nexus operations.
     pub(super) fn resolve_of_operation(name: &str, custom: &BTreeMap<String, ValueType>) -> Option<Field> {
-        let own = OfOperation::ALL.into_iter().find(|own| own.key() == name);
-        let source = match (name, own) {
-            (_, Some(own)) => Source::OfOperation(own),
+        let field = OperationField::ALL.into_iter().find(|field| field.key() == name);
+        let source = match (name, field) {
+            (_, Some(field)) => Source::OperationField(field),
             ("OperationId", _) => Source::System("WorkflowId"),
             ("ExecutionStatus", _) => Source::StatusName,
             ("WorkflowType" | "TaskQueue", _) => Source::Nothing,
@@ -87,8 +91,8 @@ impl Field {
         Some(Field { alias: name.to_owned(), value_type: ValueType::Keyword, source })
     }
 
-    /// Custom attributes come first, then what the system defines, then the latter with or without the
-    /// prefix `Temporal`.
+    /// Resolves a name in a query over workflows. Tries system, custom and predefined attributes in this order, and
+    /// then adds or removes the prefix `Temporal`.
     pub(super) fn resolve(name: &str, custom: &BTreeMap<String, ValueType>) -> Option<Field> {
         let found = system(name)
             .or_else(|| Some((Source::Attribute(name.to_owned()), *custom.get(name)?)))
@@ -114,11 +118,11 @@ impl Field {
         matches!(&self.source, Source::Attribute(name) if name == NAMESPACE_DIVISION)
     }
 
-    /// Whether a schedule has it: its id, whether it is paused, and what its users gave it.
+    /// Whether schedules have this field: their id, their paused flag, or a custom attribute.
     pub(super) fn is_of_schedules(&self, custom: &BTreeMap<String, ValueType>) -> bool {
         match &self.source {
             Source::System(_) => self.alias == SCHEDULE_ID,
-            Source::StatusName | Source::OfOperation(_) | Source::Nothing => false,
+            Source::StatusName | Source::OperationField(_) | Source::Nothing => false,
             Source::Attribute(name) => name == SCHEDULE_PAUSED || custom.contains_key(name),
         }
     }
@@ -127,14 +131,14 @@ impl Field {
         match &self.source {
             Source::System(name) => system_value(name, row),
             Source::StatusName => Some(Value::Text(standalone_status_name(row.status).to_owned())),
-            Source::OfOperation(own) => row.of_operation(*own).map(Value::Text),
+            Source::OperationField(field) => row.of_operation(*field).map(Value::Text),
             Source::Nothing => None,
             Source::Attribute(name) => attribute_value(name, self.value_type, row),
         }
     }
 }
 
-/// How users write the status of what runs on its own. Those of operations have the numbers of activities'.
+/// The name of a standalone status in queries. Operations use the same numbers as activities.
 fn standalone_status_name(status: i32) -> &'static str {
     match ActivityExecutionStatus::try_from(status).unwrap_or_default() {
         ActivityExecutionStatus::Unspecified => "Unspecified",
@@ -158,7 +162,7 @@ fn predefined(name: &str) -> Option<(Source, ValueType)> {
     Some((Source::Attribute((*name).to_owned()), *value_type))
 }
 
-/// A schedule is a run whose workflow id is the schedule's.
+/// The row of a schedule stores the schedule id as its workflow id.
 fn schedule_id(name: &str) -> Option<(Source, ValueType)> {
     if name == SCHEDULE_ID { system("WorkflowId") } else { None }
 }
@@ -174,7 +178,7 @@ fn system_value(name: &str, row: &Row) -> Option<Value> {
         "StartTime" => Some(Value::Int(row.start_time)),
         "ExecutionTime" => Some(Value::Int(row.execution_time)),
         "CloseTime" => row.close_time.map(Value::Int),
-        // Compared by number, as Temporal does, so that `>` has a meaning.
+        // Compared by number, as in Temporal, which defines the result of `>`.
         "ExecutionStatus" => Some(Value::Int(i64::from(row.status))),
         "ExecutionDuration" => row.execution_duration().map(Value::Int),
         "HistoryLength" => closed(|closed| closed.history_length),
@@ -188,7 +192,7 @@ fn system_value(name: &str, row: &Row) -> Option<Value> {
     }
 }
 
-/// A value that is not of the attribute's type counts as none.
+/// Decodes a search attribute. A value of the wrong type counts as absent.
 fn attribute_value(name: &str, value_type: ValueType, row: &Row) -> Option<Value> {
     let json = json::parse(&row.search_attribute(name)?.data)?;
     // Some clients wrap every value in a list.

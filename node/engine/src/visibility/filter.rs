@@ -1,8 +1,7 @@
-//! A query that makes sense: names are resolved, values are of their names' types.
+//! Type checking and evaluation of queries.
 //!
-//! Logic has three values, as in SQL: a comparison with an attribute that a run does not have is neither
-//! true nor false, and its negation is no better. Lists and texts are the exception, as they are in the
-//! real server: a list that is not there does not contain anything.
+//! Evaluation uses SQL's three-valued logic: a comparison with a missing attribute is unknown, and so is its negation.
+//! As in Temporal, `KeywordList` and `Text` are exceptions: a missing one is treated as empty.
 
 use std::{cmp::Ordering, collections::BTreeMap};
 
@@ -24,40 +23,41 @@ use crate::{
     visibility::ValueType,
 };
 
-/// A query, ready to be asked of rows.
+/// A parsed and type-checked query.
 #[derive(Clone, Debug)]
 pub struct Filter {
     pub(super) condition: Option<Condition>,
-    /// Runs with a namespace division are left out unless the query mentions it.
+    /// Whether runs with a namespace division are included. By default they are only if the query mentions it.
     pub(super) all_divisions: bool,
     pub(super) group_by: Option<Field>,
-    /// Empty for the list's own order.
+    /// Empty for the default list order.
     pub(super) order_by: Vec<Order>,
     pub(super) limit: Option<u64>,
 }
 
-/// Why a query is read. Clauses that its reader would not heed are rejected.
+/// The use of a query. Clauses that this use would ignore are rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Purpose {
-    /// To act on all rows that match.
+    /// Selects all matching rows.
     Match,
-    /// To show rows: it may have `ORDER BY` and `LIMIT`.
+    /// Lists rows. Allows `ORDER BY` and `LIMIT`.
     List,
-    /// To count rows: it may have `GROUP BY` any keyword.
+    /// Counts rows. Allows `GROUP BY` on any keyword.
     Count,
 }
 
-/// What the rows of a list are of.
+/// The kind of execution that a query ranges over, which determines its field names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Subject {
+pub enum ExecutionKind {
     Workflows,
     Activities,
     Operations,
 }
 
-/// How the complaint about a query begins that cannot be read.
+/// The prefix of syntax errors.
 const MALFORMED: &str = "malformed SQL query: ";
 
+/// An invalid query. Converts to `InvalidArgument`.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("invalid query: {0}")]
 pub struct FilterError(String);
@@ -69,7 +69,7 @@ impl From<FilterError> for Reject {
 }
 
 impl FilterError {
-    /// What is wrong, without where it was found.
+    /// The message without the `invalid query` and `malformed SQL query` prefixes.
     pub fn reason(&self) -> &str {
         self.0.strip_prefix(MALFORMED).unwrap_or(&self.0)
     }
@@ -114,44 +114,46 @@ pub(super) enum Comparison {
 }
 
 impl Filter {
-    /// Reads a query for [`Purpose::Match`], without relative times.
-    /// `custom` are the namespace's own search attributes.
+    /// Parses a query over workflows for [`Purpose::Match`], without relative times. `custom` holds the namespace's
+    /// custom search attributes.
     pub fn parse(query: &str, custom: &BTreeMap<String, ValueType>) -> Result<Filter, FilterError> {
-        Filter::parse_of(Subject::Workflows, query, custom)
+        Filter::parse_of(ExecutionKind::Workflows, query, custom)
     }
 
-    /// The same for a list of something else.
+    /// Like [`parse`](Self::parse), for any kind of execution.
     pub fn parse_of(
-        subject: Subject,
+        kind: ExecutionKind,
         query: &str,
         custom: &BTreeMap<String, ValueType>,
     ) -> Result<Filter, FilterError> {
-        Filter::parse_for(Purpose::Match, subject, query, custom, None)
+        Filter::parse_for(Purpose::Match, kind, query, custom, None)
     }
 
-    /// The same for any purpose. Relative times count from `now`, and are rejected without it.
+    /// Like [`parse_of`](Self::parse_of), for any purpose. Relative times count from `now`, and are rejected without
+    /// it.
     pub fn parse_for(
         purpose: Purpose,
-        subject: Subject,
+        kind: ExecutionKind,
         query: &str,
         custom: &BTreeMap<String, ValueType>,
         now: Option<Time>,
     ) -> Result<Filter, FilterError> {
         let statement = syntax::parse(query)?;
         let limit = statement.limit.as_deref().map(|limit| limit_of(limit, purpose)).transpose()?;
-        let all_divisions = subject != Subject::Workflows;
-        let mut reader = Reader { purpose, subject, custom, now, all_divisions, fields: Vec::new() };
-        let condition = statement.condition.as_ref().map(|expr| reader.condition(expr)).transpose()?;
-        let group_by = reader.group_by(&statement.group_by)?;
-        let order_by = reader.order_by(&statement.order_by)?;
-        let mut filter = Filter { condition, all_divisions: reader.all_divisions, group_by, order_by, limit };
+        let all_divisions = kind != ExecutionKind::Workflows;
+        let mut resolver = Resolver { purpose, kind, custom, now, all_divisions, fields: Vec::new() };
+        let condition = statement.condition.as_ref().map(|expr| resolver.condition(expr)).transpose()?;
+        let group_by = resolver.group_by(&statement.group_by)?;
+        let order_by = resolver.order_by(&statement.order_by)?;
+        let mut filter =
+            Filter { condition, all_divisions: resolver.all_divisions, group_by, order_by, limit };
         if plan::is_list_order(&filter) {
             filter.order_by.clear();
         }
         Ok(filter)
     }
 
-    /// Reads a query about schedules, which may only speak of what schedules have.
+    /// Parses a query over schedules, rejecting fields that schedules do not have.
     pub fn parse_for_schedules(
         purpose: Purpose,
         query: &str,
@@ -159,18 +161,18 @@ impl Filter {
         now: Option<Time>,
     ) -> Result<Filter, Reject> {
         let statement = syntax::parse(query)?;
-        let subject = Subject::Workflows;
-        let mut reader = Reader { purpose, subject, custom, now, all_divisions: false, fields: Vec::new() };
-        statement.condition.as_ref().map(|expr| reader.condition(expr)).transpose()?;
+        let kind = ExecutionKind::Workflows;
+        let mut resolver = Resolver { purpose, kind, custom, now, all_divisions: false, fields: Vec::new() };
+        statement.condition.as_ref().map(|expr| resolver.condition(expr)).transpose()?;
         for expr in statement.group_by.iter().chain(statement.order_by.iter().map(|(expr, _)| expr)) {
-            reader.field(expr)?;
+            resolver.field(expr)?;
         }
-        match reader.fields.iter().find(|field| !field.is_of_schedules(custom)) {
+        match resolver.fields.iter().find(|field| !field.is_of_schedules(custom)) {
             Some(field) => Err(Reject::InvalidArgument(format!(
                 "invalid query filter for schedules: cannot filter on {:?}",
                 field.alias
             ))),
-            None => Ok(Filter::parse_for(purpose, subject, query, custom, now)?),
+            None => Ok(Filter::parse_for(purpose, kind, query, custom, now)?),
         }
     }
 
@@ -179,14 +181,14 @@ impl Filter {
             && self.condition.as_ref().is_none_or(|condition| condition.holds(row) == Some(true))
     }
 
-    /// The name behind `GROUP BY`.
+    /// The name of the `GROUP BY` field.
     pub fn group_by(&self) -> Option<&str> {
         self.group_by.as_ref().map(|field| field.alias.as_str())
     }
 }
 
 impl Condition {
-    /// Neither true nor false where something is not known.
+    /// Evaluates the condition. `None` is SQL's unknown.
     pub(super) fn holds(&self, row: &Row) -> Option<bool> {
         match self {
             Condition::And(left, right) => match (left.holds(row), right.holds(row)) {
@@ -239,7 +241,7 @@ impl Condition {
     }
 }
 
-/// Whether a field's text passes a test, or one in its list does.
+/// Whether a field's string, or any string in its list, satisfies a predicate.
 fn any_text(field: &Field, row: &Row, passes: impl Fn(&str) -> bool) -> Option<bool> {
     match field.value(row) {
         Some(Value::Text(text)) => Some(passes(&text)),
@@ -273,18 +275,18 @@ impl Comparison {
     }
 }
 
-/// Turns syntax into conditions.
-struct Reader<'a> {
+/// Resolves names and checks types, turning a syntax tree into conditions.
+struct Resolver<'a> {
     purpose: Purpose,
-    subject: Subject,
+    kind: ExecutionKind,
     custom: &'a BTreeMap<String, ValueType>,
     now: Option<Time>,
     all_divisions: bool,
-    /// What the query mentions.
+    /// All fields that the query mentions.
     fields: Vec<Field>,
 }
 
-impl Reader<'_> {
+impl Resolver<'_> {
     fn condition(&mut self, expr: &Expr) -> Result<Condition, FilterError> {
         Ok(match expr {
             Expr::Paren(inner) => self.condition(inner)?,
@@ -389,7 +391,7 @@ impl Reader<'_> {
             }
         };
         let field = self.field(expr)?;
-        // Temporal takes these for any purpose.
+        // Temporal accepts these for any purpose.
         let is_usual =
             field.is_system("ExecutionStatus") || field.is_status_name() || field.is_namespace_division();
         if is_usual || self.purpose == Purpose::Count && field.value_type == ValueType::Keyword {
@@ -429,12 +431,12 @@ impl Reader<'_> {
         let Expr::Column(name) = expr else {
             return Err(FilterError::invalid(format!("must be a column name but was {}", expr.type_name())));
         };
-        let resolve = match self.subject {
-            Subject::Workflows => Field::resolve,
-            Subject::Activities => Field::resolve_of_activity,
-            Subject::Operations => Field::resolve_of_operation,
+        let resolve = match self.kind {
+            ExecutionKind::Workflows => Field::resolve,
+            ExecutionKind::Activities => Field::resolve_of_activity,
+            ExecutionKind::Operations => Field::resolve_of_operation,
         };
-        // Temporal reads this word in lower case only.
+        // Temporal's SQL parser folds this keyword to lower case.
         let folded = if name.eq_ignore_ascii_case("status") { "status" } else { name.as_str() };
         let field = resolve(name, self.custom).or_else(|| resolve(folded, self.custom));
         let field = field.ok_or_else(|| FilterError(format!("invalid search attribute: {folded}")))?;
@@ -449,7 +451,7 @@ impl Condition {
         match (Comparison::parse(operator), value) {
             (Some(comparison), Some(value)) => Condition::Compare { field, comparison, value },
             (None, Some(Value::Text(prefix))) => Condition::StartsWith { field, not, prefix },
-            // A status is a number and has no beginning; in front of a whole status that means equality.
+            // A status is stored as a number, so `STARTS_WITH` and a full status name means equality.
             (_, value) => Condition::In { field, not, values: value.into_iter().collect() },
         }
     }
@@ -474,7 +476,7 @@ fn texts(values: Vec<Value>) -> Vec<String> {
     values.into_iter().filter_map(text).collect()
 }
 
-/// The value of the right side of a comparison, checked against the type of the left side.
+/// Converts the right side of a comparison to a value of the field's type.
 fn value_of(field: &Field, expr: &Expr) -> Result<Value, FilterError> {
     match expr {
         Expr::Text(text) => typed(field, Value::Text(text.clone())),
@@ -550,14 +552,14 @@ fn status(field: &Field, value: Value) -> Result<Value, FilterError> {
     }
 }
 
-/// By the name that users see, or by the API's.
+/// Parses a status by its short name or its protobuf name.
 fn status_of(name: &str) -> Option<WorkflowExecutionStatus> {
     let named =
         |status: &WorkflowExecutionStatus| status_name(*status) == name || status.as_str_name() == name;
     (0..=i32::from(u8::MAX)).map_while(|n| WorkflowExecutionStatus::try_from(n).ok()).find(named)
 }
 
-/// How users write a status.
+/// The name of a status in queries.
 pub(super) fn status_name(status: WorkflowExecutionStatus) -> &'static str {
     match status {
         WorkflowExecutionStatus::Unspecified => "Unspecified",
@@ -619,7 +621,7 @@ fn go_type(value: &Value) -> &'static str {
     }
 }
 
-/// As Temporal prints values.
+/// Formats a value as in Temporal's error messages.
 fn in_go(value: &Value) -> String {
     const EXPONENT_FROM: f64 = 1e21;
     const EXPONENT_BELOW: f64 = 1e-4;

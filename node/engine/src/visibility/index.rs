@@ -1,19 +1,19 @@
-//! The rows that find a run for lists and counts, besides its row in list order.
+//! Secondary indexes and per-type counters (*tallies*), which are updated together with a run's visibility row.
 //!
-//! Lists read slots a block at a time, so everything here lies at the first slot of the run's block:
+//! Lists scan one block of slots at a time, so all these keys start with the first slot of the run's block:
 //!
 //! ```text
-//! V namespace, sort key                            the run's row
-//! I namespace, 'T', type, status, sort key         by type and status
-//! I namespace, 'P', workflow id, sort key          by parent
-//! I namespace, 'A', attribute, text, sort key      by a search attribute that is a text, or a list of texts
-//! I namespace, 'O', attribute, sort key            overflow: the attribute's texts have no rows
-//! N namespace, type                                how many runs, by status
+//! V namespace, sort key                            the visibility row
+//! I namespace, 'T', type, status, sort key         index by type and status
+//! I namespace, 'P', workflow id, sort key          index by parent
+//! I namespace, 'A', attribute, text, sort key      index by a keyword, or by an item of a keyword list
+//! I namespace, 'O', attribute, sort key            overflow: the values of this attribute are not indexed
+//! N namespace, type                                the number of runs, by status
 //! ```
 //!
-//! Parents, attributes and texts are hashed, so keys are short. A collision costs a read: every run that an index
-//! row finds is checked against the query. For the same reason a run with too many texts needs only an overflow
-//! row, which every query by that attribute reads.
+//! Parents, attributes and values are hashed to keep the keys short. A collision only costs a read, because every run
+//! found through an index is checked against the query. For the same reason, a run with too many values needs only an
+//! overflow row, which every query on that attribute reads.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -29,21 +29,21 @@ use crate::{
     base::{
         codec::{self, CodecError},
         key::block,
-        mutant::{self, Bug},
+        mutant::{self, Mutant},
         rows::{Kind, Rows, kind_start, push_text, take_text},
     },
     visibility::predefined_attributes,
 };
 
-/// Texts of one run that get an index row each. Part of the stored format.
+/// Maximum number of attribute values of one run that get an index row. Part of the stored format.
 pub(super) const INDEXED_TEXTS_MAX: usize = 256;
-/// Of what the system sets, only what is asked for often: most runs have the rest.
+/// The only predefined attributes that are indexed. Most runs have the others, and few queries use them.
 const INDEXED_PREDEFINED: [&str; 1] = ["TemporalScheduledById"];
 
 const TALLY_KIND: u8 = b'U';
 const TALLY_VERSION: u8 = 1;
 
-/// By what an index row finds a run.
+/// An index term: a value by which runs are looked up.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Term<'a> {
     Class { workflow_type: &'a str, status: i32 },
@@ -53,7 +53,7 @@ pub(super) enum Term<'a> {
 }
 
 impl Term<'_> {
-    /// The index rows of this term lie behind this, in list order.
+    /// The key prefix of this term's index rows, which follow in list order.
     pub(super) fn start(&self, slot: u16, namespace_id: &str) -> Vec<u8> {
         let mut key = kind_start(block(slot), Kind::Index);
         push_text(&mut key, namespace_id);
@@ -85,15 +85,15 @@ fn push_hash(key: &mut Vec<u8>, text: &str) {
     key.extend(xxh3_64(text.as_bytes()).to_be_bytes());
 }
 
-/// The run's row in list order, its key and value.
+/// The key and value of a run's visibility row.
 pub fn listed(slot: u16, row: &Row) -> (Vec<u8>, Vec<u8>) {
-    let mut key = listed_start(slot, &row.namespace_id);
+    let mut key = listed_prefix(slot, &row.namespace_id);
     key.extend(row.sort_key());
     (key, row.encode())
 }
 
-/// Rows of a namespace's runs in list order, those of the slot's block, lie behind this.
-pub fn listed_start(slot: u16, namespace_id: &str) -> Vec<u8> {
+/// The key prefix of a namespace's visibility rows in the block of `slot`.
+pub fn listed_prefix(slot: u16, namespace_id: &str) -> Vec<u8> {
     let mut key = kind_start(block(slot), Kind::Visibility);
     push_text(&mut key, namespace_id);
     key
@@ -139,7 +139,7 @@ pub(super) fn is_indexed(attribute: &str) -> bool {
         || !predefined_attributes().iter().any(|(predefined, _)| *predefined == attribute)
 }
 
-/// The texts of an attribute that are worth a row each. What is found by them is looked at again.
+/// The string values of an attribute that should be indexed. A superset is harmless, since results are rechecked.
 fn texts(row: &Row, attribute: &str) -> Vec<String> {
     let Some(payload) = row.search_attribute(attribute) else { return Vec::new() };
     let value_type = payload.metadata.get("type").map_or(&b""[..], |value_type| &value_type[..]);
@@ -155,7 +155,7 @@ fn texts(row: &Row, attribute: &str) -> Vec<String> {
     values.into_iter().filter_map(text).collect()
 }
 
-/// How many runs of one type there are in a block, by whether they have a namespace division and by status.
+/// The number of runs of one workflow type in a block, by presence of a namespace division and by status.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Tally {
     counts: BTreeMap<(bool, i32), i64>,
@@ -171,12 +171,12 @@ impl Tally {
         }
     }
 
-    /// As what a run is counted.
+    /// The counter to which a run belongs.
     fn class(row: &Row) -> (&str, bool, i32) {
         (row.workflow_type.as_str(), row.search_attributes.contains_key(NAMESPACE_DIVISION), row.status)
     }
 
-    /// Whether the runs have a division, their status, and how many they are.
+    /// Each count with its key: whether the runs have a division, and their status.
     pub(super) fn counts(&self) -> impl Iterator<Item = (bool, i32, i64)> + '_ {
         self.counts.iter().map(|((division, status), count)| (*division, *status, *count))
     }
@@ -191,13 +191,13 @@ impl Tally {
 }
 
 pub fn tally_key(slot: u16, row: &Row) -> Vec<u8> {
-    let mut key = tally_start(slot, &row.namespace_id);
+    let mut key = tally_prefix(slot, &row.namespace_id);
     push_text(&mut key, &row.workflow_type);
     key
 }
 
-/// The tallies of a namespace, those of the slot's block, lie behind this.
-pub(super) fn tally_start(slot: u16, namespace_id: &str) -> Vec<u8> {
+/// The key prefix of a namespace's tallies in the block of `slot`.
+pub(super) fn tally_prefix(slot: u16, namespace_id: &str) -> Vec<u8> {
     let mut key = kind_start(block(slot), Kind::Tally);
     push_text(&mut key, namespace_id);
     key
@@ -208,7 +208,7 @@ pub(super) fn tally_type<'a>(key: &'a [u8], start: &[u8]) -> Option<&'a str> {
     take_text(key.get(start.len()..)?).map(|(workflow_type, _)| workflow_type)
 }
 
-/// Makes the rows say what is so now.
+/// Updates the visibility row, the index rows and the tallies for a run that changes from `old` to `new`.
 pub(crate) fn replace(
     rows: &mut impl Rows,
     slot: u16,
@@ -217,7 +217,7 @@ pub(crate) fn replace(
 ) -> Result<(), CodecError> {
     let keys = |row: Option<&Row>| row.map(|row| self::keys(slot, row)).unwrap_or_default();
     let (had, has) = (keys(old), keys(new));
-    if !mutant::is(Bug::IndexRowLeft) {
+    if !mutant::is(Mutant::IndexRowLeft) {
         for key in had.difference(&has) {
             rows.delete(key.clone());
         }

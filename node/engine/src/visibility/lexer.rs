@@ -1,7 +1,7 @@
-//! The words of a query.
+//! The lexer of the query language.
 //!
-//! Temporal reads a query as the end of an SQL statement. Its messages give positions in that
-//! statement, and so do ours: a position counts the bytes up to the word's end and one more.
+//! Temporal parses a query as the tail of an SQL statement, and its errors give positions in that statement. Ours do
+//! the same: a position is the offset of the token's end plus one.
 
 use super::filter::FilterError;
 
@@ -22,19 +22,19 @@ pub(super) enum Token {
 #[derive(Clone, Debug)]
 pub(super) struct Located {
     pub(super) token: Token,
-    /// Where the token ends.
+    /// The byte offset of the token's end.
     pub(super) end: usize,
 }
 
 impl Token {
-    /// Keywords are the same in any case.
+    /// Compares with a keyword, ignoring case.
     pub(super) fn is_keyword(&self, keyword: &str) -> bool {
         matches!(self, Token::Word(word) if word.eq_ignore_ascii_case(keyword))
     }
 }
 
 impl Located {
-    /// The complaint about this token. `before` bytes of the statement precede the query.
+    /// The syntax error for this token. `before` is the length of the statement before the query.
     pub(super) fn unexpected(&self, before: usize) -> FilterError {
         let position = before + self.end + 1;
         let near = match &self.token {
@@ -48,7 +48,7 @@ impl Located {
     }
 }
 
-/// Words that mean something, and so cannot be names without backticks.
+/// Reserved words, which can be used as names only in backticks.
 const RESERVED: [&str; 22] = [
     "and", "as", "asc", "between", "by", "case", "desc", "escape", "exists", "group", "having", "in", "is",
     "like", "limit", "not", "null", "or", "order", "regexp", "select", "where",
@@ -82,7 +82,7 @@ pub(super) fn tokens(query: &str, before: usize) -> Result<Vec<Located>, FilterE
 struct Lexer<'a> {
     query: &'a str,
     at: usize,
-    /// Behind `LIKE`, where `\%` and `\_` keep their backslash.
+    /// Set after `LIKE`, where `\%` and `\_` keep their backslash.
     is_pattern: bool,
 }
 
@@ -119,7 +119,7 @@ impl<'a> Lexer<'a> {
         let mut chars = self.rest().char_indices().skip(1).peekable();
         while let Some((i, c)) = chars.next() {
             if c == quote {
-                // A quote that is doubled stands for itself.
+                // A doubled quote is a literal quote.
                 if chars.next_if(|(_, next)| *next == quote).is_some() {
                     text.push(quote);
                     continue;
@@ -207,7 +207,7 @@ fn is_word_start(c: char) -> bool {
     c.is_ascii_alphabetic() || c == '_' || c == '@'
 }
 
-/// MySQL's escapes; anything else stands for itself.
+/// Resolves MySQL's escape sequences. Any other character is literal.
 fn unescaped(c: char) -> char {
     match c {
         '0' => '\0',

@@ -1,7 +1,7 @@
-//! `ORDER BY`: a key for each row, whose bytes sort as the query asks.
+//! `ORDER BY`, implemented with an order-preserving (memcomparable) key for each row.
 //!
-//! Shards' parts are merged, and pages go on, by these keys as by those of the list's own order. Rows that are
-//! equal come by their start, latest first, so a run that closes between two pages keeps its place.
+//! These keys merge the results of shards and continue pages, just like the keys of the default order. Ties are broken
+//! by start time, latest first, so a run that closes between two pages keeps its position.
 
 use super::{fields::Field, row::Row, value::Value};
 
@@ -18,7 +18,8 @@ impl Order {
         self.descending && self.field.is_system(name)
     }
 
-    /// Rows without a value come last in both directions. An open run closes after all others.
+    /// Appends the row's value to a key. Missing values sort last in both directions, except that an open run has the
+    /// greatest close time.
     fn push(&self, row: &Row, key: &mut Vec<u8>) {
         let open = || self.field.is_system("CloseTime").then_some(Value::Int(i64::MAX));
         let bytes = match self.field.value(row).or_else(open) {
@@ -29,7 +30,7 @@ impl Order {
                 let bits = if double == 0.0 { 0 } else { double.to_bits() };
                 (if bits & SIGN == 0 { bits ^ SIGN } else { !bits }).to_be_bytes().to_vec()
             }
-            // UTF-8 has no byte 255, which leaves zero free for the end.
+            // UTF-8 never contains byte 255, so adding one frees zero as the terminator.
             Some(Value::Text(text)) => text.bytes().map(|byte| byte + 1).chain([0]).collect(),
         };
         key.push(0);
@@ -37,7 +38,7 @@ impl Order {
     }
 }
 
-/// Without any order it is the key of the list's own.
+/// The sort key of a row: the default one if `order` is empty.
 pub(super) fn sort_key(order: &[Order], row: &Row) -> Vec<u8> {
     if order.is_empty() {
         return row.sort_key();

@@ -1,7 +1,8 @@
-//! The order of lists, pages of them, and counts.
+//! The default list order, keyset pagination, and the merging of per-shard results and counts.
 //!
-//! Open runs come first, then those that closed last; among equals, those that started last. The order is
-//! in the bytes of a key, so tables keep rows in list order, and a page token is the key to go on after.
+//! Open runs come first, then closed runs by descending close time; ties are broken by descending start time. The order
+//! is encoded in the bytes of a sort key, so the tables store rows in list order, and a page token is the key after
+//! which to continue.
 
 use std::collections::BTreeMap;
 
@@ -22,23 +23,23 @@ use super::{
 };
 use crate::base::{codec, payload::keyword, reject::Reject, time::Time};
 
-/// `frontend.visibilityMaxPageSize`
+/// Maximum page size: Temporal's `frontend.visibilityMaxPageSize`.
 pub const PAGE_ROWS_MAX: usize = 1_000;
-/// What a client gets that does not say how much it wants.
+/// The page size if a request specifies none.
 pub const PAGE_ROWS_DEFAULT: usize = 1_000;
 
-/// Groups of one count, and the bytes of their names.
+/// Maximum number of groups in a count, and the maximum total size of their names.
 pub(super) const GROUPS_MAX: usize = 10_000;
 pub(super) const GROUPS_BYTES_MAX: usize = 2 << 20;
 
 const TOKEN_KIND: u8 = b'N';
 const TOKEN_VERSION: u8 = 1;
 
-/// How an open run's key begins: before that of every closed one.
+/// The key prefix of open runs, which sorts before all closed runs.
 const OPEN: [u8; 8] = [0; 8];
 
 impl Row {
-    /// Sorts as lists do.
+    /// The key of the row in the default list order.
     pub fn sort_key(&self) -> Vec<u8> {
         let mut key = Vec::with_capacity(24 + self.run_id.len());
         match self.close_time {
@@ -49,8 +50,8 @@ impl Row {
         key
     }
 
-    /// Ends a sort key, and makes it unique. A run id alone does not: an import can bring one history, with its
-    /// times, under several workflow ids. The workflow id is hashed, since it may be long.
+    /// Appends the suffix that makes a sort key unique. The run id alone is not enough, because an import can store one
+    /// history under several workflow ids. The workflow id is hashed, since it may be long.
     pub(super) fn push_tiebreaker(&self, key: &mut Vec<u8>) {
         key.extend(latest_first(self.start_time).to_be_bytes());
         key.extend(self.run_id.as_bytes());
@@ -58,22 +59,22 @@ impl Row {
     }
 }
 
-/// Whether a run of this status has a place among the closed ones.
+/// Whether runs with this status are sorted among the closed ones.
 pub(super) fn is_closed(status: i32) -> bool {
     use WorkflowExecutionStatus::{Paused, Running, Unspecified};
     ![Unspecified, Running, Paused].map(|open| open as i32).contains(&status)
 }
 
-/// Later moments get smaller numbers.
+/// Maps times to integers in descending order.
 pub(super) fn latest_first(nanos: i64) -> u64 {
     !((nanos as u64) ^ (1 << 63))
 }
 
-/// Part of a list's order.
+/// A range of sort keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct SortKeys {
     pub(super) from: Vec<u8>,
-    /// Not included.
+    /// Exclusive.
     pub(super) to: Vec<u8>,
 }
 
@@ -82,7 +83,7 @@ impl SortKeys {
         SortKeys { from: Vec::new(), to: vec![u8::MAX; 9] }
     }
 
-    /// What of it lies behind a key.
+    /// The part of the range after `key`, unless it is empty.
     pub(super) fn after(&self, key: &[u8]) -> Option<SortKeys> {
         let mut from = self.from.clone();
         if !key.is_empty() && *key >= *from {
@@ -91,23 +92,23 @@ impl SortKeys {
         (from < self.to).then(|| SortKeys { from, to: self.to.clone() })
     }
 
-    /// Whether only open runs are in it.
+    /// Whether the range covers only open runs.
     pub(super) fn is_open(&self) -> bool {
         self.to.starts_with(&OPEN)
     }
 }
 
-/// Before the open runs that started at this moment, and behind those that started later.
+/// The sort key just before the open runs that started at `nanos`, and after those that started later.
 pub(super) fn after_start(nanos: i64) -> Vec<u8> {
     [OPEN, latest_first(nanos).to_be_bytes()].concat()
 }
 
-/// The same for closed runs and when they closed.
+/// The sort key just before the runs that closed at `nanos`, and after those that closed later.
 pub(super) fn after_close(nanos: i64) -> Vec<u8> {
     latest_first(nanos).max(1).to_be_bytes().to_vec()
 }
 
-/// A run that was found.
+/// A matching row.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Found {
     #[serde(with = "serde_bytes")]
@@ -117,23 +118,23 @@ pub struct Found {
     pub row: Vec<u8>,
 }
 
-/// Part of a list.
+/// The rows that one shard contributes to a page, or a merged page.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Part {
     pub rows: Vec<Found>,
-    /// Everything up to this key is in `rows` or does not match; nothing if the list ends here.
+    /// All matching rows up to this key are in `rows`. `None` at the end of the list.
     pub read_to: Option<Vec<u8>>,
 }
 
-/// Where a list goes on. Opaque to clients.
+/// The position at which a list continues. Opaque to clients.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct PageToken {
     /// The sort key after which the next page begins.
     #[serde(with = "serde_bytes")]
     pub after: Vec<u8>,
-    /// When the first page was asked for: relative times count from it on all pages.
+    /// The time of the first request, from which relative times count on all pages.
     pub now: Time,
-    /// Rows on the pages before, for `LIMIT`.
+    /// The number of rows on earlier pages, for `LIMIT`.
     pub listed: u64,
 }
 
@@ -142,14 +143,14 @@ impl PageToken {
         PageToken { after: Vec::new(), now, listed: 0 }
     }
 
-    /// How many rows the page may have, if its size and the query's limit both count.
+    /// The maximum number of rows of the next page, given the page size and the query's `LIMIT`.
     pub fn rows_max(&self, filter: &Filter, size: usize) -> usize {
         filter.limit.map_or(size, |limit| limit.saturating_sub(self.listed).min(size as u64) as usize)
     }
 
-    /// The token behind a page of that size; none if the list ends with it.
+    /// The token of the page after `page`, or `None` at the end of the list.
     pub fn next(&self, filter: &Filter, size: usize, page: &Part) -> Option<PageToken> {
-        // A full page may be the last; Temporal does not look either.
+        // A full page gets a token even if it is the last, as in Temporal.
         let full = page.rows.last().filter(|_| page.rows.len() >= size).map(|found| &found.sort_key);
         let after = full.or(page.read_to.as_ref())?.clone();
         let next =
@@ -161,7 +162,7 @@ impl PageToken {
         codec::encode(TOKEN_KIND, TOKEN_VERSION, self)
     }
 
-    /// No bytes are no token: the list begins.
+    /// Decodes a token. Empty bytes yield `None`, which requests the first page.
     pub fn decode(bytes: &[u8]) -> Result<Option<PageToken>, Reject> {
         if bytes.is_empty() {
             return Ok(None);
@@ -171,8 +172,8 @@ impl PageToken {
     }
 }
 
-/// Makes one part of those of several shards that were asked for the same. What lies behind the point up to
-/// which one of them has read must wait.
+/// Merges the results of several shards into a page of at most `size` rows. Rows after the smallest `read_to` are left
+/// for the next page, since that shard may still have earlier ones.
 pub fn merge(parts: Vec<Part>, size: usize) -> Part {
     let read_to = parts.iter().filter_map(|part| part.read_to.clone()).min();
     let mut rows: Vec<Found> = parts.into_iter().flat_map(|part| part.rows).collect();
@@ -187,11 +188,11 @@ pub fn merge(parts: Vec<Part>, size: usize) -> Part {
     Part { rows, read_to }
 }
 
-/// How many runs match, in groups if the query asks for them.
+/// The number of matching runs, in total and by `GROUP BY` group.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Counts {
     pub total: i64,
-    /// By the number of a workflow's status, zero for other groups, and then by name: Temporal's order.
+    /// Keyed by workflow status number (zero for other fields) and then by name, which is Temporal's order.
     pub groups: BTreeMap<(i32, String), i64>,
     name_bytes: usize,
 }
@@ -205,7 +206,7 @@ impl Counts {
         self.add_runs(filter, row, 1);
     }
 
-    /// Counts runs that all match, and are in the group of this row. Those without a value have the empty name.
+    /// Counts matching runs that are in the same group as `row`. A missing value forms the group with the empty name.
     pub(super) fn add_runs(&mut self, filter: &Filter, row: &Row, runs: i64) {
         self.total += runs;
         let Some(field) = &filter.group_by else { return };

@@ -1,28 +1,27 @@
-//! Patterns of `LIKE`: `%` is any text, `_` any character, and a backslash makes the next character plain.
+//! `LIKE` patterns: `%` matches any string, `_` any character, and a backslash escapes the next character.
 //!
-//! All ways to match are followed at once, each a bit of one number. So a match looks at each character of the
-//! text once, whatever the pattern is.
+//! Matching simulates an NFA with the bit-parallel shift-and algorithm, so it takes linear time for any pattern.
 
 use std::collections::BTreeMap;
 
-/// Characters of a pattern: the bits of a number, less the one for the beginning.
+/// Maximum length of a pattern: one bit of a `u128` per character, and one for the initial state.
 pub(super) const PATTERN_CHARS_MAX: usize = u128::BITS as usize - 1;
 
-/// Bit n stands for "the first n characters of the pattern have matched", where `%` does not count.
+/// A compiled pattern. State n means that the first n characters have matched, not counting `%`.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Pattern {
-    /// The bits to which a character leads, and those to which every character does.
+    /// The states that each literal character leads to, and those that any character leads to.
     plain: BTreeMap<char, u128>,
     any: u128,
-    /// The bits behind which a `%` stands.
+    /// The states that are followed by a `%`, and so loop on any character.
     repeats: u128,
     last: u128,
-    /// Every text that matches begins with this.
+    /// The literal prefix of every match.
     pub(super) prefix: String,
 }
 
 impl Pattern {
-    /// None if it is too long.
+    /// Compiles a pattern. Returns `None` if it exceeds [`PATTERN_CHARS_MAX`].
     pub(crate) fn new(text: &str) -> Option<Pattern> {
         if text.chars().nth(PATTERN_CHARS_MAX).is_some() {
             return None;
@@ -49,11 +48,11 @@ impl Pattern {
     }
 
     pub(crate) fn matches(&self, text: &str) -> bool {
-        let after = text.chars().try_fold(1, |ways: u128, c| {
+        let after = text.chars().try_fold(1, |states: u128, c| {
             let fits = self.any | self.plain.get(&c).copied().unwrap_or_default();
-            Some(((ways << 1) & fits) | (ways & self.repeats)).filter(|ways| *ways != 0)
+            Some(((states << 1) & fits) | (states & self.repeats)).filter(|states| *states != 0)
         });
-        after.is_some_and(|ways| ways & self.last != 0)
+        after.is_some_and(|states| states & self.last != 0)
     }
 }
 
@@ -61,7 +60,7 @@ impl Pattern {
 mod tests {
     use super::*;
 
-    /// Trying one way after the other would not end.
+    /// A backtracking matcher would never finish this.
     #[test]
     fn no_pattern_is_slow() {
         let pattern = Pattern::new(&format!("{}b", "%a%_".repeat(31))).unwrap();
@@ -70,7 +69,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pattern_has_a_length() {
+    fn overlong_patterns_are_rejected() {
         let longest = "ü".repeat(PATTERN_CHARS_MAX);
         let pattern = Pattern::new(&longest).unwrap();
         assert!(pattern.matches(&longest) && !pattern.matches(&format!("{longest}ü")));

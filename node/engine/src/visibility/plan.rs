@@ -1,7 +1,7 @@
-//! Which rows a list or a count has to read, so that it reads few.
+//! The query planner: chooses an access path and key ranges that minimize the rows read.
 //!
-//! A plan is found in what a query demands in any case (its conditions joined by AND). It never decides
-//! whether a run matches: whatever is read is asked the whole query.
+//! A plan is derived from the query's conjuncts (the conditions joined by a top-level `AND`). It never decides whether
+//! a run matches: every row that is read is checked against the whole query.
 
 use everlog_proto::api::enums::v1::WorkflowExecutionStatus;
 
@@ -17,21 +17,21 @@ use super::{
 const TYPE: &str = "WorkflowType";
 const STATUS: &str = "ExecutionStatus";
 
-/// Values of an `IN (...)` that are looked up one by one.
+/// Maximum number of `IN (...)` values that are looked up individually.
 const VALUES_MAX: usize = 64;
 
-/// By how much the clocks of two leaders may differ.
+/// The assumed maximum clock skew between two leaders.
 pub(super) const CLOCK_SKEW_MAX_NANOS: i64 = 60 * 60 * 1_000_000_000;
 
-/// Where the matching runs are.
+/// An access path.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Path {
-    /// Anywhere.
+pub(super) enum AccessPath {
+    /// A scan in list order.
     All,
-    /// Among the runs of these workflow ids.
+    /// Lookups by workflow id.
     Ids(Vec<String>),
-    /// Among those of workflow ids that begin like this.
-    IdsFrom(String),
+    /// A scan of the workflow ids with this prefix.
+    IdPrefix(String),
     Parents(Vec<String>),
     Attribute {
         name: String,
@@ -39,37 +39,41 @@ pub(super) enum Path {
     },
 }
 
-/// Part of a query that depends on type and status alone.
+/// The conjuncts that depend only on a run's *class*: its workflow type and status.
 #[derive(Clone, Debug)]
 pub(super) struct Classes<'a> {
-    demands: Vec<&'a Condition>,
-    /// No more is demanded than that.
+    conjuncts: Vec<&'a Condition>,
+    /// The query has no other conjuncts.
     pub(super) is_all: bool,
 }
 
 #[derive(Clone, Debug)]
 pub(super) struct Plan<'a> {
-    pub(super) path: Path,
-    /// Parts of the list in which the matching runs are, in list order.
+    pub(super) path: AccessPath,
+    /// The ranges of sort keys that can contain matches, in list order.
     pub(super) within: Vec<SortKeys>,
     pub(super) classes: Classes<'a>,
 }
 
 impl<'a> Plan<'a> {
     pub(super) fn of(filter: &'a Filter) -> Plan<'a> {
-        let mut demands = Vec::new();
+        let mut conjuncts = Vec::new();
         if let Some(condition) = &filter.condition {
-            flatten(condition, &mut demands);
+            flatten(condition, &mut conjuncts);
         }
         let of_class: Vec<&Condition> =
-            demands.iter().copied().filter(|demand| is_about(demand, &[TYPE, STATUS])).collect();
-        let is_all = of_class.len() == demands.len();
-        let path = demands.iter().filter_map(|demand| path(demand)).min_by_key(rank).unwrap_or(Path::All);
-        Plan { path, within: within(&demands), classes: Classes { demands: of_class, is_all } }
+            conjuncts.iter().copied().filter(|conjunct| depends_only_on(conjunct, &[TYPE, STATUS])).collect();
+        let is_all = of_class.len() == conjuncts.len();
+        let path = conjuncts
+            .iter()
+            .filter_map(|conjunct| path(conjunct))
+            .min_by_key(rank)
+            .unwrap_or(AccessPath::All);
+        Plan { path, within: within(&conjuncts), classes: Classes { conjuncts: of_class, is_all } }
     }
 }
 
-/// Whether `ORDER BY` asks for the order that the list has anyway.
+/// Whether `ORDER BY` is equivalent to the default list order.
 pub(super) fn is_list_order(filter: &Filter) -> bool {
     let is_open_only = || Plan::of(filter).within.iter().all(SortKeys::is_open);
     match &filter.order_by[..] {
@@ -80,15 +84,15 @@ pub(super) fn is_list_order(filter: &Filter) -> bool {
 }
 
 impl Classes<'_> {
-    /// Whether nothing is demanded of type or status.
+    /// Whether type and status are unconstrained.
     pub(super) fn is_any(&self) -> bool {
-        self.demands.is_empty()
+        self.conjuncts.is_empty()
     }
 
     /// Whether a run of this type and status can match.
     pub(super) fn hold(&self, workflow_type: &str, status: i32) -> bool {
         let row = row_of_class(workflow_type, status);
-        self.demands.iter().all(|demand| demand.holds(&row) == Some(true))
+        self.conjuncts.iter().all(|conjunct| conjunct.holds(&row) == Some(true))
     }
 }
 
@@ -96,7 +100,7 @@ pub(super) fn is_of_class(field: &Field) -> bool {
     field.is_system(TYPE) || field.is_system(STATUS)
 }
 
-/// A row that stands for all runs of a type and status.
+/// A representative row for all runs of a type and status.
 pub(super) fn row_of_class(workflow_type: &str, status: i32) -> Row {
     Row { workflow_type: workflow_type.to_owned(), status, ..Row::default() }
 }
@@ -107,28 +111,28 @@ fn flatten<'a>(condition: &'a Condition, into: &mut Vec<&'a Condition>) {
             flatten(left, into);
             flatten(right, into);
         }
-        demand => into.push(demand),
+        conjunct => into.push(conjunct),
     }
 }
 
-/// The most selective comes first.
-fn rank(path: &Path) -> u8 {
+/// Orders access paths by expected selectivity, best first.
+fn rank(path: &AccessPath) -> u8 {
     match path {
-        Path::Ids(_) => 0,
-        Path::Parents(_) => 1,
-        Path::Attribute { .. } => 2,
-        Path::IdsFrom(_) => 3,
-        Path::All => 4,
+        AccessPath::Ids(_) => 0,
+        AccessPath::Parents(_) => 1,
+        AccessPath::Attribute { .. } => 2,
+        AccessPath::IdPrefix(_) => 3,
+        AccessPath::All => 4,
     }
 }
 
-fn path(demand: &Condition) -> Option<Path> {
-    let (field, texts) = match demand {
+fn path(conjunct: &Condition) -> Option<AccessPath> {
+    let (field, texts) = match conjunct {
         Condition::StartsWith { field, not: false, prefix } => {
-            return field.is_system("WorkflowId").then(|| Path::IdsFrom(prefix.clone()));
+            return field.is_system("WorkflowId").then(|| AccessPath::IdPrefix(prefix.clone()));
         }
         Condition::Like { field, not: false, pattern } if !pattern.prefix.is_empty() => {
-            return field.is_system("WorkflowId").then(|| Path::IdsFrom(pattern.prefix.clone()));
+            return field.is_system("WorkflowId").then(|| AccessPath::IdPrefix(pattern.prefix.clone()));
         }
         Condition::Compare { field, comparison: Comparison::Equal, value: Value::Text(text) } => {
             (field, vec![text.clone()])
@@ -144,20 +148,22 @@ fn path(demand: &Condition) -> Option<Path> {
         return None;
     }
     match &field.source {
-        Source::System("WorkflowId") => Some(Path::Ids(texts)),
-        Source::System("ParentWorkflowId") => Some(Path::Parents(texts)),
-        Source::Attribute(name) if is_indexed(name) => Some(Path::Attribute { name: name.clone(), texts }),
+        Source::System("WorkflowId") => Some(AccessPath::Ids(texts)),
+        Source::System("ParentWorkflowId") => Some(AccessPath::Parents(texts)),
+        Source::Attribute(name) if is_indexed(name) => {
+            Some(AccessPath::Attribute { name: name.clone(), texts })
+        }
         _ => None,
     }
 }
 
-/// Whether a condition depends on nothing but these fields.
-fn is_about(condition: &Condition, fields: &[&str]) -> bool {
+/// Whether a condition depends only on these fields.
+fn depends_only_on(condition: &Condition, fields: &[&str]) -> bool {
     match condition {
         Condition::And(left, right) | Condition::Or(left, right) => {
-            is_about(left, fields) && is_about(right, fields)
+            depends_only_on(left, fields) && depends_only_on(right, fields)
         }
-        Condition::Not(inner) => is_about(inner, fields),
+        Condition::Not(inner) => depends_only_on(inner, fields),
         Condition::Compare { field, .. }
         | Condition::In { field, .. }
         | Condition::Between { field, .. }
@@ -170,7 +176,7 @@ fn is_about(condition: &Condition, fields: &[&str]) -> bool {
     }
 }
 
-/// Moments, both included.
+/// An inclusive range of times.
 #[derive(Clone, Copy, Debug)]
 struct Span {
     from: i64,
@@ -184,9 +190,9 @@ impl Span {
         (self.from, self.to) == (i64::MIN, i64::MAX)
     }
 
-    /// What a demand says of a field, if it says anything.
-    fn narrow(&mut self, demand: &Condition, name: &str) {
-        let (from, to) = match demand {
+    /// Intersects the span with the bounds that a conjunct sets for a field.
+    fn narrow(&mut self, conjunct: &Condition, name: &str) {
+        let (from, to) = match conjunct {
             Condition::Compare { field, comparison, value: Value::Int(value) } if field.is_system(name) => {
                 match comparison {
                     Comparison::Equal => (*value, *value),
@@ -207,14 +213,14 @@ impl Span {
     }
 }
 
-/// The open runs come first, by their start; then the closed ones, by their close.
-fn within(demands: &[&Condition]) -> Vec<SortKeys> {
+/// The ranges of sort keys to scan: open runs by start time, then closed runs by close time.
+fn within(conjuncts: &[&Condition]) -> Vec<SortKeys> {
     let (mut start, mut close) = (Span::ALWAYS, Span::ALWAYS);
-    let (mut open, mut closed) = (may_be(demands, false), may_be(demands, true));
-    for demand in demands {
-        start.narrow(demand, "StartTime");
-        close.narrow(demand, "CloseTime");
-        if let Condition::IsNull { field, not } = demand
+    let (mut open, mut closed) = (allows_status(conjuncts, false), allows_status(conjuncts, true));
+    for conjunct in conjuncts {
+        start.narrow(conjunct, "StartTime");
+        close.narrow(conjunct, "CloseTime");
+        if let Condition::IsNull { field, not } = conjunct
             && field.is_system("CloseTime")
         {
             open &= !not;
@@ -230,7 +236,7 @@ fn within(demands: &[&Condition]) -> Vec<SortKeys> {
         within.push(SortKeys { from: after_start(start.to), to: after_start(start.from.saturating_sub(1)) });
     }
     if closed {
-        // Nothing closes before it starts, by a clock that is right.
+        // A run closes after it starts, up to clock skew.
         let from = close.from.max(start.from.saturating_sub(CLOCK_SKEW_MAX_NANOS));
         within.push(SortKeys { from: after_close(close.to), to: after_close(from.saturating_sub(1)) });
     }
@@ -238,13 +244,13 @@ fn within(demands: &[&Condition]) -> Vec<SortKeys> {
     within
 }
 
-/// Whether any status of open, or of closed, runs is one that the query allows.
-fn may_be(demands: &[&Condition], closed: bool) -> bool {
-    let demands: Vec<&Condition> =
-        demands.iter().copied().filter(|demand| is_about(demand, &[STATUS])).collect();
+/// Whether the query allows any closed status or, if `closed` is false, any open one.
+fn allows_status(conjuncts: &[&Condition], closed: bool) -> bool {
+    let conjuncts: Vec<&Condition> =
+        conjuncts.iter().copied().filter(|conjunct| depends_only_on(conjunct, &[STATUS])).collect();
     (0..)
         .map_while(|status| WorkflowExecutionStatus::try_from(status).ok())
         .map(|status| status as i32)
         .filter(|status| is_closed(*status) == closed)
-        .any(|status| Classes { demands: demands.clone(), is_all: false }.hold("", status))
+        .any(|status| Classes { conjuncts: conjuncts.clone(), is_all: false }.hold("", status))
 }

@@ -1,5 +1,5 @@
-//! Random queries over random rows, against an evaluator that knows no parser and no stored rows; and
-//! random pages against a list that is simply sorted.
+//! Property tests: random queries against an oracle that uses neither the parser nor stored rows, and random pages
+//! against a sorted list.
 
 use std::{cmp::Ordering, collections::BTreeMap};
 
@@ -12,16 +12,16 @@ use everlog_proto::{
 };
 
 use super::{
-    plan::{Path, Plan},
+    plan::{AccessPath, Plan},
     row::Bytes,
     *,
 };
 use crate::{
     base::{
+        context::DecisionContext,
         key::{SLOTS, SLOTS_PER_BLOCK, WorkflowKey},
         limits::Limits,
         rows::execution_key,
-        stamp::Stamp,
         time::Time,
     },
     testing::MemoryTables,
@@ -32,7 +32,7 @@ use crate::{
 const SEEDS: u64 = 400;
 const ROWS: usize = 40;
 
-struct Dice<'a>(Stamp<'a>);
+struct Dice<'a>(DecisionContext<'a>);
 
 impl Dice<'_> {
     fn below(&self, bound: usize) -> usize {
@@ -179,7 +179,7 @@ fn written(query: &Query, dice: &Dice) -> String {
     }
 }
 
-/// By trying one way after the other.
+/// The oracle for `LIKE`, by backtracking.
 fn is_like(text: &str, pattern: &str) -> bool {
     let (mut text_rest, mut rest) = (text.chars(), pattern.chars());
     let first = text_rest.next();
@@ -309,7 +309,7 @@ fn filters_agree_with_a_plain_evaluator() {
     let limits = Limits::default();
     let (mut found, mut missed) = (0, 0);
     for seed in 0..SEEDS {
-        let dice = Dice(Stamp::new(Time(0), seed, &limits));
+        let dice = Dice(DecisionContext::new(Time(0), seed, &limits));
         let query = query(&dice, 4);
         let text = written(&query, &dice);
         let filter =
@@ -343,7 +343,7 @@ fn search<'a>(filter: &'a Filter, blocks: &'a [u16], after: &'a [u8], reads_max:
     Search { namespace_id: NAMESPACE, filter, blocks, after, reads_max, row_of_state }
 }
 
-/// Rows in several blocks of several shards, which have changed since they were first written.
+/// Random rows in several blocks of several shards, some updated or deleted after their first write.
 fn tables(dice: &Dice, shards: usize) -> (Vec<(MemoryTables, Vec<u16>)>, Vec<Row>) {
     let mut tables: Vec<(MemoryTables, Vec<u16>)> = (0..shards)
         .map(|shard| {
@@ -379,13 +379,13 @@ fn tables(dice: &Dice, shards: usize) -> (Vec<(MemoryTables, Vec<u16>)>, Vec<Row
     (tables, rows)
 }
 
-/// Rows on several shards, read page by page, a few at a time: every matching row comes once, in list order,
-/// whatever the sizes, and as many are counted.
+/// For any page size and read limit, paging across shards returns every matching row once and in order, and the count
+/// agrees.
 #[test]
-fn pages_put_together_are_the_list() {
+fn concatenated_pages_are_the_list() {
     let limits = Limits::default();
     for seed in 0..SEEDS {
-        let dice = Dice(Stamp::new(Time(0), seed, &limits));
+        let dice = Dice(DecisionContext::new(Time(0), seed, &limits));
         let known = [
             "",
             "Kw = 'a'",
@@ -406,7 +406,7 @@ fn pages_put_together_are_the_list() {
             _ => (*dice.pick(&known)).to_owned(),
         };
         let filter = Filter::parse(&text, &attributes()).unwrap();
-        if matches!(Plan::of(&filter).path, Path::Ids(_) | Path::IdsFrom(_)) {
+        if matches!(Plan::of(&filter).path, AccessPath::Ids(_) | AccessPath::IdPrefix(_)) {
             continue;
         }
         let (tables, rows) = tables(&dice, 1 + dice.below(4));
@@ -418,8 +418,8 @@ fn pages_put_together_are_the_list() {
         let (size, reads_max) = (1 + dice.below(10), 1 + dice.below(10));
         let mut after = Vec::new();
         let mut listed = Vec::new();
-        for turn in 0.. {
-            assert!(turn <= ROWS * 2, "seed {seed}: the list does not end");
+        for page in 0.. {
+            assert!(page <= ROWS * 2, "seed {seed}: the list does not end");
             let part_of = |(tables, blocks): &(MemoryTables, Vec<u16>)| {
                 search(&filter, blocks, &after, reads_max).list(tables, size).unwrap()
             };
@@ -444,7 +444,7 @@ fn pages_put_together_are_the_list() {
     }
 }
 
-/// A value as it was stored, in a form that compares; none if the row has none.
+/// A stored value in comparable form, or `None` if the row has none.
 fn stored_value(row: &Row, name: &str) -> Option<(i64, String)> {
     Some(match name {
         "StartTime" => (row.start_time, String::new()),
@@ -479,12 +479,12 @@ fn shards_and_matches(dice: &Dice) -> (&'static str, Vec<(MemoryTables, Vec<u16>
 }
 
 #[test]
-fn sorted_pages_put_together_are_the_sorted_list_up_to_its_limit() {
+fn concatenated_sorted_pages_are_the_sorted_list_up_to_its_limit() {
     let limits = Limits::default();
     let names =
         ["StartTime", "CloseTime", "HistoryLength", "WorkflowType", "WorkflowId", "Kw", "Flag", "Num", "Dbl"];
     for seed in 0..SEEDS / 2 {
-        let dice = Dice(Stamp::new(Time(0), seed, &limits));
+        let dice = Dice(DecisionContext::new(Time(0), seed, &limits));
         let (condition, tables, mut expected) = shards_and_matches(&dice);
         let order: Vec<(&str, &str)> = (0..1 + dice.below(2))
             .map(|_| (*dice.pick(&names), *dice.pick(&["", "asc", "DESC", "desc"])))
@@ -506,16 +506,16 @@ fn sorted_pages_put_together_are_the_sorted_list_up_to_its_limit() {
             expected.truncate(limit);
         }
         let filter =
-            Filter::parse_for(Purpose::List, Subject::Workflows, &text, &attributes(), None).unwrap();
+            Filter::parse_for(Purpose::List, ExecutionKind::Workflows, &text, &attributes(), None).unwrap();
         let size = 1 + dice.below(10);
         let (mut listed, mut next) = (Vec::new(), Some(PageToken::first(Time(7))));
         while let Some(token) = next {
             assert!(listed.len() <= ROWS && token.now == Time(7), "seed {seed}: {text}");
-            let most = token.rows_max(&filter, size);
+            let limit = token.rows_max(&filter, size);
             let part_of = |(tables, blocks): &(MemoryTables, Vec<u16>)| {
-                search(&filter, blocks, &token.after, ROWS).list(tables, most).unwrap()
+                search(&filter, blocks, &token.after, ROWS).list(tables, limit).unwrap()
             };
-            let page = merge(tables.iter().map(part_of).collect(), most);
+            let page = merge(tables.iter().map(part_of).collect(), limit);
             listed.extend(page.rows.iter().map(|found| Row::decode(&found.row).unwrap()));
             next =
                 token.next(&filter, size, &page).and_then(|next| PageToken::decode(&next.encode()).unwrap());
@@ -525,10 +525,10 @@ fn sorted_pages_put_together_are_the_sorted_list_up_to_its_limit() {
 }
 
 #[test]
-fn groups_put_together_are_the_groups_of_all_rows() {
+fn merged_groups_are_the_groups_of_all_rows() {
     let limits = Limits::default();
     for seed in 0..SEEDS / 4 {
-        let dice = Dice(Stamp::new(Time(0), seed, &limits));
+        let dice = Dice(DecisionContext::new(Time(0), seed, &limits));
         let (condition, tables, rows) = shards_and_matches(&dice);
         let name = *dice.pick(&["WorkflowType", "WorkflowId", "Kw"]);
         let mut expected = BTreeMap::new();
@@ -537,7 +537,7 @@ fn groups_put_together_are_the_groups_of_all_rows() {
         }
         let text = format!("{condition} GROUP BY {name}");
         let filter =
-            Filter::parse_for(Purpose::Count, Subject::Workflows, &text, &attributes(), None).unwrap();
+            Filter::parse_for(Purpose::Count, ExecutionKind::Workflows, &text, &attributes(), None).unwrap();
         let mut counts = Counts::default();
         for (tables, blocks) in &tables {
             let mut next = Some(Vec::new());
@@ -554,7 +554,7 @@ fn groups_put_together_are_the_groups_of_all_rows() {
 }
 
 #[test]
-fn tokens_that_are_not_ours_are_rejected() {
+fn malformed_tokens_are_rejected() {
     assert_eq!(PageToken::decode(b""), Ok(None));
     assert!(PageToken::decode(b"zz").is_err());
     let mut bytes = PageToken::first(Time(1)).encode();
@@ -562,7 +562,7 @@ fn tokens_that_are_not_ours_are_rejected() {
     assert!(PageToken::decode(&bytes).is_err());
 }
 
-/// Runs are found by their workflow ids alone, and by how these begin, among others of every length.
+/// Lookups by workflow id and by id prefix, among ids of every length.
 #[test]
 fn runs_are_found_by_workflow_id() {
     let mut tables = MemoryTables::default();
@@ -583,7 +583,8 @@ fn runs_are_found_by_workflow_id() {
     add("order", 2);
     let blocks: Vec<u16> = (0..SLOTS).step_by(usize::from(SLOTS_PER_BLOCK)).collect();
     let found = |text: &str, size: usize| {
-        let filter = Filter::parse_for(Purpose::List, Subject::Workflows, text, &attributes(), None).unwrap();
+        let filter =
+            Filter::parse_for(Purpose::List, ExecutionKind::Workflows, text, &attributes(), None).unwrap();
         let mut after = Vec::new();
         let mut found = Vec::new();
         loop {

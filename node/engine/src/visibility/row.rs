@@ -1,4 +1,4 @@
-//! One run in lists.
+//! The visibility row: the summary of a run that lists filter and return.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,7 @@ use prost::Message;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    fields::OfOperation,
+    fields::OperationField,
     json::{self, Json},
 };
 use crate::base::{
@@ -24,7 +24,7 @@ use crate::base::{
 const ROW_KIND: u8 = b'V';
 const ROW_VERSION: u8 = 1;
 
-/// Version 1 of the stored form, frozen.
+/// A visibility row. Stored in format version 1, which must not change.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Row {
     pub namespace_id: String,
@@ -38,9 +38,9 @@ pub struct Row {
     pub start_time: i64,
     pub execution_time: i64,
     pub close_time: Option<i64>,
-    /// What is known only once the run is closed.
+    /// Statistics that are set when the run closes.
     pub closed: Option<Closed>,
-    /// Encoded payloads by name, each always in the same bytes.
+    /// Deterministically encoded payloads, by name.
     pub memo: BTreeMap<String, Bytes>,
     pub search_attributes: BTreeMap<String, Bytes>,
     pub parent: Option<Parent>,
@@ -66,7 +66,7 @@ pub struct Parent {
 }
 
 impl Row {
-    /// What lists show of the run.
+    /// Converts the row to an entry of a list response.
     pub fn info(&self) -> WorkflowExecutionInfo {
         let closed = self.closed.unwrap_or_default();
         WorkflowExecutionInfo {
@@ -99,16 +99,16 @@ impl Row {
         Payload::decode(self.search_attributes.get(name)?.as_slice()).ok()
     }
 
-    /// What only an operation has, in whose row it is.
-    pub fn of_operation(&self, own: OfOperation) -> Option<String> {
-        let payload = Payload::decode(self.memo.get(own.key())?.as_slice()).ok()?;
+    /// A field of a standalone Nexus operation's row.
+    pub fn of_operation(&self, field: OperationField) -> Option<String> {
+        let payload = Payload::decode(self.memo.get(field.key())?.as_slice()).ok()?;
         match json::parse(&payload.data)? {
             Json::Text(text) => Some(text),
             _ => None,
         }
     }
 
-    /// The time that the run took; none while it is open.
+    /// The duration of the run in nanoseconds, or `None` while it is open.
     pub(super) fn execution_duration(&self) -> Option<i64> {
         self.close_time.map(|close| close.saturating_sub(self.execution_time))
     }
@@ -126,7 +126,7 @@ fn execution(workflow_id: &str, run_id: &str) -> WorkflowExecution {
     WorkflowExecution { workflow_id: workflow_id.to_owned(), run_id: run_id.to_owned() }
 }
 
-/// Each payload always in the same bytes.
+/// Encodes payloads deterministically.
 pub(crate) fn encode_payloads(payloads: &BTreeMap<String, Proto<Payload>>) -> BTreeMap<String, Bytes> {
     payloads.iter().map(|(name, payload)| (name.clone(), Bytes::from(encode_ordered(&payload.0)))).collect()
 }
@@ -167,7 +167,7 @@ mod tests {
         assert_eq!(Row::decode(&row.encode()).unwrap(), row);
     }
 
-    /// Rows that were once written are read for ever: these bytes must never change.
+    /// Stored rows must stay readable, so these bytes must never change.
     #[test]
     fn stored_rows_keep_their_bytes() {
         let bytes = |text: &str| Bytes::from(text.as_bytes().to_vec());

@@ -1,6 +1,7 @@
-//! Queries and what they find or why they are rejected. The files in `testdata` have a query on one line
-//! and the outcome, indented, on the next. They were taken down from a server 1.32 that had the same four
-//! runs; where this server deliberately answers otherwise, a line that begins with `#` says so.
+//! Snapshot tests of query results and errors.
+//!
+//! The files in `testdata` have a query on one line and its outcome, indented, on the next. They were recorded from
+//! Temporal 1.32 with the same four runs. A line that starts with `#` explains each deliberate difference.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +17,7 @@ use crate::{base::time::Time, visibility::ValueType};
 const SECOND: i64 = 1_000_000_000;
 const START: i64 = 1_795_434_391 * SECOND;
 
-/// Answers every query of a file anew.
+/// Runs every query of a file and compares the outcomes.
 fn check(recorded: &str, expected: ExpectFile) {
     let mut text = String::new();
     for line in recorded.lines() {
@@ -138,17 +139,17 @@ fn found_by(filter: Result<Filter, FilterError>) -> String {
 }
 
 #[test]
-fn queries_find_what_the_real_server_finds() {
+fn results_match_temporal() {
     check(include_str!("testdata/matches.txt"), expect_file!["testdata/matches.txt"]);
 }
 
 #[test]
-fn queries_are_rejected_as_the_real_server_rejects_them() {
+fn errors_match_temporal() {
     check(include_str!("testdata/rejected.txt"), expect_file!["testdata/rejected.txt"]);
 }
 
 #[test]
-fn queries_have_words_that_the_real_server_lacks() {
+fn extensions_of_the_query_language() {
     use Purpose::{Count, List, Match};
     let long = format!("Kw LIKE '{}'", "%".repeat(128));
     let mut answers = String::new();
@@ -182,8 +183,13 @@ fn queries_have_words_that_the_real_server_lacks() {
         (Count, "GROUP BY List"),
         (Count, "GROUP BY Kw LIMIT 1"),
     ] {
-        let filter =
-            Filter::parse_for(purpose, Subject::Workflows, query, &attributes(), Some(Time(START + 13)));
+        let filter = Filter::parse_for(
+            purpose,
+            ExecutionKind::Workflows,
+            query,
+            &attributes(),
+            Some(Time(START + 13)),
+        );
         let found = found_by(filter);
         answers += &format!("{query:.40}: {}\n", found.trim_start_matches("invalid query: "));
     }
@@ -227,9 +233,10 @@ fn an_attribute_called_status_is_found_in_any_case() {
 }
 
 #[test]
-fn a_count_has_room_for_so_many_groups() {
+fn the_groups_of_a_count_are_limited() {
     let query = "GROUP BY WorkflowId";
-    let filter = Filter::parse_for(Purpose::Count, Subject::Workflows, query, &attributes(), None).unwrap();
+    let filter =
+        Filter::parse_for(Purpose::Count, ExecutionKind::Workflows, query, &attributes(), None).unwrap();
     for (groups, bytes) in [(page::GROUPS_MAX, 8), (page::GROUPS_BYTES_MAX / 1024, 1024)] {
         let mut all = Counts::default();
         let mut add = |number: usize| {
@@ -243,7 +250,7 @@ fn a_count_has_room_for_so_many_groups() {
 }
 
 #[test]
-fn queries_have_bounds() {
+fn queries_are_limited() {
     let nested = |levels: usize| format!("{}WorkflowId = 'a'{}", "(".repeat(levels), ")".repeat(levels));
     let negated = |levels: usize| format!("{}WorkflowId = 'a'", "NOT ".repeat(levels));
     let signs = |count: usize| format!("Num = {}5", "- ".repeat(count));
@@ -282,7 +289,7 @@ fn queries_have_bounds() {
 }
 
 #[test]
-fn runs_of_another_division_are_left_out_unless_they_are_asked_for() {
+fn namespace_divisions_are_hidden_unless_queried() {
     let division = row("schedule", 0, &[("TemporalNamespaceDivision", r#""TemporalScheduler""#)]);
     let rows = [division, row("own", 0, &[])];
     let queries = [
@@ -309,7 +316,7 @@ fn runs_of_another_division_are_left_out_unless_they_are_asked_for() {
 }
 
 #[test]
-fn a_row_is_shown_as_the_real_server_shows_it() {
+fn list_entries_match_temporal() {
     let mut child = closed(row("done", 18, &[]), 3_807_392, WorkflowExecutionStatus::Terminated);
     let parent =
         Parent { namespace_id: "n".to_owned(), workflow_id: "p".to_owned(), run_id: "pr".to_owned() };

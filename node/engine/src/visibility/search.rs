@@ -1,10 +1,10 @@
-//! Lists and counts of one shard: reading as few rows as the query allows, a bounded number at a time.
+//! Execution of list and count queries on one shard, with a bounded number of reads per call.
 //!
-//! What is read is in list order, so a list goes on behind the sort key up to which it was read, wherever
-//! that was. The tables may change meanwhile: a run that closes moves to a later place, and may come twice.
+//! A search is a k-way merge of row and index scans, all in list order, so it can resume after any sort key. There is
+//! no snapshot across calls: a run that closes moves to a later position and may be returned twice.
 //!
-//! No index has the order of an `ORDER BY`. For each page a shard reads all rows that may match and keeps the
-//! first; it rejects if they are more than it reads at once.
+//! No index provides the order of an `ORDER BY`. For each page the shard reads all candidate rows and keeps the top k;
+//! it rejects the query if that exceeds the read limit.
 
 use std::{
     cmp::Reverse,
@@ -13,10 +13,10 @@ use std::{
 
 use super::{
     filter::Filter,
-    index::{Tally, Term, listed_start, tally_start, tally_type},
+    index::{Tally, Term, listed_prefix, tally_prefix, tally_type},
     order,
     page::{Counts, Found, GROUPS_BYTES_MAX, GROUPS_MAX, Part, SortKeys},
-    plan::{self, CLOCK_SKEW_MAX_NANOS, Path, Plan},
+    plan::{self, AccessPath, CLOCK_SKEW_MAX_NANOS, Plan},
     row::Row,
 };
 use crate::base::{
@@ -26,23 +26,24 @@ use crate::base::{
     rows::{Kind, end_of, executions_start, kind_end, kind_start, parse_run_row, push_text},
 };
 
-/// Types of workflows of one block whose index rows are merged; with more, all rows are read.
+/// Maximum number of workflow types in a block for which the type index is used. With more, all rows are scanned.
 const TYPES_MERGED_MAX: usize = 256;
-/// An index pays if it leaves out all but one of so many rows.
-const INDEX_PAYS_FROM: i64 = 4;
-/// So few runs of a block are read without looking for anything better.
+/// The type index is used if it selects at most one in this many rows.
+const INDEX_SELECTIVITY_MIN: i64 = 4;
+/// If the type index selects at most this many runs of a block, no other index is considered.
 const FEW_RUNS: i64 = 64;
-/// Runs of a shard whose workflow ids begin alike; if there are more, list order finds some of them soon enough.
+/// Maximum number of runs that a lookup by id prefix collects. With more, a scan in list order finds matches soon
+/// enough.
 const RUNS_BY_PREFIX_MAX: usize = 4_096;
 
-/// A part with so many bytes is long enough, whatever was asked for.
+/// Maximum size of one shard's result, regardless of the page size.
 const PART_BYTES_MAX: usize = 8 << 20;
 
 pub type Rows<'a> = Box<dyn Iterator<Item = (Vec<u8>, Vec<u8>)> + 'a>;
 
 #[derive(Debug, thiserror::Error)]
 pub enum SearchError {
-    #[error("a row of a list is unreadable: {0}")]
+    #[error("a visibility row is unreadable: {0}")]
     Unreadable(#[from] CodecError),
     #[error("'ORDER BY' would read more than {0} rows of a shard: narrow the query")]
     TooManyToSort(usize),
@@ -59,34 +60,34 @@ impl From<SearchError> for Reject {
     }
 }
 
-/// Tables, to be read.
+/// Read access to the tables.
 pub trait Stored {
     fn get(&self, key: &[u8]) -> Option<Vec<u8>>;
-    /// The rows of a range in order, read no further than they are taken.
+    /// Lazily iterates over the rows of `from..to` in key order.
     fn scan(&self, from: Vec<u8>, to: Vec<u8>) -> Rows<'_>;
 }
 
-/// What one shard is asked for.
+/// A query on one shard.
 #[derive(Clone, Copy, Debug)]
 pub struct Search<'a> {
     pub namespace_id: &'a str,
     pub filter: &'a Filter,
     /// The shard's blocks of slots, each by its first slot.
     pub blocks: &'a [u16],
-    /// Up to and including this sort key everything was read before.
+    /// The sort key after which to resume. Empty at the start.
     pub after: &'a [u8],
-    /// Rows that are read at once.
+    /// Maximum number of rows to read in one call.
     pub reads_max: usize,
-    /// The row of a run by its stored state.
+    /// Builds the visibility row of a run from its stored state.
     pub row_of_state: fn(&[u8]) -> Result<Row, CodecError>,
 }
 
 impl Search<'_> {
-    /// The first `most` runs that match.
-    pub fn list(&self, stored: &dyn Stored, most: usize) -> Result<Part, SearchError> {
+    /// Returns the first `limit` matching runs.
+    pub fn list(&self, stored: &dyn Stored, limit: usize) -> Result<Part, SearchError> {
         let plan = Plan::of(self.filter);
         if let Some(runs) = self.by_id(stored, &plan)? {
-            let mut first = First::new(self, most);
+            let mut first = TopK::new(self, limit);
             for row in runs {
                 let row = row?;
                 if self.filter.matches(&row) {
@@ -95,52 +96,52 @@ impl Search<'_> {
             }
             return Ok(first.part());
         }
-        self.page(self.streams(stored, &plan)?, most)
+        self.page(self.streams(stored, &plan)?, limit)
     }
 
-    /// The same for rows in list order that lie behind these beginnings.
+    /// Like [`list`](Self::list), for rows that are stored in list order under the key prefixes `starts`.
     pub fn list_at(
         &self,
         stored: &dyn Stored,
         starts: Vec<Vec<u8>>,
-        most: usize,
+        limit: usize,
     ) -> Result<Part, SearchError> {
-        self.page(self.streams_at(stored, starts), most)
+        self.page(self.streams_at(stored, starts), limit)
     }
 
-    fn page(&self, streams: Vec<Stream<'_>>, most: usize) -> Result<Part, SearchError> {
+    fn page(&self, streams: Vec<Stream<'_>>, limit: usize) -> Result<Part, SearchError> {
         if !self.filter.order_by.is_empty() {
-            return self.sorted_page(streams, most);
+            return self.sorted_page(streams, limit);
         }
         let mut rows = Vec::new();
         let mut bytes = 0;
         let read_to = self.walk(streams, |found, _| {
             bytes += found.row.len();
             rows.push(found);
-            rows.len() < most && bytes < PART_BYTES_MAX
+            rows.len() < limit && bytes < PART_BYTES_MAX
         })?;
         Ok(Part { rows, read_to })
     }
 
-    fn sorted_page(&self, streams: Vec<Stream<'_>>, most: usize) -> Result<Part, SearchError> {
+    fn sorted_page(&self, streams: Vec<Stream<'_>>, limit: usize) -> Result<Part, SearchError> {
         let by_start = self.filter.order_by[0].is_latest_first("StartTime");
-        let mut first = First::new(self, most);
-        let mut is_settled = false;
+        let mut first = TopK::new(self, limit);
+        let mut is_complete = false;
         let read_to = self.walk(streams, |found, row| {
             first.add(row, found.row);
-            // All rows from here on closed, and so started, before one for which there is no room.
-            if let (true, Some(close), Some((_, start))) = (by_start, row.close_time, &first.left_out) {
-                is_settled = close.saturating_add(CLOCK_SKEW_MAX_NANOS) < *start;
+            // All further rows closed, and thus started, before a row that was already evicted.
+            if let (true, Some(close), Some((_, start))) = (by_start, row.close_time, &first.evicted) {
+                is_complete = close.saturating_add(CLOCK_SKEW_MAX_NANOS) < *start;
             }
-            !is_settled
+            !is_complete
         })?;
-        if read_to.is_some() && !is_settled {
+        if read_to.is_some() && !is_complete {
             return Err(SearchError::TooManyToSort(self.reads_max));
         }
         Ok(first.part())
     }
 
-    /// How many runs match, and up to where they are counted if there are more.
+    /// Counts the matching runs. If the read limit is reached, also returns the sort key after which to resume.
     pub fn count(&self, stored: &dyn Stored) -> Result<(Counts, Option<Vec<u8>>), SearchError> {
         let plan = Plan::of(self.filter);
         let mut counts = Counts::default();
@@ -168,7 +169,7 @@ impl Search<'_> {
         self.count_walked(self.streams(stored, &plan)?)
     }
 
-    /// The same for rows in list order that lie behind these beginnings.
+    /// Like [`count`](Self::count), for rows that are stored in list order under the key prefixes `starts`.
     pub fn count_at(
         &self,
         stored: &dyn Stored,
@@ -187,8 +188,8 @@ impl Search<'_> {
         Ok((counts, read_to))
     }
 
-    /// Gives matching runs to `visit`, in list order, for as long as it wants more. Returns up to where the
-    /// list was read, unless that is its end.
+    /// Merges the streams and calls `visit` for each matching run until it returns false. Returns the last sort key
+    /// that was read, or `None` at the end of the list.
     fn walk(
         &self,
         mut streams: Vec<Stream<'_>>,
@@ -207,7 +208,7 @@ impl Search<'_> {
         while let Some(Reverse((sort_key, number))) = heads.pop() {
             let stream = &mut streams[number];
             let value = values[number].take().unwrap_or_default();
-            // A run with two of the texts that are looked for comes twice.
+            // Skip duplicates: a run with two of the queried values is in two streams.
             if last.as_ref() != Some(&sort_key) {
                 if reads >= self.reads_max {
                     return Ok(last);
@@ -246,7 +247,7 @@ impl Search<'_> {
         starts.into_iter().map(|start| self.stream(stored, &plan, start, None)).collect()
     }
 
-    /// Where in a block the runs are.
+    /// Chooses the index for a block, and opens its streams.
     fn open_streams<'s>(
         &self,
         stored: &'s dyn Stored,
@@ -255,23 +256,23 @@ impl Search<'_> {
         streams: &mut Vec<Stream<'s>>,
     ) -> Result<(), CodecError> {
         let classes = if plan.classes.is_any() { None } else { self.classes(stored, plan, block)? };
-        let pays = classes.as_ref().is_some_and(|classes| classes.pay());
-        let by_term = matches!(plan.path, Path::Parents(_) | Path::Attribute { .. });
+        let is_selective = classes.as_ref().is_some_and(|classes| classes.is_selective());
+        let by_term = matches!(plan.path, AccessPath::Parents(_) | AccessPath::Attribute { .. });
         let terms = match (&plan.path, &classes) {
-            // Few as they are, they are fewer than those of a term may be.
-            (_, Some(classes)) if pays && (!by_term || classes.wanted <= FEW_RUNS) => classes.terms(),
-            (Path::Parents(parents), _) => parents.iter().map(|parent| Term::Parent(parent)).collect(),
-            (Path::Attribute { name, texts }, _) => {
+            // With so few runs, the type index beats a parent or attribute index of unknown selectivity.
+            (_, Some(classes)) if is_selective && (!by_term || classes.wanted <= FEW_RUNS) => classes.terms(),
+            (AccessPath::Parents(parents), _) => parents.iter().map(|parent| Term::Parent(parent)).collect(),
+            (AccessPath::Attribute { name, texts }, _) => {
                 let terms = texts.iter().map(|text| Term::Attribute { name, text });
                 terms.chain([Term::Overflow { name }]).collect()
             }
             _ => {
-                streams.push(self.stream(stored, plan, listed_start(block, self.namespace_id), None));
+                streams.push(self.stream(stored, plan, listed_prefix(block, self.namespace_id), None));
                 return Ok(());
             }
         };
         for term in terms {
-            let listed = Some(listed_start(block, self.namespace_id));
+            let listed = Some(listed_prefix(block, self.namespace_id));
             streams.push(self.stream(stored, plan, term.start(block, self.namespace_id), listed));
         }
         Ok(())
@@ -289,15 +290,15 @@ impl Search<'_> {
         Stream { stored, start, listed, left, rows: None }
     }
 
-    /// The types and statuses of a block that can match; none if there are too many types.
+    /// The types and statuses of a block that can match, or `None` if the block has too many types.
     fn classes(
         &self,
         stored: &dyn Stored,
         plan: &Plan<'_>,
         block: u16,
-    ) -> Result<Option<Wanted>, CodecError> {
+    ) -> Result<Option<ClassSelection>, CodecError> {
         let is_open_only = plan.within.iter().all(|keys| keys.is_open());
-        let mut wanted = Wanted::default();
+        let mut wanted = ClassSelection::default();
         let mut types = 0;
         self.tallies(stored, block, |workflow_type, tally| {
             types += 1;
@@ -313,7 +314,7 @@ impl Search<'_> {
             }
             types <= TYPES_MERGED_MAX
         })?;
-        // Whether a run has a division makes two counts of one class.
+        // A class appears twice if it has runs both with and without a division.
         wanted.classes.sort();
         wanted.classes.dedup();
         Ok((types <= TYPES_MERGED_MAX).then_some(wanted))
@@ -325,7 +326,7 @@ impl Search<'_> {
         block: u16,
         mut visit: impl FnMut(&str, &Tally) -> bool,
     ) -> Result<(), CodecError> {
-        let start = tally_start(block, self.namespace_id);
+        let start = tally_prefix(block, self.namespace_id);
         for (key, value) in stored.scan(start.clone(), end_of(&start)) {
             let Some(workflow_type) = tally_type(&key, &start) else { continue };
             if !visit(workflow_type, &Tally::decode(&value)?) {
@@ -335,7 +336,8 @@ impl Search<'_> {
         Ok(())
     }
 
-    /// All runs of the workflow ids that the query names, in no order; none if it names none, or too many.
+    /// Looks up runs by workflow id, unordered. Returns `None` if the plan has another path or a prefix matches too
+    /// many.
     fn by_id<'s>(
         &'s self,
         stored: &'s dyn Stored,
@@ -345,7 +347,7 @@ impl Search<'_> {
         let row = move |(_, state): (Vec<u8>, Vec<u8>)| of_state(&state);
         let Search { namespace_id, blocks, .. } = *self;
         match &plan.path {
-            Path::Ids(ids) => {
+            AccessPath::Ids(ids) => {
                 let mut ids = ids.clone();
                 ids.sort();
                 ids.dedup();
@@ -357,11 +359,11 @@ impl Search<'_> {
                     .flat_map(move |start| stored.scan(start.clone(), end_of(&start)));
                 Ok(Some(Box::new(runs.map(row))))
             }
-            Path::IdsFrom(prefix) => {
+            AccessPath::IdPrefix(prefix) => {
                 let mut found = Vec::new();
                 for block in self.blocks {
                     for slot in *block..*block + SLOTS_PER_BLOCK {
-                        self.runs_from(stored, slot, prefix, &mut found);
+                        self.runs_with_prefix(stored, slot, prefix, &mut found);
                         if found.len() > RUNS_BY_PREFIX_MAX {
                             return Ok(None);
                         }
@@ -373,9 +375,15 @@ impl Search<'_> {
         }
     }
 
-    /// The states of a slot's runs whose workflow ids begin like this. Ids lie in the order of their lengths
-    /// first, so each length is looked at, except those that no id has.
-    fn runs_from(&self, stored: &dyn Stored, slot: u16, prefix: &str, found: &mut Vec<(Vec<u8>, Vec<u8>)>) {
+    /// Collects the states of a slot's runs whose workflow id has a prefix. Keys sort by id length first, so this is a
+    /// skip scan over the lengths that exist.
+    fn runs_with_prefix(
+        &self,
+        stored: &dyn Stored,
+        slot: u16,
+        prefix: &str,
+        found: &mut Vec<(Vec<u8>, Vec<u8>)>,
+    ) {
         let mut start = kind_start(slot, Kind::Execution);
         push_text(&mut start, self.namespace_id);
         let mut bytes = prefix.len();
@@ -401,57 +409,56 @@ impl Search<'_> {
     }
 }
 
-/// The first rows of a page, among rows that come in any order.
-struct First<'a> {
+/// A top-k selection of the rows for a page.
+struct TopK<'a> {
     search: &'a Search<'a>,
-    most: usize,
-    /// By their sort keys, each with its start.
+    limit: usize,
+    /// The start time and the encoding of each row, by sort key.
     rows: BTreeMap<Vec<u8>, (i64, Vec<u8>)>,
     bytes: usize,
-    /// Sort key and start of the first row for which there is no room.
-    left_out: Option<(Vec<u8>, i64)>,
+    /// The sort key and start time of the smallest evicted row.
+    evicted: Option<(Vec<u8>, i64)>,
 }
 
-impl<'a> First<'a> {
-    fn new(search: &'a Search<'a>, most: usize) -> First<'a> {
-        First { search, most, rows: BTreeMap::new(), bytes: 0, left_out: None }
+impl<'a> TopK<'a> {
+    fn new(search: &'a Search<'a>, limit: usize) -> TopK<'a> {
+        TopK { search, limit, rows: BTreeMap::new(), bytes: 0, evicted: None }
     }
 
     fn add(&mut self, row: &Row, encoded: Vec<u8>) {
         let key = order::sort_key(&self.search.filter.order_by, row);
-        if *key <= *self.search.after || self.left_out.as_ref().is_some_and(|(left_out, _)| key >= *left_out)
-        {
+        if *key <= *self.search.after || self.evicted.as_ref().is_some_and(|(evicted, _)| key >= *evicted) {
             return;
         }
         self.bytes += encoded.len();
         self.bytes -= self.rows.insert(key, (row.start_time, encoded)).map_or(0, |(_, before)| before.len());
         while self.rows.len() > 1
-            && (self.rows.len() > self.most || self.bytes > PART_BYTES_MAX)
+            && (self.rows.len() > self.limit || self.bytes > PART_BYTES_MAX)
             && let Some((key, (start, encoded))) = self.rows.pop_last()
         {
             self.bytes -= encoded.len();
-            self.left_out = Some((key, start));
+            self.evicted = Some((key, start));
         }
     }
 
     fn part(self) -> Part {
-        let read_to = self.left_out.and(self.rows.keys().next_back().cloned());
+        let read_to = self.evicted.and(self.rows.keys().next_back().cloned());
         let rows = self.rows.into_iter().map(|(sort_key, (_, row))| Found { sort_key, row }).collect();
         Part { rows, read_to }
     }
 }
 
 #[derive(Debug, Default)]
-struct Wanted {
+struct ClassSelection {
     classes: Vec<(String, i32)>,
-    /// Runs of these classes, and of all.
+    /// The number of runs in these classes, and in the whole block.
     wanted: i64,
     all: i64,
 }
 
-impl Wanted {
-    fn pay(&self) -> bool {
-        self.wanted * INDEX_PAYS_FROM <= self.all
+impl ClassSelection {
+    fn is_selective(&self) -> bool {
+        self.wanted * INDEX_SELECTIVITY_MIN <= self.all
     }
 
     fn terms(&self) -> Vec<Term<'_>> {
@@ -462,11 +469,11 @@ impl Wanted {
     }
 }
 
-/// Rows behind one beginning, in list order.
+/// A scan of the rows under one key prefix, in list order.
 struct Stream<'a> {
     stored: &'a dyn Stored,
     start: Vec<u8>,
-    /// Where the runs' rows lie, if these are rows of an index.
+    /// For an index scan, the key prefix of the visibility rows.
     listed: Option<Vec<u8>>,
     left: VecDeque<SortKeys>,
     rows: Option<Rows<'a>>,

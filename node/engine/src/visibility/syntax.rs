@@ -1,7 +1,7 @@
-//! The grammar of queries: words become a tree, with no idea yet of what the names mean.
+//! The recursive descent parser of queries. It builds a syntax tree and does not resolve names.
 //!
-//! It takes in more than a filter may contain, such as functions and arithmetic, because Temporal
-//! does, and then says what exactly it does not support.
+//! It accepts more than a filter may contain, such as functions and arithmetic, because Temporal also parses those and
+//! then reports exactly what is unsupported.
 
 use super::{
     QUERY_BYTES_MAX, QUERY_DEPTH_MAX, QUERY_IN_VALUES_MAX, QUERY_TERMS_MAX,
@@ -9,7 +9,7 @@ use super::{
     lexer::{Located, Token, is_reserved, tokens},
 };
 
-/// What Temporal puts before a query.
+/// The SQL text that Temporal prepends to a query, which shifts error positions.
 const STATEMENT: &str = "select * from table1 ";
 const BATCH_STATEMENT: &str = "select * from dummy ";
 const WHERE: &str = "where ";
@@ -42,7 +42,7 @@ pub(crate) enum Expr {
         from: Box<Expr>,
         to: Box<Expr>,
     },
-    /// `IS [NOT] NULL`; other words than NULL make no filter.
+    /// `IS [NOT] NULL`. `IS TRUE` and `IS FALSE` are parsed, but rejected later.
     Is {
         left: Box<Expr>,
         not: bool,
@@ -60,7 +60,7 @@ pub(crate) enum Expr {
 }
 
 impl Expr {
-    /// What messages call it: users know Temporal's words.
+    /// The name of the node type in Temporal's error messages.
     pub(super) fn type_name(&self) -> &'static str {
         match self {
             Expr::Or(..) => "*sqlparser.OrExpr",
@@ -97,13 +97,13 @@ pub(super) fn parse(query: &str) -> Result<Statement, FilterError> {
     parsed(tokens(query, before)?, before, has_condition)
 }
 
-/// Reads a query about workers, which must have a condition. There `status` is a keyword, in any case.
+/// Parses a query over workers, which must have a condition. `status` is case-insensitive there.
 pub(crate) fn parse_condition(query: &str) -> Result<Statement, FilterError> {
     if query.len() > QUERY_BYTES_MAX {
         return Err(FilterError::invalid(format!("query is longer than {QUERY_BYTES_MAX} bytes")));
     }
     match query.trim() {
-        // Without any words nothing is put before them either.
+        // Temporal prepends nothing to an empty query.
         "" => Err(FilterError::malformed("syntax error at position 1".to_owned())),
         query => {
             let before = STATEMENT.len() + WHERE.len();
@@ -116,8 +116,8 @@ pub(crate) fn parse_condition(query: &str) -> Result<Statement, FilterError> {
     }
 }
 
-/// Whether the condition of a batch can be read at all. Temporal puts other words before it than
-/// before that of a list, and leaves it its blanks.
+/// Checks the syntax of a batch operation's query. Error positions differ from those of a list, because Temporal uses
+/// another statement prefix and does not trim the query.
 pub fn check_batch(query: &str) -> Result<(), FilterError> {
     if query.len() > QUERY_BYTES_MAX {
         return Err(FilterError::invalid(format!("query is longer than {QUERY_BYTES_MAX} bytes")));
@@ -126,7 +126,7 @@ pub fn check_batch(query: &str) -> Result<(), FilterError> {
     parsed(tokens(query, before)?, before, true).map(|_| ())
 }
 
-/// `before` is how many bytes of the statement precede the query.
+/// Parses tokens. `before` is the length of the statement before the query.
 fn parsed(tokens: Vec<Located>, before: usize, has_condition: bool) -> Result<Statement, FilterError> {
     let mut parser = Parser { tokens, at: 0, before, depth: 0, terms: 0 };
     parser.statement(has_condition)
@@ -245,7 +245,7 @@ impl Parser {
         Err(self.unexpected())
     }
 
-    /// A value or name, and arithmetic with them.
+    /// A value, a name, or an arithmetic expression.
     fn operand(&mut self) -> Result<Expr, FilterError> {
         let mut operand = self.primary()?;
         while ["+", "-", "*", "/", "%", "^", "&", "|"].iter().any(|symbol| self.eat_symbol(symbol)) {
@@ -332,7 +332,7 @@ impl Parser {
         Ok(list)
     }
 
-    /// Guards the stack: every way to recurse goes through here.
+    /// Limits the recursion depth. Every recursive call goes through here.
     fn nested<T>(
         &mut self,
         parse: impl FnOnce(&mut Parser) -> Result<T, FilterError>,
@@ -377,7 +377,7 @@ impl Parser {
     }
 }
 
-/// A signed number is a number.
+/// Builds a unary expression, folding a sign into a number.
 fn unary(operator: &'static str, operand: Expr) -> Expr {
     match (operator, operand) {
         ("+", Expr::Number(number)) => Expr::Number(number),

@@ -1,8 +1,8 @@
-//! Values and how they compare.
+//! Typed values of fields, their comparison, and full-text matching.
 
 use std::cmp::Ordering;
 
-/// Datetimes, durations and statuses are whole numbers.
+/// A value of a field. Datetimes, durations and statuses are integers.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Value {
     Text(String),
@@ -13,7 +13,7 @@ pub(super) enum Value {
 }
 
 impl Value {
-    /// Numbers compare by what they mean, whatever they are kept in. Different kinds don't compare.
+    /// Compares integers and doubles numerically. Values of other different types are unordered.
     pub(super) fn compare(&self, other: &Value) -> Option<Ordering> {
         match (self, other) {
             (Value::Text(a), Value::Text(b)) => Some(a.cmp(b)),
@@ -27,7 +27,7 @@ impl Value {
     }
 }
 
-/// Exact, also where a double has no room for all the digits of the integer.
+/// Compares exactly, even if the integer is not representable as a double.
 fn compare_int_double(int: i64, double: f64) -> Option<Ordering> {
     const TOO_LARGE: f64 = 9_223_372_036_854_775_808.0;
     if double.is_nan() {

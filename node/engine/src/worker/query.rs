@@ -1,8 +1,7 @@
-//! The filter of lists of workers: the grammar of other lists, on what a heartbeat says.
+//! Filters for ListWorkers: the visibility query grammar, applied to heartbeats.
 //!
-//! Temporal reads the whole query first, and rejects one that is no SQL. What makes no sense for a
-//! worker, such as an unknown name or an operator that a field does not have, it notices only while it
-//! looks at one, and then that worker is not found. So do we.
+//! Temporal parses the whole query first and rejects invalid SQL. It notices semantic errors, such as an unknown field
+//! or an unsupported operator, only when it evaluates a worker, and then that worker does not match. We do the same.
 
 use everlog_proto::api::{enums::v1::WorkerStatus, worker::v1::WorkerHeartbeat};
 
@@ -14,7 +13,7 @@ use crate::{
     },
 };
 
-/// A query, ready to be asked of workers.
+/// A parsed filter for workers.
 #[derive(Debug)]
 pub struct WorkerQuery {
     condition: Option<Expr>,
@@ -43,7 +42,7 @@ impl WorkerQuery {
     }
 }
 
-/// None if the question makes no sense.
+/// Evaluates a condition. Returns `None` on a semantic error.
 fn holds(expr: &Expr, worker: &WorkerHeartbeat) -> Option<bool> {
     match expr {
         Expr::And(left, right) => Some(holds(left, worker)? && holds(right, worker)?),
@@ -51,19 +50,19 @@ fn holds(expr: &Expr, worker: &WorkerHeartbeat) -> Option<bool> {
         Expr::Paren(inner) => holds(inner, worker),
         Expr::Compare { operator, left, right } => match Field::of(left)?.value(worker) {
             Value::Text(found) => compare_texts(operator, &found, text(right)?),
-            // A moment that was not given counts as the beginning of time.
-            Value::Moment(found) => compare_moments(operator, found.unwrap_or(0), moment(right)?),
+            // A missing time counts as the Unix epoch.
+            Value::Timestamp(found) => compare_times(operator, found.unwrap_or(0), timestamp(right)?),
         },
         Expr::Between { not, left, from, to } => match Field::of(left)?.value(worker) {
             Value::Text(_) => None,
-            Value::Moment(found) => {
-                let (from, to) = (moment(from)?, moment(to)?);
+            Value::Timestamp(found) => {
+                let (from, to) = (timestamp(from)?, timestamp(to)?);
                 Some(found.is_some_and(|found| (from <= found && found <= to) != *not))
             }
         },
         Expr::Is { left, not, is_null: true } => match Field::of(left)?.value(worker) {
             Value::Text(found) => Some(found.is_empty() != *not),
-            Value::Moment(found) => Some(found.is_none() != *not),
+            Value::Timestamp(found) => Some(found.is_none() != *not),
         },
         _ => None,
     }
@@ -87,7 +86,7 @@ enum Field {
 enum Value {
     Text(String),
     /// Nanoseconds since the epoch.
-    Moment(Option<i64>),
+    Timestamp(Option<i64>),
 }
 
 impl Field {
@@ -112,8 +111,8 @@ impl Field {
     fn value(self, worker: &WorkerHeartbeat) -> Value {
         let host = worker.host_info.as_ref();
         let deployment = worker.deployment_version.as_ref();
-        let moment = |time: &Option<prost_types::Timestamp>| {
-            Value::Moment(time.as_ref().map(|time| Time::from_proto(time).0))
+        let timestamp = |time: &Option<prost_types::Timestamp>| {
+            Value::Timestamp(time.as_ref().map(|time| Time::from_proto(time).0))
         };
         Value::Text(match self {
             Field::InstanceKey => worker.worker_instance_key.clone(),
@@ -125,8 +124,8 @@ impl Field {
             Field::SdkName => worker.sdk_name.clone(),
             Field::SdkVersion => worker.sdk_version.clone(),
             Field::Status => status_name(worker.status),
-            Field::StartTime => return moment(&worker.start_time),
-            Field::HeartbeatTime => return moment(&worker.heartbeat_time),
+            Field::StartTime => return timestamp(&worker.start_time),
+            Field::HeartbeatTime => return timestamp(&worker.heartbeat_time),
         })
     }
 }
@@ -148,8 +147,8 @@ fn text(expr: &Expr) -> Option<&str> {
     }
 }
 
-/// A moment in a query: RFC 3339, or nanoseconds since the epoch.
-fn moment(expr: &Expr) -> Option<i64> {
+/// Parses a time in a query: RFC 3339, or nanoseconds since the epoch.
+fn timestamp(expr: &Expr) -> Option<i64> {
     match expr {
         Expr::Text(text) => crate::visibility::parse_datetime(text),
         Expr::Number(number) => number.parse().ok(),
@@ -169,7 +168,7 @@ fn compare_texts(operator: &str, found: &str, wanted: &str) -> Option<bool> {
     }
 }
 
-fn compare_moments(operator: &str, found: i64, wanted: i64) -> Option<bool> {
+fn compare_times(operator: &str, found: i64, wanted: i64) -> Option<bool> {
     match operator {
         "=" => Some(found == wanted),
         "!=" => Some(found != wanted),

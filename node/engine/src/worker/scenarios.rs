@@ -1,12 +1,11 @@
-//! What is heard of workers, and how several nodes make one list of it.
+//! Tests of the worker registry, and of merging the lists of several nodes.
 
 use std::time::Duration;
 
 use everlog_proto::api::{enums::v1::WorkerStatus, worker::v1::WorkerHeartbeat};
 
 use super::{
-    PART_WORKERS_MAX, WORKER_FORGOTTEN_AFTER, WORKERS_BYTES_MAX, WORKERS_MAX, Wanted, WorkerQuery, Workers,
-    merge,
+    PART_WORKERS_MAX, Selection, WORKER_TTL, WORKERS_BYTES_MAX, WORKERS_MAX, WorkerQuery, Workers, merge,
 };
 use crate::base::time::Time;
 
@@ -29,44 +28,44 @@ fn at(seconds: u64) -> Time {
     START + Duration::from_secs(seconds)
 }
 
-/// What a list over these nodes says: the keys, each with its version.
+/// The merged list of these nodes: each worker's key and SDK version.
 fn listed(nodes: &mut [&mut Workers]) -> Vec<(String, String)> {
     let (mut all, mut after) = (Vec::new(), None);
     loop {
-        let wanted = Wanted::After(after);
-        let part = merge(nodes.iter_mut().map(|node| node.part(at(100), "space", &wanted)).collect());
-        all.extend(part.words.iter().filter_map(super::Word::heartbeat));
+        let selection = Selection::After(after);
+        let part = merge(nodes.iter_mut().map(|node| node.part(at(100), "space", &selection)).collect());
+        all.extend(part.reports.iter().filter_map(super::WorkerReport::heartbeat));
         if part.is_last {
             return all.into_iter().map(|w| (w.worker_instance_key, w.sdk_version)).collect();
         }
-        after = part.words.last().map(|word| word.worker_instance_key.clone());
+        after = part.reports.last().map(|report| report.worker_instance_key.clone());
     }
 }
 
 #[test]
-fn the_latest_word_counts_wherever_it_was_heard() {
+fn the_latest_heartbeat_wins_across_nodes() {
     let (mut a, mut b) = (Workers::default(), Workers::default());
-    a.hear(at(1), "space", &running("moved", "old"));
-    b.hear(at(2), "space", &running("moved", "new"));
-    a.hear(at(1), "space", &running("left", "old"));
-    b.hear(at(2), "space", &gone("left"));
-    a.hear(at(3), "space", &gone("returned"));
-    b.hear(at(4), "space", &running("returned", "again"));
-    a.hear(at(5), "elsewhere", &running("other", "1"));
+    a.record(at(1), "space", &running("moved", "old"));
+    b.record(at(2), "space", &running("moved", "new"));
+    a.record(at(1), "space", &running("left", "old"));
+    b.record(at(2), "space", &gone("left"));
+    a.record(at(3), "space", &gone("returned"));
+    b.record(at(4), "space", &running("returned", "again"));
+    a.record(at(5), "elsewhere", &running("other", "1"));
     let expected = [("moved", "new"), ("returned", "again")].map(|(k, v)| (k.to_owned(), v.to_owned()));
     assert_eq!(listed(&mut [&mut a, &mut b]), expected);
     assert_eq!(listed(&mut [&mut b, &mut a]), expected);
 }
 
 #[test]
-fn what_is_heard_while_the_clock_stands_still_is_later_all_the_same() {
+fn heartbeat_times_increase_even_if_the_clock_does_not() {
     let mut node = Workers::default();
-    node.hear(at(5), "space", &running("a", "1"));
-    node.hear(at(5), "space", &running("a", "2"));
-    let second = node.part(at(5), "space", &Wanted::Only("a".to_owned()));
-    node.hear(at(4), "space", &running("a", "3"));
-    let third = node.part(at(5), "space", &Wanted::Only("a".to_owned()));
-    assert!(second.words[0].heard < third.words[0].heard);
+    node.record(at(5), "space", &running("a", "1"));
+    node.record(at(5), "space", &running("a", "2"));
+    let second = node.part(at(5), "space", &Selection::Only("a".to_owned()));
+    node.record(at(4), "space", &running("a", "3"));
+    let third = node.part(at(5), "space", &Selection::Only("a".to_owned()));
+    assert!(second.reports[0].received_at < third.reports[0].received_at);
     assert_eq!(node.len(), 1);
 }
 
@@ -78,27 +77,27 @@ fn a_long_list_comes_in_parts_and_none_is_lost_or_doubled() {
         let key = format!("{i:05}");
         // The first node has all of the first half and every third of the rest, the second what is left.
         let node = if i < count / 2 || i % 3 == 0 { &mut a } else { &mut b };
-        node.hear(at(1), "space", &running(&key, "1"));
+        node.record(at(1), "space", &running(&key, "1"));
     }
     let keys: Vec<_> = listed(&mut [&mut a, &mut b]).into_iter().map(|(key, _)| key).collect();
     assert_eq!(keys, (0..count).map(|i| format!("{i:05}")).collect::<Vec<_>>());
 }
 
 #[test]
-fn who_says_nothing_is_forgotten() {
+fn workers_without_heartbeats_expire() {
     let mut node = Workers::default();
-    node.hear(START, "space", &running("silent", "1"));
-    node.hear(at(60), "space", &running("alive", "1"));
-    let all = Wanted::After(None);
-    let just_before = START + WORKER_FORGOTTEN_AFTER - Duration::from_nanos(1);
-    assert_eq!(node.part(just_before, "space", &all).words.len(), 2);
-    let part = node.part(START + WORKER_FORGOTTEN_AFTER, "space", &all);
+    node.record(START, "space", &running("silent", "1"));
+    node.record(at(60), "space", &running("alive", "1"));
+    let all = Selection::After(None);
+    let just_before = START + WORKER_TTL - Duration::from_nanos(1);
+    assert_eq!(node.part(just_before, "space", &all).reports.len(), 2);
+    let part = node.part(START + WORKER_TTL, "space", &all);
     assert_eq!(
-        part.words.iter().map(|word| word.worker_instance_key.as_str()).collect::<Vec<_>>(),
+        part.reports.iter().map(|report| report.worker_instance_key.as_str()).collect::<Vec<_>>(),
         ["alive"]
     );
-    let later = at(60) + WORKER_FORGOTTEN_AFTER;
-    assert!(!node.part(later, "space", &all).is_known, "the namespace is forgotten with its last worker");
+    let later = at(60) + WORKER_TTL;
+    assert!(!node.part(later, "space", &all).is_known, "the namespace is removed with its last worker");
     assert!(node.is_empty());
 }
 
@@ -107,30 +106,30 @@ fn memory_is_bounded_by_number_and_by_size() {
     let mut node = Workers::default();
     for i in 0..=WORKERS_MAX {
         let now = START + Duration::from_millis(i as u64);
-        node.hear(now, &format!("space-{}", i % 10), &running(&i.to_string(), "1"));
+        node.record(now, &format!("space-{}", i % 10), &running(&i.to_string(), "1"));
     }
     assert_eq!(node.len(), WORKERS_MAX);
-    let oldest = node.part(at(0), "space-0", &Wanted::Only("0".to_owned()));
-    assert!(oldest.words.is_empty(), "the one that was heard of longest ago made room");
+    let oldest = node.part(at(0), "space-0", &Selection::Only("0".to_owned()));
+    assert!(oldest.reports.is_empty(), "the worker with the oldest heartbeat was evicted");
 
     let mut node = Workers::default();
     let large = "x".repeat(WORKERS_BYTES_MAX / 8);
     for i in 0..20 {
-        node.hear(at(i), "space", &running(&i.to_string(), &large));
+        node.record(at(i), "space", &running(&i.to_string(), &large));
     }
     assert_eq!(node.len(), 7);
-    // What is replaced weighs nothing any more.
+    // Replaced heartbeats no longer count against the size limit.
     for i in 13..20 {
-        node.hear(at(30), "space", &running(&i.to_string(), "small"));
+        node.record(at(30), "space", &running(&i.to_string(), "small"));
     }
     for i in 0..6 {
-        node.hear(at(40), "space", &running(&i.to_string(), &large));
+        node.record(at(40), "space", &running(&i.to_string(), &large));
     }
     assert_eq!(node.len(), 13);
 }
 
 #[test]
-fn questions_that_make_no_sense_find_nobody() {
+fn queries_with_semantic_errors_match_nothing() {
     let worker = WorkerHeartbeat { start_time: Some(START.proto()), ..running("a", "1.2.3") };
     let finds = |query: &str| WorkerQuery::parse(query).map(|query| query.matches(&worker));
     for query in [

@@ -1,7 +1,8 @@
-//! The fold. It never fails and never rejects: what was committed has happened.
+//! Applies committed records to a run's mutable state. It never fails and never rejects a record.
 //!
-//! Nothing here may depend on limits, clocks or taste, since a replica of a later release folds the same
-//! entries and must reach the same bytes. What a record means is said in the file of its entity.
+//! It must be deterministic across releases: nothing here may depend on limits, clocks or policy, because a replica
+//! that runs a later release applies the same entries and must reach the same bytes. Each submodule handles the records
+//! of one feature.
 
 mod activity;
 mod attributes;
@@ -37,37 +38,37 @@ use crate::{
     },
 };
 
-/// Folds all records of one change and counts the version.
-pub fn evolve_change(execution: &mut Execution, change: &Change) {
+/// Applies all records of one change and increments the version.
+pub fn apply_change(execution: &mut Execution, change: &Change) {
     if execution.key.is_none() {
         *execution = Execution::fresh(change.run.clone());
     }
     for record in &change.records {
-        evolve(execution, record);
+        apply(execution, record);
     }
     execution.version += 1;
     execution.state_transitions += 1;
 }
 
-pub fn evolve(execution: &mut Execution, record: &Record) {
+pub fn apply(execution: &mut Execution, record: &Record) {
     match record {
         Record::Event(event) => {
-            take_effect(execution, &event.event);
-            request::note(execution, &event.event);
+            apply_event(execution, &event.event);
+            request::index(execution, &event.event);
             append(execution, event);
         }
         Record::Flushed(event) => {
             // A flush writes the whole buffer, so its first event empties it.
             execution.tasks.buffered.clear();
             child::flushed(execution, &event.event);
-            request::note(execution, &event.event);
+            request::index(execution, &event.event);
             append(execution, event);
         }
-        Record::Internal(record) => keep(execution, record),
+        Record::Internal(record) => apply_internal(execution, record),
     }
 }
 
-/// The event takes the next place in the history.
+/// Appends the event to the history.
 fn append(execution: &mut Execution, event: &Event) {
     debug_assert_eq!(event.event.event_id, execution.next_event_id, "event ids are dense");
     execution.next_event_id = event.event.event_id + 1;
@@ -77,8 +78,8 @@ fn append(execution: &mut Execution, event: &Event) {
     execution.history_hash = xxh3_64_with_seed(&event.bytes, execution.history_hash);
 }
 
-/// What an event means for the state, at the moment it happens.
-fn take_effect(execution: &mut Execution, event: &HistoryEvent) {
+/// Applies an event's effect on the state. This happens when the event is created, even if it is buffered.
+fn apply_event(execution: &mut Execution, event: &HistoryEvent) {
     use Attributes as A;
     let Some(attributes) = &event.attributes else { return };
     let at = event.event_time.as_ref().map(Time::from_proto).unwrap_or_default();
@@ -86,13 +87,13 @@ fn take_effect(execution: &mut Execution, event: &HistoryEvent) {
     match attributes {
         A::WorkflowExecutionStartedEventAttributes(a) => {
             time_skipping::started(execution, a, at);
-            let at = if begins_ahead(a) { at } else { execution.own_time(at) };
+            let at = if begins_ahead(a) { at } else { execution.run_time(at) };
             start::started(execution, a, at);
         }
         A::WorkflowTaskScheduledEventAttributes(a) => workflow_task::scheduled(execution, a, id, at),
         A::WorkflowTaskCompletedEventAttributes(a) => workflow_task::completed(execution, a, id, at),
         A::WorkflowTaskFailedEventAttributes(_) | A::WorkflowTaskTimedOutEventAttributes(_) => {
-            execution.tasks.owed = None;
+            execution.tasks.pending = None;
         }
         A::ActivityTaskScheduledEventAttributes(a) => activity::scheduled(execution, a, id, at),
         A::ActivityTaskCancelRequestedEventAttributes(a) => activity::cancel_requested(execution, a, id),
@@ -143,15 +144,17 @@ fn take_effect(execution: &mut Execution, event: &HistoryEvent) {
         A::NexusOperationScheduledEventAttributes(a) => nexus::scheduled(execution, a, id, at),
         A::NexusOperationStartedEventAttributes(a) => nexus::started(execution, a, at),
         A::NexusOperationCancelRequestedEventAttributes(a) => nexus::cancel_requested(execution, a, id, at),
-        A::NexusOperationCancelRequestCompletedEventAttributes(a) => nexus::cancel_heard(execution, a, at),
+        A::NexusOperationCancelRequestCompletedEventAttributes(a) => {
+            nexus::cancel_delivered(execution, a, at)
+        }
         A::NexusOperationCancelRequestFailedEventAttributes(a) => nexus::cancel_rejected(execution, a, at),
         _ => {}
     }
-    take_leave(execution, event, at);
+    remove_closed(execution, event, at);
 }
 
-/// What has ended is not pending any more.
-fn take_leave(execution: &mut Execution, event: &HistoryEvent, at: Time) {
+/// Removes the pending activity, operation or child that the event closes, or closes the run.
+fn remove_closed(execution: &mut Execution, event: &HistoryEvent, at: Time) {
     if let Some(scheduled_event_id) = finished_activity(event) {
         activity::finished(execution, scheduled_event_id);
     }
@@ -166,8 +169,8 @@ fn take_leave(execution: &mut Execution, event: &HistoryEvent, at: Time) {
     }
 }
 
-/// What a record means for the state.
-fn keep(execution: &mut Execution, record: &InternalRecord) {
+/// Applies a record that is not a history event.
+fn apply_internal(execution: &mut Execution, record: &InternalRecord) {
     use InternalRecord as R;
     match record {
         R::Created { request_id, user_metadata } => {
@@ -176,7 +179,7 @@ fn keep(execution: &mut Execution, record: &InternalRecord) {
         R::Follows(run_id) => execution.origin.previous_run_id = run_id.clone(),
         R::CronRun(run) => execution.origin.cron_run = Some(run.clone()),
         R::RetainUntil(time) => execution.retain_until = Some(*time),
-        R::SetBack(now) => execution.set_back(*now),
+        R::ClockRolledBack(now) => execution.roll_back_clock(*now),
         #[cfg(feature = "next-release")]
         R::SignalBytes(bytes) => execution.signal_bytes += bytes,
         R::Superseded => {}
@@ -184,8 +187,8 @@ fn keep(execution: &mut Execution, record: &InternalRecord) {
         R::RoutedBy(revision) => execution.versioning.revision = *revision,
 
         R::Buffered(event) => {
-            take_effect(execution, event);
-            request::note(execution, event);
+            apply_event(execution, event);
+            request::index(execution, event);
             execution.tasks.buffered.push(event.clone());
         }
         R::Unbuffered { index } => workflow_task::unbuffered(execution, *index as usize),
@@ -193,13 +196,13 @@ fn keep(execution: &mut Execution, record: &InternalRecord) {
         R::TransientTask { attempt, scheduled_time } => {
             workflow_task::transient(execution, *attempt, *scheduled_time)
         }
-        R::OriginalSchedule(time) => workflow_task::carries_on(execution, *time),
+        R::OriginalSchedule(time) => workflow_task::keep_original_schedule(execution, *time),
         R::Sticky(sticky) => execution.tasks.sticky = sticky.clone(),
         R::TaskMoved { queue } => workflow_task::moved(execution, queue),
         R::CloseAttempted(attempted) => execution.tasks.close_attempted = *attempted,
         R::TaskFailure { cause } => execution.tasks.cause_of_last_failure = *cause,
         R::TaskProblems(problems) => execution.tasks.problems = problems.clone(),
-        R::TaskEnded => execution.tasks.owed = None,
+        R::TaskEnded => execution.tasks.pending = None,
 
         R::SignalRequest(id) => {
             execution.requests.signal_ids.insert(id.clone());
@@ -209,27 +212,27 @@ fn keep(execution: &mut Execution, record: &InternalRecord) {
             request::attach(execution, request_id, *event_type, *event_id)
         }
 
-        R::HeldByParent(held) => execution.parent.holds = *held,
-        R::ParentTold => execution.parent.report = None,
-        R::ChildTold { initiated_event_id } => {
-            child::change(execution, *initiated_event_id, |child| child.told_of_close = true)
+        R::AwaitsRelease(awaits) => execution.parent.awaits_release = *awaits,
+        R::ParentNotified => execution.parent.report = None,
+        R::ChildNotified { initiated_event_id } => {
+            child::change(execution, *initiated_event_id, |child| child.close_policy_applied = true)
         }
         R::ChildStarted { initiated_event_id, run_id } => {
             child::change(execution, *initiated_event_id, |child| child::runs(child, run_id))
         }
-        R::ExternalTold { initiated_event_id } => {
+        R::ExternalDelivered { initiated_event_id } => {
             execution.externals.signals.remove(initiated_event_id);
             execution.externals.cancels.remove(initiated_event_id);
         }
-        R::ChildAsked { initiated_event_id } => {
+        R::ChildChecked { initiated_event_id } => {
             child::change(execution, *initiated_event_id, |child| child.may_have_closed = false)
         }
-        R::ChildElsewhere { initiated_event_id } => {
-            child::change(execution, *initiated_event_id, |child| child.is_elsewhere = true)
+        R::ChildOutsideVersion { initiated_event_id } => {
+            child::change(execution, *initiated_event_id, |child| child.is_outside_version = true)
         }
 
-        R::UpdateAdmitted { request, time } => update::noted(execution, request, *time),
-        R::UpdateForgotten { update_id } => {
+        R::UpdateAdmitted { request, time } => update::persisted(execution, request, *time),
+        R::UpdateRemoved { update_id } => {
             execution.updates.admitted.remove(update_id);
         }
 
@@ -243,7 +246,7 @@ fn keep(execution: &mut Execution, record: &InternalRecord) {
         R::NexusCancelFailed { scheduled_event_id, at, failure, next_time } => {
             nexus::cancel_failed(execution, *scheduled_event_id, *at, failure.as_ref(), *next_time)
         }
-        R::CallbackTried(tried) => callback::tried(execution, tried),
+        R::CallbackAttempted(result) => callback::attempted(execution, result),
         R::UpdateRejected { update_id, at, failure } => {
             callback::update_ended(execution, update_id, *at, || End::with_failure(failure.0.clone()))
         }
@@ -256,11 +259,18 @@ fn keep(execution: &mut Execution, record: &InternalRecord) {
         }
         R::Claim { claim, .. } => execution.claim = claim.clone(),
         R::ActivityReturned { scheduled_event_id } => {
-            activity::change(execution, *scheduled_event_id, Activity::take_back)
+            activity::change(execution, *scheduled_event_id, Activity::undo_start)
         }
         R::ActivityRetry { scheduled_event_id, attempt, scheduled_time, interval, failure, at } => {
             activity::change(execution, *scheduled_event_id, |activity| {
-                activity::put_off(activity, *attempt, *scheduled_time, *interval, failure.as_ref(), *at)
+                activity::schedule_retry(
+                    activity,
+                    *attempt,
+                    *scheduled_time,
+                    *interval,
+                    failure.as_ref(),
+                    *at,
+                )
             });
             execution.latest = execution.latest.max(*at);
         }
@@ -269,7 +279,7 @@ fn keep(execution: &mut Execution, record: &InternalRecord) {
                 (activity.heartbeat_time, activity.heartbeat_details) = (Some(*time), details.clone())
             })
         }
-        R::ActivityHeartbeatForgotten { scheduled_event_id } => {
+        R::ActivityHeartbeatCleared { scheduled_event_id } => {
             activity::change(execution, *scheduled_event_id, |activity| {
                 (activity.heartbeat_time, activity.heartbeat_details) = (None, None)
             })
@@ -278,7 +288,7 @@ fn keep(execution: &mut Execution, record: &InternalRecord) {
             activity::paused(execution, *scheduled_event_id, pause.as_ref())
         }
         R::ActivityAttemptsReset { scheduled_event_id } => {
-            activity::change(execution, *scheduled_event_id, activity::count_anew)
+            activity::change(execution, *scheduled_event_id, activity::reset_attempts)
         }
         R::ActivityReset { scheduled_event_id, heartbeats } => {
             activity::change(execution, *scheduled_event_id, |activity| {

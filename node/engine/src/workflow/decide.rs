@@ -1,7 +1,7 @@
-//! The decider: one match over requests, a verb a file.
+//! Request handling on the leader: dispatches each request to its handler, one file per feature.
 //!
-//! A verb gets the [`Turn`] of the run it concerns, rejects before it adds anything, or adds events and
-//! records. Nothing here waits, reads a clock or touches a disk.
+//! A handler gets a [`Transaction`] on the run, and either rejects the request before adding anything or adds events
+//! and records. Nothing here blocks, reads a clock or does I/O.
 
 pub mod activity;
 pub mod attributes;
@@ -43,26 +43,25 @@ use crate::{
     },
     workflow::{
         execution::Execution,
+        leader_state::LeaderState,
         record::{InternalRecord, Record},
         reply::Reply,
         request::Request,
-        turn::Turn,
-        volatile::Volatile,
+        transaction::Transaction,
     },
 };
 
-/// The outcome of a verb: an answer for now, or none if the caller waits (a query, a watch).
+/// The result of a handler: the reply, or `None` if the caller waits for a later one (a query, an update).
 pub type Decided = Result<Option<Reply>, Reject>;
 
-/// A command of a worker that cannot be carried out. The workflow task fails with this cause; the
-/// message is what the worker reads.
+/// An invalid command. The workflow task fails with `cause`, and the worker receives `message`.
 #[derive(Clone, Debug, PartialEq)]
 pub struct BadCommand {
     pub cause: WorkflowTaskFailedCause,
     pub message: String,
-    /// The command is too large to be kept: the whole run is terminated.
+    /// The command exceeds a size limit, so the run is terminated.
     pub terminates: bool,
-    /// The call is rejected and nothing else happens: the task stays with the worker.
+    /// Only the RPC is rejected: the workflow task stays started.
     pub only_call: bool,
 }
 
@@ -71,7 +70,7 @@ impl BadCommand {
         BadCommand { cause, message: message.into(), terminates: false, only_call: false }
     }
 
-    /// `Cause: message`, as the worker and the history read it.
+    /// `Cause: message`, as it appears in the error and in the history.
     pub fn text(&self) -> String {
         let cause = cause_name(self.cause);
         if self.message.is_empty() { cause } else { format!("{cause}: {}", self.message) }
@@ -87,65 +86,65 @@ impl BadCommand {
 }
 
 /// Decides a request to an existing run. Starts are decided in [`start`], which may create one.
-pub fn decide(turn: &mut Turn<'_>, call: u64, request: &Request) -> Decided {
-    update::remember(turn);
+pub fn decide(tx: &mut Transaction<'_>, call: u64, request: &Request) -> Decided {
+    update::restore(tx);
     match request {
-        Request::Signal(request) => signal::signal(turn, request),
-        Request::Cancel(request) => cancel::request_cancel(turn, request),
-        Request::Terminate(request) => terminate::terminate(turn, request),
-        Request::Delete { .. } => delete::delete(turn),
-        Request::ResetSticky { .. } => workflow_task::reset_sticky(turn),
+        Request::Signal(request) => signal::signal(tx, request),
+        Request::Cancel(request) => cancel::request_cancel(tx, request),
+        Request::Terminate(request) => terminate::terminate(tx, request),
+        Request::Delete { .. } => delete::delete(tx),
+        Request::ResetSticky { .. } => workflow_task::reset_sticky(tx),
 
-        Request::TakeWorkflowTask(take) => workflow_task::take(turn, take),
+        Request::StartWorkflowTask(request) => workflow_task::start_task(tx, request),
         Request::CompleteWorkflowTask { token, request, namespaces } => {
-            workflow_task::complete(turn, token, request, namespaces)
+            workflow_task::complete(tx, token, request, namespaces)
         }
-        Request::FailWorkflowTask { token, request } => workflow_task::fail(turn, token, request),
+        Request::FailWorkflowTask { token, request } => workflow_task::fail(tx, token, request),
         Request::ReturnTask(token) => {
             match token.task {
-                TokenTask::Activity { .. } => activity::take_back(turn, token),
-                _ => workflow_task::take_back(turn, token),
+                TokenTask::Activity { .. } => activity::undo_start(tx, token),
+                _ => workflow_task::undo_start(tx, token),
             }
             Ok(Some(Reply::Done))
         }
         Request::NoPoller { query: Some(id), sticky, silence, .. } => {
-            query::no_poller(turn, *id, *sticky, *silence)
+            query::no_poller(tx, *id, *sticky, *silence)
         }
-        Request::NoPoller { scheduled_event_id, .. } => workflow_task::no_poller(turn, *scheduled_event_id),
+        Request::NoPoller { scheduled_event_id, .. } => workflow_task::no_poller(tx, *scheduled_event_id),
 
-        Request::TakeActivityTask(take) => activity::take(turn, take),
-        Request::CompleteActivity { reference, request } => activity::complete(turn, reference, request),
-        Request::FailActivity { reference, request } => activity::fail(turn, reference, request),
-        Request::CancelActivity { reference, request } => activity::cancel(turn, reference, request),
+        Request::StartActivityTask(request) => activity::start_task(tx, request),
+        Request::CompleteActivity { reference, request } => activity::complete(tx, reference, request),
+        Request::FailActivity { reference, request } => activity::fail(tx, reference, request),
+        Request::CancelActivity { reference, request } => activity::cancel(tx, reference, request),
         Request::HeartbeatActivity { reference, details, identity } => {
-            activity::heartbeat(turn, reference, details.as_deref(), identity)
+            activity::heartbeat(tx, reference, details.as_deref(), identity)
         }
 
-        Request::PauseActivity(request) => activity::pause(turn, request),
-        Request::UnpauseActivity(request) => activity::unpause(turn, request),
-        Request::ResetActivity(request) => activity::reset(turn, request),
-        Request::UpdateActivityOptions(request) => activity::update_options(turn, request),
-        Request::UpdateOptions(request) => options::update(turn, request),
-        Request::PauseWorkflow(request) => pause::pause(turn, request),
-        Request::UnpauseWorkflow(request) => pause::unpause(turn, request),
+        Request::PauseActivity(request) => activity::pause(tx, request),
+        Request::UnpauseActivity(request) => activity::unpause(tx, request),
+        Request::ResetActivity(request) => activity::reset(tx, request),
+        Request::UpdateActivityOptions(request) => activity::update_options(tx, request),
+        Request::UpdateOptions(request) => options::update(tx, request),
+        Request::PauseWorkflow(request) => pause::pause(tx, request),
+        Request::UnpauseWorkflow(request) => pause::unpause(tx, request),
 
         Request::Query { query, reject, timeout_ms, .. } => {
-            query::query(turn, call, query, *reject, *timeout_ms)
+            query::query(tx, call, query, *reject, *timeout_ms)
         }
-        Request::TakeQuery(take) => query::take(turn, take),
-        Request::AnswerQuery { token, request } => query::answer(turn, token, request),
+        Request::StartQueryTask(request) => query::start_task(tx, request),
+        Request::AnswerQuery { token, request } => query::answer(tx, token, request),
 
-        Request::Update { request, timeout_ms } => update::update(turn, call, request, *timeout_ms),
+        Request::Update { request, timeout_ms } => update::update(tx, call, request, *timeout_ms),
         Request::PollUpdate { update_id, stage, timeout_ms, .. } => {
-            update::poll(turn, call, update_id, *stage, *timeout_ms)
+            update::poll(tx, call, update_id, *stage, *timeout_ms)
         }
 
-        Request::Message(message) => deliver::deliver(turn, message),
-        Request::Delivered { entity, outcome, namespace, .. } => {
-            deliver::delivered(turn, *entity, outcome, namespace)
+        Request::Message(message) => deliver::deliver(tx, message),
+        Request::Delivered { key, outcome, namespace, .. } => {
+            deliver::delivered(tx, *key, outcome, namespace)
         }
 
-        Request::Wake => wake::wake(turn),
+        Request::Wake => wake::wake(tx),
 
         Request::Start(_)
         | Request::SignalWithStart(_)
@@ -169,56 +168,57 @@ fn cause_name(cause: WorkflowTaskFailedCause) -> String {
     name.split('_').map(word).collect()
 }
 
-/// What every turn owes before it ends: to the limits, if a buffer or a history grew too large; to the
-/// callers of queries, if the run has closed and no workflow task will come to carry them; to updates.
-pub fn settle(turn: &mut Turn<'_>) {
-    keep_limits(turn);
-    update::settle(turn);
-    if !turn.execution.is_running() {
-        query::unblock(turn);
+/// Finishes a transaction: enforces the limits on buffered events, schedules and answers updates, unblocks the queries
+/// of a closed run (no workflow task will carry them), and skips time.
+pub fn finish_transaction(tx: &mut Transaction<'_>) {
+    enforce_limits(tx);
+    update::finish_transaction(tx);
+    if !tx.execution.is_running() {
+        query::unblock(tx);
     }
-    time_skipping::settle(turn);
+    time_skipping::finish_transaction(tx);
 }
 
-fn keep_limits(turn: &mut Turn<'_>) {
-    let limits = turn.stamp.limits;
-    let execution = &turn.execution;
+fn enforce_limits(tx: &mut Transaction<'_>) {
+    let limits = tx.ctx.limits;
+    let execution = &tx.execution;
     if !execution.is_running() {
         return;
     }
     let overflows = execution.tasks.buffered.len() > limits.buffered_events_max
         || execution.buffered_bytes() > limits.buffered_bytes_max;
-    if overflows && turn.volatile.started.is_some() {
+    if overflows && tx.leader_state.started.is_some() {
         let cause = WorkflowTaskFailedCause::ForceCloseCommand;
-        workflow_task::fail_started(turn, cause, None, terminate::SERVER_IDENTITY);
-        turn.flush_buffer();
-        workflow_task::schedule_if_needed(turn);
+        workflow_task::fail_started(tx, cause, None, terminate::SERVER_IDENTITY);
+        tx.flush_buffer();
+        workflow_task::schedule_if_needed(tx);
     }
 }
 
-/// What a run was like before a turn.
+/// The values that [`exceeded_limit`] needs from before a transaction.
 pub struct Before {
     history_bytes: i64,
     is_started: bool,
 }
 
 impl Before {
-    pub fn capture(execution: &Execution, volatile: &Volatile) -> Before {
-        Before { history_bytes: execution.history_bytes, is_started: volatile.started.is_some() }
+    pub fn capture(execution: &Execution, leader_state: &LeaderState) -> Before {
+        Before { history_bytes: execution.history_bytes, is_started: leader_state.started.is_some() }
     }
 }
 
-/// Why a turn must not be, if the run has outgrown its limits: then the run ends instead, and the request is rejected.
-/// Its size is that before the turn; of its events those count that a workflow task has to wait for.
-pub fn outgrown(turn: &Turn<'_>, before: &Before) -> Option<&'static str> {
-    let (execution, limits) = (&turn.execution, turn.stamp.limits);
-    let is_started = turn.volatile.started.is_some();
-    if !execution.is_running() || (turn.records.is_empty() && is_started == before.is_started) {
+/// The termination reason, if the run exceeds a size or count limit. The transaction must then be discarded, the run
+/// terminated and the request rejected. The history size is that before the transaction; the event count excludes
+/// trailing events of the types that can be buffered.
+pub fn exceeded_limit(tx: &Transaction<'_>, before: &Before) -> Option<&'static str> {
+    let (execution, limits) = (&tx.execution, tx.ctx.limits);
+    let is_started = tx.leader_state.started.is_some();
+    if !execution.is_running() || (tx.records.is_empty() && is_started == before.is_started) {
         return None;
     }
-    // That a task was started is written with its completion.
-    let started = turn.volatile.started.as_ref().is_some_and(|task| task.attempt == 1);
-    let unseen = turn.records.iter().rev().map_while(|record| match record {
+    // The Started event is written only with the task's completion, but counts already.
+    let started = tx.leader_state.started.as_ref().is_some_and(|task| task.attempt == 1);
+    let unseen = tx.records.iter().rev().map_while(|record| match record {
         Record::Event(record) => event::waits_for_task(event_type(&record.event)).then_some(1),
         Record::Internal(_) => Some(0),
         Record::Flushed(_) => None,
@@ -234,7 +234,7 @@ pub fn outgrown(turn: &Turn<'_>, before: &Before) -> Option<&'static str> {
             )
         )
     };
-    if turn.records.iter().any(grows_state) && execution.state_bytes() > limits.state_bytes_max {
+    if tx.records.iter().any(grows_state) && execution.state_bytes() > limits.state_bytes_max {
         Some("Workflow mutable state size exceeds limit.")
     } else if before.history_bytes > limits.history_bytes_max {
         Some("Workflow history size exceeds limit.")
@@ -245,9 +245,9 @@ pub fn outgrown(turn: &Turn<'_>, before: &Before) -> Option<&'static str> {
     }
 }
 
-/// The end of a run that has outgrown its limits.
-pub fn end_outgrown(turn: &mut Turn<'_>, reason: &str) -> Reply {
-    terminate::end(turn, reason, None, terminate::SERVER_IDENTITY, Vec::new());
-    settle(turn);
+/// Terminates a run that exceeds a limit.
+pub fn terminate_over_limit(tx: &mut Transaction<'_>, reason: &str) -> Reply {
+    terminate::end(tx, reason, None, terminate::SERVER_IDENTITY, Vec::new());
+    finish_transaction(tx);
     Reply::Rejected(Reject::InvalidArgument(reason.to_owned()))
 }

@@ -1,8 +1,8 @@
-//! The state of one workflow run: the fold of its records.
+//! The mutable state of one workflow run, built by applying its records.
 //!
-//! Data and a few questions about it: a small core, and parts that change together. Who changes it is `evolve`,
-//! who decides is `decide/`; nobody else writes a field. Everything here is persisted (`stored`); what only the
-//! leader remembers is in [`crate::workflow::volatile`].
+//! It has a small core, parts that change independently, and read-only accessors. Only [`crate::workflow::apply`]
+//! modifies it, with the records that [`crate::workflow::decide`] produces. All of it is persisted (`stored`); the
+//! state that only the leader has is in [`crate::workflow::leader_state`].
 
 mod activity;
 mod attributes;
@@ -13,6 +13,7 @@ mod nexus;
 mod pause;
 mod request;
 mod reset;
+pub(crate) mod standalone;
 mod start;
 mod stored;
 mod time_skipping;
@@ -48,7 +49,7 @@ use crate::{
     base::{
         codec::Proto,
         key::RunKey,
-        mutant::{self, Bug},
+        mutant::{self, Mutant},
         payload::keywords,
         shared::Shared,
         time::Time,
@@ -57,25 +58,25 @@ use crate::{
     workflow::versioning::{self, Versioning},
 };
 
-/// Serialized by itself it is its core alone; [`Execution::encode`] adds the parts.
+/// The mutable state of a run. Serde covers only the core; [`Execution::encode`] adds the parts.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Execution {
     pub key: Option<RunKey>,
-    /// How many batches of records this state has folded. An entry names the version it follows.
+    /// The number of changes applied. A log entry names the version that it applies to.
     pub version: u64,
     pub start_time: Time,
-    /// When the first workflow task may run: later than the start by its back-off.
+    /// The earliest time of the first workflow task: the start time plus its backoff.
     pub execution_time: Time,
     pub run_expiration: Option<Time>,
     pub status: i32,
     pub close_time: Option<Time>,
-    /// The event that closed the run, kept to answer result polls without reading history.
+    /// The id of the close event, so that result polls need not scan the history.
     pub close_event_id: i64,
     pub new_run_id: String,
-    /// A closed run is deleted after this moment.
+    /// The end of the retention period of a closed run.
     pub retain_until: Option<Time>,
     pub deleted: bool,
-    /// The latest time at which anything happened to the run. If it lies ahead, a clock was set back since.
+    /// The latest time of any activity in the run. A value in the future means that a clock was rolled back.
     pub latest: Time,
 
     pub next_event_id: i64,
@@ -84,7 +85,7 @@ pub struct Execution {
     pub history_hash: u64,
     pub state_transitions: i64,
 
-    // The parts, each stored as a record with a version of its own.
+    // The parts, each stored with its own format version.
     /// Attributes of the first event. `input` is kept only where a retry or cron may need it again.
     #[serde(skip)]
     pub start: Shared<Proto<WorkflowExecutionStartedEventAttributes>>,
@@ -98,7 +99,7 @@ pub struct Execution {
     /// By timer id.
     #[serde(skip)]
     pub timers: Shared<BTreeMap<String, Timer>>,
-    /// Child workflows, by initiated event id. Those of a closed run have not heard of it yet.
+    /// Child workflows, by initiated event id. After the run closes, they remain for the parent close policy.
     #[serde(skip)]
     pub children: Shared<BTreeMap<i64, Shared<Child>>>,
     #[serde(skip)]
@@ -113,7 +114,7 @@ pub struct Execution {
     pub pauses: Shared<Pauses>,
     #[serde(skip)]
     pub builds: Shared<Builds>,
-    /// On which version of its workers it is.
+    /// The Worker Versioning state.
     #[serde(skip)]
     pub versioning: Shared<Versioning>,
     #[serde(skip)]
@@ -124,7 +125,7 @@ pub struct Execution {
     pub skipping: Shared<Skipping>,
     #[serde(skip)]
     pub nexus: Shared<Nexus>,
-    /// On a slot, if only so many workflows of its kind may run at once.
+    /// The run's claim on a semaphore slot, if it has a concurrency limit.
     #[serde(skip)]
     pub claim: Option<Box<Claim>>,
     #[cfg(feature = "next-release")]
@@ -164,10 +165,10 @@ impl Execution {
         self.status() == WorkflowExecutionStatus::Paused
     }
 
-    /// Whether tasks of the run are handed out.
-    pub fn hands_out(&self) -> bool {
+    /// Whether the run's tasks may be dispatched.
+    pub fn can_dispatch(&self) -> bool {
         self.is_running()
-            && (!self.is_paused() || mutant::is(Bug::PausedRunHandedOut))
+            && (!self.is_paused() || mutant::is(Mutant::PausedRunDispatched))
             && !self.waits_for_slot()
     }
 
@@ -175,7 +176,7 @@ impl Execution {
         self.claim.as_ref().is_some_and(|claim| claim.waits())
     }
 
-    /// The claims that have not ended: its own, and those of its activities.
+    /// The live claims of the run and of its activities.
     pub fn claims(&self) -> impl Iterator<Item = &Claim> {
         let of_activities = self.activities.values().filter_map(|activity| activity.claim());
         self.claim.as_deref().into_iter().chain(of_activities).filter(|_| self.is_running())
@@ -205,18 +206,18 @@ impl Execution {
         self.start.workflow_execution_expiration_time.as_ref().map(Time::from_proto)
     }
 
-    /// Whether some workflow task was ever completed: before that, no worker knows this run.
+    /// Whether any workflow task was completed. Until then, no worker has the run's state.
     pub fn has_completed_task(&self) -> bool {
         self.tasks.last_completed_event_id > 0
     }
 
-    /// The run for which an event of this history was written: this one, unless a reset has copied it.
+    /// The id of the run that originally wrote an event: this run, unless a reset copied the event.
     pub fn writer_of(&self, event_id: i64) -> &str {
         let of = self.resets.copied.iter().find(|copied| event_id <= copied.last_event_id);
         of.map_or_else(|| self.run_id(), |copied| &copied.run_id)
     }
 
-    /// The latest run that resetting this one has made; empty if there is none.
+    /// The latest run created by resetting this one, or empty.
     pub fn reset_run_id(&self) -> &str {
         self.resets.made.last().map_or("", |made| &made.run_id)
     }
@@ -225,12 +226,12 @@ impl Execution {
         self.resets.has_ended_it
     }
 
-    /// The search attributes as lists and descriptions show them: those of the workflow, and `BuildIds`.
+    /// The search attributes for visibility and descriptions: the workflow's own, and system ones such as `BuildIds`.
     pub fn shown_search_attributes(&self) -> BTreeMap<String, Proto<Payload>> {
         let mut shown = self.visible.search_attributes.clone();
         let (of_versions, pinned) = versioning::search_attributes(&self.versioning);
         shown.extend(of_versions.into_iter().map(|(name, payload)| (name.to_owned(), Proto(payload))));
-        // The others are those of workers without a version, as long as the run is with them.
+        // Builds of unversioned workers are listed only while the run is unversioned.
         let unversioned = self.builds.all.iter().filter(|_| !self.versioning.is_versioned());
         let builds: Vec<&String> = pinned.iter().chain(unversioned).collect();
         if !builds.is_empty() {
@@ -247,7 +248,7 @@ impl Execution {
             .reset_points
             .iter()
             .map(|point| {
-                #[allow(deprecated, reason = "workers without deployments say only this")]
+                #[allow(deprecated, reason = "workers without deployments send only this")]
                 let checksum = &point.binary_checksum;
                 checksum
             })
@@ -259,7 +260,7 @@ impl Execution {
         shown
     }
 
-    /// The reset points as descriptions show them. Those that the run has handed on expire with its history.
+    /// The reset points for descriptions. Those passed on to a successor expire with this run's history.
     pub fn shown_reset_points(&self) -> Vec<ResetPointInfo> {
         let until = self.retain_until.filter(|_| !self.new_run_id.is_empty()).map(Time::proto);
         let points = self.builds.reset_points.iter();
@@ -268,7 +269,7 @@ impl Execution {
             .collect()
     }
 
-    /// What the run's state has beside what its history has: that is bounded with the history.
+    /// The size in bytes of the payloads in the state that are not in the history. The history has its own limit.
     pub fn state_bytes(&self) -> usize {
         use prost::Message;
         let activity = |activity: &Shared<Activity>| {
@@ -290,7 +291,7 @@ impl Execution {
             .any(|event| crate::base::event::finished_activity(event) == Some(scheduled_event_id))
     }
 
-    /// The first workflow task has not been scheduled because its back-off has not passed.
+    /// Whether the first workflow task is still waiting for its backoff.
     pub fn is_backing_off(&self) -> bool {
         self.is_running() && !self.tasks.has_first && self.execution_time > self.start_time
     }

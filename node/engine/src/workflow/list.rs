@@ -1,4 +1,4 @@
-//! The row of a run in lists.
+//! The visibility row of a workflow run.
 
 use everlog_proto::api::common::v1::WorkflowExecution;
 
@@ -8,7 +8,7 @@ use crate::{
     workflow::execution::Execution,
 };
 
-/// The row of a run whose stored state this is.
+/// Builds the visibility row from an encoded mutable state.
 pub fn row_of_state(state: &[u8]) -> Result<Row, CodecError> {
     Execution::decode(state).map(|execution| Row::of(&execution))
 }
@@ -50,14 +50,14 @@ impl Row {
         }
     }
 
-    /// Whether two states of a run have the same row. Most changes of a run show in no list; what its first
-    /// event said never changes.
+    /// Whether two states of a run have the same visibility row. Most changes do not affect it, and the fields from the
+    /// first event never change.
     pub fn is_same(before: &Execution, after: &Execution) -> bool {
         before.status == after.status
             && before.close_time == after.close_time
             && before.start_time == after.start_time
             && before.execution_time == after.execution_time
-            // Only a closed run shows how long it has become.
+            // Only the row of a closed run has the history length and size.
             && (after.close_time.is_none() || before.version == after.version)
             && before.visible == after.visible
             && before.builds == after.builds

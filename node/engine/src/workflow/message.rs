@@ -1,9 +1,9 @@
-//! Messages from one workflow to another, which may live in another shard or namespace.
+//! Messages from one workflow to another, which may be in another shard or namespace.
 //!
-//! What a workflow has to say is computed from its state ([`crate::workflow::pending::messages`]) and said again and
-//! again until it is answered, so a new leader needs no outbox. What is said twice is heard once: a child
-//! run has an id that follows from its parent's, signals and cancel requests have request ids, and the rest
-//! is recognised by the state that it would change.
+//! Outgoing messages are computed from the mutable state ([`crate::workflow::pending::messages`]) and resent until they
+//! are acknowledged, so there is no outbox to recover. Delivery is at least once, and receivers deduplicate: a child's
+//! run id is derived from its parent's, signals and cancel requests have request ids, and other duplicates are
+//! recognized by the state that they would change.
 
 use std::time::Duration;
 
@@ -21,64 +21,67 @@ use xxhash_rust::xxh3::xxh3_128;
 use crate::{
     base::{
         codec::Proto,
+        context::{uuid_of, uuid_v7},
         key::{RunKey, WorkflowKey},
         shared::Shared,
-        stamp::{uuid_of, uuid_v7},
         time::{Time, duration},
     },
-    semaphore::{Holder, Ticket, Verb},
+    semaphore::{Holder, Ticket, TicketMessage},
     workflow::{
         decide::terminate::SERVER_IDENTITY,
         execution::{Child, Execution},
         nexus::{
-            self, Owed,
-            callback::{self, Callback, Completion, Delivery, Posted},
+            self, PendingCall,
+            callback::{self, Callback, Completion, Delivery, HttpCompletion},
         },
         versioning::Inherited,
     },
 };
 
-/// Temporal's count of changes between data centres, of which there are none here.
+/// Temporal's failover version. It is always 0, because there is no multi-cluster replication.
 const FAILOVER_VERSION: i64 = 0;
 
-/// What in the sender's state a message is about.
+/// Identifies a pending message within the sender's state. An `i64` is an initiated or scheduled event id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum Entity {
-    /// The child of this initiated event is to be started.
+pub enum MessageKey {
+    /// Starts this child.
     Child(i64),
-    /// This signal to another workflow is on its way.
+    /// Delivers this signal to another workflow.
     Signal(i64),
-    /// This cancel request to another workflow is on its way.
+    /// Delivers this cancel request to another workflow.
     Cancel(i64),
-    /// The run has closed and this child is to hear of it.
+    /// Notifies this child that the run has closed.
     ChildOfClosed(i64),
-    /// The run has closed and its parent is to hear of it.
+    /// Notifies the parent that the run has closed.
     Parent,
-    /// A child that was created and never released asks whether its parent knows of it.
+    /// Checks with the parent whether this child, which was created but never released, may proceed.
     Release,
-    /// This Nexus operation is to be started, after so many attempts that failed.
+    /// Starts this Nexus operation, after the given number of failed attempts.
     NexusStart(i64, i32),
-    /// The handler of this one is to be asked to cancel it, after so many attempts that failed.
+    /// Cancels this Nexus operation, after the given number of failed attempts.
     NexusCancel(i64, i32),
-    /// The workflow or an update has ended, and a callback is to be told.
+    /// Delivers a completion callback of the workflow or of an update.
     Callback(Delivery),
-    /// What an operation that runs on its own owes. The sender is no workflow then.
-    Operation(Owed),
-    /// The claim of the run, or of an activity, on a slot of a semaphore.
+    /// A call of a standalone Nexus operation. The sender is not a workflow.
+    Operation(PendingCall),
+    /// Requests a semaphore slot for the run or for one of its activities.
     Ticket(Holder),
-    /// A callback of a standalone activity, which is no workflow either.
+    /// Delivers a completion callback of a standalone activity. The sender is not a workflow.
     ActivityCallback(Delivery),
-    /// A reset has made the run, and this child may have ended before.
+    /// Checks whether this child closed before a reset created the run.
     ChildOfReset(i64),
 }
 
-impl Entity {
-    /// Whether it goes to a handler, who may take as long as a call may take, and would begin twice: it is
-    /// repeated only when nothing can come of it any more.
+impl MessageKey {
+    /// Whether the message is a call to an external handler. A call can run until its request timeout and a duplicate
+    /// would start the work twice, so it is resent only once the previous attempt cannot succeed any more.
     pub fn is_call(self) -> bool {
         match self {
-            Entity::Callback(delivery) | Entity::ActivityCallback(delivery) => delivery.is_external,
-            _ => matches!(self, Entity::NexusStart(..) | Entity::NexusCancel(..) | Entity::Operation(_)),
+            MessageKey::Callback(delivery) | MessageKey::ActivityCallback(delivery) => delivery.is_external,
+            _ => matches!(
+                self,
+                MessageKey::NexusStart(..) | MessageKey::NexusCancel(..) | MessageKey::Operation(_)
+            ),
         }
     }
 }
@@ -86,9 +89,9 @@ impl Entity {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Message {
     pub from: RunKey,
-    /// The name of the sender's namespace, which events repeat. The shell fills it in.
+    /// The name of the sender's namespace, for the receiver's events. The runtime fills it in.
     pub from_namespace: String,
-    pub entity: Entity,
+    pub key: MessageKey,
     pub to: WorkflowKey,
     /// Empty means the current run.
     pub to_run: String,
@@ -98,14 +101,14 @@ pub struct Message {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Body {
     StartChild(Box<StartChild>),
-    /// The parent has written that the child was started: its first workflow task may come.
+    /// The parent has recorded the child's start, so the child may schedule its first workflow task.
     ReleaseChild,
-    /// Asked of the parent by a child run that waits for its release.
+    /// Sent to the parent by a child run that is waiting to be released.
     IsChildKnown {
         initiated_event_id: i64,
         child: Proto<WorkflowExecution>,
     },
-    /// A run of a child closed and no other follows.
+    /// The last run of a child has closed.
     ChildClosed {
         initiated_event_id: i64,
         first_run_id: String,
@@ -119,7 +122,7 @@ pub enum Body {
     Signal {
         request: Box<Proto<SignalWorkflowExecutionRequest>>,
         child_only: bool,
-        /// The first run of the sender's child, if that is the receiver: any run of its chain is meant.
+        /// If the receiver is the sender's child, its first run id. Any run of that chain is a valid target.
         first_run_id: Option<String>,
         since: Time,
     },
@@ -127,19 +130,19 @@ pub enum Body {
         request: Box<Proto<RequestCancelWorkflowExecutionRequest>>,
         initiated_event_id: i64,
         child_only: bool,
-        /// As that of a signal.
+        /// As for `Signal`.
         first_run_id: Option<String>,
         since: Time,
     },
-    /// For whoever is behind an endpoint; it never reaches another workflow.
+    /// A call to the handler of a Nexus endpoint. It is never delivered to a workflow.
     NexusCall(Box<nexus::Call>),
-    /// An operation of the receiver has ended.
+    /// The completion of one of the receiver's Nexus operations.
     NexusCompletion(Box<Completion>),
-    /// The same for a stranger.
-    Post(Box<Posted>),
-    /// Between a semaphore and the holder of a ticket.
-    Ticket(Verb, Box<Ticket>),
-    /// Asked of a child by a parent that a reset has made.
+    /// A completion that is sent to another server by HTTP.
+    Post(Box<HttpCompletion>),
+    /// A message between a semaphore and the holder of a ticket.
+    Ticket(TicketMessage, Box<Ticket>),
+    /// Sent to a child by a parent run that a reset created.
     HasChildClosed {
         first_run_id: String,
     },
@@ -147,42 +150,41 @@ pub enum Body {
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct StartChild {
-    /// Follows from the parent's run and the initiated event, so a child is created once.
+    /// Derived from the parent's run and the initiated event, which makes the start idempotent.
     pub run_id: String,
     pub initiated_event_id: i64,
     pub root: Proto<WorkflowExecution>,
     pub request: Proto<StartWorkflowExecutionRequest>,
-    /// What it takes over from its parent.
+    /// The versioning state inherited from the parent.
     pub inherited: Inherited,
-    /// How far its clock is ahead when it begins.
+    /// The child's initial time-skipping offset.
     pub skipped: Duration,
 }
 
-/// What became of a message.
+/// The outcome of a message.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Outcome {
-    /// The child is there, under this run id.
+    /// The child exists, with this run id.
     Started {
         run_id: String,
     },
     Done,
-    /// It can never be carried out, for this cause of the enum that belongs to the message.
+    /// A permanent failure. `cause` is a value of the API's failure cause enum for this type of message.
     Failed {
         cause: i32,
     },
-    /// The parent does not know the child that asks, or the holder of a ticket has no claim with it.
-    /// Or nothing is left of the child that is asked.
+    /// The parent does not know the child, the holder has no claim for the ticket, or the child was deleted.
     Unknown,
-    /// What came of a Nexus call, a completion or a callback.
+    /// The outcome of a Nexus call, completion or callback.
     Nexus(Box<nexus::Outcome>),
-    /// The last run of the child that was asked has closed with this event.
+    /// The child's last run closed with this event.
     Closed {
         child: Proto<WorkflowExecution>,
         event: Box<Proto<HistoryEvent>>,
     },
 }
 
-/// The request id of a message about an event: the same for every repetition.
+/// The request id of a message about an event. It is deterministic, so resends are deduplicated.
 pub fn derived_id(run: &RunKey, event_id: i64, what: &str) -> String {
     let hash = hash_of(run, event_id, what);
     uuid_of(((hash >> 64) as u64 & 0xFFFF_FFFF_FFFF_0FFF) | 0x4000, hash as u64)
@@ -194,74 +196,78 @@ fn hash_of(run: &RunKey, event_id: i64, what: &str) -> u128 {
     xxh3_128(format!("{what}\0{namespace_id}\0{workflow_id}\0{}\0{event_id}", run.run_id).as_bytes())
 }
 
-/// The message that a run owes about an entity, if it still owes one.
-pub fn compose(execution: &Execution, entity: Entity) -> Option<Message> {
+/// Builds the message for `key`, or returns `None` if it is no longer pending.
+pub fn compose(execution: &Execution, key: MessageKey) -> Option<Message> {
     let from = execution.key().clone();
-    match entity {
-        Entity::Child(id) => {
+    match key {
+        MessageKey::Child(id) => {
             let child = execution.children.get(&id)?;
             let body = Body::StartChild(Box::new(start_child(execution, id, child)));
-            Some(message(from, entity, child.workflow(), String::new(), body))
+            Some(message(from, key, child.workflow(), String::new(), body))
         }
-        Entity::ChildOfClosed(id) => {
+        MessageKey::ChildOfClosed(id) => {
             let child = execution.children.get(&id)?;
-            // A child that was never written down may be there all the same; its id is known.
+            // The child may exist even if its start was never recorded; its run id can be derived.
             let first_run_id = first_run_id(execution, id, child);
             let body = Body::ParentClosed { first_run_id, policy: child.initiated.parent_close_policy };
-            Some(message(from, entity, child.workflow(), String::new(), body))
+            Some(message(from, key, child.workflow(), String::new(), body))
         }
-        Entity::ChildOfReset(id) => {
+        MessageKey::ChildOfReset(id) => {
             let child = execution.children.get(&id)?;
             let body = Body::HasChildClosed { first_run_id: child.run_id.clone() };
-            Some(message(from, entity, child.workflow(), String::new(), body))
+            Some(message(from, key, child.workflow(), String::new(), body))
         }
-        Entity::Signal(id) => signal(execution, id),
-        Entity::Cancel(id) => cancel(execution, id),
-        Entity::Parent => {
+        MessageKey::Signal(id) => signal(execution, id),
+        MessageKey::Cancel(id) => cancel(execution, id),
+        MessageKey::Parent => {
             let body = Body::ChildClosed {
                 initiated_event_id: execution.start.parent_initiated_event_id,
                 first_run_id: execution.start.first_execution_run_id.clone(),
-                child: Proto(itself(execution)),
+                child: Proto(execution_of(execution)),
                 event: Box::new((**execution.parent.report.as_ref()?).clone()),
             };
             let parent = parent_of(execution)?;
-            Some(message(from, entity, parent.workflow, parent.run_id.to_string(), body))
+            Some(message(from, key, parent.workflow, parent.run_id.to_string(), body))
         }
-        Entity::Release => {
+        MessageKey::Release => {
             let body = Body::IsChildKnown {
                 initiated_event_id: execution.start.parent_initiated_event_id,
-                child: Proto(itself(execution)),
+                child: Proto(execution_of(execution)),
             };
             let parent = parent_of(execution)?;
-            Some(message(from, entity, parent.workflow, parent.run_id.to_string(), body))
+            Some(message(from, key, parent.workflow, parent.run_id.to_string(), body))
         }
-        Entity::NexusStart(id, _) => Some(nexus_call(from, entity, nexus::start_call(execution, id)?)),
-        Entity::NexusCancel(id, _) => Some(nexus_call(from, entity, nexus::cancel_call(execution, id)?)),
-        Entity::Ticket(holder) => Some(of_ticket(Verb::Acquire, execution.claim_of(holder)?.ticket.clone())),
-        // No workflow owes it.
-        Entity::Operation(_) | Entity::ActivityCallback(_) => None,
-        Entity::Callback(delivery) => {
+        MessageKey::NexusStart(id, _) => Some(nexus_call(from, key, nexus::start_call(execution, id)?)),
+        MessageKey::NexusCancel(id, _) => Some(nexus_call(from, key, nexus::cancel_call(execution, id)?)),
+        MessageKey::Ticket(holder) => {
+            Some(of_ticket(TicketMessage::Acquire, execution.claim_of(holder)?.ticket.clone()))
+        }
+        // Only standalone executions send these.
+        MessageKey::Operation(_) | MessageKey::ActivityCallback(_) => None,
+        MessageKey::Callback(delivery) => {
             let callback = execution.nexus.callbacks.get(delivery.index as usize)?;
-            Some(completion(from, entity, callback, callback::completion(execution, callback)?))
+            Some(completion(from, key, callback, callback::completion(execution, callback)?))
         }
     }
 }
 
 impl Message {
-    /// What is said of a ticket goes on with another message: the sender does not note the outcome itself.
-    pub fn sequel(self, outcome: &Outcome) -> Option<Message> {
-        let Body::Ticket(verb, ticket) = self.body else { return None };
-        let verb = match (verb, outcome) {
-            (Verb::Acquire, _) => Verb::Queued,
-            (Verb::Queued | Verb::Grant | Verb::Recall(_), Outcome::Unknown) => Verb::Release,
-            (Verb::Grant | Verb::Recall(_), _) => Verb::Held,
+    /// The next message of the semaphore protocol. The sender of a ticket message does not record its outcome.
+    pub fn follow_up(self, outcome: &Outcome) -> Option<Message> {
+        let Body::Ticket(kind, ticket) = self.body else { return None };
+        let kind = match (kind, outcome) {
+            (TicketMessage::Acquire, _) => TicketMessage::Queued,
+            (TicketMessage::Queued | TicketMessage::Grant | TicketMessage::Recall(_), Outcome::Unknown) => {
+                TicketMessage::Release
+            }
+            (TicketMessage::Grant | TicketMessage::Recall(_), _) => TicketMessage::Held,
             _ => return None,
         };
-        Some(of_ticket(verb, *ticket))
+        Some(of_ticket(kind, *ticket))
     }
 
-    /// The initiated event and the first run of the child that says this to its parent, of which a reset may have
-    /// made another run since.
+    /// For a message from a child to its parent, the initiated event id and the child's first run id. They identify the
+    /// child even if the parent was reset since.
     pub fn sending_child(&self) -> Option<(i64, &str)> {
         match &self.body {
             Body::IsChildKnown { initiated_event_id, child } => {
@@ -274,7 +280,7 @@ impl Message {
         }
     }
 
-    /// Whether a parent says it to its child, and this is a run of that child.
+    /// Whether this message is from a parent to its child, and `execution` is a run of that child.
     pub fn is_for_chain_of(&self, execution: &Execution) -> bool {
         let (Body::Signal { first_run_id, .. } | Body::Cancel { first_run_id, .. }) = &self.body else {
             return false;
@@ -283,23 +289,23 @@ impl Message {
     }
 }
 
-/// The first run of a child, which it has or will have.
+/// The first run id of a child, started or not.
 pub fn first_run_id(execution: &Execution, initiated_event_id: i64, child: &Child) -> String {
     if child.is_started() { child.run_id.clone() } else { child_run_id(execution, initiated_event_id, child) }
 }
 
-/// The first run of the child that a command means, by its id alone or by that run.
-fn child_meant(execution: &Execution, to: &WorkflowKey, run_id: &str) -> Option<String> {
-    let is_meant = |child: &&Shared<Child>| {
+/// The first run id of the child that a command targets, by workflow id and optionally by that run id.
+fn target_child(execution: &Execution, to: &WorkflowKey, run_id: &str) -> Option<String> {
+    let is_target = |child: &&Shared<Child>| {
         child.initiated.workflow_id == *to.workflow_id
             && child.is_started()
             && (run_id.is_empty() || run_id == child.run_id)
     };
-    execution.children.values().rfind(is_meant).map(|child| child.run_id.clone())
+    execution.children.values().rfind(is_target).map(|child| child.run_id.clone())
 }
 
-/// The first run of a child that is to be started. Where a reset has copied the parent's decision to start
-/// it, the run that decided so may have started it already.
+/// Derives the first run id of a child from the run that wrote the initiated event. After a reset that is the base run,
+/// which may already have started the child.
 pub fn child_run_id(execution: &Execution, initiated_event_id: i64, child: &Child) -> String {
     let hash = hash_of(&written_by(execution, initiated_event_id), initiated_event_id, "child");
     uuid_v7(child.initiated_time, hash as u64)
@@ -309,46 +315,46 @@ fn written_by(execution: &Execution, event_id: i64) -> RunKey {
     execution.key().workflow.run(execution.writer_of(event_id))
 }
 
-/// A word to the semaphore of a ticket, or to its holder: only the current run of an id has claims.
-pub fn of_ticket(verb: Verb, ticket: Ticket) -> Message {
-    let to = if verb.is_for_holder() { &ticket.run.workflow } else { &ticket.semaphore.0 }.clone();
-    let (from, entity) = (ticket.run.clone(), Entity::Ticket(ticket.holder));
-    message(from, entity, to, String::new(), Body::Ticket(verb, Box::new(ticket)))
+/// A message to a ticket's semaphore or holder. It names no run, because only the current run has claims.
+pub fn of_ticket(kind: TicketMessage, ticket: Ticket) -> Message {
+    let to = if kind.is_for_holder() { &ticket.run.workflow } else { &ticket.semaphore.0 }.clone();
+    let (from, key) = (ticket.run.clone(), MessageKey::Ticket(ticket.holder));
+    message(from, key, to, String::new(), Body::Ticket(kind, Box::new(ticket)))
 }
 
-/// A call to whoever is behind an endpoint.
-pub fn nexus_call(from: RunKey, entity: Entity, call: nexus::Call) -> Message {
+/// A call to the handler of a Nexus endpoint.
+pub fn nexus_call(from: RunKey, key: MessageKey, call: nexus::Call) -> Message {
     let (to, to_run) = (from.workflow.clone(), from.run_id.to_string());
-    message(from, entity, to, to_run, Body::NexusCall(Box::new(call)))
+    message(from, key, to, to_run, Body::NexusCall(Box::new(call)))
 }
 
-/// A completion on its way to an operation of this cluster, or to another server.
-pub fn completion(from: RunKey, entity: Entity, callback: &Callback, completion: Completion) -> Message {
+/// A completion for an operation in this cluster or on another server.
+pub fn completion(from: RunKey, key: MessageKey, callback: &Callback, completion: Completion) -> Message {
     let operation = completion.operation.as_ref().filter(|_| callback.is_of_this_cluster());
     let to = operation.map_or(&from, |operation| &operation.run).clone();
     let body = match callback.is_of_this_cluster() {
         true => Body::NexusCompletion(Box::new(completion)),
-        false => Body::Post(Box::new(Posted::new(callback, completion))),
+        false => Body::Post(Box::new(HttpCompletion::new(callback, completion))),
     };
-    message(from, entity, to.workflow, to.run_id.to_string(), body)
+    message(from, key, to.workflow, to.run_id.to_string(), body)
 }
 
-/// A completion that another server has sent. All such senders count as one run, so a repetition is recognised.
-pub fn completion_from_elsewhere(completion: Completion) -> Option<Message> {
+/// A completion received from another server. All such senders count as one run, so duplicates are recognized.
+pub fn external_completion(completion: Completion) -> Option<Message> {
     let to = completion.operation.as_ref()?.run.clone();
-    let entity = Entity::Callback(Delivery { index: 0, made: 0, is_external: true });
+    let key = MessageKey::Callback(Delivery { index: 0, made: 0, is_external: true });
     let (from, body) = (to.workflow.run("elsewhere"), Body::NexusCompletion(Box::new(completion)));
-    Some(message(from, entity, to.workflow, to.run_id.to_string(), body))
+    Some(message(from, key, to.workflow, to.run_id.to_string(), body))
 }
 
-fn message(from: RunKey, entity: Entity, to: WorkflowKey, to_run: String, body: Body) -> Message {
-    Message { from, from_namespace: String::new(), entity, to, to_run, body }
+fn message(from: RunKey, key: MessageKey, to: WorkflowKey, to_run: String, body: Body) -> Message {
+    Message { from, from_namespace: String::new(), key, to, to_run, body }
 }
 
-/// The parent's "go on" to a child that it has written down.
+/// The message that releases a child whose start the parent has recorded.
 pub fn release(execution: &Execution, initiated_event_id: i64, child: &Child) -> Message {
-    let entity = Entity::Child(initiated_event_id);
-    message(execution.key().clone(), entity, child.workflow(), child.run_id.clone(), Body::ReleaseChild)
+    let key = MessageKey::Child(initiated_event_id);
+    message(execution.key().clone(), key, child.workflow(), child.run_id.clone(), Body::ReleaseChild)
 }
 
 /// The parent of a run, if it has one.
@@ -358,7 +364,7 @@ pub fn parent_of(execution: &Execution) -> Option<RunKey> {
     Some(WorkflowKey::new(&start.parent_workflow_namespace_id, &parent.workflow_id).run(&parent.run_id))
 }
 
-pub fn itself(execution: &Execution) -> WorkflowExecution {
+pub fn execution_of(execution: &Execution) -> WorkflowExecution {
     WorkflowExecution {
         workflow_id: execution.workflow_id().to_owned(),
         run_id: execution.run_id().to_owned(),
@@ -377,7 +383,7 @@ fn start_child(execution: &Execution, id: i64, child: &Child) -> StartChild {
         workflow_execution_timeout: a.workflow_execution_timeout,
         workflow_run_timeout: a.workflow_run_timeout,
         workflow_task_timeout: a.workflow_task_timeout,
-        // The form in which Temporal has it: descriptions show it.
+        // Temporal's format, which is visible in descriptions.
         request_id: format!("{}:{id}:{FAILOVER_VERSION}", execution.run_id()),
         workflow_id_reuse_policy: a.workflow_id_reuse_policy,
         retry_policy: a.retry_policy.clone(),
@@ -394,9 +400,15 @@ fn start_child(execution: &Execution, id: i64, child: &Child) -> StartChild {
         skipped: duration(skipped.and_then(|state| state.initial_skipped_duration.as_ref())),
         run_id: child_run_id(execution, id, child),
         initiated_event_id: id,
-        root: Proto(execution.start.root_workflow_execution.clone().unwrap_or_else(|| itself(execution))),
+        root: Proto(
+            execution.start.root_workflow_execution.clone().unwrap_or_else(|| execution_of(execution)),
+        ),
         request: Proto(request),
-        inherited: if child.is_elsewhere { Inherited::default() } else { execution.versioning.inherited() },
+        inherited: if child.is_outside_version {
+            Inherited::default()
+        } else {
+            execution.versioning.inherited()
+        },
     }
 }
 
@@ -416,9 +428,9 @@ fn signal(execution: &Execution, id: i64) -> Option<Message> {
     };
     let (child_only, since) = (a.child_workflow_only, pending.since);
     let to = WorkflowKey::new(&a.namespace_id, &target.workflow_id);
-    let first_run_id = child_only.then(|| child_meant(execution, &to, &target.run_id)).flatten();
+    let first_run_id = child_only.then(|| target_child(execution, &to, &target.run_id)).flatten();
     let body = Body::Signal { request: Box::new(Proto(request)), child_only, first_run_id, since };
-    Some(message(execution.key().clone(), Entity::Signal(id), to, target.run_id, body))
+    Some(message(execution.key().clone(), MessageKey::Signal(id), to, target.run_id, body))
 }
 
 fn cancel(execution: &Execution, id: i64) -> Option<Message> {
@@ -435,10 +447,10 @@ fn cancel(execution: &Execution, id: i64) -> Option<Message> {
     };
     let (child_only, since) = (a.child_workflow_only, pending.since);
     let to = WorkflowKey::new(&a.namespace_id, &target.workflow_id);
-    let first_run_id = child_only.then(|| child_meant(execution, &to, &target.run_id)).flatten();
+    let first_run_id = child_only.then(|| target_child(execution, &to, &target.run_id)).flatten();
     let request = Box::new(Proto(request));
     let body = Body::Cancel { request, initiated_event_id: id, child_only, first_run_id, since };
-    Some(message(execution.key().clone(), Entity::Cancel(id), to, target.run_id, body))
+    Some(message(execution.key().clone(), MessageKey::Cancel(id), to, target.run_id, body))
 }
 
 impl Child {

@@ -1,10 +1,9 @@
-//! Nexus operations as their caller's state has them, and the calls that they owe.
+//! The caller's state of Nexus operations, and their pending calls.
 //!
-//! An operation is scheduled by a command and carried out by a handler behind an endpoint, in another
-//! namespace or another system. What is to be called when follows from the state ([`crate::workflow::pending`]); the call
-//! itself is the shell's, and what came of it comes back as an [`Outcome`]. A call may be made twice, by
-//! the leaders before and after a change: handlers know it by its request id, and an outcome counts only for
-//! the attempt that it belongs to.
+//! A command schedules an operation, and the handler of an endpoint, in another namespace or system, executes it.
+//! Pending calls are computed from the state ([`crate::workflow::pending`]); the runtime makes each call and reports an
+//! [`Outcome`]. Calls are at least once, because a new leader may repeat one. Handlers deduplicate by request id, and
+//! an outcome counts only for its own attempt.
 
 pub mod callback;
 pub mod links;
@@ -30,55 +29,55 @@ use crate::{
     workflow::{execution::Execution, nexus::callback::OperationRef},
 };
 
-/// The endpoint of the server's own operations. It has no id, and no other can have its name.
+/// The endpoint of the server's own operations. It has no id, and its name is reserved.
 pub const SYSTEM_ENDPOINT: &str = "__temporal_system";
-/// How long a call may take: `component.nexusoperations.request.timeout`.
+/// The timeout of one call: `component.nexusoperations.request.timeout`.
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
-/// With less time left an operation is not tried again: `component.nexusoperations.limit.request.timeout.min`.
+/// No call is made with less time left: `component.nexusoperations.limit.request.timeout.min`.
 pub const REQUEST_TIMEOUT_MIN: Duration = Duration::from_millis(1500);
 
-/// A pending operation. Its input goes from the state once it is started.
+/// A pending operation. A workflow drops its input once it has started.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct NexusOperation {
     pub scheduled: Proto<NexusOperationScheduledEventAttributes>,
     pub scheduled_time: Time,
-    /// Attempts to start it, while one is pending, or to cancel it.
+    /// The attempts of the start call.
     pub start: Attempts,
-    /// Set once a handler has begun to work on it; it may then take as long as it likes.
+    /// Set once the handler has started the operation asynchronously.
     pub started_time: Option<Time>,
     pub operation_token: String,
     pub cancel: Option<NexusCancel>,
 }
 
-/// A cancel request for an operation, on its way to the handler once the operation is started.
+/// A cancel request. It is sent to the handler once the operation has started.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct NexusCancel {
     pub requested_event_id: i64,
     pub requested_time: Time,
     pub attempts: Attempts,
-    /// Delivered or rejected for good.
-    pub settled: Option<Settled>,
+    /// Set once the request is delivered or permanently rejected.
+    pub resolution: Option<Resolution>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Settled {
+pub enum Resolution {
     Succeeded,
     Failed,
 }
 
-/// Attempts at one call, repeated with growing pauses for as long as they fail.
+/// The attempts of one call, which is retried with exponential backoff.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Attempts {
-    /// Those that are over.
+    /// The number of finished attempts.
     pub made: i32,
     pub last_complete_time: Option<Time>,
     pub last_failure: Option<Proto<Failure>>,
-    /// When the next one may be made.
+    /// The earliest time of the next attempt.
     pub next_time: Time,
 }
 
 impl Attempts {
-    /// The next of them may be made at this time.
+    /// No attempts so far; the first is due at `next_time`.
     pub fn from(next_time: Time) -> Attempts {
         Attempts { next_time, ..Attempts::default() }
     }
@@ -110,9 +109,9 @@ pub struct Call {
     pub operation: String,
     pub header: BTreeMap<String, String>,
     pub what: CallOf,
-    /// The answer is of no use after this time.
+    /// The time after which the response is useless, and the timeout that fires then.
     pub deadline: Option<(Time, TimeoutKind)>,
-    /// When the operation as a whole times out.
+    /// The operation's schedule-to-close deadline.
     pub closes_at: Option<Time>,
 }
 
@@ -121,9 +120,9 @@ pub enum CallOf {
     Start {
         request_id: String,
         input: Option<Proto<Payload>>,
-        /// Handed to the handler, who hands it back with the operation's end.
+        /// The callback token, which the handler returns with the completion.
         callback: OperationRef,
-        /// How long the operation may take once it is started.
+        /// The operation's start-to-close timeout.
         operation_timeout: Option<Duration>,
     },
     Cancel {
@@ -137,10 +136,10 @@ pub enum TimeoutKind {
     ScheduleToClose,
 }
 
-/// What came of a call.
+/// The outcome of a call.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Outcome {
-    /// The operation goes on without us, under this token.
+    /// The operation continues asynchronously, under this token.
     Started {
         operation_token: String,
         links: Vec<Proto<Link>>,
@@ -149,7 +148,7 @@ pub enum Outcome {
         payload: Option<Proto<Payload>>,
         links: Vec<Proto<Link>>,
     },
-    /// The operation itself has failed, or was cancelled.
+    /// The operation itself failed or was canceled.
     Unsuccessful {
         failure: Box<Proto<Failure>>,
         canceled: bool,
@@ -161,8 +160,8 @@ pub enum Outcome {
     },
     /// There is not enough time left for another call.
     TooLate(TimeoutKind),
-    /// The cancel request, or the completion, was taken.
-    Taken,
+    /// The cancel request or the completion was accepted.
+    Accepted,
 }
 
 impl NexusOperation {
@@ -170,7 +169,7 @@ impl NexusOperation {
         self.started_time.is_some()
     }
 
-    /// The moment at which it times out, and which of its limits that is.
+    /// The earliest deadline, and its timeout type.
     pub fn deadline(&self) -> Option<(Time, TimeoutType)> {
         let a = &self.scheduled;
         let from = |start: Time, timeout: &Option<prost_types::Duration>, kind| {
@@ -181,17 +180,17 @@ impl NexusOperation {
             None => from(self.scheduled_time, &a.schedule_to_start_timeout, TimeoutType::ScheduleToStart),
             Some(started) => from(started, &a.start_to_close_timeout, TimeoutType::StartToClose),
         };
-        // Of two at the same time it is the phase's own.
+        // On a tie, the timeout of the current phase wins over schedule-to-close.
         phase.into_iter().chain(all).min_by_key(|(time, _)| *time)
     }
 
-    /// The call that is owed next, and from when on.
-    pub fn owed(&self) -> Option<(Owed, Time)> {
+    /// The next call to make, and its earliest time.
+    pub fn pending_call(&self) -> Option<(PendingCall, Time)> {
         if !self.is_started() {
-            return Some((Owed::Start(self.start.made), self.start.next_time));
+            return Some((PendingCall::Start(self.start.made), self.start.next_time));
         }
-        let cancel = self.cancel.as_ref().filter(|cancel| cancel.settled.is_none())?;
-        Some((Owed::Cancel(cancel.attempts.made), cancel.attempts.next_time))
+        let cancel = self.cancel.as_ref().filter(|cancel| cancel.resolution.is_none())?;
+        Some((PendingCall::Cancel(cancel.attempts.made), cancel.attempts.next_time))
     }
 
     pub fn info(&self, scheduled_event_id: i64, now: Time) -> PendingNexusOperationInfo {
@@ -225,27 +224,27 @@ impl NexusOperation {
     }
 }
 
-/// The payload that stands for none.
+/// The `binary/null` payload, which represents a missing value.
 pub fn null() -> Payload {
     let metadata = [("encoding".to_owned(), b"binary/null".to_vec())].into();
     Payload { metadata, ..Payload::default() }
 }
 
-/// Which call an operation owes, with the number of attempts made before.
+/// A pending call of an operation, with the number of earlier attempts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum Owed {
+pub enum PendingCall {
     Start(i32),
     Cancel(i32),
 }
 
 impl NexusCancel {
     fn info(&self, started: Option<Time>, now: Time) -> NexusOperationCancellationInfo {
-        // Before the operation is started there is nothing to tell yet.
+        // There is nothing to report until the operation has started.
         let Some(started) = started else { return NexusOperationCancellationInfo::default() };
-        let backs_off = self.settled.is_none() && self.attempts.is_backing_off(now);
-        let state = match self.settled {
-            Some(Settled::Succeeded) => CancelState::Succeeded,
-            Some(Settled::Failed) => CancelState::Failed,
+        let backs_off = self.resolution.is_none() && self.attempts.is_backing_off(now);
+        let state = match self.resolution {
+            Some(Resolution::Succeeded) => CancelState::Succeeded,
+            Some(Resolution::Failed) => CancelState::Failed,
             None if backs_off => CancelState::BackingOff,
             None => CancelState::Scheduled,
         };
@@ -261,7 +260,7 @@ impl NexusCancel {
     }
 }
 
-/// The call to start an operation of a workflow.
+/// The start call of a workflow's operation.
 pub fn start_call(execution: &Execution, id: i64) -> Option<Call> {
     let operation = execution.nexus.operations.get(&id).filter(|operation| !operation.is_started())?;
     Some(operation.start_call(OperationRef {
@@ -271,14 +270,14 @@ pub fn start_call(execution: &Execution, id: i64) -> Option<Call> {
     }))
 }
 
-/// The call to cancel an operation of a workflow that is started.
+/// The cancel call of a workflow's started operation.
 pub fn cancel_call(execution: &Execution, id: i64) -> Option<Call> {
     let operation = execution.nexus.operations.get(&id)?;
-    matches!(operation.owed()?, (Owed::Cancel(_), _)).then(|| operation.cancel_call())
+    matches!(operation.pending_call()?, (PendingCall::Cancel(_), _)).then(|| operation.cancel_call())
 }
 
 impl NexusOperation {
-    /// The call to start it, with what names it to whoever ends it.
+    /// The start call. `callback` identifies the operation in its completion.
     pub fn start_call(&self, callback: OperationRef) -> Call {
         let a = &self.scheduled;
         let scheduled = self.scheduled_time;
@@ -316,7 +315,7 @@ impl NexusOperation {
         }
     }
 
-    /// When it times out as a whole.
+    /// The schedule-to-close deadline.
     fn closes_at(&self) -> Option<Time> {
         let close = set_duration(self.scheduled.schedule_to_close_timeout.as_ref())?;
         Some(self.scheduled_time + close)

@@ -1,4 +1,7 @@
-//! What a state still owes: computed, never stored, so a new leader needs no recovery of its own.
+//! Pending tasks, messages and timers of a run.
+//!
+//! They are computed from the mutable state instead of being stored in task queues or an outbox, so a new leader needs
+//! no recovery step. [`PendingRow`] and the wake-up row only index the runs that have some.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -9,7 +12,7 @@ use crate::{
     base::{
         codec::{self, CodecError},
         fairness::Fairness,
-        mutant::{self, Bug},
+        mutant::{self, Mutant},
         time::{Time, set_duration},
     },
     deployment::Placement,
@@ -17,14 +20,13 @@ use crate::{
     workflow::{
         decide::{update, workflow_task},
         execution::{Activity, Execution, Externals},
-        message::Entity,
-        nexus::{Attempts, Owed, callback},
-        volatile::{QUERY_TIMEOUT, QueryState, Volatile},
+        leader_state::{LeaderState, QUERY_TIMEOUT, QueryState},
+        message::MessageKey,
+        nexus::{Attempts, PendingCall, callback},
     },
 };
 
-/// Something to be done for a run. Doing it twice is harmless: every effect is keyed by the run, the
-/// event id and the attempt.
+/// A pending task of a run. Executing it twice is harmless, because every effect is keyed by run, event id and attempt.
 #[derive(Clone, Debug, PartialEq)]
 pub enum PendingTask<'a> {
     /// A workflow task waits for a worker of this queue.
@@ -33,7 +35,7 @@ pub enum PendingTask<'a> {
         sticky: bool,
         scheduled_event_id: i64,
         attempt: i32,
-        /// 0 but for speculative tasks.
+        /// 0 except for speculative tasks.
         stamp: u32,
         scheduled_time: Time,
     },
@@ -47,33 +49,33 @@ pub enum PendingTask<'a> {
         priority: i32,
         fairness: Fairness,
     },
-    /// Look at this run again at this moment.
+    /// A timer: the run must be processed again at this time.
     Wake(Time),
 }
 
 /// The tasks that wait for a worker at `now`.
-pub fn tasks<'a>(execution: &'a Execution, volatile: &'a Volatile, now: Time) -> Vec<PendingTask<'a>> {
+pub fn tasks<'a>(execution: &'a Execution, leader_state: &'a LeaderState, now: Time) -> Vec<PendingTask<'a>> {
     let mut tasks = Vec::new();
-    if !execution.hands_out() {
+    if !execution.can_dispatch() {
         return tasks;
     }
-    let now = execution.own_time(now);
-    if let Some(task) = execution.tasks.owed.as_ref().or(volatile.speculative.as_ref())
-        && volatile.started.is_none()
+    let now = execution.run_time(now);
+    if let Some(task) = execution.tasks.pending.as_ref().or(leader_state.speculative.as_ref())
+        && leader_state.started.is_none()
     {
-        let sticky = task.sticky_timeout.is_some() && !volatile.moved_to_normal;
+        let sticky = task.sticky_timeout.is_some() && !leader_state.moved_to_normal;
         let queue = if sticky { &task.queue } else { execution.task_queue() };
-        // Each leader makes a new task for the updates that wait, and that must not send them to the back of a
-        // long queue each time.
-        let waits_since = volatile.updates.iter().map(|update| update.admitted).min();
+        // Each new leader creates a new speculative task. Using the admission time keeps the updates from moving to the
+        // back of a long task queue each time.
+        let waits_since = leader_state.updates.iter().map(|update| update.admitted).min();
         let waits_since = waits_since.unwrap_or(task.scheduled_time);
         tasks.push(PendingTask::WorkflowTask {
             queue,
             sticky,
             scheduled_event_id: task.scheduled_event_id,
             attempt: task.attempt,
-            stamp: if execution.tasks.owed.is_some() { 0 } else { workflow_task::stamp(task) },
-            scheduled_time: execution.world_time(task.scheduled_time.min(waits_since)),
+            stamp: if execution.tasks.pending.is_some() { 0 } else { workflow_task::stamp(task) },
+            scheduled_time: execution.wall_time(task.scheduled_time.min(waits_since)),
         });
     }
     for (id, activity) in execution.activities.iter() {
@@ -84,7 +86,7 @@ pub fn tasks<'a>(execution: &'a Execution, volatile: &'a Volatile, now: Time) ->
                 scheduled_event_id: *id,
                 attempt: activity.attempt,
                 stamp: activity.stamp,
-                scheduled_time: execution.world_time(activity.scheduled_time),
+                scheduled_time: execution.wall_time(activity.scheduled_time),
                 priority: priority.as_ref().map_or(0, |p| p.priority_key),
                 fairness: Fairness::of(priority.as_ref()),
             });
@@ -93,128 +95,139 @@ pub fn tasks<'a>(execution: &'a Execution, volatile: &'a Volatile, now: Time) ->
     tasks
 }
 
-/// What the run has to say to other workflows.
-pub fn messages(execution: &Execution) -> Vec<Entity> {
-    let mut entities = Vec::new();
+/// The run's pending outgoing messages.
+pub fn messages(execution: &Execution) -> Vec<MessageKey> {
+    let mut keys = Vec::new();
     if execution.deleted {
-        return entities;
+        return keys;
     }
-    let callbacks = callback::owed(execution).map(|(delivery, _)| Entity::Callback(delivery));
-    entities.extend(execution.externals.signals.keys().map(|id| Entity::Signal(*id)));
-    entities.extend(execution.externals.cancels.keys().map(|id| Entity::Cancel(*id)));
+    let callbacks = callback::pending(execution).map(|(delivery, _)| MessageKey::Callback(delivery));
+    keys.extend(execution.externals.signals.keys().map(|id| MessageKey::Signal(*id)));
+    keys.extend(execution.externals.cancels.keys().map(|id| MessageKey::Cancel(*id)));
     if execution.is_running() {
-        entities.extend(callbacks);
+        keys.extend(callbacks);
         let unstarted = execution.children.iter().filter(|(_, child)| !child.is_started());
-        entities.splice(..0, unstarted.map(|(id, _)| Entity::Child(*id)));
-        let unasked =
+        keys.splice(..0, unstarted.map(|(id, _)| MessageKey::Child(*id)));
+        let unchecked =
             execution.children.iter().filter(|(_, child)| child.may_have_closed && child.is_started());
-        entities.extend(unasked.map(|(id, _)| Entity::ChildOfReset(*id)));
-        entities.extend(execution.parent.holds.then_some(Entity::Release));
+        keys.extend(unchecked.map(|(id, _)| MessageKey::ChildOfReset(*id)));
+        keys.extend(execution.parent.awaits_release.then_some(MessageKey::Release));
         // A run needs no slot before it has work for a worker.
-        let has_work = execution.tasks.has_first || !execution.updates.admitted.is_empty();
-        let asking = execution.claims().filter(|claim| has_work && claim.stage == Stage::Asking);
-        entities.extend(asking.map(|claim| Entity::Ticket(claim.ticket.holder)));
+        let needs_worker = execution.tasks.has_first || !execution.updates.admitted.is_empty();
+        let acquiring = execution.claims().filter(|claim| needs_worker && claim.stage == Stage::Requested);
+        keys.extend(acquiring.map(|claim| MessageKey::Ticket(claim.ticket.holder)));
         for (id, operation) in &execution.nexus.operations {
-            entities.extend(operation.owed().map(|(owed, _)| match owed {
-                Owed::Start(made) => Entity::NexusStart(*id, made),
-                Owed::Cancel(made) => Entity::NexusCancel(*id, made),
+            keys.extend(operation.pending_call().map(|(pending, _)| match pending {
+                PendingCall::Start(made) => MessageKey::NexusStart(*id, made),
+                PendingCall::Cancel(made) => MessageKey::NexusCancel(*id, made),
             }));
         }
-        return entities;
+        return keys;
     }
-    if mutant::is(Bug::MessagesOfClosedRunForgotten) {
-        return entities;
+    if mutant::is(Mutant::MessagesOfClosedRunDropped) {
+        return keys;
     }
-    // Where a reset has ended the run, its children belong to the run that the reset made, or to nobody.
-    let left =
-        execution.children.iter().filter(|(_, child)| !child.told_of_close && !execution.is_ended_by_reset());
-    entities.extend(left.filter_map(|(id, child)| match child.policy() {
-        ParentClosePolicy::Abandon if !child.is_started() => Some(Entity::Child(*id)),
-        // One that was started after the close is released before its parent can be deleted.
-        ParentClosePolicy::Abandon => (child.started_event_id == 0).then_some(Entity::ChildOfClosed(*id)),
-        _ => Some(Entity::ChildOfClosed(*id)),
+    // After a reset, the children belong to the new run or are orphaned.
+    let left = execution
+        .children
+        .iter()
+        .filter(|(_, child)| !child.close_policy_applied && !execution.is_ended_by_reset());
+    keys.extend(left.filter_map(|(id, child)| match child.policy() {
+        ParentClosePolicy::Abandon if !child.is_started() => Some(MessageKey::Child(*id)),
+        // A child that started after the close must be released before its parent can be deleted.
+        ParentClosePolicy::Abandon => (child.started_event_id == 0).then_some(MessageKey::ChildOfClosed(*id)),
+        _ => Some(MessageKey::ChildOfClosed(*id)),
     }));
-    entities.extend(execution.parent.report.as_ref().map(|_| Entity::Parent));
-    entities.extend(callbacks);
-    entities
+    keys.extend(execution.parent.report.as_ref().map(|_| MessageKey::Parent));
+    keys.extend(callbacks);
+    keys
 }
 
-/// What of it may be said now: what has failed before is put off for a while.
-pub fn due_messages(execution: &Execution, now: Time) -> Vec<Entity> {
-    let mut entities = messages(execution);
-    let now = execution.own_time(now);
-    let callbacks = callback::due(callback::owed(execution), now);
-    entities.retain(|entity| {
-        let attempts = match entity {
-            Entity::NexusStart(id, _) => execution.nexus.operations.get(id).map(|o| &o.start),
-            Entity::NexusCancel(id, _) => {
+/// The pending messages that may be sent at `now`. Failed calls wait for their backoff.
+pub fn due_messages(execution: &Execution, now: Time) -> Vec<MessageKey> {
+    let mut keys = messages(execution);
+    let now = execution.run_time(now);
+    let callbacks = callback::due(callback::pending(execution), now);
+    keys.retain(|key| {
+        let attempts = match key {
+            MessageKey::NexusStart(id, _) => execution.nexus.operations.get(id).map(|o| &o.start),
+            MessageKey::NexusCancel(id, _) => {
                 let operation = execution.nexus.operations.get(id);
                 operation.and_then(|operation| operation.cancel.as_ref()).map(|cancel| &cancel.attempts)
             }
-            Entity::Callback(delivery) => return callbacks.contains(delivery),
+            MessageKey::Callback(delivery) => return callbacks.contains(delivery),
             _ => None,
         };
         attempts.is_none_or(|attempts| attempts.next_time <= now)
     });
     if !execution.children.is_empty() && *execution.externals != Externals::default() {
-        keep_order(execution, &mut entities);
+        keep_order(execution, &mut keys);
     }
-    entities
+    keys
 }
 
-/// Messages overtake each other. So a child hears of its start, then of signals and cancel requests, then of its
-/// parent's close: each waits for those before it.
-fn keep_order(execution: &Execution, entities: &mut Vec<Entity>) {
+/// Holds back messages so that a child receives its start, then signals and cancel requests, then its parent's close.
+/// The transport itself may reorder them.
+fn keep_order(execution: &Execution, keys: &mut Vec<MessageKey>) {
     let Externals { signals, cancels } = &*execution.externals;
-    let rank = |entity: &Entity| match entity {
-        Entity::Child(id) => Some((&execution.children.get(id)?.initiated.workflow_id, 0_u8)),
-        Entity::Signal(id) => Some((&signals.get(id)?.initiated.workflow_execution.as_ref()?.workflow_id, 1)),
-        Entity::Cancel(id) => Some((&cancels.get(id)?.initiated.workflow_execution.as_ref()?.workflow_id, 1)),
-        Entity::ChildOfClosed(id) => Some((&execution.children.get(id)?.initiated.workflow_id, 2)),
+    let rank = |key: &MessageKey| match key {
+        MessageKey::Child(id) => Some((&execution.children.get(id)?.initiated.workflow_id, 0_u8)),
+        MessageKey::Signal(id) => {
+            Some((&signals.get(id)?.initiated.workflow_execution.as_ref()?.workflow_id, 1))
+        }
+        MessageKey::Cancel(id) => {
+            Some((&cancels.get(id)?.initiated.workflow_execution.as_ref()?.workflow_id, 1))
+        }
+        MessageKey::ChildOfClosed(id) => Some((&execution.children.get(id)?.initiated.workflow_id, 2)),
         _ => None,
     };
     let mut first = BTreeMap::new();
-    for (to, rank) in entities.iter().filter_map(rank) {
+    for (to, rank) in keys.iter().filter_map(rank) {
         let first = first.entry(to).or_insert(rank);
         *first = rank.min(*first);
     }
-    entities.retain(|entity| rank(entity).is_none_or(|(to, rank)| first.get(to) == Some(&rank)));
+    keys.retain(|key| rank(key).is_none_or(|(to, rank)| first.get(to) == Some(&rank)));
 }
 
-/// Whether the run owes something to the world: a task, now or as soon as a back-off passes, or a message.
-pub fn owes(execution: &Execution) -> bool {
-    owes_tasks(execution) || !messages(execution).is_empty()
+/// Whether the run has a pending message, or a task that is pending now or after a backoff.
+pub fn has_work(execution: &Execution) -> bool {
+    has_tasks(execution) || !messages(execution).is_empty()
 }
 
-/// Whether nothing will happen to the run any more, but for its deletion.
-pub fn is_settled(execution: &Execution) -> bool {
+/// Whether the run is closed and has no pending messages, so that only its deletion remains.
+pub fn is_finished(execution: &Execution) -> bool {
     !execution.is_running() && messages(execution).is_empty()
 }
 
-/// Whether a worker or the messenger is busy with the run, or has something to do for it at this moment. Workers may
-/// have left attempts to somebody else.
-pub fn is_worked_on(execution: &Execution, now: Time, is_left: impl Fn(&Activity) -> bool) -> bool {
-    let own = execution.own_time(now);
-    let has_work = |activity: &Activity| match activity.started {
-        Some(_) => !is_left(activity),
-        None => execution.hands_out() && activity.wants_worker() && activity.scheduled_time <= own,
+/// Whether the run has a task or message that is in flight or due at `now`. `completes_async` selects the started
+/// attempts that do not count, because their workers left them to be completed asynchronously.
+pub fn has_active_work(
+    execution: &Execution,
+    now: Time,
+    completes_async: impl Fn(&Activity) -> bool,
+) -> bool {
+    let own = execution.run_time(now);
+    let needs_worker = |activity: &Activity| match activity.started {
+        Some(_) => !completes_async(activity),
+        None => execution.can_dispatch() && activity.wants_worker() && activity.scheduled_time <= own,
     };
     !due_messages(execution, now).is_empty()
-        || execution.is_running() && execution.activities.values().any(|activity| has_work(activity))
-        || execution.hands_out() && (execution.tasks.owed.is_some() || !execution.updates.admitted.is_empty())
+        || execution.is_running() && execution.activities.values().any(|activity| needs_worker(activity))
+        || execution.can_dispatch()
+            && (execution.tasks.pending.is_some() || !execution.updates.admitted.is_empty())
 }
 
-/// The row of a run that has something pending. With it a new leader offers the run's tasks without reading its state,
-/// which holds payloads.
+/// The index row of a run with pending work. From it, a new leader can offer the run's tasks without reading the
+/// mutable state, which contains payloads.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct PendingRow {
-    /// All that is pending, if that is a few tasks. Empty if the state has to be read.
+    /// All pending work, if it consists of a few tasks. Empty if the state must be read.
     pub tasks: Vec<PendingRowTask>,
-    /// When the state has to be read at the latest, if there are tasks.
+    /// If `tasks` is not empty, the time by which the state must be read anyway.
     pub wake_at: Option<Time>,
 }
 
-/// All that a queue needs to know of a task.
+/// The fields of a task that a task queue needs.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct PendingRowTask {
     pub queue: String,
@@ -230,17 +243,17 @@ pub struct PendingRowTask {
 
 const PENDING_ROW_KIND: u8 = b'o';
 const PENDING_ROW_VERSION: u8 = 1;
-/// The row is made anew with each change of its run, so it lists the tasks only of runs with few activities.
+/// Maximum number of activities for which the row lists tasks, because it is rebuilt on each change of the run.
 const PENDING_ROW_ACTIVITIES_MAX: usize = 8;
 
-/// Where a task of a run may go, if it waits at this queue.
+/// The deployment versions to which a task of the run on this task queue may be dispatched.
 pub fn placement(execution: &Execution, queue: &str) -> Placement {
     let normal_queue = if queue == execution.task_queue() { "" } else { execution.task_queue() };
     execution.versioning.placement(normal_queue, !execution.has_completed_task())
 }
 
 impl PendingRowTask {
-    fn of(execution: &Execution, todo: PendingTask<'_>) -> Option<PendingRowTask> {
+    fn of(execution: &Execution, pending: PendingTask<'_>) -> Option<PendingRowTask> {
         let task = |queue: &str, since, scheduled_event_id, attempt, priority_key, fairness| PendingRowTask {
             queue: queue.to_owned(),
             priority_key,
@@ -251,7 +264,7 @@ impl PendingRowTask {
             fairness,
             placement: placement(execution, queue),
         };
-        match todo {
+        match pending {
             PendingTask::WorkflowTask { queue, scheduled_event_id: id, attempt, scheduled_time, .. } => {
                 let priority = execution.start.priority.as_ref();
                 let key = priority.map_or(0, |priority| priority.priority_key);
@@ -275,22 +288,22 @@ impl PendingRowTask {
 }
 
 impl PendingRow {
-    /// None if the run owes nothing.
+    /// Builds the row, or returns `None` if the run has no pending work.
     pub fn of(execution: &Execution) -> Option<PendingRow> {
-        if !owes(execution) {
+        if !has_work(execution) {
             return None;
         }
         // A sticky task is about to time out, which needs the state anyway.
-        let is_listed = execution.tasks.owed.as_ref().is_none_or(|task| task.sticky_timeout.is_none())
+        let is_listed = execution.tasks.pending.as_ref().is_none_or(|task| task.sticky_timeout.is_none())
             && execution.activities.len() <= PENDING_ROW_ACTIVITIES_MAX
             && execution.updates.admitted.is_empty()
             && messages(execution).is_empty();
         if !is_listed {
             return Some(PendingRow::default());
         }
-        let volatile = Volatile::default();
-        let tasks = tasks(execution, &volatile, Time::NEVER).into_iter();
-        let tasks = tasks.filter_map(|todo| PendingRowTask::of(execution, todo)).collect();
+        let leader_state = LeaderState::default();
+        let tasks = tasks(execution, &leader_state, Time::NEVER).into_iter();
+        let tasks = tasks.filter_map(|pending| PendingRowTask::of(execution, pending)).collect();
         Some(PendingRow { tasks, wake_at: wake_at(execution) })
     }
 
@@ -299,7 +312,7 @@ impl PendingRow {
         self.tasks.first().filter(|task| self.tasks.len() == 1 && task.activity_stamp.is_none())
     }
 
-    /// Whether offering these tasks is all that has to be done for the run now.
+    /// Whether offering these tasks is all the work that the run has at `now`.
     pub fn suffices(&self, now: Time) -> bool {
         !self.tasks.is_empty()
             && self.tasks.iter().all(|task| task.since <= now)
@@ -315,69 +328,72 @@ impl PendingRow {
     }
 }
 
-/// Whether the run owes a task now or will as soon as a back-off passes. Runs that only wait for time or
-/// for the world are not looked at by a new leader.
-fn owes_tasks(execution: &Execution) -> bool {
-    execution.hands_out()
-        && (execution.tasks.owed.is_some()
+/// Whether the run has a task that is pending now or after a backoff. A new leader does not load runs that only wait
+/// for timers or external requests.
+fn has_tasks(execution: &Execution) -> bool {
+    execution.can_dispatch()
+        && (execution.tasks.pending.is_some()
             || !execution.updates.admitted.is_empty()
             || execution.activities.values().any(|activity| activity.wants_worker()))
 }
 
-/// The earliest moment at which something of this run falls due, by what is persisted alone. A wake-up
-/// row is kept for it, so that a sleeping run costs no memory.
+/// The run's earliest deadline according to its persisted state. A wake-up row is stored for it, so that an idle run
+/// needs no memory.
 pub fn wake_at(execution: &Execution) -> Option<Time> {
-    earliest(execution, None).map(|own| execution.world_time(own))
+    earliest(execution, None).map(|own| execution.wall_time(own))
 }
 
-/// The same with what the leader alone knows: a task in a worker's hands cannot time out on its way to
-/// one, a retry whose back-off has passed is a task and no wake-up.
-pub fn wake_at_of_leader(execution: &Execution, volatile: &Volatile, now: Time) -> Option<Time> {
-    let now = execution.own_time(now);
-    let started = volatile.started.as_ref().map(|task| task.deadline);
-    let started = started.filter(|_| !mutant::is(Bug::HeldTaskForgotten));
-    // A query that waits for a task asks the queue for workers when its patience ends.
-    let buffered = volatile.queries.values().filter(|query| query.state == QueryState::Buffered);
-    let impatient = buffered.map(|query| query.offered + QUERY_TIMEOUT).filter(|at| *at > now);
-    let queries = volatile.queries.values().map(|query| query.deadline);
-    let queries = queries.chain(impatient).chain(volatile.task_stuck_at()).min();
-    let updates = updates_wake_at(execution, volatile, now);
-    let own =
-        [started, queries, updates, earliest(execution, Some((volatile, now)))].into_iter().flatten().min();
-    own.map(|own| execution.world_time(own))
+/// Like [`wake_at`], but including the leader's state. A started task has no schedule-to-start timeout, and a retry
+/// whose backoff has expired is a pending task, not a timer.
+pub fn wake_at_of_leader(execution: &Execution, leader_state: &LeaderState, now: Time) -> Option<Time> {
+    let now = execution.run_time(now);
+    let started = leader_state.started.as_ref().map(|task| task.deadline);
+    let started = started.filter(|_| !mutant::is(Mutant::StartedTaskNeverTimesOut));
+    // After `QUERY_TIMEOUT`, a buffered query checks whether the task queue has pollers.
+    let buffered = leader_state.queries.values().filter(|query| query.state == QueryState::Buffered);
+    let poller_checks = buffered.map(|query| query.offered + QUERY_TIMEOUT).filter(|at| *at > now);
+    let queries = leader_state.queries.values().map(|query| query.deadline);
+    let queries = queries.chain(poller_checks).chain(leader_state.task_stuck_at()).min();
+    let updates = updates_wake_at(execution, leader_state, now);
+    let own = [started, queries, updates, earliest(execution, Some((leader_state, now)))]
+        .into_iter()
+        .flatten()
+        .min();
+    own.map(|own| execution.wall_time(own))
 }
 
-/// When something falls due for updates that wait: the answer to a caller, a note in the state, the end of a
-/// task that nobody takes. At once, if the leader is new and has to bring back what was noted.
-fn updates_wake_at(execution: &Execution, volatile: &Volatile, now: Time) -> Option<Time> {
-    let untaken = volatile.speculative.as_ref().filter(|_| volatile.started.is_none());
-    let unnoted = volatile.updates.iter().filter(|update| !update.noted);
+/// The earliest deadline of the admitted updates: a waiter's timeout, persisting an update, or the speculative task's
+/// schedule-to-start timeout. It is `now` if they have no task, for example after a leader change.
+fn updates_wake_at(execution: &Execution, leader_state: &LeaderState, now: Time) -> Option<Time> {
+    let unstarted = leader_state.speculative.as_ref().filter(|_| leader_state.started.is_none());
+    let unpersisted = leader_state.updates.iter().filter(|update| !update.persisted);
     let due = [
-        lacks_task_for_updates(execution, volatile).then_some(now),
-        volatile.update_waiters.iter().map(|waiter| waiter.deadline).min(),
-        unnoted.map(update::noted_at).min(),
-        untaken.map(workflow_task::taken_until),
+        lacks_task_for_updates(execution, leader_state).then_some(now),
+        leader_state.update_waiters.iter().map(|waiter| waiter.deadline).min(),
+        unpersisted.map(update::persist_at).min(),
+        unstarted.map(workflow_task::start_deadline),
     ];
     due.into_iter().flatten().min()
 }
 
-/// Whether updates wait for a worker, and no task is owed or held that could bring them to one.
-pub fn lacks_task_for_updates(execution: &Execution, volatile: &Volatile) -> bool {
+/// Whether admitted updates are waiting and no workflow task is pending to deliver them.
+pub fn lacks_task_for_updates(execution: &Execution, leader_state: &LeaderState) -> bool {
     execution.is_running()
         && !execution.is_paused()
-        && execution.tasks.owed.is_none()
-        && volatile.speculative.is_none()
-        && !execution.parent.holds
-        && (volatile.updates.iter().any(|update| !update.sent) || volatile.has_forgotten(&execution.updates))
+        && execution.tasks.pending.is_none()
+        && leader_state.speculative.is_none()
+        && !execution.parent.awaits_release
+        && (leader_state.updates.iter().any(|update| !update.sent)
+            || leader_state.lacks_persisted(&execution.updates))
 }
 
-fn earliest(execution: &Execution, leader: Option<(&Volatile, Time)>) -> Option<Time> {
+fn earliest(execution: &Execution, leader: Option<(&LeaderState, Time)>) -> Option<Time> {
     if execution.deleted {
         return None;
     }
-    let callbacks = callback::owed(execution).filter_map(|(_, it)| put_off(&it.attempts, leader)).min();
+    let callbacks = callback::pending(execution).filter_map(|(_, it)| retry_time(&it.attempts, leader)).min();
     if !execution.is_running() {
-        // What it still has to say keeps it, and wakes it by itself, unless it is put off.
+        // Pending messages delay the deletion. They need no timer, unless they are backing off.
         let kept = execution.retain_until.filter(|_| messages(execution).is_empty());
         return kept.or(callbacks);
     }
@@ -390,16 +406,17 @@ fn earliest(execution: &Execution, leader: Option<(&Volatile, Time)>) -> Option<
     if execution.is_backing_off() {
         due.push(Some(execution.execution_time));
     }
-    if let Some(task) = &execution.tasks.owed
-        && leader.is_none_or(|(volatile, _)| volatile.started.is_none() && !volatile.moved_to_normal)
+    if let Some(task) = &execution.tasks.pending
+        && leader
+            .is_none_or(|(leader_state, _)| leader_state.started.is_none() && !leader_state.moved_to_normal)
     {
         due.push(task.sticky_timeout.map(|timeout| task.scheduled_time + timeout));
     }
     due.extend(execution.timers.values().map(|timer| Some(timer.fire_at)));
     for activity in execution.activities.values().filter(|activity| !activity.is_paused()) {
         due.push(activity_deadline(activity));
-        // A first attempt is put off only by a reset or an unpause.
-        let backs_off = execution.hands_out()
+        // A first attempt is delayed only by a reset or an unpause.
+        let backs_off = execution.can_dispatch()
             && activity.wants_worker()
             && (activity.attempt > 1 || activity.scheduled_time > activity.first_scheduled_time);
         if backs_off && leader.is_none_or(|(_, now)| activity.scheduled_time > now) {
@@ -408,10 +425,10 @@ fn earliest(execution: &Execution, leader: Option<(&Volatile, Time)>) -> Option<
     }
     for operation in execution.nexus.operations.values() {
         due.push(operation.deadline().map(|(time, _)| time));
-        due.push(match operation.owed() {
-            Some((Owed::Start(_), _)) => put_off(&operation.start, leader),
-            Some((Owed::Cancel(_), _)) => {
-                operation.cancel.as_ref().and_then(|cancel| put_off(&cancel.attempts, leader))
+        due.push(match operation.pending_call() {
+            Some((PendingCall::Start(_), _)) => retry_time(&operation.start, leader),
+            Some((PendingCall::Cancel(_), _)) => {
+                operation.cancel.as_ref().and_then(|cancel| retry_time(&cancel.attempts, leader))
             }
             None => None,
         });
@@ -419,13 +436,13 @@ fn earliest(execution: &Execution, leader: Option<(&Volatile, Time)>) -> Option<
     due.into_iter().flatten().min()
 }
 
-/// When a call that has failed may be made again, unless its leader is making it.
-fn put_off(attempts: &Attempts, leader: Option<(&Volatile, Time)>) -> Option<Time> {
+/// The retry time of a failed call, unless the leader is already retrying it.
+fn retry_time(attempts: &Attempts, leader: Option<(&LeaderState, Time)>) -> Option<Time> {
     let pending = attempts.made > 0 && leader.is_none_or(|(_, now)| attempts.next_time > now);
     pending.then_some(attempts.next_time)
 }
 
-/// The earliest timeout of an activity as it stands.
+/// The activity's earliest timeout in its current state.
 pub fn activity_deadline(activity: &Activity) -> Option<Time> {
     let a = &activity.scheduled;
     let after = |start: Time, timeout: Option<Duration>| timeout.map(|timeout| start + timeout);

@@ -1,8 +1,8 @@
-//! What goes in the log: records, never requests.
+//! The log records of a workflow run. The log contains decisions, never requests.
 //!
-//! The leader decides; replicas fold. New code may decide differently tomorrow, yet an entry written
-//! today means the same for ever. Every enum here is appended to, never reordered: bincode stores
-//! variants by position. Golden files hold us to it.
+//! The leader decides, and all replicas apply the records. A later release may decide differently, but the meaning of
+//! an existing record never changes. Append enum variants and never reorder them, because bincode stores them by
+//! position. Golden files enforce this.
 
 use std::{sync::Arc, time::Duration};
 
@@ -19,24 +19,24 @@ use crate::{
     semaphore::{Claim, Holder},
     workflow::{
         execution::{ActivityStart, Copied, CronRun, Execution, MadeByReset, Pause, Problems, Sticky},
-        nexus::callback::Tried,
+        nexus::callback::DeliveryResult,
     },
 };
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Record {
-    /// An event that takes its place in the history and its effect now.
+    /// An event that is appended to the history and takes effect now.
     Event(Event),
-    /// A durable record that the history does not show.
+    /// A durable state change that is not a history event.
     Internal(InternalRecord),
-    /// A buffered event that now gets its id; its effect took place when it was buffered.
+    /// A buffered event that now gets its id. It took effect when it was buffered.
     Flushed(Event),
 }
 
 /// A history event with its protobuf bytes: encoded once, then hashed, logged, stored and served as such.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Event {
-    /// Boxed, because an event takes two kilobytes whatever it says, and records are moved about.
+    /// Boxed, because the struct always takes two kilobytes and records are often moved.
     pub event: Box<HistoryEvent>,
     pub bytes: Bytes,
 }
@@ -47,7 +47,7 @@ impl Event {
         Event { event: Box::new(event), bytes }
     }
 
-    /// An event as it was stored.
+    /// Decodes a stored event.
     pub fn of_bytes(bytes: Bytes) -> Result<Event, prost::DecodeError> {
         Ok(Event { event: Box::new(HistoryEvent::decode(bytes.clone())?), bytes })
     }
@@ -68,27 +68,27 @@ impl<'de> Deserialize<'de> for Event {
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum InternalRecord {
-    /// The request that created this run; with the summary and details that came with it.
+    /// The id and user metadata of the request that created this run.
     Created {
         request_id: String,
         user_metadata: Option<Proto<UserMetadata>>,
     },
-    /// An event that happened while a workflow task was running.
+    /// An event that arrived while a workflow task was started.
     Buffered(Shared<Proto<HistoryEvent>>),
-    /// A buffered event was taken back (a timer cancelled before its firing was shown).
+    /// A buffered event was removed: a timer was canceled before the worker saw it fire.
     Unbuffered {
         index: u32,
     },
-    /// The next task has this number; above one it is transient, its events not written.
+    /// The attempt number of the next workflow task. Above 1, the task is transient.
     NextAttempt(i32),
-    /// A transient task is owed.
+    /// A transient workflow task was scheduled.
     TransientTask {
         attempt: i32,
         scheduled_time: Time,
     },
-    /// A heartbeat carries on the task that was first scheduled at this time.
+    /// The original scheduled time, kept across a workflow task heartbeat.
     OriginalSchedule(Time),
-    /// Stickiness set or cleared.
+    /// The sticky queue was set or cleared.
     Sticky(Option<Sticky>),
     /// A sticky task moves to the normal queue without an event.
     TaskMoved {
@@ -123,103 +123,103 @@ pub enum InternalRecord {
         event_type: i32,
         event_id: i64,
     },
-    /// How long the closed run is kept.
+    /// The end of the retention period.
     RetainUntil(Time),
-    /// The run and all that it wrote are gone.
+    /// The run and all its rows are deleted.
     Deleted,
-    /// An attempt of a transient task ended; nothing is written of it.
+    /// A transient workflow task failed or timed out, without events.
     TaskEnded,
-    /// Whether this child run waits for its parent to write down that it was started.
-    HeldByParent(bool),
+    /// Whether this child run is blocked until its parent has recorded its start.
+    AwaitsRelease(bool),
     /// The run that was the workflow's latest before this one.
     Follows(String),
-    /// A child of this closed run has been dealt with.
-    ChildTold {
+    /// The parent close policy was applied to a child of this closed run.
+    ChildNotified {
         initiated_event_id: i64,
     },
-    /// The parent of this closed run has heard of it.
-    ParentTold,
-    /// An activity was paused by hand, or goes on.
+    /// The parent acknowledged this run's close.
+    ParentNotified,
+    /// An activity was paused, or unpaused (`None`).
     ActivityPaused {
         scheduled_event_id: i64,
         pause: Option<Pause>,
     },
-    /// The attempts of an activity are counted from one again.
+    /// An activity's attempt count restarts at 1.
     ActivityAttemptsReset {
         scheduled_event_id: i64,
     },
-    /// An activity was reset by hand; heartbeats tells that the next attempt shall have none of this one's.
+    /// An activity was reset. With `heartbeats`, the next attempt gets no heartbeat details.
     ActivityReset {
         scheduled_event_id: i64,
         heartbeats: bool,
     },
-    /// The heartbeats of an activity are forgotten.
-    ActivityHeartbeatForgotten {
+    /// An activity's heartbeat details are cleared.
+    ActivityHeartbeatCleared {
         scheduled_event_id: i64,
     },
-    /// An activity that nobody holds may be handed out at this time, as if nothing had failed before.
+    /// A waiting activity gets a new dispatch time, and its last failure is cleared.
     ActivityRescheduled {
         scheduled_event_id: i64,
         scheduled_time: Time,
     },
-    /// Other options were set by hand, or the workflow's own again.
+    /// An activity's options were updated or restored.
     ActivityOptions {
         scheduled_event_id: i64,
         options: Proto<ActivityOptions>,
     },
-    /// An update was asked for, and no worker has accepted it yet.
+    /// An update was admitted and is not yet accepted.
     UpdateAdmitted {
         request: Shared<Proto<UpdateRequest>>,
         time: Time,
     },
-    /// Nothing remains of an update that was noted as admitted: it was rejected.
-    UpdateForgotten {
+    /// A persisted admitted update was rejected and is removed.
+    UpdateRemoved {
         update_id: String,
     },
-    /// A reset has made this run out of the events that are there so far: its life begins now.
+    /// A reset created this run from the events so far. The run starts at `time`.
     MadeByReset {
         copied: Vec<Copied>,
         request_id: String,
         time: Time,
     },
-    /// Resetting this run has made another.
+    /// A reset of this run created another run.
     Reset(MadeByReset),
-    /// A reset is about to end this run.
+    /// A reset is about to terminate this run.
     EndsByReset,
-    /// A call to start a Nexus operation has failed and will be made again.
+    /// The start call of a Nexus operation failed and will be retried.
     NexusStartFailed {
         scheduled_event_id: i64,
         at: Time,
         failure: Option<Proto<Failure>>,
         next_time: Time,
     },
-    /// The same for a call to cancel one.
+    /// The cancel call of a Nexus operation failed and will be retried.
     NexusCancelFailed {
         scheduled_event_id: i64,
         at: Time,
         failure: Option<Proto<Failure>>,
         next_time: Time,
     },
-    /// A callback was tried.
-    CallbackTried(Tried),
-    /// The revision of the routing that led the run to its version of the workers.
+    /// The result of an attempt to deliver a callback.
+    CallbackAttempted(DeliveryResult),
+    /// The revision of the routing configuration that assigned the run's deployment version.
     RoutedBy(i64),
-    /// The version of the workers that the parent is on does not have the child's queue.
-    ChildElsewhere {
+    /// The parent's deployment version does not have the child's task queue.
+    ChildOutsideVersion {
         initiated_event_id: i64,
     },
-    /// It is this time, and not as late as the run has it: what waits, waits from now on.
-    SetBack(Time),
-    /// The attempt that was started has reached no worker.
+    /// The clock was rolled back to this time, so the run's deadlines are rebased on it.
+    ClockRolledBack(Time),
+    /// The started attempt never reached a worker.
     ActivityReturned {
         scheduled_event_id: i64,
     },
-    /// The claim of the run, or of an activity, has come so far. None: it is given up.
+    /// The new state of the semaphore claim of the run or of an activity. `None` releases it.
     Claim {
         holder: Holder,
         claim: Option<Box<Claim>>,
     },
-    /// An update that a reset had admitted with its callbacks was rejected, or a reset has left it out.
+    /// An update with callbacks was rejected after a reset readmitted it, or a reset did not reapply it.
     UpdateRejected {
         update_id: String,
         at: Time,
@@ -232,30 +232,30 @@ pub enum InternalRecord {
         initiated_event_id: i64,
         run_id: String,
     },
-    /// A signal or cancel request of this closed run has arrived, or never can.
-    ExternalTold {
+    /// A signal or cancel request of this closed run was delivered, or failed permanently.
+    ExternalDelivered {
         initiated_event_id: i64,
     },
-    /// A child from before a reset has said whether it still runs.
-    ChildAsked {
+    /// A child from before a reset has reported whether it is still running.
+    ChildChecked {
         initiated_event_id: i64,
     },
     /// One more workflow task has failed or timed out.
     TaskProblems(Problems),
-    /// The run continues one that its cron schedule began like this.
+    /// The start attributes of the cron run that this run continues.
     CronRun(CronRun),
     #[cfg(feature = "next-release")]
     SignalBytes(u64),
 }
 
-/// What happened to one run in one entry.
+/// The records of one run in one log entry.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Change {
     pub run: RunKey,
-    /// The version of the execution that these records follow.
+    /// The state version that these records apply to.
     pub version: u64,
     pub records: Vec<Record>,
-    /// The state after these records, as the leader computed it. Never stored: replicas fold.
+    /// The resulting state, as computed by the leader. Not stored: followers apply the records.
     #[serde(skip)]
     pub prepared: Option<Arc<Execution>>,
 }

@@ -1,5 +1,5 @@
-//! What a workflow answers. History is not copied through the shard: an answer names the span of events
-//! that belongs to it, and whoever serves it reads the tables.
+//! Replies to requests. History is not copied through the shard: a reply names a range of events, which the caller
+//! reads from storage.
 
 use std::sync::Arc;
 
@@ -19,46 +19,45 @@ use crate::{
     base::{key::RunKey, reject::Reject},
     deployment::request::DeploymentReply,
     schedule::request::ScheduleReply,
-    standalone::Standalone,
     workflow::{
-        execution::{Execution, WorkflowTask},
+        execution::{Execution, WorkflowTask, standalone::Standalone},
+        leader_state::StartedTask,
         message::{self, Message},
-        volatile::StartedTask,
     },
 };
 
 #[derive(Clone, Debug)]
 pub enum Reply {
     Done,
-    /// The run that was signalled.
+    /// The run that was signaled.
     Signaled {
         run_id: String,
     },
     Started(Started),
-    /// Boxed: the largest answer, and the most frequent.
+    /// Boxed, because it is the largest reply, and the most frequent.
     WorkflowTask(Box<WorkflowTaskReply>),
     ActivityTask(Box<PollActivityTaskQueueResponse>),
-    /// The offered task is no longer owed; the poller goes on waiting.
+    /// The offered task is no longer pending; the poller keeps waiting.
     TaskGone,
     Completed(Box<CompletedReply>),
-    /// The heartbeats of a workflow task went on for too long; the task was timed out.
+    /// The workflow task heartbeated for too long and was timed out.
     HeartbeatTimedOut,
-    /// The call is rejected, yet what was decided about it (a failed task) is written.
+    /// The request is rejected, but its effects (such as a failed task) are written.
     Rejected(Reject),
-    /// What the worker of an attempt has to hear.
+    /// The response to an activity heartbeat.
     Heartbeat {
         cancel_requested: bool,
         paused: bool,
         reset: bool,
     },
-    /// The options that an activity has now.
+    /// The activity's options after an update.
     ActivityOptions(Box<ActivityOptions>),
-    /// The options that the workflow has now.
+    /// The workflow's options after an update.
     WorkflowOptions(Box<WorkflowExecutionOptions>),
     Imported {
         is_new: bool,
     },
-    /// The run that a reset has made.
+    /// The run that a reset created.
     Reset {
         run_id: String,
     },
@@ -68,18 +67,18 @@ pub enum Reply {
     QueryRejected(QueryRejected),
     Update(Box<UpdateReply>),
     State(StateReply),
-    /// What became of a message from another workflow.
+    /// The outcome of a message from another workflow.
     Message(message::Outcome),
-    /// The outcome of a message is noted; another message may follow from it.
-    Noted(Option<Box<Message>>),
+    /// The outcome of a message was recorded. Contains the follow-up message, if any.
+    OutcomeRecorded(Option<Box<Message>>),
     Schedule(ScheduleReply),
     Deployment(DeploymentReply),
-    /// A start of something that runs on its own; `started` is false if a run was used that was there.
+    /// The start of a standalone execution. `started` is false if an existing run was used.
     StandaloneStarted {
         run_id: String,
         started: bool,
     },
-    /// None: time is up for who waited.
+    /// The state of a standalone run, or `None` if a long poll timed out.
     Standalone(Option<Arc<Standalone>>),
 }
 
@@ -90,31 +89,31 @@ pub struct Started {
     /// False if a running workflow was used instead.
     pub started: bool,
     pub status: WorkflowExecutionStatus,
-    /// The link names the request, not an event: the request was attached to a running workflow.
+    /// Set if the request was attached to a running workflow. The link then refers to the request, not to an event.
     pub attached_request_id: Option<String>,
     pub eager_task: Option<Box<WorkflowTaskReply>>,
 }
 
-/// How far an update got.
+/// The stage that an update has reached.
 #[derive(Clone, Debug)]
 pub struct UpdateReply {
     pub run_id: String,
     pub stage: Stage,
     pub outcome: Option<UpdateOutcome>,
-    /// Of the start that was asked for together with the update.
+    /// The result of the start, for update-with-start.
     pub started: Option<Box<Started>>,
-    /// Whether the caller is told where in the history to look.
+    /// Whether the response includes a link to the history.
     pub is_linked: bool,
 }
 
 #[derive(Clone, Debug)]
 pub enum UpdateOutcome {
     Value(Box<Outcome>),
-    /// This event of the run has it.
+    /// The id of the event that has the outcome.
     Event(i64),
 }
 
-/// A workflow task for a worker, but for its events.
+/// A workflow task for a worker. Its events are still to be read from storage.
 #[derive(Clone, Debug)]
 pub struct WorkflowTaskReply {
     pub response: PollWorkflowTaskQueueResponse,
@@ -133,25 +132,25 @@ pub struct HistorySpan {
 #[derive(Clone, Debug)]
 pub struct CompletedReply {
     pub response: RespondWorkflowTaskCompletedResponse,
-    /// Nothing is written of the task: the worker goes back to where it was before.
-    pub is_forgotten: bool,
+    /// The speculative task was discarded, so the worker must roll back to the previous one.
+    pub is_discarded: bool,
     pub workflow_task: Option<Box<WorkflowTaskReply>>,
 }
 
-/// A run as it stands, shared, not copied.
+/// A shared snapshot of a run's state.
 #[derive(Clone, Debug)]
 pub struct StateReply {
     pub execution: Arc<Execution>,
     pub started: Option<StartedTask>,
-    /// The pending task, if nothing is written of it yet because only updates need it.
+    /// The speculative workflow task, if any.
     pub speculative: Option<WorkflowTask>,
     /// Whether this run is the workflow's latest.
     pub is_current: bool,
 }
 
 impl StateReply {
-    /// The workflow task that is owed or held, written or not.
+    /// The scheduled or started workflow task, which may be transient or speculative.
     pub fn workflow_task(&self) -> Option<&WorkflowTask> {
-        self.execution.tasks.owed.as_ref().or(self.speculative.as_ref())
+        self.execution.tasks.pending.as_ref().or(self.speculative.as_ref())
     }
 }

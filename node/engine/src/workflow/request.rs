@@ -1,4 +1,4 @@
-//! What can be asked of a workflow. Public requests are the API's own messages; the rest are ours.
+//! Requests to a workflow. Client requests wrap the API's messages; the others are internal.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -29,26 +29,26 @@ use crate::{
     deployment::WorkerVersion,
     workflow::{
         decide::import::Import,
-        message::{Entity, Message, Outcome},
+        message::{Message, MessageKey, Outcome},
     },
 };
 
-/// What whoever watches a run wants to hear of.
+/// The condition that a long poll waits for.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Until {
     Closed,
-    /// That it has closed, or is paused.
-    Rests,
-    /// The same, or that it has more events than this.
+    /// The run is closed or paused.
+    ClosedOrPaused,
+    /// The run is closed or paused, or has more events than this.
     Events(i64),
-    /// What became of a fast-forward.
+    /// The fast-forward with this id has an outcome.
     Forwarded(String),
 }
 
-/// A request to the workflow that its key names.
+/// A request to a workflow, which is addressed by its key.
 #[derive(Clone, Debug)]
 pub enum Request {
-    // By clients.
+    // From clients.
     Start(Box<StartWorkflowExecutionRequest>),
     SignalWithStart(Box<SignalWithStartWorkflowExecutionRequest>),
     Signal(Box<SignalWorkflowExecutionRequest>),
@@ -68,7 +68,7 @@ pub enum Request {
     Read {
         run_id: String,
     },
-    /// Like Read, answered when there is something to tell, or the run has closed, or `timeout_ms` have passed.
+    /// Long poll: like `Read`, but answered when `until` holds, the run closes, or `timeout_ms` has passed.
     Watch {
         run_id: String,
         until: Until,
@@ -81,54 +81,53 @@ pub enum Request {
     UnpauseActivity(Box<UnpauseActivityRequest>),
     ResetActivity(Box<ResetActivityRequest>),
     UpdateActivityOptions(Box<UpdateActivityOptionsRequest>),
-    /// Begins a run that goes on from a point in the history of another: the one that the request names, or
-    /// one that is yet to be found.
+    /// Resets the workflow to the point in the request or, if set, to the point that `to` selects.
     Reset {
         request: Box<ResetWorkflowExecutionRequest>,
         to: Option<ResetTo>,
     },
-    /// Begins a run with the history that another server has written.
+    /// Creates a run from a history that another server wrote.
     Import(Box<Import>),
     UpdateOptions(Box<UpdateWorkflowExecutionOptionsRequest>),
     PauseWorkflow(Box<PauseWorkflowExecutionRequest>),
     UnpauseWorkflow(Box<UnpauseWorkflowExecutionRequest>),
 
-    /// An update: waits for its stage, or for `timeout_ms`.
+    /// Sends an update, and waits for the requested stage or for `timeout_ms`.
     Update {
         request: Box<UpdateWorkflowExecutionRequest>,
         timeout_ms: u64,
     },
-    /// Waits for an update that was asked for before.
+    /// Waits for an update that an earlier request sent.
     PollUpdate {
         run_id: String,
         update_id: String,
         stage: Stage,
         timeout_ms: u64,
     },
-    /// An update of whatever run there is, or of one that is started for it.
+    /// Updates the open run, or starts a run and updates that.
     UpdateWithStart {
         start: Box<StartWorkflowExecutionRequest>,
         update: Box<UpdateWorkflowExecutionRequest>,
         timeout_ms: u64,
     },
 
-    // By task queues, on behalf of workers.
-    TakeWorkflowTask(TakeWorkflowTask),
-    TakeActivityTask(TakeActivityTask),
-    TakeQuery(TakeQuery),
-    /// The poll for which this task was taken had ended: no worker has seen it.
+    // From task queues, on behalf of workers.
+    StartWorkflowTask(StartWorkflowTask),
+    StartActivityTask(StartActivityTask),
+    StartQueryTask(StartQueryTask),
+    /// The poll that started this task was gone, so no worker received it.
     ReturnTask(TaskToken),
-    /// No worker polls the queue of this task: a sticky one, or, of a query that cannot wait, the normal one.
+    /// The task's queue has no poller. Sent for sticky queues, and for normal queues if a query is waiting.
     NoPoller {
         run_id: String,
         scheduled_event_id: i64,
         query: Option<u64>,
         sticky: bool,
-        /// For how long nobody has polled, if the query is rejected before its time is up.
+        /// The time since the last poll, if the query is to fail before its deadline.
         silence: Option<Duration>,
     },
 
-    // By workers.
+    // From workers.
     CompleteWorkflowTask {
         token: TaskToken,
         request: Box<RespondWorkflowTaskCompletedRequest>,
@@ -160,103 +159,103 @@ pub enum Request {
         identity: String,
     },
 
-    // By other workflows.
+    // From other workflows.
     Message(Box<Message>),
-    /// What became of a message that this run has sent.
+    /// The outcome of a message that this run sent.
     Delivered {
         run_id: String,
-        entity: Entity,
+        key: MessageKey,
         outcome: Outcome,
         /// The name of the receiver's namespace.
         namespace: String,
     },
 
-    /// Something of this workflow is due: timers, timeouts, retries, retention.
+    /// A deadline of this workflow is due: a timer, timeout, retry or retention.
     Wake,
 }
 
-/// What the cluster knows of the namespaces that the commands of a completion mean.
+/// The cluster metadata needed to execute the commands of a completion.
 #[derive(Clone, Debug, Default)]
 pub struct Namespaces {
-    /// The name of the workflow's own.
+    /// The name of the workflow's own namespace.
     pub own: String,
-    /// Ids by name.
+    /// Namespace ids, by name.
     pub ids: BTreeMap<String, String>,
-    /// Why the search attributes of a command, or its request to the system's endpoint, are rejected; by its place.
+    /// Validation errors for search attributes or for a request to the system endpoint, by command index.
     pub rejected_attributes: BTreeMap<usize, String>,
     /// The ids of Nexus endpoints that commands name, by name.
     pub endpoints: BTreeMap<String, String>,
-    /// The queues that the version of the worker has.
+    /// The task queues of the worker's deployment version.
     pub queues: BTreeSet<String>,
 }
 
-/// A point of a history that is found by what happened there.
+/// A reset point that is resolved from the history.
 #[derive(Clone, Debug, PartialEq)]
 pub enum ResetTo {
     /// The end of the first workflow task.
     FirstTask,
     /// The end of the last one.
     LastTask,
-    /// The first task that a build of the worker completed, in any run of the chain or in this one.
+    /// The first task that a worker build completed, in any run of the chain or only in this one.
     Build { id: String, current_run_only: bool },
 }
 
 type Payloads = everlog_proto::api::common::v1::Payloads;
 
-/// Which activity a worker means: the attempt it holds, or whichever runs under an id.
+/// A reference to an activity: an attempt by task token, or the current attempt by activity id.
 #[derive(Clone, Debug)]
 pub enum ActivityRef {
     Token(TaskToken),
     Id { run_id: String, activity_id: String },
 }
 
-/// A poller of this queue wants the offered task.
+/// A request from a task queue to record an offered workflow task as started.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct TakeWorkflowTask {
+pub struct StartWorkflowTask {
     pub run_id: String,
     pub scheduled_event_id: i64,
     pub attempt: i32,
     pub queue: String,
     pub identity: String,
     pub request_id: String,
-    /// The build of the worker that takes it, if it says so.
+    /// The worker's build id, or empty.
     pub build_id: String,
-    pub routed: Routed,
+    pub routing: TaskRouting,
 }
 
-/// The version of a worker that takes a task, and what its queue knows of versions.
+/// The deployment version of the polling worker, and the task queue's routing configuration.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct Routed {
+pub struct TaskRouting {
     pub version: Option<WorkerVersion>,
-    /// Where a task that is free to go anywhere would go, and the revision of that routing.
+    /// The version to which unpinned tasks are routed. `revision` is that of this routing.
     pub target: Option<WorkerVersion>,
     pub revision: i64,
-    /// The queue is not one of the version that the run is on: whoever polls there may have the task.
+    /// The task queue is not part of the run's deployment version, so any of its pollers may start the task.
     pub independent: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct TakeActivityTask {
+pub struct StartActivityTask {
     pub run_id: String,
     pub scheduled_event_id: i64,
     pub attempt: i32,
     pub stamp: u32,
     pub identity: String,
     pub request_id: String,
-    /// The build of the worker that takes it, if it says so.
+    /// The worker's build id, or empty.
     pub build_id: String,
-    pub routed: Routed,
+    pub routing: TaskRouting,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct TakeQuery {
+pub struct StartQueryTask {
     pub run_id: String,
     pub query: u64,
     pub queue: String,
     pub identity: String,
 }
 
-/// Why a workflow task ended without a completion.
+/// The reason why a workflow task ended without a completion.
 #[derive(Clone, Debug, PartialEq)]
 pub enum TaskEnd {
     Failed { cause: WorkflowTaskFailedCause },
@@ -264,7 +263,7 @@ pub enum TaskEnd {
 }
 
 impl Request {
-    /// Whether a client or a worker waits for what comes of it.
+    /// Whether a client or a worker waits for the reply.
     pub fn is_waited_for(&self) -> bool {
         !matches!(
             self,
@@ -297,9 +296,9 @@ impl Request {
             Request::UpdateOptions(_) => "update_options",
             Request::PauseWorkflow(_) => "pause_workflow",
             Request::UnpauseWorkflow(_) => "unpause_workflow",
-            Request::TakeWorkflowTask(_) => "take_workflow_task",
-            Request::TakeActivityTask(_) => "take_activity_task",
-            Request::TakeQuery(_) => "take_query",
+            Request::StartWorkflowTask(_) => "start_workflow_task",
+            Request::StartActivityTask(_) => "start_activity_task",
+            Request::StartQueryTask(_) => "start_query_task",
             Request::ReturnTask(_) => "return_task",
             Request::NoPoller { .. } => "no_poller",
             Request::CompleteWorkflowTask { .. } => "workflow_task",

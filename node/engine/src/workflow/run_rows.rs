@@ -1,4 +1,4 @@
-//! How runs lie in the tables: which rows a change writes.
+//! Storage layout of workflow runs: the rows that a change writes and deletes.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -9,9 +9,9 @@ use prost::Message;
 use crate::{
     base::{
         codec::{CodecError, Proto},
-        entity::{EntityKey, guarded},
+        entity::{EntityKey, catch_panic},
         key::WorkflowKey,
-        mutant::{self, Bug},
+        mutant::{self, Mutant},
         rows::{
             self, ApplyError, Kind, Rows, StoredState, check_version, current_key, execution_key,
             history_key, history_start, run_row, wake_key,
@@ -19,14 +19,14 @@ use crate::{
     },
     visibility::{Row as ListRow, index},
     workflow::{
-        apply::evolve_change,
+        apply::apply_change,
         execution::Execution,
         pending::{self, PendingRow},
         record::{Change, Event, InternalRecord, Record},
     },
 };
 
-/// Applies one committed change. If it does not fit, some of it may be written: the caller takes that back.
+/// Applies one committed change. On error it may be partly written, and the caller must roll it back.
 pub fn apply(rows: &mut impl Rows, change: &Change) -> Result<Arc<Execution>, ApplyError> {
     let before = rows.state::<Execution>(&execution_key(&change.run))?;
     let found = before.as_ref().map_or(0, |execution| execution.version);
@@ -35,8 +35,8 @@ pub fn apply(rows: &mut impl Rows, change: &Change) -> Result<Arc<Execution>, Ap
         Some(prepared) => prepared.clone(),
         None => {
             let mut execution = before.as_deref().cloned().unwrap_or_default();
-            evolve_change(&mut execution, change);
-            if mutant::is(Bug::ReplicaDiffers) {
+            apply_change(&mut execution, change);
+            if mutant::is(Mutant::ReplicaDiffers) {
                 execution.requests.signal_count = 0;
             }
             Arc::new(execution)
@@ -66,13 +66,15 @@ fn write(
     for events in in_rows(&events) {
         rows.put_new(history_key(run, events[0].event.event_id), history_bytes(events));
     }
-    let owed = (before.and_then(PendingRow::of), PendingRow::of(after));
-    match owed {
-        (None, Some(owed)) if !mutant::is(Bug::PendingRowMissing) => {
-            rows.put_new(run_row(Kind::Owed, run), owed.encode());
+    let row = (before.and_then(PendingRow::of), PendingRow::of(after));
+    match row {
+        (None, Some(row)) if !mutant::is(Mutant::PendingRowMissing) => {
+            rows.put_new(run_row(Kind::PendingTasks, run), row.encode());
         }
-        (Some(_), None) => rows.delete(run_row(Kind::Owed, run)),
-        (Some(before), Some(owed)) if before != owed => rows.put(run_row(Kind::Owed, run), owed.encode()),
+        (Some(_), None) => rows.delete(run_row(Kind::PendingTasks, run)),
+        (Some(before), Some(row)) if before != row => {
+            rows.put(run_row(Kind::PendingTasks, run), row.encode())
+        }
         _ => {}
     }
     let wakes = (before.and_then(pending::wake_at), pending::wake_at(after));
@@ -81,7 +83,7 @@ fn write(
             rows.delete(wake_key(old, run));
         }
         if let Some(new) = wakes.1
-            && !mutant::is(Bug::WakeRowMissing)
+            && !mutant::is(Mutant::WakeRowMissing)
         {
             rows.put_new(wake_key(new, run), wake_value(after));
         }
@@ -97,7 +99,7 @@ fn write(
     Ok(())
 }
 
-/// Memory that a written or deleted row takes in an apply, besides its value and a workflow id in its key.
+/// The memory that applying takes per written or deleted row, excluding its value and the workflow id in its key.
 const ROW_BYTES: usize = 256;
 
 /// Estimates the memory that [`apply`] and the event log take for a change, on the high side, without encoding
@@ -112,16 +114,16 @@ pub(crate) fn output_bytes(before: &Execution, after: &Execution) -> usize {
     let index = (index_rows(before) + index_rows(after)) * ROW_BYTES;
     // The payloads in a state are copies from its history, or are counted by `state_bytes`.
     let state = after.approximate_bytes() + after.history_bytes as usize + after.state_bytes();
-    // The event log has a copy of the row in lists, without the memo.
+    // The event log has a copy of the visibility row, without the memo.
     let listed = bytes(&after.visible.memo) + 2 * bytes(&after.visible.search_attributes);
     let deleted_rows = if after.deleted { after.history_length() as usize } else { 0 };
     index + state + listed + deleted_rows * (ROW_BYTES + after.workflow_id().len())
 }
 
-/// The rows by which a leader finds a run that wants something.
+/// The keys of the pending and wake-up rows, by which a leader finds a run that has work.
 pub(crate) fn waking(run: &Execution) -> impl Iterator<Item = Vec<u8>> {
-    let owed = pending::owes(run).then(|| run_row(Kind::Owed, run.key()));
-    owed.into_iter().chain(pending::wake_at(run).map(|at| wake_key(at, run.key())))
+    let row = pending::has_work(run).then(|| run_row(Kind::PendingTasks, run.key()));
+    row.into_iter().chain(pending::wake_at(run).map(|at| wake_key(at, run.key())))
 }
 
 /// Removes all rows of a run.
@@ -136,9 +138,9 @@ pub(crate) fn delete(
     }
     rows.delete(run_row(Kind::Execution, run));
     rows.delete_numbered(history_start(run));
-    // To remove a row that is not there would leave a tombstone, which each new leader reads.
-    if before.is_none_or(pending::owes) {
-        rows.delete(run_row(Kind::Owed, run));
+    // Deleting a missing row would leave a tombstone, which every new leader has to scan.
+    if before.is_none_or(pending::has_work) {
+        rows.delete(run_row(Kind::PendingTasks, run));
     }
     if let Some(before) = before {
         if let Some(wake) = pending::wake_at(before) {
@@ -156,11 +158,11 @@ pub(crate) fn event_of(record: &Record) -> Option<&Event> {
     }
 }
 
-/// A row of a history is read as a whole, so it ends with the event that crosses this bound. Only a reset
-/// writes so many events at once.
+/// A history row is read whole, so it ends with the event that exceeds this size. Only a reset writes this much at
+/// once.
 const HISTORY_ROW_BYTES_MAX: usize = 1 << 20;
 
-/// The events of one change as rows.
+/// Splits the events of one change into rows.
 pub(crate) fn in_rows<'a>(events: &'a [&'a Event]) -> impl Iterator<Item = &'a [&'a Event]> {
     let mut bytes = 0;
     events.chunk_by(move |before, _| {
@@ -171,7 +173,7 @@ pub(crate) fn in_rows<'a>(events: &'a [&'a Event]) -> impl Iterator<Item = &'a [
     })
 }
 
-/// Events as the API's `History` message has them: rows put end to end are a `History` again.
+/// Encodes events as the API's `History` message. Concatenated rows are again a valid `History`.
 fn history_bytes(events: &[&Event]) -> Vec<u8> {
     const EVENTS_FIELD: u8 = 1 << 3 | 2;
     let mut bytes = Vec::with_capacity(events.iter().map(|event| event.bytes.len() + 6).sum());
@@ -183,12 +185,12 @@ fn history_bytes(events: &[&Event]) -> Vec<u8> {
     bytes
 }
 
-/// The events of history rows, put end to end.
+/// Decodes concatenated history rows.
 pub fn decode_history(bytes: &[u8]) -> Result<everlog_proto::api::history::v1::History, prost::DecodeError> {
     everlog_proto::api::history::v1::History::decode(bytes)
 }
 
-/// The events of a history row from an id on, each with its bytes as they were written.
+/// Decodes the events of a history row from id `from` on, keeping their original bytes.
 pub fn events_of(mut row: &[u8], from: i64) -> Result<Vec<Event>, prost::DecodeError> {
     let mut events = Vec::new();
     while !row.is_empty() {
@@ -196,7 +198,7 @@ pub fn events_of(mut row: &[u8], from: i64) -> Result<Vec<Event>, prost::DecodeE
         prost::encoding::decode_key(&mut row)?;
         let length = prost::encoding::decode_varint(&mut row)? as usize;
         let Some((bytes, rest)) = row.split_at_checked(length) else {
-            // Cut short, which this says in its own words.
+            // The row is truncated; let the protobuf decoder produce the error.
             return decode_history(whole).map(|_| events);
         };
         row = rest;
@@ -208,9 +210,9 @@ pub fn events_of(mut row: &[u8], from: i64) -> Result<Vec<Event>, prost::DecodeE
     Ok(events)
 }
 
-/// A wake row says when it was written, by the clock of its time.
+/// The value of a wake-up row: the wall-clock time of the run's latest activity, to detect a clock rollback.
 pub fn wake_value(execution: &Execution) -> Vec<u8> {
-    execution.world_time(execution.latest).0.to_be_bytes().to_vec()
+    execution.wall_time(execution.latest).0.to_be_bytes().to_vec()
 }
 
 impl EntityKey for WorkflowKey {
@@ -232,14 +234,14 @@ impl EntityKey for WorkflowKey {
         changes.iter().try_for_each(|change| apply(rows, change).map(drop))
     }
 
-    fn waking(&self, rows: &impl Rows) -> Vec<Vec<u8>> {
+    fn wake_rows(&self, rows: &impl Rows) -> Vec<Vec<u8>> {
         executions(rows, self).iter().flat_map(|(_, run)| run.iter().flat_map(waking)).collect()
     }
 
     fn remove(&self, rows: &mut impl Rows) {
         for (key, run) in executions(rows, self) {
             if let Some(run) = run {
-                let _ = rows.attempt(|rows| guarded(|| delete(rows, Some(&run), &run)));
+                let _ = rows.attempt(|rows| catch_panic(|| delete(rows, Some(&run), &run)));
             }
             rows.delete(key);
         }
@@ -249,7 +251,7 @@ impl EntityKey for WorkflowKey {
     }
 }
 
-/// The runs of a workflow by the keys of their rows, each with its state if that is readable.
+/// The runs of a workflow: the row key of each, and its state if that can be decoded.
 fn executions(rows: &impl Rows, workflow: &WorkflowKey) -> Vec<(Vec<u8>, Option<Execution>)> {
     let from = rows::executions_start(workflow);
     let found = rows.scan(from.clone(), rows::end_of(&from));

@@ -1,8 +1,8 @@
-//! On which version of its workers a run is, and whether it stays there.
+//! The Worker Versioning state of a run: its deployment version and versioning behavior.
 //!
-//! A worker says with each workflow task that it completes of which version it is and how the workflow
-//! behaves: pinned to that version, or moving on with the deployment's current one. Somebody may override
-//! that by hand. Part of a run's state, changed by its events alone but for the revision of the routing.
+//! With each completed workflow task, the worker reports its version and the workflow's behavior: pinned to that
+//! version, or auto-upgrading to the deployment's current one. An operator can override this. Only history events
+//! change this part of the mutable state, except for the routing revision.
 
 use everlog_proto::api::{
     common::v1::Payload,
@@ -27,45 +27,45 @@ use crate::{
         shared::Shared,
     },
     deployment::{Placement, WorkerVersion, name::dotted_or_unversioned},
-    workflow::{execution::Execution, volatile::StartedTask},
+    workflow::{execution::Execution, leader_state::StartedTask},
 };
 
-/// Versions that a run remembers to have been on; the oldest are forgotten first.
+/// Maximum number of used versions that a run keeps; the oldest are dropped.
 const USED_VERSIONS_MAX: usize = 100;
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Versioning {
-    /// The API's `VersioningBehavior`, as the worker of the latest task said.
+    /// The API's `VersioningBehavior`, as reported with the latest completed task.
     pub behavior: i32,
-    /// Of the worker of the latest task, or what the run inherited.
+    /// The version of the worker that completed the latest task, or the inherited one.
     pub version: Option<WorkerVersion>,
-    pub by_hand: Option<Override>,
-    /// The deployment of the worker of the latest task; also of one that names it and has no version.
+    pub manual_override: Option<Override>,
+    /// The deployment name reported with the latest completed task. An unversioned worker may report one too.
     pub deployment: String,
-    /// Of the routing that led the run to its version.
+    /// The revision of the routing configuration that assigned the version.
     pub revision: i64,
     /// Versions that completed tasks of this run.
     pub used: Vec<WorkerVersion>,
-    /// The API's `ContinueAsNewVersioningBehavior` with which the run was begun.
+    /// The API's `ContinueAsNewVersioningBehavior` with which the run was started.
     pub began_as: i32,
 }
 
-/// What somebody wants instead of what the workers say.
+/// A versioning override, which takes precedence over the behavior that workers report.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Override {
     Pinned(WorkerVersion),
     AutoUpgrade,
-    /// Pinned until a workflow task is completed there.
+    /// Pinned until a workflow task completes on that version.
     Once(WorkerVersion),
 }
 
-/// An override as events have it, in whatever form it was given.
-pub fn newest_format_version(given: Option<&VersioningOverride>) -> Option<VersioningOverride> {
+/// Converts an override in any of the API's forms to the newest one, which events use.
+pub fn normalized_override(given: Option<&VersioningOverride>) -> Option<VersioningOverride> {
     Override::from_api(given).as_ref().map(Override::api)
 }
 
 impl Override {
-    /// None if nothing is overridden.
+    /// Parses an override. Returns `None` if it overrides nothing.
     #[allow(deprecated, reason = "histories may have the older form")]
     pub fn from_api(given: Option<&VersioningOverride>) -> Option<Override> {
         let given = given?;
@@ -95,7 +95,7 @@ impl Override {
         }
     }
 
-    /// As events have it.
+    /// The form used in events.
     pub fn api(&self) -> VersioningOverride {
         let r#override = Some(match self {
             Override::Pinned(version) => ApiOverride::Pinned(PinnedOverride {
@@ -110,8 +110,8 @@ impl Override {
         VersioningOverride { r#override, ..VersioningOverride::default() }
     }
 
-    /// As descriptions have it, for older clients too.
-    #[allow(deprecated, reason = "that is what older clients read")]
+    /// The form used in descriptions, which includes the deprecated fields for older clients.
+    #[allow(deprecated, reason = "older clients read these fields")]
     pub fn described(&self) -> VersioningOverride {
         let (behavior, pinned_version) = match self {
             Override::Pinned(version) => (VersioningBehavior::Pinned, version.dotted()),
@@ -123,18 +123,18 @@ impl Override {
 }
 
 impl Versioning {
-    /// How the run behaves, all things considered.
+    /// The effective behavior, including the override.
     pub fn behavior(&self) -> VersioningBehavior {
-        match &self.by_hand {
+        match &self.manual_override {
             Some(Override::Pinned(_) | Override::Once(_)) => VersioningBehavior::Pinned,
             Some(Override::AutoUpgrade) => VersioningBehavior::AutoUpgrade,
             None => VersioningBehavior::try_from(self.behavior).unwrap_or(VersioningBehavior::Unspecified),
         }
     }
 
-    /// On which version it is, all things considered.
+    /// The effective version, including the override.
     pub fn version(&self) -> Option<&WorkerVersion> {
-        match &self.by_hand {
+        match &self.manual_override {
             Some(Override::Pinned(version) | Override::Once(version)) => Some(version),
             _ => self.version.as_ref(),
         }
@@ -144,17 +144,22 @@ impl Versioning {
         self.behavior() == VersioningBehavior::Pinned
     }
 
-    /// Whether the run is with workers that have a version, or will be.
+    /// Whether the run is, or will be, processed by versioned workers.
     pub fn is_versioned(&self) -> bool {
         self.behavior() != VersioningBehavior::Unspecified
     }
 
-    /// What a run takes over that continues this one, or is its child.
+    /// The state that a successor or a child inherits.
     pub fn inherited(&self) -> Inherited {
         let version = self.version().cloned();
-        let by_hand = self.by_hand.clone().filter(|by_hand| matches!(by_hand, Override::Pinned(_)));
+        let manual_override = self
+            .manual_override
+            .clone()
+            .filter(|manual_override| matches!(manual_override, Override::Pinned(_)));
         match self.behavior() {
-            VersioningBehavior::Pinned => Inherited { pinned: version, by_hand, ..Inherited::default() },
+            VersioningBehavior::Pinned => {
+                Inherited { pinned: version, manual_override, ..Inherited::default() }
+            }
             VersioningBehavior::AutoUpgrade => {
                 let auto_upgrade = version.map(|version| (version, self.revision));
                 Inherited { auto_upgrade, ..Inherited::default() }
@@ -163,8 +168,8 @@ impl Versioning {
         }
     }
 
-    /// The same for a run that tries again: it stays where it is only if it did not choose that itself, and its
-    /// first task goes where that of this run went.
+    /// Sets the state that a retry inherits. It stays pinned only if this run inherited its pin, and its first task is
+    /// routed like this run's first task.
     pub fn put_for_retry(
         &self,
         start: &WorkflowExecutionStartedEventAttributes,
@@ -173,13 +178,13 @@ impl Versioning {
         let inherited = self.inherited();
         let pinned = inherited.pinned.filter(|_| start.inherited_pinned_version.is_some());
         let auto_upgrade = inherited.auto_upgrade.filter(|(_, revision)| *revision != 0);
-        Inherited { pinned, by_hand: inherited.by_hand, auto_upgrade }.put(retry);
+        Inherited { pinned, manual_override: inherited.manual_override, auto_upgrade }.put(retry);
         if let Some(info) = &mut retry.inherited_auto_upgrade_info {
             info.continue_as_new_initial_versioning_behavior = self.began_as;
         }
     }
 
-    /// What queues are told.
+    /// The routing constraints that task queues need.
     pub fn placement(&self, normal_queue: &str, is_first_task: bool) -> Placement {
         Placement {
             ramping: is_first_task
@@ -191,26 +196,26 @@ impl Versioning {
         }
     }
 
-    /// Whether a worker of this version may work on the run as it is.
+    /// Whether a worker of this version may process the run.
     pub fn admits(&self, worker: Option<&WorkerVersion>) -> bool {
         !self.is_pinned() || self.version() == worker
     }
 
     fn deployment(&self) -> &str {
-        match &self.by_hand {
+        match &self.manual_override {
             Some(Override::Pinned(version) | Override::Once(version)) => &version.deployment,
             _ => &self.deployment,
         }
     }
 }
 
-/// What a run takes over from the run that it continues, or from its parent.
+/// The versioning state that a run inherits from its predecessor or its parent.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Inherited {
     pub pinned: Option<WorkerVersion>,
-    /// With the revision of the routing that led there.
+    /// The version and its routing revision.
     pub auto_upgrade: Option<(WorkerVersion, i64)>,
-    pub by_hand: Option<Override>,
+    pub manual_override: Option<Override>,
 }
 
 impl Inherited {
@@ -227,13 +232,13 @@ impl Inherited {
                 source_deployment_revision_number: *revision,
                 ..InheritedAutoUpgradeInfo::default()
             });
-        attributes.versioning_override = self.by_hand.as_ref().map(Override::api);
+        attributes.versioning_override = self.manual_override.as_ref().map(Override::api);
     }
 
-    /// A pinned run may want its successor to move on.
-    pub fn moving_on(self, revision: i64) -> Inherited {
+    /// Converts an inherited pin to auto-upgrade, as continue-as-new may request.
+    pub fn upgrading(self, revision: i64) -> Inherited {
         let auto_upgrade = self.pinned.map(|version| (version, revision)).or(self.auto_upgrade);
-        Inherited { pinned: None, auto_upgrade, by_hand: self.by_hand }
+        Inherited { pinned: None, auto_upgrade, manual_override: self.manual_override }
     }
 }
 
@@ -245,7 +250,7 @@ pub fn started(shared: &mut Shared<Versioning>, attributes: &WorkflowExecutionSt
         return;
     }
     let versioning = &mut **shared;
-    versioning.by_hand = Override::from_api(attributes.versioning_override.as_ref());
+    versioning.manual_override = Override::from_api(attributes.versioning_override.as_ref());
     let inherited = attributes.inherited_auto_upgrade_info.as_ref();
     let (behavior, version) = match &attributes.inherited_pinned_version {
         Some(version) => (VersioningBehavior::Pinned, Some(version)),
@@ -262,14 +267,14 @@ pub fn started(shared: &mut Shared<Versioning>, attributes: &WorkflowExecutionSt
 }
 
 pub fn task_completed(shared: &mut Shared<Versioning>, attributes: &WorkflowTaskCompletedEventAttributes) {
-    // Most tasks change nothing of this, and the state before goes on sharing it.
+    // Most tasks change nothing here, so avoid a copy-on-write of the shared state.
     let mut versioning = (**shared).clone();
     versioning.behavior = attributes.versioning_behavior;
     versioning.deployment.clone_from(&attributes.worker_deployment_name);
     let version = attributes.deployment_version.as_ref().map(WorkerVersion::from_api);
     let is_versioned = attributes.versioning_behavior != VersioningBehavior::Unspecified as i32;
-    if matches!(&versioning.by_hand, Some(Override::Once(once)) if Some(once) == version.as_ref()) {
-        versioning.by_hand = None;
+    if matches!(&versioning.manual_override, Some(Override::Once(once)) if Some(once) == version.as_ref()) {
+        versioning.manual_override = None;
     }
     versioning.version = version.clone().filter(|_| is_versioned);
     if let Some(version) = version.filter(|version| !versioning.used.contains(version)) {
@@ -288,50 +293,50 @@ pub fn options_updated(
     attributes: &WorkflowExecutionOptionsUpdatedEventAttributes,
 ) {
     if attributes.unset_versioning_override {
-        versioning.by_hand = None;
+        versioning.manual_override = None;
     } else if attributes.versioning_override.is_some() {
-        versioning.by_hand = Override::from_api(attributes.versioning_override.as_ref());
+        versioning.manual_override = Override::from_api(attributes.versioning_override.as_ref());
     }
 }
 
-/// What a description says. A task that a worker of another version holds is a transition to that version.
-#[allow(deprecated, reason = "older clients read the texts")]
+/// The versioning info for descriptions. A task started by a worker of another version is reported as a transition.
+#[allow(deprecated, reason = "older clients read the version strings")]
 pub fn described(
     execution: &Execution,
-    held: Option<&StartedTask>,
+    task: Option<&StartedTask>,
 ) -> Option<WorkflowExecutionVersioningInfo> {
     let versioning = &execution.versioning;
     let moves_to =
-        held.filter(|held| !versioning.is_pinned() && held.version.as_ref() != versioning.version());
+        task.filter(|task| !versioning.is_pinned() && task.version.as_ref() != versioning.version());
     let is_plain = versioning.behavior == 0
         && versioning.revision == 0
-        && versioning.by_hand.is_none()
+        && versioning.manual_override.is_none()
         && versioning.used.is_empty();
     if is_plain && moves_to.is_none() {
         return None;
     }
-    let transition = moves_to.map(|held| DeploymentVersionTransition {
-        version: dotted_or_unversioned(held.version.as_ref()),
-        deployment_version: held.version.as_ref().map(WorkerVersion::api),
+    let transition = moves_to.map(|task| DeploymentVersionTransition {
+        version: dotted_or_unversioned(task.version.as_ref()),
+        deployment_version: task.version.as_ref().map(WorkerVersion::api),
     });
     Some(WorkflowExecutionVersioningInfo {
         behavior: versioning.behavior,
         version: versioning.version.as_ref().map(WorkerVersion::dotted).unwrap_or_default(),
         deployment_version: versioning.version.as_ref().map(WorkerVersion::api),
-        versioning_override: versioning.by_hand.as_ref().map(Override::described),
+        versioning_override: versioning.manual_override.as_ref().map(Override::described),
         version_transition: transition,
-        revision_number: moves_to.map_or(versioning.revision, |held| held.revision),
+        revision_number: moves_to.map_or(versioning.revision, |task| task.revision),
         continue_as_new_initial_versioning_behavior: versioning.began_as,
         ..WorkflowExecutionVersioningInfo::default()
     })
 }
 
-/// The deployment that a description names.
+/// The deployment name for descriptions.
 pub fn deployment_name(execution: &Execution) -> String {
     execution.versioning.deployment().to_owned()
 }
 
-/// The search attributes that tell of versions, and the builds that belong into `BuildIds`.
+/// The versioning search attributes, and the entry for `BuildIds`, if any.
 pub fn search_attributes(versioning: &Versioning) -> (Vec<(&'static str, Payload)>, Option<String>) {
     let mut shown = Vec::new();
     let mut show = |name, value: &str| shown.push((name, keyword(value)));

@@ -6,21 +6,21 @@ use std::collections::BTreeSet;
 use everlog_proto::cluster::{self as proto, StatusReply};
 use serde::{Deserialize, Serialize};
 
-/// How much a node may have lost. Later kinds are worse.
+/// The extent of a possible loss. Later variants are worse.
 #[derive(Clone, Copy, Debug, Deserialize, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum LossKind {
-    /// The directory is a copy, of an unknown age.
+    /// The directory is a copy of unknown age.
     Copied,
-    /// The last write of its log was damaged.
+    /// The last write of its log was damaged, and was truncated.
     Cut,
-    /// Other nodes know that it lacks something, or that another directory has taken its place.
+    /// Other nodes know that it lacks entries, or that another directory has replaced it.
     Stale,
     /// It was empty, or its store is quarantined.
     Total,
 }
 
-/// The reason why a node's data is taken for complete without proof.
+/// The reason why a node's data is accepted as complete without proof.
 #[derive(Clone, Copy, Debug, Deserialize, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Waiver {
@@ -30,37 +30,37 @@ pub enum Waiver {
     Operator,
 }
 
-/// A node may have lost what it had acknowledged.
+/// The record that a node may have lost writes or votes that it had acknowledged.
 #[derive(Clone, Debug, Deserialize, PartialEq, Eq, Serialize)]
 #[serde(deny_unknown_fields)]
 pub struct Loss {
     pub kind: LossKind,
     pub why: String,
-    /// Differs for each loss of each directory, so that a decision about one never applies to another.
+    /// Unique to each loss of each directory, so that a waiver for one never applies to another.
     pub id: String,
     pub waiver: Option<Waiver>,
-    /// The subdirectory with the damaged store, which is the node's last resort until it is refilled.
+    /// The subdirectory with the damaged store, which is the last resort until the node is refilled.
     pub quarantine: Option<String>,
 }
 
-/// The history that a cluster has had since it last went on under a [`Waiver`].
+/// The history of a cluster since it last continued under a [`Waiver`].
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Eq, Serialize)]
 #[serde(deny_unknown_fields)]
 pub struct Timeline {
     /// Its first Raft term, which also identifies it. 0 for the original timeline.
     pub term: u64,
-    /// The start tokens and loss ids of the nodes that it began with.
+    /// The incarnation tokens and loss ids of the nodes that it started with.
     pub members: BTreeSet<String>,
-    /// It began under [`Waiver::AllCopies`].
+    /// It started under [`Waiver::AllCopies`].
     pub is_of_copies: bool,
     /// The first term of the timeline before it.
     pub parent: u64,
-    /// By shard: term, leader and index of the last entry that any of its members had when it began.
+    /// By shard: term, leader and index of the last entry that any of its members had when it started.
     pub base: Vec<(u64, u64, u64)>,
 }
 
 impl Loss {
-    /// The loss as other nodes see it. A waiver counts for them once its timeline has begun.
+    /// Returns the loss as reported to other nodes. A waiver counts for them once its timeline has started.
     pub fn report(&self, timeline: &Timeline) -> proto::Loss {
         let kind = match self.kind {
             LossKind::Copied => proto::loss::Kind::Copied,
@@ -68,21 +68,21 @@ impl Loss {
             LossKind::Total => proto::loss::Kind::Total,
         };
         let accepted = self.waiver.is_some() && timeline.covers(self);
-        proto::Loss { kind: kind.into(), why: self.why.clone(), id: self.id.clone(), accepted }
+        proto::Loss { kind: kind.into(), reason: self.why.clone(), id: self.id.clone(), accepted }
     }
 }
 
 impl Timeline {
-    /// Whether the timeline began with the directory that has this loss.
+    /// Whether the timeline started with the directory that has this loss.
     pub fn covers(&self, loss: &Loss) -> bool {
         self.members.contains(&loss.id)
     }
 
-    /// Whether a node's data is part of this timeline: the node is in it, was there when it began, or has nothing that
-    /// it began without.
+    /// Whether a node's data is part of this timeline: the node is in it, or is in its parent and either was a member
+    /// at its start or has no entry beyond its base.
     pub fn continues(&self, status: &StatusReply) -> bool {
         let term = status.timeline.as_ref().map_or(0, |timeline| timeline.term);
-        let ids = [&status.start].into_iter().chain(status.loss.as_ref().map(|loss| &loss.id));
+        let ids = [&status.incarnation].into_iter().chain(status.loss.as_ref().map(|loss| &loss.id));
         let is_member = ids.into_iter().any(|id| self.members.contains(id));
         let is_prefix = status.groups.iter().zip(&self.base).all(|(view, base)| position(view) <= *base);
         term == self.term || (term == self.parent && (is_member || is_prefix))
@@ -98,7 +98,7 @@ impl Timeline {
         }
     }
 
-    /// The timeline that another node is in.
+    /// Returns the timeline that a node reports.
     pub fn of(status: &StatusReply) -> Timeline {
         let proto::Timeline { term, members, of_copies, parent, base } =
             status.timeline.clone().unwrap_or_default();
@@ -107,7 +107,7 @@ impl Timeline {
     }
 }
 
-/// The last entry of a log, in the order in which Raft compares logs.
+/// Returns the end of a log as (term, leader, index), the order in which Raft compares logs.
 pub fn position(view: &proto::GroupStatus) -> (u64, u64, u64) {
     view.last_log_id.map(|id| (id.term, id.node, id.index)).unwrap_or_default()
 }

@@ -1,7 +1,7 @@
-//! The log of a group, read in pieces that fit into one message.
+//! A group's log, with reads for replication limited in bytes.
 //!
-//! The library bounds a message by the number of its entries alone. Entries may be large, so what is
-//! read for a follower is also bounded by bytes: it ends with the entry that crosses the bound.
+//! openraft limits a message only by its number of entries. Entries can be large, so a read for a follower also stops
+//! after the entry that reaches `bytes_max`.
 
 use std::fmt::Debug;
 use std::io;
@@ -14,9 +14,9 @@ use openraft::{EntryPayload, OptionalSend, RaftLogReader};
 
 use super::C;
 
-/// Entries that are looked at together while the bytes are counted.
+/// Number of entries that are read at once while bytes are counted.
 const PIECE_ENTRIES: u64 = 32;
-/// What an entry weighs beside its payload.
+/// Estimated size of an entry without its payload.
 const ENTRY_BYTES: usize = 64;
 
 #[derive(Clone)]
@@ -48,7 +48,7 @@ impl RaftLogReader<C> for Bounded {
             }
             next += piece.len() as u64;
             for entry in piece {
-                bytes += weigh(&entry);
+                bytes += entry_bytes(&entry);
                 found.push(entry);
                 if bytes >= self.bytes_max {
                     return Ok(found);
@@ -99,7 +99,7 @@ impl RaftLogStorage<C> for Bounded {
     }
 }
 
-pub(super) fn weigh(entry: &EntryOf<C>) -> usize {
+pub(super) fn entry_bytes(entry: &EntryOf<C>) -> usize {
     ENTRY_BYTES
         + match &entry.payload {
             EntryPayload::Normal(payload) => payload.bytes.len(),

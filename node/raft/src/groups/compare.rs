@@ -1,8 +1,8 @@
-//! Members that applied the same entries have written the same rows. Each of them looks whether that is so.
+//! A consistency check: replicas that applied the same entries must have written the same rows.
 //!
-//! What a majority has written is right, since clients were answered from it. A member that has written something else
-//! is condemned by itself: its node ends, and the others fill it again after its next start. It does not matter
-//! whether memory, a processor or a bug of ours was at fault.
+//! Each node periodically compares the hashes of its writes, by span of entries, with those of the others. The quorum
+//! is right, since clients were answered from it. A replica that has diverged marks its own store as damaged: its node
+//! exits, and is refilled after its next start. The cause may be memory, a processor or a bug.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicU64;
@@ -16,10 +16,10 @@ use super::{Group, Groups};
 use crate::transport::Peers;
 use everlog_common::metrics::Metrics;
 
-/// Members of different releases may store the same thing in different bytes, so they are not compared.
+/// Different releases may encode the same state differently, so they are not compared.
 const RELEASE: &str = env!("CARGO_PKG_VERSION");
 
-/// What this member says of itself.
+/// Returns this node's hashes.
 pub(super) fn span_hashes(groups: &Groups, request: &SpanHashesRequest) -> SpanHashesReply {
     let since = request.since.iter().copied().chain(std::iter::repeat(0));
     let spans = groups.iter().zip(since).map(|(group, since)| {
@@ -32,18 +32,18 @@ pub(super) fn span_hashes(groups: &Groups, request: &SpanHashesRequest) -> SpanH
     SpanHashesReply { groups: spans.collect(), release: RELEASE.to_owned() }
 }
 
-/// Compares for ever.
-pub async fn compare_rows(groups: Groups, peers: Peers, every: Duration, metrics: &Metrics) {
+/// Compares the hashes once per `every`. Never returns.
+pub async fn check_consistency(groups: Groups, peers: Peers, every: Duration, metrics: &Metrics) {
     let differences = Counter::<u64, AtomicU64>::default();
-    let help = "Times that members were seen to have written different rows";
-    metrics.register(|registry| registry.register("everlog_rows_differ", help, differences.clone()));
+    let help = "Divergences between replicas that the consistency check has found";
+    metrics.register(|registry| registry.register("everlog_replica_divergences", help, differences.clone()));
     let me = peers.identity().node_id;
     let mut since = vec![0; groups.iter().count()];
     loop {
         tokio::time::sleep(every).await;
         let others = groups.members().into_keys().filter(|node| *node != me);
-        let asked = others.map(|node| peers.span_hashes(node, SpanHashesRequest { since: since.clone() }));
-        let answers: Vec<SpanHashesReply> = futures::future::join_all(asked)
+        let requests = others.map(|node| peers.span_hashes(node, SpanHashesRequest { since: since.clone() }));
+        let answers: Vec<SpanHashesReply> = futures::future::join_all(requests)
             .await
             .into_iter()
             .flatten()
@@ -53,11 +53,11 @@ pub async fn compare_rows(groups: Groups, peers: Peers, every: Duration, metrics
             let theirs: Vec<BTreeMap<u64, u64>> =
                 answers.iter().filter_map(|answer| spans(answer, at)).collect();
             let ours = groups.store().span_hashes(group.id(), since[at]);
-            let looked = look(group, &ours, &theirs);
-            since[at] = looked.since.unwrap_or(since[at]);
-            if let Some((span, verdict)) = looked.difference {
+            let comparison = compare(group, &ours, &theirs);
+            since[at] = comparison.since.unwrap_or(since[at]);
+            if let Some((span, verdict)) = comparison.difference {
                 differences.inc();
-                tell(group, span, verdict).await;
+                report(group, span, verdict).await;
             }
         }
     }
@@ -71,70 +71,68 @@ fn spans(answer: &SpanHashesReply, at: usize) -> Option<BTreeMap<u64, u64>> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Verdict {
     Same,
-    /// A majority of all voters has written something else.
-    WrongHere,
-    /// A majority has written the same as this member, and somebody has not.
-    WrongElsewhere,
+    /// A quorum of all voters has a different hash.
+    Diverged,
+    /// A quorum has this node's hash, and another member does not.
+    PeerDiverged,
     Undecided,
 }
 
-fn judge(ours: u64, theirs: &[u64], voters: usize) -> Verdict {
+fn decide(ours: u64, theirs: &[u64], voters: usize) -> Verdict {
     let count = |hash: u64| theirs.iter().filter(|their| **their == hash).count();
     if count(ours) == theirs.len() {
         return Verdict::Same;
     }
     if theirs.iter().any(|their| *their != ours && 2 * count(*their) > voters) {
-        return Verdict::WrongHere;
+        return Verdict::Diverged;
     }
-    if 2 * (count(ours) + 1) > voters { Verdict::WrongElsewhere } else { Verdict::Undecided }
+    if 2 * (count(ours) + 1) > voters { Verdict::PeerDiverged } else { Verdict::Undecided }
 }
 
 #[derive(Debug, Default)]
-struct Looked {
-    /// What comes before was compared with everybody.
+struct Comparison {
+    /// The first span that has not been compared with all voters.
     since: Option<u64>,
-    /// The first that was found.
+    /// The first span that differs.
     difference: Option<(u64, Verdict)>,
 }
 
-fn look(group: &Group, ours: &[SpanHash], theirs: &[BTreeMap<u64, u64>]) -> Looked {
+fn compare(group: &Group, ours: &[SpanHash], theirs: &[BTreeMap<u64, u64>]) -> Comparison {
     let voters = group.voters().len();
-    let mut looked = Looked::default();
+    let mut comparison = Comparison::default();
     for SpanHash { span, hash } in ours {
         let theirs: Vec<u64> = theirs.iter().filter_map(|their| their.get(span).copied()).collect();
-        let verdict = judge(*hash, &theirs, voters);
+        let verdict = decide(*hash, &theirs, voters);
         if verdict != Verdict::Same {
-            looked.difference = Some((*span, verdict));
-            // It is said once, unless more members may still tell who is right.
+            comparison.difference = Some((*span, verdict));
+            // Report it once, unless further members may still decide it.
             if verdict != Verdict::Undecided {
-                looked.since = Some(span + 1);
+                comparison.since = Some(span + 1);
             }
-            return looked;
+            return comparison;
         }
-        if theirs.len() + 1 >= voters && looked.since.is_none_or(|since| since == *span) {
-            looked.since = Some(span + 1);
+        if theirs.len() + 1 >= voters && comparison.since.is_none_or(|since| since == *span) {
+            comparison.since = Some(span + 1);
         }
     }
-    looked
+    comparison
 }
 
-async fn tell(member: &Group, span: u64, verdict: Verdict) {
+async fn report(member: &Group, span: u64, verdict: Verdict) {
     let group = member.id();
     match verdict {
         Verdict::Same => {}
-        Verdict::WrongElsewhere => {
-            tracing::error!(group, span, "a member has written other rows than this one and a majority");
+        Verdict::PeerDiverged => {
+            tracing::error!(group, span, "another replica's rows differ from those of a quorum");
         }
         Verdict::Undecided => {
-            tracing::error!(
-                group,
-                span,
-                "members have written different rows, and no majority tells which are right"
-            );
+            tracing::error!(group, span, "replicas have diverged, and no quorum agrees on the rows");
         }
-        Verdict::WrongHere => {
+        Verdict::Diverged => {
             member
-                .condemn(format!("most members have written other rows in group {group}, span {span}"))
+                .condemn(format!(
+                    "this replica's rows differ from those of a quorum in group {group}, span {span}"
+                ))
                 .await;
         }
     }
@@ -146,13 +144,13 @@ mod tests {
 
     #[test]
     fn a_quorum_of_all_voters_is_right() {
-        assert_eq!(judge(1, &[], 3), Verdict::Same);
-        assert_eq!(judge(1, &[1, 1], 3), Verdict::Same);
-        assert_eq!(judge(1, &[2, 2], 3), Verdict::WrongHere);
-        assert_eq!(judge(1, &[1, 2], 3), Verdict::WrongElsewhere);
-        assert_eq!(judge(1, &[2], 3), Verdict::Undecided);
-        assert_eq!(judge(1, &[2, 3], 3), Verdict::Undecided);
-        assert_eq!(judge(1, &[2, 2, 1], 5), Verdict::Undecided);
-        assert_eq!(judge(1, &[2, 2, 2, 1], 5), Verdict::WrongHere);
+        assert_eq!(decide(1, &[], 3), Verdict::Same);
+        assert_eq!(decide(1, &[1, 1], 3), Verdict::Same);
+        assert_eq!(decide(1, &[2, 2], 3), Verdict::Diverged);
+        assert_eq!(decide(1, &[1, 2], 3), Verdict::PeerDiverged);
+        assert_eq!(decide(1, &[2], 3), Verdict::Undecided);
+        assert_eq!(decide(1, &[2, 3], 3), Verdict::Undecided);
+        assert_eq!(decide(1, &[2, 2, 1], 5), Verdict::Undecided);
+        assert_eq!(decide(1, &[2, 2, 2, 1], 5), Verdict::Diverged);
     }
 }

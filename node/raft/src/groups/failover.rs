@@ -1,25 +1,25 @@
-//! A leader whose process has ended is replaced at once.
+//! Fast failover: a leader whose process has exited is replaced without an election timeout.
 //!
-//! Silence proves nothing, so it is waited out. But when the stream to a node breaks and its machine then rejects the
-//! connection, nobody listens there any more. Each follower who sees that stops holding to that leader, and they stand
-//! one after the other, beginning with another one in each group.
+//! Silence proves nothing, so it needs the timeout. But if the stream to a node breaks and a reconnect gets
+//! "connection refused", its process is gone. Each follower that sees this drops the leader's lease, and they campaign
+//! one after another, in an order that differs by group.
 //!
-//! They ask for pre-votes first. So a follower who is mistaken disturbs nobody while a majority holds to the leader.
-//! Safety needs none of this: no lease is trusted anywhere.
+//! They start with a pre-vote, so a mistaken follower cannot depose a leader that a quorum still follows. Safety does
+//! not depend on this module, or on any lease.
 
 use std::time::Duration;
 
 use super::{Group, Groups};
 use crate::transport::Peers;
 
-/// Before the first stands, the others get so long to find out the same.
+/// Delay before the first follower campaigns, so that the others notice the exit too.
 const NOTICED_WITHIN: Duration = Duration::from_millis(40);
-/// Then each has so long for its election.
-const TURN: Duration = Duration::from_millis(80);
-/// Each tries so often, with pauses that double. The ordinary timeouts run on meanwhile.
+/// Time that each follower gets for its election.
+const ELECTION_SLOT: Duration = Duration::from_millis(80);
+/// Number of attempts, with exponential backoff. The ordinary election timeouts keep running.
 const ROUNDS: u32 = 6;
 
-/// Watches the leaders of all groups, for ever.
+/// Watches the leaders of all groups. Never returns.
 pub async fn fail_over(groups: &Groups, peers: &Peers) {
     futures::future::join_all(groups.iter().map(|group| watch(group, peers))).await;
     std::future::pending().await
@@ -32,7 +32,7 @@ async fn watch(group: &Group, peers: &Peers) {
         let leader = leadership.borrow_and_update().leader;
         let replacing = async {
             if let Some((leader, link)) = leader.and_then(|leader| Some((leader, peers.link(leader).ok()?))) {
-                link.process_ended().await;
+                link.process_exited().await;
                 replace(group, leader).await;
             }
             std::future::pending().await
@@ -48,12 +48,12 @@ async fn watch(group: &Group, peers: &Peers) {
 async fn replace(group: &Group, leader: u64) {
     let mut others = group.voters();
     others.retain(|voter| *voter != leader);
-    let Some(place) = others.iter().position(|voter| *voter == group.me()) else { return };
-    let rank = (place as u64 + group.id()) % others.len() as u64;
-    group.end_lease(leader).await;
-    tokio::time::sleep(NOTICED_WITHIN + TURN * rank as u32).await;
+    let Some(index) = others.iter().position(|voter| *voter == group.me()) else { return };
+    let rank = (index as u64 + group.id()) % others.len() as u64;
+    group.drop_lease(leader).await;
+    tokio::time::sleep(NOTICED_WITHIN + ELECTION_SLOT * rank as u32).await;
     for round in 0..ROUNDS {
-        group.stand().await;
-        tokio::time::sleep(TURN * ((others.len() as u32) << round)).await;
+        group.campaign().await;
+        tokio::time::sleep(ELECTION_SLOT * ((others.len() as u32) << round)).await;
     }
 }

@@ -1,9 +1,12 @@
-//! A handle to one group.
+//! A handle to one Raft group: proposals, linearizable reads, leadership and its transfer.
+//!
+//! A background task derives [`Leadership`] from openraft's metrics. While openraft hangs on the disk, a view set from
+//! outside overrides it, until openraft reaches a later term.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use everlog_proto::cluster::{Configuration, GroupStatus};
@@ -16,6 +19,7 @@ use openraft::storage::RaftStateMachine as _;
 use openraft::{Instant as _, ReadPolicy, ServerState};
 use prometheus_client::metrics::{counter::Counter, gauge::Gauge};
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 use super::propose::{Applied, Pending, Proposal, ProposeError};
 use super::recovery::Trust;
@@ -23,22 +27,22 @@ use super::{C, wire};
 use everlog_common::limits::ENTRY_BYTES_MAX;
 use everlog_common::metrics::{Metrics, ShardLabel};
 
-/// How long a confirmed read may wait until this node has applied what was committed before it.
+/// Maximum wait of a confirmed read for this node to apply the read index.
 const READ_APPLY_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long the quorum may take to confirm a leader. The library gives up earlier by itself.
+/// Maximum wait for a quorum to confirm the leader. openraft normally gives up earlier.
 const READ_CONFIRM_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a transfer of leadership may take.
+/// Maximum duration of a leadership transfer.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
-/// Before it, workers get so long to finish short tasks, and the shard to write down the starts of the others.
+/// Time before a transfer in which workers finish short tasks, and the shard persists the starts of the others.
 const WIND_DOWN: Duration = Duration::from_millis(150);
-/// Then the proposals under way are waited for, so often and so long.
-const SETTLE_LOOKS_MAX: usize = 40;
-const SETTLE_LOOK_EVERY: Duration = Duration::from_millis(5);
-/// How long the library may take to hear that this node resigns.
+/// After that, proposals in flight are awaited with this many polls at this interval.
+const DRAIN_POLLS_MAX: usize = 40;
+const DRAIN_POLL_EVERY: Duration = Duration::from_millis(5);
+/// Maximum wait for openraft to accept a resignation.
 const RESIGN_TIMEOUT: Duration = Duration::from_millis(200);
-/// A voter that is further behind does not get the leadership: writes would wait for it to catch up.
+/// Maximum lag in entries of a transfer's target: writes would wait for it to catch up.
 const TRANSFER_LAG_MAX: u64 = 64;
-/// A voter that was silent for longer does not get it either.
+/// Maximum time since the last acknowledgement of a transfer's target.
 const TRANSFER_SILENCE_MAX: Duration = Duration::from_millis(1_500);
 
 pub(crate) type Raft = openraft::Raft<C, StateMachine>;
@@ -58,13 +62,13 @@ struct Inner {
     trust: Mutex<Trust>,
     is_healthy: AtomicBool,
     leadership: watch::Receiver<Leadership>,
-    /// What counts instead of the library's own view, which may stand still.
-    heard: watch::Sender<Option<Leadership>>,
-    handover: watch::Sender<Handover>,
-    one_handover: tokio::sync::Mutex<()>,
+    /// Overrides openraft's view, which is stale while the disk hangs.
+    view_override: watch::Sender<Option<Leadership>>,
+    transfer_phase: watch::Sender<TransferPhase>,
+    one_transfer: tokio::sync::Mutex<()>,
     rows_lock: tokio::sync::RwLock<AtomicU64>,
     noticed: Mutex<Option<Instant>>,
-    /// When this follower last heard its leader. The library's lease does not come back once it was ended.
+    /// Time of the last message from the leader. openraft's own lease is not renewed once it was dropped.
     followed: Mutex<Option<Instant>>,
     proposals: Counter,
     failed: Counter,
@@ -72,40 +76,40 @@ struct Inner {
     read_indexes: Counter,
 }
 
-/// Who leads a group, as far as this node knows.
+/// The leader of a group, as far as this node knows.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Leadership {
     pub leader: Option<u64>,
     pub term: u64,
-    /// This node leads in `term`, and has applied that term's first entry: it may decide.
+    /// This node is the leader in `term` and has applied that term's first entry, so it may serve.
     pub is_me: bool,
 }
 
 impl Leadership {
-    /// Whether this counts more than what the library knows of its latest term: there is a later one, or this node has
-    /// resigned in it.
-    fn counts_in(&self, term: u64) -> bool {
+    /// Whether this view overrides openraft's view of `term`: it has a later term, or this node has resigned in that
+    /// one.
+    fn overrides(&self, term: u64) -> bool {
         self.term > term || (self.term == term && self.leader.is_none())
     }
 }
 
-/// How far a planned change of the leader has come. Its steps spare callers an unknown outcome; safety needs none.
+/// The phase of a leadership transfer. The phases spare callers an unknown outcome; safety does not need them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum Handover {
+enum TransferPhase {
     #[default]
     None,
-    /// Nothing should begin that only this leader would know of.
+    /// No work should start that only this leader would know of.
     WindingDown,
     /// Callers should wait for the next leader.
     Closed,
 }
 
-/// Ends a handover, also one that is given up halfway.
-struct HandingOver<'a>(&'a watch::Sender<Handover>);
+/// Resets the phase when a transfer completes or is cancelled.
+struct TransferGuard<'a>(&'a watch::Sender<TransferPhase>);
 
-impl Drop for HandingOver<'_> {
+impl Drop for TransferGuard<'_> {
     fn drop(&mut self) {
-        self.0.send_replace(Handover::None);
+        self.0.send_replace(TransferPhase::None);
     }
 }
 
@@ -124,15 +128,15 @@ pub enum ReadError {
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TransferError {
-    #[error("this node does not lead group {group}; the leader is {leader:?}")]
+    #[error("this node is not the leader of group {group}; the leader is {leader:?}")]
     NotLeader { group: u64, leader: Option<u64> },
     #[error("node {to} is not a voter of group {group}")]
     NotAVoter { group: u64, to: u64 },
-    #[error("no voter of group {group} is ready to lead")]
-    NobodyReady { group: u64 },
+    #[error("no voter of group {group} is ready to become the leader")]
+    NoVoterReady { group: u64 },
     #[error("node {to} is {lag} entries behind in group {group}")]
     Behind { group: u64, to: u64, lag: u64 },
-    #[error("node {to} was not heard of lately")]
+    #[error("node {to} has not responded recently")]
     Silent { to: u64 },
     #[error("node {to} does not answer, or is about to stop")]
     Unwilling { to: u64 },
@@ -154,8 +158,8 @@ impl Group {
         let label = ShardLabel { shard: id };
         let (publish, leadership) = watch::channel(Leadership::default());
         let changes = metrics.raft.leader_changes.get_or_create(&label).clone();
-        let (heard, listen) = watch::channel(None);
-        tokio::spawn(follow_leadership(id, me, raft.clone(), tables.clone(), listen, publish, changes));
+        let (view_override, overridden) = watch::channel(None);
+        tokio::spawn(follow_leadership(id, me, raft.clone(), tables.clone(), overridden, publish, changes));
         let group = Self {
             inner: Arc::new(Inner {
                 id,
@@ -166,9 +170,9 @@ impl Group {
                 trust: Mutex::new(Trust::None),
                 is_healthy: true.into(),
                 leadership,
-                heard,
-                handover: watch::Sender::default(),
-                one_handover: Default::default(),
+                view_override,
+                transfer_phase: watch::Sender::default(),
+                one_transfer: Default::default(),
                 rows_lock: Default::default(),
                 noticed: Mutex::default(),
                 followed: Mutex::default(),
@@ -178,7 +182,7 @@ impl Group {
                 read_indexes: metrics.raft.read_indexes.get_or_create(&label).clone(),
             }),
         };
-        tokio::spawn(rest_alone(Arc::downgrade(&group.inner)));
+        tokio::spawn(pause_tick_when_alone(Arc::downgrade(&group.inner)));
         group
     }
 
@@ -186,9 +190,11 @@ impl Group {
         self.inner.id
     }
 
-    /// Puts an entry in line, to be appended only if this node leads in exactly this term. It is in
-    /// line when the call returns, so consecutive calls are appended in their order; the future is the
-    /// outcome. What waits at the same moment is appended, synced and sent as one batch.
+    /// Queues an entry, to be appended only if this node is the leader in exactly this term.
+    ///
+    /// The entry is queued when the call returns, so consecutive calls are appended in order. Entries that are queued
+    /// together are appended, synced and sent as one batch (group commit). The payload may have at most
+    /// [`ENTRY_BYTES_MAX`] bytes.
     pub fn propose(&self, term: u64, payload: Payload) -> Proposal {
         let inner = &*self.inner;
         inner.proposals.inc();
@@ -199,38 +205,34 @@ impl Group {
             );
         }
         if payload.bytes.len() > ENTRY_BYTES_MAX {
-            // It would be committed here and reach nobody.
+            // It could be appended here, but not replicated.
             return Proposal::rejected(ProposeError::NotProposed("it is too large"), inner.failed.clone());
         }
         let (responder, answer) = ProgressResponder::complete_only();
         let write =
             inner.raft.write(payload).responder(responder).with_leader(wire::leader_id(term, inner.me));
-        // Without the task's budget: it would stop a long run of proposals although there is room.
+        // Ignore tokio's cooperative budget, which would fail a long run of proposals although the queue has capacity.
         match tokio::task::coop::unconstrained(write.into_future()).now_or_never() {
             Some(Ok(())) => {
                 Proposal::waiting(answer, Pending::new(inner.pending.clone()), inner.failed.clone())
             }
             Some(Err(_)) => Proposal::rejected(ProposeError::Fatal, inner.failed.clone()),
-            // Dropped before it got a place in the queue: certainly not proposed.
+            // The future was dropped before the entry was queued, so it is certainly not proposed.
             None if self.stopped().is_some() => Proposal::rejected(ProposeError::Fatal, inner.failed.clone()),
-            None => {
-                Proposal::rejected(ProposeError::NotProposed("too many proposals wait"), inner.failed.clone())
-            }
+            None => Proposal::rejected(
+                ProposeError::NotProposed("the proposal queue is full"),
+                inner.failed.clone(),
+            ),
         }
     }
 
-    /// Puts several entries in line, next to each other.
-    pub fn propose_many(&self, term: u64, payloads: impl IntoIterator<Item = Payload>) -> Vec<Proposal> {
-        payloads.into_iter().map(|payload| self.propose(term, payload)).collect()
-    }
-
-    /// Confirms with a quorum that this node still leads, then waits until everything that was
-    /// committed before the call is applied here. A read after that is linearizable. One call serves
-    /// all reads of a turn; calls at the same moment share their round of messages.
+    /// Confirms with a quorum that this node is still the leader, then waits until it has applied everything that was
+    /// committed before the call (read index). A read after that is linearizable. One call can serve a batch of reads,
+    /// and concurrent calls share a round of messages.
     pub async fn read_index(&self) -> Result<u64, ReadError> {
         let inner = &*self.inner;
         inner.read_indexes.inc();
-        // It may still take itself for the only voter.
+        // A recovering node may wrongly consider itself the only voter.
         if self.trust() == Trust::None {
             return Err(ReadError::NoQuorum);
         }
@@ -257,22 +259,22 @@ impl Group {
         }
     }
 
-    /// Who leads, now and whenever it changes.
+    /// Returns a receiver of the current leader and its changes.
     pub fn leadership(&self) -> watch::Receiver<Leadership> {
         self.inner.leadership.clone()
     }
 
-    /// Hands the leadership to a voter that is able to take it at once. Returns when it has.
+    /// Transfers the leadership to a voter that is caught up. Returns when another node has become the leader.
     pub async fn transfer_leader(&self, to: u64) -> Result<(), TransferError> {
         let group = self.inner.id;
-        let _one_at_a_time = self.inner.one_handover.lock().await;
+        let _one_at_a_time = self.inner.one_transfer.lock().await;
         let seen = *self.inner.leadership.borrow();
-        self.may_hand_over(to)?;
+        self.check_transfer(to)?;
         if to == self.inner.me {
             return Ok(());
         }
-        let _handing_over = self.wind_down().await;
-        self.may_hand_over(to)?;
+        let _guard = self.wind_down().await;
+        self.check_transfer(to)?;
         self.inner.raft.trigger().transfer_leader(to).await.map_err(|_| TransferError::Fatal { group })?;
         let mut leadership = self.inner.leadership.clone();
         let moved = leadership.wait_for(|now| now.term > seen.term && now.leader.is_some());
@@ -284,109 +286,109 @@ impl Group {
         }
     }
 
-    async fn wind_down(&self) -> HandingOver<'_> {
-        let handing_over = HandingOver(&self.inner.handover);
-        handing_over.0.send_replace(Handover::WindingDown);
+    async fn wind_down(&self) -> TransferGuard<'_> {
+        let guard = TransferGuard(&self.inner.transfer_phase);
+        guard.0.send_replace(TransferPhase::WindingDown);
         tokio::time::sleep(WIND_DOWN).await;
-        handing_over.0.send_replace(Handover::Closed);
-        for _ in 0..SETTLE_LOOKS_MAX {
-            tokio::time::sleep(SETTLE_LOOK_EVERY).await;
+        guard.0.send_replace(TransferPhase::Closed);
+        for _ in 0..DRAIN_POLLS_MAX {
+            tokio::time::sleep(DRAIN_POLL_EVERY).await;
             if self.inner.pending.get() == 0 {
                 break;
             }
         }
-        handing_over
+        guard
     }
 
-    /// Returns when no handover is under way.
-    pub async fn steady(&self) {
+    /// Returns when no transfer is in progress.
+    pub async fn transfer_finished(&self) {
         // The sender lives in `self`.
-        let _ = self.inner.handover.subscribe().wait_for(|handover| *handover == Handover::None).await;
+        let _ = self.inner.transfer_phase.subscribe().wait_for(|phase| *phase == TransferPhase::None).await;
     }
 
     /// Whether callers should wait for the next leader.
     pub fn is_closed(&self) -> bool {
-        *self.inner.handover.borrow() == Handover::Closed
+        *self.inner.transfer_phase.borrow() == TransferPhase::Closed
     }
 
-    /// Settles whether this node may be elected. False if it is to be silent as a leader, since it has resigned.
-    pub(super) fn may_lead(&self, may_be_elected: bool) -> bool {
-        let speaks = !self.has_resigned();
+    /// Sets whether this node may campaign. Returns false if its heartbeats stay off, because it has resigned.
+    pub(super) fn set_eligible(&self, may_be_elected: bool) -> bool {
+        let sends_heartbeats = !self.has_resigned();
         self.inner.is_healthy.store(may_be_elected, Ordering::Relaxed);
         let runtime = self.inner.raft.runtime_config();
-        runtime.elect(self.may_stand());
-        runtime.heartbeat(speaks);
-        speaks
+        runtime.elect(self.may_campaign());
+        runtime.heartbeat(sends_heartbeats);
+        sends_heartbeats
     }
 
-    /// Stops leading, and tells a voter to take over. Nothing here waits for this node's disk, and if the library
-    /// does, its silence makes the others elect one of them.
+    /// Steps down, and asks a voter to take over. This does not wait for the disk. If openraft does, the missing
+    /// heartbeats make the others elect a leader.
     pub(super) async fn resign(&self, to: u64) {
         let term = self.inner.leadership.borrow().term;
-        // For good in this term: what was proposed may still be on its way, and a leader that came back to it would
-        // decide without knowing.
-        self.hear(Leadership { leader: None, term, is_me: false });
+        // Final for this term: proposals may be in flight, and a leader that resumed would serve without knowing their
+        // outcome.
+        self.override_leadership(Leadership { leader: None, term, is_me: false });
         self.inner.raft.runtime_config().heartbeat(false);
         let trigger = self.inner.raft.trigger();
-        // Not told in time, it is silent all the same.
+        // If this times out, the heartbeats are off all the same.
         let _ = tokio::time::timeout(RESIGN_TIMEOUT, trigger.transfer_leader(to)).await;
     }
 
-    /// Lets this follower vote for others than its leader, until it hears that one again.
-    pub(super) async fn end_lease(&self, leader: u64) {
+    /// Lets this follower vote for other candidates, until it receives from `leader` again.
+    pub(super) async fn drop_lease(&self, leader: u64) {
         let vote = self.vote();
         if vote.committed && wire::vote_node(&vote) == leader {
             *self.inner.followed.lock().unwrap_or_else(PoisonError::into_inner) = None;
-            // The library ends a lease only for a transfer. One from the leader to itself does nothing else.
+            // openraft drops a lease only for a transfer. A transfer from the leader to itself has no other effect.
             let transfer = TransferLeaderRequest::new(vote, leader, None);
-            // A group that has stopped ends the node.
+            // This fails only if the group has stopped, which makes the node exit.
             let _ = self.inner.raft.handle_transfer_leader(transfer).await;
         }
     }
 
-    /// Notes entries or a heartbeat that come with this vote.
+    /// Renews the lease on receiving entries or a heartbeat with this vote.
     pub(super) fn renew_lease(&self, vote: &openraft::type_config::alias::VoteOf<C>) {
         if *vote == self.vote() {
             *self.inner.followed.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
         }
     }
 
-    /// Whether this follower has heard its leader so lately that it grants no pre-vote.
+    /// Whether this follower has received from its leader too recently to grant a pre-vote.
     pub(super) fn has_lease(&self) -> bool {
         let lease = Duration::from_millis(self.inner.raft.config().election_timeout_min);
         let followed = *self.inner.followed.lock().unwrap_or_else(PoisonError::into_inner);
         followed.is_some_and(|at| at.elapsed() < lease)
     }
 
-    /// Asks for pre-votes now, if this node may be elected and holds to no leader.
-    pub(super) async fn stand(&self) {
-        if self.may_stand() {
+    /// Starts a pre-vote now, if this node may campaign and has no leader with a lease.
+    pub(super) async fn campaign(&self) {
+        if self.may_campaign() {
             let _ = self.inner.raft.trigger().elect(true).await;
         }
     }
 
-    /// Whether this node gave up the leadership of the term that it still knows as the latest.
+    /// Whether this node has resigned in the latest term that openraft knows.
     fn has_resigned(&self) -> bool {
         let term = self.inner.raft.metrics().borrow_watched().current_term;
-        self.inner.heard.borrow().is_some_and(|heard| heard.leader.is_none() && heard.counts_in(term))
+        self.inner.view_override.borrow().is_some_and(|view| view.leader.is_none() && view.overrides(term))
     }
 
-    /// Believes another node about who leads, if that is news.
-    pub(super) fn hear(&self, said: Leadership) {
-        self.inner.heard.send_if_modified(|heard| {
-            let is_news = heard.is_none_or(|heard| said.term > heard.term);
-            if is_news {
-                *heard = Some(said);
+    /// Overrides openraft's view of the leader, unless an override of this term or a later one exists.
+    pub(super) fn override_leadership(&self, view: Leadership) {
+        self.inner.view_override.send_if_modified(|current| {
+            let is_newer = current.is_none_or(|before| view.term > before.term);
+            if is_newer {
+                *current = Some(view);
             }
-            is_news
+            is_newer
         });
     }
 
-    /// Whether this node leads and a voter is close enough to take the leadership without a pause.
+    /// Checks that this node is the leader, and that `to` is a voter that can take over without delay.
     ///
-    /// The library stops writing and sending heartbeats as soon as a transfer starts, and does not take
-    /// that back: whoever could not take over costs the group an election. So look first.
-    pub fn may_hand_over(&self, to: u64) -> Result<(), TransferError> {
+    /// openraft irrevocably stops writes and heartbeats when a transfer starts, so a failed transfer costs the group an
+    /// election.
+    pub fn check_transfer(&self, to: u64) -> Result<(), TransferError> {
         let group = self.inner.id;
         let leader = self.inner.leadership.borrow().leader;
         if leader != Some(self.inner.me) {
@@ -406,14 +408,14 @@ impl Group {
         if lag > TRANSFER_LAG_MAX {
             return Err(TransferError::Behind { group, to, lag });
         }
-        let heard = metrics.heartbeat.as_ref().and_then(|all| all.get(&to)).cloned().flatten();
-        match heard {
+        let acknowledged = metrics.heartbeat.as_ref().and_then(|all| all.get(&to)).cloned().flatten();
+        match acknowledged {
             Some(at) if at.elapsed() <= TRANSFER_SILENCE_MAX => Ok(()),
             _ => Err(TransferError::Silent { to }),
         }
     }
 
-    /// The voters but this node, the furthest ahead first.
+    /// Returns the other voters, the most advanced first.
     pub fn successors(&self) -> Vec<u64> {
         let metrics = self.inner.raft.metrics();
         let metrics = metrics.borrow_watched();
@@ -427,7 +429,7 @@ impl Group {
         voters
     }
 
-    /// The voters of the group in the order of their numbers.
+    /// Returns the voters, sorted by id.
     pub fn voters(&self) -> Vec<u64> {
         let metrics = self.inner.raft.metrics();
         let mut voters: Vec<u64> =
@@ -437,14 +439,14 @@ impl Group {
         voters
     }
 
-    /// All nodes of the group and where they are.
+    /// Returns the voters and learners with their addresses.
     pub fn members(&self) -> BTreeMap<u64, Member> {
         let metrics = self.inner.raft.metrics();
         let metrics = metrics.borrow_watched();
         metrics.membership_config.nodes().map(|(id, member)| (*id, member.clone())).collect()
     }
 
-    /// How far each other node is behind, if this node leads.
+    /// Returns each other member's lag in entries. Empty unless this node is the leader.
     pub fn peer_lag(&self) -> Vec<(u64, u64)> {
         let metrics = self.inner.raft.metrics();
         let metrics = metrics.borrow_watched();
@@ -461,7 +463,7 @@ impl Group {
             .collect()
     }
 
-    /// Everything an operator wants to know.
+    /// Returns the state of the group for operators.
     pub fn status(&self) -> GroupStatus {
         let metrics = self.inner.raft.metrics();
         let metrics = metrics.borrow_watched();
@@ -470,13 +472,14 @@ impl Group {
         };
         let membership = metrics.membership_config.membership();
         let leadership = *self.inner.leadership.borrow();
-        let heard = self.inner.heard.borrow().filter(|heard| heard.counts_in(metrics.current_term));
+        let view_override =
+            self.inner.view_override.borrow().filter(|view| view.overrides(metrics.current_term));
         GroupStatus {
             group: self.inner.id,
             role: match (&metrics.running_state, metrics.state) {
                 (Err(_), _) => "stopped",
                 (Ok(()), _) if self.is_observer() => "observer",
-                (Ok(()), ServerState::Leader) if heard.is_some() => "follower",
+                (Ok(()), ServerState::Leader) if view_override.is_some() => "follower",
                 (Ok(()), ServerState::Leader) => "leader",
                 (Ok(()), ServerState::Follower) => "follower",
                 (Ok(()), ServerState::Candidate) => "candidate",
@@ -484,8 +487,8 @@ impl Group {
                 (Ok(()), ServerState::Shutdown) => "stopped",
             }
             .to_owned(),
-            leader: heard.map_or(metrics.current_leader, |heard| heard.leader).unwrap_or_default(),
-            term: heard.map_or(metrics.current_term, |heard| heard.term),
+            leader: view_override.map_or(metrics.current_leader, |view| view.leader).unwrap_or_default(),
+            term: view_override.map_or(metrics.current_term, |view| view.term),
             last_log_index: metrics.last_log_index.unwrap_or_default(),
             commit_index: index(&metrics.cluster_committed).max(index(&metrics.local_committed)),
             applied_index: index(&metrics.last_applied),
@@ -502,15 +505,15 @@ impl Group {
         }
     }
 
-    /// Why the group has stopped, if it has.
+    /// Returns the error that stopped the group, if any.
     pub fn stopped(&self) -> Option<String> {
         let metrics = self.inner.raft.metrics();
         let metrics = metrics.borrow_watched();
         metrics.running_state.as_ref().err().map(ToString::to_string)
     }
 
-    /// The hash of all rows of the group, and the index that they reflect. Nothing is applied to the
-    /// group meanwhile, so members can be compared; it takes as long as reading all rows does.
+    /// Returns the applied index and the hash of all rows at that index, for comparing replicas. This scans all rows of
+    /// the group, and blocks applying meanwhile.
     pub async fn state_hash(&self) -> Result<(u64, Bytes), ProposeError> {
         let tables = self.inner.tables.clone();
         let ranges = self.inner.machine.ranges(self.inner.id);
@@ -525,29 +528,29 @@ impl Group {
         hashed.await.map_err(|_| ProposeError::Fatal)?.map_err(|_| ProposeError::Fatal)
     }
 
-    /// Takes a snapshot now, whatever the policy says.
+    /// Triggers a snapshot, regardless of the policy.
     pub async fn snapshot(&self) -> Result<(), ProposeError> {
         self.inner.raft.trigger().snapshot().await.map_err(|_| ProposeError::Fatal)
     }
 
-    /// Removes entries up to the index from the log, as far as they are in a snapshot.
+    /// Triggers a purge of the log up to this index, as far as a snapshot covers it.
     pub async fn purge(&self, upto: u64) -> Result<(), ProposeError> {
         self.inner.raft.trigger().purge_log(upto).await.map_err(|_| ProposeError::Fatal)
     }
 
-    /// How long ago a quorum last confirmed this leader; `None` if it does not lead.
+    /// Returns the time since a quorum last acknowledged this leader; `None` on other nodes.
     pub fn quorum_age(&self) -> Option<Duration> {
         let metrics = self.inner.raft.metrics();
         let metrics = metrics.borrow_watched();
         metrics.last_quorum_acked.as_ref().map(|at| at.elapsed())
     }
 
-    /// Whether this node has none of the group's rows, see [`super::observer`].
+    /// Whether this node is an observer of the group: it has none of its rows.
     pub fn is_observer(&self) -> bool {
-        self.inner.tables.is_hollow(self.inner.id)
+        self.inner.tables.is_metadata_only(self.inner.id)
     }
 
-    /// How long ago this observer last heard of a leader that has a quorum.
+    /// Returns the time since this observer last learned of a leader with a quorum.
     pub fn notice_age(&self) -> Option<Duration> {
         self.inner.noticed.lock().unwrap_or_else(PoisonError::into_inner).map(|at| at.elapsed())
     }
@@ -556,17 +559,17 @@ impl Group {
         *self.inner.noticed.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
     }
 
-    /// Shared by all that bring entries or rows, and held alone to give the rows up. It has the greatest commit
-    /// index that came with entries.
+    /// The lock that is held shared to add entries or rows, and exclusively to drop the rows. It guards the highest
+    /// commit index that came with entries.
     pub(super) fn rows_lock(&self) -> &tokio::sync::RwLock<AtomicU64> {
         &self.inner.rows_lock
     }
 
-    /// Stops the store for good, since its rows are wrong. The node is refilled after its next start.
+    /// Marks the store as damaged, because its rows are wrong. The node exits, and is refilled after its next start.
     pub(super) async fn condemn(&self, why: String) {
         let tables = self.inner.tables.clone();
-        // If that fails, the next start finds the same.
-        let _ = tokio::task::spawn_blocking(move || tables.condemn(&why)).await;
+        // If this fails, the next start detects the same problem.
+        let _ = tokio::task::spawn_blocking(move || tables.fail_as_diverged(&why)).await;
     }
 
     pub(super) fn me(&self) -> u64 {
@@ -577,7 +580,8 @@ impl Group {
         self.inner.raft.server_metrics().borrow_watched().vote
     }
 
-    /// Waits for a proposal, and says when each node had it on its disk, as far as that is known by then.
+    /// Awaits a proposal, and also returns when the leader learned that each node had persisted it. Nodes that had not
+    /// by then are missing.
     pub async fn timed(
         &self,
         proposal: Proposal,
@@ -588,7 +592,7 @@ impl Group {
             tokio::select! {
                 biased;
                 Ok(()) = metrics.changed() => {
-                    seen.push((SystemTime::now(), metrics.borrow_and_update().replication.clone()));
+                    seen.push((everlog_common::traces::now(), metrics.borrow_and_update().replication.clone()));
                 }
                 outcome = &mut proposal => break outcome,
             }
@@ -605,18 +609,18 @@ impl Group {
         (outcome, durable)
     }
 
-    /// What this member may do in the group.
+    /// Returns what this member may do in the group.
     pub(super) fn trust(&self) -> Trust {
         *self.inner.trust.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn may_stand(&self) -> bool {
+    fn may_campaign(&self) -> bool {
         self.trust() == Trust::Full && self.inner.is_healthy.load(Ordering::Relaxed)
     }
 
     pub(super) fn set_trust(&self, trust: Trust) {
         *self.inner.trust.lock().unwrap_or_else(PoisonError::into_inner) = trust;
-        self.inner.raft.runtime_config().elect(self.may_stand());
+        self.inner.raft.runtime_config().elect(self.may_campaign());
     }
 
     pub(super) fn raft(&self) -> &Raft {
@@ -635,7 +639,7 @@ fn hash_rows(tables: &Tables, ranges: Vec<KeyRange>) -> Bytes {
     for KeyRange { from, to } in ranges {
         for (key, value) in tables.scan(from, to) {
             let value = value.to_bytes();
-            // With their lengths, so that no two different rows look alike.
+            // The lengths make the encoding unambiguous.
             hash.update(&(key.len() as u64).to_le_bytes());
             hash.update(&key);
             hash.update(&(value.len() as u64).to_le_bytes());
@@ -645,14 +649,14 @@ fn hash_rows(tables: &Tables, ranges: Vec<KeyRange>) -> Bytes {
     Bytes::copy_from_slice(&hash.digest128().to_be_bytes())
 }
 
-/// A leader that is the only member sends no heartbeats and waits for no election. The library's clock, which
-/// wakes a core 25 times a second for each group, stands still meanwhile.
-async fn rest_alone(group: Weak<Inner>) {
+/// Disables openraft's tick, which fires 25 times a second per group, while the leader is the only member: it then
+/// needs neither heartbeats nor election timeouts.
+async fn pause_tick_when_alone(group: Weak<Inner>) {
     let watched = group.upgrade().map(|inner| (inner.leadership.clone(), inner.raft.server_metrics()));
     let Some((mut leadership, mut server)) = watched else { return };
     loop {
         let is_me = leadership.borrow_and_update().is_me;
-        // The handle would keep the group alive after everyone else has let go of it.
+        // A strong handle across the wait would keep the group alive.
         match group.upgrade() {
             None => return,
             Some(inner) => {
@@ -661,7 +665,7 @@ async fn rest_alone(group: Weak<Inner>) {
                 group.inner.raft.runtime_config().tick(!is_alone);
             }
         }
-        // The members may change, or the leader.
+        // Wait for a change of the members or the leader.
         let changed = tokio::select! {
             changed = leadership.changed() => changed.is_ok(),
             changed = server.changed() => changed.is_ok(),
@@ -672,19 +676,19 @@ async fn rest_alone(group: Weak<Inner>) {
     }
 }
 
-/// Publishes who leads. Leading counts from the moment the term's own first entry is applied.
+/// Publishes [`Leadership`]. This node counts as the leader once it has applied the first entry of its term.
 async fn follow_leadership(
     id: u64,
     me: u64,
     raft: Raft,
     tables: Tables,
-    mut heard: watch::Receiver<Option<Leadership>>,
+    mut view_override: watch::Receiver<Option<Leadership>>,
     publish: watch::Sender<Leadership>,
     changes: Counter,
 ) {
     let mut server = raft.server_metrics();
     let mut applied = raft.watch_apply_progress();
-    // The handle would keep the group alive after everyone else has let go of it.
+    // The handle would keep the group alive.
     drop(raft);
     let mut without_since = Instant::now();
     loop {
@@ -697,8 +701,8 @@ async fn follow_leadership(
             (now.current_leader, wire::vote_term(&now.vote), elected)
         };
         let caught_up = applied.get().is_some_and(|log_id| wire::term(&log_id) == term);
-        let own = Leadership { leader, term, is_me: elected && caught_up && !tables.is_hollow(id) };
-        let next = heard.borrow_and_update().filter(|heard| heard.counts_in(term)).unwrap_or(own);
+        let own = Leadership { leader, term, is_me: elected && caught_up && !tables.is_metadata_only(id) };
+        let next = view_override.borrow_and_update().filter(|view| view.overrides(term)).unwrap_or(own);
         publish.send_if_modified(|before| {
             if before.leader != next.leader && next.leader.is_some() {
                 changes.inc();
@@ -714,7 +718,7 @@ async fn follow_leadership(
         let changed = tokio::select! {
             changed = server.changed() => changed.is_ok(),
             changed = applied.changed(), if elected && !caught_up => changed.is_ok(),
-            Ok(()) = heard.changed() => true,
+            Ok(()) = view_override.changed() => true,
         };
         if !changed {
             publish.send_replace(Leadership { leader: None, term, is_me: false });

@@ -1,4 +1,6 @@
-//! Messages of other nodes, on their way to the groups.
+//! Dispatch of Raft messages from other nodes to the groups.
+//!
+//! This is where [`Trust`] is enforced: a recovering member accepts no entries and grants no votes until it may.
 
 use everlog_proto::cluster as proto;
 use everlog_proto::cluster::raft_message::Body;
@@ -21,8 +23,8 @@ impl Inbox for Groups {
             return futures::future::ready(Body::Rejected(why)).boxed();
         };
         let mut answer = handle(from, group.clone(), body).boxed();
-        // The first step of the future puts the message in the group's line. It is taken here, before
-        // the next message of the same stream is looked at, whatever is left of the task's budget.
+        // The first poll queues the message in the group. Do it here, regardless of tokio's cooperative budget, to keep
+        // the order of the stream.
         match tokio::task::coop::unconstrained(&mut answer).now_or_never() {
             Some(done) => futures::future::ready(done).boxed(),
             None => answer,
@@ -49,29 +51,29 @@ async fn handle(from: u64, group: Group, body: Body) -> Body {
     }
 }
 
-/// Why a member that is recovering rejects a message.
-pub(super) const RECOVERING: &str = "this node is recovering, and does not know yet what it has promised";
+/// The error with which a recovering member rejects a message.
+pub(super) const RECOVERING: &str = "this node is recovering, and does not vote or accept entries yet";
 
 async fn answer(from: u64, group: &Group, body: Body) -> Result<Body, String> {
     let (raft, trust) = (group.raft(), group.trust());
     let malformed = |error: wire::Error| error.to_string();
     let stopped = |error: &dyn std::fmt::Display| format!("the group has stopped: {error}");
     match body {
-        // An observer acknowledges nothing, and needs its notices to learn whom it has to ask.
+        // An observer acknowledges nothing, and needs notices to learn which voters to survey.
         Body::Notice(_) if trust == Trust::None && !group.is_observer() => Err(RECOVERING.to_owned()),
         Body::Append(_) if trust == Trust::None => Err(RECOVERING.to_owned()),
         Body::Transfer(_) if trust != Trust::Full => Err(RECOVERING.to_owned()),
         Body::Append(append) => {
-            let request = wire::append_back(append).map_err(malformed)?;
+            let request = wire::parse_append(append).map_err(malformed)?;
             group.renew_lease(&request.vote);
             observer::append(group, request).await.map(wire::append_reply)
         }
-        Body::Notice(notice) => observer::hear(group, notice).await,
+        Body::Notice(notice) => observer::handle_notice(group, notice).await,
         Body::Vote(vote) => {
             let pre_vote = vote.pre_vote;
-            let request = wire::vote_request_back(vote).map_err(malformed)?;
+            let request = wire::parse_vote_request(vote).map_err(malformed)?;
             let may_elect = trust.may_elect(request.last_log_id.as_ref());
-            // A member without a vote still reports its own, so that an outdated candidate gives up.
+            // A member that may not vote still reports its own vote, so that an outdated candidate gives up.
             let is_without_effect = pre_vote || !may_elect;
             let reply =
                 if is_without_effect { raft.pre_vote(request).await } else { raft.vote(request).await };
@@ -80,7 +82,7 @@ async fn answer(from: u64, group: &Group, body: Body) -> Result<Body, String> {
             Ok(wire::vote_reply(reply))
         }
         Body::Transfer(transfer) => {
-            let request = wire::transfer_back(transfer).map_err(malformed)?;
+            let request = wire::parse_transfer(transfer).map_err(malformed)?;
             let reply = raft.handle_transfer_leader(request).await.map_err(|error| stopped(&error))?;
             Ok(wire::transfer_reply(reply))
         }
@@ -89,6 +91,6 @@ async fn answer(from: u64, group: &Group, body: Body) -> Result<Body, String> {
         | Body::TransferReply(_)
         | Body::Rejected(_)
         | Body::Internal(_)
-        | Body::Probe(_) => Err(format!("node {from} sent an answer where a request belongs")),
+        | Body::Probe(_) => Err(format!("node {from} sent a reply instead of a request")),
     }
 }

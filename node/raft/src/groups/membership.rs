@@ -1,9 +1,12 @@
-//! Changes of a group's members, one step at a time.
+//! Membership changes of a group, one step at a time.
 //!
-//! The leader compares the members with the wanted ones and takes the next step. It remembers nothing, so the next
-//! leader goes on at the same place. A new node is a learner until it is level. Voters change by joint consensus, and
-//! only if a majority of the new voters is level: a change that cannot be committed would stop the group. A live voter
-//! goes only when its successor votes.
+//! The leader compares the current members with the wanted ones and takes the next step. It keeps no state, so the next
+//! leader continues where it stopped.
+//!
+//! - A new node is a learner until it is caught up.
+//! - Voters change by joint consensus, and only if a quorum of the new voters is caught up: a change that cannot commit
+//!   would block the group.
+//! - A live voter is removed only when its replacement votes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -15,7 +18,7 @@ use openraft::{ChangeMembers, Instant as _};
 use super::Group;
 use crate::transport::Peers;
 
-/// A node is level if it is at most so many entries behind, and has answered within so long.
+/// A node is caught up if it lags by at most this many entries, and has answered within this time.
 const LAG_MAX: u64 = 256;
 const SILENCE_MAX: Duration = Duration::from_secs(1);
 const STEP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -25,22 +28,22 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(5);
 pub struct Membership {
     pub voters: BTreeSet<u64>,
     pub learners: BTreeSet<u64>,
-    /// Old and new voters both have a say.
+    /// A joint consensus is in effect.
     is_joint: bool,
     is_committed: bool,
-    /// Known to the leader only, which is among them.
-    level: BTreeSet<u64>,
+    /// The members that are caught up, including this node. Only the leader knows of others.
+    caught_up: BTreeSet<u64>,
 }
 
 /// The members that a group should have.
 #[derive(Clone, Debug, Default)]
 pub struct Wanted {
     pub members: BTreeMap<u64, Member>,
-    /// Those of them that should vote.
+    /// The members that should vote.
     pub voters: BTreeSet<u64>,
-    /// Nodes that leave the cluster.
+    /// Nodes that are leaving the cluster.
     pub leaving: BTreeSet<u64>,
-    /// Nodes that may not get a vote now.
+    /// Nodes that must not be promoted now.
     pub unhealthy: BTreeSet<u64>,
 }
 
@@ -49,15 +52,15 @@ pub enum Step {
     AddLearners(BTreeMap<u64, Member>),
     RemoveLearners(BTreeSet<u64>),
     SetVoters(BTreeSet<u64>),
-    /// Ends the joint consensus that an earlier step has begun.
+    /// Leaves the joint consensus that an earlier step entered.
     Finish,
-    /// The leader is the one to go, and one of these should lead first.
+    /// The leader is to be removed, so one of these nodes must become the leader first.
     HandOver(BTreeSet<u64>),
 }
 
 impl Membership {
-    /// Whether no change is under way.
-    pub fn is_settled(&self) -> bool {
+    /// Whether no change is in progress.
+    pub fn is_stable(&self) -> bool {
         self.is_committed && !self.is_joint
     }
 
@@ -65,9 +68,9 @@ impl Membership {
         self.voters.contains(&node) || self.learners.contains(&node)
     }
 
-    /// The leader's next step.
+    /// Returns the leader's next step, or `None` if it is done or has to wait.
     pub fn next_step(&self, wanted: &Wanted, leader: u64) -> Option<Step> {
-        if !self.is_settled() {
+        if !self.is_stable() {
             return self.is_committed.then_some(Step::Finish);
         }
         let mut missing = wanted.members.clone();
@@ -80,43 +83,44 @@ impl Membership {
         if !unwanted.is_empty() {
             return Some(Step::RemoveLearners(unwanted));
         }
-        let promoted = &(&(&self.learners & &self.level) & &wanted.voters) - &wanted.unhealthy;
+        let promoted = &(&(&self.learners & &self.caught_up) & &wanted.voters) - &wanted.unhealthy;
         let mut voters = &self.voters | &promoted;
         let mut surplus: Vec<u64> =
             voters.difference(&wanted.voters).copied().filter(|node| *node != leader).collect();
-        surplus.sort_by_key(|node| self.level.contains(node));
+        surplus.sort_by_key(|node| self.caught_up.contains(node));
         for node in surplus {
-            let is_gone = wanted.leaving.contains(&node) && !self.level.contains(&node);
-            if is_gone || voters.len() > wanted.voters.len() {
+            let is_dead = wanted.leaving.contains(&node) && !self.caught_up.contains(&node);
+            if is_dead || voters.len() > wanted.voters.len() {
                 voters.remove(&node);
             }
         }
         if voters == self.voters {
             return (voters.len() > wanted.voters.len()).then(|| Step::HandOver(wanted.voters.clone()));
         }
-        let able = voters.intersection(&self.level);
+        let able = voters.intersection(&self.caught_up);
         (2 * able.count() > voters.len()).then_some(Step::SetVoters(voters))
     }
 }
 
 impl Group {
-    /// The members that are at most so far behind and have answered lately. Only the leader knows of others.
+    /// Returns this node and the members that lag by at most `lag_max` entries and have answered within `silence_max`.
+    /// Only the leader knows of others.
     pub fn caught_up(&self, lag_max: u64, silence_max: Duration) -> BTreeSet<u64> {
         let metrics = self.raft().metrics();
         let metrics = metrics.borrow_watched();
         let last = metrics.last_log_index.unwrap_or_default();
-        let is_heard = |node: &u64| {
-            let heard = metrics.heartbeat.as_ref().and_then(|all| all.get(node)?.as_ref());
-            heard.is_some_and(|at| at.elapsed() <= silence_max)
+        let is_responsive = |node: &u64| {
+            let acknowledged = metrics.heartbeat.as_ref().and_then(|all| all.get(node)?.as_ref());
+            acknowledged.is_some_and(|at| at.elapsed() <= silence_max)
         };
-        let level = metrics.replication.iter().flatten().filter(|(node, matched)| {
-            is_heard(node) && matched.is_some_and(|matched| matched.index + lag_max >= last)
+        let caught_up = metrics.replication.iter().flatten().filter(|(node, matched)| {
+            is_responsive(node) && matched.is_some_and(|matched| matched.index + lag_max >= last)
         });
-        level.map(|(node, _)| *node).chain([metrics.id]).collect()
+        caught_up.map(|(node, _)| *node).chain([metrics.id]).collect()
     }
 
     pub fn membership(&self) -> Membership {
-        let level = self.caught_up(LAG_MAX, SILENCE_MAX);
+        let caught_up = self.caught_up(LAG_MAX, SILENCE_MAX);
         let metrics = self.raft().metrics();
         let metrics = metrics.borrow_watched();
         let stored = &metrics.membership_config;
@@ -125,23 +129,23 @@ impl Group {
             learners: stored.membership().learner_ids().collect(),
             is_joint: stored.membership().get_joint_config().len() > 1,
             is_committed: stored.log_id().is_some() && *stored.log_id() <= metrics.last_applied,
-            level,
+            caught_up,
         }
     }
 
-    /// Takes a step, as the leader. One that fails may still take effect.
+    /// Executes a step on the leader. A step that fails may still take effect.
     pub async fn change_members(&self, step: Step, peers: &Peers) -> Result<(), String> {
         let change = match step {
             Step::AddLearners(nodes) => ChangeMembers::AddNodes(nodes),
             Step::RemoveLearners(nodes) => ChangeMembers::RemoveNodes(nodes),
             Step::SetVoters(nodes) => ChangeMembers::ReplaceAllVoters(nodes),
             Step::HandOver(nodes) => {
-                super::hand_over_to(self, peers, |node| nodes.contains(node)).await;
+                super::transfer_leadership_to(self, peers, |node| nodes.contains(node)).await;
                 return Ok(());
             }
             Step::Finish => ChangeMembers::AddVoterIds(BTreeSet::new()),
         };
-        // Every node needs group 0, with or without a vote.
+        // Every node needs group 0, as a voter or as a learner.
         let stay_learners = self.id() == 0;
         let changed =
             tokio::time::timeout(STEP_TIMEOUT, self.raft().change_membership(change, stay_learners)).await;
@@ -157,11 +161,11 @@ mod tests {
         nodes.iter().copied().collect()
     }
 
-    fn group(voters: &[u64], learners: &[u64], level: &[u64]) -> Membership {
+    fn group(voters: &[u64], learners: &[u64], caught_up: &[u64]) -> Membership {
         Membership {
             voters: set(voters),
             learners: set(learners),
-            level: set(level),
+            caught_up: set(caught_up),
             is_joint: false,
             is_committed: true,
         }
@@ -173,21 +177,21 @@ mod tests {
     }
 
     #[test]
-    fn a_new_node_votes_when_it_is_level_and_fit() {
+    fn a_new_node_votes_when_it_is_caught_up_and_healthy() {
         let two = wanted(&[1, 2], &[]);
         assert_eq!(
             group(&[1], &[], &[1]).next_step(&two, 1),
             Some(Step::AddLearners(wanted(&[2], &[]).members))
         );
         assert_eq!(group(&[1], &[2], &[1]).next_step(&two, 1), None);
-        let level = group(&[1], &[2], &[1, 2]);
-        assert_eq!(level.next_step(&two, 1), Some(Step::SetVoters(set(&[1, 2]))));
-        assert_eq!(level.next_step(&wanted(&[1], &[2]), 1), Some(Step::RemoveLearners(set(&[2]))));
-        assert_eq!(level.next_step(&Wanted { unhealthy: set(&[2]), ..two }, 1), None);
+        let caught_up = group(&[1], &[2], &[1, 2]);
+        assert_eq!(caught_up.next_step(&two, 1), Some(Step::SetVoters(set(&[1, 2]))));
+        assert_eq!(caught_up.next_step(&wanted(&[1], &[2]), 1), Some(Step::RemoveLearners(set(&[2]))));
+        assert_eq!(caught_up.next_step(&Wanted { unhealthy: set(&[2]), ..two }, 1), None);
     }
 
     #[test]
-    fn a_voter_stays_while_it_leads_or_the_quorum_needs_it() {
+    fn a_voter_stays_while_it_is_the_leader_or_the_quorum_needs_it() {
         let without = wanted(&[1, 2], &[3]);
         assert_eq!(group(&[1, 2, 3], &[], &[1, 3]).next_step(&without, 1), None);
         assert_eq!(
@@ -201,9 +205,9 @@ mod tests {
     }
 
     #[test]
-    fn a_replica_moves_without_a_moment_with_fewer() {
-        let step = |leaving: &[u64], level: &[u64]| {
-            group(&[1, 2, 3], &[4], level).next_step(&wanted(&[1, 2, 4], leaving), 1)
+    fn a_replica_moves_without_lowering_the_replica_count() {
+        let step = |leaving: &[u64], caught_up: &[u64]| {
+            group(&[1, 2, 3], &[4], caught_up).next_step(&wanted(&[1, 2, 4], leaving), 1)
         };
         assert_eq!(step(&[3], &[1, 2, 3]), None);
         assert_eq!(step(&[], &[1, 2]), None);

@@ -1,9 +1,8 @@
-//! How the groups of this node reach those of the others.
+//! openraft's network interface, over the [transport](crate::transport).
 //!
-//! Entries are pipelined: a request is on its way as soon as the log has it, up to a bound, and answers
-//! come back in order. The time that an answer may take is longer than the library's heartbeat allows,
-//! because the follower answers after its disk did: on a slow disk a short limit would send the same
-//! entries again and again, which makes the disk no faster. Heartbeats keep the short limit.
+//! AppendEntries is pipelined: up to [`PIPELINE_DEPTH`] requests are in flight, and replies are handled in order. Their
+//! timeout is longer than openraft's heartbeat timeout, because a follower replies after its disk sync: on a slow disk
+//! a short timeout would resend the same entries again and again. Heartbeats keep the short timeout.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -25,21 +24,20 @@ use openraft::{OptionalSend, RPCTypes, RaftNetworkFactory, RaftNetworkV2};
 use super::bounded::Bounded;
 use super::snapshot::Transfers;
 use super::{C, bounded, pipeline, snapshot, wire};
-use crate::transport::{Lane, LinkError, Peers, Source};
+use crate::transport::{LinkError, Peers, Priority, Source};
 
-/// Requests with entries on their way to one follower of one group.
+/// Maximum number of AppendEntries requests in flight to one follower of one group.
 const PIPELINE_DEPTH: usize = 32;
-/// A follower's answer to entries may take so many times what the library allows for a heartbeat: with
-/// the default heartbeat, 1.5 seconds.
+/// The timeout of AppendEntries as a multiple of the heartbeat timeout: 1.5 seconds by default.
 const APPEND_TIMEOUT: u32 = 10;
-/// How long a follower may not know that what it has is committed. Nobody waits for that: readers ask the leader.
+/// Maximum delay before a follower is sent a new commit index. No caller waits for it: reads go to the leader.
 const COMMIT_TIMEOUT: Duration = Duration::from_millis(25);
-/// Entries that are sent and written more slowly than this do not arrive in time.
+/// The timeout of a large request grows at this rate.
 const APPEND_BYTES_PER_SECOND_MIN: usize = 4 << 20;
-/// Pauses after a node could not be reached, growing from the first to the last.
+/// Backoff while a node is unreachable. The last value repeats.
 const BACKOFF_MS: [u64; 5] = [50, 100, 200, 400, 800];
 
-/// Makes the connections of one group.
+/// The factory for the connections of one group.
 pub(super) struct Network {
     group: u64,
     peers: Peers,
@@ -54,7 +52,7 @@ pub(super) struct Connection {
     pub(super) peers: Peers,
     pub(super) log: Bounded,
     pub(super) transfers: Arc<Transfers>,
-    /// Up to here the node has acknowledged entries on this connection.
+    /// The highest index that the node has acknowledged on this connection.
     acknowledged: Arc<AtomicU64>,
 }
 
@@ -68,7 +66,7 @@ impl RaftNetworkFactory<C> for Network {
     type Network = Connection;
 
     async fn new_client(&mut self, target: u64, node: &Member) -> Connection {
-        if let Err(error) = self.peers.learn(target, &node.peer_address, Source::Hearsay) {
+        if let Err(error) = self.peers.learn(target, &node.peer_address, Source::Gossip) {
             tracing::error!(group = self.group, target, %error, "the member's address cannot be used");
         }
         Connection {
@@ -83,11 +81,11 @@ impl RaftNetworkFactory<C> for Network {
 }
 
 impl Connection {
-    /// Puts a request in line now; the future is the answer.
+    /// Queues a request immediately. The future resolves to the reply.
     fn send(
         &self,
         action: RPCTypes,
-        lane: Lane,
+        priority: Priority,
         body: Result<Body, wire::Error>,
         timeout: Duration,
     ) -> impl Future<Output = Result<Body, RPCError<C>>> + Send + use<> {
@@ -95,7 +93,7 @@ impl Connection {
         let me = self.peers.identity().node_id;
         let answer = body.map_err(|error| error.to_string()).and_then(|body| {
             let link = self.peers.link(target).map_err(|error| error.to_string())?;
-            Ok(link.request(lane, group, body, timeout))
+            Ok(link.request(priority, group, body, timeout))
         });
         async move {
             match answer {
@@ -107,39 +105,39 @@ impl Connection {
 
     pub(super) fn append(
         &self,
-        lane: Lane,
+        priority: Priority,
         request: AppendEntriesRequest<C>,
         timeout: Duration,
     ) -> impl Future<Output = Result<AppendEntriesResponse<C>, RPCError<C>>> + Send + use<> {
         let previous = request.prev_log_id.as_ref().map_or(0, |log_id| log_id.index);
         let last = request.entries.last().map_or(previous, |entry| entry.log_id.index);
-        let answer = self.send(RPCTypes::AppendEntries, lane, wire::append(request), timeout);
+        let answer = self.send(RPCTypes::AppendEntries, priority, wire::append(request), timeout);
         let (group, target, peers) = (self.group, self.target, self.peers.clone());
         let acknowledged = self.acknowledged.clone();
         async move {
             let Body::AppendReply(reply) = answer.await? else { return Err(unexpected()) };
-            let reply = wire::append_reply_back(reply).map_err(malformed)?;
+            let reply = wire::parse_append_reply(reply).map_err(malformed)?;
             match &reply {
                 AppendEntriesResponse::Success => {
                     acknowledged.fetch_max(last, Ordering::Relaxed);
                 }
-                // Entries that a node had acknowledged are not there any more.
+                // A conflict at or below an acknowledged index means that the node has lost entries.
                 AppendEntriesResponse::Conflict if previous > 0 => {
                     let before = acknowledged.swap(0, Ordering::Relaxed);
                     if previous <= before {
                         tokio::spawn(async move { peers.recover(target, group, previous).await });
                     }
                 }
-                AppendEntriesResponse::HigherVote(higher) => not_mine(higher, &peers)?,
+                AppendEntriesResponse::HigherVote(higher) => reject_own_id(higher, &peers)?,
                 AppendEntriesResponse::Conflict | AppendEntriesResponse::PartialSuccess(_) => {}
             }
             Ok(reply)
         }
     }
 
-    async fn ask(&self, body: Body, option: &RPCOption) -> Result<VoteResponse<C>, RPCError<C>> {
-        match self.send(RPCTypes::Vote, Lane::Control, Ok(body), option.soft_ttl()).await? {
-            Body::VoteReply(reply) => wire::vote_reply_back(reply).map_err(malformed),
+    async fn request_vote(&self, body: Body, option: &RPCOption) -> Result<VoteResponse<C>, RPCError<C>> {
+        match self.send(RPCTypes::Vote, Priority::Control, Ok(body), option.soft_ttl()).await? {
+            Body::VoteReply(reply) => wire::parse_vote_reply(reply).map_err(malformed),
             _ => Err(unexpected()),
         }
     }
@@ -153,7 +151,7 @@ impl RaftNetworkV2<C> for Connection {
         request: AppendEntriesRequest<C>,
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<C>, RPCError<C>> {
-        self.append(Lane::Entries, request, option.soft_ttl()).await
+        self.append(Priority::Entries, request, option.soft_ttl()).await
     }
 
     fn stream_append<'s, S>(
@@ -166,21 +164,20 @@ impl RaftNetworkV2<C> for Connection {
     {
         let least = option.soft_ttl() * APPEND_TIMEOUT;
         let connection = &*self;
-        // A heartbeat is a request without entries that comes alone. Where entries have been sent, all that
-        // follows stays behind them.
-        let mut lane = Lane::Control;
-        // Every node reads the settings of the cluster in its own tables.
+        // A heartbeat is a stream without entries. Once entries were sent, later requests must stay in order with them.
+        let mut priority = Priority::Control;
+        // No delay in group 0: every node reads the cluster's settings from its own replica.
         let linger = if self.group == 0 { Duration::ZERO } else { COMMIT_TIMEOUT };
         let answers = pipeline::requests(input, linger)
             .map(move |(request, outdated)| {
                 if !request.entries.is_empty() {
-                    lane = Lane::Entries;
+                    priority = Priority::Entries;
                 }
                 let first = request.prev_log_id;
                 let last = request.entries.last().map(|entry| entry.log_id).or(first);
-                let bytes: usize = request.entries.iter().map(bounded::weigh).sum();
+                let bytes: usize = request.entries.iter().map(bounded::entry_bytes).sum();
                 let timeout = least + Duration::from_secs(1) * (bytes / APPEND_BYTES_PER_SECOND_MIN) as u32;
-                let answer = connection.append(lane, request, timeout);
+                let answer = connection.append(priority, request, timeout);
                 async move { Ok((answer.await?.into_stream_result(first, last), outdated)) }
             })
             .buffered(PIPELINE_DEPTH)
@@ -200,7 +197,7 @@ impl RaftNetworkV2<C> for Connection {
         request: VoteRequest<C>,
         option: RPCOption,
     ) -> Result<VoteResponse<C>, RPCError<C>> {
-        self.ask(wire::vote_request(request, false), &option).await
+        self.request_vote(wire::vote_request(request, false), &option).await
     }
 
     async fn pre_vote(
@@ -208,7 +205,7 @@ impl RaftNetworkV2<C> for Connection {
         request: VoteRequest<C>,
         option: RPCOption,
     ) -> Result<VoteResponse<C>, RPCError<C>> {
-        self.ask(wire::vote_request(request, true), &option).await
+        self.request_vote(wire::vote_request(request, true), &option).await
     }
 
     async fn transfer_leader(
@@ -217,8 +214,8 @@ impl RaftNetworkV2<C> for Connection {
         option: RPCOption,
     ) -> Result<TransferLeaderResponse<C>, RPCError<C>> {
         let body = Ok(wire::transfer(&request));
-        match self.send(RPCTypes::TransferLeader, Lane::Control, body, option.soft_ttl()).await? {
-            Body::TransferReply(reply) => wire::transfer_reply_back(reply, &request).map_err(malformed),
+        match self.send(RPCTypes::TransferLeader, Priority::Control, body, option.soft_ttl()).await? {
+            Body::TransferReply(reply) => wire::parse_transfer_reply(reply, &request).map_err(malformed),
             _ => Err(unexpected()),
         }
     }
@@ -231,10 +228,10 @@ impl RaftNetworkV2<C> for Connection {
         _option: RPCOption,
     ) -> Result<SnapshotResponse<C>, StreamingError<C>> {
         let (wanted, bytes) = (snapshot.meta.last_log_id, snapshot.snapshot.estimated_bytes());
-        // No view stays pinned for a receiver that may be dead or busy.
+        // Do not pin a view for a receiver that may be dead or busy.
         drop(snapshot);
         tokio::select! {
-            vote = snapshot::fill(self, vote, wanted, bytes) => Ok(SnapshotResponse::new(vote)),
+            vote = snapshot::catch_up(self, vote, wanted, bytes) => Ok(SnapshotResponse::new(vote)),
             closed = cancel => Err(StreamingError::Closed(closed)),
         }
     }
@@ -258,9 +255,9 @@ fn failure(error: LinkError, action: RPCTypes, me: u64, target: u64) -> RPCError
     }
 }
 
-/// A leader that hears of a later vote for its own number has not won it: another process uses the number, and
-/// the library would take that one's leadership for its own.
-fn not_mine(higher: &VoteOf<C>, peers: &Peers) -> Result<(), Unreachable<C>> {
+/// Rejects a higher vote for this node's own id. Another process with the same id won it, and openraft would mistake
+/// that leadership for its own.
+fn reject_own_id(higher: &VoteOf<C>, peers: &Peers) -> Result<(), Unreachable<C>> {
     let me = peers.identity().node_id;
     if wire::vote_node(higher) != me {
         return Ok(());
@@ -273,5 +270,5 @@ fn malformed(error: wire::Error) -> RPCError<C> {
 }
 
 fn unexpected() -> RPCError<C> {
-    RPCError::Network(NetworkError::from_string("the answer does not fit the request"))
+    RPCError::Network(NetworkError::from_string("unexpected reply type from peer"))
 }

@@ -1,10 +1,10 @@
-//! A node that is no member of a group is its *observer*: it knows the leader and the members, and has no rows.
+//! Observers: a node that is not a member of a group tracks its leader and members, and has none of its rows.
 //!
-//! The voters send it notices. It takes the leader's vote as a heartbeat, and new members as a snapshot without rows.
-//! So a former replica gives its room back and still knows how far the log had come. It keeps every promise of Raft,
-//! also towards a node that has slept through the change and asks it for its vote.
+//! The voters send it notices. It treats the leader's vote as a heartbeat, and installs a new membership as a snapshot
+//! without rows. So a former replica frees its disk space and still knows how far the log had advanced. It keeps all of
+//! Raft's guarantees, also towards a node that missed the change and requests its vote.
 //!
-//! An observer that becomes a member again says of all entries that they do not fit, until it is sent a whole snapshot.
+//! An observer that becomes a member again reports a conflict for all entries, until it receives a full snapshot.
 
 use std::{sync::atomic::Ordering, time::Duration};
 
@@ -16,21 +16,21 @@ use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
 use openraft::type_config::alias::{LogIdOf, SnapshotMetaOf, SnapshotOf, VoteOf};
 
 use super::{C, Group, Groups, recovery::Trust, wire};
-use crate::transport::{Lane, Peers};
+use crate::transport::{Peers, Priority};
 
 const NOTICE_EVERY: Duration = Duration::from_millis(500);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
-/// A leader that has not heard its quorum for so long says so, and its observers are not ready.
+/// A leader reports that it has no quorum after this time without acknowledgements. Its observers are then not ready.
 const QUORUM_AGE_MAX: Duration = Duration::from_secs(2);
 
-/// Sends the notices for ever. Group 0 has no observers.
+/// Sends notices to the observers of all groups. Group 0 has none. Never returns.
 pub async fn inform_observers(groups: &Groups, peers: &Peers) {
     join_all(groups.iter().skip(1).map(|group| inform(group, groups, peers))).await;
     // There may be no other group.
     std::future::pending().await
 }
 
-/// Followers send them too: an observer may not hear the leader, and reach it through them.
+/// Sends the notices of one group. Followers do so too: an observer may reach the leader only through them.
 async fn inform(group: &Group, groups: &Groups, peers: &Peers) {
     let (mut leadership, mut answers) = (group.leadership(), FuturesUnordered::new());
     let mut due = tokio::time::interval(NOTICE_EVERY);
@@ -41,11 +41,11 @@ async fn inform(group: &Group, groups: &Groups, peers: &Peers) {
             Ok(()) = leadership.changed() => {}
             Some(answer) = answers.next() => {
                 if let Ok(Body::AppendReply(reply)) = answer
-                    && let Ok(AppendEntriesResponse::HigherVote(higher)) = wire::append_reply_back(reply)
+                    && let Ok(AppendEntriesResponse::HigherVote(higher)) = wire::parse_append_reply(reply)
                     && !higher.committed
                     && group.leadership().borrow().is_me
                 {
-                    // The observer has promised to reject this term, so only a later one reaches it.
+                    // The observer has voted in a higher term, so only a new election can reach it.
                     let last = group.raft().data_metrics().borrow_watched().last_log;
                     group.promise(higher, last).await;
                 }
@@ -63,7 +63,7 @@ async fn inform(group: &Group, groups: &Groups, peers: &Peers) {
         let notice = Notice { header: wire::snapshot_header(&group.vote(), &position).ok(), has_quorum };
         for link in observers.into_iter().flat_map(|node| peers.link(node)) {
             answers.push(link.request(
-                Lane::Control,
+                Priority::Control,
                 group.id(),
                 Body::Notice(notice.clone()),
                 ANSWER_TIMEOUT,
@@ -72,9 +72,9 @@ async fn inform(group: &Group, groups: &Groups, peers: &Peers) {
     }
 }
 
-/// Takes a notice. It may be old: then this node may be a member again.
-pub(super) async fn hear(group: &Group, notice: Notice) -> Result<Body, String> {
-    let (vote, position) = wire::snapshot_header_back(notice.header).map_err(|error| error.to_string())?;
+/// Handles a notice. It may be outdated, and this node a member again.
+pub(super) async fn handle_notice(group: &Group, notice: Notice) -> Result<Body, String> {
+    let (vote, position) = wire::parse_snapshot_header(notice.header).map_err(|error| error.to_string())?;
     let is_of_leader =
         vote.committed && position.last_log_id.is_some_and(|last| last.leader_id <= vote.leader_id);
     if !is_of_leader || wire::vote_node(&vote) == group.me() || !excludes_me(group, &position) {
@@ -96,32 +96,32 @@ pub(super) async fn hear(group: &Group, notice: Notice) -> Result<Body, String> 
     Ok(wire::append_reply(AppendEntriesResponse::Success))
 }
 
-/// Whether the group is without this node at that position, and this node knows of no later members.
+/// Whether the membership at `position` excludes this node, and this node knows no later one.
 fn excludes_me(group: &Group, position: &SnapshotMetaOf<C>) -> bool {
     position.last_membership.membership().get_node(&group.me()).is_none()
         && *group.raft().metrics().borrow_watched().membership_config.log_id() <= position.last_log_id
 }
 
-/// Gives up the rows, unless a leader has sent entries since that position: then this node is being filled.
+/// Drops the rows, unless a leader has sent entries past that position: then this node is becoming a replica again.
 async fn release(group: Group, vote: VoteOf<C>, meta: SnapshotMetaOf<C>) {
-    let Ok(mut told_committed) = group.rows_lock().try_write() else { return };
-    let is_later = meta.last_log_id.is_some_and(|last| last.index > *told_committed.get_mut());
-    // The heartbeat cuts off a tail that does not fit. The snapshot would cut deeper than the library allows itself.
+    let Ok(mut leader_commit) = group.rows_lock().try_write() else { return };
+    let is_later = meta.last_log_id.is_some_and(|last| last.index > *leader_commit.get_mut());
+    // The heartbeat truncates a conflicting tail. The snapshot alone would truncate more than openraft allows.
     if is_later && excludes_me(&group, &meta) && heartbeat(&group, vote, meta.last_log_id).await.is_ok() {
-        let snapshot = SnapshotOf::<C, SnapshotData> { meta, snapshot: SnapshotData::hollow() };
-        // It fails only if the group has stopped, which ends the node.
+        let snapshot = SnapshotOf::<C, SnapshotData> { meta, snapshot: SnapshotData::metadata_only() };
+        // This fails only if the group has stopped, which makes the node exit.
         let _ = group.raft().install_full_snapshot(vote, snapshot).await;
     }
 }
 
-/// Hands entries to a group, unless it has no rows to apply them to.
+/// Passes entries to a group, unless it is an observer.
 pub(super) async fn append(
     group: &Group,
     request: AppendEntriesRequest<C>,
 ) -> Result<AppendEntriesResponse<C>, String> {
-    let told_committed = group.rows_lock().try_read().map_err(|_| "the rows are being given up")?;
+    let leader_commit = group.rows_lock().try_read().map_err(|_| "the replica is being removed")?;
     if !group.is_observer() {
-        told_committed.fetch_max(request.leader_commit.map_or(0, |it| it.index), Ordering::Relaxed);
+        leader_commit.fetch_max(request.leader_commit.map_or(0, |it| it.index), Ordering::Relaxed);
         return group.raft().append_entries(request).await.map_err(|error| error.to_string());
     }
     group.noticed();

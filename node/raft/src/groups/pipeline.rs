@@ -1,12 +1,12 @@
-//! The requests of one stream to a follower, and the answers that count.
+//! Selects the requests of one replication stream that are sent, and the replies that count.
 //!
-//! The library takes an answer for the answer to all requests that end with the same entry. One without entries, which
-//! only tells the commit index, may have been made after the answer was given: it would count as answered before it was
-//! sent, and a read would rely on a leadership that may have been lost by then. So of the requests that end with the
-//! same entry, the answer to the last one is passed on and no other.
+//! openraft treats a reply as the reply to all requests that end with the same entry. But a request without entries,
+//! which only carries the commit index, may be created after that reply was sent. It would count as acknowledged before
+//! it was sent, and a read would rely on a leadership that may have been lost by then. So among the requests that end
+//! with the same entry, only the reply to the last one is passed on.
 //!
-//! Where everything is committed that the follower was sent, nobody waits for an answer. Then the commit index
-//! waits a moment for entries that it can go with, which saves most of these requests under load.
+//! If everything that the follower was sent is committed, no caller waits for a reply. The commit index is then briefly
+//! held back to piggyback on the next entries, which saves most of these requests under load.
 
 use std::sync::{
     Arc,
@@ -19,11 +19,11 @@ use openraft::raft::AppendEntriesRequest;
 
 use super::C;
 
-/// After so many saved requests one is sent. Each costs an answer, and the leader would never learn how far a follower
-/// is that always answers after the commit.
+/// Maximum number of consecutive requests that are saved. Each one discards a reply, so the leader would never learn
+/// the progress of a follower that always replies after the commit.
 const SAVED_MAX: u32 = 32;
 
-/// Told to a request when a later one ends with the same entry.
+/// Set on a request when a later one ends with the same entry.
 #[derive(Clone, Default)]
 pub(super) struct Outdated(Arc<AtomicBool>);
 
@@ -37,11 +37,11 @@ struct Pipeline<S> {
     input: S,
     before: Outdated,
     has_entries: bool,
-    /// Requests without entries that were not sent, since the last one that was.
+    /// Number of requests without entries that were skipped since the last one that was sent.
     saved: u32,
 }
 
-/// The requests that are to be sent. The commit index waits for entries for at most `timeout`.
+/// Returns the requests to send. A commit index waits for entries for at most `timeout`.
 pub(super) fn requests<S>(
     input: S,
     timeout: Duration,
@@ -89,7 +89,7 @@ mod tests {
         openraft::LogId::new(openraft::type_config::alias::CommittedLeaderIdOf::<C>::new(1, 1), index)
     }
 
-    /// After the entry `previous`, with so many entries, when the commit index was so far.
+    /// Returns a request with `entries` entries after index `previous`, and the commit index `committed`.
     fn request(previous: u64, entries: u64, committed: u64) -> Request {
         use openraft::entry::RaftEntry as _;
         let entries = (previous + 1..=previous + entries)
@@ -102,55 +102,55 @@ mod tests {
         }
     }
 
-    fn told(request: &Request) -> (usize, Option<u64>) {
+    fn summary(request: &Request) -> (usize, Option<u64>) {
         (request.entries.len(), request.leader_commit.map(|log_id| log_id.index))
     }
 
     const TIMEOUT: Duration = Duration::from_millis(20);
 
     #[tokio::test(start_paused = true)]
-    async fn the_commit_index_goes_with_the_next_entries() {
-        let (input, given) = futures::channel::mpsc::unbounded();
-        let mut sent = Box::pin(requests(given, TIMEOUT));
+    async fn the_commit_index_piggybacks_on_the_next_entries() {
+        let (input, queued) = futures::channel::mpsc::unbounded();
+        let mut sent = Box::pin(requests(queued, TIMEOUT));
         input.unbounded_send(request(0, 2, 0)).expect("open");
         input.unbounded_send(request(2, 0, 2)).expect("open");
         input.unbounded_send(request(2, 1, 2)).expect("open");
         let (first, outdated) = sent.next().await.expect("a request");
-        assert_eq!((told(&first), outdated.get()), ((2, Some(0)), false));
+        assert_eq!((summary(&first), outdated.get()), ((2, Some(0)), false));
         let (second, _) = sent.next().await.expect("a request");
-        assert_eq!((told(&second), outdated.get()), ((1, Some(2)), true), "one request for both");
+        assert_eq!((summary(&second), outdated.get()), ((1, Some(2)), true), "one request for both");
 
         input.unbounded_send(request(3, 0, 3)).expect("open");
         let before = tokio::time::Instant::now();
         let (alone, _) = sent.next().await.expect("a request");
         assert_eq!(
-            (told(&alone), before.elapsed()),
+            (summary(&alone), before.elapsed()),
             ((0, Some(3)), TIMEOUT),
-            "nothing came that it could go with"
+            "there were no entries to piggyback on"
         );
         drop(input);
         assert!(sent.next().await.is_none());
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_follower_that_always_answers_after_the_commit_is_heard() {
-        let given = (0..200).flat_map(|index| [request(index, 1, index), request(index + 1, 0, index + 1)]);
-        let sent: Vec<_> = requests(stream::iter(given), TIMEOUT).collect().await;
-        let unheard = sent.split(|(_, outdated)| !outdated.get()).map(<[_]>::len).max();
-        assert_eq!(unheard, Some(SAVED_MAX as usize + 1));
+    async fn a_follower_that_always_answers_after_the_commit_still_reports_progress() {
+        let queued = (0..200).flat_map(|index| [request(index, 1, index), request(index + 1, 0, index + 1)]);
+        let sent: Vec<_> = requests(stream::iter(queued), TIMEOUT).collect().await;
+        let unreached = sent.split(|(_, outdated)| !outdated.get()).map(<[_]>::len).max();
+        assert_eq!(unreached, Some(SAVED_MAX as usize + 1));
     }
 
-    /// The leader still waits for the follower's answer, and gets it with this request.
+    /// The leader still needs the follower's reply, and gets it with this request.
     #[tokio::test(start_paused = true)]
-    async fn what_is_not_committed_waits_for_nothing() {
-        let (input, given) = futures::channel::mpsc::unbounded();
-        let mut sent = Box::pin(requests(given, TIMEOUT));
+    async fn a_request_is_not_delayed_while_entries_are_uncommitted() {
+        let (input, queued) = futures::channel::mpsc::unbounded();
+        let mut sent = Box::pin(requests(queued, TIMEOUT));
         input.unbounded_send(request(0, 3, 0)).expect("open");
         let (_, outdated) = sent.next().await.expect("a request");
         input.unbounded_send(request(3, 0, 2)).expect("open");
         let before = tokio::time::Instant::now();
         let (second, last) = sent.next().await.expect("a request");
-        assert_eq!((told(&second), before.elapsed()), ((0, Some(2)), Duration::ZERO));
-        assert!(outdated.get() && !last.get(), "the answer to the second one counts");
+        assert_eq!((summary(&second), before.elapsed()), ((0, Some(2)), Duration::ZERO));
+        assert!(outdated.get() && !last.get(), "the reply to the second one counts");
     }
 }

@@ -1,4 +1,4 @@
-//! Proposing an entry, and what can become of it.
+//! The outcome of a proposal.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -15,28 +15,28 @@ use super::{C, wire};
 pub struct Applied {
     pub term: u64,
     pub index: u64,
-    /// What the machine returned for the entry.
+    /// The state machine's result for the entry.
     pub reply: Bytes,
 }
 
-/// Why there is no [`Applied`]. The variants are the caller's choices.
+/// The reason why a proposal was not [`Applied`]. The variant determines whether a retry is safe.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
-    /// This node does not lead in that term. The entry was not proposed and never will be.
+    /// This node is not the leader in that term. The entry was not appended and never will be.
     #[error("not the leader in this term; the leader is {leader:?}")]
     NotLeader { leader: Option<u64> },
-    /// Not proposed either; the same node may take it a little later.
+    /// The entry was not appended. A retry on the same node may succeed.
     #[error("not proposed: {0}")]
     NotProposed(&'static str),
-    /// The leadership was lost while the entry was on its way. It may be committed, now or later.
+    /// Leadership was lost while the entry was in flight. It may be committed, now or later.
     #[error("leadership was lost; the outcome is unknown")]
     Unknown,
-    /// The group has stopped on this node, and if the entry was on its way its outcome is unknown.
+    /// The group has stopped on this node. If the entry was in flight, its outcome is unknown.
     #[error("the group has stopped on this node")]
     Fatal,
 }
 
-/// The outcome of a proposal that is already in line.
+/// A future for the outcome of a proposal that is already queued.
 #[must_use = "the outcome of a proposal matters"]
 pub struct Proposal {
     state: ProposalState,
@@ -74,11 +74,11 @@ impl Proposal {
     }
 
     pub(super) fn waiting(
-        answer: OneshotReceiverOf<C, ClientWriteResult<C>>,
+        receiver: OneshotReceiverOf<C, ClientWriteResult<C>>,
         pending: Pending,
         failed: prometheus_client::metrics::counter::Counter,
     ) -> Self {
-        Self { state: ProposalState::Waiting(answer), _pending: Some(pending), failed }
+        Self { state: ProposalState::Waiting(receiver), _pending: Some(pending), failed }
     }
 }
 
@@ -88,7 +88,7 @@ impl Future for Proposal {
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         let outcome = match &mut self.state {
             ProposalState::Rejected(error) => Err(error.take().unwrap_or(ProposeError::Fatal)),
-            ProposalState::Waiting(answer) => match std::task::ready!(Pin::new(answer).poll(context)) {
+            ProposalState::Waiting(receiver) => match std::task::ready!(Pin::new(receiver).poll(context)) {
                 Ok(Ok(response)) => Ok(Applied {
                     term: wire::term(&response.log_id),
                     index: response.log_id.index,
@@ -109,10 +109,8 @@ fn rejected(error: ClientWriteError<C>) -> ProposeError {
     match error {
         ClientWriteError::ForwardToLeader(ForwardToLeader { leader_id, reason, .. }) => match reason {
             ForwardReason::NotLeader => ProposeError::NotLeader { leader: leader_id },
-            ForwardReason::LeadershipTransfer => ProposeError::NotProposed("leadership is being handed over"),
-            ForwardReason::LeaseExpired => {
-                ProposeError::NotProposed("the leader has lost touch with its quorum")
-            }
+            ForwardReason::LeadershipTransfer => ProposeError::NotProposed("leadership is being transferred"),
+            ForwardReason::LeaseExpired => ProposeError::NotProposed("the leader has lost its quorum"),
         },
         ClientWriteError::LogEntryDiscarded(_) => ProposeError::Unknown,
         ClientWriteError::ChangeMembershipError(_) | ClientWriteError::PreconditionFailed(_) => {

@@ -1,9 +1,9 @@
-//! What leaves the log: entries that are in the tables and that no follower should need any more.
+//! Log compaction: purges entries that are in the tables and that no follower should need.
 //!
-//! Of each group the last `snapshot_keep_entries` stay, and of the node's whole log the last `log_bytes_max`. A
-//! follower that is further behind gets a snapshot. The library would count entries alone, and those of one group
-//! alone, so it leaves purging to this task. The entries after a snapshot in flight stay, whatever their size:
-//! without them its receiver would need the next one at once.
+//! Each group keeps its last `snapshot_keep_entries`, and the node's shared log is limited to `log_bytes_max`. A
+//! follower that lags further gets a snapshot. openraft counts only entries, and only per group, so purging is done
+//! here. The entries after a snapshot in flight are kept regardless of size: without them its receiver would need
+//! another snapshot at once.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -13,9 +13,9 @@ use everlog_raft_store::Store;
 use super::Group;
 use super::snapshot::Transfers;
 
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const POLL_EVERY: Duration = Duration::from_secs(1);
 
-/// Runs until the groups are gone.
+/// Runs until the groups are dropped.
 pub(super) async fn purge(
     groups: Weak<Vec<Group>>,
     store: Weak<Store>,
@@ -23,31 +23,31 @@ pub(super) async fn purge(
     keep_entries: u64,
 ) {
     loop {
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_EVERY).await;
         let (Some(groups), Some(store)) = (groups.upgrade(), store.upgrade()) else { return };
-        look(&groups, &store, &transfers, keep_entries).await;
+        purge_once(&groups, &store, &transfers, keep_entries).await;
     }
 }
 
-async fn look(groups: &Arc<Vec<Group>>, store: &Store, transfers: &Transfers, keep_entries: u64) {
+async fn purge_once(groups: &Arc<Vec<Group>>, store: &Store, transfers: &Transfers, keep_entries: u64) {
     let excess = store.log_excess();
     let nodes = groups[0].members().len();
     for group in groups.iter() {
         let status = group.status();
-        // An observer that becomes a member needs a snapshot, and the library sends none while it has the first entry.
+        // An observer that becomes a member needs a snapshot, and openraft sends none while it has the first entry.
         let first = u64::from(group.id() != 0 && status.voters.len() < nodes);
         let old = status.snapshot_index.saturating_sub(keep_entries).max(first);
         let upto = excess.get(&group.id()).map_or(old, |excess| old.max(*excess));
         let upto = transfers.retained(group).map_or(upto, |retained| upto.min(retained));
-        let asked = if upto > status.snapshot_index && status.applied_index > status.snapshot_index {
-            // What it covers goes at the next look.
+        let triggered = if upto > status.snapshot_index && status.applied_index > status.snapshot_index {
+            // The entries that it covers are purged in the next round.
             group.snapshot().await
         } else if upto.min(status.snapshot_index) > status.purged_index {
             group.purge(upto).await
         } else {
             Ok(())
         };
-        if let Err(error) = asked {
+        if let Err(error) = triggered {
             tracing::debug!(group = group.id(), %error, "the log was not purged");
         }
     }

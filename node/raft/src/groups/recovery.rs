@@ -1,37 +1,41 @@
 //! Recovery of a member that may have lost state: it finds out what it had promised before it votes again.
 //!
-//! Raft rests on members that remember: a committed entry stays on a quorum, and nobody votes twice. A member whose log
-//! lost its end, or whose directory is empty, damaged or an older copy, breaks both. Its directory records that
-//! [loss](crate::data_dir::Loss), and in each group it goes through three states ([`Trust`]):
+//! Raft assumes stable storage: a committed entry stays on a quorum, and no member votes twice in a term. A member
+//! whose log lost its tail, or whose directory is empty, damaged or an older copy, breaks both. Its directory records
+//! that [loss](crate::data_dir::Loss), and in each group it goes through three states ([`Trust`]):
 //!
-//! 1. `None`: it takes no entries and gives no votes. It [surveys](super::survey) the other voters until the premise
-//!    below holds. Only then does it claim its node id, which fences off any earlier process of that id, and take their
-//!    votes and log positions from after that claim.
-//! 2. `Above`: it has made the greatest of these votes its own, so that it rejects what it may have promised to reject.
-//!    It follows leaders, who refill it with entries or a snapshot. It votes only for a candidate whose log is at least
-//!    as advanced as the most advanced one that it saw, and is no candidate itself.
-//! 3. `Full`: its own log has got there.
+//! 1. `None`: it accepts no entries and grants no votes. It [surveys](super::survey) the other voters until the premise
+//!    below holds. Only then does it claim its node id, which fences off any earlier process with that id, and use
+//!    their votes and log positions from after that claim.
+//! 2. `Above`: it has adopted the highest of these votes, so it rejects what it may have promised to reject. It follows
+//!    leaders, which refill it with entries or a snapshot. It votes only for a candidate whose log is at least as
+//!    advanced as the most advanced one that it saw (the *floor*), and does not campaign.
+//! 3. `Full`: its own log has reached the floor.
+//!
+//! [`machine`] makes all decisions. This module gathers its inputs and executes its actions.
 //!
 //! # Premise
 //!
 //! *All other voters have answered, and in no shard are those that may have lost state a quorum.*
-//! [`Survey::check_premise`] checks it. While it does not hold the member waits and changes nothing, here or on other
-//! nodes: if the original directories come back, they go on as if nothing had happened.
+//! [`Survey::check_premise`] checks it. While it does not hold, the member waits and changes nothing, here or on other
+//! nodes: if the original directories come back, they continue as if nothing had happened.
 //!
 //! # Safety
 //!
-//! *Nothing committed is lost*: the entry was on a quorum, so by the premise a voter that lost nothing still has it,
-//! and every log that is at least as advanced as that voter's contains it. *Nobody is elected twice*: whoever this
-//! member voted for has kept that vote and was asked, or has lost it and is no candidate any more. For this a quorum of
-//! answers is not enough: with five voters, the one that did not answer could be the candidate.
+//! *No committed entry is lost*: the entry was on a quorum, so by the premise a voter that lost nothing still has it,
+//! and every log that is at least as advanced as that voter's contains it. *No vote is cast twice*: any candidate that
+//! this member voted for has kept that vote and was surveyed, or has lost it and is no longer a candidate. A quorum of
+//! answers is not enough for this: with five voters, the one that did not answer could be the candidate.
 //!
 //! # Waivers
 //!
-//! A [`Waiver`] takes a member's data for complete without proof: an operator vouches for it, or the directories of all
-//! members are copies, so that no better data can be found. Writes may be lost then, so a waiver begins a new
-//! [timeline].
+//! A [`Waiver`](crate::data_dir::Waiver) accepts a member's data as complete without proof: an operator vouches for it,
+//! or the directories of all members are copies, so that no better data exists. Writes may be lost then, so a waiver
+//! starts a new [timeline](super::timeline).
 
-use std::collections::BTreeSet;
+mod machine;
+
+use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -40,32 +44,29 @@ use openraft::raft::VoteRequest;
 use openraft::type_config::alias::{LogIdOf, VoteOf};
 
 use super::survey::{Obstacle, Survey};
-use super::timeline::{self, OTHER_TIMELINE};
+use super::timeline::{LocalState, OTHER_TIMELINE};
 use super::{C, Error, Group, Groups, wire};
-use crate::data_dir::{DataDir, Loss, LossKind, Timeline, Waiver, position};
-use crate::transport::Peers;
-use everlog_common::clock::Clock;
+use crate::data_dir::{DataDir, LossKind};
+use crate::health::{Grade, NodeHealth};
+use crate::transport::{Peers, Source};
+use everlog_common::random;
+use machine::{Action, Machine, Promise};
 
-/// Pause between two surveys, and between two checks of how far the groups are.
+/// Interval between two rounds of the state machine.
 const CHECK_EVERY: Duration = Duration::from_millis(100);
-/// Nodes that start together miss each other for a moment. An obstacle is logged when it has lasted so many checks.
-const WARN_AFTER_CHECKS: u32 = 20;
-/// A new timeline begins so many terms after the greatest known one, and up to a hundred times as many by chance, so
-/// that two timelines from the same copies differ.
-const TIMELINE_GAP_TERMS: u64 = 1_000;
 
-/// What a member may do in a group.
+/// The rights of a member in a group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Trust {
-    /// It does not know what it has promised.
+    /// It does not know what it has promised, and takes no part.
     None,
-    /// It follows, and votes for logs that end here or later.
+    /// It follows, and votes only for logs that end at or after this floor.
     Above(Option<LogIdOf<C>>),
     Full,
 }
 
 impl Trust {
-    /// Whether the member may vote for a candidate whose log ends there.
+    /// Whether the member may vote for a candidate whose log ends at `last`.
     pub(super) fn may_elect(&self, last: Option<&LogIdOf<C>>) -> bool {
         match self {
             Trust::None => false,
@@ -75,26 +76,26 @@ impl Trust {
     }
 }
 
-/// The parts of a node that recovery needs.
+/// The inputs of [`recover`].
 pub struct Recovery {
-    /// The other voters by configuration and data directory, for groups that have lost even that.
+    /// The other voters according to the configuration and the data directory, for groups that have lost their
+    /// membership.
     pub remembered: Vec<u64>,
     pub dir: Arc<DataDir>,
     pub groups: Groups,
     pub peers: Peers,
-    pub clock: Clock,
 }
 
-/// Lets this member recover whenever it must. Returns only when its data directory fails.
+/// Runs a recovery whenever this node needs one. Returns only with an error that must stop the node.
 pub async fn recover(task: Recovery) -> Error {
     let mut recovering = task.groups.recovering().subscribe();
     loop {
         tokio::select! {
             // The groups hold the sender, and this task holds the groups.
             () = async { drop(recovering.wait_for(Option::is_some).await) } => {}
-            () = task.peers.identity().doubted() => {}
+            () = task.peers.identity().recovery_required() => {}
         }
-        // It may have recovered from what it was told of meanwhile.
+        // The notification may be for a loss that it has already recovered from.
         if let Some(loss) = task.dir.loss() {
             task.groups.distrust();
             if let Err(error) = task.run(&loss.why).await {
@@ -113,47 +114,100 @@ impl Recovery {
                 "this node may have lost acknowledged writes, and does not vote until it has recovered"
             );
         }
-        let (mut promised_under, mut last_obstacle, mut checks) = (None, None, 0);
-        loop {
-            // An operator who vouches meanwhile changes whose answers are needed.
-            let waiver = self.dir.loss().and_then(|loss| loss.waiver);
-            let mut obstacle = None;
-            if promised_under != Some(waiver) {
-                obstacle = self.promise().await?.err();
-                promised_under = obstacle.is_none().then_some(waiver);
-            }
-            let left: Vec<u64> =
-                self.groups.iter().filter(|it| !self.has_caught_up(it)).map(Group::id).collect();
-            if left.is_empty() {
-                break;
-            }
-            let state = self.describe(obstacle.as_ref(), &left);
-            checks = if obstacle == last_obstacle { checks + 1 } else { 0 };
-            if checks == WARN_AFTER_CHECKS && obstacle.is_some() {
-                tracing::warn!(state, "cannot recover yet");
-            }
-            last_obstacle = obstacle;
-            self.groups.recovering().send_replace(Some(format!("{why}; {state}")));
-            tokio::time::sleep(CHECK_EVERY).await;
-        }
-        // What it was filled with must be there when the directory says that all is well.
-        self.groups.sync_log().await?;
-        self.groups.recovering().send_replace(None);
-        self.dir.end_recovery()?;
+        let mut machine = Machine::default();
+        while self.round(&mut machine, why).await?.is_continue() {}
         if !is_alone {
             tracing::info!("this node has recovered, and votes again");
         }
         Ok(())
     }
 
-    /// The state of the recovery, for operators.
+    /// Feeds one round of inputs to the machine. Breaks when the recovery is complete.
+    async fn round(&self, machine: &mut Machine, why: &str) -> Result<ControlFlow<()>, Error> {
+        if machine.needs_survey(self.dir.loss().and_then(|loss| loss.waiver)) {
+            let survey = Survey::take(&self.dir, &self.peers, &self.remembered, self.groups.statuses()).await;
+            for action in machine.on_survey(survey, LocalState::read(&self.dir, &self.groups), random::seed())
+            {
+                self.execute(action, why).await?;
+            }
+        }
+        let groups: Vec<_> =
+            self.groups.iter().map(|group| (group.trust(), self.last_log_id(group))).collect();
+        let actions = machine.on_tick(&groups);
+        let flow = if actions.contains(&Action::Finish) {
+            ControlFlow::Break(())
+        } else {
+            ControlFlow::Continue(())
+        };
+        for action in actions {
+            self.execute(action, why).await?;
+        }
+        Ok(flow)
+    }
+
+    async fn execute(&self, action: Action, why: &str) -> Result<(), Error> {
+        match action {
+            Action::EnterTimeline(timeline, waiver) => {
+                if let Some(loss) = waiver.and(self.dir.loss()) {
+                    tracing::warn!(
+                        why = loss.why,
+                        "no node has a data directory that is known to be complete. The cluster continues from \
+                         the data that it has: writes that were acknowledged later are lost"
+                    );
+                }
+                self.dir.enter_timeline(timeline, waiver)?;
+            }
+            Action::Condemn => {
+                self.dir.clear_other_incarnations()?;
+                self.groups.get(0)?.condemn(OTHER_TIMELINE.to_owned()).await;
+                return Err(Error::Rejected(OTHER_TIMELINE.to_owned()));
+            }
+            Action::Claim => self.peers.identity().claim(),
+            Action::Promise(promises) => {
+                futures::future::try_join_all(promises.into_iter().map(|promise| self.promise(promise)))
+                    .await?;
+            }
+            Action::Restore(group) => self.groups.get(group)?.set_trust(Trust::Full),
+            Action::Wait { obstacle, groups_left, warn } => {
+                let state = self.describe(obstacle.as_ref(), &groups_left);
+                if warn {
+                    tracing::warn!(state, "cannot recover yet");
+                }
+                self.groups.recovering().send_replace(Some(format!("{why}; {state}")));
+                tokio::time::sleep(CHECK_EVERY).await;
+            }
+            Action::Finish => {
+                // The entries that refilled this node must be durable before the loss is cleared.
+                self.groups.sync_log().await?;
+                self.groups.recovering().send_replace(None);
+                self.dir.end_recovery()?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn promise(&self, Promise { group, vote, floor }: Promise) -> Result<(), Error> {
+        let group = self.groups.get(group)?;
+        // A group that has stopped keeps its trust. The node is about to exit.
+        if group.promise(vote, floor.max(self.last_log_id(group))).await.is_some() {
+            group.set_trust(Trust::Above(floor));
+        }
+        Ok(())
+    }
+
+    fn last_log_id(&self, group: &Group) -> Option<LogIdOf<C>> {
+        self.groups.store().hard_state(group.id()).1
+    }
+
+    /// Describes the state of the recovery for operators.
     fn describe(&self, obstacle: Option<&Obstacle>, left: &[u64]) -> String {
         let has_data =
             self.dir.loss().is_some_and(|loss| loss.kind != LossKind::Total && loss.waiver.is_none());
         let me = self.peers.identity().node_id;
         match obstacle {
             Some(obstacle) if has_data => format!(
-                "{obstacle}. If this node's directory is complete and up to date, `everlog cluster vouch {me}` lets it go on"
+                "{obstacle}. If this node's directory is complete and up to date, `everlog cluster vouch {me}` \
+                 lets it continue"
             ),
             Some(obstacle) => obstacle.to_string(),
             None => match self.dir.last_resort() {
@@ -165,128 +219,59 @@ impl Recovery {
             },
         }
     }
+}
 
-    /// Takes all groups from `None` to `Above`, if the other members allow that.
-    async fn promise(&self) -> Result<Result<(), Obstacle>, Error> {
-        let mut survey = Survey::take(&self.dir, &self.peers, &self.remembered, self.groups.statuses()).await;
-        self.choose_timeline(&survey)?;
-        let (Some(loss), timeline) = self.dir.standing() else { return Ok(Ok(())) };
-        if loss.waiver.is_some() {
-            survey.retain(|status| timeline.continues(status));
-        }
-        let premise = match loss.waiver {
-            None => survey.check_premise(),
-            Some(Waiver::AllCopies) => survey.check_complete(),
-            Some(Waiver::Operator) => Ok(()),
-        };
-        if premise.is_err() {
-            return Ok(premise);
-        }
-        if !timeline.covers(&loss) {
-            let theirs =
-                survey.answers().values().filter(|it| it.loss.as_ref().is_none_or(|loss| loss.accepted));
-            let theirs = theirs.map(Timeline::of).max_by_key(|it| it.term).unwrap_or_default();
-            if theirs.term != timeline.term && loss.kind != LossKind::Total {
-                self.dir.forget_other_starts()?;
-                self.groups.get(0)?.condemn(OTHER_TIMELINE.to_owned()).await;
-                return Err(Error::Rejected(OTHER_TIMELINE.to_owned()));
-            }
-            self.dir.enter_timeline(theirs, None)?;
-        }
-
-        let identity = self.peers.identity();
-        identity.claim();
-        // A node that waits with a damaged store has no votes to report, and fences nobody.
-        let is_needed = |it: &&StatusReply| loss.waiver != Some(Waiver::Operator) || !it.groups.is_empty();
+impl Survey {
+    /// Requests the status of all known nodes. Voters that the answers name become known, for the next survey.
+    pub async fn take(
+        dir: &DataDir,
+        peers: &Peers,
+        remembered: &[u64],
+        own: Vec<proto::GroupStatus>,
+    ) -> Survey {
+        let answers = peers.statuses().await;
+        let remembered = remembered.iter().copied().collect();
+        let survey =
+            Survey::new(peers.identity().node_id, dir.shards(), own, remembered, dir.removed(), answers);
         let voters = survey.all_other_voters();
-        let answers = survey.answers().values().filter(|it| voters.contains(&it.node_id)).filter(is_needed);
-        let unfenced: BTreeSet<u64> =
-            answers.filter(|it| !identity.is_admitted_by(it)).map(|it| it.node_id).collect();
-        if !unfenced.is_empty() {
-            return Ok(Err(Obstacle::Silent(unfenced)));
+        let members = survey.answers().values().flat_map(|status| &status.members);
+        for member in members.filter(|member| voters.contains(&member.node_id)) {
+            // A node without a valid address is reported to the operator as not answering.
+            let _ = peers.learn(member.node_id, &member.peer_address, Source::Gossip);
         }
-
-        let first_vote = wire::vote_of(self.dir.timeline_term(), 0, false);
-        let promises = self.groups.iter().filter(|group| group.trust() != Trust::Full).map(|group| async {
-            let views = || survey.views(group.id());
-            let votes = views().filter_map(|(_, view)| wire::vote_back(view.vote).ok());
-            let greatest = votes.chain([first_vote]).max_by_key(wire::vote_order).unwrap_or(first_vote);
-            // The log of a node that does not vote may be out of reach for those that do.
-            let voters = survey.latest(group.id()).map(|view| &view.voters[..]).unwrap_or_default();
-            let counted = views().filter(|(node, _)| voters.contains(node) || *node == identity.node_id);
-            let floor = counted.filter_map(|(_, view)| view.last_log_id).map(wire::log_id_back).max();
-            let own = self.groups.store().hard_state(group.id()).1;
-            // A group that has stopped stays as it is; the node stops, too.
-            if group.promise(greatest, floor.max(own)).await.is_some() {
-                group.set_trust(Trust::Above(floor));
-            }
-        });
-        futures::future::join_all(promises).await;
-        Ok(Ok(()))
-    }
-
-    /// Enters a newer timeline that continues this node's data, and begins one if a waiver allows that.
-    fn choose_timeline(&self, survey: &Survey) -> Result<(), Error> {
-        if let Some(newer) = timeline::successor(&self.dir, &self.groups, survey.answers()) {
-            self.enter(newer)?;
-        }
-        let (Some(loss), own) = self.dir.standing() else { return Ok(()) };
-        let (me, others) = (self.peers.identity().node_id, survey.others());
-        let is_of_copies = match others.first() {
-            _ if own.covers(&loss) => return Ok(()),
-            _ if loss.waiver == Some(Waiver::Operator) => false,
-            None if loss.kind <= LossKind::Cut => true,
-            // The lowest id decides, so that there is one timeline.
-            Some(lowest) if me < *lowest && loss.kind == LossKind::Copied && survey.are_all_copies() => true,
-            _ => return Ok(()),
-        };
-
-        let views = self.groups.iter().flat_map(|group| survey.views(group.id()));
-        let terms = views.map(|(_, view)| position(view).0.max(view.vote.map_or(0, |vote| vote.term)));
-        let greatest = terms.chain(survey.answers().values().map(|it| Timeline::of(it).term)).max();
-        let gap = TIMELINE_GAP_TERMS + self.clock.seed() % (100 * TIMELINE_GAP_TERMS);
-        let mut survey = survey.clone();
-        survey.retain(|status| Timeline::of(status).term == own.term);
-        let ids = |it: &StatusReply| [Some(it.start.clone()), it.loss.as_ref().map(|loss| loss.id.clone())];
-        let members = survey.answers().values().flat_map(ids).flatten().chain([loss.id]);
-        self.enter(Timeline {
-            term: greatest.unwrap_or_default().max(own.term) + gap,
-            members: members.filter(|id| !id.is_empty()).collect(),
-            is_of_copies,
-            parent: own.term,
-            base: self
-                .groups
-                .iter()
-                .map(|it| survey.latest(it.id()).map(position).unwrap_or_default())
-                .collect(),
-        })
-    }
-
-    fn enter(&self, timeline: Timeline) -> Result<(), Error> {
-        let copy = self.dir.loss().filter(|loss| timeline.is_of_copies && timeline.covers(loss));
-        if let Some(Loss { why, .. }) = &copy {
-            tracing::warn!(
-                why,
-                "no node has a data directory that is known to be complete. The cluster goes on from the data that it \
-                 has: writes that were acknowledged later are lost"
-            );
-        }
-        Ok(self.dir.enter_timeline(timeline, copy.map(|_| Waiver::AllCopies))?)
-    }
-
-    /// Takes a group from `Above` to `Full` when its log has reached the floor.
-    fn has_caught_up(&self, group: &Group) -> bool {
-        if let Trust::Above(floor) = group.trust()
-            && self.groups.store().hard_state(group.id()).1 >= floor
-        {
-            group.set_trust(Trust::Full);
-        }
-        group.trust() == Trust::Full
+        survey
     }
 }
 
 impl Groups {
-    /// The status of each group, with what a member that recovers needs to know of it.
+    /// Returns the part of this node's status on which the groups of other nodes act. The admin service adds the
+    /// members, `draining`, and the fields for operators.
+    pub fn node_status(&self, dir: &DataDir, peers: &Peers, node_health: &NodeHealth) -> StatusReply {
+        let identity = peers.identity();
+        // Read before the groups: a recovering node relies on votes and logs that are newer than its admission.
+        let (admitted_incarnations, has_claimed) = (identity.admitted_incarnations(), identity.has_claimed());
+        let (loss, timeline) = dir.loss_and_timeline();
+        let mut groups = self.statuses();
+        groups.iter_mut().for_each(|group| group.intact &= has_claimed);
+        StatusReply {
+            node_id: identity.node_id,
+            cluster_id: identity.cluster_id().unwrap_or_default().to_owned(),
+            initialized: dir.initialized(),
+            unhealthy: node_health.grade() != Grade::Healthy,
+            groups,
+            recovering: loss.is_some(),
+            loss: loss.map(|loss| loss.report(&timeline)),
+            timeline: Some(timeline.report()),
+            admitted_incarnations,
+            incarnation: dir.incarnation().token,
+            damage: self.store().damage().unwrap_or_default(),
+            removed: dir.removed().into_iter().collect(),
+            reachable_peers: peers.reached(),
+            ..StatusReply::default()
+        }
+    }
+
+    /// Returns the status of each group, including the vote and log position that a recovering member needs.
     pub fn statuses(&self) -> Vec<proto::GroupStatus> {
         let status = |group: &Group| {
             // In this order: a log that is read after the trust is at least as advanced as it was then.
@@ -300,10 +285,10 @@ impl Groups {
 }
 
 impl Group {
-    /// Makes a vote this member's own, on disk, as if it had been asked for it. Nobody counts it.
+    /// Adopts and persists a vote, as if its candidate had requested it. The grant is not sent anywhere.
     pub(super) async fn promise(&self, vote: VoteOf<C>, last: Option<LogIdOf<C>>) -> Option<()> {
         let mut request = VoteRequest::new(wire::uncommitted(&vote), last);
-        // Whatever lease there is, it was given by a member that did not know what it did.
+        // Bypass any leader lease: it was granted without knowledge of the earlier promises.
         request.leadership_transfer = true;
         self.raft().vote(request).await.ok().map(drop)
     }

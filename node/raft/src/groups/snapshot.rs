@@ -1,16 +1,16 @@
-//! Filling a member that the log does not reach any more, without harm to the healthy ones.
+//! Snapshot transfer to a member that needs purged entries, without harm to the healthy members.
 //!
-//! The leader offers a snapshot, on a connection of its own. The member replies with its position, and accepts unless
-//! it is busy, recovering or short of disk space. Only then is a view pinned and streamed, one at a time for each node
-//! and rate-limited. A transfer that breaks off leaves nothing behind.
+//! The leader offers a snapshot on a dedicated connection. The member replies with its position, and accepts unless it
+//! is busy, recovering or short of disk space. Only then does the leader pin a view and stream it, rate-limited and one
+//! at a time per node. An aborted transfer leaves no files.
 //!
-//! A snapshot is committed state, and valid whoever sent it. So a transfer goes on when its sender is no longer the
-//! leader, and is installed under the vote of the current one. That one sees the new position in the reply to its next
-//! offer, and sends only the entries after it.
+//! A snapshot is committed state, and valid regardless of its sender. So a transfer continues when its sender is
+//! deposed, and is installed under the current leader's vote. That leader sees the new position in the reply to its
+//! next offer, and sends only the entries after it.
 //!
-//! Nothing that the library says of an installation counts as an acknowledgement, since it may say so before the state
-//! is durable. The position in a reply is read from the store, and the leader confirms it with an AppendEntries under
-//! its own vote.
+//! openraft's reply to an installation never counts as an acknowledgement, since it may come before the state is
+//! durable. The position in a reply is read from the store, and the leader confirms it with an AppendEntries under its
+//! own vote.
 
 mod receive;
 mod send;
@@ -23,15 +23,15 @@ use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
 pub(super) use receive::receive;
-pub(super) use send::fill;
+pub(super) use send::catch_up;
 
 use super::Group;
 
-/// A transfer is given up when the other side is silent, or takes no chunk, for so long.
+/// A transfer is aborted if the other side sends or reads no chunk for this long.
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(30);
-/// Chunks that are read ahead of the network, or received ahead of the disk.
+/// Number of chunks that are read ahead of the network, or received ahead of the disk.
 const CHUNKS_AHEAD: usize = 4;
-/// Entries after a snapshot stay in the log for so long after its last sign of progress.
+/// The entries after a snapshot are kept for this long after its last progress.
 const RETAINED_FOR: Duration = Duration::from_secs(60);
 
 /// The snapshots in flight from and to this node.
@@ -57,7 +57,7 @@ impl Transfers {
         }
     }
 
-    /// Sets the groups, which are made after their network.
+    /// Sets the groups, which are created after their network.
     pub(super) fn attach(&self, groups: Weak<Vec<Group>>) {
         self.groups.get_or_init(|| groups);
     }
@@ -71,7 +71,7 @@ impl Transfers {
         lock(&self.retained).insert((group, member), (after, Instant::now() + RETAINED_FOR));
     }
 
-    /// The index after which members that are being filled need the group's log.
+    /// Returns the index after which the log must be kept for members that receive a snapshot.
     pub(super) fn retained(&self, group: &Group) -> Option<u64> {
         let mut retained = lock(&self.retained);
         retained.retain(|_, (_, expires)| *expires > Instant::now());

@@ -1,27 +1,26 @@
 //! A survey of the other members, and the check of the premise on which [recovery](super::recovery) rests.
 //!
-//! A member is a *witness* for a shard if it has certainly kept its vote and its log there, or if its copy was
-//! accepted. Every committed entry was on a quorum of the shard's voters. So it is on a witness, unless the voters that
-//! are no witnesses are themselves a quorum. Then the shard is *at risk*, and no answer proves anything.
+//! A member is a *witness* for a shard if it has certainly kept its vote and its log there, or if its loss was waived.
+//! Every committed entry was on a quorum of the shard's voters. So it is on a witness, unless the voters that are not
+//! witnesses are themselves a quorum. Then the shard is *at risk*, and no answer proves anything.
 //!
-//! The voters that count are those in the most advanced log, both sets of a joint consensus. A later configuration
-//! could not have been committed without a quorum of them, so a witness would know it.
+//! The voters that count are those in the most advanced log, including both sets of a joint consensus. A later
+//! configuration could not have been committed without a quorum of them, so a witness would know it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use everlog_proto::cluster::{GroupStatus, StatusReply, loss::Kind};
 
-use crate::data_dir::{DataDir, position};
-use crate::transport::{Peers, Source};
+use crate::data_dir::position;
 
-/// The answers of the other nodes at one moment. The node that asks is never a witness.
+/// The statuses of the other nodes at one moment. The surveying node is never a witness.
 #[derive(Clone, Debug, Default)]
 pub struct Survey {
     me: u64,
     shards: u64,
     /// This node's own view of each shard, if it has any.
     own: Vec<GroupStatus>,
-    /// The other voters by configuration and data directory, for shards of which nobody knows more.
+    /// The other voters according to the configuration and the data directory, for shards whose voters no node reports.
     remembered: BTreeSet<u64>,
     removed: BTreeSet<u64>,
     answers: BTreeMap<u64, StatusReply>,
@@ -31,8 +30,8 @@ pub struct Survey {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Obstacle {
     #[error(
-        "waiting for the vote and log position of nodes {0:?}. Start them. If they are gone for good, use `everlog \
-         cluster remove` if the others are a quorum without this node, and else `everlog cluster recover`"
+        "waiting for the vote and log position of nodes {0:?}. Start them. If they are permanently lost, use \
+         `everlog cluster remove` if the others are a quorum without this node, and else `everlog cluster recover`"
     )]
     Silent(BTreeSet<u64>),
     #[error(
@@ -47,45 +46,39 @@ pub enum Obstacle {
 }
 
 impl Survey {
-    /// Asks all known nodes. Voters that their answers name become known, for the next survey.
-    pub async fn take(dir: &DataDir, peers: &Peers, remembered: &[u64], own: Vec<GroupStatus>) -> Survey {
-        let answers = peers.statuses().await;
-        let mut removed = dir.removed();
+    pub(super) fn new(
+        me: u64,
+        shards: u64,
+        own: Vec<GroupStatus>,
+        remembered: BTreeSet<u64>,
+        mut removed: BTreeSet<u64>,
+        answers: BTreeMap<u64, StatusReply>,
+    ) -> Survey {
         removed.extend(answers.values().flat_map(|status| &status.removed));
-        let survey = Survey {
-            me: peers.identity().node_id,
-            shards: dir.shards(),
-            own,
-            remembered: remembered.iter().copied().collect(),
-            removed,
-            answers,
-        };
-        let voters = survey.all_other_voters();
-        let members = survey.answers.values().flat_map(|status| &status.members);
-        for member in members.filter(|member| voters.contains(&member.node_id)) {
-            // A node without an address stays silent, and the operator is told of that.
-            let _ = peers.learn(member.node_id, &member.peer_address, Source::Hearsay);
-        }
-        survey
+        Survey { me, shards, own, remembered, removed, answers }
+    }
+
+    pub(super) fn me(&self) -> u64 {
+        self.me
     }
 
     pub fn answers(&self) -> &BTreeMap<u64, StatusReply> {
         &self.answers
     }
 
-    /// Drops answers, as if those nodes had been silent.
+    /// Keeps only the answers that count, as if the other nodes had not answered.
     pub(super) fn retain(&mut self, counts: impl Fn(&StatusReply) -> bool) {
         self.answers.retain(|_, status| counts(status));
     }
 
-    /// Each node's view of a shard, this node's too.
+    /// Returns each node's view of a shard, including this node's.
     pub(super) fn views(&self, shard: u64) -> impl Iterator<Item = (u64, &GroupStatus)> {
         let groups = self.answers.iter().map(|(node, status)| (*node, &status.groups));
         let groups = groups.chain([(self.me, &self.own)]);
         groups.filter_map(move |(node, groups)| Some((node, groups.get(shard as usize)?)))
     }
 
-    /// The other nodes that anybody takes for voters of any shard, unless they have left for ever.
+    /// Returns the other nodes that any node lists as a voter of any shard, except removed ones.
     pub(super) fn all_other_voters(&self) -> BTreeSet<u64> {
         let mut all = BTreeSet::new();
         for shard in 0..self.shards {
@@ -99,7 +92,7 @@ impl Survey {
         all
     }
 
-    /// The view of the node with the most advanced log.
+    /// Returns the view of the node with the most advanced log.
     pub(super) fn latest(&self, shard: u64) -> Option<&GroupStatus> {
         let views = self.views(shard).map(|(_, view)| view).filter(|view| !view.configurations.is_empty());
         views.max_by_key(|view| position(view))
@@ -119,12 +112,12 @@ impl Survey {
         if silent.is_empty() { Ok(()) } else { Err(Obstacle::Silent(silent)) }
     }
 
-    /// The premise of recovery: all other voters have answered, and no shard is at risk.
+    /// Checks the premise of recovery: all other voters have answered, and no shard is at risk.
     pub(super) fn check_premise(&self) -> Result<(), Obstacle> {
         self.check_complete()?;
         let (mut nodes, mut shards) = (BTreeSet::from([self.me]), Vec::new());
         for shard in 0..self.shards {
-            let doubtful = |voters: &[u64]| -> Vec<u64> {
+            let non_witnesses = |voters: &[u64]| -> Vec<u64> {
                 voters.iter().copied().filter(|node| !self.is_witness(*node, shard)).collect()
             };
             match self.latest(shard) {
@@ -132,11 +125,11 @@ impl Survey {
                     if view
                         .configurations
                         .iter()
-                        .all(|it| 2 * doubtful(&it.voters).len() <= it.voters.len()) =>
+                        .all(|it| 2 * non_witnesses(&it.voters).len() <= it.voters.len()) =>
                 {
                     continue;
                 }
-                Some(view) => nodes.extend(doubtful(&view.voters)),
+                Some(view) => nodes.extend(non_witnesses(&view.voters)),
                 None => nodes.extend(self.answers.keys()),
             }
             shards.push(shard);
@@ -144,7 +137,7 @@ impl Survey {
         if shards.is_empty() { Ok(()) } else { Err(Obstacle::AtRisk { nodes, shards }) }
     }
 
-    /// Fails unless this node can give up all its data: it could recover, and each shard has an undamaged and current
+    /// Fails unless this node can discard all its data: it could recover, and each shard has an undamaged, caught-up
     /// witness to refill it from.
     pub fn check_replaceable(&self) -> Result<(), Obstacle> {
         self.check_premise()?;
@@ -161,8 +154,8 @@ impl Survey {
         if lacking.is_empty() { Ok(()) } else { Err(Obstacle::NoGoodCopy(lacking)) }
     }
 
-    /// Whether this node can give up its data and no shard stops meanwhile: all other voters have what it has
-    /// committed.
+    /// Whether this node can discard its data without making a shard unavailable: all other voters have the entries
+    /// that it has committed.
     pub fn is_redundant(&self) -> bool {
         let others_have = |(shard, own): (u64, &GroupStatus)| {
             let mut voters = self.latest(shard).into_iter().flat_map(|view| &view.voters);
@@ -175,12 +168,12 @@ impl Survey {
         self.views(shard).any(|(of, view)| of == node && position(view).2 >= index)
     }
 
-    /// All other members, as far as anybody knows.
+    /// Returns all other members that any node knows of.
     pub(super) fn others(&self) -> BTreeSet<u64> {
         &self.all_other_voters() | &(&self.remembered - &self.removed)
     }
 
-    /// Whether every other member says that its directory is a copy.
+    /// Whether every other member reports that its directory is a copy.
     pub(super) fn are_all_copies(&self) -> bool {
         let kind = |node: &u64| Some(self.answers.get(node)?.loss.as_ref()?.kind());
         self.others().iter().all(|node| kind(node) == Some(Kind::Copied))
@@ -211,7 +204,7 @@ mod tests {
         node(GroupStatus::default())
     }
 
-    /// As node 1 sees it, which is empty.
+    /// Returns the survey of node 1, which is empty.
     fn survey<const N: usize>(answers: [(u64, StatusReply); N]) -> Survey {
         Survey { me: 1, shards: 1, remembered: [2, 3].into(), answers: answers.into(), ..Survey::default() }
     }

@@ -1,8 +1,8 @@
 //! Timelines: histories of a cluster that must never be mixed.
 //!
-//! A cluster that goes on under a [waiver](super::recovery) may lack writes that a directory elsewhere still has. Its
-//! new entries take the indexes of those writes, so Raft would merge the two logs, or overwrite one with a snapshot. So
-//! each waiver begins a new timeline, as a restore does in PostgreSQL, and nodes of different timelines reject each
+//! A cluster that continues under a [waiver](super::recovery) may lack writes that a directory elsewhere still has. Its
+//! new entries reuse the indexes of those writes, so Raft would merge the two logs, or overwrite one with a snapshot.
+//! So each waiver starts a new timeline, as a restore does in PostgreSQL, and nodes of different timelines reject each
 //! other's calls.
 //!
 //! A node enters a newer timeline if that one [continues](Timeline::continues) its data. Otherwise the side with fewer
@@ -10,15 +10,15 @@
 
 use std::collections::BTreeMap;
 
-use everlog_proto::cluster::StatusReply;
+use everlog_proto::cluster::{GroupStatus, StatusReply};
 
 use super::Groups;
-use crate::data_dir::{self, DataDir, Timeline};
+use crate::data_dir::{self, DataDir, Loss, Timeline};
 use crate::transport::Peers;
 
-/// The reason why a directory cannot go on with the others.
-pub(super) const OTHER_TIMELINE: &str = "it belongs to another timeline: nodes have gone on from copies of their data directories that lack its writes, or \
-     the other way round";
+/// The error for a directory that has diverged from the others.
+pub(super) const OTHER_TIMELINE: &str = "it belongs to another timeline: either it or the other nodes \
+     continued from copies of data directories that lack the writes of the other side";
 
 /// Keeps a node that is not recovering in the timeline of the others, given their statuses.
 pub fn follow_timeline(
@@ -30,31 +30,42 @@ pub fn follow_timeline(
     if dir.loss().is_some() {
         return Ok(());
     }
-    if let Some(newer) = successor(dir, groups, others) {
+    if let Some(newer) = LocalState::read(dir, groups).successor(others) {
         return dir.enter_timeline(newer, None);
     }
-    if is_outnumbered(&dir.standing().1, others) {
-        peers.identity().doubt(OTHER_TIMELINE);
+    if is_outnumbered(&dir.loss_and_timeline().1, others) {
+        peers.identity().require_recovery(OTHER_TIMELINE);
     }
     Ok(())
 }
 
-/// The newest timeline of other nodes that continues this node's data.
-pub(super) fn successor(
-    dir: &DataDir,
-    groups: &Groups,
-    others: &BTreeMap<u64, StatusReply>,
-) -> Option<Timeline> {
-    let (loss, timeline) = dir.standing();
-    let newer = others.values().map(Timeline::of).filter(|theirs| theirs.term > timeline.term);
-    let own = || StatusReply {
-        groups: groups.statuses(),
-        start: dir.start().token,
-        loss: loss.as_ref().map(|loss| loss.report(&timeline)),
-        timeline: Some(timeline.report()),
-        ..StatusReply::default()
-    };
-    newer.filter(|theirs| theirs.continues(&own())).max_by_key(|theirs| theirs.term)
+/// This node's state at one moment, as far as timelines and recovery depend on it.
+pub(super) struct LocalState {
+    /// The token of this incarnation.
+    pub(super) token: String,
+    pub(super) loss: Option<Loss>,
+    pub(super) timeline: Timeline,
+    pub(super) groups: Vec<GroupStatus>,
+}
+
+impl LocalState {
+    pub(super) fn read(dir: &DataDir, groups: &Groups) -> LocalState {
+        let (loss, timeline) = dir.loss_and_timeline();
+        LocalState { token: dir.incarnation().token, loss, timeline, groups: groups.statuses() }
+    }
+
+    /// Returns the newest timeline of another node that continues this node's data.
+    pub(super) fn successor(&self, others: &BTreeMap<u64, StatusReply>) -> Option<Timeline> {
+        let own = StatusReply {
+            groups: self.groups.clone(),
+            incarnation: self.token.clone(),
+            loss: self.loss.as_ref().map(|loss| loss.report(&self.timeline)),
+            timeline: Some(self.timeline.report()),
+            ..StatusReply::default()
+        };
+        let newer = others.values().map(Timeline::of).filter(|theirs| theirs.term > self.timeline.term);
+        newer.filter(|theirs| theirs.continues(&own)).max_by_key(|theirs| theirs.term)
+    }
 }
 
 /// Whether more nodes are outside this node's timeline than in it. The newer timeline wins a tie.
@@ -67,7 +78,7 @@ fn is_outnumbered(own: &Timeline, others: &BTreeMap<u64, StatusReply>) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use everlog_proto::cluster::{GroupStatus, LogId};
+    use everlog_proto::cluster::LogId;
 
     use super::*;
 
@@ -91,19 +102,19 @@ mod tests {
         let first = Timeline::default();
         assert!(second().continues(&node(&first, 10)));
         assert!(!second().continues(&node(&first, 11)));
-        assert!(second().continues(&StatusReply { start: "surveyed".to_owned(), ..node(&first, 11) }));
+        assert!(second().continues(&StatusReply { incarnation: "surveyed".to_owned(), ..node(&first, 11) }));
         assert!(!second().continues(&node(&Timeline { term: 1_000, ..first }, 10)), "that is not its parent");
     }
 
     #[test]
-    fn the_smaller_side_gives_way() {
+    fn the_smaller_side_recovers() {
         let (first, second) = (Timeline::default(), second());
-        let gives_way = |own: &Timeline, others: &[&Timeline]| {
+        let yields = |own: &Timeline, others: &[&Timeline]| {
             is_outnumbered(own, &(1..).zip(others.iter().map(|timeline| node(timeline, 11))).collect())
         };
-        assert!(gives_way(&first, &[&second, &second]) && !gives_way(&second, &[&first, &second]));
-        assert!(gives_way(&second, &[&first, &first]) && !gives_way(&first, &[&first, &second]));
-        assert!(gives_way(&first, &[&second]) && !gives_way(&second, &[&first]));
-        assert!(!gives_way(&first, &[]));
+        assert!(yields(&first, &[&second, &second]) && !yields(&second, &[&first, &second]));
+        assert!(yields(&second, &[&first, &first]) && !yields(&first, &[&first, &second]));
+        assert!(yields(&first, &[&second]) && !yields(&second, &[&first]));
+        assert!(!yields(&first, &[]));
     }
 }

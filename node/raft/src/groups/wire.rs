@@ -1,8 +1,7 @@
-//! Raft messages between openraft's types and the ones that travel.
+//! Conversions between openraft's types and the wire format.
 //!
-//! What travels is ours (`cluster.proto`), so two neighbouring versions of Everlog understand each
-//! other whatever the library does to its types, and an entry's bytes are not copied on their way in:
-//! they stay a slice of the frame they came in.
+//! The wire format is our own (`cluster.proto`), so adjacent releases of Everlog interoperate however openraft changes
+//! its types. The payload of a received entry is not copied: it stays a slice of its frame.
 
 use bytes::Bytes;
 use everlog_proto::cluster as proto;
@@ -18,12 +17,12 @@ use openraft::{EntryPayload, LogId, Membership};
 
 use super::C;
 
-/// A message that does not say what it must.
+/// A malformed message.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Error {
-    #[error("a message of another node lacks `{0}`")]
+    #[error("a message from another node lacks `{0}`")]
     Missing(&'static str),
-    #[error("a message of another node cannot be read: {0}")]
+    #[error("cannot decode a message from another node: {0}")]
     Malformed(#[from] bincode::Error),
 }
 
@@ -43,7 +42,7 @@ pub(super) fn vote_node(vote: &VoteOf<C>) -> u64 {
     *vote.leader_id().node_id()
 }
 
-/// What makes one vote greater than another.
+/// Returns the sort key of a vote.
 pub(super) fn vote_order(vote: &VoteOf<C>) -> (u64, u64, bool) {
     (vote_term(vote), vote_node(vote), vote.is_committed())
 }
@@ -52,7 +51,7 @@ pub(super) fn vote_of(term: u64, node: u64, committed: bool) -> VoteOf<C> {
     VoteOf::<C>::from_leader_id(LeaderIdOf::<C>::new(term, node), committed)
 }
 
-/// The same vote, given to a candidate.
+/// Returns the same vote as for a candidate, not yet granted by a quorum.
 pub(super) fn uncommitted(vote: &VoteOf<C>) -> VoteOf<C> {
     vote_of(vote_term(vote), vote_node(vote), false)
 }
@@ -61,7 +60,7 @@ pub(super) fn vote(vote: &VoteOf<C>) -> proto::Vote {
     proto::Vote { term: vote_term(vote), node: vote_node(vote), committed: vote.is_committed() }
 }
 
-pub(super) fn vote_back(vote: Option<proto::Vote>) -> Result<VoteOf<C>, Error> {
+pub(super) fn parse_vote(vote: Option<proto::Vote>) -> Result<VoteOf<C>, Error> {
     let vote = vote.ok_or(Error::Missing("vote"))?;
     Ok(vote_of(vote.term, vote.node, vote.committed))
 }
@@ -70,7 +69,7 @@ pub(super) fn log_id(log_id: &LogIdOf<C>) -> proto::LogId {
     proto::LogId { term: log_id.leader_id.term, node: log_id.leader_id.node_id, index: log_id.index }
 }
 
-pub(super) fn log_id_back(log_id: proto::LogId) -> LogIdOf<C> {
+pub(super) fn parse_log_id(log_id: proto::LogId) -> LogIdOf<C> {
     LogId::new(leader_id(log_id.term, log_id.node), log_id.index)
 }
 
@@ -83,12 +82,12 @@ pub(super) fn append(request: AppendEntriesRequest<C>) -> Result<Body, Error> {
     }))
 }
 
-pub(super) fn append_back(append: proto::Append) -> Result<AppendEntriesRequest<C>, Error> {
+pub(super) fn parse_append(append: proto::Append) -> Result<AppendEntriesRequest<C>, Error> {
     Ok(AppendEntriesRequest {
-        vote: vote_back(append.vote)?,
-        prev_log_id: append.prev.map(log_id_back),
-        leader_commit: append.leader_commit.map(log_id_back),
-        entries: append.entries.into_iter().map(entry_back).collect::<Result<_, _>>()?,
+        vote: parse_vote(append.vote)?,
+        prev_log_id: append.prev.map(parse_log_id),
+        leader_commit: append.leader_commit.map(parse_log_id),
+        entries: append.entries.into_iter().map(parse_entry).collect::<Result<_, _>>()?,
     })
 }
 
@@ -102,7 +101,7 @@ fn entry(entry: EntryOf<C>) -> Result<proto::Entry, Error> {
     Ok(proto::Entry { log_id: Some(log_id(&entry.log_id)), payload: Some(payload) })
 }
 
-fn entry_back(entry: proto::Entry) -> Result<EntryOf<C>, Error> {
+fn parse_entry(entry: proto::Entry) -> Result<EntryOf<C>, Error> {
     use proto::entry::Payload as Wire;
     let payload = match entry.payload.ok_or(Error::Missing("entry.payload"))? {
         Wire::Blank(_) => EntryPayload::Blank,
@@ -111,7 +110,7 @@ fn entry_back(entry: proto::Entry) -> Result<EntryOf<C>, Error> {
             EntryPayload::Membership(bincode::deserialize::<Membership<u64, Member>>(&bytes)?)
         }
     };
-    let log_id = entry.log_id.map(log_id_back).ok_or(Error::Missing("entry.log_id"))?;
+    let log_id = entry.log_id.map(parse_log_id).ok_or(Error::Missing("entry.log_id"))?;
     Ok(EntryOf::<C> { log_id, payload })
 }
 
@@ -120,7 +119,7 @@ pub(super) fn append_reply(reply: AppendEntriesResponse<C>) -> Body {
     let outcome = match reply {
         AppendEntriesResponse::Success => Outcome::Success(true),
         AppendEntriesResponse::PartialSuccess(Some(upto)) => Outcome::Partial(log_id(&upto)),
-        // Nothing at all was accepted: the same as an answer without an end.
+        // No entry was accepted, which is encoded as a reply without an outcome.
         AppendEntriesResponse::PartialSuccess(None) => {
             return Body::AppendReply(proto::AppendReply { outcome: None });
         }
@@ -130,13 +129,13 @@ pub(super) fn append_reply(reply: AppendEntriesResponse<C>) -> Body {
     Body::AppendReply(proto::AppendReply { outcome: Some(outcome) })
 }
 
-pub(super) fn append_reply_back(reply: proto::AppendReply) -> Result<AppendEntriesResponse<C>, Error> {
+pub(super) fn parse_append_reply(reply: proto::AppendReply) -> Result<AppendEntriesResponse<C>, Error> {
     use proto::append_reply::Outcome;
     Ok(match reply.outcome {
         Some(Outcome::Success(_)) => AppendEntriesResponse::Success,
-        Some(Outcome::Partial(upto)) => AppendEntriesResponse::PartialSuccess(Some(log_id_back(upto))),
+        Some(Outcome::Partial(upto)) => AppendEntriesResponse::PartialSuccess(Some(parse_log_id(upto))),
         Some(Outcome::Conflict(_)) => AppendEntriesResponse::Conflict,
-        Some(Outcome::HigherVote(higher)) => AppendEntriesResponse::HigherVote(vote_back(Some(higher))?),
+        Some(Outcome::HigherVote(higher)) => AppendEntriesResponse::HigherVote(parse_vote(Some(higher))?),
         None => AppendEntriesResponse::PartialSuccess(None),
     })
 }
@@ -150,8 +149,8 @@ pub(super) fn vote_request(request: VoteRequest<C>, pre_vote: bool) -> Body {
     })
 }
 
-pub(super) fn vote_request_back(request: proto::VoteRequest) -> Result<VoteRequest<C>, Error> {
-    let mut back = VoteRequest::new(vote_back(request.vote)?, request.last_log_id.map(log_id_back));
+pub(super) fn parse_vote_request(request: proto::VoteRequest) -> Result<VoteRequest<C>, Error> {
+    let mut back = VoteRequest::new(parse_vote(request.vote)?, request.last_log_id.map(parse_log_id));
     back.leadership_transfer = request.leadership_transfer;
     Ok(back)
 }
@@ -164,8 +163,8 @@ pub(super) fn vote_reply(reply: VoteResponse<C>) -> Body {
     })
 }
 
-pub(super) fn vote_reply_back(reply: proto::VoteReply) -> Result<VoteResponse<C>, Error> {
-    Ok(VoteResponse::new(vote_back(reply.vote)?, reply.last_log_id.map(log_id_back), reply.granted))
+pub(super) fn parse_vote_reply(reply: proto::VoteReply) -> Result<VoteResponse<C>, Error> {
+    Ok(VoteResponse::new(parse_vote(reply.vote)?, reply.last_log_id.map(parse_log_id), reply.granted))
 }
 
 pub(super) fn transfer(request: &TransferLeaderRequest<C>) -> Body {
@@ -176,9 +175,9 @@ pub(super) fn transfer(request: &TransferLeaderRequest<C>) -> Body {
     })
 }
 
-pub(super) fn transfer_back(transfer: proto::Transfer) -> Result<TransferLeaderRequest<C>, Error> {
-    let from = vote_back(transfer.from_leader)?;
-    Ok(TransferLeaderRequest::new(from, transfer.to, transfer.last_log_id.map(log_id_back)))
+pub(super) fn parse_transfer(transfer: proto::Transfer) -> Result<TransferLeaderRequest<C>, Error> {
+    let from = parse_vote(transfer.from_leader)?;
+    Ok(TransferLeaderRequest::new(from, transfer.to, transfer.last_log_id.map(parse_log_id)))
 }
 
 pub(super) fn transfer_reply(reply: TransferLeaderResponse<C>) -> Body {
@@ -193,7 +192,7 @@ pub(super) fn transfer_reply(reply: TransferLeaderResponse<C>) -> Body {
     Body::TransferReply(proto::TransferReply { outcome })
 }
 
-pub(super) fn transfer_reply_back(
+pub(super) fn parse_transfer_reply(
     reply: proto::TransferReply,
     request: &TransferLeaderRequest<C>,
 ) -> Result<TransferLeaderResponse<C>, Error> {
@@ -204,9 +203,9 @@ pub(super) fn transfer_reply_back(
         Some(Outcome::Accepted(_)) => Ok(()),
         Some(Outcome::VoteChanged(actual)) => Err(TransferLeaderError::VoteChanged {
             expected: *request.from_leader(),
-            actual: vote_back(Some(actual))?,
+            actual: parse_vote(Some(actual))?,
         }),
-        Some(Outcome::LogNotFlushed(actual)) => not_flushed(Some(log_id_back(actual))),
+        Some(Outcome::LogNotFlushed(actual)) => not_flushed(Some(parse_log_id(actual))),
         None => not_flushed(None),
     })
 }
@@ -218,9 +217,9 @@ pub(super) fn snapshot_header(
     Ok(proto::SnapshotHeader { vote: Some(vote(from)), meta: Bytes::from(bincode::serialize(meta)?) })
 }
 
-pub(super) fn snapshot_header_back(
+pub(super) fn parse_snapshot_header(
     header: Option<proto::SnapshotHeader>,
 ) -> Result<(VoteOf<C>, SnapshotMetaOf<C>), Error> {
     let header = header.ok_or(Error::Missing("header"))?;
-    Ok((vote_back(header.vote)?, bincode::deserialize(&header.meta)?))
+    Ok((parse_vote(header.vote)?, bincode::deserialize(&header.meta)?))
 }

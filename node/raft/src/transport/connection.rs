@@ -1,95 +1,110 @@
-//! How a connection to another node is made, and how a call says whom it is meant for.
+//! Dialing other nodes, addressing calls, and classifying their failures.
 
-use std::{
-    io,
-    sync::{Arc, OnceLock},
-    time::Duration,
+use std::{io, sync::Arc, time::Duration};
+
+use everlog_proto::cluster::{
+    admin_client::AdminClient, operator_client::OperatorClient, peer_client::PeerClient,
 };
-
-use everlog_proto::cluster::{admin_client::AdminClient, peer_client::PeerClient};
 use hyper_util::rt::TokioIo;
-use tokio::net::TcpStream;
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Request, Status};
 use tower::service_fn;
 
 use super::{CLUSTER_ID, Error, FROM, Identity, LEVEL, MESSAGE_BYTES_MAX, TARGET, VERSION};
+use everlog_common::net::{Network, OsNetwork, Stream};
 use everlog_common::status::not_applied;
-use everlog_common::tls::{Stream, Tls};
+use everlog_common::tls::Tls;
 
-/// How long a node may take to accept a connection.
+/// The timeout for connecting to a peer, including the TLS handshake.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
-/// A command does not try again, as nodes do.
+/// Longer, because a command does not retry as a node does.
 const OPERATOR_CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// A silent connection is asked so often whether it is still there, and given up if it says nothing.
+/// HTTP/2 keepalive: the interval of pings on an idle connection, and their timeout.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(2);
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(3);
-/// How much may be on its way to a reader that has not taken it, for one stream and for all.
+/// HTTP/2 flow-control windows, per stream and per connection.
 pub const STREAM_WINDOW_BYTES: u32 = 4 << 20;
 pub const CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
-/// Largest metadata that is read with a call or an answer, by clients' callers and by nodes. One call with more ends
-/// alone; but a header that does not end there ends its connection.
+/// Maximum size of the metadata of a request or reply, on the API port and the peer port. A larger one fails only its
+/// call, unless a single header crosses the limit: that closes the connection.
 pub const HEADERS_BYTES_MAX: u32 = 8 << 20;
 
-/// The certificate with which this process calls peer ports.
-static TLS: OnceLock<Arc<Tls>> = OnceLock::new();
-
-/// Settles that certificate. The first one stays.
-pub fn dial_with(tls: Option<Arc<Tls>>) {
-    tls.map(|tls| TLS.get_or_init(|| tls));
+/// Opens connections to peer ports.
+#[derive(Clone)]
+pub struct Dialer {
+    network: Arc<dyn Network>,
+    tls: Option<Arc<Tls>>,
 }
 
-async fn dial(uri: http::Uri) -> io::Result<TokioIo<Box<dyn Stream>>> {
-    let host = uri.host().unwrap_or_default().trim_matches(['[', ']']);
-    let connect = || async {
-        let socket = TcpStream::connect((host, uri.port_u16().unwrap_or_default())).await?;
-        socket.set_nodelay(true).map(|()| socket)
-    };
-    if let Some(tls) = TLS.get() {
-        match tls.connect(host, connect().await?).await {
-            Ok(stream) => return Ok(TokioIo::new(Box::new(stream))),
-            Err(error) if tls.is_required() => return Err(error),
-            Err(why) => tracing::warn!(%uri, %why, "a node is called without TLS"),
-        }
+impl Dialer {
+    /// Returns a dialer that presents the certificate of `tls`, if there is one.
+    pub fn new(network: Arc<dyn Network>, tls: Option<Arc<Tls>>) -> Self {
+        Self { network, tls }
     }
-    Ok(TokioIo::new(Box::new(connect().await?)))
+
+    /// Like [`Dialer::new`], over TCP.
+    pub fn tcp(tls: Option<Arc<Tls>>) -> Self {
+        Self::new(Arc::new(OsNetwork), tls)
+    }
+
+    /// Returns a channel that connects on first use, and reconnects after a failure.
+    pub fn channel(&self, address: &str) -> Result<Channel, Error> {
+        let dialer = self.clone();
+        let connector = service_fn(move |uri| dialer.clone().dial_within(uri, CONNECT_TIMEOUT));
+        Ok(endpoint(address)?.connect_with_connector_lazy(connector))
+    }
+
+    /// Connects to the admin service at `address`, whichever node serves it.
+    pub async fn admin_client(&self, address: &str) -> Result<AdminClient<Channel>, Status> {
+        self.connect(address).await.map(admin_over)
+    }
+
+    /// Connects to the operator service at `address`.
+    pub async fn operator_client(&self, address: &str) -> Result<OperatorClient<Channel>, Status> {
+        Ok(OperatorClient::new(self.connect(address).await?).max_decoding_message_size(MESSAGE_BYTES_MAX))
+    }
+
+    async fn connect(&self, address: &str) -> Result<Channel, Status> {
+        let dialer = self.clone();
+        let connector = service_fn(move |uri| dialer.clone().dial_within(uri, OPERATOR_CONNECT_TIMEOUT));
+        endpoint(address)?
+            .connect_with_connector(connector)
+            .await
+            .map_err(|error| Status::unavailable(format!("cannot reach {address}: {}", root_cause(&error))))
+    }
+
+    /// The timeout is inside the connector so that tonic reports it as a connect error: no request was sent.
+    async fn dial_within(self, uri: http::Uri, timeout: Duration) -> io::Result<TokioIo<Box<dyn Stream>>> {
+        Ok(TokioIo::new(tokio::time::timeout(timeout, self.dial(&uri)).await??))
+    }
+
+    async fn dial(&self, uri: &http::Uri) -> io::Result<Box<dyn Stream>> {
+        let host = uri.host().unwrap_or_default().trim_matches(['[', ']']);
+        let connect = || self.network.connect(host, uri.port_u16().unwrap_or_default());
+        if let Some(tls) = &self.tls {
+            match tls.connect(host, connect().await?).await {
+                Ok(stream) => return Ok(Box::new(stream)),
+                Err(error) if tls.is_required() => return Err(error),
+                Err(why) => tracing::warn!(%uri, %why, "connecting to a node without TLS"),
+            }
+        }
+        Ok(connect().await?)
+    }
 }
 
-/// A connection that is made when it is needed, and again when it is lost.
-pub(super) fn channel(address: &str) -> Result<Channel, Error> {
-    let endpoint = endpoint(address)?;
-    Ok(if TLS.get().is_some() {
-        endpoint.connect_with_connector_lazy(service_fn(dial))
-    } else {
-        endpoint.connect_lazy()
-    })
-}
-
-/// How HTTP/2 is spoken to a peer.
+/// Returns the HTTP/2 settings for a peer. Fails if `address` is not `host:port`.
 pub fn endpoint(address: &str) -> Result<Endpoint, Error> {
     Ok(Endpoint::from_shared(format!("http://{address}"))
         .map_err(|_| Error::Address(address.to_owned()))?
-        .connect_timeout(CONNECT_TIMEOUT)
-        .tcp_nodelay(true)
         .http2_keep_alive_interval(KEEP_ALIVE_INTERVAL)
         .keep_alive_timeout(KEEP_ALIVE_TIMEOUT)
         .keep_alive_while_idle(true)
         .http2_max_header_list_size(HEADERS_BYTES_MAX)
-        // Each late answer to a cancelled call counts as one, for as long as the connection lives.
+        // Each late reply to a cancelled call counts as a reset, over the whole life of the connection.
         .http2_max_local_error_reset_streams(None)
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES))
-}
-
-/// A connection for an operator's questions.
-pub async fn admin_client(address: &str) -> Result<AdminClient<Channel>, Status> {
-    let channel = endpoint(address)?
-        .connect_timeout(OPERATOR_CONNECT_TIMEOUT)
-        .connect_with_connector(service_fn(dial))
-        .await
-        .map_err(|error| Status::unavailable(format!("cannot reach {address}: {}", root_cause(&error))))?;
-    Ok(admin_over(channel))
 }
 
 pub(super) fn admin_over(channel: Channel) -> AdminClient<Channel> {
@@ -102,7 +117,7 @@ pub(super) fn peer_client(channel: Channel) -> PeerClient<Channel> {
         .max_encoding_message_size(MESSAGE_BYTES_MAX)
 }
 
-/// Writes on a request which node of which cluster it is meant for, and who calls.
+/// Adds the metadata that identifies the cluster, the target and the caller.
 pub(super) fn address<T>(request: &mut Request<T>, me: &Identity, node: u64) -> Result<(), Status> {
     let cluster_id =
         me.cluster_id().ok_or_else(|| not_applied("this node does not belong to a cluster yet"))?;
@@ -117,7 +132,7 @@ pub(super) fn address<T>(request: &mut Request<T>, me: &Identity, node: u64) -> 
     metadata.insert(FROM, number(me.node_id));
     metadata.insert(VERSION, MetadataValue::from_static(env!("CARGO_PKG_VERSION")));
     metadata.insert(LEVEL, me.feature_level().into());
-    me.starts.name(metadata, node);
+    me.fencing.annotate(metadata, node);
     Ok(())
 }
 
@@ -125,18 +140,18 @@ pub(super) fn number(value: u64) -> MetadataValue<Ascii> {
     MetadataValue::from(value)
 }
 
-/// Ends a call after so long, and calls a broken connection what it is. One that was never made is told
-/// from one that broke: only in the second case can the call have been carried out.
+/// Applies a timeout to a call, and classifies its failure with [`classify`].
 pub(super) async fn within<T>(
     timeout: Duration,
     call: impl Future<Output = Result<T, Status>>,
 ) -> Result<T, Status> {
     let outcome = tokio::time::timeout(timeout, call).await;
-    explained(outcome.unwrap_or_else(|_| Err(Status::deadline_exceeded("the node did not answer in time"))))
+    classify(outcome.unwrap_or_else(|_| Err(Status::deadline_exceeded("the node did not answer in time"))))
 }
 
-/// Calls a broken connection what it is.
-pub(super) fn explained<T>(outcome: Result<T, Status>) -> Result<T, Status> {
+/// Distinguishes a connection that was never made from one that broke. Only in the second case can the call have been
+/// applied.
+pub(super) fn classify<T>(outcome: Result<T, Status>) -> Result<T, Status> {
     outcome.map_err(|status| {
         if is_caused_by::<tonic::ConnectError>(&status) {
             let mut unreached =
@@ -151,13 +166,13 @@ pub(super) fn explained<T>(outcome: Result<T, Status>) -> Result<T, Status> {
     })
 }
 
-/// Whether the status was made on this side because the connection failed.
+/// Whether the status was created locally, because the connection failed.
 fn is_transport(status: &Status) -> bool {
     is_caused_by::<tonic::transport::Error>(status) || is_caused_by::<std::io::Error>(status)
 }
 
-/// Whether the node's machine answered that no process has the port.
-pub(super) fn nobody_listens(status: &Status) -> bool {
+/// Whether the failure is "connection refused": the host is up, and no process listens on the port.
+pub(super) fn is_port_closed(status: &Status) -> bool {
     let mut errors = causes(status).filter_map(|cause| cause.downcast_ref::<io::Error>());
     errors.any(|error| error.kind() == io::ErrorKind::ConnectionRefused)
 }
@@ -170,7 +185,7 @@ fn causes(status: &Status) -> impl Iterator<Item = &(dyn std::error::Error + 'st
     std::iter::successors(std::error::Error::source(status), |&error| error.source())
 }
 
-/// The innermost reason, which is the one that helps.
+/// Returns the innermost error, which is the informative one.
 fn root_cause(error: &dyn std::error::Error) -> String {
     let mut at = error;
     while let Some(source) = at.source() {

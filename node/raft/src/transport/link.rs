@@ -1,62 +1,60 @@
-//! The Raft traffic to one node: many requests in flight, of all groups, over three HTTP/2 streams.
+//! The Raft traffic to one node: the requests of all groups, multiplexed over three HTTP/2 streams.
 //!
-//! Entries have a stream of their own. However large they are, heartbeats and votes do not wait behind
-//! them, nor do the answers: HTTP/2 cuts what the streams of a connection send, and takes turns. The third stream
-//! carries the brief requests that every task needs: a call of its own would cost each of them more than its work.
+//! Entries have their own stream, so heartbeats, votes and their replies never queue behind large entries: HTTP/2
+//! interleaves the streams of a connection. The third stream carries the short internal requests that every task needs,
+//! for which a gRPC call each would cost more than the work.
 //!
-//! Sixteen groups that each send a heartbeat five times a second are cheap this way: what is ready at
-//! the same moment travels in one frame, and no call is set up and torn down for it. A request is put
-//! in line when [`Link::request`] is called, not when its future is polled, so the order of one
-//! group's requests is the order of the calls. An answer finds its request by its id, and a request
-//! that nobody answers ends with its own deadline.
+//! Requests that are ready together are batched into one frame, which makes the heartbeats of many groups cheap. A
+//! request is queued when [`Link::request`] is called, not when its future is polled, so a group's requests keep the
+//! order of the calls. Replies are matched by id, and each request has its own timeout.
 //!
-//! While the node cannot be reached requests fail at once: Raft has its own patience, and a queue of
-//! old messages would only delay the fresh ones. The same goes for a node that answers nothing at all, not
-//! even what needs no disk: a leader whose words still arrive while it hears nobody would keep its followers
-//! from electing one that can do its work. The stream without entries finds that out, for both.
+//! While the node is unreachable, requests fail immediately: Raft retries anyway, and a queue of old messages would
+//! delay new ones. The same holds for a node that answers nothing, not even requests that need no disk. Otherwise a
+//! leader that can send but not receive would keep its followers from electing a working one. The control stream
+//! detects this for all three.
 
 use std::collections::HashMap;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use everlog_proto::cluster::{LinkFrame, RaftMessage, raft_message::Body};
 use futures::FutureExt as _;
 use tokio::sync::{mpsc, oneshot, watch};
-use tokio::time::MissedTickBehavior;
+use tokio::time::{Instant, MissedTickBehavior};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 use tonic::{Request, Status, Streaming};
 
 use super::{Identity, connection};
-use everlog_common::clock::Clock;
 use everlog_common::limits::FRAME_BYTES_FULL;
 use everlog_common::metrics::{KindLabel, Metrics};
+use everlog_common::random;
 
-/// Requests that may wait to be sent; more than that is a peer that does not read.
+/// Maximum number of queued requests per stream. More means that the peer does not read.
 const QUEUE_MAX: usize = 4_096;
-/// A frame is closed when it has so many messages, or its bytes of entries.
+/// Maximum number of messages in a frame. [`FRAME_BYTES_FULL`] limits its size.
 const FRAME_MESSAGES_MAX: usize = 128;
-/// Frames handed to the transport and not yet taken by it.
+/// Maximum number of frames that wait for HTTP/2 to send them.
 const FRAMES_MAX: usize = 4;
-/// A node that was sent something which needs no disk, and has been silent for so long, is taken for gone.
+/// A node counts as down if a request that needs no disk gets no frame in reply for this long.
 const SILENCE_MAX: Duration = Duration::from_secs(1);
-const SILENCE_LOOK_EVERY: Duration = Duration::from_millis(200);
-/// A node that was not heard for so long is asked for a word, so that its silence is noticed if nothing else is said.
+const SILENCE_CHECK_EVERY: Duration = Duration::from_millis(200);
+/// An idle node is probed after this long, so that its failure is noticed without other traffic.
 const PROBE_AFTER: Duration = Duration::from_millis(500);
-/// Requests without an answer above which those that were given up are swept out.
+/// Above this many unanswered requests, the cancelled ones are removed.
 const SWEEP_ABOVE: usize = 1_024;
-/// Pauses between two attempts to reach the node.
+/// Exponential backoff between attempts to connect.
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
 const BACKOFF_MAX: Duration = Duration::from_secs(1);
-/// Pause between two looks whether there is anything to say to the node.
-const HINDERED_PAUSE: Duration = Duration::from_millis(50);
-/// How long the node may take to open the stream.
+/// Interval between checks whether a stream that is blocked may be opened.
+const BLOCKED_POLL_EVERY: Duration = Duration::from_millis(50);
+/// The timeout for opening a stream.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Debug, thiserror::Error, Clone)]
 pub enum LinkError {
     #[error("node {node} is not connected: {why}")]
     Down { node: u64, why: String },
-    #[error("node {node} does not read: too many requests wait")]
+    #[error("node {node} is not reading: its request queue is full")]
     Full { node: u64 },
     #[error("node {node} did not answer within {after:?}")]
     Timeout { node: u64, after: Duration },
@@ -64,25 +62,25 @@ pub enum LinkError {
     Rejected { node: u64, why: String },
 }
 
-/// What a stream carries.
+/// The traffic class of a request. Each has its own stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Lane {
+pub enum Priority {
     Control,
     Entries,
     Internal,
 }
 
-/// A cheap handle to all streams.
+/// A handle to all streams to one node. Cloning is cheap.
 #[derive(Clone)]
 pub struct Link {
-    control: Line,
-    entries: Line,
-    internal: Line,
+    control: StreamHandle,
+    entries: StreamHandle,
+    internal: StreamHandle,
 }
 
-/// A cheap handle to one stream.
+/// A handle to one stream.
 #[derive(Clone)]
-struct Line {
+struct StreamHandle {
     node: u64,
     outgoing: mpsc::Sender<Outgoing>,
     state: watch::Receiver<LinkState>,
@@ -91,12 +89,12 @@ struct Line {
 #[derive(Debug)]
 enum LinkState {
     Up(Instant),
-    Down { since: Instant, why: String, nobody_listens: bool },
+    Down { since: Instant, why: String, is_port_closed: bool },
 }
 
 impl LinkState {
     fn down(why: String) -> Self {
-        Self::Down { since: Instant::now(), why, nobody_listens: false }
+        Self::Down { since: Instant::now(), why, is_port_closed: false }
     }
 }
 
@@ -107,53 +105,52 @@ struct Outgoing {
 }
 
 impl Link {
-    pub(super) fn start(me: Identity, node: u64, channel: Channel, clock: Clock, metrics: Metrics) -> Self {
-        let line = |control: Option<&Line>| {
+    pub(super) fn start(me: Identity, node: u64, channel: Channel, metrics: Metrics) -> Self {
+        let stream = |control: Option<&StreamHandle>| {
             let (outgoing, requests) = mpsc::channel(QUEUE_MAX);
             let (publish, state) = watch::channel(LinkState::down("not tried yet".to_owned()));
             let task = Task {
                 me: me.clone(),
                 node,
                 channel: channel.clone(),
-                clock: clock.clone(),
                 metrics: metrics.clone(),
                 requests,
                 state: publish,
-                control: control.map(|line| line.state.clone()),
-                start: None,
+                control: control.map(|stream| stream.state.clone()),
+                incarnation: None,
                 is_rejected: false,
-                nobody_listens: false,
+                is_port_closed: false,
             };
-            // The task ends when the last handle is dropped.
+            // The task exits when the last handle is dropped.
             tokio::spawn(task.run());
-            Line { node, outgoing, state }
+            StreamHandle { node, outgoing, state }
         };
-        let control = line(None);
-        Self { entries: line(Some(&control)), internal: line(Some(&control)), control }
+        let control = stream(None);
+        Self { entries: stream(Some(&control)), internal: stream(Some(&control)), control }
     }
 
-    /// Puts a request in line now; the future is its answer. Those of one lane keep their order.
+    /// Queues a request immediately. The future resolves to its reply. Requests of one priority keep their order.
     pub fn request(
         &self,
-        lane: Lane,
+        priority: Priority,
         group: u64,
         body: Body,
         timeout: Duration,
     ) -> impl Future<Output = Result<Body, LinkError>> + Send + use<> {
-        let line = match lane {
-            Lane::Control => &self.control,
-            Lane::Entries => &self.entries,
-            Lane::Internal => &self.internal,
+        let stream = match priority {
+            Priority::Control => &self.control,
+            Priority::Entries => &self.entries,
+            Priority::Internal => &self.internal,
         };
-        let node = line.node;
+        let node = stream.node;
         let (answer, answered) = oneshot::channel();
-        let queued = line.outgoing.try_send(Outgoing { group, body, answer });
+        let queued = stream.outgoing.try_send(Outgoing { group, body, answer });
         async move {
             match queued {
                 Ok(()) => {}
                 Err(mpsc::error::TrySendError::Full(_)) => return Err(LinkError::Full { node }),
                 Err(mpsc::error::TrySendError::Closed(_)) => {
-                    return Err(LinkError::Down { node, why: "the link has ended".to_owned() });
+                    return Err(LinkError::Down { node, why: "the link task has exited".to_owned() });
                 }
             }
             match tokio::time::timeout(timeout, answered).await {
@@ -165,18 +162,18 @@ impl Link {
         }
     }
 
-    /// Whether a task behind this handle is gone. While there is a handle, only a panic ends one.
-    pub fn has_ended(&self) -> bool {
-        [&self.control, &self.entries, &self.internal].iter().any(|line| line.outgoing.is_closed())
+    /// Whether the task of a stream has exited. While a handle exists, only a panic causes that.
+    pub fn has_exited(&self) -> bool {
+        [&self.control, &self.entries, &self.internal].iter().any(|stream| stream.outgoing.is_closed())
     }
 
     /// Whether an internal request would be sent now.
-    pub(super) fn takes_internal(&self) -> bool {
+    pub(super) fn accepts_internal(&self) -> bool {
         let is_open = matches!(*self.internal.state.borrow(), LinkState::Up(_));
         is_open && self.is_up() && self.internal.outgoing.capacity() > QUEUE_MAX / 2
     }
 
-    /// Whether the node has been heard for at least so long.
+    /// Whether the control stream has been up for at least this long.
     pub fn up_for(&self, at_least: Duration) -> bool {
         match *self.control.state.borrow() {
             LinkState::Up(since) => since.elapsed() >= at_least,
@@ -184,7 +181,7 @@ impl Link {
         }
     }
 
-    /// Whether the stream has been down for at least so long.
+    /// Whether the control stream has been down for at least this long.
     pub fn down_since(&self, at_least: Duration) -> bool {
         matches!(*self.control.state.borrow(), LinkState::Down { since, .. } if since.elapsed() >= at_least)
     }
@@ -193,20 +190,20 @@ impl Link {
         self.up_for(Duration::ZERO)
     }
 
-    /// Resolves when the node has been heard, and its machine then rejects connections.
-    pub async fn process_ended(&self) {
+    /// Resolves when the stream has been up, and a reconnect then gets "connection refused".
+    pub async fn process_exited(&self) {
         let mut state = self.control.state.clone();
-        let has_ended = state.wait_for(|state| matches!(state, LinkState::Up(_))).await.is_ok()
+        let has_exited = state.wait_for(|state| matches!(state, LinkState::Up(_))).await.is_ok()
             && state
-                .wait_for(|state| matches!(state, LinkState::Down { nobody_listens: true, .. }))
+                .wait_for(|state| matches!(state, LinkState::Down { is_port_closed: true, .. }))
                 .await
                 .is_ok();
-        if !has_ended {
+        if !has_exited {
             std::future::pending().await
         }
     }
 
-    /// Resolves when the stream has been down for so long, or will never be up again.
+    /// Resolves when the stream has been down for this long, or its task has exited.
     pub(super) async fn down_for(&self, at_least: Duration) {
         let mut state = self.control.state.clone();
         while state.wait_for(|state| matches!(state, LinkState::Down { .. })).await.is_ok() {
@@ -218,28 +215,27 @@ impl Link {
     }
 }
 
-/// Keeps a stream up, and moves requests and answers over it.
+/// The task that keeps one stream open, and moves requests and replies over it.
 struct Task {
     me: Identity,
     node: u64,
     channel: Channel,
-    clock: Clock,
     metrics: Metrics,
     requests: mpsc::Receiver<Outgoing>,
     state: watch::Sender<LinkState>,
-    /// The control stream, if this is another one. It is up only while that one is.
+    /// The state of the control stream, if this is another stream. It is up only while that one is.
     control: Option<watch::Receiver<LinkState>>,
-    /// The start of the node that the stream was opened to, as soon as it is known.
-    start: Option<u64>,
-    /// The node answers, and will not speak to this one.
+    /// The number of the incarnation that the stream was opened to, once known.
+    incarnation: Option<u64>,
+    /// The node is reachable, but rejects this one.
     is_rejected: bool,
-    /// Its machine has rejected the last connection.
-    nobody_listens: bool,
+    /// The last attempt got "connection refused".
+    is_port_closed: bool,
 }
 
 /// Why a session ended.
 enum End {
-    /// Nobody holds the link any more.
+    /// All handles were dropped.
     Unused,
     Lost(String),
 }
@@ -248,8 +244,8 @@ impl Task {
     async fn run(mut self) {
         let mut backoff = BACKOFF_MIN;
         loop {
-            while let Some(why) = self.hindrance() {
-                if !self.reject_until(tokio::time::sleep(HINDERED_PAUSE), &why).await {
+            while let Some(why) = self.blocker() {
+                if !self.reject_until(tokio::time::sleep(BLOCKED_POLL_EVERY), &why).await {
                     return;
                 }
                 self.set(LinkState::down(why));
@@ -267,31 +263,31 @@ impl Task {
                 Err(why) => End::Lost(why),
             };
             let End::Lost(why) = opened else { return };
-            let (since, news) = match &*self.state.borrow() {
+            let (since, is_new) = match &*self.state.borrow() {
                 LinkState::Up(_) => (Instant::now(), true),
                 LinkState::Down { since, why: before, .. } => (*since, *before != why),
             };
-            if news && self.control.is_none() && self.is_rejected {
+            if is_new && self.control.is_none() && self.is_rejected {
                 tracing::warn!(
                     node = self.node,
                     why,
                     "a peer rejects this node; check the directories and the addresses"
                 );
-            } else if news && self.control.is_none() {
+            } else if is_new && self.control.is_none() {
                 tracing::info!(node = self.node, why, "peer not connected");
             }
-            self.set(LinkState::Down { since, why: why.clone(), nobody_listens: self.nobody_listens });
-            if !self.reject_until(tokio::time::sleep(self.clock.jitter(backoff)), &why).await {
+            self.set(LinkState::Down { since, why: why.clone(), is_port_closed: self.is_port_closed });
+            if !self.reject_until(tokio::time::sleep(random::jitter(backoff)), &why).await {
                 return;
             }
             backoff = (backoff * 2).min(BACKOFF_MAX);
         }
     }
 
-    /// Why nothing can be said to the node at this moment.
-    fn hindrance(&self) -> Option<String> {
+    /// Returns the reason why the stream cannot be used now, if any.
+    fn blocker(&self) -> Option<String> {
         if self.me.cluster_id().is_none() {
-            return Some("the cluster is not formed yet".to_owned());
+            return Some("the cluster is not bootstrapped yet".to_owned());
         }
         match &*self.control.as_ref()?.borrow() {
             LinkState::Up(_) => None,
@@ -299,19 +295,19 @@ impl Task {
         }
     }
 
-    /// Opens the stream; `None` if nobody needs it any more.
+    /// Opens the stream. Returns `None` if all handles were dropped.
     async fn open(&mut self) -> Result<Option<(mpsc::Sender<LinkFrame>, Streaming<LinkFrame>)>, String> {
-        self.start = self.me.starts.latest(self.node);
+        self.incarnation = self.me.fencing.latest(self.node);
         let (frames, outbound) = mpsc::channel(FRAMES_MAX);
         let mut request = Request::new(ReceiverStream::new(outbound));
         connection::address(&mut request, &self.me, self.node)
             .map_err(|status| status.message().to_owned())?;
         let mut client = connection::peer_client(self.channel.clone());
-        let starts = self.me.starts.clone();
+        let fencing = self.me.fencing.clone();
         let node = self.node;
         let open = connection::within(OPEN_TIMEOUT, async move {
             let opened = client.link(request).await;
-            starts.hear(node, opened.as_ref().map(drop));
+            fencing.observe(node, opened.as_ref().map(drop));
             opened
         });
         let mut open = std::pin::pin!(open);
@@ -319,7 +315,7 @@ impl Task {
             tokio::select! {
                 opened = &mut open => {
                     self.is_rejected = opened.as_ref().is_err_and(is_misconfiguration);
-                    self.nobody_listens = opened.as_ref().is_err_and(connection::nobody_listens);
+                    self.is_port_closed = opened.as_ref().is_err_and(connection::is_port_closed);
                     let answers = opened.map_err(|status| status.message().to_owned())?.into_inner();
                     return Ok(Some((frames, answers)));
                 }
@@ -331,37 +327,36 @@ impl Task {
         }
     }
 
-    /// Whether another process has taken the place of the one that the stream was opened to.
+    /// Whether a new incarnation has replaced the one that the stream was opened to.
     fn has_successor(&mut self) -> bool {
-        let latest = self.me.starts.latest(self.node);
-        self.start = self.start.or(latest);
-        self.start != latest
+        let latest = self.me.fencing.latest(self.node);
+        self.incarnation = self.incarnation.or(latest);
+        self.incarnation != latest
     }
 
     async fn session(&mut self, frames: mpsc::Sender<LinkFrame>, mut answers: Streaming<LinkFrame>) -> End {
         let mut waiting: HashMap<u64, oneshot::Sender<Result<Body, LinkError>>> = HashMap::new();
         let mut next_id = 0_u64;
-        // Requests are taken only when a frame can be handed on, so that answers are read meanwhile:
-        // two nodes that each wait for the other to read would wait for ever.
-        let mut room = None;
+        // Reserve capacity for a frame before taking requests, so that replies are read meanwhile. Otherwise two nodes
+        // that each wait for the other to read would deadlock.
+        let mut reserved = None;
         let mut silent_since: Option<Instant> = None;
-        let mut heard = Instant::now();
-        let mut look = tokio::time::interval(SILENCE_LOOK_EVERY);
-        look.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut last_received = Instant::now();
+        let mut check = tokio::time::interval(SILENCE_CHECK_EVERY);
+        check.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             tokio::select! {
-                // What has arrived is heard before anything is said about silence: this process may
-                // itself have been stopped.
+                // Read what has arrived before checking for silence: this process may itself have been paused.
                 biased;
                 frame = answers.message() => match frame {
                     Ok(Some(_)) if self.has_successor() => {
-                        return End::Lost("another process took the node's place".to_owned());
+                        return End::Lost("another process has replaced the node".to_owned());
                     }
                     Ok(Some(frame)) => {
                         silent_since = None;
-                        heard = Instant::now();
+                        last_received = Instant::now();
                         for RaftMessage { id, body, .. } in frame.messages {
-                            // An answer to a request that was given up finds nobody, and that is fine.
+                            // The request may have been cancelled.
                             if let (Some(answer), Some(body)) = (waiting.remove(&id), body) {
                                 let _ = answer.send(Ok(body));
                             }
@@ -370,34 +365,35 @@ impl Task {
                     Ok(None) => return End::Lost("the node closed the stream".to_owned()),
                     Err(status) => return End::Lost(reason(&status)),
                 },
-                permit = frames.reserve(), if room.is_none() => match permit {
-                    Ok(permit) => room = Some(permit),
+                permit = frames.reserve(), if reserved.is_none() => match permit {
+                    Ok(permit) => reserved = Some(permit),
                     Err(_) => return End::Lost("the stream was closed".to_owned()),
                 },
-                request = self.requests.recv(), if room.is_some() => {
+                request = self.requests.recv(), if reserved.is_some() => {
                     let Some(first) = request else { return End::Unused };
-                    let frame = self.gather(first, &mut next_id, &mut waiting);
+                    let frame = self.next_frame(first, &mut next_id, &mut waiting);
                     let mut bodies = frame.messages.iter().filter_map(|message| message.body.as_ref());
                     if self.control.is_none() && bodies.any(needs_no_disk) {
                         silent_since.get_or_insert_with(Instant::now);
                     }
-                    if let Some(room) = room.take() {
-                        room.send(frame);
+                    if let Some(reserved) = reserved.take() {
+                        reserved.send(frame);
                     }
                 }
-                _ = look.tick() => {
-                    if let Some(why) = self.hindrance() {
+                _ = check.tick() => {
+                    if let Some(why) = self.blocker() {
                         return End::Lost(why);
                     }
                     if silent_since.is_some_and(|since| since.elapsed() > SILENCE_MAX) {
-                        return End::Lost("the node answers nothing".to_owned());
+                        return End::Lost("the node is not responding".to_owned());
                     }
-                    // Among entries a probe would wait behind large frames, and a slow network would seem dead.
+                    // On the entries stream a probe would queue behind large frames, and a slow network would seem
+                    // dead.
                     let may_probe = self.control.is_none() && silent_since.is_none();
-                    if may_probe && heard.elapsed() > PROBE_AFTER && let Some(room) = room.take() {
+                    if may_probe && last_received.elapsed() > PROBE_AFTER && let Some(reserved) = reserved.take() {
                         let probe = RaftMessage { id: next_id, group: 0, body: Some(Body::Probe(true)) };
                         next_id += 1;
-                        room.send(LinkFrame { messages: vec![probe] });
+                        reserved.send(LinkFrame { messages: vec![probe] });
                         silent_since = Some(Instant::now());
                     }
                 }
@@ -408,8 +404,8 @@ impl Task {
         }
     }
 
-    /// Makes a frame of what waits.
-    fn gather(
+    /// Batches the queued requests into a frame.
+    fn next_frame(
         &mut self,
         first: Outgoing,
         next_id: &mut u64,
@@ -433,7 +429,7 @@ impl Task {
         LinkFrame { messages }
     }
 
-    /// Rejects requests until the time has come; false if nobody needs the link any more.
+    /// Rejects requests until `until` resolves. Returns false if all handles were dropped.
     async fn reject_until(&mut self, until: impl Future<Output = ()>, why: &str) -> bool {
         let mut until = std::pin::pin!(until.fuse());
         loop {
@@ -460,7 +456,7 @@ fn reason(status: &Status) -> String {
     if status.message().is_empty() { status.code().to_string() } else { status.message().to_owned() }
 }
 
-/// About how much a message weighs: its entries or its request, since all else is small.
+/// Returns the approximate size of a message in bytes: that of its payloads, since the rest is small.
 pub(super) fn size(body: &Body) -> usize {
     use everlog_proto::cluster::entry::Payload;
     let append = match body {
@@ -468,14 +464,14 @@ pub(super) fn size(body: &Body) -> usize {
         Body::Internal(bytes) => return bytes.len(),
         _ => return 0,
     };
-    let weigh = |payload: &Option<Payload>| match payload {
+    let payload_bytes = |payload: &Option<Payload>| match payload {
         Some(Payload::Normal(bytes) | Payload::Membership(bytes)) => bytes.len(),
         Some(Payload::Blank(_)) | None => 0,
     };
-    append.entries.iter().map(|entry| weigh(&entry.payload)).sum()
+    append.entries.iter().map(|entry| payload_bytes(&entry.payload)).sum()
 }
 
-/// Whether the other node's disk has no part in the answer.
+/// Whether the other node can reply without its disk.
 fn needs_no_disk(body: &Body) -> bool {
     match body {
         Body::Append(append) => append.entries.is_empty(),
@@ -499,7 +495,7 @@ fn kind(body: &Body) -> &'static str {
     }
 }
 
-/// Whether a rejection points to a wrong address or directory. Nodes sort out their starts automatically.
+/// Whether a rejection indicates a wrong address or directory. Conflicts of incarnations resolve automatically.
 fn is_misconfiguration(status: &tonic::Status) -> bool {
-    status.code() == tonic::Code::FailedPrecondition && !super::starts::is_about_starts(status)
+    status.code() == tonic::Code::FailedPrecondition && !super::fencing::is_fenced(status)
 }

@@ -1,12 +1,11 @@
-//! The way to another node: directly, or once through a third node that reaches it.
+//! Routing of calls to another node: directly, or through one relay.
 //!
-//! Two nodes may be unable to hear each other while a third one hears both. Then a call goes to the third node, which
-//! passes it on as it is and brings back the answer. The call says whom it is meant for and who passes it on. Who does
-//! so removes that mark, and sends the call to nobody but the node it is meant for: so there is one more hop at most,
-//! and no circle.
+//! In a partial partition two nodes cannot reach each other while a third reaches both. A call then goes to the third
+//! node, which relays it unchanged. The call names its target and its relay. The relay removes its mark and sends the
+//! call only to the target, so there is at most one extra hop and no loop.
 //!
-//! Whether a node is reached is known from the Raft stream to it, which is never silent for long. So nothing here waits
-//! for a node that does not answer, and a node that has lost the majority says so to its callers.
+//! Reachability is known from the Raft stream, which is never idle for long. So nothing here waits for a node that does
+//! not answer, and a node that has lost its quorum can report that to its callers.
 
 use std::sync::{Arc, PoisonError, Weak};
 use std::time::Duration;
@@ -19,19 +18,20 @@ use tower::Service as _;
 use super::{CLUSTER_ID, Inner, Link, Peer, Peers, TARGET, connection};
 use everlog_common::status::not_applied;
 
-/// The metadata key with the node that passes the call on.
+/// The metadata key for the relay's node id.
 const VIA: &str = "everlog-via";
-/// The metadata key of the rejection of a node that was to pass a call on and does not reach its target either.
-const NO_WAY: &str = "everlog-no-way";
-/// A call whose connection has been silent for so long more than it takes to notice is given up.
+/// The metadata key that marks a rejection by a relay that cannot reach the target either.
+const NO_ROUTE: &str = "everlog-no-route";
+/// A call is aborted when the Raft stream to its node has been down for this long.
 const LOST_AFTER: Duration = Duration::from_millis(500);
-/// A node that has not heard half of the voters for so long tells its callers to go elsewhere.
+/// A node that has not reached half of the voters for this long redirects its callers.
 const CUT_OFF_AFTER: Duration = Duration::from_secs(1);
-const CUT_OFF_LOOK_EVERY: Duration = Duration::from_millis(250);
+const CUT_OFF_CHECK_EVERY: Duration = Duration::from_millis(250);
 
 impl Peers {
-    /// Makes a call to a node by the first way that leads there. `metadata` is addressed to the node.
-    pub(super) async fn reach<T, Calling: Future<Output = Result<T, Status>>>(
+    /// Calls a node directly if its stream is up, or else through the first relay that reaches it. `metadata` must be
+    /// addressed to the node.
+    pub(super) async fn call_routed<T, Calling: Future<Output = Result<T, Status>>>(
         &self,
         node: u64,
         metadata: &MetadataMap,
@@ -45,14 +45,14 @@ impl Peers {
             let mut metadata = metadata.clone();
             metadata.insert(VIA, connection::number(relay));
             match while_up(&peer.link, call(peer.channel.clone(), metadata)).await {
-                Err(status) if status.metadata().contains_key(NO_WAY) => {}
+                Err(status) if status.metadata().contains_key(NO_ROUTE) => {}
                 outcome => return outcome,
             }
         }
         Err(not_applied(format!("node {node} cannot be reached from node {}", self.identity().node_id)))
     }
 
-    /// Resolves when this node reaches the majority of no shard: nothing that they are asked can be answered here.
+    /// Resolves when this node reaches no quorum of any shard, so that it can serve no request.
     pub async fn cut_off(&self) {
         let mut is_cut_off = self.inner.is_cut_off.subscribe();
         if is_cut_off.wait_for(|is_cut_off| *is_cut_off).await.is_err() {
@@ -60,7 +60,7 @@ impl Peers {
         }
     }
 
-    /// Keeps an eye on the majority for as long as anybody knows the peers.
+    /// Keeps `is_cut_off` up to date until the peers are dropped.
     pub(super) async fn watch_quorum(peers: Weak<Inner>) {
         while let Some(inner) = peers.upgrade() {
             let peers = Peers { inner };
@@ -74,7 +74,7 @@ impl Peers {
             if groups.is_empty() {
                 groups.insert(all);
             }
-            // Before there is a cluster, there is nothing to be cut off from.
+            // Before bootstrap there is no quorum to lose.
             let is_cut_off = groups.iter().all(|voters| 2 * lost_of(voters) >= voters.len())
                 && peers.identity().cluster_id().is_some();
             peers.inner.is_cut_off.send_if_modified(|before| {
@@ -83,43 +83,43 @@ impl Peers {
                         tracing::warn!(
                             others,
                             lost,
-                            "this node has lost the majority, and sends callers to other nodes"
+                            "this node has lost its quorum, and redirects callers to other nodes"
                         );
                     }
-                    (true, false) => tracing::info!(others, lost, "this node has the majority again"),
+                    (true, false) => tracing::info!(others, lost, "this node has regained its quorum"),
                     _ => {}
                 }
                 std::mem::replace(before, is_cut_off) != is_cut_off
             });
             drop(peers);
-            tokio::time::sleep(CUT_OFF_LOOK_EVERY).await;
+            tokio::time::sleep(CUT_OFF_CHECK_EVERY).await;
         }
     }
 
-    /// The nodes that could pass a call on.
+    /// Returns the nodes that could relay a call.
     fn others(&self, but: u64) -> Vec<(u64, Arc<Peer>)> {
         let others = self.table().iter().map(|(node, peer)| (*node, peer.clone())).collect::<Vec<_>>();
         others.into_iter().filter(|(node, peer)| *node != but && peer.link.is_up()).collect()
     }
 
-    /// Has a call answered by the node it is meant for.
-    pub(super) async fn pass_on(&self, mut request: http::Request<Body>) -> http::Response<Body> {
+    /// Relays a call to its target.
+    pub(super) async fn relay(&self, mut request: http::Request<Body>) -> http::Response<Body> {
         request.headers_mut().remove(VIA);
-        self.send_on(request).await.unwrap_or_else(Status::into_http)
+        self.send_to_target(request).await.unwrap_or_else(Status::into_http)
     }
 
-    /// The node that a call is meant for, if this one reaches it.
+    /// Returns the target of a call, if this node reaches it.
     fn next(&self, headers: &http::HeaderMap) -> Result<Arc<Peer>, Status> {
         let text = |key| headers.get(key).and_then(|value| value.to_str().ok()).unwrap_or_default();
         if self.identity().cluster_id() != Some(text(CLUSTER_ID)) {
-            return Err(no_way("another cluster"));
+            return Err(no_route("another cluster"));
         }
         let node = text(TARGET);
         let peer = node.parse().ok().and_then(|node| self.peer(node).ok()).filter(|peer| peer.link.is_up());
-        peer.ok_or_else(|| no_way(&format!("node {node}")))
+        peer.ok_or_else(|| no_route(&format!("node {node}")))
     }
 
-    async fn send_on(&self, request: http::Request<Body>) -> Result<http::Response<Body>, Status> {
+    async fn send_to_target(&self, request: http::Request<Body>) -> Result<http::Response<Body>, Status> {
         let peer = self.next(request.headers())?;
         let mut channel = peer.channel.clone();
         let answer = async {
@@ -127,24 +127,24 @@ impl Peers {
                 std::future::poll_fn(|context| channel.poll_ready(context)).await?;
                 channel.call(request).await
             };
-            connection::explained(sent.await.map_err(|error| Status::from_error(error.into())))
+            connection::classify(sent.await.map_err(|error| Status::from_error(error.into())))
         };
         while_up(&peer.link, answer).await
     }
 }
 
-/// Whether a call is to be passed on by the node that it has come to.
-pub(super) fn leads_through(headers: &http::HeaderMap) -> bool {
+/// Whether this node is the relay of a call, not its target.
+pub(super) fn is_relayed(headers: &http::HeaderMap) -> bool {
     headers.contains_key(VIA)
 }
 
-fn no_way(to: &str) -> Status {
+fn no_route(to: &str) -> Status {
     let mut status = not_applied(format!("this node does not reach {to}"));
-    status.metadata_mut().insert(NO_WAY, connection::number(1));
+    status.metadata_mut().insert(NO_ROUTE, connection::number(1));
     status
 }
 
-/// Ends a call when the node that it was sent to falls silent: no answer would arrive.
+/// Aborts a call when the stream to its node goes down, since no reply would arrive.
 async fn while_up<T>(link: &Link, call: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
     tokio::select! {
         answer = call => answer,

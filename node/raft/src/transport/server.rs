@@ -1,4 +1,4 @@
-//! The peer port: Raft traffic, internal requests, forwarded public calls, and an operator's questions.
+//! The services of the peer port: Raft traffic, internal requests, forwarded public calls, and administration.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -25,15 +25,15 @@ use super::{
 use everlog_common::limits::FRAME_BYTES_FULL;
 use everlog_common::status::not_applied;
 
-/// Requests of one stream that are being handled; then the stream is not read further.
+/// Maximum number of requests in flight on one stream. Beyond it the stream is not read.
 const HANDLING_MAX: usize = 4_096;
-/// Frames of answers that wait to be sent.
+/// Maximum number of reply frames that wait to be sent.
 const ANSWERS_MAX: usize = 16;
-/// Messages of one frame of answers.
+/// Maximum number of messages in a reply frame.
 const FRAME_MESSAGES_MAX: usize = 128;
 
-/// Who handles Raft messages. The call puts the message in the group's line before it returns; the
-/// future is the answer.
+/// The handler of Raft messages. `handle` queues the message in its group before it returns; the future resolves to the
+/// reply.
 pub trait Inbox: Send + Sync + 'static {
     fn handle(&self, from: u64, group: u64, body: Body) -> BoxFuture<'static, Body>;
 
@@ -52,36 +52,35 @@ pub struct PeerService {
     inbox: Arc<dyn Inbox>,
 }
 
-/// All services of the peer port; what none of them knows is a forwarded public call.
-pub fn routes<A: proto::admin_server::Admin>(peers: &Peers, inbox: Arc<dyn Inbox>, admin: A) -> Routes {
+/// Returns all services of the peer port, given the admin service. Any other method is a forwarded public call.
+pub fn routes(peers: &Peers, inbox: Arc<dyn Inbox>, admin: Routes) -> Routes {
     let peer = proto::peer_server::PeerServer::new(PeerService { peers: peers.clone(), inbox })
         .max_decoding_message_size(MESSAGE_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX);
-    let admin = proto::admin_server::AdminServer::new(admin).max_decoding_message_size(MESSAGE_BYTES_MAX);
-    let passing_on = middleware::from_fn_with_state(peers.clone(), passed_on);
+    let relaying = middleware::from_fn_with_state(peers.clone(), relay_if_addressed);
     let peers = peers.clone();
-    let router = Routes::new(peer).add_service(admin).into_axum_router().fallback_service(tower::service_fn(
+    let router = admin.add_service(peer).into_axum_router().fallback_service(tower::service_fn(
         move |request: http::Request<axum::body::Body>| {
             forwarded(peers.clone(), request.map(tonic::body::Body::new))
                 .map(Ok::<_, std::convert::Infallible>)
         },
     ));
-    Routes::from(router.layer(passing_on))
+    Routes::from(router.layer(relaying))
 }
 
-/// Answers with what another node says, if the call only passes through here.
-async fn passed_on(
+/// Middleware that relays a call if this node is only its relay.
+async fn relay_if_addressed(
     State(peers): State<Peers>,
     request: extract::Request,
     next: Next,
 ) -> axum::response::Response {
-    if !route::leads_through(request.headers()) {
+    if !route::is_relayed(request.headers()) {
         return next.run(request).await;
     }
-    peers.pass_on(request.map(tonic::body::Body::new)).await.map(axum::body::Body::new)
+    peers.relay(request.map(tonic::body::Body::new)).await.map(axum::body::Body::new)
 }
 
-/// Gives a public call to whoever serves the public API here.
+/// Passes a forwarded public call to the installed handler.
 async fn forwarded(
     peers: Peers,
     request: http::Request<tonic::body::Body>,
@@ -99,35 +98,35 @@ async fn forwarded(
     }
 }
 
-/// Rejects what is meant for another cluster or another node. Returns the node that calls.
+/// Rejects a call for another cluster or node, or from a fenced incarnation. Returns the caller's node id.
 fn check(me: &Identity, metadata: &MetadataMap) -> Result<u64, Status> {
     let text = |key| metadata.get(key).and_then(|value| value.to_str().ok()).unwrap_or_default();
     let Some(cluster_id) = me.cluster_id() else {
         return Err(not_applied(format!("node {} does not belong to a cluster yet", me.node_id)));
     };
     if text(CLUSTER_ID).is_empty() {
-        return Err(stranger("this port is for the other nodes; clients call `api.listen`".to_owned()));
+        return Err(misdirected("this port is for the other nodes; clients call `api.listen`".to_owned()));
     }
     if text(CLUSTER_ID) != cluster_id {
-        return Err(stranger(format!(
+        return Err(misdirected(format!(
             "node {} belongs to cluster {cluster_id}, and the call is meant for cluster {}",
             me.node_id,
             text(CLUSTER_ID)
         )));
     }
     if text(TARGET).parse() != Ok(me.node_id) {
-        return Err(stranger(format!(
+        return Err(misdirected(format!(
             "this is node {}, and the call is meant for node {}",
             me.node_id,
             text(TARGET)
         )));
     }
     let from = text(FROM).parse();
-    let from = from.map_err(|_| stranger("the call does not say which node calls".to_owned()))?;
-    me.starts.check(from, metadata)?;
-    me.hear_feature_level(text(LEVEL).parse().unwrap_or_default());
+    let from = from.map_err(|_| misdirected("the call does not name its caller".to_owned()))?;
+    me.fencing.check(from, metadata)?;
+    me.observe_feature_level(text(LEVEL).parse().unwrap_or_default());
     if me.feature_level() > FEATURE_LEVEL {
-        return Err(stranger(format!(
+        return Err(misdirected(format!(
             "node {} cannot read what version {} writes; upgrade it",
             me.node_id,
             text(VERSION)
@@ -136,9 +135,9 @@ fn check(me: &Identity, metadata: &MetadataMap) -> Result<u64, Status> {
     Ok(from)
 }
 
-/// The rejection of a call that came to the wrong place. It was not carried out, and whoever forwarded it
-/// must not take this for the answer.
-fn stranger(why: String) -> Status {
+/// Returns the rejection of a misdirected call. It is marked as not applied, so that a forwarding node does not mistake
+/// it for the reply.
+fn misdirected(why: String) -> Status {
     let mut status = not_applied("");
     let metadata = std::mem::take(status.metadata_mut());
     Status::with_metadata(Code::FailedPrecondition, why, metadata)
@@ -155,7 +154,7 @@ impl proto::peer_server::Peer for PeerService {
     ) -> Result<Response<Self::LinkStream>, Status> {
         let from = check(&self.peers.inner.identity, request.metadata())?;
         let (answers, outbound) = mpsc::channel(ANSWERS_MAX);
-        let connected = self.peers.inner.identity.starts.connect(from);
+        let connected = self.peers.inner.identity.fencing.connect(from);
         let (requests, inbox, peers) = (request.into_inner(), self.inbox.clone(), self.peers.clone());
         tokio::spawn(async move {
             answer_link(from, requests, answers, inbox, peers).await;
@@ -202,7 +201,7 @@ async fn answer_internal(peers: Peers, from: u64, request: Bytes) -> Body {
     answer.map_or_else(|status| Body::Rejected(status.message().to_owned()), Body::Internal)
 }
 
-/// Handles one stream: requests are started in their order, and answered as they are done.
+/// Serves one stream. Requests are started in order, and answered as they complete.
 async fn answer_link(
     from: u64,
     mut requests: Streaming<proto::LinkFrame>,

@@ -4,8 +4,8 @@
 //! "EVERBAK1" | header as JSON | key | value | key | value | ... | an empty key
 //! ```
 //!
-//! Each part but the first begins with its length, in four bytes, little-endian. Keys and values are those of
-//! rows. In an incremental backup they are the places and the bytes of entries.
+//! Each part after the magic is prefixed with its length as a little-endian `u32`. In a full backup, the records are
+//! rows. In an incremental backup they are the positions and payloads of log entries.
 
 use std::io::{self, BufReader, BufWriter, Read, Write};
 
@@ -21,24 +21,25 @@ const DAMAGED: &str = "the backup is damaged or incomplete";
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Header {
-    /// The form of the rows: that of the data directory.
-    pub form: u32,
+    /// The format version of the rows, which is that of the data directory.
+    #[serde(rename = "form")]
+    pub format_version: u32,
     pub release: String,
     pub cluster_id: String,
     pub feature_level: u32,
-    /// The moment of the cut.
+    /// The time of the cut.
     pub time: Time,
     /// By shard.
     pub ends: Vec<End>,
-    /// The name of the backup that an incremental one builds on.
+    /// The name of the base backup, if this one is incremental.
     pub base: Option<String>,
 }
 
-/// The last entry that a backup has of a shard.
+/// The last log entry of a shard that a backup includes.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub struct End {
     pub index: u64,
-    /// None if it had left the log.
+    /// `None` if the entry had been purged from the log.
     pub hash: Option<u64>,
 }
 
@@ -50,17 +51,17 @@ pub(super) struct EntryKey {
 }
 
 impl Header {
-    /// The name of its file.
+    /// Returns the backup's file name.
     pub fn name(&self) -> String {
         format!("{PREFIX}{}{SUFFIX}", self.time.proto().to_string().replace([':', '-'], ""))
     }
 }
 
-/// A backup that was read to its end.
+/// The result of reading a whole backup.
 #[derive(Debug)]
 pub struct Summary {
     pub header: Header,
-    /// Rows or entries.
+    /// The number of rows or log entries.
     pub records: u64,
 }
 
@@ -95,12 +96,12 @@ pub(super) struct Reader<R>(BufReader<GzDecoder<R>>);
 impl<R: Read> Reader<R> {
     pub(super) fn new(from: R) -> Result<(Header, Self)> {
         let (mut reader, mut magic) = (Reader(BufReader::new(GzDecoder::new(from))), [0; MAGIC.len()]);
-        reader.0.read_exact(&mut magic).context("this is no backup of Everlog")?;
-        ensure!(magic == *MAGIC, "this is no backup of Everlog");
+        reader.0.read_exact(&mut magic).context("not an Everlog backup")?;
+        ensure!(magic == *MAGIC, "not an Everlog backup");
         Ok((serde_json::from_slice(&reader.part()?).context(DAMAGED)?, reader))
     }
 
-    /// The next record. The records can be trusted only when there is none: the checksum comes last.
+    /// Reads the next record. Records are verified only once this returns `None`, since the checksum comes last.
     pub(super) fn record(&mut self) -> Result<Option<(Vec<u8>, Vec<u8>)>> {
         let key = self.part()?;
         if key.is_empty() {
@@ -120,7 +121,7 @@ impl<R: Read> Reader<R> {
     }
 }
 
-/// Reads a whole backup.
+/// Reads a whole backup, and verifies its checksum.
 pub fn verify(from: impl Read) -> Result<Summary> {
     let ((header, mut reader), mut records) = (Reader::new(from)?, 0);
     while reader.record()?.is_some() {
@@ -137,7 +138,7 @@ mod tests {
 
     fn content() -> Content {
         let header = Header {
-            form: 5,
+            format_version: 5,
             release: "1.2.3".into(),
             cluster_id: "id".into(),
             feature_level: 1,
@@ -166,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn a_backup_is_read_as_it_was() {
+    fn a_backup_round_trips() {
         let path = concat!(env!("CARGO_MANIFEST_DIR"), "/golden/backup-1.bin");
         for bytes in [everlog_engine::testing::golden_file(path, || written(true)), written(true)] {
             assert_eq!(read(&bytes).unwrap(), content());
@@ -174,14 +175,14 @@ mod tests {
     }
 
     #[test]
-    fn the_key_of_an_entry_is_what_it_was() {
+    fn the_entry_key_format_is_stable() {
         let key = bincode::serialize(&EntryKey { shard: 1, index: 2, term: 3 }).unwrap();
         let path = concat!(env!("CARGO_MANIFEST_DIR"), "/golden/backup-entry-key-1.bin");
         assert_eq!(everlog_engine::testing::golden_file(path, || key.clone()), key);
     }
 
     #[test]
-    fn no_damage_passes_for_other_rows() {
+    fn corruption_is_always_detected() {
         assert!(read(&written(false)).is_err());
         let bytes = written(true);
         assert!((0..bytes.len()).all(|end| read(&bytes[..end]).is_err()));

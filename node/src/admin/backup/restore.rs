@@ -1,6 +1,7 @@
-//! A new cluster of one node, from a backup or from the directories of survivors. Further nodes join it as usual.
+//! Forces a new single-node cluster, from a backup or from the data directories of surviving nodes. Other nodes then
+//! join it as usual.
 //!
-//! It has a new id, so it never takes a member of the old cluster for one of its own.
+//! It gets a new cluster id, so it never accepts a member of the old cluster as its own.
 
 use std::{path::Path, sync::Arc};
 
@@ -13,11 +14,12 @@ use super::{
     file::{EntryKey, Reader, Summary},
     target::Target,
 };
-use crate::{admin::membership, runtime::state_machine::StateMachine, server};
+use crate::{admin::membership, runtime::state_machine::StateMachine, storage};
 use everlog_common::{clock::Clock, config::Config, encryption::Encryption};
 use everlog_raft::data_dir::{DataDir, FORMAT_VERSION, Origin};
 
-/// Fills an empty data directory. Rows are keyed by slots, so the number of shards may be another one than in the backup.
+/// Restores a backup into an empty data directory. Rows are keyed by slot, so the shard count may differ from the
+/// backup's.
 pub fn restore(config: &Config, target: &mut Target, name: &str) -> Result<Vec<Summary>> {
     ensure!(
         config.members().len() == 1,
@@ -27,13 +29,13 @@ pub fn restore(config: &Config, target: &mut Target, name: &str) -> Result<Vec<S
     ensure!(DataDir::origin(data)? == Origin::None, "the data directory {} is not empty", data.display());
     let summaries = target.verify(name)?;
     for Summary { header, .. } in &summaries {
-        let is_readable = header.form == FORMAT_VERSION && header.feature_level <= FEATURE_LEVEL;
-        ensure!(is_readable, "version {} wrote the backup, and this one cannot read it", header.release);
+        let is_readable = header.format_version == FORMAT_VERSION && header.feature_level <= FEATURE_LEVEL;
+        ensure!(is_readable, "version {} wrote the backup, and this version cannot read it", header.release);
     }
     let dir = DataDir::open(data, config.node_id, config.raft.shards)?;
     ensure!(dir.shards() == config.raft.shards, "the data directory {} is not empty", data.display());
     let mut opened = runtime.block_on(Opened::new(config, &dir, dir.path(), false))?;
-    dir.begin_refounding()?;
+    dir.begin_force_new_cluster()?;
     let mut import = |write: &dyn Fn(&mut Batch)| runtime.block_on(opened.groups[0].import(write));
     for name in target.chain(name)? {
         let (header, mut reader) = Reader::new(target.open(&name)?)?;
@@ -52,16 +54,16 @@ pub fn restore(config: &Config, target: &mut Target, name: &str) -> Result<Vec<S
     Ok(summaries)
 }
 
-/// The data that an operator accepts for want of better.
+/// The kinds of imperfect data that the operator accepts.
 #[derive(Clone, Copy, Debug)]
 pub struct Accepted {
-    /// Copies of shards that have moved away since.
+    /// Replicas that were left over when their shard moved to other nodes.
     pub stale: bool,
     pub damaged: bool,
 }
 
-/// Goes on in `dir` with the latest state of each shard that it or one of the `others` has. Those are used up.
-/// Returns a sentence for each piece of damage that was accepted.
+/// Forces a new cluster in `dir`, with the latest state of each shard from `dir` or `others`. The others are unusable
+/// afterwards. Returns a description of each piece of damage that was accepted.
 pub async fn recover(
     config: &Config,
     dir: &DataDir,
@@ -71,8 +73,9 @@ pub async fn recover(
     let (mut theirs, mut damage) = (Vec::new(), Vec::new());
     for source in [dir].into_iter().chain(others) {
         source.finish_quarantine()?;
-        let is_sealed = source.is_encrypted() || std::ptr::eq(source, dir);
-        let encryption = if is_sealed { config.encryption.clone() } else { Encryption::default() };
+        let is_encrypted_with_our_keys = source.is_encrypted() || std::ptr::eq(source, dir);
+        let encryption =
+            if is_encrypted_with_our_keys { config.encryption.clone() } else { Encryption::default() };
         let config = Config { encryption, ..config.clone() };
         let quarantine = source.last_resort().filter(|_| accepted.damaged);
         for path in [source.path()].into_iter().chain(quarantine.as_deref()) {
@@ -91,15 +94,15 @@ pub async fn recover(
     ensure!(
         lacking.is_empty(),
         "shards {lacking:?} are on other nodes. Add their directories with --with, or restore a backup. --accept-stale \
-         takes copies from before they moved, and --accept-damaged quarantined ones, if there are any"
+         accepts replicas from before they moved, and --accept-damaged quarantined ones, if there are any"
     );
-    others.iter().chain([dir]).try_for_each(DataDir::begin_refounding)?;
+    others.iter().chain([dir]).try_for_each(DataDir::begin_force_new_cluster)?;
     for shard in 0..mine.groups.len() {
-        // A damaged copy counts only if no undamaged one has all that is known to be committed.
+        // Prefer an undamaged replica if it has all entries that are known to be committed.
         let committed = theirs.iter().chain([&mine]).filter_map(|it| it.groups[shard].committed()).max();
         let rank = |it: &Opened| {
-            let (last, is_whole) = (it.groups[shard].last_entry(), !it.is_damaged(shard));
-            (is_whole && last >= committed, last, is_whole)
+            let (last, is_intact) = (it.groups[shard].last_entry(), !it.is_damaged(shard));
+            (is_intact && last >= committed, last, is_intact)
         };
         let best = theirs.iter_mut().max_by_key(|it| rank(it)).filter(|best| rank(best) > rank(&mine));
         if best.as_deref().unwrap_or(&mine).is_damaged(shard) {
@@ -115,7 +118,7 @@ pub async fn recover(
     Ok(damage)
 }
 
-/// A store on which no node runs.
+/// A store that is opened offline, without a running node.
 struct Opened {
     store: Arc<Store>,
     machine: Arc<StateMachine>,
@@ -127,9 +130,9 @@ impl Opened {
     /// Opens a store that must be undamaged, unless its damage is accepted.
     async fn or_salvaged(config: &Config, dir: &DataDir, path: &Path, is_accepted: bool) -> Result<Opened> {
         let why = match Opened::new(config, dir, path, dir.loss().is_some()).await {
-            Err(error) if server::repair::is_damage(&error) => format!("{error:#}"),
+            Err(error) if storage::is_damage(&error) => format!("{error:#}"),
             Err(error) => return Err(error),
-            // Bad blocks that nobody has met yet would go on into the new cluster.
+            // Verify all blocks, or latent corruption would be carried into the new cluster.
             Ok(opened) => match opened.store.verify() {
                 Ok(()) => return Ok(opened),
                 Err(error) => error.to_string(),
@@ -141,9 +144,10 @@ impl Opened {
                 path.display()
             );
         }
-        // Its rows may differ from those of the other replicas from now on.
-        dir.begin_refounding()?;
-        let options = Options { key: server::data_key::of_dir(config, dir).await?, ..config.store.options() };
+        // After the salvage, its rows may differ from those of the other replicas.
+        dir.begin_force_new_cluster()?;
+        let options =
+            Options { key: storage::data_key::of_dir(config, dir).await?, ..config.store.options() };
         let directory = path.to_owned();
         let salvaged = tokio::task::spawn_blocking(move || Store::salvage(&directory, options)).await?;
         let salvaged =
@@ -155,9 +159,9 @@ impl Opened {
         self.machine.ranges(shard as u64).iter().any(|range| self.salvaged.affects(range))
     }
 
-    async fn new(config: &Config, dir: &DataDir, path: &Path, may_lack_end: bool) -> Result<Opened> {
+    async fn new(config: &Config, dir: &DataDir, path: &Path, allow_tail_loss: bool) -> Result<Opened> {
         let config = Config { data_dir: dir.path().to_owned(), ..config.clone() };
-        let store = Arc::new(server::open_store(&config, dir, path, may_lack_end).await?);
+        let store = Arc::new(storage::open_store(&config, dir, path, allow_tail_loss).await?);
         let machine = Arc::new(StateMachine::new(dir.shards() as u16, None));
         let groups = (0..dir.shards()).map(|shard| Ok(store.group(shard, machine.clone())?.1));
         Ok(Opened { groups: groups.collect::<Result<_>>()?, store, machine, salvaged: Salvaged::default() })
@@ -165,19 +169,19 @@ impl Opened {
 
     async fn force_new_cluster(mut self, config: &Config, dir: &DataDir) -> Result<()> {
         self.machine.load(&self.store.tables())?;
-        // The rows may have come past the machine.
+        // The rows may have been written without passing through the state machine.
         self.machine.restored(0);
         let (me, old, clock) =
             (membership::describe(config), self.machine.cluster().borrow().clone(), Clock::default());
         let records = cluster::force_new_cluster(&old, me.clone(), self.groups.len() as u16, clock.time());
-        // Shard 0 comes first, and keeps the cluster's state.
+        // Shard 0 comes first, and stores the cluster state.
         let mut last = Some(Payload::new(cluster::encode_records(&records)));
         for group in &mut self.groups {
-            group.force_new_cluster(last.take(), me.id, membership::addresses(&me)).await?;
+            group.force_new_cluster(last.take(), me.id, membership::plan::raft_member(&me)).await?;
         }
-        server::close_store(&self.store, dir.path()).await?;
+        storage::close_store(&self.store, dir.path()).await?;
         dir.raise_feature_level(old.feature_level)?;
         let former = dir.others(config).into_keys().chain(old.members.keys().copied()).collect();
-        Ok(dir.refounded(clock.unique_id(), former)?)
+        Ok(dir.finish_force_new_cluster(everlog_common::random::uuid().to_string(), former)?)
     }
 }

@@ -1,21 +1,17 @@
-//! Where backups are kept: a directory on this machine, or one in an object store.
+//! The location of backups: a local directory, or a prefix in an object store.
 //!
-//! A backup gets its name only when it is whole and has been read back. All functions block, and need a runtime whose
-//! threads are others.
+//! A backup gets its final name only after it has been written completely and verified. All functions block, and must
+//! be called from a blocking thread of a Tokio runtime.
 
 use std::{
     collections::BTreeMap,
     fs::{self, File},
     io::{self, Read},
     path::{Path, PathBuf},
-    sync::Arc,
     time::Duration,
 };
 
 use anyhow::{Context, Result, ensure};
-use bytes::{Buf as _, Bytes};
-use object_store::{ObjectStore, ObjectStoreExt as _, buffered::BufWriter, path::Path as Key};
-use tokio::{io::AsyncWriteExt as _, runtime::Handle};
 
 use super::{
     file::{self, Header, PREFIX, Reader, SUFFIX, Summary},
@@ -23,50 +19,39 @@ use super::{
 };
 use everlog_common::encryption::Encryption;
 
+#[cfg(feature = "object-store")]
+use super::bucket::Bucket;
+#[cfg(not(feature = "object-store"))]
+use super::no_bucket::Bucket;
+
 const PARTIAL: &str = ".partial";
-/// A partial file that has not grown for so long was left by a process that died.
+/// A partial file that has not been modified for this long was left by a crashed process.
 const ABANDONED_AFTER: Duration = Duration::from_secs(6 * 3_600);
-/// The variables of the environment that configure object stores begin so.
-const VARIABLES: [&str; 3] = ["AWS_", "GOOGLE_", "AZURE_"];
-/// An object is written in parts of at least this size, and read in pieces of it behind the first.
-const PIECE_BYTES: u64 = 8 << 20;
-const FIRST_PIECE_BYTES: u64 = 32 << 10;
-/// S3 takes 10,000.
-const PARTS_MAX: u64 = 9_000;
 
 pub struct Target {
     medium: Medium,
     pub(super) encryption: Encryption,
-    /// By name. A backup never changes.
+    /// A cache by file name. Backups are immutable.
     headers: BTreeMap<String, Header>,
 }
 
 enum Medium {
-    DataDir(PathBuf),
-    Bucket(Arc<dyn ObjectStore>, Key),
+    Directory(PathBuf),
+    Bucket(Bucket),
 }
 
 impl Target {
     /// `location` is a path, or a URL such as `s3://bucket/dir`.
     pub fn new(location: &str, encryption: &Encryption) -> Result<Target> {
         let medium = if location.contains("://") {
-            everlog_common::tls::prepare();
-            let variables =
-                std::env::vars().filter(|(name, _)| VARIABLES.iter().any(|it| name.starts_with(it)));
-            let url: reqwest::Url = location.parse().with_context(|| format!("{location} is no URL"))?;
-            ensure!(
-                ["s3", "gs", "az"].contains(&url.scheme()),
-                "{location} is no URL with s3://, gs:// or az://"
-            );
-            let (store, dir) = object_store::parse_url_opts(&url, variables)?;
-            Medium::Bucket(store.into(), dir)
+            Medium::Bucket(Bucket::open(location)?)
         } else {
-            Medium::DataDir(location.into())
+            Medium::Directory(location.into())
         };
         Ok(Target { medium, encryption: encryption.clone(), headers: BTreeMap::new() })
     }
 
-    /// The same for a location that may be that of one backup, whose name is then returned.
+    /// Like [`Target::new`], but `location` may also name one backup, whose file name is then returned.
     pub fn of_source(location: &str, encryption: &Encryption) -> Result<(Target, Option<String>)> {
         if !location.ends_with(SUFFIX) && !Path::new(location).is_file() {
             return Ok((Target::new(location, encryption)?, None));
@@ -75,25 +60,25 @@ impl Target {
         Ok((Target::new(&format!("{dir}/"), encryption)?, Some(name.to_owned())))
     }
 
-    /// Keeps a backup, which `write` provides. Only the owner may read its file.
+    /// Stores the backup that `write` produces, after verifying it. Only the owner can read the file.
     pub fn save(&self, write: impl FnOnce(&mut File) -> Result<()>) -> Result<Summary> {
         let fill = |file: &mut File| {
             write(file)?;
             io::Seek::rewind(file)?;
-            let is_as_wanted = sealed::is_under(&mut *file, &self.encryption.keys()?)?;
+            let has_expected_key = sealed::is_wrapped_by(&mut *file, &self.encryption.keys()?)?;
             ensure!(
-                is_as_wanted,
-                "the node has other master keys than --key-file or --key-command give, or none"
+                has_expected_key,
+                "the node's master keys do not match those of --key-file or --key-command"
             );
             io::Seek::rewind(file)?;
-            file::verify(sealed::reader(file, &self.encryption).context("the backup cannot be checked")?)
+            file::verify(sealed::reader(file, &self.encryption).context("cannot verify the backup")?)
         };
         match &self.medium {
-            Medium::DataDir(dir) => {
+            Medium::Directory(dir) => {
                 fs::create_dir_all(dir)
-                    .with_context(|| format!("the directory {} cannot be made", dir.display()))?;
-                for (name, about) in files(dir, PARTIAL)? {
-                    if about.modified()?.elapsed().is_ok_and(|age| age > ABANDONED_AFTER) {
+                    .with_context(|| format!("cannot create the directory {}", dir.display()))?;
+                for (name, metadata) in files(dir, PARTIAL)? {
+                    if metadata.modified()?.elapsed().is_ok_and(|age| age > ABANDONED_AFTER) {
                         self.remove(&name)?;
                     }
                 }
@@ -104,24 +89,24 @@ impl Target {
                 File::open(dir)?.sync_all()?;
                 Ok(summary)
             }
-            Medium::Bucket(store, dir) => {
+            Medium::Bucket(bucket) => {
                 let mut spool = tempfile::tempfile()?;
                 let summary = fill(&mut spool)?;
-                Handle::current().block_on(upload(store, dir.clone().join(summary.header.name()), spool))?;
+                bucket.put(&summary.header.name(), spool)?;
                 Ok(summary)
             }
         }
     }
 
-    /// The names of all backups, with their bytes.
+    /// Lists the file names of all backups, with their sizes in bytes.
     pub fn names(&self) -> Result<BTreeMap<String, u64>> {
         Ok(match &self.medium {
-            Medium::DataDir(dir) if !dir.try_exists()? => BTreeMap::new(),
-            Medium::DataDir(dir) => files(dir, SUFFIX)?.map(|(name, about)| (name, about.len())).collect(),
-            Medium::Bucket(store, dir) => {
-                let objects = Handle::current().block_on(store.list_with_delimiter(Some(dir)))?.objects;
-                let named =
-                    objects.iter().filter_map(|it| Some((it.location.filename()?.to_owned(), it.size)));
+            Medium::Directory(dir) if !dir.try_exists()? => BTreeMap::new(),
+            Medium::Directory(dir) => {
+                files(dir, SUFFIX)?.map(|(name, metadata)| (name, metadata.len())).collect()
+            }
+            Medium::Bucket(bucket) => {
+                let named = bucket.list()?.into_iter();
                 named.filter(|(name, _)| name.starts_with(PREFIX) && name.ends_with(SUFFIX)).collect()
             }
         })
@@ -129,25 +114,27 @@ impl Target {
 
     pub fn open(&self, name: &str) -> Result<Box<dyn Read>> {
         let opened = self.stored(name).and_then(|file| sealed::reader(file, &self.encryption));
-        opened.with_context(|| format!("{name} cannot be read"))
+        opened.with_context(|| format!("cannot read {name}"))
     }
 
     fn stored(&self, name: &str) -> Result<Box<dyn Read>> {
         match &self.medium {
-            Medium::DataDir(dir) => Ok(Box::new(File::open(dir.join(name))?)),
-            Medium::Bucket(store, dir) => {
-                let (store, key) = (store.clone(), dir.clone().join(name));
-                let size = Handle::current().block_on(store.head(&key))?.size;
-                Ok(Box::new(Download { store, key, size, at: 0, piece: Bytes::new() }))
-            }
+            Medium::Directory(dir) => Ok(Box::new(File::open(dir.join(name))?)),
+            Medium::Bucket(bucket) => bucket.get(name),
         }
     }
 
-    /// Whether an incremental backup may follow this one. A chain is whole, and has one master key.
+    /// Whether an incremental backup can be based on this one: its chain must be complete, and use the current master
+    /// key.
     pub fn can_build_on(&mut self, base: &Header) -> bool {
         let checked = self.check_base(base);
         checked
-            .inspect_err(|why| tracing::warn!(base = base.name(), "this backup is a full one: {why:#}"))
+            .inspect_err(|why| {
+                tracing::warn!(
+                    base = base.name(),
+                    "taking a full backup instead of an incremental one: {why:#}"
+                )
+            })
             .is_ok()
     }
 
@@ -155,7 +142,7 @@ impl Target {
         let mut keys = self.encryption.keys()?;
         keys.truncate(1);
         for name in self.chain(&base.name())? {
-            ensure!(sealed::is_under(self.stored(&name)?, &keys)?, "{name} has another master key");
+            ensure!(sealed::is_wrapped_by(self.stored(&name)?, &keys)?, "{name} has a different master key");
         }
         Ok(())
     }
@@ -167,7 +154,7 @@ impl Target {
         Ok(self.headers[name].clone())
     }
 
-    /// The readable backups of one cluster, the oldest first, without those that were renamed.
+    /// Lists the readable backups of one cluster, oldest first. Renamed files are ignored.
     pub fn of_cluster(&mut self, cluster_id: &str) -> Result<Vec<Header>> {
         let names = self.names()?;
         self.headers.retain(|name, _| names.contains_key(name));
@@ -178,7 +165,7 @@ impl Target {
         Ok(ours)
     }
 
-    /// The names of all that a restore of this backup needs: a full one first, and this one last.
+    /// Returns the files that a restore of this backup needs, from the full backup to this one.
     pub fn chain(&mut self, name: &str) -> Result<Vec<String>> {
         let (mut chain, mut header) = (vec![name.to_owned()], self.header(name)?);
         while let Some(name) = header.base {
@@ -191,58 +178,23 @@ impl Target {
         Ok(chain)
     }
 
-    /// Reads a backup to its end, and all that it builds on.
+    /// Verifies a backup and its whole chain.
     pub fn verify(&mut self, name: &str) -> Result<Vec<Summary>> {
         self.chain(name)?.into_iter().map(|name| file::verify(self.open(&name)?).context(name)).collect()
     }
 
     pub(super) fn remove(&self, name: &str) -> Result<()> {
         match &self.medium {
-            Medium::DataDir(dir) => Ok(fs::remove_file(dir.join(name))?),
-            Medium::Bucket(store, dir) => {
-                Ok(Handle::current().block_on(store.delete(&dir.clone().join(name)))?)
-            }
+            Medium::Directory(dir) => Ok(fs::remove_file(dir.join(name))?),
+            Medium::Bucket(bucket) => bucket.delete(name),
         }
     }
 }
 
-fn files(dir: &Path, ending: &str) -> Result<impl Iterator<Item = (String, fs::Metadata)>> {
+fn files(dir: &Path, suffix: &str) -> Result<impl Iterator<Item = (String, fs::Metadata)>> {
     let entries =
-        fs::read_dir(dir).with_context(|| format!("the directory {} cannot be read", dir.display()))?;
+        fs::read_dir(dir).with_context(|| format!("cannot read the directory {}", dir.display()))?;
     let named =
         entries.flatten().filter_map(|it| Some((it.file_name().into_string().ok()?, it.metadata().ok()?)));
-    Ok(named.filter(move |(name, _)| name.starts_with(PREFIX) && name.ends_with(ending)))
-}
-
-async fn upload(store: &Arc<dyn ObjectStore>, key: Key, mut file: File) -> Result<()> {
-    io::Seek::rewind(&mut file)?;
-    let part = PIECE_BYTES.max(file.metadata()?.len() / PARTS_MAX) as usize;
-    let mut object = BufWriter::with_capacity(store.clone(), key, part).with_max_concurrency(2);
-    let mut file = tokio::io::BufReader::with_capacity(part, tokio::fs::File::from_std(file));
-    if let Err(error) = tokio::io::copy_buf(&mut file, &mut object).await {
-        // The first error says more than one of this.
-        let _ = object.abort().await;
-        return Err(error.into());
-    }
-    Ok(object.shutdown().await?)
-}
-
-/// An object, read by a request for each piece: one request for all would time out.
-struct Download {
-    store: Arc<dyn ObjectStore>,
-    key: Key,
-    size: u64,
-    at: u64,
-    piece: Bytes,
-}
-
-impl Read for Download {
-    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
-        if self.piece.is_empty() && self.at < self.size {
-            let end = self.size.min(self.at + if self.at == 0 { FIRST_PIECE_BYTES } else { PIECE_BYTES });
-            self.piece = Handle::current().block_on(self.store.get_range(&self.key, self.at..end))?;
-            self.at = end;
-        }
-        (&mut self.piece).reader().read(into)
-    }
+    Ok(named.filter(move |(name, _)| name.starts_with(PREFIX) && name.ends_with(suffix)))
 }

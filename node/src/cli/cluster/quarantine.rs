@@ -1,15 +1,14 @@
-//! `everlog cluster apart`: what is set apart, and what becomes of it.
+//! `everlog cluster quarantine`: lists, adds, releases and removes quarantined entities.
 
-use anyhow::bail;
 use clap::{Args, Subcommand};
 use everlog_engine::base::time::Time;
+use everlog_proto::cluster::{
+    ChangeQuarantineRequest, EntityName, ListQuarantineRequest, QuarantinedEntity,
+    change_quarantine_request::Action,
+};
 use serde_json::json;
 
-use super::hex;
-use crate::{
-    admin::quarantine::{Action, Asked, Named, Shown, UNCONFIRMED_SHARD},
-    runtime::rpc::{NodeMessage, NodeReply},
-};
+use super::{call, hex};
 
 #[derive(Debug, Args)]
 pub(super) struct Options {
@@ -19,16 +18,19 @@ pub(super) struct Options {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Take something out of service, also while its shard hangs with it. Hand the shard over afterwards.
-    Set(Entity),
-    /// Let it go on from its last good state. It can be terminated or deleted as usual then.
+    /// List the quarantined entities. This is the default.
+    List,
+    /// Quarantine an entity, even if its shard is stuck on it. Transfer the shard's leadership afterwards.
+    Add(Entity),
+    /// Resume an entity from its last good state. It can then be terminated or deleted as usual.
     Release(Entity),
-    /// Remove it with all that it has, and tell nobody.
+    /// Delete a quarantined entity and all its data, without notifying its parent or its callers.
     Remove(Entity),
 }
 
 #[derive(Debug, Args)]
 struct Entity {
+    /// The namespace of the entity.
     #[arg(long, short, default_value = "default")]
     namespace: String,
     #[command(flatten)]
@@ -38,25 +40,28 @@ struct Entity {
 #[derive(Debug, Args)]
 #[group(required = true, multiple = false)]
 struct Id {
+    /// A workflow.
     #[arg(long, value_name = "ID")]
     workflow: Option<String>,
+    /// A schedule.
     #[arg(long, value_name = "ID")]
     schedule: Option<String>,
+    /// A worker deployment.
     #[arg(long, value_name = "NAME")]
     deployment: Option<String>,
-    /// One that runs on its own.
+    /// A standalone activity.
     #[arg(long, value_name = "ID")]
     activity: Option<String>,
-    /// One that runs on its own.
+    /// A standalone Nexus operation.
     #[arg(long, value_name = "ID")]
     operation: Option<String>,
-    /// A log entry that nobody can read.
+    /// A log entry that cannot be decoded.
     #[arg(long, value_name = "INDEX")]
     entry: Option<String>,
 }
 
 impl Entity {
-    fn named(self) -> Named {
+    fn name(self) -> EntityName {
         let Id { workflow, schedule, deployment, activity, operation, entry } = self.id;
         let ids = [
             ("workflow", workflow),
@@ -66,59 +71,55 @@ impl Entity {
             ("operation", operation),
             ("entry", entry),
         ];
-        let (what, id) = ids.into_iter().find_map(|(what, id)| Some((what, id?))).unwrap_or_default();
-        let namespace = if what == "entry" { String::new() } else { self.namespace };
-        Named { what: what.to_owned(), namespace, id }
+        let (kind, id) = ids.into_iter().find_map(|(kind, id)| Some((kind, id?))).unwrap_or_default();
+        let namespace = if kind == "entry" { String::new() } else { self.namespace };
+        EntityName { kind: kind.to_owned(), namespace, id }
     }
 }
 
 pub(super) async fn run(address: &str, as_json: bool, options: Options) -> anyhow::Result<()> {
-    let order = |action, entity: Entity| Asked::Order { action, entity: entity.named() };
-    let asked = match options.command {
-        None => Asked::List,
-        Some(Command::Set(entity)) => order(Action::Quarantined, entity),
-        Some(Command::Release(entity)) => order(Action::Release, entity),
-        Some(Command::Remove(entity)) => order(Action::Remove, entity),
+    let change = match options.command {
+        None | Some(Command::List) => None,
+        Some(Command::Add(entity)) => Some((Action::Add, entity)),
+        Some(Command::Release(entity)) => Some((Action::Release, entity)),
+        Some(Command::Remove(entity)) => Some((Action::Remove, entity)),
     };
-    let all = ask(address, asked).await?;
+    if let Some((action, entity)) = change {
+        let request = ChangeQuarantineRequest { action: action.into(), entity: Some(entity.name()) };
+        call(address, async |mut it| it.change_quarantine(request).await).await?;
+    }
+    let listed = call(address, async |mut it| it.list_quarantine(ListQuarantineRequest {}).await).await?;
     if as_json {
-        say!("{}", serde_json::to_string_pretty(&all.iter().map(as_value).collect::<Vec<_>>())?);
-    } else if all.is_empty() {
-        say!("nothing is set apart");
-    } else {
-        all.iter().for_each(print);
+        let entities: Vec<_> = listed.entities.iter().map(to_json).collect();
+        outln!("{:#}", json!({ "entities": entities, "unconfirmed_shards": listed.unconfirmed_shards }));
+        return Ok(());
+    }
+    listed.entities.iter().for_each(print);
+    for shard in &listed.unconfirmed_shards {
+        outln!("shard {shard}: its leader did not reply, so the list may be out of date");
+    }
+    if listed.entities.is_empty() && listed.unconfirmed_shards.is_empty() {
+        outln!("nothing is quarantined");
     }
     Ok(())
 }
 
-async fn ask(address: &str, asked: Asked) -> anyhow::Result<Vec<Shown>> {
-    match super::request(address, NodeMessage::Quarantine(asked)).await? {
-        NodeReply::Quarantine(all) => Ok(all),
-        _ => bail!("the node is of another release"),
-    }
+fn print(it: &QuarantinedEntity) {
+    let EntityName { kind, namespace, id } = it.entity.clone().unwrap_or_default();
+    outln!("{kind} {id:?} of namespace {namespace:?}");
+    outln!("  since {}, by entry {} of shard {}, term {}", since(it), it.index, it.shard, it.term);
+    outln!("  {}; {} bytes were not applied", it.reason, it.change.len());
 }
 
-fn print(shown: &Shown) {
-    let Named { what, namespace, id } = &shown.entity;
-    if what == UNCONFIRMED_SHARD {
-        say!("shard {id}: {}", shown.reason);
-        return;
-    }
-    say!("{what} {id:?} of namespace {namespace:?}");
-    let (shard, index, term) = (shown.shard, shown.index, shown.term);
-    say!("  since {}, by entry {index} of shard {shard}, term {term}", when(shown));
-    say!("  {}; {} bytes were not applied", shown.reason, shown.change.len());
-}
-
-fn as_value(shown: &Shown) -> serde_json::Value {
-    let Named { what, namespace, id } = &shown.entity;
+fn to_json(it: &QuarantinedEntity) -> serde_json::Value {
+    let EntityName { kind, namespace, id } = it.entity.clone().unwrap_or_default();
     json!({
-        "what": what, "namespace": namespace, "id": id, "since": when(shown), "shard": shown.shard,
-        "index": shown.index, "term": shown.term, "reason": shown.reason, "change": hex(&shown.change),
+        "kind": kind, "namespace": namespace, "id": id, "since": since(it), "shard": it.shard,
+        "index": it.index, "term": it.term, "reason": it.reason, "change": hex(&it.change),
     })
 }
 
-/// As JSON has times.
-fn when(shown: &Shown) -> String {
-    Time(shown.at).proto().to_string()
+/// Formats the time of the quarantine as RFC 3339.
+fn since(it: &QuarantinedEntity) -> String {
+    Time(it.since_unix_nanos).proto().to_string()
 }

@@ -1,37 +1,35 @@
-//! `everlog cluster recover`: the last resort when the majority is gone for good.
+//! `everlog cluster recover`: forces a new cluster, as the last resort after a permanent loss of quorum.
 
 use anyhow::{Context, Result, ensure};
 use clap::Args;
 
-use super::{ask, list};
-use crate::{
-    admin::backup::restore,
-    cli::{join, server::NodeOptions},
-};
+use super::{fetch_status, list};
+use crate::cli::{join, server::NodeOptions};
+use everlog_node::admin::backup::restore;
 use everlog_raft::data_dir::{DataDir, Origin};
 
 #[derive(Debug, Args)]
 pub(super) struct Options {
     #[command(flatten)]
     node: NodeOptions,
-    /// A copy of the data directory of another survivor, for the shards that this node lacks or has less of. It
-    /// is used up.
+    /// A copy of another surviving node's data directory, for shards that are missing or older on this node. The copy
+    /// is unusable afterwards.
     #[arg(long, value_name = "DIRECTORY")]
     with: Vec<std::path::PathBuf>,
-    /// Also take a copy of a shard that is known to be out of date, since the shard has moved away.
+    /// Accept stale replicas, left over from before a shard moved to other nodes.
     #[arg(long)]
     accept_stale: bool,
-    /// Accept damaged data as it is: unreadable blocks are dropped, and the log ends before its first bad record. Also
-    /// takes a quarantined store whose replacement is incomplete.
+    /// Accept damaged data: unreadable blocks are dropped, and the log is truncated at its first corrupt record. Also
+    /// uses a quarantined store whose replacement is incomplete.
     #[arg(long)]
     accept_damaged: bool,
-    /// Do it. Without this flag the command only says what it would do.
+    /// Apply the change. Without this flag, the command is a dry run.
     #[arg(long)]
     confirm: bool,
 }
 
 pub(super) async fn run(options: Options) -> Result<()> {
-    let config = join::numbered(options.node.load()?)?;
+    let config = join::with_assigned_id(options.node.load()?)?;
     let (me, data) = (config.node_id, &config.data_dir);
     ensure!(
         DataDir::origin(data)? != Origin::None,
@@ -39,45 +37,48 @@ pub(super) async fn run(options: Options) -> Result<()> {
         data.display()
     );
     let dir = DataDir::open(data, me, config.raft.shards)?;
-    ensure!(dir.initialized(), "the data directory {} was never complete", data.display());
-    ensure!(!dir.removed().contains(&me), "node {me} was removed, and lacks all that happened since");
+    ensure!(dir.initialized(), "the data directory {} was never fully initialized", data.display());
+    ensure!(!dir.removed().contains(&me), "node {me} was removed, and lacks all later writes");
     let mut survivors = Vec::new();
     for path in &options.with {
         let other = DataDir::open_any(path)?.filter(|other| other.cluster_id() == dir.cluster_id());
-        survivors
-            .push(other.with_context(|| format!("{} is no data directory of this cluster", path.display()))?);
+        survivors.push(
+            other.with_context(|| format!("{} is not a data directory of this cluster", path.display()))?,
+        );
     }
     let others = dir.others(&config);
-    let answers = futures::future::join_all(others.values().map(|address| ask(address))).await;
+    let answers = futures::future::join_all(others.values().map(|address| fetch_status(address))).await;
     let running: Vec<u64> = answers.iter().flatten().map(|status| status.node_id).collect();
     ensure!(
         running.is_empty(),
-        "other nodes still run: {}. If they are a majority with this one, start it again. If they were \
+        "other nodes are still running: {}. If they form a quorum with this one, restart it. If they were \
          recovered, join them with an empty directory. Otherwise stop them",
         list(&running)
     );
-    say!("Node {me} becomes the only node of a new cluster. It gives up {} other nodes.", others.len());
-    say!(
+    outln!("Node {me} becomes the only node of a new cluster. {} other nodes are removed.", others.len());
+    outln!(
         "- Acknowledged writes that had not reached this node are lost, and their activities may run again."
     );
-    say!("- Shards may end at different moments: a workflow may wait for a child that is lost.");
-    say!(
-        "- The other nodes must never start with their old directories: together they would be a second cluster."
+    outln!(
+        "- Shards may be recovered to different points in time: a workflow may wait for a child that is lost."
+    );
+    outln!(
+        "- The other nodes must never start with their old directories: they would form a second cluster (split brain)."
     );
     if let Some(why) = dir.recovering() {
-        say!("- This node may lack much more: {why}.");
+        outln!("- This node may lack much more: {why}.");
     }
     if options.accept_damaged {
-        say!(
+        outln!(
             "- Unreadable data is dropped. Workflows that had rows there may be missing, outdated or incomplete."
         );
     }
     ensure!(options.confirm, "nothing was changed; keep a copy of the directory, and repeat with --confirm");
     let accepted = restore::Accepted { stale: options.accept_stale, damaged: options.accept_damaged };
     for damage in restore::recover(&config, &dir, &survivors, accepted).await? {
-        say!("Damage: {damage}");
+        outln!("Damage: {damage}");
     }
-    say!(
+    outln!(
         "Done. Start this node as before, and the others with empty directories and `--join {}`.",
         config.me().peer
     );

@@ -1,4 +1,4 @@
-//! A directory for the data of a command that runs for a while.
+//! The data directory of `everlog dev` and `everlog demo`.
 
 use std::{
     fs::{self, File},
@@ -7,10 +7,10 @@ use std::{
 };
 
 const PREFIX: &str = "everlog-";
-/// Held for as long as the command runs.
+/// Locked while the command runs.
 const LOCK_FILE: &str = "command.lock";
 
-/// A directory that stays, or one that goes with the command.
+/// A persistent directory, or a temporary one that is deleted on drop.
 pub(crate) struct DataDir {
     path: PathBuf,
     kept: bool,
@@ -20,7 +20,7 @@ pub(crate) struct DataDir {
 }
 
 impl DataDir {
-    /// The given directory, which stays, or a temporary one with a name that says whose it is.
+    /// Uses the given directory, which is kept, or creates a temporary one that is named after `owner`.
     pub(crate) fn choose(given: Option<&Path>, owner: &str) -> anyhow::Result<Self> {
         if let Some(path) = given {
             return Ok(Self { path: std::path::absolute(path)?, kept: true, lock: None });
@@ -29,7 +29,7 @@ impl DataDir {
         remove_orphans(&dirs);
         let path = dirs.join(format!("{PREFIX}{owner}-{}", std::process::id()));
         if path.exists() {
-            // Left by a process of the same number, which was killed before it had the lock.
+            // Left by a process with the same pid that was killed before it took the lock.
             fs::remove_dir_all(&path)?;
         }
         fs::create_dir(&path)?;
@@ -42,26 +42,29 @@ impl DataDir {
         &self.path
     }
 
-    /// Lets the directory stay, even if it was to be temporary.
+    /// Keeps the directory, even if it is temporary.
     #[cfg(feature = "demo")]
     pub(crate) fn keep(&mut self) {
         self.kept = true;
-        // By it the next command would know the directory as one to be removed.
+        // An unlocked lock file would mark the directory as an orphan for the next command.
         if self.lock.take().is_some()
             && let Err(error) = fs::remove_file(self.path.join(LOCK_FILE))
         {
-            crate::cli::complain(&format!("{} may not stay for long: {error}", self.path.display()));
+            crate::cli::print_error(&format!(
+                "{} may be deleted by a later command: {error}",
+                self.path.display()
+            ));
         }
     }
 }
 
-/// Removes what killed commands have left. Whoever starts a server for a test kills it at the end.
+/// Removes the directories of killed commands. Test harnesses usually kill their server.
 fn remove_orphans(dirs: &Path) {
     for dir in fs::read_dir(dirs).into_iter().flatten().flatten() {
         if dir.file_name().to_string_lossy().starts_with(PREFIX)
             && let Err(error) = remove_orphan(&dir.path())
         {
-            tracing::debug!(%error, dir = %dir.path().display(), "left where it is");
+            tracing::debug!(%error, dir = %dir.path().display(), "directory not removed");
         }
     }
 }
@@ -78,7 +81,10 @@ impl Drop for DataDir {
             && self.path.exists()
             && let Err(error) = fs::remove_dir_all(&self.path)
         {
-            crate::cli::complain(&format!("the temporary directory {} stays: {error}", self.path.display()));
+            crate::cli::print_error(&format!(
+                "cannot remove the temporary directory {}: {error}",
+                self.path.display()
+            ));
         }
     }
 }
@@ -88,7 +94,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_killed_command_has_left_is_removed() {
+    fn orphaned_directories_are_removed() {
         let dirs = tempfile::tempdir().expect("a directory");
         let [orphan, used, other] = ["everlog-dev-1", "everlog-dev-2", "everlog-notes"].map(|name| {
             let dir = dirs.path().join(name);
@@ -97,19 +103,19 @@ mod tests {
         });
         File::create(orphan.join(LOCK_FILE)).expect("a file");
         let lock = File::create(used.join(LOCK_FILE)).expect("a file");
-        lock.lock().expect("nobody else has it");
+        lock.lock().expect("it is not locked");
         remove_orphans(dirs.path());
         assert_eq!([&orphan, &used, &other].map(|dir| dir.exists()), [false, true, true]);
     }
 
     #[cfg(feature = "demo")]
     #[test]
-    fn what_is_to_stay_is_no_orphan() {
+    fn a_kept_directory_is_not_an_orphan() {
         let mut dir = DataDir::choose(None, "test").expect("a directory");
         dir.keep();
         let path = dir.path().to_owned();
         drop(dir);
         assert!(remove_orphan(&path).is_err() && path.exists());
-        fs::remove_dir_all(path).expect("nobody needs it");
+        fs::remove_dir_all(path).expect("it can be removed");
     }
 }

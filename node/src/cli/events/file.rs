@@ -1,4 +1,5 @@
-//! A file with a line of JSON for each event. Its last line tells a consumer that was killed where to go on.
+//! A sink that appends events to a JSON Lines file. After a crash, the last complete line gives the cursor to resume
+//! from.
 
 use std::{
     fs::File,
@@ -21,7 +22,7 @@ struct Line {
 impl FileSink {
     pub(super) fn open(path: &Path) -> Result<FileSink> {
         let file = File::options().read(true).append(true).create(true).open(path);
-        let file = file.with_context(|| format!("{} cannot be opened", path.display()))?;
+        let file = file.with_context(|| format!("cannot open {}", path.display()))?;
         file.try_lock().with_context(|| format!("another consumer writes to {}", path.display()))?;
         Ok(FileSink(file))
     }
@@ -47,7 +48,7 @@ impl Sink for FileSink {
             line.first().is_none_or(|first| *first == b'{'),
             "the file does not end with an event"
         );
-        // Half a line goes.
+        // Truncate a torn line.
         self.0.set_len(checkpoint.offset)?;
         Ok(self.0.sync_data()?)
     }
@@ -65,7 +66,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_consumer_goes_on_behind_the_last_whole_line() {
+    fn a_consumer_resumes_after_the_last_complete_line() {
         let dir = tempfile::tempdir().unwrap();
         let (path, whole) = (dir.path().join("events"), "{\"cursor\":\"a\"}\n{\"cursor\":\"b\"}\n");
         let recovered = |text: &str, offset| {

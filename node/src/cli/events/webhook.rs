@@ -1,4 +1,5 @@
-//! A webhook: batches of events, signed as the specification "Standard Webhooks" says, posted until they are taken.
+//! A sink that POSTs batches of events, signed according to the Standard Webhooks specification, with at-least-once
+//! delivery.
 
 use std::time::Duration;
 
@@ -25,16 +26,16 @@ pub(super) struct Webhook {
 impl Webhook {
     pub(super) fn new(url: &str, secret: &str) -> Result<Webhook> {
         tls::prepare();
-        let url: reqwest::Url = url.parse().with_context(|| format!("`{url}` is no URL"))?;
+        let url: reqwest::Url = url.parse().with_context(|| format!("`{url}` is not a URL"))?;
         let key = STANDARD.decode(secret.trim_start_matches("whsec_")).context("the secret is not base64")?;
-        ensure!(key.len() >= KEY_BYTES_MIN, "the secret has less than {KEY_BYTES_MIN} bytes");
-        // A redirect may turn a post into a get, which would succeed without the events.
+        ensure!(key.len() >= KEY_BYTES_MIN, "the secret is shorter than {KEY_BYTES_MIN} bytes");
+        // A redirect may turn a POST into a GET, which would succeed without delivering the events.
         let http =
             reqwest::Client::builder().timeout(POST_TIMEOUT).redirect(reqwest::redirect::Policy::none());
         let http = match url.scheme() {
             "https" => http,
             "http" => http.tls_certs_only([]),
-            _ => anyhow::bail!("a webhook begins with https:// or http://"),
+            _ => anyhow::bail!("the webhook URL must start with https:// or http://"),
         };
         Ok(Webhook { http: http.build()?, url, key: hmac::Key::new(hmac::HMAC_SHA256, &key) })
     }
@@ -49,7 +50,7 @@ impl Sink for Webhook {
     async fn deliver(&mut self, events: &[Event], _: &mut Checkpoint) -> Result<()> {
         let body = events.iter().map(|event| json_of_event(event, true)).collect::<Result<Vec<_>>>()?;
         let body = format!(r#"{{"events":[{}]}}"#, body.join(","));
-        // The same for the same events, and only for these.
+        // The idempotency key: a hash of the event ids.
         let ids: Vec<&str> = events.iter().map(|event| &*event.id).collect();
         let id = digest::digest(&digest::SHA256, ids.join(" ").as_bytes());
         let id: String = id.as_ref()[..16].iter().map(|byte| format!("{byte:02x}")).collect();
@@ -67,7 +68,7 @@ impl Sink for Webhook {
                 Ok(answer) => answer.status().to_string(),
                 Err(error) => anyhow::Error::new(error).root_cause().to_string(),
             };
-            backoff.wait(&format!("the webhook fails: {why}")).await;
+            backoff.wait(&format!("webhook delivery failed: {why}")).await;
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Where runs come from: any server with the public API, or files.
+//! The source of an import or export: a Temporal-compatible server, or files.
 
 use std::{
     fmt, fs,
@@ -23,27 +23,25 @@ use everlog_proto::api::{
     },
 };
 
-use crate::{
-    admin::import::EVENTS_MAX,
-    cli::{
-        client::{Client, TIMEOUT},
-        replay::files_in,
-    },
+use crate::cli::{
+    client::{Client, TIMEOUT},
+    replay::files_in,
 };
-use everlog_api::{grpc::service::WORKFLOW_SERVICE, http::message_of_json};
+use everlog_api::proto::{WORKFLOW_SERVICE, message_of_json};
+use everlog_node::admin::import::EVENTS_MAX;
 
-/// Not `json`: tools that replay a directory take those for histories.
+/// Not `json`, because replay tools treat all such files in a directory as histories.
 pub(super) const DESCRIPTION_EXTENSION: &str = "description";
-/// The longest timeout of a workflow task, and a little more.
+/// The maximum workflow task timeout, plus a margin.
 const TASK_TIMEOUT: Duration = Duration::from_secs(130);
-const LOOK_EVERY: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Args)]
 pub(super) struct Selection {
-    /// Only the runs of this workflow.
+    /// Select only the runs of this workflow ID.
     #[arg(long, value_name = "ID", conflicts_with = "query")]
     workflow_id: Option<String>,
-    /// Only the runs that match this query, as in `temporal workflow list --query`.
+    /// Select only the runs that match this query, as in `temporal workflow list --query`.
     #[arg(long)]
     query: Option<String>,
 }
@@ -53,18 +51,18 @@ pub(super) enum Source {
     Files(Vec<PathBuf>),
 }
 
-/// As much of a run as decides its turn.
+/// The attributes of a run that determine the processing order.
 #[derive(Default)]
 pub(super) struct Listed {
     pub execution: WorkflowExecution,
-    /// A workflow id.
+    /// The parent's workflow id.
     pub parent: Option<String>,
-    /// Runs of one workflow id end in their order. Their starts do not tell: a reset copies one.
+    /// The close time, which orders the runs of a workflow id. Start times do not, since a reset copies them.
     pub end: Time,
     file: PathBuf,
 }
 
-/// A run at one moment.
+/// A consistent snapshot of a run.
 pub(super) struct Run {
     pub execution: WorkflowExecution,
     pub history: History,
@@ -108,7 +106,7 @@ async fn list(client: &Client, selection: &Selection) -> Result<Vec<Listed>> {
     let query = selection.workflow_id.as_ref().map(of_id).or(selection.query.clone()).unwrap_or_default();
     let mut request =
         ListWorkflowExecutionsRequest { namespace: client.namespace.clone(), query, ..Default::default() };
-    // A run that ends meanwhile is listed twice.
+    // A run that closes during the listing appears twice.
     let mut runs = std::collections::BTreeMap::new();
     loop {
         let page: ListWorkflowExecutionsResponse = call(client, "ListWorkflowExecutions", &request).await?;
@@ -125,7 +123,7 @@ async fn list(client: &Client, selection: &Selection) -> Result<Vec<Listed>> {
     }
 }
 
-/// The description, and the history as long as it was then.
+/// Reads the description, and the history up to the length that the description reports.
 async fn read(client: &Client, execution: &WorkflowExecution) -> Result<Run> {
     let (namespace, named) = (client.namespace.clone(), Some(execution.clone()));
     let describe =
@@ -134,16 +132,20 @@ async fn read(client: &Client, execution: &WorkflowExecution) -> Result<Run> {
     let (length, description) = loop {
         let description: DescribeWorkflowExecutionResponse =
             call(client, "DescribeWorkflowExecution", &describe).await?;
-        let info = description.workflow_execution_info.as_ref().context("the source does not describe it")?;
+        let info =
+            description.workflow_execution_info.as_ref().context("the source returned no execution info")?;
         let is_open =
             matches!(info.status(), WorkflowExecutionStatus::Running | WorkflowExecutionStatus::Paused);
         let task = description.pending_workflow_task.as_ref().filter(|_| is_open);
-        // What arrives while a worker has the task is in no history yet.
+        // Events that are buffered during a started workflow task are not in the history yet.
         if task.is_none_or(|task| task.state() != PendingWorkflowTaskState::Started) {
             break (usize::try_from(info.history_length)?, description);
         }
-        ensure!(began.elapsed() < TASK_TIMEOUT, "a worker keeps its workflow task: stop the workers first");
-        tokio::time::sleep(LOOK_EVERY).await;
+        ensure!(
+            began.elapsed() < TASK_TIMEOUT,
+            "its workflow task is still running on a worker: stop the workers first"
+        );
+        tokio::time::sleep(POLL_INTERVAL).await;
     };
     ensure!(length <= EVENTS_MAX, "it has more than {EVENTS_MAX} events");
     let mut request =
@@ -156,23 +158,23 @@ async fn read(client: &Client, execution: &WorkflowExecution) -> Result<Run> {
         request.next_page_token = page.next_page_token;
         ensure!(
             events.len() >= length || !request.next_page_token.is_empty(),
-            "the source keeps events back"
+            "the source returned an incomplete history"
         );
     }
     events.truncate(length);
     Ok(Run { execution: execution.clone(), history: History { events }, description })
 }
 
-async fn call<Answer: prost::Message + Default + 'static>(
+async fn call<Response: prost::Message + Default + 'static>(
     client: &Client,
     method: &str,
     request: &(impl prost::Message + Clone + 'static),
-) -> Result<Answer> {
+) -> Result<Response> {
     let answer = client.call(WORKFLOW_SERVICE, method, request, TIMEOUT).await;
-    answer.map_err(|status| anyhow!("the source says: {}", status.message()))
+    answer.map_err(|status| anyhow!("the source returned an error: {}", status.message()))
 }
 
-/// A file that cannot be read says so when it has its turn.
+/// Lists an unreadable file too; the error is reported when the run is read.
 fn list_file(file: PathBuf) -> Listed {
     let Ok(Run { execution, history, .. }) = read_file(&file) else {
         return Listed { file, ..Listed::default() };
@@ -197,12 +199,12 @@ fn read_file(file: &Path) -> Result<Run> {
         false => Default::default(),
     };
     let described = description.workflow_execution_info.as_ref().and_then(|info| info.execution.clone());
-    let execution = described.map_or_else(|| named_by(&history), Ok)?;
+    let execution = described.map_or_else(|| execution_of(&history), Ok)?;
     Ok(Run { execution, history, description })
 }
 
-/// The run that a history is of: the one that it began with, or that its last reset made.
-fn named_by(history: &History) -> Result<WorkflowExecution> {
+/// Derives the execution from a history: the original run, or the run that the last reset created.
+fn execution_of(history: &History) -> Result<WorkflowExecution> {
     let mut named = WorkflowExecution::default();
     for event in &history.events {
         match &event.attributes {
@@ -217,7 +219,7 @@ fn named_by(history: &History) -> Result<WorkflowExecution> {
         }
     }
     if named.workflow_id.is_empty() || named.run_id.is_empty() {
-        bail!("the history does not name its workflow and its run");
+        bail!("the history contains no workflow id or run id");
     }
     Ok(named)
 }

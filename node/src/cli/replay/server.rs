@@ -1,4 +1,4 @@
-//! As much of a server as a worker needs to answer a query.
+//! A minimal server that implements only the RPCs that a worker needs to answer a query.
 
 use std::{
     collections::BTreeSet,
@@ -31,24 +31,23 @@ use tonic::{
 };
 
 use everlog_api::{
-    call::{Answer, encode},
-    grpc::{
-        held::HeldBytes,
-        wire::{self, Encoding},
-    },
+    call::{CallResult, encode},
+    checks::in_flight::InFlightBytes,
+    grpc::wire::{self, Encoding},
     methods::system,
+    status,
 };
 
-/// The query that every SDK answers by itself.
+/// A built-in query that every SDK handles.
 const QUERY: &str = "__temporal_workflow_metadata";
-/// A poll that gets nothing is answered before any SDK gives it up.
+/// Long-poll timeout, shorter than the deadline of any SDK.
 const POLL_MAX: Duration = Duration::from_secs(30);
 const REQUEST_BYTES_MAX: usize = 4 << 20;
 
-/// Why a history does not replay.
+/// The result of a replay, with the reason if it failed.
 pub(super) type Verdict = Result<(), String>;
 
-/// A cheap handle. It has one history under way at a time.
+/// Replays one history at a time. Cloning is cheap.
 #[derive(Clone, Default)]
 pub(super) struct ReplayServer {
     state: Arc<Mutex<ReplayState>>,
@@ -60,14 +59,14 @@ struct ReplayState {
     replay: Option<Replay>,
     runs: BTreeSet<String>,
     polled: BTreeSet<String>,
-    /// Queues for whose worker one history has waited in vain.
-    deserted: BTreeSet<String>,
+    /// Task queues that timed out without a poller. Later histories for them fail immediately.
+    without_pollers: BTreeSet<String>,
 }
 
 struct Replay {
     queue: String,
     task: PollWorkflowTaskQueueResponse,
-    is_taken: bool,
+    is_dispatched: bool,
     verdict: oneshot::Sender<Verdict>,
 }
 
@@ -78,17 +77,18 @@ impl ReplayServer {
             .call(request)
             .await
         {
-            Ok(answer) => wire::answer(&answer, Encoding::Identity),
+            Ok(answer) => wire::response(&answer, Encoding::Identity),
             Err(status) => wire::rejection(&status),
         });
         let connections = TcpIncoming::from(listener).with_nodelay(Some(true));
         Ok(Server::builder().add_routes(Routes::from(routes)).serve_with_incoming(connections).await?)
     }
 
-    /// Hands a history to the worker of a queue, or else of its own.
+    /// Sends a history to the worker of `queue`, or of the history's own task queue, and waits for the result.
     pub(super) async fn replay(&self, history: History, queue: Option<&str>, timeout: Duration) -> Verdict {
         let mut task = query_task(history)?;
-        // A worker would answer a second history of one run, or that of a reset, from its cache.
+        // A worker would answer from its cache if the run id repeats, as with two histories of one run or after a
+        // reset.
         if let Some(run) = &mut task.workflow_execution
             && (run.run_id.is_empty() || !self.state().runs.insert(run.run_id.clone()))
         {
@@ -96,24 +96,26 @@ impl ReplayServer {
         }
         let own_queue = task.workflow_execution_task_queue.as_ref().map(|queue| queue.name.as_str());
         let queue = queue.or(own_queue).unwrap_or_default().to_owned();
-        let (verdict, is_given) = oneshot::channel();
-        if !self.state().deserted.contains(&queue) {
-            self.state().replay = Some(Replay { queue: queue.clone(), task, is_taken: false, verdict });
+        let (verdict, receiver) = oneshot::channel();
+        if !self.state().without_pollers.contains(&queue) {
+            self.state().replay = Some(Replay { queue: queue.clone(), task, is_dispatched: false, verdict });
             self.offers.notify_waiters();
-            if let Ok(Ok(verdict)) = time::timeout(timeout, is_given).await {
+            if let Ok(Ok(verdict)) = time::timeout(timeout, receiver).await {
                 return verdict;
             }
         }
         let mut state = self.state();
         state.replay = None;
         if state.polled.contains(&queue) {
-            return Err(format!("the worker has not answered within {timeout:?}"));
+            return Err(format!("the worker did not respond within {timeout:?}"));
         }
         let why = match &state.polled {
-            none if none.is_empty() => "no worker has come; it must connect to TEMPORAL_ADDRESS".to_owned(),
+            none if none.is_empty() => {
+                "no worker has connected; it must connect to TEMPORAL_ADDRESS".to_owned()
+            }
             others => format!("no worker polls the task queue {queue:?}, only {others:?}; see --task-queue"),
         };
-        state.deserted.insert(queue);
+        state.without_pollers.insert(queue);
         Err(why)
     }
 
@@ -121,9 +123,9 @@ impl ReplayServer {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    async fn call(&self, request: axum::extract::Request) -> Answer {
+    async fn call(&self, request: axum::extract::Request) -> CallResult {
         let (head, body) = request.into_parts();
-        let (encoding, mut held) = (Encoding::of(&head.headers)?, HeldBytes::default().begin());
+        let (encoding, mut held) = (Encoding::of(&head.headers)?, InFlightBytes::default().begin());
         let message =
             wire::read(tonic::body::Body::new(body), encoding, REQUEST_BYTES_MAX, &mut held).await?;
         match head.uri.path().rsplit('/').next().unwrap_or_default() {
@@ -154,11 +156,14 @@ impl ReplayServer {
             "RespondQueryTaskCompleted" => {
                 let answer: RespondQueryTaskCompletedRequest = decode(message)?;
                 let is_answered = answer.completed_type() == QueryResultType::Answered;
-                self.judge(&answer.task_token, if is_answered { Ok(()) } else { Err(answer.error_message) });
+                self.complete(
+                    &answer.task_token,
+                    if is_answered { Ok(()) } else { Err(answer.error_message) },
+                );
             }
             "RespondWorkflowTaskFailed" => {
                 let failed: RespondWorkflowTaskFailedRequest = decode(message)?;
-                self.judge(&failed.task_token, Err(failed.failure.unwrap_or_default().message));
+                self.complete(&failed.task_token, Err(failed.failure.unwrap_or_default().message));
             }
             "PollActivityTaskQueue" | "PollNexusTaskQueue" => sleep(POLL_MAX).await,
             "RecordWorkerHeartbeat" | "ResetStickyTaskQueue" | "ShutdownWorker" => {}
@@ -175,14 +180,14 @@ impl ReplayServer {
         let queue = request.task_queue.unwrap_or_default();
         if queue.kind() != TaskQueueKind::Sticky {
             let mut state = self.state();
-            state.deserted.remove(&queue.name);
+            state.without_pollers.remove(&queue.name);
             state.polled.insert(queue.name.clone());
         }
         loop {
             let offered = self.offers.notified();
             if let Some(replay) = &mut self.state().replay
                 && replay.queue == queue.name
-                && !std::mem::replace(&mut replay.is_taken, true)
+                && !std::mem::replace(&mut replay.is_dispatched, true)
             {
                 return encode(&replay.task);
             }
@@ -190,9 +195,9 @@ impl ReplayServer {
         }
     }
 
-    fn judge(&self, token: &[u8], verdict: Verdict) {
+    fn complete(&self, token: &[u8], verdict: Verdict) {
         if let Some(replay) = self.state().replay.take_if(|replay| replay.task.task_token == token) {
-            // Its time may have run out in this moment.
+            // The receiver may just have timed out.
             let _ = replay.verdict.send(verdict);
         }
     }
@@ -227,5 +232,5 @@ fn query_task(history: History) -> Result<PollWorkflowTaskQueueResponse, String>
 }
 
 fn decode<M: prost::Message + Default>(message: Bytes) -> Result<M, Status> {
-    M::decode(message).map_err(|error| wire::malformed(&error))
+    M::decode(message).map_err(|error| status::malformed(&error))
 }

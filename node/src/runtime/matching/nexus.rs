@@ -1,7 +1,8 @@
-//! The Nexus requests that wait at this node: for a worker to take them, then for its answer.
+//! The Nexus requests in flight on this node: waiting for a poller, and then for that worker's response.
 
 use std::{collections::BTreeMap, time::Duration};
 
+use everlog_common::random;
 use everlog_engine::{
     base::{
         fairness::Fairness,
@@ -14,22 +15,20 @@ use everlog_engine::{
 };
 use everlog_proto::api::workflowservice::v1::PollNexusTaskQueueResponse;
 use tokio::sync::oneshot;
-use uuid::Uuid;
 
-use crate::runtime::nexus::{NexusDispatch, written};
-use everlog_api::backend::NexusAnswered;
+use crate::runtime::nexus::{NexusDispatch, format_timeout};
+use everlog_api::backend::NexusTaskOutcome;
 
-/// Requests that wait at one node; more are told to come again.
+/// Maximum number of requests in flight on one node. Further callers retry.
 const REQUESTS_MAX: usize = 50_000;
 
-/// What a worker is told of the time that it has, by the queue. Who made the request has said so under the
-/// same name in small letters; workers look for either.
+/// The header with the time that a worker has left. The caller sets the same header in lower case; SDKs read either.
 const TIMEOUT_HEADER: &str = "Request-Timeout";
 
-/// So often are those looked for whose callers have given up.
-const SWEPT_EVERY: usize = 1_000;
+/// Abandoned requests are removed after this many arrivals.
+const SWEEP_EVERY: usize = 1_000;
 
-/// By number, which is chance: a worker's late answer to an earlier node's request fits none of these.
+/// Keyed by a random id, so that a late response to a previous owner's request matches nothing here.
 #[derive(Default)]
 pub(super) struct NexusRequests {
     waiting: BTreeMap<u64, Waiting>,
@@ -39,26 +38,26 @@ pub(super) struct NexusRequests {
 struct Waiting {
     dispatch: NexusDispatch,
     until: Time,
-    reply: oneshot::Sender<NexusAnswered>,
+    reply: oneshot::Sender<NexusTaskOutcome>,
 }
 
 impl NexusRequests {
-    /// Takes a request in. The task that stands for it is for the queue.
+    /// Adds a request, and returns the task to offer to its queue.
     pub(super) fn wait(
         &mut self,
         now: Time,
         dispatch: NexusDispatch,
-        reply: oneshot::Sender<NexusAnswered>,
+        reply: oneshot::Sender<NexusTaskOutcome>,
     ) -> Option<(QueueKey, Task)> {
         self.arrivals += 1;
-        if self.arrivals.is_multiple_of(SWEPT_EVERY) || self.waiting.len() >= REQUESTS_MAX {
+        if self.arrivals.is_multiple_of(SWEEP_EVERY) || self.waiting.len() >= REQUESTS_MAX {
             self.waiting.retain(|_, waiting| !waiting.reply.is_closed());
         }
         if self.waiting.len() >= REQUESTS_MAX {
-            let _ = reply.send(NexusAnswered::Moved);
+            let _ = reply.send(NexusTaskOutcome::Moved);
             return None;
         }
-        let (id, _) = Uuid::new_v4().as_u64_pair();
+        let id = random::seed();
         let key = dispatch.key();
         let until = now + dispatch.within;
         let task = Task {
@@ -74,8 +73,8 @@ impl NexusRequests {
         Some((key, task))
     }
 
-    /// The request as its worker gets it; none if nobody waits for it any more.
-    pub(super) fn take(&mut self, now: Time, id: u64) -> Option<PollNexusTaskQueueResponse> {
+    /// The poll response for a request. `None` if its caller has given up.
+    pub(super) fn poll_response(&mut self, now: Time, id: u64) -> Option<PollNexusTaskQueueResponse> {
         let waiting = self.waiting.get(&id)?;
         if waiting.reply.is_closed() {
             self.waiting.remove(&id);
@@ -85,7 +84,7 @@ impl NexusRequests {
         let run = WorkflowKey::new(&dispatch.namespace_id, &dispatch.queue).run("");
         let mut request = dispatch.request.0.clone();
         let left = waiting.until.since(now).max(Duration::from_millis(1));
-        request.header.insert(TIMEOUT_HEADER.into(), written(left));
+        request.header.insert(TIMEOUT_HEADER.into(), format_timeout(left));
         Some(PollNexusTaskQueueResponse {
             task_token: TaskToken { run, task: TokenTask::Nexus { id } }.encode(),
             request: Some(request),
@@ -97,22 +96,22 @@ impl NexusRequests {
         self.waiting.get(&id).is_some_and(|waiting| waiting.dispatch.namespace_id == namespace_id)
     }
 
-    /// Whether somebody waited for it.
-    pub(super) fn answer(&mut self, id: u64, answered: NexusAnswered) -> bool {
-        self.waiting.remove(&id).is_some_and(|waiting| waiting.reply.send(answered).is_ok())
+    /// Completes a request. Returns whether its caller was still waiting.
+    pub(super) fn complete(&mut self, id: u64, outcome: NexusTaskOutcome) -> bool {
+        self.waiting.remove(&id).is_some_and(|waiting| waiting.reply.send(outcome).is_ok())
     }
 
-    /// The queue will not keep it.
+    /// Fails a request that its queue has dropped.
     pub(super) fn reject(&mut self, id: u64, reason: Rejection) {
-        let answered = match reason {
-            Rejection::Expired => NexusAnswered::TimedOut,
-            Rejection::Full | Rejection::NoPoller | Rejection::Silent(_) => NexusAnswered::Moved,
+        let outcome = match reason {
+            Rejection::Expired => NexusTaskOutcome::TimedOut,
+            Rejection::Full | Rejection::NoPoller | Rejection::WorkersAbsent(_) => NexusTaskOutcome::Moved,
         };
-        self.answer(id, answered);
+        self.complete(id, outcome);
     }
 
-    /// Their queues have moved: whoever waits asks there.
-    pub(super) fn forget_where(&mut self, mut moved: impl FnMut(&QueueKey) -> bool) {
+    /// Drops the requests whose queues have moved. Their callers retry at the new owner.
+    pub(super) fn drop_where(&mut self, mut moved: impl FnMut(&QueueKey) -> bool) {
         self.waiting.retain(|_, waiting| !moved(&waiting.dispatch.key()));
     }
 }

@@ -1,4 +1,4 @@
-//! Calls of operations to their handlers, and what the answers mean.
+//! Makes the start and cancel calls of Nexus operations, and maps the handler's response to an [`Outcome`].
 
 use std::{collections::HashMap, time::Duration};
 
@@ -29,23 +29,23 @@ use everlog_proto::{
     prost::Message as _,
 };
 
-use super::{NexusDispatch, dispatch, external::External, written};
+use super::{NexusDispatch, dispatch, external::External, format_timeout};
 use crate::runtime::{cluster, context::NodeContext};
 use everlog_api::{
     auth::signature::Signer,
-    backend::NexusAnswered,
+    backend::NexusTaskOutcome,
     nexus::{failure, written_link},
 };
 
-/// How the server calls itself to handlers.
+/// The user agent that handlers see; the same as Temporal's.
 pub(super) const USER_AGENT: &str = "temporalio/server";
-/// What is left of a request's time for its way to the worker and back.
-const WAY_MARGIN: Duration = Duration::from_secs(1);
-/// Handlers' errors that will not go away by trying again.
-const LASTING_ERRORS: [&str; 6] =
+/// The part of a request's timeout that is reserved for the round trip to the worker.
+const ROUND_TRIP_MARGIN: Duration = Duration::from_secs(1);
+/// Handler error types that are not retryable by default, according to the Nexus specification.
+const NON_RETRYABLE_ERRORS: [&str; 6] =
     ["BAD_REQUEST", "UNAUTHENTICATED", "UNAUTHORIZED", "NOT_FOUND", "NOT_IMPLEMENTED", "CONFLICT"];
 
-/// Makes a call and tells what came of it. Its caller's state decides what follows.
+/// Makes one attempt of a call. The caller's state machine decides whether to retry.
 pub async fn make(
     context: &NodeContext,
     external: &External,
@@ -55,7 +55,7 @@ pub async fn make(
 ) -> Outcome {
     let mut cluster = context.cluster.borrow().clone();
     if cluster.endpoint(&call.endpoint_id, &call.endpoint).is_none() {
-        // It is final that there is none, so this node must not just be late to hear of it.
+        // A missing endpoint is not retryable, so make sure that this node is not merely lagging.
         if cluster::refresh(context).await.is_err() {
             return handler_error("UPSTREAM_TIMEOUT", "upstream timeout");
         }
@@ -65,18 +65,18 @@ pub async fn make(
         return handler_error("NOT_FOUND", "endpoint not registered");
     };
     if let (CallOf::Start { .. }, "") = (&call.what, call.operation.as_str()) {
-        // Temporal finds no path for it.
+        // Temporal's HTTP router has no route for an empty operation name.
         return handler_error("NOT_FOUND", "not found");
     }
     let now = context.clock.time();
     let mut within = REQUEST_TIMEOUT;
     if let Some((deadline, kind)) = call.deadline {
         within = within.min(deadline.since(now));
-        let least = match call.what {
+        let minimum = match call.what {
             CallOf::Start { .. } => REQUEST_TIMEOUT_MIN,
             CallOf::Cancel { .. } => Duration::from_nanos(1),
         };
-        if within < least {
+        if within < minimum {
             return Outcome::TooLate(kind);
         }
     }
@@ -87,7 +87,7 @@ pub async fn make(
                 namespace_id: namespace_id.clone(),
                 queue: queue.clone(),
                 request: Proto(request),
-                within: within.saturating_sub(WAY_MARGIN).max(within / 2),
+                within: within.saturating_sub(ROUND_TRIP_MARGIN).max(within / 2),
             };
             outcome(&call.what, dispatch(context, task).await, limits.blob_bytes_max)
         }
@@ -107,12 +107,12 @@ fn request(
     let (now, signer) = (context.clock.time(), Signer::of(&context.cluster.borrow()));
     let mut header: HashMap<String, String> = call.header.clone().into_iter().collect();
     header.insert("user-agent".into(), USER_AGENT.into());
-    header.insert("request-timeout".into(), written(within));
+    header.insert("request-timeout".into(), format_timeout(within));
     let variant = match &call.what {
         CallOf::Start { request_id, input, callback, operation_timeout } => {
             let closes = call.closes_at.map(|at| at.since(now));
             if let Some(left) = closes.into_iter().chain(*operation_timeout).min() {
-                header.entry("operation-timeout".into()).or_insert_with(|| written(left));
+                header.entry("operation-timeout".into()).or_insert_with(|| format_timeout(left));
             }
             let link = links::to_caller(&message.from_namespace, callback);
             header.insert("nexus-request-id".into(), request_id.clone());
@@ -147,17 +147,17 @@ fn request(
     }
 }
 
-fn outcome(what: &CallOf, answered: NexusAnswered, blob_bytes_max: usize) -> Outcome {
-    match answered {
-        NexusAnswered::Completed(response) => match (what, response.0) {
-            (CallOf::Cancel { .. }, _) => Outcome::Taken,
+fn outcome(what: &CallOf, task_outcome: NexusTaskOutcome, blob_bytes_max: usize) -> Outcome {
+    match task_outcome {
+        NexusTaskOutcome::Completed(response) => match (what, response.0) {
+            (CallOf::Cancel { .. }, _) => Outcome::Accepted,
             (
                 CallOf::Start { callback, .. },
                 Response { variant: Some(response::Variant::StartOperation(start)) },
             ) => started(start, callback, blob_bytes_max),
             _ => handler_error("INTERNAL", "empty outcome"),
         },
-        NexusAnswered::Failed { error: Some(error), .. } => {
+        NexusTaskOutcome::Failed { error: Some(error), .. } => {
             let error = error.0;
             let retry = error.retry_behavior();
             let info = NexusHandlerFailureInfo {
@@ -171,7 +171,7 @@ fn outcome(what: &CallOf, answered: NexusAnswered, blob_bytes_max: usize) -> Out
             };
             failed(failure, is_retryable(&error.error_type, retry))
         }
-        NexusAnswered::Failed { failure, .. } => {
+        NexusTaskOutcome::Failed { failure, .. } => {
             let failure = failure.unwrap_or_default().0;
             let retryable = match &failure.failure_info {
                 Some(FailureInfo::NexusHandlerFailureInfo(info)) => {
@@ -181,7 +181,7 @@ fn outcome(what: &CallOf, answered: NexusAnswered, blob_bytes_max: usize) -> Out
             };
             failed(failure, retryable)
         }
-        NexusAnswered::TimedOut | NexusAnswered::Moved => {
+        NexusTaskOutcome::TimedOut | NexusTaskOutcome::Moved => {
             handler_error("UPSTREAM_TIMEOUT", "upstream timeout")
         }
     }
@@ -194,20 +194,20 @@ fn started(start: StartOperationResponse, caller: &OperationRef, blob_bytes_max:
             if bytes > blob_bytes_max {
                 return too_large(caller);
             }
-            Outcome::Succeeded { payload: success.payload.map(Proto), links: kept(&success.links) }
+            Outcome::Succeeded { payload: success.payload.map(Proto), links: known_links(&success.links) }
         }
         Some(Variant::AsyncSuccess(started)) => {
             #[allow(deprecated, reason = "older workers call it an id")]
             let id = started.operation_id;
             let token = if started.operation_token.is_empty() { id } else { started.operation_token };
-            Outcome::Started { operation_token: token, links: kept(&started.links) }
+            Outcome::Started { operation_token: token, links: known_links(&started.links) }
         }
-        #[allow(deprecated, reason = "older workers say it so")]
+        #[allow(deprecated, reason = "older workers report failures this way")]
         Some(Variant::OperationError(error)) => {
             let canceled = error.operation_state == "canceled";
             let failure = error.failure.unwrap_or_default();
-            // That an operation on its own was cancelled is said by its status.
-            let is_marked = canceled && caller.standalone().is_none();
+            // A standalone operation reports cancellation through its status instead.
+            let is_marked = canceled && !caller.is_standalone();
             let failure = if is_marked { failure::canceled(failure) } else { failure::of_nexus(failure) };
             Outcome::Unsuccessful { failure: Box::new(Proto(failure)), canceled }
         }
@@ -219,8 +219,8 @@ fn started(start: StartOperationResponse, caller: &OperationRef, blob_bytes_max:
     }
 }
 
-/// Links to events of workflows and to activities; others are dropped.
-pub(super) fn kept(links: &[NexusLink]) -> Vec<Proto<Link>> {
+/// Converts the links to workflow events and to activities, and drops all others.
+pub(super) fn known_links(links: &[NexusLink]) -> Vec<Proto<Link>> {
     links.iter().filter_map(links::from_nexus).map(Proto).collect()
 }
 
@@ -228,7 +228,7 @@ pub(super) fn is_retryable(kind: &str, behavior: Retry) -> bool {
     match behavior {
         Retry::Retryable => true,
         Retry::NonRetryable => false,
-        Retry::Unspecified => !LASTING_ERRORS.contains(&kind),
+        Retry::Unspecified => !NON_RETRYABLE_ERRORS.contains(&kind),
     }
 }
 
@@ -243,10 +243,10 @@ fn handler_error(kind: &str, message: &str) -> Outcome {
 }
 
 fn too_large(caller: &OperationRef) -> Outcome {
-    call_error(caller.standalone().is_some(), "http: response body too large".into(), false)
+    call_error(caller.is_standalone(), "http: response body too large".into(), false)
 }
 
-/// A failure of the call itself. Workflows hear of it as of an error of the client.
+/// A failure of the call itself. Workflows see it as an application failure, as on Temporal.
 pub(super) fn call_error(is_standalone: bool, message: String, retryable: bool) -> Outcome {
     let non_retryable = !retryable;
     let info = match is_standalone {

@@ -1,7 +1,7 @@
-//! Requests to other servers over HTTP: calls of endpoints that lead there, and completion callbacks.
+//! Outgoing HTTP requests: calls to external Nexus endpoints, and completion callbacks.
 //!
-//! An administrator has named every address. No redirect is followed, and each request is bounded in time and in the
-//! bytes of its answer.
+//! Every address has been configured or allowed by an administrator. Redirects are not followed, and each request has a
+//! timeout and a limit on its response size.
 
 use std::{
     net::ToSocketAddrs as _,
@@ -13,10 +13,10 @@ use everlog_engine::{
     base::codec::Proto,
     workflow::{
         decide::nexus::with_namespace,
-        message::{Entity, Message},
+        message::{Message, MessageKey},
         nexus::{
             CallOf, Outcome, REQUEST_TIMEOUT,
-            callback::{End, OPERATION_TOKEN_HEADER, Posted, rejection},
+            callback::{End, HttpCompletion, OPERATION_TOKEN_HEADER, rejection},
             links, null,
         },
     },
@@ -35,8 +35,8 @@ use serde::Deserialize;
 use tokio::time::{Instant, timeout};
 
 use super::{
-    call::{USER_AGENT, call_error, failed, is_retryable, kept},
-    permits::Room,
+    call::{USER_AGENT, call_error, failed, is_retryable, known_links},
+    permits::PermitPool,
 };
 use crate::net::open_files;
 use everlog_api::{
@@ -45,28 +45,28 @@ use everlog_api::{
 };
 use everlog_common::tls;
 
-/// The answer to a callback says no more than why it is rejected.
-const CALLBACK_ANSWER_BYTES_MAX: usize = 64 << 10;
-/// Of that reason. The state of a run keeps one for each of its callbacks.
+/// The response to a callback carries at most the reason for a rejection.
+const CALLBACK_RESPONSE_BYTES_MAX: usize = 64 << 10;
+/// Maximum length of that reason, which the state of a run stores for each of its callbacks.
 const REASON_CHARS_MAX: usize = 500;
-/// Connections that are kept for the host of an endpoint while nothing is asked of it.
+/// Idle connections that are pooled for each endpoint host.
 const IDLE_CONNECTIONS_MAX: usize = 8;
-/// Each look-up of a name holds one of the threads that also read the tables.
-const LOOK_UPS_MAX: usize = 64;
-static LOOK_UPS: LazyLock<Room> = LazyLock::new(|| Room::new(LOOK_UPS_MAX));
+/// Maximum concurrent DNS lookups. Each occupies one of the blocking threads, which also read the tables.
+const DNS_LOOKUPS_MAX: usize = 64;
+static DNS_LOOKUPS: LazyLock<PermitPool> = LazyLock::new(|| PermitPool::new(DNS_LOOKUPS_MAX));
 
 pub struct External {
     dynamic: Arc<DynamicConfig>,
-    /// By receiver, without TLS and with it. Each is made when it is first needed: a machine may have no certificates.
+    /// By receiver, without and with TLS. Built lazily, since a machine may have no root certificates.
     clients: [[OnceLock<Client>; 2]; 2],
-    /// By scheme, host and port. Connections must not take the files that the log needs.
-    room: Room,
+    /// Limits concurrent requests by origin, so that they cannot use up the file descriptors that the log needs.
+    permits: PermitPool,
 }
 
 #[derive(Clone, Copy, PartialEq)]
 enum Receiver {
     Endpoint,
-    /// A pattern allows any number of hosts, so no connection is kept for them.
+    /// An address pattern can match any number of hosts, so these connections are not pooled.
     Callback,
 }
 
@@ -75,9 +75,9 @@ struct Resolver;
 impl dns::Resolve for Resolver {
     fn resolve(&self, name: dns::Name) -> dns::Resolving {
         Box::pin(async move {
-            let turn = LOOK_UPS.place(name.as_str().to_owned()).await;
+            let permit = DNS_LOOKUPS.acquire(name.as_str().to_owned()).await;
             let found = tokio::task::spawn_blocking(move || {
-                let _turn = turn;
+                let _permit = permit;
                 (name.as_str(), 0).to_socket_addrs()
             });
             Ok(Box::new(found.await??) as dns::Addrs)
@@ -85,31 +85,35 @@ impl dns::Resolve for Resolver {
     }
 }
 
-struct Answer {
+struct HttpResponse {
     status: StatusCode,
     headers: HeaderMap,
     body: Vec<u8>,
-    /// The body was longer than it may be.
-    is_cut: bool,
+    /// The body exceeded the size limit.
+    is_truncated: bool,
 }
 
-/// No answer of Nexus has come.
+/// A failure to obtain a valid Nexus response.
 struct Fault {
     message: String,
     retryable: bool,
 }
 
-fn passing(message: impl Into<String>) -> Fault {
+fn transient(message: impl Into<String>) -> Fault {
     Fault { message: message.into(), retryable: true }
 }
 
-fn lasting(message: impl Into<String>) -> Fault {
+fn permanent(message: impl Into<String>) -> Fault {
     Fault { message: message.into(), retryable: false }
 }
 
 impl External {
     pub fn new(dynamic: Arc<DynamicConfig>) -> External {
-        External { dynamic, clients: Default::default(), room: Room::new(open_files::outgoing_max()) }
+        External {
+            dynamic,
+            clients: Default::default(),
+            permits: PermitPool::new(open_files::outgoing_max()),
+        }
     }
 
     /// Starts or cancels an operation at the endpoint with this URL.
@@ -124,14 +128,14 @@ impl External {
     ) -> Outcome {
         let called = async {
             let (url, headers, body) = self.request(url, message, request)?;
-            let answer = self.send(Receiver::Endpoint, url, headers, body, within, bytes_max).await?;
-            match (what, answer.status.as_u16()) {
-                (CallOf::Cancel { .. }, 202) => Ok(Outcome::Taken),
-                (CallOf::Start { .. }, 200 | 201 | nexus::UNSUCCESSFUL) => answer.started(bytes_max),
-                _ => answer.handler_error().map(|(_, failure, retryable)| failed(failure, retryable)),
+            let reply = self.send(Receiver::Endpoint, url, headers, body, within, bytes_max).await?;
+            match (what, reply.status.as_u16()) {
+                (CallOf::Cancel { .. }, 202) => Ok(Outcome::Accepted),
+                (CallOf::Start { .. }, 200 | 201 | nexus::UNSUCCESSFUL) => reply.started(bytes_max),
+                _ => reply.handler_error().map(|(_, failure, retryable)| failed(failure, retryable)),
             }
         };
-        let is_standalone = matches!(message.entity, Entity::Operation(_));
+        let is_standalone = matches!(message.key, MessageKey::Operation(_));
         called.await.unwrap_or_else(|fault| call_error(is_standalone, fault.message, fault.retryable))
     }
 
@@ -141,13 +145,13 @@ impl External {
         message: &Message,
         request: Request,
     ) -> Result<(Url, HeaderMap, Vec<u8>), Fault> {
-        let mut headers = given(request.header.iter())?;
+        let mut headers = user_headers(request.header.iter())?;
         let url_of = |service: &str, operation: &str, rest: &str| {
             let mut url =
-                Url::parse(base).map_err(|error| lasting(format!("invalid endpoint URL: {error}")))?;
-            // They would lead out of the endpoint's path.
+                Url::parse(base).map_err(|error| permanent(format!("invalid endpoint URL: {error}")))?;
+            // These names would escape the endpoint's path.
             if [service, operation].iter().any(|name| ["", ".", ".."].contains(name)) {
-                return Err(lasting("the name of the service or the operation cannot be part of a URL"));
+                return Err(permanent("the name of the service or the operation cannot be part of a URL"));
             }
             let (service, operation) = (links::escaped(service), links::escaped(operation));
             let path = format!("{}/{service}/{operation}{rest}", url.path().trim_end_matches('/'));
@@ -172,34 +176,34 @@ impl External {
                 }
                 Ok((url, headers, Vec::new()))
             }
-            None => Err(lasting("empty request")),
+            None => Err(permanent("empty request")),
         }
     }
 
-    /// Where the other server completes the operation.
+    /// Returns the URL at which the handler completes the operation.
     fn callback_url(&self, message: &Message) -> Result<String, Fault> {
         let template = &self.dynamic.api(&message.from_namespace).callback_url_template;
         if template.is_empty() {
-            return Err(passing("component.nexusoperations.callback.endpoint.template is not set"));
+            return Err(transient("component.nexusoperations.callback.endpoint.template is not set"));
         }
         let url = template.replace("{{.NamespaceID}}", &message.from.workflow.namespace_id);
         Ok(url.replace("{{.NamespaceName}}", &links::escaped(&message.from_namespace)))
     }
 
-    /// Delivers a callback of something in this namespace.
-    pub async fn post(&self, namespace: &str, posted: &Posted) -> Outcome {
+    /// Delivers a completion callback for an execution in `namespace`.
+    pub async fn post(&self, namespace: &str, posted: &HttpCompletion) -> Outcome {
         let sent = async {
             // The setting may have changed since the callback was attached.
             let url = addresses::check(&self.dynamic.api(namespace).callback_addresses, &posted.url)
-                .map_err(lasting)?;
+                .map_err(permanent)?;
             let (headers, body) = completion(namespace, posted)?;
-            let answer = self
-                .send(Receiver::Callback, url, headers, body, REQUEST_TIMEOUT, CALLBACK_ANSWER_BYTES_MAX)
+            let reply = self
+                .send(Receiver::Callback, url, headers, body, REQUEST_TIMEOUT, CALLBACK_RESPONSE_BYTES_MAX)
                 .await?;
-            if answer.status.is_success() {
-                return Ok::<_, Fault>(Outcome::Taken);
+            if reply.status.is_success() {
+                return Ok::<_, Fault>(Outcome::Accepted);
             }
-            let (kind, failure, retryable) = answer.handler_error()?;
+            let (kind, failure, retryable) = reply.handler_error()?;
             Ok(failed(rejection(&shortened(&kind), &shortened(&failure.message), retryable), retryable))
         };
         sent.await.unwrap_or_else(|Fault { message, retryable }| {
@@ -218,31 +222,32 @@ impl External {
         body: Vec<u8>,
         within: Duration,
         bytes_max: usize,
-    ) -> Result<Answer, Fault> {
+    ) -> Result<HttpResponse, Fault> {
         // A URL may have secrets in it, and readers of the namespace see the failure.
         let fault =
-            |error: reqwest::Error| passing(format!("{:#}", anyhow::Error::from(error.without_url())));
+            |error: reqwest::Error| transient(format!("{:#}", anyhow::Error::from(error.without_url())));
         let client = self.client(receiver, url.scheme() == "https").map_err(fault)?;
         let until = Instant::now() + within;
-        let place = timeout(within / 4, self.room.place(url.origin().ascii_serialization())).await;
-        let _place = place.map_err(|_| passing("too many requests to other servers are under way"))?;
+        let permit = timeout(within / 4, self.permits.acquire(url.origin().ascii_serialization())).await;
+        let _permit = permit.map_err(|_| transient("too many requests to external servers are in flight"))?;
         let within = until - Instant::now();
         let mut response =
             client.post(url).headers(headers).body(body).timeout(within).send().await.map_err(fault)?;
         let headers = std::mem::take(response.headers_mut());
-        let mut answer = Answer { status: response.status(), headers, body: Vec::new(), is_cut: false };
-        while !answer.is_cut
+        let mut reply =
+            HttpResponse { status: response.status(), headers, body: Vec::new(), is_truncated: false };
+        while !reply.is_truncated
             && let Some(chunk) = response.chunk().await.map_err(fault)?
         {
-            answer.is_cut = answer.body.len() + chunk.len() > bytes_max;
-            answer.body.extend_from_slice(if answer.is_cut { &[] } else { &chunk });
+            reply.is_truncated = reply.body.len() + chunk.len() > bytes_max;
+            reply.body.extend_from_slice(if reply.is_truncated { &[] } else { &chunk });
         }
-        Ok(answer)
+        Ok(reply)
     }
 
     fn client(&self, receiver: Receiver, has_tls: bool) -> reqwest::Result<&Client> {
-        let place = &self.clients[receiver as usize][usize::from(has_tls)];
-        if let Some(client) = place.get() {
+        let cell = &self.clients[receiver as usize][usize::from(has_tls)];
+        if let Some(client) = cell.get() {
             return Ok(client);
         }
         tls::prepare();
@@ -253,7 +258,7 @@ impl External {
             .connect_timeout(REQUEST_TIMEOUT)
             .dns_resolver(Arc::new(Resolver));
         let client = if has_tls { builder } else { builder.no_proxy().tls_certs_only([]) }.build()?;
-        Ok(place.get_or_init(|| client))
+        Ok(cell.get_or_init(|| client))
     }
 }
 
@@ -261,24 +266,24 @@ fn shortened(text: &str) -> String {
     text.chars().take(REASON_CHARS_MAX).collect()
 }
 
-/// The headers that a user has given, without those that the transport and the content decide.
-fn given<'a>(pairs: impl Iterator<Item = (&'a String, &'a String)>) -> Result<HeaderMap, Fault> {
+/// Converts user-supplied headers, omitting transport and content headers.
+fn user_headers<'a>(pairs: impl Iterator<Item = (&'a String, &'a String)>) -> Result<HeaderMap, Fault> {
     let mut headers = HeaderMap::new();
     for (name, value) in pairs {
         let name = name.to_ascii_lowercase();
-        if !(nexus::is_of_transport(&name)
+        if !(nexus::is_hop_by_hop(&name)
             || name.starts_with("content-")
             || nexus::set(&mut headers, &name, value))
         {
-            return Err(lasting(format!("invalid header {name:?}")));
+            return Err(permanent(format!("invalid header {name:?}")));
         }
     }
     Ok(headers)
 }
 
-fn completion(namespace: &str, posted: &Posted) -> Result<(HeaderMap, Vec<u8>), Fault> {
+fn completion(namespace: &str, posted: &HttpCompletion) -> Result<(HeaderMap, Vec<u8>), Fault> {
     let (mut headers, completion) =
-        (given(posted.header.iter().map(|(name, value)| (name, value)))?, &posted.completion);
+        (user_headers(posted.header.iter().map(|(name, value)| (name, value)))?, &posted.completion);
     let links = completion.links.iter().filter_map(|link| links::to_nexus(&with_namespace(link, namespace)));
     nexus::add_links(&mut headers, &links.collect::<Vec<_>>());
     let (state, body) = match completion.end.clone() {
@@ -296,52 +301,53 @@ fn completion(namespace: &str, posted: &Posted) -> Result<(HeaderMap, Vec<u8>), 
     Ok((headers, body))
 }
 
-/// The body of the answer that an operation goes on.
+/// The response body for an operation that was started asynchronously.
 #[derive(Deserialize)]
 struct Running {
     token: String,
     state: String,
 }
 
-impl Answer {
+impl HttpResponse {
     fn started(&self, bytes_max: usize) -> Result<Outcome, Fault> {
-        let too_large = || lasting("http: response body too large");
-        if self.is_cut {
+        let too_large = || permanent("http: response body too large");
+        if self.is_truncated {
             return Err(too_large());
         }
-        let links = kept(&nexus::links(&self.headers).ok_or_else(|| passing("invalid links header"))?);
+        let links =
+            known_links(&nexus::links(&self.headers).ok_or_else(|| transient("invalid links header"))?);
         if self.status == StatusCode::OK {
             let payload =
-                content::read(&self.headers, &self.body).ok_or_else(|| passing("invalid result"))?;
+                content::read(&self.headers, &self.body).ok_or_else(|| transient("invalid result"))?;
             let fits = payload.encoded_len() <= bytes_max;
             return fits
                 .then_some(Outcome::Succeeded { payload: Some(Proto(payload)), links })
                 .ok_or_else(too_large);
         }
         if !nexus::is_json(&self.headers) {
-            return Err(passing(format!(
+            return Err(transient(format!(
                 "invalid response content type: {:?}",
                 header(&self.headers, "content-type")
             )));
         }
         if self.status == StatusCode::CREATED {
             let running: Running =
-                serde_json::from_slice(&self.body).map_err(|_| passing("invalid operation info"))?;
+                serde_json::from_slice(&self.body).map_err(|_| transient("invalid operation info"))?;
             return match (running.state.as_str(), running.token.len()) {
-                ("running", 0) => Err(passing("empty operation token in response")),
+                ("running", 0) => Err(transient("empty operation token in response")),
                 ("running", ..=nexus::OPERATION_TOKEN_BYTES_MAX) => {
                     Ok(Outcome::Started { operation_token: running.token, links })
                 }
-                ("running", _) => Err(lasting("invalid operation token: length exceeds allowed limit")),
-                _ => Err(passing("invalid operation state in response info")),
+                ("running", _) => Err(permanent("invalid operation token: length exceeds allowed limit")),
+                _ => Err(transient("invalid operation state in response info")),
             };
         }
-        let read = failure::read(&self.body).ok_or_else(|| passing("invalid failure in response"))?;
+        let read = failure::read(&self.body).ok_or_else(|| transient("invalid failure in response"))?;
         let canceled =
             match failure::state_of(&read).as_deref().unwrap_or(header(&self.headers, nexus::STATE)) {
                 "failed" => false,
                 "canceled" => true,
-                _ => return Err(passing("invalid operation state in response")),
+                _ => return Err(transient("invalid operation state in response")),
             };
         Ok(Outcome::Unsuccessful {
             failure: Box::new(Proto(failure::of_operation(read, canceled))),
@@ -349,7 +355,7 @@ impl Answer {
         })
     }
 
-    /// Its type, the failure, and whether another attempt may succeed. If the body does not say, the status does.
+    /// Parses a handler error into its type, its failure, and whether it is retryable. Falls back on the HTTP status.
     fn handler_error(&self) -> Result<(String, Failure, bool), Fault> {
         let read = failure::read(&self.body).filter(|_| nexus::is_json(&self.headers)).map(failure::of_nexus);
         let (info, failure) = match read {
@@ -373,9 +379,10 @@ impl Answer {
         Ok((info.r#type, failure, retryable))
     }
 
-    fn unexpected(&self, said: Option<&Failure>) -> Fault {
-        let said = said.filter(|said| !said.message.is_empty()).map(|said| format!(": {}", said.message));
-        passing(format!("unexpected response status: \"{}\"{}", self.status, said.unwrap_or_default()))
+    fn unexpected(&self, detail: Option<&Failure>) -> Fault {
+        let detail =
+            detail.filter(|detail| !detail.message.is_empty()).map(|detail| format!(": {}", detail.message));
+        transient(format!("unexpected response status: \"{}\"{}", self.status, detail.unwrap_or_default()))
     }
 }
 
@@ -387,7 +394,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn another_server_leads_nowhere_else_and_holds_nothing_for_ever() {
+    async fn redirects_are_not_followed_and_responses_are_limited() {
         let endless = || async {
             Body::from_stream(futures::stream::repeat(Ok::<_, std::convert::Infallible>(Bytes::from_static(
                 &[0; 4096],
@@ -401,7 +408,7 @@ mod tests {
         let address = listener.local_addr().unwrap();
         tokio::spawn(async { axum::serve(listener, routes).await });
         let external = External::new(Arc::default());
-        let ask = |path: &str, millis| {
+        let send = |path: &str, millis| {
             let url = format!("http://localhost:{}/{path}", address.port()).parse().unwrap();
             external.send(
                 Receiver::Callback,
@@ -413,29 +420,29 @@ mod tests {
             )
         };
         assert!(
-            ask("moved", 60_000).await.is_ok_and(|answer| answer.status == StatusCode::TEMPORARY_REDIRECT)
+            send("moved", 60_000).await.is_ok_and(|reply| reply.status == StatusCode::TEMPORARY_REDIRECT)
         );
         assert!(
-            ask("endless", 60_000).await.is_ok_and(|answer| answer.is_cut && answer.body.len() <= 10_000)
+            send("endless", 60_000).await.is_ok_and(|reply| reply.is_truncated && reply.body.len() <= 10_000)
         );
-        assert!(ask("silent", 50).await.is_err_and(|fault| fault.retryable));
+        assert!(send("silent", 50).await.is_err_and(|fault| fault.retryable));
     }
 
     #[tokio::test]
-    async fn a_destination_that_has_used_its_share_keeps_no_other_waiting() {
+    async fn a_saturated_destination_does_not_block_others() {
         let routes = axum::Router::new().route("/", post(|| async { StatusCode::OK }));
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
         tokio::spawn(async { axum::serve(listener, routes).await });
         let external = External::new(Arc::default());
         let url = |host: &str| Url::parse(&format!("http://{host}:{port}/")).unwrap();
-        let ask = |host: &str, millis| {
+        let send = |host: &str, millis| {
             let within = Duration::from_millis(millis);
             external.send(Receiver::Callback, url(host), HeaderMap::new(), Vec::new(), within, 10_000)
         };
-        let _all = external.room.fill(&format!("http://localhost:{port}"));
-        let rejected = ask("localhost", 50).await;
+        let _all = external.permits.fill(&format!("http://localhost:{port}"));
+        let rejected = send("localhost", 50).await;
         assert!(rejected.is_err_and(|fault| fault.retryable && fault.message.starts_with("too many")));
-        assert!(ask("127.0.0.1", 60_000).await.is_ok_and(|answer| answer.status == StatusCode::OK));
+        assert!(send("127.0.0.1", 60_000).await.is_ok_and(|reply| reply.status == StatusCode::OK));
     }
 }

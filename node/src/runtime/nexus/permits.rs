@@ -1,7 +1,8 @@
-//! Room for what waits for other servers, shared so that silent destinations do not starve the others.
+//! A concurrency limit for outgoing requests, with a bulkhead per destination, so that unresponsive destinations do not
+//! starve the others.
 //!
-//! A part of the room is reserved, and each destination may take only a few places there. So it takes many silent
-//! destinations to fill it. The rest is common.
+//! A fraction of the permits is reserved, and each destination may hold only a few of those, so it takes many
+//! unresponsive destinations to exhaust them. The remaining permits are common.
 
 use std::{
     collections::HashMap,
@@ -10,55 +11,59 @@ use std::{
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// This part of the room is reserved.
-const RESERVED_PART: usize = 4;
-/// One destination gets this part of what is reserved.
+/// One in this many permits is reserved.
+const RESERVED_DIVISOR: usize = 4;
+/// A destination may hold one in this many of the reserved permits.
 const RESERVED_DESTINATIONS: usize = 64;
-/// One destination gets this part of the whole room.
-const DESTINATION_PART: usize = 4;
+/// A destination may hold one in this many of all permits.
+const DESTINATION_DIVISOR: usize = 4;
 
-pub(super) struct Room {
-    places: usize,
-    all: Places,
-    /// A share lives while somebody has a place in it, or waits for one.
-    shares: Mutex<HashMap<String, Weak<Places>>>,
+pub(super) struct PermitPool {
+    capacity: usize,
+    all: Semaphores,
+    /// By destination. A share lives while one of its permits is held or awaited.
+    shares: Mutex<HashMap<String, Weak<Semaphores>>>,
 }
 
-struct Places {
+struct Semaphores {
     reserved: Arc<Semaphore>,
     common: Arc<Semaphore>,
 }
 
-/// It is free again when this is dropped.
-pub(super) struct Place {
+/// Released on drop.
+pub(super) struct Permit {
     _permits: [Option<OwnedSemaphorePermit>; 2],
-    _share: Arc<Places>,
+    _share: Arc<Semaphores>,
 }
 
-impl Places {
-    fn new(all: usize, reserved: usize) -> Places {
+impl Semaphores {
+    fn new(all: usize, reserved: usize) -> Semaphores {
         let common = all.saturating_sub(reserved);
-        Places { reserved: Arc::new(Semaphore::new(reserved)), common: Arc::new(Semaphore::new(common)) }
+        Semaphores { reserved: Arc::new(Semaphore::new(reserved)), common: Arc::new(Semaphore::new(common)) }
     }
 }
 
-impl Room {
-    pub(super) fn new(places: usize) -> Room {
-        Room { places, all: Places::new(places, places.div_ceil(RESERVED_PART)), shares: Mutex::default() }
+impl PermitPool {
+    pub(super) fn new(capacity: usize) -> PermitPool {
+        PermitPool {
+            capacity,
+            all: Semaphores::new(capacity, capacity.div_ceil(RESERVED_DIVISOR)),
+            shares: Mutex::default(),
+        }
     }
 
-    /// Waits for a place. The caller bounds the wait.
-    pub(super) async fn place(&self, destination: String) -> Place {
+    /// Waits for a permit. The caller must apply a timeout.
+    pub(super) async fn acquire(&self, destination: String) -> Permit {
         let share = self.share(destination);
         let permits = tokio::select! {
             biased;
-            permits = take(share.reserved.clone(), self.all.reserved.clone()) => permits,
-            permits = take(share.common.clone(), self.all.common.clone()) => permits,
+            permits = acquire_both(share.reserved.clone(), self.all.reserved.clone()) => permits,
+            permits = acquire_both(share.common.clone(), self.all.common.clone()) => permits,
         };
-        Place { _permits: permits, _share: share }
+        Permit { _permits: permits, _share: share }
     }
 
-    fn share(&self, destination: String) -> Arc<Places> {
+    fn share(&self, destination: String) -> Arc<Semaphores> {
         let mut shares = self.shares.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(share) = shares.get(&destination).and_then(Weak::upgrade) {
             return share;
@@ -68,23 +73,24 @@ impl Room {
             let in_use = shares.len();
             shares.reserve(in_use);
         }
-        let reserved = self.places.div_ceil(RESERVED_PART * RESERVED_DESTINATIONS);
-        let share = Arc::new(Places::new(self.places.div_ceil(DESTINATION_PART), reserved));
+        let reserved = self.capacity.div_ceil(RESERVED_DIVISOR * RESERVED_DESTINATIONS);
+        let share = Arc::new(Semaphores::new(self.capacity.div_ceil(DESTINATION_DIVISOR), reserved));
         shares.insert(destination, Arc::downgrade(&share));
         share
     }
 
-    /// All places that a destination gets without a wait.
+    /// Acquires all permits that a destination can get without waiting.
     #[cfg(test)]
-    pub(super) fn fill(&self, destination: &str) -> Vec<Place> {
+    pub(super) fn fill(&self, destination: &str) -> Vec<Permit> {
         use futures::FutureExt as _;
-        let place = || tokio::task::unconstrained(self.place(destination.to_owned())).now_or_never();
-        std::iter::from_fn(place).collect()
+        let try_acquire = || tokio::task::unconstrained(self.acquire(destination.to_owned())).now_or_never();
+        std::iter::from_fn(try_acquire).collect()
     }
 }
 
-/// In this order: who waits for its share keeps no other destination waiting. Nobody closes these semaphores.
-async fn take(share: Arc<Semaphore>, all: Arc<Semaphore>) -> [Option<OwnedSemaphorePermit>; 2] {
+/// Acquires the destination's permit first, so that its waiters block no other destination. The semaphores are never
+/// closed.
+async fn acquire_both(share: Arc<Semaphore>, all: Arc<Semaphore>) -> [Option<OwnedSemaphorePermit>; 2] {
     [share.acquire_owned().await.ok(), all.acquire_owned().await.ok()]
 }
 
@@ -93,30 +99,30 @@ mod tests {
     use super::*;
 
     #[test]
-    fn silent_destinations_leave_places_for_a_healthy_one() {
-        let room = Room::new(1024);
-        let mut silent: Vec<_> =
-            (1..RESERVED_DESTINATIONS).map(|host| room.fill(&host.to_string())).collect();
-        assert_eq!(silent[0].len(), 256);
-        assert_eq!(room.fill("healthy").len(), 4);
-        silent.push(room.fill("last"));
-        assert_eq!(silent.iter().map(Vec::len).sum::<usize>(), 1024);
-        assert!(room.fill("healthy").is_empty());
-        drop(silent);
-        assert_eq!(room.fill("healthy").len(), 256);
+    fn unresponsive_destinations_leave_permits_for_a_healthy_one() {
+        let pool = PermitPool::new(1024);
+        let mut unresponsive: Vec<_> =
+            (1..RESERVED_DESTINATIONS).map(|host| pool.fill(&host.to_string())).collect();
+        assert_eq!(unresponsive[0].len(), 256);
+        assert_eq!(pool.fill("healthy").len(), 4);
+        unresponsive.push(pool.fill("last"));
+        assert_eq!(unresponsive.iter().map(Vec::len).sum::<usize>(), 1024);
+        assert!(pool.fill("healthy").is_empty());
+        drop(unresponsive);
+        assert_eq!(pool.fill("healthy").len(), 256);
     }
 
     #[test]
-    fn the_smallest_room_has_a_place() {
-        assert_eq!(Room::new(1).fill("one").len(), 1);
+    fn the_smallest_pool_has_a_permit() {
+        assert_eq!(PermitPool::new(1).fill("one").len(), 1);
     }
 
     #[test]
-    fn shares_that_nobody_uses_are_forgotten() {
-        let room = Room::new(4);
+    fn unused_shares_are_dropped() {
+        let pool = PermitPool::new(4);
         for host in 0..1000 {
-            drop(room.fill(&host.to_string()));
+            drop(pool.fill(&host.to_string()));
         }
-        assert!(room.shares.lock().unwrap().len() < 100);
+        assert!(pool.shares.lock().unwrap().len() < 100);
     }
 }

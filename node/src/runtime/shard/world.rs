@@ -1,4 +1,4 @@
-//! What a shard sees of its surroundings: the applied tables and the limits in force.
+//! A shard's read-only view of the node: the applied tables and the effective limits.
 
 use std::{fmt::Debug, sync::Arc};
 
@@ -8,26 +8,23 @@ use everlog_engine::{
         limits::Limits,
         rows::{self, Row},
     },
-    shard::World,
+    shard::StateReader,
     standalone::{self, Standalone, StandaloneRun},
     workflow::execution::Execution,
 };
 use everlog_raft_store::Tables;
 
-use crate::runtime::state_machine;
-
-/// The limits of a namespace, by its id.
-pub type LimitsOf = Arc<dyn Fn(&str) -> Arc<Limits> + Send + Sync>;
+use crate::runtime::{limits::NamespaceLimits, state_machine};
 
 #[derive(Clone)]
 pub struct NodeWorld {
     pub tables: Tables,
-    pub limits: LimitsOf,
+    pub limits: Arc<NamespaceLimits>,
 }
 
-impl World for NodeWorld {
+impl StateReader for NodeWorld {
     fn limits(&self, namespace_id: &str) -> Arc<Limits> {
-        (self.limits)(namespace_id)
+        self.limits.of(namespace_id)
     }
 
     fn row(&self, key: &[u8]) -> Option<Vec<u8>> {
@@ -53,6 +50,6 @@ impl World for NodeWorld {
     }
 
     fn unreadable(&self, what: &dyn Debug, error: &dyn Debug) {
-        tracing::error!(?what, ?error, "unreadable");
+        tracing::error!(?what, ?error, "cannot decode a stored row");
     }
 }

@@ -1,16 +1,19 @@
-//! The rows that applies write, counted by their kind.
+//! Metrics of the rows that the state machine writes, by kind of row.
 
 use everlog_engine::base::rows::Kind;
 use prometheus_client::metrics::{counter::Counter, family::Family};
 
 use everlog_common::metrics::{KindLabel, Metrics};
 
-/// The last one has all other rows.
+/// The last label counts all other rows.
 const KINDS: [(&str, &[Kind]); 6] = [
     ("state", &[Kind::Execution, Kind::Standalone, Kind::Schedule, Kind::Deployment, Kind::Semaphore]),
     ("history", &[Kind::History]),
     ("list", &[Kind::Visibility, Kind::Index, Kind::Tally, Kind::ScheduleList, Kind::StandaloneList]),
-    ("wake", &[Kind::Wake, Kind::Owed, Kind::ScheduleWake, Kind::StandaloneWake, Kind::SemaphoreWake]),
+    (
+        "wake",
+        &[Kind::Wake, Kind::PendingTasks, Kind::ScheduleWake, Kind::StandaloneWake, Kind::SemaphoreWake],
+    ),
     ("event_log", &[Kind::EventLog, Kind::EventLogHead]),
     ("other", &[]),
 ];
@@ -32,10 +35,10 @@ impl Written {
     pub(super) fn report(&self, metrics: &Metrics) {
         let [rows, bytes] = self.families.clone();
         metrics.register(|registry| {
-            registry.register("everlog_rows_written", "Rows that entries wrote", rows);
+            registry.register("everlog_rows_written", "Rows written by applied entries", rows);
             registry.register(
                 "everlog_row_bytes_written",
-                "Their bytes in memory, estimated for states",
+                "Bytes of rows written by applied entries; estimated for states",
                 bytes,
             );
         });

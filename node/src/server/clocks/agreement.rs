@@ -1,13 +1,13 @@
-//! Which of several clocks are right: those that most nodes agree on.
+//! Decides whether the local clock is correct, by quorum agreement among the nodes' clocks.
 
 use std::time::Duration;
 
 use everlog_common::clock::{Nanos, nanos};
 
-/// Clocks that differ by less agree. One that was found to be wrong must come closer than half of it.
+/// Clocks within this distance agree. A clock that was wrong must come within half of it (hysteresis).
 pub(super) const TOLERANCE: Duration = Duration::from_millis(500);
 
-/// What is known of another node's clock: how much later than ours it is, give or take.
+/// The offset of another node's clock from ours, with its error bound.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Reading {
     pub(super) ahead: Nanos,
@@ -16,18 +16,18 @@ pub(super) struct Reading {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
-    /// Too few clocks are known to tell.
+    /// Fewer clocks than a quorum are known.
     Unknown,
-    /// Most nodes agree with this one.
+    /// A quorum agrees with our clock.
     Right,
-    /// Most nodes agree on a time that is so much later than ours.
+    /// A quorum agrees on a time that is `behind` later than ours.
     Wrong { behind: Nanos },
-    /// No time has a majority. The earliest clock is so much later than ours, or not at all.
+    /// No quorum agrees. `earliest` is the offset of the earliest clock from ours, at most zero.
     Disputed { earliest: Nanos },
 }
 
-/// Judges our clock by those of others, in a cluster of so many members.
-pub(super) fn judge(others: &[Reading], members: usize, was_wrong: bool) -> Verdict {
+/// Evaluates our clock against the others, in a cluster of `members` nodes.
+pub(super) fn evaluate(others: &[Reading], members: usize, was_wrong: bool) -> Verdict {
     let quorum = members / 2 + 1;
     if others.len() + 1 < quorum {
         return Verdict::Unknown;
@@ -40,7 +40,7 @@ pub(super) fn judge(others: &[Reading], members: usize, was_wrong: bool) -> Verd
     if agreeing(&ours, if was_wrong { TOLERANCE / 2 } else { TOLERANCE }) >= quorum {
         return Verdict::Right;
     }
-    // The earliest of those that most agree with: late is better than early.
+    // Use the earliest clock that a quorum agrees with: a late timer is safer than an early one.
     let agreed = others.iter().filter(|other| agreeing(other, TOLERANCE) >= quorum);
     match agreed.map(|other| other.ahead).min() {
         Some(behind) => Verdict::Wrong { behind },
@@ -50,7 +50,7 @@ pub(super) fn judge(others: &[Reading], members: usize, was_wrong: bool) -> Verd
     }
 }
 
-/// By how much two clocks differ at least.
+/// A lower bound of the distance between two clocks.
 fn differ(one: &Reading, other: &Reading) -> Nanos {
     (one.ahead - other.ahead).abs() - one.error - other.error
 }
@@ -59,10 +59,10 @@ fn differ(one: &Reading, other: &Reading) -> Nanos {
 mod tests {
     use super::*;
 
-    /// Clocks of the others in milliseconds from ours, each known to 10 ms.
-    fn judged(others: &[i64], members: usize) -> Verdict {
+    /// `others` are offsets in milliseconds, each with an error of 10 ms.
+    fn verdict_for(others: &[i64], members: usize) -> Verdict {
         let reading = |ahead: &i64| Reading { ahead: ahead * 1_000_000, error: 10_000_000 };
-        judge(&others.iter().map(reading).collect::<Vec<_>>(), members, false)
+        evaluate(&others.iter().map(reading).collect::<Vec<_>>(), members, false)
     }
 
     fn wrong(ms: i64) -> Verdict {
@@ -77,42 +77,42 @@ mod tests {
 
     #[test]
     fn a_quorum_decides() {
-        assert_eq!(judged(&[], 1), Verdict::Right);
-        assert_eq!(judged(&[3, -3], 3), Verdict::Right);
-        assert_eq!(judged(&[3, HOUR], 3), Verdict::Right, "another one is wrong");
-        assert_eq!(judged(&[-700, -690], 3), wrong(-700), "we are ahead");
-        assert_eq!(judged(&[HOUR, HOUR + 200], 3), wrong(HOUR), "we are behind");
-        assert_eq!(judged(&[400, 900], 3), Verdict::Right, "close to one of them is enough");
-        assert_eq!(judged(&[HOUR, HOUR, 5, HOUR], 5), wrong(HOUR));
+        assert_eq!(verdict_for(&[], 1), Verdict::Right);
+        assert_eq!(verdict_for(&[3, -3], 3), Verdict::Right);
+        assert_eq!(verdict_for(&[3, HOUR], 3), Verdict::Right, "another one is wrong");
+        assert_eq!(verdict_for(&[-700, -690], 3), wrong(-700), "we are ahead");
+        assert_eq!(verdict_for(&[HOUR, HOUR + 200], 3), wrong(HOUR), "we are behind");
+        assert_eq!(verdict_for(&[400, 900], 3), Verdict::Right, "close to one of them is enough");
+        assert_eq!(verdict_for(&[HOUR, HOUR, 5, HOUR], 5), wrong(HOUR));
     }
 
     #[test]
     fn without_a_quorum_the_earliest_counts() {
-        assert_eq!(judged(&[HOUR, 2 * HOUR], 3), disputed(0));
-        assert_eq!(judged(&[-HOUR, -2 * HOUR], 3), disputed(-2 * HOUR));
-        assert_eq!(judged(&[-HOUR], 3), disputed(-HOUR), "the third is away");
-        assert_eq!(judged(&[HOUR], 2), disputed(0));
+        assert_eq!(verdict_for(&[HOUR, 2 * HOUR], 3), disputed(0));
+        assert_eq!(verdict_for(&[-HOUR, -2 * HOUR], 3), disputed(-2 * HOUR));
+        assert_eq!(verdict_for(&[-HOUR], 3), disputed(-HOUR), "the third is away");
+        assert_eq!(verdict_for(&[HOUR], 2), disputed(0));
     }
 
     #[test]
-    fn who_heard_of_too_few_knows_nothing() {
-        assert_eq!(judged(&[], 3), Verdict::Unknown);
-        assert_eq!(judged(&[0], 3), Verdict::Right);
-        assert_eq!(judged(&[0], 5), Verdict::Unknown);
+    fn too_few_samples_give_no_verdict() {
+        assert_eq!(verdict_for(&[], 3), Verdict::Unknown);
+        assert_eq!(verdict_for(&[0], 3), Verdict::Right);
+        assert_eq!(verdict_for(&[0], 5), Verdict::Unknown);
     }
 
     #[test]
-    fn what_a_slow_answer_hides_is_not_held_against_a_clock() {
+    fn measurement_error_does_not_count_as_skew() {
         let slow = |ms: i64| Reading { ahead: ms * 1_000_000, error: 300_000_000 };
-        assert_eq!(judge(&[slow(700), slow(700)], 3, false), Verdict::Right);
-        assert_eq!(judge(&[slow(900), slow(900)], 3, false), wrong(900));
+        assert_eq!(evaluate(&[slow(700), slow(700)], 3, false), Verdict::Right);
+        assert_eq!(evaluate(&[slow(900), slow(900)], 3, false), wrong(900));
     }
 
     #[test]
     fn a_clock_that_was_wrong_must_come_closer() {
         let at = |ms: i64| [Reading { ahead: ms * 1_000_000, error: 0 }; 2];
-        assert_eq!(judge(&at(400), 3, false), Verdict::Right);
-        assert_eq!(judge(&at(400), 3, true), wrong(400));
-        assert_eq!(judge(&at(200), 3, true), Verdict::Right);
+        assert_eq!(evaluate(&at(400), 3, false), Verdict::Right);
+        assert_eq!(evaluate(&at(400), 3, true), wrong(400));
+        assert_eq!(evaluate(&at(200), 3, true), Verdict::Right);
     }
 }

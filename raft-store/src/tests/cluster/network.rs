@@ -1,7 +1,7 @@
-//! Messages between the members: calls that travel for a while, are held back, or never arrive.
+//! A simulated network whose messages can be delayed, held or lost.
 //!
-//! A message that is held arrives when the way is free again, also when its sender has long given up. One to a
-//! member that was started anew meanwhile is lost, as with its connection.
+//! A held message is delivered when the link heals, even if its sender has timed out. A message to a member that has
+//! restarted in the meantime is lost, as it would be with its connection.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -32,19 +32,19 @@ use tokio::{
 use super::{Raft, lock};
 use crate::{Member, SnapshotData, Store, Types};
 
-/// From whom to whom.
+/// The sender and the receiver.
 type Direction = (u64, u64);
 
-const TRAVEL: Duration = Duration::from_millis(2);
-/// As between nodes: requests with entries that are under way, and how much longer than a heartbeat they may take.
+const LATENCY: Duration = Duration::from_millis(2);
+/// As in production: the number of in-flight append requests, and their timeout as a multiple of a heartbeat's.
 const PIPELINE_DEPTH: usize = 32;
 const APPEND_TIMEOUT: u32 = 10;
 
-/// All members see the same network.
+/// The network that all members share.
 #[derive(Clone, Default)]
 pub(super) struct Network {
     state: Arc<Mutex<Links>>,
-    /// Something arrived, or the network is another.
+    /// Notified when a message arrives or a link changes.
     changed: Arc<Notify>,
 }
 
@@ -56,7 +56,7 @@ struct Links {
     held: BTreeSet<Direction>,
     lost: BTreeSet<Direction>,
     slow: BTreeMap<Direction, Duration>,
-    /// Messages arrive in the order in which they were sent: so many were, and so many have.
+    /// Messages sent and delivered on each link, which enforce FIFO order.
     sent: BTreeMap<Direction, u64>,
     arrived: BTreeMap<Direction, u64>,
 }
@@ -84,8 +84,8 @@ impl Network {
         lock(&self.state).lost.insert(direction);
     }
 
-    pub(super) fn slow(&self, directions: impl IntoIterator<Item = Direction>, takes: Duration) {
-        lock(&self.state).slow.extend(directions.into_iter().map(|direction| (direction, takes)));
+    pub(super) fn slow(&self, directions: impl IntoIterator<Item = Direction>, latency: Duration) {
+        lock(&self.state).slow.extend(directions.into_iter().map(|direction| (direction, latency)));
     }
 
     pub(super) fn heal(&self) {
@@ -96,43 +96,43 @@ impl Network {
         self.changed.notify_waiters();
     }
 
-    /// A member that believes that it leads.
+    /// A member that considers itself the leader.
     pub(super) fn leader(&self) -> Option<Raft> {
         let state = lock(&self.state);
         let leads = |id: u64, raft: &Raft| raft.metrics().borrow_watched().current_leader == Some(id);
         state.members.iter().find(|(id, (raft, _))| leads(**id, raft)).map(|(_, (raft, _))| raft.clone())
     }
 
-    /// Gives a message its place among those that go the same way.
-    fn send(&self, way: Direction) -> u64 {
+    /// Assigns the next sequence number of a link.
+    fn send(&self, link: Direction) -> u64 {
         let mut state = lock(&self.state);
-        let sent = state.sent.entry(way).or_default();
+        let sent = state.sent.entry(link).or_default();
         *sent += 1;
         *sent - 1
     }
 
-    /// Returns when the message is there.
-    async fn travel(&self, way: Direction, place: u64) {
-        let takes = lock(&self.state).slow.get(&way).copied().unwrap_or(TRAVEL);
-        sleep(takes).await;
+    /// Completes when the message is delivered.
+    async fn deliver(&self, link: Direction, sequence: u64) {
+        let latency = lock(&self.state).slow.get(&link).copied().unwrap_or(LATENCY);
+        sleep(latency).await;
         loop {
             let changed = self.changed.notified();
-            if self.arrives(way, place) {
+            if self.arrives(link, sequence) {
                 break;
             }
             changed.await;
         }
-        if lock(&self.state).lost.contains(&way) {
+        if lock(&self.state).lost.contains(&link) {
             pending::<()>().await;
         }
     }
 
-    fn arrives(&self, way: Direction, place: u64) -> bool {
+    fn arrives(&self, link: Direction, sequence: u64) -> bool {
         let mut state = lock(&self.state);
         let arrives =
-            !state.held.contains(&way) && state.arrived.get(&way).copied().unwrap_or_default() == place;
+            !state.held.contains(&link) && state.arrived.get(&link).copied().unwrap_or_default() == sequence;
         if arrives {
-            state.arrived.insert(way, place + 1);
+            state.arrived.insert(link, sequence + 1);
             self.changed.notify_waiters();
         }
         arrives
@@ -145,7 +145,7 @@ impl Network {
     }
 }
 
-/// How one member reaches the others.
+/// One member's access to the network.
 pub(super) struct View {
     network: Network,
     me: u64,
@@ -166,36 +166,36 @@ impl RaftNetworkFactory<Types> for View {
 }
 
 impl Connection {
-    /// Sends a message now; the future is the answer.
-    fn ask<A, Asked, Ask>(
+    /// Sends a request immediately, and returns a future of the response.
+    fn call<A, Handled, Handler>(
         &self,
         action: RPCTypes,
         limit: Duration,
-        ask: Ask,
-    ) -> impl Future<Output = Result<A, RPCError<Types>>> + Send + use<A, Asked, Ask>
+        call: Handler,
+    ) -> impl Future<Output = Result<A, RPCError<Types>>> + Send + use<A, Handled, Handler>
     where
         A: Send + 'static,
-        Asked: Future<Output = Option<A>> + Send + 'static,
-        Ask: FnOnce(Raft, Arc<Store>) -> Asked + Send + 'static,
+        Handled: Future<Output = Option<A>> + Send + 'static,
+        Handler: FnOnce(Raft, Arc<Store>) -> Handled + Send + 'static,
     {
         let (network, me, to) = (self.network.clone(), self.me, self.to);
         let sent = network.member(to).map(|(starts, ..)| starts);
-        let place = network.send((me, to));
-        let journey = tokio::spawn(async move {
-            network.travel((me, to), place).await;
+        let sequence = network.send((me, to));
+        let round_trip = tokio::spawn(async move {
+            network.deliver((me, to), sequence).await;
             let (starts, raft, store) = network.member(to)?;
             if Some(starts) != sent {
                 return None;
             }
-            let answer = ask(raft, store).await?;
-            let place = network.send((to, me));
-            network.travel((to, me), place).await;
+            let answer = call(raft, store).await?;
+            let sequence = network.send((to, me));
+            network.deliver((to, me), sequence).await;
             Some(answer)
         });
         async move {
-            match timeout(limit, journey).await {
+            match timeout(limit, round_trip).await {
                 Ok(Ok(Some(answer))) => Ok(answer),
-                Ok(_) => Err(RPCError::Unreachable(Unreachable::from_string("nobody answers"))),
+                Ok(_) => Err(RPCError::Unreachable(Unreachable::from_string("no response"))),
                 Err(_) => Err(RPCError::Timeout(Timeout { action, id: me, target: to, timeout: limit })),
             }
         }
@@ -207,7 +207,7 @@ impl Connection {
         limit: Duration,
     ) -> impl Future<Output = Result<AppendEntriesResponse<Types>, RPCError<Types>>> + Send + use<> {
         let append = |raft: Raft, _| async move { raft.append_entries(request).await.ok() };
-        self.ask(RPCTypes::AppendEntries, limit, append)
+        self.call(RPCTypes::AppendEntries, limit, append)
     }
 }
 
@@ -253,7 +253,7 @@ impl RaftNetworkV2<Types> for Connection {
         option: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
         let vote = |raft: Raft, _| async move { raft.vote(request).await.ok() };
-        self.ask(RPCTypes::Vote, option.soft_ttl(), vote).await
+        self.call(RPCTypes::Vote, option.soft_ttl(), vote).await
     }
 
     async fn pre_vote(
@@ -262,7 +262,7 @@ impl RaftNetworkV2<Types> for Connection {
         option: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
         let vote = |raft: Raft, _| async move { raft.pre_vote(request).await.ok() };
-        self.ask(RPCTypes::Vote, option.soft_ttl(), vote).await
+        self.call(RPCTypes::Vote, option.soft_ttl(), vote).await
     }
 
     async fn full_snapshot(
@@ -275,19 +275,19 @@ impl RaftNetworkV2<Types> for Connection {
         let lost = |why: String| StreamingError::Network(NetworkError::from_string(why));
         let (meta, data) = (snapshot.meta, snapshot.snapshot);
         let read = spawn_blocking(move || crate::tests::snapshots::chunks(&data));
-        let pieces =
+        let chunks =
             read.await.map_err(|died| lost(died.to_string()))?.map_err(|error| lost(error.to_string()))?;
         let install = move |raft: Raft, store: Arc<Store>| async move {
             let receive = move || {
                 let mut file = store.receive_snapshot(0).ok()?;
-                pieces.iter().try_for_each(|piece| file.write(piece)).ok()?;
+                chunks.iter().try_for_each(|chunk| file.write(chunk)).ok()?;
                 file.finish().ok()
             };
             let received = spawn_blocking(receive).await.ok()??;
             let snapshot = SnapshotOf::<Types, SnapshotData> { meta, snapshot: received };
             raft.install_full_snapshot(vote, snapshot).await.ok()
         };
-        let sent = self.ask(RPCTypes::InstallSnapshot, option.soft_ttl(), install);
+        let sent = self.call(RPCTypes::InstallSnapshot, option.soft_ttl(), install);
         tokio::select! {
             sent = sent => sent.map_err(|error| lost(error.to_string())),
             closed = cancel => Err(StreamingError::Closed(closed)),

@@ -28,9 +28,9 @@ pub fn run(workspace: &Workspace, load: &Load, subject: &Subject) -> Result<Stri
     page.table(&["", "everlog-client", "temporalio-sdk", "ratio"]);
     let ours = cpu_seconds_of(|| load.ours(subject, WORKFLOWS, &["--scenario", "chain"]))?;
     let official = cpu_seconds_of(|| {
-        let figures =
+        let measurement =
             load.official(subject, WORKFLOWS, &["--scenario", "chain10", "--compression", "none"])?;
-        ensure!(figures.errors == 0, "{} workflows failed", figures.errors);
+        ensure!(measurement.errors == 0, "{} workflows failed", measurement.errors);
         Ok(())
     })?;
     let each = 1e6 / (10 * WORKFLOWS) as f64;

@@ -1,16 +1,15 @@
-//! `cargo x bench --open N`: speed while workflows pile up that stay open.
+//! `cargo x bench --open N`: performance as open workflows accumulate.
 //!
-//! On an empty server everybody is fast. So workflows are started in steps, and each step shows what a start costs by
-//! now: time, processor, bytes that the disk was given, room that it takes. Starts and one activity are measured before
-//! the first step and behind the last; then ours is killed. The machine must be quiet, since the device's figures count
-//! everybody's bytes.
+//! Workflows are started in ten steps, and each step reports the cost of a start: latency, processor time, bytes
+//! written and disk space. Two scenarios run before the first step and after the last; then Everlog is killed, to time
+//! its recovery. The machine must be quiet, because the device's counters include the writes of all processes.
 
 use std::path::Path;
 
 use anyhow::{Result, ensure};
 
 use super::{
-    load::{Figures, Load},
+    load::{Load, Measurement},
     report::{self, Page},
     scenario,
     subject::{Kind, Subject},
@@ -24,8 +23,8 @@ pub fn run(load: &Load, mut subject: Subject, data: &Path, open: u64, seconds: f
     let compare = |page: &mut Page, when: &str| {
         page.line("");
         for scenario in ["hello-c16", "start-c16"] {
-            let figures = load.run(&subject, scenario::find(scenario)?, seconds, 2.0)?;
-            page.line(&format!("- {name}, {when}: {}", report::line(scenario, &figures)));
+            let measurement = load.run(&subject, scenario::find(scenario)?, seconds, 2.0)?;
+            page.line(&format!("- {name}, {when}: {}", report::line(scenario, &measurement)));
         }
         anyhow::Ok(())
     };
@@ -35,14 +34,14 @@ pub fn run(load: &Load, mut subject: Subject, data: &Path, open: u64, seconds: f
         "starts/s",
         "p50, p99 ms",
         "cpu s/1000",
-        "written a start",
+        "written per start",
         "on disk each",
         "memory",
     ]);
     let each = open.div_ceil(STEPS);
     for open in (1..=STEPS).map(|step| step * each) {
         let before = device_bytes(data)?;
-        let Figures { workflows_per_s, p50_ms, p99_ms, cpu_s_per_1000, rss_mb, errors, .. } =
+        let Measurement { workflows_per_s, p50_ms, p99_ms, cpu_s_per_1000, rss_mb, errors, .. } =
             load.grow(&subject, each)?;
         ensure!(errors == 0, "{errors} starts failed");
         let written = (device_bytes(data)? - before) as f64 / each as f64 / 1e3;
@@ -55,8 +54,8 @@ pub fn run(load: &Load, mut subject: Subject, data: &Path, open: u64, seconds: f
     compare(&mut page, "full")?;
     if subject.kind == (Kind::Everlog { nodes: 1 }) {
         page.line(&format!("- ready {:.1?} after `kill -9`", subject.kill_and_restart(data)?));
-        let figures = load.run(&subject, scenario::find("hello-c16")?, seconds, 0.0)?;
-        page.line(&format!("- and then: {}", report::line("hello-c16", &figures)));
+        let measurement = load.run(&subject, scenario::find("hello-c16")?, seconds, 0.0)?;
+        page.line(&format!("- and then: {}", report::line("hello-c16", &measurement)));
     }
     Ok(page.0)
 }

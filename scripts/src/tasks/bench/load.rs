@@ -1,27 +1,23 @@
-//! The load generators: built once, run once a measurement. All but `tests/load` lie outside this repository.
+//! Builds and runs the load generators of `tests/load`.
 
-use std::{
-    fs,
-    path::{Path, PathBuf},
-    process::Command,
-};
+use std::{path::PathBuf, process::Command};
 
 use anyhow::{Context, Result, bail, ensure};
 use serde_json::Value;
 
-use super::{run_limit, scenario::Scenario, subject::Subject};
+use super::{run_timeout, scenario::Scenario, subject::Subject};
 use crate::{
     process::{stream, watch},
-    tools::BUILD_LIMIT,
+    tools::BUILD_TIMEOUT,
     workspace::{Workspace, cache_dir},
 };
 
-const CRATES: &[&str] = &["temporal-load", "restate-load"];
+const PACKAGES: [&str; 3] = ["tests/load", "tests/load/temporal", "tests/load/restate"];
 const IDLE_CONCURRENCY: &str = "64";
 const GROWTH_CONCURRENCY: &str = "64";
-/// Whoever starts fewer workflows a second is given up.
+/// A run times out below this many starts per second.
 const GROWTH_STARTS_MIN: f64 = 50.0;
-/// Long enough for a checkpoint of ours, which comes once a minute, to move what is in memory to the disk.
+/// Long enough for Everlog's checkpoint, once a minute, to flush the memtable.
 const IDLE_SETTLE_SECONDS: &str = "75";
 /// How long the idle server's processor time is read.
 const IDLE_HOLD_SECONDS: &str = "20";
@@ -32,9 +28,9 @@ pub struct Load {
     binaries: PathBuf,
 }
 
-/// What one run showed.
+/// The result of one run.
 #[derive(Clone, Debug, Default)]
-pub struct Figures {
+pub struct Measurement {
     pub workflows_per_s: f64,
     pub steps_per_s: f64,
     pub p50_ms: f64,
@@ -43,21 +39,14 @@ pub struct Figures {
     pub rss_mb: f64,
     pub errors: u64,
     pub idle_bytes: Option<f64>,
-    /// Processors that the server keeps busy while all workflows sleep.
+    /// Cores that the server uses while all workflows sleep.
     pub idle_cores: Option<f64>,
 }
 
-/// Builds them in the cache, all alike. Those from outside are copied: their own directory may be read-only, and cargo
-/// writes a lock file.
-pub fn build(workspace: &Workspace, sources: &Path) -> Result<Load> {
+/// Builds all load generators into the cache, with the same compiler options.
+pub fn build(workspace: &Workspace) -> Result<Load> {
     let home = cache_dir()?.join("bench");
-    let mut dirs = vec![workspace.path("tests/load")];
-    for name in CRATES {
-        let copy = home.join("sources").join(name);
-        copy_changed(&sources.join(name), &copy)?;
-        dirs.push(copy);
-    }
-    for dir in dirs {
+    for dir in PACKAGES.map(|package| workspace.path(package)) {
         let status = stream(
             Command::new("cargo")
                 .args(["build", "--release", "--manifest-path"])
@@ -65,10 +54,10 @@ pub fn build(workspace: &Workspace, sources: &Path) -> Result<Load> {
                 .arg("--target-dir")
                 .arg(home.join("target"))
                 .env_remove("CARGO_BUILD_BUILD_DIR")
-                // It costs the load some cpu and saves minutes of compiling; servers are built as they are shipped.
+                // This costs the generators some processor time, and saves minutes of compiling.
                 .env("CARGO_PROFILE_RELEASE_LTO", "off")
                 .env("CARGO_PROFILE_RELEASE_OPT_LEVEL", "1"),
-            BUILD_LIMIT,
+            BUILD_TIMEOUT,
             |_| {},
         )?;
         ensure!(status.success(), "{} does not build", dir.display());
@@ -77,37 +66,43 @@ pub fn build(workspace: &Workspace, sources: &Path) -> Result<Load> {
 }
 
 impl Load {
-    pub fn run(&self, subject: &Subject, scenario: &Scenario, seconds: f64, warmup: f64) -> Result<Figures> {
+    pub fn run(
+        &self,
+        subject: &Subject,
+        scenario: &Scenario,
+        seconds: f64,
+        warmup: f64,
+    ) -> Result<Measurement> {
         let arguments = scenario.arguments(subject.kind).context("no comparable scenario")?;
         let mut command = self.command(subject);
         command.args(arguments);
         command.args(["--seconds", &seconds.to_string(), "--warmup", &warmup.to_string()]);
-        figures(&mut command, seconds, warmup)
+        measurement(&mut command, seconds, warmup)
     }
 
     /// Starts workflows that sleep, and reads the server's memory before and after.
-    pub fn idle(&self, subject: &Subject, workflows: u64) -> Result<Figures> {
+    pub fn idle(&self, subject: &Subject, workflows: u64) -> Result<Measurement> {
         let mut command = self.command(subject);
         command.args(["--scenario", "idle", "--concurrency", IDLE_CONCURRENCY]);
         command.args(["--settle", IDLE_SETTLE_SECONDS, "--hold", IDLE_HOLD_SECONDS]);
         command.args(["--workflows", &workflows.to_string()]);
-        figures(&mut command, IDLE_LIMIT_SECONDS, 0.0)
+        measurement(&mut command, IDLE_LIMIT_SECONDS, 0.0)
     }
 
-    /// Starts so many workflows that nobody works on.
-    pub fn grow(&self, subject: &Subject, workflows: u64) -> Result<Figures> {
+    /// Starts workflows on a task queue without workers.
+    pub fn grow(&self, subject: &Subject, workflows: u64) -> Result<Measurement> {
         self.official(subject, workflows, &["--scenario", "start", "--concurrency", GROWTH_CONCURRENCY])
     }
 
-    /// Runs so many workflows on our own crate.
-    pub fn ours(&self, subject: &Subject, workflows: u64, arguments: &[&str]) -> Result<Figures> {
+    /// Runs workflows with the Rust client.
+    pub fn ours(&self, subject: &Subject, workflows: u64, arguments: &[&str]) -> Result<Measurement> {
         let mut command = Command::new(self.binaries.join("everlog-load"));
         command.args(["--address", &subject.addresses.join(",")]);
         counted(command, workflows, arguments)
     }
 
-    /// The same on the subject's official SDK.
-    pub fn official(&self, subject: &Subject, workflows: u64, arguments: &[&str]) -> Result<Figures> {
+    /// Runs workflows with the server's official SDK.
+    pub fn official(&self, subject: &Subject, workflows: u64, arguments: &[&str]) -> Result<Measurement> {
         counted(self.command(subject), workflows, arguments)
     }
 
@@ -120,23 +115,23 @@ impl Load {
     }
 }
 
-fn counted(mut command: Command, workflows: u64, arguments: &[&str]) -> Result<Figures> {
+fn counted(mut command: Command, workflows: u64, arguments: &[&str]) -> Result<Measurement> {
     command.args(arguments).args(["--workflows", &workflows.to_string()]);
-    figures(&mut command, workflows as f64 / GROWTH_STARTS_MIN, 0.0)
+    measurement(&mut command, workflows as f64 / GROWTH_STARTS_MIN, 0.0)
 }
 
 /// Runs the load; its last line that is JSON is the result.
-fn figures(command: &mut Command, seconds: f64, warmup: f64) -> Result<Figures> {
+fn measurement(command: &mut Command, seconds: f64, warmup: f64) -> Result<Measurement> {
     let mut result = None;
     let mut last = String::new();
-    let status = watch(command, run_limit(seconds, warmup), |line| {
+    let status = watch(command, run_timeout(seconds, warmup), |line| {
         match serde_json::from_str::<Value>(line).ok().filter(Value::is_object) {
             Some(json) => result = Some(json),
             None => line.clone_into(&mut last),
         }
     })?;
     let Some(json) = result.filter(|_| status.success()) else {
-        bail!("the load ended with {status}: {last}")
+        bail!("the load generator failed with {status}: {last}")
     };
     if let Some(samples) = json["error_samples"].as_object().filter(|samples| !samples.is_empty()) {
         for (error, times) in samples {
@@ -145,9 +140,9 @@ fn figures(command: &mut Command, seconds: f64, warmup: f64) -> Result<Figures> 
     }
     let number = |name: &str| json[name].as_f64().unwrap_or_default();
     let latency = |name: &str| json["latency_ms"][name].as_f64().unwrap_or_default();
-    // A workflow of that scenario is a thousand signals; one signal is the thing to count.
+    // That scenario sends a thousand signals to each workflow, and is counted in signals.
     let unit = if json["scenario"] == "signals" { "steps" } else { "workflows" };
-    Ok(Figures {
+    Ok(Measurement {
         workflows_per_s: number(&format!("{unit}_per_s")),
         steps_per_s: number("steps_per_s"),
         p50_ms: latency("p50"),
@@ -158,24 +153,4 @@ fn figures(command: &mut Command, seconds: f64, warmup: f64) -> Result<Figures> 
         idle_bytes: json["idle_bytes_per_workflow"].as_f64(),
         idle_cores: json["idle_cpu_cores"].as_f64(),
     })
-}
-
-/// Copies what differs, so that an unchanged source is not built again.
-fn copy_changed(from: &Path, to: &Path) -> Result<()> {
-    fs::create_dir_all(to)?;
-    for entry in fs::read_dir(from).with_context(|| format!("read {}", from.display()))? {
-        let entry = entry?;
-        let (source, target) = (entry.path(), to.join(entry.file_name()));
-        if entry.file_type()?.is_dir() {
-            if entry.file_name() != "target" {
-                copy_changed(&source, &target)?;
-            }
-        } else {
-            let content = fs::read(&source)?;
-            if fs::read(&target).ok().as_ref() != Some(&content) {
-                fs::write(&target, content)?;
-            }
-        }
-    }
-    Ok(())
 }

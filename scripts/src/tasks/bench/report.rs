@@ -1,20 +1,20 @@
-//! The figures side by side, and the ratios that the design must reach.
+//! Tables of the measurements, and the ratios that the design must reach.
 
 use std::fmt::Write;
 
-use super::{load::Figures, scenario, subject::Kind};
+use super::{load::Measurement, scenario, subject::Kind};
 
-type Measured = (&'static str, Kind, Figures);
+type Measured = (&'static str, Kind, Measurement);
 
 const OURS: Kind = Kind::Everlog { nodes: 1 };
 const RESTATE: Kind = Kind::Restate { nodes: 1 };
 
-/// What one node must reach beside a peer: a figure, and the most it may be of the peer's.
+/// A goal for one node: the maximum ratio of a measurement to that of another server.
 struct Goal {
     scenarios: &'static [&'static str],
     peer: Kind,
     what: &'static str,
-    figure: fn(&Figures) -> f64,
+    value: fn(&Measurement) -> f64,
     at_most: f64,
 }
 
@@ -22,29 +22,29 @@ const GOALS: &[Goal] = &[
     Goal {
         scenarios: &["hello-c1", "hello-c16", "chain10-c1", "chain10-c16"],
         peer: Kind::Temporal,
-        what: "server cpu a workflow",
-        figure: |figures| figures.cpu_s_per_1000,
+        what: "server cpu per workflow",
+        value: |measurement| measurement.cpu_s_per_1000,
         at_most: 0.1,
     },
     Goal {
         scenarios: &["hello-c1", "chain10-c1"],
         peer: Kind::Temporal,
         what: "p50 of one client",
-        figure: |figures| figures.p50_ms,
+        value: |measurement| measurement.p50_ms,
         at_most: 0.2,
     },
     Goal {
         scenarios: &["start-c16", "hello-c16", "chain10-c16", "local10-c16"],
         peer: RESTATE,
-        what: "server cpu a workflow",
-        figure: |figures| figures.cpu_s_per_1000,
+        what: "server cpu per workflow",
+        value: |measurement| measurement.cpu_s_per_1000,
         at_most: 1.0,
     },
 ];
 
-/// What a sleeping workflow may take of the memory of one node of ours.
+/// The goal for the memory of a sleeping workflow on one Everlog node.
 const IDLE_BYTES_MAX: f64 = 1024.0;
-/// And all of them together of a processor: what an empty node takes.
+/// The goal for the processor use while all workflows sleep: that of an empty node.
 const IDLE_CORES_MAX: f64 = 0.05;
 
 /// Markdown that is printed as it grows.
@@ -57,7 +57,7 @@ impl Page {
         self.0.extend([line, "\n"]);
     }
 
-    /// Begins a table of figures.
+    /// Begins a table of numbers.
     pub fn table(&mut self, columns: &[&str]) {
         self.line("");
         self.line(&format!("| {} |", columns.join(" | ")));
@@ -65,26 +65,26 @@ impl Page {
     }
 }
 
-/// One run, as it is printed when it ends.
-pub fn line(name: &str, figures: &Figures) -> String {
+/// One run, as a line of text.
+pub fn line(name: &str, measurement: &Measurement) -> String {
     format!(
         "{name:13} {:9.1} workflows/s {:9.1} steps/s   p50 {:8.2} ms   p99 {:8.2} ms   cpu {:8.2} s/1000   {:6.0} MB   {} errors",
-        figures.workflows_per_s,
-        figures.steps_per_s,
-        figures.p50_ms,
-        figures.p99_ms,
-        figures.cpu_s_per_1000,
-        figures.rss_mb,
-        figures.errors
+        measurement.workflows_per_s,
+        measurement.steps_per_s,
+        measurement.p50_ms,
+        measurement.p99_ms,
+        measurement.cpu_s_per_1000,
+        measurement.rss_mb,
+        measurement.errors
     )
 }
 
-pub fn idle_line(asleep: u64, figures: &Figures) -> String {
+pub fn idle_line(asleep: u64, measurement: &Measurement) -> String {
     format!(
         "{asleep} asleep: {:.0} bytes each, {:.3} cores, {:.0} MB at the most",
-        figures.idle_bytes.unwrap_or_default(),
-        figures.idle_cores.unwrap_or_default(),
-        figures.rss_mb
+        measurement.idle_bytes.unwrap_or_default(),
+        measurement.idle_cores.unwrap_or_default(),
+        measurement.rss_mb
     )
 }
 
@@ -133,17 +133,17 @@ fn rows(measured: &[Measured]) -> Vec<[String; 9]> {
     let mut rows = vec![header];
     let names = scenario::ALL.iter().map(|scenario| scenario.name).chain([scenario::IDLE]);
     for name in names {
-        for (_, kind, figures) in measured.iter().filter(|(of, _, _)| *of == name) {
+        for (_, kind, measurement) in measured.iter().filter(|(of, _, _)| *of == name) {
             rows.push([
                 name.to_owned(),
                 kind.name(),
-                format!("{:.1}", figures.workflows_per_s),
-                format!("{:.2}", figures.p50_ms),
-                format!("{:.2}", figures.p99_ms),
-                format!("{:.2}", figures.cpu_s_per_1000),
-                format!("{:.0}", figures.rss_mb),
-                figures.idle_bytes.map_or_else(String::new, |bytes| format!("{bytes:.0}")),
-                figures.idle_cores.map_or_else(String::new, |cores| format!("{cores:.3}")),
+                format!("{:.1}", measurement.workflows_per_s),
+                format!("{:.2}", measurement.p50_ms),
+                format!("{:.2}", measurement.p99_ms),
+                format!("{:.2}", measurement.cpu_s_per_1000),
+                format!("{:.0}", measurement.rss_mb),
+                measurement.idle_bytes.map_or_else(String::new, |bytes| format!("{bytes:.0}")),
+                measurement.idle_cores.map_or_else(String::new, |cores| format!("{cores:.3}")),
             ]);
         }
     }
@@ -158,7 +158,7 @@ fn ratios(measured: &[Measured]) -> Vec<String> {
                 measured
                     .iter()
                     .find(|(of, by, _)| of == name && *by == kind)
-                    .map(|(_, _, it)| (goal.figure)(it))
+                    .map(|(_, _, it)| (goal.value)(it))
             };
             let (Some(ours), Some(theirs)) = (of(OURS), of(goal.peer)) else { continue };
             if theirs <= 0.0 {
@@ -175,10 +175,10 @@ fn ratios(measured: &[Measured]) -> Vec<String> {
         }
     }
     let asleep = measured.iter().find(|(of, by, _)| *of == scenario::IDLE && *by == OURS);
-    if let Some((_, _, Figures { idle_bytes: Some(bytes), idle_cores: Some(cores), .. })) = asleep {
+    if let Some((_, _, Measurement { idle_bytes: Some(bytes), idle_cores: Some(cores), .. })) = asleep {
         let verdict = |reached: bool| if reached { "reached" } else { "NOT reached" };
         lines.push(format!(
-            "idle: {bytes:.0} bytes a sleeping workflow, to be at most {IDLE_BYTES_MAX}: {}",
+            "idle: {bytes:.0} bytes per sleeping workflow, to be at most {IDLE_BYTES_MAX}: {}",
             verdict(*bytes <= IDLE_BYTES_MAX)
         ));
         lines.push(format!(
@@ -193,18 +193,20 @@ fn ratios(measured: &[Measured]) -> Vec<String> {
 mod tests {
     use super::*;
 
-    fn figures(p50_ms: f64, cpu_s_per_1000: f64) -> Figures {
-        Figures { p50_ms, cpu_s_per_1000, workflows_per_s: 10.0, ..Figures::default() }
+    fn measurement(p50_ms: f64, cpu_s_per_1000: f64) -> Measurement {
+        Measurement { p50_ms, cpu_s_per_1000, workflows_per_s: 10.0, ..Measurement::default() }
     }
 
     #[test]
-    fn a_goal_is_judged_by_the_ratio() {
-        let measured =
-            [("hello-c1", OURS, figures(5.0, 1.0)), ("hello-c1", Kind::Temporal, figures(20.0, 20.0))];
+    fn a_goal_is_checked_by_the_ratio() {
+        let measured = [
+            ("hello-c1", OURS, measurement(5.0, 1.0)),
+            ("hello-c1", Kind::Temporal, measurement(20.0, 20.0)),
+        ];
         assert_eq!(
             ratios(&measured),
             [
-                "hello-c1: server cpu a workflow is 0.050 of temporal's, to be at most 0.1: reached",
+                "hello-c1: server cpu per workflow is 0.050 of temporal's, to be at most 0.1: reached",
                 "hello-c1: p50 of one client is 0.250 of temporal's, to be at most 0.2: NOT reached",
             ]
         );
@@ -212,12 +214,12 @@ mod tests {
 
     #[test]
     fn a_peer_that_was_not_measured_gives_no_ratio() {
-        assert!(ratios(&[("hello-c1", OURS, figures(5.0, 1.0))]).is_empty());
+        assert!(ratios(&[("hello-c1", OURS, measurement(5.0, 1.0))]).is_empty());
     }
 
     #[test]
     fn the_markdown_is_one_table() {
-        let table = markdown(&[("hello-c1", OURS, figures(5.0, 1.0))]);
+        let table = markdown(&[("hello-c1", OURS, measurement(5.0, 1.0))]);
         assert!(table.starts_with("| scenario | subject |"), "{table}");
         assert!(table.contains("| hello-c1 | everlog-1 | 10.0 | 5.00 |"), "{table}");
     }

@@ -1,7 +1,7 @@
-//! What is run, and what of one peer is comparable with what of another.
+//! The scenarios, and their counterparts in Restate.
 //!
 //! Temporal's activity is dispatched to a worker and comes back, as a service call does in Restate; a
-//! local activity runs where the workflow runs and is written down, as `ctx.run` is. Other pairs would
+//! local activity runs where the workflow runs and is recorded, as `ctx.run` is. Other pairs would
 //! compare unlike things, so scenarios without a counterpart are left out for that peer.
 
 use anyhow::{Context, Result};
@@ -68,7 +68,7 @@ pub const ALL: &[Scenario] = &[
     },
     Scenario {
         name: "query-c16",
-        about: "ask a running workflow",
+        about: "query a running workflow",
         temporal: &["--scenario", "query", "--concurrency", "16"],
         restate: Some(&["--scenario", "query", "--concurrency", "16"]),
     },
@@ -80,7 +80,7 @@ pub const ALL: &[Scenario] = &[
     },
 ];
 
-/// Memory of sleeping workflows; run apart, because it counts and does not time.
+/// The memory of sleeping workflows. It runs separately, on a fresh server.
 pub const IDLE: &str = "idle";
 
 impl Scenario {

@@ -13,14 +13,14 @@ use anyhow::{Context, Result, ensure};
 
 use super::peers::Peers;
 use crate::{
-    process::end,
-    server::{self, SETTLE, START_LIMIT, free_ports},
+    process::kill_tree,
+    server::{self, SETTLE, START_TIMEOUT, free_ports},
 };
 
 const RESTATE_SETTLE: Duration = Duration::from_secs(8);
 
 /// Limits that a default installation sets on one client, which would be measured instead of the server.
-/// Ours takes the names it knows.
+/// Everlog gets those in [`LIFTED_OURS`].
 const LIFTED: &[(&str, &str)] = &[
     ("frontend.rps", "200000"),
     ("frontend.namespaceRPS", "200000"),
@@ -40,7 +40,7 @@ const LIFTED: &[(&str, &str)] = &[
     ("matching.numTaskqueueWritePartitions", "1"),
     ("worker.persistenceMaxQPS", "200000"),
 ];
-/// Of those, what exists in ours.
+/// The subset that Everlog implements.
 const LIFTED_OURS: &[&str] =
     &["frontend.namespaceRPS", "frontend.namespaceCount", "history.maximumSignalsPerExecution"];
 
@@ -57,7 +57,7 @@ pub struct Subject {
     pub addresses: Vec<String>,
     /// The processes whose cpu and memory count.
     pub pids: Vec<u32>,
-    /// What the load must be told besides.
+    /// Extra arguments for the load generator.
     pub load_arguments: Vec<String>,
     processes: Vec<Child>,
 }
@@ -183,7 +183,7 @@ fn start_restate(program: &Path, nodes: u16, port: u16, data: &Path) -> Result<S
         all.pids.append(&mut one.pids);
         all.addresses.push(format!("127.0.0.1:{}", ingress(node)));
         if node == 1 {
-            // The first forms the cluster that the others join.
+            // The first node bootstraps the cluster that the others join.
             wait_open(admin(node))?;
             thread::sleep(SETTLE);
         }
@@ -212,7 +212,7 @@ fn spawn(kind: Kind, mut command: Command, data: &Path, log: &str) -> Result<Sub
 }
 
 fn wait_open(port: u16) -> Result<()> {
-    let deadline = Instant::now() + START_LIMIT;
+    let deadline = Instant::now() + START_TIMEOUT;
     while TcpStream::connect(("127.0.0.1", port)).is_err() {
         ensure!(Instant::now() < deadline, "port {port} does not open");
         thread::sleep(Duration::from_millis(100));
@@ -221,7 +221,7 @@ fn wait_open(port: u16) -> Result<()> {
 }
 
 impl Subject {
-    /// Kills a single node of ours and starts it on the same data. Says how long it took until it was ready.
+    /// Kills a single Everlog node and restarts it on the same data. Returns the time until it was ready.
     pub fn kill_and_restart(&mut self, data: &Path) -> Result<Duration> {
         let mut process = self.processes.pop().context("no process")?;
         let program = fs::read_link(format!("/proc/{}/exe", process.id()))?;
@@ -237,7 +237,7 @@ impl Subject {
 impl Drop for Subject {
     fn drop(&mut self) {
         for process in &mut self.processes {
-            end(process);
+            kill_tree(process);
         }
     }
 }

@@ -1,11 +1,11 @@
-//! `cargo x bench --turnover N` and `--due N`: a day in the life of a busy node, compressed.
+//! `cargo x bench --turnover N` and `--due N`: one node under sustained turnover, and under a burst of timers.
 
 use std::path::Path;
 
 use anyhow::Result;
 
 use super::{
-    load::{Figures, Load},
+    load::{Load, Measurement},
     report::Page,
     subject::Subject,
     usage::{cpu_seconds, device_bytes, dir_bytes, resident_bytes},
@@ -41,7 +41,7 @@ pub fn run(load: &Load, subject: &Subject, data: &Path, workflows: u64) -> Resul
             "--retention",
             RETENTION_SECONDS,
         ];
-        let Figures { workflows_per_s, p50_ms, p99_ms, .. } = load.ours(subject, count, &arguments)?;
+        let Measurement { workflows_per_s, p50_ms, p99_ms, .. } = load.ours(subject, count, &arguments)?;
         let cpu = (cpu_seconds(node)? - before.0) / count as f64 * 1e3;
         let written = (device_bytes(data)? - before.1) as f64 / count as f64 / 1e3;
         let (dir, memory) = (dir_bytes(data)? / 1_000_000, resident_bytes(node)? / 1_000_000);
@@ -55,7 +55,7 @@ pub fn run(load: &Load, subject: &Subject, data: &Path, workflows: u64) -> Resul
 }
 
 pub fn fall_due(load: &Load, subject: &Subject, timers: u64) -> Result<String> {
-    let Figures { workflows_per_s, p50_ms, p99_ms, .. } =
+    let Measurement { workflows_per_s, p50_ms, p99_ms, .. } =
         load.ours(subject, timers, &["--scenario", "due", "--concurrency", "64"])?;
     let mut page = Page::default();
     page.table(&["timers", "fired within", "a start meanwhile: p50, p99 ms"]);

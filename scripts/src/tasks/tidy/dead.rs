@@ -1,4 +1,4 @@
-//! A Rust file that no `mod` names is not compiled: it looks alive and is not.
+//! Finds leftover files, and Rust files that no `mod` declares and that are therefore never compiled.
 
 use std::collections::BTreeSet;
 
@@ -6,7 +6,7 @@ use super::{Findings, Text};
 
 const LEFTOVERS: &[&str] = &[".orig", ".rej", ".bak", ".swp", ".log", ".tmp"];
 
-/// File names that cargo finds by itself.
+/// File names that cargo discovers automatically.
 const ROOTS: &[&str] = &["src/lib.rs", "src/main.rs", "build.rs"];
 const ROOT_DIRS: &[&str] = &["src/bin", "tests", "benches", "examples"];
 
@@ -18,14 +18,15 @@ pub fn files(texts: &[Text]) -> Findings {
         .filter(|text| LEFTOVERS.iter().any(|ending| text.path.ends_with(ending)))
         .map(|text| format!("{}: left over", text.path))
         .collect();
-    for text in texts.iter().filter(|text| text.path.ends_with(".rs") && !text.is_specimen()) {
-        let Some(home) = crates.iter().filter(|dir| text.path.starts_with(**dir)).max_by_key(|f| f.len())
+    for text in texts.iter().filter(|text| text.path.ends_with(".rs") && !text.is_compile_fail()) {
+        let Some(crate_dir) =
+            crates.iter().filter(|dir| text.path.starts_with(**dir)).max_by_key(|f| f.len())
         else {
             findings.push(format!("{}: belongs to no crate", text.path));
             continue;
         };
-        let inside = &text.path[home.len()..];
-        if !is_root(inside) && !is_declared(texts, home, inside) {
+        let inside = &text.path[crate_dir.len()..];
+        if !is_root(inside) && !is_declared(texts, crate_dir, inside) {
             findings.push(format!("{}: no `mod` names it", text.path));
         }
     }
@@ -37,14 +38,14 @@ fn is_root(inside: &str) -> bool {
     ROOTS.contains(&inside) || ROOT_DIRS.contains(&dir) || inside.ends_with("/main.rs")
 }
 
-/// Whether the file that owns the directory says `mod name;`.
-fn is_declared(texts: &[Text], home: &str, inside: &str) -> bool {
+/// Whether the file that owns the directory declares `mod name;`.
+fn is_declared(texts: &[Text], crate_dir: &str, inside: &str) -> bool {
     let path = inside.strip_suffix("/mod.rs").or_else(|| inside.strip_suffix(".rs")).unwrap_or(inside);
     let Some((dir, name)) = path.rsplit_once('/') else { return false };
-    let owners = ["/lib.rs", "/main.rs", "/mod.rs", ".rs"].map(|ending| format!("{home}{dir}{ending}"));
+    let owners = ["/lib.rs", "/main.rs", "/mod.rs", ".rs"].map(|ending| format!("{crate_dir}{dir}{ending}"));
     let declarations = [format!("mod {name};"), format!("mod r#{name};")];
     // `#[path]` names the file itself; and a root file in `tests/` owns its neighbours' directories.
-    let neighbours = format!("{home}{dir}/");
+    let neighbours = format!("{crate_dir}{dir}/");
     texts.iter().any(|text| {
         let may_own =
             owners.contains(&text.path) || (ROOT_DIRS.contains(&dir) && text.path.starts_with(&neighbours));

@@ -1,38 +1,56 @@
-//! Rules about manifests: who may depend on whom.
+//! Rules about manifests: shared settings, and the allowed dependencies between our crates.
 //!
-//! The engine decides, the node acts, the store keeps bytes. An arrow in the wrong direction compiles
-//! happily and costs the design.
+//! A dependency in the wrong direction compiles, but erodes the architecture.
 
 use super::{Findings, Text};
 
-/// Our crates, each with those of ours that it may use outside its tests.
+/// Each of our crates, with those that it may depend on outside its tests.
 const EDGES: &[(&str, &[&str])] = &[
     ("everlog-proto", &[]),
     ("everlog-raft-store", &[]),
     ("everlog-engine", &["everlog-proto"]),
     ("everlog-client-macros", &[]),
     ("everlog-client", &["everlog-client-macros", "everlog-proto"]),
-    // It has a node inside the process of a test.
-    ("everlog-testing", &["everlog-client", "everlog-client-macros", "everlog-node"]),
-    // It starts nodes and asks them, and knows nothing of their code.
+    ("everlog-common", &["everlog-engine", "everlog-proto", "everlog-raft-store"]),
+    ("everlog-raft", &["everlog-common", "everlog-engine", "everlog-proto", "everlog-raft-store"]),
+    ("everlog-api", &["everlog-common", "everlog-engine", "everlog-proto"]),
+    // It embeds a node in the process of a test.
+    ("everlog-testing", &["everlog-client", "everlog-client-macros", "everlog-common", "everlog-node"]),
+    // It runs nodes as processes, and links none of their code.
     ("everlog-demo", &["everlog-client", "everlog-proto"]),
-    ("everlog-node", &["everlog-demo", "everlog-engine", "everlog-proto", "everlog-raft-store"]),
+    (
+        "everlog-node",
+        &[
+            "everlog-api",
+            "everlog-common",
+            "everlog-demo",
+            "everlog-engine",
+            "everlog-proto",
+            "everlog-raft",
+            "everlog-raft-store",
+        ],
+    ),
     ("everlog-scripts", &[]),
-    // A test may know the engine, or only what a stranger sees.
+    (
+        "everlog-workspace-hack",
+        &["everlog-client", "everlog-common", "everlog-engine", "everlog-proto", "everlog-raft-store"],
+    ),
+    ("everlog-benches", &["everlog-engine", "everlog-raft-store"]),
+    // A test either links the engine, or treats the server as a black box.
     ("everlog-sim", &["everlog-engine", "everlog-proto"]),
     ("everlog-cluster-tests", &["everlog-proto"]),
     ("everlog-cross-replay", &["everlog-client"]),
     ("everlog-load", &["everlog-client"]),
-    ("everlog-power-cut", &["everlog-node", "everlog-proto", "everlog-raft-store"]),
+    ("everlog-power-cut", &["everlog-common", "everlog-node", "everlog-proto", "everlog-raft-store"]),
 ];
 
-/// The one program with unsafe code, which the lints of the workspace forbid: it stands in for the C library.
+/// The one program with unsafe code, which the lints of the workspace forbid: it interposes functions of the C library.
 const WITH_OWN_LINTS: &str = "tests/power-cut/Cargo.toml";
 
 const INHERITED: &[&str] =
     &["version.workspace = true", "edition.workspace = true", "license.workspace = true"];
 
-/// What programs of others depend on. Nothing else is to be published.
+/// The crates that are published.
 const PACKAGED: &[&str] = &["proto/Cargo.toml", "client/Cargo.toml", "client/macros/Cargo.toml"];
 
 pub fn manifests(texts: &[Text]) -> Findings {
@@ -41,12 +59,12 @@ pub fn manifests(texts: &[Text]) -> Findings {
         let publish =
             if PACKAGED.contains(&&*text.path) { "publish = true" } else { "publish.workspace = true" };
         for line in INHERITED.iter().chain([&publish]).filter(|line| !text.content.contains(**line)) {
-            findings.push(format!("{}: misses `{line}`", text.path));
+            findings.push(format!("{}: lacks `{line}`", text.path));
         }
         if text.path != WITH_OWN_LINTS
             && section(&text.content, "[lints]").all(|line| line != "workspace = true")
         {
-            findings.push(format!("{}: misses the lints of the workspace", text.path));
+            findings.push(format!("{}: lacks the lints of the workspace", text.path));
         }
     }
     findings
@@ -59,7 +77,7 @@ pub fn edges(texts: &[Text]) -> Findings {
             .find_map(|line| line.strip_prefix("name = "))
             .map_or("", |name| name.trim_matches('"'));
         let Some((_, allowed)) = EDGES.iter().find(|(of, _)| *of == name) else {
-            findings.push(format!("{}: {name} has no place among the layers yet", text.path));
+            findings.push(format!("{}: {name} is not listed in `EDGES`", text.path));
             continue;
         };
         findings.extend(
@@ -96,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn an_arrow_upwards_is_found() {
+    fn a_dependency_on_a_higher_layer_is_found() {
         let upwards =
             "[package]\nname = \"everlog-raft-store\"\n[dependencies]\neverlog-engine.workspace = true\n";
         assert_eq!(

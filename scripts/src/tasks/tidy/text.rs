@@ -1,15 +1,14 @@
-//! Rules about lines.
+//! Rules about the text of files: length, whitespace, markers and documentation.
 
 use super::{Findings, Text};
 
 /// Longer than the formatter's width only because it cannot break comments and strings.
 const LINE_CHARS_MAX: usize = 120;
-/// A file that grows beyond this holds two ideas.
+/// A longer file should be split.
 const FILE_LINES_MAX: usize = 900;
 const SELF_EVIDENT_LINES_MAX: usize = 3;
 
-/// Words that tie the project to one machine or one mirror. They are put together here so that this
-/// file doesn't contain them.
+/// Strings that tie the project to one machine or mirror. Concatenated, so that this file does not contain them.
 const FOREIGN: &[&str] = &[
     concat!("static.", "crates.io"),
     concat!("index.", "crates.io"),
@@ -30,7 +29,7 @@ const UNFINISHED: &[&str] = &[
     concat!("TO", "DO:"),
     concat!("to", "do!("),
     concat!("unimplem", "ented!("),
-    // A test that only runs when asked for says what it needs, and a chore asks for it.
+    // An ignored test must state its reason.
     concat!("#[ig", "nore]"),
     concat!("assert!(", "true)"),
 ];
@@ -60,7 +59,7 @@ pub fn blanks(texts: &[Text]) -> Findings {
     for text in texts.iter().filter(|text| !text.is_generated()) {
         for (number, line) in written_lines(text) {
             if line.ends_with([' ', '\t', '\r']) {
-                findings.push(text.finding(number, "ends with a blank"));
+                findings.push(text.finding(number, "has trailing whitespace"));
             }
             if text.path.ends_with(".rs") && line.contains('\t') {
                 findings.push(text.finding(number, "contains a tab"));
@@ -70,13 +69,13 @@ pub fn blanks(texts: &[Text]) -> Findings {
             }
         }
         if !text.content.is_empty() && !text.content.ends_with('\n') {
-            findings.push(text.finding(text.content.lines().count(), "the last line has no end"));
+            findings.push(text.finding(text.content.lines().count(), "lacks a final newline"));
         }
     }
     findings
 }
 
-/// The lines that a person wrote: without the expectations of scenarios, which a test run writes.
+/// The lines of a file, except for snapshot expectations, which are generated.
 fn written_lines(text: &Text) -> impl Iterator<Item = (usize, &str)> {
     let mut expected = false;
     text.content.lines().enumerate().filter(move |(_, line)| {
@@ -100,7 +99,7 @@ pub fn long_lines(texts: &[Text]) -> Findings {
     findings
 }
 
-/// A message is found by searching for it, so it stays in one piece however long it is.
+/// String literals do not count, so that a message stays on one line and can be searched for.
 fn longest_literal(line: &str) -> usize {
     line.split('"').skip(1).step_by(2).map(|literal| literal.chars().count()).max().unwrap_or_default()
 }
@@ -114,7 +113,7 @@ pub fn long_files(texts: &[Text]) -> Findings {
         .collect()
 }
 
-/// The lines since the item before have an example, or hide the function.
+/// Every public function of the client has an example or is hidden.
 pub fn examples(texts: &[Text]) -> Findings {
     let mut findings = Findings::new();
     for text in texts.iter().filter(|text| text.path.starts_with("client/src/")) {
@@ -131,11 +130,11 @@ pub fn examples(texts: &[Text]) -> Findings {
     findings
 }
 
-/// A Rust source of our own opens with `//!`, unless it is so short that it says all by itself.
+/// Every Rust file starts with `//!`, unless it is trivially short.
 pub fn module_docs(texts: &[Text]) -> Findings {
     texts
         .iter()
-        .filter(|text| text.path.ends_with(".rs") && !text.is_generated() && !text.is_specimen())
+        .filter(|text| text.path.ends_with(".rs") && !text.is_generated() && !text.is_compile_fail())
         .filter(|text| {
             !text.content.starts_with("//!") && text.content.lines().count() > SELF_EVIDENT_LINES_MAX
         })
@@ -152,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn messages_and_what_a_test_run_wrote_may_be_long() {
+    fn messages_and_snapshots_may_be_long() {
         let long = "x".repeat(LINE_CHARS_MAX + 1);
         assert!(long_lines(&text("a/src/lib.rs", &format!("let message = \"{long}\";\n"))).is_empty());
         let scenario = format!("//! x\ncheck(expect![[r#\"\n    {long} \n\"#]]);\n");

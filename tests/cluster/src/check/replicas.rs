@@ -1,25 +1,32 @@
-//! Whoever is asked, the answer is the same.
+//! Convergence checks: all nodes return the same histories, and the list agrees with them.
 
 use std::collections::BTreeSet;
 
-use super::{Complaints, Evidence, Listed};
+use super::{Evidence, Listed, Violations};
 
-pub(super) fn same_everywhere(evidence: &Evidence, complaints: &mut Complaints) {
+pub(super) fn same_everywhere(evidence: &Evidence, violations: &mut Violations) {
     let Some((first, others)) = evidence.views.split_first() else { return };
     let ids: BTreeSet<&String> = evidence.views.iter().flat_map(|view| view.runs.keys()).collect();
     for id in ids {
-        let told = |view: &super::View| view.runs.get(id).map(|run| (run.run_id.clone(), run.fingerprint));
-        for other in others.iter().filter(|other| told(other) != told(first)) {
-            complaints.add(
+        let state_on =
+            |view: &super::View| view.runs.get(id).map(|run| (run.run_id.clone(), run.fingerprint));
+        for other in others.iter().filter(|other| state_on(other) != state_on(first)) {
+            violations.add(
                 id,
-                format!("{} has {:?} and {} has {:?}", first.node, told(first), other.node, told(other)),
+                format!(
+                    "{} has {:?} and {} has {:?}",
+                    first.node,
+                    state_on(first),
+                    other.node,
+                    state_on(other)
+                ),
             );
         }
     }
 }
 
-/// A list taken after the last write shows every run once and no other, each with its true status.
-pub(super) fn listed_exactly(evidence: &Evidence, complaints: &mut Complaints) {
+/// A list taken after the last write shows exactly the existing runs, once each, with the correct status.
+pub(super) fn listed_exactly(evidence: &Evidence, violations: &mut Violations) {
     let Some(view) = evidence.views.first() else { return };
     let mut existing: Vec<Listed> = view
         .runs
@@ -34,31 +41,31 @@ pub(super) fn listed_exactly(evidence: &Evidence, complaints: &mut Complaints) {
     existing.sort();
     listed.sort();
     for missing in existing.iter().filter(|run| !listed.contains(run)) {
-        complaints.add(&missing.workflow_id, format!("exists as {missing:?} and is not listed so"));
+        violations.add(&missing.workflow_id, format!("exists as {missing:?} and is not listed so"));
     }
     for extra in listed.iter().filter(|run| !existing.contains(run)) {
-        complaints.add(&extra.workflow_id, format!("is listed as {extra:?} and is not so"));
+        violations.add(&extra.workflow_id, format!("is listed as {extra:?} and is not so"));
     }
     for pair in listed.windows(2).filter(|pair| pair[0] == pair[1]) {
-        complaints.add(&pair[0].workflow_id, "is listed twice");
+        violations.add(&pair[0].workflow_id, "is listed twice");
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::trace::{Trace, broken, keeps};
+    use super::super::trace::{Trace, assert_valid, assert_violates};
     use super::*;
 
     #[test]
     fn a_node_with_another_history_is_found() {
-        keeps(&Trace::good());
-        broken(same_everywhere, &Trace::good().second_node_differs());
+        assert_valid(&Trace::good());
+        assert_violates(same_everywhere, &Trace::good().second_node_differs());
     }
 
     #[test]
     fn a_list_that_lags_is_found() {
-        broken(listed_exactly, &Trace::good().unlisted());
-        broken(listed_exactly, &Trace::good().listed_as_running());
-        broken(listed_exactly, &Trace::good().listed_twice());
+        assert_violates(listed_exactly, &Trace::good().unlisted());
+        assert_violates(listed_exactly, &Trace::good().listed_as_running());
+        assert_violates(listed_exactly, &Trace::good().listed_twice());
     }
 }

@@ -1,11 +1,11 @@
-//! Every workflow that exists came to its end, and to the right one.
+//! Liveness and result checks: every workflow that exists has completed with the expected result.
 
 use everlog_proto::api::enums::v1::EventType;
 
-use super::{Complaints, Evidence};
+use super::{Evidence, Violations};
 use crate::record::Kind;
 
-pub(super) fn finished(evidence: &Evidence, complaints: &mut Complaints) {
+pub(super) fn finished(evidence: &Evidence, violations: &mut Violations) {
     for operation in &evidence.operations {
         let Kind::Start { program } = &operation.kind else { continue };
         for view in &evidence.views {
@@ -13,7 +13,7 @@ pub(super) fn finished(evidence: &Evidence, complaints: &mut Complaints) {
             match run.events.last() {
                 Some(last) if last.kind == EventType::WorkflowExecutionCompleted => {
                     if last.result != Some(program.result()) {
-                        complaints.add(
+                        violations.add(
                             &run.workflow_id,
                             format!(
                                 "on {} `{program}` gave {:?} and not {}",
@@ -24,7 +24,7 @@ pub(super) fn finished(evidence: &Evidence, complaints: &mut Complaints) {
                         );
                     }
                 }
-                _ => complaints.add(
+                _ => violations.add(
                     &run.workflow_id,
                     format!("on {} `{program}` is stuck after {}", view.node, run.tail()),
                 ),
@@ -35,17 +35,17 @@ pub(super) fn finished(evidence: &Evidence, complaints: &mut Complaints) {
 
 #[cfg(test)]
 mod tests {
-    use super::super::trace::{Trace, broken, keeps};
+    use super::super::trace::{Trace, assert_valid, assert_violates};
     use super::*;
 
     #[test]
     fn a_workflow_that_stays_open_is_found() {
-        keeps(&Trace::good());
-        broken(finished, &Trace::good().still_open());
+        assert_valid(&Trace::good());
+        assert_violates(finished, &Trace::good().still_open());
     }
 
     #[test]
     fn a_wrong_result_is_found() {
-        broken(finished, &Trace::good().result(1));
+        assert_violates(finished, &Trace::good().result(1));
     }
 }

@@ -1,32 +1,32 @@
-//! Traces to test the checker with: a good one, and ways to spoil it.
+//! Fixtures for the checker's tests: a valid trace and mutations of it.
 
 use everlog_proto::api::enums::v1::EventType;
 
-use super::{Complaints, Evidence, Listed, View, judge};
+use super::{Evidence, Listed, View, Violations, check_all};
 use crate::{
     history::{Event, Run},
     program::{Program, activity_value, signal_value},
     record::{Kind, Operation, Outcome, Recorder},
 };
 
-/// A trace under construction; each method spoils it, or not, in one way.
+/// A trace builder. Each method applies one mutation.
 #[derive(Clone)]
 pub(super) struct Trace(Evidence);
 
-/// Nothing is wrong with this trace.
-pub(super) fn keeps(trace: &Trace) {
-    assert_eq!(judge(&trace.0), []);
+/// Asserts that the trace satisfies all invariants.
+pub(super) fn assert_valid(trace: &Trace) {
+    assert_eq!(check_all(&trace.0), []);
 }
 
-/// This invariant finds fault with this trace.
-pub(super) fn broken(invariant: fn(&Evidence, &mut Complaints), trace: &Trace) {
-    let mut complaints = Complaints::default();
-    invariant(&trace.0, &mut complaints);
-    assert!(!complaints.found.is_empty(), "the checker is content with {:#?}", trace.0);
+/// Asserts that the trace violates this invariant.
+pub(super) fn assert_violates(invariant: fn(&Evidence, &mut Violations), trace: &Trace) {
+    let mut violations = Violations::default();
+    invariant(&trace.0, &mut violations);
+    assert!(!violations.found.is_empty(), "the checker accepts {:#?}", trace.0);
 }
 
 impl Trace {
-    /// One workflow with one signal and one activity, told alike by two nodes.
+    /// One workflow with one signal and one activity, identical on two nodes.
     pub(super) fn good() -> Self {
         let program: Program = "s1 a1".parse().expect("a program");
         let run = Run {
@@ -37,14 +37,14 @@ impl Trace {
                 event(1, EventType::WorkflowExecutionStarted).marked("start"),
                 event(2, EventType::WorkflowTaskScheduled),
                 event(3, EventType::WorkflowExecutionSignaled).marked("s-1"),
-                event(4, EventType::WorkflowTaskStarted).answering(2),
-                event(5, EventType::WorkflowTaskCompleted).answering(2).marked("t-1"),
+                event(4, EventType::WorkflowTaskStarted).referring_to(2),
+                event(5, EventType::WorkflowTaskCompleted).referring_to(2).marked("t-1"),
                 event(6, EventType::ActivityTaskScheduled),
-                event(7, EventType::ActivityTaskStarted).answering(6),
-                event(8, EventType::ActivityTaskCompleted).answering(6).marked("a-1"),
+                event(7, EventType::ActivityTaskStarted).referring_to(6),
+                event(8, EventType::ActivityTaskCompleted).referring_to(6).marked("a-1"),
                 event(9, EventType::WorkflowTaskScheduled),
-                event(10, EventType::WorkflowTaskStarted).answering(9),
-                event(11, EventType::WorkflowTaskCompleted).answering(9).marked("t-2"),
+                event(10, EventType::WorkflowTaskStarted).referring_to(9),
+                event(11, EventType::WorkflowTaskCompleted).referring_to(9).marked("t-2"),
                 Event {
                     result: Some(activity_value(0) + signal_value(0)),
                     ..event(12, EventType::WorkflowExecutionCompleted)
@@ -81,7 +81,7 @@ impl Trace {
         })
     }
 
-    pub(super) fn told_run(self, workflow_id: &str, run_id: &str) -> Self {
+    pub(super) fn acknowledged_run(self, workflow_id: &str, run_id: &str) -> Self {
         self.each_operation(|operation| {
             if operation.workflow_id == workflow_id && matches!(operation.kind, Kind::Start { .. }) {
                 operation.outcome = Outcome::Acknowledged { run_id: run_id.into() };
@@ -94,7 +94,7 @@ impl Trace {
         self
     }
 
-    /// The first event of a kind is there a second time, before the close, with ids made dense again.
+    /// Duplicates the first event of a kind before the close event, and renumbers the events.
     pub(super) fn repeated(self, kind: EventType) -> Self {
         self.each_history(|events| {
             let copy = events.iter().find(|event| event.kind == kind).expect("such an event").clone();
@@ -117,10 +117,10 @@ impl Trace {
         })
     }
 
-    pub(super) fn answering(self, kind: EventType, scheduled: i64) -> Self {
+    pub(super) fn referring_to(self, kind: EventType, scheduled: i64) -> Self {
         self.each_event(|event| {
             if event.kind == kind {
-                event.answers = Some(scheduled);
+                event.refers_to = Some(scheduled);
             }
         })
     }
@@ -180,7 +180,7 @@ impl Trace {
 }
 
 fn event(id: i64, kind: EventType) -> Event {
-    Event { id, kind, mark: None, answers: None, result: None }
+    Event { id, kind, mark: None, refers_to: None, result: None }
 }
 
 impl Event {
@@ -188,7 +188,7 @@ impl Event {
         Self { mark: Some(mark.into()), ..self }
     }
 
-    fn answering(self, scheduled: i64) -> Self {
-        Self { answers: Some(scheduled), ..self }
+    fn referring_to(self, scheduled: i64) -> Self {
+        Self { refers_to: Some(scheduled), ..self }
     }
 }

@@ -1,4 +1,4 @@
-//! What an operator asks of a cluster, through the binary's own commands.
+//! Operator actions, run through the CLI of the binary under test.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -14,12 +14,12 @@ use tokio::process::Command;
 use super::Cluster;
 
 const COMMAND_LIMIT: Duration = Duration::from_secs(90);
-/// Replicas may be a few entries apart for a moment after the last write.
-const CATCH_UP_LIMIT: Duration = Duration::from_secs(30);
-const LOOK_EVERY: Duration = Duration::from_millis(200);
+/// Replicas may lag by a few entries shortly after the last write.
+const CATCH_UP_LIMIT: Duration = Duration::from_secs(120);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Waits until exactly its replicas have the same entries of every shard, and compares the hashes of what
-/// they made of them. Returns how many shards were compared.
+/// Waits until every shard has exactly its replicas, all at the same applied index, and compares their hashes. Returns
+/// the number of shards compared.
 pub async fn compare_replicas(cluster: &Cluster) -> Result<usize> {
     let deadline = Instant::now() + CATCH_UP_LIMIT;
     let (nodes, replicas) = (
@@ -29,21 +29,23 @@ pub async fn compare_replicas(cluster: &Cluster) -> Result<usize> {
     loop {
         let shards = hashes(cluster).await?;
         ensure!(!shards.is_empty(), "`everlog cluster hashes` shows no shards");
-        let apart: Vec<u64> = shards
+        let lagging: Vec<u64> = shards
             .iter()
-            .filter(|(shard, views)| !views.is_level(if **shard == 0 { nodes } else { replicas.min(nodes) }))
+            .filter(|(shard, views)| {
+                !views.is_caught_up(if **shard == 0 { nodes } else { replicas.min(nodes) })
+            })
             .map(|(id, _)| *id)
             .collect();
         for (shard, views) in &shards {
             ensure!(views.agree(), "shard {shard} differs between nodes: {views:?}");
         }
-        if apart.is_empty() {
+        if lagging.is_empty() {
             return Ok(shards.len());
         }
         if Instant::now() > deadline {
-            bail!("the replicas of shards {apart:?} stay apart: {shards:?}");
+            bail!("the replicas of shards {lagging:?} do not catch up: {shards:?}");
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -51,22 +53,22 @@ pub async fn members(cluster: &Cluster) -> Result<Value> {
     Ok(serde_json::from_str(&run(cluster, &["members", "--json"]).await?)?)
 }
 
-/// Removes the node of a machine by its name or number, and waits until it has stopped.
+/// Removes a node by its name or id, and waits until its process has exited.
 pub async fn remove(cluster: &mut Cluster, id: usize, name: &str) -> Result<()> {
     run(cluster, &["remove", name, "--allow-fewer-replicas"]).await?;
-    cluster.node(id).wait_ended(COMMAND_LIMIT)?;
+    cluster.node(id).wait_exited(COMMAND_LIMIT)?;
     cluster.node(id).has_left = true;
     Ok(())
 }
 
-/// Starts a node on a new machine, and returns its place among the nodes.
+/// Starts a new node and returns its id in this harness.
 pub fn add(cluster: &mut Cluster, name: &str) -> Result<usize> {
     let id = cluster.add_machine(&[&format!("name='{name}'")])?;
     cluster.node(id).start()?;
     Ok(id)
 }
 
-/// Lets machines that have left join again, with empty directories.
+/// Rejoins nodes that have left, with empty directories.
 pub async fn grow(cluster: &mut Cluster, ids: &[usize]) -> Result<()> {
     for &id in ids {
         cluster.let_join(id);
@@ -83,7 +85,7 @@ pub async fn back_up(cluster: &Cluster, through: usize, dir: &Path) -> Result<St
     everlog(&["backup", "create", &dir.to_string_lossy(), "--incremental", "--peer", peer]).await
 }
 
-/// All nodes lose their disks, and the first one starts from the backup, with another number of shards.
+/// Wipes all nodes, and restores the first from the backup with a different number of shards.
 pub async fn restore(cluster: &mut Cluster, backup: &Path) -> Result<()> {
     for node in &mut cluster.nodes {
         node.lose_disk()?;
@@ -92,14 +94,14 @@ pub async fn restore(cluster: &mut Cluster, backup: &Path) -> Result<()> {
     let (first, backup) = (cluster.node(1), backup.to_string_lossy());
     first.arguments =
         ["--set=peers=[]", "--set=bootstrap_expect=0", "--set=raft.shards=5"].map(str::to_owned).into();
-    // A large backup takes many checkpoints.
+    // Forces many checkpoints, as a large backup would.
     first.offline(&["restore", &backup, "--set=store.checkpoint_bytes=32768"]).await?;
     rejected(first.offline(&["restore", &backup]).await, "is not empty")?;
     first.start()?;
     cluster.wait_ready().await
 }
 
-/// Waits until the cluster lists as many voters as the test has members, and all shards are in their places.
+/// Waits until all of the test's members are voters and no replica is being moved.
 pub async fn wait_voters(cluster: &Cluster) -> Result<()> {
     let deadline = Instant::now() + COMMAND_LIMIT;
     loop {
@@ -111,16 +113,16 @@ pub async fn wait_voters(cluster: &Cluster) -> Result<()> {
         {
             return Ok(());
         }
-        ensure!(Instant::now() < deadline, "the members do not settle: {answer}");
-        tokio::time::sleep(LOOK_EVERY).await;
+        ensure!(Instant::now() < deadline, "membership does not converge: {answer}");
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-/// Fails unless a command was rejected with these words.
-pub fn rejected(outcome: Result<String>, words: &str) -> Result<()> {
+/// Fails unless the command failed with an error that contains this text.
+pub fn rejected(outcome: Result<String>, text: &str) -> Result<()> {
     ensure!(
-        outcome.as_ref().is_err_and(|error| error.to_string().contains(words)),
-        "not `{words}`: {outcome:?}"
+        outcome.as_ref().is_err_and(|error| error.to_string().contains(text)),
+        "not `{text}`: {outcome:?}"
     );
     Ok(())
 }
@@ -131,18 +133,18 @@ pub async fn transfer_leader(cluster: &Cluster, shard: u64, to: usize) -> Result
     run(cluster, &["transfer-leader", "--shard", &shard, "--to", &to]).await.map(drop)
 }
 
-/// What each node has of one shard: its applied index and the hash at it.
+/// The replicas of one shard: node id, applied index, and the hash at that index.
 #[derive(Debug, Default)]
 struct Views(Vec<(u64, u64, String)>);
 
 impl Views {
-    /// Every node is there and has applied the same entries.
-    fn is_level(&self, nodes: usize) -> bool {
+    /// Whether all replicas are present and at the same applied index.
+    fn is_caught_up(&self, nodes: usize) -> bool {
         let indexes: BTreeSet<u64> = self.0.iter().map(|(_, index, _)| *index).collect();
         self.0.len() == nodes && indexes.len() == 1
     }
 
-    /// Those that have applied the same entries have the same bytes.
+    /// Whether replicas at the same index have the same hash.
     fn agree(&self) -> bool {
         let by_index: BTreeSet<(u64, &str)> =
             self.0.iter().map(|(_, at, hash)| (*at, hash.as_str())).collect();
@@ -169,23 +171,23 @@ async fn hashes(cluster: &Cluster) -> Result<BTreeMap<u64, Views>> {
     Ok(shards)
 }
 
-/// Runs a command of `everlog cluster`, and returns what it says.
+/// Runs a subcommand of `everlog cluster` and returns its standard output.
 pub async fn run(cluster: &Cluster, arguments: &[&str]) -> Result<String> {
     let node = cluster.nodes.iter().find(|node| node.is_running()).context("no node is running")?;
     everlog(&[&["cluster"], arguments, &["--peer", &node.addresses.peer]].concat()).await
 }
 
-/// Runs any command of the binary, and returns what it says.
+/// Runs any command of the binary and returns its standard output.
 pub async fn everlog(arguments: &[&str]) -> Result<String> {
     run_binary(&super::binary()?, arguments).await
 }
 
 pub(super) async fn run_binary(binary: &Path, arguments: &[&str]) -> Result<String> {
     let command = Command::new(binary).args(arguments).stdin(Stdio::null()).kill_on_drop(true).output();
-    let output = tokio::time::timeout(COMMAND_LIMIT, command).await.context("the command does not end")??;
-    let (said, wrong) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
-    ensure!(output.status.success(), "everlog {}: {said}{wrong}", arguments.join(" "));
-    Ok(said.into_owned())
+    let output = tokio::time::timeout(COMMAND_LIMIT, command).await.context("the command timed out")??;
+    let (stdout, stderr) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+    ensure!(output.status.success(), "everlog {}: {stdout}{stderr}", arguments.join(" "));
+    Ok(stdout.into_owned())
 }
 
 #[cfg(test)]
@@ -199,14 +201,17 @@ mod tests {
     #[test]
     fn replicas_agree_where_they_can_be_compared() {
         assert!(views(&[(1, 5, "a"), (2, 5, "a"), (3, 5, "a")]).agree());
-        assert!(views(&[(1, 5, "a"), (2, 5, "a"), (3, 4, "b")]).agree(), "another index says nothing");
+        assert!(
+            views(&[(1, 5, "a"), (2, 5, "a"), (3, 4, "b")]).agree(),
+            "different indexes are not comparable"
+        );
         assert!(!views(&[(1, 5, "a"), (2, 5, "b"), (3, 5, "a")]).agree());
     }
 
     #[test]
-    fn a_replica_that_is_missing_or_behind_is_not_level() {
-        assert!(views(&[(1, 5, "a"), (2, 5, "a"), (3, 5, "a")]).is_level(3));
-        assert!(!views(&[(1, 5, "a"), (2, 5, "a")]).is_level(3));
-        assert!(!views(&[(1, 5, "a"), (2, 5, "a"), (3, 4, "a")]).is_level(3));
+    fn a_missing_or_lagging_replica_is_not_caught_up() {
+        assert!(views(&[(1, 5, "a"), (2, 5, "a"), (3, 5, "a")]).is_caught_up(3));
+        assert!(!views(&[(1, 5, "a"), (2, 5, "a")]).is_caught_up(3));
+        assert!(!views(&[(1, 5, "a"), (2, 5, "a"), (3, 4, "a")]).is_caught_up(3));
     }
 }

@@ -1,7 +1,7 @@
-/* Preloaded into a node, it gives the node a sick machine.
+/* Fault injection for a node, loaded with LD_PRELOAD: a hanging disk and a skewed clock.
  *
- * $EVERLOG_TEST_MACHINE is a directory. While there is a file "hangs" in it, no write or sync of a file in "data" beside it
- * returns. The file "clock" says by how many seconds the time of day is ahead. */
+ * $EVERLOG_TEST_MACHINE is a directory. While it has a file "hangs", writes and syncs of files in its subdirectory "data"
+ * block. The file "clock" holds the offset of the wall clock in seconds. */
 #define _GNU_SOURCE
 #include <dlfcn.h>
 #include <limits.h>

@@ -1,12 +1,10 @@
-//! The network between the nodes, which can be cut.
+//! Network partitions between nodes.
 //!
-//! Each node reaches each other one through a proxy of its own, so what a node says can be held back from
-//! one other node, from all, and in one direction only. Held bytes are not lost: they arrive when the
-//! network is whole again, as they would from a network that dropped packets and a sender that repeats
-//! them. So the nodes also hear messages that have long been overtaken.
+//! Each ordered pair of nodes has its own TCP proxy, so partitions can be complete, partial or one-way. Blocked bytes
+//! are not lost: they arrive when the partition heals, as with packet loss and TCP retransmission. Nodes therefore also
+//! receive very stale messages.
 //!
-//! Clients reach the nodes directly. A node that is cut off from its own kind can still be asked, which is
-//! what makes it dangerous.
+//! Clients connect to the nodes directly, so a partitioned node still receives requests and could serve stale reads.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,17 +21,17 @@ use tokio::{
 
 use super::{NODES, node::Addresses};
 
-/// Read at once from a connection; what is held is so much at most for each.
-const PIECE_BYTES: usize = 64 << 10;
+/// Size of the read buffer, and so the most that the proxy holds per connection and direction.
+const CHUNK_BYTES: usize = 64 << 10;
 
-/// From whom to whom: node numbers.
+/// A directed link, as node ids: (from, to).
 type Direction = (usize, usize);
 
-/// A proxy for each ordered pair of nodes. Dropped, all connections between nodes are gone.
+/// A proxy for each ordered pair of nodes. Dropping it closes all connections between nodes.
 #[derive(Debug)]
 pub struct Network {
     held: watch::Sender<BTreeSet<Direction>>,
-    /// Where a node finds another one.
+    /// The proxy address of each link.
     routes: BTreeMap<Direction, String>,
     _proxies: JoinSet<()>,
 }
@@ -50,7 +48,7 @@ impl Network {
         Ok(Self { held, routes, _proxies: proxies })
     }
 
-    /// The members as one node is told to reach them.
+    /// The addresses that `node` is configured to use for the members.
     pub(super) fn seen_from(&self, node: usize, members: &[Addresses]) -> Vec<Addresses> {
         let seen = |(member, to): (&Addresses, usize)| match self.routes.get(&(node, to)) {
             Some(route) => Addresses { peer: route.clone(), ..member.clone() },
@@ -59,12 +57,12 @@ impl Network {
         members.iter().zip(1..).map(seen).collect()
     }
 
-    /// From now on exactly these directions are held.
+    /// Blocks exactly these links.
     pub fn hold(&self, directions: impl IntoIterator<Item = Direction>) {
         self.held.send_replace(directions.into_iter().collect());
     }
 
-    /// Everything that was held arrives, and nothing is held any more.
+    /// Unblocks all links and delivers the held bytes.
     pub fn heal(&self) {
         self.hold([]);
     }
@@ -75,19 +73,19 @@ pub fn pairs() -> impl Iterator<Item = Direction> {
     (1..=NODES).flat_map(|from| (1..=NODES).filter(move |to| *to != from).map(move |to| (from, to)))
 }
 
-/// All that a node says.
-pub fn said_by(node: usize) -> impl Iterator<Item = Direction> {
+/// The outbound links of a node.
+pub fn outbound(node: usize) -> impl Iterator<Item = Direction> {
     pairs().filter(move |(from, _)| *from == node)
 }
 
-/// All that a node hears.
-pub fn heard_by(node: usize) -> impl Iterator<Item = Direction> {
+/// The inbound links of a node.
+pub fn inbound(node: usize) -> impl Iterator<Item = Direction> {
     pairs().filter(move |(_, to)| *to == node)
 }
 
-/// All that is said between a node and the others.
-pub fn around(node: usize) -> impl Iterator<Item = Direction> {
-    said_by(node).chain(heard_by(node))
+/// All links to and from a node.
+pub fn all_links(node: usize) -> impl Iterator<Item = Direction> {
+    outbound(node).chain(inbound(node))
 }
 
 type Held = watch::Receiver<BTreeSet<Direction>>;
@@ -112,14 +110,14 @@ async fn proxy(listener: TcpListener, target: String, (from, to): Direction, hel
     }
 }
 
-/// Carries what one node says to another on one connection, in order, whenever the direction is open.
+/// Copies one direction of a connection, in order, whenever the link is open.
 async fn pump(mut source: OwnedReadHalf, mut sink: OwnedWriteHalf, direction: Direction, held: Held) {
-    let mut piece = vec![0; PIECE_BYTES];
+    let mut chunk = vec![0; CHUNK_BYTES];
     loop {
-        let read = source.read(&mut piece).await.unwrap_or(0);
-        // The end of a connection is told no sooner than what was said before it.
+        let read = source.read(&mut chunk).await.unwrap_or(0);
+        // The end of the stream is held back too.
         pass(&held, direction).await;
-        if read == 0 || sink.write_all(&piece[..read]).await.is_err() {
+        if read == 0 || sink.write_all(&chunk[..read]).await.is_err() {
             return;
         }
     }
@@ -127,7 +125,7 @@ async fn pump(mut source: OwnedReadHalf, mut sink: OwnedWriteHalf, direction: Di
 
 /// Waits until a direction is open.
 async fn pass(held: &Held, direction: Direction) {
-    // A network that is gone holds nothing back: its tasks are gone, too.
+    // An error means that the network was dropped, which also aborts this task.
     let _ = held.clone().wait_for(|held| !held.contains(&direction)).await;
 }
 
@@ -153,7 +151,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_held_arrives_later_and_each_direction_is_its_own() {
+    async fn blocked_bytes_arrive_after_healing_and_links_are_independent() {
         let listener = TcpListener::bind(("127.0.0.1", 0)).await.expect("a port");
         let peer = listener.local_addr().expect("an address").to_string();
         tokio::spawn(echo(listener));
@@ -161,19 +159,19 @@ mod tests {
         let members = vec![member; NODES];
         let network = Network::start(&members).await.expect("ports");
         let seen = network.seen_from(1, &members);
-        assert_eq!(seen[0].peer, members[0].peer, "a node is where it is for itself");
+        assert_eq!(seen[0].peer, members[0].peer, "a node has its own real address");
         let mut stream = TcpStream::connect(&seen[1].peer).await.expect("connects");
         stream.write_u8(1).await.expect("written");
         assert_eq!(answer(&mut stream).await, Some(1));
 
-        for held in [said_by(1).collect::<Vec<_>>(), heard_by(1).collect(), around(1).collect()] {
+        for held in [outbound(1).collect::<Vec<_>>(), inbound(1).collect(), all_links(1).collect()] {
             network.hold(held);
             stream.write_u8(2).await.expect("written");
             assert_eq!(answer(&mut stream).await, None);
             network.heal();
             assert_eq!(answer(&mut stream).await, Some(2), "it was not lost");
         }
-        network.hold(around(3));
+        network.hold(all_links(3));
         stream.write_u8(3).await.expect("written");
         assert_eq!(answer(&mut stream).await, Some(3), "others are not concerned");
     }

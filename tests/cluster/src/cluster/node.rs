@@ -11,7 +11,7 @@ use std::{
 use anyhow::{Context, Result, bail};
 use rustix::process::{Pid, Signal, kill_process};
 
-const LOOK_EVERY: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const LOG_TAIL_LINES: usize = 15;
 
 #[derive(Clone, Debug)]
@@ -26,14 +26,14 @@ pub struct Node {
     pub id: usize,
     pub addresses: Addresses,
     pub dir: PathBuf,
-    /// Further arguments of the server.
+    /// Extra arguments of the server.
     pub arguments: Vec<String>,
-    /// It is not waited for, asked or compared any more.
+    /// Excluded from waits, requests and comparisons.
     pub has_left: bool,
     data_dir: PathBuf,
     pub binary: PathBuf,
     process: Option<Child>,
-    /// A library that makes its machine sick, see `machine.c`.
+    /// The preloaded fault-injection library; see `machine.c`.
     machine: Option<PathBuf>,
 }
 
@@ -65,18 +65,18 @@ impl Node {
         Ok(node)
     }
 
-    /// Puts the data elsewhere. To be called before the first start.
+    /// Moves the data directory. Call it before the first start.
     pub fn put_data_in(&mut self, dir: &Path, members: &[Addresses], settings: &[&str]) -> Result<()> {
         self.data_dir = dir.join(format!("data-{}", self.id));
         Ok(fs::write(self.config_file(), config(self, members, settings)?)?)
     }
 
-    /// From the next start on its disk may hang and its clock be wrong.
-    pub(super) fn put_on_sick_machine(&mut self, library: &Path) {
+    /// Preloads the fault-injection library from the next start on.
+    pub(super) fn put_on_faulty_machine(&mut self, library: &Path) {
         self.machine = Some(library.to_owned());
     }
 
-    /// While its disk hangs, nothing that the node writes or syncs comes to an end.
+    /// While the disk hangs, the node's writes and syncs block.
     pub fn hang_disk(&self, hangs: bool) -> Result<()> {
         let file = self.dir.join("hangs");
         let done = if hangs { fs::write(file, "") } else { fs::remove_file(file) };
@@ -84,7 +84,7 @@ impl Node {
     }
 
     pub fn set_clock_ahead(&self, by: Duration) -> Result<()> {
-        // Never half written: the node reads it all the time.
+        // Written atomically, because the node reads it continuously.
         let (next, file) = (self.dir.join("clock.next"), self.dir.join("clock"));
         fs::write(&next, by.as_secs().to_string())?;
         Ok(fs::rename(next, file)?)
@@ -98,7 +98,7 @@ impl Node {
         self.data_dir.clone()
     }
 
-    /// The process is killed, and its data directory is gone.
+    /// Kills the process and deletes its data directory.
     pub fn lose_disk(&mut self) -> Result<()> {
         self.kill();
         if self.data_dir.exists() {
@@ -107,7 +107,7 @@ impl Node {
         Ok(())
     }
 
-    /// Runs a command that takes the options of this node.
+    /// Runs an offline command with this node's configuration.
     pub async fn offline(&self, command: &[&str]) -> Result<String> {
         let config = format!("--config={}", self.config_file().display());
         let options: Vec<&str> = self.arguments.iter().chain([&config]).map(String::as_str).collect();
@@ -123,7 +123,7 @@ impl Node {
         Ok(())
     }
 
-    /// The process as it would be started; its output goes to the end of the node's log.
+    /// The command that starts the node. Its output is appended to the node's log.
     pub fn command(&self) -> Result<Command> {
         let log = File::options().create(true).append(true).open(self.log_file())?;
         let mut command = Command::new(&self.binary);
@@ -135,7 +135,7 @@ impl Node {
             .arg("--config")
             .arg(self.config_file())
             .args(&self.arguments)
-            // The end of this pipe tells the server that the test is gone, however it went.
+            // The server exits when this pipe closes, so it never outlives the test.
             .arg("--stop-on-stdin-end")
             .stdin(Stdio::piped())
             .stdout(log.try_clone()?)
@@ -147,17 +147,17 @@ impl Node {
         self.process.is_some()
     }
 
-    /// The process ends at once, without a chance to do anything (SIGKILL). Works on a stopped one too.
+    /// Kills the process (SIGKILL), even if it is suspended.
     pub fn kill(&mut self) {
         if let Some(mut process) = self.process.take() {
-            // It may have ended by itself; then there is nothing to kill, and `wait` collects it.
+            // It may have exited already; `wait` reaps it either way.
             let _ = process.kill();
             let _ = process.wait();
         }
     }
 
-    /// The process stops running and keeps its memory and connections (SIGSTOP).
-    pub fn stop(&self) -> Result<()> {
+    /// Suspends the process (SIGSTOP). It keeps its memory and connections.
+    pub fn suspend(&self) -> Result<()> {
         self.signal(Signal::STOP)
     }
 
@@ -166,36 +166,36 @@ impl Node {
         self.signal(Signal::HUP)
     }
 
-    /// A stopped process goes on as if no time had passed (SIGCONT).
-    pub fn go_on(&self) -> Result<()> {
+    /// Resumes a suspended process (SIGCONT).
+    pub fn resume(&self) -> Result<()> {
         self.signal(Signal::CONT)
     }
 
-    /// Asks the process to end (SIGTERM) and waits until it has; how long it took.
+    /// Shuts the process down gracefully (SIGTERM) and returns how long that took.
     pub fn terminate(&mut self, limit: Duration) -> Result<Duration> {
         self.signal(Signal::TERM)?;
-        self.wait_ended(limit)
+        self.wait_exited(limit)
     }
 
-    /// Waits until the process has ended well; how long it took.
-    pub fn wait_ended(&mut self, limit: Duration) -> Result<Duration> {
+    /// Waits until the process has exited successfully and returns how long that took.
+    pub fn wait_exited(&mut self, limit: Duration) -> Result<Duration> {
         let asked = Instant::now();
         loop {
             if let Some(status) = self.exited()? {
                 if !status.success() {
-                    bail!("node {} ended with {status}\n{}", self.id, self.log_tail());
+                    bail!("node {} exited with {status}\n{}", self.id, self.log_tail());
                 }
                 self.process = None;
                 return Ok(asked.elapsed());
             }
             if asked.elapsed() > limit {
-                bail!("node {} did not end within {limit:?}\n{}", self.id, self.log_tail());
+                bail!("node {} did not exit within {limit:?}\n{}", self.id, self.log_tail());
             }
-            std::thread::sleep(LOOK_EVERY);
+            std::thread::sleep(POLL_INTERVAL);
         }
     }
 
-    /// How the process ended, if it did.
+    /// The exit status, if the process has exited.
     pub fn exited(&mut self) -> Result<Option<ExitStatus>> {
         match &mut self.process {
             Some(process) => Ok(process.try_wait()?),
@@ -226,8 +226,8 @@ fn config(node: &Node, members: &[Addresses], settings: &[&str]) -> Result<Strin
         ("api", format!("listen = \"{}\"\n", node.addresses.api)),
         ("metrics", format!("listen = \"{}\"\n", node.addresses.metrics)),
         ("peer", format!("listen = \"{}\"\n", node.addresses.peer)),
-        // Members that write different rows are to be found out before a test ends.
-        ("raft", "compare_ms = 1000\n".to_owned()),
+        // Detects diverging replicas before the test finishes.
+        ("raft", "consistency_check_ms = 1000\n".to_owned()),
     ]
     .into();
     let mut text = format!(
@@ -237,7 +237,8 @@ fn config(node: &Node, members: &[Addresses], settings: &[&str]) -> Result<Strin
         members.len()
     );
     for setting in settings {
-        let (key, value) = setting.split_once('=').with_context(|| format!("{setting} is no setting"))?;
+        let (key, value) =
+            setting.split_once('=').with_context(|| format!("{setting} is not a key=value setting"))?;
         match key.split_once('.') {
             Some((section, key)) => writeln!(sections.entry(section).or_default(), "{key} = {value}")?,
             None => writeln!(text, "{key} = {value}")?,

@@ -1,31 +1,31 @@
-//! Ports for the servers of one test, which nobody else takes.
+//! Port reservation for the servers of a test.
 //!
-//! They lie below the range from which the system gives ports to connections and to whoever asks for any. A killed
-//! node finds its port free when it starts again.
+//! The ports are below the ephemeral range, so a killed node finds its port free when it restarts.
 
 use std::{net::TcpListener, ops::Range};
 
 use anyhow::{Context, Result, ensure};
 
 const PORTS: Range<u16> = 10_000..20_000;
-/// Ports are given in blocks. The first one of a block stays open as long as this process and says that it is taken.
+/// Ports are reserved in blocks. A listener on a block's first port is the lock, held until this process exits.
 const BLOCK: u16 = 16;
 
-pub(super) fn reserve(count: usize) -> Result<Vec<u16>> {
+/// Reserves `count` consecutive ports until this process exits.
+pub fn reserve(count: usize) -> Result<Vec<u16>> {
     ensure!(count < usize::from(BLOCK), "a cluster has at most {} ports", BLOCK - 1);
-    // Test programs begin at different places, so that they seldom meet.
+    // Test processes start at different blocks, so that they rarely collide.
     let blocks = u32::from((PORTS.end - PORTS.start) / BLOCK);
     (0..blocks)
         .find_map(|next| take(PORTS.start + BLOCK * ((std::process::id() + next) % blocks) as u16, count))
         .with_context(|| format!("there are no {count} free ports from {} to {}", PORTS.start, PORTS.end - 1))
 }
 
-/// The ports of the block that begins here, if it is free.
+/// Reserves the block that starts at `first`, if it is free.
 fn take(first: u16, count: usize) -> Option<Vec<u16>> {
     let listen = |port| TcpListener::bind(("127.0.0.1", port)).ok();
     let guard = listen(first)?;
     let ports: Vec<u16> = (first + 1..).take(count).collect();
-    // Somebody who knows nothing of blocks may be there.
+    // An unrelated process may be using one of the ports.
     let _free = ports.iter().map(|port| listen(*port)).collect::<Option<Vec<_>>>()?;
     std::mem::forget(guard);
     Some(ports)

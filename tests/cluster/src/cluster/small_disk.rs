@@ -1,8 +1,8 @@
-//! A disk that is soon full.
+//! A small disk for disk-full tests.
 //!
-//! A file system in memory with a fixed size, mounted in a namespace of its own by a process that does nothing
-//! but hold it. It needs no rights that a user doesn't have on most systems, and is gone with that process.
-//! Where even that is forbidden there is none, and a test can only say so.
+//! It is a fixed-size tmpfs, mounted in a private mount namespace that a helper process keeps alive. It needs no
+//! privileges on most systems, and disappears with that process. Where user namespaces are forbidden, `cargo x` reports
+//! the tests that need one as skipped.
 
 use std::{
     fs::{self, File},
@@ -11,66 +11,63 @@ use std::{
     process::{Child, Command, Stdio},
 };
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use tempfile::TempDir;
 
-const PIECE_BYTES: usize = 64 << 10;
-/// What has to be allowed.
-pub const HOW: &str = "unshare --map-root-user --mount";
+const CHUNK_BYTES: usize = 64 << 10;
 const MOUNT: &str = r#"mount -t tmpfs -o "size=$1" everlog-test "$2" && echo mounted && read -r _"#;
 
 #[derive(Debug)]
 pub struct SmallDisk {
     holder: Child,
-    /// As this process sees it.
+    /// The mount point as seen from this process.
     path: PathBuf,
     _mount_point: TempDir,
 }
 
 impl SmallDisk {
-    /// None if this machine does not let us make one.
-    pub fn new(bytes: u64) -> Result<Option<Self>> {
+    /// Fails if this machine does not allow user namespaces.
+    pub fn new(bytes: u64) -> Result<Self> {
         let mount_point = TempDir::with_prefix("everlog-disk-")?;
         let mut command = Command::new("unshare");
         command
             .args(["--map-root-user", "--mount", "sh", "-c", MOUNT, "sh"])
             .arg(bytes.to_string())
             .arg(mount_point.path())
-            // Its end is what ends the holder, however the test ends.
+            // The holder exits when this pipe closes, so it never outlives the test.
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .stderr(Stdio::null());
-        let Ok(mut holder) = command.spawn() else { return Ok(None) };
-        let mut said = String::new();
-        BufReader::new(holder.stdout.take().context("no output")?).read_line(&mut said)?;
-        if said.trim() != "mounted" {
-            holder.wait()?;
-            return Ok(None);
+        let mut holder = command.spawn().context("cannot run `unshare`")?;
+        let mut line = String::new();
+        BufReader::new(holder.stdout.take().context("no output")?).read_line(&mut line)?;
+        if line.trim() != "mounted" {
+            bail!("cannot mount a tmpfs in a user namespace: `unshare` exited with {}", holder.wait()?);
         }
         let path = Path::new("/proc").join(holder.id().to_string()).join("root");
         let path = path.join(mount_point.path().strip_prefix("/")?);
-        Ok(Some(Self { holder, path, _mount_point: mount_point }))
+        Ok(Self { holder, path, _mount_point: mount_point })
     }
 
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// Takes all the room that is left but so many bytes.
+    /// Fills the disk until only `left_bytes` are free.
     pub fn fill(&self, left_bytes: u64) -> Result<()> {
         let mut ballast = File::create(self.ballast())?;
-        let piece = vec![1; PIECE_BYTES];
+        let chunk = vec![1; CHUNK_BYTES];
         let mut filled = 0;
-        while ballast.write_all(&piece).is_ok() {
-            filled += piece.len() as u64;
+        while ballast.write_all(&chunk).is_ok() {
+            filled += chunk.len() as u64;
         }
         ensure!(filled >= left_bytes, "only {filled} bytes were free");
         ballast.set_len(filled - left_bytes)?;
         Ok(())
     }
 
-    /// Gives the room back.
-    pub fn make_room(&self) -> Result<()> {
+    /// Frees the space that [`SmallDisk::fill`] took.
+    pub fn free_space(&self) -> Result<()> {
         Ok(fs::remove_file(self.ballast())?)
     }
 
@@ -81,7 +78,7 @@ impl SmallDisk {
 
 impl Drop for SmallDisk {
     fn drop(&mut self) {
-        // It may have ended by itself; then `wait` collects it.
+        // It may have exited already; `wait` reaps it either way.
         let _ = self.holder.kill();
         let _ = self.holder.wait();
     }

@@ -1,4 +1,4 @@
-//! Whether a cluster is as good as new.
+//! The fuzzer's oracle: a health check of the cluster with canary workflows.
 
 use std::{
     collections::BTreeSet,
@@ -26,15 +26,15 @@ use crate::{
     unique::unique,
 };
 
-/// A namespace that no other call names.
+/// A namespace that fuzzed calls never use.
 const NAMESPACE: &str = "canary";
 const QUEUE: &str = "canary";
-/// So many that each shard has its share.
+/// Enough to reach every shard.
 const WORKFLOWS: usize = 32;
-/// Until all of them have finished, also on a machine that has other things to do.
+/// Timeout for all canaries, generous enough for a busy machine.
 const FINISH_LIMIT: Duration = Duration::from_secs(45);
 const POLL_LIMIT: Duration = Duration::from_secs(2);
-/// What the server is told: it rejects polls that hardly wait.
+/// The deadline sent to the server, which rejects polls with very short deadlines.
 pub(super) const POLL_DEADLINE: Duration = Duration::from_secs(10);
 const POLLS_AT_ONCE: usize = 4;
 const PANIC: &str = "panicked at";
@@ -66,12 +66,12 @@ impl Health {
         Ok(Self { api })
     }
 
-    /// All nodes live and serve, workflows of every shard start and finish, all replicas are the same, and nothing
-    /// panicked.
+    /// Checks that all nodes are running and ready, that workflows complete on every shard, that replicas are equal,
+    /// and that nothing panicked.
     pub async fn check(&mut self, cluster: &mut Cluster) -> Result<()> {
         for node in &mut cluster.nodes {
             if let Some(status) = node.exited()? {
-                bail!("node {} ended: {status}\n{}", node.id, node.log_tail());
+                bail!("node {} exited: {status}\n{}", node.id, node.log_tail());
             }
         }
         cluster.wait_ready().await?;
@@ -86,7 +86,7 @@ impl Health {
         Ok(())
     }
 
-    /// Kills these nodes at once, starts them again and checks.
+    /// Kills these nodes together, restarts them and runs the health check.
     pub async fn kill(&mut self, cluster: &mut Cluster, nodes: &[usize]) -> Result<()> {
         for node in nodes {
             cluster.node(*node).kill();
@@ -94,7 +94,7 @@ impl Health {
         for node in nodes {
             cluster.node(*node).start()?;
         }
-        self.check(cluster).await.with_context(|| format!("after the death of {nodes:?}"))
+        self.check(cluster).await.with_context(|| format!("after killing nodes {nodes:?}"))
     }
 
     async fn finish_workflows(&self) -> Result<()> {
@@ -132,13 +132,13 @@ impl Health {
             let request = request.clone();
             async move { client.start_workflow_execution(request).await }
         };
-        match self.api.persist(number, deadline, start).await {
+        match self.api.retry(number, deadline, start).await {
             Answer::Done(_) => Ok(workflow_id),
             Answer::Rejected(status) | Answer::Unknown(_, status) => bail!("start {workflow_id}: {status}"),
         }
     }
 
-    /// Takes a task and completes its workflow, which it names; an empty name if there was no task.
+    /// Polls for a task and completes its workflow. Returns the workflow id, or an empty string without a task.
     async fn work(&self, node: usize) -> Result<String, Status> {
         let poll = PollWorkflowTaskQueueRequest {
             namespace: NAMESPACE.into(),

@@ -1,24 +1,24 @@
-//! What the server gave away and no client can make up: run ids, task tokens, numbers of versions.
+//! A dictionary of server-generated values that a client cannot invent: run ids, task tokens and versions.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use prost_reflect::{DynamicMessage, FieldDescriptor, Value};
 
-use super::scenario::Said;
+use super::replay::RecordedCall;
 use crate::unique::Rng;
 
-/// Older values are forgotten.
+/// Values kept per key. Older ones are evicted.
 const VALUES_MAX: usize = 16;
-/// One token in so many is kept after its use, and used again.
+/// One task token in this many is kept after use, to be reused.
 const USED_AGAIN_ONE_IN: u64 = 4;
 
-/// The latest values of each field of answers that names something.
+/// The latest values of each identifier field in responses.
 #[derive(Debug, Default)]
 pub struct Known(BTreeMap<String, VecDeque<Value>>);
 
 impl Known {
-    pub(super) fn learn(&mut self, said: &Said) {
-        for (key, value) in &said.learned {
+    pub(super) fn learn(&mut self, call: &RecordedCall) {
+        for (key, value) in &call.learned {
             let values = self.0.entry(key.clone()).or_default();
             values.push_back(value.clone());
             if values.len() > VALUES_MAX {
@@ -36,7 +36,7 @@ impl Known {
     }
 }
 
-/// All that an answer gives away, in its order.
+/// The identifiers in a response, in field order.
 pub(super) fn learned(answer: &DynamicMessage) -> Vec<(String, Value)> {
     let mut learned = Vec::new();
     collect(answer, &mut learned);
@@ -66,7 +66,7 @@ fn names_something(field: &FieldDescriptor) -> bool {
     ["id", "token", "version"].iter().any(|word| name.ends_with(word))
 }
 
-/// Under which name a value is known: that of its field, with its message where that alone says little.
+/// The dictionary key of a field: its name, qualified by its message where the name alone is ambiguous.
 fn key(field: &FieldDescriptor) -> String {
     let message = field.parent_message().name().to_owned();
     match field.name() {

@@ -1,4 +1,4 @@
-//! The methods of the public API, as its descriptors tell, called with messages of any shape.
+//! The methods of the public API, discovered from its descriptors and called with dynamic messages.
 
 use std::time::Duration;
 
@@ -16,11 +16,11 @@ use crate::{
 
 const SERVICES: [&str; 2] =
     ["temporal.api.workflowservice.v1.WorkflowService", "temporal.api.operatorservice.v1.OperatorService"];
-/// Methods that only read, of which there are many.
+/// Prefixes of the many read-only methods, which have weight 1.
 const READING: [&str; 6] = ["Get", "List", "Describe", "Count", "Scan", "Fetch"];
-/// Others are called so many times as often.
+/// Weight of the other methods.
 const CHANGING_WEIGHT: u64 = 4;
-/// What brings workflows forward, without which nothing else gets far.
+/// Weights of the methods that advance workflows, which most other calls depend on.
 const DRIVING: [(&str, u64); 7] = [
     ("StartWorkflowExecution", 24),
     ("PollWorkflowTaskQueue", 40),
@@ -31,7 +31,7 @@ const DRIVING: [(&str, u64); 7] = [
     ("SignalWithStartWorkflowExecution", 12),
 ];
 const ANSWER_BYTES_MAX: usize = 64 << 20;
-/// Nobody waits long for what may never come.
+/// Short, because most polls find no task.
 const POLL_LIMIT: Duration = Duration::from_millis(300);
 const CALL_LIMIT: Duration = Duration::from_secs(3);
 
@@ -76,7 +76,7 @@ pub(super) fn any<'a>(methods: &'a [Method], rng: &mut Rng) -> &'a Method {
 }
 
 impl Method {
-    /// Calls it with these bytes, whatever they are.
+    /// Calls the method with arbitrary bytes.
     pub(super) async fn call(&self, channel: Channel, message: Vec<u8>) -> Result<DynamicMessage, Status> {
         let limit = if self.name.starts_with("Poll") { POLL_LIMIT } else { CALL_LIMIT };
         let mut client = Grpc::new(channel).max_decoding_message_size(ANSWER_BYTES_MAX);
@@ -95,7 +95,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_method_has_its_turn() {
+    fn every_method_is_drawn() {
         let (methods, mut rng) = (all().unwrap(), Rng::new(1));
         let drawn: std::collections::BTreeSet<String> =
             (0..50_000).map(|_| any(&methods, &mut rng).name.clone()).collect();

@@ -1,4 +1,4 @@
-//! Clients: each starts one workflow after the other and sends it the signals it waits for.
+//! Clients. Each starts workflows sequentially and sends each the signals that it waits for.
 
 use std::{
     sync::atomic::{AtomicU64, Ordering},
@@ -20,14 +20,14 @@ use crate::{
     unique::{Rng, unique},
 };
 
-/// A write is repeated until it is acknowledged; a cluster that takes longer than this is broken.
-const PERSIST: Duration = Duration::from_secs(60);
-/// A task that went to a worker which is gone is offered again after this.
+/// How long a write is retried. A cluster that needs longer is broken.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
+/// A task dispatched to a dead worker is dispatched again after this time.
 const WORKFLOW_TASK_TIMEOUT: Duration = Duration::from_secs(4);
-/// One start in so many is given up at the first silence, so that some outcomes stay unknown.
-const IMPATIENT_ONE_IN: u64 = 8;
+/// One start in this many is not retried, so that some outcomes stay unknown.
+const NO_RETRY_ONE_IN: u64 = 8;
 
-/// Clients at work until they are told to stop.
+/// Clients that run until they are stopped.
 #[derive(Debug)]
 pub struct Clients {
     stop: watch::Sender<bool>,
@@ -35,7 +35,7 @@ pub struct Clients {
 }
 
 impl Clients {
-    /// Each client pauses between two workflows, which bounds what a test leaves to check.
+    /// Starts `count` clients. Each pauses between workflows, which limits the amount of data to check.
     pub fn start(
         api: &Api,
         recorder: &Recorder,
@@ -60,7 +60,7 @@ impl Clients {
         Self { stop, tasks }
     }
 
-    /// Lets every client finish the workflow it is at, signals included.
+    /// Lets every client finish its current workflow, including the signals.
     pub async fn stop(mut self) {
         self.stop.send_replace(true);
         while self.tasks.join_next().await.is_some() {}
@@ -68,20 +68,20 @@ impl Clients {
 }
 
 async fn one_workflow(api: &Api, recorder: &Recorder, workflow_id: String, client: usize, rng: &mut Rng) {
-    let impatient = rng.below(IMPATIENT_ONE_IN) == 0;
-    let program = Program::random(rng, !impatient);
-    let timeout = if impatient { Duration::ZERO } else { PERSIST };
+    let no_retry = rng.below(NO_RETRY_ONE_IN) == 0;
+    let program = Program::random(rng, !no_retry);
+    let timeout = if no_retry { Duration::ZERO } else { RETRY_TIMEOUT };
     start(api, recorder, client, &workflow_id, &program, timeout).await;
     for index in 0..program.signals() {
-        // Signals come through another node than the start did, so that what one node acknowledged must
-        // be known to the next.
+        // Signals use a different node than the start, so that one node's acknowledged write must be visible on
+        // another.
         let node = client + 1 + index as usize;
-        signal(api, recorder, node, &workflow_id, index, PERSIST).await;
+        signal(api, recorder, node, &workflow_id, index, RETRY_TIMEOUT).await;
         tokio::time::sleep(Duration::from_millis(rng.below(80))).await;
     }
 }
 
-/// Starts a workflow; the run id if it was acknowledged.
+/// Starts a workflow. Returns the run id if the start was acknowledged.
 pub async fn start(
     api: &Api,
     recorder: &Recorder,
@@ -94,8 +94,7 @@ pub async fn start(
     started(api, recorder, node, program, request, timeout).await
 }
 
-/// Starts a workflow on a queue of which nobody takes anything, so that nothing happens to it but what the
-/// test does.
+/// Starts a workflow on a queue without workers, so that only the test changes it.
 pub async fn start_unattended(
     api: &Api,
     recorder: &Recorder,
@@ -118,15 +117,15 @@ async fn started(
     timeout: Duration,
 ) -> Option<String> {
     let kind = Kind::Start { program: program.clone() };
-    let under_way = recorder.invoke(&request.workflow_id, kind, &request.request_id);
+    let in_flight = recorder.invoke(&request.workflow_id, kind, &request.request_id);
     let answer = api
-        .persist(node, Instant::now() + timeout, |mut client| {
+        .retry(node, Instant::now() + timeout, |mut client| {
             let request = with_deadline(request.clone(), CALL_TIMEOUT);
             async move { client.start_workflow_execution(request).await }
         })
         .await;
     let run_id = if let Answer::Done(response) = &answer { Some(response.run_id.clone()) } else { None };
-    under_way.end(outcome(answer, |response| response.run_id));
+    in_flight.end(outcome(answer, |response| response.run_id));
     run_id
 }
 
@@ -145,7 +144,7 @@ pub fn start_request(workflow_id: &str, program: &Program, mark: &str) -> StartW
     }
 }
 
-/// Several entries: a map has no order, and members that kept it each in their own would differ.
+/// A memo with several entries, to detect replicas that store maps in different orders.
 fn memo() -> Memo {
     static NEXT: AtomicU64 = AtomicU64::new(0);
     let number = NEXT.fetch_add(1, Ordering::Relaxed);
@@ -156,7 +155,7 @@ fn memo() -> Memo {
     Memo { fields: ["customer", "plan", "region", "source", "tier"].map(entry).into() }
 }
 
-/// Sends the signal of a position; whether it was acknowledged.
+/// Sends the signal with this index. Returns whether it was acknowledged.
 pub async fn signal(
     api: &Api,
     recorder: &Recorder,
@@ -167,15 +166,15 @@ pub async fn signal(
 ) -> bool {
     let mark = unique("signal");
     let request = signal_request(workflow_id, index, &mark);
-    let under_way = recorder.invoke(workflow_id, Kind::Signal, &mark);
+    let in_flight = recorder.invoke(workflow_id, Kind::Signal, &mark);
     let answer = api
-        .persist(node, Instant::now() + timeout, |mut client| {
+        .retry(node, Instant::now() + timeout, |mut client| {
             let request = with_deadline(request.clone(), CALL_TIMEOUT);
             async move { client.signal_workflow_execution(request).await }
         })
         .await;
     let acknowledged = matches!(answer, Answer::Done(_));
-    under_way.end(outcome(answer, |_| String::new()));
+    in_flight.end(outcome(answer, |_| String::new()));
     acknowledged
 }
 
@@ -191,7 +190,7 @@ pub fn signal_request(workflow_id: &str, index: u64, mark: &str) -> SignalWorkfl
     }
 }
 
-/// What an answer means for the record.
+/// Converts the result of a call to the outcome that is recorded.
 pub(super) fn outcome<T>(answer: Answer<T>, run_id: impl FnOnce(T) -> String) -> Outcome {
     match answer {
         Answer::Done(value) => Outcome::Acknowledged { run_id: run_id(value) },

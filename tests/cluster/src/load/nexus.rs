@@ -1,4 +1,4 @@
-//! Handlers of Nexus operations: like the other workers they poll, answer, and forget.
+//! Stateless Nexus handlers, which poll and respond like the other workers.
 
 use std::time::Instant;
 
@@ -10,19 +10,19 @@ use everlog_proto::api::{
     },
 };
 
-use super::workers::{PERSIST, POLL_RETRY_PAUSE, POLL_TIMEOUT, queue};
+use super::workers::{POLL_RETRY_PAUSE, POLL_TIMEOUT, RETRY_TIMEOUT, queue};
 use crate::api::{Answer, Api, CALL_TIMEOUT, NAMESPACE, limited, with_deadline};
 
 #[derive(Clone, Debug)]
 pub struct NexusHandler {
     api: Api,
-    /// The node that is asked first.
-    home: usize,
+    /// The node that is called first.
+    first_node: usize,
 }
 
 impl NexusHandler {
-    pub(super) fn new(api: Api, home: usize) -> Self {
-        Self { api, home }
+    pub(super) fn new(api: Api, first_node: usize) -> Self {
+        Self { api, first_node }
     }
 
     pub(super) async fn poll<F, Handled>(self, name: &'static str, handle: F)
@@ -30,12 +30,12 @@ impl NexusHandler {
         F: Fn(Self, StartOperationRequest) -> Handled,
         Handled: Future<Output = Option<Response>>,
     {
-        let mut node = self.home;
+        let mut node = self.first_node;
         loop {
             let request = PollNexusTaskQueueRequest {
                 namespace: NAMESPACE.into(),
                 task_queue: Some(queue(name)),
-                identity: format!("handler-{}", self.home),
+                identity: format!("handler-{}", self.first_node),
                 ..Default::default()
             };
             let mut client = self.api.node(node);
@@ -51,7 +51,7 @@ impl NexusHandler {
         }
     }
 
-    /// What is not answered is offered again.
+    /// Handles one task. A task without a response is dispatched again.
     async fn task<F, Handled>(&self, node: usize, task: PollNexusTaskQueueResponse, handle: &F)
     where
         F: Fn(Self, StartOperationRequest) -> Handled,
@@ -62,12 +62,12 @@ impl NexusHandler {
         let Some(response) = handle(self.clone(), start).await else { return };
         let request = RespondNexusTaskCompletedRequest {
             namespace: NAMESPACE.into(),
-            identity: format!("handler-{}", self.home),
+            identity: format!("handler-{}", self.first_node),
             task_token: task.task_token,
             response: Some(response),
             ..Default::default()
         };
-        // Only the node that handed the task out knows who waits for the answer.
+        // Only the node that dispatched the task knows the waiting caller.
         let mut client = self.api.node(node);
         let call = client.respond_nexus_task_completed(with_deadline(request, CALL_TIMEOUT));
         if let Err(status) = limited(CALL_TIMEOUT, call).await {
@@ -75,11 +75,11 @@ impl NexusHandler {
         }
     }
 
-    /// Starts the workflow that an operation is; a repetition with the same request id finds it.
+    /// Starts the workflow that backs an operation. Idempotent through the request id.
     pub async fn start(&self, request: StartWorkflowExecutionRequest) -> Option<()> {
         let answer = self
             .api
-            .persist(self.home, Instant::now() + PERSIST, |mut client| {
+            .retry(self.first_node, Instant::now() + RETRY_TIMEOUT, |mut client| {
                 let request = with_deadline(request.clone(), CALL_TIMEOUT);
                 async move { client.start_workflow_execution(request).await }
             })

@@ -1,4 +1,4 @@
-//! Workers: they poll, run programs and activities, and answer; and they forget everything in between.
+//! Stateless workers: they poll, run programs and activities, and respond.
 
 use std::{
     sync::Arc,
@@ -33,16 +33,16 @@ use crate::{
     unique::{Rng, unique},
 };
 
-/// Long enough to be a long poll, short enough that a worker moves on from a node that is gone.
+/// Long enough for a long poll, and short enough that a worker fails over from a dead node.
 pub(super) const POLL_TIMEOUT: Duration = Duration::from_secs(10);
 pub(super) const POLL_RETRY_PAUSE: Duration = Duration::from_millis(100);
-/// An answer is repeated for so long; then the task is left to its timeout.
-pub(super) const PERSIST: Duration = Duration::from_secs(3);
-/// One activity in so many is taken and never answered, as by a worker that died.
-const FORGET_ONE_IN: u64 = 60;
-/// Activities of this type fail a few times before they give what others give at once.
-pub const STUBBORN: &str = "stubborn";
-const STUBBORN_FAILURES: i32 = 3;
+/// How long a response is retried. After that the task times out.
+pub(super) const RETRY_TIMEOUT: Duration = Duration::from_secs(3);
+/// One activity task in this many is dropped without a response, as if the worker had crashed.
+const DROP_ONE_IN: u64 = 60;
+/// Activities of this type fail a few times before they succeed.
+pub const FLAKY: &str = "flaky";
+const FLAKY_FAILURES: i32 = 3;
 
 /// A workflow task, with the whole history.
 #[derive(Debug)]
@@ -52,31 +52,31 @@ pub struct Task<'a> {
     pub messages: &'a [Message],
 }
 
-/// What a worker says to a task.
+/// A worker's completion of a workflow task.
 #[derive(Debug, Default)]
 pub struct Answer {
     pub commands: Vec<Command>,
     pub messages: Vec<Message>,
-    /// What becomes of the workflow when its workers get another version.
+    /// The workflow's versioning behaviour: pinned or auto-upgrade.
     pub behavior: VersioningBehavior,
 }
 
-/// Answers a task. None: it is not for these workers.
+/// Computes the completion of a task. `None` if these workers do not handle it.
 pub type Decide = fn(&Task<'_>) -> Option<Answer>;
 
-/// Workers at work until dropped.
+/// Workers that run until they are dropped.
 #[derive(Debug)]
 pub struct Workers {
     tasks: JoinSet<()>,
 }
 
 impl Workers {
-    /// `pollers` of each kind at each node.
+    /// Starts `pollers` workflow pollers and as many activity pollers per node.
     pub fn start(api: &Api, recorder: &Recorder, pollers: usize, seed: u64) -> Self {
         Self::start_on(QUEUE, run_program, api, recorder, pollers, seed)
     }
 
-    /// The same for workflows of another queue.
+    /// Like [`Workers::start`], for another queue and workflow code.
     pub fn start_on(
         queue: &str,
         decide: Decide,
@@ -88,7 +88,7 @@ impl Workers {
         Self::start_version(None, queue, decide, api, recorder, pollers, seed)
     }
 
-    /// The same of a version of a deployment.
+    /// Like [`Workers::start_on`], for a version of a deployment.
     pub fn start_version(
         version: Option<WorkerDeploymentOptions>,
         queue: &str,
@@ -101,25 +101,25 @@ impl Workers {
         let mut tasks = JoinSet::new();
         for number in 0..pollers * api.nodes() {
             let (api, recorder, version) = (api.clone(), recorder.clone(), version.clone());
-            let worker = Worker { api, recorder, home: number, queue: queue.into(), version, decide };
+            let worker = Worker { api, recorder, first_node: number, queue: queue.into(), version, decide };
             tasks.spawn(worker.clone().poll_workflow_tasks());
             tasks.spawn(worker.poll_activities(Rng::new(seed + number as u64)));
         }
         Self { tasks }
     }
 
-    /// Pollers that answer Nexus tasks of a queue, `pollers` at each node.
+    /// Adds `pollers` Nexus pollers per node for a queue.
     pub fn handle_nexus<F, Handled>(&mut self, queue: &'static str, handle: F, api: &Api, pollers: usize)
     where
         F: Fn(NexusHandler, StartOperationRequest) -> Handled + Copy + Send + Sync + 'static,
         Handled: Future<Output = Option<Response>> + Send + 'static,
     {
-        for home in 0..pollers * api.nodes() {
-            self.tasks.spawn(NexusHandler::new(api.clone(), home).poll(queue, handle));
+        for first_node in 0..pollers * api.nodes() {
+            self.tasks.spawn(NexusHandler::new(api.clone(), first_node).poll(queue, handle));
         }
     }
 
-    /// Ends all at once, tasks in hand included, as a crash would.
+    /// Aborts all workers, including tasks in flight, as a crash would.
     pub async fn kill(mut self) {
         self.tasks.shutdown().await;
     }
@@ -129,8 +129,8 @@ impl Workers {
 struct Worker {
     api: Api,
     recorder: Recorder,
-    /// The node that is asked first.
-    home: usize,
+    /// The node that is called first.
+    first_node: usize,
     queue: Arc<str>,
     version: Option<WorkerDeploymentOptions>,
     decide: Decide,
@@ -138,13 +138,13 @@ struct Worker {
 
 impl Worker {
     async fn poll_workflow_tasks(self) {
-        let mut node = self.home;
+        let mut node = self.first_node;
         loop {
             let mut client = self.api.node(node);
             let request = PollWorkflowTaskQueueRequest {
                 namespace: NAMESPACE.into(),
                 task_queue: Some(queue(&self.queue)),
-                identity: format!("worker-{}", self.home),
+                identity: format!("worker-{}", self.first_node),
                 deployment_options: self.version.clone(),
                 ..Default::default()
             };
@@ -164,15 +164,15 @@ impl Worker {
         if task.task_token.is_empty() {
             return;
         }
-        // A history that cannot be read is left alone: the task times out and is offered again.
+        // If the history cannot be read, the task times out and is dispatched again.
         let Ok(events) = self.whole_history(node, &task).await else { return };
         if task.query.is_some() {
             self.answer_query(node, task, &events).await;
             return;
         }
         let workflow_id = task.workflow_execution.map(|it| it.workflow_id).unwrap_or_default();
-        let told = Task { workflow_id: &workflow_id, events: &events, messages: &task.messages };
-        let Some(Answer { commands, messages, behavior }) = (self.decide)(&told) else { return };
+        let input = Task { workflow_id: &workflow_id, events: &events, messages: &task.messages };
+        let Some(Answer { commands, messages, behavior }) = (self.decide)(&input) else { return };
         let mark = unique("task");
         let answers = task.queries.keys().map(|id| (id.clone(), query_result(&events)));
         let request = RespondWorkflowTaskCompletedRequest {
@@ -186,18 +186,18 @@ impl Worker {
             deployment_options: self.version.clone(),
             ..Default::default()
         };
-        let under_way = self.recorder.invoke(&workflow_id, Kind::CompleteTask, &mark);
+        let in_flight = self.recorder.invoke(&workflow_id, Kind::CompleteTask, &mark);
         let answer = self
             .api
-            .persist(node, Instant::now() + PERSIST, |mut client| {
+            .retry(node, Instant::now() + RETRY_TIMEOUT, |mut client| {
                 let request = with_deadline(request.clone(), CALL_TIMEOUT);
                 async move { client.respond_workflow_task_completed(request).await }
             })
             .await;
-        under_way.end(outcome(answer, |_| String::new()));
+        in_flight.end(outcome(answer, |_| String::new()));
     }
 
-    /// The task brings the first page; the others are read.
+    /// Reads the pages of the history after the first, which comes with the task.
     async fn whole_history(
         &self,
         node: usize,
@@ -230,24 +230,24 @@ impl Worker {
             namespace: NAMESPACE.into(),
             ..Default::default()
         };
-        // Nobody can wait longer for it than the query's own deadline, so it is sent once.
+        // Not retried: the query has its own short deadline.
         let _ = limited(CALL_TIMEOUT, self.api.node(node).respond_query_task_completed(request)).await;
     }
 
     async fn poll_activities(self, mut rng: Rng) {
-        let mut node = self.home;
+        let mut node = self.first_node;
         loop {
             let mut client = self.api.node(node);
             let request = PollActivityTaskQueueRequest {
                 namespace: NAMESPACE.into(),
                 task_queue: Some(queue(&self.queue)),
-                identity: format!("worker-{}", self.home),
+                identity: format!("worker-{}", self.first_node),
                 deployment_options: self.version.clone(),
                 ..Default::default()
             };
             let poll = client.poll_activity_task_queue(with_deadline(request, POLL_TIMEOUT));
             match limited(POLL_TIMEOUT, poll).await {
-                Ok(_) if rng.below(FORGET_ONE_IN) == 0 => {}
+                Ok(_) if rng.below(DROP_ONE_IN) == 0 => {}
                 Ok(task) => self.activity(node, task.into_inner()).await,
                 Err(status) => {
                     self.api.note(&status);
@@ -260,8 +260,8 @@ impl Worker {
 
     async fn activity(&self, node: usize, task: PollActivityTaskQueueResponse) {
         let Some(index) = activity_index(&task.activity_id) else { return };
-        let is_stubborn = task.activity_type.is_some_and(|it| it.name == STUBBORN);
-        if is_stubborn && task.attempt <= STUBBORN_FAILURES {
+        let is_flaky = task.activity_type.is_some_and(|it| it.name == FLAKY);
+        if is_flaky && task.attempt <= FLAKY_FAILURES {
             self.fail_activity(node, task.task_token).await;
             return;
         }
@@ -274,15 +274,15 @@ impl Worker {
             namespace: NAMESPACE.into(),
             ..Default::default()
         };
-        let under_way = self.recorder.invoke(&workflow_id, Kind::CompleteActivity, &mark);
+        let in_flight = self.recorder.invoke(&workflow_id, Kind::CompleteActivity, &mark);
         let answer = self
             .api
-            .persist(node, Instant::now() + PERSIST, |mut client| {
+            .retry(node, Instant::now() + RETRY_TIMEOUT, |mut client| {
                 let request = with_deadline(request.clone(), CALL_TIMEOUT);
                 async move { client.respond_activity_task_completed(request).await }
             })
             .await;
-        under_way.end(outcome(answer, |_| String::new()));
+        in_flight.end(outcome(answer, |_| String::new()));
     }
 
     async fn fail_activity(&self, node: usize, task_token: Vec<u8>) {
@@ -292,12 +292,12 @@ impl Worker {
             namespace: NAMESPACE.into(),
             ..Default::default()
         };
-        // A failure that is not heard becomes a timeout.
+        // If this is lost, the attempt times out instead.
         let _ = limited(CALL_TIMEOUT, self.api.node(node).respond_activity_task_failed(request)).await;
     }
 }
 
-/// Every query asks the same: how many events does the worker know?
+/// The result of every query: the number of events that the worker has seen.
 fn query_result(events: &[HistoryEvent]) -> WorkflowQueryResult {
     WorkflowQueryResult {
         result_type: QueryResultType::Answered as i32,

@@ -1,5 +1,5 @@
-//! Activities that are paused, reset, and given other options while they are tried again and again: a pause that
-//! was acknowledged holds until it is taken back, and each activity comes to its end once.
+//! Activities that are paused, reset and updated while they are retrying. An acknowledged pause holds until the
+//! unpause, and each activity closes once.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -20,17 +20,17 @@ use futures::future::BoxFuture;
 use super::{
     QUEUE,
     client::Client,
-    feature::{Expected, Feature, Told},
+    feature::{Expected, Feature, WorkflowState},
 };
 use crate::{
     api::{Answer, NAMESPACE, duration, execution, number},
-    load::STUBBORN,
+    load::FLAKY,
     program::{activity_id, activity_value, complete, schedule_activity},
     unique::{Rng, unique},
 };
 
-const TYPE: &str = "stubborn";
-/// Attempts follow each other faster than this.
+const TYPE: &str = "flaky";
+/// Longer than the interval between attempts.
 const HELD_FOR: Duration = Duration::from_millis(700);
 const OTHER_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -49,11 +49,11 @@ impl Feature for Activities {
         &[TYPE]
     }
 
-    /// The input is how many activities there are.
-    fn decide(&self, told: &Told<'_>) -> Vec<Command> {
-        let [count] = told.numbers()[..] else { return Vec::new() };
+    /// The input is the number of activities.
+    fn decide(&self, workflow: &WorkflowState<'_>) -> Vec<Command> {
+        let [count] = workflow.numbers()[..] else { return Vec::new() };
         let (mut scheduled, mut results) = (0, BTreeMap::new());
-        for event in told.events {
+        for event in workflow.events {
             match &event.attributes {
                 Some(Attributes::ActivityTaskScheduledEventAttributes(_)) => scheduled += 1,
                 Some(Attributes::ActivityTaskCompletedEventAttributes(it)) => {
@@ -63,7 +63,7 @@ impl Feature for Activities {
             }
         }
         if scheduled == 0 {
-            return (0..count).map(|index| schedule_activity(STUBBORN, index, QUEUE)).collect();
+            return (0..count).map(|index| schedule_activity(FLAKY, index, QUEUE)).collect();
         }
         if (results.len() as u64) < count { Vec::new() } else { vec![complete(results.values().sum())] }
     }
@@ -169,12 +169,12 @@ impl Activity<'_> {
         self.is_there("other options", changed.await).map(|_| ())
     }
 
-    /// Nothing is to be done with an activity that has not begun, or has ended.
+    /// Whether the activity was pending. NotFound means that it is not yet scheduled or has closed.
     fn is_there<T: std::fmt::Debug>(&self, what: &str, answer: Answer<T>) -> Result<bool> {
         match answer {
             Answer::Done(_) => Ok(true),
             Answer::Rejected(status) if status.code() == tonic::Code::NotFound => Ok(false),
-            // So is a rejection after silence.
+            // A rejection after an indeterminate attempt counts the same.
             Answer::Unknown(..) => Ok(false),
             Answer::Rejected(status) => {
                 bail!("{what} of {} of {} was rejected: {status}", self.id, self.workflow_id)

@@ -1,5 +1,5 @@
-//! Batches: one operation on many workflows. Each of them gets it once, and the batch has counted them all,
-//! whoever carried it out.
+//! Batch operations. Each target workflow gets the operation once, and the batch counts them all, even across leader
+//! changes.
 
 use std::time::{Duration, Instant};
 
@@ -23,9 +23,9 @@ use futures::future::BoxFuture;
 use tonic::Code;
 
 use super::{
-    client::{Client, PERSIST},
+    client::{Client, RETRY_TIMEOUT},
     external,
-    feature::{End, Expected, Feature, Reset, Told},
+    feature::{End, Expected, Feature, Reset, WorkflowState},
     resets, steps,
 };
 use crate::{
@@ -35,10 +35,10 @@ use crate::{
 };
 
 /// Waits until it is cancelled.
-const PATIENT: &str = "patient";
-/// Slow enough for a leader to die meanwhile.
+const CANCELLABLE: &str = "cancellable";
+/// Slow enough for a leader to be killed during the batch.
 const OPERATIONS_PER_SECOND: f32 = 4.0;
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 pub(super) struct Batches;
 
@@ -50,11 +50,11 @@ enum Kind {
     Reset,
 }
 
-/// A workflow of a batch.
+/// A target workflow of a batch.
 struct Member {
     id: String,
     run_id: String,
-    /// What it does, if it does anything but wait.
+    /// Its program, unless it only waits.
     program: Option<Program>,
 }
 
@@ -63,17 +63,17 @@ impl Feature for Batches {
         "batches"
     }
 
-    /// A namespace has one batch at a time.
+    /// A namespace runs one batch at a time.
     fn clients(&self) -> usize {
         1
     }
 
     fn types(&self) -> &'static [&'static str] {
-        &[PATIENT]
+        &[CANCELLABLE]
     }
 
-    fn decide(&self, told: &Told<'_>) -> Vec<Command> {
-        let is_cancelled = told.events.iter().any(|event| {
+    fn decide(&self, workflow: &WorkflowState<'_>) -> Vec<Command> {
+        let is_cancelled = workflow.events.iter().any(|event| {
             matches!(event.attributes, Some(Attributes::WorkflowExecutionCancelRequestedEventAttributes(_)))
         });
         if is_cancelled { vec![cancel()] } else { Vec::new() }
@@ -102,7 +102,7 @@ impl Feature for Batches {
             if rng.below(2) == 0 {
                 request.target_executions = members.iter().map(Member::target).collect();
             } else {
-                // Those that were terminated are not among the running ones any more.
+                // With this filter, terminated workflows drop out of the query during the batch.
                 let and = if rng.below(2) == 0 { " AND ExecutionStatus = 'Running'" } else { "" };
                 request.visibility_query = format!("WorkflowId STARTS_WITH '{group}-'{and}");
                 wait_listed(client, &request.visibility_query, members.len()).await?;
@@ -154,14 +154,14 @@ impl Member {
     async fn start(client: &Client, kind: Kind, id: &str, rng: &mut Rng) -> Result<Self> {
         let program = matches!(kind, Kind::Reset).then(|| {
             let mut program = Program::random(rng, true);
-            // It is open until the batch is over.
+            // Keeps it open until the batch has finished.
             program.steps.push(Step::Signals(1));
             program
         });
         let (kind, input) = match (kind, &program) {
             (Kind::Signal, _) => (external::COLLECTOR, "2".to_owned()),
             (_, Some(program)) => (steps::TYPE, program.to_string()),
-            (_, None) => (PATIENT, String::new()),
+            (_, None) => (CANCELLABLE, String::new()),
         };
         let run_id = client.start(kind, id, &input).await?;
         Ok(Self { id: id.to_owned(), run_id, program })
@@ -175,7 +175,7 @@ impl Member {
         }
     }
 
-    /// Lets it end, and tells how. A signal that came twice would be in the sum.
+    /// Lets the workflow close and returns its expected outcome. A duplicated signal would change the sum.
     async fn expected(self, client: &Client, kind: Kind, mark: &str) -> Result<Expected> {
         Ok(match kind {
             Kind::Cancel => Expected::ending(&self.id, End::Canceled),
@@ -198,7 +198,7 @@ impl Member {
     }
 }
 
-/// What the batch has made of a run, as the current run tells it.
+/// The reset that the batch applied to a run, read from the current run's history.
 async fn reset_of(client: &Client, id: &str, base: String) -> Result<Reset> {
     let before = client.history(id, &base).await?;
     let after = client.history(id, "").await?;
@@ -215,7 +215,7 @@ async fn reset_of(client: &Client, id: &str, base: String) -> Result<Reset> {
 
 async fn wait_listed(client: &Client, query: &str, count: usize) -> Result<()> {
     let request = CountWorkflowExecutionsRequest { namespace: NAMESPACE.into(), query: query.into() };
-    let deadline = Instant::now() + PERSIST;
+    let deadline = Instant::now() + RETRY_TIMEOUT;
     loop {
         let counted = client
             .write("a count", &request, |mut client, request| async move {
@@ -226,11 +226,11 @@ async fn wait_listed(client: &Client, query: &str, count: usize) -> Result<()> {
             return Ok(());
         }
         ensure!(Instant::now() < deadline, "{} of {count} are found by {query}", counted.count);
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-/// A namespace has one batch at a time, so this may have to wait. One that is there already was acknowledged.
+/// Starts a batch, retrying while another one runs. AlreadyExists means that an earlier attempt succeeded.
 async fn start(client: &Client, request: &StartBatchOperationRequest) -> Result<()> {
     let answer = client
         .call(request, |mut client, request| async move {
@@ -250,7 +250,7 @@ async fn start(client: &Client, request: &StartBatchOperationRequest) -> Result<
 
 async fn wait_done(client: &Client, job_id: &str) -> Result<DescribeBatchOperationResponse> {
     let request = DescribeBatchOperationRequest { namespace: NAMESPACE.into(), job_id: job_id.into() };
-    let deadline = Instant::now() + PERSIST;
+    let deadline = Instant::now() + RETRY_TIMEOUT;
     loop {
         let described = client
             .write("the description of a batch", &request, |mut client, request| async move {
@@ -263,7 +263,7 @@ async fn wait_done(client: &Client, job_id: &str) -> Result<DescribeBatchOperati
             state => bail!("the batch {job_id} is {state:?}"),
         }
         ensure!(Instant::now() < deadline, "the batch {job_id} does not end: {described:?}");
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 

@@ -1,4 +1,4 @@
-//! Runs that follow each other and add up signals: none may get lost between two runs, or be counted in both.
+//! A continue-as-new chain that sums signals. No signal may be lost between two runs or counted in both.
 
 use anyhow::Result;
 use everlog_proto::api::{
@@ -12,7 +12,7 @@ use futures::future::BoxFuture;
 
 use super::{
     client::{Client, WORKFLOW_TASK_TIMEOUT, queue},
-    feature::{Expected, Feature, Told},
+    feature::{Expected, Feature, WorkflowState},
 };
 use crate::{
     api::{duration, payloads},
@@ -21,7 +21,7 @@ use crate::{
 };
 
 const TYPE: &str = "chain";
-/// A run that has got so many hands over to the next.
+/// A run continues as new after this many signals.
 const SIGNALS_PER_RUN: usize = 3;
 
 pub(super) struct Chain;
@@ -35,10 +35,10 @@ impl Feature for Chain {
         &[TYPE]
     }
 
-    /// The input is how many signals are still to come, and the sum of those that came.
-    fn decide(&self, told: &Told<'_>) -> Vec<Command> {
-        let [wanted, sum] = told.numbers()[..] else { return Vec::new() };
-        let got = told.signals();
+    /// The input is the number of signals still to come, and the sum so far.
+    fn decide(&self, workflow: &WorkflowState<'_>) -> Vec<Command> {
+        let [wanted, sum] = workflow.numbers()[..] else { return Vec::new() };
+        let got = workflow.signals();
         let sum = sum + got.iter().sum::<u64>();
         let left = wanted.saturating_sub(got.len() as u64);
         if left == 0 {

@@ -1,4 +1,4 @@
-//! A parent with several children: it adds up what they come to, so that a result lost or doubled is seen.
+//! A parent that sums the results of several children, which exposes a lost or duplicated result.
 
 #![allow(deprecated, reason = "workers still name the namespace")]
 
@@ -17,7 +17,7 @@ use futures::future::BoxFuture;
 
 use super::{
     client::{Client, WORKFLOW_TASK_TIMEOUT, queue},
-    feature::{Expected, Feature, Told},
+    feature::{Expected, Feature, WorkflowState},
     steps,
 };
 use crate::{
@@ -39,10 +39,10 @@ impl Feature for Children {
         &[TYPE]
     }
 
-    fn decide(&self, told: &Told<'_>) -> Vec<Command> {
-        let programs: Vec<&str> = told.input.split(',').collect();
+    fn decide(&self, workflow: &WorkflowState<'_>) -> Vec<Command> {
+        let programs: Vec<&str> = workflow.input.split(',').collect();
         let (mut initiated, mut results) = (0, BTreeMap::new());
-        for event in told.events {
+        for event in workflow.events {
             match &event.attributes {
                 Some(Attributes::StartChildWorkflowExecutionInitiatedEventAttributes(_)) => initiated += 1,
                 Some(Attributes::ChildWorkflowExecutionCompletedEventAttributes(it)) => {
@@ -52,7 +52,7 @@ impl Feature for Children {
             }
         }
         if initiated == 0 {
-            return programs.iter().enumerate().map(|(n, program)| start(told, n, program)).collect();
+            return programs.iter().enumerate().map(|(n, program)| start(workflow, n, program)).collect();
         }
         if results.len() < programs.len() { Vec::new() } else { vec![complete(results.values().sum())] }
     }
@@ -75,12 +75,12 @@ fn child_id(parent: &str, number: usize) -> String {
     format!("{parent}-child-{number}")
 }
 
-fn start(told: &Told<'_>, number: usize, program: &str) -> Command {
+fn start(workflow: &WorkflowState<'_>, number: usize, program: &str) -> Command {
     command(
         CommandType::StartChildWorkflowExecution,
         CommandAttributes::StartChildWorkflowExecutionCommandAttributes(
             StartChildWorkflowExecutionCommandAttributes {
-                workflow_id: child_id(told.workflow_id, number),
+                workflow_id: child_id(workflow.workflow_id, number),
                 workflow_type: Some(WorkflowType { name: steps::TYPE.into() }),
                 task_queue: Some(queue()),
                 input: Some(payloads(&serde_json::json!(program).to_string())),

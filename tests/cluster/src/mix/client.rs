@@ -1,4 +1,4 @@
-//! A client of the mix: every write is repeated until it is acknowledged.
+//! A client of the mixed workload. Every write is retried until it is acknowledged.
 
 use std::{
     future::Future,
@@ -22,9 +22,9 @@ use crate::{
     unique::unique,
 };
 
-/// A cluster that acknowledges nothing for so long is broken.
-pub const PERSIST: Duration = Duration::from_secs(120);
-/// A task that went to a worker which is gone is offered again after this.
+/// How long a write is retried. A cluster that needs longer is broken.
+pub const RETRY_TIMEOUT: Duration = Duration::from_secs(120);
+/// A task dispatched to a dead worker is dispatched again after this time.
 pub const WORKFLOW_TASK_TIMEOUT: Duration = Duration::from_secs(4);
 const READ_PAUSE: Duration = Duration::from_millis(50);
 
@@ -32,7 +32,7 @@ const READ_PAUSE: Duration = Duration::from_millis(50);
 pub struct Client {
     api: Api,
     prefix: String,
-    /// The node that the next call goes to first.
+    /// The node that the next call tries first.
     node: AtomicUsize,
 }
 
@@ -41,7 +41,7 @@ impl Client {
         Self { api, prefix: prefix.to_owned(), node: AtomicUsize::new(node) }
     }
 
-    /// A workflow id that nobody else has.
+    /// A unique workflow id.
     pub fn id(&self) -> String {
         unique(&self.prefix)
     }
@@ -98,7 +98,7 @@ impl Client {
         Ok(mark)
     }
 
-    /// Creates an endpoint of which nobody else knows: a repetition that finds it has been acknowledged.
+    /// Creates an endpoint with a unique name. AlreadyExists means that an earlier attempt succeeded.
     pub async fn create_endpoint(&self, request: &CreateNexusEndpointRequest) -> Result<()> {
         let first = self.node.fetch_add(1, Ordering::Relaxed);
         let create = async |node| {
@@ -108,12 +108,12 @@ impl Client {
                 answer => answer,
             }
         };
-        let answer = self.api.persist_at(first, Instant::now() + PERSIST, create).await;
+        let answer = self.api.retry_at(first, Instant::now() + RETRY_TIMEOUT, create).await;
         self.acknowledged("the creation of an endpoint", answer).map(|_| ())
     }
 
-    /// Repeats a call, on one node after the other, until it is acknowledged. A rejection is a fault: nothing
-    /// in the mix asks for what may be rejected, and a repetition is answered as the first call was.
+    /// Retries a call on each node in turn until it is acknowledged. A rejection fails the test: these calls are valid
+    /// and idempotent.
     pub async fn write<M, T, F, Called>(&self, what: &str, message: &M, call: F) -> Result<T>
     where
         M: Clone,
@@ -123,7 +123,7 @@ impl Client {
         self.acknowledged(what, self.call(message, call).await)
     }
 
-    /// The same for what may be rejected.
+    /// Like [`Client::write`], for a call that may be rejected.
     pub async fn call<M, T, F, Called>(&self, message: &M, call: F) -> Answer<T>
     where
         M: Clone,
@@ -132,12 +132,12 @@ impl Client {
     {
         let first = self.node.fetch_add(1, Ordering::Relaxed);
         let call = |client| call(client, with_deadline(message.clone(), CALL_TIMEOUT));
-        self.api.persist(first, Instant::now() + PERSIST, call).await
+        self.api.retry(first, Instant::now() + RETRY_TIMEOUT, call).await
     }
 
     /// The history of a run, or of the current one.
     pub async fn history(&self, workflow_id: &str, run_id: &str) -> Result<Vec<HistoryEvent>> {
-        let deadline = Instant::now() + PERSIST;
+        let deadline = Instant::now() + RETRY_TIMEOUT;
         loop {
             let node = self.node.fetch_add(1, Ordering::Relaxed);
             match api::history(self.api.node(node), workflow_id, run_id).await {

@@ -1,4 +1,4 @@
-//! Signals from one workflow to another: each arrives once, and the sender learns that it did.
+//! Signals between workflows. Each arrives once, and the sender records its delivery.
 
 #![allow(deprecated, reason = "workers still name the namespace")]
 
@@ -14,7 +14,7 @@ use futures::future::BoxFuture;
 
 use super::{
     client::Client,
-    feature::{Expected, Feature, Told},
+    feature::{Expected, Feature, WorkflowState},
 };
 use crate::{
     api::{execution, payloads},
@@ -23,7 +23,7 @@ use crate::{
 };
 
 const SENDER: &str = "sender";
-/// Adds up so many signals.
+/// The workflow type that sums a given number of signals.
 pub(super) const COLLECTOR: &str = "collector";
 
 pub(super) struct External;
@@ -37,8 +37,8 @@ impl Feature for External {
         &[SENDER, COLLECTOR]
     }
 
-    fn decide(&self, told: &Told<'_>) -> Vec<Command> {
-        if told.workflow_type == SENDER { send(told) } else { collect(told) }
+    fn decide(&self, workflow: &WorkflowState<'_>) -> Vec<Command> {
+        if workflow.workflow_type == SENDER { send(workflow) } else { collect(workflow) }
     }
 
     fn round<'a>(&'a self, client: &'a Client, rng: &'a mut Rng) -> BoxFuture<'a, Result<Vec<Expected>>> {
@@ -53,9 +53,9 @@ impl Feature for External {
     }
 }
 
-/// The input is how many signals will come.
-fn collect(told: &Told<'_>) -> Vec<Command> {
-    let (wanted, got) = (told.numbers(), told.signals());
+/// The input is the number of signals to expect.
+fn collect(workflow: &WorkflowState<'_>) -> Vec<Command> {
+    let (wanted, got) = (workflow.numbers(), workflow.signals());
     if wanted.first().is_some_and(|wanted| got.len() as u64 >= *wanted) {
         vec![complete(got.iter().sum())]
     } else {
@@ -63,11 +63,12 @@ fn collect(told: &Told<'_>) -> Vec<Command> {
     }
 }
 
-/// The input is to whom, and how many.
-fn send(told: &Told<'_>) -> Vec<Command> {
-    let Some((collector, count)) = told.input.split_once(' ') else { return Vec::new() };
+/// The input is the target workflow and the number of signals.
+fn send(workflow: &WorkflowState<'_>) -> Vec<Command> {
+    let Some((collector, count)) = workflow.input.split_once(' ') else { return Vec::new() };
     let count: u64 = count.parse().unwrap_or_default();
-    let number_of = |which: fn(&HistoryEvent) -> bool| told.events.iter().filter(|e| which(e)).count() as u64;
+    let number_of =
+        |which: fn(&HistoryEvent) -> bool| workflow.events.iter().filter(|e| which(e)).count() as u64;
     if number_of(is_initiated) == 0 {
         return (0..count).map(|index| signal(collector, signal_value(index))).collect();
     }

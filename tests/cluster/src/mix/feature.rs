@@ -1,4 +1,4 @@
-//! What a feature of the mix has to say.
+//! The interface of a feature of the mixed workload.
 
 use anyhow::Result;
 use everlog_proto::api::{
@@ -15,51 +15,51 @@ use crate::{
     unique::Rng,
 };
 
-/// One file, one subject.
+/// One feature's workflows and client.
 pub trait Feature: Sync {
     fn name(&self) -> &'static str;
 
-    /// How many clients play rounds at a time.
+    /// Number of clients that run rounds concurrently.
     fn clients(&self) -> usize {
         2
     }
 
-    /// The types of its workflows. None: it starts those of others, or does without.
+    /// Its workflow types. Empty if it uses those of other features, or none.
     fn types(&self) -> &'static [&'static str] {
         &[]
     }
 
-    /// The commands that follow from a history; the same ones on every worker and in every attempt.
-    fn decide(&self, _: &Told<'_>) -> Vec<Command> {
+    /// The commands for a history. Must be deterministic.
+    fn decide(&self, _: &WorkflowState<'_>) -> Vec<Command> {
         Vec::new()
     }
 
-    /// The same for a feature whose tasks bring messages as well.
-    fn answer(&self, told: &Told<'_>, _: &[Message]) -> Answer {
-        Answer { commands: self.decide(told), ..Answer::default() }
+    /// Like [`Feature::decide`], for a feature whose tasks also carry protocol messages.
+    fn answer(&self, workflow: &WorkflowState<'_>, _: &[Message]) -> Answer {
+        Answer { commands: self.decide(workflow), ..Answer::default() }
     }
 
-    /// Plays one round, and tells what must have become of it in the end.
+    /// Runs one round and returns the expected outcomes of its workflows.
     fn round<'a>(&'a self, client: &'a Client, rng: &'a mut Rng) -> BoxFuture<'a, Result<Vec<Expected>>>;
 }
 
-/// A workflow, and what was known of it beforehand.
+/// A workflow's expected outcome.
 #[derive(Clone, Debug)]
 pub struct Expected {
     pub workflow_id: String,
-    /// How its last run ends.
+    /// How its last run closes.
     pub end: End,
-    /// Marks of the signals that were acknowledged: each is in its history once.
+    /// Marks of the acknowledged signals. Each must be in the history once.
     pub signals: Vec<String>,
-    /// What was made of its runs, one after the other.
+    /// Its resets, in order.
     pub resets: Vec<Reset>,
-    /// The builds of the workers that complete its workflow tasks, in this order. None: any.
+    /// The build ids that must complete its workflow tasks, in order. Empty allows any.
     pub builds: Vec<String>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum End {
-    /// With this number.
+    /// With this result.
     Completed(u64),
     Canceled,
     Terminated,
@@ -70,14 +70,14 @@ pub enum End {
 pub struct Reset {
     /// The run whose first events were kept.
     pub base: String,
-    /// So many were.
+    /// The number of events kept.
     pub kept: usize,
-    /// The run that the reset made.
+    /// The run that the reset created.
     pub made: String,
 }
 
 impl Expected {
-    /// One that completes with this number.
+    /// A workflow that completes with this result.
     pub fn new(workflow_id: &str, result: u64) -> Self {
         Self::ending(workflow_id, End::Completed(result))
     }
@@ -93,19 +93,19 @@ impl Expected {
     }
 }
 
-/// What a history tells.
+/// A workflow's history, with the attributes of its start event.
 #[derive(Debug)]
-pub struct Told<'a> {
+pub struct WorkflowState<'a> {
     pub workflow_id: &'a str,
     pub workflow_type: &'a str,
-    /// The queue that it was started on.
+    /// The task queue that it was started on.
     pub queue: &'a str,
-    /// The words of the workflow's input.
+    /// The workflow's input text.
     pub input: String,
     pub events: &'a [HistoryEvent],
 }
 
-impl<'a> Told<'a> {
+impl<'a> WorkflowState<'a> {
     pub fn of(workflow_id: &'a str, events: &'a [HistoryEvent]) -> Option<Self> {
         let Some(Attributes::WorkflowExecutionStartedEventAttributes(started)) = &events.first()?.attributes
         else {
@@ -120,12 +120,12 @@ impl<'a> Told<'a> {
         })
     }
 
-    /// The numbers of the input, which is words of digits.
+    /// The whitespace-separated numbers in the input.
     pub fn numbers(&self) -> Vec<u64> {
         self.input.split_whitespace().filter_map(|word| word.parse().ok()).collect()
     }
 
-    /// The numbers that signals have brought, in their order.
+    /// The values of the signals received, in order.
     pub fn signals(&self) -> Vec<u64> {
         let of = |event: &HistoryEvent| match &event.attributes {
             Some(Attributes::WorkflowExecutionSignaledEventAttributes(it)) => Some(number(it.input.as_ref())),

@@ -1,4 +1,4 @@
-//! Nexus operations: a caller's operations become workflows elsewhere, whose results come back by callback, once.
+//! Nexus operations backed by workflows, whose results are delivered once by callback.
 
 use std::collections::BTreeMap;
 
@@ -22,7 +22,7 @@ use futures::future::BoxFuture;
 use super::{
     QUEUE,
     client::{Client, WORKFLOW_TASK_TIMEOUT, queue},
-    feature::{Expected, Feature, Told},
+    feature::{Expected, Feature, WorkflowState},
     steps,
 };
 use crate::{
@@ -33,7 +33,7 @@ use crate::{
 };
 
 const TYPE: &str = "caller";
-/// An operation of this name is answered at once; any other becomes a workflow.
+/// An operation of this name is synchronous; any other starts a workflow.
 const AT_ONCE: &str = "at-once";
 
 pub(super) struct Nexus;
@@ -47,12 +47,12 @@ impl Feature for Nexus {
         &[TYPE]
     }
 
-    /// The input is the endpoint, and the programs of the operations behind commas.
-    fn decide(&self, told: &Told<'_>) -> Vec<Command> {
-        let Some((endpoint, programs)) = told.input.split_once(',') else { return Vec::new() };
+    /// The input is the endpoint and one program per operation, separated by commas.
+    fn decide(&self, workflow: &WorkflowState<'_>) -> Vec<Command> {
+        let Some((endpoint, programs)) = workflow.input.split_once(',') else { return Vec::new() };
         let programs: Vec<&str> = programs.split(',').collect();
         let (mut scheduled, mut results) = (0, BTreeMap::new());
-        for event in told.events {
+        for event in workflow.events {
             match &event.attributes {
                 Some(Attributes::NexusOperationScheduledEventAttributes(_)) => scheduled += 1,
                 Some(Attributes::NexusOperationCompletedEventAttributes(it)) => {
@@ -81,7 +81,7 @@ impl Feature for Nexus {
     }
 }
 
-/// Answers a start of an operation. A repetition finds the workflow of the first: both have the request id.
+/// Handles the start of an operation. Idempotent: the workflow id is derived from the request id.
 pub(super) async fn handle(handler: NexusHandler, start: StartOperationRequest) -> Option<Response> {
     let input = Payloads { payloads: start.payload.into_iter().collect() };
     let program: Program = text(Some(&input))?.parse().ok()?;
@@ -123,7 +123,7 @@ pub(super) async fn handle(handler: NexusHandler, start: StartOperationRequest) 
 }
 
 fn schedule(endpoint: &str, program: &str) -> Command {
-    // What waits for nothing can be answered at once.
+    // A program without timers runs as a synchronous operation.
     let operation = if program.contains('t') { "later" } else { AT_ONCE };
     command(
         CommandType::ScheduleNexusOperation,

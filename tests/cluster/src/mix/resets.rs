@@ -1,5 +1,5 @@
-//! Runs that are reset while signals and updates come in: the last run comes to what was computed beforehand, and
-//! what had been done before the point is not done again.
+//! Runs that are reset while signals and updates arrive. The last run has the expected result, and work completed
+//! before the reset point is not repeated.
 
 use std::time::{Duration, Instant};
 
@@ -13,8 +13,8 @@ use futures::future::BoxFuture;
 
 use super::{
     QUEUE,
-    client::{Client, PERSIST},
-    feature::{Answer, Expected, Feature, Reset, Told},
+    client::{Client, RETRY_TIMEOUT},
+    feature::{Answer, Expected, Feature, Reset, WorkflowState},
     updates,
 };
 use crate::{
@@ -24,7 +24,7 @@ use crate::{
 };
 
 const TYPE: &str = "rewound";
-const LOOK_EVERY: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 pub(super) struct Resets;
 
@@ -37,14 +37,14 @@ impl Feature for Resets {
         &[TYPE]
     }
 
-    /// The input is how many updates will be taken, and a program.
-    fn answer(&self, told: &Told<'_>, messages: &[Message]) -> Answer {
-        let (mut answer, taken) = updates::take(told, messages);
-        let Some((updates, program)) = told.input.split_once(' ') else { return answer };
+    /// The input is the number of updates to accept, and a program.
+    fn answer(&self, workflow: &WorkflowState<'_>, messages: &[Message]) -> Answer {
+        let (mut answer, taken) = updates::take(workflow, messages);
+        let Some((updates, program)) = workflow.input.split_once(' ') else { return answer };
         let (Ok(updates), Ok(program)) = (updates.parse::<usize>(), program.parse::<Program>()) else {
             return answer;
         };
-        match program.advance(told.events, QUEUE) {
+        match program.advance(workflow.events, QUEUE) {
             Progress::Next(commands) => answer.commands.extend(commands),
             Progress::Done(sum) if taken.len() >= updates => {
                 answer.commands.push(complete(sum + taken.values().sum::<u64>()));
@@ -72,7 +72,7 @@ impl Feature for Resets {
     }
 }
 
-/// When a reset is made, and which of the workflow tasks it goes back to.
+/// The delay before a reset, and the workflow task that it resets to.
 struct Planned {
     after: Duration,
     task: usize,
@@ -99,7 +99,7 @@ async fn send_updates(client: &Client, id: &str, count: u64) -> Result<()> {
     Ok(())
 }
 
-/// Resets the first run, then the run that came of it, and so on.
+/// Resets the first run, then the run that this created, and so on.
 async fn make(client: &Client, id: &str, first: String, plan: &[Planned]) -> Result<Vec<Reset>> {
     let mut resets = Vec::new();
     let mut base = first;
@@ -113,9 +113,9 @@ async fn make(client: &Client, id: &str, first: String, plan: &[Planned]) -> Res
     Ok(resets)
 }
 
-/// The end of one of the workflow tasks that a run has completed, as soon as it has completed one.
+/// Waits until the run has completed a workflow task, and picks one such event as a reset point.
 pub(super) async fn point(client: &Client, id: &str, run_id: &str, pick: usize) -> Result<i64> {
-    let deadline = Instant::now() + PERSIST;
+    let deadline = Instant::now() + RETRY_TIMEOUT;
     loop {
         let events = client.history(id, run_id).await?;
         let points: Vec<i64> = events.iter().filter(|e| is_point(e)).map(|e| e.event_id).collect();
@@ -123,7 +123,7 @@ pub(super) async fn point(client: &Client, id: &str, run_id: &str, pick: usize) 
             return Ok(points[pick % points.len()]);
         }
         ensure!(Instant::now() < deadline, "{id}: no workflow task of {run_id} is completed");
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -131,8 +131,8 @@ fn is_point(event: &HistoryEvent) -> bool {
     matches!(event.attributes, Some(Attributes::WorkflowTaskCompletedEventAttributes(_)))
 }
 
-/// Asks until it is answered, and a cluster once more: the run that came of it stays the same. A lone server may
-/// be the real one, which takes a repetition for another reset.
+/// Resets a run. On a cluster it repeats the request to check idempotence. A single server may be Temporal, which
+/// treats a repeated request as another reset.
 async fn reset(client: &Client, id: &str, base: &str, point: i64) -> Result<String> {
     let request = ResetWorkflowExecutionRequest {
         namespace: NAMESPACE.into(),

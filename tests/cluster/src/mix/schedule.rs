@@ -1,4 +1,4 @@
-//! A schedule with so many actions left: each is taken once, whoever leads.
+//! A schedule with a limited number of actions. Each is taken once, even across leader changes.
 
 use std::time::{Duration, Instant};
 
@@ -16,7 +16,7 @@ use everlog_proto::api::{
 use futures::future::BoxFuture;
 
 use super::{
-    client::{Client, PERSIST, WORKFLOW_TASK_TIMEOUT, queue},
+    client::{Client, RETRY_TIMEOUT, WORKFLOW_TASK_TIMEOUT, queue},
     feature::{Expected, Feature},
     steps,
 };
@@ -27,8 +27,8 @@ use crate::{
 };
 
 const EVERY: Duration = Duration::from_secs(1);
-const LOOK_EVERY: Duration = Duration::from_millis(200);
-/// For seeing that nothing more is done.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// Extra wait to verify that no further action is taken.
 const LONGER: Duration = Duration::from_millis(1_500);
 
 pub(super) struct Schedule;
@@ -44,10 +44,10 @@ impl Feature for Schedule {
             let actions = 1 + rng.below(3) as i64;
             let id = client.id();
             create(client, &id, &program, actions).await?;
-            let deadline = Instant::now() + PERSIST;
+            let deadline = Instant::now() + RETRY_TIMEOUT;
             while describe(client, &id).await?.action_count < actions {
                 ensure!(Instant::now() < deadline, "the schedule {id} has not taken {actions} actions");
-                tokio::time::sleep(LOOK_EVERY).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
             tokio::time::sleep(LONGER).await;
             let info = describe(client, &id).await?;
@@ -55,7 +55,7 @@ impl Feature for Schedule {
             let started = info.recent_actions.into_iter().filter_map(|it| it.start_workflow_result);
             let expected: Vec<Expected> =
                 started.map(|it| Expected::new(&it.workflow_id, program.result())).collect();
-            ensure!(expected.len() as i64 == actions, "{id}: {} are told of", expected.len());
+            ensure!(expected.len() as i64 == actions, "{id}: {} recent actions are listed", expected.len());
             delete(client, &id).await?;
             Ok(expected)
         })
@@ -110,7 +110,7 @@ async fn describe(client: &Client, id: &str) -> Result<ScheduleInfo> {
     Ok(described.info.unwrap_or_default())
 }
 
-/// A deletion that is repeated finds nothing; that the first call did it is what matters.
+/// Deletes a schedule. Errors are ignored, because a retry of a successful deletion gets NotFound.
 async fn delete(client: &Client, id: &str) -> Result<()> {
     let request =
         DeleteScheduleRequest { namespace: NAMESPACE.into(), schedule_id: id.into(), ..Default::default() };

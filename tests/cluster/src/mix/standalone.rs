@@ -1,4 +1,4 @@
-//! Activities without a workflow: each is done, and everybody who asks is told the same of it.
+//! Standalone activities. Each completes, and every poll returns the same outcome.
 
 use std::time::{Duration, Instant};
 
@@ -11,7 +11,7 @@ use everlog_proto::api::{
 use futures::future::BoxFuture;
 
 use super::{
-    client::{Client, PERSIST, queue},
+    client::{Client, RETRY_TIMEOUT, queue},
     feature::{Expected, Feature},
 };
 use crate::{
@@ -67,14 +67,14 @@ async fn start(client: &Client, id: &str) -> Result<()> {
     Ok(())
 }
 
-/// The number that an activity came to, and the mark of the attempt that brought it.
+/// The activity's result, and the mark of the attempt that produced it.
 async fn outcome(client: &Client, id: &str) -> Result<(u64, String)> {
     let request = PollActivityExecutionRequest {
         namespace: NAMESPACE.into(),
         activity_id: id.into(),
         ..Default::default()
     };
-    let deadline = Instant::now() + PERSIST;
+    let deadline = Instant::now() + RETRY_TIMEOUT;
     loop {
         let polled = client
             .write("a poll of an activity", &request, |mut client, request| async move {

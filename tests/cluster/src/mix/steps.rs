@@ -7,14 +7,14 @@ use futures::future::BoxFuture;
 use super::{
     QUEUE,
     client::Client,
-    feature::{Expected, Feature, Told},
+    feature::{Expected, Feature, WorkflowState},
 };
 use crate::{
     program::{Program, signal_value},
     unique::Rng,
 };
 
-/// Workflows of this type run the program that is their input; others start them as well.
+/// Workflows of this type run the program in their input. Other features start them too.
 pub(super) const TYPE: &str = "steps";
 
 pub(super) struct Steps;
@@ -28,10 +28,11 @@ impl Feature for Steps {
         &[TYPE]
     }
 
-    fn decide(&self, told: &Told<'_>) -> Vec<Command> {
-        told.input
+    fn decide(&self, workflow: &WorkflowState<'_>) -> Vec<Command> {
+        workflow
+            .input
             .parse::<Program>()
-            .map_or_else(|_| Vec::new(), |program| program.decide(told.events, QUEUE))
+            .map_or_else(|_| Vec::new(), |program| program.decide(workflow.events, QUEUE))
     }
 
     fn round<'a>(&'a self, client: &'a Client, rng: &'a mut Rng) -> BoxFuture<'a, Result<Vec<Expected>>> {

@@ -1,4 +1,4 @@
-//! Updates: each that was answered has changed its workflow once, whoever led meanwhile; a rejected one not at all.
+//! Updates. A completed update takes effect once, even across leader changes; a rejected one has no effect.
 
 use std::{
     collections::BTreeMap,
@@ -19,8 +19,8 @@ use prost::Message as _;
 use tonic::{Response, Status};
 
 use super::{
-    client::{Client, PERSIST},
-    feature::{Answer, Expected, Feature, Told},
+    client::{Client, RETRY_TIMEOUT},
+    feature::{Answer, Expected, Feature, WorkflowState},
 };
 use crate::{
     api::{self, Answer as ApiAnswer, NAMESPACE, execution, number, payloads},
@@ -30,10 +30,10 @@ use crate::{
 };
 
 const TYPE: &str = "ledger";
-/// The worker rejects updates of this name, and takes all others.
+/// The worker rejects updates of this name, and accepts all others.
 const UNWANTED: &str = "unwanted";
 const UNWANTED_ONE_IN: u64 = 4;
-/// What an update is answered with, so that the answer to another one would be seen.
+/// An update's result is its argument times this, which exposes a result delivered to the wrong caller.
 const ANSWER_FACTOR: u64 = 2;
 const ASK_AGAIN_AFTER: Duration = Duration::from_millis(50);
 
@@ -48,10 +48,10 @@ impl Feature for Updates {
         &[TYPE]
     }
 
-    /// The input is how many updates will be taken.
-    fn answer(&self, told: &Told<'_>, messages: &[Message]) -> Answer {
-        let (mut answer, taken) = take(told, messages);
-        if told.numbers().first().is_some_and(|wanted| taken.len() as u64 >= *wanted) {
+    /// The input is the number of updates to accept.
+    fn answer(&self, workflow: &WorkflowState<'_>, messages: &[Message]) -> Answer {
+        let (mut answer, taken) = take(workflow, messages);
+        if workflow.numbers().first().is_some_and(|wanted| taken.len() as u64 >= *wanted) {
             answer.commands.push(complete(taken.values().sum()));
         }
         answer
@@ -83,39 +83,39 @@ impl Feature for Updates {
     }
 }
 
-/// The answers to the updates that a task brings, and the values of all that were taken so far, by update id.
-pub(super) fn take(told: &Told<'_>, messages: &[Message]) -> (Answer, BTreeMap<String, u64>) {
-    let (admitted, mut taken) = history(told);
+/// The responses to a task's updates, and the values of all updates accepted so far, by update id.
+pub(super) fn take(workflow: &WorkflowState<'_>, messages: &[Message]) -> (Answer, BTreeMap<String, u64>) {
+    let (admitted, mut taken) = history(workflow);
     let mut answer = Answer::default();
     for (id, name, value) in messages.iter().filter_map(request_of).chain(admitted) {
-        // An update that is in the history was answered then.
+        // An update that is accepted in the history already has its response.
         if taken.contains_key(&id) {
             continue;
         }
-        let said = if name == UNWANTED {
+        let replies = if name == UNWANTED {
             vec![rejection(&id, UNWANTED)]
         } else {
             taken.insert(id.clone(), value);
             vec![acceptance(&id), response(&id, value * ANSWER_FACTOR)]
         };
-        answer.commands.extend(said.iter().map(in_this_place));
-        answer.messages.extend(said);
+        answer.commands.extend(replies.iter().map(message_command));
+        answer.messages.extend(replies);
     }
     (answer, taken)
 }
 
-/// What the history tells of updates: id, name and value of those that a reset has applied again, which no message
-/// brings, and the values of those that were taken.
-fn history(told: &Told<'_>) -> (Vec<(String, String, u64)>, BTreeMap<String, u64>) {
+/// The updates in the history: id, name and value of those reapplied by a reset, which arrive without a message, and
+/// the values of the accepted ones.
+fn history(workflow: &WorkflowState<'_>) -> (Vec<(String, String, u64)>, BTreeMap<String, u64>) {
     let (mut admitted, mut accepted) = (Vec::new(), BTreeMap::new());
-    for event in told.events {
+    for event in workflow.events {
         match &event.attributes {
             Some(Attributes::WorkflowExecutionUpdateAdmittedEventAttributes(it)) => {
                 admitted.extend(it.request.clone().and_then(parts_of));
             }
             Some(Attributes::WorkflowExecutionUpdateAcceptedEventAttributes(it)) => {
                 let id = &it.protocol_instance_id;
-                // The request of one that was applied again is only there.
+                // The request of a reapplied update is only in its Admitted event.
                 let again = admitted.iter().find(|(admitted, ..)| admitted == id).map(|(_, _, value)| *value);
                 let own = it.accepted_request.clone().and_then(parts_of).map(|(_, _, value)| value);
                 accepted.insert(id.clone(), own.or(again).unwrap_or_default());
@@ -126,41 +126,41 @@ fn history(told: &Told<'_>) -> (Vec<(String, String, u64)>, BTreeMap<String, u64
     (admitted, accepted)
 }
 
-/// Sends an update until it is answered.
+/// Retries an update until it has an outcome.
 async fn update(client: &Client, workflow_id: &str, name: &str, value: u64) -> Result<Outcome> {
     let request = request(workflow_id, name, value);
     loop {
         let answer = client.write("an update", &request, send).await?;
-        // Without an outcome the server has waited for as long as it may.
+        // A response without an outcome means that the server's long poll expired.
         if let Some(outcome) = answer.outcome {
             return Ok(outcome);
         }
     }
 }
 
-/// The same for a workflow that is reset meanwhile: a run that ends so fails the updates it has not answered, and
-/// the run that the reset makes is asked again.
+/// Like [`update`], for a workflow that is being reset. A reset fails the old run's pending updates, so they are
+/// retried on the new run.
 pub(super) async fn update_through_resets(client: &Client, workflow_id: &str, value: u64) -> Result<()> {
     let request = request(workflow_id, "add", value);
-    let deadline = Instant::now() + PERSIST;
+    let deadline = Instant::now() + RETRY_TIMEOUT;
     loop {
-        let said = match client.call(&request, send).await {
+        let replies = match client.call(&request, send).await {
             ApiAnswer::Done(answer) => match answer.outcome.and_then(|outcome| outcome.value) {
                 Some(Value::Success(result)) => {
                     let answer = number(Some(&result));
                     ensure!(answer == value * ANSWER_FACTOR, "{workflow_id}: {answer} answers {value}");
                     return Ok(());
                 }
-                said => format!("{said:?}"),
+                replies => format!("{replies:?}"),
             },
-            said => format!("{said:?}"),
+            replies => format!("{replies:?}"),
         };
-        ensure!(Instant::now() < deadline, "{workflow_id}: an update was answered with {said}");
+        ensure!(Instant::now() < deadline, "{workflow_id}: an update was answered with {replies}");
         tokio::time::sleep(ASK_AGAIN_AFTER).await;
     }
 }
 
-/// An update keeps its id, so a repetition gets the answer of the first.
+/// Builds an update request. Retries reuse its id, so they get the first attempt's outcome.
 fn request(workflow_id: &str, name: &str, value: u64) -> UpdateWorkflowExecutionRequest {
     UpdateWorkflowExecutionRequest {
         namespace: NAMESPACE.into(),
@@ -186,7 +186,7 @@ async fn send(
     client.update_workflow_execution(request).await
 }
 
-/// Id, name and value of the update that a message asks for.
+/// Id, name and value of the update that a message requests.
 fn request_of(message: &Message) -> Option<(String, String, u64)> {
     parts_of(Request::decode(message.body.as_ref()?.value.as_slice()).ok()?)
 }
@@ -196,8 +196,8 @@ fn parts_of(request: Request) -> Option<(String, String, u64)> {
     Some((request.meta?.update_id, input.name, number(input.args.as_ref())))
 }
 
-/// The command that puts a message among the others.
-fn in_this_place(message: &Message) -> Command {
+/// The command that orders a protocol message among the other commands.
+fn message_command(message: &Message) -> Command {
     command(
         CommandType::ProtocolMessage,
         CommandAttributes::ProtocolMessageCommandAttributes(ProtocolMessageCommandAttributes {

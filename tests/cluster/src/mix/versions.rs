@@ -1,5 +1,5 @@
-//! Versions of workers: pinned workflows end on the version that they began with, others move on with the current
-//! one, and a version that nobody is pinned to any more has drained.
+//! Worker versioning. Pinned workflows finish on their original version, auto-upgrade workflows move to the current
+//! one, and a version without pinned workflows drains.
 
 use std::time::{Duration, Instant};
 
@@ -20,8 +20,8 @@ use tonic::Code;
 
 use super::{
     answer,
-    client::{Client, PERSIST},
-    feature::{Answer, Expected, Feature, Told},
+    client::{Client, RETRY_TIMEOUT},
+    feature::{Answer, Expected, Feature, WorkflowState},
 };
 use crate::{
     api::{self, NAMESPACE},
@@ -35,9 +35,9 @@ const PINNED: &str = "pinned";
 const MOVING: &str = "moving";
 const OLD: &str = "1";
 const NEW: &str = "2";
-/// Of each version, at each node.
+/// Pollers per version and node.
 const POLLERS: usize = 1;
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Workflow tasks and activities.
 const QUEUES_OF_A_VERSION: usize = 2;
 
@@ -55,7 +55,7 @@ impl Feature for Versions {
         "versions"
     }
 
-    /// A round has many pollers of its own.
+    /// One client, because each round starts many pollers.
     fn clients(&self) -> usize {
         1
     }
@@ -64,17 +64,17 @@ impl Feature for Versions {
         &[PINNED, MOVING]
     }
 
-    fn answer(&self, told: &Told<'_>, _: &[Message]) -> Answer {
-        let Ok(program) = told.input.parse::<Program>() else { return Answer::default() };
-        let behavior = if told.workflow_type == PINNED {
+    fn answer(&self, workflow: &WorkflowState<'_>, _: &[Message]) -> Answer {
+        let Ok(program) = workflow.input.parse::<Program>() else { return Answer::default() };
+        let behavior = if workflow.workflow_type == PINNED {
             VersioningBehavior::Pinned
         } else {
             VersioningBehavior::AutoUpgrade
         };
-        Answer { commands: program.decide(told.events, told.queue), behavior, ..Answer::default() }
+        Answer { commands: program.decide(workflow.events, workflow.queue), behavior, ..Answer::default() }
     }
 
-    /// Each round has a deployment of its own, and a queue that is named like it.
+    /// Each round has its own deployment, and a task queue of the same name.
     fn round<'a>(&'a self, client: &'a Client, rng: &'a mut Rng) -> BoxFuture<'a, Result<Vec<Expected>>> {
         Box::pin(async move {
             let deployment = client.id();
@@ -88,7 +88,7 @@ impl Feature for Versions {
                 }
             }
             for workflow in &waiting {
-                workflow.rests(client).await?;
+                workflow.wait_blocked(client).await?;
             }
             let new = workers(client, &deployment, NEW);
             wait_polled(client, &deployment, NEW).await?;
@@ -104,12 +104,12 @@ impl Feature for Versions {
             }
             let mut expected = Vec::new();
             for workflow in young {
-                expected.push(workflow.goes_on(client, &[NEW]).await?);
+                expected.push(workflow.finish(client, &[NEW]).await?);
             }
             let (pinned, moving): (Vec<Waiting>, Vec<Waiting>) =
                 waiting.into_iter().partition(|workflow| workflow.workflow_type == PINNED);
             for workflow in moving {
-                expected.push(workflow.goes_on(client, &[OLD, NEW]).await?);
+                expected.push(workflow.finish(client, &[OLD, NEW]).await?);
             }
             if ramps {
                 set_current(client, &deployment, NEW).await?;
@@ -117,7 +117,7 @@ impl Feature for Versions {
             let drainage = drainage(client, &deployment).await?;
             ensure!(drainage == VersionDrainageStatus::Draining, "{deployment}: pinned, and {drainage:?}");
             for workflow in pinned {
-                expected.push(workflow.goes_on(client, &[OLD]).await?);
+                expected.push(workflow.finish(client, &[OLD]).await?);
             }
             wait_drained(client, &deployment).await?;
             for workflow in &expected {
@@ -140,13 +140,13 @@ impl Waiting {
         Ok(Self { workflow_type, id, program })
     }
 
-    /// Until it has done what it does before the signal.
-    async fn rests(&self, client: &Client) -> Result<()> {
+    /// Waits until the workflow is blocked on its signal.
+    async fn wait_blocked(&self, client: &Client) -> Result<()> {
         let first = match self.program.steps.first() {
             Some(Step::Activities(count)) => *count as usize,
             _ => 0,
         };
-        let deadline = Instant::now() + PERSIST;
+        let deadline = Instant::now() + RETRY_TIMEOUT;
         loop {
             let events = client.history(&self.id, "").await?;
             let done = events.iter().filter(|event| {
@@ -158,12 +158,12 @@ impl Waiting {
             {
                 return Ok(());
             }
-            ensure!(Instant::now() < deadline, "{} does not come to rest", self.id);
-            tokio::time::sleep(LOOK_EVERY).await;
+            ensure!(Instant::now() < deadline, "{} does not become idle", self.id);
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
-    async fn goes_on(self, client: &Client, builds: &[&str]) -> Result<Expected> {
+    async fn finish(self, client: &Client, builds: &[&str]) -> Result<Expected> {
         let signals = vec![client.signal(&self.id, signal_value(0)).await?];
         let builds = builds.iter().map(|build| (*build).to_owned()).collect();
         Ok(Expected { signals, builds, ..Expected::new(&self.id, self.program.result()) })
@@ -184,7 +184,7 @@ async fn set_current(client: &Client, deployment: &str, build: &str) -> Result<(
         namespace: NAMESPACE.into(),
         deployment_name: deployment.into(),
         build_id: build.into(),
-        // Who has polled is in the memory of a node that may have died.
+        // Pollers are tracked in the memory of a node that may have been killed.
         allow_no_pollers: true,
         ..Default::default()
     };
@@ -213,11 +213,11 @@ async fn set_ramping(client: &Client, deployment: &str, build: &str) -> Result<(
     wait_routed(client, deployment).await
 }
 
-/// Until all queues know of the change.
+/// Waits until the routing change has propagated to all task queues.
 async fn wait_routed(client: &Client, deployment: &str) -> Result<()> {
     let request =
         DescribeWorkerDeploymentRequest { namespace: NAMESPACE.into(), deployment_name: deployment.into() };
-    let deadline = Instant::now() + PERSIST;
+    let deadline = Instant::now() + RETRY_TIMEOUT;
     loop {
         let described = client
             .write("the description of a deployment", &request, |mut client, request| async move {
@@ -229,11 +229,11 @@ async fn wait_routed(client: &Client, deployment: &str) -> Result<()> {
             return Ok(());
         }
         ensure!(Instant::now() < deadline, "{deployment}: a change does not reach all queues");
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-/// What there is of a version; nothing before its workers have polled.
+/// Describes a version. The result is empty until its workers have polled.
 async fn version(client: &Client, deployment: &str, build: &str) -> Result<WorkerDeploymentVersionInfo> {
     let request = DescribeWorkerDeploymentVersionRequest {
         namespace: NAMESPACE.into(),
@@ -257,10 +257,10 @@ async fn version(client: &Client, deployment: &str, build: &str) -> Result<Worke
 }
 
 async fn wait_polled(client: &Client, deployment: &str, build: &str) -> Result<()> {
-    let deadline = Instant::now() + PERSIST;
+    let deadline = Instant::now() + RETRY_TIMEOUT;
     while version(client, deployment, build).await?.task_queue_infos.len() < QUEUES_OF_A_VERSION {
-        ensure!(Instant::now() < deadline, "{deployment}: nobody polls as {build}");
-        tokio::time::sleep(LOOK_EVERY).await;
+        ensure!(Instant::now() < deadline, "{deployment}: no worker polls as {build}");
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     Ok(())
 }
@@ -270,23 +270,23 @@ async fn drainage(client: &Client, deployment: &str) -> Result<VersionDrainageSt
 }
 
 async fn wait_drained(client: &Client, deployment: &str) -> Result<()> {
-    let deadline = Instant::now() + PERSIST;
+    let deadline = Instant::now() + RETRY_TIMEOUT;
     while drainage(client, deployment).await? != VersionDrainageStatus::Drained {
         ensure!(Instant::now() < deadline, "{deployment}: the old version does not drain");
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     Ok(())
 }
 
-/// The workers of its versions are needed until then.
+/// Waits until the workflow has closed. Its version's workers must run until then.
 async fn wait_closed(client: &Client, id: &str) -> Result<()> {
-    let deadline = Instant::now() + PERSIST;
+    let deadline = Instant::now() + RETRY_TIMEOUT;
     loop {
         let events = client.history(id, "").await?;
         if crate::history::Run::new(id, "", &events).is_closed() {
             return Ok(());
         }
         ensure!(Instant::now() < deadline, "{id} does not end");
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

@@ -1,4 +1,4 @@
-//! A cluster is lost, and comes back from a backup or from a survivor.
+//! Disaster recovery: a lost cluster is restored from a backup or from a surviving node.
 
 use std::{
     fs,
@@ -16,7 +16,7 @@ use everlog_cluster_tests::{
         Cluster,
         admin::{self, back_up, everlog, grow, rejected, restore},
     },
-    mix::{Mix, SETTINGS, client::Client, verdict::list},
+    mix::{Mix, SETTINGS, checker::list, client::Client},
 };
 use tokio::{task::JoinSet, time::sleep};
 
@@ -25,7 +25,7 @@ const BACKUPS: usize = 3;
 const A_WHILE: Duration = Duration::from_secs(1);
 const TIMEOUT: Duration = Duration::from_secs(90);
 
-/// Starts workflows one after the other, all over the shards: each is the cause of the next one.
+/// Starts workflows sequentially across the shards, so that each start happens before the next.
 async fn chain(api: Api, number: usize, acknowledged: Arc<AtomicUsize>) -> Result<()> {
     let client = Client::new(api, "chain", number);
     loop {
@@ -35,7 +35,8 @@ async fn chain(api: Api, number: usize, acknowledged: Arc<AtomicUsize>) -> Resul
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_backup_under_load_has_no_effect_without_its_cause() -> Result<()> {
+#[ignore = "slow: run by `cargo x cluster`"]
+async fn a_backup_under_load_is_causally_consistent() -> Result<()> {
     let mut cluster = Cluster::start_with(&["raft.shards=8"]).await?;
     // No node has all shards.
     admin::add(&mut cluster, "four")?;
@@ -50,9 +51,9 @@ async fn a_backup_under_load_has_no_effect_without_its_cause() -> Result<()> {
         sleep(A_WHILE).await;
         let before = acknowledged.each_ref().map(|count| count.load(Ordering::SeqCst));
         let dir = cluster.node(1).dir.join("backups");
-        let said = back_up(&cluster, through, &dir).await?;
-        ensure!(said.contains("further entries") == (through > 1), "{said}");
-        backups.push((dir.join(said.split(' ').next().unwrap_or_default()), before));
+        let output = back_up(&cluster, through, &dir).await?;
+        ensure!(output.contains("log entries") == (through > 1), "{output}");
+        backups.push((dir.join(output.split(' ').next().unwrap_or_default()), before));
     }
     ensure!(chains.try_join_next().is_none(), "a client has given up");
     chains.shutdown().await;
@@ -72,7 +73,8 @@ async fn a_backup_under_load_has_no_effect_without_its_cause() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn all_features_go_on_from_a_backup() -> Result<()> {
+#[ignore = "slow: run by `cargo x cluster`"]
+async fn all_features_continue_from_a_backup() -> Result<()> {
     let mut cluster = Cluster::start_with(&SETTINGS).await?;
     let mix = Mix::start(&cluster.api()?);
     let dir = cluster.node(1).dir.join("backups");
@@ -91,7 +93,8 @@ async fn all_features_go_on_from_a_backup() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_survivor_goes_on_without_the_quorum() -> Result<()> {
+#[ignore = "slow: run by `cargo x cluster`"]
+async fn a_survivor_recovers_from_quorum_loss() -> Result<()> {
     let mut cluster = Cluster::start_with(&["raft.shards=4"]).await?;
     // From now on every acknowledged write is in the survivor's log, though it may not know that it is committed.
     cluster.node(3).kill();
@@ -103,7 +106,7 @@ async fn a_survivor_goes_on_without_the_quorum() -> Result<()> {
     let recover = ["cluster", "recover", &config, "--confirm"];
     rejected(everlog(&recover).await, "in use")?;
     cluster.node(1).kill();
-    rejected(everlog(&recover).await, "other nodes still run: 2")?;
+    rejected(everlog(&recover).await, "other nodes are still running: 2")?;
     cluster.node(2).kill();
     rejected(everlog(&recover[..3]).await, "nothing was changed")?;
     everlog(&recover).await?;
@@ -120,6 +123,7 @@ async fn a_survivor_goes_on_without_the_quorum() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: run by `cargo x cluster`"]
 async fn scheduled_backups_replace_older_ones() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let setting = format!("backup.target='{}'", dir.path().display());
@@ -134,14 +138,18 @@ async fn scheduled_backups_replace_older_ones() -> Result<()> {
     let (began, mut seen) = (Instant::now(), std::collections::BTreeSet::new());
     loop {
         let files = fs::read_dir(dir.path())?.flatten().map(|file| file.path());
-        let whole: Vec<_> = files.filter(|file| file.extension().is_some_and(|it| it == "backup")).collect();
-        seen.extend(whole.clone());
-        if seen.len() >= 5 && whole.len() == 2 && seen.iter().rev().take(2).all(|new| whole.contains(new)) {
+        let complete: Vec<_> =
+            files.filter(|file| file.extension().is_some_and(|it| it == "backup")).collect();
+        seen.extend(complete.clone());
+        if seen.len() >= 5
+            && complete.len() == 2
+            && seen.iter().rev().take(2).all(|new| complete.contains(new))
+        {
             break;
         }
         ensure!(
             began.elapsed() < TIMEOUT,
-            "{} backups were made, and these are there: {whole:?}",
+            "{} backups were made, and these are there: {complete:?}",
             seen.len()
         );
         sleep(A_WHILE / 10).await;

@@ -1,5 +1,5 @@
-//! A batch whose leader dies in the middle of it: what a list tells then is not what the batch began with, for the
-//! workflows that were done are closed, or have other runs. Each is done once all the same, and counted.
+//! A batch operation whose leader is killed midway. The new leader's query returns a different set, because processed
+//! workflows are closed or have new runs. Each workflow must still be processed and counted once.
 
 use std::time::{Duration, Instant};
 
@@ -25,14 +25,15 @@ use tonic::{Code, Response};
 
 const WORKFLOWS: usize = 8;
 const OPERATIONS_PER_SECOND: f32 = 8.0;
-/// Some of them are done by then, and some are not.
+/// By then some workflows are processed and some are not.
 const LEADER_DIES_AFTER: Duration = Duration::from_millis(450);
 const LIMIT: Duration = Duration::from_secs(60);
-const LOOK_EVERY: Duration = Duration::from_millis(100);
-/// The shard whose leader carries out batches.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// The shard whose leader runs batches.
 const SHARD: u64 = 0;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: run by `cargo x cluster`"]
 async fn the_leader_dies_in_the_middle() -> Result<()> {
     let mut cluster = Cluster::start().await?;
     let api = cluster.api()?;
@@ -46,17 +47,17 @@ async fn the_leader_dies_in_the_middle() -> Result<()> {
         members.push((id, run_id));
     }
     for (id, run_id) in &members {
-        wait_rests(&client, id, run_id).await?;
+        wait_blocked(&client, id, run_id).await?;
     }
     let options = ResetOptions { target: Some(Target::FirstWorkflowTask(())), ..Default::default() };
     let reset = BatchOperationReset { options: Some(options), ..Default::default() };
-    carry_out(&mut cluster, &client, &group, "reset", Operation::ResetOperation(reset)).await?;
+    run_batch(&mut cluster, &client, &group, "reset", Operation::ResetOperation(reset)).await?;
     for (id, run_id) in &members {
         let events = client.history(id, "").await?;
         ensure!(bases(&events) == [run_id.as_str()], "{id} began with {run_id}: {:?}", bases(&events));
     }
     let termination = BatchOperationTermination::default();
-    carry_out(&mut cluster, &client, &group, "end", Operation::TerminationOperation(termination)).await?;
+    run_batch(&mut cluster, &client, &group, "end", Operation::TerminationOperation(termination)).await?;
     for (id, _) in &members {
         let request = DescribeWorkflowExecutionRequest {
             namespace: NAMESPACE.into(),
@@ -74,8 +75,8 @@ async fn the_leader_dies_in_the_middle() -> Result<()> {
     cluster.passed()
 }
 
-/// Of those that run; the node that carries it out is killed meanwhile, and comes back.
-async fn carry_out(
+/// Runs a batch on the group's running workflows, and kills and restarts the node that runs it.
+async fn run_batch(
     cluster: &mut Cluster,
     client: &Client,
     group: &str,
@@ -101,7 +102,7 @@ async fn carry_out(
         })
         .await?;
     tokio::time::sleep(LEADER_DIES_AFTER).await;
-    let leader = *cluster.leaders().await.get(&SHARD).context("nobody leads the shard of batches")?;
+    let leader = *cluster.leaders().await.get(&SHARD).context("the shard that runs batches has no leader")?;
     cluster.node(leader).kill();
     let deadline = Instant::now() + LIMIT;
     let done = loop {
@@ -110,7 +111,7 @@ async fn carry_out(
             break described;
         }
         ensure!(Instant::now() < deadline, "{job_id} does not end: {described:?}");
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     };
     cluster.node(leader).start()?;
     cluster.wait_ready().await?;
@@ -129,7 +130,7 @@ async fn describe(client: &Client, job_id: &str) -> Result<DescribeBatchOperatio
         .await
 }
 
-/// The runs of which the resets of a history were made.
+/// The base runs of the resets in a history.
 fn bases(events: &[HistoryEvent]) -> Vec<&str> {
     fn base(event: &HistoryEvent) -> Option<&str> {
         match event.attributes.as_ref()? {
@@ -140,7 +141,7 @@ fn bases(events: &[HistoryEvent]) -> Vec<&str> {
     events.iter().filter_map(base).filter(|run_id| !run_id.is_empty()).collect()
 }
 
-async fn wait_rests(client: &Client, id: &str, run_id: &str) -> Result<()> {
+async fn wait_blocked(client: &Client, id: &str, run_id: &str) -> Result<()> {
     let deadline = Instant::now() + LIMIT;
     loop {
         let events = client.history(id, run_id).await?;
@@ -148,7 +149,7 @@ async fn wait_rests(client: &Client, id: &str, run_id: &str) -> Result<()> {
         if matches!(last, Some(Attributes::WorkflowTaskCompletedEventAttributes(_))) {
             return Ok(());
         }
-        ensure!(Instant::now() < deadline, "{id} does not come to rest");
-        tokio::time::sleep(LOOK_EVERY).await;
+        ensure!(Instant::now() < deadline, "{id} does not become idle");
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

@@ -1,4 +1,4 @@
-//! A member whose data is damaged or gone is filled again by the others, by itself.
+//! A member whose data is corrupt or missing is rebuilt automatically from the others.
 
 use std::{
     fs::{self, File},
@@ -16,14 +16,15 @@ use everlog_cluster_tests::{
     unique::unique,
 };
 
-const TIMEOUT: Duration = Duration::from_secs(20);
-/// Where a segment's records begin.
+const TIMEOUT: Duration = Duration::from_secs(60);
+/// Offset of the first record in a log segment.
 const RECORDS_FROM: u64 = 4096;
 
 type Damage = fn(&Path) -> Result<()>;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_damaged_member_is_filled_again() -> Result<()> {
+#[ignore = "slow: run by `cargo x cluster`"]
+async fn a_damaged_member_is_rebuilt() -> Result<()> {
     let kinds: [(&str, Damage); 6] = [
         ("the last write", |data| flip(&segment(data)?, |content| content.len() as u64 - 1)),
         ("the middle of the log", |data| flip(&segment(data)?, |_| RECORDS_FROM + 60)),
@@ -70,7 +71,7 @@ async fn write(cluster: &Cluster) -> Result<()> {
     let program: Program = "t1".parse().map_err(anyhow::Error::msg)?;
     for at in 0..4 * NODES {
         let started = load::start(&api, &recorder, at % NODES, &unique("damage"), &program, TIMEOUT).await;
-        started.context("the cluster takes no writes")?;
+        started.context("the cluster accepts no writes")?;
     }
     Ok(())
 }

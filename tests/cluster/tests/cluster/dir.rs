@@ -1,5 +1,5 @@
-//! A data directory belongs to one process and one node of one cluster. Anything else is rejected with a message
-//! and a code, and damages nothing.
+//! A data directory belongs to one process and one node of one cluster. Any other use fails with a message and a
+//! non-zero exit code, and damages nothing.
 
 use std::{
     fs::{self, Permissions},
@@ -17,15 +17,19 @@ use everlog_cluster_tests::{
     unique::unique,
 };
 
-const REJECTION_LIMIT: Duration = Duration::from_secs(20);
-const TIMEOUT: Duration = Duration::from_secs(20);
+const REJECTION_LIMIT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_second_process_is_rejected() -> Result<()> {
     let cluster = Cluster::start_with(&[]).await?;
     // Other ports, so that the directory is all they would share.
     let second = rejected(&cluster, 1, &["api", "peer", "metrics"])?;
-    ensure!(said(&second).contains("in use"), "the rejection does not say why: {}", said(&second));
+    ensure!(
+        stderr_of(&second).contains("in use"),
+        "the rejection does not give the reason: {}",
+        stderr_of(&second)
+    );
     accepts_writes(&cluster).await?;
     cluster.passed()
 }
@@ -39,9 +43,13 @@ async fn the_dir_of_another_node_is_rejected() -> Result<()> {
     cluster.node(2).kill();
     fs::rename(cluster.node(2).data_dir(), cluster.node(3).data_dir())?;
     let third = rejected(&cluster, 3, &[])?;
-    ensure!(said(&third).contains("node 2"), "the rejection does not say why: {}", said(&third));
+    ensure!(
+        stderr_of(&third).contains("node 2"),
+        "the rejection does not give the reason: {}",
+        stderr_of(&third)
+    );
 
-    // Each gets its own again, and all is as it was.
+    // With the directories swapped back, both nodes work again.
     fs::rename(cluster.node(3).data_dir(), cluster.node(2).data_dir())?;
     fs::rename(aside, cluster.node(3).data_dir())?;
     cluster.node(2).start()?;
@@ -70,6 +78,7 @@ async fn a_file_in_the_place_of_the_dir_is_rejected() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: run by `cargo x cluster`"]
 async fn the_dir_of_another_cluster_is_rejected() -> Result<()> {
     let (mut ours, mut theirs) = (Cluster::start_with(&[]).await?, Cluster::start_with(&[]).await?);
     ours.node(3).kill();
@@ -78,9 +87,13 @@ async fn the_dir_of_another_cluster_is_rejected() -> Result<()> {
     fs::rename(ours.node(3).data_dir(), &aside)?;
     fs::rename(theirs.node(3).data_dir(), ours.node(3).data_dir())?;
     let third = rejected(&ours, 3, &[])?;
-    ensure!(said(&third).contains("belongs to cluster"), "the rejection does not say why: {}", said(&third));
+    ensure!(
+        stderr_of(&third).contains("belongs to cluster"),
+        "the rejection does not give the reason: {}",
+        stderr_of(&third)
+    );
 
-    // Each gets its own again, and all is as it was.
+    // With the directories swapped back, both clusters work again.
     fs::rename(ours.node(3).data_dir(), theirs.node(3).data_dir())?;
     fs::rename(aside, ours.node(3).data_dir())?;
     for cluster in [&mut ours, &mut theirs] {
@@ -93,6 +106,7 @@ async fn the_dir_of_another_cluster_is_rejected() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: run by `cargo x cluster`"]
 async fn a_dir_that_can_not_be_read_is_rejected() -> Result<()> {
     let mut cluster = Cluster::start_with(&[]).await?;
     cluster.node(2).kill();
@@ -104,11 +118,11 @@ async fn a_dir_that_can_not_be_read_is_rejected() -> Result<()> {
         fs::set_permissions(&unreadable, before)?;
         let second = second?;
         ensure!(
-            said(&second).contains("Permission denied"),
-            "the rejection does not say why: {}",
-            said(&second)
+            stderr_of(&second).contains("Permission denied"),
+            "the rejection does not give the reason: {}",
+            stderr_of(&second)
         );
-        ensure!(!said(&second).contains("damaged"), "nothing is damaged: {}", said(&second));
+        ensure!(!stderr_of(&second).contains("damaged"), "nothing is damaged: {}", stderr_of(&second));
     }
     cluster.node(2).start()?;
     cluster.wait_ready().await?;
@@ -116,7 +130,7 @@ async fn a_dir_that_can_not_be_read_is_rejected() -> Result<()> {
     cluster.passed()
 }
 
-/// The server, without the right of the superuser to read what is forbidden.
+/// The server's command, without root's capability to bypass file permissions.
 fn bound_by_permissions() -> Result<Command> {
     if !rustix::process::geteuid().is_root() {
         return Ok(Command::new(binary()?));
@@ -126,8 +140,7 @@ fn bound_by_permissions() -> Result<Command> {
     Ok(command)
 }
 
-/// Runs a node's command, with free ports for the named sections, and expects it to end by itself with a
-/// failure and a message.
+/// Runs a node with free ports for the named sections, and expects it to exit with a failure.
 fn rejected(cluster: &Cluster, id: usize, other_ports: &[&str]) -> Result<Output> {
     let node = &cluster.nodes[id - 1];
     let mut command = bound_by_permissions()?;
@@ -141,18 +154,18 @@ fn rejected(cluster: &Cluster, id: usize, other_ports: &[&str]) -> Result<Output
     while child.try_wait()?.is_none() {
         if Instant::now() > deadline {
             child.kill()?;
-            bail!("it was not rejected: {}", said(&child.wait_with_output()?));
+            bail!("it was not rejected: {}", stderr_of(&child.wait_with_output()?));
         }
         std::thread::sleep(Duration::from_millis(50));
     }
     let output = child.wait_with_output()?;
-    println!("{}: {}", output.status, said(&output));
-    ensure!(output.status.code().is_some_and(|code| code != 0), "it ended with {}", output.status);
+    println!("{}: {}", output.status, stderr_of(&output));
+    ensure!(output.status.code().is_some_and(|code| code != 0), "it exited with {}", output.status);
     Ok(output)
 }
 
-/// What a process said, its last line first in mind: logs may come before.
-fn said(output: &Output) -> String {
+/// A process's standard error. Log lines may precede the error message.
+fn stderr_of(output: &Output) -> String {
     String::from_utf8_lossy(&output.stderr).trim().to_owned()
 }
 
@@ -162,7 +175,7 @@ async fn accepts_writes(cluster: &Cluster) -> Result<()> {
     for node in 0..NODES {
         load::start(&api, &recorder, node, &unique("after"), &program, TIMEOUT)
             .await
-            .context("the cluster takes no writes")?;
+            .context("the cluster accepts no writes")?;
     }
     Ok(())
 }

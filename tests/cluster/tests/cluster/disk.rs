@@ -1,5 +1,5 @@
-//! A full disk: the node says so and ends, the others go on, and when there is room again nothing is missing. Before
-//! all of them are full, no new work is taken.
+//! Full disks. The affected node reports the cause and exits, the others continue, and nothing is missing once space is
+//! freed. When all disks are nearly full, new work is rejected.
 
 use std::{
     process::{Command, ExitStatus, Stdio},
@@ -9,7 +9,7 @@ use std::{
 use anyhow::{Result, bail, ensure};
 use everlog_cluster_tests::{
     api::{Api, NAMESPACE},
-    cluster::{Cluster, SmallDisk, admin, binary, small_disk},
+    cluster::{Cluster, SmallDisk, admin, binary},
     scenario::Load,
     unique::unique,
 };
@@ -20,41 +20,43 @@ use everlog_proto::api::{
 };
 use tonic::{Code, Status};
 
-/// Small segments of the log, so that the disk is soon needed for a new one.
+/// Small log segments, so that a new one must soon be allocated.
 const SEGMENT: &str = "store.segment_bytes=1048576";
 const DISK_BYTES: u64 = 64 << 20;
 const SHARED_DISK_BYTES: u64 = 256 << 20;
-/// What is left when the load begins.
+/// Free space left after filling the disk.
 const LEFT_BYTES: u64 = 128 << 10;
-/// The node waits a while for room before it gives up, and the load needs some time to fill a segment.
-const FULL_LIMIT: Duration = Duration::from_secs(90);
-const REJECTION_LIMIT: Duration = Duration::from_secs(40);
+/// The node waits a while for free space before it exits, and the load needs time to fill a segment.
+const FULL_LIMIT: Duration = Duration::from_secs(240);
+const REJECTION_LIMIT: Duration = Duration::from_secs(120);
 const AFTER: Duration = Duration::from_secs(3);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs user namespaces: run by `cargo x cluster`"]
 async fn a_node_of_three() -> Result<()> {
-    let Some(disk) = disk(DISK_BYTES)? else { return Ok(()) };
+    let disk = SmallDisk::new(DISK_BYTES)?;
     let full = 3;
     let mut cluster = Cluster::start_on_disk(&[full], disk.path(), &[SEGMENT]).await?;
-    cluster.wait_spread().await?;
+    cluster.wait_balanced().await?;
     let load = Load::start(cluster.api()?);
     load.run(Duration::from_secs(2)).await;
     disk.fill(LEFT_BYTES)?;
     let filled = Instant::now();
-    let status = ended(&mut cluster, full).await?;
-    println!("{:.1} s after its disk was filled node {full} ended: {status}", filled.elapsed().as_secs_f64());
+    let status = exit_status(&mut cluster, full).await?;
+    println!(
+        "{:.1} s after its disk was filled node {full} exited: {status}",
+        filled.elapsed().as_secs_f64()
+    );
     println!("{}", cluster.node(full).log_tail());
-    ensure!(status.code().is_some_and(|code| code != 0), "it ended with {status}");
+    ensure!(status.code().is_some_and(|code| code != 0), "it exited with {status}");
     let log = cluster.node(full).log_tail();
-    ensure!(log.contains("no room is left on the disk"), "it does not say why");
+    ensure!(log.contains("no space is left on the disk"), "it does not give the reason");
     ensure!(!log.contains("damaged"), "nothing is damaged");
     let errors = std::fs::read_to_string(cluster.node(full).log_file())?.matches("ERROR").count();
     ensure!(errors <= 10, "one full disk wrote {errors} errors");
-    let before = load.recorder.operations().len();
-    load.run(AFTER).await;
-    ensure!(load.recorder.operations().len() > before, "the others do not go on");
+    load.acknowledge(20).await?;
 
-    disk.make_room()?;
+    disk.free_space()?;
     cluster.node(full).kill();
     cluster.node(full).start()?;
     cluster.wait_ready().await?;
@@ -63,10 +65,11 @@ async fn a_node_of_three() -> Result<()> {
     cluster.passed()
 }
 
-/// Nodes of one size are full at the same time. Before that, they take no new work.
+/// Equally sized disks fill up at the same time, so nodes must reject new work before that.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs user namespaces: run by `cargo x cluster`"]
 async fn all_nodes_that_are_nearly_full() -> Result<()> {
-    let Some(disk) = disk(SHARED_DISK_BYTES)? else { return Ok(()) };
+    let disk = SmallDisk::new(SHARED_DISK_BYTES)?;
     let mut cluster = Cluster::start_on_disk(&[1, 2, 3], disk.path(), &[SEGMENT]).await?;
     let api = cluster.api()?;
     let before = unique("before");
@@ -74,7 +77,7 @@ async fn all_nodes_that_are_nearly_full() -> Result<()> {
     disk.fill(SHARED_DISK_BYTES / 20)?;
     let rejected = until(async || start(&api, &unique("more")).await.err()).await?;
     ensure!(rejected.code() == Code::ResourceExhausted, "it is rejected with {rejected}");
-    ensure!(rejected.message().contains("nearly full"), "it does not say why: {rejected}");
+    ensure!(rejected.message().contains("nearly full"), "it does not give the reason: {rejected}");
     let status = admin::run(&cluster, &["status"]).await;
     admin::rejected(status, "new work is rejected")?;
     let terminate = TerminateWorkflowExecutionRequest {
@@ -84,7 +87,7 @@ async fn all_nodes_that_are_nearly_full() -> Result<()> {
     };
     api.node(0).terminate_workflow_execution(terminate).await?;
     cluster.wait_ready().await?;
-    disk.make_room()?;
+    disk.free_space()?;
     until(async || start(&api, &unique("after")).await.ok()).await?;
     cluster.passed()
 }
@@ -101,10 +104,10 @@ async fn start(api: &Api, workflow_id: &str) -> Result<(), Status> {
     api.node(0).start_workflow_execution(start).await.map(drop)
 }
 
-async fn until<T>(look: impl AsyncFn() -> Option<T>) -> Result<T> {
+async fn until<T>(probe: impl AsyncFn() -> Option<T>) -> Result<T> {
     let deadline = Instant::now() + REJECTION_LIMIT;
     loop {
-        if let Some(found) = look().await {
+        if let Some(found) = probe().await {
             return Ok(found);
         }
         ensure!(Instant::now() < deadline, "nothing changed for {REJECTION_LIMIT:?}");
@@ -113,8 +116,9 @@ async fn until<T>(look: impl AsyncFn() -> Option<T>) -> Result<T> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs user namespaces: run by `cargo x cluster`"]
 async fn a_node_that_starts_on_a_full_disk() -> Result<()> {
-    let Some(disk) = disk(DISK_BYTES)? else { return Ok(()) };
+    let disk = SmallDisk::new(DISK_BYTES)?;
     disk.fill(LEFT_BYTES)?;
     let mut child = Command::new(binary()?)
         .args(["server", "--bootstrap-expect", "1", "--data-dir"])
@@ -131,34 +135,30 @@ async fn a_node_that_starts_on_a_full_disk() -> Result<()> {
     while child.try_wait()?.is_none() {
         if Instant::now() > deadline {
             child.kill()?;
-            bail!("it goes on without room");
+            bail!("it keeps running on a full disk");
         }
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
     let output = child.wait_with_output()?;
-    let said = String::from_utf8_lossy(&output.stderr);
-    println!("{}: {said}", output.status);
-    ensure!(output.status.code().is_some_and(|code| code != 0), "it ended with {}", output.status);
-    ensure!(said.contains("No space left on device"), "it does not say why");
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    println!("{}: {stderr}", output.status);
+    ensure!(output.status.code().is_some_and(|code| code != 0), "it exited with {}", output.status);
+    ensure!(stderr.contains("No space left on device"), "it does not give the reason");
     Ok(())
 }
 
-fn disk(bytes: u64) -> Result<Option<SmallDisk>> {
-    let disk = SmallDisk::new(bytes)?;
-    if disk.is_none() {
-        println!("nothing was tested: this machine does not let us make a small disk ({})", small_disk::HOW);
-    }
-    Ok(disk)
-}
-
-/// How a node ended by itself.
-async fn ended(cluster: &mut Cluster, id: usize) -> Result<ExitStatus> {
+/// Waits for a node to exit and returns its status.
+async fn exit_status(cluster: &mut Cluster, id: usize) -> Result<ExitStatus> {
     let deadline = Instant::now() + FULL_LIMIT;
     loop {
         if let Some(status) = cluster.node(id).exited()? {
             return Ok(status);
         }
-        ensure!(Instant::now() < deadline, "node {id} goes on without room\n{}", cluster.node(id).log_tail());
+        ensure!(
+            Instant::now() < deadline,
+            "node {id} keeps running on a full disk\n{}",
+            cluster.node(id).log_tail()
+        );
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
 }

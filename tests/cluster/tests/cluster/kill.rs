@@ -11,18 +11,19 @@ use everlog_cluster_tests::{
 const BEFORE: Duration = Duration::from_secs(3);
 const DEAD: Duration = Duration::from_secs(4);
 const AFTER: Duration = Duration::from_secs(2);
-/// A goal that is printed and decides nothing: this may be a busy machine.
+/// Only printed, never asserted: the machine may be busy.
 const RESUME_GOAL: Duration = Duration::from_secs(3);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_leader_of_most_shards() -> Result<()> {
     let mut cluster = Cluster::start().await?;
     let load = Load::start(cluster.api()?);
-    load.run(BEFORE).await;
+    load.acknowledge(100).await?;
     let (leader, shards) = cluster.busiest_leader().await?;
     let killed = load.recorder.now();
     cluster.node(leader).kill();
     load.run(DEAD).await;
+    load.acknowledge(20).await?;
     let resumed = writes_resumed(&load.recorder.operations(), killed);
     println!(
         "node {leader}, leader of {shards} shards, was killed; all writes worked again after {:.2} s (goal {} s)",
@@ -37,6 +38,7 @@ async fn the_leader_of_most_shards() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: run by `cargo x cluster`"]
 async fn a_node_that_leads_nothing() -> Result<()> {
     // Leaders stay where the test puts them.
     let mut cluster = Cluster::start_with(&["raft.balance_ms=0"]).await?;
@@ -62,15 +64,16 @@ async fn a_node_that_leads_nothing() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: run by `cargo x cluster`"]
 async fn two_nodes_and_back() -> Result<()> {
     let mut cluster = Cluster::start().await?;
     let load = Load::start(cluster.api()?);
     load.run(BEFORE).await;
     cluster.node(1).kill();
-    // In the midst of the elections.
+    // During the elections.
     load.run(Duration::from_millis(100)).await;
     cluster.node(2).kill();
-    // No quorum: nothing may be acknowledged now, and what clients try stays unknown.
+    // No quorum: nothing may be acknowledged, and the outcomes of writes stay unknown.
     load.run(DEAD).await;
     let back = load.recorder.now();
     cluster.node(1).start()?;
@@ -85,6 +88,7 @@ async fn two_nodes_and_back() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: run by `cargo x cluster`"]
 async fn all_nodes_at_once_and_again() -> Result<()> {
     let mut cluster = Cluster::start().await?;
     let load = Load::start(cluster.api()?);
@@ -106,8 +110,9 @@ async fn all_nodes_at_once_and_again() -> Result<()> {
     cluster.passed()
 }
 
-/// One node after the other dies and returns, without a pause to recover in between.
+/// Each node in turn is killed and restarted, without waiting for the previous one to recover.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: run by `cargo x cluster`"]
 async fn one_after_the_other() -> Result<()> {
     let mut cluster = Cluster::start().await?;
     let load = Load::start(cluster.api()?);

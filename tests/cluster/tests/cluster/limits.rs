@@ -1,8 +1,7 @@
-//! Limits of what runs at once, while a leader is killed every three seconds: workers never see one too many, and
-//! no slot is lost.
+//! Concurrency limits while a leader is killed every three seconds: a limit is never exceeded, and no slot leaks.
 //!
-//! `EVERLOG_LIMITS_SECONDS=300 cargo x cluster never_one_too_many` is the long form, with a thousand workers. It also
-//! demands that nine in ten slots are in use.
+//! `EVERLOG_LIMITS_SECONDS=300 cargo x cluster limits_are_never_exceeded` is the long form, with a thousand workers. It
+//! also requires 90 % utilization of the slots.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -27,18 +26,18 @@ use everlog_proto::api::{
 use tokio::{task::JoinSet, time::sleep};
 
 const KILL_EVERY: Duration = Duration::from_secs(3);
-const AWAY: Duration = Duration::from_millis(500);
+const DOWNTIME: Duration = Duration::from_millis(500);
 const POLL_TIMEOUT: Duration = Duration::from_secs(20);
 const PAUSE: Duration = Duration::from_millis(50);
-/// For whatever has to succeed in the end.
+/// Timeout for everything that must eventually succeed.
 const TIMEOUT: Duration = Duration::from_secs(120);
-/// An attempt times out so long after its work: a task that is lost with its node keeps its slot until then.
+/// Added to the work's duration for an attempt's timeout. A task lost with its node holds its slot until then.
 const SPARE: Duration = Duration::from_secs(3);
 const LIMIT_ATTRIBUTE: &str = "EverlogConcurrencyLimit";
 const USE_MIN: f64 = 0.9;
 
 /// One limit, with its own queue, workers and work.
-struct Line {
+struct Case {
     api: Api,
     name: String,
     of_workflows: bool,
@@ -52,45 +51,46 @@ struct Line {
 struct Seen {
     started: usize,
     ended: BTreeSet<String>,
-    /// When workers first heard of each workflow.
+    /// When a worker first received a task of each workflow.
     begun: BTreeMap<String, Instant>,
-    /// Times in which something surely ran.
+    /// Intervals in which a workflow or attempt certainly held a slot.
     spans: Vec<(Instant, Instant)>,
-    /// Attempts that timed out. Each kept a slot from others.
+    /// Attempts that timed out. Each blocked a slot until then.
     timed_out: i32,
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn never_one_too_many_while_leaders_die() -> Result<()> {
+#[ignore = "slow: run by `cargo x cluster`"]
+async fn limits_are_never_exceeded_while_leaders_die() -> Result<()> {
     let long = std::env::var("EVERLOG_LIMITS_SECONDS").ok().map(|seconds| seconds.parse()).transpose();
-    let long: Option<u64> = long.context("EVERLOG_LIMITS_SECONDS is no number of seconds")?;
+    let long: Option<u64> = long.context("EVERLOG_LIMITS_SECONDS is not a number of seconds")?;
     let (limits, workers, work) = match long {
         Some(_) => (vec![1, 10, 100], 1_000_usize, Duration::from_secs(15)),
         None => (vec![1, 10], 80, Duration::from_millis(700)),
     };
     let mut cluster = Cluster::start().await?;
-    cluster.wait_spread().await?;
-    let (mut lines, mut feeders, mut pollers) = (Vec::new(), JoinSet::new(), JoinSet::new());
+    cluster.wait_balanced().await?;
+    let (mut cases, mut feeders, mut pollers) = (Vec::new(), JoinSet::new(), JoinSet::new());
     for (of_workflows, limit) in limits.into_iter().flat_map(|limit| [(false, limit), (true, limit)]) {
         let name = format!("{}-{limit}", if of_workflows { "workflows" } else { "activities" });
-        let line =
-            Arc::new(Line { api: cluster.api()?, name, of_workflows, limit, work, seen: Mutex::default() });
-        line.set_up(&cluster).await?;
-        lines.push(line);
+        let case =
+            Arc::new(Case { api: cluster.api()?, name, of_workflows, limit, work, seen: Mutex::default() });
+        case.set_up(&cluster).await?;
+        cases.push(case);
     }
     let until = Instant::now() + Duration::from_secs(long.unwrap_or(9));
-    for line in &lines {
-        feeders.spawn(line.clone().feed(until));
-        for worker in 0..workers.div_ceil(lines.len()) {
-            pollers.spawn(line.clone().poll(worker));
+    for case in &cases {
+        feeders.spawn(case.clone().feed(until));
+        for worker in 0..workers.div_ceil(cases.len()) {
+            pollers.spawn(case.clone().poll(worker));
         }
     }
     let mut kills = 0;
     while Instant::now() < until {
-        sleep(KILL_EVERY - AWAY).await;
+        sleep(KILL_EVERY - DOWNTIME).await;
         if let Ok((leader, _)) = cluster.busiest_leader().await {
             cluster.node(leader).kill();
-            sleep(AWAY).await;
+            sleep(DOWNTIME).await;
             cluster.node(leader).start()?;
             kills += 1;
         }
@@ -99,24 +99,25 @@ async fn never_one_too_many_while_leaders_die() -> Result<()> {
     cluster.wait_ready().await?;
     feeders.join_all().await.into_iter().collect::<Result<()>>()?;
     let deadline = Instant::now() + TIMEOUT;
-    while let Some(line) = lines.iter().find(|line| line.open() > 0) {
-        ensure!(Instant::now() < deadline, "{}: {} never got a slot", line.name, line.open());
+    while let Some(case) = cases.iter().find(|case| case.open() > 0) {
+        ensure!(Instant::now() < deadline, "{}: {} never got a slot", case.name, case.open());
         sleep(PAUSE).await;
     }
     pollers.shutdown().await;
-    let judged: Vec<_> = lines.iter().map(|line| line.judge(until)).collect();
-    for (line, (most, used)) in lines.iter().zip(judged) {
-        ensure!(most <= line.limit, "{}: {most} ran at once", line.name);
-        ensure!(long.is_none() || used >= USE_MIN, "{}: too few slots were in use", line.name);
+    let measured: Vec<_> = cases.iter().map(|case| case.measure(until)).collect();
+    for (case, (most, used)) in cases.iter().zip(measured) {
+        ensure!(most <= case.limit, "{}: {most} ran at once", case.name);
+        ensure!(long.is_none() || used >= USE_MIN, "{}: too few slots were in use", case.name);
     }
     admin::compare_replicas(&cluster).await?;
     cluster.passed()
 }
 
-/// A node learns the limits when it is asked for a task. With a single activity only one node is asked, and in two
-/// of three rounds the semaphore lives on another.
+/// A node loads the limits when it is polled. With a single activity only one node is polled, and in two of three
+/// rounds the semaphore is on another.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_hands_out_no_task_gives_slots_after_its_start() -> Result<()> {
+#[ignore = "slow: run by `cargo x cluster`"]
+async fn a_restarted_node_grants_slots_without_being_polled() -> Result<()> {
     let mut cluster = Cluster::start().await?;
     for round in 0..3 {
         if round > 0 {
@@ -126,9 +127,9 @@ async fn a_node_that_hands_out_no_task_gives_slots_after_its_start() -> Result<(
                 cluster.node(id).start()?;
             }
             cluster.wait_ready().await?;
-            cluster.wait_spread().await?;
+            cluster.wait_balanced().await?;
         }
-        let line = Line {
+        let case = Case {
             api: cluster.api()?,
             name: format!("alone-{round}"),
             of_workflows: false,
@@ -136,20 +137,20 @@ async fn a_node_that_hands_out_no_task_gives_slots_after_its_start() -> Result<(
             work: Duration::ZERO,
             seen: Mutex::default(),
         };
-        line.set_up(&cluster).await?;
-        line.start(0).await?;
+        case.set_up(&cluster).await?;
+        case.start(0).await?;
         wait::until("the activity has a slot", async || {
-            if line.activity_task(0).await.is_err() {
+            if case.activity_task(0).await.is_err() {
                 return Ok(false);
             }
-            Ok(!line.seen().ended.is_empty())
+            Ok(!case.seen().ended.is_empty())
         })
         .await?;
     }
     cluster.passed()
 }
 
-impl Line {
+impl Case {
     fn seen(&self) -> MutexGuard<'_, Seen> {
         self.seen.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -163,7 +164,7 @@ impl Line {
         Some(TaskQueue { name: self.name.clone(), ..Default::default() })
     }
 
-    /// Returns when every node knows the limit, or the attribute.
+    /// Sets the limit or registers the search attribute, and waits until every node has applied that.
     async fn set_up(&self, cluster: &Cluster) -> Result<()> {
         let deadline = Instant::now() + TIMEOUT;
         if self.of_workflows {
@@ -175,7 +176,7 @@ impl Line {
                 let (mut operator, request) = (self.api.operator(node), request.clone());
                 async move { operator.add_search_attributes(request).await }
             };
-            self.api.persist_at(0, deadline, add).await;
+            self.api.retry_at(0, deadline, add).await;
         } else {
             let request = &UpdateTaskQueueConfigRequest {
                 namespace: NAMESPACE.into(),
@@ -282,7 +283,7 @@ impl Line {
         self.seen().timed_out += task.attempt - 1;
         sleep(self.work).await;
         let ended = Instant::now();
-        // After a stall the attempt may have timed out, and its slot be another's. Clocks of nodes differ a little.
+        // After a stall the attempt may have timed out and lost its slot. Allow for clock skew between nodes.
         if SystemTime::now() < SystemTime::try_from(started)? + self.work + SPARE / 2 {
             self.seen().spans.push((begun, ended));
         }
@@ -293,14 +294,14 @@ impl Line {
             ..Default::default()
         };
         self.api
-            .persist(node, ended + TIMEOUT, |mut node| async move {
+            .retry(node, ended + TIMEOUT, |mut node| async move {
                 node.respond_activity_task_completed(request.clone()).await
             })
             .await;
         Ok(())
     }
 
-    /// A workflow sleeps, and ends.
+    /// Runs one task of a workflow that sleeps and then completes.
     async fn workflow_task(&self, node: usize) -> Result<()> {
         let request = PollWorkflowTaskQueueRequest {
             namespace: NAMESPACE.into(),
@@ -343,15 +344,15 @@ impl Line {
             ..Default::default()
         };
         self.api
-            .persist(node, now + TIMEOUT, |mut node| async move {
+            .retry(node, now + TIMEOUT, |mut node| async move {
                 node.respond_workflow_task_completed(request.clone()).await
             })
             .await;
         Ok(())
     }
 
-    /// The most that ran at once, and the part of the slots that was in use from the first task until then.
-    fn judge(&self, until: Instant) -> (usize, f64) {
+    /// The peak concurrency, and the utilization of the slots from the first task to `until`.
+    fn measure(&self, until: Instant) -> (usize, f64) {
         let spans = self.seen().spans.clone();
         let running_at =
             |at: Instant| spans.iter().filter(|(begun, ended)| (*begun..*ended).contains(&at)).count();

@@ -1,5 +1,5 @@
-//! Nodes die while activities are handed out. As long as the node lives that the workers call, each activity reaches
-//! exactly one of them, although it has one attempt only and no timeout to speak of.
+//! Nodes are killed while activities are dispatched. As long as the polled node stays up, each activity reaches exactly
+//! one worker, although it has a single attempt and a very long timeout.
 
 use std::{
     collections::BTreeSet,
@@ -26,15 +26,16 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-/// Enough to have homes on all nodes.
+/// Enough for every node to own some.
 const QUEUES: usize = 24;
 const BETWEEN: Duration = Duration::from_secs(3);
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: run by `cargo x cluster`"]
 async fn no_task_is_lost_while_the_polled_node_lives() -> Result<()> {
     let mut cluster = Cluster::start().await?;
-    cluster.wait_spread().await?;
+    cluster.wait_balanced().await?;
     let (api, stop) = (Arc::new(cluster.api()?), Arc::new(AtomicBool::new(false)));
     let (received, mut tasks) = mpsc::unbounded_channel();
     let (mut starters, mut workers) = (JoinSet::new(), JoinSet::new());
@@ -60,13 +61,13 @@ async fn no_task_is_lost_while_the_polled_node_lives() -> Result<()> {
     while !open.is_empty() {
         let id = timeout(TIMEOUT, tasks.recv()).await.ok().flatten();
         let id = id.with_context(|| format!("these never reached a worker: {open:?}"))?;
-        ensure!(open.remove(&id), "{id} was handed out twice");
+        ensure!(open.remove(&id), "{id} was dispatched twice");
     }
-    ensure!(tasks.is_empty(), "one was handed out twice");
+    ensure!(tasks.is_empty(), "one was dispatched twice");
     cluster.passed()
 }
 
-/// Starts one after the other, and returns their ids.
+/// Starts activities sequentially and returns their ids.
 async fn start(api: Arc<Api>, queue: TaskQueue, stop: Arc<AtomicBool>) -> Result<Vec<String>> {
     let mut started = Vec::new();
     while !stop.load(Ordering::Relaxed) {
@@ -90,7 +91,7 @@ async fn start(api: Arc<Api>, queue: TaskQueue, stop: Arc<AtomicBool>) -> Result
     Ok(started)
 }
 
-/// Polls the first node, and tells the id of each task.
+/// Polls the first node and reports the id of each task.
 async fn poll(api: Arc<Api>, queue: TaskQueue, received: mpsc::UnboundedSender<String>) {
     let request = PollActivityTaskQueueRequest {
         namespace: NAMESPACE.into(),

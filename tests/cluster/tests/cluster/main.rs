@@ -1,15 +1,15 @@
-//! The process tests, a module for each kind of trouble. `README.md` of this crate says how to run them.
+//! The process tests, with one module per kind of fault. This crate's `README.md` explains how to run them.
 
-mod apart;
 mod backup;
-mod bad_days;
+mod baseline;
 mod batch;
-mod calm;
 mod chaos;
 mod damage;
 mod dir;
 mod disk;
+mod drill;
 mod fuzz;
+mod gray_failure;
 mod health;
 mod kill;
 mod limits;
@@ -20,10 +20,10 @@ mod metrics;
 mod partition;
 mod pause;
 mod placement;
+mod quarantine;
 mod repair;
 mod restart;
 mod retention;
 mod rounds;
 mod rounds_of_updates;
-mod sick;
 mod worker_shutdown;

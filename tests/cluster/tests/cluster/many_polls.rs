@@ -1,4 +1,4 @@
-//! Polls that wait hold up no other call: not on a client's connection, nor on that between two nodes.
+//! Long polls do not block other calls, neither on a client's connection nor on one between nodes.
 
 use std::time::{Duration, Instant};
 
@@ -14,14 +14,15 @@ use everlog_proto::api::{
 };
 use tokio::task::JoinSet;
 
-/// Through each node, for one queue. HTTP/2 libraries carry 100 to 200 calls at once, unless they are told otherwise.
+/// Polls per node, all for one queue. HTTP/2 libraries default to 100 to 200 concurrent streams.
 const POLLS: usize = 300;
 const POLL_TIMEOUT: Duration = Duration::from_secs(70);
-/// Shorter than a poll, so none makes room for another.
+/// Shorter than a poll, so that no poll expires and frees a stream.
 const TIMEOUT: Duration = Duration::from_secs(35);
 
-/// The leaderships of a new cluster move meanwhile, so the polls have to follow their queue as well.
+/// A new cluster is still balancing its leaders, so the polls must also follow their queue.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: run by `cargo x cluster`"]
 async fn all_reach_their_queue_and_other_calls_pass_them() -> Result<()> {
     let cluster = Cluster::start().await?;
     let api = cluster.api()?;
@@ -29,11 +30,11 @@ async fn all_reach_their_queue_and_other_calls_pass_them() -> Result<()> {
     for worker in 0..all {
         workers.spawn(keep_polling(api.clone(), worker));
     }
-    cluster.wait_spread().await?;
+    cluster.wait_balanced().await?;
     let deadline = Instant::now() + TIMEOUT;
     for node in 0..api.nodes() {
         loop {
-            let seen = pollers(&api, node, deadline).await.context("a call waits behind polls")?;
+            let seen = pollers(&api, node, deadline).await.context("polls block another call")?;
             if seen == all {
                 break;
             }

@@ -1,4 +1,4 @@
-//! Nodes are added, drained, replaced and removed under load, and nothing that was acknowledged is lost or doubled.
+//! Nodes are added, drained, replaced and removed under load, and no acknowledged write is lost or duplicated.
 
 use std::{fs, time::Duration};
 
@@ -15,9 +15,10 @@ use everlog_cluster_tests::{
 /// Logs are short, so that new nodes need snapshots.
 const SETTINGS: [&str; 3] = ["raft.shards=4", "raft.snapshot_entries=200", "raft.snapshot_keep_entries=50"];
 const A_WHILE: Duration = Duration::from_secs(2);
-const END_LIMIT: Duration = Duration::from_secs(60);
+const EXIT_LIMIT: Duration = Duration::from_secs(60);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: run by `cargo x cluster`"]
 async fn three_nodes_become_five_and_three_again() -> Result<()> {
     let mut cluster = Cluster::start_with(&SETTINGS).await?;
     let load = Load::start(Api::new(&[cluster.node(3).addresses.api.clone()])?);
@@ -27,9 +28,9 @@ async fn three_nodes_become_five_and_three_again() -> Result<()> {
     cluster.wait_ready().await?;
 
     admin::run(&cluster, &["drain", "1"]).await?;
-    // A leadership that was on its way there moves on.
+    // A leadership transfer that was in flight may still land there briefly.
     while cluster.leaders().await.values().any(|leader| *leader == 1) {
-        ensure!(load.recorder.now() < 3 * END_LIMIT, "a drained node leads");
+        ensure!(load.recorder.now() < 3 * EXIT_LIMIT, "a drained node leads");
         load.run(A_WHILE / 10).await;
     }
     rejected(admin::run(&cluster, &["drain", "four"]).await, "one node at a time")?;
@@ -61,6 +62,7 @@ async fn three_nodes_become_five_and_three_again() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: run by `cargo x cluster`"]
 async fn every_disk_is_replaced_while_nodes_die() -> Result<()> {
     let mut cluster = Cluster::start_with(&SETTINGS).await?;
     let load = Load::start(cluster.api()?);
@@ -70,9 +72,9 @@ async fn every_disk_is_replaced_while_nodes_die() -> Result<()> {
         fs::remove_dir_all(cluster.node(id).data_dir())?;
         cluster.let_join(id);
         cluster.node(id).start()?;
-        // Another node dies in the middle of the change, at another moment each time.
-        while !fs::read_to_string(cluster.node(id).log_file())?.contains("joined;") {
-            ensure!(load.recorder.now() < 5 * END_LIMIT, "{}", cluster.node(id).log_tail());
+        // Another node is killed during the change, at a different moment each time.
+        while !fs::read_to_string(cluster.node(id).log_file())?.contains("joined the cluster;") {
+            ensure!(load.recorder.now() < 5 * EXIT_LIMIT, "{}", cluster.node(id).log_tail());
             load.run(Duration::from_millis(20)).await;
         }
         load.run(Duration::from_millis(200 * id as u64)).await;
@@ -86,7 +88,8 @@ async fn every_disk_is_replaced_while_nodes_die() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn one_node_is_left_and_its_old_copy_does_not_go_on_alone() -> Result<()> {
+#[ignore = "slow: run by `cargo x cluster`"]
+async fn an_old_copy_of_a_single_node_does_not_continue_alone() -> Result<()> {
     let mut cluster = Cluster::start_with(&SETTINGS).await?;
     wait_voters(&cluster).await?;
     rejected(admin::run(&cluster, &["remove", "3"]).await, "--allow-fewer-replicas")?;
@@ -97,7 +100,7 @@ async fn one_node_is_left_and_its_old_copy_does_not_go_on_alone() -> Result<()> 
     admin::run(&cluster, &["replicas", "1"]).await?;
     admin::run(&cluster, &["status"]).await?;
     rejected(admin::run(&cluster, &["remove", "2"]).await, "the last voter")?;
-    cluster.node(2).terminate(END_LIMIT)?;
+    cluster.node(2).terminate(EXIT_LIMIT)?;
     let (data, copy) = (cluster.node(2).data_dir(), cluster.node(2).dir.join("copy"));
     ensure!(std::process::Command::new("cp").arg("-r").args([&data, &copy]).status()?.success());
     cluster.node(2).start()?;

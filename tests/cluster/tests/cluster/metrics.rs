@@ -1,10 +1,10 @@
-//! The figures of all nodes add up to what has happened, under the names that alert rules ask for.
+//! The nodes' metrics add up to the actual counts, and include every name that the alert rules use.
 
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use everlog_cluster_tests::{
-    cluster::{Cluster, metrics},
+    cluster::{Cluster, STABLE_LEADERS, metrics},
     load::{self, Workers},
     program::Program,
     record::Recorder,
@@ -17,31 +17,25 @@ const ALERTS: &str = include_str!("../../../../docs/alerts.yml");
 /// Metrics that appear with the first fault or the first certificate, and a label.
 const ABSENT: [&str; 3] = ["service_errors", "everlog_expiry_timestamp_seconds", "service_name"];
 
-async fn wait_total(cluster: &Cluster, figure: &str, label: &str, expected: u64) -> Result<()> {
+async fn wait_total(cluster: &Cluster, metric: &str, label: &str, expected: u64) -> Result<()> {
     let began = Instant::now();
     loop {
-        let total = cluster.total(figure, label).await?;
+        let total = cluster.total(metric, label).await?;
         if total == expected {
             return Ok(());
         }
-        ensure!(began.elapsed() < TIMEOUT, "{figure} is {total}, and not {expected}");
+        ensure!(began.elapsed() < TIMEOUT, "{metric} is {total}, and not {expected}");
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn figures_count_everything_once() -> Result<()> {
+#[ignore = "slow: run by `cargo x cluster`"]
+async fn metrics_count_everything_once() -> Result<()> {
     let backups = tempfile::tempdir()?;
     let backups = format!("backup.target='{}'", backups.path().display());
-    // Leaders stay: an end that is committed across an election is not counted.
-    let cluster = Cluster::start_with(&[
-        "raft.shards=2",
-        "raft.balance_ms=0",
-        "raft.election_min_ms=3000",
-        "raft.election_max_ms=4000",
-        &backups,
-    ])
-    .await?;
+    // Stable leaders: a close that commits across an election is not counted.
+    let cluster = Cluster::start_with(&[&STABLE_LEADERS[..], &["raft.shards=2", &backups]].concat()).await?;
     let (api, recorder) = (cluster.api()?, Recorder::new());
     let program: Program = "t1".parse().map_err(anyhow::Error::msg)?;
     for node in 0..WORKFLOWS as usize {
@@ -50,8 +44,8 @@ async fn figures_count_everything_once() -> Result<()> {
     let calls = cluster.total("service_requests", "StartWorkflowExecution").await?;
     let repeated = api.errors().values().sum::<usize>() as u64;
     ensure!((WORKFLOWS..=WORKFLOWS + repeated).contains(&calls), "{calls} starts are counted");
-    for figure in ["approximate_backlog_count", "everlog_backlog_without_workers", "everlog_open_workflows"] {
-        wait_total(&cluster, figure, "default", WORKFLOWS).await?;
+    for metric in ["approximate_backlog_count", "everlog_backlog_without_workers", "everlog_open_workflows"] {
+        wait_total(&cluster, metric, "default", WORKFLOWS).await?;
     }
 
     let mut served = String::new();
@@ -62,10 +56,7 @@ async fn figures_count_everything_once() -> Result<()> {
     let words =
         expressions.flat_map(|line| line.split(|letter: char| !letter.is_alphabetic() && letter != '_'));
     for name in words.filter(|word| word.contains('_') && !ABSENT.contains(word)) {
-        ensure!(
-            served.contains(&format!("# TYPE {name} ")),
-            "an alert asks for {name}, which no node serves"
-        );
+        ensure!(served.contains(&format!("# TYPE {name} ")), "an alert uses {name}, which no node serves");
     }
 
     let workers = Workers::start(&api, &recorder, 1, 1);

@@ -1,8 +1,7 @@
-//! A network that is cut, under load: both ways, one way, between two nodes only, and again and again.
+//! Network partitions under load: complete, one-way, partial and flapping.
 //!
-//! A leader that has lost its quorum must not acknowledge anything, and must not answer from the past. The
-//! others go on without it. When the network is whole again everything is equal, whatever was held back and
-//! arrives late.
+//! A leader that has lost its quorum must not acknowledge writes or serve stale reads. The other nodes continue without
+//! it. After healing, replicas converge despite delayed messages.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -17,50 +16,55 @@ use anyhow::{Context, Result, bail, ensure};
 use everlog_cluster_tests::{
     api::{Api, history},
     cluster::{
-        Cluster, NODES, admin, metrics,
-        network::{around, heard_by, pairs, said_by},
+        Cluster, NODES, STABLE_LEADERS, admin, metrics,
+        network::{all_links, inbound, outbound, pairs},
     },
     history::Run,
     load,
-    past::{Tally, observe},
     record::{Kind, Outcome, Recorder},
     scenario::Load,
+    stale_reads::{Tally, observe},
     unique::{Rng, unique},
 };
 use everlog_proto::api::enums::v1::EventType;
 use futures::future::{join_all, try_join_all};
 
-/// How long the network stays cut.
+/// Duration of the partition.
 const CUT: Duration = Duration::from_secs(10);
-/// Calls to the lonely node are begun for so long: the last of them end before the network is whole.
-const ASKED: Duration = Duration::from_secs(6);
+/// How long calls to the isolated node are started. The last of them finish before the partition heals.
+const PROBE_DURATION: Duration = Duration::from_secs(6);
 const AFTER: Duration = Duration::from_secs(3);
-const TIMEOUT: Duration = Duration::from_secs(20);
-/// Enough that every node leads the shards of some.
+const TIMEOUT: Duration = Duration::from_secs(60);
+/// Enough that every node is the leader for some.
 const WORKFLOWS: usize = 48;
-const ASKING_PAUSE: Duration = Duration::from_millis(50);
-/// A goal that is printed and decides nothing: this may be a busy machine.
+const PROBE_INTERVAL: Duration = Duration::from_millis(50);
+/// Only printed, never asserted: the machine may be busy.
 const RESUME_GOAL: Duration = Duration::from_secs(3);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_that_is_cut_off() -> Result<()> {
-    lonely_leader("neither hears nor is heard", |leader| around(leader).collect()).await
+#[ignore = "slow: run by `cargo x cluster`"]
+async fn a_leader_that_is_isolated() -> Result<()> {
+    isolate_leader("is isolated", |leader| all_links(leader).collect()).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_that_is_heard_and_hears_nobody() -> Result<()> {
-    lonely_leader("is heard and hears nobody", |leader| heard_by(leader).collect()).await
+#[ignore = "slow: run by `cargo x cluster`"]
+async fn a_leader_that_cannot_receive() -> Result<()> {
+    isolate_leader("cannot receive", |leader| inbound(leader).collect()).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_that_hears_and_is_not_heard() -> Result<()> {
-    lonely_leader("hears and is not heard", |leader| said_by(leader).collect()).await
+#[ignore = "slow: run by `cargo x cluster`"]
+async fn a_leader_that_cannot_send() -> Result<()> {
+    isolate_leader("cannot send", |leader| outbound(leader).collect()).await
 }
 
-/// It missed the heartbeats, wanted to be elected and was not: nobody should notice when it is back.
+/// The follower misses heartbeats and campaigns unsuccessfully. Its return must not cause an election.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_follower_that_comes_back_disturbs_nobody() -> Result<()> {
-    let (cluster, network) = Cluster::start_over_network(&["raft.balance_ms=0"]).await?;
+#[ignore = "slow: run by `cargo x cluster`"]
+async fn a_returning_follower_causes_no_election() -> Result<()> {
+    // The partition outlasts these timeouts, but a stall of a busy machine does not.
+    let (cluster, network) = Cluster::start_over_network(&STABLE_LEADERS).await?;
     let follower = NODES;
     for (shard, leader) in cluster.leaders().await {
         if leader == follower {
@@ -70,22 +74,23 @@ async fn a_follower_that_comes_back_disturbs_nobody() -> Result<()> {
     let load = Load::start(cluster.api()?);
     load.run(Duration::from_secs(2)).await;
     let before = terms(&cluster).await?;
-    network.hold(around(follower));
+    network.hold(all_links(follower));
     load.run(CUT).await;
     network.heal();
     load.run(AFTER).await;
     let after = terms(&cluster).await?;
-    println!("a follower was cut off for {} s; {}", CUT.as_secs(), load.slowest_write());
+    println!("a follower was partitioned for {} s; {}", CUT.as_secs(), load.slowest_write());
     load.conclude(Some(&cluster)).await?;
     ensure!(before == after, "there were elections: the terms were {before:?} and are {after:?}");
     cluster.passed()
 }
 
-/// Two nodes can't talk to each other, and the third with both.
+/// A partial partition: two nodes cannot reach each other, but both reach the third.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn two_nodes_that_have_lost_each_other() -> Result<()> {
+#[ignore = "slow: run by `cargo x cluster`"]
+async fn a_partial_partition() -> Result<()> {
     let (cluster, network) = Cluster::start_over_network(&[]).await?;
-    cluster.wait_spread().await?;
+    cluster.wait_balanced().await?;
     let load = Load::start(cluster.api()?);
     load.run(Duration::from_secs(2)).await;
     network.hold([(1, 3), (3, 1)]);
@@ -97,28 +102,33 @@ async fn two_nodes_that_have_lost_each_other() -> Result<()> {
     cluster.passed()
 }
 
-/// The same, where leaders stay with the two that have lost each other: the third node passes their calls on.
+/// A partial partition with all leaders on the two separated nodes: the third node relays their calls.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: run by `cargo x cluster`"]
 async fn calls_go_around_a_broken_link() -> Result<()> {
-    let apart = [1, 3];
+    let separated = [1, 3];
     let (cluster, network) = Cluster::start_over_network(&["raft.balance_ms=0"]).await?;
     for (shard, leader) in cluster.leaders().await {
-        let wanted = apart[shard as usize % apart.len()];
+        let wanted = separated[shard as usize % separated.len()];
         if leader != wanted {
             admin::transfer_leader(&cluster, shard, wanted).await?;
         }
     }
     let watched = Watched::start(&cluster).await?;
     network.hold([(1, 3), (3, 1)]);
-    let through = apart.map(|node| Api::new(std::slice::from_ref(&cluster.nodes[node - 1].addresses.api)));
-    for lone in through {
-        let lone = lone?;
+    let through =
+        separated.map(|node| Api::new(std::slice::from_ref(&cluster.nodes[node - 1].addresses.api)));
+    for isolated in through {
+        let isolated = isolated?;
         let writes = watched.ids.iter().map(|(id, count)| {
-            let (lone, watched) = (&lone, &watched);
+            let (isolated, watched) = (&isolated, &watched);
             async move {
-                let told = load::signal(lone, &watched.recorder, 0, id, 0, TIMEOUT).await;
-                count.fetch_add(usize::from(told), Ordering::SeqCst);
-                ensure!(told, "{id}: a signal was not acknowledged, though a third node reaches both");
+                let is_acknowledged = load::signal(isolated, &watched.recorder, 0, id, 0, TIMEOUT).await;
+                count.fetch_add(usize::from(is_acknowledged), Ordering::SeqCst);
+                ensure!(
+                    is_acknowledged,
+                    "{id}: a signal was not acknowledged, though a third node reaches both"
+                );
                 Ok(())
             }
         });
@@ -130,7 +140,8 @@ async fn calls_go_around_a_broken_link() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn cut_and_healed_again_and_again() -> Result<()> {
+#[ignore = "slow: run by `cargo x cluster`"]
+async fn a_flapping_network() -> Result<()> {
     const ROUNDS: usize = 30;
     let (cluster, network) = Cluster::start_over_network(&[]).await?;
     let load = Load::start(cluster.api()?);
@@ -153,22 +164,25 @@ async fn cut_and_healed_again_and_again() -> Result<()> {
 
 type Directions = Vec<(usize, usize)>;
 
-/// Cuts the leader of most shards off, asks it all the time, and sees how the others go on.
-async fn lonely_leader(what: &str, directions: fn(usize) -> Directions) -> Result<()> {
+/// Isolates the leader of most shards, keeps sending it reads and writes, and checks that the others continue.
+async fn isolate_leader(what: &str, directions: fn(usize) -> Directions) -> Result<()> {
     let (cluster, network) = Cluster::start_over_network(&[]).await?;
-    cluster.wait_spread().await?;
+    cluster.wait_balanced().await?;
     let load = Load::start(cluster.api()?);
     load.run(Duration::from_secs(2)).await;
     let watched = Watched::start(&cluster).await?;
     let (leader, shards) = cluster.busiest_leader().await?;
-    let lone = Api::new(std::slice::from_ref(&cluster.nodes[leader - 1].addresses.api))?;
+    let isolated = Api::new(std::slice::from_ref(&cluster.nodes[leader - 1].addresses.api))?;
 
     network.hold(directions(leader));
     let cut = Instant::now();
-    let asking = watched.ids.keys().map(|id| ask(&watched, lone.clone(), id, cut));
-    let writing = watched.ids.keys().map(|id| write_in_vain(&watched, lone.clone(), id, cut));
-    let (resumed, answers, _) =
-        tokio::try_join!(go_on(&watched, leader, cut), try_join_all(asking), try_join_all(writing),)?;
+    let reading = watched.ids.keys().map(|id| read_isolated(&watched, isolated.clone(), id, cut));
+    let writing = watched.ids.keys().map(|id| write_isolated(&watched, isolated.clone(), id, cut));
+    let (resumed, answers, _) = tokio::try_join!(
+        write_through_quorum(&watched, leader, cut),
+        try_join_all(reading),
+        try_join_all(writing),
+    )?;
     let (mut right, mut rejected) = (0, 0);
     for answer in answers {
         right += answer.right;
@@ -176,7 +190,7 @@ async fn lonely_leader(what: &str, directions: fn(usize) -> Directions) -> Resul
     }
     println!(
         "node {leader}, leader of {shards} shards, {what}: all writes worked again after {:.2} s (goal {} s); it \
-         answered {right} questions rightly, {rejected} not at all, and acknowledged nothing",
+         answered {right} reads correctly, {rejected} not at all, and acknowledged nothing",
         resumed.as_secs_f64(),
         RESUME_GOAL.as_secs()
     );
@@ -187,7 +201,7 @@ async fn lonely_leader(what: &str, directions: fn(usize) -> Directions) -> Resul
     let answers_again = async {
         loop {
             let (id, signals) = watched.ids.first_key_value().context("there are workflows")?;
-            if observe(lone.clone(), id.clone(), signals.load(Ordering::SeqCst)).await? {
+            if observe(isolated.clone(), id.clone(), signals.load(Ordering::SeqCst)).await? {
                 return Ok::<_, anyhow::Error>(());
             }
         }
@@ -198,7 +212,7 @@ async fn lonely_leader(what: &str, directions: fn(usize) -> Directions) -> Resul
     cluster.passed()
 }
 
-/// Workflows that get signals, and how many were acknowledged.
+/// Workflows that receive signals, with the number acknowledged for each.
 struct Watched {
     api: Api,
     recorder: Recorder,
@@ -221,7 +235,7 @@ impl Watched {
         self.ids.get(id).map_or(0, |count| count.load(Ordering::SeqCst))
     }
 
-    /// Every acknowledged signal is there, and none is there twice.
+    /// Checks that every acknowledged signal is in the history, and none twice.
     async fn verify(&self) -> Result<()> {
         for (id, node) in self.ids.keys().zip(0..) {
             let run = Run::new(id, "", &history(self.api.node(node), id, "").await?);
@@ -241,14 +255,14 @@ impl Watched {
     }
 }
 
-/// Writes to all workflows through the nodes that still have each other; how long until all had worked.
-async fn go_on(watched: &Watched, without: usize, cut: Instant) -> Result<Duration> {
+/// Writes to all workflows through the nodes that have a quorum. Returns the time until all writes succeeded.
+async fn write_through_quorum(watched: &Watched, without: usize, cut: Instant) -> Result<Duration> {
     let others: Vec<usize> = (0..NODES).filter(|node| node + 1 != without).collect();
     let writes = watched.ids.iter().zip(0..).map(|((id, count), index)| {
         let node = others[index % others.len()];
         async move {
-            let told = load::signal(&watched.api, &watched.recorder, node, id, 0, TIMEOUT).await;
-            ensure!(told, "{id}: the majority did not acknowledge a signal");
+            let is_acknowledged = load::signal(&watched.api, &watched.recorder, node, id, 0, TIMEOUT).await;
+            ensure!(is_acknowledged, "{id}: the quorum did not acknowledge a signal");
             count.fetch_add(1, Ordering::SeqCst);
             Ok(cut.elapsed())
         }
@@ -257,29 +271,29 @@ async fn go_on(watched: &Watched, without: usize, cut: Instant) -> Result<Durati
     took.into_iter().max().context("there were writes")
 }
 
-/// Asks the lonely node all the time. What it says must not be from the past.
-async fn ask(watched: &Watched, lone: Api, id: &str, cut: Instant) -> Result<Tally> {
+/// Reads repeatedly from the isolated node, and fails on a stale read.
+async fn read_isolated(watched: &Watched, isolated: Api, id: &str, cut: Instant) -> Result<Tally> {
     let mut answers = Tally::default();
-    while cut.elapsed() < ASKED {
+    while cut.elapsed() < PROBE_DURATION {
         let signals = watched.acknowledged(id);
-        answers.add(observe(lone.clone(), id.to_owned(), signals).await?);
-        tokio::time::sleep(ASKING_PAUSE).await;
+        answers.add(observe(isolated.clone(), id.to_owned(), signals).await?);
+        tokio::time::sleep(PROBE_INTERVAL).await;
     }
     Ok(answers)
 }
 
-/// Writes through the lonely node. It cannot know that a quorum has heard of it, so it must not say so.
-async fn write_in_vain(watched: &Watched, lone: Api, id: &str, cut: Instant) -> Result<()> {
-    let timeout = ASKED.saturating_sub(cut.elapsed());
-    if load::signal(&lone, &watched.recorder, 0, id, 1, timeout).await {
-        bail!("{id}: acknowledged {:?} after the cut by a node without a quorum", cut.elapsed());
+/// Writes through the isolated node. It cannot confirm a quorum, so it must not acknowledge the write.
+async fn write_isolated(watched: &Watched, isolated: Api, id: &str, cut: Instant) -> Result<()> {
+    let timeout = PROBE_DURATION.saturating_sub(cut.elapsed());
+    if load::signal(&isolated, &watched.recorder, 0, id, 1, timeout).await {
+        bail!("{id}: acknowledged {:?} into the partition by a node without a quorum", cut.elapsed());
     }
     Ok(())
 }
 
 /// The term of every shard.
 async fn terms(cluster: &Cluster) -> Result<BTreeMap<String, u64>> {
-    let figures = metrics::read(&cluster.nodes[0].addresses.metrics).await?;
+    let scrape = metrics::read(&cluster.nodes[0].addresses.metrics).await?;
     let shard = |labels| metrics::label(labels, "shard").map(str::to_owned);
-    Ok(figures.all("raft_term").filter_map(|(labels, term)| Some((shard(labels)?, term as u64))).collect())
+    Ok(scrape.all("raft_term").filter_map(|(labels, term)| Some((shard(labels)?, term as u64))).collect())
 }

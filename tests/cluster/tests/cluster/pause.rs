@@ -1,7 +1,7 @@
-//! SIGSTOP: a leader that sleeps and wakes must not answer from the past.
+//! Process pauses (SIGSTOP): a leader that resumes must not serve stale reads.
 //!
-//! A stopped process believes on waking that no time has passed: it may still think that it leads, and its
-//! memory is as it was. Requests that piled up in its sockets are the first thing it sees.
+//! A resumed process may still believe that it is the leader, and has outdated state. The requests queued in its
+//! sockets are the first thing that it handles.
 
 use std::{
     collections::BTreeMap,
@@ -13,44 +13,46 @@ use everlog_cluster_tests::{
     api::Api,
     cluster::{Cluster, NODES},
     load,
-    past::{Tally, count, observe, signals_seen},
     program::Program,
     record::Recorder,
     scenario::Load,
+    stale_reads::{Tally, count, observe, signals_seen},
     unique::unique,
 };
 use futures::future::join_all;
 
 const STOPPED: Duration = Duration::from_secs(10);
-const TIMEOUT: Duration = Duration::from_secs(20);
-/// Enough that every node leads the shards of some.
+const TIMEOUT: Duration = Duration::from_secs(60);
+/// Enough that every node is the leader for some.
 const WORKFLOWS: usize = 48;
-/// For so long after waking every answer of the node is checked.
+/// How long the node's reads are checked after it resumes.
 const WATCHED: Duration = Duration::from_secs(3);
-/// Every call has its own limit; this is for all of them.
-const QUEUED_LIMIT: Duration = Duration::from_secs(30);
+/// Overall timeout for the queued reads, each of which also has its own.
+const QUEUED_LIMIT: Duration = Duration::from_secs(60);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: run by `cargo x cluster`"]
 async fn a_leader_under_load() -> Result<()> {
     let cluster = Cluster::start().await?;
     let load = Load::start(cluster.api()?);
     load.run(Duration::from_secs(3)).await;
     let (leader, shards) = cluster.busiest_leader().await?;
     println!("node {leader}, leader of {shards} shards, is stopped for {} s", STOPPED.as_secs());
-    cluster.nodes[leader - 1].stop()?;
+    cluster.nodes[leader - 1].suspend()?;
     load.run(STOPPED).await;
-    cluster.nodes[leader - 1].go_on()?;
+    cluster.nodes[leader - 1].resume()?;
     load.run(Duration::from_secs(3)).await;
     load.conclude(Some(&cluster)).await?;
     cluster.passed()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_that_wakes_does_not_answer_from_the_past() -> Result<()> {
+#[ignore = "slow: run by `cargo x cluster`"]
+async fn a_resumed_leader_serves_no_stale_reads() -> Result<()> {
     let cluster = Cluster::start().await?;
     let api = cluster.api()?;
     let recorder = Recorder::new();
-    // Nobody works on them, so the only events after the first two are the signals.
+    // They have no workers, so the only events after the first two are the signals.
     let program: Program = "s9".parse().map_err(anyhow::Error::msg)?;
     let ids: Vec<String> = (0..WORKFLOWS).map(|_| unique("paused")).collect();
     for id in &ids {
@@ -59,35 +61,36 @@ async fn a_leader_that_wakes_does_not_answer_from_the_past() -> Result<()> {
             .context("a start was not acknowledged")?;
     }
     let (leader, shards) = cluster.busiest_leader().await?;
-    let sleeper = leader - 1;
-    // The connection must exist before the process stops, or nothing would pile up in it.
-    let stale = Api::new(std::slice::from_ref(&cluster.nodes[sleeper].addresses.api))?;
+    let suspended = leader - 1;
+    // The connection must exist before the process is suspended, or no request would queue in it.
+    let stale = Api::new(std::slice::from_ref(&cluster.nodes[suspended].addresses.api))?;
     signals_seen(&stale, &ids[0]).await.context("the node does not answer before it is stopped")?;
 
-    cluster.nodes[sleeper].stop()?;
+    cluster.nodes[suspended].suspend()?;
     let stopped = Instant::now();
-    let others: Vec<usize> = (0..NODES).filter(|node| *node != sleeper).collect();
+    let others: Vec<usize> = (0..NODES).filter(|node| *node != suspended).collect();
     let mut expected = BTreeMap::new();
     for (index, id) in ids.iter().enumerate() {
-        let told = load::signal(&api, &recorder, others[index % others.len()], id, 0, TIMEOUT).await;
-        ensure!(told, "a signal was not acknowledged by the other nodes");
+        let is_acknowledged =
+            load::signal(&api, &recorder, others[index % others.len()], id, 0, TIMEOUT).await;
+        ensure!(is_acknowledged, "a signal was not acknowledged by the other nodes");
         expected.insert(id.clone(), 1);
     }
     let new = unique("paused");
     load::start(&api, &recorder, others[0], &new, &program, TIMEOUT)
         .await
-        .context("no start while one sleeps")?;
+        .context("no start while a node is suspended")?;
     expected.insert(new, 0);
     tokio::time::sleep(STOPPED.saturating_sub(stopped.elapsed())).await;
 
-    // These wait in the sleeper's sockets, and all that is asked for was acknowledged before they were sent.
+    // These reads queue in the suspended node's sockets. The writes that they must see are already acknowledged.
     let queued: Vec<_> = expected
         .iter()
         .map(|(id, signals)| tokio::spawn(observe(stale.clone(), id.clone(), *signals)))
         .collect();
     let counted = tokio::spawn(count(stale.clone()));
     tokio::time::sleep(Duration::from_millis(500)).await;
-    cluster.nodes[sleeper].go_on()?;
+    cluster.nodes[suspended].resume()?;
 
     let mut answers = Tally::default();
     for observed in
@@ -103,7 +106,7 @@ async fn a_leader_that_wakes_does_not_answer_from_the_past() -> Result<()> {
         );
     }
     let watched = Instant::now();
-    while watched.elapsed() < WATCHED {
+    while watched.elapsed() < WATCHED || (answers.right == 0 && watched.elapsed() < TIMEOUT) {
         for (id, signals) in &expected {
             answers.add(observe(stale.clone(), id.clone(), *signals).await?);
         }

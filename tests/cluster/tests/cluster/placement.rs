@@ -1,4 +1,4 @@
-//! More nodes than replicas: shards move, and every node serves those that it does not keep.
+//! More nodes than replicas: shards move, and every node serves requests for shards that it does not store.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use everlog_cluster_tests::{
         Cluster,
         admin::{self, rejected},
     },
-    mix::{Mix, SETTINGS, client::Client, verdict::list},
+    mix::{Mix, SETTINGS, checker::list, client::Client},
     wait::until,
 };
 use tokio::time::sleep;
@@ -27,13 +27,14 @@ async fn five_nodes() -> Result<Cluster> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: run by `cargo x cluster`"]
 async fn shards_leave_nodes_and_come_back_while_leaders_die() -> Result<()> {
     let mut cluster = five_nodes().await?;
     admin::grow(&mut cluster, &[4, 5]).await?;
     let mix = Mix::start(&cluster.api()?);
     for (round, replicas) in (1..).zip(["5", "3"]) {
         sleep(A_WHILE).await;
-        // The command is interrupted, and the change goes on.
+        // The command is interrupted, and the change continues.
         let _ =
             tokio::time::timeout(round * A_WHILE / 3, admin::run(&cluster, &["replicas", replicas])).await;
         let (leader, _) = cluster.busiest_leader().await?;
@@ -49,6 +50,7 @@ async fn shards_leave_nodes_and_come_back_while_leaders_die() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: run by `cargo x cluster`"]
 async fn a_zone_is_lost_and_then_the_quorum() -> Result<()> {
     let mut cluster = five_nodes().await?;
     let client = Client::new(cluster.api()?, "kept", 0);
@@ -64,7 +66,7 @@ async fn a_zone_is_lost_and_then_the_quorum() -> Result<()> {
     let has_moved = async || Ok(cluster.total("raft_is_replica", "").await? == 3 * SHARDS + 2);
     until("former replicas have given up their rows", has_moved).await?;
 
-    // Three of five nodes are gone, and each shard has two of its three.
+    // Three of five nodes are down, but each shard still has two of its three replicas.
     (1..=3).for_each(|id| cluster.node(id).kill());
     sleep(3 * A_WHILE).await;
     start(30..60).await?;

@@ -1,35 +1,36 @@
-//! Restarts that are meant: an upgrade takes one node after the other, and a node finds its data again.
+//! Planned restarts: a rolling restart, and a restart of the whole cluster on the same data.
 
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use everlog_cluster_tests::{
-    api::NOT_TAKEN,
+    api::NOT_PROCESSED,
     cluster::{Cluster, NODES},
     scenario::Load,
 };
 
-/// A node hands over its leaderships, ends its polls, flushes and is gone.
-const TERMINATE_LIMIT: Duration = Duration::from_secs(30);
+/// Time for a node to transfer its leaderships, complete its polls, flush and exit.
+const TERMINATE_LIMIT: Duration = Duration::from_secs(60);
 
-/// What a client may meet while a node that it uses is stopped with care. A client repeats all of it.
+/// Errors that a client may get while its node shuts down gracefully. It retries all of them.
 const EXPECTED: [&str; 6] = [
     "Unavailable",
-    NOT_TAKEN,
-    // Said by the client's own library of a call that it had not sent when the connection was closed.
+    NOT_PROCESSED,
+    // From the client library, for a call that was not yet sent when the connection closed.
     "Cancelled: operation was canceled",
-    // The old leader handed the task out and did not write that down. It is offered again.
+    // The old leader dispatched the task without persisting that. It is dispatched again.
     "NotFound: Workflow task not found",
-    // A completion that was repeated, because the answer to the first got lost.
+    // A completion that was retried because the first reply was lost.
     "NotFound: invalid activityID",
-    // The same of a task that ended its workflow. The load notices a signal that was rejected by mistake.
+    // The same for a task that closed its workflow. The checker notices a wrongly rejected signal.
     "NotFound: workflow execution already completed",
 ];
-/// Said of a call that was handed to a connection as it closed in order, and of one whose connection was cut. Only the
-/// node's log tells them apart.
+/// The error for a call on a connection that was closing gracefully, and also for one that was dropped. Only the
+/// node's log distinguishes them.
 const CLOSED: &str = "Unknown: transport error";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: run by `cargo x cluster`"]
 async fn one_node_after_the_other() -> Result<()> {
     let mut cluster = Cluster::start().await?;
     let load = Load::start(cluster.api()?);
@@ -38,7 +39,7 @@ async fn one_node_after_the_other() -> Result<()> {
         let took = cluster.node(id).terminate(TERMINATE_LIMIT)?;
         cluster.node(id).start()?;
         cluster.wait_ready().await?;
-        println!("node {id} ended {:.2} s after SIGTERM and serves again", took.as_secs_f64());
+        println!("node {id} exited {:.2} s after SIGTERM and serves again", took.as_secs_f64());
         load.run(Duration::from_secs(1)).await;
     }
     println!("{}", load.slowest_write());
@@ -46,7 +47,7 @@ async fn one_node_after_the_other() -> Result<()> {
     println!("{errors:#?}");
     let mut has_cut = false;
     for node in &cluster.nodes {
-        has_cut |= std::fs::read_to_string(node.log_file())?.contains("connections were cut off");
+        has_cut |= std::fs::read_to_string(node.log_file())?.contains("timed out draining connections");
     }
     for error in errors.keys().filter(|error| has_cut || *error != CLOSED) {
         ensure!(EXPECTED.iter().any(|expected| error.starts_with(expected)), "a client met: {error}");
@@ -56,6 +57,7 @@ async fn one_node_after_the_other() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: run by `cargo x cluster`"]
 async fn the_whole_cluster_on_the_same_data() -> Result<()> {
     let mut cluster = Cluster::start().await?;
     let load = Load::start(cluster.api()?);

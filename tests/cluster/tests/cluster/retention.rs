@@ -1,4 +1,4 @@
-//! A retention that is shortened reaches the runs that closed before, and no others. Their room comes back.
+//! A shortened retention applies to runs that are already closed, and no others. Their disk space is freed.
 
 use std::{
     hash::{BuildHasher, RandomState},
@@ -10,7 +10,7 @@ use anyhow::{Result, ensure};
 use everlog_cluster_tests::{
     api::{NAMESPACE, duration, execution},
     cluster::Cluster,
-    mix::{client::Client, verdict::list},
+    mix::{checker::list, client::Client},
     wait::until,
 };
 use everlog_proto::api::{
@@ -25,6 +25,7 @@ const A_WHILE: Duration = Duration::from_secs(3);
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: run by `cargo x cluster`"]
 async fn a_shorter_retention_reaches_closed_runs() -> Result<()> {
     let settings = [
         "raft.shards=2",

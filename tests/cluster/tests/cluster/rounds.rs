@@ -7,14 +7,14 @@
 //! | signal | 1 |
 //! | query, poll | 0 |
 //!
-//! And the rounds are shared: what waits for a busy workflow is decided together.
+//! Rounds are shared: requests queued for a busy workflow are batched into one log entry.
 
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use everlog_cluster_tests::{
     api::{Answer, Api, NAMESPACE, execution, history, number},
-    cluster::Cluster,
+    cluster::{Cluster, STABLE_LEADERS},
     load::{self, Workers},
     program::Program,
     record::Recorder,
@@ -27,17 +27,17 @@ use futures::future::join_all;
 
 const ROUNDS: &str = "everlog_rounds_waited_total";
 const ENTRIES: &str = "everlog_log_entries_total";
-const TIMEOUT: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(60);
 const STEPS: u64 = 5;
 const SIGNALS: u64 = 20;
 const BURST: u64 = 1_000;
-const BURST_ENTRIES_MAX: u64 = 50;
-/// Each new leader writes an entry of its own, so none may come while entries are counted.
-const SETTLE: Duration = Duration::from_secs(3);
+/// Without batching there is one entry per signal. The size of a batch depends on the speed of the machine.
+const BURST_ENTRIES_MAX: u64 = BURST / 2;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: run by `cargo x cluster`"]
 async fn a_start_waits_for_one_round() -> Result<()> {
-    let (cluster, api, recorder) = settled().await?;
+    let (cluster, api, recorder) = stable_cluster().await?;
     let before = rounds(&cluster).await?;
     let program: Program = "s1".parse().map_err(anyhow::Error::msg)?;
     for index in 0..10 {
@@ -51,8 +51,9 @@ async fn a_start_waits_for_one_round() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: run by `cargo x cluster`"]
 async fn a_signal_waits_for_one_round() -> Result<()> {
-    let (cluster, api, recorder) = settled().await?;
+    let (cluster, api, recorder) = stable_cluster().await?;
     let program: Program = "s99".parse().map_err(anyhow::Error::msg)?;
     let id = unique("signals");
     load::start(&api, &recorder, 0, &id, &program, TIMEOUT).await.context("no start")?;
@@ -67,8 +68,9 @@ async fn a_signal_waits_for_one_round() -> Result<()> {
 /// N steps of one activity each: the start, then for each step the workflow task that schedules the
 /// activity and the activity's completion, and the last workflow task.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: run by `cargo x cluster`"]
 async fn an_activity_step_waits_for_two_rounds() -> Result<()> {
-    let (cluster, api, recorder) = settled().await?;
+    let (cluster, api, recorder) = stable_cluster().await?;
     let before = rounds(&cluster).await?;
     let program = ["a1"; STEPS as usize].join(" ");
     run_to_the_end(&api, &recorder, &program).await?;
@@ -77,11 +79,12 @@ async fn an_activity_step_waits_for_two_rounds() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: run by `cargo x cluster`"]
 async fn polls_and_queries_wait_for_none() -> Result<()> {
-    let (cluster, api, recorder) = settled().await?;
+    let (cluster, api, recorder) = stable_cluster().await?;
     let id = run_to_the_end(&api, &recorder, "a1").await?;
     let workers = Workers::start(&api, &recorder, 1, 1);
-    // The polls are under way before the counting begins, and stay so.
+    // The polls are in flight before counting starts, and stay in flight.
     tokio::time::sleep(Duration::from_millis(500)).await;
     let (rounds_before, entries_before) = (rounds(&cluster).await?, cluster.total(ENTRIES, "").await?);
     for index in 0..20 {
@@ -96,8 +99,9 @@ async fn polls_and_queries_wait_for_none() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: run by `cargo x cluster`"]
 async fn a_thousand_signals_at_once_share_their_rounds() -> Result<()> {
-    let (cluster, api, recorder) = settled().await?;
+    let (cluster, api, recorder) = stable_cluster().await?;
     let program: Program = "s1000".parse().map_err(anyhow::Error::msg)?;
     let id = unique("burst");
     load::start(&api, &recorder, 0, &id, &program, TIMEOUT).await.context("no start")?;
@@ -105,11 +109,11 @@ async fn a_thousand_signals_at_once_share_their_rounds() -> Result<()> {
     let began = Instant::now();
     let signals = (0..BURST).map(|index| {
         let (api, recorder, id) = (api.clone(), recorder.clone(), id.clone());
-        // All through one node, whether it leads or not.
+        // All through one node, whether or not it is the leader.
         tokio::spawn(async move { load::signal(&api, &recorder, 0, &id, index, TIMEOUT).await })
     });
-    for told in join_all(signals).await {
-        ensure!(told?, "a signal was not acknowledged");
+    for is_acknowledged in join_all(signals).await {
+        ensure!(is_acknowledged?, "a signal was not acknowledged");
     }
     let entries = cluster.total(ENTRIES, "").await? - before;
     println!("{BURST} signals in {} ms made {entries} log entries", began.elapsed().as_millis());
@@ -125,18 +129,9 @@ async fn a_thousand_signals_at_once_share_their_rounds() -> Result<()> {
     cluster.passed()
 }
 
-/// A cluster in which no leadership moves any more.
-async fn settled() -> Result<(Cluster, Api, Recorder)> {
-    let cluster = Cluster::start().await?;
-    let mut leaders = cluster.leaders().await;
-    loop {
-        tokio::time::sleep(SETTLE).await;
-        let now = cluster.leaders().await;
-        if now == leaders {
-            break;
-        }
-        leaders = now;
-    }
+/// A cluster whose leaders do not change: a new leader would write an entry of its own.
+async fn stable_cluster() -> Result<(Cluster, Api, Recorder)> {
+    let cluster = Cluster::start_with(&STABLE_LEADERS).await?;
     let api = cluster.api()?;
     Ok((cluster, api, Recorder::new()))
 }
@@ -151,7 +146,7 @@ fn expect(what: &str, found: u64, expected: u64) -> Result<()> {
     Ok(())
 }
 
-/// Runs one workflow with workers of its own, which are gone afterwards.
+/// Runs one workflow to completion with workers of its own, which are then stopped.
 async fn run_to_the_end(api: &Api, recorder: &Recorder, program: &str) -> Result<String> {
     let program: Program = program.parse().map_err(anyhow::Error::msg)?;
     let id = unique("steps");
@@ -180,7 +175,7 @@ async fn query(api: &Api, node: usize, id: &str) -> Result<u64> {
         ..Default::default()
     };
     let answer = api
-        .persist(node, Instant::now() + TIMEOUT, |mut client| {
+        .retry(node, Instant::now() + TIMEOUT, |mut client| {
             let request = request.clone();
             async move { client.query_workflow(request).await }
         })

@@ -1,12 +1,12 @@
-//! How many consensus rounds an update waits for: one, if its worker accepts and answers it with one task; none,
-//! if the worker rejects it.
+//! The number of consensus rounds that an update waits for: one if its worker accepts and completes it in one task,
+//! none if the worker rejects it.
 
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use everlog_cluster_tests::{
     api::{Api, NAMESPACE, execution, with_deadline},
-    cluster::Cluster,
+    cluster::{Cluster, STABLE_LEADERS},
     messages::{acceptance, rejection, response},
     unique::unique,
 };
@@ -25,21 +25,11 @@ use everlog_proto::api::{
 const ROUNDS: &str = "everlog_rounds_waited_total";
 const TIMEOUT: Duration = Duration::from_secs(20);
 const UPDATES: u64 = 10;
-/// Each new leader writes an entry of its own, so none may come while entries are counted.
-const SETTLE: Duration = Duration::from_secs(3);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: run by `cargo x cluster`"]
 async fn an_update_waits_for_one_round_and_a_rejection_for_none() -> Result<()> {
-    let cluster = Cluster::start().await?;
-    let mut leaders = cluster.leaders().await;
-    loop {
-        tokio::time::sleep(SETTLE).await;
-        let now = cluster.leaders().await;
-        if now == leaders {
-            break;
-        }
-        leaders = now;
-    }
+    let cluster = Cluster::start_with(&STABLE_LEADERS).await?;
     let workflow = Workflow { api: cluster.api()?, id: unique("updates") };
     workflow.start().await?;
     workflow.answer_task(|_| Vec::new()).await?;
@@ -60,7 +50,7 @@ async fn an_update_waits_for_one_round_and_a_rejection_for_none() -> Result<()> 
         let (answer, ()) = tokio::try_join!(workflow.update(&id), workflow.answer_task(rejected))?;
         ensure!(matches!(answer.outcome, Some(Outcome { value: Some(Value::Failure(_)) })), "{answer:?}");
     }
-    // The first of them comes behind the events of the last update, and its task is written.
+    // The first of them follows the events of the last update, so its task is written.
     let rounds = cluster.total(ROUNDS, "").await? - before;
     println!("{UPDATES} rejections: {rounds}");
     ensure!(rounds <= 1, "{rounds} rounds for {UPDATES} rejections");
@@ -112,8 +102,8 @@ impl Workflow {
         Ok(answer.context("no answer to an update")?.into_inner())
     }
 
-    /// Takes a workflow task and answers it with messages.
-    async fn answer_task(&self, say: fn(&str) -> Vec<Message>) -> Result<()> {
+    /// Polls for a workflow task and completes it with protocol messages.
+    async fn answer_task(&self, respond: fn(&str) -> Vec<Message>) -> Result<()> {
         let request = PollWorkflowTaskQueueRequest {
             namespace: NAMESPACE.into(),
             task_queue: Some(self.queue()),
@@ -122,7 +112,8 @@ impl Workflow {
         };
         let mut client = self.api.node(2);
         let task = client.poll_workflow_task_queue(with_deadline(request, TIMEOUT)).await?.into_inner();
-        let messages = task.messages.iter().flat_map(|message| say(&message.protocol_instance_id)).collect();
+        let messages =
+            task.messages.iter().flat_map(|message| respond(&message.protocol_instance_id)).collect();
         let request = RespondWorkflowTaskCompletedRequest {
             namespace: NAMESPACE.into(),
             task_token: task.task_token,

@@ -1,4 +1,4 @@
-//! SDKs wait for their polls to end when they stop: a shutdown ends all of them, wherever they wait.
+//! SDKs wait for their polls to return when they stop. `ShutdownWorker` completes all of them, on every node.
 
 use std::time::{Duration, Instant};
 
@@ -13,17 +13,18 @@ use everlog_proto::api::{
 };
 use futures::future::try_join_all;
 
-/// So many that each node is the home of some.
+/// Enough for every node to own some.
 const QUEUES: usize = 12;
-/// A poll that nobody ends takes a minute.
+/// Without the shutdown, a poll takes a minute.
 const POLL_TIMEOUT: Duration = Duration::from_secs(70);
 const ENDED_WITHIN: Duration = Duration::from_secs(40);
 const WORKER: &str = "stops";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn ends_its_polls_on_all_queues_and_nodes_also_late_ones() -> Result<()> {
+#[ignore = "slow: run by `cargo x cluster`"]
+async fn completes_polls_on_all_queues_and_nodes_including_late_ones() -> Result<()> {
     let cluster = Cluster::start().await?;
-    cluster.wait_spread().await?;
+    cluster.wait_balanced().await?;
     let api = cluster.api()?;
     let shutdown = async {
         tokio::time::sleep(Duration::from_millis(300)).await;
@@ -56,6 +57,6 @@ async fn poll(api: &Api, queue: usize) -> Result<()> {
     let mut node = api.node(queue);
     let task =
         limited(POLL_TIMEOUT, node.poll_activity_task_queue(with_deadline(request, POLL_TIMEOUT))).await?;
-    ensure!(task.get_ref().task_token.is_empty(), "nobody has scheduled a task");
+    ensure!(task.get_ref().task_token.is_empty(), "received a task that was never scheduled");
     Ok(())
 }

@@ -1,1 +1,1 @@
-"""The scripts, a file an area. Each is a story told in calls; its docstring is the rule it checks."""
+"""The scripts, one module per area. Each is a sequence of calls; its docstring states the rule that it checks."""

@@ -1,4 +1,4 @@
-"""Activities: handed out, finished in every way, by token and by id."""
+"""Activities: dispatched, finished in every way, by token and by id."""
 
 from ..case import script
 from ..commands import (
@@ -7,7 +7,7 @@ from ..commands import (
     payload,
     payloads,
     schedule_activity,
-    schedule_apart,
+    schedule_on_own_queue,
     seconds,
     start_timer,
 )
@@ -49,7 +49,7 @@ def with_everything(t):
 
 @script
 def timeouts_are_filled_in(t):
-    """Missing time-outs follow from the given ones and from the run's; heartbeat is cut to start-to-close."""
+    """Missing timeouts follow from the given ones and from the run's; heartbeat is cut to start-to-close."""
     t.start(workflow_run_timeout=seconds(40))
     t.step(
         schedule_activity(t, "only schedule-to-close", start_to_close_timeout=None, schedule_to_close_timeout=seconds(30)),
@@ -70,7 +70,7 @@ def timeouts_are_filled_in(t):
 
 @script
 def without_a_run_timeout(t):
-    """What is filled in when the run may last for ever."""
+    """Default timeouts when the run has no timeout."""
     t.start()
     t.step(
         schedule_activity(t, "close", start_to_close_timeout=None, schedule_to_close_timeout=seconds(30)),
@@ -80,10 +80,10 @@ def without_a_run_timeout(t):
 
 
 @script
-def several_finish_behind_a_task(t):
-    """Completions that meet a started task are written after it, behind the signals that came with them."""
+def several_finish_during_a_task(t):
+    """Completions that arrive during a started task are written after it, and after the signals buffered with them."""
     t.start()
-    t.step(*(schedule_apart(t, name) for name in "abc"))
+    t.step(*(schedule_on_own_queue(t, name) for name in "abc"))
     first, second, third = (t.poll_activity(t.queue_of(name)) for name in "abc")
     t.signal("before")
     task = t.poll()
@@ -97,7 +97,7 @@ def several_finish_behind_a_task(t):
 
 
 @script
-def fails_for_good(t):
+def fails_permanently(t):
     """Without attempts left the failure is written as the worker gave it."""
     t.start()
     t.step(schedule_activity(t, retry_policy=ONCE))
@@ -117,7 +117,7 @@ def fails_for_good(t):
 
 @script
 def completed_twice(t):
-    """A token is good for one answer."""
+    """A task token is valid for one response."""
     t.start()
     t.step(schedule_activity(t))
     activity = t.poll_activity()
@@ -132,7 +132,7 @@ def completed_twice(t):
 
 @script
 def canceled_without_a_request(t):
-    """A worker cannot report as cancelled what nobody asked to cancel."""
+    """A worker cannot report an activity as cancelled unless its cancellation was requested."""
     t.start()
     t.step(schedule_activity(t))
     activity = t.poll_activity()
@@ -143,10 +143,10 @@ def canceled_without_a_request(t):
 
 @script
 def by_id(t):
-    """Each answer can be given with workflow id and activity id instead of the token."""
+    """Each response can identify the activity by workflow id and activity id instead of the token."""
     t.start()
     names = ("complete", "fail", "beat", "cancel")
-    t.step(*(schedule_apart(t, name, retry_policy=ONCE) for name in names))
+    t.step(*(schedule_on_own_queue(t, name, retry_policy=ONCE) for name in names))
     for name in names:
         t.poll_activity(t.queue_of(name))
     where = {"workflow_id": t.id}
@@ -184,7 +184,7 @@ def by_id_wrongly(t):
 
 @script
 def eager(t):
-    """An activity that the worker wants for itself comes back with its completion, already started."""
+    """An eager activity is returned with the workflow task's completion, already started."""
     t.start()
     task = t.poll()
     answer = t.complete(
@@ -201,7 +201,7 @@ def eager(t):
 
 @script
 def eager_for_another_queue(t):
-    """What the worker gets eagerly does not depend on the activity's queue."""
+    """Eager execution does not depend on the activity's task queue."""
     t.start()
     other = {"name": t.queue + "-other"}
     answer = t.complete(t.poll(), schedule_activity(t, request_eager_execution=True, task_queue=other))
@@ -221,7 +221,7 @@ def on_another_queue(t):
 
 @script
 def completed_before_it_was_started(t):
-    """An id can be completed although no worker has taken the activity: it is started and completed."""
+    """An activity can be completed by id although no worker has started it: it is then started and completed."""
     t.start()
     t.step(schedule_activity(t))
     t.call("RespondActivityTaskCompletedById", workflow_id=t.id, activity_id="a", result=payloads(1))
@@ -244,7 +244,7 @@ def same_id_after_the_end(t):
 def odd_answers(t):
     """No result, no failure, empty payloads."""
     t.start()
-    t.step(*(schedule_apart(t, name, retry_policy=ONCE) for name in "abcd"))
+    t.step(*(schedule_on_own_queue(t, name, retry_policy=ONCE) for name in "abcd"))
     a, b, c, task = (t.poll_activity(t.queue_of(name)) for name in "abcd")
     t.call("RespondActivityTaskCompleted", task_token=a.task_token)
     t.call("RespondActivityTaskCompleted", task_token=b.task_token, result={})

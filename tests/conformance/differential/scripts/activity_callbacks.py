@@ -13,7 +13,7 @@ ATTACH = {
 
 
 def operation(t, number=1, is_started=True, **fields):
-    """One more operation that the script's activity is to carry out. Returns the fields of the start."""
+    """Schedules another operation for the script's activity to carry out. Returns the fields of the start request."""
     if number == 1:
         endpoint(t)
         t.start()
@@ -58,7 +58,7 @@ def completed(t):
 
 @script
 def completed_before_the_start(t):
-    """The end overtakes the handler's answer: the operation is started by it, with a link."""
+    """The completion overtakes the handler's response: it starts the operation, with a link."""
     operation(t, is_started=False)
     t.complete_activity(t.poll_activity())
     ends(t, "COMPLETED")
@@ -66,7 +66,7 @@ def completed_before_the_start(t):
 
 @script
 def failed(t):
-    """Only the last attempt's failure is told."""
+    """Only the last attempt's failure is reported."""
     operation(t, retry_policy={"initial_interval": seconds(0.1), "maximum_attempts": 2})
     for message in ("first", "last"):
         t.fail_activity(t.poll_activity(), failure(message, "Broken"))
@@ -85,7 +85,7 @@ def cancelled(t):
 
 @script
 def terminated(t):
-    """One that is terminated fails it."""
+    """A terminated activity fails the operation."""
     operation(t)
     standalone.terminate(t, reason="enough")
     ends(t, "FAILED")
@@ -93,7 +93,7 @@ def terminated(t):
 
 @script(seconds=4)
 def timed_out(t):
-    """So does one that takes too long."""
+    """An activity that times out fails the operation."""
     operation(t, start_to_close_timeout=seconds(1), retry_policy={"maximum_attempts": 1})
     t.poll_activity()
     ends(t, "FAILED")
@@ -111,7 +111,7 @@ def attached(t):
 
 @script
 def nobody_is_there(t):
-    """A callback that names no operation fails for good."""
+    """A callback that names no operation fails permanently."""
     standalone.start(t, completion_callbacks=[{"nexus": {"url": "temporal://system"}}])
     standalone.terminate(t)
     t.until(lambda: states(t) == [FAILED], "the callback")
@@ -119,7 +119,7 @@ def nobody_is_there(t):
 
 
 @script
-def refused(t):
+def rejected(t):
     """Callbacks are checked as those of a workflow."""
     for callback in ({"nexus": {"url": "http://elsewhere.invalid"}}, {}):
         standalone.start(t, completion_callbacks=[callback])
@@ -133,7 +133,7 @@ def switched_off(t):
 
 @script
 def links_of_each_kind(t):
-    """The links that an operation keeps of its handler."""
+    """An operation keeps the links of its handler."""
     endpoint(t)
     t.start()
     t.step(schedule_operation(t))

@@ -7,7 +7,7 @@ from ..commands import (
     failure,
     payloads,
     schedule_activity,
-    schedule_apart,
+    schedule_on_own_queue,
     seconds,
     start_timer,
 )
@@ -15,7 +15,7 @@ from ..commands import (
 
 @script
 def not_started(t):
-    """Cancelled before any worker took it: at once, and with a workflow task to see it."""
+    """Cancelled before any worker started it: takes effect at once, and schedules a workflow task."""
     t.start()
     t.step(schedule_activity(t))
     t.signal()
@@ -44,7 +44,7 @@ def not_started_and_completed_at_once(t):
 
 @script
 def not_started_inline(t):
-    """The forced workflow task comes back in the answer when the worker wants it."""
+    """The forced workflow task is returned in the response if the worker requests it."""
     t.start()
     t.step(schedule_activity(t))
     t.signal()
@@ -54,7 +54,7 @@ def not_started_inline(t):
 
 @script
 def started(t):
-    """The worker is told by its heartbeat and may report the cancellation."""
+    """The worker learns of the request from its heartbeat response, and may report the cancellation."""
     t.start()
     t.step(schedule_activity(t, heartbeat_timeout=seconds(20)))
     activity = t.poll_activity()
@@ -70,9 +70,9 @@ def started(t):
 
 @script
 def started_but_completes(t):
-    """A worker may also finish what it was asked to cancel, or fail."""
+    """A worker may also complete or fail an activity whose cancellation was requested."""
     t.start()
-    t.step(schedule_apart(t, "a"), schedule_apart(t, "b"))
+    t.step(schedule_on_own_queue(t, "a"), schedule_on_own_queue(t, "b"))
     first, second = t.poll_activity(t.queue_of("a")), t.poll_activity(t.queue_of("b"))
     t.signal()
     t.step(cancel_activity(5), cancel_activity(6))
@@ -95,7 +95,7 @@ def by_id(t):
 
 @script
 def twice(t):
-    """Asking a second time, in the same task and in the next."""
+    """A second cancel request, in the same task and in the next."""
     t.start()
     t.step(schedule_activity(t))
     t.poll_activity()
@@ -109,7 +109,7 @@ def twice(t):
 
 @script
 def finished_but_unseen(t):
-    """The activity ended behind the workflow's back: asking to cancel it is legal."""
+    """The activity closed and the workflow has not seen that yet: a cancel request is valid."""
     t.start()
     t.step(schedule_activity(t))
     activity = t.poll_activity()
@@ -122,7 +122,7 @@ def finished_but_unseen(t):
 
 @script
 def finished_and_seen(t):
-    """The activity ended and the workflow saw it: asking to cancel it is a mistake."""
+    """The activity closed and the workflow has seen that: a cancel request is invalid."""
     t.start()
     t.step(schedule_activity(t))
     t.complete_activity(t.poll_activity())
@@ -133,7 +133,7 @@ def finished_and_seen(t):
 
 @script(seconds=4)
 def time_out_after_the_request(t):
-    """A time-out after the request for cancellation is not retried."""
+    """A timeout after the request for cancellation is not retried."""
     t.start()
     t.step(schedule_activity(t, start_to_close_timeout=seconds(AMPLE)))
     t.signal()

@@ -37,7 +37,7 @@ def all_four(t):
 
 @script
 def twice_without_a_request_id(t):
-    """Nobody can tell that it is the same request."""
+    """The server cannot recognise that it is the same request."""
     t.start()
     t.step(schedule_activity(t))
     of(t, "PauseActivityExecution")
@@ -47,7 +47,7 @@ def twice_without_a_request_id(t):
 
 @script
 def restored(t):
-    """A mask without paths is none."""
+    """A mask without paths counts as no mask."""
     t.start()
     t.step(schedule_activity(t))
     options = {"activity_options": {"heartbeat_timeout": seconds(7)}}
@@ -62,8 +62,8 @@ def restored(t):
 
 
 @script
-def requests_that_are_refused(t):
-    """What is missing or does not exist."""
+def rejected_requests(t):
+    """Missing fields and unknown targets."""
     t.start()
     t.step(schedule_activity(t))
     options = {

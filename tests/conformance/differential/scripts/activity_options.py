@@ -1,4 +1,4 @@
-"""Options of a pending activity, changed by hand."""
+"""Options of a pending activity, changed manually."""
 
 from ..case import script
 from ..commands import complete_workflow, failure, schedule_activity, seconds
@@ -48,7 +48,7 @@ def every_field(t):
 
 @script
 def restored(t):
-    """As it was scheduled."""
+    """Restores the options with which the activity was scheduled."""
     t.start()
     t.step(schedule_activity(t, retry_policy=SLOW, priority={"priority_key": 2}))
     options = {
@@ -83,7 +83,7 @@ def of_a_waiting_task(t):
 
 @script(seconds=2)
 def of_the_back_off(t):
-    """A shorter interval counts for the back-off that is under way."""
+    """A shorter interval applies to the backoff in progress."""
     t.start()
     t.step(schedule_activity(t, retry_policy=SLOW))
     t.fail_activity(t.poll_activity(), failure("first"))
@@ -94,7 +94,7 @@ def of_the_back_off(t):
 
 @script
 def of_the_next_back_off(t):
-    """With a coefficient the interval is counted for the attempt that is to come."""
+    """With a coefficient, the interval is computed for the next attempt."""
     t.start()
     t.step(schedule_activity(t, retry_policy={**SLOW, "backoff_coefficient": 2}))
     t.fail_activity(t.poll_activity(), failure("first"))
@@ -105,7 +105,7 @@ def of_the_next_back_off(t):
 
 @script
 def while_a_worker_has_it(t):
-    """The attempt that runs goes on under the new options."""
+    """The running attempt continues under the new options."""
     t.start()
     t.step(schedule_activity(t, retry_policy=FAST))
     task = t.poll_activity()
@@ -120,7 +120,7 @@ def while_a_worker_has_it(t):
 
 @script(seconds=3)
 def a_shorter_timeout_of_a_running_attempt(t):
-    """It counts from the attempt's start."""
+    """The new timeout counts from the start of the attempt."""
     t.start()
     t.step(schedule_activity(t, retry_policy={"maximum_attempts": 1}))
     t.poll_activity()
@@ -142,7 +142,7 @@ def fewer_attempts(t):
 
 @script
 def whole_messages(t):
-    """Which fields that have fields of their own can be named as one."""
+    """The message fields that a mask may name as a whole."""
     t.start()
     t.step(schedule_activity(t))
     options = {"task_queue": {"name": t.queue_of("new")}, "retry_policy": {"maximum_attempts": 3}}
@@ -153,7 +153,7 @@ def whole_messages(t):
 
 @script
 def by_type_and_all(t):
-    """All of a type, or all."""
+    """Selects all activities of a type, or all activities."""
     t.start()
     t.step(
         schedule_activity(t, "a"),
@@ -172,7 +172,7 @@ def by_type_and_all(t):
 
 @script
 def of_a_paused_activity(t):
-    """It stays paused."""
+    """A paused activity stays paused."""
     t.start()
     t.step(schedule_activity(t))
     t.call("PauseActivity", execution={"workflow_id": t.id}, id="a")
@@ -182,8 +182,8 @@ def of_a_paused_activity(t):
 
 
 @script
-def requests_that_are_refused(t):
-    """What is missing, what does not exist, what is too long."""
+def rejected_requests(t):
+    """Missing fields, unknown targets, and values that are too long."""
     options = {"heartbeat_timeout": seconds(5)}
     update(t, "heartbeat_timeout", activity_options=options)
     t.start()

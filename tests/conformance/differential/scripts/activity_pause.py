@@ -1,7 +1,7 @@
-"""Activities that are paused by hand and set going again: what is dispatched meanwhile, what workers hear."""
+"""Pausing and unpausing activities: dispatch in the meantime, and what workers see."""
 
 from ..case import AMPLE, script
-from ..commands import complete_workflow, failure, payloads, schedule_activity, schedule_apart, seconds
+from ..commands import complete_workflow, failure, payloads, schedule_activity, schedule_on_own_queue, seconds
 
 FAST = {"initial_interval": seconds(0.2), "backoff_coefficient": 1}
 NOBODY = "7d5a6ad4-7e3a-4a0c-9d42-000000000000"
@@ -18,13 +18,13 @@ def unpause(t, activity_id="a", **fields):
 
 
 def no_activity(t, queue=None):
-    """Shows that nothing is handed out: a poll of a few seconds comes back empty."""
+    """Shows that nothing is dispatched: a poll of a few seconds comes back empty."""
     t.call("PollActivityTaskQueue", timeout=4, **t.with_queue(queue, {}))
 
 
 @script(seconds=5)
 def before_it_is_handed_out(t):
-    """A paused activity waits, though a worker polls; unpaused it is handed out at once."""
+    """A paused activity waits, though a worker polls; unpaused it is dispatched at once."""
     t.start()
     t.step(schedule_activity(t))
     pause(t)
@@ -38,7 +38,7 @@ def before_it_is_handed_out(t):
 
 @script
 def while_a_worker_has_it(t):
-    """The worker hears of it with its heartbeat; a result is taken all the same."""
+    """The heartbeat response reports the pause; a result is still accepted."""
     t.start()
     t.step(schedule_activity(t, heartbeat_timeout=seconds(10)))
     task = t.poll_activity()
@@ -83,7 +83,7 @@ def a_last_failure_while_paused(t):
 
 @script
 def a_final_failure_while_paused(t):
-    """What may not be tried again ends it, paused or not."""
+    """A non-retryable failure closes the activity, paused or not."""
     t.start()
     t.step(schedule_activity(t, retry_policy=FAST))
     task = t.poll_activity()
@@ -94,7 +94,7 @@ def a_final_failure_while_paused(t):
 
 @script(seconds=3)
 def during_the_back_off(t):
-    """Paused between two attempts: the back-off passes and nothing happens; unpause does not wait for it."""
+    """Paused between two attempts: the backoff passes and nothing happens; unpause does not wait for it."""
     t.start()
     policy = {"initial_interval": seconds(60), "backoff_coefficient": 1}
     t.step(schedule_activity(t, retry_policy=policy))
@@ -109,7 +109,7 @@ def during_the_back_off(t):
 
 @script
 def resets_with_the_unpause(t):
-    """Attempts and heartbeat details go if the unpause says so."""
+    """Attempts and heartbeat details are reset if the unpause requests it."""
     t.start()
     policy = {"initial_interval": seconds(60), "backoff_coefficient": 1}
     t.step(schedule_activity(t, retry_policy=policy, heartbeat_timeout=seconds(10)))
@@ -141,7 +141,7 @@ def keeps_without_a_reset(t):
 
 @script
 def unpaused_while_a_worker_has_it(t):
-    """The attempt goes on; heartbeats say no more of it."""
+    """The attempt continues; heartbeat responses no longer report the pause."""
     t.start()
     t.step(schedule_activity(t, heartbeat_timeout=seconds(10)))
     task = t.poll_activity()
@@ -175,9 +175,9 @@ def by_type(t):
     """All activities of a type at once; another type is left alone."""
     t.start()
     t.step(
-        schedule_apart(t, "a"),
-        schedule_apart(t, "b"),
-        schedule_apart(t, "c", activity_type={"name": "other"}),
+        schedule_on_own_queue(t, "a"),
+        schedule_on_own_queue(t, "b"),
+        schedule_on_own_queue(t, "c", activity_type={"name": "other"}),
     )
     pause(t, None, type="work")
     t.describe()
@@ -196,7 +196,7 @@ def by_type(t):
 
 @script
 def twice(t):
-    """A second pause is refused, unless it is the same request; a second unpause is not."""
+    """A second pause is rejected, unless it is the same request; a second unpause is not."""
     t.start()
     t.step(schedule_activity(t))
     pause(t, request_id="one")
@@ -213,8 +213,8 @@ def twice(t):
 
 
 @script
-def requests_that_are_refused(t):
-    """What is missing, what does not exist, what is too long."""
+def rejected_requests(t):
+    """Missing fields, unknown targets, and values that are too long."""
     pause(t)
     unpause(t)
     t.start()
@@ -278,7 +278,7 @@ def cancelled_and_paused_while_a_worker_has_it(t):
 def in_lists(t):
     """Paused activities are found by the search attribute of their workflow."""
     t.start()
-    t.step(schedule_apart(t, "a"), schedule_apart(t, "b", activity_type={"name": "other"}))
+    t.step(schedule_on_own_queue(t, "a"), schedule_on_own_queue(t, "b", activity_type={"name": "other"}))
     query = f"WorkflowId = '{t.id}' AND TemporalPauseInfo"
 
     def count(condition):
@@ -299,7 +299,7 @@ def in_lists(t):
 
 @script(seconds=6)
 def schedule_to_close_while_paused(t):
-    """No time-out happens while it is paused; what has fallen due meanwhile does when it goes on."""
+    """No timeout fires during the pause; one that became due fires after the unpause."""
     t.start()
     limit = seconds(AMPLE)
     t.step(schedule_activity(t, schedule_to_close_timeout=limit, start_to_close_timeout=limit))
@@ -312,7 +312,7 @@ def schedule_to_close_while_paused(t):
 
 @script(seconds=6)
 def schedule_to_start_while_paused(t):
-    """The time to be taken begins anew with the unpause."""
+    """The schedule-to-start timeout restarts with the unpause."""
     t.start()
     t.step(schedule_activity(t, schedule_to_start_timeout=seconds(AMPLE)))
     pause(t)
@@ -337,7 +337,7 @@ def start_to_close_while_paused(t):
 
 @script(seconds=6)
 def start_to_close_after_the_unpause(t):
-    """It times out when it goes on."""
+    """The attempt times out after the unpause."""
     t.start()
     t.step(schedule_activity(t, start_to_close_timeout=seconds(AMPLE), retry_policy=FAST))
     t.poll_activity()
@@ -350,17 +350,17 @@ def start_to_close_after_the_unpause(t):
 
 @script
 def completed_by_id_while_paused(t):
-    """Whoever knows its id may complete it."""
+    """A paused activity can be completed by id."""
     t.start()
     t.step(schedule_activity(t))
     pause(t)
-    t.call("RespondActivityTaskCompletedById", workflow_id=t.id, activity_id="a", result=payloads("by hand"))
+    t.call("RespondActivityTaskCompletedById", workflow_id=t.id, activity_id="a", result=payloads("manually"))
     t.step(complete_workflow())
 
 
 @script
 def closed_with_a_paused_activity(t):
-    """What remains to be seen when the workflow ends over it."""
+    """The state that remains visible when the workflow closes over a paused activity."""
     t.start()
     t.step(schedule_activity(t))
     pause(t)

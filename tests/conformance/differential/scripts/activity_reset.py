@@ -1,7 +1,7 @@
-"""Activities that are set back by hand: attempts, heartbeats, options."""
+"""Resetting activities: attempts, heartbeats, options."""
 
 from ..case import script
-from ..commands import complete_workflow, failure, schedule_activity, schedule_apart, seconds
+from ..commands import complete_workflow, failure, schedule_activity, schedule_on_own_queue, seconds
 
 FAST = {"initial_interval": seconds(0.2), "backoff_coefficient": 1}
 SLOW = {"initial_interval": seconds(60), "backoff_coefficient": 1}
@@ -45,7 +45,7 @@ def heartbeats_kept_and_reset(t):
 
 @script
 def while_a_worker_has_it(t):
-    """The worker hears of it with its heartbeat; when it fails the first attempt begins again."""
+    """The heartbeat response reports the reset; when the attempt fails, the next one is attempt 1."""
     t.start()
     t.step(schedule_activity(t, retry_policy=FAST, heartbeat_timeout=seconds(10)))
     t.fail_activity(t.poll_activity(), failure("first"))
@@ -62,7 +62,7 @@ def while_a_worker_has_it(t):
 
 @script
 def first_attempt_while_a_worker_has_it(t):
-    """The same with nothing to be set back: the number of the attempt does not change."""
+    """A reset during the first attempt: the attempt number does not change."""
     t.start()
     t.step(schedule_activity(t, retry_policy=FAST, heartbeat_timeout=seconds(10)))
     task = t.poll_activity()
@@ -79,7 +79,7 @@ def first_attempt_while_a_worker_has_it(t):
 
 @script
 def completed_after_a_reset(t):
-    """A result of the attempt that was running is taken, if it was the first."""
+    """A result of the attempt that was running is accepted, if it was the first."""
     t.start()
     t.step(schedule_activity(t))
     task = t.poll_activity()
@@ -90,9 +90,9 @@ def completed_after_a_reset(t):
 
 @script
 def of_a_paused_activity(t):
-    """A reset unpauses, unless it is told not to."""
+    """A reset unpauses, unless the request keeps the pause."""
     t.start()
-    t.step(schedule_apart(t, "kept", retry_policy=SLOW), schedule_apart(t, "going", retry_policy=SLOW))
+    t.step(schedule_on_own_queue(t, "kept", retry_policy=SLOW), schedule_on_own_queue(t, "going", retry_policy=SLOW))
     for name in ("kept", "going"):
         t.fail_activity(t.poll_activity(t.queue_of(name)), failure("first"))
         pause(t, name)
@@ -104,7 +104,7 @@ def of_a_paused_activity(t):
 
 @script
 def of_an_activity_paused_in_its_workers_hands(t):
-    """Does a reset unpause what a worker holds?"""
+    """A reset of a paused activity that a worker is running."""
     t.start()
     t.step(schedule_activity(t, retry_policy=SLOW, heartbeat_timeout=seconds(10)))
     task = t.poll_activity()
@@ -119,7 +119,7 @@ def of_an_activity_paused_in_its_workers_hands(t):
 
 @script
 def before_it_is_handed_out(t):
-    """Nothing to set back: it is offered again."""
+    """With nothing to reset, the activity is dispatched again."""
     t.start()
     t.step(schedule_activity(t))
     reset(t)
@@ -130,7 +130,7 @@ def before_it_is_handed_out(t):
 
 @script
 def options_restored(t):
-    """What was changed by hand is as it was scheduled."""
+    """Updated options are restored to those with which the activity was scheduled."""
     t.start()
     t.step(schedule_activity(t, retry_policy=SLOW))
     t.call(
@@ -149,12 +149,12 @@ def options_restored(t):
 
 @script
 def by_type_and_all(t):
-    """All of a type, or all."""
+    """Selects all activities of a type, or all activities."""
     t.start()
     t.step(
-        schedule_apart(t, "a", retry_policy=SLOW),
-        schedule_apart(t, "b", retry_policy=SLOW),
-        schedule_apart(t, "c", retry_policy=SLOW, activity_type={"name": "other"}),
+        schedule_on_own_queue(t, "a", retry_policy=SLOW),
+        schedule_on_own_queue(t, "b", retry_policy=SLOW),
+        schedule_on_own_queue(t, "c", retry_policy=SLOW, activity_type={"name": "other"}),
     )
     for name in ("a", "b", "c"):
         t.fail_activity(t.poll_activity(t.queue_of(name)), failure("first"))
@@ -168,8 +168,8 @@ def by_type_and_all(t):
 
 
 @script
-def requests_that_are_refused(t):
-    """What is missing, what does not exist, what is too long."""
+def rejected_requests(t):
+    """Missing fields, unknown targets, and values that are too long."""
     reset(t)
     t.start()
     t.step(schedule_activity(t))

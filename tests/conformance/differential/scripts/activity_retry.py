@@ -1,4 +1,4 @@
-"""Activities that fail and are tried again: when, with what, and when no more."""
+"""Activity retries: their timing, their inputs, and when they stop."""
 
 from ..case import AMPLE, script
 from ..commands import cancel_activity, complete_workflow, failure, payloads, schedule_activity, seconds
@@ -108,7 +108,7 @@ def no_time_for_another_attempt(t):
 
 @script
 def stale_attempt(t):
-    """The token of an earlier attempt is refused, by every call."""
+    """The token of an earlier attempt is rejected, by every call."""
     t.start()
     t.step(schedule_activity(t, retry_policy=FAST, heartbeat_timeout=seconds(9)))
     stale = t.poll_activity()
@@ -124,7 +124,7 @@ def stale_attempt(t):
 
 @script
 def heartbeat_details_survive(t):
-    """What the last heartbeat said is in the next attempt's task, and a failure may say more."""
+    """The next attempt's task has the last heartbeat details; a failure may supply newer ones."""
     t.start()
     t.step(schedule_activity(t, retry_policy=FAST, heartbeat_timeout=seconds(9)))
     first = t.poll_activity()

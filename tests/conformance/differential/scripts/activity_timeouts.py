@@ -1,6 +1,6 @@
-"""The four time-outs of an activity, and the failures that they become."""
+"""The four timeouts of an activity, and the failures that they become."""
 
-from ..case import AMPLE, PATIENT, script
+from ..case import AMPLE, LONG_TASK_TIMEOUT, script
 from ..commands import complete_workflow, failure, payloads, schedule_activity, seconds
 
 ONCE = {"maximum_attempts": 1}
@@ -9,7 +9,7 @@ FAST = {"initial_interval": seconds(0.2), "backoff_coefficient": 1}
 
 @script(seconds=2)
 def schedule_to_start(t):
-    """Nobody takes the activity in time: written without a started event, never retried."""
+    """No worker starts the activity in time: written without a started event, never retried."""
     t.start()
     t.step(schedule_activity(t, schedule_to_start_timeout=seconds(1), retry_policy=FAST))
     t.step(complete_workflow())
@@ -18,7 +18,7 @@ def schedule_to_start(t):
 
 @script(seconds=2)
 def schedule_to_close_unstarted(t):
-    """The time for everything is over before anybody took it."""
+    """Schedule-to-close expires before any worker starts the activity."""
     t.start()
     t.step(
         schedule_activity(
@@ -30,7 +30,7 @@ def schedule_to_close_unstarted(t):
 
 @script(seconds=4)
 def schedule_to_close_started(t):
-    """The time for everything is over during the first attempt; the late completion is refused."""
+    """Schedule-to-close expires during the first attempt; the late completion is rejected."""
     t.start()
     t.step(schedule_activity(t, schedule_to_close_timeout=seconds(AMPLE)))
     activity = t.poll_activity()
@@ -53,7 +53,7 @@ def start_to_close_once(t):
 
 @script(seconds=4)
 def start_to_close_retried(t):
-    """A time-out is retried like a failure; the next attempt knows it."""
+    """A timeout is retried like a failure; the next attempt knows it."""
     t.start()
     t.step(schedule_activity(t, start_to_close_timeout=seconds(AMPLE), retry_policy=FAST))
     t.poll_activity()
@@ -81,7 +81,7 @@ def start_to_close_without_time_to_retry(t):
 
 @script(seconds=6)
 def start_to_close_attempts_run_out(t):
-    """The last attempt's time-out is written, with the attempt before as its cause or not at all."""
+    """The last attempt's timeout is written, with the attempt before as its cause or not at all."""
     t.start()
     policy = {**FAST, "maximum_attempts": 2}
     t.step(schedule_activity(t, start_to_close_timeout=seconds(AMPLE), retry_policy=policy))
@@ -92,7 +92,7 @@ def start_to_close_attempts_run_out(t):
 
 @script(seconds=2)
 def start_to_close_not_retryable(t):
-    """A time-out can be named among the errors that are not retried."""
+    """A timeout can be named among the errors that are not retried."""
     t.start()
     policy = {**FAST, "non_retryable_error_types": ["TemporalTimeout:StartToClose"]}
     t.step(schedule_activity(t, start_to_close_timeout=seconds(1), retry_policy=policy))
@@ -102,7 +102,7 @@ def start_to_close_not_retryable(t):
 
 @script(seconds=5)
 def heartbeat_once(t):
-    """Silence for longer than the heartbeat time-out; the last details are in the failure."""
+    """Silence for longer than the heartbeat timeout; the last details are in the failure."""
     t.start()
     t.step(schedule_activity(t, heartbeat_timeout=seconds(AMPLE), retry_policy=ONCE))
     activity = t.poll_activity()
@@ -127,7 +127,7 @@ def heartbeat_retried(t):
 
 @script(seconds=5)
 def heartbeats_keep_it_alive(t):
-    """Heartbeats that come in time prevent the time-out."""
+    """Heartbeats that come in time prevent the timeout."""
     t.start()
     t.step(schedule_activity(t, heartbeat_timeout=seconds(AMPLE), retry_policy=ONCE))
     activity = t.poll_activity()
@@ -151,7 +151,7 @@ def schedule_to_close_over_all_attempts(t):
 
 @script(seconds=4)
 def schedule_to_start_while_backing_off(t):
-    """The next attempt's wait counts anew."""
+    """The schedule-to-start timeout restarts for the next attempt."""
     t.start()
     t.step(
         schedule_activity(
@@ -165,9 +165,9 @@ def schedule_to_start_while_backing_off(t):
 
 
 @script(seconds=4)
-def behind_a_started_task(t):
-    """A time-out that meets a started workflow task is buffered like a completion."""
-    t.start(workflow_task_timeout=PATIENT)
+def during_a_started_task(t):
+    """A timeout that fires during a started workflow task is buffered like a completion."""
+    t.start(workflow_task_timeout=LONG_TASK_TIMEOUT)
     t.step(schedule_activity(t, start_to_close_timeout=seconds(AMPLE), retry_policy=ONCE))
     t.signal("first")
     task = t.poll()

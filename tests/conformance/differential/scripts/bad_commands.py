@@ -1,6 +1,6 @@
-"""Commands that a server must refuse: which failure cause, which message, and nothing else changed.
+"""Commands that a server must reject: which failure cause, which message, and nothing else changed.
 
-Each refused command fails its workflow task; the signal after it makes the next
+Each rejected command fails its workflow task; the signal after it makes the next
 task a normal one, so that one workflow serves for a whole table of commands.
 """
 
@@ -53,7 +53,7 @@ def activity_names(t):
 
 @script(seconds=2)
 def activity_timeouts(t):
-    """An activity needs a time-out that ends it; none may be negative."""
+    """An activity needs a start-to-close or schedule-to-close timeout; no timeout may be negative."""
     try_each(
         t,
         schedule_activity(t, start_to_close_timeout=None),
@@ -162,7 +162,7 @@ def raw_attribute(name, **raw):
 
 @script
 def attributes_without_an_encoding(t):
-    """A payload that says nothing of how to read it, as the Rust SDK sends it to unset an attribute."""
+    """A payload without an encoding, which the Rust SDK sends to unset an attribute."""
     try_each(
         t,
         raw_attribute("TemporalSchedulePaused"),
@@ -177,7 +177,7 @@ def attributes_without_an_encoding(t):
 
 @script
 def unknown_kinds(t):
-    """A command of no known kind is refused without failing the task."""
+    """A command of no known kind is rejected without failing the task."""
     t.start()
     task = t.poll()
     t.complete(task, {"command_type": 0})
@@ -240,7 +240,7 @@ def duplicate_activity(t):
 
 @script(seconds=3)
 def again_on_the_second_attempt(t):
-    """From the second attempt on a refused command writes nothing, not even the failure."""
+    """From the second attempt on a rejected command writes nothing, not even the failure."""
     t.start(workflow_task_timeout=seconds(AMPLE))
     t.step(start_timer(""))
     t.step(start_timer(""))
@@ -249,7 +249,7 @@ def again_on_the_second_attempt(t):
 
 @script
 def with_events_buffered(t):
-    """What was buffered behind the refused task is written after the failure."""
+    """Events buffered during the rejected task are written after its failure."""
     t.start()
     task = t.poll()
     t.signal()
@@ -258,8 +258,8 @@ def with_events_buffered(t):
 
 
 @script
-def first_refused_command_decides(t):
-    """Of two refused commands the first gives cause and message."""
+def first_rejected_command_decides(t):
+    """Of two rejected commands the first gives cause and message."""
     t.start()
     t.step(cancel_timer("unknown"), start_timer(""), complete_workflow())
     t.signal()

@@ -1,4 +1,4 @@
-"""The shortest stories: one start, one task, one end."""
+"""The simplest workflows: one start, one task, one close."""
 
 from ..case import script
 from ..commands import complete_workflow, schedule_activity, start_timer
@@ -30,7 +30,7 @@ def one_timer(t):
     t.start()
     t.step(start_timer(after=1))
     t.step(complete_workflow())
-    # Only a timer that is long still waits when its workflow is described.
+    # Only a long timer is still pending when its workflow is described.
     t.start(t.other("waits"))
     t.step(start_timer(after=600))
     t.describe(t.other("waits"))

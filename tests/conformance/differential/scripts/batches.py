@@ -17,13 +17,13 @@ def describe(t, job_id="job"):
 def done(t, job_id="job"):
     """Waits for the end of a batch, and records its description."""
     t.until(lambda: t.quiet("DescribeBatchOperation", job_id=job_id).state != 1, "the end of the batch")
-    # Whether there is room for another one the judge asks of a list that lags behind.
+    # Temporal checks the limit on concurrent batches against its visibility store, which lags.
     until_none_is_listed(t)
     return describe(t, job_id)
 
 
 def until_none_is_listed(t):
-    """Waits until the list has the batches, and none of them runs; on the judge it lags behind."""
+    """Waits until the list has the batches and none of them is running; Temporal's list lags."""
 
     def are_over():
         listed = t.quiet("ListBatchOperations").operation_info
@@ -35,7 +35,7 @@ def until_none_is_listed(t):
 def several(t, count=3, command=None):
     """Starts a few workflows and waits until a list has them all. Returns the query.
 
-    A command is given by one after the other, since nobody promises which of two tasks comes first.
+    Commands are sent by one workflow after another, since the order of two tasks is not guaranteed.
     """
     own_namespace(t)
     for i in range(count):
@@ -52,7 +52,7 @@ def executions(t, count=3):
 
 
 def endings(t):
-    """The last event of each run. Who signs it is a process of the judge's own."""
+    """The last event of each run. Its identity is that of a process of Temporal, so it is not compared."""
     for _, workflow_id, run_id in list(t.runs):
         t.note(workflow_id, t.events(workflow_id, run_id)[-1].event_type)
     t.runs = {}
@@ -60,7 +60,7 @@ def endings(t):
 
 @script(seconds=3)
 def terminate_by_query(t):
-    """All that a filter finds."""
+    """Terminates all workflows that a filter matches."""
     query = several(t)
     start_batch(t, visibility_query=query, termination_operation={"identity": "me", "details": payloads("d")})
     done(t)
@@ -69,7 +69,7 @@ def terminate_by_query(t):
 
 @script(seconds=3)
 def terminate_with_details(t):
-    """The judge drops them."""
+    """Temporal drops the details."""
     query = several(t, 1)
     start_batch(t, visibility_query=query, termination_operation={"details": payloads("d")})
     done(t)
@@ -80,7 +80,7 @@ def terminate_with_details(t):
 
 @script(seconds=3)
 def terminate_by_list(t):
-    """All that are named, here by the newer field."""
+    """Terminates the named workflows, here given in the newer field."""
     several(t)
     targets = [{"type": 1, "business_id": t.other(str(i))} for i in range(3)]
     start_batch(t, target_executions=targets, termination_operation={"identity": "me"})
@@ -91,7 +91,7 @@ def terminate_by_list(t):
 
 @script(seconds=3)
 def cancel(t):
-    """Each is asked to stop."""
+    """Each workflow gets a cancel request."""
     query = several(t)
     start_batch(t, visibility_query=query, cancellation_operation={"identity": "me"})
     done(t)
@@ -100,7 +100,7 @@ def cancel(t):
 
 @script(seconds=3)
 def signal(t):
-    """Each is signalled once."""
+    """Each workflow is signalled once."""
     query = several(t)
     start_batch(
         t,
@@ -116,7 +116,7 @@ def signal(t):
 
 @script(seconds=3)
 def delete(t):
-    """None is left."""
+    """All workflows are deleted."""
     several(t)
     start_batch(t, executions=executions(t), deletion_operation={"identity": "me"})
     done(t)
@@ -126,7 +126,7 @@ def delete(t):
 
 @script(seconds=3)
 def reset(t):
-    """Each goes back to its first task."""
+    """Each workflow is reset to its first task."""
     several(t, 2, start_timer)
     start_batch(
         t,
@@ -140,7 +140,7 @@ def reset(t):
 
 @script(seconds=3)
 def reset_of_older_kinds(t):
-    """The older way to say where to."""
+    """The older way to specify the reset point."""
     several(t, 1)
     t.step(start_timer())
     start_batch(
@@ -152,7 +152,7 @@ def reset_of_older_kinds(t):
 
 @script(seconds=3)
 def options(t):
-    """Each has other options afterwards."""
+    """The options of each workflow are updated."""
     several(t)
     start_batch(
         t,
@@ -168,7 +168,7 @@ def options(t):
 
 @script(seconds=3)
 def some_fail(t):
-    """Those that are closed or unknown count as failures, or not."""
+    """Whether closed or unknown workflows count as failures."""
     several(t)
     t.terminate(t.other("1"))
     names = [*executions(t), {"workflow_id": t.other("nobody")}]
@@ -178,7 +178,7 @@ def some_fail(t):
 
 @script(seconds=3)
 def none(t):
-    """A filter that finds nobody."""
+    """A filter that matches nothing."""
     own_namespace(t)
     start_batch(t, visibility_query=f"WorkflowId = '{t.id}-nobody'", termination_operation={})
     done(t)
@@ -197,8 +197,8 @@ def repeated(t):
 
 
 @script
-def requests_that_are_refused(t):
-    """What is missing, contradictory or unknown."""
+def rejected_requests(t):
+    """Missing, contradictory and unknown fields."""
     own_namespace(t)
     op = {"termination_operation": {}}
     start_batch(t, visibility_query="x = 1", reason="", **op)
@@ -236,7 +236,7 @@ def stopped(t):
 
 @script(seconds=3)
 def activities(t):
-    """Paused activities of several workflows are let go on."""
+    """Paused activities of several workflows are unpaused."""
     several(t, 2, lambda: schedule_activity(t))
     for i in range(2):
         t.call("PauseActivity", execution={"workflow_id": t.other(str(i))}, type="work", request_id="p")
@@ -260,8 +260,8 @@ def activities(t):
 
 
 @script
-def refused_lists(t):
-    """Targets that will not do."""
+def rejected_lists(t):
+    """Invalid targets."""
     own_namespace(t)
     op = {"termination_operation": {}}
     start_batch(t, "c", target_executions=[{"type": 2, "business_id": "x"}], **op)
@@ -271,7 +271,7 @@ def refused_lists(t):
 
 @script(seconds=3)
 def queries(t):
-    """A filter that cannot be read is refused, one that makes no sense fails the batch."""
+    """A filter with a syntax error is rejected; a semantically invalid one fails the batch."""
     own_namespace(t)
     for query in ("not a query", "  a b", "a = 'x' 'y'", "(a = 1", "a in", "order by a", " ", "a = $"):
         start_batch(t, visibility_query=query, termination_operation={})
@@ -282,7 +282,7 @@ def queries(t):
 
 @script(seconds=3)
 def one_at_a_time(t):
-    """There is room for one batch in a namespace. It is long: the judge is quick."""
+    """A namespace runs one batch at a time. The batch is large because Temporal is quick."""
     several(t)
     long = {"executions": executions(t) * 300, "max_operations_per_second": 1}
     start_batch(t, "a", **long, signal_operation={"signal": "go"})

@@ -1,4 +1,4 @@
-"""Completion callbacks: whoever started a workflow is told how it ended, once the whole chain has."""
+"""Completion callbacks: the starter of a workflow is notified of its outcome when the whole chain has closed."""
 
 from ..case import AMPLE, script
 from ..commands import (
@@ -58,7 +58,7 @@ def operation_of_a_workflow(t, **fields):
     task = poll_nexus(t)
     go_on(t, task)
     t.until_event("NEXUS_OPERATION_STARTED")
-    # Only now, or the time-out of the workflow could overtake the start of the operation.
+    # Only now, or the timeout of the workflow could overtake the start of the operation.
     start_handler(t, [callback_of(task)], **fields)
 
 
@@ -130,7 +130,7 @@ def timed_out(t):
 
 @script(seconds=2)
 def of_a_chain(t):
-    """Runs that go on hand their callbacks on; the last run's end is told."""
+    """Successor runs inherit the callbacks; the outcome of the last run is reported."""
     operation_of_a_workflow(t, retry_policy={"maximum_attempts": 2})
     handler_step(t, fail_workflow())
     policy = {"maximum_attempts": 2}
@@ -145,7 +145,7 @@ def of_a_chain(t):
 
 @script
 def completed_before_it_started(t):
-    """The end of an operation may be told before its start; both are written."""
+    """The end of an operation may be reported before its start; both are written."""
     endpoint(t)
     t.start()
     t.step(schedule_operation(t))
@@ -175,8 +175,8 @@ def completed_without_a_token(t):
 
 
 @script(seconds=5)
-def told_to_nobody(t):
-    """Callbacks to an operation that is over fail for good."""
+def sent_to_a_missing_workflow(t):
+    """Callbacks to an operation that has closed fail permanently."""
     endpoint(t)
     t.start()
     # No handler is called in the last second and a half.
@@ -191,7 +191,7 @@ def told_to_nobody(t):
 
 
 @script
-def told_to_a_closed_workflow(t):
+def sent_to_a_closed_workflow(t):
     """The same for a workflow that has closed."""
     operation_of_a_workflow(t)
     t.step(complete_workflow())
@@ -234,7 +234,7 @@ def attached(t):
     endpoint(t)
     t.start()
     t.step(schedule_operation(t))
-    # Each task is answered at once: its call ends after ten seconds.
+    # Each task is answered at once: its call times out after ten seconds.
     one = poll_nexus(t)
     go_on(t, one)
     another = t.other("another")
@@ -260,8 +260,8 @@ def attached(t):
 
 
 @script(heavy=True)
-def callbacks_that_are_refused(t):
-    """What a start may not ask for."""
+def rejected_callbacks(t):
+    """Callbacks that a start request may not have."""
     def nexus(url, **header):
         return {"nexus": {"url": url, "header": header}}
 
@@ -294,7 +294,7 @@ def callbacks_that_are_refused(t):
 
 @script
 def damaged_tokens(t):
-    """Tokens that nobody made."""
+    """Forged tokens."""
     for number, token in enumerate(("", "rubbish", "{}", '{"v":1,"d":"xx"}')):
         name = f"d{number}"
         header = {"temporal-callback-token": token}

@@ -1,4 +1,4 @@
-"""Asking a workflow to stop, and stopping it."""
+"""Cancelling and terminating workflows."""
 
 from ..case import script
 from ..commands import (
@@ -26,7 +26,7 @@ def cancel_is_written_once(t):
 
 
 @script
-def cancel_behind_a_started_task(t):
+def cancel_during_a_started_task(t):
     """A request for cancellation is buffered like a signal."""
     t.start()
     task = t.poll()
@@ -85,7 +85,7 @@ def terminate(t):
 
 
 @script
-def terminate_behind_a_started_task(t):
+def terminate_during_a_started_task(t):
     """The started task is failed first and the buffer written, so that no signal is lost."""
     t.start()
     task = t.poll()
@@ -98,7 +98,7 @@ def terminate_behind_a_started_task(t):
 
 @script
 def terminate_before_the_first_task(t):
-    """A task that nobody took is simply forgotten."""
+    """A task that no worker started is dropped."""
     t.start()
     t.terminate()
     t.poll(timeout=3)

@@ -24,7 +24,7 @@ def delay(t):
 
 @script(seconds=2)
 def continued_with_defaults(t):
-    """What the command leaves out is taken from the run before; a quick successor waits a second."""
+    """Fields that the command omits come from the previous run; the successor of a short run waits a second."""
     t.start(
         workflow_run_timeout=seconds(100),
         workflow_task_timeout=seconds(7),
@@ -102,7 +102,7 @@ def signals_during_the_delay(t):
 
 @script
 def signal_with_start_during_the_delay(t):
-    """On the judge it ends the delay."""
+    """On Temporal it ends the delay."""
     t.start()
     t.step(continue_as_new(t, backoff_start_interval=seconds(600)))
     t.signal_with_start()
@@ -134,7 +134,7 @@ def retried_until_it_completes(t):
 
 @script(seconds=2)
 def failures_that_are_not_retried(t):
-    """By the failure's own flag, by its type, and for want of a policy."""
+    """By the failure's own flag, by its type, and without a retry policy."""
     policy = {**FAST, "non_retryable_error_types": ["Fatal"]}
     t.start(retry_policy=policy)
     t.step(fail_workflow("flag", "Some", non_retryable=True))
@@ -179,7 +179,7 @@ def cancelled_during_the_retry_delay(t):
 
 @script
 def terminated_during_the_retry_delay(t):
-    """And terminated."""
+    """A run that waits for its retry can be terminated."""
     t.start(retry_policy={"initial_interval": seconds(60)})
     t.step(fail_workflow("first"))
     t.terminate(reason="enough")
@@ -188,7 +188,7 @@ def terminated_during_the_retry_delay(t):
 
 @script(seconds=2)
 def continued_without_a_policy(t):
-    """What the command leaves out is not taken from the run before: retries, cron, memo and header."""
+    """Retry policy, cron schedule, memo and header are not inherited from the previous run."""
     t.start(
         retry_policy={"initial_interval": seconds(7), "maximum_attempts": 5},
         workflow_execution_timeout=seconds(500),

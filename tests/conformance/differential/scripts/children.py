@@ -66,7 +66,7 @@ def with_everything(t):
 
 @script
 def with_defaults(t):
-    """The child has its parent's queue if none is named; its time-outs are its own."""
+    """The child has its parent's queue if none is named; its timeouts are its own."""
     t.start(workflow_execution_timeout=seconds(100), workflow_run_timeout=seconds(90))
     t.step(start_child(t, task_queue=None, input=None))
     started(t)
@@ -98,7 +98,7 @@ def failed(t):
 
 @script
 def canceled(t):
-    """A child that heeds a request to cancel."""
+    """A child that honours a cancel request."""
     t.start()
     t.step(start_child(t))
     started(t)
@@ -112,7 +112,7 @@ def canceled(t):
 
 @script
 def terminated(t):
-    """A child that somebody terminates."""
+    """A child that is terminated."""
     t.start()
     t.step(start_child(t))
     started(t)
@@ -124,7 +124,7 @@ def terminated(t):
 
 @script(seconds=5)
 def timed_out(t):
-    """A child that has no time left."""
+    """A child that times out."""
     t.start()
     t.step(start_child(t, workflow_run_timeout=seconds(AMPLE)))
     started(t)
@@ -148,12 +148,12 @@ def closed_during_a_task(t):
 
 @script
 def started_and_closed_during_a_task(t):
-    """Start and end of a child meet a running task; the end follows its start."""
+    """Start and close of a child arrive during a started task; the close follows the start."""
     t.start()
     t.step(start_child(t, "first"))
     started(t)
     task = t.poll()
-    # The next task is started with the child's start on its way, and not a moment later.
+    # The next task starts while the child's start is still in flight.
     again = {"force_create_new_workflow_task": True, "return_new_workflow_task": True}
     task = t.complete(task, start_child(t, "second"), **again).workflow_task
     child_step(t, complete_workflow(), name="second")
@@ -166,7 +166,7 @@ def started_and_closed_during_a_task(t):
 
 @script
 def id_in_use(t):
-    """An id that runs already is no child's."""
+    """A child cannot have the id of a running workflow."""
     t.start(t.other("child"), task_queue={"name": t.queue_of("child")})
     t.start()
     t.step(start_child(t, control="control"))
@@ -247,7 +247,7 @@ def a_chain_is_one_child(t):
 
 @script(seconds=2)
 def canceled_after_it_continued(t):
-    """The parent names the run that it started; on the judge the next run hears nothing."""
+    """The parent names the run that it started; on Temporal the request does not reach the next run."""
     t.start()
     t.step(start_child(t))
     first = t.until_event("CHILD_WORKFLOW_EXECUTION_STARTED").child_workflow_execution_started_event_attributes
@@ -260,7 +260,7 @@ def canceled_after_it_continued(t):
 
 @script(seconds=2)
 def a_retried_child_is_one_child(t):
-    """Only the last attempt of a child is told."""
+    """Only the last attempt of a child is reported."""
     t.start()
     t.step(start_child(t, retry_policy={"initial_interval": seconds(0.2), "maximum_attempts": 2}))
     started(t)
@@ -294,7 +294,7 @@ def started_and_canceled_at_once(t):
 
 @script(seconds=2)
 def abandoned_by_the_last_task(t):
-    """The judge never starts it."""
+    """Temporal never starts the child."""
     t.start()
     t.step(start_child(t, parent_close_policy="PARENT_CLOSE_POLICY_ABANDON"), complete_workflow())
     t.sleep(1)
@@ -303,43 +303,43 @@ def abandoned_by_the_last_task(t):
 
 
 @script
-def refused_attributes(t):
-    """What a command lacks or has too much of."""
+def rejected_attributes(t):
+    """Commands with missing or excessive fields."""
     t.start()
     t.step(start_child(t, workflow_id=None))
     t.step(complete_workflow())
 
 
 @script
-def refused_type(t):
+def rejected_type(t):
     t.start()
     t.step(start_child(t, workflow_type=None))
     t.step(complete_workflow())
 
 
 @script
-def refused_long_id(t):
+def rejected_long_id(t):
     t.start()
     t.step(start_child(t, workflow_id="x" * 1001))
     t.step(complete_workflow())
 
 
 @script
-def refused_timeout(t):
+def rejected_timeout(t):
     t.start()
     t.step(start_child(t, workflow_run_timeout={"seconds": -1}))
     t.step(complete_workflow())
 
 
 @script
-def refused_retry_policy(t):
+def rejected_retry_policy(t):
     t.start()
     t.step(start_child(t, retry_policy={"backoff_coefficient": 0.5}))
     t.step(complete_workflow())
 
 
 @script(heavy=True)
-def refused_priority(t):
+def rejected_priority(t):
     """The priority is checked among the rest."""
     long = {"priority": {"fairness_key": "k" * 65}}
     t.start()
@@ -361,7 +361,7 @@ def refused_priority(t):
 
 @script
 def unknown_namespace(t):
-    """A namespace that nobody knows fails the call, and the task goes on."""
+    """An unknown namespace fails the call, and the task stays started."""
     t.start()
     task = t.poll()
     t.complete(task, start_child(t, namespace="nobody-knows-it"))

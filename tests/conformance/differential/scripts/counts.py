@@ -1,4 +1,4 @@
-"""How many and how large: what has a limit of its own, one below it, at it and beyond. These are as they always are."""
+"""Counts and sizes with their own limits: one below the limit, at it, and one above. These limits are not lowered."""
 
 from harness import wire
 
@@ -55,7 +55,7 @@ def links(t):
 
 @script(seconds=3, heavy=True)
 def executions_of_a_batch(t):
-    """How many workflows a batch may name."""
+    """The number of workflows that a batch may name."""
     own_namespace(t)
     for count in around(EXECUTIONS_MAX):
         t.call(
@@ -117,7 +117,7 @@ def metadata_of_users(t):
 
 @script(seconds=3)
 def texts_of_errors(t):
-    """A text that is too long is cut."""
+    """A text that is too long is truncated."""
     t.start()
     t.step()
     failed = {"completed_type": "QUERY_RESULT_TYPE_FAILED", "query_result": None}
@@ -130,7 +130,7 @@ def texts_of_errors(t):
 
 @script(seconds=4, heavy=True)
 def definition_of_a_schedule(t):
-    """What an update may weigh, as the judge counts it: with what it puts around the schedule."""
+    """The maximum size of an update as Temporal measures it, including what it wraps around the schedule."""
     schedules.create(t, state={"paused": True})
     kind = wire.METHODS.by_name["UpdateSchedule"][1]
 
@@ -138,8 +138,8 @@ def definition_of_a_schedule(t):
         action = schedules.action(t, input={"payloads": [{"data": b"x" * count}]})
         return {"action": action, "spec": {"interval": [{"interval": {"seconds": 300 * schedules.DAY}}]}}
 
-    room = BLOB_BYTES_MAX - UPDATE_BYTES_AROUND
+    limit = BLOB_BYTES_MAX - UPDATE_BYTES_AROUND
     empty = BLOB_BYTES_MAX - kind(schedule=schedule(BLOB_BYTES_MAX)).schedule.ByteSize()
-    for size in around(room):
+    for size in around(limit):
         t.call("UpdateSchedule", schedule_id=t.id, request_id=f"{size}", schedule=schedule(size + empty))
     schedules.delete(t)

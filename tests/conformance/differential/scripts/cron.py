@@ -18,7 +18,7 @@ EVERY = f"@every {PERIOD}s"
 
 
 def until_due(t, workflow_id=None):
-    """Waits for the end of the current run's pause, which would otherwise race the next call."""
+    """Waits for the end of the current run's backoff, which would otherwise race the next call."""
     t.until_event("WORKFLOW_TASK_SCHEDULED", workflow_id=workflow_id)
 
 
@@ -78,7 +78,7 @@ def canceled(t):
 
 @script(seconds=5)
 def continued_by_command(t):
-    """The successor begins at once. On the judge it has no schedule, and is the last run."""
+    """The successor begins at once. On Temporal it has no schedule, and is the last run."""
     t.start(cron_schedule=EVERY)
     t.step(continue_as_new(t))
     t.step(complete_workflow("done"))
@@ -100,8 +100,8 @@ def a_child_with_a_schedule(t):
 
 
 @script
-def refused(t):
-    """What is no schedule, and what cannot be combined with one."""
+def rejected(t):
+    """Invalid cron schedules, and options that cannot be combined with one."""
     for schedule in ["x", "* * * *", "61 * * * *", "@sometimes", "CRON_TZ=Nowhere/Land 0 0 * * *", "@every x"]:
         t.start(cron_schedule=schedule)
     t.start(cron_schedule="* * * * *", workflow_start_delay=seconds(1))
@@ -111,7 +111,7 @@ def refused(t):
 
 @script
 def never(t):
-    """A date that never comes is refused, of a child too."""
+    """A date that never comes is rejected, of a child too."""
     for schedule in ["0 0 31 2 *", "0 0 30 2 *", "0 0 31 4,6,9,11 *"]:
         t.start(cron_schedule=schedule)
     t.signal_with_start(cron_schedule="0 0 31 2 *")
@@ -121,14 +121,14 @@ def never(t):
 
 @script
 def continued_with_a_date_that_never_comes(t):
-    """The judge does not look at the schedule of this command."""
+    """Temporal does not validate the schedule of this command."""
     t.start()
     t.step(continue_as_new(t, cron_schedule="0 0 31 2 *", backoff_start_interval=seconds(600)))
 
 
 @script
 def canceled_in_its_pause(t):
-    """The workflow's code does not heed the request; on the judge another run follows."""
+    """The workflow's code ignores the request; on Temporal another run follows."""
     t.start(cron_schedule="@every 600s")
     t.cancel()
     t.step(complete_workflow())

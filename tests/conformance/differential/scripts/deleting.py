@@ -1,4 +1,4 @@
-"""DeleteWorkflowExecution: a closed run goes, a running one is terminated first."""
+"""DeleteWorkflowExecution: a closed run is deleted, a running one is terminated first."""
 
 from harness import wire
 
@@ -62,8 +62,8 @@ def an_old_run(t):
 
 
 @script
-def nobody(t):
-    """What does not exist cannot be deleted."""
+def not_found(t):
+    """A workflow that does not exist cannot be deleted."""
     delete(t)
     delete(t, "")
     delete(t, namespace="no-such-namespace")

@@ -23,7 +23,7 @@ def version(t, build_id):
 
 
 def described(t, build_id=None):
-    """What is there already, unrecorded."""
+    """Describes the existing state, unrecorded."""
     try:
         if build_id is None:
             return t.quiet("DescribeWorkerDeployment", deployment_name=name_of(t))
@@ -33,7 +33,7 @@ def described(t, build_id=None):
 
 
 def worker(t, build_id, method="PollWorkflowTaskQueue", queue=None):
-    """A poll of a versioned worker, which makes its version known. It is gone before it can take a task."""
+    """A poll of a versioned worker, which registers its version. It is cancelled before it can get a task."""
     queue = queue or t.queue
     fields = {"task_queue": {"name": queue}, "deployment_options": options(t, build_id)}
     poll = t.send(method, t.request(method, fields), POLL_SECONDS, None)
@@ -66,7 +66,7 @@ def set_ramping(t, build_id, percentage, **fields):
 
 @script
 def nothing_there(t):
-    """What nobody has polled for is not found."""
+    """A deployment without pollers is not found."""
     t.call("DescribeWorkerDeployment", deployment_name=name_of(t))
     t.call("DescribeWorkerDeployment")
     t.call("DescribeWorkerDeploymentVersion", deployment_version=version(t, "1"))
@@ -189,7 +189,7 @@ def ramping(t):
 
 
 @script
-def created_by_hand(t):
+def created_manually(t):
     """Deployments and versions that are created before any worker."""
     t.call("CreateWorkerDeployment", deployment_name=name_of(t), request_id="r")
     t.call("CreateWorkerDeployment", deployment_name=name_of(t), request_id="r")
@@ -277,11 +277,11 @@ def missing_queues(t):
     set_current(t, "2", ignore_missing_task_queues=True)
 
 
-# Each change of a version that nobody polls for has a script of its own: the judge may carry one out twice, and
-# names what it has set itself as what was there before.
+# Each change of a version without pollers has its own script: Temporal may apply a change twice, and then reports its
+# own first attempt as the previous value.
 @script
 def nobody_polls(t):
-    """A version that nobody polls for is made current only if that is allowed."""
+    """A version without pollers is made current only if that is allowed."""
     worker(t, "1")
     t.call("SetWorkerDeploymentCurrentVersion", deployment_name=name_of(t), build_id="9")
     t.call(
@@ -293,7 +293,7 @@ def nobody_polls(t):
 
 @script
 def nobody_polls_for_what_ramps(t):
-    """A version that nobody polls for is ramped only if that is allowed, beside a current one of that kind."""
+    """A version without pollers is ramped only if that is allowed, beside a current one of that kind."""
     worker(t, "1")
     t.quiet(
         "SetWorkerDeploymentCurrentVersion", deployment_name=name_of(t), build_id="9", allow_no_pollers=True
@@ -312,7 +312,7 @@ def nobody_polls_for_what_ramps(t):
 
 @script
 def nobody_polls_for_a_new_deployment(t):
-    """A deployment comes to be with its current version."""
+    """Setting the current version creates the deployment."""
     t.call(
         "SetWorkerDeploymentCurrentVersion",
         deployment_name=name_of(t),
@@ -324,7 +324,7 @@ def nobody_polls_for_a_new_deployment(t):
 
 @script
 def nobody_polls_for_a_new_deployment_that_ramps(t):
-    """A deployment comes to be with the version that is ramped."""
+    """Setting the ramping version creates the deployment."""
     t.call(
         "SetWorkerDeploymentRampingVersion",
         deployment_name=name_of(t),
@@ -337,7 +337,7 @@ def nobody_polls_for_a_new_deployment_that_ramps(t):
 
 @script
 def deleted(t):
-    """Versions and deployments are deleted when nobody needs them."""
+    """Versions and deployments are deleted only when they are unused."""
     worker(t, "1")
     t.call("DeleteWorkerDeploymentVersion", deployment_version=version(t, "1"))
     t.call("DeleteWorkerDeploymentVersion", deployment_version=version(t, "7"))
@@ -356,7 +356,7 @@ def deleted(t):
 
 @script
 def conflict_tokens(t):
-    """What changes the token, and what does not."""
+    """The changes that do and do not change the conflict token."""
     worker(t, "1")
     token = described(t).conflict_token
     worker(t, "2")
@@ -428,7 +428,7 @@ def names(t):
 
 
 def of_names(t, name, build, call=None):
-    """What comes of a name. What a good one replaces is not asked: on a busy machine the judge says itself."""
+    """The outcome for a name. The previous version is not compared: on a busy machine Temporal reports the new one."""
     named = {"deployment_name": name, "build_id": build}
     t.call("CreateWorkerDeployment", deployment_name=name, request_id="r")
     t.call("CreateWorkerDeploymentVersion", deployment_version=named, request_id="r")
@@ -438,7 +438,7 @@ def of_names(t, name, build, call=None):
 
 @script(seconds=3)
 def listed_by_change(t):
-    """What changed last comes first: a change by hand or a new version."""
+    """The most recently changed deployment comes first, whether by an operator or by a new version."""
     own_namespace(t)
 
     def listed(*names):
@@ -495,7 +495,7 @@ def listed(t):
 
 @script
 def odd_requests(t):
-    """Requests that change nothing, say nothing, or come with the wrong token."""
+    """Requests that change nothing, are empty, or come with the wrong token."""
     worker(t, "1")
     worker(t, "2")
     t.call("SetWorkerDeploymentCurrentVersion", deployment_name=name_of(t))
@@ -579,7 +579,7 @@ def lengths_of_names(t):
 
 @script(seconds=10)
 def compute_providers(t):
-    """Nobody can provide workers, by whatever name. To find that out may take the judge a while."""
+    """No compute provider is available, under any name. Temporal may take a while to find that out."""
     t.call("CreateWorkerDeployment", deployment_name=name_of(t), request_id="r")
     for provider in ("aws-lambda", "gcp-cloud-run", "aws-ecs", "aws-agentcore", "subprocess", "kubernetes", ""):
         group = {"provider": {"type": provider}}

@@ -1,4 +1,4 @@
-"""DescribeWorkflowExecution and DescribeTaskQueue: what is shown of a state."""
+"""DescribeWorkflowExecution and DescribeTaskQueue: the state that they show."""
 
 from ..case import script
 from ..commands import (
@@ -8,7 +8,7 @@ from ..commands import (
     failure,
     payload,
     schedule_activity,
-    schedule_apart,
+    schedule_on_own_queue,
     seconds,
     start_timer,
 )
@@ -49,7 +49,7 @@ def activity_states(t):
     t.start()
     names = ("scheduled", "started", "beating", "cancelling", "waiting")
     policy = {"initial_interval": seconds(60)}
-    t.step(*(schedule_apart(t, n, retry_policy=policy, heartbeat_timeout=seconds(9)) for n in names))
+    t.step(*(schedule_on_own_queue(t, n, retry_policy=policy, heartbeat_timeout=seconds(9)) for n in names))
     for name in names[1:]:
         activity = t.poll_activity(t.queue_of(name))
         if name == "beating":
@@ -105,7 +105,7 @@ def signals_are_counted(t):
 
 @script
 def task_queue_pollers(t):
-    """Who polled a queue lately."""
+    """The recent pollers of a queue."""
     t.call("DescribeTaskQueue", task_queue={"name": t.queue}, task_queue_type="TASK_QUEUE_TYPE_WORKFLOW")
     t.start()
     t.poll(identity="poller one")
@@ -118,7 +118,7 @@ def task_queue_pollers(t):
 
 @script
 def task_queue_errors(t):
-    """What cannot be described."""
+    """Invalid requests to describe a task queue."""
     t.call("DescribeTaskQueue")
     t.call("DescribeTaskQueue", task_queue={"name": ""})
     t.call("DescribeTaskQueue", task_queue={"name": t.queue}, namespace="no-such-namespace")
@@ -127,7 +127,7 @@ def task_queue_errors(t):
 
 @script
 def queues_that_nobody_has_used(t):
-    """Their figures are there, and zero; those of a sticky queue are not told."""
+    """Unused queues have statistics, all zero; a sticky queue has none."""
     for kind in ("WORKFLOW", "ACTIVITY", "NEXUS"):
         t.call(
             "DescribeTaskQueue",

@@ -81,7 +81,7 @@ def signaling_children_only(t):
 
 @script
 def signaled_and_closed(t):
-    """A signal whose sender closes with the same task: the judge loses it."""
+    """A signal whose sender closes with the same task: Temporal loses it."""
     other(t)
     t.start()
     t.step(signal_external(t), complete_workflow())
@@ -152,42 +152,42 @@ def the_current_run_is_meant(t):
 
 
 @script
-def refused_signal_without_name(t):
+def rejected_signal_without_name(t):
     t.start()
     t.step(signal_external(t, signal=""))
     t.step(complete_workflow())
 
 
 @script
-def refused_signal_without_id(t):
+def rejected_signal_without_id(t):
     t.start()
     t.step(signal_external(t, execution={}))
     t.step(complete_workflow())
 
 
 @script
-def refused_signal_without_execution(t):
+def rejected_signal_without_execution(t):
     t.start()
     t.step(signal_external(t, execution=None))
     t.step(complete_workflow())
 
 
 @script
-def refused_signal_to_a_strange_run(t):
+def rejected_signal_to_a_foreign_run(t):
     t.start()
     t.step(signal_external(t, run_id="no-uuid"))
     t.step(complete_workflow())
 
 
 @script
-def refused_cancel_without_id(t):
+def rejected_cancel_without_id(t):
     t.start()
     t.step(cancel_external(t, workflow_id=""))
     t.step(complete_workflow())
 
 
 @script
-def refused_cancel_of_a_strange_run(t):
+def rejected_cancel_of_a_foreign_run(t):
     t.start()
     t.step(cancel_external(t, run_id="no-uuid"))
     t.step(complete_workflow())

@@ -1,11 +1,11 @@
-"""Fairness keys: whose task of a backlog is handed out next."""
+"""Fairness keys: the order in which a backlog is dispatched."""
 
 from ..case import script
 from ..commands import seconds
 
 
 def started(t, *keys):
-    """Starts a workflow for each key and weight, while nobody works."""
+    """Starts a workflow for each key and weight, while no worker polls."""
     for number, (key, weight) in enumerate(keys):
         fairness = {"fairness_key": key, "fairness_weight": weight}
         # Nothing shall time out before the script ends.
@@ -14,10 +14,10 @@ def started(t, *keys):
 
 
 def note_shares(t, count, of_b):
-    """Takes the tasks, and notes whether the key `b` has its share of them at every moment, give or take 1.5.
+    """Polls the tasks, and notes whether the key `b` has its share of them at every moment, give or take 1.5.
 
-    Which of two tasks that are due comes first, the judge does not always decide alike. In the order in which they
-    came, or with other weights, the tasks would be off by more.
+    Temporal breaks ties between tasks nondeterministically. In FIFO order, or with other weights, the tasks would be
+    off by more.
     """
     served = [t.quiet("PollWorkflowTaskQueue", task_queue={"name": t.queue}) for _ in range(count)]
     keys = [task.workflow_execution.workflow_id.rpartition("-")[2][0] for task in served]
@@ -46,7 +46,7 @@ def weighted(t):
 
 @script(seconds=3)
 def weighted_by_the_operator(t):
-    """What is set for the queue counts, and not what the tasks say."""
+    """The queue's configured weights override those of the tasks."""
     update(t, "WORKFLOW", set_fairness_weight_overrides={"b": 2})
     started(t, *[("a", 0)] * 4, *[("b", 0.1)] * 8)
     note_shares(t, 12, 2 / 3)

@@ -1,8 +1,8 @@
-"""Reading histories: pages, waiting for news, the closing event, backwards."""
+"""Reading histories: pages, long polls, the close event, reverse order."""
 
 from harness import wire
 
-from ..case import PATIENT, script
+from ..case import LONG_TASK_TIMEOUT, script
 from ..commands import complete_workflow, continue_as_new, fail_workflow, record_marker, start_timer
 
 CLOSE_EVENT = "HISTORY_EVENT_FILTER_TYPE_CLOSE_EVENT"
@@ -33,7 +33,7 @@ def backwards_while_running(t):
 @script(seconds=3, heavy=True)
 def pages_of_a_task(t):
     """A task's history that is too long for one answer is continued with the token that came with it."""
-    t.start(workflow_task_timeout=PATIENT)
+    t.start(workflow_task_timeout=LONG_TASK_TIMEOUT)
     task = t.quiet_poll()
     for batch in range(6):
         markers = [record_marker(f"{batch}-{n}") for n in range(100)]
@@ -57,7 +57,7 @@ def pages_of_a_task(t):
 
 @script
 def waiting_for_news(t):
-    """With `wait_new_event` the call answers what there is, and then waits for more."""
+    """With `wait_new_event` the call returns the existing events, and then waits for more."""
     t.start()
     page = t.history(wait_new_event=True)
     waiting = t.background(
@@ -82,7 +82,7 @@ def waiting_for_news(t):
 
 @script
 def waiting_for_the_close(t):
-    """With the close filter the call waits for the last event and answers only that."""
+    """With the close filter the call waits for the last event and returns only that."""
     t.start()
     waiting = t.background(
         "GetWorkflowExecutionHistory",
@@ -110,7 +110,7 @@ def close_filter_without_waiting(t):
 
 @script(seconds=22)
 def waiting_in_vain(t):
-    """After twenty seconds without news the answer is empty, with a token to wait on."""
+    """After twenty seconds without new events the response is empty, with a token to wait on."""
     t.start()
     page = t.history(wait_new_event=True)
     page = t.history(wait_new_event=True, next_page_token=page.next_page_token, timeout=40)
@@ -152,7 +152,7 @@ def waiting_on_a_chain(t):
 
 @script
 def foreign_tokens(t):
-    """A token is bound to its run; rubbish is refused."""
+    """A token is bound to its run; garbage is rejected."""
     t.start()
     other = t.start(t.other("second"))
     page = t.history(wait_new_event=True)

@@ -1,4 +1,4 @@
-"""The API over HTTP with JSON: routes, bodies, queries, payloads in short, refusals."""
+"""The API over HTTP with JSON: routes, bodies, query parameters, payload shorthand, errors."""
 
 import base64
 import concurrent.futures
@@ -19,7 +19,7 @@ COMPATIBILITY = pathlib.Path(__file__).resolve().parents[4] / "docs/compatibilit
 
 
 def started(t, **more):
-    """What starts the script's workflow."""
+    """The body that starts the script's workflow."""
     return {
         "workflowType": {"name": "probe"},
         "taskQueue": {"name": t.queue},
@@ -44,7 +44,7 @@ def full(data, **metadata):
 
 @script
 def paths(t):
-    """What is found under which path, and what is not."""
+    """Paths that exist and paths that do not."""
     for verb, path in (
         ("GET", "/nothing"),
         ("GET", "/api/v1"),
@@ -67,7 +67,7 @@ def paths(t):
 
 @script
 def about_the_server(t):
-    """The same answers under the paths of today and those of before."""
+    """The current and the legacy paths give the same responses."""
     for path in ("/api/v1/system-info", "/system-info", "/api/v1/cluster-info", "/cluster"):
         answer = wire.over_http(next(t.connection.http), "GET", path)
         t.note(path, (answer[0], "serverVersion" in json.loads(answer[2])))
@@ -78,7 +78,7 @@ def about_the_server(t):
 
 @script(seconds=4)
 def every_route(t):
-    """Each path of each served method leads to it: an unknown namespace is refused by all alike."""
+    """Each path of each served method leads to it: an unknown namespace is rejected by all alike."""
     unserved = set(re.findall(r"`(\w+)`", " ".join(right_columns(COMPATIBILITY.read_text()))))
     for name, (method, _, _) in sorted(wire.METHODS.by_name.items()):
         if name in unserved:
@@ -97,7 +97,7 @@ def every_route(t):
 
 
 def right_columns(document):
-    """What the documented tables of methods have in their last column."""
+    """The last column of the documented tables of methods."""
     rows = re.findall(r"^\| [^|]* \|[^|]*\|([^|]*)\|$", document, re.MULTILINE)
     return [row for row in rows if re.search(r"`[A-Z]", row)]
 
@@ -155,8 +155,8 @@ def queries_of_a_workflow(t):
 
 
 @script
-def bodies_that_are_refused(t):
-    """JSON that is none, or not that of the message."""
+def rejected_bodies(t):
+    """Invalid JSON, and JSON that does not match the message."""
     path = f"NS/workflows/{t.id}"
     for body in (
         "",
@@ -194,7 +194,7 @@ def bodies_that_are_refused(t):
 
 @script
 def bodies_that_are_taken(t):
-    """The same message in other words."""
+    """Alternative spellings of the same message."""
     forms = (
         {"workflow_type": {"name": "probe"}, "task_queue": {"name": t.queue}},
         {"workflowExecutionTimeout": "3600s", "workflowRunTimeout": "1800.5s"},
@@ -215,7 +215,7 @@ def bodies_that_are_taken(t):
 
 @script
 def payloads_in_short(t):
-    """What is taken for a payload in full and what for a value, and how it is shown."""
+    """Full payloads and shorthand values: how they are distinguished and rendered."""
     for number, given in enumerate(
         (
             [],
@@ -235,7 +235,7 @@ def payloads_in_short(t):
         )
     ):
         workflow_id = t.other(number)
-        # A memo of nothing is dropped by the judge.
+        # Temporal drops a null memo.
         has_memo = isinstance(given, list) and given and "YmluYXJ5L251bGw=" not in json.dumps(given)
         memo = {"fields": {"m": given[0]}} if has_memo and given != [None] else None
         body = started(t, requestId=workflow_id, input=given, memo=memo)
@@ -247,7 +247,7 @@ def payloads_in_short(t):
 
 @script
 def payloads_that_are_none(t):
-    """Payloads in full for a caller that only takes those."""
+    """Payloads in full for a caller that accepts only those."""
     headers = {"Content-Type": "application/json+no-payload-shorthand"}
     path = f"NS/workflows/{t.id}"
     t.http("POST", path, started(t, input=["x"]), headers)
@@ -262,7 +262,7 @@ def payloads_that_are_none(t):
 
 @script
 def parameters(t):
-    """What a query may say of a request."""
+    """Request fields as query parameters."""
     start(t)
     path = f"NS/workflows/{t.id}"
     for query in (
@@ -296,7 +296,7 @@ def parameters(t):
 
 @script
 def headers(t):
-    """Who calls, how long it waits, and what it wants to read."""
+    """Headers for the caller's identity, its timeout, and the accepted format."""
     start(t)
     for given in (
         {"Client-Name": "temporal-go", "Client-Version": "99.0.0"},
@@ -325,7 +325,7 @@ def sizes(t):
 
 @script
 def activities_by_id(t):
-    """Activities that are finished by somebody who knows only their ids."""
+    """Activities that are completed by id."""
     start(t)
     t.step(*(schedule_activity(t, name, task_queue={"name": t.queue_of(name)}) for name in ("a", "b")))
     for name in ("a", "b"):

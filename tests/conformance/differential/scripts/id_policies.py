@@ -1,4 +1,4 @@
-"""One workflow id, many starts: which of them start something."""
+"""Workflow id conflict and reuse policies: which starts create a run."""
 
 from ..case import script
 from ..commands import (
@@ -17,7 +17,7 @@ CONFLICT = "WORKFLOW_ID_CONFLICT_POLICY_"
 
 @script
 def running(t):
-    """What a start finds when the workflow runs, under each policy for that."""
+    """A start while the workflow is running, under each conflict policy."""
     t.start()
     t.start()
     t.start(workflow_id_conflict_policy=CONFLICT + "FAIL")
@@ -41,7 +41,7 @@ def terminate_existing_with_a_started_task(t):
 
 @script
 def terminate_if_running(t):
-    """The deprecated reuse policy means: end what runs, start anew."""
+    """The deprecated reuse policy terminates the running workflow and starts a new one."""
     t.start(workflow_id_reuse_policy=REUSE + "TERMINATE_IF_RUNNING")
     t.start(workflow_id_reuse_policy=REUSE + "TERMINATE_IF_RUNNING")
     t.start(
@@ -54,7 +54,7 @@ def terminate_if_running(t):
 
 @script
 def after_completion(t):
-    """A workflow that ended well may be started again, unless that was asked for otherwise."""
+    """A completed workflow may be started again, unless the reuse policy forbids it."""
     t.start()
     t.step(complete_workflow())
     t.start(workflow_id_reuse_policy=REUSE + "REJECT_DUPLICATE")
@@ -101,7 +101,7 @@ def repeated_start(t):
 
 
 @script
-def repeated_start_behind_another(t):
+def repeated_start_after_another(t):
     """The request id of a run that has closed, when another one has begun."""
     t.start(request_id="once")
     t.step(complete_workflow())
@@ -111,7 +111,7 @@ def repeated_start_behind_another(t):
 
 @script
 def repeated_start_of_a_continued_run(t):
-    """The first run's request id against a chain that went on."""
+    """The first run's request id against a chain that has continued."""
     t.start(request_id="once")
     t.step(continue_as_new(t))
     t.start(request_id="once")
@@ -139,7 +139,7 @@ def attach_to_the_running_workflow(t):
 
 
 @script
-def attach_behind_a_started_task(t):
+def attach_during_a_started_task(t):
     """The trace waits for the started task like a signal."""
     t.start()
     task = t.poll()
@@ -164,7 +164,7 @@ def attach_behind_a_started_task(t):
 
 
 @script
-def attach_options_that_are_refused(t):
+def rejected_attach_options(t):
     """Options for a conflict make sense only with USE_EXISTING; callbacks need a request id attached."""
     t.start()
     t.start(on_conflict_options={"attach_request_id": True})
@@ -180,6 +180,6 @@ def attach_options_that_are_refused(t):
 
 @script
 def policies_out_of_range(t):
-    """Numbers that are no policy."""
+    """Enum values that are not a policy."""
     t.start(workflow_id_reuse_policy=99)
     t.start(t.other("second"), workflow_id_conflict_policy=99)

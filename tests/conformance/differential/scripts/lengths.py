@@ -1,6 +1,6 @@
 """Texts of all kinds: ids, names, reasons, identities, each one byte below its limit, at it and beyond.
 
-What has no limit shows that it has none.
+For fields without a limit, the transcript shows that long values are accepted.
 """
 
 from harness import wire
@@ -43,10 +43,10 @@ def workflow(t, name):
     }
 
 
-def refused_or_admitted(t, call, workflow_id, update):
-    """Records the refusal of an update, or that it waits for a worker. Only the server's answers tell which."""
+def rejected_or_admitted(t, call, workflow_id, update):
+    """Records the rejection of an update, or that it waits for a worker. Only the server's responses reveal which."""
     update_id = update["request"]["meta"]["update_id"]
-    t.until(lambda: call.future.done() or t.known_update(update_id, workflow_id), "the refusal or the admission")
+    t.until(lambda: call.future.done() or t.known_update(update_id, workflow_id), "the rejection or the admission")
     if call.future.done():
         call.join()
     else:
@@ -56,7 +56,7 @@ def refused_or_admitted(t, call, workflow_id, update):
 
 @script(seconds=3)
 def starts(t):
-    """Of workflows that are started."""
+    """Fields of StartWorkflowExecution."""
     paths = (*NAMES_OF_STARTS, "identity", "request_id", "retry_policy.non_retryable_error_types[]")
     all_lengths(t, "StartWorkflowExecution", paths, lambda name: workflow(t, name))
     for method in ("StartWorkflowExecution", "SignalWithStartWorkflowExecution"):
@@ -72,7 +72,7 @@ def starts(t):
 
 @script(seconds=3)
 def starts_with_signals(t):
-    """The same of those that are signalled as well."""
+    """Fields of signal-with-start."""
     paths = (*NAMES_OF_STARTS, "identity", "request_id", "signal_name", "control")
     method = "SignalWithStartWorkflowExecution"
     all_lengths(t, method, paths, lambda name: {**workflow(t, name), "signal_name": "go"})
@@ -80,7 +80,7 @@ def starts_with_signals(t):
 
 @script(seconds=3)
 def starts_with_updates(t):
-    """The same of those that are updated as well. Nobody answers the update."""
+    """Fields of update-with-start. No worker answers the update."""
 
     def both(name):
         start = {"namespace": t.namespace, **workflow(t, name)}
@@ -96,7 +96,7 @@ def starts_with_updates(t):
     def call(path, size, start, update):
         t.note(path, size)
         begun = t.multi({"start_workflow": start}, {"update_workflow": update})
-        refused_or_admitted(t, begun, start["workflow_id"], update)
+        rejected_or_admitted(t, begun, start["workflow_id"], update)
 
     for path in ("workflow_type.name", "task_queue.name", "identity", "request_id"):
         for size in around(ID_BYTES_MAX):
@@ -106,14 +106,14 @@ def starts_with_updates(t):
         for size in around(ID_BYTES_MAX):
             start, update = both(f"{path}-{size}")
             call(path, size, start, placed(update, path, text_of(t, size)))
-    # A caller who goes on waiting meets its deadline.
+    # A caller that keeps waiting reaches its deadline.
     start, update = both("waits")
     t.multi({"start_workflow": start}, {"update_workflow": update}, timeout=1).join()
 
 
 @script(seconds=5)
 def messages(t):
-    """Of signals, cancel requests, queries and updates. Nobody answers the latter two."""
+    """Fields of signals, cancel requests, queries and updates. No worker answers the last two."""
     t.start()
     named = {"workflow_execution": {"workflow_id": t.id}}
     paths = ("signal_name", "identity", "request_id", "control")
@@ -132,14 +132,14 @@ def messages(t):
             t.note(path, size)
             update = {**named, **stage, "request": update_body(f"{path}-{size}")}
             update = placed(update, path, text_of(t, size, path))
-            refused_or_admitted(t, t.background("UpdateWorkflowExecution", **update), t.id, update)
+            rejected_or_admitted(t, t.background("UpdateWorkflowExecution", **update), t.id, update)
     reference = {"update_ref": {**named, "update_id": "nobody"}, **stage}
     all_lengths(t, "PollWorkflowExecutionUpdate", ("update_ref.update_id", "identity"), reference)
 
 
 @script(seconds=3)
 def endings(t):
-    """Of terminations, resets and other options, each with a workflow of its own."""
+    """Fields of terminations, resets and other options, each with a workflow of its own."""
 
     def started(name):
         fields = workflow(t, name)
@@ -214,7 +214,7 @@ def of_nobody(t):
 
 @script(seconds=5)
 def polls(t):
-    """Of workers that poll, each of whom finds a task, and of what they answer."""
+    """Fields of polls, each of which gets a task, and of the workers' responses."""
 
     def queued(name):
         t.start(t.other(name), task_queue={"name": t.queue_of(name)})
@@ -242,13 +242,13 @@ def polls(t):
     paths = ("identity", "binary_checksum")
     all_lengths(t, "RespondWorkflowTaskFailed", paths, lambda name: taken(f"failed-{name}"))
     t.clean_up()
-    # Tasks that were taken and not completed run out of time.
+    # Tasks that were started and not completed time out.
     t.runs = {}
 
 
 @script(seconds=5)
 def polls_of_activities(t):
-    """The same of activities, which are completed in every way."""
+    """Fields of activity polls and of every kind of activity response."""
 
     def queued(name):
         t.quiet(
@@ -283,7 +283,7 @@ def polls_of_activities(t):
 
 @script(seconds=3)
 def polls_of_operations(t):
-    """The same of Nexus operations."""
+    """Fields of Nexus polls and responses."""
     endpoint(t)
 
     def queued(name):
@@ -317,7 +317,7 @@ def polls_of_operations(t):
 
 @script(seconds=8)
 def commands(t):
-    """Of commands, each in a workflow of its own. One that is too long fails its workflow task."""
+    """Fields of commands, each in a workflow of its own. One that is too long fails its workflow task."""
     endpoint(t)
     number = 0
     for given, path, limit in (
@@ -355,7 +355,7 @@ def commands(t):
             each = placed(given, f"{kind}_command_attributes.{rest}", text_of(t, size, f"{number}"))
             t.complete(t.poll(queue), each)
             t.note("task", "failed" if any(event.event_type == TASK_FAILED for event in t.events(name)) else "done")
-    # What became of those that were taken depends on when one looks.
+    # The state of the accepted ones depends on timing.
     t.clean_up()
     t.runs = {}
 
@@ -414,7 +414,7 @@ def of_schedules(t):
         each_length(t, method, "schedule_id", fields, SCHEDULE_ID_BYTES_MAX)
         each_length(t, method, "schedule_id", fields)
     for size in around(SCHEDULE_ID_BYTES_MAX):
-        # With the judge it is chance whether the detail of the error has the failure of its query.
+        # On Temporal, whether the error detail has the query's failure is nondeterministic.
         try:
             t.quiet("ListScheduleMatchingTimes", schedule_id=text_of(t, size, "times"))
         except wire.Failure as failure:
@@ -461,7 +461,7 @@ def until_over(t, job_id):
 
 @script(seconds=3)
 def of_deployments(t):
-    """Names, build ids and who asks."""
+    """Names, build ids and identities."""
 
     def deployment(name):
         return {"deployment_name": f"{name_of(t)}-{name}".replace(".", "-"), "request_id": "r"}
@@ -501,7 +501,7 @@ def of_deployments(t):
 
 
 def of_deployment(t, method, path, fields):
-    """A name is half of a workflow's id, with what the judge puts around it. It has no dots."""
+    """A name is half of a workflow id, including Temporal's prefix. It has no dots."""
     for size in around(DEPLOYMENT_BYTES_MAX):
         t.note(path, size)
         t.call(method, **placed(fields, path, text_of(t, size).replace(".", "-")))
@@ -509,7 +509,7 @@ def of_deployment(t, method, path, fields):
 
 @script(seconds=2)
 def of_namespaces(t):
-    """Names, and what is said about them."""
+    """Names and descriptions."""
 
     def namespace(name):
         return {
@@ -546,7 +546,7 @@ def of_endpoints(t):
 
 @script(seconds=2)
 def of_task_queues(t):
-    """Names and reasons of what operators set, of descriptions, and of workers."""
+    """Names and reasons in task queue configuration, descriptions and worker heartbeats."""
     rate = {"rate_limit": {"requests_per_second": 5}}
     workflows, activities = "TASK_QUEUE_TYPE_WORKFLOW", "TASK_QUEUE_TYPE_ACTIVITY"
     config = {
@@ -578,7 +578,7 @@ def of_task_queues(t):
 
 @script(seconds=3)
 def of_activity_operations(t):
-    """Of operations on a workflow's pending activity, and on one that runs on its own."""
+    """Fields of operations on a workflow's pending activity and on a standalone activity."""
     t.start()
     t.step(schedule_activity(t))
     of_workflow = {"execution": {"workflow_id": t.id}, "id": "a"}
@@ -630,7 +630,7 @@ def of_activity_operations(t):
 
 @script(seconds=3)
 def of_operations(t):
-    """Of Nexus operations that run on their own."""
+    """Fields of standalone Nexus operations."""
     endpoint(t)
 
     def operation(name):

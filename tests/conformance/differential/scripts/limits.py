@@ -1,6 +1,6 @@
-"""Sizes: what is just allowed, and what happens one byte beyond."""
+"""Size limits: at the limit, and one byte above."""
 
-from ..case import PATIENT, script
+from ..case import LONG_TASK_TIMEOUT, script
 from ..commands import (
     command,
     complete_workflow,
@@ -60,7 +60,7 @@ def terminate_and_cancel(t):
 
 @script(seconds=2, heavy=True)
 def activity_answers(t):
-    """Results, heartbeats and failures that are too large fail the activity or are cut."""
+    """Results, heartbeats and failures that are too large fail the activity or are truncated."""
     t.start()
     once = {"maximum_attempts": 1}
     for name in ("result", "failure", "heartbeat"):
@@ -78,7 +78,7 @@ def activity_answers(t):
 
 @script(heavy=True)
 def failure_of_an_activity(t):
-    """A failure beyond the limit is cut, wrapped in one that says so, and still decides about a retry."""
+    """A failure beyond the limit is truncated, wrapped in one that says so, and still decides about a retry."""
     t.start()
     once = {"maximum_attempts": 1}
     t.step(schedule_activity(t, retry_policy=once))
@@ -130,7 +130,7 @@ def names_of_commands(t):
 
 @script(heavy=True)
 def message(t):
-    """More than a message may hold is refused before anybody looks at it."""
+    """A message above the gRPC size limit is rejected before it is decoded."""
     t.start()
     t.signal(input=blob(5 << 20))
     t.signal()
@@ -140,7 +140,7 @@ def message(t):
 @script(seconds=4, heavy=True)
 def many_events(t):
     """From 4,096 events on a workflow task suggests to continue as new."""
-    t.start(workflow_task_timeout=PATIENT)
+    t.start(workflow_task_timeout=LONG_TASK_TIMEOUT)
     t.quiet_step(*(record_marker(str(number)) for number in range(4080)))
     for _ in range(2):
         t.signal()
@@ -155,8 +155,8 @@ def many_events(t):
 
 @script(seconds=2, heavy=True)
 def large_history(t):
-    """From 4 MiB on too."""
-    t.start(workflow_task_timeout=PATIENT)
+    """So does a history of 4 MiB or more."""
+    t.start(workflow_task_timeout=LONG_TASK_TIMEOUT)
     for _ in range(5):
         t.signal(input=blob(1 << 20))
     task = t.quiet_poll()
@@ -168,7 +168,7 @@ def large_history(t):
 @script(seconds=8, heavy=True)
 def pending_activities(t):
     """A workflow has at most 2,000 activities pending."""
-    t.start(workflow_task_timeout=PATIENT)
+    t.start(workflow_task_timeout=LONG_TASK_TIMEOUT)
     t.complete(t.poll(), *(schedule_activity(t, str(number)) for number in range(2001)))
     t.signal()
     t.step(complete_workflow())

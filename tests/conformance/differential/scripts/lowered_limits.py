@@ -61,7 +61,7 @@ def pending_activities(t):
 
 @script(lowered=True)
 def pending_children(t):
-    """Children that run count, those that are only about to be started too."""
+    """Running children count, and so do those that are only initiated."""
     each_alone(
         t,
         lambda name, count: [
@@ -78,7 +78,7 @@ def pending_children(t):
 
 @script(lowered=True)
 def pending_signals(t):
-    """Signals to other workflows, none of which is there."""
+    """Signals to other workflows, none of which exists."""
     each_alone(t, lambda name, count: [signal_external(t, f"nobody-{n}") for n in range(count)])
     for count in around(PENDING)[:2]:
         t.until_event("SIGNAL_EXTERNAL_WORKFLOW_EXECUTION_FAILED", count, t.other(str(count)))
@@ -87,7 +87,7 @@ def pending_signals(t):
 
 @script(lowered=True)
 def pending_cancel_requests(t):
-    """The same of requests to cancel."""
+    """Pending cancel requests to other workflows."""
     each_alone(t, lambda name, count: [cancel_external(t, f"nobody-{n}") for n in range(count)])
     for count in around(PENDING)[:2]:
         t.until_event("REQUEST_CANCEL_EXTERNAL_WORKFLOW_EXECUTION_FAILED", count, t.other(str(count)))
@@ -96,7 +96,7 @@ def pending_cancel_requests(t):
 
 @script(lowered=True)
 def pending_nexus_operations(t):
-    """The same of Nexus operations, which nobody takes."""
+    """Pending Nexus operations, which no worker starts."""
     endpoint(t)
     each_alone(t, lambda name, count: [schedule_operation(t, str(n)) for n in range(count)])
 
@@ -113,7 +113,7 @@ def nexus_headers(t):
 
 @script(lowered=True)
 def nexus_endpoint_names(t):
-    """As long as they may be, and one more. This limit is as it always is."""
+    """At the maximum length, and one above. This limit is not lowered."""
     for size in around(200):
         t.call(
             "CreateNexusEndpoint",
@@ -126,7 +126,7 @@ def nexus_endpoint_names(t):
 
 @script(lowered=True)
 def signals(t):
-    """Of one run, by clients; one that is repeated does not count."""
+    """Signals from clients to one run; a repeated signal does not count."""
     t.start()
     for number in range(SIGNALS):
         t.signal(request_id=f"r{number}")
@@ -138,7 +138,7 @@ def signals(t):
 
 @script(lowered=True)
 def signals_of_other_workflows(t):
-    """A workflow that has had its signals refuses those of others too."""
+    """A workflow at its signal limit also rejects signals from other workflows."""
     t.start(t.other("full"), task_queue={"name": t.queue_of("full")})
     for _ in range(SIGNALS):
         t.signal(workflow_id=t.other("full"))
@@ -150,7 +150,7 @@ def signals_of_other_workflows(t):
 
 @script(lowered=True)
 def updates_in_flight(t):
-    """Updates that are accepted and not completed yet. The judge forgets those that wait when it refuses one."""
+    """Updates that are accepted and not completed yet. Temporal forgets those that wait when it rejects one."""
     resting(t)
     for number in range(UPDATES_IN_FLIGHT):
         update = t.update(str(number), stage="ACCEPTED")
@@ -181,9 +181,9 @@ def updates_of_a_run(t):
         t.complete(task, *map(at, messages), messages=messages)
         update.join()
         if number == 0:
-            refused = t.update("refused")
-            t.complete(t.poll(), messages=[reject("refused")])
-            refused.join()
+            rejected = t.update("rejected")
+            t.complete(t.poll(), messages=[reject("rejected")])
+            rejected.join()
     t.update("one more").join()
     t.update("0").join()
     t.terminate()
@@ -200,13 +200,13 @@ def memo_of(size, name="m"):
     def filled(count):
         return {name: {"data": b"x" * count}}
 
-    # The more there is, the longer is what says how long it is.
+    # The length prefix grows with the data.
     return {"fields": filled(size - (Memo(fields=filled(150)).ByteSize() - 150))}
 
 
 @script(lowered=True)
 def memos(t):
-    """Of starts, children and successors, and as they are changed."""
+    """Memos of starts, children and successors, and memo updates."""
     for size in around(MEMO_BYTES):
         t.start(t.other(str(size)), memo=memo_of(size))
         t.signal_with_start(workflow_id=t.other(f"signalled-{size}"), memo=memo_of(size))
@@ -229,7 +229,7 @@ def memos(t):
 
 @script(lowered=True)
 def memos_that_grow(t):
-    """What a run has and what is added count together."""
+    """The existing memo and the added fields count together."""
     t.start(memo=memo_of(MEMO_BYTES - 50))
     t.step(modify_properties(m="y" * (MEMO_BYTES - 60)), force_create_new_workflow_task=True)
     t.step(modify_properties(n="y" * 100))
@@ -238,7 +238,7 @@ def memos_that_grow(t):
 
 @script(lowered=True)
 def search_attributes_that_grow(t):
-    """The same of search attributes."""
+    """Existing and added search attributes count together."""
     t.start(search_attributes=attributes_of(ATTRIBUTES_BYTES))
     more = upsert_search_attributes(TemporalReportedProblems=["x" * 10])
     t.step(more, force_create_new_workflow_task=True)
@@ -249,7 +249,7 @@ NAMES = ("TemporalChangeVersion", "BuildIds", "BinaryChecksums", "TemporalReport
 
 
 def attributes_of(size):
-    """As many search attributes as there may be, of so many bytes."""
+    """The maximum number of search attributes, with the given size."""
 
     def filled(chars):
         values = ["x" * (ATTRIBUTE_BYTES - 4)] * 2 + ["x" * chars]

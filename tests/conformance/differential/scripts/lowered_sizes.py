@@ -40,7 +40,7 @@ from .updates import resting
 
 @script(lowered=True)
 def of_clients(t):
-    """What clients send to workflows."""
+    """Payloads that clients send to workflows."""
     for size in around(BLOB_BYTES):
         t.start(t.other(f"input-{size}"), input=payloads_of(size))
         t.start(t.other(f"header-{size}"), header={"fields": {"h": payload_of(size)}})
@@ -57,7 +57,7 @@ def of_clients(t):
 
 @script(lowered=True, seconds=4)
 def of_queries(t):
-    """Their arguments, and what workers answer."""
+    """Arguments, and the workers' responses."""
     t.start()
     t.step()
     for size in around(BLOB_BYTES):
@@ -78,7 +78,7 @@ def of_queries(t):
 
 @script(lowered=True, seconds=4)
 def of_updates(t):
-    """Their arguments, and what workers answer."""
+    """Arguments, and the workers' responses."""
     resting(t)
     for size in around(BLOB_BYTES)[1:]:
         t.note("size", size)
@@ -98,14 +98,14 @@ def of_updates(t):
 
 @script(lowered=True, seconds=3)
 def of_updates_that_wait(t):
-    """What the requests of updates weigh together that nobody has accepted."""
+    """The total size of update requests that are not yet accepted."""
     resting(t)
 
-    def refused(size):
+    def rejected(size):
         first = t.update("first", request=body(900))
         t.until_admitted("first")
         second = t.update("second", request=body(size, "second"))
-        t.until(lambda: second.future.done() or t.known_update("second"), "the refusal or the admission")
+        t.until(lambda: second.future.done() or t.known_update("second"), "the rejection or the admission")
         answer = None
         if second.future.done():
             try:
@@ -122,7 +122,7 @@ def of_updates_that_wait(t):
     low, high = UPDATES_IN_FLIGHT_BYTES - 1100, UPDATES_IN_FLIGHT_BYTES - 700
     while high - low > 1:
         size = (low + high) // 2
-        low, high = (low, size) if refused(size) else (size, high)
+        low, high = (low, size) if rejected(size) else (size, high)
     t.note("too much beside 900 bytes", high)
     t.quiet("TerminateWorkflowExecution", workflow_execution={"workflow_id": t.id})
     t.runs = {}
@@ -141,7 +141,7 @@ def body(size, name="first"):
 
 @script(lowered=True, seconds=4)
 def of_commands(t):
-    """What workers decide: a workflow for each. One beyond the limit ends it, or fails its task."""
+    """Payloads of commands, a workflow for each. One above the limit terminates the workflow or fails its task."""
     endpoint(t)
     for kind, made in (
         ("activity", lambda size: schedule_activity(t, input=payloads_of(size))),
@@ -163,13 +163,13 @@ def of_commands(t):
             t.complete(t.poll(queue), made(size))
             if size > BLOB_BYTES:
                 t.history(name)
-    # What became of those that were taken depends on when one looks.
+    # The state of the accepted ones depends on timing.
     t.runs = {}
 
 
 @script(lowered=True, seconds=3)
 def of_failures(t):
-    """What a workflow may fail with, byte by byte: messages, types, traces and details count together."""
+    """The size of a workflow failure, byte by byte: messages, types, stack traces and details count together."""
     for size in around(BLOB_BYTES):
         for kind, made in (
             ("message", lambda count: fail_workflow("x" * count)),
@@ -191,7 +191,7 @@ def of_failures(t):
 
 @script(lowered=True, seconds=4)
 def of_activities(t):
-    """What workers of activities answer."""
+    """Payloads of activity responses."""
     t.start()
     once = {"maximum_attempts": 1}
     for size in around(BLOB_BYTES):
@@ -221,7 +221,7 @@ def of_activities(t):
 
 @script(lowered=True, seconds=2)
 def of_operations(t):
-    """What handlers of Nexus operations answer."""
+    """Payloads of Nexus handlers' responses."""
     endpoint(t)
     for size in around(BLOB_BYTES):
         name, queue = t.other(f"{size}"), t.queue_of(f"{size}")
@@ -245,7 +245,7 @@ def of_schedules(t):
         ("long" + long, {}),
         ("noted", {"state": {"notes": long, "paused": True}}),
     ):
-        t.note(name, first_refused(creation(t, name, **fields)))
+        t.note(name, first_rejected(creation(t, name, **fields)))
 
 
 def creation(t, name, **fields):
@@ -265,8 +265,8 @@ def creation(t, name, **fields):
     return create
 
 
-def first_refused(call):
-    """The smallest size that is refused, and with which words."""
+def first_rejected(call):
+    """The smallest size that is rejected, and its error message."""
     low, high, why = BLOB_BYTES // 2, BLOB_BYTES + 1, "never"
     while high - low > 1:
         size = (low + high) // 2
@@ -280,7 +280,7 @@ def first_refused(call):
 
 @script(lowered=True, seconds=2)
 def of_standalone(t):
-    """Inputs, answers and the like of activities and operations that run on their own."""
+    """Inputs, answers and the like of activities and standalone operations."""
     endpoint(t)
     for size in around(BLOB_BYTES):
         fields = {
@@ -300,7 +300,7 @@ def of_standalone(t):
 
 @script(lowered=True, seconds=3)
 def callbacks(t):
-    """Completion callbacks of a workflow: of its start, and those that others attach."""
+    """Completion callbacks of a workflow: those of its start, and those attached later."""
     given = {"nexus": {"url": "temporal://system"}}
     for count in around(CALLBACKS):
         t.start(t.other(f"{count}"), completion_callbacks=[given] * count)
@@ -341,7 +341,9 @@ def pages(t):
 
 @script(lowered=True, seconds=4)
 def history_events(t):
-    """What would make a history too long is not written: the workflow is terminated, and whoever asked is refused."""
+    """An event that would make the history too long is not written: the workflow is terminated and the request is
+    rejected.
+    """
 
     def of_size(name, size, *commands):
         """A workflow with so many events: a start and a task are four."""
@@ -393,14 +395,14 @@ def history_events(t):
 
 @script(lowered=True, seconds=10)
 def deployments(t):
-    """Deployments of a namespace, versions of a deployment. With so low limits the judge itself can do no more."""
+    """Deployments of a namespace, versions of a deployment. With limits this low, Temporal itself can do no more."""
     own_namespace(t)
     for number in range(DEPLOYMENTS):
         t.call("CreateWorkerDeployment", deployment_name=f"d{number}", request_id="r")
-    # How many there are the judge asks of a list that lags behind.
+    # Temporal counts them in its visibility store, which lags.
     t.until(lambda: len(t.quiet("ListWorkerDeployments").worker_deployments) == DEPLOYMENTS, "the list")
     t.call("CreateWorkerDeployment", deployment_name="one-more", request_id="r")
-    # One that no worker has polled for gives way.
+    # A version that never had a poller is evicted.
     for number in range(VERSIONS + 1):
         version = {"deployment_name": "d0", "build_id": f"{number}"}
         t.call("CreateWorkerDeploymentVersion", deployment_version=version, request_id="r")

@@ -14,11 +14,11 @@ def own(t, suffix=""):
 
 @script(seconds=20)
 def deleted(t):
-    """The name is free at once, what was there goes in the background."""
+    """The name is free at once; the contents are deleted in the background."""
     name = own(t)
     t.start(namespace=name)
     t.runs = {}
-    # Its new name ends with a part of its id, which is chance.
+    # Its new name ends with a part of its id, which is random.
     deleted = t.quiet("DeleteNamespace", namespace=name).deleted_namespace
     t.note("its new name", deleted[:-5])
     t.call("DescribeNamespace", namespace=name)
@@ -28,8 +28,8 @@ def deleted(t):
 
 
 @script
-def requests_that_are_refused(t):
-    """Nobody, the system's own, both a name and an id."""
+def rejected_requests(t):
+    """An unknown namespace, the system namespace, and both a name and an id."""
     t.call("DeleteNamespace", namespace=None)
     t.call("DeleteNamespace", namespace="no-such-namespace")
     t.call("DeleteNamespace", namespace="temporal-system")

@@ -22,7 +22,7 @@ def until_usable(t, name):
 
 
 def own_namespace(t):
-    """A namespace for one script: one has room for one batch at a time, and attributes are for all who use it."""
+    """A namespace for one script: a namespace runs one batch at a time, and its search attributes are shared."""
     name = f"ns-{t.id}".replace(".", "-").replace("_", "-")
     t.quiet("RegisterNamespace", namespace=name, workflow_execution_retention_period=seconds(DAY))
     until_usable(t, name)
@@ -53,7 +53,7 @@ def registered(t):
 
 @script
 def registered_wrongly(t):
-    """Names and retention that are refused."""
+    """Names and retention that are rejected."""
     t.call("RegisterNamespace", namespace="")
     t.call("RegisterNamespace", namespace="default", workflow_execution_retention_period=seconds(DAY))
     name = f"ns-{t.nonce}-wrong"
@@ -119,7 +119,7 @@ def listed(t):
 
 @script
 def unknown_to_every_call(t):
-    """The same answer everywhere."""
+    """Every method gives the same error for an unknown namespace."""
     t.namespace = "no-such-namespace"
     for method in (
         "StartWorkflowExecution",

@@ -94,7 +94,7 @@ def names(t):
 
 
 @script
-def specs_that_are_refused(t):
+def rejected_specs(t):
     """Several faults are reported together."""
     t.call("CreateNexusEndpoint")
     t.call("CreateNexusEndpoint", spec={})
@@ -116,7 +116,7 @@ def specs_that_are_refused(t):
 
 
 @script
-def ids_that_are_refused(t):
+def rejected_ids(t):
     """Ids are UUIDs; versions are checked in different ways."""
     unknown = "11111111-2222-4333-8444-555555555555"
     spelled = ("{" + unknown + "}", "urn:uuid:" + unknown, unknown.replace("-", ""), unknown.upper())

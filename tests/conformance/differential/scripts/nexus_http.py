@@ -46,7 +46,7 @@ def callback_to(peer):
 
 @script
 def callbacks_of_each_end(t):
-    """Another server is told how a workflow or an activity ended."""
+    """Another server is notified of the outcome of a workflow or an activity."""
     commands = (complete_workflow("out"), fail_workflow("broken", "Broken"), cancel_workflow("details"))
     with Peer(t, OK) as peer:
         for number, command in enumerate(commands):
@@ -60,8 +60,8 @@ def callbacks_of_each_end(t):
 
 
 @script(seconds=3)
-def callback_is_repeated_and_refused(t):
-    """It is repeated while the other server is unavailable, and not after a refusal."""
+def callback_is_repeated_and_rejected(t):
+    """It is repeated while the other server is unavailable, and not after a rejection."""
     with Peer(t, (503, {}, b""), (400, {}, {"message": "never"})) as peer:
         start_handler(t, [callback_to(peer)])
         handler_step(t, complete_workflow())
@@ -71,7 +71,7 @@ def callback_is_repeated_and_refused(t):
 
 @script
 def callback_addresses(t):
-    """Only the configured addresses are allowed, and without TLS only where that is said."""
+    """Only the configured addresses are allowed, and without TLS only where that is configured."""
     for url in (
         "https://a.secure.invalid/path",
         "http://a.secure.invalid",
@@ -129,7 +129,7 @@ def answers_of_an_endpoint(t):
 
 @script(seconds=3)
 def odd_answers_are_tried_again(t):
-    """What is no answer of Nexus counts as a failed attempt."""
+    """A response that is not valid Nexus counts as a failed attempt."""
     with Peer(t, (502, {}, {"message": "nobody behind me"})) as peer:
         operation_at(t, peer)
         failed = t.until(lambda: [it for it in pending(t) if it.attempt], "the first attempt")
@@ -150,7 +150,7 @@ def completed_later(t):
 
 
 @script
-def ends_that_are_told_later(t):
+def ends_that_are_reported_later(t):
     """Failures and cancellations in a completion."""
     ends = [
         ("failed", WRAPPED),
@@ -177,18 +177,18 @@ def ends_that_are_told_later(t):
 def cancelled_elsewhere(t):
     """A cancel request reaches the other server."""
     with Peer(t, STARTED, (202, {}, b"")) as peer:
-        operation_at(t, peer)
+        operation_at(t, peer, operation="job")
         t.step(cancel_operation())
         peer.called()
         t.until_event("NEXUS_OPERATION_CANCEL_REQUEST_COMPLETED")
 
 
 def served(t, path, answer, body="in", **headers):
-    """A caller from elsewhere asks, and a worker answers."""
+    """An external caller sends a request, and a worker responds."""
     with concurrent.futures.ThreadPoolExecutor(1) as pool:
-        told = pool.submit(post, t, path, body, headers)
+        response = pool.submit(post, t, path, body, headers)
         answer(poll_nexus(t))
-        told.result()()
+        response.result()()
 
 
 def at_queue(t):
@@ -212,7 +212,9 @@ def callers_from_elsewhere(t):
 
 @script
 def failures_for_callers_from_elsewhere(t):
-    """Each way in which a worker says no, for callers that know Temporal's failures and for those that do not."""
+    """Each way in which a worker can fail a request, for callers that know Temporal's failures and for those that do
+    not.
+    """
     old = {"message": "old", "metadata": {"a": "b"}, "details": b"[1]"}
     old_error = {"operation_state": "failed", "failure": old}
     answers = (
@@ -228,8 +230,8 @@ def failures_for_callers_from_elsewhere(t):
 
 
 @script(seconds=3)
-def refusals_for_callers_from_elsewhere(t):
-    """What leads nowhere."""
+def rejections_for_callers_from_elsewhere(t):
+    """Unknown endpoints, namespaces and paths."""
     post(t, "/nexus/endpoints/00000000-0000-4000-8000-000000000007/services/service/work")()
     post(t, f"/nexus/endpoints/{endpoint(t, external={'url': 'http://127.0.0.1:1'}).id}/services/service/work")()
     post(t, "/namespaces/missing/task-queues/q/nexus-services/service/work")()

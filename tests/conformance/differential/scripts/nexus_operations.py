@@ -2,7 +2,7 @@
 
 import time
 
-from ..case import AMPLE, PATIENT, script
+from ..case import AMPLE, LONG_TASK_TIMEOUT, script
 from ..commands import complete_workflow, failure, payload, seconds
 from ..nexus import (
     cancel_operation,
@@ -49,7 +49,7 @@ def started(t):
 
 @script
 def failed(t):
-    """An operation that fails is over, whatever kind of failure it is."""
+    """An operation that fails closes, whatever kind of failure it is."""
     endpoint(t)
     t.start()
     t.step(schedule_operation(t))
@@ -101,7 +101,7 @@ def too_late_for_another_attempt(t):
 
 @script
 def failed_as_older_workers_say(t):
-    """The same in the form before failures were Temporal's own."""
+    """The same in the legacy failure format."""
     endpoint(t)
     t.start()
     t.step(schedule_operation(t))
@@ -133,7 +133,7 @@ def handler_errors(t):
 
 @script
 def handler_errors_of_older_workers(t):
-    """The same in the form before failures were Temporal's own."""
+    """The same in the legacy failure format."""
     endpoint(t)
     t.start()
     for error in (
@@ -152,7 +152,7 @@ def handler_errors_of_older_workers(t):
 
 @script(seconds=4)
 def retried(t):
-    """Other errors are retried after a while, and only a description tells of them."""
+    """Other errors are retried after a while, and only Describe shows them."""
     endpoint(t)
     t.start()
     t.step(schedule_operation(t))
@@ -204,8 +204,8 @@ def cancelled(t):
 
 
 @script
-def cancel_refused(t):
-    """A cancel request that the handler refuses is written as failed."""
+def cancel_rejected(t):
+    """A cancel request that the handler rejects is written as failed."""
     endpoint(t)
     t.start()
     t.step(schedule_operation(t))
@@ -248,13 +248,13 @@ def cancel_of_what_is_over(t):
 
 @script
 def buffered(t):
-    """What happens while a workflow task runs is written behind it, ends of operations last."""
+    """Events during a started workflow task are written after it, completions of operations last."""
     endpoint(t)
-    t.start(workflow_task_timeout=PATIENT)
-    # The calls of the handler end after ten seconds, so nothing else is done while they last.
+    t.start(workflow_task_timeout=LONG_TASK_TIMEOUT)
+    # The calls of the handler time out after ten seconds, so nothing else is done while they last.
     task = t.step_and_hold(schedule_operation(t), schedule_operation(t, "other"))
     polled = [t.quiet("PollNexusTaskQueue", task_queue={"name": nexus_queue(t)}) for _ in range(2)]
-    # Which of them comes first is chance.
+    # Their order is nondeterministic.
     by_name = {each.request.start_operation.operation: each for each in polled}
     one, two = by_name["work"], by_name["other"]
     for each in (one, two):
@@ -270,7 +270,7 @@ def buffered(t):
 
 @script
 def bad_commands(t):
-    """Attributes that are refused."""
+    """Attributes that are rejected."""
     endpoint(t)
     for number, fields in enumerate(
         (
@@ -303,7 +303,7 @@ def bad_commands(t):
 
 @script
 def trimmed_timeouts(t):
-    """No time-out is longer than the run's, and the others are not longer than schedule-to-close."""
+    """No timeout is longer than the run's, and the others are not longer than schedule-to-close."""
     endpoint(t)
     t.start(workflow_run_timeout=seconds(100))
     t.step(
@@ -334,7 +334,7 @@ def too_many(t):
 
 @script(seconds=12)
 def nobody_takes_it(t):
-    """A request that no worker takes in time is made again."""
+    """A request that no worker polls in time is made again."""
     endpoint(t)
     t.start()
     t.step(schedule_operation(t))
@@ -344,7 +344,7 @@ def nobody_takes_it(t):
 
 @script(seconds=12)
 def nobody_answers(t):
-    """A worker that takes a request and does not answer is too late after a while."""
+    """A request times out if the worker that polled it does not respond."""
     endpoint(t)
     t.start()
     t.step(schedule_operation(t))
@@ -365,7 +365,7 @@ def without_a_name(t):
 
 @script(seconds=3)
 def endpoint_deleted(t):
-    """An endpoint that is gone fails what was scheduled to it."""
+    """Deleting an endpoint fails the operations scheduled on it."""
     made = endpoint(t)
     t.start()
     t.step(schedule_operation(t))
@@ -378,7 +378,7 @@ def endpoint_deleted(t):
 
 @script
 def reserved_headers(t):
-    """Headers that are the server's own."""
+    """Reserved headers."""
     endpoint(t)
     for number, name in enumerate(
         ("Caller-Name", "caller-type", "call-initiation", "xdc-redirection-api", "nexus-request-id")
@@ -390,7 +390,7 @@ def reserved_headers(t):
 
 @script(seconds=2)
 def no_time_left(t):
-    """What leaves no time for a call times out without one."""
+    """An operation with too little time for a call times out without one."""
     endpoint(t)
     t.start()
     t.step(schedule_operation(t, schedule_to_close_timeout=seconds(0.5)))

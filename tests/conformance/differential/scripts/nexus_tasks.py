@@ -55,8 +55,8 @@ def a_worker_stops(t):
 
 
 @script
-def completions_that_are_refused(t):
-    """Answers that make no sense leave the task where it is."""
+def rejected_completions(t):
+    """Invalid responses leave the task pending."""
     task = waiting(t)
     t.call("RespondNexusTaskCompleted")
     t.call("RespondNexusTaskCompleted", task_token=b"")
@@ -77,7 +77,7 @@ def completions_that_are_refused(t):
 
 
 @script
-def failures_that_are_refused(t):
+def rejected_failures(t):
     """A failed task has a handler's failure."""
     task = waiting(t)
     fail_task(t, task)
@@ -90,7 +90,7 @@ def failures_that_are_refused(t):
 
 @script
 def completions_of_another_kind(t):
-    """The answer to a cancel request is none to a start."""
+    """The response to a cancel request is not a valid response to a start."""
     task = waiting(t)
     respond(t, task, cancel_operation={})
     t.until(lambda: not pending(t) or pending(t)[0].attempt, "an answer to arrive")
@@ -99,7 +99,7 @@ def completions_of_another_kind(t):
 
 @script
 def no_completion_at_all(t):
-    """Neither is nothing."""
+    """An empty response is not valid either."""
     task = waiting(t)
     t.call("RespondNexusTaskCompleted", task_token=task.task_token)
     t.until(lambda: not pending(t) or pending(t)[0].attempt, "an answer to arrive")
@@ -108,7 +108,7 @@ def no_completion_at_all(t):
 
 @script
 def failures_of_another_kind(t):
-    """A start that fails with a failure that is no application failure."""
+    """A start that fails with a failure that is not an application failure."""
     endpoint(t)
     t.start()
     for cause in (

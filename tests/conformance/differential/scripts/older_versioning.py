@@ -1,9 +1,9 @@
-"""The schemes of versioning before worker deployments: switched off, as far as anybody can tell."""
+"""The versioning schemes before worker deployments, which are disabled."""
 
 from ..case import script
 
 
-def refused(t, method, **fields):
+def rejected(t, method, **fields):
     t.call(method, **fields)
 
 
@@ -48,7 +48,7 @@ def rules(t):
 
 @script
 def workers_of_the_older_kind(t):
-    """Polls with the older versioning are refused."""
+    """Polls with the older versioning are rejected."""
     capabilities = {"build_id": "1", "use_versioning": True}
     t.poll(worker_version_capabilities=capabilities)
     t.poll_activity(worker_version_capabilities=capabilities)

@@ -1,4 +1,4 @@
-"""What a server with its default settings does not do."""
+"""Features that are disabled by default."""
 
 from ..case import script
 from ..commands import payloads, seconds, start_timer
@@ -19,7 +19,7 @@ def rules(t):
 
 @script
 def time_skipping(t):
-    """Time that is skipped."""
+    """Time skipping."""
     t.call("PollWorkflowExecutionTimeSkipping", workflow_execution={"workflow_id": t.id})
     t.start()
     t.call("PollWorkflowExecutionTimeSkipping", workflow_execution={"workflow_id": t.id})
@@ -48,7 +48,7 @@ def archive(t):
 
 @script(by_default=True)
 def standalone_nexus_operations(t):
-    """Nexus operations that run on their own."""
+    """standalone Nexus operations."""
     t.call("StartNexusOperationExecution", operation_id=t.id, endpoint="e", service="s", operation="o")
     for method in ("Start", "Describe", "Poll", "RequestCancel", "Terminate", "Delete"):
         t.call(f"{method}NexusOperationExecution")

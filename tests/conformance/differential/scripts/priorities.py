@@ -1,9 +1,9 @@
-"""Priorities: which task of a backlog is handed out first."""
+"""Priorities: which task of a backlog is dispatched first."""
 
 from ..case import script
 from ..commands import schedule_activity, seconds
 
-# 0: none is given, which counts as the middle. Each once, since the order within a priority is chance.
+# 0 is unset, which counts as the middle priority. Each occurs once: the order within a priority is unspecified.
 KEYS = (5, 0, 1, 4, 2)
 
 
@@ -13,7 +13,7 @@ def priority(key):
 
 @script(seconds=3)
 def of_workflows(t):
-    """Started while nobody works."""
+    """Workflows started while no worker polls."""
     for key in KEYS:
         t.start(workflow_id=f"{t.id}-{key}", priority=priority(key), workflow_task_timeout=seconds(100))
     t.sleep(1)
@@ -23,7 +23,7 @@ def of_workflows(t):
 
 @script(seconds=3)
 def of_activities(t):
-    """All of one workflow."""
+    """Activities of one workflow."""
     t.start(priority=priority(2))
     t.complete(t.poll(), *(schedule_activity(t, f"a{key}", priority=priority(key)) for key in KEYS if key != 2))
     t.sleep(1)
@@ -34,7 +34,7 @@ def of_activities(t):
 
 @script(seconds=3)
 def described(t):
-    """How many wait, in all and of each priority."""
+    """Backlog counts, in total and by priority."""
     for key in KEYS:
         t.start(workflow_id=f"{t.id}-{key}", priority=priority(key))
     t.start(workflow_id=f"{t.id}-6", priority=priority(1))

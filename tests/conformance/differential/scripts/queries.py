@@ -28,7 +28,7 @@ def answered(value):
 
 @script
 def direct(t):
-    """A workflow at rest: the query comes to a worker as a task of its own, with the whole history."""
+    """An idle workflow: the query comes to a worker as a task of its own, with the whole history."""
     t.start()
     t.step(start_timer())
     query = t.ask("state", query={"query_args": payloads(1), "header": {"fields": {"h": {"data": b"v"}}}})
@@ -61,7 +61,7 @@ def direct_on_the_sticky_queue(t):
 
 @script(seconds=3)
 def direct_when_the_sticky_worker_is_silent(t):
-    """Nobody takes the query from the sticky queue in time: it goes to the normal one."""
+    """No worker polls the query from the sticky queue in time: it goes to the normal one."""
     t.start()
     announce(t)
     t.step(start_timer(), **sticky(t, after=1))
@@ -87,7 +87,7 @@ def with_the_waiting_task(t):
 
 @script
 def with_the_next_task(t):
-    """With a workflow task started, the query waits; when no other task follows it is asked directly."""
+    """With a workflow task started, the query waits; when no other task follows it is dispatched directly."""
     t.start()
     t.step(start_timer())
     t.signal()
@@ -146,7 +146,7 @@ def with_the_task_that_closes(t):
 
 @script
 def not_answered_by_the_task(t):
-    """A task that closes the workflow without answering: the query is asked directly."""
+    """A task that closes the workflow without answering: the query is dispatched directly."""
     t.start()
     t.step(start_timer())
     t.signal()
@@ -177,7 +177,7 @@ def failed_with_the_task(t):
 
 @script
 def failed_directly(t):
-    """The same for a query of its own."""
+    """The same for a query that is dispatched directly."""
     t.start()
     t.step(start_timer())
     query = t.ask("unknown type")
@@ -203,7 +203,7 @@ def answered_wrongly(t):
 
 @script
 def rejected(t):
-    """The caller may refuse answers of workflows that are closed, or did not close well."""
+    """The caller may reject queries of workflows that are closed, or did not complete cleanly."""
     t.start()
     t.step(complete_workflow())
     t.ask(query_reject_condition=REJECT + "NOT_OPEN").join()
@@ -232,7 +232,7 @@ def not_rejected_while_running(t):
 
 @script(seconds=4)
 def without_a_worker(t):
-    """Nobody polls: the query ends with its caller's deadline."""
+    """Without a poller, the query times out at its caller's deadline."""
     t.start()
     t.step(start_timer())
     t.ask(timeout=3).join()
@@ -249,7 +249,7 @@ def not_ready(t):
 
 
 @script
-def behind_a_broken_task(t):
+def during_a_broken_task(t):
     """A task that fails again and again."""
     t.start()
     for _ in range(3):
@@ -300,8 +300,8 @@ def of_nobody(t):
 
 
 @script
-def behind_a_failing_task(t):
-    """A query that travels in a task that fails is asked again with the next."""
+def during_a_failing_task(t):
+    """A query that travels in a task that fails is delivered again with the next."""
     t.start()
     t.step(start_timer())
     t.signal()
@@ -326,7 +326,7 @@ def nobody_in_time(t):
 
 @script(seconds=32)
 def nobody_polls(t):
-    """If no worker has polled for twenty seconds, a query is refused a second before its time is up."""
+    """If no worker has polled for twenty seconds, a query is rejected a second before its time is up."""
     t.start()
     t.step()
     t.ask(timeout=3).join()
@@ -335,7 +335,7 @@ def nobody_polls(t):
     t.ask(timeout=0.7).join()
     t.signal()
     t.ask(timeout=2).join()
-    t.settle()  # The server gives the query up later than its caller, and the task must not carry it.
+    t.settle()  # The server drops the query later than its caller does, and the task must not carry it.
     t.step(complete_workflow())
     query = t.ask()
     t.answer(t.poll())
@@ -343,8 +343,8 @@ def nobody_polls(t):
 
 
 @script(seconds=2)
-def behind_an_update_during_a_start_delay(t):
-    """The update has woken the workflow, so the query waits for the task that is owed."""
+def after_an_update_during_a_start_delay(t):
+    """The update has woken the workflow, so the query waits for the pending task."""
     t.start(workflow_start_delay=seconds(600))
     update = t.update()
     t.until_admitted()

@@ -1,4 +1,4 @@
-"""Going back: a new run that begins with a part of an earlier one's history."""
+"""Resets: a new run that starts with a prefix of an earlier run's history."""
 
 from ..case import AMPLE, script
 from ..commands import (
@@ -10,7 +10,7 @@ from ..commands import (
     record_marker,
     reject,
     schedule_activity,
-    schedule_apart,
+    schedule_on_own_queue,
     seconds,
     signal_external,
     start_child,
@@ -21,7 +21,7 @@ from .updates import finish
 
 
 def reset(t, event_id, workflow_id=None, run_id="", **fields):
-    """Asks for a reset, with the boring fields filled in."""
+    """Requests a reset, with defaults for the uninteresting fields."""
     execution = {"workflow_id": t.named(workflow_id), "run_id": run_id}
     fields = {"reason": "again", "request_id": f"reset-{event_id}", **fields}
     response = t.call(
@@ -64,7 +64,7 @@ def of_a_closed_workflow(t):
 
 @script
 def points(t):
-    """Every event as the point: only those from a scheduled task to behind its end will do."""
+    """Every event as the reset point: only those from a scheduled task to just after its end are valid."""
     t.start()
     t.step(record_marker(), start_timer())
     t.signal("go")
@@ -76,8 +76,8 @@ def points(t):
 
 
 @script
-def requests_that_are_refused(t):
-    """What is missing, too long or unknown."""
+def rejected_requests(t):
+    """Missing fields, unknown targets, and values that are too long."""
     reset(t, 4)
     reset(t, 4, workflow_id="")
     t.start()
@@ -96,7 +96,7 @@ def requests_that_are_refused(t):
 
 @script
 def repeated(t):
-    """A reset under the id of the start is no reset."""
+    """A reset with the request id of the start does nothing."""
     t.start(request_id="start")
     t.step(start_timer())
     reset(t, 4, request_id="one")
@@ -108,7 +108,7 @@ def repeated(t):
 
 @script
 def signals_are_reapplied(t):
-    """Signals behind the point come again, with their inputs, and nothing else does."""
+    """Signals after the reset point are reapplied, with their inputs; other events are not."""
     t.start()
     t.signal("before", 1)
     t.step(start_timer("one"))
@@ -126,7 +126,7 @@ def signals_are_reapplied(t):
 
 @script
 def signals_are_excluded(t):
-    """Neither by the new list of exclusions nor by the older type."""
+    """Signals can be excluded from reapplication, by the list of exclusions or by the older type."""
     t.start()
     t.step(start_timer("one"))
     t.signal("behind", 2)
@@ -146,7 +146,7 @@ def signals_are_excluded(t):
 
 @script
 def before_the_task_is_started(t):
-    """Behind a scheduled task: its start is written, then its failure."""
+    """A reset point after a scheduled task: its start is written, then its failure."""
     t.start()
     t.signal("early", 1)
     t.step(start_timer())
@@ -156,9 +156,9 @@ def before_the_task_is_started(t):
 
 @script
 def activities(t):
-    """An activity that nobody has started is handed out again; one that had started has failed."""
+    """An activity that was not started is dispatched again; one that had started has failed."""
     t.start()
-    t.step(schedule_activity(t, "a"), schedule_apart(t, "b", schedule_to_close_timeout=seconds(30)))
+    t.step(schedule_activity(t, "a"), schedule_on_own_queue(t, "b", schedule_to_close_timeout=seconds(30)))
     first = t.poll_activity()
     t.signal("go")
     task = t.poll()
@@ -176,7 +176,7 @@ def activities(t):
 
 @script
 def a_started_activity(t):
-    """The point lies between the start of an activity and its end."""
+    """The point is between the start of an activity and its end."""
     t.start()
     t.step(schedule_activity(t, "a"))
     t.signal("go")
@@ -203,7 +203,7 @@ def timers(t):
 
 @script(seconds=5)
 def timers_of_a_later_point(t):
-    """A timer that runs at the point goes on in the new run."""
+    """A timer that runs at the point keeps running in the new run."""
     t.start()
     t.step(start_timer("short", AMPLE + 1))
     t.signal("go")
@@ -225,7 +225,9 @@ def updated_and_reset(t):
 
 @script
 def updates_are_reapplied(t):
-    """An update behind the point is admitted by an event, which brings it to the worker; who asks again is answered."""
+    """An update after the reset point is reapplied as an admitted event, which delivers it to the worker; a repeated
+    request gets the outcome.
+    """
     updated_and_reset(t)
     again = t.update()
     t.settle()
@@ -240,7 +242,7 @@ def updates_are_reapplied(t):
 
 @script
 def reapplied_updates_outlive_failed_tasks(t):
-    """A worker that fails, or answers nonsense, finds the update in the history again."""
+    """A worker that fails, or sends an invalid response, finds the update in the history again."""
     updated_and_reset(t)
     t.fail_task(t.poll())
     finish(t, t.poll(), result="again")
@@ -253,7 +255,7 @@ def reapplied_updates_outlive_failed_tasks(t):
 
 @script
 def reapplied_updates_may_be_rejected(t):
-    """Another worker may want none of it."""
+    """Another worker may reject the reapplied update."""
     updated_and_reset(t)
     again = t.update()
     t.settle()
@@ -263,7 +265,7 @@ def reapplied_updates_may_be_rejected(t):
 
 @script
 def reapplied_updates_may_be_left(t):
-    """A worker that says nothing of it rejects it. Who asks later meets an internal error of the real server."""
+    """A worker that ignores the update rejects it. On Temporal a later request for it gets an internal error."""
     updated_and_reset(t)
     again = t.update()
     t.settle()
@@ -306,7 +308,7 @@ def of_an_earlier_run(t):
 
 @script
 def of_a_reset_run(t):
-    """A reset run may be reset, to a point that lies in what it has copied or behind it."""
+    """A reset run may be reset again, to a point within the copied prefix or after it."""
     t.start()
     t.step(start_timer())
     t.signal("one", 1)
@@ -323,8 +325,8 @@ def of_a_reset_run(t):
 
 
 @script
-def time_outs_begin_anew(t):
-    """Run and execution time-outs count from the reset."""
+def timeouts_restart(t):
+    """Run and execution timeouts count from the reset."""
     t.start(
         workflow_execution_timeout=seconds(100),
         workflow_run_timeout=seconds(50),
@@ -337,7 +339,7 @@ def time_outs_begin_anew(t):
 
 @script
 def with_a_signal(t):
-    """The judge refuses it."""
+    """Temporal rejects this."""
     t.start()
     t.step(start_timer())
     reset(t, 4, request_id="nameless", post_reset_operations=[{"signal_workflow": {}}])
@@ -346,7 +348,7 @@ def with_a_signal(t):
 
 @script
 def with_options(t):
-    """Options behind the reset."""
+    """Options that are applied after the reset."""
     t.start()
     t.step(start_timer())
     reset(t, 4, request_id="two", post_reset_operations=[{}])
@@ -398,7 +400,7 @@ def children_before(t):
 
 @script
 def children_before_that_closed(t):
-    """A child that closed behind the point: its end is written again."""
+    """A child that closed after the point: its end is written again."""
     t.start()
     t.step(start_child(t))
     t.until_event("CHILD_WORKFLOW_EXECUTION_STARTED")
@@ -412,7 +414,7 @@ def children_before_that_closed(t):
 
 @script
 def children_before_that_started(t):
-    """The point lies behind the child's initiation and before its start."""
+    """The point is after the child's initiation and before its start."""
     t.start()
     t.signal("go")
     task = t.poll()
@@ -430,7 +432,7 @@ def children_before_that_started(t):
 
 @script
 def children_behind(t):
-    """A child that was started behind the point goes on by itself; its id is taken."""
+    """A child that was started after the reset point keeps running; its id is in use."""
     t.start()
     t.step(start_timer())
     t.signal("go")
@@ -446,7 +448,7 @@ def children_behind(t):
 
 @script
 def a_child_itself(t):
-    """The parent of a workflow that is reset hears the end of the new run."""
+    """The parent of a workflow that is reset receives the outcome of the new run."""
     t.start()
     t.step(start_child(t))
     t.until_event("CHILD_WORKFLOW_EXECUTION_STARTED")
@@ -463,7 +465,7 @@ def a_child_itself(t):
 
 @script
 def signals_to_others(t):
-    """A signal to another workflow that was sent behind the point is sent again."""
+    """A signal to another workflow that was sent after the point is sent again."""
     t.start(workflow_id=t.other("other"), task_queue={"name": t.queue_of("other")})
     t.start()
     t.step(signal_external(t))
@@ -478,7 +480,7 @@ def signals_to_others(t):
 
 @script
 def tokens_of_the_old_run(t):
-    """Workers of the terminated run are told so."""
+    """Workers of the terminated run get an error."""
     t.start()
     t.step(schedule_activity(t))
     activity = t.poll_activity()

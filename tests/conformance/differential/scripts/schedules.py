@@ -1,10 +1,10 @@
-"""Schedules: what they accept, how they show it, and what they do when a time has come.
+"""Schedules: validation, description, and actions.
 
-The real server's schedules are workflows, so what a patch or an update did is visible a moment later;
-scripts wait for it, and the other server has to be no slower.
+Temporal's schedules are workflows, so the effect of a patch or an update is visible only a moment later. Scripts wait
+for it, and the server under test must be no slower.
 """
 
-from ..case import PATIENT, script
+from ..case import LONG_TASK_TIMEOUT, script
 from ..commands import (
     cancel_workflow,
     complete_workflow,
@@ -60,7 +60,7 @@ def patch(t, request_id="", **fields):
 
 
 def trigger(t, at=None, **fields):
-    """Starts now, for a time of its own: the judge runs one trigger a second."""
+    """Starts now, for a time of its own: Temporal runs one trigger a second."""
     if at is not None:
         fields["scheduled_time"] = {"seconds": at}
     return patch(t, trigger_immediately=fields)
@@ -80,7 +80,7 @@ def actions(count):
 
 @script
 def created_and_described(t):
-    """What is left open is filled in: policy, catch-up window, ranges, the kind of the queue."""
+    """Omitted fields get defaults: policy, catch-up window, ranges, the kind of the queue."""
     create(
         t,
         spec={"calendar": [{"hour": "5", "comment": "early", "year": "2030-2040/2"}]},
@@ -94,7 +94,7 @@ def created_and_described(t):
 
 @script
 def created_twice(t):
-    """The same request is answered the same; another is refused."""
+    """A repeated request gets the same response; another request is rejected."""
     create(t)
     create(t)
     create(t, request_id="other")
@@ -113,7 +113,7 @@ def created_paused_with_a_patch(t):
 
 
 @script(heavy=True)
-def requests_that_are_refused(t):
+def rejected_requests(t):
     """Missing names, too long ones, too much data."""
     t.call("CreateSchedule")
     t.call("CreateSchedule", schedule_id=t.id)
@@ -131,7 +131,7 @@ def requests_that_are_refused(t):
 
 
 @script(heavy=True)
-def actions_that_are_refused(t):
+def rejected_actions(t):
     """The workflow is checked as a start would be, and may have no schedule of its own."""
     for fields in (
         {"workflow_id": "x" * 980},
@@ -147,12 +147,12 @@ def actions_that_are_refused(t):
         {"search_attributes": {"indexed_fields": {"Nope": payload("x")}}},
         {"input": payloads("x" * 3_000_000)},
     ):
-        t.note("refused", ", ".join(fields))
+        t.note("rejected", ", ".join(fields))
         create(t, action_fields=fields)
 
 
 @script
-def nobody(t):
+def not_found(t):
     """Unknown schedules, and those that were deleted."""
 
     def everything():
@@ -181,7 +181,7 @@ def nobody(t):
 
 
 def shows(t, number, **spec):
-    """How a specification is shown, or why it is refused."""
+    """How a specification is shown, or why it is rejected."""
     t.note("specification", spec)
     schedule_id = f"{t.id}-{number}"
     if create(t, spec=spec, schedule_id=schedule_id, state={"paused": True}) is None:
@@ -235,8 +235,8 @@ def cron_strings(t):
 
 
 @script(seconds=2)
-def cron_strings_that_are_refused(t):
-    """Each fault has its text."""
+def rejected_cron_strings(t):
+    """Each error has its own message."""
     for number, text in enumerate(
         (
             "",
@@ -413,7 +413,7 @@ def triggered(t):
 @script(seconds=2)
 def overlaps(t):
     """Skipped, buffered, started all the same: by the policy of each trigger."""
-    create(t, action_fields={"workflow_task_timeout": PATIENT})
+    create(t, action_fields={"workflow_task_timeout": LONG_TASK_TIMEOUT})
     trigger(t, at=SUNDAY)
     first = t.poll()
     until(t, actions(1), "the first action")
@@ -437,8 +437,8 @@ def overlaps(t):
 
 
 @script(seconds=2)
-def others_make_room(t):
-    """A start asks the running workflow to end, or ends it, and waits until it has."""
+def others_are_evicted(t):
+    """A start cancels or terminates the running workflow, and waits until it has closed."""
     create(t)
     trigger(t, at=SUNDAY)
     t.quiet_step()
@@ -484,7 +484,7 @@ def backfilled(t):
 
 @script(seconds=3)
 def paused_by_a_failure(t):
-    """The failure is noted, and the schedule starts nothing until it is told to go on."""
+    """The failure is noted, and the schedule starts nothing until it is unpaused."""
     create(
         t,
         policies={"pause_on_failure": True, "overlap_policy": "SCHEDULE_OVERLAP_POLICY_BUFFER_ALL"},
@@ -492,7 +492,7 @@ def paused_by_a_failure(t):
     trigger(t, at=SUNDAY)
     first = t.poll()
     until(t, actions(1), "the action")
-    # The real server hears of the failure only if another start waits for the end of the workflow.
+    # Temporal notices the failure only if another start waits for the end of the workflow.
     trigger(t, at=SUNDAY + 1)
     until(t, lambda d: d.info.buffer_size == 1, "a buffered start")
     t.complete(first, fail_workflow("out of luck"))
@@ -522,7 +522,7 @@ def paused_and_unpaused(t):
 
 @script(seconds=3)
 def updated(t):
-    """Everything but memo and id is replaced; a token that is none is no condition."""
+    """Everything but memo and id is replaced; an invalid token makes the update unconditional."""
     create(t, policies={"overlap_policy": "SCHEDULE_OVERLAP_POLICY_BUFFER_ALL"}, state={"notes": "old"})
 
     def update(notes, **fields):
@@ -549,7 +549,7 @@ def updated(t):
 
 
 @script
-def updates_that_are_refused(t):
+def rejected_updates(t):
     """They are checked as creations are."""
     create(t)
 
@@ -567,7 +567,7 @@ def updates_that_are_refused(t):
 
 @script(seconds=2)
 def triggered_in_one_second(t):
-    """Each trigger gets a workflow. The judge starts one for each second."""
+    """Each trigger gets a workflow. Temporal starts one for each second."""
     create(t, policies={"overlap_policy": "SCHEDULE_OVERLAP_POLICY_ALLOW_ALL"})
     for at in [SUNDAY] * 5 + [SUNDAY + 1]:
         trigger(t, at=at)
@@ -586,19 +586,19 @@ def times_of_2030(t, cron):
 
 @script
 def once_across_a_change_of_clocks(t):
-    """The clocks skip 02:30 on this day. To the judge the comment is only a comment."""
+    """The clocks skip 02:30 on this day. To Temporal the comment is only a comment."""
     times_of_2030(t, "CRON_TZ=America/New_York 30 2 10 3 * # dst=once")
 
 
 @script
 def last_day_of_the_month(t):
-    """The judge refuses `L`."""
+    """Temporal rejects `L`."""
     times_of_2030(t, "0 0 L * *")
 
 
 @script
 def memo_replaced(t):
-    """An update with a memo replaces the memo, and an empty one clears it. The judge refuses both."""
+    """An update with a memo replaces the memo, and an empty one clears it. Temporal rejects both."""
     create(t, memo={"fields": {"old": payload(1)}})
     for name, fields in (("replace", {"new": payload(2)}), ("clear", {})):
         schedule = {"spec": {}, "action": action(t)}
@@ -612,7 +612,7 @@ def memo_replaced(t):
 
 @script(seconds=2)
 def listed_and_counted(t):
-    """By id, by whether they are paused; what workflows have, schedules have not."""
+    """Filters by id and by paused state; the fields of workflows are not available."""
     create(t, state={"paused": True, "notes": "why"}, memo={"fields": {"m": payload(1)}})
     mine = f"ScheduleId = '{t.id}'"
     paused = f"{mine} AND TemporalSchedulePaused = true"

@@ -1,4 +1,4 @@
-"""What the server says about itself, and how it meets nonsense."""
+"""Server information, and handling of invalid requests."""
 
 import grpc
 
@@ -10,7 +10,7 @@ from ..commands import complete_workflow, payloads
 
 @script
 def system_info(t):
-    """The capabilities that SDKs look at when they connect."""
+    """The capabilities that SDKs check when they connect."""
     info = t.quiet("GetSystemInfo")
     t.note("a version is reported", bool(info.server_version))
     for name in (
@@ -31,7 +31,7 @@ def system_info(t):
 
 @script
 def capabilities_of_a_namespace(t):
-    """The capabilities that workers look at, for the features that both servers have."""
+    """The capabilities that workers check, for the features that both servers have."""
     info = t.quiet("DescribeNamespace").namespace_info
     t.note("supports_schedules", info.supports_schedules)
     for name in (
@@ -77,7 +77,7 @@ def clients_that_are_too_old(t):
 
 @script
 def malformed(t):
-    """Bytes that are no message: an error, and the server goes on."""
+    """Bytes that are not a message: an error, and the server keeps running."""
     for method in ("StartWorkflowExecution", "PollWorkflowTaskQueue", "RespondWorkflowTaskCompleted"):
         future = t.send(method, b"\xff\xff\xff\xff", 10, None)
         try:
@@ -147,7 +147,7 @@ def deadlines(t):
 
 @script
 def long_poll_that_is_abandoned(t):
-    """A poll whose caller went away does not swallow the task that comes after."""
+    """A poll whose caller disconnected does not swallow the task that comes after."""
     waiting = t.background("PollWorkflowTaskQueue", timeout=30, task_queue={"name": t.queue})
     t.settle()
     waiting.cancel()

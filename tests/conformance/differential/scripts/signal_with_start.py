@@ -40,7 +40,7 @@ def repeated_start_of_a_closed_run(t):
 
 @script
 def after_the_close(t):
-    """A closed workflow is started anew under the reuse policy."""
+    """A closed workflow is started again under the reuse policy."""
     t.signal_with_start("go")
     t.step(complete_workflow())
     t.signal_with_start("go", workflow_id_reuse_policy="WORKFLOW_ID_REUSE_POLICY_REJECT_DUPLICATE")
@@ -52,7 +52,7 @@ def after_the_close(t):
 
 @script
 def conflict_policies(t):
-    """FAIL is refused as a policy here; TERMINATE_EXISTING replaces the running workflow."""
+    """FAIL is rejected as a policy here; TERMINATE_EXISTING replaces the running workflow."""
     t.start()
     t.signal_with_start("go", workflow_id_conflict_policy="WORKFLOW_ID_CONFLICT_POLICY_FAIL")
     t.signal_with_start("go", workflow_id_conflict_policy="WORKFLOW_ID_CONFLICT_POLICY_USE_EXISTING")

@@ -1,6 +1,6 @@
-"""Signals: where they land in the history, and when they are refused."""
+"""Signals: where they land in the history, and when they are rejected."""
 
-from ..case import AMPLE, PATIENT, script
+from ..case import AMPLE, LONG_TASK_TIMEOUT, script
 from ..commands import complete_workflow, continue_as_new, payloads, record_marker, seconds, start_timer
 
 
@@ -24,7 +24,7 @@ def makes_a_task_for_an_idle_workflow(t):
 
 @script
 def waits_for_the_started_task(t):
-    """A signal that meets a started workflow task is buffered and written after its completion."""
+    """A signal that arrives during a started workflow task is buffered and written after its completion."""
     t.start()
     task = t.poll()
     t.signal("go", 1)
@@ -37,7 +37,7 @@ def waits_for_the_started_task(t):
 
 @script
 def waits_for_the_failed_task(t):
-    """Signals buffered behind a task that fails are written after the failure; the next task is attempt 1."""
+    """Signals buffered during a task that fails are written after the failure; the next task is attempt 1."""
     t.start()
     task = t.poll()
     t.signal("go")
@@ -117,9 +117,9 @@ def to_a_closed_run_by_its_id(t):
 
 
 @script
-def many_behind_one_task(t):
+def many_during_one_task(t):
     """Signals keep the order in which they were accepted."""
-    t.start(workflow_task_timeout=PATIENT)
+    t.start(workflow_task_timeout=LONG_TASK_TIMEOUT)
     task = t.poll()
     for number in range(20):
         t.signal("go", number)
@@ -130,7 +130,7 @@ def many_behind_one_task(t):
 @script
 def over_the_buffer_limit(t):
     """Beyond 100 buffered events the started task is failed and the buffer is written; the signals are OK."""
-    t.start(workflow_task_timeout=PATIENT)
+    t.start(workflow_task_timeout=LONG_TASK_TIMEOUT)
     task = t.poll()
     for number in range(101):
         t.signal("go", number)
@@ -140,7 +140,7 @@ def over_the_buffer_limit(t):
 
 @script
 def links_of_every_kind(t):
-    """What a link may lead to, and what it may not leave out."""
+    """Valid link targets, and required link fields."""
     t.start()
     named = {"namespace": "default", "run_id": "r"}
     kinds = {

@@ -1,4 +1,4 @@
-"""Activities that run on their own: started, handed out, described, ended."""
+"""Standalone activities: start, dispatch, description, completion."""
 
 from ..case import AMPLE, script
 from ..commands import failure, payload, payloads, seconds
@@ -23,7 +23,7 @@ def completed(t):
 
 @script
 def with_everything(t):
-    """All that a start may say is shown again, and given to the worker."""
+    """Every field of a start is described, and passed to the worker."""
     start(
         t,
         input=payloads("in"),
@@ -49,7 +49,7 @@ def with_everything(t):
 
 @script
 def timeouts_are_filled_in(t):
-    """Time-outs that are left open follow from those that are given."""
+    """Timeouts that are omitted follow from those that are given."""
     start(t, start_to_close_timeout=None, schedule_to_close_timeout=seconds(20))
     describe(t)
     start(
@@ -82,7 +82,7 @@ def retried(t):
 
 @script
 def waits_for_its_next_attempt(t):
-    """During a back-off nobody holds the activity."""
+    """During a backoff no worker has the activity."""
     start(t, retry_policy=SLOW)
     t.fail_activity(t.poll_activity(), failure("first"))
     describe(t)
@@ -111,7 +111,7 @@ def out_of_attempts(t):
 
 @script
 def not_to_be_retried(t):
-    """By its own word, by its type, and where only one attempt is allowed."""
+    """Non-retryable by the failure's flag, by its type, and with a maximum of one attempt."""
     start(t)
     t.fail_activity(t.poll_activity(), failure("final", non_retryable=True))
     describe(t)
@@ -126,7 +126,7 @@ def not_to_be_retried(t):
 
 @script
 def no_time_for_another_attempt(t):
-    """The next attempt would come after the time for all of them."""
+    """The next attempt would start after schedule-to-close."""
     start(t, schedule_to_close_timeout=seconds(30), retry_policy=SLOW)
     t.fail_activity(t.poll_activity(), failure("late"))
     describe(t)
@@ -135,7 +135,7 @@ def no_time_for_another_attempt(t):
 
 @script
 def failures_of_other_kinds(t):
-    """A failure that is no application's."""
+    """A failure that is not an application failure."""
     start(t, retry_policy=SLOW)
     task = t.poll_activity()
     t.fail_activity(task, {"message": "server", "server_failure_info": {}})
@@ -147,7 +147,7 @@ def failures_of_other_kinds(t):
 
 @script
 def details_of_the_last_heartbeat(t):
-    """A failure may bring them, and the next attempt gets them."""
+    """A failure may carry heartbeat details, and the next attempt gets them."""
     start(t, retry_policy=QUICK, heartbeat_timeout=seconds(8))
     task = t.poll_activity()
     t.heartbeat(task, "one")
@@ -176,7 +176,7 @@ def by_id_and_run(t):
 
 @script
 def tokens_of_the_past(t):
-    """A token of an attempt that is over is of no use."""
+    """The token of a finished attempt is invalid."""
     start(t, retry_policy=QUICK)
     first = t.poll_activity()
     t.fail_activity(first, failure("first"))
@@ -195,7 +195,7 @@ def tokens_of_the_past(t):
 
 @script(seconds=3)
 def timed_out_unstarted(t):
-    """Nobody takes the activity in time."""
+    """No worker starts the activity in time."""
     start(t, schedule_to_start_timeout=seconds(1))
     until_closed(t)
     describe(t)
@@ -204,7 +204,7 @@ def timed_out_unstarted(t):
 
 @script(seconds=3)
 def schedule_to_close_unstarted(t):
-    """Nobody takes the activity, and the time for all attempts ends."""
+    """Schedule-to-close expires before a worker starts the activity."""
     start(t, schedule_to_close_timeout=seconds(1))
     until_closed(t)
     describe(t)
@@ -212,7 +212,7 @@ def schedule_to_close_unstarted(t):
 
 @script(seconds=5)
 def schedule_to_close_started(t):
-    """The time for all attempts ends while a worker has one."""
+    """Schedule-to-close expires during an attempt."""
     start(t, schedule_to_close_timeout=seconds(AMPLE), retry_policy={"maximum_attempts": 1})
     task = t.poll_activity()
     until_closed(t)
@@ -237,7 +237,7 @@ def start_to_close(t):
 
 @script(seconds=5)
 def heartbeat_timeout(t):
-    """A worker falls silent."""
+    """A worker stops sending heartbeats."""
     start(t, heartbeat_timeout=seconds(AMPLE), retry_policy={"maximum_attempts": 1})
     t.heartbeat(t.poll_activity(), "half")
     until_closed(t)
@@ -247,7 +247,7 @@ def heartbeat_timeout(t):
 
 @script(seconds=5)
 def schedule_to_close_while_it_waits(t):
-    """The time for all attempts ends during a back-off."""
+    """Schedule-to-close expires during a backoff."""
     start(t, schedule_to_close_timeout=seconds(4), retry_policy={"initial_interval": seconds(1)})
     t.fail_activity(t.poll_activity(), failure("first"))
     until_closed(t)
@@ -291,8 +291,8 @@ def described_when_something_changes(t):
 
 
 @script
-def nobody(t):
-    """Whoever is not there is told so in the same words by every method."""
+def not_found(t):
+    """Every method gives the same error for an unknown activity."""
     nobody = t.other("nobody")
     run = "00000000-0000-4000-8000-000000000000"
     for method in ("DescribeActivityExecution", "PollActivityExecution", "DeleteActivityExecution"):
@@ -335,7 +335,7 @@ def other_run(t):
 
 @script(seconds=4)
 def delayed(t):
-    """A start delay puts the first attempt off."""
+    """A start delay postpones the first attempt."""
     limits = {"schedule_to_start_timeout": seconds(50), "schedule_to_close_timeout": seconds(70)}
     start(t, start_delay=seconds(AMPLE), **limits)
     task = t.poll_activity()
@@ -349,15 +349,15 @@ def delayed(t):
 
 @script
 def eagerly(t):
-    """The real server takes the wish and hands nothing out with the start."""
+    """Temporal accepts a request for eager execution and ignores it."""
     start(t, request_eager_execution=True)
     t.complete_activity(t.poll_activity())
     describe(t)
 
 
 @script
-def starts_that_are_refused(t):
-    """What is wrong with a start, and in which order it is looked for."""
+def rejected_starts(t):
+    """Invalid starts, and the order of validation."""
     start(t, "")
     start(t, activity_type=None)
     start(t, activity_type={"name": ""})

@@ -1,4 +1,4 @@
-"""Activities that run on their own, cancelled, terminated, deleted, paused, reset, changed."""
+"""Standalone activities: cancel, terminate, delete, pause, reset, update options."""
 
 from ..case import AMPLE, script
 from ..commands import failure, payloads, seconds
@@ -32,7 +32,7 @@ def change(t, *paths, activity_id=None, **options):
 
 @script
 def cancelled_unstarted(t):
-    """Nobody holds it: it is cancelled at once."""
+    """An activity that no worker has is cancelled at once."""
     start(t)
     cancel(t, reason="enough", request_id="one")
     describe(t)
@@ -52,7 +52,7 @@ def cancelled_without_a_reason(t):
 
 @script
 def cancelled_during_a_back_off(t):
-    """Nobody holds it, so it is cancelled at once."""
+    """No worker has the activity, so it is cancelled at once."""
     start(t, retry_policy=SLOW)
     t.fail_activity(t.poll_activity(), failure("first"))
     cancel(t, reason="enough")
@@ -61,7 +61,7 @@ def cancelled_during_a_back_off(t):
 
 @script
 def cancelled_while_a_worker_has_it(t):
-    """The worker hears of it and says how it ended."""
+    """The worker learns of the request and reports the outcome."""
     start(t)
     task = t.poll_activity()
     t.cancel_activity_task(task)
@@ -77,7 +77,7 @@ def cancelled_while_a_worker_has_it(t):
 
 @script
 def completed_all_the_same(t):
-    """A worker may complete or fail what was to be cancelled."""
+    """A worker may complete or fail an activity whose cancellation was requested."""
     start(t)
     task = t.poll_activity()
     cancel(t)
@@ -92,7 +92,7 @@ def completed_all_the_same(t):
 
 @script(seconds=5)
 def timed_out_all_the_same(t):
-    """The attempt of an activity that is to be cancelled times out for good."""
+    """An attempt that times out after a cancel request is not retried."""
     start(t, start_to_close_timeout=seconds(AMPLE), retry_policy=QUICK)
     t.poll_activity()
     cancel(t)
@@ -102,7 +102,7 @@ def timed_out_all_the_same(t):
 
 @script
 def terminated(t):
-    """At once, whoever holds it; a repetition is known by its request id."""
+    """Termination is immediate in every state, and idempotent by request id."""
     start(t)
     task = t.poll_activity()
     terminate(t, reason="enough", request_id="one")
@@ -117,7 +117,7 @@ def terminated(t):
 
 @script
 def completed_and_then(t):
-    """What has closed can be neither cancelled nor terminated nor paused."""
+    """A closed activity cannot be cancelled, terminated or paused."""
     start(t)
     t.complete_activity(t.poll_activity())
     cancel(t)
@@ -139,7 +139,7 @@ def completed_and_then(t):
 
 @script(seconds=2)
 def deleted(t):
-    """A running one is terminated first; a closed one goes away."""
+    """A running activity is terminated first; a closed one is deleted."""
 
     def gone(activity_id):
         def check():
@@ -168,7 +168,7 @@ def deleted(t):
 
 @script(seconds=3)
 def paused_unstarted(t):
-    """It is not handed out until it goes on."""
+    """A paused activity is not dispatched until it is unpaused."""
     start(t)
     pause(t, reason="because", request_id="one")
     describe(t)
@@ -184,7 +184,7 @@ def paused_unstarted(t):
 
 @script
 def paused_while_a_worker_has_it(t):
-    """The worker hears of it; the next attempt waits."""
+    """The worker learns of the pause; the next attempt waits."""
     start(t, retry_policy=QUICK)
     task = t.poll_activity()
     pause(t)
@@ -199,7 +199,7 @@ def paused_while_a_worker_has_it(t):
 
 @script
 def unpaused_while_a_worker_has_it(t):
-    """As if nothing had been."""
+    """The pause leaves no trace."""
     start(t, retry_policy=QUICK)
     task = t.poll_activity()
     pause(t)
@@ -212,8 +212,8 @@ def unpaused_while_a_worker_has_it(t):
 
 
 @script
-def paused_and_failed_for_good(t):
-    """What may not be retried ends it, paused or not."""
+def paused_and_failed_permanently(t):
+    """A non-retryable failure closes the activity, paused or not."""
     start(t)
     task = t.poll_activity()
     pause(t)
@@ -228,7 +228,7 @@ def paused_and_failed_for_good(t):
 
 @script
 def paused_during_a_back_off(t):
-    """After the unpause it goes on waiting."""
+    """After the unpause the backoff continues."""
     start(t, retry_policy=SLOW)
     t.fail_activity(t.poll_activity(), failure("first"))
     pause(t)
@@ -240,7 +240,7 @@ def paused_during_a_back_off(t):
 
 @script
 def paused_and_cancelled(t):
-    """A paused one that nobody holds is cancelled at once; one to be cancelled cannot be paused."""
+    """A paused activity that no worker has is cancelled at once; one with a cancel request cannot be paused."""
     start(t)
     pause(t)
     cancel(t, reason="enough")
@@ -260,7 +260,7 @@ def paused_and_cancelled(t):
 
 @script(seconds=8)
 def paused_and_timed_out(t):
-    """Which time-outs a paused activity runs into."""
+    """The timeouts that still apply to a paused activity."""
     start(t, schedule_to_start_timeout=seconds(AMPLE))
     pause(t)
     start(t, t.other("close"), schedule_to_close_timeout=seconds(AMPLE))
@@ -279,7 +279,7 @@ def paused_and_timed_out(t):
 
 @script
 def reset_unstarted(t):
-    """Attempts are counted from one again, and it is handed out at once."""
+    """Attempts are counted from one again, and it is dispatched at once."""
     start(t, retry_policy=SLOW)
     t.fail_activity(t.poll_activity(), failure("first"), last_heartbeat_details=payloads("half"))
     describe(t)
@@ -296,7 +296,7 @@ def reset_unstarted(t):
 
 @script(seconds=2)
 def reset_while_a_worker_has_it(t):
-    """The worker goes on with its token and hears of it; the next attempt is the first again."""
+    """The worker keeps its token and learns of the reset; the next attempt is attempt 1."""
     start(t, retry_policy=QUICK)
     t.fail_activity(t.poll_activity(), failure("first"))
     task = t.poll_activity()
@@ -324,7 +324,7 @@ def reset_and_completed(t):
 
 @script
 def reset_while_paused(t):
-    """It goes on, or stays paused if that is asked for."""
+    """A reset unpauses, unless the request keeps the pause."""
     start(t, retry_policy=SLOW)
     t.fail_activity(t.poll_activity(), failure("first"))
     pause(t)
@@ -350,7 +350,7 @@ def reset_while_paused(t):
 
 @script
 def other_options(t):
-    """New options of one that waits."""
+    """New options for a scheduled activity."""
     start(t, retry_policy=SLOW, priority={"priority_key": 2})
     t.fail_activity(t.poll_activity(), failure("first"))
     change(t, heartbeat_timeout=seconds(7))
@@ -368,7 +368,7 @@ def other_options(t):
 
 @script
 def options_while_a_worker_has_it(t):
-    """They hold for the running attempt too."""
+    """New options apply to the running attempt too."""
     start(t, retry_policy=SLOW)
     task = t.poll_activity()
     change(t, heartbeat_timeout=seconds(7), start_to_close_timeout=seconds(70))
@@ -379,7 +379,7 @@ def options_while_a_worker_has_it(t):
 
 @script(seconds=3)
 def shorter_options_while_a_worker_has_it(t):
-    """The new time-out counts from the start of the attempt."""
+    """The new timeout counts from the start of the attempt."""
     start(t, retry_policy={"maximum_attempts": 1})
     t.poll_activity()
     change(t, start_to_close_timeout=seconds(1))
@@ -389,7 +389,7 @@ def shorter_options_while_a_worker_has_it(t):
 
 @script
 def options_at_every_stage(t):
-    """Of one that is paused, is to be paused, is to be cancelled."""
+    """New options for an activity that is paused, or has a pause or cancel request."""
     start(t)
     pause(t)
     change(t, heartbeat_timeout=seconds(5))
@@ -406,7 +406,7 @@ def options_at_every_stage(t):
 
 @script
 def another_queue(t):
-    """What waits moves to the other queue."""
+    """A scheduled task moves to the new queue."""
     start(t)
     change(t, "task_queue.name", task_queue={"name": t.queue_of("other")})
     task = t.poll_activity(t.queue_of("other"))
@@ -415,8 +415,8 @@ def another_queue(t):
 
 
 @script
-def options_that_are_refused(t):
-    """What is wrong with new options, and in which order it is looked for."""
+def rejected_options(t):
+    """Invalid options, and the order of validation."""
     start(t)
     method = "UpdateActivityExecutionOptions"
     options = {"heartbeat_timeout": seconds(7)}
@@ -471,7 +471,7 @@ def delayed_and_then(t):
 
 @script
 def id_policies(t):
-    """When a second activity may have the id of a first."""
+    """Id conflict and reuse policies."""
     first = start(t, request_id="one")
     start(t, request_id="one")
     start(t, request_id="two")
@@ -499,7 +499,7 @@ def id_policies(t):
 
 @script
 def attached(t):
-    """Options for the case that the id is taken."""
+    """Options for an id conflict."""
     link = {"workflow_event": {"namespace": "default", "workflow_id": "w", "run_id": "r"}}
     use = {"id_conflict_policy": "ACTIVITY_ID_CONFLICT_POLICY_USE_EXISTING"}
     start(t, request_id="one", links=[link])
@@ -519,7 +519,7 @@ def attached(t):
 
 @script
 def workflows_of_the_same_id(t):
-    """A workflow and an activity of one id are strangers."""
+    """A workflow and an activity with the same id are unrelated."""
     start(t)
     t.start()
     t.step()
@@ -531,7 +531,7 @@ def workflows_of_the_same_id(t):
 
 @script
 def completed_by_id_unstarted(t):
-    """Whoever knows the id may complete what no worker has, and nothing else."""
+    """By id, an unstarted activity can be completed, but not failed, cancelled or heartbeated."""
     start(t)
     complete_by_id(t)
     describe(t)
@@ -571,7 +571,7 @@ def by_id_while_a_worker_has_it(t):
 
 @script
 def back_off_after_a_pause(t):
-    """An attempt that fails while a pause is asked for."""
+    """An attempt that fails while a pause is requested."""
     start(t, retry_policy=SLOW)
     task = t.poll_activity()
     pause(t, request_id="one")
@@ -585,7 +585,7 @@ def back_off_after_a_pause(t):
 
 @script
 def back_off_after_a_reset(t):
-    """An attempt that fails while a reset is asked for."""
+    """An attempt that fails while a reset is requested."""
     start(t, retry_policy=SLOW)
     task = t.poll_activity()
     t.heartbeat(task, "half")
@@ -599,7 +599,7 @@ def back_off_after_a_reset(t):
 
 @script
 def reset_and_then(t):
-    """What else may happen to an attempt whose reset is asked for."""
+    """Other outcomes of an attempt whose reset is requested."""
     start(t, retry_policy=SLOW)
     task = t.poll_activity()
     reset(t)
@@ -634,7 +634,7 @@ def reset_with_the_original_options(t):
 
 @script(seconds=6)
 def schedule_to_start_of_a_second_attempt(t):
-    """The failure before is its cause, or not."""
+    """Whether the previous failure is the cause."""
     start(t, schedule_to_start_timeout=seconds(AMPLE), retry_policy=QUICK)
     t.fail_activity(t.poll_activity(), failure("first"), last_heartbeat_details=payloads("half"))
     until_closed(t)
@@ -643,7 +643,7 @@ def schedule_to_start_of_a_second_attempt(t):
 
 @script(seconds=5)
 def schedule_to_close_of_a_second_attempt(t):
-    """The failure before is its cause, or not."""
+    """Whether the previous failure is the cause."""
     start(t, schedule_to_close_timeout=seconds(4), retry_policy=QUICK)
     t.fail_activity(t.poll_activity(), failure("first"), last_heartbeat_details=payloads("half"))
     t.poll_activity()
@@ -673,7 +673,7 @@ def timed_out_while_a_reset_is_asked_for(t):
 
 @script
 def after_a_delay(t):
-    """What has been started once has its delay behind it."""
+    """The start delay no longer applies once the activity has been started."""
     start(t, start_delay=seconds(0.2), retry_policy=SLOW)
     task = t.poll_activity()
     change(t, start_delay=seconds(3))

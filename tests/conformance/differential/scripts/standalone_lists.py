@@ -1,4 +1,4 @@
-"""Lists and counts of activities that run on their own, and limits of what is asked."""
+"""Lists and counts of standalone activities, and limits of requests."""
 
 from ..case import script
 from ..commands import failure, payload, seconds
@@ -14,7 +14,7 @@ def mine(t, more=""):
 
 
 def until_listed(t, count, query=None):
-    """Lists lag behind on the judge."""
+    """Temporal's lists lag."""
     query = query or mine(t)
     t.until(lambda: t.quiet("CountActivityExecutions", query=query).count >= count, "the list")
 
@@ -28,7 +28,7 @@ def counted(t, query):
 
 
 def attribute_exists(t, name):
-    """Adds a search attribute, which takes a moment on the judge."""
+    """Adds a search attribute, which takes a moment on Temporal."""
     try:
         t.quiet("AddSearchAttributes", search_attributes={name: "INDEXED_VALUE_TYPE_KEYWORD"})
     except Exception:
@@ -62,7 +62,7 @@ def one_of_each(t):
 
 @script(seconds=3)
 def filters(t):
-    """What a list may ask for."""
+    """Valid filters."""
     one_of_each(t)
     until_listed(t, 4, mine(t, "ExecutionStatus != 'Running'"))
     until_listed(t, 5)
@@ -98,8 +98,8 @@ def grouped(t):
 
 
 @script
-def queries_that_are_refused(t):
-    """What a list may not ask for."""
+def rejected_queries(t):
+    """Invalid filters."""
     for query in (
         "Nonsense = 'x'",
         "WorkflowId = 'x'",
@@ -234,7 +234,7 @@ def large_answers(t):
 
 @script(seconds=2, heavy=True)
 def at_the_limits_of_an_answer(t):
-    """A result of exactly the limit is taken."""
+    """A result of exactly the limit is accepted."""
     start(t)
     task = t.poll_activity()
     frames = 8

@@ -1,4 +1,4 @@
-"""Nexus operations that run on their own: started, carried out, described, ended."""
+"""Standalone Nexus operations: start, execution, description, completion."""
 
 import time
 
@@ -59,7 +59,7 @@ def answered_at_once(t):
 
 @script
 def with_everything(t):
-    """All that a start may say is shown again, and given to the handler."""
+    """Every field of a start is described, and passed to the handler."""
     event = {"workflow_event": {"namespace": "default", "workflow_id": "w", "run_id": "r"}}
     begin(
         t,
@@ -83,7 +83,7 @@ def with_everything(t):
 
 @script
 def without_anything(t):
-    """An operation without an input, and a handler who answers nothing."""
+    """An operation without an input, and a handler without a result."""
     begin(t, input=None)
     describe(t)
     respond(t, poll_nexus(t), start_operation={"sync_success": {}})
@@ -93,7 +93,7 @@ def without_anything(t):
 
 @script
 def started(t):
-    """The handler goes on with it; the operation keeps its token."""
+    """The handler starts it asynchronously; the operation keeps its token."""
     begin(t)
     go_on(t, poll_nexus(t))
     outcome(t, stage="STARTED")
@@ -148,7 +148,7 @@ def finish(t, workflow, end):
 
 @script(seconds=2)
 def completed_before_it_was_started(t):
-    """The workflow ends before the handler has said that it goes on."""
+    """The workflow closes before the handler has reported the asynchronous start."""
     begin(t)
     task = poll_nexus(t)
     request = task.request.start_operation
@@ -171,7 +171,7 @@ def completed_before_it_was_started(t):
 
 @script(seconds=2)
 def completed_while_it_backs_off(t):
-    """The handler has failed and its workflow goes on all the same."""
+    """The handler has failed and its workflow keeps running."""
     begin(t)
     task = poll_nexus(t)
     request = task.request.start_operation
@@ -195,7 +195,7 @@ def completed_while_it_backs_off(t):
 
 @script(seconds=3)
 def completed_too_late(t):
-    """Nobody waits any more for what a workflow has to say."""
+    """A workflow completes after its operation has closed."""
     endpoint(t)
     for case in ("terminated", "deleted", "completed", "other"):
         start(t, t.other(case))
@@ -273,7 +273,7 @@ def with_links(t):
 
 @script
 def failed(t):
-    """The handler's verdict, in whatever form."""
+    """The handler fails the operation, in every format."""
     endpoint(t)
     start(t)
     fail_with(t, poll_nexus(t), failure("no", "Kind", non_retryable=False))
@@ -329,8 +329,8 @@ def failed(t):
 
 
 @script
-def handler_errors_for_good(t):
-    """An error of the handler that is not worth another attempt."""
+def handler_errors_permanently(t):
+    """A non-retryable handler error."""
     endpoint(t)
     start(t)
     fail_task(t, poll_nexus(t), handler_failure("bad", "BAD_REQUEST"))
@@ -344,7 +344,7 @@ def handler_errors_for_good(t):
 
 @script(seconds=3)
 def retried(t):
-    """An error of the handler that may pass is followed by another attempt."""
+    """A retryable handler error is followed by another attempt."""
     begin(t)
     fail_task(t, poll_nexus(t), handler_failure("busy", "INTERNAL"))
     until_attempts(t, 1)
@@ -358,7 +358,7 @@ def retried(t):
 
 @script(seconds=3)
 def ended_while_it_backs_off(t):
-    """What waits for its next attempt may be terminated, or asked to stop."""
+    """An operation that is backing off can be terminated or cancelled."""
     endpoint(t)
     start(t)
     fail_task(t, poll_nexus(t), handler_failure("busy", "INTERNAL"))
@@ -393,7 +393,7 @@ def cancelled_unstarted(t):
 
 @script
 def cancelled(t):
-    """The handler is told, and the operation goes on until it says more."""
+    """The handler gets the cancel request, and the operation runs until the handler completes it."""
     begin(t, nexus_header={"key": "value"})
     go_on(t, poll_nexus(t))
     until_stage(t, "STARTED")
@@ -410,7 +410,7 @@ def cancelled(t):
 
 @script(seconds=4)
 def cancellation_is_retried(t):
-    """A handler that fails to cancel is asked again; one that refuses is not."""
+    """A cancel request is retried after a retryable error, and not after a non-retryable one."""
     endpoint(t)
     start(t)
     go_on(t, poll_nexus(t))
@@ -422,20 +422,20 @@ def cancellation_is_retried(t):
     respond(t, poll_nexus(t), cancel_operation={})
     until_cancellation(t, 3)
     describe(t)
-    start(t, t.other("refused"))
+    start(t, t.other("rejected"))
     go_on(t, poll_nexus(t))
-    until_stage(t, "STARTED", t.other("refused"))
-    cancel(t, t.other("refused"))
+    until_stage(t, "STARTED", t.other("rejected"))
+    cancel(t, t.other("rejected"))
     fail_task(t, poll_nexus(t), handler_failure("no", "NOT_IMPLEMENTED"))
-    until_cancellation(t, 4, t.other("refused"))
-    describe(t, t.other("refused"))
+    until_cancellation(t, 4, t.other("rejected"))
+    describe(t, t.other("rejected"))
     terminate(t)
-    terminate(t, t.other("refused"))
+    terminate(t, t.other("rejected"))
 
 
 @script
 def terminated(t):
-    """At once, without a word to the handler; a repetition is known by its request id."""
+    """Termination is immediate, does not notify the handler, and is idempotent by request id."""
     begin(t)
     task = poll_nexus(t)
     terminate(t, reason="enough", request_id="one")
@@ -450,7 +450,7 @@ def terminated(t):
 
 @script
 def completed_and_then(t):
-    """What has closed can be neither cancelled nor terminated."""
+    """A closed operation cannot be cancelled or terminated."""
     begin(t)
     succeed(t, poll_nexus(t))
     until_stage(t)
@@ -471,7 +471,7 @@ def completed_and_then(t):
 
 @script(seconds=2)
 def deleted(t):
-    """A running one is terminated first; a closed one goes away."""
+    """A running operation is terminated first; a closed one is deleted."""
     begin(t)
     poll_nexus(t)
     of(t, "Delete")
@@ -494,7 +494,7 @@ def deleted(t):
 
 @script(seconds=7)
 def timed_out(t):
-    """Three time-outs, each with its name."""
+    """Three timeouts, each with its name."""
     endpoint(t)
     for name, timeout in (
         ("run", {"start_to_close_timeout": seconds(1)}),
@@ -506,7 +506,7 @@ def timed_out(t):
         describe(t, t.other(name))
     terminate(t, t.other("all"))
     cancel(t, t.other("all"))
-    # How many calls these have made by then is chance.
+    # Their number of attempts by then is nondeterministic.
     start(t, t.other("unheard"), schedule_to_close_timeout=seconds(1))
     start(t, t.other("unstarted"), schedule_to_start_timeout=seconds(1))
     outcome(t, t.other("unheard"))
@@ -551,7 +551,7 @@ def timeouts_are_trimmed(t):
 
 @script
 def same_id(t):
-    """What the policies say of an id that runs, or has run."""
+    """Id conflict and reuse policies."""
     begin(t, request_id="first")
     start(t, request_id="first")
     start(t, request_id="second")
@@ -576,7 +576,7 @@ def same_id(t):
 
 @script
 def attached_on_conflict(t):
-    """What a start brings to a run that is used instead of its own."""
+    """The fields that a start attaches to an existing run."""
     event = {"workflow_event": {"namespace": "default", "workflow_id": "w", "run_id": "r"}}
     callback = {"nexus": {"url": "http://localhost:1/", "header": {}}}
     begin(t, request_id="first", links=[event])
@@ -602,7 +602,7 @@ def attached_on_conflict(t):
 
 
 @script
-def runs_are_told_apart(t):
+def runs_are_distinguished(t):
     """By their run ids."""
     first = begin(t).run_id
     terminate(t)
@@ -640,7 +640,7 @@ def waiting_for_changes(t):
 
 @script(seconds=2)
 def waiting_for_the_next_attempt(t):
-    """That it may be tried again is news."""
+    """The end of a backoff wakes a long poll."""
     run_id = begin(t).run_id
     fail_task(t, poll_nexus(t), handler_failure("busy", "INTERNAL"))
     until_attempts(t, 1)
@@ -655,8 +655,8 @@ def waiting_for_the_next_attempt(t):
 
 
 @script
-def refused_tokens(t):
-    """Tokens that are none, or another's."""
+def rejected_tokens(t):
+    """Invalid tokens, and tokens of another operation."""
     run_id = begin(t).run_id
     token = t.quiet("DescribeNexusOperationExecution", operation_id=t.id, run_id=run_id).long_poll_token
     other = start(t, t.other("other")).run_id
@@ -668,8 +668,8 @@ def refused_tokens(t):
 
 
 @script(heavy=True)
-def refused_starts(t):
-    """Each fault by itself, and in which order they are noticed."""
+def rejected_starts(t):
+    """Each error alone, and the order of validation."""
     endpoint(t)
     start(t, "")
     start(t, endpoint="")

@@ -1,4 +1,4 @@
-"""Lists and counts of Nexus operations that run on their own, and limits of what is asked."""
+"""Lists and counts of standalone Nexus operations, and limits of requests."""
 
 from ..case import script
 from ..commands import failure, payload, seconds
@@ -16,7 +16,7 @@ def mine(t, more=""):
 
 
 def until_listed(t, count, query=None):
-    """Lists lag behind on the judge."""
+    """Temporal's lists lag."""
     query = query or mine(t)
     t.until(lambda: t.quiet("CountNexusOperationExecutions", query=query).count >= count, "the list")
 
@@ -63,7 +63,7 @@ def one_of_each(t):
 
 @script(seconds=3)
 def filters(t):
-    """What a list may ask for."""
+    """Valid filters."""
     one_of_each(t)
     until_listed(t, 4, mine(t, "ExecutionStatus != 'Running'"))
     until_listed(t, 5)
@@ -113,8 +113,8 @@ def grouped(t):
 
 
 @script
-def queries_that_are_refused(t):
-    """What a list may not ask for."""
+def rejected_queries(t):
+    """Invalid filters."""
     for query in (
         "Nonsense = 'x'",
         "WorkflowId = 'x'",

@@ -1,4 +1,4 @@
-"""Starting a workflow: what is kept, what is filled in, what is refused."""
+"""Starting a workflow: stored fields, defaults, validation."""
 
 from ..case import script
 from ..commands import complete_workflow, payload, payloads, seconds, start_timer
@@ -15,7 +15,7 @@ LINK = {
 
 @script
 def everything_is_kept(t):
-    """Every field that a client may give is in the started event, and in what describes the run."""
+    """Every field that a client may give is in the started event, and in the run's description."""
     t.start(
         input=payloads("one", 2, {"three": 3}),
         workflow_execution_timeout=seconds(3600),
@@ -42,7 +42,7 @@ def everything_is_kept(t):
 
 @script
 def timeouts_are_filled_in(t):
-    """The run time-out is cut to the execution time-out, the task time-out to the run time-out and to 120 s."""
+    """The run timeout is capped at the execution timeout, the task timeout to the run timeout and to 120 s."""
     t.start(t.other("execution"), workflow_execution_timeout=seconds(50))
     t.start(t.other("both"), workflow_execution_timeout=seconds(50), workflow_run_timeout=seconds(90))
     t.start(t.other("short"), workflow_run_timeout=seconds(40), workflow_task_timeout=seconds(80))
@@ -54,14 +54,14 @@ def timeouts_are_filled_in(t):
 
 @script
 def retry_policy_is_filled_in(t):
-    """What a retry policy leaves out gets its defaults."""
+    """Omitted fields of a retry policy get defaults."""
     t.start(retry_policy={})
     t.start(t.other("partly"), retry_policy={"initial_interval": seconds(3), "maximum_attempts": 1})
 
 
 @script
 def bad_timeouts(t):
-    """Negative durations are refused, each with its own message."""
+    """Negative durations are rejected, each with its own message."""
     t.start(workflow_execution_timeout=seconds(-1))
     t.start(workflow_run_timeout=seconds(-1))
     t.start(workflow_task_timeout=seconds(-1))
@@ -113,7 +113,7 @@ def long_names(t):
 
 @script
 def strange_queues(t):
-    """Reserved names and sticky kinds are no queues for a workflow."""
+    """Reserved names and sticky kinds are not valid queues for a workflow."""
     t.start(task_queue={"name": "/_sys/x/1"})
     t.start(task_queue={"name": "__temporal_x"})
     t.start(task_queue={"name": t.queue, "kind": "TASK_QUEUE_KIND_STICKY"})

@@ -1,4 +1,4 @@
-"""Sticky queues: a worker that keeps a workflow in memory gets its tasks, with only the news."""
+"""Sticky queues: a worker that keeps a workflow in memory gets its tasks, with only the new events."""
 
 from ..case import AMPLE, script
 from ..commands import complete_workflow, record_marker, seconds, start_timer
@@ -81,7 +81,7 @@ def failed(t):
 
 @script(seconds=6)
 def timed_out(t):
-    """A start-to-close time-out on the sticky queue ends the stickiness in the same way."""
+    """A start-to-close timeout on the sticky queue ends the stickiness in the same way."""
     t.start(workflow_task_timeout=seconds(AMPLE))
     announce(t)
     t.step(**sticky(t))
@@ -93,7 +93,7 @@ def timed_out(t):
 
 @script(seconds=2)
 def reset(t):
-    """A worker that forgets a workflow can say so."""
+    """A worker that evicts a workflow can reset its sticky queue."""
     t.start()
     announce(t)
     t.step(**sticky(t))
@@ -106,7 +106,7 @@ def reset(t):
 
 @script
 def reset_nobody(t):
-    """Resetting what does not exist, and what was never sticky."""
+    """Resetting an unknown workflow, and one that was never sticky."""
     t.call("ResetStickyTaskQueue", execution={"workflow_id": t.id})
     t.call("ResetStickyTaskQueue")
     t.call("ResetStickyTaskQueue", execution={"workflow_id": t.id}, namespace="no-such-namespace")
@@ -117,7 +117,7 @@ def reset_nobody(t):
 
 @script(seconds=2)
 def inline(t):
-    """The next task given inline carries only the news, as a sticky one does."""
+    """The next task given inline carries only the new events, as a sticky one does."""
     t.start()
     announce(t)
     task = t.poll()
@@ -130,7 +130,7 @@ def inline(t):
 
 @script(seconds=2)
 def asking_on_the_normal_queue(t):
-    """A poller of the normal queue does not get what waits on the sticky one."""
+    """A poller of the normal queue does not get a task on the sticky one."""
     t.start()
     announce(t)
     t.step(**sticky(t))
@@ -152,7 +152,7 @@ def shutdown_of_the_worker(t):
 
 @script
 def shutdown_without_a_queue(t):
-    """The call needs little."""
+    """Few fields of the request are required."""
     t.call("ShutdownWorker")
     t.call("ShutdownWorker", sticky_task_queue=t.sticky_queue, namespace="no-such-namespace")
     t.call("ShutdownWorker", sticky_task_queue=t.sticky_queue, identity="")
@@ -160,7 +160,7 @@ def shutdown_without_a_queue(t):
 
 @script
 def without_attributes(t):
-    """A sticky queue without a time-out, and one without a name."""
+    """A sticky queue without a timeout, and one without a name."""
     t.start()
     task = t.poll()
     t.complete(task, sticky_attributes={})

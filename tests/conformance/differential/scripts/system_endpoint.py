@@ -45,7 +45,7 @@ def starts_and_then_signals(t):
 
 @script
 def id_is_taken(t):
-    """A start that the id's policy refuses fails the operation."""
+    """A start that the id's policy rejects fails the operation."""
     t.start(t.other("target"), task_queue={"name": t.queue_of("target")})
     t.terminate(t.other("target"))
     t.start()
@@ -54,8 +54,8 @@ def id_is_taken(t):
 
 
 @script
-def refused(t):
-    """What is wrong with the request fails the workflow task. No other namespace is within reach."""
+def rejected(t):
+    """An invalid request fails the workflow task. Other namespaces cannot be addressed."""
     commands = [
         signal_with_start(t, namespace="temporal-system"),
         signal_with_start(t, request_id="mine"),
@@ -78,6 +78,6 @@ def refused(t):
 
 @script(by_default=True)
 def switched_off(t):
-    """Without the setting the completion is refused."""
+    """Without the setting the completion is rejected."""
     t.start()
     t.step(signal_with_start(t))

@@ -5,7 +5,7 @@ from ..commands import schedule_activity
 
 
 def update(t, kind="ACTIVITY", **fields):
-    """Updates, and waits until it is seen: the judge's queues learn of it a moment later."""
+    """Updates, and waits until it is seen: Temporal's queues learn of it a moment later."""
     name = fields.pop("task_queue", t.queue)
     kind = f"TASK_QUEUE_TYPE_{kind}"
     answer = t.call("UpdateTaskQueueConfig", task_queue=name, task_queue_type=kind, **fields)
@@ -74,7 +74,7 @@ def of_a_workflow_queue(t):
 
 @script(heavy=True)
 def mistakes(t):
-    """What is refused."""
+    """Invalid requests."""
     update(t, "UNSPECIFIED", update_queue_rate_limit=rate(5))
     t.call("UpdateTaskQueueConfig")
     t.call("UpdateTaskQueueConfig", task_queue=t.queue)
@@ -110,8 +110,8 @@ def mistakes(t):
 
 
 @script
-def order_of_refusals(t):
-    """Which of several mistakes is told."""
+def order_of_rejections(t):
+    """The order of validation."""
     update(t, "WORKFLOW", update_queue_rate_limit=rate(-1), update_fairness_key_rate_limit_default=rate(1))
     update(t, "WORKFLOW", update_queue_rate_limit=rate(1), identity="i" * 1001)
     update(t, update_queue_rate_limit=rate(-1, "r" * 1001), identity="i" * 1001)
@@ -132,7 +132,7 @@ def order_of_refusals(t):
 
 @script
 def unspecified_type(t):
-    """Which queue is it?"""
+    """An unspecified type selects a separate queue."""
     update(t, "UNSPECIFIED", update_queue_rate_limit=rate(5))
     describe(t)
     describe(t, "WORKFLOW")
@@ -149,7 +149,7 @@ def unspecified_type(t):
 
 @script
 def effective_rate(t):
-    """What is in force: the API's before the worker's before the system's."""
+    """Precedence of rate limits: the API's, then the worker's, then the system's."""
     t.poll_activity(timeout=3, task_queue_metadata={"max_tasks_per_second": {"value": 12}})
     describe(t)
     update(t, update_queue_rate_limit=rate(5))
@@ -166,7 +166,7 @@ def effective_rate(t):
 
 @script(seconds=6)
 def rate_of_nothing(t):
-    """At no tasks a second nothing is handed out, until the rate is taken away."""
+    """At a rate of zero nothing is dispatched, until the limit is removed."""
     update(t, update_queue_rate_limit=rate(0))
     t.start()
     t.complete(t.poll(), schedule_activity(t, "a"))

@@ -59,7 +59,7 @@ def timers(t):
 
 @script
 def activities(t):
-    """An activity that runs holds time, its pause between two attempts does not."""
+    """A running activity blocks time skipping; its backoff between two attempts does not."""
     t.start(time_skipping_config=SKIPS)
     retry = {"initial_interval": seconds(5 * HOUR), "maximum_attempts": 2}
     t.step(schedule_activity(t, retry_policy=retry), start_timer("a", 100 * HOUR))
@@ -117,8 +117,8 @@ def switched_on_later(t):
 
 
 @script
-def refusals(t):
-    """What may not be asked for."""
+def rejections(t):
+    """Invalid configurations."""
     t.start(time_skipping_config={"enabled": False})
     t.describe()
     for number, config in enumerate(
@@ -142,7 +142,7 @@ def refusals(t):
 
 @script
 def successors_and_children(t):
-    """The time of a workflow goes on in the run after it, and begins in its children."""
+    """The time of a workflow continues in the run after it, and begins in its children."""
     t.start(time_skipping_config=SKIPS)
     t.step(start_timer("a", 10 * HOUR))
     t.step(start_child(t))
@@ -174,7 +174,7 @@ def no_propagation(t):
 
 @script
 def timeouts(t):
-    """A run that waits for nothing else is skipped to its time-out, once it has begun."""
+    """A run that waits for nothing else is skipped to its timeout, once it has begun."""
     t.start(time_skipping_config=SKIPS, workflow_run_timeout=seconds(5 * HOUR))
     t.step()
     t.until_event("WORKFLOW_EXECUTION_TIMED_OUT")
@@ -184,7 +184,7 @@ def timeouts(t):
 
 @script
 def delays_and_retries(t):
-    """The pause before the first task and between two runs is skipped."""
+    """The delay before the first task and between two runs is skipped."""
     retry = {"initial_interval": seconds(5 * HOUR), "maximum_attempts": 2}
     t.start(time_skipping_config=SKIPS, workflow_start_delay=seconds(3 * HOUR), retry_policy=retry)
     t.step(fail_workflow())
@@ -195,7 +195,7 @@ def delays_and_retries(t):
 
 @script
 def chains(t):
-    """What a run hands on to the next one."""
+    """The time-skipping state that a run passes to its successor."""
     t.start(time_skipping_config={**SKIPS, "max_session_skip_count": 7})
     t.step(start_timer("a", 10 * HOUR))
     t.step(continue_as_new(t))
@@ -232,7 +232,7 @@ def asked_for_twice(t):
 
 @script
 def waits(t):
-    """Whoever waits for a moment hears of the end of the workflow, of other moments, and of time-outs."""
+    """A poll for a fast-forward reports the close of the workflow, a replaced fast-forward, and timeouts."""
     t.start()
     options(t, fast_forward("f", DAY))
     waiting = t.background(
@@ -260,8 +260,8 @@ def waits(t):
 
 
 @script(seconds=3)
-def passes_by_itself(t):
-    """A moment comes while a worker is busy."""
+def passes_automatically(t):
+    """A fast-forward completes while a worker is busy."""
     t.start(time_skipping_config=fast_forward("f", AMPLE))
     t.poll()
     awaited(t, "f")
@@ -271,7 +271,7 @@ def passes_by_itself(t):
 
 @script(by_default=True)
 def switched_off(t):
-    """What the server says with its default settings."""
+    """The responses with default settings."""
     t.start(time_skipping_config=SKIPS)
     t.start()
     options(t, SKIPS)
@@ -281,7 +281,7 @@ def switched_off(t):
 
 @script
 def used_up_at_once(t):
-    """An event of changed options has them as they were asked for, though they are used up in the same moment."""
+    """An event of changed options has them as they were requested, though they are used up in the same moment."""
     t.start()
     t.step(start_timer("a", 10 * HOUR))
     options(t, {"enabled": True, "max_session_skip_count": 1})

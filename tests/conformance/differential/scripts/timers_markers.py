@@ -1,6 +1,6 @@
 """Timers, markers, and what a workflow may change about itself."""
 
-from ..case import AMPLE, PATIENT, script
+from ..case import AMPLE, LONG_TASK_TIMEOUT, script
 from ..commands import (
     cancel_timer,
     command,
@@ -63,9 +63,9 @@ def timer_with_metadata(t):
 
 
 @script(seconds=4)
-def timer_fires_behind_a_started_task(t):
-    """A firing that meets a started task is written after its completion."""
-    t.start(workflow_task_timeout=PATIENT)
+def timer_fires_during_a_started_task(t):
+    """A firing that occurs during a started task is written after its completion."""
+    t.start(workflow_task_timeout=LONG_TASK_TIMEOUT)
     task = t.step_and_hold(start_timer("t", after=0.5))
     t.sleep(AMPLE + 0.5)
     t.settle()
@@ -94,7 +94,7 @@ def markers(t):
 
 @script
 def search_attributes_are_changed(t):
-    """What SDKs do for every patch: the versions become a search attribute."""
+    """As SDKs do for every patch, the versions are upserted as a search attribute."""
     t.start()
     t.step(upsert_search_attributes(TemporalChangeVersion=["p-1"]))
     t.describe()
@@ -107,7 +107,7 @@ def search_attributes_are_changed(t):
 
 
 @script
-def search_attributes_that_are_refused(t):
+def rejected_search_attributes(t):
     """Values of another type and attributes of the system."""
     t.start()
     wrong = {"metadata": {"encoding": b"json/plain", "type": b"Keyword"}, "data": b"{}"}

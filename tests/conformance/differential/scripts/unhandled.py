@@ -1,6 +1,6 @@
-"""A workflow cannot close over something that it has not seen."""
+"""A workflow cannot close while it has unhandled events."""
 
-from ..case import AMPLE, PATIENT, script
+from ..case import AMPLE, LONG_TASK_TIMEOUT, script
 from ..commands import (
     cancel_timer,
     cancel_workflow,
@@ -14,7 +14,7 @@ from ..commands import (
 
 @script
 def complete_with_a_signal_buffered(t):
-    """The close is refused, the signal written, and the workflow gets a normal task to see it."""
+    """The close is rejected, the signal written, and the workflow gets a normal task to see it."""
     t.start()
     task = t.poll()
     t.signal()
@@ -24,7 +24,7 @@ def complete_with_a_signal_buffered(t):
 
 @script
 def other_commands_are_discarded_too(t):
-    """What came with the refused close is as if it had never been sent."""
+    """The other commands of the rejected completion have no effect."""
     t.start()
     task = t.poll()
     t.signal()
@@ -34,7 +34,7 @@ def other_commands_are_discarded_too(t):
 
 @script
 def every_close_command(t):
-    """Fail, cancel and continue-as-new as another type are refused in the same way."""
+    """Fail, cancel and continue-as-new as another type are rejected in the same way."""
     for close in (fail_workflow(), cancel_workflow(), continue_as_new(t, workflow_type={"name": "another"})):
         t.start()
         task = t.poll()
@@ -45,7 +45,7 @@ def every_close_command(t):
 
 @script(seconds=2)
 def continued_with_signals_buffered(t):
-    """The judge refuses this too."""
+    """Temporal rejects this too."""
     t.start()
     task = t.poll()
     t.signal("one")
@@ -56,7 +56,7 @@ def continued_with_signals_buffered(t):
 
 @script
 def with_the_next_task_inline(t):
-    """The worker may want the next task in the answer; what it gets is the error."""
+    """The worker may request the next task in the response; it gets the error."""
     t.start()
     task = t.poll()
     t.signal()
@@ -66,7 +66,7 @@ def with_the_next_task_inline(t):
 
 @script
 def signal_while_closing_is_attempted(t):
-    """After a refused close, signals that meet the next started task are turned away."""
+    """After a rejected close, signals that arrive during the next started task are rejected."""
     t.start()
     task = t.poll()
     t.signal("one")
@@ -82,7 +82,7 @@ def signal_while_closing_is_attempted(t):
 
 @script
 def on_the_second_attempt(t):
-    """On a later attempt the refused close writes nothing itself; the signal is written, then a normal task."""
+    """On a later attempt the rejected close writes nothing itself; the signal is written, then a normal task."""
     t.start()
     t.fail_task(t.poll())
     task = t.poll()
@@ -93,8 +93,8 @@ def on_the_second_attempt(t):
 
 @script(seconds=4)
 def timer_fired_but_buffered(t):
-    """Cancelling a timer that fired behind the task removes the firing, so the workflow can close."""
-    t.start(workflow_task_timeout=PATIENT)
+    """Cancelling a timer that fired during the task removes the firing, so the workflow can close."""
+    t.start(workflow_task_timeout=LONG_TASK_TIMEOUT)
     task = t.step_and_hold(start_timer("t", after=0.5))
     t.sleep(AMPLE + 0.5)
     t.settle()  # A firing that is only buffered is shown nowhere.
@@ -104,7 +104,7 @@ def timer_fired_but_buffered(t):
 @script(seconds=4)
 def timer_fired_and_not_cancelled(t):
     """A firing that the workflow has not seen keeps it from closing."""
-    t.start(workflow_task_timeout=PATIENT)
+    t.start(workflow_task_timeout=LONG_TASK_TIMEOUT)
     task = t.step_and_hold(start_timer("t", after=0.5))
     t.sleep(AMPLE + 0.5)
     t.settle()

@@ -24,11 +24,11 @@ from .callbacks import (
     link_of,
     start_handler,
 )
-from .lengths import refused_or_admitted
+from .lengths import rejected_or_admitted
 
 
 def operations(t, count=1, are_started=True, **fields):
-    """A handler's workflow at rest, and the callbacks of operations that wait for it."""
+    """An idle workflow of a handler, and the callbacks of operations that wait for it."""
     endpoint(t)
     start_handler(t, [], **fields)
     handler_step(t)
@@ -50,7 +50,7 @@ def ask(t, callback, request_id="first", stage="ACCEPTED"):
 
 
 def answer(t, *messages, then=(), task=None):
-    """The handler's worker says this of the update."""
+    """Sends the worker's messages about the update."""
     placed = [at(message) for message in messages if not message["id"].endswith("reject")]
     t.complete(task or t.poll(t.queue_of(HANDLER)), *placed, *then, messages=list(messages))
 
@@ -70,7 +70,7 @@ def later(t, *messages, then=()):
 
 
 def ends(t, kind, count=1):
-    """The operations end so, and the handler's first run knows that they have heard."""
+    """Waits for these outcomes of the operations, and until the handler's first run has recorded their delivery."""
     t.until_event(f"NEXUS_OPERATION_{kind}", count)
     run_id = t.runs_of_id(t.other(HANDLER))[0]
     t.until(lambda: all(c.state == SUCCEEDED for c in callbacks(t, run_id=run_id)), "the callbacks")
@@ -82,7 +82,7 @@ def ends(t, kind, count=1):
 
 @script
 def completed(t):
-    """An update's result is the operation's, while its workflow goes on."""
+    """An update's result is the operation's, while its workflow keeps running."""
     accepted(t)
     t.describe(t.other(HANDLER))
     later(t, respond())
@@ -99,7 +99,7 @@ def failed(t):
 
 @script
 def completed_before_the_start(t):
-    """The end overtakes the handler's answer: the operation is started by it, with a link."""
+    """The completion overtakes the handler's response: it starts the operation, with a link."""
     update = ask(t, operations(t, are_started=False)[0])
     answer(t, accept(), respond())
     update.join()
@@ -108,7 +108,7 @@ def completed_before_the_start(t):
 
 @script
 def rejected(t):
-    """The caller hears of a rejection itself: no callback is kept."""
+    """The caller gets the rejection directly: no callback is kept."""
     update = ask(t, operations(t)[0])
     answer(t, reject())
     update.join()
@@ -117,7 +117,7 @@ def rejected(t):
 
 @script
 def workflow_completes(t):
-    """An update that its workflow leaves behind fails the operation."""
+    """An update that is unfinished when its workflow closes fails the operation."""
     accepted(t)
     later(t, then=[complete_workflow("done")])
     ends(t, "FAILED")
@@ -151,7 +151,7 @@ def workflow_is_retried(t):
 
 @script
 def completed_with_its_workflow(t):
-    """An update that is completed in the workflow's last task tells its own result."""
+    """An update that is completed in the workflow's last task reports its own result."""
     accepted(t)
     later(t, respond(), then=[complete_workflow("done")])
     ends(t, "COMPLETED")
@@ -194,7 +194,7 @@ def attached_while_a_worker_has_the_update(t):
 
 @script
 def attached_before_a_worker_has_the_update(t):
-    """The same before any worker has seen the update. The judge loses that callback."""
+    """The same before any worker has seen the update. Temporal loses that callback."""
     first, second = operations(t, 2)
     updates = [ask(t, first)]
     t.until_admitted(workflow_id=t.other(HANDLER))
@@ -218,7 +218,7 @@ def attached_to_a_completed_update(t):
 
 @script
 def attached_in_a_closed_workflow(t):
-    """The same for an update that its workflow has left behind."""
+    """The same for an update that was unfinished when its workflow closed."""
     _, second = accepted(t, 2)
     t.terminate(t.other(HANDLER))
     ends(t, "FAILED")
@@ -264,8 +264,8 @@ def without_a_request_id(t):
 
 @script
 def address_is_not_allowed(t):
-    """The judge checks the addresses of a start's callbacks, and not those of an update's."""
+    """Temporal checks the addresses of a start's callbacks, and not those of an update's."""
     t.start()
     callback = {"nexus": {"url": "http://elsewhere.invalid"}}
     update = {"request": {**update_body(), "request_id": "r", "completion_callbacks": [callback]}}
-    refused_or_admitted(t, t.update(**update), t.id, update)
+    rejected_or_admitted(t, t.update(**update), t.id, update)

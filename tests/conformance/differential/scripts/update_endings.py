@@ -1,4 +1,4 @@
-"""Updates and the end of their workflow, and what workers may not say about them."""
+"""Updates when their workflow closes, and invalid update messages from workers."""
 
 from ..case import AMPLE, script
 from ..commands import (
@@ -20,7 +20,7 @@ from .updates import finish, resting
 
 @script
 def completed_with_the_workflow(t):
-    """Answered and over in one task."""
+    """The update and the workflow complete in one task."""
     resting(t)
     update = t.update()
     messages = [accept(), respond()]
@@ -62,7 +62,7 @@ def accepted_long_before(t):
 
 @script
 def unanswered_at_the_end(t):
-    """The workflow ends without a word on an update that it was given."""
+    """The workflow closes without responding to an update that it received."""
     resting(t)
     update = t.update()
     t.complete(t.poll(), complete_workflow())
@@ -89,7 +89,7 @@ def answered_after_the_end(t):
 
 @script
 def unseen_at_the_end(t):
-    """The workflow ends while an update waits behind the task that ends it."""
+    """The workflow closes while an update waits for the closing task to finish."""
     resting(t)
     t.signal()
     task = t.poll()
@@ -140,7 +140,7 @@ def given_to_the_run_before(t):
 
 @script(seconds=2)
 def of_a_run_by_its_id(t):
-    """Not so one for a run that was named."""
+    """An update that names the old run does not."""
     run_id = t.start().run_id
     t.step(start_timer())
     t.sleep(1)
@@ -201,7 +201,7 @@ def terminated_while_it_is_held(t):
 
 @script
 def closing(t):
-    """A workflow that tried to end and is about to try again takes no updates."""
+    """A workflow that tried to end and is about to try again accepts no updates."""
     resting(t)
     t.signal()
     task = t.poll()
@@ -231,7 +231,7 @@ def timed_out(t):
     update.join()
 
 
-# What workers may not say
+# Invalid messages from workers
 
 
 def wrong(t, *commands, messages=(), **fields):
@@ -259,7 +259,7 @@ def empty_message_id(t):
 
 @script
 def unknown_update(t):
-    """A message about an update that nobody asked for."""
+    """A message about an unknown update."""
     wrong(t, messages=[respond("other"), accept(), respond()]).join()
     t.step()
 
@@ -304,7 +304,7 @@ def no_outcome(t):
 
 @script
 def nothing_but_its_name(t):
-    """A rejection need say nothing, an acceptance must."""
+    """A rejection may be empty; an acceptance may not."""
     resting(t)
     update = t.update("v")
     t.complete(t.poll(), messages=[message("Rejection", "v", "m")])
@@ -324,7 +324,7 @@ def requests_as_messages(t):
 
 @script
 def known_to_the_worker_alone(t):
-    """A worker that tells the whole request may accept an update of which the server knows nothing."""
+    """A worker that includes the whole request may accept an update of which the server knows nothing."""
     resting(t)
     t.signal()
     messages = [accept(), respond()]
@@ -349,7 +349,7 @@ def answered_again(t):
 
 @script(heavy=True)
 def too_large(t):
-    """What is too large to keep."""
+    """Update messages that are too large to store."""
     large = "x" * (2 << 20)
     resting(t)
     update = t.update("v")
@@ -360,9 +360,9 @@ def too_large(t):
 
 @script
 def too_many_at_once(t):
-    """Ten may be under way."""
+    """Ten may be in flight."""
     resting(t)
-    # An ordinary task waits for ever. The speculative one of an update would time out after five seconds.
+    # An ordinary task waits forever. The speculative one of an update would time out after five seconds.
     t.signal()
     updates = []
     for number in range(10):
@@ -381,9 +381,9 @@ def too_many_at_once(t):
 
 @script(seconds=3, heavy=True)
 def too_much_at_once(t):
-    """Twenty megabytes may be under way."""
+    """Twenty megabytes may be in flight."""
     resting(t)
-    # An ordinary task waits for ever. The speculative one of an update would time out after five seconds.
+    # An ordinary task waits forever. The speculative one of an update would time out after five seconds.
     t.signal()
 
     def large(name, size):

@@ -39,7 +39,7 @@ def started_and_rejected(t):
 
 @script
 def started_and_accepted(t):
-    """The caller waits for the acceptance alone."""
+    """The caller waits for the acceptance only."""
     call = t.update_with_start(stage="ACCEPTED", **USE_EXISTING)
     m = accept()
     t.complete(t.poll(), at(m), messages=[m])
@@ -80,10 +80,10 @@ def without_a_policy(t):
 
 
 @script
-def of_an_update_under_way(t):
+def of_an_update_in_flight(t):
     """The same update again: nothing is started, whatever the policy."""
     resting(t)
-    # An ordinary task waits for ever. The speculative one of an update would time out after five seconds.
+    # An ordinary task waits forever. The speculative one of an update would time out after five seconds.
     t.signal()
     update = t.update()
     t.until_admitted()
@@ -150,7 +150,7 @@ def aborted_by_the_end(t):
 
 @script
 def aborted_by_its_own_end(t):
-    """The workflow that was started ends without a word on the update."""
+    """The workflow that was started ends without responding to the update."""
     call = t.update_with_start(**USE_EXISTING)
     t.complete(t.poll(), complete_workflow())
     call.join()
@@ -158,7 +158,7 @@ def aborted_by_its_own_end(t):
 
 @script
 def failing_task(t):
-    """The worker answers nonsense."""
+    """The worker sends an invalid response."""
     call = t.update_with_start(**USE_EXISTING)
     t.complete(t.poll(), at(accept()))
     call.join()
@@ -166,9 +166,9 @@ def failing_task(t):
 
 @script
 def too_many_updates(t):
-    """The update is refused: nothing was done."""
+    """The update is rejected: nothing was done."""
     resting(t)
-    # An ordinary task waits for ever. The speculative one of an update would time out after five seconds.
+    # An ordinary task waits forever. The speculative one of an update would time out after five seconds.
     t.signal()
     for number in range(10):
         t.update(f"u{number}", stage="ACCEPTED")
@@ -177,8 +177,8 @@ def too_many_updates(t):
 
 
 @script
-def operations_that_are_refused(t):
-    """What a call must consist of."""
+def rejected_operations(t):
+    """The required operations of a multi-operation."""
     start = {
         "start_workflow": {
             "namespace": "default",
@@ -199,8 +199,8 @@ def operations_that_are_refused(t):
 
 
 @script
-def requests_that_are_refused(t):
-    """What its parts must not say; each part that is wrong is named."""
+def rejected_requests(t):
+    """Invalid operations; the error names each one."""
     t.update_with_start(cron_schedule="* * * * *", **FAIL).join()
     t.update_with_start(workflow_start_delay=seconds(1), **FAIL).join()
     t.update_with_start(request_eager_execution=True, **FAIL).join()
@@ -224,7 +224,7 @@ def requests_that_are_refused(t):
 
 @script
 def unnamed(t):
-    """Without an id of the update the server makes one up."""
+    """Without an id of the update the server generates one."""
     call = t.update_with_start(update={"request": {"meta": {}, "input": {"name": "change"}}}, **USE_EXISTING)
     task = t.poll()
     finish(t, task, task.messages[0].protocol_instance_id)
@@ -233,7 +233,7 @@ def unnamed(t):
 
 @script
 def attached(t):
-    """Options for a conflict, in vain."""
+    """Conflict options have no effect here."""
     resting(t)
     call = t.update_with_start(
         request_id="attached", on_conflict_options={"attach_request_id": True}, **USE_EXISTING

@@ -1,4 +1,4 @@
-"""Updates: asked for by clients, accepted or rejected by workers, answered when they are done."""
+"""Updates: requested by clients, accepted or rejected by workers, answered when they are done."""
 
 from ..case import AMPLE, script
 from ..commands import (
@@ -37,7 +37,7 @@ def resting(t, **fields):
 
 @script
 def accepted_and_completed_at_once(t):
-    """A workflow at rest: the update comes in a task of its own, of which nothing is written before it is answered."""
+    """An idle workflow: the update arrives in a speculative task, which is not written until it is answered."""
     resting(t)
     update = t.update()
     task = t.poll()
@@ -70,7 +70,7 @@ def accepted_first(t):
 
 @script
 def rejected(t):
-    """A rejection leaves nothing behind: the worker is told where to go back to."""
+    """A rejection leaves no events: the response gives the worker the event id to roll back to."""
     resting(t)
     update = t.update()
     t.complete(t.poll(), messages=[reject()])
@@ -93,7 +93,7 @@ def rejected_after_a_signal(t):
 
 @script
 def rejected_and_accepted(t):
-    """Two updates in one task, in the order in which they were asked for."""
+    """Two updates in one task, in the order in which they were requested."""
     resting(t)
     one = t.update("one")
     t.until_admitted("one")
@@ -108,7 +108,7 @@ def rejected_and_accepted(t):
 
 @script
 def rejected_twice(t):
-    """After a rejection the same id may be asked for again."""
+    """After a rejection the same id may be requested again."""
     resting(t)
     update = t.update()
     t.complete(t.poll(), messages=[reject()])
@@ -172,7 +172,7 @@ def with_headers_and_links(t):
 
 @script
 def unnamed(t):
-    """Without an id the server makes one up."""
+    """Without an id the server generates one."""
     resting(t)
     update = t.update(request={"meta": {"identity": "tester"}, "input": {"name": "change"}})
     task = t.poll()
@@ -204,7 +204,7 @@ def stages_to_wait_for(t):
 
 @script(seconds=21)
 def nobody_answers(t):
-    """The server's patience is twenty seconds; meanwhile the task that nobody took was written."""
+    """The server's long poll lasts twenty seconds; meanwhile the unstarted speculative task is written."""
     resting(t)
     update = t.update(timeout=40)
     accepted = t.update("v", stage="ACCEPTED", timeout=40)
@@ -216,7 +216,7 @@ def nobody_answers(t):
 
 @script(seconds=4)
 def caller_gives_up(t):
-    """The update goes on without its caller."""
+    """The update continues without its caller."""
     resting(t)
     update = t.update(timeout=AMPLE)
     task = t.poll()
@@ -244,7 +244,7 @@ def asked_twice(t):
 
 @script
 def after_the_end(t):
-    """A closed workflow answers what it has answered."""
+    """A closed workflow returns the outcomes of its completed updates."""
     t.start()
     update = t.update()
     t.until_admitted()
@@ -259,8 +259,8 @@ def after_the_end(t):
 
 
 @script
-def requests_that_are_refused(t):
-    """What a request must say."""
+def rejected_requests(t):
+    """Required fields of an update request."""
     t.update(workflow_id="").join()
     t.update(workflow_execution=None).join()
     t.update(workflow_id=t.other("nobody")).join()
@@ -278,8 +278,8 @@ def requests_that_are_refused(t):
 
 
 @script
-def polls_that_are_refused(t):
-    """What a request for an outcome must say."""
+def rejected_polls(t):
+    """Required fields of a poll for an outcome."""
     resting(t)
     t.poll_update().join()
     t.poll_update("").join()
@@ -293,7 +293,7 @@ def polls_that_are_refused(t):
 
 @script
 def left_unanswered(t):
-    """A task that is completed without a word on its update rejects it."""
+    """A task that is completed without a response to its update rejects it."""
     resting(t)
     update = t.update()
     t.complete(t.poll())
@@ -305,7 +305,7 @@ def left_unanswered(t):
 
 @script
 def signal_before_the_task_is_taken(t):
-    """Another event makes the update's task one like any other."""
+    """Another event converts the speculative task into a normal one."""
     resting(t)
     update = t.update()
     t.until_admitted()
@@ -330,7 +330,7 @@ def signal_while_the_task_is_held(t):
 
 @script
 def rejected_with_events_before(t):
-    """Events that the worker had seen lie before the task, so it cannot be forgotten."""
+    """Events that the worker has seen precede the speculative task, so it cannot be discarded."""
     t.start()
     t.step(schedule_activity(t))
     t.complete_activity(t.poll_activity())
@@ -341,8 +341,8 @@ def rejected_with_events_before(t):
 
 
 @script
-def rejected_behind_a_timer(t):
-    """A command lies behind the last task: a worker that cannot go back over it gets the rejection written."""
+def rejected_after_a_timer(t):
+    """A command follows the last task: for a worker that cannot roll back over it, the rejecting task is written."""
     t.start()
     t.step(start_timer())
     update = t.update()
@@ -354,8 +354,8 @@ CAPABLE = {"capabilities": {"discard_speculative_workflow_task_with_events": Tru
 
 
 @script
-def forgotten_behind_a_timer(t):
-    """A worker that can go back over commands."""
+def forgotten_after_a_timer(t):
+    """A worker that can roll back over commands."""
     t.start()
     t.step(start_timer())
     update = t.update()
@@ -364,8 +364,8 @@ def forgotten_behind_a_timer(t):
 
 
 @script
-def forgotten_behind_ten_events(t):
-    """Ten events may lie behind the last task."""
+def forgotten_after_ten_events(t):
+    """Ten events may follow the last task."""
     t.start()
     t.step(*[record_marker(f"m{number}") for number in range(10)])
     update = t.update()
@@ -385,7 +385,7 @@ def forgotten_behind_ten_events(t):
 
 @script
 def history_while_it_waits(t):
-    """A task that is not written yet, in the eyes of those who read the history."""
+    """A speculative task as readers of the history see it."""
     resting(t)
     t.update()
     t.until_admitted()
@@ -409,8 +409,8 @@ def task_failed(t):
 
 
 @script
-def task_failed_for_good(t):
-    """From the third attempt on updates are refused at once, and those that wait are forgotten."""
+def task_failed_permanently(t):
+    """From the third attempt on updates are rejected at once, and those that wait are forgotten."""
     resting(t)
     t.signal()
     t.fail_task(t.poll())
@@ -424,12 +424,12 @@ def task_failed_for_good(t):
 
 @script(seconds=6)
 def task_not_taken(t):
-    """A task that nobody takes within five seconds is written as timed out."""
+    """A task that no worker starts within five seconds is written as timed out."""
     resting(t)
     update = t.update(timeout=30)
     t.until_event("WORKFLOW_TASK_TIMED_OUT")
     t.history()
-    t.sleep(1)  # The judge lets go of the update, and takes it up again by itself.
+    t.sleep(1)  # Temporal drops the update, and then retries it internally.
     finish(t, t.poll())
     update.join()
 
@@ -448,7 +448,7 @@ def task_timed_out(t):
 
 @script
 def while_a_task_is_held(t):
-    """An update that comes while a worker works is given to it with the answer, as a task of its own."""
+    """An update that arrives during a started task is returned with its completion, in a new task."""
     resting(t)
     t.signal()
     task = t.poll()
@@ -519,7 +519,7 @@ def on_the_sticky_queue(t):
 
 @script(seconds=2)
 def rejected_by_a_sticky_worker_to_be(t):
-    """A task that is forgotten makes the workflow sticky all the same."""
+    """A discarded speculative task still makes the workflow sticky."""
     t.start()
     announce(t)
     t.step(start_timer())
@@ -534,7 +534,7 @@ def rejected_by_a_sticky_worker_to_be(t):
 def with_a_query(t):
     """A query and an update in one task."""
     resting(t)
-    # An ordinary task waits for ever. The speculative one of an update would time out after five seconds.
+    # An ordinary task waits forever. The speculative one of an update would time out after five seconds.
     t.signal()
     update = t.update()
     t.until_admitted()

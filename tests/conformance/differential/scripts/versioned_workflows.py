@@ -1,6 +1,6 @@
-"""Which version of a worker runs what: pinned workflows, those that move on, activities, children."""
+"""Routing by worker version: pinned and auto-upgrading workflows, activities, children."""
 
-from ..case import PATIENT, script
+from ..case import LONG_TASK_TIMEOUT, script
 from ..commands import complete_workflow, continue_as_new, fail_workflow, schedule_activity, start_child
 from .deployments import UNVERSIONED, name_of, options, version, worker
 
@@ -75,7 +75,7 @@ def pinned(t):
 
 @script
 def auto_upgrade(t):
-    """A workflow that moves on goes with the current version."""
+    """An auto-upgrading workflow follows the current version."""
     worker(t, "1")
     worker(t, "2")
     set_current(t, "1")
@@ -179,7 +179,7 @@ def children(t):
     worker(t, "1", queue=t.queue_of("child"))
     worker(t, "2")
     set_current(t, "1")
-    t.start(workflow_task_timeout=PATIENT)
+    t.start(workflow_task_timeout=LONG_TASK_TIMEOUT)
     task = take(t, "1")
     set_current(t, "2")
     done(t, task, "1", start_child(t))
@@ -194,14 +194,14 @@ def children(t):
 
 @script
 def continued(t):
-    """A pinned workflow that is continued stays with its version; one that moves on does not."""
+    """A pinned workflow that is continued stays with its version; an auto-upgrading one does not."""
     worker(t, "1")
     worker(t, "2")
     set_current(t, "1")
-    # Nobody promises which of two tasks comes first.
-    t.start(workflow_task_timeout=PATIENT)
+    # The order of two tasks is not guaranteed.
+    t.start(workflow_task_timeout=LONG_TASK_TIMEOUT)
     one = take(t, "1")
-    t.start(t.other("auto"), workflow_task_timeout=PATIENT)
+    t.start(t.other("auto"), workflow_task_timeout=LONG_TASK_TIMEOUT)
     two = take(t, "1")
     set_current(t, "2")
     t.sleep(OLD_ENOUGH_SECONDS)
@@ -246,7 +246,8 @@ def overrides_are_inherited(t):
 
 @script
 def children_of_those_that_move_on(t):
-    """A child of a workflow that moves on begins where its parent is; one on a queue of others does not."""
+    """A child of an auto-upgrading workflow starts on its parent's version, unless its queue belongs to other workers.
+    """
     worker(t, "1")
     set_current(t, "1")
     t.start()
@@ -276,11 +277,11 @@ def children_of_pinned_workflows_elsewhere(t):
 
 @script
 def continued_with_another_behavior(t):
-    """A pinned workflow may continue as one that moves on."""
+    """A pinned workflow may continue as an auto-upgrading one."""
     worker(t, "1")
     worker(t, "2")
     set_current(t, "1")
-    t.start(workflow_task_timeout=PATIENT)
+    t.start(workflow_task_timeout=LONG_TASK_TIMEOUT)
     task = take(t, "1")
     set_current(t, "2")
     t.sleep(OLD_ENOUGH_SECONDS)
@@ -302,7 +303,7 @@ def continued_on_the_ramping_version(t):
     worker(t, "1")
     worker(t, "2")
     set_current(t, "1")
-    t.start(workflow_task_timeout=PATIENT)
+    t.start(workflow_task_timeout=LONG_TASK_TIMEOUT)
     task = take(t, "1")
     t.call("SetWorkerDeploymentRampingVersion", deployment_name=name_of(t), build_id="2", percentage=0)
 
@@ -339,7 +340,7 @@ def retried(t):
 
 
 @script
-def behind_unversioned(t):
+def after_unversioned(t):
     """A workflow without a version comes to one, and its activities with it."""
     t.start()
     t.step(schedule_activity(t))
@@ -358,7 +359,7 @@ def behind_unversioned(t):
 
 @script
 def activities_move_on(t):
-    """An activity of a workflow that moves on goes to the current version, after the workflow has."""
+    """An activity of an auto-upgrading workflow goes to the current version, after the workflow has."""
     worker(t, "1")
     worker(t, "2")
     for build_id in "12":
@@ -381,7 +382,7 @@ def activities_move_on(t):
 
 @script
 def what_workers_say(t):
-    """Completions that say too little."""
+    """Completions with incomplete versioning information."""
     worker(t, "1")
     set_current(t, "1")
     t.start()
@@ -430,7 +431,7 @@ def ramped(t):
 
 @script
 def sticky_workers(t):
-    """A workflow that moves on leaves the cache of the worker of its old version."""
+    """An auto-upgrading workflow leaves the cache of the worker of its old version."""
     worker(t, "1")
     worker(t, "2")
     set_current(t, "1")
@@ -450,7 +451,7 @@ def sticky_workers(t):
         task_queue=sticky["worker_task_queue"],
         deployment_options=options(t, "1"),
     )
-    t.sleep(1)  # The judge forgets the sticky queue of a worker that does not poll it yet.
+    t.sleep(1)  # Temporal forgets the sticky queue of a worker that does not poll it yet.
     done(t, task, "1", behavior=AUTO_UPGRADE, sticky_attributes=sticky)
     t.signal()
     task = poll.join()

@@ -1,7 +1,7 @@
 """Listing and counting: by filter, in pages, in order.
 
-The judge indexes a workflow a little after it has answered for it, so each
-script first waits until the judge shows what is to be listed; a server that
+Temporal indexes a workflow a little after it has answered for it, so each
+script first waits until Temporal shows what is to be listed; a server that
 shows its own writes at once passes without waiting.
 """
 
@@ -30,7 +30,7 @@ def several(t):
             memo={"fields": {"name": payload(name)}},
             task_queue={"name": f"{t.queue}-{name}"},
         )
-        t.sleep(0.02)  # Start times that differ, so that the order is a fact.
+        t.sleep(0.02)  # Start times that differ, so that the order is deterministic.
     t.complete(t.poll(f"{t.queue}-a"), complete_workflow())
     t.complete(t.poll(f"{t.queue}-b"), fail_workflow())
     t.terminate(t.other("c"))
@@ -124,7 +124,7 @@ def count(t):
 
 
 @script
-def queries_that_are_refused(t):
+def rejected_queries(t):
     """Each mistake has its own message."""
     for query in (
         "nonsense",
@@ -152,7 +152,7 @@ def queries_that_are_refused(t):
 
 @script(seconds=2)
 def more_words(t):
-    """The judge refuses all of these."""
+    """Temporal rejects all of these."""
     several(t)
     for more in (
         "AND WorkflowType LIKE 'r_d-%'",
@@ -168,7 +168,7 @@ def more_words(t):
 
 
 @script
-def requests_that_are_refused(t):
+def rejected_requests(t):
     """Pages and namespaces."""
     t.call("ListWorkflowExecutions", query="WorkflowId = 'x'", page_size=-1)
     t.call("ListWorkflowExecutions", namespace="no-such-namespace")
@@ -189,7 +189,7 @@ def row_of_a_continued_chain(t):
 
 @script(seconds=2)
 def changed_attributes_are_found(t):
-    """What a workflow changes about itself can be searched for and is listed."""
+    """Search attributes and memo that a workflow upserts are searchable and listed."""
     t.start()
     t.step(upsert_search_attributes(TemporalChangeVersion=[f"v-{t.id}"]), modify_properties(memo="new"))
     until_listed(t, 1, f"TemporalChangeVersion = 'v-{t.id}'")
@@ -198,9 +198,9 @@ def changed_attributes_are_found(t):
 
 @script(seconds=3)
 def datetimes(t):
-    """A start and an upsert take a Datetime only if a filter finds it."""
+    """A start and an upsert accept a Datetime only if a filter finds it."""
     taken = ("2026-01-01T00:00:00,5Z", "2026-01-01T1:00:00Z", "2026-01-01T09:00:00+01:60")
-    refused = (
+    rejected = (
         "2026-01-01",
         "2026-01-01T00:00:00",
         "2026-01-01 00:00:00Z",
@@ -208,13 +208,13 @@ def datetimes(t):
         "2026-01-01T00:00:60Z",
         "2026-01-01T00:00:00+0530",
     )
-    for number, text in enumerate(taken + refused):
+    for number, text in enumerate(taken + rejected):
         fields = {"TemporalScheduledStartTime": payload(text)}
         t.start(t.other(str(number)), search_attributes={"indexed_fields": fields})
     until_listed(t, len(taken), "TemporalScheduledStartTime IS NOT NULL")
     queue = t.queue_of("upsert")
     t.start(task_queue={"name": queue})
-    t.complete(t.poll(queue), upsert_search_attributes(TemporalScheduledStartTime=refused[0]))
+    t.complete(t.poll(queue), upsert_search_attributes(TemporalScheduledStartTime=rejected[0]))
     t.runs = {}
 
 
@@ -268,7 +268,7 @@ def page_sizes(t, method, field, fields):
 
 @script(seconds=2)
 def nulls(t):
-    """What says "null" is left out of what a workflow begins with, and takes away what there was."""
+    """Null values are omitted at the start of a workflow, and remove existing values in an upsert."""
     memo = {"fields": {"kept": payload(1), **dict(enumerated_nulls())}}
     changes = {"indexed_fields": {"TemporalChangeVersion": NULL}}
     t.start(memo=memo, search_attributes=changes)
@@ -287,7 +287,7 @@ def nulls(t):
     t.step(complete_workflow())
     t.describe()
     t.signal_with_start(workflow_id=t.other("signalled"), memo={"fields": {"n": NULL}}, search_attributes=changes)
-    t.start(t.other("refused"), search_attributes={"indexed_fields": {"NoSuchAttribute": NULL}})
+    t.start(t.other("rejected"), search_attributes={"indexed_fields": {"NoSuchAttribute": NULL}})
     t.call(
         "CreateSchedule",
         schedule_id=t.id,

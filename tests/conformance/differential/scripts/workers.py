@@ -84,13 +84,13 @@ def found(t, query, **fields):
         t.record(query, t.renderer.failure(failure))
         return
     keys = [worker.worker_instance_key for worker in answer.workers]
-    # The judge's own workers, which have been heard of or not, are called by a UUID.
+    # Temporal's own workers, which may or may not have sent a heartbeat yet, are named by a UUID.
     t.note(query, " ".join(key for key in keys if len(key) < UUID_BYTES) or "none")
 
 
 @script
 def listed_and_described(t):
-    """What a heartbeat says is listed, counted and described; the next one replaces it."""
+    """A heartbeat is listed, counted and described; the next one replaces it."""
     three(t)
     t.call("ListWorkers", page_size=10)
     t.call("CountWorkers")
@@ -314,14 +314,14 @@ def odd_heartbeats(t):
 
 
 @script
-def nobody(t):
-    """Workers and namespaces that are not there."""
+def not_found(t):
+    """Workers and namespaces that do not exist."""
     own_namespace(t)
     try:
         t.quiet("DescribeWorker", worker_instance_key="nobody")
     except wire.Failure as failure:
-        # The judge has workers of its own in each namespace. Until one of them is heard of, it is the namespace
-        # that is not found.
+        # Temporal has workers of its own in each namespace. Until one of them has sent a heartbeat, it is the
+        # namespace that is not found.
         t.note("before any heartbeat", failure.code)
     t.call("RecordWorkerHeartbeat", worker_heartbeat=[heartbeat("a")])
     t.call("DescribeWorker", worker_instance_key="nobody")
@@ -342,7 +342,7 @@ def nobody(t):
 
 @script
 def shut_down(t):
-    """A worker that says goodbye, with its last heartbeat and without one."""
+    """A worker that shuts down, with its last heartbeat and without one."""
     three(t)
     t.call("ShutdownWorker", worker_instance_key="a", sticky_task_queue=t.sticky_queue)
     t.call("DescribeWorker", worker_instance_key="a")

@@ -1,4 +1,4 @@
-"""Options of a workflow, changed by hand while it runs."""
+"""Options of a workflow, changed manually while it runs."""
 
 from ..case import script
 from ..commands import complete_workflow, continue_as_new, schedule_activity, seconds, start_timer
@@ -41,7 +41,7 @@ def priority(t):
 
 @script
 def override(t):
-    """A workflow is to follow the latest version, or not any more."""
+    """Setting and removing the auto-upgrade override."""
     t.start()
     update_options(t, AUTO_UPGRADE, "versioning_override")
     update_options(t, AUTO_UPGRADE, "versioning_override", identity="other")
@@ -63,7 +63,7 @@ def both(t):
 
 
 @script
-def behind_a_started_task(t):
+def during_a_started_task(t):
     """The event waits for the task like a signal, and gives no new task."""
     t.start()
     task = t.poll()
@@ -74,8 +74,8 @@ def behind_a_started_task(t):
 
 
 @script
-def requests_that_are_refused(t):
-    """Nobody, nothing, masks that name nothing, values out of range."""
+def rejected_requests(t):
+    """Unknown workflows, missing options, empty masks, values out of range."""
     update_options(t, AUTO_UPGRADE, "versioning_override")
     update_options(t, AUTO_UPGRADE, "versioning_override", workflow_id="")
     t.start()
@@ -113,7 +113,7 @@ def requests_that_are_refused(t):
 
 @script
 def older_form(t):
-    """An override in its older form is written whenever it is asked for, in the newer one."""
+    """An override in its older form is written whenever it is requested, in the newer one."""
     older = {"versioning_override": {"behavior": "VERSIONING_BEHAVIOR_AUTO_UPGRADE"}}
     t.start()
     update_options(t, older, "versioning_override")
@@ -168,7 +168,7 @@ def pinned_where_it_is(t):
 
 
 @script
-def behind_a_reset(t):
+def after_a_reset(t):
     """Options that a reset brings along are checked against the workflow that is reset."""
     t.start()
     t.step(start_timer())

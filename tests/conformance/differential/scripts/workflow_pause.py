@@ -1,4 +1,4 @@
-"""Workflows that are held back by hand."""
+"""Pausing and unpausing workflows."""
 
 from ..case import AMPLE, script
 from ..commands import (
@@ -10,7 +10,7 @@ from ..commands import (
     failure,
     payloads,
     schedule_activity,
-    schedule_apart,
+    schedule_on_own_queue,
     seconds,
     start_child,
     start_timer,
@@ -40,7 +40,7 @@ def accepted(t, task, update_id="u"):
 
 
 def no_task(t, queue=None):
-    """Shows that no workflow task is handed out: a poll of a few seconds comes back empty."""
+    """Shows that no workflow task is dispatched: a poll of a few seconds comes back empty."""
     t.call("PollWorkflowTaskQueue", timeout=4, **t.with_queue(queue, {}))
 
 
@@ -50,7 +50,7 @@ def no_activity(t, queue=None):
 
 @script(by_default=True)
 def requests(t):
-    """What the server says with its default settings."""
+    """The responses with default settings."""
     pause(t)
     unpause(t)
     t.start()
@@ -71,8 +71,8 @@ def requests(t):
 
 
 @script
-def refused(t):
-    """What cannot be paused or let go on."""
+def rejected(t):
+    """Invalid requests to pause and unpause."""
     t.call("DescribeNamespace")
     for call in (pause, unpause):
         call(t)
@@ -100,7 +100,7 @@ def refused(t):
 
 @script
 def repeated(t):
-    """A pause is repeated under its id; another one is refused, and so is to go on twice."""
+    """A pause is idempotent by request id; another pause is rejected, and so is a second unpause."""
     t.start()
     t.step(start_timer())
     pause(t, reason="", request_id="", identity="")
@@ -125,7 +125,7 @@ def repeated(t):
 
 @script(seconds=5)
 def before_the_first_task(t):
-    """The task that waits is not handed out before the workflow goes on."""
+    """The task that waits is not dispatched before the workflow is unpaused."""
     t.start()
     pause(t)
     t.describe()
@@ -154,7 +154,7 @@ def a_task_that_waits(t):
 
 @script(seconds=5)
 def nothing_waits(t):
-    """What happens while the workflow is paused leads to no task; going on leads to one in any case."""
+    """Events during the pause schedule no task; the unpause always schedules one."""
     t.start()
     t.step(start_timer())
     pause(t)
@@ -172,7 +172,7 @@ def nothing_waits(t):
 
 @script(seconds=5)
 def a_task_in_flight(t):
-    """A worker may complete the task that it has; the event gets its place behind it."""
+    """A worker may complete the task that it has; the pause event is written after it."""
     t.start()
     task = t.poll()
     pause(t)
@@ -218,7 +218,7 @@ def a_task_in_flight_that_continues(t):
 
 @script
 def a_task_in_flight_that_fails(t):
-    """No other attempt before the workflow goes on."""
+    """No other attempt before the workflow is unpaused."""
     t.start()
     task = t.poll()
     pause(t)
@@ -248,7 +248,7 @@ def a_task_in_flight_that_fails_later(t):
 
 @script(seconds=6)
 def a_task_in_flight_that_times_out(t):
-    """Its time runs."""
+    """The timeout of a started task keeps running."""
     t.start(workflow_task_timeout=seconds(AMPLE))
     t.poll()
     pause(t)
@@ -260,7 +260,7 @@ def a_task_in_flight_that_times_out(t):
 
 @script
 def a_task_in_flight_when_it_goes_on(t):
-    """Paused and let go on while a worker has the task."""
+    """Paused and unpaused while a worker has the task."""
     t.start()
     task = t.poll()
     pause(t)
@@ -290,7 +290,7 @@ def a_task_in_flight_and_another_asked_for(t):
 
 @script(seconds=7)
 def a_sticky_task(t):
-    """A task of a sticky worker waits; its time for being taken does not run."""
+    """A sticky task waits; its schedule-to-start timeout does not run."""
     t.start()
     announce(t)
     task = t.poll()
@@ -308,7 +308,7 @@ def a_sticky_task(t):
 
 @script(seconds=5)
 def a_sticky_worker(t):
-    """Goes on with its sticky worker."""
+    """After the unpause the workflow continues on its sticky worker."""
     t.start()
     announce(t)
     task = t.poll()
@@ -321,7 +321,7 @@ def a_sticky_worker(t):
 
 @script(seconds=5)
 def an_activity_that_waits(t):
-    """It is not handed out."""
+    """A scheduled activity is not dispatched."""
     t.start()
     t.step(schedule_activity(t))
     pause(t)
@@ -336,10 +336,12 @@ def an_activity_that_waits(t):
 
 @script
 def an_activity_in_flight(t):
-    """Its worker does not hear of it; what it reports counts."""
+    """The worker of a started activity does not learn of the pause; its response counts."""
     t.start()
     long = {"initial_interval": seconds(60)}
-    t.step(schedule_apart(t, "a", heartbeat_timeout=seconds(10)), schedule_apart(t, "b", retry_policy=long))
+    t.step(
+        schedule_on_own_queue(t, "a", heartbeat_timeout=seconds(10)), schedule_on_own_queue(t, "b", retry_policy=long)
+    )
     task, other = t.poll_activity(t.queue_of("a")), t.poll_activity(t.queue_of("b"))
     t.heartbeat(task, "one")
     pause(t)
@@ -356,13 +358,13 @@ def an_activity_in_flight(t):
 
 @script(seconds=7)
 def an_activity_that_backs_off(t):
-    """The back-off passes, and nothing is handed out."""
+    """The backoff passes, and nothing is dispatched."""
     t.start()
     t.step(schedule_activity(t, retry_policy={**FAST, "initial_interval": seconds(AMPLE)}))
     t.fail_activity(t.poll_activity(), failure("first"))
     pause(t)
     t.describe()
-    t.sleep(AMPLE - 1)  # The poll outlasts the rest of the back-off.
+    t.sleep(AMPLE - 1)  # The poll outlasts the rest of the backoff.
     no_activity(t)
     t.describe()
     unpause(t)
@@ -374,7 +376,7 @@ def an_activity_that_backs_off(t):
 
 @script
 def an_activity_that_backs_off_for_long(t):
-    """Going on does not cut the back-off short."""
+    """The unpause does not shorten the backoff."""
     t.start()
     t.step(schedule_activity(t, retry_policy={**FAST, "initial_interval": seconds(3)}))
     t.fail_activity(t.poll_activity(), failure("first"))
@@ -387,15 +389,15 @@ def an_activity_that_backs_off_for_long(t):
 
 
 @script(seconds=7)
-def time_outs_of_activities(t):
-    """They run."""
+def timeouts_of_activities(t):
+    """Activity timeouts keep running."""
     t.start()
     once = {"maximum_attempts": 1}
     t.step(
-        schedule_apart(t, "a", schedule_to_start_timeout=seconds(AMPLE)),
-        schedule_apart(t, "b", start_to_close_timeout=seconds(AMPLE + 0.5), retry_policy=once),
-        schedule_apart(t, "c", heartbeat_timeout=seconds(AMPLE + 1), retry_policy=once),
-        schedule_apart(t, "d", schedule_to_close_timeout=seconds(2 * AMPLE + 1), start_to_close_timeout=None),
+        schedule_on_own_queue(t, "a", schedule_to_start_timeout=seconds(AMPLE)),
+        schedule_on_own_queue(t, "b", start_to_close_timeout=seconds(AMPLE + 0.5), retry_policy=once),
+        schedule_on_own_queue(t, "c", heartbeat_timeout=seconds(AMPLE + 1), retry_policy=once),
+        schedule_on_own_queue(t, "d", schedule_to_close_timeout=seconds(2 * AMPLE + 1), start_to_close_timeout=None),
     )
     t.poll_activity(t.queue_of("b"))
     t.poll_activity(t.queue_of("c"))
@@ -435,7 +437,7 @@ def operations_on_activities(t):
 
 @script
 def eager_activities(t):
-    """None is handed out with the completion."""
+    """No eager activity is returned with the completion."""
     t.start()
     task = t.poll()
     pause(t)
@@ -448,7 +450,7 @@ def eager_activities(t):
 
 @script(seconds=3)
 def timers(t):
-    """They fire."""
+    """Timers fire."""
     t.start()
     t.step(start_timer("t", AMPLE))
     pause(t)
@@ -460,7 +462,7 @@ def timers(t):
 
 @script
 def queries(t):
-    """They are refused."""
+    """They are rejected."""
     t.start()
     pause(t)
     t.ask().join()
@@ -481,7 +483,7 @@ def queries(t):
 
 @script
 def updates(t):
-    """They are refused."""
+    """They are rejected."""
     t.start()
     t.step(start_timer())
     update = t.update("before", stage="ACCEPTED")
@@ -537,7 +539,7 @@ def an_update_in_flight(t):
 
 @script
 def cancellation(t):
-    """The request is noted, the worker hears of it later."""
+    """A cancel request is recorded, and delivered to the worker later."""
     t.start()
     t.step(start_timer())
     pause(t)
@@ -551,7 +553,7 @@ def cancellation(t):
 
 @script
 def termination(t):
-    """At once."""
+    """Termination is immediate."""
     t.start()
     t.step(schedule_activity(t))
     pause(t)
@@ -562,7 +564,7 @@ def termination(t):
 
 @script
 def termination_of_a_task_in_flight(t):
-    """At once, with the pause before it."""
+    """Termination is immediate, and the pause is written before it."""
     t.start()
     t.poll()
     pause(t)
@@ -572,7 +574,7 @@ def termination_of_a_task_in_flight(t):
 
 @script
 def starts(t):
-    """The workflow's id is taken."""
+    """The workflow's id is in use."""
     t.start(request_id="s")
     pause(t)
     t.start(request_id="s")
@@ -593,7 +595,7 @@ def starts(t):
 
 @script
 def before_any_task(t):
-    """The judge cannot pause what has never had a task."""
+    """Temporal cannot pause a workflow that has never had a task."""
     t.start(workflow_start_delay=seconds(60))
     pause(t)
     t.signal()
@@ -604,7 +606,7 @@ def before_any_task(t):
 
 @script(seconds=6)
 def run_time_out(t):
-    """It runs."""
+    """The run timeout keeps running."""
     t.start(workflow_run_timeout=seconds(AMPLE))
     pause(t)
     t.until_event("WORKFLOW_EXECUTION_TIMED_OUT")
@@ -613,7 +615,7 @@ def run_time_out(t):
 
 @script(seconds=5)
 def the_next_run(t):
-    """Nobody has paused the run that follows."""
+    """The next run is not paused."""
     t.start(workflow_run_timeout=seconds(AMPLE), retry_policy={"initial_interval": seconds(1)})
     pause(t)
     first = t.runs_of_id()[0]
@@ -624,7 +626,7 @@ def the_next_run(t):
 
 @script
 def children(t):
-    """A child that ends is heard of; one that is paused is no less a child."""
+    """The close of a child is recorded during the pause; a paused child remains a pending child."""
     t.start()
     t.step(start_child(t))
     t.until_event("CHILD_WORKFLOW_EXECUTION_STARTED")
@@ -661,8 +663,8 @@ def resets(t):
 
 
 @script
-def resets_behind_a_pause(t):
-    """Of a run that was paused and goes on."""
+def resets_while_paused(t):
+    """A reset of a run that was paused and unpaused."""
     t.start()
     t.step(start_timer())
     pause(t)
@@ -682,7 +684,7 @@ def resets_behind_a_pause(t):
 
 @script
 def resets_inside_a_pause(t):
-    """To a task that waited while the run was paused."""
+    """A reset to a task that was pending while the run was paused."""
     t.start()
     t.step(start_timer())
     t.signal("one")
@@ -809,8 +811,8 @@ def a_sticky_task_of_an_update(t):
 
 
 @script
-def an_update_behind_a_task(t):
-    """One that waits for the next task while a worker has one is brought when the workflow goes on."""
+def an_update_during_a_task(t):
+    """An update that waits for the next task while one is started is delivered after the unpause."""
     t.start()
     task = t.poll()
     update = t.update("u", stage="ACCEPTED")
@@ -831,7 +833,7 @@ CLOSE_EVENT = {"history_event_filter_type": "HISTORY_EVENT_FILTER_TYPE_CLOSE_EVE
 
 @script
 def histories(t):
-    """Who reads a history is answered as if the workflow had ended."""
+    """Reads of the history behave as if the workflow had closed."""
     t.start()
     t.step(start_timer())
     pause(t)
@@ -862,7 +864,7 @@ def histories_with_a_task_in_flight(t):
 
 @script(seconds=2)
 def waiting_for_the_end(t):
-    """Whoever waits for the end is told of the pause."""
+    """A long poll for the close event returns the pause event."""
     t.start()
     t.step(start_timer())
     execution = {"workflow_id": t.id}

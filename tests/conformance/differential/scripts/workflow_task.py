@@ -6,7 +6,7 @@ from ..commands import complete_workflow, payloads, record_marker, schedule_acti
 
 @script
 def completed_with_metadata(t):
-    """What the worker says about itself goes into the completed event."""
+    """The worker's identity and metadata are written into the completed event."""
     t.start()
     task = t.poll(identity="poller", binary_checksum="checksum")
     t.complete(
@@ -29,7 +29,7 @@ def completed_with_metadata(t):
 
 @script
 def completed_twice(t):
-    """A token is good for one completion."""
+    """A token is valid for one completion."""
     t.start()
     task = t.poll()
     t.complete(task)
@@ -39,7 +39,7 @@ def completed_twice(t):
 
 @script
 def stale_attempt(t):
-    """The token of an earlier attempt is no good for the next, though the event ids are the same."""
+    """The token of an earlier attempt is invalid for the next, though the event ids are the same."""
     t.start()
     t.fail_task(t.poll())
     second = t.poll()
@@ -60,14 +60,14 @@ def as_an_sdk_sends_it(t):
         task = t.poll(
             worker_version_capabilities=version,
             deployment_options=options,
-            worker_instance_key="instance",
+            worker_instance_key="instance-of-an-sdk",
         )
         t.complete(
             task,
             *([complete_workflow()] if last else [schedule_activity(t)]),
             worker_version_stamp=version,
             deployment_options=options,
-            worker_instance_key="instance",
+            worker_instance_key="instance-of-an-sdk",
             capabilities={"discard_speculative_workflow_task_with_events": True},
         )
         if not last:
@@ -102,7 +102,7 @@ def forged_tokens(t):
 
 @script
 def tokens_of_another_server(t):
-    """They have the judge's form: a namespace, a workflow, a run, an event and an attempt."""
+    """They have Temporal's form: a namespace, a workflow, a run, an event and an attempt."""
     own = t.quiet("DescribeNamespace").namespace_info.id
     strange = "01234567-89ab-4def-8123-456789abcdef"
     for namespace_id in (strange, own, ""):
@@ -144,8 +144,8 @@ def attempt_two_becomes_normal_by_a_signal(t):
 
 
 @script
-def attempt_two_with_a_signal_behind_it(t):
-    """A signal behind a started retry is buffered; completing writes task and signal in order."""
+def attempt_two_with_a_buffered_signal(t):
+    """A signal during a started retry is buffered; completing writes task and signal in order."""
     t.start()
     t.fail_task(t.poll())
     task = t.poll()
@@ -155,7 +155,7 @@ def attempt_two_with_a_signal_behind_it(t):
 
 
 @script
-def attempt_two_fails_with_a_signal_behind_it(t):
+def attempt_two_fails_with_a_buffered_signal(t):
     """A retry that fails with events buffered writes those, and the next task is a normal one."""
     t.start()
     t.fail_task(t.poll())
@@ -184,7 +184,7 @@ def failed_with_a_too_large_message(t):
 
 @script(seconds=5)
 def times_out(t):
-    """A task that is not completed in time is written as timed out; the late completion is refused."""
+    """A task that is not completed in time is written as timed out; the late completion is rejected."""
     t.start(workflow_task_timeout=seconds(AMPLE))
     task = t.poll()
     t.until_event("WORKFLOW_TASK_TIMED_OUT")
@@ -194,7 +194,7 @@ def times_out(t):
 
 @script(seconds=6)
 def times_out_twice(t):
-    """The second time-out writes nothing; the third attempt completes."""
+    """The second timeout writes nothing; the third attempt completes."""
     t.start(workflow_task_timeout=seconds(AMPLE))
     t.poll()
     t.until_event("WORKFLOW_TASK_TIMED_OUT")
@@ -203,8 +203,8 @@ def times_out_twice(t):
 
 
 @script(seconds=5)
-def times_out_with_a_signal_behind_it(t):
-    """The buffered signal is written after the time-out; then a normal task."""
+def times_out_with_a_buffered_signal(t):
+    """The buffered signal is written after the timeout; then a normal task."""
     t.start(workflow_task_timeout=seconds(AMPLE))
     t.poll()
     t.signal()
@@ -253,13 +253,13 @@ def no_inline_task_without_need(t):
 
 @script
 def empty_long_poll(t):
-    """A poll that finds nothing answers empty shortly before the caller's deadline."""
+    """A poll that finds nothing returns empty shortly before the caller's deadline."""
     t.poll(timeout=3)
     t.poll_activity(timeout=3)
 
 
 @script
-def polls_that_are_refused(t):
+def rejected_polls(t):
     """A poll needs a task queue and a namespace that exists."""
     t.call("PollWorkflowTaskQueue")
     t.call("PollActivityTaskQueue")
@@ -301,7 +301,7 @@ def reported_problems(t):
 
 @script
 def reported_problems_with_another_cause(t):
-    """The judge keeps the cause of the first attempt."""
+    """Temporal keeps the cause of the first attempt."""
     t.start()
     for _ in range(4):
         t.fail_task(t.poll())

@@ -1,4 +1,4 @@
-"""Time-outs of a run and of a whole chain of runs."""
+"""Run timeouts and execution timeouts."""
 
 from ..case import AMPLE, script
 from ..commands import complete_workflow, continue_as_new, schedule_activity, seconds, start_timer
@@ -20,7 +20,7 @@ def run(t):
 
 
 @script(seconds=4)
-def run_behind_a_started_task(t):
+def run_during_a_started_task(t):
     """The started task is failed and the buffer written first."""
     t.start(workflow_run_timeout=seconds(AMPLE))
     task = t.poll()
@@ -39,7 +39,7 @@ def run_that_never_started(t):
 
 @script(seconds=5)
 def run_retried(t):
-    """A run's time-out is retried under the workflow's policy."""
+    """A run's timeout is retried under the workflow's policy."""
     # The second run has as long to hand its task out, also by a server that is busy.
     t.start(workflow_run_timeout=seconds(AMPLE), retry_policy={**FAST, "maximum_attempts": 2})
     first = next(iter(t.runs))[2]
@@ -49,7 +49,7 @@ def run_retried(t):
 
 @script(seconds=7)
 def run_retries_run_out(t):
-    """The last attempt's time-out says why there is no other."""
+    """The last attempt's timeout says why there is no other."""
     t.start(workflow_run_timeout=seconds(AMPLE), retry_policy={**FAST, "maximum_attempts": 2})
     first = next(iter(t.runs))[2]
     last = t.until_event("WORKFLOW_EXECUTION_TIMED_OUT", run_id=first)
@@ -59,7 +59,7 @@ def run_retries_run_out(t):
 
 @script(seconds=3)
 def run_not_retried(t):
-    """The policy may exclude time-outs."""
+    """The policy may exclude timeouts."""
     policy = {**FAST, "non_retryable_error_types": ["TemporalTimeout:StartToClose"]}
     t.start(workflow_run_timeout=seconds(1), retry_policy=policy)
     first = next(iter(t.runs))[2]
@@ -68,7 +68,7 @@ def run_not_retried(t):
 
 @script(seconds=5)
 def execution(t):
-    """The time for the whole chain is over: the run is closed whatever its policy says."""
+    """The execution timeout closes the run regardless of its retry policy."""
     t.start(workflow_execution_timeout=seconds(AMPLE), retry_policy=FAST)
     first = next(iter(t.runs))[2]
     t.step()

@@ -1,1 +1,1 @@
-"""The programs, a file a subject: workflows, activities, and the cases that run them."""
+"""The programs, one module per topic: workflows, activities, and the cases that run them."""

@@ -13,14 +13,14 @@ from ..case import case, equal, until
 
 SOON = timedelta(seconds=30)
 BEAT = timedelta(seconds=10)
-# Left to itself the SDK sends a heartbeat only when four fifths of its time-out are over.
+# By default the SDK sends a heartbeat only when four fifths of its timeout are over.
 OFTEN = timedelta(seconds=0.2)
 AGAIN = RetryPolicy(initial_interval=timedelta(milliseconds=200), backoff_coefficient=1)
 
 
 @activity.defn
 async def works_until_told() -> str:
-    """Says in its second attempt why the first one ended."""
+    """Returns in its second attempt why the first one ended."""
     details = activity.info().heartbeat_details
     if details:
         return str(details[0])

@@ -1,4 +1,4 @@
-"""Activities that are finished by somebody else, later."""
+"""Asynchronous completion of activities."""
 
 import asyncio
 from datetime import timedelta
@@ -87,7 +87,7 @@ async def by_id(env):
 
 @case
 async def failed(env):
-    """A failure given from elsewhere."""
+    """A failure reported asynchronously."""
     async with env.worker([Waits], [left_to_others]):
         handle = await env.start(Waits.run, False)
         other = env.client.get_async_activity_handle(task_token=await token())
@@ -104,14 +104,14 @@ async def cancelled(env):
         await other.heartbeat()
         await handle.signal(Waits.cancel)
 
-        async def told():
+        async def is_cancel_requested():
             try:
                 await other.heartbeat()
                 return False
             except AsyncActivityCancelledError:
                 return True
 
-        await until(told, "the request to cancel")
+        await until(is_cancel_requested, "the request to cancel")
         await other.report_cancellation("bye")
         result = await handle.result()
         assert result.startswith("CancelledError"), result

@@ -12,7 +12,7 @@ from ..case import case, equal, raises, until
 
 SOON = timedelta(seconds=30)
 BEAT = timedelta(seconds=10)
-# Left to itself the SDK sends a heartbeat only when four fifths of its time-out are over.
+# By default the SDK sends a heartbeat only when four fifths of its timeout are over.
 OFTEN = timedelta(seconds=0.2)
 
 
@@ -28,7 +28,7 @@ async def works_until_cancelled() -> str:
 
 
 @activity.defn
-async def refuses_to_stop() -> str:
+async def does_not_stop() -> str:
     try:
         while True:
             activity.heartbeat("working")
@@ -66,11 +66,11 @@ class Cancels:
     """Cancels an activity of its own, in one of the three ways."""
 
     def __init__(self) -> None:
-        self.told = False
+        self.signalled = False
 
     @workflow.signal
     def now(self) -> None:
-        self.told = True
+        self.signalled = True
 
     @workflow.run
     async def run(self, activity_name: str, way: str) -> str:
@@ -80,7 +80,7 @@ class Cancels:
             heartbeat_timeout=BEAT,
             cancellation_type=ActivityCancellationType[way],
         )
-        await workflow.wait_condition(lambda: self.told)
+        await workflow.wait_condition(lambda: self.signalled)
         handle.cancel()
         try:
             return await handle
@@ -172,7 +172,7 @@ async def before_the_worker(env):
 
 @case
 async def workflow_cleans_up(env):
-    """A workflow may catch its cancellation and work on."""
+    """A workflow may catch its cancellation and continue."""
     async with env.worker([CleansUp], [cleans_up]):
         handle = await env.start(CleansUp.run)
         await running(env, handle)
@@ -182,14 +182,14 @@ async def workflow_cleans_up(env):
 
 @case
 async def activity_ways(env):
-    """Try, wait, abandon: what the workflow gets, and when."""
-    activities = [works_until_cancelled, refuses_to_stop]
+    """The three cancellation types (try, wait, abandon): the workflow's result, and its timing."""
+    activities = [works_until_cancelled, does_not_stop]
     async with env.worker([Cancels], activities, max_heartbeat_throttle_interval=OFTEN):
         for name, way, expected in (
             ("works_until_cancelled", "TRY_CANCEL", "CancelledError"),
             ("works_until_cancelled", "WAIT_CANCELLATION_COMPLETED", "CancelledError"),
             ("works_until_cancelled", "ABANDON", "CancelledError"),
-            ("refuses_to_stop", "WAIT_CANCELLATION_COMPLETED", "finished all the same"),
+            ("does_not_stop", "WAIT_CANCELLATION_COMPLETED", "finished all the same"),
         ):
             handle = await env.start(Cancels.run, args=[name, way], id=env.id(f"{name}-{way}"))
             await working(handle)
@@ -217,7 +217,7 @@ async def through_the_workflow(env):
 
 @case
 async def shielded(env):
-    """What is shielded goes on."""
+    """A shielded activity keeps running."""
     async with env.worker([Shields]):
         handle = await env.start(Shields.run)
         await running(env, handle)
@@ -227,7 +227,7 @@ async def shielded(env):
 
 @case
 async def terminated(env):
-    """Termination asks nobody; the activity's worker hears of it by its heartbeat."""
+    """Termination is immediate; the activity's worker learns of it from its heartbeat."""
     async with env.worker([Passes], [works_until_cancelled], max_heartbeat_throttle_interval=OFTEN):
         handle = await env.start(Passes.run)
         await working(handle)

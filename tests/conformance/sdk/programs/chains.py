@@ -1,4 +1,4 @@
-"""Workflows that go on in another run, and callers that follow them."""
+"""Workflows that continue in another run, and callers that follow them."""
 
 import asyncio
 from datetime import timedelta

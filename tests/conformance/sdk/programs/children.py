@@ -55,20 +55,20 @@ class CountsDown:
 @workflow.defn
 class Collects:
     def __init__(self) -> None:
-        self.heard: list[str] = []
+        self.received: list[str] = []
 
     @workflow.run
     async def run(self, count: int) -> list[str]:
-        await workflow.wait_condition(lambda: len(self.heard) >= count)
-        return self.heard
+        await workflow.wait_condition(lambda: len(self.received) >= count)
+        return self.received
 
     @workflow.signal
-    def tell(self, text: str) -> None:
-        self.heard.append(text)
+    def put(self, text: str) -> None:
+        self.received.append(text)
 
 
 @workflow.defn
-class WaitsForEver:
+class WaitsForever:
     @workflow.run
     async def run(self) -> None:
         await asyncio.sleep(100_000)
@@ -76,7 +76,7 @@ class WaitsForEver:
 
 @workflow.defn
 class Parent:
-    """Does what it is told to."""
+    """Runs the step that its input names."""
 
     @workflow.run
     async def run(self, what: str) -> Any:
@@ -102,21 +102,21 @@ class Parent:
     async def chained(self) -> Any:
         return await workflow.execute_child_workflow(CountsDown.run, 2)
 
-    async def told(self) -> Any:
+    async def signalled(self) -> Any:
         child = await workflow.start_child_workflow(Collects.run, 3)
         for text in ["a", "b", "c"]:
-            await child.signal(Collects.tell, text)
+            await child.signal(Collects.put, text)
         return await child
 
-    async def tells_another(self) -> Any:
+    async def signals_another(self) -> Any:
         other = workflow.get_external_workflow_handle_for(Collects.run, f"{workflow.info().workflow_id}-other")
-        await other.signal(Collects.tell, "from afar")
-        return "told"
+        await other.signal(Collects.put, "from afar")
+        return "signalled"
 
     async def tells_nobody(self) -> Any:
         nobody = workflow.get_external_workflow_handle("nobody-has-this-id")
         try:
-            await nobody.signal("tell", "x")
+            await nobody.signal("put", "x")
         except ApplicationError as error:
             return error.message
 
@@ -127,7 +127,7 @@ class Parent:
 
     async def cancels_its_child(self) -> Any:
         child = await workflow.start_child_workflow(
-            WaitsForEver.run, cancellation_type=ChildWorkflowCancellationType.WAIT_CANCELLATION_COMPLETED
+            WaitsForever.run, cancellation_type=ChildWorkflowCancellationType.WAIT_CANCELLATION_COMPLETED
         )
         child.cancel()
         try:
@@ -136,7 +136,7 @@ class Parent:
             return type(error.cause).__name__
 
     async def cancels_before_it_starts(self) -> Any:
-        child = asyncio.create_task(workflow.execute_child_workflow(WaitsForEver.run))
+        child = asyncio.create_task(workflow.execute_child_workflow(WaitsForever.run))
         child.cancel()
         try:
             await child
@@ -145,7 +145,7 @@ class Parent:
 
     async def taken(self) -> Any:
         try:
-            await workflow.start_child_workflow(WaitsForEver.run, id=f"{workflow.info().workflow_id}-other")
+            await workflow.start_child_workflow(WaitsForever.run, id=f"{workflow.info().workflow_id}-other")
         except WorkflowAlreadyStartedError as error:
             return error.workflow_type
 
@@ -153,12 +153,12 @@ class Parent:
         me = workflow.info().workflow_id
         for policy in [ParentClosePolicy.TERMINATE, ParentClosePolicy.REQUEST_CANCEL, ParentClosePolicy.ABANDON]:
             await workflow.start_child_workflow(
-                WaitsForEver.run, id=f"{me}-{policy.name.lower()}", parent_close_policy=policy
+                WaitsForever.run, id=f"{me}-{policy.name.lower()}", parent_close_policy=policy
             )
         return "gone"
 
 
-WORKFLOWS = [Parent, Doubles, Breaks, SucceedsAtLast, CountsDown, Collects, WaitsForEver]
+WORKFLOWS = [Parent, Doubles, Breaks, SucceedsAtLast, CountsDown, Collects, WaitsForever]
 
 
 async def asked(env, what, expected):
@@ -186,7 +186,7 @@ async def broken(env):
 
 @case
 async def retried(env):
-    """A child is retried by its own policy; its parent hears of the last attempt."""
+    """A child is retried by its own policy; its parent sees only the last attempt."""
     await asked(env, "retried", 3)
 
 
@@ -197,23 +197,23 @@ async def chained(env):
 
 
 @case
-async def told(env):
+async def signalled(env):
     """Signals reach a child in their order."""
-    await asked(env, "told", ["a", "b", "c"])
+    await asked(env, "signalled", ["a", "b", "c"])
 
 
 @case
-async def tells_another(env):
+async def signals_another(env):
     """A signal to a workflow that is not a child."""
     async with env.worker(WORKFLOWS):
         other = await env.start(Collects.run, 1, id=env.id("other"))
-        equal(await (await env.start(Parent.run, "tells_another")).result(), "told")
+        equal(await (await env.start(Parent.run, "signals_another")).result(), "signalled")
         equal(await other.result(), ["from afar"])
 
 
 @case
 async def tells_nobody(env):
-    """A signal to nobody fails, and the workflow may go on."""
+    """A signal to an unknown workflow fails, and the sender can continue."""
     async with env.worker(WORKFLOWS):
         message = await (await env.start(Parent.run, "tells_nobody")).result()
         equal("not found" in message, True)
@@ -223,7 +223,7 @@ async def tells_nobody(env):
 async def cancels_another(env):
     """A cancel request to another workflow."""
     async with env.worker(WORKFLOWS):
-        other = await env.start(WaitsForEver.run, id=env.id("other"))
+        other = await env.start(WaitsForever.run, id=env.id("other"))
         equal(await (await env.start(Parent.run, "cancels_another")).result(), "asked")
         error = await raises(WorkflowFailureError, other.result())
         equal(type(error.cause), CancelledError)
@@ -245,8 +245,8 @@ async def cancels_before_it_starts(env):
 async def taken(env):
     """The id of a running workflow is not given to a child."""
     async with env.worker(WORKFLOWS):
-        other = await env.start(WaitsForEver.run, id=env.id("other"))
-        equal(await (await env.start(Parent.run, "taken")).result(), "WaitsForEver")
+        other = await env.start(WaitsForever.run, id=env.id("other"))
+        equal(await (await env.start(Parent.run, "taken")).result(), "WaitsForever")
         await other.terminate()
 
 

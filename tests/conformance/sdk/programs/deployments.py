@@ -1,4 +1,4 @@
-"""Versions of workers: pinned workflows, those that move on, ramps, overrides, activities, children."""
+"""Worker versioning: pinned and auto-upgrading workflows, ramps, overrides, activities, children."""
 
 from datetime import timedelta
 
@@ -23,20 +23,20 @@ SOON = timedelta(seconds=20)
 
 @workflow.defn(name="Pinned", versioning_behavior=VersioningBehavior.PINNED)
 class PinnedOne:
-    """Tells on which version each of its steps ran."""
+    """Returns the version on which each of its steps ran."""
 
     def __init__(self) -> None:
         self.steps = 0
 
     @workflow.run
     async def run(self, steps: int) -> list[str]:
-        told = []
+        versions = []
         for step in range(steps):
             await workflow.wait_condition(lambda step=step: self.steps > step)
-            told.append(
+            versions.append(
                 await workflow.execute_activity("where", start_to_close_timeout=SOON, result_type=str)
             )
-        return told
+        return versions
 
     @workflow.signal
     def step(self) -> None:
@@ -51,13 +51,13 @@ class PinnedOne:
 class MovingOne(PinnedOne):
     @workflow.run
     async def run(self, steps: int) -> list[str]:
-        told = []
+        versions = []
         for step in range(steps):
             await workflow.wait_condition(lambda step=step: self.steps > step)
-            told.append(
+            versions.append(
                 await workflow.execute_activity("where", start_to_close_timeout=SOON, result_type=str)
             )
-        return told
+        return versions
 
 
 @workflow.defn(name="Parent", versioning_behavior=VersioningBehavior.PINNED)
@@ -70,7 +70,7 @@ class Parent:
 
 
 def where(build_id):
-    """An activity that tells of which version its worker is."""
+    """An activity that returns its worker's version."""
 
     @activity.defn(name="where")
     async def where() -> str:
@@ -138,8 +138,8 @@ async def set_ramp(env, build_id, percentage):
     await env.client.workflow_service.set_worker_deployment_ramping_version(request)
 
 
-async def told(env, name):
-    """Where a new pinned workflow of one step ran."""
+async def versions_of(env, name):
+    """The version on which a new pinned one-step workflow ran."""
     handle = await env.start("Pinned", 1, id=env.id(name))
     await handle.signal("step")
     return await handle.result()
@@ -157,7 +157,7 @@ async def stepped(handle, times):
 
 @case
 async def pinned_and_moving(env):
-    """A pinned workflow ends where it began; the other one goes with the current version."""
+    """A pinned workflow stays on its version; an auto-upgrading one follows the current version."""
     async with worker(env, "1"), worker(env, "2"):
         await appeared(env, "1", "2")
         await set_current(env, "1")
@@ -181,12 +181,12 @@ async def pinned_and_moving(env):
             await handle.signal("step")
         equal(await pinned.result(), ["1", "1"])
         equal(await moving.result(), ["1", "2"])
-        equal(await told(env, "new"), ["2"])
+        equal(await versions_of(env, "new"), ["2"])
 
 
 @case
 async def overridden(env):
-    """Whoever starts a workflow may say on which version it is to run."""
+    """A start may override the version."""
     async with worker(env, "1"), worker(env, "2"):
         await appeared(env, "1", "2")
         await set_current(env, "2")
@@ -207,14 +207,14 @@ async def overridden(env):
 
 @case
 async def ramped(env):
-    """A ramp of a hundred per cent takes every new workflow, one of nought none."""
+    """A ramp of 100 % gets every new workflow, one of 0 % none."""
     async with worker(env, "1"), worker(env, "2"):
         await appeared(env, "1", "2")
         await set_current(env, "1")
         await set_ramp(env, "2", 100)
-        equal(await told(env, "all"), ["2"])
+        equal(await versions_of(env, "all"), ["2"])
         await set_ramp(env, "2", 0)
-        equal(await told(env, "none"), ["1"])
+        equal(await versions_of(env, "none"), ["1"])
 
 
 @case

@@ -1,4 +1,4 @@
-"""What must be the same at every replay: chance, time, versions."""
+"""Determinism under replay: randomness, time, patches."""
 
 import asyncio
 from datetime import timedelta
@@ -112,8 +112,8 @@ async def after_first_step(env, handle):
 
 
 @case
-async def chance(env):
-    """Random numbers, ids and clocks are what they were, whoever asks."""
+async def randomness(env):
+    """Random numbers, ids and clocks are the same in every replay."""
     async with env.worker([Chance], [echo]):
         handle = await env.start(Chance.run)
         drawn = await handle.result()
@@ -123,7 +123,7 @@ async def chance(env):
 
 @case
 async def patches(env):
-    """Workflows begun by old code go on under new code, and those begun by new code too."""
+    """Workflows begun by old code continue under new code, and those begun by new code too."""
     async with env.worker([Old], [echo]):
         old = await env.start("Versioned", id=env.id("old"))
         await after_first_step(env, old)
@@ -145,7 +145,7 @@ async def patches(env):
 
 @case
 async def wrong_code(env):
-    """Code that does not fit the history: the task fails, the workflow waits, right code goes on."""
+    """Nondeterministic code fails the task; the workflow waits, and continues with the right code."""
     async with env.worker([Old], [echo]):
         handle = await env.start("Versioned")
         await after_first_step(env, handle)
@@ -166,7 +166,7 @@ async def wrong_code(env):
 
 @case
 async def replayer(env):
-    """The SDK's replayer accepts the history with the right code, and refuses it with the wrong."""
+    """The SDK's replayer accepts the history with the right code, and rejects it with the wrong."""
     async with env.worker([Old], [echo]):
         handle = await env.start("Versioned")
         await handle.signal("release")

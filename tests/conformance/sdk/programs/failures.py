@@ -10,8 +10,8 @@ from temporalio.exceptions import ApplicationError, ApplicationErrorCategory
 from ..case import case, equal, raises, until
 
 SOON = timedelta(seconds=20)
-# Emptiness is the mistake in the code of `Stumbles`.
-mended: list[bool] = []
+# The bug in `Stumbles`: it fails while this is empty.
+fixed: list[bool] = []
 
 
 class Custom(Exception):
@@ -47,13 +47,13 @@ class FailsByType(Fails):
 
 @workflow.defn(sandboxed=False)
 class Stumbles:
-    """Its task fails until the mistake is mended."""
+    """Its task fails until the bug is fixed."""
 
     @workflow.run
     async def run(self) -> str:
-        if not mended:
+        if not fixed:
             raise Custom("a mistake in the code")
-        return "mended"
+        return "fixed"
 
 
 @activity.defn
@@ -90,7 +90,7 @@ async def failure_types(env):
 
 @case
 async def task_failure(env):
-    """Any other exception fails only the task, which is tried again until the code is mended."""
+    """Any other exception fails only the task, which is tried again until the code is fixed."""
     async with env.worker([Stumbles]):
         handle = await env.start(Stumbles.run, task_timeout=timedelta(seconds=1))
 
@@ -99,8 +99,8 @@ async def task_failure(env):
             return pending.attempt > 1
 
         await until(is_retried, "the task to be tried again")
-        mended.append(True)
-        equal(await handle.result(), "mended")
+        fixed.append(True)
+        equal(await handle.result(), "fixed")
 
 
 @case
@@ -127,7 +127,7 @@ async def large_results(env):
 
 @case(worker=False)
 async def no_worker(env):
-    """A result that nobody will give: the caller's own time-out ends the waiting."""
+    """A result that never comes: the caller's own timeout ends the wait."""
     handle = await env.start("Anything")
     await raises(asyncio.TimeoutError, asyncio.wait_for(handle.result(), 1))
     await handle.terminate()

@@ -132,7 +132,7 @@ async def backed_off(env):
 
 @case
 async def longer_than_a_task(env):
-    """A local activity longer than the task time-out keeps its task alive by heartbeats."""
+    """A local activity longer than the task timeout keeps its task alive by heartbeats."""
     async with env.worker([Long], [takes]):
         handle = await env.start(Long.run, 5, task_timeout=timedelta(seconds=2))
         await asyncio.sleep(1)

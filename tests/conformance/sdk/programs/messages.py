@@ -170,7 +170,7 @@ async def to_the_departed(env):
 
 @case
 async def stack_trace(env):
-    """What the CLI and the UI ask of every workflow."""
+    """The built-in queries of the CLI and the UI."""
     async with env.worker([Mailbox], [record]):
         handle = await env.start(Mailbox.run)
         trace = await handle.query("__stack_trace")

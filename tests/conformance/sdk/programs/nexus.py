@@ -20,7 +20,7 @@ from ..case import case, equal, raises
 @nexusrpc.service
 class Desk:
     echo: nexusrpc.Operation[str, str]
-    refuse: nexusrpc.Operation[str, str]
+    reject: nexusrpc.Operation[str, str]
     stumble: nexusrpc.Operation[str, str]
     double: nexusrpc.Operation[int, int]
     breaks: nexusrpc.Operation[int, int]
@@ -60,7 +60,7 @@ class DeskHandler:
         return text
 
     @nexusrpc.handler.sync_operation
-    async def refuse(self, _: nexusrpc.handler.StartOperationContext, text: str) -> str:
+    async def reject(self, _: nexusrpc.handler.StartOperationContext, text: str) -> str:
         if text == "handler":
             raise nexusrpc.HandlerError("not you", type=nexusrpc.HandlerErrorType.UNAUTHORIZED)
         raise nexusrpc.OperationError("no", state=nexusrpc.OperationErrorState.FAILED)
@@ -87,7 +87,7 @@ class DeskHandler:
 
 @workflow.defn
 class Caller:
-    """Does what it is told to."""
+    """Runs the step that its input names."""
 
     @workflow.run
     async def run(self, endpoint: str, what: str) -> Any:
@@ -108,11 +108,11 @@ class Caller:
     async def stumbled(self) -> Any:
         return await self.desk.execute_operation(Desk.stumble, "try")
 
-    async def refused(self) -> Any:
-        return await self.desk.execute_operation(Desk.refuse, "operation")
+    async def rejected(self) -> Any:
+        return await self.desk.execute_operation(Desk.reject, "operation")
 
     async def not_for_us(self) -> Any:
-        return await self.desk.execute_operation(Desk.refuse, "handler")
+        return await self.desk.execute_operation(Desk.reject, "handler")
 
     async def broken(self) -> Any:
         return await self.desk.execute_operation(Desk.breaks, 7)
@@ -183,7 +183,7 @@ async def failures(env):
     async with worker(env):
         name = await endpoint(env)
         for what, kind in (
-            ("refused", ApplicationError),
+            ("rejected", ApplicationError),
             ("not_for_us", nexusrpc.HandlerError),
             ("broken", ApplicationError),
             ("too_slow", TimeoutError),

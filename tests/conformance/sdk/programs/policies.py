@@ -1,4 +1,4 @@
-"""Starting: ids, delays, and what is said about a workflow."""
+"""Starting: id policies, delays, and workflow metadata."""
 
 import asyncio
 from datetime import timedelta
@@ -29,7 +29,7 @@ class Waits:
 
 @workflow.defn
 class Looks:
-    """Tells what a workflow can know about itself."""
+    """Returns the workflow's information about itself."""
 
     @workflow.run
     async def run(self) -> dict:
@@ -67,7 +67,7 @@ async def already_started(env):
 
 @case
 async def conflict_policies(env):
-    """Use what runs, or replace it."""
+    """The conflict policies: use the running workflow, or terminate it."""
     async with env.worker([Waits]):
         first = await env.start(Waits.run, "one")
         use = WorkflowIDConflictPolicy.USE_EXISTING
@@ -115,7 +115,7 @@ async def start_delay(env):
 
 @case
 async def information(env):
-    """What was said at the start is known inside, and described outside."""
+    """The options of the start are visible to the workflow and in its description."""
     async with env.worker([Looks]):
         handle = await env.start(
             Looks.run,
@@ -156,7 +156,7 @@ async def information(env):
 
 @case(worker=False)
 async def errors(env):
-    """What a client sees of a missing workflow and a missing namespace."""
+    """The errors for an unknown workflow and an unknown namespace."""
     handle = env.client.get_workflow_handle(env.id("nobody"))
     for call in (handle.describe, handle.cancel, handle.terminate, handle.result):
         equal((await raises(RPCError, call())).status, RPCStatusCode.NOT_FOUND)

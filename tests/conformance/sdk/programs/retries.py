@@ -170,7 +170,7 @@ async def delay_of_its_own(env):
 
 @case
 async def timeouts(env):
-    """The four kinds of time-out reach the workflow as such."""
+    """The four kinds of timeout reach the workflow as such."""
     async with env.worker([Timeouts], [sleeps]):
         names = await env.execute(Timeouts.run)
         expected = [TimeoutType.START_TO_CLOSE, TimeoutType.SCHEDULE_TO_CLOSE, TimeoutType.HEARTBEAT]
@@ -179,7 +179,7 @@ async def timeouts(env):
 
 @case
 async def heartbeat_details(env):
-    """The attempt after a heartbeat time-out knows how far the one before came."""
+    """The attempt after a heartbeat timeout knows how far the one before came."""
     async with env.worker([RetriedTimeout], [beats_and_stops]):
         equal(await env.execute(RetriedTimeout.run), ["half", 50])
 

@@ -89,7 +89,7 @@ async def acts_by_the_calendar(env):
 
 @case
 async def triggered_paused_and_updated(env):
-    """A pause keeps the calendar back, not the user; an update is made on what was described."""
+    """A pause stops scheduled actions, not manual ones; an update starts from the described schedule."""
     async with env.worker([Count]):
         schedule = Schedule(
             action=starts(env, Count.run, 1),
@@ -147,7 +147,7 @@ async def the_past_is_filled_in(env):
 
 @case
 async def one_at_a_time(env):
-    """What overlaps waits until the workflow that runs has ended."""
+    """An overlapping action is buffered until the running workflow has closed."""
     async with env.worker([Waits]):
         schedule = Schedule(action=starts(env, Waits.run), spec=ScheduleSpec())
         handle = await env.client.create_schedule(env.id(), schedule)
@@ -186,7 +186,7 @@ async def pauses_on_failure(env):
 
 @case(worker=False)
 async def listed(env):
-    """With what lists show of a schedule."""
+    """The list shows the schedule's summary."""
     schedule = Schedule(
         action=starts(env, Count.run, 1),
         spec=ScheduleSpec(intervals=[ScheduleIntervalSpec(every=timedelta(days=30))]),

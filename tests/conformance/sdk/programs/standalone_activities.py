@@ -1,4 +1,4 @@
-"""Activities that clients start on their own, without a workflow."""
+"""Standalone activities: started by clients, without a workflow."""
 
 import asyncio
 from datetime import timedelta
@@ -38,7 +38,7 @@ async def fails_twice() -> int:
 
 
 @activity.defn
-async def fails_for_good() -> None:
+async def fails_permanently() -> None:
     raise ApplicationError("as you wish", type="Wish", non_retryable=True)
 
 
@@ -85,7 +85,7 @@ async def executed(env):
 
 @case
 async def found_again(env):
-    """The result is there for whoever knows the id, also long after the end."""
+    """The result is available by id, also long after the close."""
     async with env.worker(activities=[shout]):
         handle = await begin(env, shout, "hello", summary="a summary", priority=Priority(priority_key=2))
         equal(await handle.result(), "HELLO")
@@ -109,15 +109,15 @@ async def retried(env):
 @case
 async def failed(env):
     """The caller gets the failure of the last attempt."""
-    async with env.worker(activities=[fails_for_good]):
-        error = await raises(ActivityFailureError, (await begin(env, fails_for_good)).result())
+    async with env.worker(activities=[fails_permanently]):
+        error = await raises(ActivityFailureError, (await begin(env, fails_permanently)).result())
         equal(type(error.cause), ApplicationError)
         equal((error.cause.message, error.cause.type), ("as you wish", "Wish"))
 
 
 @case
 async def cancelled(env):
-    """The worker hears of it by its heartbeats."""
+    """The worker learns of the cancellation from its heartbeats."""
     async with env.worker(activities=[until_cancelled], max_heartbeat_throttle_interval=timedelta(seconds=0.1)):
         handle = await begin(env, until_cancelled, heartbeat_timeout=timedelta(seconds=10))
 
@@ -135,7 +135,7 @@ async def cancelled(env):
 
 @case
 async def terminated(env):
-    """Nobody has to take it for that."""
+    """This needs no worker."""
     handle = await begin(env, shout, "hello")
     await handle.terminate(reason="enough")
     error = await raises(ActivityFailureError, handle.result())
@@ -145,7 +145,7 @@ async def terminated(env):
 
 @case
 async def timed_out(env):
-    """By the time for one attempt, and by the time until a worker takes it."""
+    """The start-to-close and the schedule-to-start timeouts."""
     async with env.worker(activities=[too_slow]):
         once = RetryPolicy(maximum_attempts=1)
         second = timedelta(seconds=1)
@@ -159,7 +159,7 @@ async def timed_out(env):
 
 @case
 async def same_id(env):
-    """What the policies say to a second start."""
+    """The id policies for a second start."""
     first = await begin(env, shout, "hello")
     await raises(ActivityAlreadyStartedError, begin(env, shout, "hello"))
     used = await begin(env, shout, "hello", id_conflict_policy=ActivityIDConflictPolicy.USE_EXISTING)
@@ -176,7 +176,7 @@ async def same_id(env):
 
 @case
 async def listed(env):
-    """Lists and counts of one's own."""
+    """Lists and counts of this case's activities."""
     handles = [await begin(env, shout, "hello", id=env.id(str(number))) for number in range(3)]
     query = f"TaskQueue = '{env.queue}'"
 
@@ -192,7 +192,7 @@ async def listed(env):
 
 @case
 async def paused(env):
-    """It is handed out once it goes on."""
+    """A paused activity is dispatched once it is unpaused."""
     handle = await begin(env, shout, "hello")
     await handle.pause(reason="not now")
     equal((await handle.describe()).status, ActivityExecutionStatus.PAUSED)

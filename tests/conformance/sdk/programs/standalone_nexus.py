@@ -1,4 +1,4 @@
-"""Nexus operations that clients start on their own, without a workflow."""
+"""Standalone Nexus operations: started by clients, without a workflow."""
 
 import asyncio
 from datetime import timedelta
@@ -63,8 +63,8 @@ async def failures(env):
     async with worker(env):
         client = await desk(env)
         for operation, value, kind in (
-            (Desk.refuse, "operation", ApplicationError),
-            (Desk.refuse, "handler", nexusrpc.HandlerError),
+            (Desk.reject, "operation", ApplicationError),
+            (Desk.reject, "handler", nexusrpc.HandlerError),
             (Desk.breaks, 7, ApplicationError),
         ):
             handle = await client.start_operation(operation, value, id=env.id(f"{operation.name}-{value}"))
@@ -75,7 +75,7 @@ async def failures(env):
 
 @case
 async def too_slow(env):
-    """Nobody is there to start it, and what was started takes too long."""
+    """One operation has no handler to start it, and a started one takes too long."""
     client = await desk(env)
     handle = await client.start_operation(
         Desk.echo, "x", id=env.id("unheard"), schedule_to_start_timeout=timedelta(seconds=1)
@@ -108,7 +108,7 @@ async def cancelled(env):
 
 @case
 async def terminated(env):
-    """Ended at once; the handler's workflow goes on."""
+    """Terminated at once; the handler's workflow keeps running."""
     async with worker(env):
         handle = await (await desk(env)).start_operation(Desk.endless, 1, id=env.id())
         await handle.terminate(reason="enough")
@@ -122,7 +122,7 @@ async def terminated(env):
 
 @case
 async def same_id(env):
-    """What runs is in the way or used instead; what ran may be followed or not."""
+    """The id conflict and reuse policies."""
     async with worker(env):
         client = await desk(env)
         first = await client.start_operation(Desk.endless, 1, id=env.id())

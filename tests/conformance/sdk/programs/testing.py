@@ -11,7 +11,7 @@ from temporalio.worker import Worker
 
 from ..case import case, equal
 
-# Not there if the suite was given a server that runs already.
+# Unset if the server under test was already running.
 BINARY = os.environ.get("EVERLOG")
 MONTH = timedelta(days=30)
 SOON = timedelta(seconds=20)
@@ -39,7 +39,7 @@ def worker(environment, env):
 
 
 async def time_skipping(env):
-    """A year of subscriptions passes at once, and time stands still while nobody waits for a result."""
+    """A year of subscriptions passes at once, and time stands still while no client waits for a result."""
     environment = await WorkflowEnvironment.start_time_skipping(test_server_existing_path=BINARY)
     async with environment, worker(environment, env):
         begun = await environment.get_current_time()
@@ -54,7 +54,7 @@ async def time_skipping(env):
 
 
 async def time_of_each_workflow(env):
-    """Workflows that skip time by themselves, on a server whose own time goes on as ever."""
+    """Per-workflow time skipping, on a server whose own clock runs normally."""
     key = "frontend.WorkflowTimeSkippingEnabled=true"
     environment = await WorkflowEnvironment.start_time_skipping_v2(
         dev_server_existing_path=BINARY, dev_server_extra_args=["--dynamic-config-value", key]

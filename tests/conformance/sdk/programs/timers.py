@@ -46,7 +46,7 @@ class CancelledTimer:
 
 
 @workflow.defn
-class Patience:
+class AwaitsCondition:
     def __init__(self) -> None:
         self.ready = False
 
@@ -97,15 +97,15 @@ async def cancelled(env):
 @case
 async def condition_with_timeout(env):
     """A condition that comes too late, and one that comes in time."""
-    async with env.worker([Patience]):
-        handle = await env.start(Patience.run)
+    async with env.worker([AwaitsCondition]):
+        handle = await env.start(AwaitsCondition.run)
 
         async def gave_up():
             events = (await handle.fetch_history()).events
             return sum(e.HasField("timer_started_event_attributes") for e in events) == 2
 
         await until(gave_up, "the second try")
-        await handle.signal(Patience.go)
+        await handle.signal(AwaitsCondition.go)
         equal(await handle.result(), "at the second try")
 
 

@@ -121,8 +121,8 @@ async def at_once(env):
 
 
 @case
-async def more_than_may_be_under_way(env):
-    """Thirty at the same time: the client tries again what the server refuses."""
+async def more_than_may_be_in_flight(env):
+    """Thirty at the same time: the client tries again what the server rejects."""
     async with env.worker([Cart], [price]):
         handle = await env.start(Cart.run)
         counts = await asyncio.gather(*(handle.execute_update(Cart.add, str(n)) for n in range(30)))
@@ -132,7 +132,7 @@ async def more_than_may_be_under_way(env):
 
 @case
 async def rejected(env):
-    """A validator refuses, and nothing of it is in the history."""
+    """A validator rejects, and nothing of it is in the history."""
     async with env.worker([Cart], [price]):
         handle = await env.start(Cart.run)
         await handle.execute_update(Cart.add, "first")
@@ -171,7 +171,7 @@ async def handlers_with_activities(env):
 
 @case
 async def stages(env):
-    """A caller goes on when the update is accepted, and asks for the outcome later, by whatever handle."""
+    """A caller continues when the update is accepted, and asks for the outcome later, by whatever handle."""
     async with env.worker([Cart], [price]):
         handle = await env.start(Cart.run)
         update = await handle.start_update(
@@ -193,7 +193,7 @@ async def stages(env):
 
 @case
 async def unknown(env):
-    """Updates and workflows that are not there."""
+    """Updates and workflows that do not exist."""
     async with env.worker([Cart], [price]):
         handle = await env.start(Cart.run)
         error = await raises(RPCError, handle.get_update_handle("nobody's").result())
@@ -217,7 +217,7 @@ async def before_the_worker(env):
 
 @case
 async def between_two_workers(env):
-    """The worker that knows the workflow goes, and another one answers."""
+    """The worker that has the workflow cached stops, and another one answers."""
     async with env.worker([Cart], [price]):
         handle = await env.start(Cart.run)
         equal(await handle.execute_update(Cart.add, "one"), 1)
@@ -251,7 +251,7 @@ async def left_behind(env):
 
 @case
 async def while_it_continues_as_new(env):
-    """Updates that meet the change of runs are done by the one or the other, each once."""
+    """Updates that race with continue-as-new are handled exactly once, by either run."""
     async with env.worker([Cart], [price]):
         handle = await env.start(Cart.run)
         await asyncio.sleep(RUN_AT_LEAST.total_seconds())
@@ -318,7 +318,7 @@ async def update_with_start_at_once(env):
 
 @case
 async def update_with_start_that_may_not(env):
-    """A workflow that runs is in the way."""
+    """A running workflow is a conflict."""
     async with env.worker([Cart], [price]):
         handle = await env.start(Cart.run)
         start = with_start(env, WorkflowIDConflictPolicy.FAIL)

@@ -1,4 +1,4 @@
-"""Listing, counting and describing what ran."""
+"""Listing, counting and describing workflows."""
 
 from temporalio import workflow
 from temporalio.client import WorkflowExecutionStatus

@@ -1,4 +1,4 @@
-"""Workers that tell the server how they are."""
+"""Worker heartbeats."""
 
 from datetime import timedelta
 

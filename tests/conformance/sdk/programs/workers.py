@@ -1,4 +1,4 @@
-"""Workers that come and go."""
+"""Workers that start and stop."""
 
 import asyncio
 from datetime import timedelta
@@ -94,7 +94,7 @@ async def two_at_a_time(env):
 
 @case
 async def activity_of_a_dead_worker(env):
-    """A worker that goes leaves its activity to be tried again by the next."""
+    """A worker that stops leaves its activity to be tried again by the next."""
     async with env.worker([Interrupted], [interrupted]):
         handle = await env.start(Interrupted.run)
 
@@ -146,7 +146,7 @@ async def limited_activities(env):
 
 @case(worker=False)
 async def unknown_namespace(env):
-    """A worker for a namespace that does not exist says so instead of polling for ever."""
+    """A worker for a namespace that does not exist says so instead of polling forever."""
     env.namespace = "no-such-namespace"
     env.worker_client = await env.client_of(0)
     error = await raises(Exception, env.worker([Steps], [step]).run())

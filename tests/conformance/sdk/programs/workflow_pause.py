@@ -20,7 +20,7 @@ SOON = timedelta(seconds=30)
 PAUSED = WorkflowExecutionStatus.WORKFLOW_EXECUTION_STATUS_PAUSED
 STARTED = PendingActivityState.PENDING_ACTIVITY_STATE_STARTED
 EVENTS_OF_TWO_STEPS = 16
-# Longer than anything that goes on takes.
+# Longer than any step of a running workflow takes.
 A_WHILE_SECONDS = 1
 
 
@@ -31,7 +31,7 @@ async def count(number: int) -> int:
 
 @workflow.defn
 class Counts:
-    """Counts until it is told to stop, by activities or by timers."""
+    """Counts until it is signalled to stop, by activities or by timers."""
 
     def __init__(self) -> None:
         self.counted = 0
@@ -67,7 +67,7 @@ async def unpause(env, handle):
 
 
 async def has_counted(env, handle):
-    """Asks no query: the SDK drops a task that arrives together with one while it evicts the run."""
+    """Sends no query: the SDK drops a task that arrives together with one while it evicts the run."""
 
     async def some():
         return await history_length(env, handle) > EVENTS_OF_TWO_STEPS
@@ -76,7 +76,7 @@ async def has_counted(env, handle):
 
 
 async def has_come_to_rest(env, handle):
-    """What was on its way when the pause came has ended: a task, an activity, a timer."""
+    """Waits for the work that was in flight at the pause to finish: a task, an activity, a timer."""
 
     async def rests():
         state = await described(env, handle)
@@ -89,14 +89,14 @@ async def has_come_to_rest(env, handle):
 
 
 async def described(env, handle):
-    """As the server says it: this SDK does not know the status yet."""
+    """The raw status: this SDK does not know it yet."""
     execution = WorkflowExecution(workflow_id=handle.id)
     request = DescribeWorkflowExecutionRequest(namespace="default", execution=execution)
     return await env.client.workflow_service.describe_workflow_execution(request)
 
 
 async def queried(env, handle):
-    """The same of a query that is refused."""
+    """The same of a query that is rejected."""
     execution, query = WorkflowExecution(workflow_id=handle.id), WorkflowQuery(query_type="so_far")
     request = QueryWorkflowRequest(namespace="default", execution=execution, query=query)
     return await env.client.workflow_service.query_workflow(request)
@@ -126,7 +126,7 @@ async def holds_still(env, by_activities):
 
 @case
 async def paused_among_activities(env):
-    """It stands still, hears what was sent to it afterwards, and ends."""
+    """A paused workflow makes no progress; after the unpause it receives the signals sent meanwhile, and completes."""
     await holds_still(env, True)
 
 

@@ -11,7 +11,7 @@ async function main() {
     workflowsPath: require.resolve('./workflows'),
     workflowInterceptorModules: [require.resolve('./workflows/interceptors')],
     logger: new DefaultLogger('ERROR'),
-    // The packages are installed outside the checkout, where Node.js is told to look for them.
+    // The packages are installed outside the checkout, and found through NODE_PATH.
     webpackConfigHook: (config) => {
       config.resolve.modules.push(process.env.NODE_PATH);
       config.resolveLoader = { modules: [process.env.NODE_PATH] };

@@ -1,11 +1,11 @@
 'use strict';
 
-// What a TypeScript SDK program is written with. The programs are plain JavaScript: the wire is the same, and
-// nothing has to be compiled.
+// The API for TypeScript SDK programs. The programs are plain JavaScript: the wire is the same, and nothing has to be
+// compiled.
 //
-// Each case runs with the SDK's cache of workflows and its sticky queue, and, where it has a worker, once more
-// without either, when every workflow task replays the whole history. Whatever a case ran is replayed at its end from
-// the history that the server gives out.
+// Each case runs with the SDK's cache of workflows and its sticky queue, and, where it has a worker, once more without
+// either, when every workflow task replays the whole history. Every run that a case started is replayed at its end,
+// from the server's history.
 
 const assert = require('node:assert/strict');
 
@@ -39,13 +39,13 @@ class Nodes {
   }
 }
 
-/** The surroundings of one case. */
+/** The environment of one case. */
 class Env {
-  constructor(subject, definition, nodes, nonce, bundle) {
+  constructor(topic, definition, nodes, nonce, bundle) {
     this.cached = definition.cached;
     this.nodes = nodes;
     this.bundle = bundle;
-    this.prefix = `ts-${subject}.${definition.name.replaceAll(' ', '-')}-${nonce}`;
+    this.prefix = `ts-${topic}.${definition.name.replaceAll(' ', '-')}-${nonce}`;
     this.queue = `queue-${this.prefix}`;
     this.client = this.clientOf(0);
     this.handles = [];
@@ -94,21 +94,9 @@ class Env {
     return await (await this.start(workflow, args, options)).result();
   }
 
-  /** Replays every run that the case started, with its successors, on the code that ran it. */
-  async replayEverything() {
-    const histories = [];
-    for (const handle of this.handles) {
-      histories.push(...(await this.histories(handle)));
-    }
-    if (histories.length === 0) {
-      return;
-    }
-    const options = { workflowBundle: this.bundle, workflowThreadPoolSize: 1 };
-    for await (const { workflowId, error } of Worker.runReplayHistories(options, histories)) {
-      if (error) {
-        throw new Error(`the history of ${workflowId} does not replay: ${error.message}`);
-      }
-    }
+  /** The histories of every run that the case started, with their successors. */
+  async allHistories() {
+    return (await Promise.all(this.handles.map((handle) => this.histories(handle)))).flat();
   }
 
   async histories({ workflowId, firstExecutionRunId, signaledRunId }) {
@@ -121,6 +109,20 @@ class Env {
     }
     return found;
   }
+}
+
+/** Replays histories on the code that ran them, and returns the error of each workflow that does not replay. */
+async function replay(bundle, histories) {
+  const errors = new Map();
+  if (histories.length > 0) {
+    const options = { workflowBundle: bundle, workflowThreadPoolSize: 1 };
+    for await (const { workflowId, error } of Worker.runReplayHistories(options, histories)) {
+      if (error) {
+        errors.set(workflowId, `the history of ${workflowId} does not replay: ${error.message}`);
+      }
+    }
+  }
+  return errors;
 }
 
 function successor(event) {
@@ -144,7 +146,7 @@ async function raises(kind, promise) {
   throw new Error(`${JSON.stringify(value)} instead of ${kind.name}`);
 }
 
-/** Waits until an asynchronous condition holds, and returns what it came to. */
+/** Waits until an asynchronous condition holds, and returns its value. */
 async function until(what, condition) {
   const deadline = Date.now() + WAIT_SECONDS * 1000;
   for (;;) {
@@ -153,7 +155,7 @@ async function until(what, condition) {
       return value;
     }
     if (Date.now() > deadline) {
-      throw new Error(`waited in vain for ${what}`);
+      throw new Error(`timed out waiting for ${what}`);
     }
     await pause(50);
   }
@@ -161,4 +163,4 @@ async function until(what, condition) {
 
 const pause = (milliseconds) => new Promise((resolve) => setTimeout(resolve, milliseconds));
 
-module.exports = { CASES, Env, Nodes, assert, equal, pause, raises, test, until };
+module.exports = { CASES, Env, Nodes, assert, equal, pause, raises, replay, test, until };

@@ -1,7 +1,7 @@
 'use strict';
 
-// Runs the cases of one subject: `node main.js SUBJECT ADDRESSES NONCE BUNDLE CASE..`, or names the cases of all
-// subjects: `node main.js --list`. One line of JSON is written for each case; the parent kills this process when its
+// Runs the cases of one topic: `node main.js TOPIC ADDRESSES NONCE BUNDLE CASE..`, or names the cases of all
+// topics: `node main.js --list`. One line of JSON is written for each case; the parent kills this process when its
 // time is over.
 
 const fs = require('node:fs');
@@ -12,69 +12,79 @@ const FRAMES_MAX = 8;
 const CASE_SECONDS_MAX = 120;
 const PREFIX = 'typescript/';
 
-function subjects() {
+function topics() {
   const files = fs.readdirSync(path.join(__dirname, 'programs')).sort();
   return files.filter((file) => file.endsWith('.js')).map((file) => path.basename(file, '.js'));
 }
 
-/** The cases that a subject's file registers. */
-function casesOf(subject) {
+/** The cases that a topic's file registers. */
+function casesOf(topic) {
   const { CASES } = require('./harness');
   CASES.length = 0;
-  require(`./programs/${subject}`);
-  return CASES.map((definition) => ({ ...definition, title: `${PREFIX}${subject}.${definition.name}` }));
+  require(`./programs/${topic}`);
+  return CASES.map((definition) => ({ ...definition, title: `${PREFIX}${topic}.${definition.name}` }));
 }
 
 function list() {
-  for (const subject of subjects()) {
-    console.log(JSON.stringify({ subject, cases: casesOf(subject).map(({ title }) => title) }));
+  for (const topic of topics()) {
+    console.log(JSON.stringify({ topic, cases: casesOf(topic).map(({ title }) => title) }));
   }
 }
 
-async function run(subject, addresses, nonce, codePath, titles) {
+async function run(topic, addresses, nonce, codePath, titles) {
   const { DefaultLogger, Runtime } = require('@temporalio/worker');
-  const { Env, Nodes } = require('./harness');
+  const { Env, Nodes, replay } = require('./harness');
   // Workflows and activities fail on purpose here; what matters is thrown.
   Runtime.install({
     logger: new DefaultLogger('ERROR', () => {}),
     telemetryOptions: { logging: { filter: 'OFF', forward: {} } },
     shutdownSignals: [],
-    // As often as they can: one of the subjects waits for them.
+    // As often as they can: one of the topics waits for them.
     workerHeartbeatInterval: '1s',
   });
   const nodes = await Nodes.connect(addresses);
-  const waiting = casesOf(subject).filter(({ title }) => titles.includes(title));
-  const lane = async () => {
+  const waiting = casesOf(topic).filter(({ title }) => titles.includes(title));
+  const passed = [];
+  const runWaiting = async () => {
     for (let definition = waiting.shift(); definition; definition = waiting.shift()) {
       const begun = performance.now();
-      const env = new Env(subject, definition, nodes, nonce, { codePath });
-      let complaint = '';
+      const env = new Env(topic, definition, nodes, nonce, { codePath });
+      const seconds = () => (performance.now() - begun) / 1000;
       try {
-        await limited(definition.body(env).then(() => env.replayEverything()));
+        const histories = await limited(definition.body(env).then(() => env.allHistories()));
+        passed.push({ title: definition.title, seconds: seconds(), histories });
       } catch (error) {
-        complaint = story(error);
+        report(definition.title, seconds(), describe(error));
       }
-      const seconds = (performance.now() - begun) / 1000;
-      console.log(JSON.stringify({ case: definition.title, seconds, complaint }));
     }
   };
-  await Promise.all(Array.from({ length: CASES_AT_A_TIME }, lane));
+  await Promise.all(Array.from({ length: CASES_AT_A_TIME }, runWaiting));
+  // One replay for the whole topic: starting a worker costs more CPU time than most cases.
+  const everyHistory = passed.flatMap(({ histories }) => histories);
+  const errors = await replay({ codePath }, everyHistory);
+  for (const { title, seconds, histories } of passed) {
+    report(title, seconds, histories.map(({ workflowId }) => errors.get(workflowId)).find(Boolean) ?? '');
+  }
 }
 
-/** What hangs is told, and left to end with the process. */
+function report(title, seconds, complaint) {
+  console.log(JSON.stringify({ case: title, seconds, complaint }));
+}
+
+/** Reports a case that hangs; it is abandoned until the process exits. */
 async function limited(work) {
   let timer;
   const late = new Promise((_, reject) => {
-    timer = setTimeout(() => reject(new Error(`no end after ${CASE_SECONDS_MAX} s`)), CASE_SECONDS_MAX * 1000);
+    timer = setTimeout(() => reject(new Error(`timed out after ${CASE_SECONDS_MAX} s`)), CASE_SECONDS_MAX * 1000);
   });
   try {
-    await Promise.race([work, late]);
+    return await Promise.race([work, late]);
   } finally {
     clearTimeout(timer);
   }
 }
 
-function story(error) {
+function describe(error) {
   const lines = String(error.stack ?? error)
     .split('\n')
     .slice(0, FRAMES_MAX);
@@ -85,11 +95,11 @@ function story(error) {
 }
 
 async function main() {
-  const [subject, addresses, nonce, bundle, ...titles] = process.argv.slice(2);
-  if (subject === '--list') {
+  const [topic, addresses, nonce, bundle, ...titles] = process.argv.slice(2);
+  if (topic === '--list') {
     list();
   } else {
-    await run(subject, addresses.split(','), nonce, bundle, titles);
+    await run(topic, addresses.split(','), nonce, bundle, titles);
   }
 }
 

@@ -1,6 +1,6 @@
 'use strict';
 
-// What programs about Nexus share: the handlers of the desk, an endpoint that leads to them, and a worker with both.
+// Helpers for Nexus programs: the handlers of the desk, an endpoint that leads to them, and a worker with both.
 
 const { randomUUID } = require('node:crypto');
 
@@ -20,7 +20,7 @@ function handlers() {
   let stumbles = 0;
   return serviceHandler(desk, {
     echo: async (_, text) => text,
-    async refuse(_, text) {
+    async reject(_, text) {
       throw text === 'handler' ? new HandlerError('UNAUTHORIZED', 'not you') : new OperationError('failed', 'no');
     },
     async stumble(_, text) {
@@ -36,7 +36,7 @@ function handlers() {
   });
 }
 
-/** Makes an endpoint that leads to the case's worker, and tells its name. */
+/** Makes an endpoint that leads to the case's worker, and returns its name. */
 async function newEndpoint(env) {
   const name = `sdk-${randomUUID()}`;
   const target = { worker: { namespace: 'default', taskQueue: env.queue } };

@@ -1,18 +1,18 @@
-//! Promise (I6, I7): an activity ends exactly once. A result that was acknowledged is in the history
-//! exactly once, one that was rejected never; it is the result of the attempt that the history names. What
-//! may be attempted once is attempted at most once, whatever crashes.
+//! Invariant (I7): an activity closes exactly once. An acknowledged result is in the history exactly once, a
+//! rejected one never, and it comes from the attempt that the history names. An activity limited to one attempt runs at
+//! most once, despite crashes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use everlog_engine::base::event::finished_activity;
 use everlog_proto::api::{enums::v1::EventType, history::v1::history_event::Attributes};
 
-use super::{Checked, Evidence, broken};
-use crate::{machine::text_of, record::Ended};
+use super::{Checked, Evidence, violated};
+use crate::{machine::text_of, record::CallStatus};
 
-const ONCE: &str = "an activity ends exactly once (I6)";
+const ONCE: &str = "an activity closes exactly once (I7)";
 const RESULT: &str = "a result that was acknowledged is in the history once, a rejected one never (I1, I24)";
-const ATTEMPT: &str = "a result is of the attempt that the history names (I6)";
+const ATTEMPT: &str = "a result is of the attempt that the history names (I7)";
 const AT_MOST_ONCE: &str = "an activity with one attempt runs at most once (I7)";
 
 pub(super) fn check(evidence: &Evidence<'_>) -> Checked {
@@ -23,7 +23,7 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Checked {
         for event in &run.events {
             let Some(scheduled) = finished_activity(event) else { continue };
             if !ended.insert(scheduled) {
-                return broken(
+                return violated(
                     ONCE,
                     run.workflow(),
                     format!("activity {scheduled} ends again at {}", event.event_id),
@@ -40,11 +40,11 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Checked {
             let Some((number, result)) =
                 number.and_then(|number| Some((number, records.results.get(number)?)))
             else {
-                return broken(RESULT, run.workflow(), format!("nobody sent {text}"));
+                return violated(RESULT, run.workflow(), format!("no caller sent {text}"));
             };
             *seen.entry(number).or_default() += 1;
             if result.run != *run.execution.key() || result.scheduled_event_id != scheduled {
-                return broken(RESULT, run.workflow(), format!("{text} belongs to {:?}", result.run));
+                return violated(RESULT, run.workflow(), format!("{text} belongs to {:?}", result.run));
             }
             let started =
                 run.events.get((a.started_event_id - 1).max(0) as usize).and_then(|e| e.attributes.as_ref());
@@ -53,7 +53,7 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Checked {
                 && s.attempt != attempt
             {
                 let text = format!("{text} of attempt {attempt}, the history says {}", s.attempt);
-                return broken(ATTEMPT, run.workflow(), text);
+                return violated(ATTEMPT, run.workflow(), text);
             }
         }
         let scheduled: Vec<i64> =
@@ -64,7 +64,11 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Checked {
             if let Some(lost) =
                 scheduled.iter().find(|id| !ended.contains(id) && !pending(id) && !buffered(id))
             {
-                return broken(ONCE, run.workflow(), format!("activity {lost} is neither pending nor ended"));
+                return violated(
+                    ONCE,
+                    run.workflow(),
+                    format!("activity {lost} is neither pending nor ended"),
+                );
             }
         }
     }
@@ -72,13 +76,13 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Checked {
         let workflow = &*result.run.workflow.workflow_id;
         let times = seen.get(&number).copied().unwrap_or_default();
         let wrong = match result.ended {
-            Some(Ended::Acknowledged) => times != 1 && !evidence.may_be_deleted(workflow),
-            Some(Ended::Rejected) => times != 0,
+            Some(CallStatus::Acknowledged) => times != 1 && !evidence.may_be_deleted(workflow),
+            Some(CallStatus::Rejected) => times != 0,
             _ => times > 1,
         };
         if wrong {
             let text = format!("result-{number} {:?} is there {times} times", result.ended);
-            return broken(RESULT, workflow, text);
+            return violated(RESULT, workflow, text);
         }
     }
     let mut once = BTreeMap::new();
@@ -88,7 +92,7 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Checked {
         if *times > 1 {
             let text =
                 format!("activity {} of {:?} ran {times} times", execution.scheduled_event_id, execution.run);
-            return broken(AT_MOST_ONCE, &execution.run.workflow.workflow_id, text);
+            return violated(AT_MOST_ONCE, &execution.run.workflow.workflow_id, text);
         }
     }
     Ok(())

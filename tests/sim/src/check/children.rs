@@ -1,5 +1,5 @@
-//! Promise: a child is started once for each event that asks for it, whatever was lost or repeated; its parent
-//! hears of its start and of its end once; and each signal between them is there exactly once in the chain.
+//! Invariant: each initiating event starts one child, despite lost and duplicated messages. The parent records the
+//! child's start and close once, and each signal between them appears exactly once in the chain of runs.
 
 use std::collections::BTreeMap;
 
@@ -8,10 +8,10 @@ use everlog_proto::api::{
     history::v1::history_event::Attributes,
 };
 
-use super::{Checked, Evidence, Run, broken};
+use super::{Checked, Evidence, Run, violated};
 use crate::{machine::text_of, program::is_of_parent};
 
-const ONCE: &str = "a child is started once, and its parent hears of each of its events once (I1, I4)";
+const ONCE: &str = "a child is started once, and its parent records each of its events once (I1, I11)";
 const SIGNALS: &str = "a signal between workflows is there exactly once (I1, I2)";
 
 pub(super) fn check(evidence: &Evidence<'_>) -> Checked {
@@ -21,37 +21,38 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Checked {
         if let Some(parent) = &start.parent_workflow_execution
             && start.continued_execution_run_id.is_empty()
         {
-            let asked = (parent.run_id.as_str(), start.parent_initiated_event_id);
-            first_runs.entry(asked).or_default().push(run);
+            let initiated = (parent.run_id.as_str(), start.parent_initiated_event_id);
+            first_runs.entry(initiated).or_default().push(run);
         }
     }
-    for ((_, asked), runs) in &first_runs {
+    for ((_, initiated), runs) in &first_runs {
         if runs.len() > 1 {
             let ids: Vec<&str> = runs.iter().map(|run| run.execution.run_id()).collect();
-            return broken(ONCE, runs[0].workflow(), format!("event {asked} made {ids:?}"));
+            return violated(ONCE, runs[0].workflow(), format!("event {initiated} made {ids:?}"));
         }
     }
     for run in &evidence.runs {
         for event in run.events_of(EventType::StartChildWorkflowExecutionInitiated) {
-            let asked = (run.execution.run_id(), event.event_id);
-            check_child(evidence, run, event.event_id, first_runs.get(&asked).map(|runs| runs[0]))?;
+            let initiated = (run.execution.run_id(), event.event_id);
+            check_child(evidence, run, event.event_id, first_runs.get(&initiated).map(|runs| runs[0]))?;
         }
     }
     check_signals(evidence)
 }
 
-fn check_child(evidence: &Evidence<'_>, parent: &Run, asked: i64, child: Option<&Run>) -> Checked {
-    let wrong = |text: String| broken(ONCE, parent.workflow(), format!("child of event {asked}: {text}"));
+fn check_child(evidence: &Evidence<'_>, parent: &Run, initiated: i64, child: Option<&Run>) -> Checked {
+    let wrong =
+        |text: String| violated(ONCE, parent.workflow(), format!("child of event {initiated}: {text}"));
     let mut started = Vec::new();
     let mut ends = 0;
     for event in &parent.events {
         match &event.attributes {
             Some(Attributes::ChildWorkflowExecutionStartedEventAttributes(a))
-                if a.initiated_event_id == asked =>
+                if a.initiated_event_id == initiated =>
             {
                 started.extend(a.workflow_execution.as_ref().map(|child| child.run_id.clone()));
             }
-            _ => ends += u32::from(everlog_engine::base::event::finished_child(event) == Some(asked)),
+            _ => ends += u32::from(everlog_engine::base::event::finished_child(event) == Some(initiated)),
         }
     }
     if started.len() > 1 || ends > 1 {
@@ -64,7 +65,7 @@ fn check_child(evidence: &Evidence<'_>, parent: &Run, asked: i64, child: Option<
         }
     }
     let is_abandoned = matches!(
-        &parent.events[asked as usize - 1].attributes,
+        &parent.events[initiated as usize - 1].attributes,
         Some(Attributes::StartChildWorkflowExecutionInitiatedEventAttributes(a))
             if a.parent_close_policy() == ParentClosePolicy::Abandon
     );
@@ -72,7 +73,7 @@ fn check_child(evidence: &Evidence<'_>, parent: &Run, asked: i64, child: Option<
         return if is_abandoned { wrong("it never began".into()) } else { Ok(()) };
     };
     if parent.execution.status() == Status::Completed && ends != 1 && !is_abandoned {
-        return wrong("its parent did not hear of its end".into());
+        return wrong("its parent did not record its close".into());
     }
     let last = evidence.of(child.workflow()).last();
     if last.is_some_and(|run| run.execution.is_running()) {
@@ -96,7 +97,7 @@ fn check_signals(evidence: &Evidence<'_>) -> Checked {
     }
     match places.into_iter().find(|(_, times)| *times != 1) {
         Some(((workflow, text), times)) => {
-            broken(SIGNALS, workflow, format!("{text} is there {times} times"))
+            violated(SIGNALS, workflow, format!("{text} is there {times} times"))
         }
         None => Ok(()),
     }

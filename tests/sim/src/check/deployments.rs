@@ -1,8 +1,8 @@
-//! Promise (I26): a change of a deployment that was answered is not lost, and none is made twice.
+//! Invariant: an acknowledged change of a deployment is applied exactly once.
 
-use super::{Checked, Evidence, broken};
+use super::{Checked, Evidence, violated};
 
-const PROMISE: &str = "each change of a deployment that was answered is made, once (I26)";
+const INVARIANT: &str = "each change of a deployment that was acknowledged is applied once";
 
 pub(super) fn check(evidence: &Evidence<'_>) -> Checked {
     let sim = evidence.sim;
@@ -12,13 +12,13 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Checked {
     }
     let name = sim.deployment.key.name();
     let Some(state) = sim.deployment_state() else {
-        return broken(PROMISE, name, "it was created and is not there".into());
+        return violated(INVARIANT, name, "it was created and is not there".into());
     };
     let routing = &state.head.routing;
     let current = routing.current.as_deref().unwrap_or("none");
     if routing.revision != wanted as i64 || current != wanted.to_string() || state.versions.len() != wanted {
-        return broken(
-            PROMISE,
+        return violated(
+            INVARIANT,
             name,
             format!(
                 "{wanted} changes were answered: revision {}, current {current}, {} versions",

@@ -1,18 +1,18 @@
-//! Promise (I18, I20): every workflow ends as its program says, whatever happened on the way.
+//! Invariant (I18, I20): every workflow closes with a result that its program allows, despite all faults.
 
 use everlog_proto::api::{
     enums::v1::{EventType, WorkflowExecutionStatus as Status},
     history::v1::{WorkflowExecutionStartedEventAttributes, history_event::Attributes},
 };
 
-use super::{Checked, Evidence, Run, broken};
+use super::{Checked, Evidence, Run, violated};
 use crate::{
     machine::{Input, text_of},
     program::is_of_parent,
-    record::{Ended, OpKind},
+    record::{CallStatus, OpKind},
 };
 
-const PROMISE: &str = "every workflow ends as its program says (I18)";
+const INVARIANT: &str = "every workflow closes as its program specifies (I18)";
 
 pub(super) fn check(evidence: &Evidence<'_>) -> Checked {
     for run in &evidence.runs {
@@ -21,15 +21,15 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Checked {
     for op in evidence.sim.records.ops.iter().filter(|op| op.workflow.starts_with("wf-")) {
         let starts = matches!(op.kind, OpKind::Start | OpKind::StartUsingExisting | OpKind::SignalWithStart);
         let runs = evidence.of(&op.workflow).count();
-        if starts && op.is(Ended::Acknowledged) && runs == 0 {
-            return broken(PROMISE, &op.workflow, "it was started and is not there".into());
+        if starts && op.is(CallStatus::Acknowledged) && runs == 0 {
+            return violated(INVARIANT, &op.workflow, "it was started and is not there".into());
         }
     }
     Ok(())
 }
 
 fn check_end(evidence: &Evidence<'_>, run: &Run) -> Checked {
-    let wrong = |text: String| broken(PROMISE, run.workflow(), text);
+    let wrong = |text: String| violated(INVARIANT, run.workflow(), text);
     let Some(Attributes::WorkflowExecutionStartedEventAttributes(started)) =
         run.events.first().and_then(|event| event.attributes.as_ref())
     else {
@@ -37,7 +37,7 @@ fn check_end(evidence: &Evidence<'_>, run: &Run) -> Checked {
     };
     let Some(input) = started.input.as_ref().and_then(Input::decode) else { return wrong("no input".into()) };
     let Some(program) = evidence.sim.programs.get(input.program) else { return wrong("no program".into()) };
-    let asked = |kinds: &[OpKind]| evidence.ops(run.workflow()).any(|op| kinds.contains(&op.kind));
+    let was_requested = |kinds: &[OpKind]| evidence.ops(run.workflow()).any(|op| kinds.contains(&op.kind));
     match run.execution.status() {
         Status::Completed => {
             let completed = run.events_of(EventType::WorkflowExecutionCompleted).next();
@@ -62,9 +62,13 @@ fn check_end(evidence: &Evidence<'_>, run: &Run) -> Checked {
                 .or_else(|why| wrong(format!("{why}; the result is {result}")))
         }
         Status::ContinuedAsNew if program.continues() => Ok(()),
-        Status::Canceled if program.heeds_cancel && asked(&[OpKind::Cancel]) => Ok(()),
-        Status::Terminated if asked(&[OpKind::Terminate, OpKind::StartTerminating, OpKind::Delete]) => Ok(()),
-        Status::Terminated if run.execution.is_ended_by_reset() && asked(&[OpKind::Reset]) => Ok(()),
+        Status::Canceled if program.honors_cancel && was_requested(&[OpKind::Cancel]) => Ok(()),
+        Status::Terminated
+            if was_requested(&[OpKind::Terminate, OpKind::StartTerminating, OpKind::Delete]) =>
+        {
+            Ok(())
+        }
+        Status::Terminated if run.execution.is_ended_by_reset() && was_requested(&[OpKind::Reset]) => Ok(()),
         // Its parent did not wait for it.
         Status::Terminated if ended_early(evidence, started) => Ok(()),
         Status::Failed if started.attempt <= program.failing_runs => Ok(()),
@@ -76,7 +80,7 @@ fn check_end(evidence: &Evidence<'_>, run: &Run) -> Checked {
 fn ended_early(evidence: &Evidence<'_>, child: &WorkflowExecutionStartedEventAttributes) -> bool {
     let Some(parent) = &child.parent_workflow_execution else { return false };
     let parent = evidence.of(&parent.workflow_id).find(|run| run.execution.run_id() == parent.run_id);
-    // A parent that is not there any more was deleted.
+    // A missing parent was deleted.
     parent.is_none_or(|run| {
         matches!(run.execution.status(), Status::Canceled | Status::Terminated)
             && run.execution.children.values().any(|known| known.initiated.workflow_id == child.workflow_id)

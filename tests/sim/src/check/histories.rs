@@ -1,5 +1,5 @@
-//! Promise (I3): a history has the events 1 to n, begins with Started, ends with exactly one close event,
-//! and every event follows those that it refers to. Chains of runs are unbroken.
+//! Invariant (I3): a history has the events 1 to n, starts with Started and has exactly one close event, the last.
+//! Every event follows those that it refers to. Chains of runs are unbroken.
 
 use everlog_engine::{base::event::event_type, base::event::is_close};
 use everlog_proto::api::{
@@ -7,14 +7,14 @@ use everlog_proto::api::{
     history::v1::{HistoryEvent, history_event::Attributes},
 };
 
-use super::{Checked, Evidence, Run, broken};
+use super::{Checked, Evidence, Run, violated};
 
-const PROMISE: &str = "a history is gapless, in legal order, and closes once (I3)";
+const INVARIANT: &str = "a history is gapless, in legal order, and closes once (I3)";
 
 pub(super) fn check(evidence: &Evidence<'_>) -> Checked {
     for run in &evidence.runs {
         let wrong =
-            |text: String| broken(PROMISE, run.workflow(), format!("{}: {text}", run.execution.run_id()));
+            |text: String| violated(INVARIANT, run.workflow(), format!("{}: {text}", run.execution.run_id()));
         for (index, event) in run.events.iter().enumerate() {
             if event.event_id != index as i64 + 1 {
                 return wrong(format!("event {} is at place {}", event.event_id, index + 1));
@@ -137,12 +137,12 @@ fn check_event(run: &Run, event: &HistoryEvent) -> Result<(), String> {
     }
 }
 
-/// A run that names its successor has it, and the other way round.
+/// Checks that the links between a run and its predecessor and successor agree in both directions.
 fn check_chain(evidence: &Evidence<'_>, run: &Run) -> Checked {
     if evidence.may_be_deleted(run.workflow()) {
         return Ok(());
     }
-    let wrong = |text: String| broken("a chain of runs is unbroken (I3)", run.workflow(), text);
+    let wrong = |text: String| violated("a chain of runs is unbroken (I3)", run.workflow(), text);
     let next = &run.execution.new_run_id;
     if !next.is_empty() {
         let successor = evidence.of(run.workflow()).find(|other| other.execution.run_id() == next);
@@ -155,7 +155,7 @@ fn check_chain(evidence: &Evidence<'_>, run: &Run) -> Checked {
         }
     }
     let former = &run.execution.start.continued_execution_run_id;
-    // A run that a reset has made begins as another one did.
+    // A run created by a reset has a copy of its base run's start event.
     if run.last_copied() > 0 {
         return Ok(());
     }
@@ -163,7 +163,7 @@ fn check_chain(evidence: &Evidence<'_>, run: &Run) -> Checked {
         other.execution.run_id() == former && other.execution.new_run_id == run.execution.run_id()
     });
     if !former.is_empty() && !has_former {
-        return wrong(format!("{} continues {former}, which does not say so", run.execution.run_id()));
+        return wrong(format!("{} continues {former}, which does not link to it", run.execution.run_id()));
     }
     Ok(())
 }

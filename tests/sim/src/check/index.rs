@@ -1,10 +1,10 @@
-//! Promise (I8, I17): the rows that find a run are those that its state calls for. A pending timer has a
-//! live wake-up, a run that owes tasks is listed, a list shows what is; and there is no row besides.
+//! Invariant (I8, I17): the index rows are exactly those derived from the state. A pending timer has a wake-up row, a
+//! run with pending tasks has a marker row, visibility rows are current, and no other row exists.
 
 use everlog_engine::{
     base::rows::{self, Kind},
     deployment, schedule,
-    shard::World,
+    shard::StateReader,
     standalone,
     visibility::{
         Row,
@@ -15,9 +15,9 @@ use everlog_engine::{
 use std::collections::BTreeMap;
 
 use super::{Checked, Evidence};
-use crate::{sim::Violation, standalone::WantedActivity};
+use crate::{sim::Violation, standalone::SimActivity};
 
-const PROMISE: &str = "the rows that find a run are those that its state calls for (I8, I17)";
+const INVARIANT: &str = "the index rows are exactly those derived from the state (I8, I17)";
 
 pub(super) fn check(evidence: &Evidence<'_>) -> Checked {
     for (shard, log) in evidence.sim.logs.iter().enumerate() {
@@ -27,10 +27,10 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Checked {
             let (key, execution) = (run.execution.key(), &run.execution);
             expected.insert(rows::execution_key(key), Some(execution.encode()));
             if let Some(wake) = pending::wake_at(execution) {
-                // It says when it was written, which the state does not.
+                // The value holds the time of the write, which the state does not have.
                 expected.insert(rows::wake_key(wake, key), None);
             }
-            if pending::owes(execution) {
+            if pending::has_work(execution) {
                 expected.insert(pending_key(key), Some(Vec::new()));
             }
             let row = Row::of(execution);
@@ -42,14 +42,14 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Checked {
         }
         expected.extend(tallies.into_iter().map(|(key, tally)| (key, Some(tally.encode()))));
         for wanted in &evidence.sim.schedules {
-            if let Some(state) = World::schedule(&log.truth, &wanted.key) {
+            if let Some(state) = StateReader::schedule(&log.reference, &wanted.key) {
                 expected.insert(schedule::rows::state_key(&wanted.key), Some(state.encode()));
                 expected.extend(schedule::rows::wake_row(&state).map(|key| (key, Some(Vec::new()))));
                 expected.extend(schedule::rows::list_row(&state).map(|(key, row)| (key, Some(row))));
             }
         }
         let deployment = &evidence.sim.deployment.key;
-        if let Some(state) = World::deployment(&log.truth, deployment) {
+        if let Some(state) = StateReader::deployment(&log.reference, deployment) {
             expected.extend(deployment::rows::all(&state).map(|(key, row)| (key, Some(row))));
         }
         for wanted in &evidence.sim.activities {
@@ -75,8 +75,8 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Checked {
                 expected.extend(standalone::rows::list_row(&state).map(|(key, row)| (key, Some(row))));
             }
         }
-        for (key, value) in log.truth.rows() {
-            // A slot whose release was lost stays until somebody wants it.
+        for (key, value) in log.reference.rows() {
+            // A slot whose release was lost stays held until there is contention for it.
             if is_history_or_current(key) || key[2] == Kind::Semaphore as u8 {
                 continue;
             }
@@ -93,13 +93,13 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Checked {
     Ok(())
 }
 
-fn is_here(evidence: &Evidence<'_>, wanted: &WantedActivity, shard: usize) -> bool {
+fn is_here(evidence: &Evidence<'_>, wanted: &SimActivity, shard: usize) -> bool {
     evidence.sim.shard_of_slot(wanted.key.slot()) == shard
 }
 
 fn pending_key(run: &everlog_engine::base::key::RunKey) -> Vec<u8> {
     let mut key = rows::execution_key(run);
-    key[2] = Kind::Owed as u8;
+    key[2] = Kind::PendingTasks as u8;
     key
 }
 
@@ -112,5 +112,5 @@ fn wrong(key: &[u8], what: &str) -> Checked {
     let text = format!("row of kind {kind:?} {what}: {}", String::from_utf8_lossy(key));
     let run = rows::parse_run_row(key).or_else(|| rows::parse_wake(key).map(|(_, run)| run));
     let workflow = run.map(|run| run.workflow.workflow_id.to_string());
-    Err(Violation { promise: PROMISE, workflow, text })
+    Err(Violation { invariant: INVARIANT, workflow, text })
 }

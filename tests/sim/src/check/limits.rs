@@ -1,10 +1,10 @@
-//! Promise, watched at every commit: under a limit of N, never N + 1 run at once.
+//! Invariant, checked at every commit: under a concurrency limit of N, at most N run at once.
 
 use everlog_engine::{semaphore::LIMIT_ATTRIBUTE, workflow::record::Change};
 
 use crate::sim::Sim;
 
-const PROMISE: &str = "under a limit of N, never N + 1 run at once";
+const INVARIANT: &str = "under a limit of N, never N + 1 run at once";
 
 pub(super) fn online(sim: &mut Sim, changes: &[Change]) {
     if sim.settings.activity_limit.is_none() && sim.settings.workflow_limit.is_none() {
@@ -22,7 +22,7 @@ pub(super) fn online(sim: &mut Sim, changes: &[Change]) {
             sim.coverage.hit("an activity waited for a slot");
         }
         let copied = run.resets.copied.last().map_or(0, |copied| copied.last_event_id);
-        let has_begun = run.hands_out() || run.tasks.last_completed_event_id > copied;
+        let has_begun = run.can_dispatch() || run.tasks.last_completed_event_id > copied;
         let counts = has_begun && run.visible.search_attributes.contains_key(LIMIT_ATTRIBUTE);
         let attempts = run.activities.values().filter(|activity| activity.started.is_some()).count();
         sim.records.limited.insert(run.key().clone(), (usize::from(counts), attempts));
@@ -41,7 +41,7 @@ pub(super) fn online(sim: &mut Sim, changes: &[Change]) {
     ];
     for (what, count, limit) in counts {
         if let Some(limit) = limit.filter(|limit| count > *limit) {
-            sim.fail(PROMISE, None, format!("{count} {what} run under a limit of {limit}"));
+            sim.fail(INVARIANT, None, format!("{count} {what} run under a limit of {limit}"));
         }
     }
 }

@@ -1,5 +1,5 @@
-//! Watched at every commit: a workflow id has at most one open run; an answer to a read is not older
-//! than what was committed when the read was asked for.
+//! Invariants checked during the simulation: a workflow id has at most one open run, and reads are linearizable (a read
+//! sees everything that was committed before it was invoked).
 
 use everlog_engine::base::event::event_type;
 use everlog_engine::workflow::record::{Change, InternalRecord, Record};
@@ -8,12 +8,12 @@ use everlog_proto::api::{
     history::v1::{HistoryEvent, history_event::Attributes},
 };
 
-use crate::{record::Ended, sim::Sim};
+use crate::{record::CallStatus, sim::Sim};
 
 const ONE_OPEN: &str = "a workflow id has at most one open run (I5)";
 const FRESH: &str = "a read sees all that was committed before it (I15)";
 
-/// The changes of one entry, with the states that they led to.
+/// Checks the changes of one committed entry and their resulting states.
 pub fn online(sim: &mut Sim, shard: usize, changes: &[Change]) {
     for change in changes {
         let Some(state) = &change.prepared else { continue };
@@ -41,13 +41,13 @@ pub fn online(sim: &mut Sim, shard: usize, changes: &[Change]) {
     }
 }
 
-/// The vacuity counters of what only the log shows.
+/// Counts the coverage points that are visible only in the log.
 fn count(sim: &mut Sim, change: &Change) {
     for record in &change.records {
         match record {
             Record::Event(event) | Record::Flushed(event) => {
                 if matches!(record, Record::Flushed(_)) {
-                    sim.coverage.hit("a buffered event got its place");
+                    sim.coverage.hit("a buffered event was flushed");
                 }
                 count_event(sim, &event.event);
             }
@@ -67,17 +67,17 @@ fn count(sim: &mut Sim, change: &Change) {
                 sim.coverage.hit("a workflow task was transient")
             }
             Record::Internal(InternalRecord::UpdateAdmitted { .. }) => {
-                sim.coverage.hit("an update was noted")
+                sim.coverage.hit("an update was admitted")
             }
             Record::Internal(InternalRecord::EndsByReset) => sim.coverage.hit("a run was ended by a reset"),
             Record::Internal(InternalRecord::MadeByReset { copied, .. }) => {
                 let last = copied.last().map_or(0, |copied| copied.last_event_id);
-                count_applied_again(sim, change, last);
+                count_reapplied(sim, change, last);
             }
             Record::Internal(InternalRecord::ChildStarted { .. }) => {
                 sim.coverage.hit("a closed run started a child")
             }
-            Record::Internal(InternalRecord::ExternalTold { .. }) => {
+            Record::Internal(InternalRecord::ExternalDelivered { .. }) => {
                 sim.coverage.hit("a closed run sent a signal")
             }
             Record::Internal(InternalRecord::Deleted) => sim.coverage.hit("a run was deleted"),
@@ -86,14 +86,14 @@ fn count(sim: &mut Sim, change: &Change) {
     }
 }
 
-/// What a reset has found behind its point.
-fn count_applied_again(sim: &mut Sim, change: &Change, last_copied: i64) {
+/// Counts the events that a reset reapplied from after its reset point.
+fn count_reapplied(sim: &mut Sim, change: &Change, last_copied: i64) {
     for record in &change.records {
         let Record::Event(event) = record else { continue };
         match event_type(&event.event) {
             _ if event.event.event_id <= last_copied => {}
-            EventType::WorkflowExecutionSignaled => sim.coverage.hit("a signal was applied again"),
-            EventType::WorkflowExecutionUpdateAdmitted => sim.coverage.hit("an update was applied again"),
+            EventType::WorkflowExecutionSignaled => sim.coverage.hit("a signal was reapplied"),
+            EventType::WorkflowExecutionUpdateAdmitted => sim.coverage.hit("an update was reapplied"),
             _ => {}
         }
     }
@@ -137,15 +137,15 @@ fn count_event(sim: &mut Sim, event: &HistoryEvent) {
         EventType::WorkflowExecutionCompleted => sim.coverage.hit("a workflow completed"),
         EventType::WorkflowExecutionCanceled => sim.coverage.hit("a workflow was cancelled"),
         EventType::WorkflowExecutionTerminated => sim.coverage.hit("a workflow was terminated"),
-        EventType::WorkflowExecutionUnpaused => sim.coverage.hit("a paused workflow was let go on"),
+        EventType::WorkflowExecutionUnpaused => sim.coverage.hit("a workflow was unpaused"),
         _ => {}
     }
 }
 
-/// A client has been answered.
+/// Counts an acknowledged client operation, and checks that a read is not stale.
 pub fn op_ended(sim: &mut Sim, op: usize) {
     let op = sim.records.ops[op].clone();
-    if !op.is(Ended::Acknowledged) {
+    if !op.is(CallStatus::Acknowledged) {
         return;
     }
     sim.coverage.hit(match op.kind {
@@ -168,7 +168,7 @@ pub fn op_ended(sim: &mut Sim, op: usize) {
             Some(answer) if answer.starts_with("event") => "acknowledged: update",
             Some("failed: unwanted") => "an update was rejected",
             Some(_) => "an update was accepted and abandoned",
-            None => "an update took its time",
+            None => "an update outlasted its long poll",
         },
     });
     if let (Some((floor_run, floor)), Some((run, version))) = (&op.floor, &op.seen)

@@ -1,16 +1,16 @@
-//! Promise: a Nexus operation is started and ended once in its caller's history, whatever was lost or repeated; it
-//! ends as the workflow that carries it out does, and that one is started once.
+//! Invariant: a Nexus operation starts and closes once in the caller's history, despite lost and duplicated messages.
+//! Its outcome is that of the handler workflow, which is started once.
 
-use everlog_engine::{base::event::finished_operation, workflow::nexus::Settled};
+use everlog_engine::{base::event::finished_operation, workflow::nexus::Resolution};
 use everlog_proto::api::{
     enums::v1::{EventType, WorkflowExecutionStatus as Status},
     history::v1::history_event::Attributes,
 };
 
-use super::{Checked, Evidence, Run, broken};
+use super::{Checked, Evidence, Run, violated};
 use crate::{handler::workflow_of, machine::text_of};
 
-const ONCE: &str = "an operation is started and ended once, as its handler says (I1, I4)";
+const ONCE: &str = "an operation starts and closes once, with its handler's outcome (I1, I12)";
 
 pub(super) fn check(evidence: &Evidence<'_>) -> Checked {
     for run in &evidence.runs {
@@ -24,7 +24,7 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Checked {
 }
 
 fn check_operation(evidence: &Evidence<'_>, caller: &Run, id: i64, request_id: &str) -> Checked {
-    let wrong = |text: String| broken(ONCE, caller.workflow(), format!("operation {id}: {text}"));
+    let wrong = |text: String| violated(ONCE, caller.workflow(), format!("operation {id}: {text}"));
     let is_start = |attributes: &Attributes| match attributes {
         Attributes::NexusOperationStartedEventAttributes(a) => a.scheduled_event_id == id,
         _ => false,
@@ -35,7 +35,7 @@ fn check_operation(evidence: &Evidence<'_>, caller: &Run, id: i64, request_id: &
         return wrong(format!("started {starts} times, ended {} times", ends.len()));
     }
     if caller.execution.status() == Status::Completed && ends.len() != 1 {
-        return wrong("its workflow did not hear of its end".into());
+        return wrong("its workflow did not record its outcome".into());
     }
     let handler = workflow_of(request_id);
     let first_runs =
@@ -48,13 +48,13 @@ fn check_operation(evidence: &Evidence<'_>, caller: &Run, id: i64, request_id: &
     else {
         return Ok(());
     };
-    let told = a.result.as_ref().map(|result| String::from_utf8_lossy(&result.data).into_owned());
+    let observed = a.result.as_ref().map(|result| String::from_utf8_lossy(&result.data).into_owned());
     let last = evidence.of(&handler).last().and_then(|run| run.events.last());
     match last.and_then(|event| event.attributes.as_ref()) {
         Some(Attributes::WorkflowExecutionCompletedEventAttributes(a)) => {
             let result = a.result.as_ref().map(text_of);
-            if result != told {
-                wrong(format!("it ended with {told:?}, its handler with {result:?}"))
+            if result != observed {
+                wrong(format!("it ended with {observed:?}, its handler with {result:?}"))
             } else {
                 Ok(())
             }
@@ -64,17 +64,17 @@ fn check_operation(evidence: &Evidence<'_>, caller: &Run, id: i64, request_id: &
     }
 }
 
-/// When everything is at rest, whoever asked for it has been told of the end, or there was nobody to tell.
+/// Checks that, at quiescence, the callbacks of a chain's last run are resolved, and none failed earlier.
 fn check_callbacks(run: &Run) -> Checked {
     let is_last = !run.execution.is_running() && run.execution.new_run_id.is_empty();
-    let untold = run.execution.nexus.callbacks.iter().any(|callback| callback.settled.is_none());
-    if is_last && untold {
-        return broken(ONCE, run.workflow(), "its callback was never told".into());
+    let unresolved = run.execution.nexus.callbacks.iter().any(|callback| callback.resolution.is_none());
+    if is_last && unresolved {
+        return violated(ONCE, run.workflow(), "its callback was never delivered".into());
     }
     let failed =
-        run.execution.nexus.callbacks.iter().any(|callback| callback.settled == Some(Settled::Failed));
+        run.execution.nexus.callbacks.iter().any(|callback| callback.resolution == Some(Resolution::Failed));
     if !is_last && failed {
-        return broken(ONCE, run.workflow(), "a callback was told before the end".into());
+        return violated(ONCE, run.workflow(), "a callback was delivered before the chain closed".into());
     }
     Ok(())
 }

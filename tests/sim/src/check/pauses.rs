@@ -1,12 +1,12 @@
-//! Promise: while a run is paused, no workflow task of it is scheduled, started or completed. What a worker had
-//! before is written before the pause.
+//! Invariant: no workflow task of a paused run is scheduled, started or completed. A task that was already started is
+//! recorded before the pause event.
 
 use everlog_engine::base::event::event_type;
 use everlog_proto::api::enums::v1::EventType;
 
-use super::{Checked, Evidence, broken};
+use super::{Checked, Evidence, violated};
 
-const PROMISE: &str = "a paused run makes no progress";
+const INVARIANT: &str = "a paused run makes no progress";
 
 pub(super) fn check(evidence: &Evidence<'_>) -> Checked {
     use EventType as T;
@@ -19,20 +19,20 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Checked {
                     let pauses = kind == T::WorkflowExecutionPaused;
                     if pauses == paused {
                         let text = format!("event {} {kind:?} changes nothing", event.event_id);
-                        return broken(PROMISE, run.workflow(), text);
+                        return violated(INVARIANT, run.workflow(), text);
                     }
                     paused = pauses;
                 }
                 T::WorkflowTaskScheduled | T::WorkflowTaskStarted | T::WorkflowTaskCompleted if paused => {
                     let text = format!("event {} is {kind:?}", event.event_id);
-                    return broken(PROMISE, run.workflow(), text);
+                    return violated(INVARIANT, run.workflow(), text);
                 }
                 _ => {}
             }
         }
         if paused != run.execution.is_paused() && run.execution.is_running() {
             let text = format!("the state says paused: {}", run.execution.is_paused());
-            return broken(PROMISE, run.workflow(), text);
+            return violated(INVARIANT, run.workflow(), text);
         }
     }
     Ok(())

@@ -1,5 +1,5 @@
-//! Promise (I3, I-10): a state is the fold of its log. Folding the whole log from scratch, and every
-//! member's own tables after whatever crashes and replays, give the same bytes.
+//! Invariant (I4): replicas are a deterministic function of the log. Replaying the whole log from scratch gives
+//! the same bytes as every member's tables, after any crashes and replays.
 
 use super::{Checked, Evidence};
 use crate::{raft, sim::Violation};
@@ -10,18 +10,18 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Checked {
         for change in log.committed.iter().filter_map(|record| record.change.as_ref()) {
             scratch.apply_bytes(&change.bytes, Some(&change.entry)).map_err(|why| wrong(shard, why))?;
         }
-        let truth = raft::digest(&log.truth);
-        if raft::digest(&scratch) != truth {
-            return Err(wrong(shard, "a fold from scratch differs".into()));
+        let reference = raft::digest(&log.reference);
+        if raft::digest(&scratch) != reference {
+            return Err(wrong(shard, "a replay from scratch differs".into()));
         }
         for node in &evidence.sim.nodes {
-            let shell = &node.shells[shard];
-            if shell.applied != log.committed.len() {
+            let driver = &node.drivers[shard];
+            if driver.applied != log.committed.len() {
                 let text =
-                    format!("node {} has applied {} of {}", node.id, shell.applied, log.committed.len());
+                    format!("node {} has applied {} of {}", node.id, driver.applied, log.committed.len());
                 return Err(wrong(shard, text));
             }
-            if raft::digest(&shell.tables) != truth {
+            if raft::digest(&driver.tables) != reference {
                 return Err(wrong(shard, format!("the rows of node {} differ", node.id)));
             }
         }
@@ -30,6 +30,6 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Checked {
 }
 
 fn wrong(shard: usize, text: String) -> Violation {
-    let promise = "the fold of the log from scratch equals every member's tables (I3, I-10)";
-    Violation { promise, workflow: None, text: format!("shard {shard}: {text}") }
+    let invariant = "a replay of the log from scratch equals every member's tables (I4)";
+    Violation { invariant, workflow: None, text: format!("shard {shard}: {text}") }
 }

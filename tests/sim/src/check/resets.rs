@@ -1,14 +1,13 @@
-//! Promise (5d): a reset that was acknowledged made one run, however often it was repeated. That run begins with the
-//! events of the run that it was made of, none of what was done there is done again, and an update that was answered
-//! there is known here.
+//! Invariant (5d): an acknowledged reset creates one run, however often it is retried. That run starts with the events
+//! of its base run, repeats none of the work completed in them, and keeps the base run's completed updates.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use everlog_engine::base::event::finished_activity;
 use everlog_proto::api::{enums::v1::EventType, history::v1::history_event::Attributes};
 
-use super::{Checked, Evidence, Run, broken};
-use crate::record::{self, Ended, Op, OpKind};
+use super::{Checked, Evidence, Run, violated};
+use crate::record::{self, CallStatus, Op, OpKind};
 
 const ONCE: &str = "an acknowledged reset made its run, once; a rejected one made none (5d)";
 const KEPT: &str = "a run that a reset made begins as the old one did, and does none of it again (5d)";
@@ -28,7 +27,7 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Checked {
         }
     }
     if let Some((request_id, runs)) = made.first_key_value() {
-        return broken(ONCE, runs[0].workflow(), format!("nobody asked for {request_id}"));
+        return violated(ONCE, runs[0].workflow(), format!("no client requested {request_id}"));
     }
     evidence.runs.iter().filter(|run| run.last_copied() > 0).try_for_each(|run| check_kept(evidence, run))
 }
@@ -36,25 +35,29 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Checked {
 fn check_reset(op: &Op, runs: &[&Run]) -> Checked {
     let ids: Vec<&str> = runs.iter().map(|run| run.execution.run_id()).collect();
     let is_right = match op.ended.map(|(_, how)| how) {
-        Some(Ended::Acknowledged) => ids.len() == 1 && op.run_id.as_deref() == Some(ids[0]),
-        Some(Ended::Rejected) => ids.is_empty(),
+        Some(CallStatus::Acknowledged) => ids.len() == 1 && op.run_id.as_deref() == Some(ids[0]),
+        Some(CallStatus::Rejected) => ids.is_empty(),
         _ => ids.len() <= 1,
     };
     if is_right {
         return Ok(());
     }
-    let told = (&op.ended, &op.run_id);
-    broken(ONCE, &op.workflow, format!("{} was answered with {told:?}, and made {ids:?}", op.request_id))
+    let observed = (&op.ended, &op.run_id);
+    violated(
+        ONCE,
+        &op.workflow,
+        format!("{} was answered with {observed:?}, and made {ids:?}", op.request_id),
+    )
 }
 
 fn check_kept(evidence: &Evidence<'_>, made: &Run) -> Checked {
     let run_id = made.execution.run_id();
-    let wrong = |text: String| broken(KEPT, made.workflow(), format!("{run_id}: {text}"));
+    let wrong = |text: String| violated(KEPT, made.workflow(), format!("{run_id}: {text}"));
     let has_made_it = |run: &&Run| run.execution.resets.made.iter().any(|made| made.run_id == run_id);
     let base = evidence.of(made.workflow()).find(has_made_it);
-    let Some(base) = base else { return wrong("no run says that it was made of it".into()) };
+    let Some(base) = base else { return wrong("it has no base run".into()) };
     if base.execution.is_running() {
-        return wrong("the run that it was made of is open".into());
+        return wrong("its base run is open".into());
     }
     let count = made.last_copied() as usize;
     let (Some(before), Some(kept)) = (base.events.get(..count), made.events.get(..count)) else {
@@ -73,7 +76,7 @@ fn check_kept(evidence: &Evidence<'_>, made: &Run) -> Checked {
     }
 }
 
-/// What was answered in a run that another one has taken the place of was asked for there, or is known there.
+/// Checks that an update completed in a superseded run is admitted or accepted in a surviving run.
 fn check_update(evidence: &Evidence<'_>, superseded: &BTreeSet<&str>, op: &Op) -> Checked {
     let answered_by = op.answer.as_deref().and_then(|answer| answer.strip_prefix("event ")?.split_once('/'));
     if !answered_by.is_some_and(|(run_id, _)| superseded.contains(run_id)) {
@@ -83,7 +86,7 @@ fn check_update(evidence: &Evidence<'_>, superseded: &BTreeSet<&str>, op: &Op) -
     if left.any(|run| knows(run, &op.request_id)) {
         return Ok(());
     }
-    broken(UPDATES, &op.workflow, format!("{} was answered, and nothing is left of it", op.request_id))
+    violated(UPDATES, &op.workflow, format!("{} was answered, and nothing is left of it", op.request_id))
 }
 
 fn knows(run: &Run, update_id: &str) -> bool {

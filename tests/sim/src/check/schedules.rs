@@ -1,25 +1,25 @@
-//! Promise (I25): a schedule acts upon each of its times, once: as many actions as it was told to take, one
-//! workflow each, for times that follow each other without a gap.
+//! Invariant: a schedule acts exactly once at each of its times. It takes the configured number of actions, one
+//! workflow each, for consecutive times.
 
 use std::collections::BTreeSet;
 
-use everlog_engine::{base::time::Time, shard::World};
+use everlog_engine::{base::time::Time, shard::StateReader};
 
-use super::{Checked, Evidence, broken};
+use super::{Checked, Evidence, violated};
 
-const PROMISE: &str = "each time of a schedule is acted upon once (I25)";
+const INVARIANT: &str = "each time of a schedule is acted upon once";
 
 pub(super) fn check(evidence: &Evidence<'_>) -> Checked {
     let sim = evidence.sim;
     for wanted in &sim.schedules {
         let id = wanted.key.schedule_id();
         let log = &sim.logs[sim.shard_of_slot(wanted.key.slot())];
-        let Some(state) = World::schedule(&log.truth, &wanted.key) else {
-            return broken(PROMISE, id, "it was created and is not there".into());
+        let Some(state) = StateReader::schedule(&log.reference, &wanted.key) else {
+            return violated(INVARIANT, id, "it was created and is not there".into());
         };
         let counts = state.counts;
         if (counts.actions, counts.missed, counts.skipped, counts.dropped) != (wanted.actions, 0, 0, 0) {
-            return broken(PROMISE, id, format!("{counts:?} instead of {} actions", wanted.actions));
+            return violated(INVARIANT, id, format!("{counts:?} instead of {} actions", wanted.actions));
         }
         let interval = wanted.interval.as_secs() as i64;
         let created = state.create_time.0.div_euclid(1_000_000_000);
@@ -38,7 +38,7 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Checked {
             .collect();
         let started: BTreeSet<String> = first_runs.iter().map(|id| (*id).to_owned()).collect();
         if started != expected || first_runs.len() != expected.len() {
-            return broken(PROMISE, id, format!("started {first_runs:?}, expected {expected:?}"));
+            return violated(INVARIANT, id, format!("started {first_runs:?}, expected {expected:?}"));
         }
     }
     Ok(())

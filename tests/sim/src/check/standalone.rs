@@ -1,31 +1,39 @@
-//! Promise (I26): an activity that runs on its own and was acknowledged ends once, as its client and its workers
-//! were told, and has one attempt at most where only one is allowed.
+//! Invariant: an acknowledged standalone activity closes once, with the outcome that its client and workers
+//! observed. If it is limited to one attempt, it has at most one.
 
 use everlog_engine::standalone::state::Status;
 
-use super::{Checked, Evidence, broken};
+use super::{Checked, Evidence, violated};
 use crate::machine::text_of;
 
-const PROMISE: &str = "an activity that runs on its own ends once, as was said (I26)";
+const INVARIANT: &str = "a standalone activity closes once, with the observed outcome";
 
 pub(super) fn check(evidence: &Evidence<'_>) -> Checked {
     let sim = evidence.sim;
     for wanted in &sim.activities {
         let id = wanted.key.id();
         let Some(state) = sim.activity_state(wanted) else {
-            return broken(PROMISE, id, "it was started and is not there".into());
+            return violated(INVARIANT, id, "it was started and is not there".into());
         };
-        if wanted.told.is_some_and(|told| told != state.status) {
-            return broken(PROMISE, id, format!("{:?} was told, it is {:?}", wanted.told, state.status));
+        if wanted.observed.is_some_and(|observed| observed != state.status) {
+            return violated(
+                INVARIANT,
+                id,
+                format!("{:?} was observed, but it is {:?}", wanted.observed, state.status),
+            );
         }
         if wanted.attempts_max == 1 && wanted.attempts.len() > 1 {
-            return broken(PROMISE, id, format!("{} attempts of one", wanted.attempts.len()));
+            return violated(INVARIANT, id, format!("{} attempts of one", wanted.attempts.len()));
         }
         let completed: Vec<usize> = (0..wanted.attempts.len())
             .filter(|number| wanted.attempts[*number].acknowledged && wanted.attempts[*number].completes())
             .collect();
         if completed.len() > 1 {
-            return broken(PROMISE, id, format!("attempts {completed:?} were told that they have done it"));
+            return violated(
+                INVARIANT,
+                id,
+                format!("attempts {completed:?} were all acknowledged as successful"),
+            );
         }
         let result = state.outcome.as_ref().and_then(|outcome| outcome.result.as_ref());
         let result = result.map(|result| text_of(&result.0));
@@ -34,12 +42,16 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Checked {
             (None, Some(_)) if state.status == Status::Completed => {}
             (None, None) => {}
             _ => {
-                return broken(PROMISE, id, format!("{completed:?} completed it, its result is {result:?}"));
+                return violated(
+                    INVARIANT,
+                    id,
+                    format!("{completed:?} completed it, its result is {result:?}"),
+                );
             }
         }
         let may_end_badly = wanted.attempts_max > 0 || wanted.is_cancelled;
         if state.status != Status::Completed && !may_end_badly {
-            return broken(PROMISE, id, format!("it is {:?}", state.status));
+            return violated(INVARIANT, id, format!("it is {:?}", state.status));
         }
     }
     Ok(())

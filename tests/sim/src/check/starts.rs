@@ -1,14 +1,14 @@
-//! Promise (I1, I4): a start that was acknowledged made exactly the run that its caller was told of, a
-//! request id makes at most one run however often it is repeated, and a rejected start made none.
+//! Invariant (I1, I6): an acknowledged start created the run named in the reply, a request id creates at most one run
+//! however often it is retried, and a rejected start created none.
 //!
-//! A run that was deleted remembers nothing: a call that is repeated after that may make a second one.
+//! Deleting a run deletes its request id, so a later retry may create a second run.
 
 use std::collections::BTreeMap;
 
-use super::{Checked, Evidence, broken};
-use crate::record::{Ended, OpKind};
+use super::{Checked, Evidence, violated};
+use crate::record::{CallStatus, OpKind};
 
-const PROMISE: &str = "an acknowledged start made its run, once; a rejected one made none (I1, I4, I24)";
+const INVARIANT: &str = "an acknowledged start made its run, once; a rejected one made none (I1, I6, I24)";
 
 pub(super) fn check(evidence: &Evidence<'_>) -> Checked {
     let mut made: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
@@ -23,31 +23,31 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Checked {
         let runs = made.get(&*op.request_id).map(Vec::as_slice).unwrap_or_default();
         let forgotten = op.repeated && evidence.may_be_deleted(&op.workflow);
         if runs.len() > 1 && !forgotten {
-            return broken(PROMISE, &op.workflow, format!("{} made {runs:?}", op.request_id));
+            return violated(INVARIANT, &op.workflow, format!("{} made {runs:?}", op.request_id));
         }
-        if op.is(Ended::Rejected) && !runs.is_empty() {
-            return broken(
-                PROMISE,
+        if op.is(CallStatus::Rejected) && !runs.is_empty() {
+            return violated(
+                INVARIANT,
                 &op.workflow,
                 format!("{} was rejected and made {runs:?}", op.request_id),
             );
         }
-        if let (true, Some(told)) = (op.is(Ended::Acknowledged), &op.run_id)
+        if let (true, Some(observed)) = (op.is(CallStatus::Acknowledged), &op.run_id)
             && !evidence.may_be_deleted(&op.workflow)
         {
-            let Some(run) = evidence.of(&op.workflow).find(|run| run.execution.run_id() == told) else {
-                return broken(
-                    PROMISE,
+            let Some(run) = evidence.of(&op.workflow).find(|run| run.execution.run_id() == observed) else {
+                return violated(
+                    INVARIANT,
                     &op.workflow,
-                    format!("{} was told of {told}, which is not", op.request_id),
+                    format!("{} was acknowledged with {observed}, which does not exist", op.request_id),
                 );
             };
-            // A run that a reset has made stands for the one that the start made.
+            // A run created by a reset inherits the request id of the original start.
             if op.kind == Start && run.execution.origin.request_id != op.request_id {
-                return broken(
-                    PROMISE,
+                return violated(
+                    INVARIANT,
                     &op.workflow,
-                    format!("{} was told of {told}, made {runs:?}", op.request_id),
+                    format!("{} was acknowledged with {observed}, made {runs:?}", op.request_id),
                 );
             }
         }

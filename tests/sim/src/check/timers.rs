@@ -1,14 +1,14 @@
-//! Promise (I8): a timer ends exactly once, by firing or by being cancelled, and fires neither early nor
-//! by forgetting: a timer that is pending at the end has not fallen due.
+//! Invariant (I8): a timer fires or is cancelled exactly once. It never fires early and is never lost: a timer that is
+//! pending at quiescence is not yet due.
 
 use std::collections::BTreeMap;
 
 use everlog_engine::base::time::{Time, duration};
 use everlog_proto::api::history::v1::history_event::Attributes;
 
-use super::{Checked, Evidence, broken};
+use super::{Checked, Evidence, violated};
 
-const PROMISE: &str = "a timer ends exactly once, and not early (I8)";
+const INVARIANT: &str = "a timer fires or is cancelled exactly once, and never early (I8)";
 
 pub(super) fn check(evidence: &Evidence<'_>) -> Checked {
     for run in &evidence.runs {
@@ -21,14 +21,18 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Checked {
                 }
                 Some(Attributes::TimerFiredEventAttributes(a)) => match running.remove(&*a.timer_id) {
                     Some(due) if due <= at => {}
-                    Some(_) => return broken(PROMISE, run.workflow(), format!("{} fired early", a.timer_id)),
-                    None => return broken(PROMISE, run.workflow(), format!("{} fired again", a.timer_id)),
+                    Some(_) => {
+                        return violated(INVARIANT, run.workflow(), format!("{} fired early", a.timer_id));
+                    }
+                    None => {
+                        return violated(INVARIANT, run.workflow(), format!("{} fired again", a.timer_id));
+                    }
                 },
                 Some(Attributes::TimerCanceledEventAttributes(a))
                     if running.remove(&*a.timer_id).is_none() =>
                 {
-                    return broken(
-                        PROMISE,
+                    return violated(
+                        INVARIANT,
                         run.workflow(),
                         format!("{} was cancelled after its end", a.timer_id),
                     );
@@ -38,7 +42,7 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Checked {
         }
         for (id, due) in running {
             if run.execution.is_running() && due < evidence.sim.now {
-                return broken(PROMISE, run.workflow(), format!("{id} was forgotten"));
+                return violated(INVARIANT, run.workflow(), format!("{id} is overdue"));
             }
         }
     }

@@ -1,34 +1,37 @@
-//! Promise (I26): an update that was answered with an outcome is in the history of its run with that outcome,
-//! accepted once and completed once; one that the worker rejects is in no history; nothing is there that
-//! nobody asked for.
+//! Invariant (I10): an update whose outcome was returned is in its run's history with that outcome, accepted once and
+//! completed once. An update that the worker rejects is in no history, and every update has a sender.
 //!
-//! As with Temporal a run knows its updates, a chain does not: an update that is asked for again after
-//! a continue-as-new may be accepted by both runs.
+//! As in Temporal, updates are deduplicated per run, not per chain: an update that is retried after a continue-as-new
+//! may be accepted by both runs.
 
 use std::collections::BTreeMap;
 
 use everlog_proto::api::{enums::v1::EventType, history::v1::history_event::Attributes, update::v1::outcome};
 
-use super::{Checked, Evidence, Run, broken};
+use super::{Checked, Evidence, Run, violated};
 use crate::{
     machine::text_of,
-    record::{Ended, OpKind},
-    updates::{self, Verdict},
+    record::{CallStatus, OpKind},
+    updates::{self, Decision},
 };
 
-const PROMISE: &str =
-    "an update is accepted once and completed once, and its outcome is what was answered (I26)";
+const INVARIANT: &str =
+    "an update is accepted once and completed once, and its outcome is what was answered (I10)";
 
 pub(super) fn check(evidence: &Evidence<'_>) -> Checked {
     for run in &evidence.runs {
         check_run(evidence, run)?;
     }
     for (index, op) in evidence.sim.records.ops.iter().enumerate() {
-        if op.kind != OpKind::Update || !op.is(Ended::Acknowledged) || evidence.may_be_deleted(&op.workflow) {
+        if op.kind != OpKind::Update
+            || !op.is(CallStatus::Acknowledged)
+            || evidence.may_be_deleted(&op.workflow)
+        {
             continue;
         }
-        let wrong =
-            |text: String| broken(PROMISE, &op.workflow, format!("op-{index} ({}): {text}", op.request_id));
+        let wrong = |text: String| {
+            violated(INVARIANT, &op.workflow, format!("op-{index} ({}): {text}", op.request_id))
+        };
         let Some(answer) = &op.answer else { continue };
         if let Some(place) = answer.strip_prefix("event ") {
             let is_there = place.split_once('/').is_some_and(|(run_id, event_id)| {
@@ -40,18 +43,19 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Checked {
                 return wrong(format!("no outcome at {answer}"));
             }
         } else if answer == "failed: unwanted" {
-            if updates::verdict(&op.request_id) != Verdict::Reject {
+            if updates::decision(&op.request_id) != Decision::Reject {
                 return wrong("it was rejected, which no worker did".into());
             }
         } else if !answer.contains("the Workflow completed before the Update completed") {
-            return wrong(format!("nobody answers {answer:?}"));
+            return wrong(format!("unexpected outcome {answer:?}"));
         }
     }
     Ok(())
 }
 
 fn check_run(evidence: &Evidence<'_>, run: &Run) -> Checked {
-    let wrong = |text: String| broken(PROMISE, run.workflow(), format!("{}: {text}", run.execution.run_id()));
+    let wrong =
+        |text: String| violated(INVARIANT, run.workflow(), format!("{}: {text}", run.execution.run_id()));
     let mut accepted: BTreeMap<&str, i64> = BTreeMap::new();
     for event in run.events_of(EventType::WorkflowExecutionUpdateAccepted) {
         let Some(Attributes::WorkflowExecutionUpdateAcceptedEventAttributes(a)) = &event.attributes else {
@@ -60,9 +64,9 @@ fn check_run(evidence: &Evidence<'_>, run: &Run) -> Checked {
         let id = a.protocol_instance_id.as_str();
         let mut ops = evidence.ops(run.workflow());
         if !ops.any(|op| op.kind == OpKind::Update && op.request_id == id) {
-            return wrong(format!("nobody asked for {id}"));
+            return wrong(format!("no client requested {id}"));
         }
-        if updates::verdict(id) == Verdict::Reject {
+        if updates::decision(id) == Decision::Reject {
             return wrong(format!("{id} was accepted, which no worker did"));
         }
         if let Some(before) = accepted.insert(id, event.event_id) {
@@ -92,7 +96,7 @@ fn check_run(evidence: &Evidence<'_>, run: &Run) -> Checked {
     Ok(())
 }
 
-/// The events that have outcomes, by update.
+/// The ids of the UpdateCompleted events, by update id.
 fn outcomes(run: &Run) -> BTreeMap<&str, i64> {
     run.events_of(EventType::WorkflowExecutionUpdateCompleted)
         .filter_map(|event| match &event.attributes {

@@ -1,6 +1,6 @@
-//! Promise (I13, I14): the commands of a workflow task take effect together or not at all, once, and only
-//! for the holder of the task. What an accepted answer was based on is what the history says. Replaying
-//! the history gives the same commands at every task.
+//! Invariant (I13, I14): the commands of a workflow task take effect atomically, once, and only for the task's holder.
+//! An accepted completion was computed from a prefix of the final history. Replaying the history yields the same
+//! commands at every task.
 
 use std::collections::BTreeMap;
 
@@ -11,14 +11,14 @@ use everlog_proto::api::{
     history::v1::{HistoryEvent, history_event::Attributes},
 };
 
-use super::{Checked, Evidence, Run, broken};
+use super::{Checked, Evidence, Run, violated};
 use crate::{
     machine,
-    record::{self, Ended},
+    record::{self, CallStatus},
 };
 
 const ONCE: &str = "an accepted answer to a workflow task is there once, a rejected one never (I1, I13)";
-const TOLD: &str = "a worker is told what the history says (I3)";
+const OBSERVED: &str = "a worker sees a prefix of the final history (I3)";
 const ALL: &str = "the commands of a workflow task take effect all together (I13, I14)";
 
 pub(super) fn check(evidence: &Evidence<'_>) -> Checked {
@@ -37,10 +37,10 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Checked {
             let number: Option<usize> = name.strip_prefix("completion-").and_then(|n| n.parse().ok());
             let sent = number.and_then(|number| records.completions.get(number));
             let (Some(number), Some(sent)) = (number, sent) else {
-                return broken(ONCE, run.workflow(), format!("nobody sent {name}"));
+                return violated(ONCE, run.workflow(), format!("no caller sent {name}"));
             };
             if sent.run != *run.execution.key() || sent.spent {
-                return broken(
+                return violated(
                     ONCE,
                     run.workflow(),
                     format!("{name} had no right to event {}", event.event_id),
@@ -54,21 +54,24 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Checked {
         let workflow = &*completion.run.workflow.workflow_id;
         let times = seen.get(&number).copied().unwrap_or_default();
         let wrong = match completion.ended {
-            Some(Ended::Acknowledged) if completion.forgotten => times != 0,
-            Some(Ended::Acknowledged) => times != 1 && !evidence.may_be_deleted(workflow),
-            Some(Ended::Rejected) => times != 0,
+            Some(CallStatus::Acknowledged) if completion.discarded => times != 0,
+            Some(CallStatus::Acknowledged) => times != 1 && !evidence.may_be_deleted(workflow),
+            Some(CallStatus::Rejected) => times != 0,
             _ => times > 1,
         };
         if wrong {
             let text = format!("completion-{number} {:?} is there {times} times", completion.ended);
-            return broken(ONCE, workflow, text);
+            return violated(ONCE, workflow, text);
         }
     }
-    for told in &records.told {
-        let Some(run) = evidence.run(&told.run) else { continue };
-        if run.events.get(..told.events).map(record::digest) != Some(told.digest) {
-            let text = format!("the first {} events of {:?} are not what was told", told.events, told.run);
-            return broken(TOLD, run.workflow(), text);
+    for observed in &records.observed {
+        let Some(run) = evidence.run(&observed.run) else { continue };
+        if run.events.get(..observed.events).map(record::digest) != Some(observed.digest) {
+            let text = format!(
+                "the first {} events of {:?} differ from those that the worker saw",
+                observed.events, observed.run
+            );
+            return violated(OBSERVED, run.workflow(), text);
         }
     }
     Ok(())
@@ -86,7 +89,7 @@ fn check_commands(evidence: &Evidence<'_>, run: &Run) -> Checked {
         if written != expected {
             let text =
                 format!("after event {id}: the worker wants {expected:?}, the history has {written:?}");
-            return broken(ALL, run.workflow(), text);
+            return violated(ALL, run.workflow(), text);
         }
     }
     Ok(())
@@ -125,7 +128,7 @@ fn is_of_command(event: &HistoryEvent, completed: i64) -> bool {
         Some(Attributes::WorkflowExecutionContinuedAsNewEventAttributes(a)) => {
             a.workflow_task_completed_event_id == completed
         }
-        // Among them, in the places that the worker gave them.
+        // Update events are interleaved with the commands' events, in the worker's order.
         Some(
             Attributes::WorkflowExecutionUpdateAcceptedEventAttributes(_)
             | Attributes::WorkflowExecutionUpdateCompletedEventAttributes(_),

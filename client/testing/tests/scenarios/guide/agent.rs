@@ -11,7 +11,7 @@ enum Step {
 
 #[activity(start_to_close = "5m", heartbeat = "10s", retry(max = 5))]
 async fn think(transcript: Vec<String>) -> Result<Step> {
-    // The model is asked here. An activity that takes long says so with `acx.heartbeat(..)`.
+    // Call the model here. A long-running activity reports progress with `acx.heartbeat(..)`.
     Ok(Step::Answer(transcript.concat()))
 }
 
@@ -27,7 +27,7 @@ async fn agent(cx: &Cx, question: String) -> Result<String> {
         cx.publish(&transcript);
         match cx.call(think, &transcript).await? {
             Step::Answer(answer) => return Ok(answer),
-            // A tool that fails is news for the model, not the end.
+            // A tool's failure is passed to the model instead of failing the workflow.
             Step::Search(words) => transcript.push(match cx.call(search, words).await {
                 Ok(found) => found,
                 Err(error) if error.is_cancelled() => return Err(error.into()),

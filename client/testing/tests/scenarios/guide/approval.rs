@@ -1,4 +1,4 @@
-//! A person decides, is reminded every day, and has a week.
+//! Human approval with daily reminders and a deadline of one week.
 
 use everlog_client::prelude::*;
 use everlog_testing::{Env, days, hours};

@@ -1,4 +1,4 @@
-//! Code changes while workflows run that began with the old one.
+//! Patching: changing the code while workflows started by the old code are running.
 
 use everlog_client::prelude::*;
 use everlog_testing::Env;
@@ -16,7 +16,7 @@ async fn check(cents: u64) -> Result<()> {
 }
 
 mod yesterday {
-    //! The code as it was, which only this test needs.
+    //! The old code, which only this test needs.
     use super::*;
 
     #[workflow]
@@ -27,7 +27,7 @@ mod yesterday {
 
 #[workflow]
 async fn invoice(cx: &Cx, cents: u64) -> Result<()> {
-    // Runs that were past this line before the change go on without the check.
+    // Runs that passed this line before the change continue without the check.
     if cx.patched("check-first") {
         cx.call(check, cents).await?;
     }
@@ -39,7 +39,7 @@ async fn old_runs_keep_to_the_old_path(env: &Env) -> Result<()> {
     env.activity(charge);
     let old = env.start(yesterday::invoice, 500_u64).await?;
     old.result().await?;
-    // The gate before a release: recorded histories, as files, against the new code.
+    // The release check: replay recorded histories, usually from files, against the new code.
     everlog_client::Replayer::new().workflow(invoice).check(&old.history().await?)?;
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! The cluster keeps what it cannot read.
+//! Payload encryption: the cluster stores data that it cannot read.
 
 use everlog_client::codec::{Compression, Encryption};
 use everlog_client::prelude::*;
@@ -21,11 +21,13 @@ async fn no_value_and_no_error_is_readable(env: &Env) -> Result<()> {
     let worker = Worker::new(&client, "secret").workflow(pay).activity(charge);
     let paid = client.start(pay, "4000-1234").memo("card", "4000-1234").await?;
     let scenario = async {
-        let stranger = env.client().handle::<pay>(paid.id());
-        (paid.result().await, paid.query::<()>("pin").await, stranger.query::<()>("pin").await)
+        let keyless = env.client().handle::<pay>(paid.id());
+        (paid.result().await, paid.query::<()>("pin").await, keyless.query::<()>("pin").await)
     };
-    let (declined, asked, overheard) = worker.run_during(scenario).await?;
-    assert!(format!("{asked:?}").contains("unknown query") && !format!("{overheard:?}").contains("unknown"));
+    let (declined, asked, keyless_query) = worker.run_during(scenario).await?;
+    assert!(
+        format!("{asked:?}").contains("unknown query") && !format!("{keyless_query:?}").contains("unknown")
+    );
     let declined = declined.expect_err("it is declined");
     assert!(declined.to_string().contains("the card 4000-1234 was declined"), "{declined}");
     let seen_by_others = env.client().handle::<pay>(paid.id()).history().await?;

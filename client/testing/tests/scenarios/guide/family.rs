@@ -1,4 +1,4 @@
-//! An order ships its parcels side by side, each as a workflow of its own.
+//! An order ships its parcels concurrently, each in a child workflow.
 
 use everlog_client::prelude::*;
 use everlog_testing::Env;
@@ -23,7 +23,7 @@ async fn audit(cx: &Cx, parcels: u32) -> Result<u32> {
 
 #[workflow]
 async fn order(cx: &Cx, parcels: u32) -> Result<usize> {
-    // It goes on when this workflow has ended.
+    // This child keeps running after the parent closes.
     let mut audited = cx.child(audit, parcels).id("audit").on_close(ParentClosePolicy::Abandon);
     audited.started().await?;
     audited.detach();

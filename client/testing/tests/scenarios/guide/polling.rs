@@ -1,4 +1,4 @@
-//! Looks every six hours, for months if need be, until something has arrived.
+//! Polls every six hours, for months if necessary, until a parcel has arrived.
 
 use everlog_client::prelude::*;
 use everlog_testing::{Env, days, hours};
@@ -10,15 +10,15 @@ async fn arrived(parcel: String) -> Result<bool> {
 }
 
 #[workflow]
-async fn track(cx: &Cx, parcel: String, looks: u32) -> Result<u32> {
-    let mut looks = looks;
+async fn track(cx: &Cx, parcel: String, polls: u32) -> Result<u32> {
+    let mut polls = polls;
     while !cx.call(arrived, &parcel).await? {
-        looks += 1;
+        polls += 1;
         cx.sleep(hours(6)).await?;
-        // A history that never ends is cut into runs, which have one id.
-        cx.continue_as_new_if_long(track, (parcel.clone(), looks)).await;
+        // Continue-as-new splits an unbounded history into runs with the same workflow id.
+        cx.continue_as_new_if_long(track, (parcel.clone(), polls)).await;
     }
-    Ok(looks)
+    Ok(polls)
 }
 
 #[everlog_testing::test]

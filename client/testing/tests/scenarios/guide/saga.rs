@@ -1,4 +1,4 @@
-//! A trip is booked as a whole, or not at all.
+//! A saga: a trip is booked completely or not at all.
 
 use everlog_client::prelude::*;
 use everlog_testing::Env;
@@ -28,7 +28,7 @@ async fn trip(cx: &Cx, parts: Vec<Part>) -> Result<()> {
     let mut booked = Vec::new();
     for part in parts {
         if let Err(error) = cx.call(book, &part).wait_cancelled().await {
-            // Shielded: a trip that somebody cancels is cleaned up as well.
+            // Shielded, so that a cancelled trip is compensated too.
             cx.shielded(async {
                 for part in booked.into_iter().rev() {
                     cx.call(cancel, part).await?;

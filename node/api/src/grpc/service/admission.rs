@@ -1,11 +1,14 @@
-//! Who may call what: the namespace of a call, its token, and how many calls there are.
+//! Admission control: authorization, namespace and task token resolution, rate limits and quotas.
 //!
-//! This precedes every other check, in the order of Temporal's interceptors, so an unknown
-//! namespace is reported before a missing field (common/rpc/interceptor/namespace_validator.go).
+//! It runs before all other validation, in the order of Temporal's interceptors, so an unknown namespace is reported
+//! before a missing field (common/rpc/interceptor/namespace_validator.go).
 
 use std::sync::Arc;
 
-use everlog_engine::base::{audit::Attempt, token::TaskToken};
+use everlog_engine::{
+    base::{audit::AuditedCall, token::TaskToken},
+    cluster::Namespace,
+};
 use everlog_proto::{
     api::{enums::v1::NamespaceState, operatorservice::v1 as operator, workflowservice::v1::*},
     events::v1::{ReadEventsRequest, UpdateEventLogRequest},
@@ -14,19 +17,19 @@ use everlog_proto::{
 use tonic::Status;
 
 use crate::{
-    Shared,
     auth::Caller,
-    backend::Namespace,
+    backend::namespace_state,
     call::{Call, Scope},
     checks::{
         quota::Resource,
         rate::{Class, Waiting},
     },
+    shared::Shared,
     status,
 };
 
-/// A request about a namespace.
-pub(super) trait ApiRequest: Message + Default + Send + Sync + 'static {
+/// The properties that admission needs of a request within a namespace.
+pub(super) trait ApiRequest: Send + Sync + 'static {
     fn namespace(&self) -> &str;
 
     /// The task token, for requests that have the field.
@@ -34,7 +37,7 @@ pub(super) trait ApiRequest: Message + Default + Send + Sync + 'static {
         None
     }
 
-    /// Whether the answer may take as long as the caller waits.
+    /// Returns whether the call is a long poll, which counts against `frontend.namespaceCount`.
     fn waits(&self) -> bool {
         false
     }
@@ -43,12 +46,12 @@ pub(super) trait ApiRequest: Message + Default + Send + Sync + 'static {
         Class::Execution
     }
 
-    /// Whether it asks for something that needs room on the disks, and that nobody works on yet.
+    /// Returns whether the request adds new work, and is therefore subject to disk space checks and quotas.
     fn is_new_work(&self) -> bool {
         false
     }
 
-    /// States of a namespace in which this may be asked.
+    /// The namespace states in which the request is allowed.
     fn allowed_states(&self) -> &'static [NamespaceState] {
         &[NamespaceState::Registered, NamespaceState::Deprecated]
     }
@@ -56,7 +59,7 @@ pub(super) trait ApiRequest: Message + Default + Send + Sync + 'static {
 
 /// A request about a namespace itself.
 pub(super) trait NamespaceRequest: Message + Default {
-    /// Either may be empty.
+    /// Returns the namespace's name and id. Either may be empty.
     fn name_and_id(&self) -> (&str, &str);
 }
 
@@ -81,13 +84,13 @@ namespace_requests! {
     operator::RemoveSearchAttributesRequest,
 }
 
-/// A task token counts for nothing by itself: its bearer needs the role in the namespace that it names.
+/// Authorizes a request. A task token grants nothing: its bearer needs the method's role in the token's namespace.
 pub(super) async fn authorize(
     call: &Call,
-    request: &impl ApiRequest,
-) -> Result<Option<Box<Attempt>>, Status> {
-    if request.task_token().is_some() && !call.shared.backend.cluster_state().signing_key.is_set() {
-        // A node that has just joined cannot verify a token yet.
+    request: &dyn ApiRequest,
+) -> Result<Option<Box<AuditedCall>>, Status> {
+    if request.task_token().is_some() && !call.shared.backend.metadata.state().signing_key.is_set() {
+        // A node that has just joined does not have the signing key yet.
         call.shared.refresh().await?;
     }
     let bytes = request.task_token().filter(|_| matches!(call.caller, Caller::Checked { .. }));
@@ -96,10 +99,15 @@ pub(super) async fn authorize(
         .await
 }
 
-/// Demands the method's role in each namespace that a request names, and in the cluster if it names none.
-pub(super) async fn authorize_in(call: &Call, name: &str, id: &str) -> Result<Option<Box<Attempt>>, Status> {
-    let check =
-        |name: &str| call.caller.check(&call.shared, call.need, Some(name).filter(|name| !name.is_empty()));
+/// Requires the method's role in each namespace that a request names, or cluster-wide if it names none.
+pub(super) async fn authorize_in(
+    call: &Call,
+    name: &str,
+    id: &str,
+) -> Result<Option<Box<AuditedCall>>, Status> {
+    let check = |name: &str| {
+        call.caller.check(&call.shared.backend, call.requirement, Some(name).filter(|name| !name.is_empty()))
+    };
     if id.is_empty() || matches!(call.caller, Caller::Trusted(_)) {
         return check(name);
     }
@@ -114,16 +122,16 @@ pub(super) async fn authorize_in(call: &Call, name: &str, id: &str) -> Result<Op
     check(&of_id)
 }
 
-/// Lets a call in, or says why not.
-pub(super) async fn admit(call: Call, request: &impl ApiRequest) -> Result<(Scope, Option<Waiting>), Status> {
+/// Admits a call to its namespace. The returned guard, if any, counts the call as a long poll.
+pub(super) async fn admit(call: Call, request: &dyn ApiRequest) -> Result<(Scope, Option<Waiting>), Status> {
     let shared = call.shared.clone();
     let (namespace, token) = match request.task_token() {
         Some(bytes) => namespace_of_token(&shared, request.namespace(), bytes).await?,
         None => (namespace_of_name(&shared, request.namespace()).await?, None),
     };
     let allowed = request.allowed_states();
-    if !allowed.contains(&namespace.state) {
-        return Err(status::namespace_state(&namespace.name, namespace.state, allowed));
+    if !allowed.contains(&namespace_state(&namespace)) {
+        return Err(status::namespace_state(&namespace.name, namespace_state(&namespace), allowed));
     }
     let mut waiting = None;
     if !call.forwarded {
@@ -137,12 +145,12 @@ pub(super) async fn admit(call: Call, request: &impl ApiRequest) -> Result<(Scop
             Class::Execution => api.rate(),
             Class::Visibility => api.visibility_rate(),
         };
-        if !shared.rates.admit(&namespace.id, class, rate, shared.backend.now()) {
+        if !shared.rates.admit(&namespace.id, class, rate, shared.backend.node.now()) {
             return Err(status::rate_limited());
         }
         call.client.check()?;
-        if request.is_new_work() && shared.backend.is_short_of_room() {
-            return Err(status::no_room());
+        if request.is_new_work() && shared.backend.node.is_low_on_disk() {
+            return Err(status::low_disk_space());
         }
         if let Some(connection) = &call.connection {
             shared.quotas.connect(&namespace.id, connection, api.connections_max)?;
@@ -155,7 +163,7 @@ pub(super) async fn admit(call: Call, request: &impl ApiRequest) -> Result<(Scop
                 api.stored_bytes_max,
             )?;
         }
-        // A start is what a deprecated namespace rejects.
+        // Requests that start an execution are exactly those that a deprecated namespace rejects.
         if request.is_new_work() && allowed == STARTABLE {
             shared.quotas.check(
                 &shared.backend,
@@ -179,7 +187,7 @@ async fn namespace_of_name(shared: &Shared, name: &str) -> Result<Arc<Namespace>
     shared.namespace(name).await
 }
 
-/// A token knows its namespace; the name in the request may be absent, and must not be another one.
+/// Resolves the namespace of a task token. The request's own namespace may be empty, but must not differ from it.
 async fn namespace_of_token(
     shared: &Shared,
     name: &str,
@@ -212,10 +220,10 @@ macro_rules! requests {
     };
 }
 
-/// Starting is for namespaces that are not on their way out.
+/// Starts are allowed only in namespaces that are neither deprecated nor deleted.
 const STARTABLE: &[NamespaceState] = &[NamespaceState::Registered];
 
-/// Whether a batch ends or deletes its targets. That frees space, so neither a full disk nor a quota rejects it.
+/// Returns whether a batch closes or deletes its targets. That frees space, so a full disk or quota does not reject it.
 fn is_cleanup(operation: &start_batch_operation_request::Operation) -> bool {
     use start_batch_operation_request::Operation::*;
     matches!(

@@ -1,12 +1,14 @@
-//! Task tokens that another Temporal server has made. A worker that moves here may still hold some; it drops a task
-//! that is not found, as it would there.
+//! Task tokens that a Temporal server issued.
+//!
+//! A worker that was migrated to Everlog may still hold some. They are rejected with `NOT_FOUND`, so that the worker
+//! drops the task, as it would with Temporal.
 
 use prost::Message;
 use tonic::Status;
 
-use crate::{Shared, status};
+use crate::{shared::Shared, status};
 
-/// The fields with which Temporal's tokens begin.
+/// The leading fields of Temporal's task token.
 #[derive(Message)]
 struct ForeignToken {
     #[prost(string, tag = "1")]
@@ -17,7 +19,7 @@ struct ForeignToken {
     run_id: String,
 }
 
-/// The answer to bytes that are no token of ours.
+/// Returns the error for a task token that this cluster did not sign.
 pub(super) async fn rejection(shared: &Shared, bytes: &[u8]) -> Status {
     let Ok(ForeignToken { namespace_id, workflow_id, run_id }) = ForeignToken::decode(bytes) else {
         return Status::invalid_argument("Error deserializing task token.");

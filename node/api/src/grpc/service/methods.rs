@@ -1,26 +1,32 @@
-//! The methods that are served, each with the role that it needs. Every other method of the API is answered
-//! UNIMPLEMENTED, which clients take for an older server.
+//! The method table: each served method with its required role, its kind of admission, and its handler. Other methods
+//! return `UNIMPLEMENTED`, which clients interpret as an older server.
+//!
+//! Only decoding and the call of the handler are generic. Admission works on trait objects, so it is compiled once
+//! instead of once per method.
 
 use std::{collections::HashMap, future::Future, sync::LazyLock};
 
+use everlog_common::audit::on_behalf;
 use everlog_engine::base::access::Role;
+use futures::future::BoxFuture;
+use prost::Message;
+use tonic::Status;
 
 use super::{
     Method,
     admission::{ApiRequest, NamespaceRequest, admit, authorize, authorize_in},
 };
 use crate::{
-    auth::Need,
-    call::{Answer, Call, Scope},
-    grpc::wire,
+    auth::Requirement,
+    call::{Call, CallResult, Scope},
     methods::{
-        activity, activity_execution, activity_operations, batch, deployment, describe, event_log, history,
-        namespace, nexus_endpoint, nexus_operation, nexus_task, off, older_versioning, operator, pause, poll,
-        query, reset, schedule, start, system, task_queue, test_service, time_skipping, update,
+        activity, activity_execution, activity_operations, batch, deployment, describe, disabled, event_log,
+        history, legacy_versioning, namespace, nexus_endpoint, nexus_operation, nexus_task, operator, pause,
+        poll, query, reset, schedule, start, system, task_queue, test_service, time_skipping, update,
         update_with_start, visibility, worker, workflow, workflow_task,
     },
+    status,
 };
-use everlog_common::audit::on_behalf;
 
 pub(super) fn find(path: &str) -> Option<&'static Method> {
     BY_PATH.get(path).copied()
@@ -29,74 +35,122 @@ pub(super) fn find(path: &str) -> Option<&'static Method> {
 static BY_PATH: LazyLock<HashMap<&'static str, &'static Method>> =
     LazyLock::new(|| METHODS.iter().map(|method| (method.path, method)).collect());
 
-/// A call about a namespace: decoded, admitted, handled.
-async fn scoped<R: ApiRequest, Handled: Future<Output = Answer> + Send>(
-    call: Call,
-    handler: impl FnOnce(Scope, R) -> Handled + Send,
-) -> Answer {
-    let request = R::decode(call.message.clone()).map_err(|error| wire::malformed(&error))?;
-    let attempt = authorize(&call, &request).await?;
-    // Dropped with the call, which is what counts it.
-    let (scope, _waiting) = admit(call, &request).await?;
-    off::check_switches(&scope)?;
-    on_behalf(attempt, handler(scope, request)).await
+/// The future that serves a call, or the error from decoding its request.
+pub(super) type Dispatched = Result<BoxFuture<'static, CallResult>, Status>;
+
+/// A decoded request and its handler, which takes a [`Scope`] or a [`Call`] as its context `C`.
+struct Decoded<C, R, F> {
+    request: R,
+    handler: fn(C, R) -> F,
 }
 
-/// A call about the server: decoded and handled. It needs its role in the whole cluster.
-async fn open<R: prost::Message + Default, Handled: Future<Output = Answer> + Send>(
-    call: Call,
-    handler: impl FnOnce(Call, R) -> Handled + Send,
-) -> Answer {
-    unadmitted(call, |_| ("", ""), handler).await
-}
-
-/// A call about a namespace itself, which need not exist.
-async fn named<R: NamespaceRequest, Handled: Future<Output = Answer> + Send>(
-    call: Call,
-    handler: impl FnOnce(Call, R) -> Handled + Send,
-) -> Answer {
-    unadmitted(call, R::name_and_id, handler).await
-}
-
-async fn unadmitted<R: prost::Message + Default, Handled: Future<Output = Answer> + Send>(
-    call: Call,
-    name_and_id: fn(&R) -> (&str, &str),
-    handler: impl FnOnce(Call, R) -> Handled + Send,
-) -> Answer {
-    let request = R::decode(call.message.clone()).map_err(|error| wire::malformed(&error))?;
-    let (name, id) = name_and_id(&request);
-    let attempt = authorize_in(&call, name, id).await?;
-    if !call.forwarded {
-        call.client.check()?;
+impl<C, R: Message + Default, F> Decoded<C, R, F> {
+    fn new(call: &Call, handler: fn(C, R) -> F) -> Result<Box<Self>, Status> {
+        let request = R::decode(call.message.clone()).map_err(|error| status::malformed(&error))?;
+        Ok(Box::new(Decoded { request, handler }))
     }
-    on_behalf(attempt, handler(call, request)).await
 }
 
-const NOTHING: Need = Need::Nothing;
-const ANY_ROLE: Need = Need::AnyRole;
-const READ: Need = Need::Role(Role::Read);
-const WORKER: Need = Need::Role(Role::Worker);
-const WRITE: Need = Need::Role(Role::Write);
-const ADMIN: Need = Need::Role(Role::Admin);
+/// A [`Decoded`] with its types erased.
+trait Handler<C>: Send + Sync {
+    fn run(self: Box<Self>, context: C) -> BoxFuture<'static, CallResult>;
+}
+
+impl<C, R: Send + Sync, F: Future<Output = CallResult> + Send + 'static> Handler<C> for Decoded<C, R, F> {
+    fn run(self: Box<Self>, context: C) -> BoxFuture<'static, CallResult> {
+        Box::pin((self.handler)(context, self.request))
+    }
+}
+
+/// A [`Handler`] whose request must be admitted to a namespace first.
+trait ScopedHandler: Handler<Scope> {
+    fn request(&self) -> &dyn ApiRequest;
+}
+
+impl<R: ApiRequest, F: Future<Output = CallResult> + Send + 'static> ScopedHandler for Decoded<Scope, R, F> {
+    fn request(&self) -> &dyn ApiRequest {
+        &self.request
+    }
+}
+
+/// Dispatches a call within a namespace.
+fn scoped<R: ApiRequest + Message + Default, F: Future<Output = CallResult> + Send + 'static>(
+    call: Call,
+    handler: fn(Scope, R) -> F,
+) -> Dispatched {
+    let decoded = Decoded::new(&call, handler)?;
+    Ok(run_scoped(call, decoded))
+}
+
+/// Dispatches a call about the whole cluster, which needs a cluster-wide role.
+fn global<R: Message + Default + 'static, F: Future<Output = CallResult> + Send + 'static>(
+    call: Call,
+    handler: fn(Call, R) -> F,
+) -> Dispatched {
+    let decoded = Decoded::new(&call, handler)?;
+    Ok(run_unscoped(call, String::new(), String::new(), decoded))
+}
+
+/// Dispatches a call about a namespace itself, which need not exist.
+fn named<R: NamespaceRequest + 'static, F: Future<Output = CallResult> + Send + 'static>(
+    call: Call,
+    handler: fn(Call, R) -> F,
+) -> Dispatched {
+    let decoded = Decoded::new(&call, handler)?;
+    let (name, id) = decoded.request.name_and_id();
+    Ok(run_unscoped(call, name.to_owned(), id.to_owned(), decoded))
+}
+
+fn run_scoped(call: Call, handler: Box<dyn ScopedHandler>) -> BoxFuture<'static, CallResult> {
+    Box::pin(async move {
+        let audited = authorize(&call, handler.request()).await?;
+        // The guard counts this call as a waiting long poll until it returns.
+        let (scope, _waiting) = admit(call, handler.request()).await?;
+        disabled::check_enabled(&scope)?;
+        on_behalf(audited, handler.run(scope)).await
+    })
+}
+
+fn run_unscoped(
+    call: Call,
+    name: String,
+    id: String,
+    handler: Box<dyn Handler<Call>>,
+) -> BoxFuture<'static, CallResult> {
+    Box::pin(async move {
+        let audited = authorize_in(&call, &name, &id).await?;
+        if !call.forwarded {
+            call.client.check()?;
+        }
+        on_behalf(audited, handler.run(call)).await
+    })
+}
+
+const NOTHING: Requirement = Requirement::Nothing;
+const ANY_ROLE: Requirement = Requirement::AnyRole;
+const READ: Requirement = Requirement::Role(Role::Read);
+const WORKER: Requirement = Requirement::Role(Role::Worker);
+const WRITE: Requirement = Requirement::Role(Role::Write);
+const ADMIN: Requirement = Requirement::Role(Role::Admin);
 
 macro_rules! methods {
-    ($($service:literal: $($name:literal => $need:ident $way:ident $handler:path,)*;)*) => {
+    ($($service:literal: $($name:literal => $requirement:ident $dispatch:ident $handler:path,)*;)*) => {
         static METHODS: &[Method] = &[$($(Method {
             path: concat!("/", $service, "/", $name),
             operation: $name,
-            need: $need,
-            run: |call| Box::pin($way(call, $handler)),
+            requirement: $requirement,
+            run: |call| $dispatch(call, $handler),
         }),*),*];
     };
 }
 
 methods! {
     "temporal.api.workflowservice.v1.WorkflowService":
-        "GetSystemInfo" => NOTHING open system::system_info,
-        "GetClusterInfo" => ANY_ROLE open system::cluster_info,
+        "GetSystemInfo" => NOTHING global system::system_info,
+        "GetClusterInfo" => ANY_ROLE global system::cluster_info,
         "RegisterNamespace" => ADMIN named namespace::register,
         "DescribeNamespace" => READ named namespace::describe,
-        "ListNamespaces" => ANY_ROLE open namespace::list,
+        "ListNamespaces" => ANY_ROLE global namespace::list,
         "UpdateNamespace" => ADMIN named namespace::update,
         "DeprecateNamespace" => ADMIN named namespace::deprecate,
         "StartWorkflowExecution" => WRITE scoped start::start,
@@ -164,15 +218,15 @@ methods! {
         "StopBatchOperation" => WRITE scoped batch::stop,
         "DescribeBatchOperation" => READ scoped batch::describe,
         "ListBatchOperations" => READ scoped batch::list,
-        "CreateWorkflowRule" => WRITE scoped off::create_rule,
-        "DescribeWorkflowRule" => READ scoped off::describe_rule,
-        "DeleteWorkflowRule" => WRITE scoped off::delete_rule,
-        "ListWorkflowRules" => READ scoped off::list_rules,
-        "TriggerWorkflowRule" => WRITE scoped off::trigger_rule,
+        "CreateWorkflowRule" => WRITE scoped disabled::create_rule,
+        "DescribeWorkflowRule" => READ scoped disabled::describe_rule,
+        "DeleteWorkflowRule" => WRITE scoped disabled::delete_rule,
+        "ListWorkflowRules" => READ scoped disabled::list_rules,
+        "TriggerWorkflowRule" => WRITE scoped disabled::trigger_rule,
         "PollWorkflowExecutionTimeSkipping" => READ scoped time_skipping::poll,
-        "FetchWorkerConfig" => READ scoped off::fetch_worker_config,
-        "UpdateWorkerConfig" => WRITE scoped off::update_worker_config,
-        "ListArchivedWorkflowExecutions" => READ scoped off::list_archived,
+        "FetchWorkerConfig" => READ scoped disabled::fetch_worker_config,
+        "UpdateWorkerConfig" => WRITE scoped disabled::update_worker_config,
+        "ListArchivedWorkflowExecutions" => READ scoped disabled::list_archived,
         "PauseWorkflowExecution" => WRITE scoped pause::pause,
         "UnpauseWorkflowExecution" => WRITE scoped pause::unpause,
         "ListWorkflowExecutions" => READ scoped visibility::list,
@@ -191,7 +245,7 @@ methods! {
         "PollNexusTaskQueue" => WORKER scoped poll::nexus_task,
         "RespondNexusTaskCompleted" => WORKER scoped nexus_task::completed,
         "RespondNexusTaskFailed" => WORKER scoped nexus_task::failed,
-        "GetSearchAttributes" => ANY_ROLE open operator::get_search_attributes,
+        "GetSearchAttributes" => ANY_ROLE global operator::get_search_attributes,
         "CreateWorkerDeployment" => WRITE scoped deployment::create,
         "DescribeWorkerDeployment" => READ scoped deployment::describe,
         "ListWorkerDeployments" => READ scoped deployment::list,
@@ -205,30 +259,30 @@ methods! {
         "UpdateWorkerDeploymentVersionMetadata" => WRITE scoped deployment::update_metadata,
         "UpdateWorkerDeploymentVersionComputeConfig" => WRITE scoped deployment::update_compute,
         "ValidateWorkerDeploymentVersionComputeConfig" => READ scoped deployment::validate_compute,
-        "UpdateWorkerBuildIdCompatibility" => WRITE scoped older_versioning::update_sets,
-        "GetWorkerBuildIdCompatibility" => READ scoped older_versioning::get_sets,
-        "UpdateWorkerVersioningRules" => WRITE scoped older_versioning::update_rules,
-        "GetWorkerVersioningRules" => READ scoped older_versioning::get_rules,
-        "GetWorkerTaskReachability" => READ scoped older_versioning::task_reachability,
-        "DescribeDeployment" => READ scoped older_versioning::describe_deployment,
-        "ListDeployments" => READ scoped older_versioning::list_deployments,
-        "GetDeploymentReachability" => READ scoped older_versioning::deployment_reachability,
-        "GetCurrentDeployment" => READ scoped older_versioning::current_deployment,
-        "SetCurrentDeployment" => WRITE scoped older_versioning::set_current_deployment,
+        "UpdateWorkerBuildIdCompatibility" => WRITE scoped legacy_versioning::update_sets,
+        "GetWorkerBuildIdCompatibility" => READ scoped legacy_versioning::get_sets,
+        "UpdateWorkerVersioningRules" => WRITE scoped legacy_versioning::update_rules,
+        "GetWorkerVersioningRules" => READ scoped legacy_versioning::get_rules,
+        "GetWorkerTaskReachability" => READ scoped legacy_versioning::task_reachability,
+        "DescribeDeployment" => READ scoped legacy_versioning::describe_deployment,
+        "ListDeployments" => READ scoped legacy_versioning::list_deployments,
+        "GetDeploymentReachability" => READ scoped legacy_versioning::deployment_reachability,
+        "GetCurrentDeployment" => READ scoped legacy_versioning::current_deployment,
+        "SetCurrentDeployment" => WRITE scoped legacy_versioning::set_current_deployment,
     ;
     "temporal.api.operatorservice.v1.OperatorService":
         "ListSearchAttributes" => READ named operator::list_search_attributes,
         "AddSearchAttributes" => ADMIN named operator::add_search_attributes,
         "RemoveSearchAttributes" => ADMIN named operator::remove_search_attributes,
-        "ListClusters" => READ open operator::list_clusters,
+        "ListClusters" => READ global operator::list_clusters,
         "DeleteNamespace" => ADMIN named namespace::delete,
-        "AddOrUpdateRemoteCluster" => ADMIN open off::add_remote_cluster,
-        "RemoveRemoteCluster" => ADMIN open off::remove_remote_cluster,
-        "CreateNexusEndpoint" => ADMIN open nexus_endpoint::create,
-        "UpdateNexusEndpoint" => ADMIN open nexus_endpoint::update,
-        "DeleteNexusEndpoint" => ADMIN open nexus_endpoint::delete,
-        "GetNexusEndpoint" => READ open nexus_endpoint::get,
-        "ListNexusEndpoints" => READ open nexus_endpoint::list,
+        "AddOrUpdateRemoteCluster" => ADMIN global disabled::add_remote_cluster,
+        "RemoveRemoteCluster" => ADMIN global disabled::remove_remote_cluster,
+        "CreateNexusEndpoint" => ADMIN global nexus_endpoint::create,
+        "UpdateNexusEndpoint" => ADMIN global nexus_endpoint::update,
+        "DeleteNexusEndpoint" => ADMIN global nexus_endpoint::delete,
+        "GetNexusEndpoint" => READ global nexus_endpoint::get,
+        "ListNexusEndpoints" => READ global nexus_endpoint::list,
     ;
     "everlog.events.v1.EventService":
         "UpdateEventLog" => ADMIN scoped event_log::update,
@@ -236,12 +290,12 @@ methods! {
         "StreamEvents" => READ scoped event_log::read,
     ;
     "temporal.api.testservice.v1.TestService":
-        "LockTimeSkipping" => ADMIN open test_service::lock,
-        "UnlockTimeSkipping" => ADMIN open test_service::unlock,
-        "Sleep" => ADMIN open test_service::sleep,
-        "SleepUntil" => ADMIN open test_service::sleep_until,
-        "UnlockTimeSkippingWithSleep" => ADMIN open test_service::sleep_unlocked,
-        "GetCurrentTime" => READ open test_service::current_time,
+        "LockTimeSkipping" => ADMIN global test_service::lock,
+        "UnlockTimeSkipping" => ADMIN global test_service::unlock,
+        "Sleep" => ADMIN global test_service::sleep,
+        "SleepUntil" => ADMIN global test_service::sleep_until,
+        "UnlockTimeSkippingWithSleep" => ADMIN global test_service::sleep_unlocked,
+        "GetCurrentTime" => READ global test_service::current_time,
     ;
 }
 
@@ -250,11 +304,10 @@ mod tests {
     use std::collections::BTreeSet;
 
     use everlog_proto::PUBLIC_DESCRIPTORS;
-    use prost::Message;
 
     use super::*;
 
-    /// As much of a descriptor set as names methods.
+    /// The subset of `FileDescriptorSet` that names methods.
     #[derive(Clone, PartialEq, Message)]
     struct Files {
         #[prost(message, repeated, tag = "1")]
@@ -283,7 +336,7 @@ mod tests {
         name: String,
     }
 
-    /// All methods of the API, by their paths.
+    /// Returns the paths of all methods of the API.
     fn known() -> BTreeSet<String> {
         let mut known = BTreeSet::new();
         for file in Files::decode(PUBLIC_DESCRIPTORS).unwrap().file {
@@ -297,7 +350,7 @@ mod tests {
     }
 
     #[test]
-    fn every_served_method_is_one_of_the_api() {
+    fn every_served_method_exists_in_the_api() {
         let known = known();
         for method in METHODS {
             assert!(known.contains(method.path), "{}", method.path);
@@ -308,8 +361,8 @@ mod tests {
 
     const TABLES: &str = include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/compatibility.md"));
 
-    /// The methods in the documented table of a service: those in the column of the served, and the others.
-    /// The table begins with a line such as "`the.Service`, 4 of 12 methods:".
+    /// Parses a service's table in the documentation into its count, its served methods, and its other methods. The
+    /// table follows a line such as "`the.Service`, 4 of 12 methods:".
     fn table(service: &str) -> (String, Vec<String>, Vec<String>) {
         let (_, rest) = TABLES.split_once(&format!("`{service}`, ")).expect("the document has the table");
         let (count, rest) = rest.split_once(':').expect("a count precedes the table");
@@ -327,15 +380,17 @@ mod tests {
     }
 
     #[test]
-    fn the_document_says_which_methods_are_served() {
-        for service in [crate::WORKFLOW_SERVICE, crate::OPERATOR_SERVICE, crate::TEST_SERVICE] {
+    fn the_documentation_lists_the_served_methods() {
+        for service in
+            [crate::proto::WORKFLOW_SERVICE, crate::proto::OPERATOR_SERVICE, crate::proto::TEST_SERVICE]
+        {
             let (count, served, others) = table(service);
             let path = |name: &String| format!("/{service}/{name}");
-            let told: Vec<String> = served.iter().chain(&others).map(path).collect();
+            let documented: Vec<String> = served.iter().chain(&others).map(path).collect();
             let all: BTreeSet<String> =
                 known().into_iter().filter(|path| path.starts_with(&format!("/{service}/"))).collect();
-            assert_eq!(told.iter().cloned().collect::<BTreeSet<_>>(), all, "{service}: every method");
-            assert_eq!(told.len(), all.len(), "{service}: each method once");
+            assert_eq!(documented.iter().cloned().collect::<BTreeSet<_>>(), all, "{service}: every method");
+            assert_eq!(documented.len(), all.len(), "{service}: each method once");
             for name in &served {
                 assert!(find(&path(name)).is_some(), "{name} is not served");
             }

@@ -1,7 +1,7 @@
-//! The short form of payloads: what they hold, instead of how it is encoded.
+//! Payload shorthand: a payload written as its JSON value instead of as metadata and base64 data.
 //!
-//! It is lossless but for the blanks of the payload's own JSON. A payload with anything to it that the short
-//! form could not say is written in full, and so is one that claims to be JSON and is not.
+//! The shorthand is lossless except for whitespace in the payload's JSON. A payload that it cannot represent is written
+//! in full form, and so is one that claims to be JSON but is not.
 
 use std::collections::BTreeMap;
 
@@ -14,15 +14,15 @@ use super::text::{Part, object, string};
 
 const ENCODING: &str = "encoding";
 const MESSAGE_TYPE: &str = "messageType";
-/// The name under which the short form of a protobuf message says its type.
+/// The key for the message type in the shorthand of a protobuf payload.
 const SHORT_MESSAGE_TYPE: &str = "_protoMessageType";
 const NULL: &str = "binary/null";
 const JSON: &str = "json/plain";
 const PROTOBUF_JSON: &str = "json/protobuf";
-/// Nothing, which in short is written in full, as `null` is no value of a field.
-const NOTHING: &str = r#"{"metadata":{"encoding":"YmluYXJ5L251bGw="}}"#;
+/// The null payload is always written in full form, because a JSON `null` means that a field is unset.
+const NULL_PAYLOAD: &str = r#"{"metadata":{"encoding":"YmluYXJ5L251bGw="}}"#;
 
-/// What is in a payload.
+/// The metadata and data of a payload.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Content {
     pub(super) metadata: BTreeMap<String, Vec<u8>>,
@@ -34,15 +34,15 @@ impl Content {
         Content { metadata: [(ENCODING.to_owned(), encoding.into())].into(), data }
     }
 
-    /// The short form, if there is one.
+    /// Returns the shorthand, if the payload has one.
     pub(super) fn short(&self) -> Option<String> {
         let encoding = std::str::from_utf8(self.metadata.get(ENCODING)?).ok()?;
         match (encoding, self.metadata.len()) {
-            (NULL, 1) if self.data.is_empty() => Some(NOTHING.to_owned()),
+            (NULL, 1) if self.data.is_empty() => Some(NULL_PAYLOAD.to_owned()),
             (JSON, 1) => {
                 let value = std::str::from_utf8(&self.data).ok()?.trim_ascii();
                 let _: IgnoredAny = serde_json::from_str(value).ok()?;
-                Some(if value == "null" { NOTHING } else { value }.to_owned())
+                Some(if value == "null" { NULL_PAYLOAD } else { value }.to_owned())
             }
             (PROTOBUF_JSON, 2) => {
                 let name = std::str::from_utf8(self.metadata.get(MESSAGE_TYPE)?).ok()?;
@@ -57,7 +57,7 @@ impl Content {
         }
     }
 
-    /// What a value says in short.
+    /// Parses a shorthand value.
     pub(super) fn read(value: Part<'_>) -> Result<Content, String> {
         let text = value.get();
         if text == "null" {
@@ -72,8 +72,9 @@ impl Content {
     }
 }
 
-/// Whether a value may be a payload in full: it has metadata with an encoding, and more if that is not nothing.
-pub(super) fn may_be_in_full(value: Part<'_>) -> bool {
+/// Returns whether a value looks like a payload in full form: it has `metadata.encoding`, and another field unless the
+/// encoding is `binary/null`.
+pub(super) fn may_be_full_form(value: Part<'_>) -> bool {
     let entries = object(value).unwrap_or_default();
     let is_metadata = |name: Part<'_>| string(name).as_deref() == Some("metadata");
     let metadata = entries.iter().find(|(name, _)| is_metadata(*name)).and_then(|(_, value)| object(*value));
@@ -85,7 +86,7 @@ pub(super) fn may_be_in_full(value: Part<'_>) -> bool {
     })
 }
 
-/// A protobuf message in short: its JSON, with its type among its fields.
+/// Parses the shorthand of a protobuf payload: the message's JSON with an extra field for its type.
 fn message(text: &str, name: Option<String>) -> Result<Content, String> {
     let name = name.filter(|name| !name.is_empty());
     let name = name.ok_or_else(|| {
@@ -100,7 +101,7 @@ fn message(text: &str, name: Option<String>) -> Result<Content, String> {
     Ok(content)
 }
 
-/// Bytes as protobuf's JSON writes them: base64 of either alphabet, padded or not.
+/// Decodes bytes as protobuf JSON allows: standard or URL-safe base64, with or without padding.
 pub(super) fn bytes(text: &str) -> Option<Vec<u8>> {
     let standard: String = text
         .trim_end_matches('=')

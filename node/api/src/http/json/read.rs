@@ -1,6 +1,6 @@
-//! JSON as a message.
+//! Parses JSON into a message.
 //!
-//! What is rejected is rejected with its place in the text, in the words of Temporal.
+//! Errors have Temporal's texts, including the line and column.
 
 use std::collections::{BTreeSet, HashMap};
 
@@ -11,22 +11,23 @@ use prost_reflect::{
 
 use super::{
     DEPTH_MAX, is_well_known,
-    payload::{Content, bytes, may_be_in_full},
-    text::{Part, array, object, place, string},
+    payload::{Content, bytes, may_be_full_form},
+    text::{Part, array, object, position, string},
 };
 
-/// Reads the parts of one text.
+/// Parses values within one JSON text.
 pub(in crate::http) struct Reader<'a> {
     text: &'a str,
     shorthand: bool,
-    /// Whether somebody hears why a part is rejected: to find its place, all text before it is read.
-    tells: bool,
+    /// Whether to build error messages. Off for speculative parsing, because computing a position scans the text before
+    /// it.
+    reports_errors: bool,
 }
 
 impl<'a> Reader<'a> {
-    /// With `shorthand`, payloads may be in short.
+    /// Creates a reader. With `shorthand`, it accepts shorthand payloads.
     pub(in crate::http) fn new(text: &'a str, shorthand: bool) -> Self {
-        Self { text, shorthand, tells: true }
+        Self { text, shorthand, reports_errors: true }
     }
 
     pub(in crate::http) fn message(
@@ -56,7 +57,7 @@ impl<'a> Reader<'a> {
                 Some(list) => self.payloads(kind, list, depth),
                 None => self.object(kind, part, depth),
             },
-            // One that holds nothing has no type.
+            // An empty `Any` has no type.
             "google.protobuf.Any" if object(part).is_some_and(|entries| entries.is_empty()) => {
                 Ok(DynamicMessage::new(kind.clone()))
             }
@@ -79,29 +80,29 @@ impl<'a> Reader<'a> {
         depth: usize,
     ) -> Result<DynamicMessage, String> {
         let mut message = DynamicMessage::new(kind.clone());
-        let field = kind.get_field_by_name("payloads").ok_or("payloads without payloads")?;
+        let field = kind.get_field_by_name("payloads").ok_or("Payloads has no `payloads` field")?;
         let one = field.kind();
-        let one = one.as_message().ok_or("payloads that are no payloads")?;
+        let one = one.as_message().ok_or("`payloads` is not a message field")?;
         let all: Result<_, _> =
             list.into_iter().map(|part| self.payload(one, part, depth + 1).map(Value::Message)).collect();
         put(&mut message, &field, Value::List(all?));
         Ok(message)
     }
 
-    /// A payload in full or in short. What could be either is taken as in full.
+    /// Parses a payload in either form. An ambiguous value is read as the full form.
     fn payload(
         &self,
         kind: &MessageDescriptor,
         part: Part<'_>,
         depth: usize,
     ) -> Result<DynamicMessage, String> {
-        let attempt = Reader { tells: false, ..*self };
-        if may_be_in_full(part)
+        let attempt = Reader { reports_errors: false, ..*self };
+        if may_be_full_form(part)
             && let Ok(message) = attempt.object(kind, part, depth)
         {
             return Ok(message);
         }
-        Ok(in_short(kind, Content::read(part)?))
+        Ok(payload_message(kind, Content::read(part)?))
     }
 
     fn object(
@@ -150,7 +151,7 @@ impl<'a> Reader<'a> {
     fn map(&self, field: &FieldDescriptor, part: Part<'_>, depth: usize) -> Result<Value, String> {
         let entries = object(part).ok_or_else(|| self.unexpected(part))?;
         let kind = field.kind();
-        let entry = kind.as_message().ok_or("a map without entries")?;
+        let entry = kind.as_message().ok_or("map field has no entry type")?;
         let (key_kind, value_kind) =
             (entry.map_entry_key_field().kind(), entry.map_entry_value_field().kind());
         let mut map: HashMap<MapKey, Value> = HashMap::new();
@@ -192,26 +193,26 @@ impl<'a> Reader<'a> {
     }
 
     fn rejected(&self, part: Part<'_>, what: &str) -> String {
-        if !self.tells {
+        if !self.reports_errors {
             return String::new();
         }
-        let (line, column) = place(self.text, part);
+        let (line, column) = position(self.text, part);
         format!("temporalproto: (line {line}:{column}): {what}")
     }
 
     fn unexpected(&self, part: Part<'_>) -> String {
-        if !self.tells {
+        if !self.reports_errors {
             return String::new();
         }
-        let (line, column) = place(self.text, part);
+        let (line, column) = position(self.text, part);
         let text = part.get();
-        // Temporal reads a token at a time.
+        // Temporal reports only the first token of the value.
         let token = if text.starts_with(['{', '[']) { &text[..1] } else { text };
         format!("temporalproto: syntax error (line {line}:{column}): unexpected token {token}")
     }
 }
 
-/// A field of a field by their names, with dots between them.
+/// Resolves a dotted field path.
 pub(in crate::http) fn field_of(kind: &MessageDescriptor, names: &str) -> Option<Vec<FieldDescriptor>> {
     let mut kind = kind.clone();
     let mut fields = Vec::new();
@@ -227,7 +228,7 @@ pub(in crate::http) fn field_of(kind: &MessageDescriptor, names: &str) -> Option
     Some(fields)
 }
 
-/// A field by its name in JSON, or in the source.
+/// Looks up a field by its JSON name or its protobuf name.
 fn field(kind: &MessageDescriptor, name: &str) -> Option<FieldDescriptor> {
     kind.get_field_by_json_name(name).or_else(|| kind.get_field_by_name(name))
 }
@@ -236,7 +237,7 @@ fn takes_null(field: &FieldDescriptor) -> bool {
     field.kind().as_message().is_some_and(|kind| kind.full_name() == "google.protobuf.Value")
 }
 
-/// Sets a field. A list of nothing is none.
+/// Sets a field, leaving it unset for an empty list or map.
 fn put(message: &mut DynamicMessage, field: &FieldDescriptor, value: Value) {
     let is_nothing = match &value {
         Value::List(list) => list.is_empty(),
@@ -248,7 +249,7 @@ fn put(message: &mut DynamicMessage, field: &FieldDescriptor, value: Value) {
     }
 }
 
-fn in_short(kind: &MessageDescriptor, content: Content) -> DynamicMessage {
+fn payload_message(kind: &MessageDescriptor, content: Content) -> DynamicMessage {
     let mut message = DynamicMessage::new(kind.clone());
     let metadata =
         content.metadata.into_iter().map(|(key, value)| (MapKey::String(key), Value::Bytes(value.into())));
@@ -257,7 +258,7 @@ fn in_short(kind: &MessageDescriptor, content: Content) -> DynamicMessage {
     message
 }
 
-/// A number in a form that JSON has, whole if the kind is.
+/// Parses a JSON number, which must be integral for an integer kind.
 fn number(kind: &Kind, text: &str) -> Option<Value> {
     Some(match kind {
         Kind::Int32 | Kind::Sint32 | Kind::Sfixed32 => Value::I32(integer(text)?.try_into().ok()?),
@@ -274,7 +275,7 @@ fn integer(text: &str) -> Option<i128> {
     if let Ok(whole) = text.parse() {
         return Some(whole);
     }
-    /// Beyond it not every whole number is one of these.
+    /// 2^53, above which an `f64` cannot represent every integer.
     const EXACT_MAX: f64 = 9_007_199_254_740_992.0;
     let number = float(text)?;
     (number.fract() == 0.0 && number.abs() <= EXACT_MAX).then_some(number as i128)
@@ -289,7 +290,7 @@ fn float(text: &str) -> Option<f64> {
     }
 }
 
-/// A value of an enumeration by its name, or by the part of it that follows the enumeration's own.
+/// Looks up an enum value by its full name, or by its short name without the enum's prefix.
 fn named(kind: &EnumDescriptor, name: &str) -> Option<i32> {
     let known = kind.get_value_by_name(name).or_else(|| {
         let long = format!("{}_{}", screaming(kind.name()), screaming(name));
@@ -298,7 +299,7 @@ fn named(kind: &EnumDescriptor, name: &str) -> Option<i32> {
     Some(known.number())
 }
 
-/// `SomeName` as `SOME_NAME`.
+/// Converts `SomeName` to `SOME_NAME`.
 fn screaming(name: &str) -> String {
     let mut out = String::new();
     let mut last = '_';
@@ -334,10 +335,10 @@ fn kind_name(kind: &Kind) -> &'static str {
     }
 }
 
-/// A value of a query or of a path, or why it is none.
+/// A parsed query or path parameter, or the reason why it is invalid.
 pub(in crate::http) type Scalar = Result<Value, String>;
 
-/// A value that stands alone, as in a query or a path, in the words of Go's library.
+/// Parses a query or path parameter. Errors have the texts of Go's libraries.
 pub(in crate::http) fn scalar_of_text(kind: &Kind, text: &str) -> Scalar {
     let failed = |function: &str| format!("strconv.{function}: parsing {text:?}: invalid syntax");
     match kind {

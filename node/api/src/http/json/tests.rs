@@ -1,11 +1,11 @@
-//! Messages to JSON and back: every type of the API, and payloads in short.
+//! Round trips between messages and JSON, for every type of the API and for shorthand payloads.
 
 use everlog_proto::prost::Message as _;
 use expect_test::expect;
 use prost_reflect::{Cardinality, DynamicMessage, Kind, MapKey, MessageDescriptor, Value};
 
 use super::*;
-use crate::http::routes::{POOL, ROUTES};
+use crate::{http::routes::ROUTES, proto::POOL};
 
 fn read(kind: &str, text: &str) -> Result<DynamicMessage, String> {
     let kind = POOL.get_message_by_name(kind).expect("a type of the API");
@@ -13,7 +13,7 @@ fn read(kind: &str, text: &str) -> Result<DynamicMessage, String> {
     Reader::new(text, true).message(&kind, part)
 }
 
-/// A message of which every field is set, as deep as types that contain themselves go once.
+/// Returns a message with every field set. Recursive types are expanded once.
 fn filled(kind: &MessageDescriptor, above: &mut Vec<String>) -> DynamicMessage {
     let mut message = DynamicMessage::new(kind.clone());
     if is_well_known(kind.full_name()) || above.iter().any(|name| name == kind.full_name()) {
@@ -35,7 +35,7 @@ fn filled(kind: &MessageDescriptor, above: &mut Vec<String>) -> DynamicMessage {
     }
     above.pop();
     if kind.full_name() == "temporal.api.common.v1.Payload" {
-        // One without an encoding is taken for a value.
+        // Without an encoding, it would be parsed as a shorthand value.
         let encoding = (MapKey::String("encoding".to_owned()), Value::Bytes("binary/plain".into()));
         message.set_field_by_name("metadata", Value::Map([encoding].into()));
     }
@@ -59,7 +59,7 @@ fn sample(kind: &Kind, above: &mut Vec<String>) -> Value {
 }
 
 #[test]
-fn every_message_of_an_annotated_method_comes_back() {
+fn every_message_of_an_annotated_method_round_trips() {
     for route in ROUTES.iter() {
         for kind in [&route.input, &route.output] {
             let message = filled(kind, &mut Vec::new());
@@ -80,7 +80,7 @@ fn every_message_of_an_annotated_method_comes_back() {
 const START: &str = "temporal.api.workflowservice.v1.StartWorkflowExecutionRequest";
 const PAYLOADS: &str = "temporal.api.common.v1.Payloads";
 
-/// A list of payloads, read in short and written in full and in short.
+/// Parses a list of shorthand payloads, and writes it in full form and in shorthand.
 fn both(text: &str) -> String {
     match read(PAYLOADS, text) {
         Ok(message) => {
@@ -100,11 +100,11 @@ fn a_value_is_a_payload_of_plain_json() {
 }
 
 #[test]
-fn a_payload_that_short_forms_cannot_say_stays_long() {
+fn a_payload_without_a_shorthand_is_written_in_full() {
     let binary = r#"{"metadata":{"encoding":"YmluYXJ5L3BsYWlu"},"data":"eHg="}"#;
     let written = both(&format!("[1,{binary}]"));
     assert!(written.ends_with(&format!(r#"{{"payloads":[1,{binary}]}}"#)), "{written}");
-    // Not JSON, although it says so.
+    // Invalid JSON, despite its encoding.
     let broken = r#"{"metadata":{"encoding":"anNvbi9wbGFpbg=="},"data":"e2I="}"#;
     let written = both(&format!("[{broken}]"));
     assert!(written.ends_with(&format!(r#"{{"payloads":[{broken}]}}"#)), "{written}");
@@ -122,7 +122,7 @@ fn a_protobuf_message_has_its_type_among_its_fields() {
 }
 
 #[test]
-fn what_is_rejected_is_rejected_with_its_place() {
+fn errors_report_line_and_column() {
     let rejected = |text: &str| read(START, text).expect_err("it is rejected");
     assert_eq!(rejected("{\n \"é\": 1}"), "temporalproto: (line 2:2): unknown field \"é\"");
     assert_eq!(rejected("{\"memo\": [1]}"), "temporalproto: syntax error (line 1:10): unexpected token [");
@@ -142,13 +142,13 @@ fn depth_is_bounded() {
         read(kind, &nested(DEPTH_MAX + 1)).expect_err("too deep"),
         "temporalproto: exceeded max recursion depth"
     );
-    // What is inside of a payload is text.
+    // The contents of a payload are opaque text, so they do not count.
     let deep = format!("[{}{}]", "[".repeat(100_000), "]".repeat(100_000));
     assert!(read(PAYLOADS, &deep).is_ok());
 }
 
 #[test]
-fn lines_are_broken_outside_of_texts_only() {
+fn indenting_leaves_strings_unchanged() {
     let json = r#"{"a":[1,{"b":"x:{,\"}"}],"c":{},"d":[]}"#;
     expect![[r#"
         {

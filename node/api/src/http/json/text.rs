@@ -1,21 +1,21 @@
-//! JSON as text: one level of a value at a time, with the places where its parts stand.
+//! Splits validated JSON one level at a time into slices of the input, which preserve source text and position.
 
 use serde::de::IgnoredAny;
 
-/// A value within a text that is JSON as a whole, without blanks around it.
+/// One value within a valid JSON text, without surrounding whitespace.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::http) struct Part<'a>(&'a str);
 
 impl<'a> Part<'a> {
-    /// The value as it stands there.
+    /// Returns the value's source text.
     pub(in crate::http) fn get(self) -> &'a str {
         self.0
     }
 }
 
-/// The first value of a text, or none if it is blank. What follows it is not looked at.
+/// Validates and returns the first value of `text`, or `None` if `text` is blank. Trailing text is ignored.
 ///
-/// Rejects what is not JSON, in the words of Temporal as far as they can be known.
+/// Syntax errors have Temporal's texts where those can be reproduced.
 pub(in crate::http) fn first_value(text: &str) -> Result<Option<Part<'_>>, String> {
     let mut values = serde_json::Deserializer::from_str(text).into_iter::<IgnoredAny>();
     match values.next() {
@@ -31,7 +31,7 @@ pub(in crate::http) fn first_value(text: &str) -> Result<Option<Part<'_>>, Strin
     }
 }
 
-/// The names and values of an object, in the order in which they stand; nothing if it is none.
+/// Returns the keys and values of an object in source order, or `None` if `part` is not an object.
 pub(super) fn object(part: Part<'_>) -> Option<Vec<(Part<'_>, Part<'_>)>> {
     let mut rest = part.0.strip_prefix('{')?;
     let mut entries = Vec::new();
@@ -43,7 +43,7 @@ pub(super) fn object(part: Part<'_>) -> Option<Vec<(Part<'_>, Part<'_>)>> {
     Some(entries)
 }
 
-/// The elements of an array; nothing if it is none.
+/// Returns the elements of an array, or `None` if `part` is not an array.
 pub(super) fn array(part: Part<'_>) -> Option<Vec<Part<'_>>> {
     let mut rest = part.0.strip_prefix('[')?;
     let mut elements = Vec::new();
@@ -54,7 +54,7 @@ pub(super) fn array(part: Part<'_>) -> Option<Vec<Part<'_>>> {
     Some(elements)
 }
 
-/// The next value and what follows it; nothing at the end of what it is in.
+/// Returns the next value and the remaining text, or `None` at the end of the enclosing object or array.
 fn next(text: &str) -> Option<(Part<'_>, &str)> {
     let text = text.trim_start_matches([' ', '\t', '\n', '\r', ',']);
     let length = match text.as_bytes().first()? {
@@ -67,7 +67,7 @@ fn next(text: &str) -> Option<(Part<'_>, &str)> {
     Some((Part(value), after))
 }
 
-/// The length of the string at the beginning of a text, its quotes included.
+/// Returns the length of the string at the start of `text`, including its quotes.
 fn string_length(text: &str) -> usize {
     let bytes = text.as_bytes();
     let mut at = 1;
@@ -81,7 +81,7 @@ fn string_length(text: &str) -> usize {
     text.len()
 }
 
-/// The length of the object or array at the beginning of a text.
+/// Returns the length of the object or array at the start of `text`.
 fn bracket_length(text: &str) -> usize {
     let bytes = text.as_bytes();
     let (mut at, mut depth) = (0, 0_usize);
@@ -101,13 +101,13 @@ fn bracket_length(text: &str) -> usize {
     text.len()
 }
 
-/// What a string says, if it is one.
+/// Returns the unescaped contents of `part`, if it is a string.
 pub(super) fn string(part: Part<'_>) -> Option<String> {
     serde_json::from_str(part.0).ok()
 }
 
-/// Line and column of a part of the text, both from one.
-pub(super) fn place(text: &str, part: Part<'_>) -> (usize, usize) {
+/// Returns the 1-based line and column of `part` within `text`.
+pub(super) fn position(text: &str, part: Part<'_>) -> (usize, usize) {
     let offset = (part.0.as_ptr() as usize).saturating_sub(text.as_ptr() as usize);
     let before = text.get(..offset).unwrap_or_default();
     let line = before.bytes().filter(|byte| *byte == b'\n').count() + 1;

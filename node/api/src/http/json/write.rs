@@ -1,4 +1,4 @@
-//! A message as JSON.
+//! Writes a message as JSON.
 
 use std::collections::HashMap;
 use std::fmt::Write as _;
@@ -10,7 +10,7 @@ use serde::Serialize;
 
 use super::{DEPTH_MAX, is_well_known, payload::Content};
 
-/// Writes a message, its payloads in short if they may be.
+/// Writes a message. With `shorthand`, payloads are inlined where possible.
 pub(in crate::http) fn write(message: &DynamicMessage, shorthand: bool) -> Result<String, String> {
     let mut writer = Writer { out: String::new(), shorthand };
     writer.message(message, 0)?;
@@ -25,7 +25,7 @@ struct Writer {
 impl Writer {
     fn message(&mut self, message: &DynamicMessage, depth: usize) -> Result<(), String> {
         if depth > DEPTH_MAX {
-            return Err("a message is nested too deep".to_owned());
+            return Err("message is nested too deeply".to_owned());
         }
         let kind = prost_reflect::ReflectMessage::descriptor(message);
         match kind.full_name() {
@@ -43,7 +43,7 @@ impl Writer {
         }
     }
 
-    /// A list of payloads in short is an array, but only if all of them have a short form.
+    /// Writes `Payloads` as an array if all its payloads have a shorthand, otherwise as an object.
     fn payloads(&mut self, message: &DynamicMessage, depth: usize) -> Result<(), String> {
         let field = message.get_field_by_name("payloads");
         let payloads = field.as_deref().and_then(Value::as_list).unwrap_or_default();
@@ -55,7 +55,7 @@ impl Writer {
         }
     }
 
-    /// A message of any type, with its type among its fields.
+    /// Writes an `Any` as its message with an `@type` field.
     fn any(&mut self, any: &DynamicMessage, kind: &MessageDescriptor, depth: usize) -> Result<(), String> {
         let url = any.get_field_by_name("type_url");
         let url = url.as_deref().and_then(Value::as_str).unwrap_or_default();
@@ -112,7 +112,7 @@ impl Writer {
         depth: usize,
     ) -> Result<(), String> {
         let kind = field.kind();
-        let entry = kind.as_message().ok_or("a map without entries")?;
+        let entry = kind.as_message().ok_or("map field has no entry type")?;
         let kind = entry.map_entry_value_field().kind();
         let mut sorted: Vec<(&MapKey, &Value)> = map.iter().collect();
         sorted.sort_by_key(|(key, _)| *key);
@@ -132,7 +132,7 @@ impl Writer {
             Value::Bool(value) => self.plain(value),
             Value::I32(value) => self.plain(value),
             Value::U32(value) => self.plain(value),
-            // Not every reader of JSON has integers of this size.
+            // As strings, because not every JSON parser supports 64-bit integers.
             Value::I64(value) => self.plain(&value.to_string()),
             Value::U64(value) => self.plain(&value.to_string()),
             Value::F32(value) if value.is_finite() => self.plain(value),
@@ -146,7 +146,7 @@ impl Writer {
                 None => self.plain(number),
             },
             Value::Message(message) => self.message(message, depth + 1),
-            Value::List(_) | Value::Map(_) => Err("a list within a list".to_owned()),
+            Value::List(_) | Value::Map(_) => Err("nested lists are not supported".to_owned()),
         }
     }
 
@@ -185,7 +185,7 @@ fn is_content(field: &FieldDescriptor) -> bool {
     matches!(field.name(), "metadata" | "data")
 }
 
-/// What a payload holds.
+/// Extracts the metadata and data of a `Payload` message.
 fn content(payload: &DynamicMessage) -> Content {
     let mut content = Content::default();
     if let Some(Value::Map(metadata)) = payload.get_field_by_name("metadata").as_deref() {
@@ -200,7 +200,7 @@ fn content(payload: &DynamicMessage) -> Content {
     content
 }
 
-/// The same JSON over several lines, two blanks for each level.
+/// Pretty-prints JSON with two spaces per level.
 pub(in crate::http) fn indent(json: &str) -> String {
     let mut out = String::with_capacity(json.len() * 2);
     let mut depth = 0_usize;

@@ -1,7 +1,8 @@
-//! A queue's concurrency limit in the fields of the newest API, which the messages that we are built with lack.
+//! Supports the queue concurrency limit fields of the newest API, which our generated messages do not have yet.
 //!
-//! The cluster keeps the limit among the queue's weights, where older clients set and see it. The messages here have
-//! only the new fields: a reader skips the others, and merges what is appended to an answer.
+//! The cluster stores the limit as a reserved key in the fairness weight overrides, where older clients can also set
+//! and read it. The messages here declare only the new fields: protobuf decoders skip the other fields, and merge a
+//! message that is appended to a response.
 
 use bytes::Bytes;
 use everlog_engine::semaphore::{QUEUE_LIMIT_KEY, SLOTS_MAX};
@@ -9,9 +10,9 @@ use everlog_proto::api::{taskqueue::v1::TaskQueueConfig, workflowservice::v1::Up
 use prost::Message;
 use tonic::Status;
 
-use crate::{grpc::wire, methods::events::with_message};
+use crate::{methods::events::with_message, status};
 
-/// The fields of the answers that have a `TaskQueueConfig`.
+/// The field numbers of `TaskQueueConfig` in the two responses.
 pub(super) const IN_UPDATE: u32 = 1;
 pub(super) const IN_DESCRIPTION: u32 = 6;
 
@@ -27,7 +28,7 @@ struct NewConfig {
     queue_concurrency_limit: Option<Setting>,
 }
 
-/// Without a limit, an update ends the one in force.
+/// In an update, an absent limit removes the current one.
 #[derive(Message)]
 struct Setting {
     #[prost(message, optional, tag = "1")]
@@ -40,9 +41,9 @@ struct Limit {
     concurrent_tasks: i32,
 }
 
-/// Moves the limit that the bytes of a request have into its weights.
+/// Reads the limit from the encoded request and moves it into the weight overrides of `request`.
 pub(super) fn read(bytes: &[u8], request: &mut UpdateTaskQueueConfigRequest) -> Result<(), Status> {
-    let new = NewRequest::decode(bytes).map_err(|error| wire::malformed(&error))?;
+    let new = NewRequest::decode(bytes).map_err(|error| status::malformed(&error))?;
     match new.update_queue_concurrency_limit.map(|setting| setting.concurrency_limit) {
         None => {}
         Some(None) => request.unset_fairness_weight_overrides.push(QUEUE_LIMIT_KEY.to_owned()),
@@ -56,8 +57,12 @@ pub(super) fn read(bytes: &[u8], request: &mut UpdateTaskQueueConfigRequest) -> 
     Ok(())
 }
 
-/// Encodes an answer that has `config` in `field`, and adds the limit there.
-pub(super) fn answer(response: &impl Message, field: u32, config: Option<&TaskQueueConfig>) -> Bytes {
+/// Encodes a response that has `config` in `field`, and adds the limit to it.
+pub(super) fn encode_response(
+    response: &impl Message,
+    field: u32,
+    config: Option<&TaskQueueConfig>,
+) -> Bytes {
     let new = config.and_then(|config| config.fairness_weight_overrides.get(QUEUE_LIMIT_KEY)).map(|limit| {
         let concurrency_limit = Some(Limit { concurrent_tasks: *limit as i32 });
         NewConfig { queue_concurrency_limit: Some(Setting { concurrency_limit }) }.encode_to_vec()
@@ -72,14 +77,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_new_fields_set_show_and_end_a_limit() {
+    fn the_new_fields_set_show_and_remove_a_limit() {
         let mut request = UpdateTaskQueueConfigRequest::default();
         read(b"\x0a\x01n\x4a\x04\x0a\x02\x08\x07", &mut request).unwrap();
         let weights = request.set_fairness_weight_overrides.clone();
         assert_eq!(weights[QUEUE_LIMIT_KEY], 7.0);
         let config = Some(TaskQueueConfig { fairness_weight_overrides: weights, ..Default::default() });
         let response = UpdateTaskQueueConfigResponse { config };
-        let bytes = answer(&response, IN_UPDATE, response.config.as_ref());
+        let bytes = encode_response(&response, IN_UPDATE, response.config.as_ref());
         assert!(bytes.ends_with(b"\x0a\x06\x22\x04\x0a\x02\x08\x07"));
         assert_eq!(UpdateTaskQueueConfigResponse::decode(bytes).unwrap(), response);
 

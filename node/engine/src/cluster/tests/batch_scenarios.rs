@@ -1,4 +1,4 @@
-//! The life of a batch, as the cluster's state has it.
+//! Snapshot tests of the lifecycle of a batch operation.
 
 use everlog_proto::api::{
     batch::v1::BatchOperationSignal, common::v1::WorkflowExecution,
@@ -43,8 +43,8 @@ fn done(completed: i64) -> Progress {
 }
 
 #[test]
-fn one_batch_at_a_time_goes_on_from_where_it_is() {
-    let run_id = &Stamp::new(Time(0), 0, &Limits::default()).uuid();
+fn one_batch_runs_at_a_time_and_resumes_at_its_cursor() {
+    let run_id = &DecisionContext::new(Time(0), 0, &Limits::default()).uuid();
     let stop = |job_id: &str| Request::StopBatch { namespace_id: "ns".to_owned(), job_id: job_id.to_owned() };
     check(
         Cluster::initial(1),
@@ -76,17 +76,17 @@ fn one_batch_at_a_time_goes_on_from_where_it_is() {
             StepBatch(Step { namespace_id: "ns", job_id: "one", run_id: "e220a839-7b1d-4daf-8d73-fe3de975ac26", from: [], what: Done { completed: 4, failed: 1 } })
               NotFound("workflow execution already completed")
             StepBatch(Step { namespace_id: "ns", job_id: "one", run_id: "e220a839-7b1d-4daf-8d73-fe3de975ac26", from: [], what: Page { page: Page { targets: [("w5", "")], to: [5], ends: false }, total: None } })
-              BatchMoved(Moved { namespace_id: "ns", job_id: "one", cursor: [], page: Some(Page { targets: [("w5", "")], to: [5], ends: false }), total: Some(10), completed: 0, failed: 0, state: 1, close_time: None, keep_until: None })
+              BatchUpdated(BatchUpdate { namespace_id: "ns", job_id: "one", cursor: [], page: Some(Page { targets: [("w5", "")], to: [5], ends: false }), total: Some(10), completed: 0, failed: 0, state: 1, close_time: None, keep_until: None })
             StepBatch(Step { namespace_id: "ns", job_id: "one", run_id: "e220a839-7b1d-4daf-8d73-fe3de975ac26", from: [], what: Page { page: Page { targets: [("w6", "")], to: [6], ends: false }, total: None } })
               NotFound("workflow execution already completed")
             StepBatch(Step { namespace_id: "ns", job_id: "one", run_id: "e220a839-7b1d-4daf-8d73-fe3de975ac26", from: [], what: Done { completed: 4, failed: 1 } })
-              BatchMoved(Moved { namespace_id: "ns", job_id: "one", cursor: [5], page: None, total: Some(10), completed: 4, failed: 1, state: 1, close_time: None, keep_until: None })
+              BatchUpdated(BatchUpdate { namespace_id: "ns", job_id: "one", cursor: [5], page: None, total: Some(10), completed: 4, failed: 1, state: 1, close_time: None, keep_until: None })
             StepBatch(Step { namespace_id: "ns", job_id: "one", run_id: "e220a839-7b1d-4daf-8d73-fe3de975ac26", from: [], what: Done { completed: 4, failed: 1 } })
               NotFound("workflow execution already completed")
             StepBatch(Step { namespace_id: "ns", job_id: "one", run_id: "e220a839-7b1d-4daf-8d73-fe3de975ac26", from: [5], what: Page { page: Page { targets: [("w10", "")], to: [10], ends: true }, total: None } })
-              BatchMoved(Moved { namespace_id: "ns", job_id: "one", cursor: [5], page: Some(Page { targets: [("w10", "")], to: [10], ends: true }), total: Some(10), completed: 4, failed: 1, state: 1, close_time: None, keep_until: None })
+              BatchUpdated(BatchUpdate { namespace_id: "ns", job_id: "one", cursor: [5], page: Some(Page { targets: [("w10", "")], to: [10], ends: true }), total: Some(10), completed: 4, failed: 1, state: 1, close_time: None, keep_until: None })
             StepBatch(Step { namespace_id: "ns", job_id: "one", run_id: "e220a839-7b1d-4daf-8d73-fe3de975ac26", from: [5], what: Done { completed: 40, failed: 1 } })
-              BatchMoved(Moved { namespace_id: "ns", job_id: "one", cursor: [10], page: None, total: Some(10), completed: 8, failed: 2, state: 2, close_time: Some(Time(9000000000)), keep_until: Some(Time(9000000000)) })
+              BatchUpdated(BatchUpdate { namespace_id: "ns", job_id: "one", cursor: [10], page: None, total: Some(10), completed: 8, failed: 2, state: 2, close_time: Some(Time(9000000000)), keep_until: Some(Time(9000000000)) })
             StepBatch(Step { namespace_id: "ns", job_id: "one", run_id: "e220a839-7b1d-4daf-8d73-fe3de975ac26", from: [10], what: Page { page: Page { targets: [("w12", "")], to: [12], ends: true }, total: None } })
               NotFound("workflow execution already completed")
             start one in ns
@@ -96,26 +96,26 @@ fn one_batch_at_a_time_goes_on_from_where_it_is() {
             StopBatch { namespace_id: "ns", job_id: "nobody" }
               NotFound("workflow not found for ID: nobody")
             start two in ns
-              BatchForgotten { namespace_id: "ns", job_id: "one" }
+              BatchDeleted { namespace_id: "ns", job_id: "one" }
               batch two SignalWorkflow, of None
             StopBatch { namespace_id: "ns", job_id: "two" }
-              BatchMoved(Moved { namespace_id: "ns", job_id: "two", cursor: [], page: None, total: None, completed: 0, failed: 0, state: 3, close_time: Some(Time(15000000000)), keep_until: Some(Time(15000000000)) })
+              BatchUpdated(BatchUpdate { namespace_id: "ns", job_id: "two", cursor: [], page: None, total: None, completed: 0, failed: 0, state: 3, close_time: Some(Time(15000000000)), keep_until: Some(Time(15000000000)) })
         "#]],
     );
 }
 
 #[test]
-fn what_has_ended_gives_way() {
+fn closed_batches_are_evicted() {
     let mut cluster = Cluster::initial(1);
     for i in 0..batches::BATCHES_MAX + 3 {
         let limits = Limits::default();
         let job_id = format!("{i:03}");
         for request in [start(&job_id, 1), Request::StopBatch { namespace_id: "ns".into(), job_id }] {
-            let stamp = Stamp::new(Time(i as i64), i as u64, &limits);
-            let (records, _) = decide(&cluster, &request, &stamp).unwrap();
-            records.iter().for_each(|record| evolve(&mut cluster, record));
+            let ctx = DecisionContext::new(Time(i as i64), i as u64, &limits);
+            let (records, _) = decide(&cluster, &request, &ctx).unwrap();
+            records.iter().for_each(|record| apply(&mut cluster, record));
         }
     }
     let left = batches::listed(&cluster, "ns");
-    assert_eq!(left.len(), 1, "their namespace keeps nothing, so each goes when the next begins");
+    assert_eq!(left.len(), 1, "without retention, each start evicts the previous batch");
 }

@@ -33,7 +33,7 @@ fn namespaces_are_registered() {
     });
     check(
         Cluster::initial(1),
-        bad.into_iter().map(asked).collect(),
+        bad.into_iter().map(registration).collect(),
         expect![[r#"
             register 
               InvalidArgument("Namespace not set on request.")
@@ -172,10 +172,10 @@ fn a_deleted_namespace_frees_its_name() {
             delete("", "nope"),
             delete(SYSTEM_NAMESPACE, ""),
             Request::PurgeNamespace { id: id.to_owned() },
-            asked(register("orders-deleted-11111")),
+            registration(register("orders-deleted-11111")),
             delete("orders", ""),
             delete("", id),
-            asked(register("orders")),
+            registration(register("orders")),
             Request::PurgeNamespace { id: id.to_owned() },
             Request::PurgeNamespace { id: id.to_owned() },
         ],
@@ -324,9 +324,9 @@ fn search_attributes_are_added_and_removed() {
 fn a_namespace_is_described_as_the_api_shows_it() {
     let mut cluster = with_orders();
     let limits = Limits::default();
-    let stamp = Stamp::new(Time(0), 0, &limits);
-    let (records, _) = decide(&cluster, &add(&[("Customer", ValueType::Keyword.api())]), &stamp).unwrap();
-    records.iter().for_each(|record| evolve(&mut cluster, record));
+    let ctx = DecisionContext::new(Time(0), 0, &limits);
+    let (records, _) = decide(&cluster, &add(&[("Customer", ValueType::Keyword.api())]), &ctx).unwrap();
+    records.iter().for_each(|record| apply(&mut cluster, record));
     let features = Features {
         capabilities: Capabilities { eager_workflow_start: true, ..Default::default() },
         schedules: false,

@@ -1,4 +1,4 @@
-//! Scenarios of queues that operators have set rates and weights for.
+//! Tests of task queue rate limits and weights.
 
 use std::collections::BTreeMap;
 
@@ -30,7 +30,7 @@ fn weights<Map: FromIterator<(String, f32)>>(of: &[(&str, f32)]) -> Map {
 }
 
 #[test]
-fn what_is_set_stays_until_it_is_taken_away() {
+fn settings_persist_until_they_are_unset() {
     let none = UpdateTaskQueueConfigRequest::default;
     let requests = [
         UpdateTaskQueueConfigRequest { update_queue_rate_limit: rate(Some(5.0)), ..none() },
@@ -50,10 +50,10 @@ fn what_is_set_stays_until_it_is_taken_away() {
     let mut cluster = Cluster::initial(1);
     for (second, request) in requests.into_iter().enumerate() {
         let limits = Limits::default();
-        let stamp = Stamp::new(Time(1_000_000_000 * second as i64), 0, &limits);
-        let (records, _) = decide(&cluster, &configure(request), &stamp).unwrap();
+        let ctx = DecisionContext::new(Time(1_000_000_000 * second as i64), 0, &limits);
+        let (records, _) = decide(&cluster, &configure(request), &ctx).unwrap();
         for record in decode_records(&encode_records(&records)).unwrap() {
-            evolve(&mut cluster, &record);
+            apply(&mut cluster, &record);
         }
         assert_eq!(Cluster::of_rows(1, rows::whole(&cluster).values()).unwrap(), cluster);
     }
@@ -68,7 +68,7 @@ fn what_is_set_stays_until_it_is_taken_away() {
     assert_eq!(settings.key_rate, Some(set(Some(2.0), 1)));
     assert_eq!(settings.weights, BTreeMap::from([("b".to_owned(), 4.0)]));
     assert!(cluster.task_queue("n", "q", TaskQueueType::Workflow).is_none(), "each type has its own");
-    evolve(&mut cluster, &Record::NamespacePurged { id: "n".into() });
+    apply(&mut cluster, &Record::NamespacePurged { id: "n".into() });
     assert!(cluster.task_queues.is_empty(), "they go with their namespace");
 }
 
@@ -79,12 +79,12 @@ fn the_number_of_weights_is_bounded() {
         ..Default::default()
     };
     let limits = Limits::default();
-    let stamp = Stamp::new(Time(0), 0, &limits);
+    let ctx = DecisionContext::new(Time(0), 0, &limits);
     let mut cluster = Cluster::initial(1);
-    let (records, _) = decide(&cluster, &configure(many(0, 1_000)), &stamp).unwrap();
-    records.iter().for_each(|record| evolve(&mut cluster, record));
-    assert!(decide(&cluster, &configure(many(0, 1_000)), &stamp).is_ok());
-    let text = |request| format!("{:?}", decide(&cluster, &configure(request), &stamp).unwrap_err());
+    let (records, _) = decide(&cluster, &configure(many(0, 1_000)), &ctx).unwrap();
+    records.iter().for_each(|record| apply(&mut cluster, record));
+    assert!(decide(&cluster, &configure(many(0, 1_000)), &ctx).is_ok());
+    let text = |request| format!("{:?}", decide(&cluster, &configure(request), &ctx).unwrap_err());
     assert!(text(many(1_000, 1_001)).contains("exceeding maximum key size"));
     assert!(text(many(0, 1_001)).contains("got 1001, maximum 1000"));
 }

@@ -1,11 +1,11 @@
-//! Reading event logs: a shard's part of a page, the page, and the rows that have expired.
+//! Reading event logs: each shard's part of a page, the merge of those parts, and expiry.
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::{Head, Logged, Order, Record, head_key, record_key};
+use super::{EventLogCommand, Head, Logged, Record, head_key, record_key};
 use crate::{
     base::{
         codec::{self, CodecError},
@@ -17,16 +17,16 @@ use crate::{
 };
 
 pub const PAGE_EVENTS_MAX: usize = 2_048;
-/// A page has more only if one event has. Clients of gRPC take 4 MiB.
+/// Maximum page size, exceeded only by a single larger event. gRPC clients accept 4 MiB.
 const PAGE_BYTES_MAX: usize = 2 << 20;
-/// What a shard reads at once, whether or not the filter lets it pass.
+/// Maximum bytes that a shard scans per call, whether or not they match the filter.
 const READ_BYTES_MAX: usize = 4 << 20;
-/// A larger row is not held while it waits for its turn: a shard has one waiting for each block.
+/// Larger rows are not buffered during the merge but read again, since a shard buffers one row per block.
 const HELD_ROW_BYTES_MAX: usize = 64 << 10;
-/// What one order deletes.
+/// Maximum rows deleted by one command.
 const EXPIRED_ROWS_MAX: usize = 4_096;
 
-/// A place between two events of a block.
+/// A position between two events of a block.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Position {
     /// The number of the event after it.
@@ -38,7 +38,7 @@ pub struct Position {
 /// By block.
 pub type Positions = BTreeMap<u16, Position>;
 
-/// Positions as a consumer keeps them. One hash stands for the epochs of all blocks, so that it stays short.
+/// A consumer's positions. The epochs of all blocks are hashed into one number to keep the cursor short.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Cursor {
     /// By block: the number of the next event.
@@ -101,12 +101,13 @@ pub struct Page {
     pub from: Positions,
     pub to: Positions,
     pub events: Vec<Found>,
-    /// Nothing lay behind `to`.
+    /// Whether `to` was the end of the log.
     pub is_caught_up: bool,
 }
 
 impl Query {
-    /// The part of one of so many `shards`, which has these blocks. Entries may be applied meanwhile.
+    /// Reads the part of a page from one of `shards` shards, by a k-way merge of its `blocks`. Entries may be applied
+    /// concurrently.
     pub fn read(
         &self,
         tables: &impl Stored,
@@ -152,7 +153,7 @@ impl Query {
                 Some((records.peek()?.as_ref().map_or(Time(i64::MIN), |row| row.at), index))
             });
             let Some((_, oldest)) = times.min() else {
-                // Rows that the heads counted have expired since.
+                // If the heads promised more rows, those have expired since.
                 return if page.to == ends {
                     Ok(Page { is_caught_up: true, ..page })
                 } else {
@@ -175,7 +176,7 @@ impl Query {
             if first > position {
                 return Err(self.missed());
             }
-            // An empty filter of a list would leave out the runs with a namespace division.
+            // An empty list filter would exclude runs with a namespace division.
             let passes = self.filter.is_empty() || filter.matches(&record.run);
             for (number, event) in (first..).zip(record.events).skip((position - first) as usize) {
                 if is_full(&page, found_bytes) {
@@ -202,7 +203,7 @@ impl Query {
     fn missed(&self) -> Reject {
         match self.start {
             Start::At(_) => Reject::OutOfRange(
-                "the cursor is too old: events behind it have expired, or the log was switched off".into(),
+                "the cursor is too old: events after it have expired, or the log was disabled".into(),
             ),
             Start::Earliest | Start::Latest => {
                 Reject::Unavailable("events are expiring, please retry".into())
@@ -210,7 +211,7 @@ impl Query {
         }
     }
 
-    /// One page of the parts of all shards. Only all of them together tell whether a cursor's epochs are the log's.
+    /// Merges the parts of all shards into a page. The cursor's epoch hash can be verified only here, with all blocks.
     pub fn merge(&self, parts: Vec<Page>) -> Result<Page, Reject> {
         let mut page = Page { is_caught_up: true, ..Page::default() };
         for part in parts {
@@ -237,7 +238,7 @@ impl Query {
     }
 }
 
-/// A record that waits for its turn in a page.
+/// The next record of a block in the merge.
 struct Waiting {
     /// The number of its last event.
     last: u64,
@@ -252,7 +253,7 @@ impl Waiting {
 }
 
 impl Record {
-    /// The epoch of the event before `number`. None if this record, which ends with `last`, begins after it.
+    /// The epoch of the event before `number`, or `None` if this record, which ends with `last`, starts after it.
     fn epoch_before(&self, last: u64, number: u64) -> Option<u64> {
         let skipped = number.checked_sub(last + 1 - self.events.len() as u64)?;
         Some(if skipped == 0 { self.previous_epoch } else { self.epoch })
@@ -266,8 +267,13 @@ pub fn heads(tables: &impl Stored, block: u16) -> Result<Vec<Head>, CodecError> 
 }
 
 impl Head {
-    /// The order that deletes the next rows which are too old or were discarded, if there are any.
-    pub fn expired(&self, tables: &impl Stored, block: u16, now: Time) -> Result<Option<Order>, CodecError> {
+    /// The command that deletes the next expired or discarded rows, if there are any.
+    pub fn expired(
+        &self,
+        tables: &impl Stored,
+        block: u16,
+        now: Time,
+    ) -> Result<Option<EventLogCommand>, CodecError> {
         let mut numbers = Vec::new();
         for row in records(tables, block, &self.namespace_id, self.removed..self.next).take(EXPIRED_ROWS_MAX)
         {
@@ -278,18 +284,18 @@ impl Head {
             numbers.push(number);
         }
         let namespace_id = self.namespace_id.clone();
-        Ok((!numbers.is_empty()).then_some(Order::Expire { namespace_id, block, numbers }))
+        Ok((!numbers.is_empty()).then_some(EventLogCommand::Expire { namespace_id, block, numbers }))
     }
 }
 
-impl Order {
-    /// Whether more rows may have expired than it names.
+impl EventLogCommand {
+    /// Whether the command reached its size limit, so that more rows may have expired.
     pub fn is_full(&self) -> bool {
-        matches!(self, Order::Expire { numbers, .. } if numbers.len() >= EXPIRED_ROWS_MAX)
+        matches!(self, EventLogCommand::Expire { numbers, .. } if numbers.len() >= EXPIRED_ROWS_MAX)
     }
 }
 
-/// The rows that have these events, each with the number of its last one.
+/// The rows that contain these events, each with the number of its last event.
 fn records<'a, S: Stored>(
     tables: &'a S,
     block: u16,
@@ -305,7 +311,7 @@ fn records<'a, S: Stored>(
 
 fn rolled_back() -> Reject {
     Reject::FailedPrecondition(
-        "the event log was rolled back, as by a start from an older copy of a data directory, and has lost events \
+        "the event log was rolled back, for example by restoring an older data directory, and has lost events \
          that this cursor has passed: read again from `earliest`, without the old cursor file, and skip the event ids \
          that you have"
             .into(),
@@ -313,7 +319,9 @@ fn rolled_back() -> Reject {
 }
 
 fn is_off() -> Reject {
-    Reject::FailedPrecondition("the event log of this namespace is off: see `everlog events enable`".into())
+    Reject::FailedPrecondition(
+        "the event log of this namespace is disabled: see `everlog events enable`".into(),
+    )
 }
 
 fn unreadable(error: CodecError) -> Reject {

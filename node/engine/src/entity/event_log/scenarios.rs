@@ -1,4 +1,4 @@
-//! What consumers read of a scenario, and what they are told when events are gone.
+//! Tests of reading the event log, including expiry and rollback.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +14,7 @@ use crate::{
         limits::Limits,
         reject::Reject,
     },
-    entity::quarantine::{self, Place},
+    entity::quarantine::{self, LogPosition},
     testing::{MemoryTables, Scenario},
     visibility::Filter,
 };
@@ -50,7 +50,7 @@ fn blocks() -> Vec<u16> {
 impl Replica {
     fn new() -> Replica {
         let mut scenario = Scenario::new(Limits::default());
-        SCENARIO.trim().lines().for_each(|line| scenario.tell(line));
+        SCENARIO.trim().lines().for_each(|line| scenario.step(line));
         let mut replica =
             Replica { tables: MemoryTables::default(), entries: scenario.log.into_iter(), now: Time(0) };
         replica.retain("ns", HOUR);
@@ -58,8 +58,8 @@ impl Replica {
     }
 
     fn retain(&mut self, namespace_id: &str, retention: Duration) {
-        let order = Order::Retain { namespace_id: namespace_id.into(), retention };
-        order.apply(&mut self.tables, &blocks()).unwrap();
+        let command = EventLogCommand::Retain { namespace_id: namespace_id.into(), retention };
+        command.apply(&mut self.tables, &blocks()).unwrap();
     }
 
     /// Entries are a second apart.
@@ -68,16 +68,19 @@ impl Replica {
             self.now = self.now + Duration::from_secs(1);
             let entry = crate::entity::entry::Entry::decode(&bytes).unwrap();
             let bytes = crate::entity::entry::Entry { at: self.now, ..entry }.encode();
-            let place = Place { slot: 0, index: 0, term: 0, has_event_log: true };
-            assert_eq!(quarantine::apply(&mut self.tables, place, &bytes, None, |_| false).quarantined, []);
+            let position = LogPosition { slot: 0, index: 0, term: 0, has_event_log: true };
+            assert_eq!(
+                quarantine::apply(&mut self.tables, position, &bytes, None, |_| false).quarantined,
+                []
+            );
         }
     }
 
     fn expire(&mut self, now: Time) {
         for block in blocks() {
             for head in heads(&self.tables, block).unwrap() {
-                if let Some(order) = head.expired(&self.tables, block, now).unwrap() {
-                    order.apply(&mut self.tables, &blocks()).unwrap();
+                if let Some(command) = head.expired(&self.tables, block, now).unwrap() {
+                    command.apply(&mut self.tables, &blocks()).unwrap();
                 }
             }
         }
@@ -119,7 +122,7 @@ fn shown(events: &[Found]) -> String {
 }
 
 #[test]
-fn the_log_has_starts_ends_failures_signals_and_actions() {
+fn the_log_has_starts_closes_failures_signals_and_actions() {
     let mut replica = Replica::new();
     replica.apply(usize::MAX);
     let read = |filter| shown(&replica.page(Start::Earliest, filter, 100).unwrap().events);
@@ -169,14 +172,14 @@ fn pages_of_any_size_have_each_event_once() {
 #[test]
 fn only_a_cursor_that_has_missed_an_event_is_too_old() {
     let mut replica = Replica::new();
-    let behind = after(&replica.page(Start::Latest, "", 1).unwrap());
+    let stale = after(&replica.page(Start::Latest, "", 1).unwrap());
     replica.apply(1);
-    let (level, then) = (after(&replica.page(Start::Latest, "", 1).unwrap()), replica.now);
+    let (caught_up, then) = (after(&replica.page(Start::Latest, "", 1).unwrap()), replica.now);
     replica.apply(usize::MAX);
-    let all = replica.page(behind.clone(), "", 100).unwrap().events;
+    let all = replica.page(stale.clone(), "", 100).unwrap().events;
     replica.expire(then + HOUR);
-    assert!(matches!(replica.page(behind, "", 100), Err(Reject::OutOfRange(_))));
-    assert_eq!(replica.page(level, "", 100).unwrap().events, all[1..]);
+    assert!(matches!(replica.page(stale, "", 100), Err(Reject::OutOfRange(_))));
+    assert_eq!(replica.page(caught_up, "", 100).unwrap().events, all[1..]);
     assert_eq!(replica.page(Start::Earliest, "", 100).unwrap().events, all[1..]);
     replica.expire(replica.now + HOUR);
     assert_eq!(replica.rows(), 0);
@@ -196,19 +199,19 @@ fn large_events_and_runs_with_a_division_are_read_too() {
 }
 
 #[test]
-fn a_log_that_was_off_says_so() {
+fn disabling_the_log_invalidates_cursors() {
     let mut replica = Replica::new();
     replica.apply(1);
-    let level = after(&replica.page(Start::Latest, "", 1).unwrap());
+    let caught_up = after(&replica.page(Start::Latest, "", 1).unwrap());
     replica.retain("ns", 2 * HOUR);
-    assert!(replica.page(level.clone(), "", 1).is_ok(), "another retention is no gap");
+    assert!(replica.page(caught_up.clone(), "", 1).is_ok(), "another retention is no gap");
     replica.retain("ns", Duration::ZERO);
     replica.retain("another", HOUR);
-    assert!(matches!(replica.page(level.clone(), "", 1), Err(Reject::FailedPrecondition(_))));
+    assert!(matches!(replica.page(caught_up.clone(), "", 1), Err(Reject::FailedPrecondition(_))));
     replica.apply(usize::MAX);
     assert_eq!(replica.rows(), 1, "nothing is written meanwhile");
     replica.retain("ns", HOUR);
-    assert!(matches!(replica.page(level, "", 1), Err(Reject::OutOfRange(_))));
+    assert!(matches!(replica.page(caught_up, "", 1), Err(Reject::OutOfRange(_))));
     assert_eq!(replica.page(Start::Earliest, "", 1).unwrap().events, []);
     replica.expire(replica.now);
     assert_eq!(replica.rows(), 0);
@@ -230,7 +233,7 @@ fn after_a_rollback_only_cursors_that_have_passed_lost_events_are_rejected() {
         pages.map(Result::err).all(|reject| matches!(reject, Some(Reject::FailedPrecondition(_))))
     };
     assert!(are_rejected(&copy), "the log is shorter");
-    // The same requests come again, a nanosecond later.
+    // The same requests are replayed, a nanosecond later.
     copy.now = copy.now + Duration::from_nanos(1);
     copy.apply(usize::MAX);
     assert!(are_rejected(&copy), "the log has grown past them");

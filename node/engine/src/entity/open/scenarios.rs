@@ -1,4 +1,4 @@
-//! Which time a clock skips, and which it does not.
+//! Snapshot tests of time skipping.
 
 use expect_test::expect;
 
@@ -28,13 +28,13 @@ fn time_waits_for_workers() {
         skip
         ",
         expect![[r#"
-            not skipped: something is to be done
-            not skipped: nothing falls due, or somebody is asked
-            not skipped: something is to be done
-            not skipped: something is to be done
+            not skipped: work is pending
+            not skipped: no timer, or a call is in flight
+            not skipped: work is pending
+            not skipped: work is pending
             skipped 1s
             skipped 2591999s
-            not skipped: nothing falls due, or somebody is asked
+            not skipped: no timer, or a call is in flight
             1 WorkflowExecutionStarted
             2 WorkflowTaskScheduled on q
             3 WorkflowTaskStarted
@@ -66,17 +66,17 @@ fn time_waits_for_answers_and_messages() {
         skip
         take-query order
         answer-query order state=3
-        deaf
+        drop-messages
         signal order go
         take   order
         finish order signal-external=other,go
         skip
         ",
         expect![[r#"
-            not skipped: nothing falls due, or somebody is asked
+            not skipped: no timer, or a call is in flight
             order: query with events 1..=5
             query order state: state=3
-            not skipped: something is to be done
+            not skipped: work is pending
             1 WorkflowExecutionStarted
             2 WorkflowTaskScheduled on q
             3 WorkflowTaskStarted
@@ -87,8 +87,8 @@ fn time_waits_for_answers_and_messages() {
             8 WorkflowTaskStarted
             9 WorkflowTaskCompleted
             10 SignalExternalWorkflowExecutionInitiated
-            todo: message Signal(10)
-            todo: wake in 2592000s
+            pending: message Signal(10)
+            pending: wake in 2592000s
         "#]],
     );
 }
@@ -103,10 +103,10 @@ fn a_schedule_is_skipped_to_its_next_action() {
         ",
         expect![[r#"
             skipped 80000s
-            not skipped: something is to be done
+            not skipped: work is pending
             1 WorkflowExecutionStarted
             2 WorkflowTaskScheduled on q
-            todo: workflow task on q
+            pending: workflow task on q
         "#]],
     );
 }

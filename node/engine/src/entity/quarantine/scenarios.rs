@@ -1,4 +1,4 @@
-//! Entries that do not apply as they should, and what an operator makes of it.
+//! Tests of entries that fail to apply, and of the operator's commands.
 
 use super::*;
 use crate::{
@@ -6,7 +6,7 @@ use crate::{
         key::{RunKey, WorkflowKey},
         limits::Limits,
     },
-    shard::World,
+    shard::StateReader,
     testing::{MemoryTables, Scenario},
     workflow::{
         record::{Change, Event, Record},
@@ -15,7 +15,7 @@ use crate::{
 };
 
 const NAMESPACE: &str = "ns";
-const PLACE: Place = Place { slot: 0, index: 7, term: 3, has_event_log: false };
+const POSITION: LogPosition = LogPosition { slot: 0, index: 7, term: 3, has_event_log: false };
 
 fn workflow(id: &str) -> Entity {
     Entity::Workflow(WorkflowKey::new(NAMESPACE, id))
@@ -24,12 +24,12 @@ fn workflow(id: &str) -> Entity {
 /// The starts of two workflows in one entry.
 fn two_starts() -> Entry {
     let mut scenario = Scenario::new(Limits::default());
-    for line in ["hold", "start sound", "start broken"] {
-        scenario.tell(line);
+    for line in ["hold", "start intact", "start broken"] {
+        scenario.step(line);
     }
     Entry {
         at: Time(5),
-        acts: Vec::new(),
+        audit_events: Vec::new(),
         parts: scenario.held().flat_map(|entry| entry.parts.clone()).collect(),
     }
 }
@@ -44,41 +44,44 @@ fn run_of(entry: &Entry, id: &str) -> RunKey {
     change.expect("it is started").run.clone()
 }
 
-/// Applies an entry in which one part is broken, as replicas do, and as a leader that has prepared it.
+/// Applies an entry with one corrupt part as a follower does, and checks that only that part's entity is quarantined.
 fn apply_broken(entry: &Entry, bytes: &[u8], reason: &str) {
     let mut replica = MemoryTables::default();
-    let outcome = apply(&mut replica, PLACE, bytes, None, |_| false);
-    let [apart] = &outcome.quarantined[..] else { panic!("{:?}", outcome.quarantined) };
-    assert_eq!((&apart.entity, apart.index, apart.term, apart.at), (&workflow("broken"), 7, 3, Time(5)));
-    assert!(apart.reason.contains(reason), "{}", apart.reason);
-    assert!(World::execution(&replica, &run_of(entry, "sound")).is_some(), "the other one lives");
+    let outcome = apply(&mut replica, POSITION, bytes, None, |_| false);
+    let [quarantine] = &outcome.quarantined[..] else { panic!("{:?}", outcome.quarantined) };
+    assert_eq!(
+        (&quarantine.entity, quarantine.index, quarantine.term, quarantine.at),
+        (&workflow("broken"), 7, 3, Time(5))
+    );
+    assert!(quarantine.reason.contains(reason), "{}", quarantine.reason);
+    assert!(StateReader::execution(&replica, &run_of(entry, "intact")).is_some(), "the other one lives");
     assert!(
-        World::current(&replica, &WorkflowKey::new(NAMESPACE, "broken")).is_none(),
+        StateReader::current(&replica, &WorkflowKey::new(NAMESPACE, "broken")).is_none(),
         "nothing of it is written"
     );
-    assert_eq!(replica.rows()[&row_key(&apart.entity)], apart.encode());
+    assert_eq!(replica.rows()[&row_key(&quarantine.entity)], quarantine.encode());
 
-    let again = apply(&mut replica, PLACE, bytes, None, |entity| *entity == workflow("broken"));
-    assert_eq!(again.quarantined.len(), 1, "only the sound one no longer follows its version");
-    assert_eq!(again.quarantined[0].entity, workflow("sound"));
+    let again = apply(&mut replica, POSITION, bytes, None, |entity| *entity == workflow("broken"));
+    assert_eq!(again.quarantined.len(), 1, "only the intact one now has a version mismatch");
+    assert_eq!(again.quarantined[0].entity, workflow("intact"));
 }
 
 #[test]
-fn a_change_that_follows_another_version_costs_its_workflow() {
+fn a_version_mismatch_quarantines_its_workflow() {
     let mut entry = two_starts();
     let broken = last_change(&mut entry);
     broken.version = 4;
-    apply_broken(&entry, &entry.encode(), "follows version 4");
+    apply_broken(&entry, &entry.encode(), "expects version 4");
 
     let bytes = entry.encode();
     let (mut leader, mut replica) = (MemoryTables::default(), MemoryTables::default());
-    apply(&mut leader, PLACE, &bytes, Some(&entry), |_| false);
-    apply(&mut replica, PLACE, &bytes, None, |_| false);
-    assert_eq!(leader.rows(), replica.rows(), "whoever has prepared an entry writes the same");
+    apply(&mut leader, POSITION, &bytes, Some(&entry), |_| false);
+    apply(&mut replica, POSITION, &bytes, None, |_| false);
+    assert_eq!(leader.rows(), replica.rows(), "leader and follower write the same rows");
 }
 
 #[test]
-fn a_change_that_cannot_be_decoded_costs_its_workflow() {
+fn an_undecodable_change_quarantines_its_workflow() {
     let entry = two_starts();
     let mut bytes = entry.encode();
     let at = {
@@ -91,7 +94,7 @@ fn a_change_that_cannot_be_decoded_costs_its_workflow() {
 }
 
 #[test]
-fn a_fold_that_panics_costs_its_workflow() {
+fn a_panic_while_applying_quarantines_its_workflow() {
     let mut entry = two_starts();
     let records = &mut last_change(&mut entry).records;
     let last = records.iter_mut().rev().find_map(|record| match record {
@@ -106,84 +109,90 @@ fn a_fold_that_panics_costs_its_workflow() {
 }
 
 #[test]
-fn an_entry_that_nobody_can_read_is_noted() {
+fn an_unreadable_entry_is_quarantined() {
     let mut bytes = two_starts().encode();
     bytes.truncate(bytes.len() - 1);
     let mut tables = MemoryTables::default();
-    let outcome = apply(&mut tables, PLACE, &bytes, None, |_| false);
+    let outcome = apply(&mut tables, POSITION, &bytes, None, |_| false);
     let entity = Entity::Entry { slot: 0, index: 7 };
     assert_eq!(outcome.quarantined[0].entity, entity);
     assert_eq!(tables.rows().keys().collect::<Vec<_>>(), [&row_key(&entity)]);
 }
 
-fn order(scenario: &mut Scenario, order: Order) -> Outcome {
-    let outcome = obey(&mut scenario.tables, PLACE, &order);
-    // As shells do.
-    scenario.tell("new-leader");
+fn command(scenario: &mut Scenario, command: QuarantineCommand) -> Outcome {
+    let outcome = apply_command(&mut scenario.tables, POSITION, &command);
+    // The driver restarts leadership after a command.
+    scenario.step("new-leader");
     outcome
 }
 
-fn set_apart_by_hand(id: &str) -> Order {
-    Order::Quarantined { entity: workflow(id), reason: "it hangs".into(), at: Time(1) }
+fn quarantine_manually(id: &str) -> QuarantineCommand {
+    QuarantineCommand::Quarantine { entity: workflow(id), reason: "it hangs".into(), at: Time(1) }
 }
 
 #[test]
-fn a_workflow_rests_while_it_is_set_apart_and_goes_on_afterwards() {
+fn a_quarantined_workflow_is_not_woken_and_resumes_when_released() {
     let mut scenario = Scenario::new(Limits::default());
     for line in ["start order", "take order", "finish order timer=nap,1h"] {
-        scenario.tell(line);
+        scenario.step(line);
     }
-    let outcome = order(&mut scenario, set_apart_by_hand("order"));
+    let outcome = command(&mut scenario, quarantine_manually("order"));
     assert_eq!(outcome.quarantined.len(), 1);
     assert!(
-        order(&mut scenario, set_apart_by_hand("order")).quarantined.is_empty(),
+        command(&mut scenario, quarantine_manually("order")).quarantined.is_empty(),
         "the first reason stays"
     );
-    scenario.tell("wait 2h");
+    scenario.step("wait 2h");
     assert_eq!(scenario.actors(), 0, "no timer wakes it");
-    assert_eq!(order(&mut scenario, Order::Release(workflow("order"))).back, [workflow("order")]);
-    scenario.tell("wait 1s");
-    let told = scenario.end();
-    assert!(told.contains("TimerFired"), "{told}");
+    assert_eq!(
+        command(&mut scenario, QuarantineCommand::Release(workflow("order"))).cleared,
+        [workflow("order")]
+    );
+    scenario.step("wait 1s");
+    let output = scenario.end();
+    assert!(output.contains("TimerFired"), "{output}");
 }
 
 #[test]
-fn nothing_is_left_of_what_is_removed() {
+fn removal_deletes_all_rows() {
     let mut scenario = Scenario::new(Limits::default());
     for line in ["start order", "take order", "finish order activity=pay", "signal order hello"] {
-        scenario.tell(line);
+        scenario.step(line);
     }
-    assert!(order(&mut scenario, Order::Remove(workflow("order"))).back.is_empty(), "it is in service");
-    order(&mut scenario, set_apart_by_hand("order"));
-    order(&mut scenario, Order::Remove(workflow("order")));
+    assert!(
+        command(&mut scenario, QuarantineCommand::Remove(workflow("order"))).cleared.is_empty(),
+        "it is in service"
+    );
+    command(&mut scenario, quarantine_manually("order"));
+    command(&mut scenario, QuarantineCommand::Remove(workflow("order")));
     let left: Vec<_> = scenario.tables.rows().keys().collect();
     assert!(left.is_empty(), "{left:?}");
 }
 
 #[test]
-fn an_operator_finds_a_entity_by_its_name() {
-    for what in ["workflow", "schedule", "deployment", "activity", "operation"] {
-        let entity = Entity::of_name(what, NAMESPACE, "id").expect("a kind");
-        assert_eq!(entity.named(), (what, NAMESPACE, "id".to_owned()));
+fn an_entity_is_found_by_kind_and_id() {
+    for kind in ["workflow", "schedule", "deployment", "activity", "operation"] {
+        let entity = Entity::of_name(kind, NAMESPACE, "id").expect("a kind");
+        assert_eq!(entity.named(), (kind, NAMESPACE, "id".to_owned()));
     }
-    assert_eq!(["limit", "entry"].map(|what| Entity::of_name(what, NAMESPACE, "id")), [None, None]);
+    assert_eq!(["limit", "entry"].map(|kind| Entity::of_name(kind, NAMESPACE, "id")), [None, None]);
 }
 
 #[test]
 fn a_replica_can_return_an_activity_whose_start_it_has_applied() {
     let mut scenario = Scenario::new(Limits::default());
     for line in ["start order", "take order", "finish order activity=a", "take-activity order a", "wait 1s"] {
-        scenario.tell(line);
+        scenario.step(line);
     }
     let mut replica = MemoryTables::default();
-    let applied = scenario.log.iter().map(|bytes| apply(&mut replica, PLACE, bytes, None, |_| false));
+    let applied = scenario.log.iter().map(|bytes| apply(&mut replica, POSITION, bytes, None, |_| false));
     let mut started: Vec<TaskToken> = applied.flat_map(|outcome| outcome.started).collect();
     assert_eq!(started.len(), 1);
     let is_started = |scenario: &Scenario| {
         scenario.tables.executions()[0].activities.values().any(|it| it.started.is_some())
     };
     assert!(is_started(&scenario));
-    scenario.request("order", Request::ReturnTask(started.remove(0))).expect("it is heard");
-    scenario.tell("wait 1s");
+    scenario.request("order", Request::ReturnTask(started.remove(0))).expect("it is accepted");
+    scenario.step("wait 1s");
     assert!(!is_started(&scenario));
 }

@@ -1,14 +1,14 @@
-//! Scenarios of rates that operators set, and of keys that share a queue: what is served when, and in which order.
+//! Tests of dispatch order and timing under fairness keys and operator rate limits.
 
-use super::Teller;
+use super::Runner;
 
-/// The tasks in the order in which they are handed out, each with the second at which it was.
+/// The tasks in dispatch order, each with its dispatch time in seconds.
 fn served(scenario: &str) -> Vec<(u64, String)> {
-    let mut teller = Teller::default();
+    let mut runner = Runner::default();
     for line in scenario.lines().map(str::trim).filter(|line| !line.is_empty()) {
-        teller.tell(line);
+        runner.step(line);
     }
-    let matches = teller.text.lines().filter_map(|line| line.trim().split_once(" to "));
+    let matches = runner.text.lines().filter_map(|line| line.trim().split_once(" to "));
     matches
         .map(|(what, _)| {
             let (at, name) = what.split_once("s ").unwrap();
@@ -17,7 +17,7 @@ fn served(scenario: &str) -> Vec<(u64, String)> {
         .collect()
 }
 
-/// Only the names, parted by blanks.
+/// The task names in dispatch order, separated by spaces.
 fn order(scenario: &str) -> String {
     served(scenario).into_iter().map(|(_, name)| name).collect::<Vec<_>>().join(" ")
 }
@@ -35,7 +35,7 @@ const POLLS: &str = "
 ";
 
 #[test]
-fn keys_take_turns_by_their_weights() {
+fn keys_are_served_in_proportion_to_their_weights() {
     let scenario = "
         offer normal a1 key=a
         offer normal a2 key=a
@@ -103,7 +103,7 @@ fn an_operators_rate_replaces_the_workers() {
 }
 
 #[test]
-fn each_key_has_its_rate_and_the_others_go_on() {
+fn a_throttled_key_does_not_block_others() {
     let scenario = "
         at 100
         configure activity key-rate=0 weight:b=2
@@ -119,7 +119,7 @@ fn each_key_has_its_rate_and_the_others_go_on() {
         offer activity b2 key=b
         at 120
     ";
-    // Two a second for the heavier key, which has them at once; one a second for the other.
+    // The key with weight 2 gets two tasks per second, as a burst; the other key gets one.
     let expected = [(110, "a1"), (110, "b1"), (110, "b2"), (111, "a2")];
     assert_eq!(served(scenario), expected.map(|(at, name)| (at, name.to_owned())));
 }

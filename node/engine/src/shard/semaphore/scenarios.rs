@@ -1,10 +1,10 @@
-//! Who gets a slot, and when.
+//! Tests of the order and timing in which semaphores grant slots.
 
 use std::{sync::Arc, time::Duration};
 
 use crate::{
     base::{limits::Limits, rows::Kind},
-    semaphore::{Ticket, Verb},
+    semaphore::{Ticket, TicketMessage},
     testing::Scenario,
     workflow::{
         message::{self, Outcome},
@@ -13,13 +13,13 @@ use crate::{
     },
 };
 
-fn tell(scenario: &mut Scenario, lines: &str) {
-    lines.split(';').for_each(|line| scenario.tell(line));
+fn run_lines(scenario: &mut Scenario, lines: &str) {
+    lines.split(';').for_each(|line| scenario.step(line));
 }
 
-/// The workflows whose tasks are handed out.
+/// The workflows whose tasks can be dispatched.
 fn running(scenario: &Scenario) -> String {
-    let runs = scenario.tables.executions().into_iter().filter(|run| run.hands_out());
+    let runs = scenario.tables.executions().into_iter().filter(|run| run.can_dispatch());
     let mut ids: Vec<_> = runs.map(|run| run.workflow_id().to_owned()).collect();
     ids.sort();
     ids.join(" ")
@@ -47,12 +47,12 @@ fn with_activities(ids: &str) -> Scenario {
     let mut scenario =
         Scenario::new(Limits { queue_concurrency: Arc::new([("q".into(), 1)].into()), ..Limits::default() });
     for id in ids.split(' ') {
-        // The first poller makes the attempt ask for a slot, the second gets it if it has one.
-        tell(
+        // The first poll makes the attempt request a slot; the second starts it if the slot was granted.
+        run_lines(
             &mut scenario,
             &format!("start {id}; take {id}; finish {id} activity=x,stc:60s; take-activity {id}"),
         );
-        tell(&mut scenario, &format!("take-activity {id}; wait 1s"));
+        run_lines(&mut scenario, &format!("take-activity {id}; wait 1s"));
     }
     scenario
 }
@@ -61,14 +61,17 @@ fn with_activities(ids: &str) -> Scenario {
 fn with_pinned_holder() -> Scenario {
     let mut scenario =
         Scenario::new(Limits { queue_concurrency: Arc::new([("q".into(), 1)].into()), ..Limits::default() });
-    tell(&mut scenario, "start a; take a on=1; finish a pinned=1 activity=x,stc:60s");
-    tell(&mut scenario, "take-activity a on=1; wait 1s");
+    run_lines(&mut scenario, "start a; take a on=1; finish a pinned=1 activity=x,stc:60s");
+    run_lines(&mut scenario, "take-activity a on=1; wait 1s");
     scenario
 }
 
-/// A workflow without a version, whose attempt asks for a slot.
-fn join_line(scenario: &mut Scenario, id: &str) {
-    tell(scenario, &format!("start {id}; take {id}; finish {id} activity=x,stc:60s; take-activity {id}"));
+/// Starts an unversioned workflow whose activity attempt requests a slot.
+fn add_waiter(scenario: &mut Scenario, id: &str) {
+    run_lines(
+        scenario,
+        &format!("start {id}; take {id}; finish {id} activity=x,stc:60s; take-activity {id}"),
+    );
 }
 
 fn ticket_of(scenario: &Scenario, id: &str) -> Option<Ticket> {
@@ -79,16 +82,16 @@ fn ticket_of(scenario: &Scenario, id: &str) -> Option<Ticket> {
 #[test]
 fn workflows_of_a_key_run_one_at_a_time_and_the_oldest_first() {
     let mut scenario = Scenario::new(Limits::default());
-    tell(
+    run_lines(
         &mut scenario,
         "start c key=k eager; wait 1s; start b key=k eager; wait 1s; start a key=k; start other key=l",
     );
     assert_eq!((&*running(&scenario), scenario.offers_of(Some("b"))), ("c other", 0));
-    tell(&mut scenario, "new-leader; query a; take c; finish c complete");
+    run_lines(&mut scenario, "new-leader; query a; take c; finish c complete");
     assert_eq!((&*running(&scenario), scenario.offers_of(Some("b"))), ("b other", 1));
-    tell(&mut scenario, "delete b");
+    run_lines(&mut scenario, "delete b");
     assert_eq!(running(&scenario), "a other");
-    tell(&mut scenario, "terminate a; terminate other");
+    run_lines(&mut scenario, "terminate a; terminate other");
     assert!(!has_rows(&scenario));
     assert!(scenario.end().contains("waits for a slot of the concurrency limit"));
 }
@@ -96,7 +99,7 @@ fn workflows_of_a_key_run_one_at_a_time_and_the_oldest_first() {
 #[test]
 fn a_limit_without_a_key_counts_the_workflows_of_a_type() {
     let mut scenario = Scenario::new(Limits::default());
-    tell(
+    run_lines(
         &mut scenario,
         "start a limit=2; start b limit=[2]; start c limit=2; start d limit=2 type=Other; start e",
     );
@@ -106,7 +109,7 @@ fn a_limit_without_a_key_counts_the_workflows_of_a_type() {
 #[test]
 fn a_key_of_any_length_fits_into_rows() {
     let (mut scenario, key) = (Scenario::new(Limits::default()), "k".repeat(70_000));
-    tell(&mut scenario, &format!("start a key={key}; wait 1s; start b key={key}; new-leader"));
+    run_lines(&mut scenario, &format!("start a key={key}; wait 1s; start b key={key}; new-leader"));
     assert_eq!(running(&scenario), "a");
     let rows = scenario.tables.rows();
     assert!(rows.keys().filter(|row| row[2] == Kind::Semaphore as u8).all(|row| row.len() < 1 << 16));
@@ -115,69 +118,69 @@ fn a_key_of_any_length_fits_into_rows() {
 #[test]
 fn a_delayed_run_takes_no_slot_before_its_time() {
     let mut scenario = Scenario::new(Limits::default());
-    tell(&mut scenario, "start a key=k delay=10s; start b key=k; wait 20s");
+    run_lines(&mut scenario, "start a key=k delay=10s; start b key=k; wait 20s");
     assert_eq!(running(&scenario), "b");
-    tell(&mut scenario, "terminate b");
+    run_lines(&mut scenario, "terminate b");
     assert_eq!(running(&scenario), "a");
 }
 
 #[test]
 fn a_run_that_continues_as_new_keeps_its_slot_while_it_keeps_its_key() {
     let mut scenario = Scenario::new(Limits::default());
-    tell(
+    run_lines(
         &mut scenario,
         "start a key=k; wait 2s; start b key=k; wait 2s; take a; finish a again=key:k; wait 30s",
     );
     assert_eq!(running(&scenario), "a");
-    tell(&mut scenario, "take a; finish a again");
+    run_lines(&mut scenario, "take a; finish a again");
     assert_eq!(running(&scenario), "a b");
 }
 
 #[test]
 fn a_run_that_a_reset_makes_needs_a_slot() {
     let mut scenario = Scenario::new(Limits::default());
-    tell(&mut scenario, "start a key=k; take a; finish a complete; start b key=k; reset a 4");
+    run_lines(&mut scenario, "start a key=k; take a; finish a complete; start b key=k; reset a 4");
     assert_eq!(running(&scenario), "b");
-    tell(&mut scenario, "terminate b");
+    run_lines(&mut scenario, "terminate b");
     assert_eq!(running(&scenario), "a");
 }
 
 #[test]
 fn lost_messages_only_delay_a_slot() {
     let mut scenario = Scenario::new(Limits::default());
-    tell(
+    run_lines(
         &mut scenario,
-        "start a key=k; start b key=k; wait 1s; deaf; delete a; start c key=k; wait 1s; new-leader",
+        "start a key=k; start b key=k; wait 1s; drop-messages; delete a; start c key=k; wait 1s; new-leader",
     );
     assert_eq!(running(&scenario), "");
-    tell(&mut scenario, "hearing; wait 10s");
+    run_lines(&mut scenario, "deliver-messages; wait 10s");
     assert_eq!(running(&scenario), "b");
-    tell(&mut scenario, "terminate b");
+    run_lines(&mut scenario, "terminate b");
     assert_eq!(running(&scenario), "c");
 }
 
 #[test]
-fn a_line_that_is_longer_than_its_pages_keeps_its_order_and_sleeps() {
+fn waiters_beyond_one_page_keep_their_order_and_stay_inactive() {
     let mut scenario = Scenario::new(Limits::default());
     let ids: Vec<String> =
         (0..2 * super::PAGE_TICKETS + 20).rev().map(|number| format!("w{number}")).collect();
-    ids.iter().for_each(|id| tell(&mut scenario, &format!("start {id} key=k; wait 1ms")));
-    tell(&mut scenario, "terminate w3; wait 30s");
-    assert!(scenario.actors() <= 1, "only the holder is asked");
+    ids.iter().for_each(|id| run_lines(&mut scenario, &format!("start {id} key=k; wait 1ms")));
+    run_lines(&mut scenario, "terminate w3; wait 30s");
+    assert!(scenario.actors() <= 1, "only the holder is contacted");
     for id in ids.iter().filter(|id| *id != "w3") {
         assert_eq!(scenario.offers_of(Some(id)).min(1), 1, "{id} is next");
         assert_eq!(scenario.offers_of(Some("w0")), usize::from(id == "w0"));
-        tell(&mut scenario, &format!("terminate {id}"));
+        run_lines(&mut scenario, &format!("terminate {id}"));
     }
     assert!(!has_rows(&scenario));
 }
 
 #[test]
-fn keys_with_a_line_leave_memory_and_still_hand_their_slots_on() {
+fn evicted_semaphores_still_grant_to_their_waiters() {
     let mut scenario = Scenario::new(Limits::default());
     let keys = 10..50;
     let each = |scenario: &mut Scenario, lines: &str| {
-        keys.clone().for_each(|key| tell(scenario, &lines.replace('#', &key.to_string())));
+        keys.clone().for_each(|key| run_lines(scenario, &lines.replace('#', &key.to_string())));
     };
     let all = |name: &str| keys.clone().map(|key| format!("{name}{key}")).collect::<Vec<_>>().join(" ");
     for name in ["a", "b", "c", "d"] {
@@ -188,10 +191,10 @@ fn keys_with_a_line_leave_memory_and_still_hand_their_slots_on() {
     assert_eq!(running(&scenario), all("b"));
     // Their releases are lost, under the same leader and under a new one.
     for (before, ended, next) in [("wait 30s", "b", "c"), ("new-leader; wait 1s", "c", "d")] {
-        tell(&mut scenario, &format!("{before}; deaf"));
+        run_lines(&mut scenario, &format!("{before}; drop-messages"));
         assert!(scenario.semaphores() <= super::SEMAPHORES_IDLE_MAX);
         each(&mut scenario, &format!("delete {ended}#"));
-        tell(&mut scenario, "hearing; wait 30s");
+        run_lines(&mut scenario, "deliver-messages; wait 30s");
         assert_eq!(running(&scenario), all(next));
     }
     each(&mut scenario, "terminate d#");
@@ -199,15 +202,15 @@ fn keys_with_a_line_leave_memory_and_still_hand_their_slots_on() {
 }
 
 #[test]
-fn an_attempt_holds_a_slot_of_its_queue_until_it_ends_in_whatever_way() {
+fn an_attempt_holds_a_queue_slot_until_it_finishes() {
     let mut scenario = with_activities("a b c d");
     let all = "take-activity d; take-activity c; take-activity b; take-activity a";
-    tell(&mut scenario, &format!("new-leader; {all}"));
+    run_lines(&mut scenario, &format!("new-leader; {all}"));
     assert_eq!(working(&scenario), "a");
     for (end, next) in
         [("fail-activity a x", "b"), ("terminate b", "c"), ("wait 60s", "d"), ("complete-activity d x", "a")]
     {
-        tell(&mut scenario, &format!("{end}; wait 2s; {all}; {all}"));
+        run_lines(&mut scenario, &format!("{end}; wait 2s; {all}; {all}"));
         assert_eq!(working(&scenario), next, "{end}");
     }
 }
@@ -215,60 +218,63 @@ fn an_attempt_holds_a_slot_of_its_queue_until_it_ends_in_whatever_way() {
 #[test]
 fn a_paused_workflow_keeps_no_slot_of_a_queue_from_others() {
     let mut scenario = with_activities("a b c");
-    tell(&mut scenario, "pause-workflow b; complete-activity a x; take-activity c");
+    run_lines(&mut scenario, "pause-workflow b; complete-activity a x; take-activity c");
     assert_eq!(working(&scenario), "c");
-    tell(&mut scenario, "unpause-workflow b; take-activity b; complete-activity c x; take-activity b");
+    run_lines(&mut scenario, "unpause-workflow b; take-activity b; complete-activity c x; take-activity b");
     assert_eq!(working(&scenario), "b");
 }
 
 #[test]
-fn an_attempt_whose_version_does_not_come_gives_its_slot_up_and_keeps_its_place() {
+fn an_attempt_without_a_worker_of_its_version_yields_its_slot_and_keeps_its_position() {
     let mut scenario = with_pinned_holder();
-    join_line(&mut scenario, "b");
-    tell(&mut scenario, "wait 8s; take-activity b");
+    add_waiter(&mut scenario, "b");
+    run_lines(&mut scenario, "wait 8s; take-activity b");
     assert_eq!(working(&scenario), "");
-    tell(&mut scenario, "wait 12s; take-activity b");
+    run_lines(&mut scenario, "wait 12s; take-activity b");
     assert_eq!((&*working(&scenario), ticket_of(&scenario, "a")), ("b", None));
-    join_line(&mut scenario, "c");
-    tell(&mut scenario, "wait 1s; take-activity a on=1; take-activity a on=1");
+    add_waiter(&mut scenario, "c");
+    run_lines(&mut scenario, "wait 1s; take-activity a on=1; take-activity a on=1");
     assert_eq!(working(&scenario), "b");
-    // It is before `c`, and has twice the time now.
-    tell(&mut scenario, "complete-activity b x; wait 19s; take-activity c; take-activity a on=1");
+    // It is ahead of `c`, and now has twice as long to find a worker.
+    run_lines(&mut scenario, "complete-activity b x; wait 19s; take-activity c; take-activity a on=1");
     assert_eq!(working(&scenario), "a");
 }
 
 #[test]
-fn late_words_of_a_ticket_that_was_given_up_do_not_touch_the_next() {
+fn late_messages_for_a_released_ticket_do_not_affect_the_next() {
     let mut scenario = with_pinned_holder();
     let first = ticket_of(&scenario, "a").unwrap();
-    join_line(&mut scenario, "b");
-    tell(&mut scenario, "deaf; wait 30s; new-leader; hearing; wait 30s; take-activity b");
+    add_waiter(&mut scenario, "b");
+    run_lines(
+        &mut scenario,
+        "drop-messages; wait 30s; new-leader; deliver-messages; wait 30s; take-activity b",
+    );
     assert_eq!(working(&scenario), "b");
-    tell(&mut scenario, "take-activity a on=1; wait 1s");
-    for verb in [Verb::Queued, Verb::Grant, Verb::Recall(Duration::MAX)] {
+    run_lines(&mut scenario, "take-activity a on=1; wait 1s");
+    for kind in [TicketMessage::Queued, TicketMessage::Grant, TicketMessage::Recall(Duration::MAX)] {
         let reply =
-            scenario.request("a", Request::Message(Box::new(message::of_ticket(verb, first.clone()))));
-        assert!(matches!(reply, Ok(Reply::Message(Outcome::Unknown))), "{verb:?}");
+            scenario.request("a", Request::Message(Box::new(message::of_ticket(kind, first.clone()))));
+        assert!(matches!(reply, Ok(Reply::Message(Outcome::Unknown))), "{kind:?}");
     }
-    tell(&mut scenario, "take-activity a on=1");
+    run_lines(&mut scenario, "take-activity a on=1");
     assert_eq!(working(&scenario), "b");
     assert_eq!(ticket_of(&scenario, "a"), Some(Ticket { number: first.number + 1, ..first }));
 }
 
 #[test]
-fn a_pinned_attempt_keeps_its_slot_while_nobody_waits_and_once_it_has_started() {
+fn a_pinned_attempt_keeps_its_slot_without_waiters_and_once_it_has_started() {
     let mut scenario = with_pinned_holder();
-    tell(&mut scenario, "wait 60s; take-activity a on=1");
+    run_lines(&mut scenario, "wait 60s; take-activity a on=1");
     assert_eq!(working(&scenario), "a");
-    join_line(&mut scenario, "b");
-    tell(&mut scenario, "wait 30s; new-leader; wait 20s; take-activity b");
+    add_waiter(&mut scenario, "b");
+    run_lines(&mut scenario, "wait 30s; new-leader; wait 20s; take-activity b");
     assert_eq!(working(&scenario), "a");
 }
 
 #[test]
 fn an_attempt_without_a_version_keeps_its_slot_until_a_worker_comes() {
     let mut scenario = with_activities("a b c");
-    tell(&mut scenario, "complete-activity a x; wait 60s; take-activity c; take-activity b");
+    run_lines(&mut scenario, "complete-activity a x; wait 60s; take-activity c; take-activity b");
     assert_eq!(working(&scenario), "b");
 }
 
@@ -276,7 +282,7 @@ fn an_attempt_without_a_version_keeps_its_slot_until_a_worker_comes() {
 fn a_limit_that_is_raised_reaches_those_that_wait() {
     let mut scenario = with_activities("a b c");
     Arc::make_mut(&mut scenario.tables.limits).queue_concurrency = Arc::new([("q".into(), 2)].into());
-    tell(&mut scenario, "wait 10s; take-activity c; take-activity b");
+    run_lines(&mut scenario, "wait 10s; take-activity c; take-activity b");
     assert_eq!(working(&scenario), "a b");
 }
 
@@ -284,7 +290,7 @@ fn a_limit_that_is_raised_reaches_those_that_wait() {
 fn a_leader_that_does_not_know_the_limit_yet_frees_no_slot() {
     let mut scenario = with_activities("a b c");
     Arc::make_mut(&mut scenario.tables.limits).queue_concurrency = Arc::default();
-    tell(&mut scenario, "new-leader; wait 10s; take-activity c; take-activity b");
+    run_lines(&mut scenario, "new-leader; wait 10s; take-activity c; take-activity b");
     assert_eq!(working(&scenario), "a");
 }
 
@@ -294,11 +300,11 @@ fn a_node_that_starts_gives_no_slot_under_a_limit_that_was_lowered_since() {
     let limits = Arc::make_mut(&mut scenario.tables.limits);
     limits.queue_concurrency = Arc::new([("q".into(), 3)].into());
     limits.knows_queue_concurrency = false;
-    tell(&mut scenario, "new-leader; complete-activity a x; start w key=k; wait 5s");
+    run_lines(&mut scenario, "new-leader; complete-activity a x; start w key=k; wait 5s");
     assert_eq!(running(&scenario), "a b c w");
     let limits = Arc::make_mut(&mut scenario.tables.limits);
     limits.queue_concurrency = Arc::new([("q".into(), 1)].into());
     limits.knows_queue_concurrency = true;
-    tell(&mut scenario, "wait 1s; take-activity c; take-activity b");
+    run_lines(&mut scenario, "wait 1s; take-activity c; take-activity b");
     assert_eq!(working(&scenario), "b");
 }

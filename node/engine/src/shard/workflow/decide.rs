@@ -1,4 +1,4 @@
-//! Requests to a workflow: which run each is for, and what one turn makes of all of them.
+//! Routes each request to a run of the workflow, and collects the decisions of one tick into a batch.
 
 use std::{
     collections::BTreeMap,
@@ -6,43 +6,44 @@ use std::{
 };
 
 use super::{
-    super::{Answer, Call, World, actors::Batch, proposer::prove},
-    Run, Watcher, Workflow, repeated, reset,
+    super::{Call, CallReply, StateReader, actors::Batch, proposer::validate},
+    Run, Watcher, Workflow, dedup, reset,
 };
 use crate::{
     base::{
+        context::DecisionContext,
         key::RunKey,
-        mutant::{self, Bug},
+        mutant::{self, Mutant},
         reject::Reject,
         shared::Shared,
-        stamp::Stamp,
         time::Time,
     },
     entity::entry::Part,
     workflow::{
-        apply::evolve,
+        apply::apply,
+        clock_rollback,
         decide::{
             self, Before, deliver,
             start::{self, StartDecided},
             update::{self, WithStart},
         },
         execution::Execution,
-        message::{self, Body, Entity, Message, Outcome},
+        leader_state::LeaderState,
+        message::{self, Body, Message, MessageKey, Outcome},
         record::{Change, InternalRecord, Record},
         reply::Reply,
         request::{ActivityRef, Request},
-        run_rows, set_back,
-        turn::{NewRun, Turn},
-        volatile::Volatile,
+        run_rows,
+        transaction::{NewRun, Transaction},
     },
 };
 
-/// The changes of one turn.
+/// The changes of one batch.
 #[derive(Debug, Default)]
 pub(in super::super) struct RunChanges {
     /// One for each run.
     list: Vec<Change>,
-    /// The states that this batch began with.
+    /// The state of each run at the start of this batch.
     bases: BTreeMap<Arc<str>, Base>,
 }
 
@@ -51,7 +52,7 @@ impl RunChanges {
         self.list.iter().find(|change| *change.run.run_id == *run_id)
     }
 
-    /// The change of a run, which follows a version of its state.
+    /// The change for a run, created against `version` if there is none yet.
     fn entry(&mut self, run: &RunKey, version: u64) -> &mut Change {
         let position = self.list.iter().position(|change| change.run.run_id == run.run_id);
         let position = position.unwrap_or_else(|| {
@@ -62,23 +63,23 @@ impl RunChanges {
     }
 }
 
-/// A run before a batch's first request to it.
+/// The state of a run before the batch's first request to it.
 #[derive(Debug)]
 struct Base {
     execution: Shared<Execution>,
-    /// So many of the run's records, kept for the change or waiting for one, are folded already.
-    folded: usize,
+    /// The number of the run's batched and soft records that `execution` already includes.
+    applied: usize,
 }
 
-/// Stands in for a state that is being decided on.
-static LENT: LazyLock<Shared<Execution>> = LazyLock::new(|| Execution::default().into());
+/// A placeholder for a state that has been moved into a decision.
+static PLACEHOLDER: LazyLock<Shared<Execution>> = LazyLock::new(|| Execution::default().into());
 
-/// A task that is handed out is guarded by its token: no barrier makes it safer.
-fn tells_nothing_new(reply: &Reply) -> bool {
+/// Whether a reply needs no read index. A dispatched task is fenced by its token, so a stale leader does no harm.
+fn needs_no_read_index(reply: &Reply) -> bool {
     matches!(reply, Reply::WorkflowTask(_) | Reply::ActivityTask(_) | Reply::TaskGone)
 }
 
-/// A rejection whose reasons were written down is an answer of the engine, and an error for the caller.
+/// Converts rejections that wrote records, which are replies inside the engine, into errors for the caller.
 fn for_caller(outcome: Result<Reply, Reject>) -> Result<Reply, Reject> {
     match outcome? {
         Reply::Rejected(reject) => Err(reject),
@@ -93,18 +94,18 @@ impl Batch<RunChanges> {
         workflow: &mut Workflow,
         call: Option<Call>,
         request: &Request,
-        stamp: &Stamp<'_>,
-        world: &dyn World,
+        ctx: &DecisionContext<'_>,
+        reader: &dyn StateReader,
     ) {
         let had = self.weight.records();
-        let outcome = self.decide(workflow, call, request, stamp, world).transpose();
+        let outcome = self.decide(workflow, call, request, ctx, reader).transpose();
         if request.is_waited_for() && self.weight.records() > had {
             self.kinds.push(request.kind());
         }
         let (Some(call), Some(outcome)) = (call, outcome) else { return };
-        let answer: Answer = (call, for_caller(outcome));
-        let is_at_once = self.changes.list.is_empty() && answer.1.as_ref().is_ok_and(tells_nothing_new);
-        if is_at_once { self.at_once.push(answer) } else { self.replies.push(answer) }
+        let answer: CallReply = (call, for_caller(outcome));
+        let is_immediate = self.changes.list.is_empty() && answer.1.as_ref().is_ok_and(needs_no_read_index);
+        if is_immediate { self.immediate.push(answer) } else { self.replies.push(answer) }
     }
 
     fn decide(
@@ -112,32 +113,32 @@ impl Batch<RunChanges> {
         workflow: &mut Workflow,
         call: Option<Call>,
         request: &Request,
-        stamp: &Stamp<'_>,
-        world: &dyn World,
+        ctx: &DecisionContext<'_>,
+        reader: &dyn StateReader,
     ) -> Result<Option<Reply>, Reject> {
-        self.recover(workflow, stamp);
-        if let Some(reply) = repeated::answer(workflow, request, stamp.now, world) {
+        self.recover(workflow, ctx);
+        if let Some(reply) = dedup::answer(workflow, request, ctx.now, reader) {
             return Ok(Some(reply));
         }
         match request {
             Request::Start(start) => {
-                let current = current_turn(workflow, stamp);
-                let decided = start::start(stamp, &workflow.key, current, start)?;
+                let current = current_transaction(workflow, ctx);
+                let decided = start::start(ctx, &workflow.key, current, start)?;
                 self.take_start(workflow, decided).map(Some)
             }
             Request::SignalWithStart(start) => {
-                let current = current_turn(workflow, stamp);
-                let decided = start::signal_with_start(stamp, &workflow.key, current, start)?;
+                let current = current_transaction(workflow, ctx);
+                let decided = start::signal_with_start(ctx, &workflow.key, current, start)?;
                 self.take_start(workflow, decided).map(Some)
             }
             Request::UpdateWithStart { start, update, timeout_ms } => {
-                let (current, call) = (current_turn(workflow, stamp), call.unwrap_or_default());
+                let (current, call) = (current_transaction(workflow, ctx), call.unwrap_or_default());
                 let key = &workflow.key;
-                match update::with_start(stamp, key, current, call, start, update, *timeout_ms)? {
+                match update::with_start(ctx, key, current, call, start, update, *timeout_ms)? {
                     WithStart::Done(reply) => return Ok(Some(Reply::Update(Box::new(reply)))),
-                    WithStart::Existing(turn) => {
-                        prove_turn(&turn)?;
-                        self.take(workflow, *turn, false);
+                    WithStart::Existing(tx) => {
+                        validate_decision(&tx)?;
+                        self.accept(workflow, *tx, false);
                     }
                     WithStart::New(decided, answers) => {
                         self.take_start(workflow, *decided)?;
@@ -146,15 +147,15 @@ impl Batch<RunChanges> {
                 }
                 Ok(None)
             }
-            Request::Reset { request, to } => self.reset(workflow, request, to.as_ref(), stamp, world),
-            Request::Import(import) => self.import(workflow, import, stamp, world).map(Some),
+            Request::Reset { request, to } => self.reset(workflow, request, to.as_ref(), ctx, reader),
+            Request::Import(import) => self.import(workflow, import, ctx, reader).map(Some),
             Request::Read { run_id } => {
-                let run_id = find_run(workflow, run_id, world)?;
+                let run_id = find_run(workflow, run_id, reader)?;
                 Ok(workflow.state(&run_id).map(Reply::State))
             }
             Request::Watch { run_id, until, timeout_ms } => {
-                let run_id = find_run(workflow, run_id, world)?;
-                let deadline = stamp.now + std::time::Duration::from_millis(*timeout_ms);
+                let run_id = find_run(workflow, run_id, reader)?;
+                let deadline = ctx.now + std::time::Duration::from_millis(*timeout_ms);
                 let call = call.unwrap_or_default();
                 let watcher = Watcher { call, run_id: run_id.clone(), until: until.clone(), deadline };
                 if workflow.is_seen(&watcher) {
@@ -163,18 +164,18 @@ impl Batch<RunChanges> {
                 workflow.watchers.push(watcher);
                 Ok(None)
             }
-            Request::Message(message) => self.deliver(workflow, call, message, stamp, world),
+            Request::Message(message) => self.deliver(workflow, call, message, ctx, reader),
             Request::Wake => {
-                // All runs in memory: an old one may be kept for a query or for its retention.
+                // Wake all runs in memory: an old one may be kept for a query or for its retention.
                 for run_id in workflow.runs.keys().cloned().collect::<Vec<_>>() {
-                    self.decide_run(workflow, &run_id, call.unwrap_or_default(), request, stamp)?;
-                    self.harden(workflow, &run_id, stamp.now);
+                    self.decide_run(workflow, &run_id, call.unwrap_or_default(), request, ctx)?;
+                    self.flush_soft(workflow, &run_id, ctx.now);
                 }
                 Ok(Some(Reply::Done))
             }
             _ => {
-                let run_id = find_run(workflow, named_run(request), world)?;
-                self.decide_run(workflow, &run_id, call.unwrap_or_default(), request, stamp)
+                let run_id = find_run(workflow, named_run(request), reader)?;
+                self.decide_run(workflow, &run_id, call.unwrap_or_default(), request, ctx)
             }
         }
     }
@@ -185,62 +186,69 @@ impl Batch<RunChanges> {
         run_id: &Arc<str>,
         call: Call,
         request: &Request,
-        stamp: &Stamp<'_>,
+        ctx: &DecisionContext<'_>,
     ) -> Result<Option<Reply>, Reject> {
         let Some(run) = workflow.runs.get_mut(run_id) else { return Err(Reject::execution_not_found()) };
         let may_be_soft = is_soft(request, &run.execution);
-        let before = Before::capture(&run.execution, &run.volatile);
-        let mut turn = self.turn(run_id, run, stamp);
-        match decide::decide(&mut turn, call, request) {
-            Ok(_) if let Some(reason) = decide::outgrown(&turn, &before) => {
-                run.execution =
-                    if turn.records.is_empty() { turn.execution } else { self.replay(run_id, run) };
-                let mut turn = self.turn(run_id, run, stamp);
-                let reply = decide::end_outgrown(&mut turn, reason);
-                self.take(workflow, turn, false);
+        let before = Before::capture(&run.execution, &run.leader_state);
+        let mut tx = self.transaction(run_id, run, ctx);
+        match decide::decide(&mut tx, call, request) {
+            Ok(_) if let Some(reason) = decide::exceeded_limit(&tx, &before) => {
+                run.execution = if tx.records.is_empty() { tx.execution } else { self.replay(run_id, run) };
+                let mut tx = self.transaction(run_id, run, ctx);
+                let reply = decide::terminate_over_limit(&mut tx, reason);
+                self.accept(workflow, tx, false);
                 Ok(Some(reply))
             }
             Ok(reply) => {
-                decide::settle(&mut turn);
-                if let Err(reject) = prove_turn(&turn) {
+                decide::finish_transaction(&mut tx);
+                if let Err(reject) = validate_decision(&tx) {
                     run.execution = self.replay(run_id, run);
                     return Err(reject);
                 }
-                let soft = turn.soft
-                    || (may_be_soft && matches!(reply, Some(Reply::ActivityTask(_) | Reply::Noted(_))));
-                self.take(workflow, turn, soft);
-                debug_assert!(self.is_replayed(workflow, run_id), "a batch's facts make its states");
+                let soft = tx.best_effort
+                    || (may_be_soft
+                        && matches!(reply, Some(Reply::ActivityTask(_) | Reply::OutcomeRecorded(_))));
+                self.accept(workflow, tx, soft);
+                debug_assert!(
+                    self.is_replayed(workflow, run_id),
+                    "replaying a batch's records gives its states"
+                );
                 Ok(reply)
             }
             Err(reject) => {
-                // A verb rejects before it adds anything. One that does not is a bug, and must not leave
-                // behind what is in no entry.
-                let as_it_was =
-                    if turn.records.is_empty() { turn.execution } else { self.replay(run_id, run) };
+                // A handler must reject before it adds records. If a buggy one did not, discard its changes, which are
+                // in no entry.
+                let as_it_was = if tx.records.is_empty() { tx.execution } else { self.replay(run_id, run) };
                 run.execution = as_it_was;
                 Err(reject)
             }
         }
     }
 
-    /// A scratch copy to decide on. The batch's first is a copy indeed; those that follow go on with it, so
-    /// that a thousand requests in one batch do not copy a growing state a thousand times.
-    fn turn<'a>(&mut self, run_id: &Arc<str>, run: &mut Run, stamp: &'a Stamp<'a>) -> Turn<'a> {
+    /// Starts a decision on a scratch copy of the state. Only the first decision of a batch copies; later ones reuse
+    /// that copy, so that a thousand requests do not copy a growing state a thousand times.
+    fn transaction<'a>(
+        &mut self,
+        run_id: &Arc<str>,
+        run: &mut Run,
+        ctx: &'a DecisionContext<'a>,
+    ) -> Transaction<'a> {
         if !self.changes.bases.contains_key(run_id) {
-            let folded = self.changes.get(run_id).map_or(0, |change| change.records.len()) + run.soft.len();
-            self.changes.bases.insert(run_id.clone(), Base { execution: run.execution.clone(), folded });
+            let applied = self.changes.get(run_id).map_or(0, |change| change.records.len()) + run.soft.len();
+            self.changes.bases.insert(run_id.clone(), Base { execution: run.execution.clone(), applied });
         }
-        let lent = std::mem::replace(&mut run.execution, LENT.clone());
-        Turn::new(stamp, lent, run.volatile.clone())
+        let scratch = std::mem::replace(&mut run.execution, PLACEHOLDER.clone());
+        Transaction::new(ctx, scratch, run.leader_state.clone())
     }
 
-    /// The state as this batch's records have it so far.
+    /// Rebuilds the state from the base and the batch's records so far.
     fn replay(&self, run_id: &str, run: &Run) -> Shared<Execution> {
         let Some(base) = self.changes.bases.get(run_id) else { return run.execution.clone() };
         let mut execution = base.execution.clone();
         let change = self.changes.get(run_id);
         let kept = change.map_or(&[][..], |change| &change.records);
-        kept.iter().chain(&run.soft).skip(base.folded).for_each(|record| evolve(&mut execution, record));
+        kept.iter().chain(&run.soft).skip(base.applied).for_each(|record| apply(&mut execution, record));
         if change.is_some_and(|change| change.version == execution.version) {
             execution.version += 1;
             execution.state_transitions += 1;
@@ -252,7 +260,7 @@ impl Batch<RunChanges> {
         workflow.runs.get(run_id).is_none_or(|run| self.replay(run_id, run) == run.execution)
     }
 
-    /// Gives each change the state that it leads to. Records that waited travel with it.
+    /// Finishes the batch: appends the soft records to each change and attaches the resulting state.
     pub(super) fn seal(&mut self, workflow: &mut Workflow) -> Option<Part> {
         for change in &mut self.changes.list {
             let Some(run) = workflow.runs.get_mut(&change.run.run_id) else { continue };
@@ -261,38 +269,38 @@ impl Batch<RunChanges> {
             run.soft_since = None;
             change.prepared = Some(run.execution.arc());
         }
-        if mutant::is(Bug::ReplyBeforeCommit)
-            || (mutant::is(Bug::ReadWithoutBarrier) && self.changes.list.is_empty())
+        if mutant::is(Mutant::ReplyBeforeCommit)
+            || (mutant::is(Mutant::ReadWithoutBarrier) && self.changes.list.is_empty())
         {
-            self.at_once.append(&mut self.replies);
+            self.immediate.append(&mut self.replies);
         }
         let changes = std::mem::take(&mut self.changes.list);
         (!changes.is_empty()).then_some(Part::Workflow(changes))
     }
 
-    /// A message of another workflow. What only a repetition of it can tell is found out first.
+    /// Handles a message from another entity, after checking whether it is a duplicate.
     fn deliver(
         &mut self,
         workflow: &mut Workflow,
         call: Option<Call>,
         message: &Message,
-        stamp: &Stamp<'_>,
-        world: &dyn World,
+        ctx: &DecisionContext<'_>,
+        reader: &dyn StateReader,
     ) -> Result<Option<Reply>, Reject> {
         let outcome = |outcome| Ok(Some(Reply::Message(outcome)));
         if let Body::StartChild(start) = &message.body {
-            let is_there = workflow.load(&start.run_id, world).is_some();
-            if is_there && !mutant::is(Bug::ChildStartedTwice) {
+            let is_there = workflow.load(&start.run_id, reader).is_some();
+            if is_there && !mutant::is(Mutant::ChildStartedTwice) {
                 return outcome(Outcome::Started { run_id: start.run_id.clone() });
             }
-            let current = current_turn(workflow, stamp);
-            return match start::start_child(stamp, &workflow.key, current, message, start) {
+            let current = current_transaction(workflow, ctx);
+            return match start::start_child(ctx, &workflow.key, current, message, start) {
                 Ok(decided) => self.take_start(workflow, decided).map(Some),
-                Err(reject) => deliver::lasting(message, &reject).map_or(Err(reject), outcome),
+                Err(reject) => deliver::permanent_outcome(message, &reject).map_or(Err(reject), outcome),
             };
         }
         if let Body::HasChildClosed { first_run_id } = &message.body {
-            return outcome(reset::end_of_chain(workflow, first_run_id, world));
+            return outcome(reset::end_of_chain(workflow, first_run_id, reader));
         }
         let is_external = matches!(message.body, Body::Signal { .. } | Body::Cancel { .. });
         if is_external && message.from.workflow == workflow.key {
@@ -300,60 +308,60 @@ impl Batch<RunChanges> {
         }
         let current = workflow.current.as_ref().and_then(|current| workflow.runs.get(current));
         let is_for_current = current.is_some_and(|run| has_taken_over(&run.execution, message));
-        let run_id = match find_run(workflow, if is_for_current { "" } else { &message.to_run }, world) {
-            Ok(run_id) if message.sending_child().is_some() => reset::successor(workflow, run_id, world),
+        let run_id = match find_run(workflow, if is_for_current { "" } else { &message.to_run }, reader) {
+            Ok(run_id) if message.sending_child().is_some() => reset::successor(workflow, run_id, reader),
             Ok(run_id) => run_id,
             Err(Reject::NotFound(_)) => return outcome(deliver::unreachable(message)),
             Err(reject) => return Err(reject),
         };
-        if repeated::was_heard(workflow, &run_id, message, world) {
+        if dedup::is_duplicate(workflow, &run_id, message, reader) {
             return outcome(Outcome::Done);
         }
         let request = Request::Message(Box::new(message.clone()));
-        self.decide_run(workflow, &run_id, call.unwrap_or_default(), &request, stamp)
+        self.decide_run(workflow, &run_id, call.unwrap_or_default(), &request, ctx)
     }
 
-    /// Records that waited for a change to travel with have waited long enough.
-    fn harden(&mut self, workflow: &mut Workflow, run_id: &Arc<str>, now: Time) {
+    /// Adds the run's soft records to the batch if they are overdue.
+    fn flush_soft(&mut self, workflow: &mut Workflow, run_id: &Arc<str>, now: Time) {
         let Some(run) = workflow.runs.get_mut(run_id) else { return };
         let late = run.soft_until().is_some_and(|until| until <= now);
         if late {
-            let (execution, volatile) = (run.execution.clone(), run.volatile.clone());
-            self.keep(workflow, execution, volatile, Vec::new());
+            let (execution, leader_state) = (run.execution.clone(), run.leader_state.clone());
+            self.keep(workflow, execution, leader_state, Vec::new());
         }
     }
 
-    /// What a former leader left behind: a time that has not come yet, and events that were buffered for a task that
-    /// nobody holds any more, which get their ids.
-    fn recover(&mut self, workflow: &mut Workflow, stamp: &Stamp<'_>) {
+    /// Repairs what a former leader left: a timestamp in the future, and events that were buffered for a workflow task
+    /// that is no longer running, which are flushed.
+    fn recover(&mut self, workflow: &mut Workflow, ctx: &DecisionContext<'_>) {
         let current = workflow.current.as_ref().and_then(|current| workflow.runs.get(current));
-        if current
-            .is_some_and(|run| set_back::is_ahead(run.execution.world_time(run.execution.latest), stamp.now))
-            && let Some(mut turn) = current_turn(workflow, stamp)
+        if current.is_some_and(|run| {
+            clock_rollback::is_ahead(run.execution.wall_time(run.execution.latest), ctx.now)
+        }) && let Some(mut tx) = current_transaction(workflow, ctx)
         {
-            turn.record(InternalRecord::SetBack(turn.now()));
-            self.take(workflow, turn, false);
+            tx.record(InternalRecord::ClockRolledBack(tx.now()));
+            self.accept(workflow, tx, false);
         }
         let Some(run) = workflow.current.as_ref().and_then(|current| workflow.runs.get(current)) else {
             return;
         };
-        let is_left_over = !run.execution.tasks.buffered.is_empty() && run.volatile.started.is_none();
-        if is_left_over && let Some(mut turn) = current_turn(workflow, stamp) {
-            turn.flush_buffer();
-            decide::workflow_task::schedule_if_needed(&mut turn);
-            self.take(workflow, turn, false);
+        let is_left_over = !run.execution.tasks.buffered.is_empty() && run.leader_state.started.is_none();
+        if is_left_over && let Some(mut tx) = current_transaction(workflow, ctx) {
+            tx.flush_buffer();
+            decide::workflow_task::schedule_if_needed(&mut tx);
+            self.accept(workflow, tx, false);
         }
     }
 
     fn take_start(&mut self, workflow: &mut Workflow, decided: StartDecided<'_>) -> Result<Reply, Reject> {
         let StartDecided { mut current, new, reply } = decided;
-        if let Some(turn) = &mut current {
-            decide::settle(turn);
-            prove_turn(turn)?;
+        if let Some(tx) = &mut current {
+            decide::finish_transaction(tx);
+            validate_decision(tx)?;
         }
-        prove(new.as_ref().map_or(&[][..], |new| &new.records[..]))?;
-        if let Some(turn) = current {
-            self.take(workflow, turn, false);
+        validate(new.as_ref().map_or(&[][..], |new| &new.records[..]))?;
+        if let Some(tx) = current {
+            self.accept(workflow, tx, false);
         }
         if let Some(new) = new {
             self.begin(workflow, new);
@@ -361,22 +369,22 @@ impl Batch<RunChanges> {
         Ok(reply)
     }
 
-    /// Takes over what a turn decided.
-    pub(super) fn take(&mut self, workflow: &mut Workflow, turn: Turn<'_>, soft: bool) {
-        let Turn { execution, volatile, records, answers, successor, stamp, .. } = turn;
+    /// Accepts a decision: keeps its state, records and replies.
+    pub(super) fn accept(&mut self, workflow: &mut Workflow, tx: Transaction<'_>, soft: bool) {
+        let Transaction { execution, leader_state, records, answers, successor, ctx, .. } = tx;
         self.replies.extend(answers);
         if records.is_empty() || soft {
             let run_id = execution.key().run_id.clone();
             if let Some(run) = workflow.runs.get_mut(&run_id) {
-                run.volatile = volatile;
+                run.leader_state = leader_state;
                 run.execution = execution;
                 if !records.is_empty() {
                     run.soft.extend(records);
-                    run.soft_since.get_or_insert(stamp.now);
+                    run.soft_since.get_or_insert(ctx.now);
                 }
             }
         } else {
-            self.keep(workflow, execution, volatile, records);
+            self.keep(workflow, execution, leader_state, records);
         }
         if let Some(new) = successor {
             self.begin(workflow, *new);
@@ -385,22 +393,22 @@ impl Batch<RunChanges> {
 
     pub(super) fn begin(&mut self, workflow: &mut Workflow, mut new: NewRun) {
         let run_id = new.execution.key().run_id.clone();
-        // The old run closes in this entry, and nothing of it is needed beyond the tables.
+        // The old run closes in this entry, and then need not stay in memory.
         if let Some(previous) = workflow.current.replace(run_id.clone()) {
             let follows = Record::Internal(InternalRecord::Follows(previous.to_string()));
-            evolve(&mut new.execution, &follows);
+            apply(&mut new.execution, &follows);
             new.records.push(follows);
         }
-        workflow.runs.insert(run_id, Run::new(LENT.clone(), Volatile::default()));
-        self.keep(workflow, new.execution, new.volatile, new.records);
+        workflow.runs.insert(run_id, Run::new(PLACEHOLDER.clone(), LeaderState::default()));
+        self.keep(workflow, new.execution, new.leader_state, new.records);
     }
 
-    /// Adds records to the run's change of this batch, and makes the state the one to decide on next.
+    /// Adds records to the run's change in this batch, and makes `execution` the state for the next decision.
     pub(super) fn keep(
         &mut self,
         workflow: &mut Workflow,
         mut execution: Shared<Execution>,
-        volatile: Volatile,
+        leader_state: LeaderState,
         records: Vec<Record>,
     ) {
         let key = execution.key().clone();
@@ -418,11 +426,11 @@ impl Batch<RunChanges> {
             execution.state_transitions += 1;
         }
         run.execution = execution;
-        run.volatile = volatile;
+        run.leader_state = leader_state;
     }
 }
 
-/// Whether a message between parent and child is for this run, whichever run of its workflow the sender knows.
+/// Whether a message between parent and child belongs to this run, whichever run id the sender used.
 fn has_taken_over(execution: &Execution, message: &Message) -> bool {
     let is_parent = |(id, first_run_id): (i64, &str)| {
         let child = execution.children.get(&id).filter(|_| execution.is_running());
@@ -431,44 +439,51 @@ fn has_taken_over(execution: &Execution, message: &Message) -> bool {
     message.is_for_chain_of(execution) || message.sending_child().is_some_and(is_parent)
 }
 
-/// Proves that what was decided of a run, and of the one that follows it, can be in the log.
-fn prove_turn(turn: &Turn<'_>) -> Result<(), Reject> {
-    prove(&turn.records)?;
-    prove(turn.successor.as_ref().map_or(&[][..], |new| &new.records[..]))
+/// Validates the records of a decision, including those of a successor run.
+fn validate_decision(tx: &Transaction<'_>) -> Result<(), Reject> {
+    validate(&tx.records)?;
+    validate(tx.successor.as_ref().map_or(&[][..], |new| &new.records[..]))
 }
 
-pub(super) fn current_turn<'a>(workflow: &Workflow, stamp: &'a Stamp<'a>) -> Option<Turn<'a>> {
+pub(super) fn current_transaction<'a>(
+    workflow: &Workflow,
+    ctx: &'a DecisionContext<'a>,
+) -> Option<Transaction<'a>> {
     let run = workflow.runs.get(workflow.current.as_ref()?)?;
     if run.execution.deleted {
         return None;
     }
-    Some(Turn::new(stamp, run.execution.clone(), run.volatile.clone()))
+    Some(Transaction::new(ctx, run.execution.clone(), run.leader_state.clone()))
 }
 
-/// What may be lost with its leader, since it is then done again: the start of an activity, unless it must
-/// happen at most once, and the note that a message has been heard.
+/// Whether a request's records are soft: they may be lost with the leader, because the work is then repeated. This
+/// holds for the start of an activity, unless it must run at most once, and for the acknowledgement of some messages.
 fn is_soft(request: &Request, execution: &Execution) -> bool {
     match request {
-        Request::TakeActivityTask(take) => {
+        Request::StartActivityTask(take) => {
             execution.activities.get(&take.scheduled_event_id).is_some_and(|activity| {
-                mutant::is(Bug::OnceNotDurable)
+                mutant::is(Mutant::OnceNotDurable)
                     || !decide::activity::must_be_durable_before_dispatch(activity)
             })
         }
-        Request::Delivered { entity: Entity::ChildOfClosed(_) | Entity::Parent, .. } => true,
+        Request::Delivered { key: MessageKey::ChildOfClosed(_) | MessageKey::Parent, .. } => true,
         _ => false,
     }
 }
 
-/// The run that a request names; empty means the current one.
-pub(super) fn find_run(workflow: &mut Workflow, run_id: &str, world: &dyn World) -> Result<Arc<str>, Reject> {
+/// Loads the run that a request names. An empty id means the current run.
+pub(super) fn find_run(
+    workflow: &mut Workflow,
+    run_id: &str,
+    reader: &dyn StateReader,
+) -> Result<Arc<str>, Reject> {
     let workflow_id = workflow.key.workflow_id.clone();
     let wanted: Arc<str> = match (run_id.is_empty(), &workflow.current) {
         (false, _) => run_id.into(),
         (true, Some(current)) => current.clone(),
         (true, None) => return Err(Reject::workflow_not_found(&workflow_id)),
     };
-    match workflow.load(&wanted, world) {
+    match workflow.load(&wanted, reader) {
         Some(run) if !run.execution.deleted => Ok(wanted),
         _ if run_id.is_empty() => Err(Reject::workflow_not_found(&workflow_id)),
         _ => Err(Reject::NotFound(format!(
@@ -490,7 +505,7 @@ fn named_run(request: &Request) -> &str {
     match request {
         Request::Signal(request) => run_of(&request.workflow_execution),
         Request::Update { request, .. } => run_of(&request.workflow_execution),
-        // A caller who names the first run of a chain means whichever run of it is current.
+        // With a first execution run id, the request targets the current run of that chain.
         Request::Cancel(request) if request.first_execution_run_id.is_empty() => {
             run_of(&request.workflow_execution)
         }
@@ -510,9 +525,9 @@ fn named_run(request: &Request) -> &str {
         Request::UpdateOptions(request) => run_of(&request.workflow_execution),
         Request::PauseWorkflow(request) => &request.run_id,
         Request::UnpauseWorkflow(request) => &request.run_id,
-        Request::TakeWorkflowTask(take) => &take.run_id,
-        Request::TakeActivityTask(take) => &take.run_id,
-        Request::TakeQuery(take) => &take.run_id,
+        Request::StartWorkflowTask(take) => &take.run_id,
+        Request::StartActivityTask(take) => &take.run_id,
+        Request::StartQueryTask(take) => &take.run_id,
         Request::CompleteWorkflowTask { token, .. }
         | Request::FailWorkflowTask { token, .. }
         | Request::ReturnTask(token)

@@ -1,4 +1,4 @@
-//! A reset as a shard sees it: whose events are read, which runs change in the entry.
+//! Executes a workflow reset: reads the histories involved, and changes the base, current and new runs in one entry.
 
 use std::{iter::successors, sync::Arc};
 
@@ -7,12 +7,12 @@ use everlog_proto::api::{
 };
 
 use super::{
-    super::{World, actors::Batch, proposer::prove},
+    super::{StateReader, actors::Batch, proposer::validate},
     Workflow,
-    decide::{RunChanges, current_turn, find_run},
+    decide::{RunChanges, current_transaction, find_run},
 };
 use crate::{
-    base::{codec::Proto, key::RunKey, reject::Reject, stamp::Stamp},
+    base::{codec::Proto, context::DecisionContext, key::RunKey, reject::Reject},
     workflow::{
         decide::{
             self,
@@ -23,14 +23,14 @@ use crate::{
         record::{Event, Record},
         reply::Reply,
         request::ResetTo,
-        turn::Turn,
+        transaction::Transaction,
     },
 };
 
-/// How many resets of a parent, or runs of a chain, are followed.
+/// Maximum reset or continue-as-new links that are followed.
 const HOPS_MAX: usize = 1_000;
-/// How many events of later runs are looked at. Nothing else happens in the shard meanwhile.
-const BEHIND_EVENTS_MAX: usize = 100_000;
+/// Maximum events of later runs that are read for reapplying. The shard is blocked meanwhile.
+const LATER_EVENTS_MAX: usize = 100_000;
 
 impl Batch<RunChanges> {
     pub(super) fn reset(
@@ -38,28 +38,28 @@ impl Batch<RunChanges> {
         workflow: &mut Workflow,
         request: &ResetWorkflowExecutionRequest,
         to: Option<&ResetTo>,
-        stamp: &Stamp<'_>,
-        world: &dyn World,
+        ctx: &DecisionContext<'_>,
+        reader: &dyn StateReader,
     ) -> Result<Option<Reply>, Reject> {
         let named = request.workflow_execution.as_ref().map_or("", |execution| &execution.run_id);
-        let base_id = find_run(workflow, named, world)?;
+        let base_id = find_run(workflow, named, reader)?;
         let found;
         let (base_id, request) = match to {
             Some(to) => {
-                found = self.found(workflow, &base_id, request, to, world)?;
-                (find_run(workflow, &found.0, world)?, &found.1)
+                found = self.found(workflow, &base_id, request, to, reader)?;
+                (find_run(workflow, &found.0, reader)?, &found.1)
             }
             None => (base_id, request),
         };
         let Some(base_run) = workflow.runs.get(&base_id) else { return Err(Reject::execution_not_found()) };
-        let (base_state, base_volatile) = (base_run.execution.clone(), base_run.volatile.clone());
-        // The start of a task that a worker holds is not written yet, but counted.
-        let is_due = base_run.volatile.started.is_some()
-            && base_state.tasks.owed.as_ref().is_some_and(|task| task.written);
+        let (base_state, base_leader_state) = (base_run.execution.clone(), base_run.leader_state.clone());
+        // The Started event of a running workflow task is not written yet, but its id is counted.
+        let is_due = base_run.leader_state.started.is_some()
+            && base_state.tasks.pending.as_ref().is_some_and(|task| task.written);
         if let Some(run_id) = reset::repeated(&base_state, request) {
             return Ok(Some(Reply::Reset { run_id }));
         }
-        let Some(mut current) = current_turn(workflow, stamp) else {
+        let Some(mut current) = current_transaction(workflow, ctx) else {
             return Err(Reject::workflow_not_found(&workflow.key.workflow_id));
         };
         let is_current = *current.execution.key() == *base_state.key();
@@ -70,7 +70,7 @@ impl Batch<RunChanges> {
         let mut base = Base {
             execution: &base_state,
             next_event_id: base_state.next_event_id + i64::from(is_due),
-            events: self.events(base_state.key(), world),
+            events: self.events(base_state.key(), reader),
         };
         if is_current {
             base.events.extend(events_of(&current.records).cloned());
@@ -80,47 +80,47 @@ impl Batch<RunChanges> {
             return Ok(Some(Reply::Reset { run_id: current.execution.run_id().to_owned() }));
         }
         let excluded = reset::exclusions(request);
-        let chain = self.behind(workflow, &base, &current, &excluded, world)?;
+        let chain = self.later_events(workflow, &base, &current, &excluded, reader)?;
         let point = request.workflow_task_finish_event_id;
-        let mut behind: Vec<&Event> = Vec::new();
+        let mut later_events: Vec<&Event> = Vec::new();
         if !reset::excludes_all(&excluded) {
-            behind.extend(base.events.iter().filter(|event| event.event.event_id >= point));
-            behind.extend(&chain);
+            later_events.extend(base.events.iter().filter(|event| event.event.event_id >= point));
+            later_events.extend(&chain);
         } else if is_current {
-            // What was waiting for its place when the run was ended is looked at in any case.
-            behind.extend(events_of(&current.records));
+            // Events that were buffered when the run was terminated are always considered.
+            later_events.extend(events_of(&current.records));
         }
-        let new_run_id = stamp.run_id();
-        let behind = Reapplied { events: behind, excluded: &excluded };
-        let new = reset::begin(stamp, &base, request, &new_run_id, behind)?;
-        prove(&new.records)?;
+        let new_run_id = ctx.run_id();
+        let later_events = Reapplied { events: later_events, excluded: &excluded };
+        let new = reset::begin(ctx, &base, request, &new_run_id, later_events)?;
+        validate(&new.records)?;
         if was_running {
-            decide::update::fail_left_out(&mut current, &new.execution);
+            decide::update::fail_not_reapplied(&mut current, &new.execution);
         }
         if is_current {
-            reset::note(&mut current, &request.request_id, &new_run_id);
+            reset::record_in_base(&mut current, &request.request_id, &new_run_id);
         }
         if was_running || is_current {
-            decide::settle(&mut current);
-            self.take(workflow, current, false);
+            decide::finish_transaction(&mut current);
+            self.accept(workflow, current, false);
         }
         if !is_current {
-            let mut noted = Turn::new(stamp, base_state, base_volatile);
-            reset::note(&mut noted, &request.request_id, &new_run_id);
-            self.take(workflow, noted, false);
+            let mut tx = Transaction::new(ctx, base_state, base_leader_state);
+            reset::record_in_base(&mut tx, &request.request_id, &new_run_id);
+            self.accept(workflow, tx, false);
         }
         self.begin(workflow, new);
         Ok(Some(Reply::Reset { run_id: new_run_id }))
     }
 
-    /// The run and the point that are meant by what happened there.
+    /// Resolves a symbolic reset point to a run id and a request with an event id.
     fn found(
         &self,
         workflow: &Workflow,
         run_id: &Arc<str>,
         request: &ResetWorkflowExecutionRequest,
         to: &ResetTo,
-        world: &dyn World,
+        reader: &dyn StateReader,
     ) -> Result<(String, ResetWorkflowExecutionRequest), Reject> {
         let Some(run) = workflow.runs.get(run_id) else { return Err(Reject::execution_not_found()) };
         let (base, point) = match to {
@@ -128,7 +128,7 @@ impl Batch<RunChanges> {
                 reset::point_of_build(&run.execution, id, *current_run_only)?
             }
             ResetTo::FirstTask | ResetTo::LastTask => {
-                let events = self.events(run.execution.key(), world);
+                let events = self.events(run.execution.key(), reader);
                 (run_id.to_string(), reset::point_of_task(&events, *to == ResetTo::LastTask)?)
             }
         };
@@ -139,65 +139,70 @@ impl Batch<RunChanges> {
     }
 
     /// The events of the runs that continued the base.
-    fn behind(
+    fn later_events(
         &self,
         workflow: &mut Workflow,
         base: &Base<'_>,
-        current: &Turn<'_>,
+        current: &Transaction<'_>,
         excluded: &[everlog_proto::api::enums::v1::ResetReapplyExcludeType],
-        world: &dyn World,
+        reader: &dyn StateReader,
     ) -> Result<Vec<Event>, Reject> {
-        let mut behind: Vec<Event> = Vec::new();
+        let mut later_events: Vec<Event> = Vec::new();
         if reset::excludes_all(excluded) {
-            return Ok(behind);
+            return Ok(later_events);
         }
         let mut next = continued_by(base.events.last());
         for _ in 0..HOPS_MAX {
             let Some(run_id) = next else { break };
-            let run_id = find_run(workflow, &run_id, world)?;
-            behind.extend(self.events(&workflow.key.run(&run_id), world));
+            let run_id = find_run(workflow, &run_id, reader)?;
+            later_events.extend(self.events(&workflow.key.run(&run_id), reader));
             if *current.execution.key().run_id == *run_id {
-                behind.extend(events_of(&current.records).cloned());
+                later_events.extend(events_of(&current.records).cloned());
             }
-            next = continued_by(behind.last());
-            if behind.len() > BEHIND_EVENTS_MAX {
+            next = continued_by(later_events.last());
+            if later_events.len() > LATER_EVENTS_MAX {
                 return Err(Reject::InvalidArgument(format!(
-                    "the runs that follow have more than {BEHIND_EVENTS_MAX} events: reset a later one, or exclude signals \
+                    "the runs that follow have more than {LATER_EVENTS_MAX} events: reset a later one, or exclude signals \
                      and updates"
                 )));
             }
         }
-        Ok(behind)
+        Ok(later_events)
     }
 
     /// The events of a run, with those that this batch has added.
-    pub(super) fn events(&self, run: &RunKey, world: &dyn World) -> Vec<Event> {
-        let mut events = world.history(run, 1);
+    pub(super) fn events(&self, run: &RunKey, reader: &dyn StateReader) -> Vec<Event> {
+        let mut events = reader.history(run, 1);
         let added = self.changes.get(&run.run_id).map(|change| &change.records[..]).unwrap_or_default();
         events.extend(events_of(added).cloned());
         events
     }
 }
 
-/// How a child has ended, for a parent that a reset has made. `Done` if it runs, and will tell by itself.
-pub(super) fn end_of_chain(workflow: &Workflow, first_run_id: &str, world: &dyn World) -> Outcome {
-    let Some(last) = last_of_chain(workflow, first_run_id, world) else { return Outcome::Unknown };
+/// The outcome of a child's chain, for a parent created by a reset. `Done` if the child is running and will report its
+/// close.
+pub(super) fn end_of_chain(workflow: &Workflow, first_run_id: &str, reader: &dyn StateReader) -> Outcome {
+    let Some(last) = last_of_chain(workflow, first_run_id, reader) else { return Outcome::Unknown };
     if last.is_running() {
         return Outcome::Done;
     }
     let event = last.parent.report.as_ref().map(|report| report.0.clone()).or_else(|| {
-        let mut events = world.history(last.key(), last.close_event_id);
+        let mut events = reader.history(last.key(), last.close_event_id);
         events.pop().map(|event| *event.event)
     });
-    let child = Proto(message::itself(&last));
+    let child = Proto(message::execution_of(&last));
     event.map_or(Outcome::Unknown, |event| Outcome::Closed { child, event: Box::new(Proto(event)) })
 }
 
-/// The latest run of a chain. It is looked for from both ends: runs before it and after it may be deleted.
-fn last_of_chain(workflow: &Workflow, first_run_id: &str, world: &dyn World) -> Option<Arc<Execution>> {
+/// The latest run of a chain. It is searched from both ends, because earlier and later runs may have been deleted.
+fn last_of_chain(
+    workflow: &Workflow,
+    first_run_id: &str,
+    reader: &dyn StateReader,
+) -> Option<Arc<Execution>> {
     let read = |run_id: &str| match workflow.runs.get(run_id) {
         Some(run) => Some(run.execution.arc()),
-        None => world.execution(&workflow.key.run(run_id)),
+        None => reader.execution(&workflow.key.run(run_id)),
     };
     let next = |run: &Execution| match run.reset_run_id() {
         "" => read(&run.new_run_id),
@@ -224,13 +229,13 @@ fn continued_by(last: Option<&Event>) -> Option<String> {
     }
 }
 
-/// The run that resets have made of a closed one, for its children to talk to.
-pub(super) fn successor(workflow: &mut Workflow, run_id: Arc<str>, world: &dyn World) -> Arc<str> {
+/// Follows resets from a closed run to the run that now receives its children's messages.
+pub(super) fn successor(workflow: &mut Workflow, run_id: Arc<str>, reader: &dyn StateReader) -> Arc<str> {
     let mut found = run_id;
     for _ in 0..HOPS_MAX {
         let Some(run) = workflow.runs.get(&found) else { break };
         let next = run.execution.reset_run_id().to_owned();
-        if run.execution.is_running() || next.is_empty() || workflow.load(&next, world).is_none() {
+        if run.execution.is_running() || next.is_empty() || workflow.load(&next, reader).is_none() {
             break;
         }
         found = next.into();

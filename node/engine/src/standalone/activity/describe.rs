@@ -1,4 +1,4 @@
-//! An activity as descriptions show it.
+//! The response to `DescribeActivityExecution`.
 
 use everlog_proto::api::{
     activity::v1::{ActivityExecutionInfo, ActivityExecutionOutcome, activity_execution_outcome::Value},
@@ -12,25 +12,25 @@ use crate::{
     standalone::state::{Standalone, Status},
 };
 
-/// What a description has, beside what every one has.
+/// The optional fields that a description includes.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Shown {
     pub heartbeat_details: bool,
     pub last_failure: bool,
 }
 
-/// What is to be seen at `now`.
+/// Describes the activity at `now`.
 pub fn info(state: &Standalone, shown: Shown, now: Time) -> ActivityExecutionInfo {
     let Some(body) = state.activity() else { return ActivityExecutionInfo::default() };
     let stage = Stage::of(state);
     let activity = &body.activity;
     let scheduled = &activity.scheduled;
-    // Once an attempt may be handed out it waits for a worker, no longer for its moment.
+    // After its backoff, an attempt waits for a worker and no longer counts as backing off.
     let backs_off = stage == Stage::Scheduled && now < activity.scheduled_time;
     let details = activity.heartbeat_details.clone().filter(|_| shown.heartbeat_details);
     let failure = activity.last_failure.clone().filter(|_| shown.last_failure);
-    let given = &state.given;
-    let fields = &given.search_attributes;
+    let args = &state.args;
+    let fields = &args.search_attributes;
     ActivityExecutionInfo {
         activity_id: state.id().to_owned(),
         run_id: state.run_id().to_owned(),
@@ -62,8 +62,8 @@ pub fn info(state: &Standalone, shown: Shown, now: Time) -> ActivityExecutionInf
         search_attributes: Some(SearchAttributes {
             indexed_fields: fields.iter().map(|(name, value)| (name.clone(), value.0.clone())).collect(),
         }),
-        header: given.header.clone().map(|header| header.0),
-        user_metadata: given.user_metadata.clone().map(|metadata| metadata.0),
+        header: args.header.clone().map(|header| header.0),
+        user_metadata: args.user_metadata.clone().map(|metadata| metadata.0),
         canceled_reason: state.cancel.as_ref().map(|cancel| cancel.reason.clone()).unwrap_or_default(),
         links: state.links.iter().flat_map(|(_, links)| links).map(|link| link.0.clone()).collect(),
         total_heartbeat_count: body.heartbeats,
@@ -75,7 +75,7 @@ pub fn info(state: &Standalone, shown: Shown, now: Time) -> ActivityExecutionInf
     }
 }
 
-/// How it ended; none before that.
+/// The outcome, or `None` while the activity is running.
 pub fn outcome(state: &Standalone) -> Option<ActivityExecutionOutcome> {
     let outcome = state.outcome.as_ref()?;
     let value = match (&outcome.result, &outcome.failure) {

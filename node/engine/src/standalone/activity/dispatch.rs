@@ -1,4 +1,4 @@
-//! Handing an attempt to a worker.
+//! Dispatch of activity attempts to workers.
 
 use everlog_proto::api::{common::v1::WorkflowExecution, workflowservice::v1::PollActivityTaskQueueResponse};
 
@@ -9,14 +9,16 @@ use crate::{
         time::Time,
         token::{TaskToken, TokenTask},
     },
-    semaphore::{Holder, Ticket, Verb},
-    standalone::{record::ActivityRecord, request::TakeStandaloneActivity, state::Standalone, turn::Turn},
+    semaphore::{Holder, Ticket, TicketMessage},
+    standalone::{
+        record::ActivityRecord, request::StartStandaloneTask, state::Standalone, transaction::Transaction,
+    },
     workflow::{execution::ActivityStart, message::Outcome, reply::Reply},
 };
 
 /// An attempt that waits for a worker.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Owed<'a> {
+pub struct PendingAttempt<'a> {
     pub queue: &'a str,
     pub attempt: i32,
     pub stamp: u32,
@@ -25,13 +27,13 @@ pub struct Owed<'a> {
     pub fairness: Fairness,
 }
 
-/// What is to be offered to a queue at `now`.
-pub fn owed(state: &Standalone, now: Time) -> Option<Owed<'_>> {
+/// The task to offer to the task queue at `now`, if any.
+pub fn pending_task(state: &Standalone, now: Time) -> Option<PendingAttempt<'_>> {
     let body = state.activity().filter(|_| state.is_running())?;
     let scheduled_time =
         super::dispatch_time(body).filter(|at| *at <= now && !body.activity.waits_for_slot())?;
     let activity = &body.activity;
-    Some(Owed {
+    Some(PendingAttempt {
         queue: activity.queue(),
         attempt: activity.attempt,
         stamp: activity.stamp,
@@ -41,70 +43,70 @@ pub fn owed(state: &Standalone, now: Time) -> Option<Owed<'_>> {
     })
 }
 
-/// A poller wants an attempt that was offered. The same poller asking again is given the same answer.
-pub fn take(turn: &mut Turn<'_>, take: &TakeStandaloneActivity) -> Reply {
-    let now = turn.stamp.now;
-    let Some(body) = turn.state.activity().filter(|_| turn.state.is_running()) else {
+/// Records an offered attempt as started by a poller. Idempotent by the poll's request id.
+pub fn start_task(tx: &mut Transaction<'_>, request: &StartStandaloneTask) -> Reply {
+    let now = tx.ctx.now;
+    let Some(body) = tx.state.activity().filter(|_| tx.state.is_running()) else {
         return Reply::TaskGone;
     };
     let activity = &body.activity;
-    if activity.attempt != take.attempt {
+    if activity.attempt != request.attempt {
         return Reply::TaskGone;
     }
     match &activity.started {
-        Some(start) if start.request_id != take.request_id => return Reply::TaskGone,
+        Some(start) if start.request_id != request.request_id => return Reply::TaskGone,
         Some(_) => {}
-        // Whatever was offered before somebody paused or changed it is void.
-        None if activity.is_paused() || activity.stamp != take.stamp => return Reply::TaskGone,
+        // A pause or an option change invalidates earlier offers.
+        None if activity.is_paused() || activity.stamp != request.stamp => return Reply::TaskGone,
         None if activity.scheduled_time > now || activity.waits_for_slot() => return Reply::TaskGone,
         None => {
             let priority_key =
                 activity.scheduled.priority.as_ref().map_or(0, |priority| priority.priority_key);
-            let (run, limits) = (&turn.state.run.run, turn.stamp.limits);
+            let (run, limits) = (&tx.state.run.run, tx.ctx.limits);
             if let Some(claim) = activity.lacking_claim(run, Holder::StandaloneActivity, priority_key, limits)
             {
-                record(turn, ActivityRecord::Claim(Box::new(claim)));
+                record(tx, ActivityRecord::Claim(Box::new(claim)));
                 return Reply::TaskGone;
             }
             let start = ActivityStart {
                 time: now,
-                identity: take.identity.clone(),
-                request_id: take.request_id.clone(),
-                build_id: take.build_id.clone(),
+                identity: request.identity.clone(),
+                request_id: request.request_id.clone(),
+                build_id: request.build_id.clone(),
                 version: None,
             };
             let attempt = activity.attempt;
-            let (sdk_name, sdk_version) = (take.sdk_name.clone(), take.sdk_version.clone());
-            record(turn, ActivityRecord::Started { attempt, start, sdk_name, sdk_version });
+            let (sdk_name, sdk_version) = (request.sdk_name.clone(), request.sdk_version.clone());
+            record(tx, ActivityRecord::Started { attempt, start, sdk_name, sdk_version });
         }
     }
-    task(&turn.state).map_or(Reply::TaskGone, |task| Reply::ActivityTask(Box::new(task)))
+    task(&tx.state).map_or(Reply::TaskGone, |task| Reply::ActivityTask(Box::new(task)))
 }
 
-/// No worker has seen the attempt: the same attempt waits for a worker again. A cancellation or reset that has come
-/// meanwhile waits for the end of that attempt.
-pub fn take_back(turn: &mut Turn<'_>, token: &TaskToken) -> Reply {
+/// Undoes the start of an attempt that never reached a worker, so that it is dispatched again. A cancellation or reset
+/// requested in the meantime waits for the end of that attempt.
+pub fn undo_start(tx: &mut Transaction<'_>, token: &TaskToken) -> Reply {
     if let TokenTask::StandaloneActivity { started, request_id, .. } = &token.task
-        && turn.state.is_running()
-        && turn.state.activity().is_some_and(|body| body.activity.is_started_by(request_id, *started))
+        && tx.state.is_running()
+        && tx.state.activity().is_some_and(|body| body.activity.is_started_by(request_id, *started))
     {
-        record(turn, ActivityRecord::Returned);
+        record(tx, ActivityRecord::Returned);
     }
     Reply::Done
 }
 
-/// A word of a semaphore. `Unknown` frees the slot.
-pub fn hear(turn: &mut Turn<'_>, verb: Verb, ticket: &Ticket) -> Outcome {
-    let Some(claim) = turn.state.claim().filter(|claim| claim.ticket == *ticket) else {
+/// Handles a message from the semaphore. Replying `Unknown` releases the slot.
+pub fn on_semaphore_message(tx: &mut Transaction<'_>, kind: TicketMessage, ticket: &Ticket) -> Outcome {
+    let Some(claim) = tx.state.claim().filter(|claim| claim.ticket == *ticket) else {
         return Outcome::Unknown;
     };
-    if let Some(claim) = claim.after(verb) {
-        record(turn, ActivityRecord::Claim(Box::new(claim)));
+    if let Some(claim) = claim.after(kind) {
+        record(tx, ActivityRecord::Claim(Box::new(claim)));
     }
     Outcome::Done
 }
 
-/// The attempt that a worker holds, as it is told to that worker.
+/// The poll response for the started attempt.
 fn task(state: &Standalone) -> Option<PollActivityTaskQueueResponse> {
     let body = state.activity()?;
     let activity = &body.activity;
@@ -124,8 +126,8 @@ fn task(state: &Standalone) -> Option<PollActivityTaskQueueResponse> {
         workflow_execution: Some(WorkflowExecution::default()),
         activity_type: scheduled.activity_type.clone(),
         activity_id: scheduled.activity_id.clone(),
-        header: state.given.header.clone().map(|header| header.0),
-        input: state.given.input.clone().map(|input| input.0),
+        header: state.args.header.clone().map(|header| header.0),
+        input: state.args.input.clone().map(|input| input.0),
         heartbeat_details: activity.heartbeat_details.clone().map(|details| details.0),
         scheduled_time: Some(state.start_time.proto()),
         current_attempt_scheduled_time: Some(activity.scheduled_time.proto()),

@@ -1,8 +1,7 @@
-//! What operators do: pause, let go on, begin anew.
+//! Pause, unpause and reset.
 //!
-//! A paused activity is not handed out; the time for all its attempts goes on. An attempt that a worker
-//! holds goes on too, and its heartbeats tell the worker what is asked for; if it fails, what was asked for
-//! takes effect.
+//! A paused activity is not dispatched, but its schedule-to-close timeout keeps running. A started attempt continues,
+//! and heartbeat responses report the request to its worker. The request takes effect if the attempt fails.
 
 use std::time::Duration;
 
@@ -16,13 +15,15 @@ use crate::{
         reject::Reject,
         time::{Time, set_duration},
     },
-    standalone::{control::in_terminal_state, record::ActivityRecord, state::ResetRequest, turn::Turn},
+    standalone::{
+        control::in_terminal_state, record::ActivityRecord, state::ResetRequest, transaction::Transaction,
+    },
     workflow::{execution::Pause, reply::Reply},
 };
 
-pub fn pause(turn: &mut Turn<'_>, request: &PauseActivityExecutionRequest) -> Result<Reply, Reject> {
-    let stage = Stage::of(&turn.state);
-    let pause = turn.state.activity().and_then(|body| body.activity.pause.as_ref());
+pub fn pause(tx: &mut Transaction<'_>, request: &PauseActivityExecutionRequest) -> Result<Reply, Reject> {
+    let stage = Stage::of(&tx.state);
+    let pause = tx.state.activity().and_then(|body| body.activity.pause.as_ref());
     match stage {
         Stage::Scheduled | Stage::Started => {}
         Stage::Paused | Stage::PauseRequested
@@ -36,37 +37,37 @@ pub fn pause(turn: &mut Turn<'_>, request: &PauseActivityExecutionRequest) -> Re
         }
     }
     let pause = Pause {
-        time: turn.stamp.now,
+        time: tx.ctx.now,
         identity: request.identity.clone(),
         reason: request.reason.clone(),
         request_id: request.request_id.clone(),
     };
-    record(turn, ActivityRecord::Paused(pause));
+    record(tx, ActivityRecord::Paused(pause));
     Ok(Reply::Done)
 }
 
-/// A back-off that has not passed goes on.
-pub fn unpause(turn: &mut Turn<'_>, request: &UnpauseActivityExecutionRequest) -> Result<Reply, Reject> {
-    let now = turn.stamp.now;
-    let scheduled_time = match Stage::of(&turn.state) {
+/// Unpauses the activity. An unexpired backoff continues.
+pub fn unpause(tx: &mut Transaction<'_>, request: &UnpauseActivityExecutionRequest) -> Result<Reply, Reject> {
+    let now = tx.ctx.now;
+    let scheduled_time = match Stage::of(&tx.state) {
         Stage::PauseRequested => None,
         Stage::Paused => {
-            let waits_until = turn.state.activity().map_or(now, |body| body.activity.scheduled_time);
-            (waits_until <= now).then(|| jittered(turn, request.jitter.as_ref()))
+            let waits_until = tx.state.activity().map_or(now, |body| body.activity.scheduled_time);
+            (waits_until <= now).then(|| jittered(tx, request.jitter.as_ref()))
         }
-        Stage::Closed(status) => return Err(in_terminal_state(turn.state.run.kind, status)),
+        Stage::Closed(status) => return Err(in_terminal_state(tx.state.run.kind, status)),
         stage => {
             let message = format!("activity is in non-unpausable state {}", stage.name());
             return Err(Reject::FailedPrecondition(message));
         }
     };
-    record(turn, ActivityRecord::Unpaused { scheduled_time });
+    record(tx, ActivityRecord::Unpaused { scheduled_time });
     Ok(Reply::Done)
 }
 
-pub fn reset(turn: &mut Turn<'_>, request: &ResetActivityExecutionRequest) -> Result<Reply, Reject> {
+pub fn reset(tx: &mut Transaction<'_>, request: &ResetActivityExecutionRequest) -> Result<Reply, Reject> {
     let reject = |message: &str| Err(Reject::FailedPrecondition(message.into()));
-    let stage = Stage::of(&turn.state);
+    let stage = Stage::of(&tx.state);
     match stage {
         Stage::Scheduled | Stage::Paused | Stage::Started | Stage::PauseRequested => {}
         Stage::CancelRequested => return reject("cannot reset an activity with a pending cancellation"),
@@ -77,7 +78,7 @@ pub fn reset(turn: &mut Turn<'_>, request: &ResetActivityExecutionRequest) -> Re
     let keeps_pause = is_paused && request.keep_paused;
     if matches!(stage, Stage::Started | Stage::PauseRequested) {
         record(
-            turn,
+            tx,
             ActivityRecord::ResetRequested(ResetRequest {
                 drops_heartbeats: request.reset_heartbeat,
                 keeps_pause,
@@ -87,20 +88,20 @@ pub fn reset(turn: &mut Turn<'_>, request: &ResetActivityExecutionRequest) -> Re
         return Ok(Reply::Done);
     }
     if request.restore_original_options {
-        options::restore(turn);
+        options::restore(tx);
     }
-    let scheduled_time = jittered(turn, request.jitter.as_ref());
+    let scheduled_time = jittered(tx, request.jitter.as_ref());
     let drops_heartbeats = request.reset_heartbeat;
-    record(turn, ActivityRecord::Reset { scheduled_time, drops_heartbeats, keeps_pause });
+    record(tx, ActivityRecord::Reset { scheduled_time, drops_heartbeats, keeps_pause });
     Ok(Reply::Done)
 }
 
-/// Now, or within the jitter that the caller asks for; not before the start delay of what nobody has had yet.
-fn jittered(turn: &Turn<'_>, jitter: Option<&prost_types::Duration>) -> Time {
+/// The current time plus a random part of `jitter`. An activity that was never started also keeps its start delay.
+fn jittered(tx: &Transaction<'_>, jitter: Option<&prost_types::Duration>) -> Time {
     let jitter = set_duration(jitter).map_or(0, |jitter| jitter.as_nanos() as u64);
-    let offset = if jitter == 0 { 0 } else { turn.stamp.rng() % jitter };
-    let at = turn.stamp.now + Duration::from_nanos(offset);
-    match turn.state.activity() {
+    let offset = if jitter == 0 { 0 } else { tx.ctx.rng() % jitter };
+    let at = tx.ctx.now + Duration::from_nanos(offset);
+    match tx.state.activity() {
         Some(body) if body.activity.last_started_time.is_none() => at.max(body.activity.first_scheduled_time),
         _ => at,
     }

@@ -1,5 +1,5 @@
-//! Options changed by hand. They hold for whatever comes next: the timeouts of a running attempt, the
-//! back-off under way, the queue in which a task waits.
+//! Updates of activity options. They apply at once: to the timeouts of a started attempt, to the current backoff, and
+//! to the task queue of a pending task.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -17,7 +17,7 @@ use crate::{
     standalone::{
         record::{ActivityRecord, options_of},
         state::ActivityBody,
-        turn::Turn,
+        transaction::Transaction,
     },
     workflow::{
         decide::{
@@ -28,20 +28,23 @@ use crate::{
     },
 };
 
-pub fn update(turn: &mut Turn<'_>, request: &UpdateActivityExecutionOptionsRequest) -> Result<Reply, Reject> {
-    let stage = Stage::of(&turn.state);
+pub fn update(
+    tx: &mut Transaction<'_>,
+    request: &UpdateActivityExecutionOptionsRequest,
+) -> Result<Reply, Reject> {
+    let stage = Stage::of(&tx.state);
     if matches!(stage, Stage::CancelRequested | Stage::ResetRequested | Stage::Closed(_)) {
         let message = format!("Cannot update options for activity in state {}", stage.name());
         return Err(Reject::FailedPrecondition(message));
     }
     if request.restore_original {
-        restore(turn);
+        restore(tx);
     } else {
-        let Some(body) = turn.state.activity() else { return Err(Reject::Internal("no activity".into())) };
-        let (options, start_delay) = merged(body, stage, request, turn.stamp.now)?;
-        change(turn, options, start_delay);
+        let Some(body) = tx.state.activity() else { return Err(Reject::Internal("no activity".into())) };
+        let (options, start_delay) = merged(body, stage, request, tx.ctx.now)?;
+        change(tx, options, start_delay);
     }
-    let shown = turn.state.activity().map(|body| ActivityOptions {
+    let shown = tx.state.activity().map(|body| ActivityOptions {
         start_delay: body.start_delay.map(proto_duration),
         ..options_of(body)
     });
@@ -73,19 +76,19 @@ fn merged(
     Ok((options, start_delay))
 }
 
-/// The options of the start count again.
-pub(super) fn restore(turn: &mut Turn<'_>) {
-    let Some(body) = turn.state.activity() else { return };
+/// Restores the options from the start request.
+pub(super) fn restore(tx: &mut Transaction<'_>) {
+    let Some(body) = tx.state.activity() else { return };
     let Some(original) = body.activity.original_options.clone() else { return };
     let is_untouched = body.activity.last_started_time.is_none();
     let start_delay = if is_untouched { body.original_start_delay } else { body.start_delay };
-    change(turn, original.0, start_delay);
+    change(tx, original.0, start_delay);
 }
 
-fn change(turn: &mut Turn<'_>, options: ActivityOptions, start_delay: Option<Duration>) {
-    let Some(body) = turn.state.activity() else { return };
+fn change(tx: &mut Transaction<'_>, options: ActivityOptions, start_delay: Option<Duration>) {
+    let Some(body) = tx.state.activity() else { return };
     let activity = &body.activity;
-    let first = turn.state.start_time + start_delay.unwrap_or_default();
+    let first = tx.state.start_time + start_delay.unwrap_or_default();
     let waits = activity.started.is_none();
     let (scheduled_time, interval) = match (activity.retry_interval, activity.last_attempt_complete_time) {
         (Some(_), Some(ended)) if waits => {
@@ -99,5 +102,5 @@ fn change(turn: &mut Turn<'_>, options: ActivityOptions, start_delay: Option<Dur
         }
         (interval, _) => (activity.scheduled_time, interval),
     };
-    record(turn, ActivityRecord::Options { options: Proto(options), start_delay, scheduled_time, interval });
+    record(tx, ActivityRecord::Options { options: Proto(options), start_delay, scheduled_time, interval });
 }

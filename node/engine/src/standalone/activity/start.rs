@@ -1,22 +1,22 @@
-//! The start of an activity.
+//! `StartActivityExecution`.
 
 use everlog_proto::api::{
     history::v1::ActivityTaskScheduledEventAttributes, workflowservice::v1::StartActivityExecutionRequest,
 };
 
 use crate::{
-    base::{codec::Proto, reject::Reject, stamp::Stamp, time::duration},
+    base::{codec::Proto, context::DecisionContext, reject::Reject, time::duration},
     standalone::{
-        key::StandaloneKey,
-        record::{Creation, Entity},
+        StandaloneKey,
+        record::{Creation, Spec},
         start::{self, Policies, Start, Started},
-        state::{Given, Standalone},
+        state::{Standalone, StartArgs},
     },
 };
 
-/// The request has been validated, and everything that it leaves open filled in.
+/// Starts an activity. The request must be validated and have its defaults filled in.
 pub fn start<'a>(
-    stamp: &'a Stamp<'a>,
+    ctx: &'a DecisionContext<'a>,
     key: &StandaloneKey,
     current: Option<&Standalone>,
     request: &StartActivityExecutionRequest,
@@ -29,12 +29,12 @@ pub fn start<'a>(
         callbacks: &request.completion_callbacks,
         attaches_callbacks: on_conflict.attach_completion_callbacks,
     };
-    start::start(stamp, key, current, &wanted, || creation(stamp, request))
+    start::start(ctx, key, current, &wanted, || creation(ctx, request))
 }
 
-fn creation(stamp: &Stamp<'_>, request: &StartActivityExecutionRequest) -> Creation {
+fn creation(ctx: &DecisionContext<'_>, request: &StartActivityExecutionRequest) -> Creation {
     let attributes = request.search_attributes.as_ref().map(|attributes| &attributes.indexed_fields);
-    let given = Given {
+    let args = StartArgs {
         input: request.input.clone().map(Proto),
         header: request.header.clone().map(Proto),
         user_metadata: request.user_metadata.clone().map(Proto),
@@ -57,11 +57,11 @@ fn creation(stamp: &Stamp<'_>, request: &StartActivityExecutionRequest) -> Creat
         ..Default::default()
     };
     Creation {
-        at: stamp.now,
+        at: ctx.now,
         request_id: request.request_id.clone(),
-        given,
+        args,
         links: request.links.iter().cloned().map(Proto).collect(),
-        entity: Entity::Activity {
+        spec: Spec::Activity {
             scheduled: Proto(scheduled),
             start_delay: request.start_delay.map(|delay| duration(Some(&delay))),
         },

@@ -1,4 +1,4 @@
-//! An operation as descriptions show it.
+//! The response to `DescribeNexusOperationExecution`.
 
 use everlog_proto::api::{
     common::v1::{Payload, SearchAttributes},
@@ -12,17 +12,17 @@ use super::calls::{cancels_begun, seen_at, starts_begun};
 use crate::{
     base::time::{Time, proto_duration, set_duration},
     standalone::state::{OperationBody, Standalone, Status},
-    workflow::nexus::Settled,
+    workflow::nexus::Resolution,
 };
 
-/// How an operation ended.
+/// The result or failure of a closed operation.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Ended {
     Result(Payload),
     Failure(Failure),
 }
 
-/// What is to be seen at `now`.
+/// Describes the operation at `now`.
 pub fn info(state: &Standalone, now: Time) -> NexusOperationExecutionInfo {
     let Some(body) = state.operation() else { return NexusOperationExecutionInfo::default() };
     let operation = &body.operation;
@@ -34,8 +34,8 @@ pub fn info(state: &Standalone, now: Time) -> NexusOperationExecutionInfo {
         .as_ref()
         .map(|timeout| (operation.scheduled_time + set_duration(Some(timeout)).unwrap_or_default()).proto());
     let backs_off = pending == State::BackingOff;
-    let given = &state.given;
-    let fields = &given.search_attributes;
+    let args = &state.args;
+    let fields = &args.search_attributes;
     NexusOperationExecutionInfo {
         operation_id: state.id().to_owned(),
         run_id: state.run_id().to_owned(),
@@ -64,7 +64,7 @@ pub fn info(state: &Standalone, now: Time) -> NexusOperationExecutionInfo {
             indexed_fields: fields.iter().map(|(name, value)| (name.clone(), value.0.clone())).collect(),
         }),
         nexus_header: scheduled.nexus_header.clone(),
-        user_metadata: given.user_metadata.clone().map(|metadata| metadata.0),
+        user_metadata: args.user_metadata.clone().map(|metadata| metadata.0),
         links: state.links.iter().flat_map(|(_, links)| links).map(|link| link.0.clone()).collect(),
         identity: body.identity.clone(),
         state_size_bytes: state.encode().len() as i64,
@@ -80,7 +80,7 @@ fn pending_state(state: &Standalone, body: &OperationBody, at: Time) -> State {
     }
 }
 
-/// Before the operation is started there is nothing to tell but why it is to be cancelled.
+/// Describes the cancel request. Until the operation has started, only the reason is set.
 fn cancellation(
     state: &Standalone,
     body: &OperationBody,
@@ -92,10 +92,10 @@ fn cancellation(
         return Some(NexusOperationExecutionCancellationInfo { reason, ..Default::default() });
     };
     let attempts = &cancel.attempts;
-    let backs_off = cancel.settled.is_none() && attempts.is_backing_off(at);
-    let state = match cancel.settled {
-        Some(Settled::Succeeded) => CancelState::Succeeded,
-        Some(Settled::Failed) => CancelState::Failed,
+    let backs_off = cancel.resolution.is_none() && attempts.is_backing_off(at);
+    let state = match cancel.resolution {
+        Some(Resolution::Succeeded) => CancelState::Succeeded,
+        Some(Resolution::Failed) => CancelState::Failed,
         None if backs_off => CancelState::BackingOff,
         None => CancelState::Scheduled,
     };
@@ -111,7 +111,7 @@ fn cancellation(
     })
 }
 
-/// How it ended; none before that.
+/// The outcome, or `None` while the operation is running.
 pub fn outcome(state: &Standalone) -> Option<Ended> {
     let outcome = state.outcome.as_ref()?;
     Some(match (&outcome.result, &outcome.failure) {
@@ -120,7 +120,7 @@ pub fn outcome(state: &Standalone) -> Option<Ended> {
     })
 }
 
-/// Whether a handler has begun to work on it, or it is over.
+/// Whether a handler has started the operation, or it has closed.
 pub fn is_started(state: &Standalone) -> bool {
     !state.is_running() || state.operation().is_some_and(|body| body.operation.is_started())
 }

@@ -1,4 +1,4 @@
-//! The start of an operation.
+//! `StartNexusOperationExecution`.
 
 use everlog_proto::api::{
     history::v1::NexusOperationScheduledEventAttributes,
@@ -6,19 +6,19 @@ use everlog_proto::api::{
 };
 
 use crate::{
-    base::{codec::Proto, reject::Reject, stamp::Stamp},
+    base::{codec::Proto, context::DecisionContext, reject::Reject},
     standalone::{
-        key::StandaloneKey,
-        record::{Creation, Entity},
+        StandaloneKey,
+        record::{Creation, Spec},
         start::{self, Policies, Start, Started},
-        state::{Given, Standalone},
+        state::{Standalone, StartArgs},
     },
 };
 
-/// The request has been validated, and everything that it leaves open filled in. What it would attach to a run
-/// that is used instead of its own Temporal ignores.
+/// Starts an operation. The request must be validated and have its defaults filled in. As in Temporal, nothing is
+/// attached to an existing run.
 pub fn start<'a>(
-    stamp: &'a Stamp<'a>,
+    ctx: &'a DecisionContext<'a>,
     key: &StandaloneKey,
     current: Option<&Standalone>,
     request: &StartNexusOperationExecutionRequest,
@@ -31,19 +31,23 @@ pub fn start<'a>(
         callbacks: &[],
         attaches_callbacks: false,
     };
-    start::start(stamp, key, current, &wanted, || creation(stamp, request, endpoint_id))
+    start::start(ctx, key, current, &wanted, || creation(ctx, request, endpoint_id))
 }
 
-fn creation(stamp: &Stamp<'_>, request: &StartNexusOperationExecutionRequest, endpoint_id: &str) -> Creation {
+fn creation(
+    ctx: &DecisionContext<'_>,
+    request: &StartNexusOperationExecutionRequest,
+    endpoint_id: &str,
+) -> Creation {
     let attributes = request.search_attributes.as_ref().map(|attributes| &attributes.indexed_fields);
-    let given = Given {
+    let args = StartArgs {
         user_metadata: request.user_metadata.clone().map(Proto),
         search_attributes: attributes
             .into_iter()
             .flatten()
             .map(|(name, payload)| (name.clone(), Proto(payload.clone())))
             .collect(),
-        ..Given::default()
+        ..StartArgs::default()
     };
     let scheduled = NexusOperationScheduledEventAttributes {
         endpoint: request.endpoint.clone(),
@@ -55,15 +59,15 @@ fn creation(stamp: &Stamp<'_>, request: &StartNexusOperationExecutionRequest, en
         schedule_to_start_timeout: request.schedule_to_start_timeout,
         start_to_close_timeout: request.start_to_close_timeout,
         nexus_header: request.nexus_header.clone(),
-        // Handlers know it by this one, and never see what clients call their requests.
-        request_id: stamp.uuid(),
+        // The handler deduplicates by this id; it never sees the client's request id.
+        request_id: ctx.uuid(),
         ..Default::default()
     };
     Creation {
-        at: stamp.now,
+        at: ctx.now,
         request_id: request.request_id.clone(),
-        given,
+        args,
         links: Vec::new(),
-        entity: Entity::Operation { scheduled: Proto(scheduled), identity: request.identity.clone() },
+        spec: Spec::Operation { scheduled: Proto(scheduled), identity: request.identity.clone() },
     }
 }

@@ -1,4 +1,4 @@
-//! Nexus operations that run on their own.
+//! Scenario tests of standalone Nexus operations.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use everlog_proto::api::{
 };
 use expect_test::{Expect, expect};
 
-use super::{NAMESPACE, World, asked, text};
+use super::{NAMESPACE, World, stop_request, text};
 use crate::{
     base::{codec::Proto, limits::Limits, reject::Reject, time::proto_duration},
     standalone::{
@@ -15,9 +15,9 @@ use crate::{
         request::{StandaloneRequest, Until},
     },
     workflow::{
-        message::{Body, Entity, Outcome as Told},
+        message::{Body, MessageKey, Outcome as MessageOutcome},
         nexus::{
-            CallOf, Outcome, Owed,
+            CallOf, Outcome, PendingCall,
             callback::{Completion, End, OperationRef},
         },
         reply::Reply,
@@ -32,17 +32,17 @@ fn seconds(seconds: u64) -> Duration {
     Duration::from_secs(seconds)
 }
 
-/// What a handler was asked.
+/// A call that was sent to the handler.
 struct Called {
     run_id: String,
-    call: Owed,
+    call: PendingCall,
     callback: Option<OperationRef>,
 }
 
 impl World {
-    fn ask_operation(&mut self, request: StandaloneRequest) -> Result<Reply, Reject> {
+    fn request_operation(&mut self, request: StandaloneRequest) -> Result<Reply, Reject> {
         let call = self.call_of(key(), request);
-        self.answer(call).expect("it is answered")
+        self.reply_to(call).expect("a reply")
     }
 
     fn begin(
@@ -61,15 +61,15 @@ impl World {
         };
         change(&mut request);
         let request = Box::new(request);
-        self.ask_operation(StandaloneRequest::StartOperation { request, endpoint_id: "id".into() })
+        self.request_operation(StandaloneRequest::StartOperation { request, endpoint_id: "id".into() })
     }
 
-    /// The only call that was made since the last time.
+    /// The only call sent since the previous check.
     fn called(&mut self) -> Called {
         let mut sent = std::mem::take(&mut self.sent);
         assert_eq!(sent.len(), 1, "{sent:?}");
         let message = sent.remove(0);
-        let (Entity::Operation(call), Body::NexusCall(body)) = (message.entity, message.body) else {
+        let (MessageKey::Operation(call), Body::NexusCall(body)) = (message.key, message.body) else {
             panic!("it is a call of an operation");
         };
         let callback = match body.what {
@@ -81,7 +81,7 @@ impl World {
 
     fn handled(&mut self, called: &Called, outcome: Outcome) {
         let (run_id, call, outcome) = (called.run_id.clone(), called.call, Box::new(outcome));
-        let _ = self.ask_operation(StandaloneRequest::OperationCalled { run_id, call, outcome });
+        let _ = self.request_operation(StandaloneRequest::OperationCalled { run_id, call, outcome });
     }
 
     fn complete_operation(&mut self, called: &Called, by_run: &str, request_id: Option<&str>) -> Outcome {
@@ -91,28 +91,28 @@ impl World {
         }
         let completion = Completion {
             operation: Some(operation),
-            operation_token: "told with the end".into(),
+            operation_token: "from the completion".into(),
             started: self.now,
             closed: self.now,
             links: Vec::new(),
             end: End::Succeeded(Some(Proto(payload("out")))),
         };
-        let told = self.ask_operation(StandaloneRequest::CompleteOperation {
+        let reply = self.request_operation(StandaloneRequest::CompleteOperation {
             run_id: called.run_id.clone(),
             completion: Box::new(completion),
             by_run: by_run.into(),
             from_namespace: "namespace".into(),
         });
-        match told {
-            Ok(Reply::Message(Told::Nexus(outcome))) => *outcome,
+        match reply {
+            Ok(Reply::Message(MessageOutcome::Nexus(outcome))) => *outcome,
             other => panic!("{other:?}"),
         }
     }
 
-    /// The operation as a description shows it, in short.
+    /// A one-line summary of the operation's description.
     fn shown_operation(&mut self) -> String {
         let read = StandaloneRequest::Read { run_id: String::new() };
-        let state = match self.ask_operation(read) {
+        let state = match self.request_operation(read) {
             Ok(Reply::Standalone(Some(state))) => state,
             Ok(other) => panic!("{other:?}"),
             Err(reject) => return text(&reject),
@@ -160,7 +160,7 @@ fn succeeded() -> Outcome {
 }
 
 #[test]
-fn answered_at_once_it_costs_two_entries() {
+fn synchronous_operation_costs_two_entries() {
     let mut world = World::new();
     world.begin("r", |_| {}).unwrap();
     world.operation_shows(&expect!["Running Scheduled attempt 1"]);
@@ -168,19 +168,19 @@ fn answered_at_once_it_costs_two_entries() {
     world.handled(&called, succeeded());
     world.operation_shows(&expect!["Completed Unspecified attempt 1: out"]);
     assert_eq!((world.entries, world.shard.standalones()), (2, 0));
-    // The same answer again, and one of another attempt, find nothing to do.
+    // A duplicate outcome has no effect.
     world.handled(&called, succeeded());
     assert_eq!(world.entries, 2);
 }
 
 #[test]
-fn a_call_that_fails_is_made_again_after_a_pause() {
+fn failed_call_is_retried_after_a_backoff() {
     let mut world = World::new();
     world.begin("r", |_| {}).unwrap();
     let first = world.called();
     world.handled(&first, error("busy", true));
     world.operation_shows(&expect![[r#"Running BackingOff attempt 1 after "busy""#]]);
-    world.pass(seconds(1));
+    world.advance(seconds(1));
     world.operation_shows(&expect![[r#"Running Scheduled attempt 2 after "busy""#]]);
     let second = world.called();
     world.handled(&first, succeeded());
@@ -191,55 +191,55 @@ fn a_call_that_fails_is_made_again_after_a_pause() {
 }
 
 #[test]
-fn a_call_that_nobody_answers_is_made_again() {
+fn unanswered_call_is_retried() {
     let mut world = World::new();
     world.begin("r", |_| {}).unwrap();
     let first = world.called();
     assert_eq!(world.shard.standalones(), 0);
-    world.pass(seconds(29));
+    world.advance(seconds(29));
     assert_eq!(world.sent, []);
-    world.pass(seconds(2));
+    world.advance(seconds(2));
     let second = world.called();
     assert_eq!(second.call, first.call);
-    // Whichever is answered first counts, and the other does not.
+    // Only the first outcome counts.
     world.handled(&first, started("first"));
     world.handled(&second, started("second"));
     world.operation_shows(&expect![[r#"Running Started attempt 1 token "first""#]]);
 }
 
 #[test]
-fn a_new_leader_makes_the_call_that_is_owed() {
+fn new_leader_makes_the_pending_call() {
     let mut world = World::new();
     world.begin("r", |_| {}).unwrap();
     let lost = world.called();
-    world.lead();
+    world.change_leader();
     let call = world.called();
     assert_eq!(call.callback, lost.callback);
     world.handled(&call, started("token"));
-    world.lead();
+    world.change_leader();
     assert_eq!(world.sent, []);
-    world.ask_operation(StandaloneRequest::Cancel(asked("stop"))).unwrap();
+    world.request_operation(StandaloneRequest::Cancel(stop_request("stop"))).unwrap();
     world.called();
-    world.lead();
+    world.change_leader();
     let cancel = world.called();
-    world.handled(&cancel, Outcome::Taken);
-    world.lead();
+    world.handled(&cancel, Outcome::Accepted);
+    world.change_leader();
     world.operation_shows(&expect![[r#"Running Started attempt 1 token "token" cancel Succeeded 1"#]]);
     assert_eq!(world.sent, []);
 }
 
 #[test]
-fn its_end_counts_once_and_is_known_when_it_is_told_again() {
+fn completion_is_idempotent() {
     let mut world = World::new();
     world.begin("r", |_| {}).unwrap();
     let called = world.called();
     world.handled(&called, started("token"));
-    let stranger = world.complete_operation(&called, "run", Some("another"));
-    assert!(matches!(stranger, Outcome::Error { retryable: false, .. }));
-    assert_eq!(world.complete_operation(&called, "run", None), Outcome::Taken);
+    let mismatch = world.complete_operation(&called, "run", Some("another"));
+    assert!(matches!(mismatch, Outcome::Error { retryable: false, .. }));
+    assert_eq!(world.complete_operation(&called, "run", None), Outcome::Accepted);
     world.operation_shows(&expect![[r#"Completed Unspecified attempt 1 token "token": out"#]]);
     let entries = world.entries;
-    assert_eq!(world.complete_operation(&called, "run", None), Outcome::Taken);
+    assert_eq!(world.complete_operation(&called, "run", None), Outcome::Accepted);
     assert!(matches!(
         world.complete_operation(&called, "other run", None),
         Outcome::Error { retryable: false, .. }
@@ -248,25 +248,25 @@ fn its_end_counts_once_and_is_known_when_it_is_told_again() {
 }
 
 #[test]
-fn an_end_that_comes_before_the_start_tells_of_it() {
+fn completion_before_the_start_response_starts_the_operation() {
     let mut world = World::new();
     world.begin("r", |_| {}).unwrap();
     let called = world.called();
-    assert_eq!(world.complete_operation(&called, "run", None), Outcome::Taken);
-    world.operation_shows(&expect![[r#"Completed Unspecified attempt 1 token "told with the end": out"#]]);
+    assert_eq!(world.complete_operation(&called, "run", None), Outcome::Accepted);
+    world.operation_shows(&expect![[r#"Completed Unspecified attempt 1 token "from the completion": out"#]]);
     world.handled(&called, started("token"));
-    world.operation_shows(&expect![[r#"Completed Unspecified attempt 1 token "told with the end": out"#]]);
+    world.operation_shows(&expect![[r#"Completed Unspecified attempt 1 token "from the completion": out"#]]);
 }
 
 #[test]
-fn an_end_after_a_call_that_failed_is_no_start() {
+fn completion_during_backoff_records_no_start() {
     let mut world = World::new();
     world.begin("r", |_| {}).unwrap();
     let called = world.called();
     world.handled(&called, error("busy", true));
-    assert_eq!(world.complete_operation(&called, "run", None), Outcome::Taken);
+    assert_eq!(world.complete_operation(&called, "run", None), Outcome::Accepted);
     world.operation_shows(&expect![[r#"Completed Unspecified attempt 1 after "busy": out"#]]);
-    world.pass(seconds(10));
+    world.advance(seconds(10));
     assert_eq!(world.sent, []);
 }
 
@@ -274,64 +274,64 @@ fn an_end_after_a_call_that_failed_is_no_start() {
 fn a_cancel_request_waits_for_the_start_and_is_repeated() {
     let mut world = World::new();
     world.begin("r", |_| {}).unwrap();
-    world.ask_operation(StandaloneRequest::Cancel(asked("stop"))).unwrap();
-    world.ask_operation(StandaloneRequest::Cancel(asked("stop"))).unwrap();
-    let again = world.ask_operation(StandaloneRequest::Cancel(asked("again"))).unwrap_err();
+    world.request_operation(StandaloneRequest::Cancel(stop_request("stop"))).unwrap();
+    world.request_operation(StandaloneRequest::Cancel(stop_request("stop"))).unwrap();
+    let again = world.request_operation(StandaloneRequest::Cancel(stop_request("again"))).unwrap_err();
     expect!["cancellation already requested with request ID stop"].assert_eq(&text(&again));
     let start = world.called();
     world.operation_shows(&expect!["Running Scheduled attempt 1 cancel Unspecified 0"]);
     world.handled(&start, started("token"));
     let cancel = world.called();
-    assert_eq!(cancel.call, Owed::Cancel(0));
+    assert_eq!(cancel.call, PendingCall::Cancel(0));
     world.handled(&cancel, error("busy", true));
     world.operation_shows(&expect![[r#"Running Started attempt 1 token "token" cancel BackingOff 1"#]]);
-    world.pass(seconds(1));
+    world.advance(seconds(1));
     let cancel = world.called();
     world.handled(&cancel, error("never", false));
     world.operation_shows(&expect![[r#"Running Started attempt 1 token "token" cancel Failed 2"#]]);
-    assert_eq!(world.complete_operation(&start, "run", None), Outcome::Taken);
-    let late = world.ask_operation(StandaloneRequest::Cancel(asked("stop"))).unwrap_err();
+    assert_eq!(world.complete_operation(&start, "run", None), Outcome::Accepted);
+    let late = world.request_operation(StandaloneRequest::Cancel(stop_request("stop"))).unwrap_err();
     expect!["operation already completed"].assert_eq(&text(&late));
 }
 
 #[test]
-fn it_times_out_while_nobody_answers_and_while_it_is_carried_out() {
+fn operation_times_out_before_and_after_its_start() {
     let timeout = |seconds| Some(proto_duration(Duration::from_secs(seconds)));
     let mut world = World::new();
     world.begin("r", |request| request.schedule_to_start_timeout = timeout(5)).unwrap();
     world.called();
-    world.pass(seconds(5));
+    world.advance(seconds(5));
     world.operation_shows(&expect![[r#"TimedOut Unspecified attempt 1: "operation timed out""#]]);
     world.begin("s", |request| request.start_to_close_timeout = timeout(5)).unwrap();
     let called = world.called();
-    world.pass(seconds(6));
+    world.advance(seconds(6));
     world.handled(&called, started("token"));
-    world.lead();
-    world.pass(seconds(4));
+    world.change_leader();
+    world.advance(seconds(4));
     world.operation_shows(&expect![[r#"Running Started attempt 1 token "token""#]]);
-    world.pass(seconds(1));
+    world.advance(seconds(1));
     world.operation_shows(&expect![[
         r#"TimedOut Unspecified attempt 1 token "token": "operation timed out""#
     ]]);
 }
 
 #[test]
-fn terminated_it_calls_nobody() {
+fn terminated_operation_makes_no_calls() {
     let mut world = World::new();
     world.begin("r", |_| {}).unwrap();
     let called = world.called();
-    world.ask_operation(StandaloneRequest::Terminate(asked("end"))).unwrap();
-    world.ask_operation(StandaloneRequest::Terminate(asked("end"))).unwrap();
-    let again = world.ask_operation(StandaloneRequest::Terminate(asked("other"))).unwrap_err();
+    world.request_operation(StandaloneRequest::Terminate(stop_request("end"))).unwrap();
+    world.request_operation(StandaloneRequest::Terminate(stop_request("end"))).unwrap();
+    let again = world.request_operation(StandaloneRequest::Terminate(stop_request("other"))).unwrap_err();
     expect!["already terminated with request ID end"].assert_eq(&text(&again));
     world.handled(&called, succeeded());
-    world.pass(seconds(100));
+    world.advance(seconds(100));
     assert_eq!(world.sent, []);
     world.operation_shows(&expect![[r#"Terminated Unspecified attempt 1: "enough""#]]);
 }
 
 #[test]
-fn the_same_request_starts_once() {
+fn start_is_idempotent() {
     let mut world = World::new();
     let run_of = |reply| match reply {
         Ok(Reply::StandaloneStarted { run_id, started }) => (run_id, started),
@@ -345,7 +345,7 @@ fn the_same_request_starts_once() {
 }
 
 #[test]
-fn whoever_waits_hears_of_the_start_the_end_and_the_next_attempt() {
+fn long_polls_return_on_start_close_and_next_attempt() {
     let mut world = World::new();
     world.begin("r", |_| {}).unwrap();
     let watch = |until| StandaloneRequest::Watch { run_id: String::new(), until, timeout_ms: 60_000 };
@@ -353,30 +353,30 @@ fn whoever_waits_hears_of_the_start_the_end_and_the_next_attempt() {
         (world.call_of(key(), watch(Until::Started)), world.call_of(key(), watch(Until::Closed)));
     let called = world.called();
     world.handled(&called, error("busy", true));
-    let seen = match world.ask_operation(StandaloneRequest::Read { run_id: String::new() }) {
+    let seen = match world.request_operation(StandaloneRequest::Read { run_id: String::new() }) {
         Ok(Reply::Standalone(Some(state))) => state.changes(world.now),
         other => panic!("{other:?}"),
     };
     let change = world.call_of(key(), watch(Until::Changed { seen }));
-    assert!(world.answer(change).is_none());
-    world.pass(seconds(1));
-    assert!(matches!(world.answer(change), Some(Ok(Reply::Standalone(Some(_))))));
-    assert!(world.answer(start).is_none());
+    assert!(world.reply_to(change).is_none());
+    world.advance(seconds(1));
+    assert!(matches!(world.reply_to(change), Some(Ok(Reply::Standalone(Some(_))))));
+    assert!(world.reply_to(start).is_none());
     let called = world.called();
     world.handled(&called, started("token"));
-    assert!(matches!(world.answer(start), Some(Ok(Reply::Standalone(Some(_))))));
-    assert!(world.answer(end).is_none());
-    assert_eq!(world.complete_operation(&called, "run", None), Outcome::Taken);
-    assert!(matches!(world.answer(end), Some(Ok(Reply::Standalone(Some(_))))));
+    assert!(matches!(world.reply_to(start), Some(Ok(Reply::Standalone(Some(_))))));
+    assert!(world.reply_to(end).is_none());
+    assert_eq!(world.complete_operation(&called, "run", None), Outcome::Accepted);
+    assert!(matches!(world.reply_to(end), Some(Ok(Reply::Standalone(Some(_))))));
 }
 
 #[test]
-fn it_goes_after_its_retention_and_leaves_nothing() {
+fn all_rows_are_deleted_after_retention() {
     let mut world = World::new();
     world.begin("r", |_| {}).unwrap();
     let called = world.called();
     world.handled(&called, succeeded());
-    world.pass(Limits::default().retention);
+    world.advance(Limits::default().retention);
     world.operation_shows(&expect!["operation not found for ID: operation"]);
     assert!(world.tables.rows().is_empty(), "{:?}", world.tables.rows().keys());
 }

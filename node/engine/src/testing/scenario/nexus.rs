@@ -1,4 +1,4 @@
-//! Nexus in scenarios: what a handler answers to the calls of operations.
+//! Scenario commands that play the handler of a Nexus operation.
 
 use everlog_proto::api::{
     common::v1::{Callback, Payload, callback},
@@ -23,8 +23,8 @@ use crate::{
 pub(super) const ENDPOINT: (&str, &str) = ("endpoint", "endpoint-id");
 
 impl Scenario {
-    /// What leaves for a handler waits for the scenario to answer.
-    pub(super) fn is_for_a_handler(&mut self, message: &Message) -> bool {
+    /// Intercepts a call to a Nexus handler, so that the scenario can respond. Returns whether the message is one.
+    pub(super) fn intercept_nexus_call(&mut self, message: &Message) -> bool {
         let is_call = matches!(message.body, Body::NexusCall(_) | Body::Post(_));
         if is_call {
             self.calls.push(message.clone());
@@ -32,16 +32,16 @@ impl Scenario {
         is_call
     }
 
-    pub(super) fn tell_nexus(
+    pub(super) fn nexus_command(
         &mut self,
         verb: &str,
         id: &str,
         words: &[&str],
     ) -> Option<Result<Reply, Reject>> {
         match verb {
-            // `answer order started=token`: of the latest call.
+            // `answer order started=token`: responds to the latest call.
             "answer" => Some(self.answer_call(id, words)),
-            // `handle order ship`: the workflow `ship` is started to carry the operation out.
+            // `handle order ship`: starts the workflow `ship` as the operation's handler.
             "handle" => Some(self.handle_by_workflow(id, words)),
             _ => None,
         }
@@ -68,12 +68,12 @@ impl Scenario {
             "failed" => Called::Unsuccessful { failure: failure(text), canceled: false },
             "canceled" => Called::Unsuccessful { failure: failure(text), canceled: true },
             "error" => Called::Error { failure: failure(text), retryable: !text.ends_with('!') },
-            "taken" => Called::Taken,
+            "taken" => Called::Accepted,
             other => panic!("no such answer: {other}"),
         };
         let delivered = Request::Delivered {
             run_id: message.from.run_id.to_string(),
-            entity: message.entity,
+            key: message.key,
             outcome: Outcome::Nexus(Box::new(outcome)),
             namespace: NAMESPACE.into(),
         };

@@ -1,5 +1,7 @@
-//! `reset order 4 run=1 request=r exclude=signal,update priority=2 signal=go`: back to before an event of the
-//! workflow's first run (or the current one). `set-priority order 2`: another option of a running one.
+//! Scenario commands for resets and options.
+//!
+//! `reset order 4 run=1 request=r exclude=signal,update priority=2 signal=go` resets the first run (by default the
+//! current one) to before event 4. `set-priority order 2` updates the options of a running workflow.
 
 use everlog_proto::api::{
     common::v1::{Priority, WorkflowExecution},
@@ -34,7 +36,7 @@ impl Scenario {
         }
     }
 
-    /// The workflow's runs are counted from one, in the order of their start.
+    /// The id of the workflow's n-th run by start time, counted from one.
     pub(super) fn nth_run(&self, id: &str, number: &str) -> String {
         let mut runs = self.tables.executions();
         runs.retain(|run| run.workflow_id() == id);

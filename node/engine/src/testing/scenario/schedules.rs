@@ -1,5 +1,5 @@
-//! Schedules in scenarios: `schedule`, `trigger`, `pause`, `unpause`, `backfill`, `update`, `unschedule`,
-//! `describe-schedule`. What a schedule is like is shown when it is described.
+//! Scenario commands for schedules: `schedule`, `trigger`, `pause`, `unpause`, `backfill`, `update`, `unschedule` and
+//! `describe-schedule`, which prints the schedule's state.
 
 use std::time::Duration;
 
@@ -18,7 +18,7 @@ use everlog_proto::api::{
     },
 };
 
-use super::{NAMESPACE, START, Scenario, words::duration, words::word};
+use super::{NAMESPACE, START, Scenario, parse::duration, parse::word};
 use crate::{
     base::{
         key::WorkflowKey,
@@ -27,17 +27,17 @@ use crate::{
     },
     schedule::{
         ScheduleKey,
-        ask::Ask,
+        outbound::OutboundRequest,
         request::{ScheduleReply, ScheduleRequest},
         spec,
-        turn::fill_in_policies,
+        transaction::fill_in_policies,
     },
     shard::{Call, Input},
     workflow::{reply::Reply, request::Request},
 };
 
 impl Scenario {
-    pub(super) fn tell_schedule(
+    pub(super) fn schedule_command(
         &mut self,
         verb: &str,
         id: &str,
@@ -84,11 +84,11 @@ impl Scenario {
         match &reply {
             Reply::Schedule(ScheduleReply::Described(described)) => {
                 let shown = describe(described);
-                self.say(&format!("{id}: {shown}"));
+                self.print(&format!("{id}: {shown}"));
             }
             Reply::Schedule(ScheduleReply::Times { times, .. }) => {
-                let times: Vec<String> = times.iter().map(|time| shown_time(*time)).collect();
-                self.say(&format!("{id} matches {}", times.join(" ")));
+                let times: Vec<String> = times.iter().map(|time| format_time(*time)).collect();
+                self.print(&format!("{id} matches {}", times.join(" ")));
             }
             _ => {}
         }
@@ -102,8 +102,8 @@ impl Scenario {
         self.replies.remove(&call).unwrap_or(Ok(Reply::Done))
     }
 
-    pub(super) fn ask(&mut self, ask: u64, workflow: WorkflowKey, request: Ask) {
-        if self.deaf {
+    pub(super) fn ask(&mut self, ask: u64, workflow: WorkflowKey, request: OutboundRequest) {
+        if self.drops_messages {
             return;
         }
         let call = self.next_call();
@@ -112,8 +112,8 @@ impl Scenario {
         self.shard.handle(self.now, Input::request(call, (workflow, asked)), &self.tables);
     }
 
-    pub(super) fn asked(&mut self, ask: u64, asked: &Ask, reply: Result<Reply, Reject>) {
-        if self.mute {
+    pub(super) fn asked(&mut self, ask: u64, asked: &OutboundRequest, reply: Result<Reply, Reject>) {
+        if self.drops_replies {
             return;
         }
         let answer = asked.conclude(
@@ -125,12 +125,12 @@ impl Scenario {
                 Some(found.origin.request_id.clone())
             },
         );
-        self.shard.handle(self.now, Input::Answered { ask, answer }, &self.tables);
+        self.shard.handle(self.now, Input::WorkflowReplied { id: ask, reply: answer }, &self.tables);
     }
 
-    /// What was said until now.
-    pub fn said(&self) -> String {
-        self.told.clone()
+    /// The output so far.
+    pub fn output(&self) -> String {
+        self.output.clone()
     }
 
     pub fn schedules_in_memory(&self) -> usize {
@@ -179,7 +179,7 @@ fn schedule(id: &str, words: &[&str]) -> Schedule {
     }
 }
 
-/// Exclusions that leave no second, in so many pieces that a search takes long.
+/// Exclusions that cover every second, in so many pieces that a search is slow.
 fn halves_of_minutes() -> Vec<StructuredCalendarSpec> {
     let span = |start, end| vec![Range { start, end, step: 1 }];
     let half = |minute: i32, start: i32| StructuredCalendarSpec {
@@ -222,7 +222,7 @@ fn overlap(words: &[&str]) -> i32 {
     })
 }
 
-/// What matters of a description, in one line.
+/// A one-line summary of a description.
 fn describe(described: &DescribeScheduleResponse) -> String {
     let (schedule, info) = (described.schedule.clone().unwrap(), described.info.clone().unwrap());
     let state = schedule.state.unwrap_or_default();
@@ -251,13 +251,13 @@ fn describe(described: &DescribeScheduleResponse) -> String {
     let token = described.conflict_token.first_chunk().map_or(0, |bytes| i64::from_be_bytes(*bytes));
     words.push(format!("token {token}"));
     if let Some(next) = info.future_action_times.first() {
-        words.push(format!("next {}", shown_time(Time::from_proto(next))));
+        words.push(format!("next {}", format_time(Time::from_proto(next))));
     }
     words.join(", ")
 }
 
 /// Relative to the beginning of the scenario.
-fn shown_time(time: Time) -> String {
+fn format_time(time: Time) -> String {
     let since: Duration = time.since(START);
     format!("+{since:?}")
 }

@@ -1,4 +1,4 @@
-//! Verbs of updates, and what workers say about them.
+//! Scenario commands for updates, and the worker's responses to them.
 //!
 //! ```text
 //! send-update order change stage=accepted
@@ -21,7 +21,7 @@ use prost::Name;
 
 use super::{
     Scenario,
-    words::{failure, payloads, start_request, text_of, word},
+    parse::{failure, payloads, start_request, text_of, word},
 };
 use crate::{
     base::reject::Reject,
@@ -31,7 +31,7 @@ use crate::{
     },
 };
 
-/// How long callers wait, as Temporal lets them.
+/// The long-poll timeout of callers, as in Temporal.
 const TIMEOUT_MS: u64 = 20_000;
 
 impl Scenario {
@@ -44,7 +44,7 @@ impl Scenario {
             _ => Stage::Completed,
         };
         let mut request = body(name, word(words, "size"));
-        // `for=order`: the update carries out the latest operation of that workflow.
+        // `for=order`: the update handles the latest Nexus operation of that workflow.
         if let Some(caller) = word(words, "for") {
             (request.request_id, request.completion_callbacks) = self.callback_of(caller)?;
         }
@@ -68,8 +68,8 @@ impl Scenario {
         let call = self.call(id, request);
         match self.replies.remove(&call) {
             Some(Ok(Reply::Update(reply))) => {
-                let told = shown(&reply);
-                self.say(&format!("{verb} {id} {name}: {told}"));
+                let output = shown(&reply);
+                self.print(&format!("{verb} {id} {name}: {output}"));
                 Ok(Reply::Done)
             }
             Some(reply) => reply,
@@ -83,8 +83,8 @@ impl Scenario {
 
 pub(super) fn shown(reply: &UpdateReply) -> String {
     let started = match &reply.started {
-        Some(started) if started.started => ", started anew",
-        Some(_) => ", not started anew",
+        Some(started) if started.started => ", started",
+        Some(_) => ", not started",
         None => "",
     };
     let outcome = match &reply.outcome {
@@ -108,13 +108,13 @@ fn body(name: &str, size: Option<&str>) -> UpdateRequest {
     }
 }
 
-/// Adds what one word of `finish` says about an update. False if it is no such word.
+/// Adds the update response for one argument of `finish`. Returns false if the argument is not about an update.
 pub(super) fn answer(request: &mut RespondWorkflowTaskCompletedRequest, word: &str) -> bool {
     let Some((verb, rest)) = word.split_once('=') else {
-        if word == "goes-back" {
+        if word == "can-discard" {
             request.capabilities = Some(Capabilities { discard_speculative_workflow_task_with_events: true });
         }
-        return word == "goes-back";
+        return word == "can-discard";
     };
     let (name, text) = rest.split_once(',').unwrap_or((rest, "done"));
     let id = format!("{name}/{verb}");
@@ -129,7 +129,7 @@ pub(super) fn answer(request: &mut RespondWorkflowTaskCompletedRequest, word: &s
             meta: Some(Meta { update_id: name.to_owned(), identity: "client".into() }),
             outcome: Some(Outcome { value: Some(outcome::Value::Success(payloads(text))) }),
         }),
-        "say" => None,
+        "command-only" => None,
         _ => return false,
     };
     if verb != "reject" {
@@ -141,7 +141,7 @@ pub(super) fn answer(request: &mut RespondWorkflowTaskCompletedRequest, word: &s
         });
     }
     // A command alone, without its message.
-    if verb != "say" {
+    if verb != "command-only" {
         request.messages.push(Message {
             id,
             protocol_instance_id: name.to_owned(),

@@ -1,4 +1,4 @@
-//! Activities: scheduled, tried, changed by hand, finished.
+//! Applies the events and records of activities.
 
 use std::time::Duration;
 
@@ -44,7 +44,7 @@ pub(super) fn cancel_requested(
 pub(super) fn finished(execution: &mut Execution, scheduled_event_id: i64) {
     let finished = execution.activities.remove(&scheduled_event_id);
     if finished.is_some_and(|activity| activity.is_paused()) {
-        pause::note(execution);
+        pause::update_info(execution);
     }
 }
 
@@ -68,8 +68,8 @@ pub(super) fn started(
     });
 }
 
-/// An attempt has failed, and another one follows.
-pub(super) fn put_off(
+/// Schedules the retry of a failed attempt.
+pub(super) fn schedule_retry(
     activity: &mut Activity,
     attempt: i32,
     scheduled_time: Time,
@@ -82,7 +82,7 @@ pub(super) fn put_off(
     activity.retry_interval = Some(interval);
     activity.last_failure = failure.cloned();
     activity.last_attempt_complete_time = Some(at);
-    activity.forget_attempt();
+    activity.clear_attempt();
 }
 
 pub(super) fn paused(execution: &mut Execution, scheduled_event_id: i64, pause: Option<&Pause>) {
@@ -90,27 +90,27 @@ pub(super) fn paused(execution: &mut Execution, scheduled_event_id: i64, pause: 
         activity.pause = pause.cloned();
         activity.stamp += 1;
     });
-    pause::note(execution);
+    pause::update_info(execution);
 }
 
-/// The next attempt is the first again.
-pub(super) fn count_anew(activity: &mut Activity) {
+/// Restarts the attempt count at 1.
+pub(super) fn reset_attempts(activity: &mut Activity) {
     if activity.attempt != 1 {
         activity.attempt = 1;
         activity.generation += 1;
     }
 }
 
-/// It may be handed out at this time, as if nothing had failed before.
+/// Sets a new dispatch time and clears the last failure.
 pub(super) fn reschedule(activity: &mut Activity, scheduled_time: Time) {
     activity.scheduled_time = scheduled_time;
     activity.retry_interval = activity.last_attempt_complete_time.map(|ended| scheduled_time.since(ended));
     activity.last_failure = None;
     activity.stamp += 1;
-    activity.forget_attempt();
+    activity.clear_attempt();
 }
 
-/// Nobody holds an attempt any more, and what was to be said to its holder goes unsaid.
+/// Replaces the options, saving the original ones the first time. Earlier offers become invalid.
 pub(super) fn set_options(activity: &mut Activity, options: &Proto<ActivityOptions>) {
     if activity.original_options.is_none() {
         activity.original_options = Some(Proto(activity.options()));

@@ -24,7 +24,7 @@ pub(super) fn modified(execution: &mut Execution, attributes: &WorkflowPropertie
     }
 }
 
-/// A payload that says "null" removes the key.
+/// Sets a key. A null payload removes it.
 fn merge(map: &mut BTreeMap<String, Proto<Payload>>, name: &str, payload: &Payload) {
     if is_null(payload) {
         map.remove(name);
@@ -33,8 +33,7 @@ fn merge(map: &mut BTreeMap<String, Proto<Payload>>, name: &str, payload: &Paylo
     }
 }
 
-/// Null, an empty list, or nothing at all: each unsets a memo field or search attribute. How it is said to be
-/// encoded does not matter.
+/// Whether the payload unsets a memo field or search attribute: `null`, an empty list or no data, in any encoding.
 pub fn is_null(payload: &Payload) -> bool {
     payload.data.is_empty() || payload.data == b"null" || payload.data == b"[]"
 }

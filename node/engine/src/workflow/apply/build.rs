@@ -1,4 +1,4 @@
-//! Builds of workers, and the tasks that a run may be reset to.
+//! Worker build ids and auto-reset points.
 
 use everlog_proto::api::{
     enums::v1::VersioningBehavior, history::v1::WorkflowTaskCompletedEventAttributes,
@@ -10,11 +10,11 @@ use crate::{
     workflow::execution::Execution,
 };
 
-/// Reset points that a run remembers; the oldest give way.
+/// Maximum number of reset points per run; the oldest are dropped.
 const RESET_POINTS_MAX: usize = 20;
 
-/// The first task that a build of the worker completes is a point to reset to.
-#[allow(deprecated, reason = "workers without deployments say only a checksum or a stamp")]
+/// Adds a reset point for the first task that each worker build completes.
+#[allow(deprecated, reason = "workers without deployments send only a checksum or a stamp")]
 pub(super) fn completed_task(
     execution: &mut Execution,
     attributes: &WorkflowTaskCompletedEventAttributes,
@@ -23,9 +23,9 @@ pub(super) fn completed_task(
 ) {
     let build_id = match &attributes.deployment_version {
         Some(version) => &version.build_id,
-        None => attributes.worker_version.as_ref().map_or("", |stamp| &stamp.build_id),
+        None => attributes.worker_version.as_ref().map_or("", |ctx| &ctx.build_id),
     };
-    note(execution, attributes, build_id);
+    record_build(execution, attributes, build_id);
     let point = ResetPointInfo {
         build_id: build_id.to_owned(),
         binary_checksum: attributes.binary_checksum.clone(),
@@ -47,8 +47,12 @@ pub(super) fn completed_task(
     }
 }
 
-/// Most tasks are completed by the same build as the one before, and the state before goes on sharing what is known.
-fn note(execution: &mut Execution, attributes: &WorkflowTaskCompletedEventAttributes, build_id: &str) {
+/// Records the build id. It is usually unchanged, and then this copy-on-write part of the state is not copied.
+fn record_build(
+    execution: &mut Execution,
+    attributes: &WorkflowTaskCompletedEventAttributes,
+    build_id: &str,
+) {
     let has_no_version = attributes.deployment_version.is_none() && !build_id.is_empty();
     if has_no_version && execution.builds.latest != build_id {
         execution.builds.latest = build_id.to_owned();

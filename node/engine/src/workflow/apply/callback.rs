@@ -1,4 +1,4 @@
-//! Callbacks to those who began the workflow, or one of its updates.
+//! Completion callbacks of the workflow and of its updates.
 
 use everlog_proto::api::common::v1::Callback as ApiCallback;
 
@@ -6,7 +6,7 @@ use crate::{
     base::time::Time,
     workflow::{
         execution::Execution,
-        nexus::callback::{Callback, End, OfUpdate, Tried},
+        nexus::callback::{Callback, DeliveryResult, End, OfUpdate},
     },
 };
 
@@ -26,7 +26,7 @@ pub(super) fn attach_to_update(
     }
 }
 
-/// The end is kept once for all callbacks of the update, under the place of the first.
+/// Triggers an update's callbacks. The outcome is stored once, keyed by the index of the first callback.
 pub(super) fn update_ended(execution: &mut Execution, update_id: &str, at: Time, end: impl FnOnce() -> End) {
     let waits = |callback: &Callback| callback.waits_for(update_id);
     let Some(first) = execution.nexus.callbacks.iter().position(waits) else { return };
@@ -38,14 +38,14 @@ pub(super) fn update_ended(execution: &mut Execution, update_id: &str, at: Time,
     }
 }
 
-pub(super) fn tried(execution: &mut Execution, tried: &Tried) {
+pub(super) fn attempted(execution: &mut Execution, result: &DeliveryResult) {
     let nexus = &mut *execution.nexus;
-    let Some(callback) = nexus.callbacks.get_mut(tried.index as usize) else { return };
-    callback.note(tried);
-    // An end is kept for as long as somebody has to hear of it.
+    let Some(callback) = nexus.callbacks.get_mut(result.index as usize) else { return };
+    callback.apply_result(result);
+    // An outcome is kept until all its callbacks are resolved.
     let end_of = |callback: &Callback| callback.update.as_ref().map(|update| update.end);
     let end = end_of(callback);
-    if nexus.callbacks.iter().all(|other| other.settled.is_some() || end_of(other) != end) {
+    if nexus.callbacks.iter().all(|other| other.resolution.is_some() || end_of(other) != end) {
         match end {
             None => nexus.end = None,
             Some(key) => nexus.update_ends.retain(|other, _| Some(*other) != key),
@@ -53,8 +53,8 @@ pub(super) fn tried(execution: &mut Execution, tried: &Tried) {
     }
 }
 
-/// The run that a reset has copied tells how its own updates ended.
-pub(super) fn forget_ended_updates(execution: &mut Execution) {
+/// Drops the callbacks of completed updates after a reset: the base run delivers them.
+pub(super) fn drop_completed_updates(execution: &mut Execution) {
     if !execution.nexus.update_ends.is_empty() {
         let nexus = &mut *execution.nexus;
         nexus.update_ends.clear();

@@ -37,14 +37,14 @@ pub(super) fn started(
 
 pub(super) fn runs(child: &mut Child, run_id: &str) {
     child.run_id = run_id.to_owned();
-    // What the start alone needed.
+    // Only the start needed these.
     child.initiated.0.input = None;
     child.initiated.0.header = None;
     child.initiated.0.memo = None;
     child.user_metadata = None;
 }
 
-/// The event that tells of a child's start has its id only now.
+/// Sets a child's started event id, which a buffered event gets only when it is flushed.
 pub(super) fn flushed(execution: &mut Execution, event: &HistoryEvent) {
     if let Some(Attributes::ChildWorkflowExecutionStartedEventAttributes(a)) = &event.attributes {
         change(execution, a.initiated_event_id, |child| child.started_event_id = event.event_id);

@@ -1,4 +1,4 @@
-//! The end of a run.
+//! Applies the event that closes a run.
 
 use everlog_proto::api::{
     enums::v1::WorkflowExecutionStatus as Status,
@@ -31,20 +31,20 @@ pub(super) fn closed(execution: &mut Execution, event: &HistoryEvent, at: Time) 
     execution.close_time = Some(at);
     execution.close_event_id = event.event_id;
     execution.new_run_id = new_run_id;
-    // What was pending stays to be seen: descriptions of closed runs show it.
+    // Pending activities and children are kept, because descriptions of closed runs include them.
     execution.timers.clear();
     execution.tasks.buffered.clear();
     if execution.is_ended_by_reset() {
-        // The run that the reset made sends those that it still wants.
+        // The new run sends the signals and cancel requests that it still needs.
         execution.externals = Shared::default();
     }
-    execution.parent.holds = false;
+    execution.parent.awaits_release = false;
     execution.tasks.sticky = None;
     if !execution.updates.admitted.is_empty() {
         execution.updates.admitted.clear();
     }
-    let goes_on = !execution.new_run_id.is_empty() || execution.is_ended_by_reset();
-    if !goes_on && execution.start.parent_workflow_execution.is_some() {
+    let has_successor = !execution.new_run_id.is_empty() || execution.is_ended_by_reset();
+    if !has_successor && execution.start.parent_workflow_execution.is_some() {
         execution.parent.report = Some(Proto(event.clone()).into());
     }
     let is_of_workflow = |callback: &Callback| callback.update.is_none();

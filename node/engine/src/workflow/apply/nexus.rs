@@ -14,7 +14,7 @@ use crate::{
     base::{codec::Proto, event::event_type, time::Time},
     workflow::{
         execution::Execution,
-        nexus::{Attempts, NexusCancel, NexusOperation, Settled},
+        nexus::{Attempts, NexusCancel, NexusOperation, Resolution},
     },
 };
 
@@ -42,7 +42,7 @@ pub(super) fn started(
         operation.start.succeed(at);
         operation.started_time = Some(at);
         operation.operation_token = attributes.operation_token.clone();
-        // What the start alone needed.
+        // Only the start call needed the input.
         operation.scheduled.0.input = None;
         if let Some(cancel) = &mut operation.cancel {
             cancel.attempts.next_time = at;
@@ -61,19 +61,19 @@ pub(super) fn cancel_requested(
             requested_event_id: event_id,
             requested_time: at,
             attempts: Attempts::from(at),
-            settled: None,
+            resolution: None,
         });
     });
 }
 
-pub(super) fn cancel_heard(
+pub(super) fn cancel_delivered(
     execution: &mut Execution,
     attributes: &NexusOperationCancelRequestCompletedEventAttributes,
     at: Time,
 ) {
     change_cancel(execution, attributes.scheduled_event_id, |cancel| {
         cancel.attempts.succeed(at);
-        cancel.settled = Some(Settled::Succeeded);
+        cancel.resolution = Some(Resolution::Succeeded);
     });
 }
 
@@ -84,7 +84,7 @@ pub(super) fn cancel_rejected(
 ) {
     change_cancel(execution, attributes.scheduled_event_id, |cancel| {
         cancel.attempts.fail(at, attributes.failure.clone().map(Proto), at);
-        cancel.settled = Some(Settled::Failed);
+        cancel.resolution = Some(Resolution::Failed);
     });
 }
 
@@ -96,7 +96,7 @@ pub(super) fn finished(execution: &mut Execution, scheduled_event_id: i64, event
     }
 }
 
-/// A call to start an operation has failed and will be made again.
+/// Records a failed start call that will be retried.
 pub(super) fn start_failed(
     execution: &mut Execution,
     scheduled_event_id: i64,
@@ -109,7 +109,7 @@ pub(super) fn start_failed(
     });
 }
 
-/// The same for a call to cancel one.
+/// Records a failed cancel call that will be retried.
 pub(super) fn cancel_failed(
     execution: &mut Execution,
     scheduled_event_id: i64,

@@ -1,4 +1,4 @@
-//! Pauses of the workflow, and what is shown of them and of those of its activities.
+//! Workflow pauses, and the `TemporalPauseInfo` search attribute.
 
 use everlog_proto::api::{
     enums::v1::WorkflowExecutionStatus, history::v1::WorkflowExecutionPausedEventAttributes,
@@ -22,17 +22,17 @@ pub(super) fn paused(
     };
     execution.status = WorkflowExecutionStatus::Paused as i32;
     execution.pauses.workflow = Some(pause);
-    note(execution);
+    update_info(execution);
 }
 
 pub(super) fn unpaused(execution: &mut Execution) {
     execution.status = WorkflowExecutionStatus::Running as i32;
     execution.pauses.workflow = None;
-    note(execution);
+    update_info(execution);
 }
 
-/// The workflow itself, and why; then each type of which an activity is paused, once.
-pub(super) fn note(execution: &mut Execution) {
+/// Recomputes `TemporalPauseInfo`: the workflow and its pause reason, then each type of paused activity once.
+pub(super) fn update_info(execution: &mut Execution) {
     let mut entries: Vec<String> = Vec::new();
     if let Some(pause) = &execution.pauses.workflow {
         entries.push(format!("Workflow:{}", execution.workflow_id()));

@@ -1,4 +1,4 @@
-//! Ids of requests that events answer.
+//! Request ids attached to history events.
 
 use everlog_proto::api::history::v1::{HistoryEvent, history_event::Attributes};
 
@@ -7,8 +7,8 @@ use crate::{
     workflow::execution::{AttachedRequest, Execution},
 };
 
-/// Events that answer a request are found again by the request's id.
-pub(super) fn note(execution: &mut Execution, event: &HistoryEvent) {
+/// Indexes the event by its request id, if it has one.
+pub(super) fn index(execution: &mut Execution, event: &HistoryEvent) {
     let request_id = match &event.attributes {
         Some(Attributes::WorkflowExecutionOptionsUpdatedEventAttributes(a)) => &a.attached_request_id,
         Some(Attributes::WorkflowExecutionUpdateAcceptedEventAttributes(a)) => match &a.accepted_request {

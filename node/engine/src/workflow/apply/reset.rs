@@ -1,4 +1,4 @@
-//! A run that a reset has made, and what the one that was reset remembers of it.
+//! Applies a reset to the new run and to its base run.
 
 use everlog_proto::api::enums::v1::WorkflowExecutionStatus;
 
@@ -8,11 +8,11 @@ use crate::{
     workflow::execution::{Copied, Execution, MadeByReset},
 };
 
-/// Resets of one run that are told from their repetitions; the oldest give way.
+/// Maximum number of resets that a base run keeps for deduplication; the oldest are dropped.
 const RESETS_REMEMBERED_MAX: usize = 20;
 
-/// The events so far are those of another run, and nobody has paused this one. Timeouts count from now, and what
-/// nobody has started is scheduled now.
+/// Turns the events copied so far into a new, unpaused run. Timeouts restart, and pending activities are scheduled, at
+/// `now`.
 pub(super) fn made(execution: &mut Execution, copied: &[Copied], request_id: &str, now: Time) {
     let resets = &mut execution.resets;
     resets.copied = copied.to_vec();
@@ -20,8 +20,8 @@ pub(super) fn made(execution: &mut Execution, copied: &[Copied], request_id: &st
     resets.request_id = request_id.to_owned();
     execution.status = WorkflowExecutionStatus::Running as i32;
     execution.pauses.workflow = None;
-    pause::note(execution);
-    callback::forget_ended_updates(execution);
+    pause::update_info(execution);
+    callback::drop_completed_updates(execution);
     let backoff = execution.execution_time.since(execution.start_time);
     execution.start_time = now;
     execution.execution_time = now + backoff;

@@ -1,4 +1,4 @@
-//! The first event of a run, and options that are changed later.
+//! The first event of a run, and later option updates.
 
 use everlog_proto::api::{
     enums::v1::{EventType, WorkflowExecutionStatus},
@@ -60,7 +60,7 @@ pub(super) fn started(
     execution.start = Proto(kept).into();
     let attribute = |name: &str| attributes.search_attributes.as_ref()?.indexed_fields.get(name);
     let priority_key = attributes.priority.as_ref().map_or(0, |priority| priority.priority_key);
-    let (kind, since) = (execution.workflow_type(), execution.world_time(execution.execution_time));
+    let (kind, since) = (execution.workflow_type(), execution.wall_time(execution.execution_time));
     let claim =
         execution.key.as_ref().and_then(|run| Claim::of_workflow(run, kind, attribute, priority_key, since));
     execution.claim = claim.map(Box::new);
@@ -72,7 +72,7 @@ pub(super) fn options_updated(
     at: Time,
 ) {
     versioning::options_updated(&mut execution.versioning, attributes);
-    // An event that says nothing of the priority changes nothing of it.
+    // An event without a priority leaves it unchanged.
     if attributes.priority.is_some() {
         execution.start.0.priority = attributes.priority.clone();
     }

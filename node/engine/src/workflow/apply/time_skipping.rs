@@ -21,17 +21,17 @@ pub(super) fn started(
     attributes: &WorkflowExecutionStartedEventAttributes,
     at: Time,
 ) {
-    let handed_on = attributes.time_skipping_state_propagation.as_ref();
-    if attributes.time_skipping_config.is_none() && handed_on.is_none() {
+    let inherited = attributes.time_skipping_state_propagation.as_ref();
+    if attributes.time_skipping_config.is_none() && inherited.is_none() {
         return;
     }
-    let target = handed_on.and_then(|state| state.fast_forward_target_time.as_ref()).map(Time::from_proto);
+    let target = inherited.and_then(|state| state.fast_forward_target_time.as_ref()).map(Time::from_proto);
     let skipped = skipped_before(attributes);
     let start = if begins_ahead(attributes) { at } else { at + skipped };
     execution.skipping = Skipping {
         config: attributes.time_skipping_config.clone().map(Proto),
         skipped,
-        skips: handed_on.map_or(0, |state| state.initial_skip_count),
+        skips: inherited.map_or(0, |state| state.initial_skip_count),
         target: target.or_else(|| target_of(attributes.time_skipping_config.as_ref(), start)),
         is_reached: false,
     }
@@ -66,13 +66,13 @@ pub(super) fn transitioned(
     skipping.is_reached |= attributes.disabled_after_fast_forward;
     let (skips, is_reached) = (skipping.skips, skipping.is_reached);
     if let Some(config) = &mut skipping.config {
-        let most = config.max_session_skip_count;
-        config.0.enabled &= !is_reached && (most <= 0 || skips < most);
+        let max = config.max_session_skip_count;
+        config.0.enabled &= !is_reached && (max <= 0 || skips < max);
     }
 }
 
-/// The moment that a fast-forward asks for, counted from now.
+/// The target time of a fast-forward that is requested at `now`.
 fn target_of(config: Option<&TimeSkippingConfig>, now: Time) -> Option<Time> {
-    let asked = config.filter(|config| config.enabled)?.fast_forward_config.as_ref()?;
-    Some(now + duration(asked.duration.as_ref()))
+    let requested = config.filter(|config| config.enabled)?.fast_forward_config.as_ref()?;
+    Some(now + duration(requested.duration.as_ref()))
 }

@@ -33,7 +33,7 @@ pub(super) fn admitted(
     }
 }
 
-/// Further requests for updates have left their callbacks. A reset may repeat that for an update that it has left out.
+/// Attaches the callbacks of later requests for an update. A reset may reapply this for an update that it dropped.
 pub(super) fn options_updated(
     execution: &mut Execution,
     attributes: &WorkflowExecutionOptionsUpdatedEventAttributes,
@@ -48,13 +48,13 @@ pub(super) fn options_updated(
     }
 }
 
-/// Temporal never learns the ids of these events.
+/// Attaches a request with event id 0, as Temporal does for these events.
 fn attach_request(execution: &mut Execution, request_id: &str, kind: EventType) {
     request::attach(execution, request_id, kind as i32, 0);
 }
 
-/// The same, of one that no event tells of.
-pub(super) fn noted(execution: &mut Execution, request: &Shared<Proto<Request>>, time: Time) {
+/// Admits an update that has no history event.
+pub(super) fn persisted(execution: &mut Execution, request: &Shared<Proto<Request>>, time: Time) {
     let id = request.meta.as_ref().map_or("", |meta| &meta.update_id).to_owned();
     let admitted = AdmittedUpdate { request: Some(request.clone()), time };
     execution.updates.admitted.insert(id, admitted);

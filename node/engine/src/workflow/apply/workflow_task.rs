@@ -1,4 +1,4 @@
-//! Workflow tasks: owed, completed, failed; and the events that wait for the end of one.
+//! Applies the events and records of workflow tasks, and the removal of buffered events.
 
 use everlog_proto::api::{
     enums::v1::TaskQueueKind,
@@ -25,7 +25,7 @@ pub(super) fn scheduled(
     let sticky = tasks.sticky.as_ref().filter(|_| queue.kind == TaskQueueKind::Sticky as i32);
     let sticky_timeout = sticky.map(|sticky| sticky.schedule_to_start_timeout);
     tasks.has_first = true;
-    tasks.owed = Some(WorkflowTask {
+    tasks.pending = Some(WorkflowTask {
         scheduled_event_id: event_id,
         attempt: attributes.attempt,
         scheduled_time: at,
@@ -37,9 +37,9 @@ pub(super) fn scheduled(
     });
 }
 
-/// An attempt after a failure, of which nothing is written yet.
+/// Schedules a transient task: a retry whose events are not yet written.
 pub(super) fn transient(execution: &mut Execution, attempt: i32, scheduled_time: Time) {
-    execution.tasks.owed = Some(WorkflowTask {
+    execution.tasks.pending = Some(WorkflowTask {
         scheduled_event_id: execution.next_event_id,
         attempt,
         scheduled_time,
@@ -51,16 +51,16 @@ pub(super) fn transient(execution: &mut Execution, attempt: i32, scheduled_time:
     });
 }
 
-/// A heartbeat carries on the task that was first scheduled at this time.
-pub(super) fn carries_on(execution: &mut Execution, since: Time) {
-    if let Some(task) = &mut execution.tasks.owed {
+/// Keeps the original scheduled time across a workflow task heartbeat.
+pub(super) fn keep_original_schedule(execution: &mut Execution, since: Time) {
+    if let Some(task) = &mut execution.tasks.pending {
         task.original_scheduled_time = since;
     }
 }
 
-/// From the sticky queue to the normal one.
+/// Moves the task from the sticky queue to the normal one.
 pub(super) fn moved(execution: &mut Execution, queue: &str) {
-    if let Some(task) = &mut execution.tasks.owed {
+    if let Some(task) = &mut execution.tasks.pending {
         task.queue = queue.to_owned();
         task.sticky_timeout = None;
     }
@@ -79,7 +79,7 @@ pub(super) fn completed(
     at: Time,
 ) {
     let tasks = &mut execution.tasks;
-    tasks.owed = None;
+    tasks.pending = None;
     tasks.next_attempt = 1;
     tasks.last_completed_started_event_id = attributes.started_event_id;
     tasks.last_completed_event_id = event_id;

@@ -1,24 +1,22 @@
-//! Activities: scheduled by a workflow's commands, tried until they close.
+//! Activities of a workflow: scheduled by a command, and retried until they close.
 //!
-//! The history shows one Scheduled event and, much later, one Started event next to the event that closed
-//! the activity. What happens in between (attempts, their failures, heartbeats) are records: a thousand
-//! retries cost the history nothing. So the Started event tells of the last attempt only, and carries the
-//! time at which that attempt really began.
+//! The history has one Scheduled event and, later, one Started event just before the closing event. Attempts, their
+//! failures and heartbeats are internal records, so retries do not grow the history. The Started event describes only
+//! the last attempt, and carries its real start time.
 //!
-//! That an attempt was handed out is recorded, but nobody waits for it: if the record is lost with its
-//! leader, the attempt is handed out once more, and whoever answers first has done it. The token says
-//! what the record would have said. Where only one attempt is allowed that would be one too many, hence
-//! [`must_be_durable_before_dispatch`].
+//! The start of an attempt is recorded, but dispatch does not wait for the commit. If the record is lost in a leader
+//! change, the attempt is dispatched again and the first response wins; the task token has the contents of the lost
+//! record. That would be one attempt too many where only one is allowed, hence [`must_be_durable_before_dispatch`].
 
 mod command;
 mod describe;
 mod dispatch;
 mod failure;
-mod named;
 mod options;
 mod pause;
 mod reset;
 mod respond;
+mod select;
 mod timeout;
 
 #[cfg(test)]
@@ -26,7 +24,7 @@ mod tests;
 
 pub use command::{check_options, normalise_start, request_cancel, schedule};
 pub use describe::pending_info;
-pub use dispatch::{priority, start_eagerly, take, take_back};
+pub use dispatch::{priority, start_eagerly, start_task, undo_start};
 pub use failure::oversize;
 pub use options::update as update_options;
 pub use pause::{pause, unpause};
@@ -34,11 +32,11 @@ pub use reset::reset;
 pub use respond::{cancel, complete, fail, heartbeat};
 pub use timeout::wake;
 
-// What activities that run on their own share with those of workflows.
-pub(crate) use command::{normalise_timeouts, priority_fault};
+// Shared with standalone activities.
+pub(crate) use command::{normalise_timeouts, priority_error};
 pub(crate) use failure::{
-    CANCEL_DETAILS_TOO_LARGE, HEARTBEAT_TOO_LARGE, RESULT_TOO_LARGE, by_server, kept, no_time_to_retry,
-    reported, timeout as timed_out,
+    CANCEL_DETAILS_TOO_LARGE, HEARTBEAT_TOO_LARGE, RESULT_TOO_LARGE, kept, no_time_to_retry, reported,
+    server_failure, timeout as timed_out,
 };
 pub use options::camel_case;
 pub(crate) use options::merge as merge_options;
@@ -58,30 +56,34 @@ use crate::{
         decide::retry::{self, Next},
         execution::{Activity, ActivityStart},
         record::InternalRecord,
-        turn::Turn,
+        transaction::Transaction,
     },
 };
 
-/// At most one attempt may ever run: its start has to be on disk before a worker hears of it.
+/// Whether the start must be committed before the worker receives the task, because the attempt must not run twice.
 pub fn must_be_durable_before_dispatch(activity: &Activity) -> bool {
-    // Handed out again by the next leader, an attempt would run twice in one slot.
+    // If the next leader dispatched it again, two attempts would share one concurrency slot.
     activity.claim().is_some()
         || activity.scheduled.retry_policy.as_ref().is_some_and(|policy| policy.maximum_attempts == 1)
 }
 
-/// Owes another attempt after this failure, or says why there is none.
-fn retry(turn: &mut Turn<'_>, scheduled_event_id: i64, failure: Option<&Failure>) -> Result<(), RetryState> {
-    let now = turn.now();
-    let Some(activity) = turn.execution.activities.get(&scheduled_event_id) else {
+/// Schedules a retry after this failure, or returns why there is none.
+fn retry(
+    tx: &mut Transaction<'_>,
+    scheduled_event_id: i64,
+    failure: Option<&Failure>,
+) -> Result<(), RetryState> {
+    let now = tx.now();
+    let Some(activity) = tx.execution.activities.get(&scheduled_event_id) else {
         return Err(RetryState::InternalServerError);
     };
     let after = match next(activity, failure, now) {
         Next::Retry { after } => after,
         Next::Stop(state) => return Err(state),
     };
-    // Whoever lets a paused one go on says when the next attempt may run.
+    // For a paused activity, the unpause sets the time of the next attempt.
     let scheduled_time = if activity.is_paused() { activity.scheduled_time } else { now + after };
-    let kept_bytes_max = turn.stamp.limits.activity_failure_bytes_max;
+    let kept_bytes_max = tx.ctx.limits.activity_failure_bytes_max;
     let record = InternalRecord::ActivityRetry {
         scheduled_event_id,
         attempt: activity.attempt + 1,
@@ -90,7 +92,7 @@ fn retry(turn: &mut Turn<'_>, scheduled_event_id: i64, failure: Option<&Failure>
         failure: failure.map(|failure| Proto(failure::kept(failure, kept_bytes_max))),
         at: now,
     };
-    turn.record(record);
+    tx.record(record);
     Ok(())
 }
 
@@ -99,13 +101,13 @@ fn next(activity: &Activity, failure: Option<&Failure>, now: Time) -> Next {
     if policy.is_some() && activity.cancel_requested() {
         return Next::Stop(RetryState::CancelRequested);
     }
-    if policy.is_some() && failure.is_some_and(is_of_schedule) {
+    if policy.is_some() && failure.is_some_and(is_schedule_timeout) {
         return Next::Stop(RetryState::Timeout);
     }
     if activity.is_paused()
         && let Some(policy) = policy
     {
-        // Attempts and time are not counted while it is paused: that is for whoever paused it to judge.
+        // The limits on attempts and time do not apply while the activity is paused: the operator decides.
         let is_final =
             failure.is_some_and(|failure| !retry::is_retryable(failure, &policy.non_retryable_error_types));
         let stop = Next::Stop(RetryState::NonRetryableFailure);
@@ -114,39 +116,38 @@ fn next(activity: &Activity, failure: Option<&Failure>, now: Time) -> Next {
     retry::next_of_activity(policy, activity.attempt, activity.expiration(), failure, now)
 }
 
-/// These timeouts are counted from the schedule, so another attempt would run into them as well.
-pub(crate) fn is_of_schedule(failure: &Failure) -> bool {
+/// Whether the failure is a schedule-to-start or schedule-to-close timeout, which a retry would hit as well.
+pub(crate) fn is_schedule_timeout(failure: &Failure) -> bool {
     let Some(FailureInfo::TimeoutFailureInfo(info)) = &failure.failure_info else { return false };
     matches!(info.timeout_type(), TimeoutType::ScheduleToStart | TimeoutType::ScheduleToClose)
 }
 
-/// Writes the event that closes an activity, after the Started event of the attempt that is in a worker's
-/// hands, if one is. The closing event is told the id of that one, or 0 (an id that has to wait for the
-/// running workflow task is filled in later).
+/// Writes the event that closes an activity, preceded by the Started event if an attempt is started. `closing` gets the
+/// id of that event, or 0 if there is none or it is buffered (the flush then fills it in).
 fn close(
-    turn: &mut Turn<'_>,
+    tx: &mut Transaction<'_>,
     scheduled_event_id: i64,
     start: Option<&ActivityStart>,
     closing: impl FnOnce(i64) -> Attributes,
 ) {
     let started_event_id = match start {
-        Some(start) => write_started(turn, scheduled_event_id, start),
+        Some(start) => write_started(tx, scheduled_event_id, start),
         None => 0,
     };
-    turn.event(closing(started_event_id));
+    tx.event(closing(started_event_id));
 }
 
-fn write_started(turn: &mut Turn<'_>, scheduled_event_id: i64, start: &ActivityStart) -> i64 {
-    let activity = turn.execution.activities.get(&scheduled_event_id);
+fn write_started(tx: &mut Transaction<'_>, scheduled_event_id: i64, start: &ActivityStart) -> i64 {
+    let activity = tx.execution.activities.get(&scheduled_event_id);
     let attributes = ActivityTaskStartedEventAttributes {
         scheduled_event_id,
         identity: start.identity.clone(),
         request_id: start.request_id.clone(),
         attempt: activity.map_or(1, |activity| activity.attempt),
         last_failure: activity.and_then(|activity| activity.last_failure.clone()).map(|failure| failure.0),
-        #[allow(deprecated, reason = "workers without deployments say only this")]
+        #[allow(deprecated, reason = "workers without deployments send only this")]
         worker_version: super::workflow_task::stamp_of(&start.build_id),
         ..Default::default()
     };
-    turn.event_at(start.time, Attributes::ActivityTaskStartedEventAttributes(attributes))
+    tx.event_at(start.time, Attributes::ActivityTaskStartedEventAttributes(attributes))
 }

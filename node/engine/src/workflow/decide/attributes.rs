@@ -1,4 +1,4 @@
-//! How large search attributes may be, each and together.
+//! Size limits on search attributes.
 
 use std::collections::BTreeMap;
 
@@ -13,22 +13,22 @@ use crate::{
     workflow::{apply::is_null, decide::BadCommand, execution::Execution},
 };
 
-/// Where a payload says of which type its value is: noted by the server, and not counted.
+/// The payload metadata key for the value's type. The server adds it, so it does not count.
 const TYPE_METADATA: &str = "type";
 
-/// What is too large, in the words of Temporal.
+/// Temporal's error text if one value or the total exceeds its limit.
 pub fn too_large(attributes: &SearchAttributes, limits: &Limits) -> Option<String> {
     let sizes: BTreeMap<&String, usize> =
         attributes.indexed_fields.iter().map(|(name, payload)| (name, payload.data.len())).collect();
-    let most = limits.search_attribute_value_bytes_max;
-    if let Some((name, size)) = sizes.into_iter().find(|(_, size)| *size > most) {
-        return Some(format!("search attribute {name} value size {size} exceeds size limit {most}"));
+    let max = limits.search_attribute_value_bytes_max;
+    if let Some((name, size)) = sizes.into_iter().find(|(_, size)| *size > max) {
+        return Some(format!("search attribute {name} value size {size} exceeds size limit {max}"));
     }
-    let (size, most) = (attributes.encoded_len(), limits.search_attributes_bytes_max);
-    (size > most).then(|| format!("total size of search attributes {size} exceeds size limit {most}"))
+    let (size, max) = (attributes.encoded_len(), limits.search_attributes_bytes_max);
+    (size > max).then(|| format!("total size of search attributes {size} exceeds size limit {max}"))
 }
 
-/// Those with which a command begins a run.
+/// Checks the search attributes with which a command starts a run.
 pub(super) fn check_new(
     given: Option<&SearchAttributes>,
     limits: &Limits,
@@ -37,7 +37,7 @@ pub(super) fn check_new(
     reject(too_large(&as_given(given), limits), cause)
 }
 
-/// Those that a run has, and what a command adds: they count together.
+/// Checks the run's search attributes as they would be after an upsert.
 pub(super) fn check_upserted(
     execution: &Execution,
     given: &SearchAttributes,
@@ -58,8 +58,8 @@ pub(super) fn check_upserted(
     reject(too_large(&all, limits), Cause::BadSearchAttributes)
 }
 
-fn reject(fault: Option<String>, cause: Cause) -> Result<(), BadCommand> {
-    fault.map_or(Ok(()), |fault| Err(BadCommand::too_large(cause, fault)))
+fn reject(error: Option<String>, cause: Cause) -> Result<(), BadCommand> {
+    error.map_or(Ok(()), |error| Err(BadCommand::too_large(cause, error)))
 }
 
 fn as_given(given: Option<&SearchAttributes>) -> SearchAttributes {

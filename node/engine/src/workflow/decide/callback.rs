@@ -1,4 +1,4 @@
-//! Room for completion callbacks, and what came of telling somebody how a workflow or an update ended.
+//! Limits on completion callbacks, and the outcomes of their delivery.
 
 use everlog_proto::api::common::v1::Callback;
 use prost::Message as _;
@@ -8,40 +8,40 @@ use crate::{
     workflow::{
         nexus::{Outcome, callback::Delivery},
         record::InternalRecord,
-        turn::Turn,
+        transaction::Transaction,
     },
 };
 
-/// The callbacks of a run and of all its updates count together, also those that wait for an acceptance.
-pub(super) fn check_room(turn: &Turn<'_>, more: &[Callback]) -> Result<(), Reject> {
+/// Checks that `more` callbacks fit. Those of the run and of all its updates count together, including updates that are
+/// not yet accepted.
+pub(super) fn check_capacity(tx: &Transaction<'_>, more: &[Callback]) -> Result<(), Reject> {
     if more.is_empty() {
         return Ok(());
     }
     let mut waiting: Vec<&Callback> = Vec::new();
-    for update in &turn.volatile.updates {
+    for update in &tx.leader_state.updates {
         waiting.extend(update.request.iter().flat_map(|first| &first.completion_callbacks));
         waiting.extend(update.attached.iter().flat_map(|it| &it.attached_completion_callbacks));
     }
-    let (there, most) =
-        (turn.execution.nexus.callbacks.len() + waiting.len(), turn.stamp.limits.callbacks_max);
-    if there + more.len() > most {
+    let (attached, max) = (tx.execution.nexus.callbacks.len() + waiting.len(), tx.ctx.limits.callbacks_max);
+    if attached + more.len() > max {
         return Err(Reject::FailedPrecondition(format!(
-            "cannot attach more than {most} callbacks to a workflow ({there} callbacks already attached)"
+            "cannot attach more than {max} callbacks to a workflow ({attached} callbacks already attached)"
         )));
     }
     let bytes: usize = waiting.into_iter().chain(more).map(|it| it.encoded_len()).sum();
-    let most = turn.stamp.limits.state_bytes_max;
-    if turn.execution.state_bytes() + turn.execution.nexus.callback_bytes() + bytes > most {
+    let max = tx.ctx.limits.state_bytes_max;
+    if tx.execution.state_bytes() + tx.execution.nexus.callback_bytes() + bytes > max {
         return Err(Reject::FailedPrecondition(format!(
-            "cannot attach callbacks to a workflow whose state would exceed {most} bytes"
+            "cannot attach callbacks to a workflow whose state would exceed {max} bytes"
         )));
     }
     Ok(())
 }
 
-pub fn record_attempt(turn: &mut Turn<'_>, delivery: Delivery, outcome: &Outcome) {
-    let (callbacks, retain_until) = (&turn.execution.nexus.callbacks, turn.execution.retain_until);
-    if let Some(tried) = delivery.tried(callbacks, outcome, turn.stamp, turn.now(), retain_until) {
-        turn.record(InternalRecord::CallbackTried(tried));
+pub fn record_attempt(tx: &mut Transaction<'_>, delivery: Delivery, outcome: &Outcome) {
+    let (callbacks, retain_until) = (&tx.execution.nexus.callbacks, tx.execution.retain_until);
+    if let Some(result) = delivery.attempted(callbacks, outcome, tx.ctx, tx.now(), retain_until) {
+        tx.record(InternalRecord::CallbackAttempted(result));
     }
 }

@@ -1,4 +1,4 @@
-//! A request to cancel: cooperative, so it is an event for the worker and nothing else.
+//! Workflow cancellation. It is cooperative: the server only writes an event for the worker.
 
 use everlog_proto::api::{
     common::v1::WorkflowExecution,
@@ -12,26 +12,26 @@ use crate::{
         decide::{Decided, workflow_task},
         record::InternalRecord,
         reply::Reply,
-        turn::Turn,
+        transaction::Transaction,
     },
 };
 
-pub fn request_cancel(turn: &mut Turn<'_>, request: &RequestCancelWorkflowExecutionRequest) -> Decided {
-    request_cancel_from(turn, request, None, 0)
+pub fn request_cancel(tx: &mut Transaction<'_>, request: &RequestCancelWorkflowExecutionRequest) -> Decided {
+    request_cancel_from(tx, request, None, 0)
 }
 
-/// A request by another workflow, or by a client if there is none.
+/// Requests cancellation on behalf of the workflow `sender`, or of a client if that is `None`.
 pub fn request_cancel_from(
-    turn: &mut Turn<'_>,
+    tx: &mut Transaction<'_>,
     request: &RequestCancelWorkflowExecutionRequest,
     sender: Option<WorkflowExecution>,
     initiated_event_id: i64,
 ) -> Decided {
-    check_chain(turn, &request.first_execution_run_id)?;
-    if !turn.execution.is_running() || turn.execution.requests.cancel_requested {
+    check_chain(tx, &request.first_execution_run_id)?;
+    if !tx.execution.is_running() || tx.execution.requests.cancel_requested {
         return Ok(Some(Reply::Done));
     }
-    turn.record(InternalRecord::CancelRequest(request.request_id.clone()));
+    tx.record(InternalRecord::CancelRequest(request.request_id.clone()));
     let attributes = Attributes::WorkflowExecutionCancelRequestedEventAttributes(
         WorkflowExecutionCancelRequestedEventAttributes {
             cause: request.reason.clone(),
@@ -40,15 +40,15 @@ pub fn request_cancel_from(
             external_initiated_event_id: initiated_event_id,
         },
     );
-    turn.full_event(turn.now(), attributes, None, request.links.clone());
-    // A run that still waits for its first task need not wait to learn that it should stop.
-    workflow_task::schedule_even_backing_off(turn);
+    tx.full_event(tx.now(), attributes, None, request.links.clone());
+    // A cancel request does not wait for the backoff of the first workflow task.
+    workflow_task::schedule_even_backing_off(tx);
     Ok(Some(Reply::Done))
 }
 
-/// A caller who names the first run of a chain means whatever run of that chain is current.
-pub fn check_chain(turn: &Turn<'_>, first_run_id: &str) -> Result<(), Reject> {
-    if !first_run_id.is_empty() && turn.execution.start.first_execution_run_id != first_run_id {
+/// Checks that the run belongs to the chain that began with `first_run_id`, unless that is empty.
+pub fn check_chain(tx: &Transaction<'_>, first_run_id: &str) -> Result<(), Reject> {
+    if !first_run_id.is_empty() && tx.execution.start.first_execution_run_id != first_run_id {
         return Err(Reject::execution_not_found());
     }
     Ok(())

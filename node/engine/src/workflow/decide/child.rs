@@ -1,7 +1,7 @@
-//! Child workflows, as their parent sees them: asked for, started, closed.
+//! The parent's side of child workflows: initiated, started, closed.
 //!
-//! A child is started in two phases: it is created without a workflow task, the parent writes that it was
-//! started, and only then does its code run. So its end never comes before its start.
+//! A child starts in two phases. It is created without a workflow task, and is released only after the parent has
+//! written ChildWorkflowExecutionStarted. So the parent never sees a child close before it starts.
 
 #![allow(deprecated, reason = "workers still send these fields and expect to read them back")]
 
@@ -36,26 +36,26 @@ use crate::{
         execution::Child,
         message::{self, Message, Outcome},
         record::InternalRecord,
-        turn::Turn,
+        transaction::Transaction,
     },
 };
 
 const CAUSE: Cause = Cause::BadStartChildExecutionAttributes;
 
 pub fn start(
-    turn: &mut Turn<'_>,
+    tx: &mut Transaction<'_>,
     command: &Command,
     a: &StartChildWorkflowExecutionCommandAttributes,
     task: Task<'_>,
     rejected_attributes: Option<&str>,
 ) -> Result<(), BadCommand> {
-    let (namespace, namespace_id) = target(turn, &a.namespace, task.namespaces, CAUSE)?;
+    let (namespace, namespace_id) = target(tx, &a.namespace, task.namespaces, CAUSE)?;
     if let Some(why) = rejected_attributes {
         return Err(BadCommand::new(Cause::BadSearchAttributes, why));
     }
-    let retry_policy = checked(turn, a, &namespace)?;
-    let limits = turn.stamp.limits;
-    let pending = turn.execution.children.len();
+    let retry_policy = checked(tx, a, &namespace)?;
+    let limits = tx.ctx.limits;
+    let pending = tx.execution.children.len();
     if pending >= limits.pending_children_max {
         let message = format!(
             "the number of pending child workflow executions, {pending}, has reached the per-workflow limit of {}",
@@ -70,7 +70,7 @@ pub fn start(
         _ => run_timeout,
     };
     let task_timeout = start::task_timeout(duration(a.workflow_task_timeout.as_ref()), run_timeout, limits);
-    let (time_skipping_config, time_skipping_state_propagation) = time_skipping::for_child(&turn.execution);
+    let (time_skipping_config, time_skipping_state_propagation) = time_skipping::for_child(&tx.execution);
     let initiated = StartChildWorkflowExecutionInitiatedEventAttributes {
         time_skipping_config,
         time_skipping_state_propagation,
@@ -78,7 +78,7 @@ pub fn start(
         namespace_id,
         workflow_id: a.workflow_id.clone(),
         workflow_type: a.workflow_type.clone(),
-        task_queue: Some(task_queue(turn, a)),
+        task_queue: Some(task_queue(tx, a)),
         input: a.input.clone(),
         workflow_execution_timeout: a.workflow_execution_timeout,
         workflow_run_timeout: Some(proto_duration(run_timeout)),
@@ -103,27 +103,27 @@ pub fn start(
         ..Default::default()
     };
     let queue = initiated.task_queue.as_ref().map_or_else(String::new, |queue| queue.name.clone());
-    let initiated_event_id = turn.full_event(
-        turn.now(),
+    let initiated_event_id = tx.full_event(
+        tx.now(),
         Attributes::StartChildWorkflowExecutionInitiatedEventAttributes(initiated),
         command.user_metadata.clone(),
         Vec::new(),
     );
-    let is_elsewhere = queue != turn.execution.task_queue() && !task.namespaces.queues.contains(&queue);
-    if is_elsewhere && turn.execution.versioning.is_versioned() {
-        turn.record(InternalRecord::ChildElsewhere { initiated_event_id });
+    let is_outside_version = queue != tx.execution.task_queue() && !task.namespaces.queues.contains(&queue);
+    if is_outside_version && tx.execution.versioning.is_versioned() {
+        tx.record(InternalRecord::ChildOutsideVersion { initiated_event_id });
     }
     Ok(())
 }
 
-/// Whether the command will do; its retry policy, filled up. The first fault is the one that is reported.
+/// Validates the command and returns its retry policy with defaults. The first error found is reported.
 fn checked(
-    turn: &Turn<'_>,
+    tx: &Transaction<'_>,
     a: &StartChildWorkflowExecutionCommandAttributes,
     ns: &str,
 ) -> Result<Option<RetryPolicy>, BadCommand> {
-    let limits = turn.stamp.limits;
-    let most = limits.id_bytes_max;
+    let limits = tx.ctx.limits;
+    let max = limits.id_bytes_max;
     let id = &a.workflow_id;
     let kind = a.workflow_type.as_ref().map_or("", |kind| &kind.name);
     let bad = |message: String| Err(BadCommand::new(CAUSE, message));
@@ -138,17 +138,17 @@ fn checked(
             "Required field WorkflowType is not set on {on}. WorkflowId={id} Namespace={ns}"
         ));
     }
-    if id.len() > most {
+    if id.len() > max {
         return bad(format!(
-            "WorkflowId on {on} exceeds length limit. WorkflowId={id} Length={} Limit={most} \
+            "WorkflowId on {on} exceeds length limit. WorkflowId={id} Length={} Limit={max} \
              WorkflowType={kind} Namespace={ns}",
             id.len()
         ));
     }
-    if kind.len() > most {
+    if kind.len() > max {
         return bad(format!(
             "WorkflowType on {on} exceeds length limit. WorkflowId={id} WorkflowType={kind} Length={} \
-             Limit={most} Namespace={ns}",
+             Limit={max} Namespace={ns}",
             kind.len()
         ));
     }
@@ -157,14 +157,14 @@ fn checked(
         ("WorkflowRunTimeout", &a.workflow_run_timeout),
         ("WorkflowTaskTimeout", &a.workflow_task_timeout),
     ] {
-        if let Some(fault) = time::fault(timeout.as_ref()) {
+        if let Some(error) = time::fault(timeout.as_ref()) {
             return bad(format!(
-                "Invalid {name} on {on}: {fault}. WorkflowId={id} WorkflowType={kind} Namespace={ns}"
+                "Invalid {name} on {on}: {error}. WorkflowId={id} WorkflowType={kind} Namespace={ns}"
             ));
         }
     }
     let policy = match &a.retry_policy {
-        Some(policy) => Some(checked_policy(turn, a, policy, ns)?),
+        Some(policy) => Some(checked_policy(tx, a, policy, ns)?),
         None => None,
     };
     if !a.cron_schedule.is_empty()
@@ -175,13 +175,13 @@ fn checked(
             cron::rejection(&error)
         ));
     }
-    if let Some(fault) = activity::priority_fault(a.priority.as_ref()) {
-        return bad(fault.to_owned());
+    if let Some(error) = activity::priority_error(a.priority.as_ref()) {
+        return bad(error.to_owned());
     }
     let queue = a.task_queue.as_ref().map_or("", |queue| &queue.name);
-    if let Some(fault) = command::queue_fault(queue, limits) {
+    if let Some(error) = command::queue_error(queue, limits) {
         return bad(format!(
-            "invalid TaskQueue on {on}: {fault}. WorkflowId={id} WorkflowType={kind} Namespace={ns} TaskQueue={}",
+            "invalid TaskQueue on {on}: {error}. WorkflowId={id} WorkflowType={kind} Namespace={ns} TaskQueue={}",
             command::printed_queue(queue)
         ));
     }
@@ -196,12 +196,12 @@ fn checked(
 }
 
 fn checked_policy(
-    turn: &Turn<'_>,
+    tx: &Transaction<'_>,
     a: &StartChildWorkflowExecutionCommandAttributes,
     policy: &RetryPolicy,
     namespace: &str,
 ) -> Result<RetryPolicy, BadCommand> {
-    let policy = retry::with_defaults(Some(policy), turn.stamp.limits);
+    let policy = retry::with_defaults(Some(policy), tx.ctx.limits);
     let kind = a.workflow_type.as_ref().map_or("", |kind| &kind.name);
     retry::validate(&policy).map_err(|why| {
         let message = format!(
@@ -214,38 +214,38 @@ fn checked_policy(
     Ok(policy)
 }
 
-fn task_queue(turn: &Turn<'_>, a: &StartChildWorkflowExecutionCommandAttributes) -> TaskQueue {
-    let asked = a.task_queue.as_ref().map_or("", |queue| &queue.name);
-    let name = if asked.is_empty() { turn.execution.task_queue() } else { asked };
+fn task_queue(tx: &Transaction<'_>, a: &StartChildWorkflowExecutionCommandAttributes) -> TaskQueue {
+    let requested = a.task_queue.as_ref().map_or("", |queue| &queue.name);
+    let name = if requested.is_empty() { tx.execution.task_queue() } else { requested };
     TaskQueue { name: name.to_owned(), kind: TaskQueueKind::Normal as i32, normal_name: String::new() }
 }
 
-/// The child is there. Returns the message that lets it go on.
-pub fn started(turn: &mut Turn<'_>, initiated_event_id: i64, run_id: &str) -> Option<Box<Message>> {
-    let child = turn.execution.children.get(&initiated_event_id)?.clone();
-    let is_own = run_id == message::child_run_id(&turn.execution, initiated_event_id, &child);
-    if !child.is_started() && turn.execution.is_running() && is_own {
-        write_started(turn, initiated_event_id, &child, run_id);
-        workflow_task::schedule_if_needed(turn);
-    } else if is_own && starts_after_close(turn, &child) {
-        turn.record(InternalRecord::ChildStarted { initiated_event_id, run_id: run_id.to_owned() });
+/// Records that the child was created. Returns the message that releases it.
+pub fn started(tx: &mut Transaction<'_>, initiated_event_id: i64, run_id: &str) -> Option<Box<Message>> {
+    let child = tx.execution.children.get(&initiated_event_id)?.clone();
+    let is_own = run_id == message::child_run_id(&tx.execution, initiated_event_id, &child);
+    if !child.is_started() && tx.execution.is_running() && is_own {
+        write_started(tx, initiated_event_id, &child, run_id);
+        workflow_task::schedule_if_needed(tx);
+    } else if is_own && starts_after_close(tx, &child) {
+        tx.record(InternalRecord::ChildStarted { initiated_event_id, run_id: run_id.to_owned() });
     }
-    let child = turn.execution.children.get(&initiated_event_id)?;
-    child.is_started().then(|| Box::new(message::release(&turn.execution, initiated_event_id, child)))
+    let child = tx.execution.children.get(&initiated_event_id)?;
+    child.is_started().then(|| Box::new(message::release(&tx.execution, initiated_event_id, child)))
 }
 
-/// Whether the run has closed and still owes the start of this child.
-fn starts_after_close(turn: &Turn<'_>, child: &Child) -> bool {
-    !turn.execution.is_running()
-        && !turn.execution.is_ended_by_reset()
+/// Whether the parent has closed but must still start this abandoned child.
+fn starts_after_close(tx: &Transaction<'_>, child: &Child) -> bool {
+    !tx.execution.is_running()
+        && !tx.execution.is_ended_by_reset()
         && child.policy() == ParentClosePolicy::Abandon
         && !child.is_started()
-        && !child.told_of_close
+        && !child.close_policy_applied
 }
 
-fn write_started(turn: &mut Turn<'_>, initiated_event_id: i64, child: &Child, run_id: &str) {
+fn write_started(tx: &mut Transaction<'_>, initiated_event_id: i64, child: &Child, run_id: &str) {
     let a = &child.initiated;
-    turn.event(Attributes::ChildWorkflowExecutionStartedEventAttributes(
+    tx.event(Attributes::ChildWorkflowExecutionStartedEventAttributes(
         ChildWorkflowExecutionStartedEventAttributes {
             namespace: a.namespace.clone(),
             namespace_id: a.namespace_id.clone(),
@@ -260,13 +260,13 @@ fn write_started(turn: &mut Turn<'_>, initiated_event_id: i64, child: &Child, ru
     ));
 }
 
-/// The child can never be started.
-pub fn not_started(turn: &mut Turn<'_>, initiated_event_id: i64, cause: i32) {
-    let Some(child) = turn.execution.children.get(&initiated_event_id) else { return };
-    if starts_after_close(turn, child) {
-        return turn.record(InternalRecord::ChildTold { initiated_event_id });
+/// Records that the child failed permanently to start.
+pub fn not_started(tx: &mut Transaction<'_>, initiated_event_id: i64, cause: i32) {
+    let Some(child) = tx.execution.children.get(&initiated_event_id) else { return };
+    if starts_after_close(tx, child) {
+        return tx.record(InternalRecord::ChildNotified { initiated_event_id });
     }
-    if child.is_started() || !turn.execution.is_running() {
+    if child.is_started() || !tx.execution.is_running() {
         return;
     }
     let a = &child.initiated;
@@ -280,69 +280,68 @@ pub fn not_started(turn: &mut Turn<'_>, initiated_event_id: i64, cause: i32) {
         initiated_event_id,
         workflow_task_completed_event_id: 0,
     };
-    turn.event(Attributes::StartChildWorkflowExecutionFailedEventAttributes(attributes));
-    workflow_task::schedule_if_needed(turn);
+    tx.event(Attributes::StartChildWorkflowExecutionFailedEventAttributes(attributes));
+    workflow_task::schedule_if_needed(tx);
 }
 
 pub const ALREADY_EXISTS: i32 = StartChildWorkflowExecutionFailedCause::WorkflowAlreadyExists as i32;
 
-/// Whether the run knows a child that asks, and wants it. One that was not written down yet is now.
-pub fn is_known(turn: &mut Turn<'_>, initiated_event_id: i64, run_id: &str) -> bool {
-    started(turn, initiated_event_id, run_id);
-    turn.execution.children.get(&initiated_event_id).is_some_and(|child| {
-        child.run_id == run_id
-            && (turn.execution.is_running() || child.policy() == ParentClosePolicy::Abandon)
+/// Whether this child run belongs to the parent and may proceed. Records its start if that is still missing.
+pub fn is_known(tx: &mut Transaction<'_>, initiated_event_id: i64, run_id: &str) -> bool {
+    started(tx, initiated_event_id, run_id);
+    tx.execution.children.get(&initiated_event_id).is_some_and(|child| {
+        child.run_id == run_id && (tx.execution.is_running() || child.policy() == ParentClosePolicy::Abandon)
     })
 }
 
-/// A run of the child has closed and no other follows.
+/// Records that the last run of the child has closed.
 pub fn closed(
-    turn: &mut Turn<'_>,
+    tx: &mut Transaction<'_>,
     initiated_event_id: i64,
     first_run_id: &str,
     last_run: &WorkflowExecution,
     event: &HistoryEvent,
 ) {
-    let Some(child) = turn.execution.children.get(&initiated_event_id).cloned() else { return };
-    let known = message::first_run_id(&turn.execution, initiated_event_id, &child);
-    if !turn.execution.is_running() || known != first_run_id {
+    let Some(child) = tx.execution.children.get(&initiated_event_id).cloned() else { return };
+    let known = message::first_run_id(&tx.execution, initiated_event_id, &child);
+    if !tx.execution.is_running() || known != first_run_id {
         return;
     }
     if !child.is_started() {
-        write_started(turn, initiated_event_id, &child, first_run_id);
+        write_started(tx, initiated_event_id, &child, first_run_id);
     }
     let started_event_id =
-        turn.execution.children.get(&initiated_event_id).map_or(0, |child| child.started_event_id);
+        tx.execution.children.get(&initiated_event_id).map_or(0, |child| child.started_event_id);
     let Some(attributes) = close_attributes(&child, initiated_event_id, started_event_id, last_run, event)
     else {
         return;
     };
-    turn.event(attributes);
-    workflow_task::schedule_if_needed(turn);
+    tx.event(attributes);
+    workflow_task::schedule_if_needed(tx);
 }
 
-/// What a child has answered that may have ended before a reset made this run.
-pub fn asked(turn: &mut Turn<'_>, initiated_event_id: i64, outcome: &Outcome) {
-    let child = turn.execution.children.get(&initiated_event_id);
+/// Handles the reply of a child that may have closed before a reset created this run.
+pub fn checked_after_reset(tx: &mut Transaction<'_>, initiated_event_id: i64, outcome: &Outcome) {
+    let child = tx.execution.children.get(&initiated_event_id);
     let Some(child) = child.filter(|child| child.may_have_closed).cloned() else { return };
-    turn.record(InternalRecord::ChildAsked { initiated_event_id });
+    tx.record(InternalRecord::ChildChecked { initiated_event_id });
     match outcome {
         Outcome::Closed { child: last_run, event } => {
-            closed(turn, initiated_event_id, &child.run_id, last_run, event);
+            closed(tx, initiated_event_id, &child.run_id, last_run, event);
         }
-        // Its end went with its history. It counts as terminated, like a child that is deleted while it runs.
+        // The child's result was deleted with its history. It counts as terminated, like a child deleted while running.
         Outcome::Unknown => {
             let workflow_id = child.initiated.workflow_id.clone();
             let last_run = WorkflowExecution { workflow_id, run_id: child.run_id.clone() };
             let attributes = Some(Attributes::WorkflowExecutionTerminatedEventAttributes(Default::default()));
             let event = HistoryEvent { attributes, ..Default::default() };
-            closed(turn, initiated_event_id, &child.run_id, &last_run, &event);
+            closed(tx, initiated_event_id, &child.run_id, &last_run, &event);
         }
         _ => {}
     }
 }
 
-/// The child's last event as its parent writes it.
+/// Converts the child's close event to the parent's event.
 fn close_attributes(
     child: &Child,
     initiated_event_id: i64,

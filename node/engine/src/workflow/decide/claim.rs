@@ -1,69 +1,70 @@
-//! What a semaphore says to a run: its ticket waits, or has a slot.
+//! Messages from a semaphore to a run: its ticket is queued, or is granted a slot.
 
 use std::time::Duration;
 
 use crate::{
-    semaphore::{Holder, Ticket, Verb},
+    semaphore::{Holder, Ticket, TicketMessage},
     workflow::{
-        apply::evolve,
+        apply::apply,
         execution::{Activity, Execution},
         message::Outcome,
         record::{InternalRecord, Record},
-        turn::Turn,
+        transaction::Transaction,
     },
 };
 
-/// How long an attempt that is bound to a version keeps a slot that others wait for, if no worker starts it.
+/// The time for which a versioned attempt that no worker starts may keep a contended slot.
 const UNUSED_SLOT_KEPT: Duration = Duration::from_secs(10);
-/// How often that time doubles for an activity that has to ask again and again.
+/// Maximum number of times that this timeout doubles.
 const DOUBLINGS_MAX: u32 = 6;
 
-/// `Unknown` frees the slot, so it is said only of a claim that has ended for good.
-pub fn hear(turn: &mut Turn<'_>, verb: Verb, ticket: &Ticket) -> Outcome {
-    let (execution, holder) = (&turn.execution, ticket.holder);
+/// Handles a message from the semaphore. Replying `Unknown` releases the slot, so it is used only for a claim that has
+/// ended permanently.
+pub fn on_semaphore_message(tx: &mut Transaction<'_>, kind: TicketMessage, ticket: &Ticket) -> Outcome {
+    let (execution, holder) = (&tx.execution, ticket.holder);
     let Some(claim) = execution.claim_of(holder).filter(|claim| claim.ticket == *ticket) else {
         return Outcome::Unknown;
     };
     if let Holder::Activity(id) = holder
-        && execution.activities.get(&id).is_some_and(|activity| gives_up(execution, activity, verb))
+        && execution.activities.get(&id).is_some_and(|activity| releases_slot(execution, activity, kind))
     {
-        // It draws another ticket when a poller wants it again.
-        turn.record(InternalRecord::Claim { holder, claim: None });
+        // The activity gets a new ticket when a poller next tries to start it.
+        tx.record(InternalRecord::Claim { holder, claim: None });
         return Outcome::Unknown;
     }
-    if let Some(claim) = claim.after(verb) {
-        turn.record(InternalRecord::Claim { holder, claim: Some(Box::new(claim)) });
-        // If this is lost, the run asks again.
-        turn.soft = verb == Verb::Queued;
+    if let Some(claim) = claim.after(kind) {
+        tx.record(InternalRecord::Claim { holder, claim: Some(Box::new(claim)) });
+        // If this record is lost, the run repeats its request.
+        tx.best_effort = kind == TicketMessage::Queued;
     }
     Outcome::Done
 }
 
-/// Whether an attempt gives up a slot that it cannot use: its run is paused, or the workers of its version do not come
-/// for it, while those of another might use the slot.
-fn gives_up(execution: &Execution, activity: &Activity, verb: Verb) -> bool {
-    let is_overdue = matches!(verb, Verb::Recall(held) if held >= timeout(activity));
+/// Whether an attempt releases a slot that it cannot use: its run is paused, or no worker of its version starts it
+/// while workers of another version might use the slot.
+fn releases_slot(execution: &Execution, activity: &Activity, kind: TicketMessage) -> bool {
+    let is_overdue = matches!(kind, TicketMessage::Recall(held) if held >= timeout(activity));
     activity.started.is_none()
-        && verb != Verb::Queued
+        && kind != TicketMessage::Queued
         && (execution.is_paused() || is_overdue && execution.versioning.is_versioned())
 }
 
-/// Each ticket that led to no attempt doubles it. Else attempts whose workers are slow could take a slot from each
-/// other for ever.
+/// The timeout of an unused slot. It doubles with each ticket that led to no attempt; otherwise attempts with slow
+/// workers could preempt each other forever.
 fn timeout(activity: &Activity) -> Duration {
-    let in_vain = activity.tickets.saturating_sub(activity.attempt.unsigned_abs());
-    UNUSED_SLOT_KEPT.saturating_mul(1 << in_vain.min(DOUBLINGS_MAX))
+    let unused = activity.tickets.saturating_sub(activity.attempt.unsigned_abs());
+    UNUSED_SLOT_KEPT.saturating_mul(1 << unused.min(DOUBLINGS_MAX))
 }
 
-/// A run that continues as new under the same limit keeps its slot.
-pub fn hand_on(turn: &mut Turn<'_>) {
-    let (Some(own), Some(next)) = (&turn.execution.claim, &mut turn.successor) else { return };
+/// Transfers the slot to the successor, if the run continues as new under the same concurrency limit.
+pub fn transfer(tx: &mut Transaction<'_>) {
+    let (Some(own), Some(next)) = (&tx.execution.claim, &mut tx.successor) else { return };
     let is_same =
         |other: &Ticket| (&other.semaphore, other.limit) == (&own.ticket.semaphore, own.ticket.limit);
     if next.execution.claim.as_ref().is_some_and(|claim| is_same(&claim.ticket)) {
         let kept =
             Record::Internal(InternalRecord::Claim { holder: Holder::Workflow, claim: Some(own.clone()) });
-        evolve(&mut next.execution, &kept);
+        apply(&mut next.execution, &kept);
         next.records.push(kept);
     }
 }

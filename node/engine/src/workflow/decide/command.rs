@@ -1,4 +1,4 @@
-//! The commands of a completed workflow task, worked off in order.
+//! The commands of a completed workflow task, executed in order.
 
 use std::collections::BTreeSet;
 
@@ -22,7 +22,7 @@ use prost::{Message, encoding::encoded_len_varint};
 use crate::{
     base::{
         limits::Limits,
-        mutant::{self, Bug},
+        mutant::{self, Mutant},
         reject::Reject,
     },
     deployment::WorkerVersion,
@@ -36,11 +36,11 @@ use crate::{
             workflow_task::Outcome,
         },
         request::Namespaces,
-        turn::Turn,
+        transaction::Transaction,
     },
 };
 
-/// Nothing may follow a command that closes the run, and every command must be one that exists.
+/// Checks that every command has a known type, and that none follows a close command.
 pub fn check_sequence(commands: &[Command]) -> Result<(), Reject> {
     let mut closed_by: Option<CommandType> = None;
     for command in commands {
@@ -76,12 +76,12 @@ fn is_close(kind: CommandType) -> bool {
     )
 }
 
-/// A kind as Temporal prints it; a number that is no kind prints as a number.
+/// A command type as Temporal prints it; an unknown one prints as its number.
 fn printed(kind: i32) -> String {
     CommandType::try_from(kind).map_or_else(|_| kind.to_string(), go_name)
 }
 
-/// Whether the attributes are those of the kind that the command names.
+/// Whether the attributes match the command type.
 fn fits(kind: CommandType, attributes: &Attrs) -> bool {
     use CommandType as T;
     match attributes {
@@ -125,16 +125,16 @@ fn go_name(kind: CommandType) -> String {
 pub struct Task<'a> {
     pub completed_event_id: i64,
     pub identity: &'a str,
-    /// Empty if the worker does not say.
+    /// The worker's build id, or empty.
     pub build_id: &'a str,
-    /// Of the same worker.
+    /// The worker's deployment version.
     pub version: Option<&'a WorkerVersion>,
     pub namespaces: &'a Namespaces,
 }
 
-/// Carries out all commands and messages, or says which one cannot be.
+/// Executes all commands and protocol messages, or returns the first invalid one.
 pub fn run(
-    turn: &mut Turn<'_>,
+    tx: &mut Transaction<'_>,
     commands: &[Command],
     messages: &mut Messages<'_>,
     task: Task<'_>,
@@ -145,7 +145,7 @@ pub fn run(
     let mut eager = Vec::new();
     let mut memo_bytes = None;
     for (place, command) in commands.iter().enumerate() {
-        if !turn.execution.is_running() {
+        if !tx.execution.is_running() {
             break;
         }
         let kind = command.command_type();
@@ -153,76 +153,76 @@ pub fn run(
             return Err(missing_attributes(kind));
         };
         let is_unhandled = match attributes {
-            _ if turn.unseen == 0 => false,
+            _ if tx.unseen == 0 => false,
             Attrs::ContinueAsNewWorkflowExecutionCommandAttributes(a) => {
-                !continue_as_new::takes_unseen(turn, a)
+                !continue_as_new::can_carry_over(tx, a)
             }
             _ => is_close(kind),
         };
-        if is_unhandled && !mutant::is(Bug::UnseenEventsDroppedAtClose) {
+        if is_unhandled && !mutant::is(Mutant::UnseenEventsDroppedAtClose) {
             return Err(BadCommand::new(Cause::UnhandledCommand, ""));
         }
         let rejected = task.namespaces.rejected_attributes.get(&place).map(String::as_str);
         match attributes {
             Attrs::ScheduleActivityTaskCommandAttributes(a) => {
-                let scheduled_event_id = activity::schedule(turn, command, a, completed_event_id)?;
-                if a.request_eager_execution && turn.stamp.limits.eager_activities {
+                let scheduled_event_id = activity::schedule(tx, command, a, completed_event_id)?;
+                if a.request_eager_execution && tx.ctx.limits.eager_activities {
                     eager.push(scheduled_event_id);
                 }
             }
             Attrs::RequestCancelActivityTaskCommandAttributes(a) => {
                 outcome.canceled_unstarted_activity |=
-                    activity::request_cancel(turn, a, completed_event_id, identity)?;
+                    activity::request_cancel(tx, a, completed_event_id, identity)?;
             }
-            Attrs::StartTimerCommandAttributes(a) => timer::start(turn, command, a, completed_event_id)?,
-            Attrs::CancelTimerCommandAttributes(a) => timer::cancel(turn, a, completed_event_id, identity)?,
-            Attrs::RecordMarkerCommandAttributes(a) => marker(turn, command, a, completed_event_id)?,
+            Attrs::StartTimerCommandAttributes(a) => timer::start(tx, command, a, completed_event_id)?,
+            Attrs::CancelTimerCommandAttributes(a) => timer::cancel(tx, a, completed_event_id, identity)?,
+            Attrs::RecordMarkerCommandAttributes(a) => marker(tx, command, a, completed_event_id)?,
             Attrs::UpsertWorkflowSearchAttributesCommandAttributes(a) => {
-                upsert_search_attributes(turn, command, a, completed_event_id, rejected)?;
+                upsert_search_attributes(tx, command, a, completed_event_id, rejected)?;
             }
             Attrs::ModifyWorkflowPropertiesCommandAttributes(a) => {
-                modify_properties(turn, command, a, completed_event_id, &mut memo_bytes)?;
+                modify_properties(tx, command, a, completed_event_id, &mut memo_bytes)?;
             }
             Attrs::StartChildWorkflowExecutionCommandAttributes(a) => {
-                child::start(turn, command, a, task, rejected)?;
+                child::start(tx, command, a, task, rejected)?;
                 started_children.insert(a.workflow_id.as_str());
             }
             Attrs::SignalExternalWorkflowExecutionCommandAttributes(a) => {
-                external::signal(turn, command, a, task)?;
+                external::signal(tx, command, a, task)?;
             }
             Attrs::RequestCancelExternalWorkflowExecutionCommandAttributes(a) => {
-                external::cancel(turn, command, a, task, &started_children)?;
+                external::cancel(tx, command, a, task, &started_children)?;
             }
             Attrs::ScheduleNexusOperationCommandAttributes(a) => {
-                nexus::schedule(turn, command, a, task, rejected)?
+                nexus::schedule(tx, command, a, task, rejected)?
             }
             Attrs::RequestCancelNexusOperationCommandAttributes(a) => {
-                nexus::request_cancel(turn, command, a, task)?;
+                nexus::request_cancel(tx, command, a, task)?;
             }
             Attrs::CompleteWorkflowExecutionCommandAttributes(a) => {
-                complete(turn, command, a, completed_event_id)?;
+                complete(tx, command, a, completed_event_id)?;
             }
-            Attrs::FailWorkflowExecutionCommandAttributes(a) => fail(turn, command, a, completed_event_id)?,
+            Attrs::FailWorkflowExecutionCommandAttributes(a) => fail(tx, command, a, completed_event_id)?,
             Attrs::CancelWorkflowExecutionCommandAttributes(a) => {
                 let attributes = WorkflowExecutionCanceledEventAttributes {
                     workflow_task_completed_event_id: completed_event_id,
                     details: a.details.clone(),
                 };
-                close(turn, command, Attributes::WorkflowExecutionCanceledEventAttributes(attributes));
+                close(tx, command, Attributes::WorkflowExecutionCanceledEventAttributes(attributes));
             }
             Attrs::ContinueAsNewWorkflowExecutionCommandAttributes(a) => {
                 let has_queue = |queue: &str| task.namespaces.queues.contains(queue);
-                continue_as_new::by_command(turn, command, a, completed_event_id, rejected, has_queue)?;
+                continue_as_new::by_command(tx, command, a, completed_event_id, rejected, has_queue)?;
             }
-            Attrs::ProtocolMessageCommandAttributes(a) => messages.command(turn, a)?,
+            Attrs::ProtocolMessageCommandAttributes(a) => messages.command(tx, a)?,
         }
     }
-    messages.rest(turn)?;
-    if turn.execution.is_running() && !turn.execution.is_paused() {
+    messages.rest(tx)?;
+    if tx.execution.is_running() && !tx.execution.is_paused() {
         for scheduled_event_id in eager {
-            let request_id = turn.stamp.uuid();
+            let request_id = tx.ctx.uuid();
             outcome.eager_activities.extend(activity::start_eagerly(
-                turn,
+                tx,
                 scheduled_event_id,
                 identity,
                 &request_id,
@@ -264,7 +264,7 @@ fn missing_attributes(kind: CommandType) -> BadCommand {
     }
 }
 
-/// A name that is too long, with all that Temporal says of it.
+/// Temporal's error text for a name that is too long.
 pub(super) fn too_long(field: &str, command: &str, name: &str, limits: &Limits) -> String {
     format!(
         "{field} on {command}Command exceeds length limit. {field}={name} Length={} Limit={}",
@@ -273,13 +273,13 @@ pub(super) fn too_long(field: &str, command: &str, name: &str, limits: &Limits) 
     )
 }
 
-/// A queue as Temporal prints it in rejections.
+/// A task queue as Temporal prints it in errors.
 pub(super) fn printed_queue(name: &str) -> String {
     format!("name:{name:?} kind:TASK_QUEUE_KIND_NORMAL")
 }
 
-/// What is wrong with the name of a queue that a command asks for.
-pub(super) fn queue_fault(name: &str, limits: &Limits) -> Option<&'static str> {
+/// Temporal's error text for an invalid task queue name in a command.
+pub(super) fn queue_error(name: &str, limits: &Limits) -> Option<&'static str> {
     const RESERVED_PREFIX: &str = "/_sys/";
     if name.len() > limits.id_bytes_max {
         Some("taskQueue length exceeds limit")
@@ -290,7 +290,7 @@ pub(super) fn queue_fault(name: &str, limits: &Limits) -> Option<&'static str> {
     }
 }
 
-/// A payload that is too large ends the run: it can neither be kept nor be left out.
+/// Checks a payload's size. An oversized payload terminates the run, because it can be neither stored nor omitted.
 pub(super) fn check_size(bytes: usize, limits: &Limits, cause: Cause, what: &str) -> Result<(), BadCommand> {
     if bytes > limits.blob_bytes_max {
         return Err(BadCommand::too_large(cause, format!("{what} exceeds size limit.")));
@@ -299,7 +299,7 @@ pub(super) fn check_size(bytes: usize, limits: &Limits, cause: Cause, what: &str
 }
 
 fn marker(
-    turn: &mut Turn<'_>,
+    tx: &mut Transaction<'_>,
     command: &Command,
     a: &RecordMarkerCommandAttributes,
     completed_event_id: i64,
@@ -308,14 +308,14 @@ fn marker(
     if a.marker_name.is_empty() {
         return Err(BadCommand::new(cause, "MarkerName is not set on RecordMarkerCommand."));
     }
-    if a.marker_name.len() > turn.stamp.limits.id_bytes_max {
+    if a.marker_name.len() > tx.ctx.limits.id_bytes_max {
         return Err(BadCommand::new(
             cause,
-            too_long("MarkerName", "RecordMarker", &a.marker_name, turn.stamp.limits),
+            too_long("MarkerName", "RecordMarker", &a.marker_name, tx.ctx.limits),
         ));
     }
     let bytes = a.details.values().map(Message::encoded_len).sum();
-    check_size(bytes, turn.stamp.limits, cause, "RecordMarkerCommandAttributes.Details")?;
+    check_size(bytes, tx.ctx.limits, cause, "RecordMarkerCommandAttributes.Details")?;
     let attributes = Attributes::MarkerRecordedEventAttributes(MarkerRecordedEventAttributes {
         marker_name: a.marker_name.clone(),
         details: a.details.clone(),
@@ -323,12 +323,12 @@ fn marker(
         header: a.header.clone(),
         failure: a.failure.clone(),
     });
-    turn.full_event(turn.now(), attributes, command.user_metadata.clone(), Vec::new());
+    tx.full_event(tx.now(), attributes, command.user_metadata.clone(), Vec::new());
     Ok(())
 }
 
 fn upsert_search_attributes(
-    turn: &mut Turn<'_>,
+    tx: &mut Transaction<'_>,
     command: &Command,
     a: &UpsertWorkflowSearchAttributesCommandAttributes,
     completed_event_id: i64,
@@ -350,19 +350,19 @@ fn upsert_search_attributes(
     if let Some(why) = rejected {
         return Err(BadCommand::new(cause, why));
     }
-    attributes::check_upserted(&turn.execution, search_attributes, turn.stamp.limits)?;
+    attributes::check_upserted(&tx.execution, search_attributes, tx.ctx.limits)?;
     let attributes = Attributes::UpsertWorkflowSearchAttributesEventAttributes(
         UpsertWorkflowSearchAttributesEventAttributes {
             workflow_task_completed_event_id: completed_event_id,
             search_attributes: Some(search_attributes.clone()),
         },
     );
-    turn.full_event(turn.now(), attributes, command.user_metadata.clone(), Vec::new());
+    tx.full_event(tx.now(), attributes, command.user_metadata.clone(), Vec::new());
     Ok(())
 }
 
 fn modify_properties(
-    turn: &mut Turn<'_>,
+    tx: &mut Transaction<'_>,
     command: &Command,
     a: &ModifyWorkflowPropertiesCommandAttributes,
     completed_event_id: i64,
@@ -376,14 +376,14 @@ fn modify_properties(
         let message = "UpsertedMemo.Fields is not set on ModifyWorkflowPropertiesCommand.";
         return Err(BadCommand::new(cause, message));
     }
-    let limits = turn.stamp.limits;
+    let limits = tx.ctx.limits;
     if memo.encoded_len() > limits.blob_bytes_max {
         return Err(BadCommand::too_large(
             cause,
             "ModifyWorkflowPropertiesCommandAttributes exceeds size limit.",
         ));
     }
-    let known = &turn.execution.visible.memo;
+    let known = &tx.execution.visible.memo;
     let before =
         memo_bytes.unwrap_or_else(|| known.iter().map(|(name, value)| field_bytes(name, &value.0)).sum());
     let after = memo.fields.iter().fold(before, |bytes, (name, value)| {
@@ -402,43 +402,43 @@ fn modify_properties(
             workflow_task_completed_event_id: completed_event_id,
             upserted_memo: Some(memo.clone()),
         });
-    turn.full_event(turn.now(), attributes, command.user_metadata.clone(), Vec::new());
+    tx.full_event(tx.now(), attributes, command.user_metadata.clone(), Vec::new());
     Ok(())
 }
 
-/// What a field of a memo takes in it.
+/// The encoded size of one memo field.
 fn field_bytes(name: &str, value: &Payload) -> usize {
     let part = |bytes: usize| 1 + encoded_len_varint(bytes as u64) + bytes;
     let set = |bytes: usize| if bytes == 0 { 0 } else { part(bytes) };
     part(set(name.len()) + set(value.encoded_len()))
 }
 
-fn close(turn: &mut Turn<'_>, command: &Command, attributes: Attributes) {
-    turn.full_event(turn.now(), attributes, command.user_metadata.clone(), Vec::new());
-    terminate::closed(turn);
+fn close(tx: &mut Transaction<'_>, command: &Command, attributes: Attributes) {
+    tx.full_event(tx.now(), attributes, command.user_metadata.clone(), Vec::new());
+    terminate::closed(tx);
 }
 
 fn complete(
-    turn: &mut Turn<'_>,
+    tx: &mut Transaction<'_>,
     command: &Command,
     a: &CompleteWorkflowExecutionCommandAttributes,
     completed_event_id: i64,
 ) -> Result<(), BadCommand> {
     let bytes = a.result.as_ref().map_or(0, Message::encoded_len);
     let what = "CompleteWorkflowExecutionCommandAttributes.Result";
-    // Temporal names this cause, and clients may look for it.
-    check_size(bytes, turn.stamp.limits, Cause::BadScheduleActivityAttributes, what)?;
+    // Temporal uses this cause here, and clients may depend on it.
+    check_size(bytes, tx.ctx.limits, Cause::BadScheduleActivityAttributes, what)?;
     let attributes = WorkflowExecutionCompletedEventAttributes {
         result: a.result.clone(),
         workflow_task_completed_event_id: completed_event_id,
-        new_execution_run_id: continue_as_new::cron(turn, a.result.clone(), None),
+        new_execution_run_id: continue_as_new::cron(tx, a.result.clone(), None),
     };
-    close(turn, command, Attributes::WorkflowExecutionCompletedEventAttributes(attributes));
+    close(tx, command, Attributes::WorkflowExecutionCompletedEventAttributes(attributes));
     Ok(())
 }
 
 fn fail(
-    turn: &mut Turn<'_>,
+    tx: &mut Transaction<'_>,
     command: &Command,
     a: &FailWorkflowExecutionCommandAttributes,
     completed_event_id: i64,
@@ -448,15 +448,13 @@ fn fail(
         return Err(BadCommand::new(cause, "Failure is not set on FailWorkflowExecutionCommand."));
     };
     let what = "FailWorkflowExecutionCommandAttributes.Failure";
-    check_size(failure.encoded_len(), turn.stamp.limits, cause, what)?;
-    let execution = &turn.execution;
+    check_size(failure.encoded_len(), tx.ctx.limits, cause, what)?;
+    let execution = &tx.execution;
     let policy = execution.start.retry_policy.as_ref();
-    let next = retry::next(policy, execution.start.attempt, execution.expiration(), failure, turn.now());
+    let next = retry::next(policy, execution.start.attempt, execution.expiration(), failure, tx.now());
     let (retry_state, new_run_id) = match next {
-        Next::Retry { after } => {
-            (RetryState::InProgress, continue_as_new::retry(turn, after, failure.clone()))
-        }
-        Next::Stop(state) => (state, continue_as_new::cron(turn, None, Some(failure.clone()))),
+        Next::Retry { after } => (RetryState::InProgress, continue_as_new::retry(tx, after, failure.clone())),
+        Next::Stop(state) => (state, continue_as_new::cron(tx, None, Some(failure.clone()))),
     };
     let attributes = WorkflowExecutionFailedEventAttributes {
         failure: Some(failure.clone()),
@@ -464,7 +462,7 @@ fn fail(
         workflow_task_completed_event_id: completed_event_id,
         new_execution_run_id: new_run_id,
     };
-    close(turn, command, Attributes::WorkflowExecutionFailedEventAttributes(attributes));
+    close(tx, command, Attributes::WorkflowExecutionFailedEventAttributes(attributes));
     Ok(())
 }
 
@@ -475,7 +473,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_fields_of_a_memo_take_what_the_memo_takes() {
+    fn memo_field_sizes_add_up_to_the_memo_size() {
         let value = |bytes: usize| Payload { data: vec![7; bytes], ..Payload::default() };
         let fields = [("", 0), ("a", 0), ("b", 1), ("c", 127), ("d", 128), ("e", 40_000)];
         let fields = fields.map(|(name, bytes)| (name.repeat(bytes.max(1)), value(bytes)));

@@ -1,6 +1,6 @@
-//! A run that ends by beginning another: continue-as-new, the workflow's own retry policy, its cron schedule.
+//! Successor runs: continue-as-new, workflow retries and cron schedules.
 //!
-//! The old run's last event and the new run's first are in one entry, so the chain never breaks.
+//! The old run's last event and the new run's first event are in one log entry, so the chain never breaks.
 
 use std::time::Duration;
 
@@ -28,22 +28,22 @@ use crate::{
     workflow::{
         decide::{BadCommand, attributes, claim, command, retry, signal, start, terminate, time_skipping},
         execution::{CronRun, Execution},
+        leader_state::QueryState,
         record::InternalRecord,
-        turn::Turn,
-        volatile::QueryState,
+        transaction::Transaction,
     },
 };
 
 pub fn by_command(
-    turn: &mut Turn<'_>,
+    tx: &mut Transaction<'_>,
     command: &Command,
     a: &ContinueAsNewWorkflowExecutionCommandAttributes,
     completed_event_id: i64,
     rejected_attributes: Option<&str>,
     has_queue: impl Fn(&str) -> bool,
 ) -> Result<(), BadCommand> {
-    let next = validated(turn, a, rejected_attributes)?;
-    let new_run_id = turn.stamp.run_id();
+    let next = validated(tx, a, rejected_attributes)?;
+    let new_run_id = tx.ctx.run_id();
     let backoff = next.backoff;
     let attributes = WorkflowExecutionContinuedAsNewEventAttributes {
         new_execution_run_id: new_run_id.clone(),
@@ -64,7 +64,7 @@ pub fn by_command(
         ..Default::default()
     };
     let retry_policy =
-        a.retry_policy.as_ref().map(|policy| retry::with_defaults(Some(policy), turn.stamp.limits));
+        a.retry_policy.as_ref().map(|policy| retry::with_defaults(Some(policy), tx.ctx.limits));
     let mut started = WorkflowExecutionStartedEventAttributes {
         workflow_type: Some(next.workflow_type),
         task_queue: Some(next.task_queue),
@@ -74,7 +74,7 @@ pub fn by_command(
         initiator: initiator(a) as i32,
         continued_failure: a.failure.clone(),
         last_completion_result: a.last_completion_result.clone(),
-        // What the command does not name the successor does not have.
+        // The successor does not inherit fields that the command omits.
         retry_policy,
         attempt: 1,
         header: a.header.clone(),
@@ -84,117 +84,116 @@ pub fn by_command(
         ..Default::default()
     };
     let mut cron_run = None;
-    if a.cron_schedule.is_empty() && !cron_schedule(&turn.execution).is_empty() {
-        started.cron_schedule = turn.execution.start.cron_schedule.clone();
-        cron_run = Some(next_cron_run(&turn.execution).into());
+    if a.cron_schedule.is_empty() && !cron_schedule(&tx.execution).is_empty() {
+        started.cron_schedule = tx.execution.start.cron_schedule.clone();
+        cron_run = Some(next_cron_run(&tx.execution).into());
     }
-    let mut started = inherited(turn, started);
-    put_versions(turn, a, has_queue, &mut started);
-    let unseen = turn.execution.tasks.buffered.clone();
-    turn.full_event(
-        turn.now(),
+    let mut started = inherited(tx, started);
+    put_versions(tx, a, has_queue, &mut started);
+    let unseen = tx.execution.tasks.buffered.clone();
+    tx.full_event(
+        tx.now(),
         Attributes::WorkflowExecutionContinuedAsNewEventAttributes(attributes),
         command.user_metadata.clone(),
         Vec::new(),
     );
-    begin(turn, new_run_id, started, backoff, |next| {
+    begin(tx, new_run_id, started, backoff, |next| {
         keep_cron_run(next, cron_run);
-        unseen.iter().for_each(|event| signal::take_over(next, event));
+        unseen.iter().for_each(|event| signal::carry_over(next, event));
     });
-    claim::hand_on(turn);
-    terminate::closed(turn);
+    claim::transfer(tx);
+    terminate::closed(tx);
     Ok(())
 }
 
-/// Whether the successor takes the events that the worker has not seen, so that the task need not fail for them. It
-/// takes signals, if it is of the same type and so has their handlers.
-pub fn takes_unseen(turn: &Turn<'_>, a: &ContinueAsNewWorkflowExecutionCommandAttributes) -> bool {
-    let old = &turn.execution;
-    let asked = a.workflow_type.as_ref().map_or("", |kind| &kind.name);
-    let mut unseen = old.tasks.buffered.iter().take(turn.unseen);
-    (asked.is_empty() || asked == old.workflow_type())
+/// Whether the successor can take over the buffered events, so that the task need not fail with `UnhandledCommand`. It
+/// can if they are all signals and it has the same workflow type, and thus the same handlers.
+pub fn can_carry_over(tx: &Transaction<'_>, a: &ContinueAsNewWorkflowExecutionCommandAttributes) -> bool {
+    let old = &tx.execution;
+    let requested = a.workflow_type.as_ref().map_or("", |kind| &kind.name);
+    let mut unseen = old.tasks.buffered.iter().take(tx.unseen);
+    (requested.is_empty() || requested == old.workflow_type())
         && unseen.all(|event| event_type(event) == EventType::WorkflowExecutionSignaled)
-        // A query that waits here has to see the signals that were acknowledged before it.
-        && turn.volatile.queries.values().all(|query| query.state != QueryState::Buffered)
+        // A buffered query must see the signals that were acknowledged before it.
+        && tx.leader_state.queries.values().all(|query| query.state != QueryState::Buffered)
 }
 
-/// The successor stays on the version of this run if that has the successor's queue.
+/// Lets the successor inherit this run's deployment version, if that version has the successor's task queue.
 fn put_versions(
-    turn: &Turn<'_>,
+    tx: &Transaction<'_>,
     a: &ContinueAsNewWorkflowExecutionCommandAttributes,
     has_queue: impl Fn(&str) -> bool,
     started: &mut WorkflowExecutionStartedEventAttributes,
 ) {
     let queue = started.task_queue.as_ref().map_or("", |queue| &queue.name);
-    if queue != turn.execution.task_queue() && !has_queue(queue) {
+    if queue != tx.execution.task_queue() && !has_queue(queue) {
         return;
     }
-    let versioning = &turn.execution.versioning;
-    let moves_on = a.initial_versioning_behavior != 0;
+    let versioning = &tx.execution.versioning;
+    let upgrades = a.initial_versioning_behavior != 0;
     let inherited = versioning.inherited();
-    let inherited = if moves_on { inherited.moving_on(versioning.revision) } else { inherited };
+    let inherited = if upgrades { inherited.upgrading(versioning.revision) } else { inherited };
     inherited.put(started);
-    if let Some(info) = started.inherited_auto_upgrade_info.as_mut().filter(|_| moves_on) {
+    if let Some(info) = started.inherited_auto_upgrade_info.as_mut().filter(|_| upgrades) {
         info.continue_as_new_initial_versioning_behavior = a.initial_versioning_behavior;
     }
 }
 
-/// The run failed or timed out and its policy allows another attempt. Returns the new run's id; the
-/// caller writes the event that closes the old run.
-pub fn retry(turn: &mut Turn<'_>, after: Duration, failure: Failure) -> String {
-    let new_run_id = turn.stamp.run_id();
-    let old = &turn.execution;
+/// Starts the retry of a failed or timed-out run and returns its run id. The caller writes the old run's close event.
+pub fn retry(tx: &mut Transaction<'_>, after: Duration, failure: Failure) -> String {
+    let new_run_id = tx.ctx.run_id();
+    let old = &tx.execution;
     let mut started = WorkflowExecutionStartedEventAttributes {
         initiator: ContinueAsNewInitiator::Retry as i32,
         continued_failure: Some(failure),
         last_completion_result: old.start.last_completion_result.clone(),
         attempt: old.start.attempt + 1,
-        ..inherited(turn, same_again(old))
+        ..inherited(tx, repeated_start(old))
     };
     let cron_run = old.origin.cron_run.clone();
     old.versioning.put_for_retry(&old.start, &mut started);
-    begin(turn, new_run_id.clone(), started, after, |next| keep_cron_run(next, cron_run));
+    begin(tx, new_run_id.clone(), started, after, |next| keep_cron_run(next, cron_run));
     new_run_id
 }
 
-/// The run ends, and its cron schedule says when the next one begins. Returns that one's id, or nothing if there
-/// is no schedule; the caller writes the event that closes the old run.
-pub fn cron(turn: &mut Turn<'_>, result: Option<Payloads>, failure: Option<Failure>) -> String {
-    let old = &turn.execution;
-    let Some(backoff) = cron::backoff(cron_schedule(old), old.execution_time, turn.now()) else {
+/// Starts the next cron run and returns its run id, or an empty string if there is no schedule. The caller writes the
+/// old run's close event.
+pub fn cron(tx: &mut Transaction<'_>, result: Option<Payloads>, failure: Option<Failure>) -> String {
+    let old = &tx.execution;
+    let Some(backoff) = cron::backoff(cron_schedule(old), old.execution_time, tx.now()) else {
         return String::new();
     };
-    let new_run_id = turn.stamp.run_id();
+    let new_run_id = tx.ctx.run_id();
     let failed = failure.is_some();
     let started = WorkflowExecutionStartedEventAttributes {
         initiator: ContinueAsNewInitiator::CronSchedule as i32,
         continued_failure: failure,
         last_completion_result: if failed { old.start.last_completion_result.clone() } else { result },
         attempt: 1,
-        ..inherited(turn, next_cron_run(old).0)
+        ..inherited(tx, next_cron_run(old).0)
     };
-    begin(turn, new_run_id.clone(), started, backoff, |_| {});
+    begin(tx, new_run_id.clone(), started, backoff, |_| {});
     new_run_id
 }
 
-/// The schedule that outlasts a run. A cancel request ends it, whatever the workflow's code makes of the request.
+/// The cron schedule for the next run. A cancel request ends the schedule, however the workflow handles it.
 fn cron_schedule(execution: &Execution) -> &str {
     if execution.requests.cancel_requested { "" } else { &execution.start.cron_schedule }
 }
 
-/// The next time of a cron schedule begins like the last one, not with the input of a run that continued it.
+/// The start attributes of the next cron run: those of the last cron run, not of a run that continued it as new.
 fn next_cron_run(execution: &Execution) -> Proto<WorkflowExecutionStartedEventAttributes> {
-    execution.origin.cron_run.as_deref().cloned().unwrap_or_else(|| Proto(same_again(execution)))
+    execution.origin.cron_run.as_deref().cloned().unwrap_or_else(|| Proto(repeated_start(execution)))
 }
 
-pub(super) fn keep_cron_run(next: &mut Turn<'_>, cron_run: Option<CronRun>) {
+pub(super) fn keep_cron_run(next: &mut Transaction<'_>, cron_run: Option<CronRun>) {
     if let Some(cron_run) = cron_run {
         next.record(InternalRecord::CronRun(cron_run));
     }
 }
 
-/// What a run has that does the same as the one before it.
-fn same_again(old: &Execution) -> WorkflowExecutionStartedEventAttributes {
+/// The start attributes of a run that repeats `old`.
+fn repeated_start(old: &Execution) -> WorkflowExecutionStartedEventAttributes {
     WorkflowExecutionStartedEventAttributes {
         workflow_type: old.start.workflow_type.clone(),
         task_queue: old.start.task_queue.clone(),
@@ -217,12 +216,12 @@ fn initiator(a: &ContinueAsNewWorkflowExecutionCommandAttributes) -> ContinueAsN
     }
 }
 
-/// Adds what every run of a chain has from the one before it.
+/// Adds the attributes that every run of a chain inherits from its predecessor.
 fn inherited(
-    turn: &Turn<'_>,
+    tx: &Transaction<'_>,
     own: WorkflowExecutionStartedEventAttributes,
 ) -> WorkflowExecutionStartedEventAttributes {
-    let old = &turn.execution;
+    let old = &tx.execution;
     WorkflowExecutionStartedEventAttributes {
         continued_execution_run_id: old.run_id().to_owned(),
         first_execution_run_id: old.start.first_execution_run_id.clone(),
@@ -242,41 +241,41 @@ fn inherited(
         parent_initiated_event_version: old.start.parent_initiated_event_version,
         root_workflow_execution: old.start.root_workflow_execution.clone(),
         priority: old.start.priority.clone(),
-        prev_auto_reset_points: Some(reset_points(turn)),
+        prev_auto_reset_points: Some(reset_points(tx)),
         workflow_id: old.workflow_id().to_owned(),
         ..own
     }
 }
 
-/// The points of earlier runs go when their histories do.
-fn reset_points(turn: &Turn<'_>) -> ResetPoints {
-    let expire_time = Some((turn.now() + turn.stamp.limits.retention).proto());
-    let points = turn.execution.builds.reset_points.iter().filter_map(|point| match &point.expire_time {
-        Some(until) => (Time::from_proto(until) >= turn.now()).then(|| point.0.clone()),
+/// The successor's reset points. Those of earlier runs expire with their histories.
+fn reset_points(tx: &Transaction<'_>) -> ResetPoints {
+    let expire_time = Some((tx.now() + tx.ctx.limits.retention).proto());
+    let points = tx.execution.builds.reset_points.iter().filter_map(|point| match &point.expire_time {
+        Some(until) => (Time::from_proto(until) >= tx.now()).then(|| point.0.clone()),
         None => Some(ResetPointInfo { expire_time, ..point.0.clone() }),
     });
     ResetPoints { points: points.collect() }
 }
 
 fn begin(
-    turn: &mut Turn<'_>,
+    tx: &mut Transaction<'_>,
     new_run_id: String,
     mut started: WorkflowExecutionStartedEventAttributes,
     backoff: Duration,
-    prepare: impl FnOnce(&mut Turn<'_>),
+    prepare: impl FnOnce(&mut Transaction<'_>),
 ) {
-    // Runs of a chain follow each other at a minimum distance, so that a tight loop cannot flood the log.
-    let lifetime = turn.now().since(turn.execution.execution_time);
-    let missing = turn.stamp.limits.continue_as_new_interval_min.saturating_sub(lifetime);
+    // Enforce a minimum interval between runs, so that a tight loop cannot flood the log.
+    let lifetime = tx.now().since(tx.execution.execution_time);
+    let missing = tx.ctx.limits.continue_as_new_interval_min.saturating_sub(lifetime);
     let backoff = backoff.max(missing);
     started.original_execution_run_id = new_run_id.clone();
-    time_skipping::hand_on(&turn.execution, &mut started);
+    time_skipping::propagate(&tx.execution, &mut started);
     started.first_workflow_task_backoff = (!backoff.is_zero()).then(|| proto_duration(backoff));
-    let create_request_id = turn.stamp.uuid();
-    let metadata = turn.execution.origin.user_metadata.as_ref().map(|metadata| metadata.0.clone());
-    let key = turn.execution.key().workflow.run(&new_run_id);
-    let run = start::begin(turn.stamp, key, started, create_request_id, metadata, prepare);
-    turn.successor = Some(Box::new(run));
+    let create_request_id = tx.ctx.uuid();
+    let metadata = tx.execution.origin.user_metadata.as_ref().map(|metadata| metadata.0.clone());
+    let key = tx.execution.key().workflow.run(&new_run_id);
+    let run = start::begin(tx.ctx, key, started, create_request_id, metadata, prepare);
+    tx.successor = Some(Box::new(run));
 }
 
 struct NextRun {
@@ -288,35 +287,35 @@ struct NextRun {
 }
 
 fn validated(
-    turn: &Turn<'_>,
+    tx: &Transaction<'_>,
     a: &ContinueAsNewWorkflowExecutionCommandAttributes,
     rejected_attributes: Option<&str>,
 ) -> Result<NextRun, BadCommand> {
     const ON: &str = "ContinueAsNewWorkflowExecutionCommand";
-    let limits = turn.stamp.limits;
-    let old = &turn.execution;
+    let limits = tx.ctx.limits;
+    let old = &tx.execution;
     let bad = |message: String| BadCommand::new(Cause::BadContinueAsNewAttributes, message);
     if let Some(why) = rejected_attributes {
         return Err(BadCommand::new(Cause::BadSearchAttributes, why));
     }
-    let asked = a.workflow_type.as_ref().map_or("", |kind| &kind.name);
-    let name = if asked.is_empty() { old.workflow_type() } else { asked };
+    let requested = a.workflow_type.as_ref().map_or("", |kind| &kind.name);
+    let name = if requested.is_empty() { old.workflow_type() } else { requested };
     if name.len() > limits.id_bytes_max {
         return Err(bad(command::too_long("WorkflowType", "ContinueAsNewWorkflowExecution", name, limits)));
     }
-    let asked = a.task_queue.as_ref().map_or("", |queue| &queue.name);
-    let queue = if asked.is_empty() { old.task_queue() } else { asked };
+    let requested = a.task_queue.as_ref().map_or("", |queue| &queue.name);
+    let queue = if requested.is_empty() { old.task_queue() } else { requested };
     let of = format!("WorkflowType={name} TaskQueue={}", command::printed_queue(queue));
-    if let Some(fault) = command::queue_fault(queue, limits) {
-        return Err(bad(format!("error validating {ON} TaskQueue: {fault}. {of}")));
+    if let Some(error) = command::queue_error(queue, limits) {
+        return Err(bad(format!("error validating {ON} TaskQueue: {error}. {of}")));
     }
     for (field, timeout) in [
         ("WorkflowRunTimeout", &a.workflow_run_timeout),
         ("WorkflowTaskTimeout", &a.workflow_task_timeout),
         ("BackoffStartInterval", &a.backoff_start_interval),
     ] {
-        if let Some(fault) = time::fault(timeout.as_ref()) {
-            return Err(bad(format!("Invalid {field} on {ON}: {fault}. {of}")));
+        if let Some(error) = time::fault(timeout.as_ref()) {
+            return Err(bad(format!("Invalid {field} on {ON}: {error}. {of}")));
         }
     }
     if a.input.as_ref().map_or(0, Message::encoded_len) > limits.blob_bytes_max {

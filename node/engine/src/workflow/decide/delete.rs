@@ -1,4 +1,4 @@
-//! Deletion: by request, or when the retention of a closed run has passed.
+//! Deletion of a run, by request or after its retention period.
 
 use crate::{
     base::reject::Reject,
@@ -10,27 +10,27 @@ use crate::{
         pending,
         record::InternalRecord,
         reply::Reply,
-        turn::Turn,
+        transaction::Transaction,
     },
 };
 
-/// Deletes a run; one that still runs is terminated in the same entry. What it owes to its parent and its
-/// children is said first: it is kept until then, and no longer.
-pub fn delete(turn: &mut Turn<'_>) -> Decided {
-    if turn.execution.is_running() {
-        terminate::end(turn, "Delete workflow execution", None, SERVER_IDENTITY, Vec::new());
+/// Deletes a run, terminating it in the same entry if it is open. If it has pending messages, for example to its parent
+/// or children, it is deleted as soon as they are delivered.
+pub fn delete(tx: &mut Transaction<'_>) -> Decided {
+    if tx.execution.is_running() {
+        terminate::end(tx, "Delete workflow execution", None, SERVER_IDENTITY, Vec::new());
     }
-    if pending::messages(&turn.execution).is_empty() {
-        erase(turn);
+    if pending::messages(&tx.execution).is_empty() {
+        erase(tx);
     } else {
-        turn.record(InternalRecord::RetainUntil(turn.now()));
+        tx.record(InternalRecord::RetainUntil(tx.now()));
     }
     Ok(Some(Reply::Done))
 }
 
-/// The run goes, and with it whatever was asked of it.
-pub(super) fn erase(turn: &mut Turn<'_>) {
-    let gone = Reject::workflow_not_found(turn.execution.workflow_id());
-    turn.record(InternalRecord::Deleted);
-    query::give_up(turn, &gone);
+/// Deletes the run now and fails its waiting queries.
+pub(super) fn erase(tx: &mut Transaction<'_>) {
+    let gone = Reject::workflow_not_found(tx.execution.workflow_id());
+    tx.record(InternalRecord::Deleted);
+    query::fail_all(tx, &gone);
 }

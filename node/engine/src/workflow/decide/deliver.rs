@@ -1,4 +1,4 @@
-//! Messages between workflows: heard by the receiver, and what became of them noted by the sender.
+//! Messages between workflows: handling by the receiver, and recording of the outcome by the sender.
 
 use everlog_proto::api::{
     common::v1::WorkflowExecution,
@@ -18,69 +18,71 @@ use crate::{
             workflow_task,
         },
         execution::Execution,
-        message::{self, Body, Entity, Message, Outcome},
-        nexus::{Outcome as Called, Owed, callback::rejection},
+        message::{self, Body, Message, MessageKey, Outcome},
+        nexus::{Outcome as Called, PendingCall, callback::rejection},
         record::InternalRecord,
         reply::Reply,
-        turn::Turn,
+        transaction::Transaction,
     },
 };
 
 const BY_PARENT_CLOSE_POLICY: &str = "by parent close policy";
 
-/// A message to this run. Starting a child is decided in [`super::start`], which may create one.
-pub fn deliver(turn: &mut Turn<'_>, message: &Message) -> Decided {
+/// Handles a message to this run. Child starts are handled in [`super::start`], because they create a run.
+pub fn deliver(tx: &mut Transaction<'_>, message: &Message) -> Decided {
     let outcome = match &message.body {
         Body::Signal { request, child_only, .. } => {
-            if *child_only && !is_child_of(&turn.execution, message) {
+            if *child_only && !is_child_of(&tx.execution, message) {
                 return Ok(Some(Reply::Message(unreachable(message))));
             }
-            signal::signal_from(turn, request, Some(execution_of(&message.from))).map(|_| Outcome::Done)
+            signal::signal_from(tx, request, Some(execution_of(&message.from))).map(|_| Outcome::Done)
         }
         Body::Cancel { request, initiated_event_id, child_only, .. } => {
-            if *child_only && !is_child_of(&turn.execution, message) {
+            if *child_only && !is_child_of(&tx.execution, message) {
                 return Ok(Some(Reply::Message(unreachable(message))));
             }
             let sender = Some(execution_of(&message.from));
-            cancel::request_cancel_from(turn, request, sender, *initiated_event_id).map(|_| Outcome::Done)
+            cancel::request_cancel_from(tx, request, sender, *initiated_event_id).map(|_| Outcome::Done)
         }
         Body::ReleaseChild => {
-            release(turn);
+            release(tx);
             Ok(Outcome::Done)
         }
         Body::IsChildKnown { initiated_event_id, child } => {
-            let known = child::is_known(turn, *initiated_event_id, &child.run_id);
+            let known = child::is_known(tx, *initiated_event_id, &child.run_id);
             Ok(if known { Outcome::Done } else { Outcome::Unknown })
         }
         Body::ChildClosed { initiated_event_id, first_run_id, child, event } => {
-            child::closed(turn, *initiated_event_id, first_run_id, child, event);
+            child::closed(tx, *initiated_event_id, first_run_id, child, event);
             Ok(Outcome::Done)
         }
         Body::ParentClosed { first_run_id, policy } => {
             let policy = ParentClosePolicy::try_from(*policy).unwrap_or_default();
-            parent_closed(turn, &message.from, first_run_id, policy)?;
+            parent_closed(tx, &message.from, first_run_id, policy)?;
             Ok(Outcome::Done)
         }
         Body::NexusCompletion(completion) => {
-            let outcome = nexus::completed(turn, completion, &message.from_namespace);
+            let outcome = nexus::completed(tx, completion, &message.from_namespace);
             Ok(Outcome::Nexus(Box::new(outcome)))
         }
-        Body::Ticket(verb, ticket) => Ok(claim::hear(turn, *verb, ticket)),
+        Body::Ticket(kind, ticket) => Ok(claim::on_semaphore_message(tx, *kind, ticket)),
         Body::NexusCall(_) | Body::Post(_) => {
-            return Err(Reject::Internal("a call to a stranger came to a workflow".into()));
+            return Err(Reject::Internal("a call to an external server was delivered to a workflow".into()));
         }
         Body::StartChild(_) | Body::HasChildClosed { .. } => {
-            return Err(Reject::Internal("a message for a workflow came to one of its runs".into()));
+            return Err(Reject::Internal("a message for a workflow id was delivered to a run".into()));
         }
     };
     match outcome {
         Ok(outcome) => Ok(Some(Reply::Message(outcome))),
-        Err(reject) => lasting(message, &reject).map(|outcome| Some(Reply::Message(outcome))).ok_or(reject),
+        Err(reject) => {
+            permanent_outcome(message, &reject).map(|outcome| Some(Reply::Message(outcome))).ok_or(reject)
+        }
     }
 }
 
-/// What a rejection means to the sender, unless the receiver can be asked again.
-pub fn lasting(message: &Message, reject: &Reject) -> Option<Outcome> {
+/// The outcome for the sender if the rejection is permanent; `None` if the message should be retried.
+pub fn permanent_outcome(message: &Message, reject: &Reject) -> Option<Outcome> {
     match (&message.body, reject) {
         (Body::StartChild(_), Reject::AlreadyStarted { .. }) => {
             Some(Outcome::Failed { cause: child::ALREADY_EXISTS })
@@ -94,7 +96,7 @@ pub fn lasting(message: &Message, reject: &Reject) -> Option<Outcome> {
     }
 }
 
-/// There is nobody to hear the message.
+/// The outcome of a message whose receiver does not exist.
 pub fn unreachable(message: &Message) -> Outcome {
     match &message.body {
         Body::Signal { .. } => {
@@ -122,82 +124,84 @@ fn is_child_of(execution: &Execution, sent: &Message) -> bool {
     sent.is_for_chain_of(execution) || message::parent_of(execution).is_some_and(|run| run == sent.from)
 }
 
-/// The parent has written that this run was started: its code may run.
-fn release(turn: &mut Turn<'_>) {
-    if turn.execution.parent.holds {
-        turn.record(InternalRecord::HeldByParent(false));
-        match turn.execution.requests.cancel_requested {
-            true => workflow_task::schedule_even_backing_off(turn),
-            false => workflow_task::schedule_if_needed(turn),
+/// Lets a child run proceed, after its parent has recorded its start.
+fn release(tx: &mut Transaction<'_>) {
+    if tx.execution.parent.awaits_release {
+        tx.record(InternalRecord::AwaitsRelease(false));
+        match tx.execution.requests.cancel_requested {
+            true => workflow_task::schedule_even_backing_off(tx),
+            false => workflow_task::schedule_if_needed(tx),
         }
     }
 }
 
 fn parent_closed(
-    turn: &mut Turn<'_>,
+    tx: &mut Transaction<'_>,
     parent: &RunKey,
     first_run_id: &str,
     policy: ParentClosePolicy,
 ) -> Result<(), Reject> {
-    let execution = &turn.execution;
-    // A reset may have given the child to another run of its parent.
-    let is_meant = message::parent_of(execution).is_some_and(|run| run.workflow == parent.workflow)
+    let execution = &tx.execution;
+    // A reset may have moved the child to another run of its parent.
+    let is_target = message::parent_of(execution).is_some_and(|run| run.workflow == parent.workflow)
         && execution.start.first_execution_run_id == first_run_id;
-    if !is_meant || !execution.is_running() {
+    if !is_target || !execution.is_running() {
         return Ok(());
     }
     match policy {
-        ParentClosePolicy::Abandon => release(turn),
-        ParentClosePolicy::RequestCancel if !execution.parent.holds => {
+        ParentClosePolicy::Abandon => release(tx),
+        ParentClosePolicy::RequestCancel if !execution.parent.awaits_release => {
             let request = RequestCancelWorkflowExecutionRequest {
                 identity: SERVER_IDENTITY.into(),
                 ..Default::default()
             };
-            cancel::request_cancel_from(turn, &request, Some(execution_of(parent)), 0)?;
+            cancel::request_cancel_from(tx, &request, Some(execution_of(parent)), 0)?;
         }
-        _ => terminate::end(turn, BY_PARENT_CLOSE_POLICY, None, SERVER_IDENTITY, Vec::new()),
+        _ => terminate::end(tx, BY_PARENT_CLOSE_POLICY, None, SERVER_IDENTITY, Vec::new()),
     }
     Ok(())
 }
 
-/// What became of a message that this run has sent. Heard twice, it is noted once.
-pub fn delivered(turn: &mut Turn<'_>, entity: Entity, outcome: &Outcome, namespace: &str) -> Decided {
-    let running = turn.execution.is_running();
+/// Records the outcome of a message that this run sent. Idempotent.
+pub fn delivered(tx: &mut Transaction<'_>, key: MessageKey, outcome: &Outcome, namespace: &str) -> Decided {
+    let running = tx.execution.is_running();
     let mut next = None;
-    match (entity, outcome) {
-        (Entity::Child(id), Outcome::Started { run_id }) => next = child::started(turn, id, run_id),
-        (Entity::Child(id), Outcome::Failed { cause }) => child::not_started(turn, id, *cause),
-        (Entity::ChildOfReset(id), outcome) => child::asked(turn, id, outcome),
-        (Entity::Signal(id), outcome) if running => external::signaled(turn, id, outcome, namespace),
-        (Entity::Cancel(id), outcome) if running => external::cancel_requested(turn, id, outcome, namespace),
-        (Entity::Signal(id) | Entity::Cancel(id), _)
-            if turn.execution.externals.signals.contains_key(&id)
-                || turn.execution.externals.cancels.contains_key(&id) =>
+    match (key, outcome) {
+        (MessageKey::Child(id), Outcome::Started { run_id }) => next = child::started(tx, id, run_id),
+        (MessageKey::Child(id), Outcome::Failed { cause }) => child::not_started(tx, id, *cause),
+        (MessageKey::ChildOfReset(id), outcome) => child::checked_after_reset(tx, id, outcome),
+        (MessageKey::Signal(id), outcome) if running => external::signaled(tx, id, outcome, namespace),
+        (MessageKey::Cancel(id), outcome) if running => {
+            external::cancel_requested(tx, id, outcome, namespace)
+        }
+        (MessageKey::Signal(id) | MessageKey::Cancel(id), _)
+            if tx.execution.externals.signals.contains_key(&id)
+                || tx.execution.externals.cancels.contains_key(&id) =>
         {
-            turn.record(InternalRecord::ExternalTold { initiated_event_id: id });
+            tx.record(InternalRecord::ExternalDelivered { initiated_event_id: id });
         }
-        (Entity::ChildOfClosed(id), _)
-            if turn.execution.children.get(&id).is_some_and(|child| !child.told_of_close) =>
+        (MessageKey::ChildOfClosed(id), _)
+            if tx.execution.children.get(&id).is_some_and(|child| !child.close_policy_applied) =>
         {
-            turn.record(InternalRecord::ChildTold { initiated_event_id: id });
+            tx.record(InternalRecord::ChildNotified { initiated_event_id: id });
         }
-        (Entity::Parent, _) if turn.execution.parent.report.is_some() => {
-            turn.record(InternalRecord::ParentTold)
+        (MessageKey::Parent, _) if tx.execution.parent.report.is_some() => {
+            tx.record(InternalRecord::ParentNotified)
         }
-        (Entity::NexusStart(id, made), Outcome::Nexus(outcome)) => {
-            nexus::called(turn, id, Owed::Start(made), outcome);
+        (MessageKey::NexusStart(id, made), Outcome::Nexus(outcome)) => {
+            nexus::called(tx, id, PendingCall::Start(made), outcome);
         }
-        (Entity::NexusCancel(id, made), Outcome::Nexus(outcome)) => {
-            nexus::called(turn, id, Owed::Cancel(made), outcome);
+        (MessageKey::NexusCancel(id, made), Outcome::Nexus(outcome)) => {
+            nexus::called(tx, id, PendingCall::Cancel(made), outcome);
         }
-        (Entity::Callback(delivery), Outcome::Nexus(outcome)) => {
-            callback::record_attempt(turn, delivery, outcome)
+        (MessageKey::Callback(delivery), Outcome::Nexus(outcome)) => {
+            callback::record_attempt(tx, delivery, outcome)
         }
-        (Entity::Release, Outcome::Unknown) if running => {
-            terminate::end(turn, BY_PARENT_CLOSE_POLICY, None, SERVER_IDENTITY, Vec::new());
+        (MessageKey::Release, Outcome::Unknown) if running => {
+            terminate::end(tx, BY_PARENT_CLOSE_POLICY, None, SERVER_IDENTITY, Vec::new());
         }
-        (Entity::Release, _) if running => release(turn),
+        (MessageKey::Release, _) if running => release(tx),
         _ => {}
     }
-    Ok(Some(Reply::Noted(next)))
+    Ok(Some(Reply::OutcomeRecorded(next)))
 }

@@ -1,4 +1,4 @@
-//! Signals and cancel requests to other workflows, as their sender writes them.
+//! The sender's side of signals and cancel requests to other workflows.
 
 #![allow(deprecated, reason = "workers still send these fields and expect to read them back")]
 
@@ -30,31 +30,31 @@ use crate::workflow::{
     },
     message::Outcome,
     request::Namespaces,
-    turn::Turn,
+    transaction::Transaction,
 };
 
-/// The name and the id of the namespace that a command means; without a name it is the workflow's own.
+/// The name and id of a command's target namespace. An empty name means the workflow's own.
 pub(super) fn target(
-    turn: &Turn<'_>,
+    tx: &Transaction<'_>,
     name: &str,
     namespaces: &Namespaces,
     cause: Cause,
 ) -> Result<(String, String), BadCommand> {
-    let own = &turn.execution.key().workflow.namespace_id;
+    let own = &tx.execution.key().workflow.namespace_id;
     if name.is_empty() || name == namespaces.own {
         return Ok((namespaces.own.clone(), own.to_string()));
     }
     let Some(id) = namespaces.ids.get(name) else {
         return Err(BadCommand::new(cause, format!("Namespace {name} is not found.")));
     };
-    if **own != **id && !turn.stamp.limits.cross_namespace_commands {
+    if **own != **id && !tx.ctx.limits.cross_namespace_commands {
         return Err(BadCommand::new(cause, "cross namespace commands are not allowed"));
     }
     Ok((name.to_owned(), id.clone()))
 }
 
 pub fn signal(
-    turn: &mut Turn<'_>,
+    tx: &mut Transaction<'_>,
     command: &Command,
     a: &SignalExternalWorkflowExecutionCommandAttributes,
     task: Task<'_>,
@@ -65,9 +65,9 @@ pub fn signal(
     let Some(execution) = &a.execution else {
         return bad(format!("Execution is not set on {on}."));
     };
-    let (_, namespace_id) = target(turn, &a.namespace, task.namespaces, cause)?;
+    let (_, namespace_id) = target(tx, &a.namespace, task.namespaces, cause)?;
     let (ns, id, run, name) = (&a.namespace, &execution.workflow_id, &execution.run_id, &a.signal_name);
-    let limits = turn.stamp.limits;
+    let limits = tx.ctx.limits;
     if id.is_empty() {
         return bad(format!("WorkflowId is not set on {on}. Namespace={ns} RunId={run} SignalName={name}"));
     }
@@ -87,7 +87,7 @@ pub fn signal(
     if name.is_empty() {
         return bad(format!("SignalName is not set on {on}. WorkflowId={id} Namespace={ns} RunId={run}"));
     }
-    let pending = turn.execution.externals.signals.len();
+    let pending = tx.execution.externals.signals.len();
     if pending >= limits.pending_signals_max {
         let message = limit_reached("signals to external workflows", pending, limits.pending_signals_max);
         return Err(BadCommand::new(Cause::PendingSignalsLimitExceeded, message));
@@ -105,8 +105,8 @@ pub fn signal(
         child_workflow_only: a.child_workflow_only,
         header: a.header.clone(),
     };
-    turn.full_event(
-        turn.now(),
+    tx.full_event(
+        tx.now(),
         Attributes::SignalExternalWorkflowExecutionInitiatedEventAttributes(attributes),
         command.user_metadata.clone(),
         Vec::new(),
@@ -115,7 +115,7 @@ pub fn signal(
 }
 
 pub fn cancel(
-    turn: &mut Turn<'_>,
+    tx: &mut Transaction<'_>,
     command: &Command,
     a: &RequestCancelExternalWorkflowExecutionCommandAttributes,
     task: Task<'_>,
@@ -124,9 +124,9 @@ pub fn cancel(
     let cause = Cause::BadRequestCancelExternalWorkflowExecutionAttributes;
     let on = "RequestCancelExternalWorkflowExecutionCommand";
     let bad = |message: String| Err(BadCommand::new(cause, message));
-    let (_, namespace_id) = target(turn, &a.namespace, task.namespaces, cause)?;
+    let (_, namespace_id) = target(tx, &a.namespace, task.namespaces, cause)?;
     let (ns, id, run) = (&a.namespace, &a.workflow_id, &a.run_id);
-    let limits = turn.stamp.limits;
+    let limits = tx.ctx.limits;
     if id.is_empty() {
         return bad(format!("WorkflowId is not set on {on}. Namespace={ns} RunId={run}"));
     }
@@ -147,7 +147,7 @@ pub fn cancel(
              WorkflowId={id} RunId={run} Namespace={ns}"
         ));
     }
-    let pending = turn.execution.externals.cancels.len();
+    let pending = tx.execution.externals.cancels.len();
     if pending >= limits.pending_cancels_max {
         let what = "requests to cancel external workflows";
         let message = limit_reached(what, pending, limits.pending_cancels_max);
@@ -162,8 +162,8 @@ pub fn cancel(
         child_workflow_only: a.child_workflow_only,
         reason: a.reason.clone(),
     };
-    turn.full_event(
-        turn.now(),
+    tx.full_event(
+        tx.now(),
         Attributes::RequestCancelExternalWorkflowExecutionInitiatedEventAttributes(attributes),
         command.user_metadata.clone(),
         Vec::new(),
@@ -171,8 +171,8 @@ pub fn cancel(
     Ok(())
 }
 
-fn limit_reached(what: &str, pending: usize, most: usize) -> String {
-    format!("the number of pending {what}, {pending}, has reached the per-workflow limit of {most}")
+fn limit_reached(what: &str, pending: usize, max: usize) -> String {
+    format!("the number of pending {what}, {pending}, has reached the per-workflow limit of {max}")
 }
 
 fn is_uuid(text: &str) -> bool {
@@ -184,9 +184,9 @@ fn is_uuid(text: &str) -> bool {
         })
 }
 
-/// What became of a signal to another workflow.
-pub fn signaled(turn: &mut Turn<'_>, initiated_event_id: i64, outcome: &Outcome, namespace: &str) {
-    let Some(signal) = turn.execution.externals.signals.get(&initiated_event_id) else { return };
+/// Records the outcome of a signal to another workflow.
+pub fn signaled(tx: &mut Transaction<'_>, initiated_event_id: i64, outcome: &Outcome, namespace: &str) {
+    let Some(signal) = tx.execution.externals.signals.get(&initiated_event_id) else { return };
     let a = &signal.initiated;
     let attributes = match outcome {
         Outcome::Failed { cause } => Attributes::SignalExternalWorkflowExecutionFailedEventAttributes(
@@ -210,13 +210,18 @@ pub fn signaled(turn: &mut Turn<'_>, initiated_event_id: i64, outcome: &Outcome,
             },
         ),
     };
-    turn.event(attributes);
-    workflow_task::schedule_if_needed(turn);
+    tx.event(attributes);
+    workflow_task::schedule_if_needed(tx);
 }
 
-/// What became of a cancel request to another workflow.
-pub fn cancel_requested(turn: &mut Turn<'_>, initiated_event_id: i64, outcome: &Outcome, namespace: &str) {
-    let Some(cancel) = turn.execution.externals.cancels.get(&initiated_event_id) else { return };
+/// Records the outcome of a cancel request to another workflow.
+pub fn cancel_requested(
+    tx: &mut Transaction<'_>,
+    initiated_event_id: i64,
+    outcome: &Outcome,
+    namespace: &str,
+) {
+    let Some(cancel) = tx.execution.externals.cancels.get(&initiated_event_id) else { return };
     let a = &cancel.initiated;
     let attributes = match outcome {
         Outcome::Failed { cause } => Attributes::RequestCancelExternalWorkflowExecutionFailedEventAttributes(
@@ -227,7 +232,7 @@ pub fn cancel_requested(turn: &mut Turn<'_>, initiated_event_id: i64, outcome: &
                 namespace_id: a.namespace_id.clone(),
                 workflow_execution: a.workflow_execution.clone(),
                 initiated_event_id,
-                // Unlike that of a signal, it is not handed on.
+                // Unlike for a signal, `control` is not copied.
                 control: String::new(),
             },
         ),
@@ -240,6 +245,6 @@ pub fn cancel_requested(turn: &mut Turn<'_>, initiated_event_id: i64, outcome: &
             },
         ),
     };
-    turn.event(attributes);
-    workflow_task::schedule_if_needed(turn);
+    tx.event(attributes);
+    workflow_task::schedule_if_needed(tx);
 }

@@ -1,6 +1,7 @@
-//! A run that another server has written: its history is folded as it is, as a reset folds what it copies.
+//! Import of a run from another server. Its events are applied unchanged, like those that a reset copies.
 //!
-//! The fold trusts its events, and nobody here has decided these. So each is checked against the state before it.
+//! Applying trusts its input, but this server did not produce these events. So each one is first validated against the
+//! preceding state.
 
 use std::collections::BTreeSet;
 
@@ -16,83 +17,83 @@ use prost::Message as _;
 use crate::{
     base::{
         codec::Proto,
+        context::DecisionContext,
         event::{event_type, finished_activity, finished_child, finished_operation, type_of},
         key::RunKey,
         limits::Limits,
         reject::Reject,
-        stamp::Stamp,
         time::{Time, duration, set_duration},
     },
     schedule::cron,
     workflow::{
         decide::{attributes::too_large, reset::RESETTER_IDENTITY, retry, terminate, workflow_task},
         execution::{ActivityStart, Copied, Execution, Pause},
+        leader_state::LeaderState,
         nexus::{
-            Settled,
-            callback::{self, Tried},
+            Resolution,
+            callback::{self, DeliveryResult},
         },
         record::{Event, InternalRecord},
-        turn::{NewRun, Turn},
-        volatile::Volatile,
+        transaction::{NewRun, Transaction},
     },
 };
 
-/// An event must fit into the answer to a client.
+/// Maximum size of an event: it must fit into a gRPC response.
 pub const EVENT_BYTES_MAX: usize = 4 << 20;
-/// No count of attempts comes near its overflow.
+/// Valid attempt numbers, far from overflow.
 const ATTEMPTS: std::ops::RangeInclusive<i32> = 0..=i32::MAX / 2;
-/// 1970 to 2200.
+/// Valid event times in Unix seconds: 1970 to 2200.
 const SECONDS: std::ops::Range<i64> = 0..7_258_118_400;
-/// Each reset repeats the list of those before it.
+/// Maximum number of resets in a history. Each one copies the list of earlier resets.
 const RESETS_MAX: usize = 1_000;
 
 #[derive(Clone, Debug)]
 pub struct Import {
     pub run_id: String,
     pub events: Vec<Event>,
-    /// Histories do not show the attempts of activities that have not ended.
+    /// The attempts of pending activities, which the history does not include.
     pub activities: Vec<PendingActivityInfo>,
-    /// The search attributes that a run of the namespace may have.
+    /// The search attributes registered in the namespace.
     pub attributes: BTreeSet<String>,
 }
 
-/// The run as the other server had it.
-pub fn begin(stamp: &Stamp<'_>, key: RunKey, import: &Import) -> Result<NewRun, Reject> {
-    let (limits, events) = (stamp.limits, &import.events);
+/// Validates the history and builds the run as it was on the source server.
+pub fn begin(ctx: &DecisionContext<'_>, key: RunKey, import: &Import) -> Result<NewRun, Reject> {
+    let (limits, events) = (ctx.limits, &import.events);
     check_id("workflow id", &key.workflow.workflow_id, limits).map_err(invalid)?;
     check_id("run id", &key.run_id, limits).map_err(invalid)?;
     let Some(first) = events.first() else { return Err(invalid("it has no events".into())) };
-    let mut turn = Turn::new(stamp, Execution::fresh(key), Volatile::default());
+    let mut tx = Transaction::new(ctx, Execution::fresh(key), LeaderState::default());
     let mut task = Task::None;
     for event in events {
-        let at = turn.execution.next_event_id;
-        task = check(&turn.execution, task, event, limits)
-            .map_err(|why| invalid(format!("event {at}: {why}")))?;
-        note_reset(&mut turn, &event.event)?;
-        turn.copy(event.clone());
+        let at = tx.execution.next_event_id;
+        task =
+            check(&tx.execution, task, event, limits).map_err(|why| invalid(format!("event {at}: {why}")))?;
+        record_reset(&mut tx, &event.event)?;
+        tx.copy(event.clone());
     }
     let user_metadata = first.event.user_metadata.clone().map(Proto);
-    turn.record(InternalRecord::Created { request_id: import.run_id.clone(), user_metadata });
-    check_attributes(&turn.execution, import, limits)?;
-    settle_callbacks(&mut turn);
-    if turn.execution.is_running() {
-        go_on(&mut turn, task, import)?;
+    tx.record(InternalRecord::Created { request_id: import.run_id.clone(), user_metadata });
+    check_attributes(&tx.execution, import, limits)?;
+    resolve_callbacks(&mut tx);
+    if tx.execution.is_running() {
+        resume(&mut tx, task, import)?;
     } else {
-        settle_closed(&mut turn);
+        finish_closed(&mut tx);
     }
-    Ok(NewRun { execution: turn.execution, volatile: turn.volatile, records: turn.records })
+    Ok(NewRun { execution: tx.execution, leader_state: tx.leader_state, records: tx.records })
 }
 
-/// Whether a run that was imported before lacks something that its source has been told since.
+/// Checks a repeated import. Fails with `AlreadyExists` if the source has new events that the imported run lacks.
 pub fn check_repeated(here: &[Event], import: &Import) -> Result<(), Reject> {
     use EventType::*;
-    let is_news = |(at, event): &(usize, &Event)| {
+    let is_missing = |(at, event): &(usize, &Event)| {
         let is_same = |known: &Event| {
             (known.event.event_type, known.event.event_time)
                 == (event.event.event_type, event.event.event_time)
         };
-        // Time does the same on both servers.
-        let is_of_time = matches!(
+        // Both servers produce timer-driven events independently.
+        let is_timer_driven = matches!(
             event_type(&event.event),
             TimerFired
                 | WorkflowTaskScheduled
@@ -102,19 +103,19 @@ pub fn check_repeated(here: &[Event], import: &Import) -> Result<(), Reject> {
                 | ChildWorkflowExecutionTimedOut
                 | WorkflowExecutionTimedOut
         );
-        !is_of_time && !here.get(*at).is_some_and(is_same)
+        !is_timer_driven && !here.get(*at).is_some_and(is_same)
     };
-    match import.events.iter().enumerate().find(is_news) {
+    match import.events.iter().enumerate().find(is_missing) {
         None => Ok(()),
         Some((at, event)) => Err(Reject::AlreadyExists(format!(
-            "the run is here, and has gone on at its source: event {} ({:?}) is not here",
+            "the run was already imported, but has advanced at its source: event {} ({:?}) is missing here",
             at + 1,
             event_type(&event.event)
         ))),
     }
 }
 
-/// How far the latest workflow task has come.
+/// The state of the latest workflow task.
 #[derive(Clone, Copy, PartialEq)]
 enum Task {
     None,
@@ -129,20 +130,26 @@ fn check(execution: &Execution, task: Task, event: &Event, limits: &Limits) -> R
     let kind = event.attributes.as_ref().map_or(EventType::Unspecified, type_of);
     let is_first = execution.next_event_id == 1;
     let is_open = |id: Option<i64>, has: &dyn Fn(&i64) -> bool| id.as_ref().is_none_or(has);
-    need(event.event_id == execution.next_event_id, "it has another id")?;
-    need(kind != EventType::Unspecified && kind as i32 == event.event_type, "its type is unknown")?;
-    need(is_first == (kind == EventType::WorkflowExecutionStarted), "a history has one start, at first")?;
-    need(is_first || execution.is_running(), "the run has ended before")?;
-    need(event.event_time.is_some_and(|time| SECONDS.contains(&time.seconds)), "its time is out of range")?;
-    need(bytes <= EVENT_BYTES_MAX, "it is too large")?;
-    need(
+    require(event.event_id == execution.next_event_id, "its event id is out of sequence")?;
+    require(kind != EventType::Unspecified && kind as i32 == event.event_type, "its type is unknown")?;
+    require(
+        is_first == (kind == EventType::WorkflowExecutionStarted),
+        "WorkflowExecutionStarted must be the first event, and only that",
+    )?;
+    require(is_first || execution.is_running(), "it follows the run's close event")?;
+    require(
+        event.event_time.is_some_and(|time| SECONDS.contains(&time.seconds)),
+        "its time is out of range",
+    )?;
+    require(bytes <= EVENT_BYTES_MAX, "it is too large")?;
+    require(
         is_open(finished_activity(event), &|id| execution.activities.contains_key(id))
             && is_open(finished_child(event), &|id| execution.children.contains_key(id))
             && is_open(finished_operation(event), &|id| execution.nexus.operations.contains_key(id)),
-        "it ends something that is not pending",
+        "it closes an activity, child or operation that is not pending",
     )?;
-    // The source has ended a run that outgrew its limits, which took a few more events.
-    need(
+    // The source terminates a run that exceeds its limits, which adds a few more events.
+    require(
         event.event_id / 2 <= limits.history_events_max
             && execution.activities.len() <= limits.pending_activities_max
             && execution.children.len() <= limits.pending_children_max
@@ -155,9 +162,11 @@ fn check(execution: &Execution, task: Task, event: &Event, limits: &Limits) -> R
         |queue: &Option<TaskQueue>| check_id("task queue", queue.as_ref().map_or("", |it| &it.name), limits);
     let policy = |policy: &Option<RetryPolicy>| policy.as_ref().map_or(Ok(()), retry::validate);
     let cron =
-        |text: &str| need(text.is_empty() || cron::check(text).is_ok(), "its cron schedule is invalid");
-    let is_owed = |id| execution.tasks.owed.as_ref().is_some_and(|task| task.scheduled_event_id == id);
-    let step = |fits, next| need(fits, "it does not fit the workflow task before it").map(|()| next);
+        |text: &str| require(text.is_empty() || cron::check(text).is_ok(), "its cron schedule is invalid");
+    let is_pending = |id| execution.tasks.pending.as_ref().is_some_and(|task| task.scheduled_event_id == id);
+    let step = |fits, next| {
+        require(fits, "it does not match the state of the preceding workflow task").map(|()| next)
+    };
     use Attributes as A;
     let namespace_id = match &event.attributes {
         Some(A::WorkflowExecutionStartedEventAttributes(a)) if a.parent_workflow_execution.is_some() => {
@@ -168,8 +177,8 @@ fn check(execution: &Execution, task: Task, event: &Event, limits: &Limits) -> R
         Some(A::RequestCancelExternalWorkflowExecutionInitiatedEventAttributes(a)) => a.namespace_id.as_str(),
         _ => "",
     };
-    // Else the copy of a run would reach the parent and the children of its original.
-    need(
+    // Otherwise a copy of a run could send messages to the parent and children of the original.
+    require(
         limits.cross_namespace_commands
             || ["", &*execution.key().workflow.namespace_id].contains(&namespace_id),
         "it names another namespace, and system.enableCrossNamespaceCommands is off",
@@ -185,14 +194,17 @@ fn check(execution: &Execution, task: Task, event: &Event, limits: &Limits) -> R
         Some(A::WorkflowExecutionStartedEventAttributes(a)) => {
             check_id("workflow type", a.workflow_type.as_ref().map_or("", |it| &it.name), limits)?;
             for other in a.parent_workflow_execution.iter().chain(&a.root_workflow_execution) {
-                need(other.encoded_len() <= 3 * limits.id_bytes_max, "an id of its ancestors is too long")?;
+                require(
+                    other.encoded_len() <= 3 * limits.id_bytes_max,
+                    "an id of its ancestors is too long",
+                )?;
             }
-            need(
+            require(
                 a.workflow_id.is_empty() || a.workflow_id == execution.workflow_id(),
-                "it is another workflow's",
+                "it has the id of another workflow",
             )?;
-            need(ATTEMPTS.contains(&a.attempt), "its attempt is out of range")?;
-            need(set_duration(a.workflow_task_timeout.as_ref()).is_some(), "its tasks have no timeout")?;
+            require(ATTEMPTS.contains(&a.attempt), "its attempt is out of range")?;
+            require(set_duration(a.workflow_task_timeout.as_ref()).is_some(), "its tasks have no timeout")?;
             queue(&a.task_queue).and(policy(&a.retry_policy)).and(cron(&a.cron_schedule))?;
         }
         Some(A::ActivityTaskScheduledEventAttributes(a)) => {
@@ -205,17 +217,17 @@ fn check(execution: &Execution, task: Task, event: &Event, limits: &Limits) -> R
             queue(&a.task_queue).and(policy(&a.retry_policy)).and(cron(&a.cron_schedule))?;
         }
         Some(A::WorkflowTaskScheduledEventAttributes(a)) => {
-            need(ATTEMPTS.contains(&a.attempt), "its attempt is out of range")?;
-            need(set_duration(a.start_to_close_timeout.as_ref()).is_some(), "it has no timeout")?;
-            return step(execution.tasks.owed.is_none(), Task::Scheduled);
+            require(ATTEMPTS.contains(&a.attempt), "its attempt is out of range")?;
+            require(set_duration(a.start_to_close_timeout.as_ref()).is_some(), "it has no timeout")?;
+            return step(execution.tasks.pending.is_none(), Task::Scheduled);
         }
         Some(A::WorkflowTaskStartedEventAttributes(a)) => {
-            return step(task == Task::Scheduled && is_owed(a.scheduled_event_id), Task::Started);
+            return step(task == Task::Scheduled && is_pending(a.scheduled_event_id), Task::Started);
         }
         Some(A::WorkflowTaskCompletedEventAttributes(a)) => {
             let is_before = (a.scheduled_event_id..event.event_id).contains(&a.started_event_id);
             return step(
-                task == Task::Started && is_owed(a.scheduled_event_id) && is_before,
+                task == Task::Started && is_pending(a.scheduled_event_id) && is_before,
                 Task::Completed,
             );
         }
@@ -238,112 +250,114 @@ fn check_attributes(execution: &Execution, import: &Import, limits: &Limits) -> 
     too_large(&SearchAttributes { indexed_fields }, limits).map_or(Ok(()), |why| Err(invalid(why)))
 }
 
-/// Says of a reset what its own server would have said, just before the event that tells of it.
-fn note_reset(turn: &mut Turn<'_>, event: &HistoryEvent) -> Result<(), Reject> {
+/// Adds the internal records of a reset, just before the event that marks it.
+fn record_reset(tx: &mut Transaction<'_>, event: &HistoryEvent) -> Result<(), Reject> {
     match &event.attributes {
         Some(Attributes::WorkflowTaskFailedEventAttributes(a))
             if a.cause() == WorkflowTaskFailedCause::ResetWorkflow && !a.base_run_id.is_empty() =>
         {
-            let mut copied = turn.execution.resets.copied.clone();
-            need(copied.len() < RESETS_MAX, "it has too many resets").map_err(invalid)?;
-            check_id("run id", &a.base_run_id, turn.stamp.limits).map_err(invalid)?;
+            let mut copied = tx.execution.resets.copied.clone();
+            require(copied.len() < RESETS_MAX, "it has too many resets").map_err(invalid)?;
+            check_id("run id", &a.base_run_id, tx.ctx.limits).map_err(invalid)?;
             copied.push(Copied { run_id: a.base_run_id.clone(), last_event_id: event.event_id - 1 });
             let time = event.event_time.as_ref().map(Time::from_proto).unwrap_or_default();
-            turn.record(InternalRecord::MadeByReset { copied, request_id: String::new(), time });
+            tx.record(InternalRecord::MadeByReset { copied, request_id: String::new(), time });
         }
         Some(Attributes::WorkflowExecutionTerminatedEventAttributes(a))
             if a.identity == RESETTER_IDENTITY =>
         {
-            turn.record(InternalRecord::EndsByReset);
+            tx.record(InternalRecord::EndsByReset);
         }
         _ => {}
     }
     Ok(())
 }
 
-/// Those that were due are the source's to deliver.
-fn settle_callbacks(turn: &mut Turn<'_>) {
-    let (at, settled) = (turn.execution.latest, Some(Settled::Succeeded));
-    for index in callback::owed(&turn.execution).map(|(delivery, _)| delivery.index).collect::<Vec<_>>() {
-        turn.record(InternalRecord::CallbackTried(Tried {
+/// Marks triggered callbacks as delivered: the source delivers them.
+fn resolve_callbacks(tx: &mut Transaction<'_>) {
+    let (at, resolution) = (tx.execution.latest, Some(Resolution::Succeeded));
+    for index in callback::pending(&tx.execution).map(|(delivery, _)| delivery.index).collect::<Vec<_>>() {
+        tx.record(InternalRecord::CallbackAttempted(DeliveryResult {
             index,
             at,
             failure: None,
             next_time: at,
-            settled,
+            resolution,
         }));
     }
 }
 
-/// Children have heard of the end. The parent hears again, since it may have been read before.
-fn settle_closed(turn: &mut Turn<'_>) {
-    for initiated_event_id in turn.execution.children.keys().copied().collect::<Vec<_>>() {
-        turn.record(InternalRecord::ChildTold { initiated_event_id });
+/// Finishes the import of a closed run. The source has notified its children. The parent is notified again, because it
+/// may have been exported before the child closed.
+fn finish_closed(tx: &mut Transaction<'_>) {
+    for initiated_event_id in tx.execution.children.keys().copied().collect::<Vec<_>>() {
+        tx.record(InternalRecord::ChildNotified { initiated_event_id });
     }
-    let externals = turn.execution.externals.clone();
+    let externals = tx.execution.externals.clone();
     for &initiated_event_id in externals.signals.keys().chain(externals.cancels.keys()) {
-        turn.record(InternalRecord::ExternalTold { initiated_event_id });
+        tx.record(InternalRecord::ExternalDelivered { initiated_event_id });
     }
-    terminate::closed(turn);
+    terminate::closed(tx);
 }
 
-fn go_on(turn: &mut Turn<'_>, task: Task, import: &Import) -> Result<(), Reject> {
+fn resume(tx: &mut Transaction<'_>, task: Task, import: &Import) -> Result<(), Reject> {
     let not_now = |why: &str| Err(Reject::FailedPrecondition(why.to_owned()));
     if task == Task::Started {
-        return not_now("a worker holds its workflow task, so its history may lack signals");
+        return not_now("its workflow task is started, so its history may lack buffered signals");
     }
-    let nexus = &turn.execution.nexus;
-    if !nexus.operations.is_empty() || nexus.callbacks.iter().any(|it| it.settled.is_none()) {
+    let nexus = &tx.execution.nexus;
+    if !nexus.operations.is_empty() || nexus.callbacks.iter().any(|it| it.resolution.is_none()) {
         return not_now("it has a Nexus operation or a callback, which only its source can complete");
     }
-    // A child that is not here yet has not been deleted.
-    let children = turn.execution.children.clone();
+    // A missing child may just not be imported yet, so it must not be treated as deleted.
+    let children = tx.execution.children.clone();
     for (&initiated_event_id, _) in children.iter().filter(|(_, child)| child.may_have_closed) {
-        turn.record(InternalRecord::ChildAsked { initiated_event_id });
+        tx.record(InternalRecord::ChildChecked { initiated_event_id });
     }
     for info in &import.activities {
-        restore_activity(turn, info).map_err(|why| invalid(format!("an activity: {why}")))?;
+        restore_activity(tx, info).map_err(|why| invalid(format!("an activity: {why}")))?;
     }
-    let fits = turn.execution.state_bytes() <= turn.stamp.limits.state_bytes_max;
-    need(fits, "the state of the run is too large").map_err(invalid)?;
+    let fits = tx.execution.state_bytes() <= tx.ctx.limits.state_bytes_max;
+    require(fits, "the state of the run is too large").map_err(invalid)?;
     match task {
-        // A sticky queue is one of the other server.
+        // A sticky queue belongs to a worker of the source server.
         Task::Scheduled => {
-            turn.record(InternalRecord::TaskMoved { queue: turn.execution.task_queue().to_owned() })
+            tx.record(InternalRecord::TaskMoved { queue: tx.execution.task_queue().to_owned() })
         }
-        Task::None => workflow_task::schedule_if_needed(turn),
-        // Further attempts are in no history.
-        Task::Failed => workflow_task::schedule_even_backing_off(turn),
+        Task::None => workflow_task::schedule_if_needed(tx),
+        // Transient tasks are not in the history.
+        Task::Failed => workflow_task::schedule_even_backing_off(tx),
         Task::Started | Task::Completed => {}
     }
     Ok(())
 }
 
-/// An attempt that a worker had stays that worker's until it times out: it may be the only one allowed.
-fn restore_activity(turn: &mut Turn<'_>, info: &PendingActivityInfo) -> Result<(), String> {
-    let found = turn.execution.activities.iter().find(|(_, activity)| activity.id() == info.activity_id);
+/// Restores an activity's attempt. A started attempt stays started until it times out, because it may be the only one
+/// allowed.
+fn restore_activity(tx: &mut Transaction<'_>, info: &PendingActivityInfo) -> Result<(), String> {
+    let found = tx.execution.activities.iter().find(|(_, activity)| activity.id() == info.activity_id);
     let (scheduled_event_id, activity) =
         found.map(|(id, it)| (*id, it.clone())).ok_or("it is not pending")?;
-    need(ATTEMPTS.contains(&info.attempt) && info.encoded_len() <= EVENT_BYTES_MAX, "it is out of range")?;
-    let now = turn.now();
+    require(ATTEMPTS.contains(&info.attempt) && info.encoded_len() <= EVENT_BYTES_MAX, "it is out of range")?;
+    let now = tx.now();
     let time =
         |time: Option<prost_types::Timestamp>| time.as_ref().map(Time::from_proto).filter(|it| it.0 > 0);
     let past = |at| time(at).map(|at| at.min(now));
     let attempt = info.attempt.max(1);
     if let Some(options) = &info.activity_options {
         let queue = options.task_queue.as_ref().map_or("", |queue| &queue.name);
-        check_id("task queue", queue, turn.stamp.limits)?;
+        check_id("task queue", queue, tx.ctx.limits)?;
         options.retry_policy.as_ref().map_or(Ok(()), retry::validate)?;
         check_priority(options.priority.as_ref())?;
         if Some(options) != super::activity::pending_info(&activity, now).activity_options.as_ref() {
-            turn.record(InternalRecord::ActivityOptions {
+            tx.record(InternalRecord::ActivityOptions {
                 scheduled_event_id,
                 options: Proto(options.clone()),
             });
         }
     }
     if attempt > 1 {
-        turn.record(InternalRecord::ActivityRetry {
+        tx.record(InternalRecord::ActivityRetry {
             scheduled_event_id,
             attempt,
             scheduled_time: time(info.next_attempt_schedule_time)
@@ -354,14 +368,14 @@ fn restore_activity(turn: &mut Turn<'_>, info: &PendingActivityInfo) -> Result<(
             at: past(info.last_attempt_complete_time).unwrap_or(activity.first_scheduled_time),
         });
     }
-    let is_held = !matches!(info.state(), PendingActivityState::Scheduled | PendingActivityState::Paused);
-    if let Some(time) = past(info.last_started_time).filter(|_| is_held) {
+    let is_started = !matches!(info.state(), PendingActivityState::Scheduled | PendingActivityState::Paused);
+    if let Some(time) = past(info.last_started_time).filter(|_| is_started) {
         let start = ActivityStart { time, identity: info.last_worker_identity.clone(), ..Default::default() };
-        turn.record(InternalRecord::ActivityStarted { scheduled_event_id, attempt, start });
+        tx.record(InternalRecord::ActivityStarted { scheduled_event_id, attempt, start });
     }
     if let Some(time) = past(info.last_heartbeat_time) {
         let details = info.heartbeat_details.clone().map(Proto);
-        turn.record(InternalRecord::ActivityHeartbeat { scheduled_event_id, time, details });
+        tx.record(InternalRecord::ActivityHeartbeat { scheduled_event_id, time, details });
     }
     if info.paused {
         let paused = info.pause_info.clone().unwrap_or_default();
@@ -369,12 +383,12 @@ fn restore_activity(turn: &mut Turn<'_>, info: &PendingActivityInfo) -> Result<(
         if let Some(PausedBy::Manual(manual)) = paused.paused_by {
             (pause.identity, pause.reason) = (manual.identity, manual.reason);
         }
-        turn.record(InternalRecord::ActivityPaused { scheduled_event_id, pause: Some(pause) });
+        tx.record(InternalRecord::ActivityPaused { scheduled_event_id, pause: Some(pause) });
     }
     Ok(())
 }
 
-/// The name and the id of the namespace that an event speaks of. Ids differ from one server to the next.
+/// The name and id of the namespace that an event refers to. Namespace ids differ between servers.
 pub fn namespace_of(event: &mut HistoryEvent) -> Option<(&mut String, &mut String)> {
     macro_rules! of {
         ($($kind:ident)*) => {
@@ -410,12 +424,12 @@ fn check_id(name: &str, id: &str, limits: &Limits) -> Result<(), String> {
     fits.then_some(()).ok_or_else(|| format!("its {name} is empty or too long"))
 }
 
-/// Queues keep its fairness key with each task.
+/// Validates a priority. Task queues store its fairness key with each task.
 fn check_priority(priority: Option<&Priority>) -> Result<(), String> {
-    super::activity::priority_fault(priority).map_or(Ok(()), |fault| Err(fault.to_owned()))
+    super::activity::priority_error(priority).map_or(Ok(()), |error| Err(error.to_owned()))
 }
 
-fn need(holds: bool, otherwise: &str) -> Result<(), String> {
+fn require(holds: bool, otherwise: &str) -> Result<(), String> {
     holds.then_some(()).ok_or_else(|| otherwise.to_owned())
 }
 

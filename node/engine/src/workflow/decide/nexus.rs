@@ -1,4 +1,4 @@
-//! Nexus operations: commands of workers, what calls and handlers answered, and timeouts.
+//! Nexus operations of a workflow: commands, call outcomes, completions and timeouts.
 
 #![allow(deprecated, reason = "older workers read the operation's id where newer ones read its token")]
 
@@ -25,41 +25,41 @@ use prost::Message as _;
 use crate::{
     base::{
         codec::Proto,
+        context::DecisionContext,
         event::finished_operation,
-        stamp::Stamp,
         time::{self, Time, duration, proto_duration},
     },
     workflow::{
         decide::{BadCommand, command::Task, workflow_task},
         nexus::{
-            Outcome, Owed, TimeoutKind,
+            Outcome, PendingCall, TimeoutKind,
             callback::{Completion, End, rejection},
         },
         record::InternalRecord,
-        turn::Turn,
+        transaction::Transaction,
     },
 };
 
-/// Headers that workers may not set: they are the server's own.
+/// Headers reserved for the server, which commands may not set.
 pub const RESERVED_HEADERS: [&str; 5] =
     ["request-timeout", "xdc-redirection-api", "caller-name", "caller-type", "call-initiation"];
-/// The pause after the first failed call; it doubles with each further one.
+/// The backoff after the first failed call. It doubles with each further failure.
 const BACKOFF_FIRST: Duration = Duration::from_secs(1);
 /// `component.nexusoperations.retryPolicy.maxInterval`
 const BACKOFF_MAX: Duration = Duration::from_secs(60 * 60);
-/// More doublings than the longest pause needs.
+/// Enough doublings to reach [`BACKOFF_MAX`].
 const DOUBLINGS_MAX: u32 = 16;
-/// So much of a pause is chance, so that what failed together is not tried again together.
+/// Maximum jitter of a backoff, so that calls that failed together are not retried together.
 const JITTER_PERCENT: u64 = 20;
 
 pub fn schedule(
-    turn: &mut Turn<'_>,
+    tx: &mut Transaction<'_>,
     command: &Command,
     a: &ScheduleNexusOperationCommandAttributes,
     task: Task<'_>,
     rejected: Option<&str>,
 ) -> Result<(), BadCommand> {
-    let limits = turn.stamp.limits;
+    let limits = tx.ctx.limits;
     let bad = |message: String| Err(BadCommand::new(Cause::BadScheduleNexusOperationAttributes, message));
     let on = "ScheduleNexusOperationCommandAttributes";
     if let Some(why) = rejected {
@@ -78,8 +78,8 @@ pub fn schedule(
         ("ScheduleToStartTimeout", &a.schedule_to_start_timeout),
         ("StartToCloseTimeout", &a.start_to_close_timeout),
     ] {
-        if let Some(fault) = time::fault(timeout.as_ref()) {
-            return bad(format!("{on}.{field} is invalid: {fault}"));
+        if let Some(error) = time::fault(timeout.as_ref()) {
+            return bad(format!("{on}.{field} is invalid: {error}"));
         }
     }
     if a.input.as_ref().map_or(0, Payload::encoded_len) > limits.blob_bytes_max {
@@ -97,14 +97,14 @@ pub fn schedule(
     if header_bytes > limits.nexus_header_bytes_max {
         return bad(format!("{on}.NexusHeader exceeds size limit"));
     }
-    let most = limits.pending_nexus_operations_max;
-    if turn.execution.nexus.operations.len() >= most {
+    let max = limits.pending_nexus_operations_max;
+    if tx.execution.nexus.operations.len() >= max {
         return Err(BadCommand::new(
             Cause::PendingNexusOperationsLimitExceeded,
-            format!("workflow has reached the pending nexus operation limit of {most} for this namespace"),
+            format!("workflow has reached the pending nexus operation limit of {max} for this namespace"),
         ));
     }
-    let [close, start, run] = trimmed(turn, a);
+    let [close, start, run] = trimmed(tx, a);
     let attributes = NexusOperationScheduledEventAttributes {
         endpoint: a.endpoint.clone(),
         endpoint_id: endpoint_id.clone(),
@@ -119,11 +119,11 @@ pub fn schedule(
             .iter()
             .map(|(name, value)| (name.to_lowercase(), value.clone()))
             .collect(),
-        request_id: turn.stamp.uuid(),
+        request_id: tx.ctx.uuid(),
         workflow_task_completed_event_id: task.completed_event_id,
     };
-    turn.full_event(
-        turn.now(),
+    tx.full_event(
+        tx.now(),
         Attributes::NexusOperationScheduledEventAttributes(attributes),
         command.user_metadata.clone(),
         Vec::new(),
@@ -133,25 +133,25 @@ pub fn schedule(
 
 type Timeout = Option<prost_types::Duration>;
 
-/// Schedule-to-close, schedule-to-start and start-to-close: none is longer than the run may be, nor the others
-/// than the first.
-fn trimmed(turn: &Turn<'_>, a: &ScheduleNexusOperationCommandAttributes) -> [Timeout; 3] {
-    let run = duration(turn.execution.start.workflow_run_timeout.as_ref());
+/// The schedule-to-close, schedule-to-start and start-to-close timeouts. The first is capped at the run timeout, and
+/// the others at the first.
+fn trimmed(tx: &Transaction<'_>, a: &ScheduleNexusOperationCommandAttributes) -> [Timeout; 3] {
+    let run = duration(tx.execution.start.workflow_run_timeout.as_ref());
     let mut close = a.schedule_to_close_timeout;
-    let asked = duration(close.as_ref());
-    if !run.is_zero() && (asked.is_zero() || asked > run) {
+    let requested = duration(close.as_ref());
+    if !run.is_zero() && (requested.is_zero() || requested > run) {
         close = Some(proto_duration(run));
     }
-    let most = duration(close.as_ref());
+    let max = duration(close.as_ref());
     let within = |timeout: &Timeout| {
-        let longer = !most.is_zero() && duration(timeout.as_ref()) > most;
+        let longer = !max.is_zero() && duration(timeout.as_ref()) > max;
         if longer { close } else { *timeout }
     };
     [close, within(&a.schedule_to_start_timeout), within(&a.start_to_close_timeout)]
 }
 
 pub fn request_cancel(
-    turn: &mut Turn<'_>,
+    tx: &mut Transaction<'_>,
     command: &Command,
     a: &RequestCancelNexusOperationCommandAttributes,
     task: Task<'_>,
@@ -159,8 +159,8 @@ pub fn request_cancel(
     let id = a.scheduled_event_id;
     let bad =
         |message: String| Err(BadCommand::new(Cause::BadRequestCancelNexusOperationAttributes, message));
-    let execution = &turn.execution;
-    // An end that the worker has not seen yet is no fault of its.
+    let execution = &tx.execution;
+    // The worker cannot know of a close event that is still buffered.
     let has_ended_unseen =
         || execution.tasks.buffered.iter().any(|event| finished_operation(event) == Some(id));
     match execution.nexus.operations.get(&id) {
@@ -181,8 +181,8 @@ pub fn request_cancel(
         scheduled_event_id: id,
         workflow_task_completed_event_id: task.completed_event_id,
     };
-    turn.full_event(
-        turn.now(),
+    tx.full_event(
+        tx.now(),
         Attributes::NexusOperationCancelRequestedEventAttributes(attributes),
         command.user_metadata.clone(),
         Vec::new(),
@@ -190,59 +190,59 @@ pub fn request_cancel(
     Ok(())
 }
 
-/// What came of a call. It counts only for the attempt that it was.
-pub fn called(turn: &mut Turn<'_>, id: i64, call: Owed, outcome: &Outcome) {
-    let Some(operation) = turn.execution.nexus.operations.get(&id) else { return };
-    let is_owed = operation.owed().is_some_and(|(owed, _)| owed == call);
-    if !turn.execution.is_running() || !is_owed {
+/// Records the outcome of a call, unless it belongs to an earlier attempt.
+pub fn called(tx: &mut Transaction<'_>, id: i64, call: PendingCall, outcome: &Outcome) {
+    let Some(operation) = tx.execution.nexus.operations.get(&id) else { return };
+    let is_pending = operation.pending_call().is_some_and(|(pending, _)| pending == call);
+    if !tx.execution.is_running() || !is_pending {
         return;
     }
     match call {
-        Owed::Start(made) => start_called(turn, id, made, outcome),
-        Owed::Cancel(made) => cancel_called(turn, id, made, outcome),
+        PendingCall::Start(made) => start_called(tx, id, made, outcome),
+        PendingCall::Cancel(made) => cancel_called(tx, id, made, outcome),
     }
 }
 
-fn start_called(turn: &mut Turn<'_>, id: i64, made: i32, outcome: &Outcome) {
-    let now = turn.now();
+fn start_called(tx: &mut Transaction<'_>, id: i64, made: i32, outcome: &Outcome) {
+    let now = tx.now();
     match outcome {
         Outcome::Started { operation_token, links } => {
-            started(turn, id, operation_token, now, &plain(links));
+            started(tx, id, operation_token, now, &plain(links));
         }
         Outcome::Succeeded { payload, links } => {
-            succeeded(turn, id, payload.clone().map(|payload| payload.0), plain(links));
+            succeeded(tx, id, payload.clone().map(|payload| payload.0), plain(links));
         }
-        Outcome::Unsuccessful { failure, canceled } => unsuccessful(turn, id, &failure.0, *canceled),
+        Outcome::Unsuccessful { failure, canceled } => unsuccessful(tx, id, &failure.0, *canceled),
         Outcome::Error { failure, retryable: true } => {
             let record = InternalRecord::NexusStartFailed {
                 scheduled_event_id: id,
                 at: now,
                 failure: Some((**failure).clone()),
-                next_time: next_time(turn.stamp, made),
+                next_time: next_time(tx.ctx, made),
             };
-            turn.record(record);
+            tx.record(record);
             return;
         }
-        Outcome::Error { failure, retryable: false } => unsuccessful(turn, id, &failure.0, false),
-        Outcome::TooLate(TimeoutKind::ScheduleToStart) => time_out(turn, id, TimeoutType::ScheduleToStart),
-        Outcome::TooLate(TimeoutKind::ScheduleToClose) => time_out(turn, id, TimeoutType::ScheduleToClose),
-        Outcome::Taken => return,
+        Outcome::Error { failure, retryable: false } => unsuccessful(tx, id, &failure.0, false),
+        Outcome::TooLate(TimeoutKind::ScheduleToStart) => time_out(tx, id, TimeoutType::ScheduleToStart),
+        Outcome::TooLate(TimeoutKind::ScheduleToClose) => time_out(tx, id, TimeoutType::ScheduleToClose),
+        Outcome::Accepted => return,
     }
-    workflow_task::schedule_if_needed(turn);
+    workflow_task::schedule_if_needed(tx);
 }
 
-fn cancel_called(turn: &mut Turn<'_>, id: i64, made: i32, outcome: &Outcome) {
-    let cancel = turn.execution.nexus.operations.get(&id).and_then(|operation| operation.cancel.as_ref());
+fn cancel_called(tx: &mut Transaction<'_>, id: i64, made: i32, outcome: &Outcome) {
+    let cancel = tx.execution.nexus.operations.get(&id).and_then(|operation| operation.cancel.as_ref());
     let Some(requested_event_id) = cancel.map(|cancel| cancel.requested_event_id) else { return };
     match outcome {
         Outcome::Error { failure, retryable: true } => {
             let record = InternalRecord::NexusCancelFailed {
                 scheduled_event_id: id,
-                at: turn.now(),
+                at: tx.now(),
                 failure: Some((**failure).clone()),
-                next_time: next_time(turn.stamp, made),
+                next_time: next_time(tx.ctx, made),
             };
-            turn.record(record);
+            tx.record(record);
             return;
         }
         Outcome::Error { failure, .. } | Outcome::Unsuccessful { failure, .. } => {
@@ -252,65 +252,65 @@ fn cancel_called(turn: &mut Turn<'_>, id: i64, made: i32, outcome: &Outcome) {
                 failure: Some(failure.0.clone()),
                 scheduled_event_id: id,
             };
-            turn.ignorable_event(
+            tx.ignorable_event(
                 Attributes::NexusOperationCancelRequestFailedEventAttributes(attributes),
                 Vec::new(),
             );
         }
-        // The timeout itself is about to say so.
+        // The operation's own timeout is about to fire.
         Outcome::TooLate(_) => return,
-        Outcome::Taken | Outcome::Started { .. } | Outcome::Succeeded { .. } => {
+        Outcome::Accepted | Outcome::Started { .. } | Outcome::Succeeded { .. } => {
             let attributes = NexusOperationCancelRequestCompletedEventAttributes {
                 requested_event_id,
                 workflow_task_completed_event_id: 0,
                 scheduled_event_id: id,
             };
-            turn.ignorable_event(
+            tx.ignorable_event(
                 Attributes::NexusOperationCancelRequestCompletedEventAttributes(attributes),
                 Vec::new(),
             );
         }
     }
-    workflow_task::schedule_if_needed(turn);
+    workflow_task::schedule_if_needed(tx);
 }
 
-/// The operation's end, told by whoever carried it out. One that is not known to have been started was.
-pub fn completed(turn: &mut Turn<'_>, completion: &Completion, from_namespace: &str) -> Outcome {
+/// Handles a completion from the handler. An operation that is not yet recorded as started is started first.
+pub fn completed(tx: &mut Transaction<'_>, completion: &Completion, from_namespace: &str) -> Outcome {
     let no = |kind: &str, why: &str| Outcome::Error {
         failure: Box::new(Proto(rejection(kind, why, false))),
         retryable: false,
     };
     let Some(of) = &completion.operation else { return no("BAD_REQUEST", "invalid callback token") };
     let id = of.scheduled_event_id;
-    if turn.execution.nexus.ended.contains(&id) {
-        return Outcome::Taken;
+    if tx.execution.nexus.ended.contains(&id) {
+        return Outcome::Accepted;
     }
-    if !turn.execution.is_running() {
+    if !tx.execution.is_running() {
         return no("NOT_FOUND", "workflow execution already completed");
     }
-    let known = turn.execution.nexus.operations.get(&id);
+    let known = tx.execution.nexus.operations.get(&id);
     let Some(operation) = known.filter(|operation| operation.scheduled.request_id == of.request_id) else {
         return no("NOT_FOUND", "operation not found");
     };
     if !operation.is_started() {
         let links: Vec<Link> =
             completion.links.iter().map(|link| with_namespace(&link.0, from_namespace)).collect();
-        started(turn, id, &completion.operation_token, completion.started, &links);
+        started(tx, id, &completion.operation_token, completion.started, &links);
     }
     match &completion.end {
         End::Succeeded(payload) => {
-            succeeded(turn, id, payload.clone().map(|payload| payload.0), Vec::new());
+            succeeded(tx, id, payload.clone().map(|payload| payload.0), Vec::new());
         }
-        End::Failed { failure, canceled } => unsuccessful(turn, id, &failure.0, *canceled),
+        End::Failed { failure, canceled } => unsuccessful(tx, id, &failure.0, *canceled),
     }
-    workflow_task::schedule_if_needed(turn);
-    Outcome::Taken
+    workflow_task::schedule_if_needed(tx);
+    Outcome::Accepted
 }
 
-/// Times out what has taken too long. Returns whether anything has.
-pub fn wake(turn: &mut Turn<'_>) -> bool {
-    let now = turn.now();
-    let due: Vec<(i64, TimeoutType)> = turn
+/// Fires expired timeouts. Returns whether any fired.
+pub fn wake(tx: &mut Transaction<'_>) -> bool {
+    let now = tx.now();
+    let due: Vec<(i64, TimeoutType)> = tx
         .execution
         .nexus
         .operations
@@ -320,37 +320,37 @@ pub fn wake(turn: &mut Turn<'_>) -> bool {
         .map(|(id, _, kind)| (id, kind))
         .collect();
     for (id, kind) in &due {
-        time_out(turn, *id, *kind);
+        time_out(tx, *id, *kind);
     }
     !due.is_empty()
 }
 
-fn started(turn: &mut Turn<'_>, id: i64, token: &str, at: Time, links: &[Link]) {
-    let Some(operation) = turn.execution.nexus.operations.get(&id) else { return };
+fn started(tx: &mut Transaction<'_>, id: i64, token: &str, at: Time, links: &[Link]) {
+    let Some(operation) = tx.execution.nexus.operations.get(&id) else { return };
     let attributes = NexusOperationStartedEventAttributes {
         scheduled_event_id: id,
         operation_id: token.to_owned(),
         request_id: operation.scheduled.request_id.clone(),
         operation_token: token.to_owned(),
     };
-    turn.full_event(at, Attributes::NexusOperationStartedEventAttributes(attributes), None, links.to_vec());
+    tx.full_event(at, Attributes::NexusOperationStartedEventAttributes(attributes), None, links.to_vec());
 }
 
-fn succeeded(turn: &mut Turn<'_>, id: i64, result: Option<Payload>, links: Vec<Link>) {
-    let Some(operation) = turn.execution.nexus.operations.get(&id) else { return };
+fn succeeded(tx: &mut Transaction<'_>, id: i64, result: Option<Payload>, links: Vec<Link>) {
+    let Some(operation) = tx.execution.nexus.operations.get(&id) else { return };
     let attributes = NexusOperationCompletedEventAttributes {
         scheduled_event_id: id,
         result,
         request_id: operation.scheduled.request_id.clone(),
     };
     let attributes = Attributes::NexusOperationCompletedEventAttributes(attributes);
-    turn.full_event(turn.now(), attributes, None, links);
+    tx.full_event(tx.now(), attributes, None, links);
 }
 
-fn unsuccessful(turn: &mut Turn<'_>, id: i64, cause: &Failure, canceled: bool) {
-    let Some((failure, request_id)) = failure(turn, id, cause.clone()) else { return };
+fn unsuccessful(tx: &mut Transaction<'_>, id: i64, cause: &Failure, canceled: bool) {
+    let Some((failure, request_id)) = failure(tx, id, cause.clone()) else { return };
     let (scheduled_event_id, failure) = (id, Some(failure));
-    turn.event(if canceled {
+    tx.event(if canceled {
         Attributes::NexusOperationCanceledEventAttributes(NexusOperationCanceledEventAttributes {
             scheduled_event_id,
             failure,
@@ -365,7 +365,7 @@ fn unsuccessful(turn: &mut Turn<'_>, id: i64, cause: &Failure, canceled: bool) {
     });
 }
 
-/// How an operation fails that has taken too long.
+/// The cause of a timed-out operation's failure.
 pub fn timed_out(kind: TimeoutType) -> Failure {
     Failure {
         message: "operation timed out".into(),
@@ -377,18 +377,18 @@ pub fn timed_out(kind: TimeoutType) -> Failure {
     }
 }
 
-fn time_out(turn: &mut Turn<'_>, id: i64, kind: TimeoutType) {
-    let Some((failure, request_id)) = failure(turn, id, timed_out(kind)) else { return };
-    turn.event(Attributes::NexusOperationTimedOutEventAttributes(NexusOperationTimedOutEventAttributes {
+fn time_out(tx: &mut Transaction<'_>, id: i64, kind: TimeoutType) {
+    let Some((failure, request_id)) = failure(tx, id, timed_out(kind)) else { return };
+    tx.event(Attributes::NexusOperationTimedOutEventAttributes(NexusOperationTimedOutEventAttributes {
         scheduled_event_id: id,
         failure: Some(failure),
         request_id,
     }));
 }
 
-/// What the workflow reads of an operation that did not succeed.
-fn failure(turn: &Turn<'_>, id: i64, cause: Failure) -> Option<(Failure, String)> {
-    let operation = turn.execution.nexus.operations.get(&id)?;
+/// The failure that the workflow sees for an unsuccessful operation, and the operation's request id.
+fn failure(tx: &Transaction<'_>, id: i64, cause: Failure) -> Option<(Failure, String)> {
+    let operation = tx.execution.nexus.operations.get(&id)?;
     let a = &operation.scheduled;
     let info = NexusOperationFailureInfo {
         scheduled_event_id: id,
@@ -407,19 +407,19 @@ fn failure(turn: &Turn<'_>, id: i64, cause: Failure) -> Option<(Failure, String)
     Some((failure, a.request_id.clone()))
 }
 
-/// When a call that has failed, after so many others, is to be made again.
-pub fn next_time(stamp: &Stamp<'_>, made: i32) -> Time {
+/// The retry time of a call that failed after `made` earlier attempts: exponential backoff with jitter.
+pub fn next_time(ctx: &DecisionContext<'_>, made: i32) -> Time {
     let doublings = u32::try_from(made).unwrap_or_default().min(DOUBLINGS_MAX);
-    let pause = BACKOFF_FIRST.saturating_mul(1 << doublings).min(BACKOFF_MAX);
-    let rng = stamp.rng() % (JITTER_PERCENT + 1);
-    stamp.now + pause.mul_f64((100 - rng) as f64 / 100.0)
+    let backoff = BACKOFF_FIRST.saturating_mul(1 << doublings).min(BACKOFF_MAX);
+    let jitter = ctx.rng() % (JITTER_PERCENT + 1);
+    ctx.now + backoff.mul_f64((100 - jitter) as f64 / 100.0)
 }
 
 fn plain(links: &[Proto<Link>]) -> Vec<Link> {
     links.iter().map(|link| link.0.clone()).collect()
 }
 
-/// A link of a workflow or an activity, which leaves out its own namespace's name.
+/// Fills in the namespace name, which the links of workflows and activities leave empty.
 pub fn with_namespace(link: &Link, namespace: &str) -> Link {
     use everlog_proto::api::common::v1::link::{Activity, Variant, WorkflowEvent};
     let mut link = link.clone();

@@ -1,8 +1,8 @@
-//! Options of a running workflow, changed by hand: whose versions it follows, how urgent it is.
+//! `UpdateWorkflowExecutionOptions`: versioning override, priority and time skipping.
 //!
-//! A mask names the fields that count. What comes of them is written as one event if it differs from what
-//! there was; no workflow task follows from it. An override in its older form always differs: what there was
-//! is in the newest form. It is answered as it was asked for.
+//! A field mask selects the options. If the result differs from the current options, one event is written; no workflow
+//! task is scheduled. An override in the deprecated form always differs, because the current one is in the newest form.
+//! The response echoes the form of the request.
 
 use std::collections::BTreeSet;
 
@@ -23,31 +23,31 @@ use crate::{
         decide::{Decided, time_skipping},
         execution::Execution,
         reply::Reply,
-        turn::Turn,
-        versioning::{Override, newest_format_version},
+        transaction::Transaction,
+        versioning::{Override, normalized_override},
     },
 };
 
-pub fn update(turn: &mut Turn<'_>, request: &UpdateWorkflowExecutionOptionsRequest) -> Decided {
-    if !turn.execution.is_running() {
+pub fn update(tx: &mut Transaction<'_>, request: &UpdateWorkflowExecutionOptionsRequest) -> Decided {
+    if !tx.execution.is_running() {
         return Err(Reject::already_completed());
     }
-    let mut asked = request.workflow_execution_options.clone().unwrap_or_default();
+    let mut requested = request.workflow_execution_options.clone().unwrap_or_default();
     if let Some(VersioningOverride { r#override: Some(ApiOverride::Pinned(pinned)), .. }) =
-        &mut asked.versioning_override
+        &mut requested.versioning_override
         && pinned.version.is_none()
     {
-        pinned.version = Some(pinned_to(&turn.execution)?);
+        pinned.version = Some(pinned_to(&tx.execution)?);
     }
     let paths = request.update_mask.as_ref().map(|mask| mask.paths.as_slice()).unwrap_or_default();
-    let mut merged = apply(turn, &asked, paths, &request.identity)?;
-    // What is told is in force, and a single jump may already be all that was asked for.
-    time_skipping::settle(turn);
-    merged.time_skipping_config = current(&turn.execution).time_skipping_config;
+    let mut merged = apply(tx, &requested, paths, &request.identity)?;
+    // The response has the effective configuration, and a single skip may already complete the fast-forward.
+    time_skipping::finish_transaction(tx);
+    merged.time_skipping_config = current(&tx.execution).time_skipping_config;
     Ok(Some(Reply::WorkflowOptions(Box::new(merged))))
 }
 
-/// The version to which a run is pinned whose override names none.
+/// The version to use for a pinned override that names none.
 fn pinned_to(execution: &Execution) -> Result<WorkerDeploymentVersion, Reject> {
     let versioning = &execution.versioning;
     if let (true, Some(version)) = (versioning.is_pinned(), versioning.version()) {
@@ -65,49 +65,49 @@ fn pinned_to(execution: &Execution) -> Result<WorkerDeploymentVersion, Reject> {
     )))
 }
 
-/// The options that a workflow has now.
+/// The current options of a workflow.
 pub fn current(execution: &Execution) -> WorkflowExecutionOptions {
     WorkflowExecutionOptions {
-        versioning_override: execution.versioning.by_hand.as_ref().map(Override::api),
+        versioning_override: execution.versioning.manual_override.as_ref().map(Override::api),
         priority: execution.start.priority.clone(),
         time_skipping_config: execution.skipping.config.as_ref().map(|config| config.0.clone()),
     }
 }
 
-/// Takes over the named fields. Returns the options as they are to be.
+/// Applies the masked fields and returns the resulting options.
 pub fn apply(
-    turn: &mut Turn<'_>,
-    asked: &WorkflowExecutionOptions,
+    tx: &mut Transaction<'_>,
+    requested: &WorkflowExecutionOptions,
     paths: &[String],
     identity: &str,
 ) -> Result<WorkflowExecutionOptions, Reject> {
-    let before = current(&turn.execution);
-    let merged = merge(before.clone(), asked, paths)?;
-    // A fast-forward that is asked for again begins anew.
+    let before = current(&tx.execution);
+    let merged = merge(before.clone(), requested, paths)?;
+    // Repeating a fast-forward request restarts it.
     let is_forwarded = |config: &TimeSkippingConfig| config.fast_forward_config.is_some();
-    let skips_anew = paths.iter().any(|path| path == "time_skipping_config")
+    let restarts_skipping = paths.iter().any(|path| path == "time_skipping_config")
         && (merged.time_skipping_config != before.time_skipping_config
             || merged.time_skipping_config.as_ref().is_some_and(is_forwarded));
-    if merged != before || skips_anew {
+    if merged != before || restarts_skipping {
         let attributes = Attributes::WorkflowExecutionOptionsUpdatedEventAttributes(
             WorkflowExecutionOptionsUpdatedEventAttributes {
                 unset_versioning_override: merged.versioning_override.is_none(),
-                versioning_override: newest_format_version(merged.versioning_override.as_ref()),
+                versioning_override: normalized_override(merged.versioning_override.as_ref()),
                 priority: merged.priority.clone(),
                 identity: identity.to_owned(),
                 time_skipping_config: merged.time_skipping_config.clone(),
-                time_skipping_config_updated: skips_anew,
+                time_skipping_config_updated: restarts_skipping,
                 ..Default::default()
             },
         );
-        turn.ignorable_event(attributes, Vec::new());
+        tx.ignorable_event(attributes, Vec::new());
     }
     Ok(merged)
 }
 
 fn merge(
     mut into: WorkflowExecutionOptions,
-    asked: &WorkflowExecutionOptions,
+    requested: &WorkflowExecutionOptions,
     paths: &[String],
 ) -> Result<WorkflowExecutionOptions, Reject> {
     let paths: BTreeSet<&str> = paths.iter().map(String::as_str).collect();
@@ -116,32 +116,32 @@ fn merge(
         return Err(Reject::InvalidArgument(message.into()));
     }
     if paths.contains("versioning_override") {
-        into.versioning_override = asked.versioning_override.clone();
+        into.versioning_override = requested.versioning_override.clone();
     }
     if paths.contains("time_skipping_config") {
-        into.time_skipping_config = asked.time_skipping_config.clone();
+        into.time_skipping_config = requested.time_skipping_config.clone();
     }
     if paths.contains("priority") {
-        into.priority = asked.priority.clone();
+        into.priority = requested.priority.clone();
     }
     if paths.iter().any(|path| path.starts_with("priority.")) {
         merge_priority(
             into.priority.get_or_insert_default(),
-            &asked.priority.clone().unwrap_or_default(),
+            &requested.priority.clone().unwrap_or_default(),
             &paths,
         );
     }
     Ok(into)
 }
 
-fn merge_priority(into: &mut Priority, asked: &Priority, paths: &BTreeSet<&str>) {
+fn merge_priority(into: &mut Priority, requested: &Priority, paths: &BTreeSet<&str>) {
     if paths.contains("priority.priority_key") {
-        into.priority_key = asked.priority_key;
+        into.priority_key = requested.priority_key;
     }
     if paths.contains("priority.fairness_key") {
-        into.fairness_key = asked.fairness_key.clone();
+        into.fairness_key = requested.fairness_key.clone();
     }
     if paths.contains("priority.fairness_weight") {
-        into.fairness_weight = asked.fairness_weight;
+        into.fairness_weight = requested.fairness_weight;
     }
 }

@@ -1,8 +1,8 @@
-//! Workflows paused by hand, and let go on.
+//! Pause and unpause workflows (service/history/api/pauseworkflow/api.go).
 //!
-//! No task of a paused run is handed out, and no workflow task is owed to what happens meanwhile, which takes its
-//! place in the history all the same. A task that a worker holds goes on; one that waits is failed, and going on
-//! owes a new one. Timers fire, timeouts run (service/history/api/pauseworkflow/api.go).
+//! A paused run dispatches no tasks and schedules no workflow task, but new events are still added to its history. A
+//! started workflow task continues; a scheduled one is failed, and unpausing schedules a new one. Timers and timeouts
+//! keep running.
 
 use everlog_proto::api::{
     history::v1::{
@@ -18,43 +18,43 @@ use crate::{
         decide::{Decided, workflow_task},
         record::InternalRecord,
         reply::Reply,
-        turn::Turn,
+        transaction::Transaction,
     },
 };
 
-/// How Temporal fails to pause a run that has never been owed a workflow task.
+/// Temporal's error for pausing a run that has never had a workflow task.
 const NOT_BEGUN: &str = "something went wrong, please retry (c27988bd)";
 
-pub fn pause(turn: &mut Turn<'_>, request: &PauseWorkflowExecutionRequest) -> Decided {
-    if !turn.execution.is_running() {
+pub fn pause(tx: &mut Transaction<'_>, request: &PauseWorkflowExecutionRequest) -> Decided {
+    if !tx.execution.is_running() {
         return Err(Reject::already_completed());
     }
-    if turn.execution.is_paused() {
-        let by = turn.execution.pauses.workflow.as_ref().map_or("", |pause| &pause.request_id);
+    if tx.execution.is_paused() {
+        let by = tx.execution.pauses.workflow.as_ref().map_or("", |pause| &pause.request_id);
         return match !by.is_empty() && by == request.request_id {
             true => Ok(Some(Reply::Done)),
             false => Err(Reject::FailedPrecondition("workflow is already paused.".into())),
         };
     }
-    if !turn.execution.tasks.has_first {
+    if !tx.execution.tasks.has_first {
         return Err(Reject::Internal(NOT_BEGUN.into()));
     }
-    workflow_task::fail_waiting(turn);
+    workflow_task::fail_waiting(tx);
     let paused = WorkflowExecutionPausedEventAttributes {
         identity: request.identity.clone(),
         reason: request.reason.clone(),
         request_id: request.request_id.clone(),
     };
-    turn.ignorable_event(Attributes::WorkflowExecutionPausedEventAttributes(paused), Vec::new());
+    tx.ignorable_event(Attributes::WorkflowExecutionPausedEventAttributes(paused), Vec::new());
     Ok(Some(Reply::Done))
 }
 
-/// Whatever failed before, the task that is owed now is a first attempt.
-pub fn unpause(turn: &mut Turn<'_>, request: &UnpauseWorkflowExecutionRequest) -> Decided {
-    if !turn.execution.is_running() {
+/// Unpauses the run. The new workflow task is a first attempt, regardless of earlier failures.
+pub fn unpause(tx: &mut Transaction<'_>, request: &UnpauseWorkflowExecutionRequest) -> Decided {
+    if !tx.execution.is_running() {
         return Err(Reject::already_completed());
     }
-    if !turn.execution.is_paused() {
+    if !tx.execution.is_paused() {
         return Err(Reject::FailedPrecondition("workflow is not paused.".into()));
     }
     let unpaused = WorkflowExecutionUnpausedEventAttributes {
@@ -62,10 +62,10 @@ pub fn unpause(turn: &mut Turn<'_>, request: &UnpauseWorkflowExecutionRequest) -
         reason: request.reason.clone(),
         request_id: request.request_id.clone(),
     };
-    turn.ignorable_event(Attributes::WorkflowExecutionUnpausedEventAttributes(unpaused), Vec::new());
-    if turn.execution.tasks.next_attempt > 1 && turn.execution.tasks.owed.is_none() {
-        turn.record(InternalRecord::NextAttempt(1));
+    tx.ignorable_event(Attributes::WorkflowExecutionUnpausedEventAttributes(unpaused), Vec::new());
+    if tx.execution.tasks.next_attempt > 1 && tx.execution.tasks.pending.is_none() {
+        tx.record(InternalRecord::NextAttempt(1));
     }
-    workflow_task::schedule_if_needed(turn);
+    workflow_task::schedule_if_needed(tx);
     Ok(Some(Reply::Done))
 }

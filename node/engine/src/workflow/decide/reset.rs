@@ -1,8 +1,8 @@
-//! Going back: a new run that begins with the events of an earlier one up to a point in a workflow task.
+//! Workflow reset: a new run that copies the events of an earlier run up to a point in a workflow task.
 //!
-//! Three runs may change at once: the *base* whose events are copied notes what was made of it, the *current*
-//! one is terminated if it runs, the *new* one takes its place. What had happened behind the point and came
-//! from outside is applied again (service/history/ndc/workflow_resetter.go).
+//! Up to three runs change atomically. The *base* run, whose events are copied, records the reset; the *current* run is
+//! terminated if it is open; the *new* run replaces it. External events after the reset point are reapplied
+//! (service/history/ndc/workflow_resetter.go).
 
 mod point;
 mod reapply;
@@ -22,9 +22,9 @@ pub use reapply::{Reapplied, excludes_all};
 use crate::{
     base::{
         codec::Proto,
-        mutant::{self, Bug},
+        context::DecisionContext,
+        mutant::{self, Mutant},
         reject::Reject,
-        stamp::Stamp,
     },
     workflow::{
         decide::{
@@ -33,27 +33,27 @@ use crate::{
             workflow_task,
         },
         execution::{Copied, Execution, MadeByReset},
+        leader_state::LeaderState,
         record::{Event, InternalRecord},
-        turn::{NewRun, Turn},
-        volatile::Volatile,
+        transaction::{NewRun, Transaction},
     },
 };
 
-/// How the server signs the end of a run that a reset replaces.
+/// The identity in the termination event of a run that a reset replaces.
 pub const RESETTER_IDENTITY: &str = "history-resetter";
 
 /// The run whose events are copied.
 pub struct Base<'a> {
     pub execution: &'a Execution,
-    /// The id that its next event had when the reset was asked for.
+    /// Its next event id when the reset was requested.
     pub next_event_id: i64,
-    /// All of its events, with those that its end by the reset has added.
+    /// All its events, including those added if the reset terminated it.
     pub events: Vec<Event>,
 }
 
-/// The runs that a reset has made of this base are told by the requests that asked for them.
+/// Deduplicates a reset by request id: returns the id of the run that an earlier attempt created.
 pub fn repeated(base: &Execution, request: &ResetWorkflowExecutionRequest) -> Option<String> {
-    if mutant::is(Bug::ResetRepetitionUnseen) {
+    if mutant::is(Mutant::ResetDedupeLost) {
         return None;
     }
     let resets = &base.resets;
@@ -61,13 +61,13 @@ pub fn repeated(base: &Execution, request: &ResetWorkflowExecutionRequest) -> Op
     if let Some(made) = made {
         return Some(made.run_id.clone());
     }
-    // Without a run id the base of the first try has since been replaced by what came of it.
+    // If the request names no run, a retry finds the run that the first attempt created, not the base.
     let names_none = request.workflow_execution.as_ref().is_none_or(|execution| execution.run_id.is_empty());
     let made_it = !resets.copied.is_empty() && resets.request_id == request.request_id;
     (names_none && made_it).then(|| base.run_id().to_owned())
 }
 
-/// Whether the base can be reset to where the request says.
+/// Validates the reset point and the post-reset operations.
 pub fn check(base: &Base<'_>, request: &ResetWorkflowExecutionRequest) -> Result<(), Reject> {
     let point = request.workflow_task_finish_event_id;
     if point <= 1 || point >= base.next_event_id {
@@ -80,53 +80,53 @@ pub fn check(base: &Base<'_>, request: &ResetWorkflowExecutionRequest) -> Result
     point::check(&base.events, point)
 }
 
-/// Ends the run that is to be replaced.
-pub fn end_current(current: &mut Turn<'_>, reason: &str) {
+/// Terminates the run that the reset replaces.
+pub fn end_current(current: &mut Transaction<'_>, reason: &str) {
     current.record(InternalRecord::EndsByReset);
     terminate::end(current, reason, None, RESETTER_IDENTITY, Vec::new());
 }
 
-/// What the base keeps of the reset.
-pub fn note(base: &mut Turn<'_>, request_id: &str, new_run_id: &str) {
+/// Records the reset in the base run.
+pub fn record_in_base(base: &mut Transaction<'_>, request_id: &str, new_run_id: &str) {
     let made = MadeByReset { request_id: request_id.to_owned(), run_id: new_run_id.to_owned() };
     base.record(InternalRecord::Reset(made));
 }
 
-/// The new run. `behind` is what happened behind the point, in the base and the runs that continued it.
+/// Creates the new run. `later` has the events after the reset point, from the base run and its successors.
 pub fn begin(
-    stamp: &Stamp<'_>,
+    ctx: &DecisionContext<'_>,
     base: &Base<'_>,
     request: &ResetWorkflowExecutionRequest,
     new_run_id: &str,
-    behind: Reapplied<'_>,
+    later: Reapplied<'_>,
 ) -> Result<NewRun, Reject> {
     let key = base.execution.key().workflow.run(new_run_id);
-    let mut turn = Turn::new(stamp, Execution::fresh(key), Volatile::default());
+    let mut tx = Transaction::new(ctx, Execution::fresh(key), LeaderState::default());
     let last_event_id = request.workflow_task_finish_event_id - 1;
     let copied = base.events.iter().take_while(|event| event.event.event_id <= last_event_id);
-    copied.for_each(|event| turn.copy(event.clone()));
-    turn.record(InternalRecord::Created {
+    copied.for_each(|event| tx.copy(event.clone()));
+    tx.record(InternalRecord::Created {
         request_id: base.execution.origin.request_id.clone(),
         user_metadata: base.events.first().and_then(|event| event.event.user_metadata.clone()).map(Proto),
     });
-    turn.record(InternalRecord::MadeByReset {
+    tx.record(InternalRecord::MadeByReset {
         copied: copied_from(base.execution, last_event_id),
         request_id: request.request_id.clone(),
-        time: stamp.now,
+        time: ctx.now,
     });
-    continue_as_new::keep_cron_run(&mut turn, base.execution.origin.cron_run.clone());
-    fail_task(&mut turn, base, request);
-    fail_started_activities(&mut turn, base, request);
-    // A signal that was acknowledged and comes again under its id is known.
+    continue_as_new::keep_cron_run(&mut tx, base.execution.origin.cron_run.clone());
+    fail_task(&mut tx, base, request);
+    fail_started_activities(&mut tx, base, request);
+    // Keep deduplicating the signals that the base run acknowledged.
     for id in base.execution.requests.signal_ids.iter() {
-        turn.record(InternalRecord::SignalRequest(id.clone()));
+        tx.record(InternalRecord::SignalRequest(id.clone()));
     }
-    reapply::reapply(&mut turn, behind);
+    reapply::reapply(&mut tx, later);
     for operation in &request.post_reset_operations {
-        reapply::carry_out(&mut turn, operation, &request.identity)?;
+        reapply::execute(&mut tx, operation, &request.identity)?;
     }
-    workflow_task::schedule_even_backing_off(&mut turn);
-    Ok(NewRun { execution: turn.execution, volatile: turn.volatile, records: turn.records })
+    workflow_task::schedule_even_backing_off(&mut tx);
+    Ok(NewRun { execution: tx.execution, leader_state: tx.leader_state, records: tx.records })
 }
 
 fn copied_from(base: &Execution, last_event_id: i64) -> Vec<Copied> {
@@ -137,28 +137,33 @@ fn copied_from(base: &Execution, last_event_id: i64) -> Vec<Copied> {
     copied
 }
 
-/// The task in which the point lies was not completed: the worker begins from before it.
-fn fail_task(turn: &mut Turn<'_>, base: &Base<'_>, request: &ResetWorkflowExecutionRequest) {
-    let scheduled_event_id = turn.execution.tasks.owed.as_ref().map_or(0, |task| task.scheduled_event_id);
+/// Fails the workflow task that contains the reset point, so that the worker replays from before it.
+fn fail_task(tx: &mut Transaction<'_>, base: &Base<'_>, request: &ResetWorkflowExecutionRequest) {
+    let scheduled_event_id = tx.execution.tasks.pending.as_ref().map_or(0, |task| task.scheduled_event_id);
     let started = point::started_event_id(&base.events, request.workflow_task_finish_event_id);
     let started_event_id = started.unwrap_or_else(|| {
-        let history_bytes = turn.execution.history_bytes;
-        workflow_task::write_started_by_nobody(turn, scheduled_event_id, history_bytes)
+        let history_bytes = tx.execution.history_bytes;
+        workflow_task::write_synthetic_started(tx, scheduled_event_id, history_bytes)
     });
-    turn.event(Attributes::WorkflowTaskFailedEventAttributes(WorkflowTaskFailedEventAttributes {
+    tx.event(Attributes::WorkflowTaskFailedEventAttributes(WorkflowTaskFailedEventAttributes {
         scheduled_event_id,
         started_event_id,
         cause: WorkflowTaskFailedCause::ResetWorkflow as i32,
         failure: Some(failure(&request.reason)),
         identity: SERVER_IDENTITY.into(),
         base_run_id: base.execution.run_id().to_owned(),
-        new_run_id: turn.execution.run_id().to_owned(),
+        new_run_id: tx.execution.run_id().to_owned(),
         ..Default::default()
     }));
 }
 
-/// An activity whose start is written has a worker that will never be heard. One without is simply owed.
-fn fail_started_activities(turn: &mut Turn<'_>, base: &Base<'_>, request: &ResetWorkflowExecutionRequest) {
+/// Fails the activities that have a Started event, because their workers cannot respond to the new run. The others stay
+/// pending.
+fn fail_started_activities(
+    tx: &mut Transaction<'_>,
+    base: &Base<'_>,
+    request: &ResetWorkflowExecutionRequest,
+) {
     let copied = base.events.iter().map(|event| &*event.event);
     let copied = copied.take_while(|event| event.event_id < request.workflow_task_finish_event_id);
     let started: Vec<(i64, ActivityTaskStartedEventAttributes)> = copied
@@ -168,8 +173,8 @@ fn fail_started_activities(turn: &mut Turn<'_>, base: &Base<'_>, request: &Reset
         })
         .collect();
     for (started_event_id, start) in started {
-        if turn.execution.activities.contains_key(&start.scheduled_event_id) {
-            turn.event(Attributes::ActivityTaskFailedEventAttributes(ActivityTaskFailedEventAttributes {
+        if tx.execution.activities.contains_key(&start.scheduled_event_id) {
+            tx.event(Attributes::ActivityTaskFailedEventAttributes(ActivityTaskFailedEventAttributes {
                 failure: Some(failure(&request.reason)),
                 scheduled_event_id: start.scheduled_event_id,
                 started_event_id,
@@ -189,9 +194,9 @@ fn failure(reason: &str) -> Failure {
     }
 }
 
-/// What is not to be applied again. The older way to say it names what is.
+/// The event types not to reapply. The deprecated `reset_reapply_type` names those to include instead.
 pub fn exclusions(request: &ResetWorkflowExecutionRequest) -> Vec<Exclude> {
-    #[allow(deprecated, reason = "older clients say only this")]
+    #[allow(deprecated, reason = "older clients send only this")]
     let mut excluded = match request.reset_reapply_type() {
         ResetReapplyType::Signal => vec![Exclude::Update],
         ResetReapplyType::None => vec![Exclude::Signal, Exclude::Update],

@@ -1,6 +1,7 @@
-//! When a failed attempt is tried again. One rule serves activities and workflows
-//! (service/history/workflow/retry.go), but for what a failure may ask: the delay that an activity's
-//! failure names stands above the policy's maximum, that of a run's failure does not.
+//! Retry policies of activities and workflows (service/history/workflow/retry.go).
+//!
+//! The two differ only in `next_retry_delay`: an activity's overrides the policy's maximum interval, while a workflow's
+//! is capped by it.
 
 use std::time::Duration;
 
@@ -15,7 +16,7 @@ use crate::base::{
     time::{self, Time, duration, proto_duration, set_duration},
 };
 
-/// Fills what a policy leaves open. What is set wrongly stays as it is, for [`validate`] to see.
+/// Fills in the defaults of a policy. Invalid values are left for [`validate`] to report.
 pub fn with_defaults(policy: Option<&RetryPolicy>, limits: &Limits) -> RetryPolicy {
     let mut policy = policy.cloned().unwrap_or_default();
     if is_zero(policy.initial_interval.as_ref()) {
@@ -35,32 +36,32 @@ fn is_zero(duration: Option<&prost_types::Duration>) -> bool {
     duration.is_none_or(|duration| duration.seconds == 0 && duration.nanos == 0)
 }
 
-/// A whole multiple of a duration that may be negative.
+/// Multiplies a possibly negative duration by the integer part of `coefficient`.
 fn multiple(duration: prost_types::Duration, coefficient: f64) -> prost_types::Duration {
     const NANOS_PER_SECOND: i128 = 1_000_000_000;
     let nanos = i128::from(duration.seconds) * NANOS_PER_SECOND + i128::from(duration.nanos);
-    let most = time::DURATION_MAX.as_nanos() as i128;
-    let product = nanos.saturating_mul(coefficient as i128).clamp(-most, most);
+    let max = time::DURATION_MAX.as_nanos() as i128;
+    let product = nanos.saturating_mul(coefficient as i128).clamp(-max, max);
     prost_types::Duration {
         seconds: (product / NANOS_PER_SECOND) as i64,
         nanos: (product % NANOS_PER_SECOND) as i32,
     }
 }
 
-/// What is wrong with a policy, in Temporal's words.
+/// Validates a policy, with Temporal's error texts.
 pub fn validate(policy: &RetryPolicy) -> Result<(), String> {
     // A policy of one attempt is never consulted, so nothing else in it matters.
     if policy.maximum_attempts == 1 {
         return Ok(());
     }
-    if let Some(fault) = time::fault(policy.initial_interval.as_ref()) {
-        return Err(format!("invalid InitialInterval set on retry policy: {fault}"));
+    if let Some(error) = time::fault(policy.initial_interval.as_ref()) {
+        return Err(format!("invalid InitialInterval set on retry policy: {error}"));
     }
     if policy.backoff_coefficient < 1.0 || policy.backoff_coefficient.is_nan() {
         return Err("BackoffCoefficient cannot be less than 1 on retry policy.".into());
     }
-    if let Some(fault) = time::fault(policy.maximum_interval.as_ref()) {
-        return Err(format!("invalid MaximumInterval set on retry policy: {fault}"));
+    if let Some(error) = time::fault(policy.maximum_interval.as_ref()) {
+        return Err(format!("invalid MaximumInterval set on retry policy: {error}"));
     }
     let maximum = duration(policy.maximum_interval.as_ref());
     if maximum > Duration::ZERO && maximum < duration(policy.initial_interval.as_ref()) {
@@ -79,7 +80,7 @@ pub fn validate(policy: &RetryPolicy) -> Result<(), String> {
     Ok(())
 }
 
-/// Application types that begin so name a timeout.
+/// Non-retryable error types with this prefix name a timeout type.
 const TIMEOUT_TYPE_PREFIX: &str = "TemporalTimeout:";
 
 const TIMEOUT_TYPES: [TimeoutType; 4] = [
@@ -89,12 +90,12 @@ const TIMEOUT_TYPES: [TimeoutType; 4] = [
     TimeoutType::Heartbeat,
 ];
 
-/// The long spelling is let through as well, though no failure ever matches it.
+/// Whether the text names a timeout type. The enum spelling is accepted too, although no failure ever matches it.
 fn names_timeout_type(text: &str) -> bool {
     TIMEOUT_TYPES.into_iter().any(|kind| text == timeout_name(kind) || text == kind.as_str_name())
 }
 
-/// A type of timeout as messages and policies spell it: `StartToClose`.
+/// A timeout type as errors and policies spell it: `StartToClose`.
 pub fn timeout_name(kind: TimeoutType) -> &'static str {
     match kind {
         TimeoutType::Unspecified => "Unspecified",
@@ -112,7 +113,7 @@ pub enum Next {
     Stop(RetryState),
 }
 
-/// Decides over the run that follows attempt `attempt`, which has just failed at `now`.
+/// Decides whether to retry a workflow whose attempt `attempt` failed at `now`.
 pub fn next(
     policy: Option<&RetryPolicy>,
     attempt: i32,
@@ -128,7 +129,7 @@ pub fn next(
     after(policy, attempt, maximum, expiration, requested_delay(failure), now)
 }
 
-/// The same for an attempt of an activity. Whoever made it may have given no reason at all.
+/// Like [`next`], for an activity attempt. The worker may have sent no failure.
 pub fn next_of_activity(
     policy: Option<&RetryPolicy>,
     attempt: i32,
@@ -141,7 +142,7 @@ pub fn next_of_activity(
         return Next::Stop(RetryState::NonRetryableFailure);
     }
     match failure.and_then(requested_delay) {
-        // A negative delay: the moment has passed already.
+        // A negative delay means an immediate retry.
         Some(delay) if time::is_negative(Some(delay)) => {
             after(policy, attempt, Some(Duration::ZERO), expiration, Some(delay), now)
         }
@@ -165,7 +166,7 @@ fn after(
         Some(delay) => set_duration(Some(delay)),
         None => Some(interval(policy, attempt)).filter(|interval| !interval.is_zero()),
     };
-    // Without an interval the maximum takes its place; without that either there is none to wait for.
+    // A missing interval defaults to the maximum; if that is missing too, there is no retry.
     let after = match (wanted, maximum) {
         (Some(wanted), Some(maximum)) => wanted.min(maximum),
         (Some(wanted), None) => wanted,
@@ -187,7 +188,7 @@ pub fn interval(policy: &RetryPolicy, attempt: i32) -> Duration {
     set_duration(policy.maximum_interval.as_ref()).map_or(interval, |maximum| interval.min(maximum))
 }
 
-/// The delay that the failed code asks for. Zero is a delay too.
+/// The failure's `next_retry_delay`. Zero counts as set.
 fn requested_delay(failure: &Failure) -> Option<&prost_types::Duration> {
     match &failure.failure_info {
         Some(FailureInfo::ApplicationFailureInfo(info)) => info.next_retry_delay.as_ref(),

@@ -1,4 +1,4 @@
-//! The rules of the wire as scenarios: what happened, and the history that must come of it.
+//! Scenario tests of workflows: a sequence of requests, and the history that must result.
 
 use expect_test::expect;
 
@@ -7,6 +7,7 @@ use crate::testing::{check, check_with};
 mod chains;
 mod child_chains;
 mod children;
+mod clock_rollback;
 mod closed;
 mod core;
 mod imports;
@@ -14,7 +15,6 @@ mod last_task;
 mod nexus;
 mod pauses;
 mod resets;
-mod set_back;
 mod sticky;
 mod time_skipping;
 mod versions;

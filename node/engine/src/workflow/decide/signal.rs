@@ -8,69 +8,73 @@ use everlog_proto::api::{
 
 use crate::{
     base::{
-        mutant::{self, Bug},
+        mutant::{self, Mutant},
         reject::Reject,
     },
     workflow::{
         decide::{Decided, workflow_task},
         record::InternalRecord,
         reply::Reply,
-        turn::Turn,
+        transaction::Transaction,
     },
 };
 
-pub fn signal(turn: &mut Turn<'_>, request: &SignalWorkflowExecutionRequest) -> Decided {
-    signal_from(turn, request, None)
+pub fn signal(tx: &mut Transaction<'_>, request: &SignalWorkflowExecutionRequest) -> Decided {
+    signal_from(tx, request, None)
 }
 
-/// A signal by another workflow, or by a client if there is none.
+/// Adds a signal from the workflow `sender`, or from a client if that is `None`.
 pub fn signal_from(
-    turn: &mut Turn<'_>,
+    tx: &mut Transaction<'_>,
     request: &SignalWorkflowExecutionRequest,
     sender: Option<WorkflowExecution>,
 ) -> Decided {
-    // A repeated request is answered as before, even if the run has closed since.
-    if is_repeated(turn, &request.request_id) {
-        return Ok(Some(signaled(turn)));
+    // A duplicate request succeeds, even if the run has closed since.
+    if is_repeated(tx, &request.request_id) {
+        return Ok(Some(signaled(tx)));
     }
-    if !turn.execution.is_running() {
+    if !tx.execution.is_running() {
         return Err(Reject::already_completed());
     }
-    check_room(turn)?;
-    add(turn, request, sender);
-    workflow_task::schedule_if_needed(turn);
-    Ok(Some(signaled(turn)))
+    check_capacity(tx)?;
+    add(tx, request, sender);
+    workflow_task::schedule_if_needed(tx);
+    Ok(Some(signaled(tx)))
 }
 
-fn signaled(turn: &Turn<'_>) -> Reply {
-    Reply::Signaled { run_id: turn.execution.run_id().to_owned() }
+fn signaled(tx: &Transaction<'_>) -> Reply {
+    Reply::Signaled { run_id: tx.execution.run_id().to_owned() }
 }
 
-pub fn is_repeated(turn: &Turn<'_>, request_id: &str) -> bool {
+pub fn is_repeated(tx: &Transaction<'_>, request_id: &str) -> bool {
     !request_id.is_empty()
-        && !mutant::is(Bug::SignalDedupeLost)
-        && turn.execution.requests.signal_ids.contains(request_id)
+        && !mutant::is(Mutant::SignalDedupeLost)
+        && tx.execution.requests.signal_ids.contains(request_id)
 }
 
-/// Whether the run may take one more signal now.
-pub fn check_room(turn: &Turn<'_>) -> Result<(), Reject> {
-    if turn.execution.requests.signal_count >= turn.stamp.limits.signals_max {
+/// Checks that the run can accept another signal now.
+pub fn check_capacity(tx: &Transaction<'_>) -> Result<(), Reject> {
+    if tx.execution.requests.signal_count >= tx.ctx.limits.signals_max {
         return Err(Reject::InvalidArgument("exceeded workflow execution limit for signal events".into()));
     }
-    if turn.execution.tasks.close_attempted && turn.volatile.started.is_some() {
+    if tx.execution.tasks.close_attempted && tx.leader_state.started.is_some() {
         return Err(Reject::closing());
     }
     Ok(())
 }
 
-/// Adds the signal and remembers its request.
-pub fn add(turn: &mut Turn<'_>, request: &SignalWorkflowExecutionRequest, sender: Option<WorkflowExecution>) {
+/// Adds the signal and records its request id.
+pub fn add(
+    tx: &mut Transaction<'_>,
+    request: &SignalWorkflowExecutionRequest,
+    sender: Option<WorkflowExecution>,
+) {
     if !request.request_id.is_empty() {
-        turn.record(InternalRecord::SignalRequest(request.request_id.clone()));
+        tx.record(InternalRecord::SignalRequest(request.request_id.clone()));
     }
     #[cfg(feature = "next-release")]
-    if turn.stamp.limits.feature_level >= 2 {
-        turn.record(InternalRecord::SignalBytes(prost::Message::encoded_len(request) as u64));
+    if tx.ctx.limits.feature_level >= 2 {
+        tx.record(InternalRecord::SignalBytes(prost::Message::encoded_len(request) as u64));
     }
     let attributes =
         Attributes::WorkflowExecutionSignaledEventAttributes(WorkflowExecutionSignaledEventAttributes {
@@ -82,14 +86,15 @@ pub fn add(turn: &mut Turn<'_>, request: &SignalWorkflowExecutionRequest, sender
             external_workflow_execution: sender,
             ..Default::default()
         });
-    turn.full_event(turn.now(), attributes, None, request.links.clone());
+    tx.full_event(tx.now(), attributes, None, request.links.clone());
 }
 
-/// A signal that the run before this one has acknowledged and never shown to its worker. Other events stay behind.
-pub fn take_over(turn: &mut Turn<'_>, event: &HistoryEvent) {
+/// Carries over a signal that the previous run acknowledged but never delivered to its worker. Other events are
+/// ignored.
+pub fn carry_over(tx: &mut Transaction<'_>, event: &HistoryEvent) {
     let Some(Attributes::WorkflowExecutionSignaledEventAttributes(a)) = &event.attributes else { return };
     if !a.request_id.is_empty() {
-        turn.record(InternalRecord::SignalRequest(a.request_id.clone()));
+        tx.record(InternalRecord::SignalRequest(a.request_id.clone()));
     }
-    turn.adopt(event.clone());
+    tx.adopt(event.clone());
 }

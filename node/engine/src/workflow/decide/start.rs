@@ -1,7 +1,7 @@
-//! Starting a workflow, alone or together with a signal.
+//! Workflow start, signal-with-start and child start.
 //!
-//! One id has at most one running workflow. What happens when a start meets another run is a table:
-//! request id first, then the conflict policy if the other runs, the reuse policy if it is closed
+//! A workflow id has at most one open run. If a run exists, the start is first deduplicated by request id; then the
+//! conflict policy applies if the run is open, and the reuse policy if it is closed
 //! (service/history/api/startworkflow/api.go, api/workflow_id_dedup.go).
 
 use std::time::Duration;
@@ -27,12 +27,12 @@ use everlog_proto::api::{
 use crate::{
     base::{
         codec::Proto,
+        context::DecisionContext,
         key::{RunKey, WorkflowKey},
         limits::Limits,
-        mutant::{self, Bug},
+        mutant::{self, Mutant},
         payload,
         reject::Reject,
-        stamp::Stamp,
         time::{duration, proto_duration, set_duration},
     },
     deployment::WorkerVersion,
@@ -45,47 +45,47 @@ use crate::{
             time_skipping, workflow_task,
         },
         execution::{Execution, begins_ahead, skipped_before},
+        leader_state::LeaderState,
         message::{Message, Outcome, StartChild},
         record::InternalRecord,
         reply::{Reply, Started},
-        turn::{NewRun, Turn},
+        transaction::{NewRun, Transaction},
         versioning::Override,
-        volatile::Volatile,
     },
 };
 
-/// What a start did: to the run it met, if any, and the run it created, if any.
+/// The result of a start: the change to the existing run, and the new run. Either may be absent.
 #[derive(Debug)]
 pub struct StartDecided<'a> {
-    pub current: Option<Turn<'a>>,
+    pub current: Option<Transaction<'a>>,
     pub new: Option<NewRun>,
     pub reply: Reply,
 }
 
 pub fn start<'a>(
-    stamp: &'a Stamp<'a>,
+    ctx: &'a DecisionContext<'a>,
     key: &WorkflowKey,
-    current: Option<Turn<'a>>,
+    current: Option<Transaction<'a>>,
     request: &StartWorkflowExecutionRequest,
 ) -> Result<StartDecided<'a>, Reject> {
     let (reuse, conflict) =
         policies(request.workflow_id_reuse_policy(), request.workflow_id_conflict_policy(), Conflict::Fail);
     let Some(mut current) = current else {
-        return Ok(create(stamp, key, None, request, None));
+        return Ok(create(ctx, key, None, request, None));
     };
     if let Some(repeated) = repeated(&current, &request.request_id) {
         return Ok(StartDecided { current: None, new: None, reply: repeated });
     }
-    if !current.execution.is_running() || mutant::is(Bug::SecondOpenRun) {
+    if !current.execution.is_running() || mutant::is(Mutant::SecondOpenRun) {
         check_reuse(&current.execution, reuse)?;
-        return Ok(create(stamp, key, None, request, None));
+        return Ok(create(ctx, key, None, request, None));
     }
     match conflict {
         Conflict::UseExisting => {
             let attached = attach(&mut current, request)?;
             let reply = Reply::Started(Started {
                 started: false,
-                // Also while it is paused.
+                // Reported as running even while it is paused.
                 status: WorkflowExecutionStatus::Running,
                 attached_request_id: attached,
                 ..started(&current.execution)
@@ -94,16 +94,16 @@ pub fn start<'a>(
         }
         Conflict::TerminateExisting => {
             check_interval(&current)?;
-            Ok(create(stamp, key, Some(current), request, None))
+            Ok(create(ctx, key, Some(current), request, None))
         }
         _ => Err(already_running(&current.execution)),
     }
 }
 
 pub fn signal_with_start<'a>(
-    stamp: &'a Stamp<'a>,
+    ctx: &'a DecisionContext<'a>,
     key: &WorkflowKey,
-    current: Option<Turn<'a>>,
+    current: Option<Transaction<'a>>,
     request: &SignalWithStartWorkflowExecutionRequest,
 ) -> Result<StartDecided<'a>, Reject> {
     let (reuse, conflict) = policies(
@@ -113,14 +113,14 @@ pub fn signal_with_start<'a>(
     );
     let (start, signal) = split(request);
     let Some(mut current) = current else {
-        return Ok(create(stamp, key, None, &start, Some(&signal)));
+        return Ok(create(ctx, key, None, &start, Some(&signal)));
     };
     if current.execution.is_running() {
         match conflict {
-            // A repetition does not end the run that it has begun.
+            // A duplicate request must not terminate the run that it started.
             Conflict::TerminateExisting if !signal::is_repeated(&current, &signal.request_id) => {
                 check_interval(&current)?;
-                return Ok(create(stamp, key, Some(current), &start, Some(&signal)));
+                return Ok(create(ctx, key, Some(current), &start, Some(&signal)));
             }
             Conflict::Fail => {
                 return match repeated(&current, &request.request_id) {
@@ -134,9 +134,9 @@ pub fn signal_with_start<'a>(
         if signal::is_repeated(&current, &signal.request_id) {
             return Ok(StartDecided { current: None, new: None, reply });
         }
-        signal::check_room(&current)?;
+        signal::check_capacity(&current)?;
         signal::add(&mut current, &signal, None);
-        // It ends a start delay, but not the pause between two runs or before the first time of a cron schedule.
+        // The signal cuts a start delay, but not the backoff between runs or before the first cron run.
         let start = &current.execution.start;
         match start.continued_execution_run_id.is_empty() && start.cron_schedule.is_empty() {
             true => workflow_task::schedule_even_backing_off(&mut current),
@@ -144,21 +144,20 @@ pub fn signal_with_start<'a>(
         }
         return Ok(StartDecided { current: Some(current), new: None, reply });
     }
-    // A repetition begins no second run when the first one is over.
+    // A duplicate request must not start a second run after the first has closed.
     if signal::is_repeated(&current, &signal.request_id) {
         let reply = signaled_already(&current.execution);
         return Ok(StartDecided { current: None, new: None, reply });
     }
     check_reuse(&current.execution, reuse)?;
-    Ok(create(stamp, key, None, &start, Some(&signal)))
+    Ok(create(ctx, key, None, &start, Some(&signal)))
 }
 
-/// A child is created without its first workflow task, which comes when its parent has written down that it
-/// was started.
+/// Creates a child run without a workflow task. That is scheduled once the parent has recorded the start.
 pub fn start_child<'a>(
-    stamp: &'a Stamp<'a>,
+    ctx: &'a DecisionContext<'a>,
     key: &WorkflowKey,
-    current: Option<Turn<'a>>,
+    current: Option<Transaction<'a>>,
     message: &Message,
     start: &StartChild,
 ) -> Result<StartDecided<'a>, Reject> {
@@ -191,19 +190,19 @@ pub fn start_child<'a>(
         parent_workflow_execution: Some(parent),
         parent_initiated_event_id: start.initiated_event_id,
         root_workflow_execution: Some(start.root.0.clone()),
-        ..attributes(stamp, key, &start.run_id, request, false)
+        ..attributes(ctx, key, &start.run_id, request, false)
     };
     start.inherited.put(&mut attributes);
     attributes.time_skipping_state_propagation = time_skipping::clock_ahead_by(start.skipped);
     let run = key.run(&start.run_id);
     let metadata = request.user_metadata.clone();
-    let mut turn = open(stamp, run, attributes, request.request_id.clone(), metadata, Vec::new());
-    turn.record(InternalRecord::HeldByParent(true));
+    let mut tx = open(ctx, run, attributes, request.request_id.clone(), metadata, Vec::new());
+    tx.record(InternalRecord::AwaitsRelease(true));
     let reply = Reply::Message(Outcome::Started { run_id: start.run_id.clone() });
-    Ok(StartDecided { current: replaced, new: Some(close(turn)), reply })
+    Ok(StartDecided { current: replaced, new: Some(close(tx)), reply })
 }
 
-/// The deprecated reuse policy "terminate if running" is a conflict policy in truth.
+/// The effective policies. The deprecated reuse policy `TerminateIfRunning` maps to a conflict policy.
 fn policies(reuse: Reuse, conflict: Conflict, default: Conflict) -> (Reuse, Conflict) {
     #[allow(deprecated)]
     if reuse == Reuse::TerminateIfRunning {
@@ -214,22 +213,25 @@ fn policies(reuse: Reuse, conflict: Conflict, default: Conflict) -> (Reuse, Conf
     (reuse, conflict)
 }
 
-/// The answer that this request id has been given before, whatever has become of the run.
-fn repeated(current: &Turn<'_>, request_id: &str) -> Option<Reply> {
+/// The reply to a duplicate of a request that started, or was attached to, the current run.
+fn repeated(current: &Transaction<'_>, request_id: &str) -> Option<Reply> {
     let execution = &current.execution;
     if execution.origin.request_id == request_id {
         let mut reply = started(execution);
-        let first =
-            current.volatile.started.as_ref().filter(|task| task.attempt == 1 && task.started_event_id == 3);
+        let first = current
+            .leader_state
+            .started
+            .as_ref()
+            .filter(|task| task.attempt == 1 && task.started_event_id == 3);
         if first.is_some_and(|task| task.request_id == request_id) {
-            reply.eager_task = Some(workflow_task::held(current));
+            reply.eager_task = Some(workflow_task::started_reply(current));
         }
         return Some(Reply::Started(reply));
     }
     attached_to(execution, request_id)
 }
 
-/// What an earlier run of the workflow was told when it took this start, if it did.
+/// The reply to a duplicate of a request that started, or was attached to, an earlier run.
 pub fn repeated_of(execution: &Execution, request_id: &str) -> Option<Reply> {
     if execution.origin.request_id == request_id {
         return Some(Reply::Started(started(execution)));
@@ -237,7 +239,7 @@ pub fn repeated_of(execution: &Execution, request_id: &str) -> Option<Reply> {
     attached_to(execution, request_id)
 }
 
-/// The answer to a signal-with-start that found this run.
+/// The reply to a signal-with-start that signaled this existing run.
 pub fn signaled_already(execution: &Execution) -> Reply {
     Reply::Started(Started { started: false, ..started(execution) })
 }
@@ -305,10 +307,10 @@ fn check_reuse(execution: &Execution, reuse: Reuse) -> Result<(), Reject> {
     Err(already_started(execution, message))
 }
 
-/// Starts that replace each other too quickly are rejected, since each of them would do work in vain.
-fn check_interval(current: &Turn<'_>) -> Result<(), Reject> {
+/// Rejects a start that would replace a run too soon after it began, because each run would do wasted work.
+fn check_interval(current: &Transaction<'_>) -> Result<(), Reject> {
     let age = current.now().since(current.execution.start_time);
-    if age < current.stamp.limits.workflow_id_reuse_interval_min {
+    if age < current.ctx.limits.workflow_id_reuse_interval_min {
         return Err(Reject::BusyWorkflow(format!(
             "Too many starts for workflow {}. Time since last start: {} ms",
             current.execution.workflow_id(),
@@ -318,8 +320,11 @@ fn check_interval(current: &Turn<'_>) -> Result<(), Reject> {
     Ok(())
 }
 
-/// What a start may leave with the running workflow that it is content to use.
-fn attach(current: &mut Turn<'_>, request: &StartWorkflowExecutionRequest) -> Result<Option<String>, Reject> {
+/// Applies `on_conflict_options` to the running workflow. Returns the attached request id, if any.
+fn attach(
+    current: &mut Transaction<'_>,
+    request: &StartWorkflowExecutionRequest,
+) -> Result<Option<String>, Reject> {
     let Some(options) = &request.on_conflict_options else { return Ok(None) };
     if !options.attach_request_id && !options.attach_completion_callbacks && !options.attach_links {
         return Ok(None);
@@ -327,7 +332,7 @@ fn attach(current: &mut Turn<'_>, request: &StartWorkflowExecutionRequest) -> Re
     let request_id = if options.attach_request_id { request.request_id.clone() } else { String::new() };
     let callbacks =
         if options.attach_completion_callbacks { request.completion_callbacks.clone() } else { Vec::new() };
-    super::callback::check_room(current, &callbacks)?;
+    super::callback::check_capacity(current, &callbacks)?;
     let links = if options.attach_links { request.links.clone() } else { Vec::new() };
     let attributes = Attributes::WorkflowExecutionOptionsUpdatedEventAttributes(
         WorkflowExecutionOptionsUpdatedEventAttributes {
@@ -341,27 +346,27 @@ fn attach(current: &mut Turn<'_>, request: &StartWorkflowExecutionRequest) -> Re
 }
 
 fn create<'a>(
-    stamp: &'a Stamp<'a>,
+    ctx: &'a DecisionContext<'a>,
     key: &WorkflowKey,
-    mut replaced: Option<Turn<'a>>,
+    mut replaced: Option<Transaction<'a>>,
     request: &StartWorkflowExecutionRequest,
     signal: Option<&SignalWorkflowExecutionRequest>,
 ) -> StartDecided<'a> {
-    let run_id = stamp.run_id();
+    let run_id = ctx.run_id();
     if let Some(old) = &mut replaced {
         end_replaced(old, &run_id);
     }
-    let backoff = first_backoff(stamp, request);
+    let backoff = first_backoff(ctx, request);
     let eager = request.request_eager_execution
-        && stamp.limits.eager_workflow_start
+        && ctx.limits.eager_workflow_start
         && backoff.is_zero()
         && !request.search_attributes.as_ref().is_some_and(|all| {
             [KEY_ATTRIBUTE, LIMIT_ATTRIBUTE].iter().any(|name| all.indexed_fields.contains_key(*name))
         })
         && signal.is_none();
-    let attributes = attributes(stamp, key, &run_id, request, eager);
-    let mut turn = open(
-        stamp,
+    let attributes = attributes(ctx, key, &run_id, request, eager);
+    let mut tx = open(
+        ctx,
         key.run(&run_id),
         attributes,
         request.request_id.clone(),
@@ -369,71 +374,72 @@ fn create<'a>(
         request.links.clone(),
     );
     if let Some(signal) = signal {
-        signal::add(&mut turn, signal, None);
+        signal::add(&mut tx, signal, None);
     }
     if signal.is_none() || backoff.is_zero() {
-        workflow_task::schedule_if_needed(&mut turn);
+        workflow_task::schedule_if_needed(&mut tx);
     }
     let version = WorkerVersion::of_worker(request.eager_worker_deployment_options.as_ref());
-    let mut reply = Started { status: WorkflowExecutionStatus::Running, ..started(&turn.execution) };
+    let mut reply = Started { status: WorkflowExecutionStatus::Running, ..started(&tx.execution) };
     if eager {
-        reply.eager_task = Some(workflow_task::take_eagerly(
-            &mut turn,
+        reply.eager_task = Some(workflow_task::start_eagerly(
+            &mut tx,
             &request.identity,
             &request.request_id,
             version.as_ref(),
         ));
     }
-    StartDecided { current: replaced, new: Some(close(turn)), reply: Reply::Started(reply) }
+    StartDecided { current: replaced, new: Some(close(tx)), reply: Reply::Started(reply) }
 }
 
-fn end_replaced(old: &mut Turn<'_>, new_run_id: &str) {
+fn end_replaced(old: &mut Transaction<'_>, new_run_id: &str) {
     let reason = "TerminateIfRunning WorkflowIdReusePolicy";
     let details = payload::text(&format!("terminated by new runID: {new_run_id}"));
     terminate::end(old, reason, Some(details), SERVER_IDENTITY, Vec::new());
 }
 
-/// Opens a run: its first event, what `prepare` adds, and its first workflow task unless that has to wait.
+/// Creates a run: its first event, the records that `prepare` adds, and its first workflow task unless that has a
+/// backoff.
 pub fn begin(
-    stamp: &Stamp<'_>,
+    ctx: &DecisionContext<'_>,
     key: RunKey,
     attributes: WorkflowExecutionStartedEventAttributes,
     create_request_id: String,
     user_metadata: Option<UserMetadata>,
-    prepare: impl FnOnce(&mut Turn<'_>),
+    prepare: impl FnOnce(&mut Transaction<'_>),
 ) -> NewRun {
-    let mut turn = open(stamp, key, attributes, create_request_id, user_metadata, Vec::new());
-    prepare(&mut turn);
-    workflow_task::schedule_if_needed(&mut turn);
-    close(turn)
+    let mut tx = open(ctx, key, attributes, create_request_id, user_metadata, Vec::new());
+    prepare(&mut tx);
+    workflow_task::schedule_if_needed(&mut tx);
+    close(tx)
 }
 
 fn open<'a>(
-    stamp: &'a Stamp<'a>,
+    ctx: &'a DecisionContext<'a>,
     key: RunKey,
     attributes: WorkflowExecutionStartedEventAttributes,
     create_request_id: String,
     user_metadata: Option<UserMetadata>,
     links: Vec<Link>,
-) -> Turn<'a> {
-    let mut turn = Turn::new(stamp, Execution::fresh(key), Volatile::default());
+) -> Transaction<'a> {
+    let mut tx = Transaction::new(ctx, Execution::fresh(key), LeaderState::default());
     let ahead = if begins_ahead(&attributes) { skipped_before(&attributes) } else { Duration::ZERO };
     let started = Attributes::WorkflowExecutionStartedEventAttributes(attributes);
-    turn.full_event(stamp.now + ahead, started, user_metadata.clone(), links);
-    turn.record(InternalRecord::Created {
+    tx.full_event(ctx.now + ahead, started, user_metadata.clone(), links);
+    tx.record(InternalRecord::Created {
         request_id: create_request_id,
         user_metadata: user_metadata.map(Proto),
     });
-    turn
+    tx
 }
 
-fn close(mut turn: Turn<'_>) -> NewRun {
-    time_skipping::settle(&mut turn);
-    NewRun { execution: turn.execution, volatile: turn.volatile, records: turn.records }
+fn close(mut tx: Transaction<'_>) -> NewRun {
+    time_skipping::finish_transaction(&mut tx);
+    NewRun { execution: tx.execution, leader_state: tx.leader_state, records: tx.records }
 }
 
 fn attributes(
-    stamp: &Stamp<'_>,
+    ctx: &DecisionContext<'_>,
     key: &WorkflowKey,
     run_id: &str,
     request: &StartWorkflowExecutionRequest,
@@ -445,7 +451,7 @@ fn attributes(
         Some(all) if run_timeout.is_zero() || run_timeout > all => all,
         _ => run_timeout,
     };
-    let backoff = first_backoff(stamp, request);
+    let backoff = first_backoff(ctx, request);
     let timeout = duration(request.workflow_task_timeout.as_ref());
     let name = request.task_queue.as_ref().map_or("", |queue| &queue.name);
     WorkflowExecutionStartedEventAttributes {
@@ -460,11 +466,11 @@ fn attributes(
                 .unwrap_or_default(),
         }),
         input: request.input.clone(),
-        // A zero that was given is shown, and means the same as nothing.
+        // An explicit zero is preserved, and means no timeout.
         workflow_execution_timeout: request.workflow_execution_timeout,
         workflow_run_timeout: (request.workflow_run_timeout.is_some() || execution_timeout.is_some())
             .then(|| proto_duration(run_timeout)),
-        workflow_task_timeout: Some(proto_duration(task_timeout(timeout, run_timeout, stamp.limits))),
+        workflow_task_timeout: Some(proto_duration(task_timeout(timeout, run_timeout, ctx.limits))),
         continued_failure: request.continued_failure.clone(),
         last_completion_result: request.last_completion_result.clone(),
         original_execution_run_id: run_id.to_owned(),
@@ -473,10 +479,10 @@ fn attributes(
         retry_policy: request
             .retry_policy
             .as_ref()
-            .map(|policy| retry::with_defaults(Some(policy), stamp.limits)),
+            .map(|policy| retry::with_defaults(Some(policy), ctx.limits)),
         attempt: 1,
         workflow_execution_expiration_time: execution_timeout
-            .map(|timeout| (stamp.now + timeout + backoff).proto()),
+            .map(|timeout| (ctx.now + timeout + backoff).proto()),
         cron_schedule: request.cron_schedule.clone(),
         initiator: if request.cron_schedule.is_empty() {
             ContinueAsNewInitiator::Unspecified
@@ -495,25 +501,23 @@ fn attributes(
         priority: request.priority.clone(),
         eager_execution_accepted: eager,
         versioning_override: Override::from_api(request.versioning_override.as_ref())
-            .map(|by_hand| by_hand.api()),
+            .map(|manual_override| manual_override.api()),
         time_skipping_config: request.time_skipping_config.clone(),
         ..Default::default()
     }
 }
 
-/// How long the first workflow task waits: for the delay that was asked for, or the first time of the cron
-/// schedule.
-fn first_backoff(stamp: &Stamp<'_>, request: &StartWorkflowExecutionRequest) -> Duration {
+/// The backoff of the first workflow task: the start delay, or the time until the first cron run.
+fn first_backoff(ctx: &DecisionContext<'_>, request: &StartWorkflowExecutionRequest) -> Duration {
     match set_duration(request.workflow_start_delay.as_ref()) {
         Some(delay) => delay,
-        None => cron::backoff(&request.cron_schedule, stamp.now, stamp.now).unwrap_or_default(),
+        None => cron::backoff(&request.cron_schedule, ctx.now, ctx.now).unwrap_or_default(),
     }
 }
 
-/// The time a worker has for one workflow task: the default if not set, never beyond the maximum or the
-/// run itself.
-pub fn task_timeout(asked: Duration, run_timeout: Duration, limits: &Limits) -> Duration {
-    let timeout = if asked.is_zero() { limits.workflow_task_timeout } else { asked };
+/// The workflow task timeout: the default if unset, capped at the maximum and at the run timeout.
+pub fn task_timeout(requested: Duration, run_timeout: Duration, limits: &Limits) -> Duration {
+    let timeout = if requested.is_zero() { limits.workflow_task_timeout } else { requested };
     let timeout = timeout.min(limits.workflow_task_timeout_max);
     if run_timeout.is_zero() { timeout } else { timeout.min(run_timeout) }
 }

@@ -1,4 +1,4 @@
-//! Termination: by a client, by a start that replaces the run, or by the engine when a limit is passed.
+//! Termination: by a client, by a start that replaces the run, or by the engine when a limit is exceeded.
 
 use everlog_proto::api::{
     common::v1::{Link, Payloads},
@@ -9,45 +9,51 @@ use everlog_proto::api::{
 
 use crate::{
     base::{
-        mutant::{self, Bug},
+        mutant::{self, Mutant},
         reject::Reject,
     },
     workflow::{
         decide::{Decided, cancel::check_chain, workflow_task},
         record::InternalRecord,
         reply::Reply,
-        turn::Turn,
+        transaction::Transaction,
     },
 };
 
-/// How the server signs events of its own.
+/// The identity in events that the server itself causes.
 pub const SERVER_IDENTITY: &str = "history-service";
 
-pub fn terminate(turn: &mut Turn<'_>, request: &TerminateWorkflowExecutionRequest) -> Decided {
-    check_chain(turn, &request.first_execution_run_id)?;
-    if !turn.execution.is_running() && !mutant::is(Bug::ClosedAgain) {
+pub fn terminate(tx: &mut Transaction<'_>, request: &TerminateWorkflowExecutionRequest) -> Decided {
+    check_chain(tx, &request.first_execution_run_id)?;
+    if !tx.execution.is_running() && !mutant::is(Mutant::ClosedAgain) {
         return Err(Reject::already_completed());
     }
-    end(turn, &request.reason, request.details.clone(), &request.identity, request.links.clone());
+    end(tx, &request.reason, request.details.clone(), &request.identity, request.links.clone());
     Ok(Some(Reply::Done))
 }
 
-/// Ends the run at once. What was buffered still gets its place before the last event.
-pub fn end(turn: &mut Turn<'_>, reason: &str, details: Option<Payloads>, identity: &str, links: Vec<Link>) {
-    workflow_task::fail_started(turn, WorkflowTaskFailedCause::ForceCloseCommand, None, SERVER_IDENTITY);
-    turn.flush_buffer();
+/// Terminates the run. Buffered events are flushed before the close event.
+pub fn end(
+    tx: &mut Transaction<'_>,
+    reason: &str,
+    details: Option<Payloads>,
+    identity: &str,
+    links: Vec<Link>,
+) {
+    workflow_task::fail_started(tx, WorkflowTaskFailedCause::ForceCloseCommand, None, SERVER_IDENTITY);
+    tx.flush_buffer();
     let attributes =
         Attributes::WorkflowExecutionTerminatedEventAttributes(WorkflowExecutionTerminatedEventAttributes {
             reason: reason.to_owned(),
             details,
             identity: identity.to_owned(),
         });
-    turn.full_event(turn.now(), attributes, None, links);
-    closed(turn);
+    tx.full_event(tx.now(), attributes, None, links);
+    closed(tx);
 }
 
-/// To be called after every close event: the closed run is kept as long as its namespace says.
-pub fn closed(turn: &mut Turn<'_>) {
-    turn.record(InternalRecord::RetainUntil(turn.now() + turn.stamp.limits.retention));
-    turn.volatile.started = None;
+/// Starts the retention period. Must be called after every close event.
+pub fn closed(tx: &mut Transaction<'_>) {
+    tx.record(InternalRecord::RetainUntil(tx.now() + tx.ctx.limits.retention));
+    tx.leader_state.started = None;
 }

@@ -1,7 +1,7 @@
-//! Single runs that skip the time in which nobody works for them, for tests.
+//! Per-run time skipping, for tests.
 //!
-//! Whenever a turn ends and nobody has anything to do for the run, its clock jumps to the next thing that will happen
-//! by itself: a timer, the end of a pause, a timeout, or the moment of a fast-forward. Each jump is an event.
+//! When a transaction leaves the run idle, the run's clock jumps to its next deadline: a timer, the end of a backoff, a
+//! timeout, or the target of a fast-forward. Each jump is a history event.
 
 use std::time::Duration;
 
@@ -15,64 +15,64 @@ use everlog_proto::api::{
 
 use crate::{
     base::time::{Time, proto_duration},
-    workflow::{execution::Execution, turn::Turn},
+    workflow::{execution::Execution, transaction::Transaction},
 };
 
-/// Jumps, if the turn has left nothing to do.
-pub fn settle(turn: &mut Turn<'_>) {
-    if turn.records.is_empty() || !turn.execution.skipping.is_on() || !rests(turn) {
+/// Skips to the next deadline if the transaction left the run idle.
+pub fn finish_transaction(tx: &mut Transaction<'_>) {
+    if tx.records.is_empty() || !tx.execution.skipping.is_on() || !is_idle(tx) {
         return;
     }
-    let now = turn.now();
-    let execution = &turn.execution;
-    let pauses = execution.activities.values().map(|activity| activity.scheduled_time);
+    let now = tx.now();
+    let execution = &tx.execution;
+    let backoffs = execution.activities.values().map(|activity| activity.scheduled_time);
     let start = execution.is_backing_off().then_some(execution.execution_time);
     let timers = execution.timers.values().map(|timer| timer.fire_at);
-    // A run that has not begun yet is not skipped to its end.
+    // A run that has not completed a task yet does not skip to its timeout.
     let ends = [execution.run_expiration, execution.expiration()].into_iter().flatten();
     let ends = ends.filter(|_| execution.has_completed_task());
-    let next = timers.chain(pauses).chain(start).chain(ends).min();
+    let next = timers.chain(backoffs).chain(start).chain(ends).min();
     if next.is_some_and(|next| next <= now) {
-        // It happens at once.
+        // The deadline is already due.
         return;
     }
     let moment = execution.skipping.pending_target();
     let is_reached = moment.is_some_and(|moment| next.is_none_or(|next| moment <= next));
     let to = if is_reached { moment.filter(|moment| *moment > now) } else { next };
     if to.is_some() || is_reached {
-        jump(turn, to, is_reached);
+        jump(tx, to, is_reached);
     }
 }
 
-/// The moment of a fast-forward has come by itself.
-pub fn wake(turn: &mut Turn<'_>) {
-    if turn.execution.skipping.pending_target().is_some_and(|target| target <= turn.now()) {
-        jump(turn, None, true);
+/// Completes a fast-forward whose target time was reached without skipping.
+pub fn wake(tx: &mut Transaction<'_>) {
+    if tx.execution.skipping.pending_target().is_some_and(|target| target <= tx.now()) {
+        jump(tx, None, true);
     }
 }
 
-fn jump(turn: &mut Turn<'_>, to: Option<Time>, is_reached: bool) {
+fn jump(tx: &mut Transaction<'_>, to: Option<Time>, is_reached: bool) {
     let attributes = WorkflowExecutionTimeSkippingTransitionedEventAttributes {
         target_time: to.map(Time::proto),
         disabled_after_fast_forward: is_reached,
-        wall_clock_time: Some(turn.stamp.now.proto()),
+        wall_clock_time: Some(tx.ctx.now.proto()),
     };
-    turn.ignorable_event(
+    tx.ignorable_event(
         Attributes::WorkflowExecutionTimeSkippingTransitionedEventAttributes(attributes),
         Vec::new(),
     );
 }
 
-/// Whether nobody has anything to do for the run, nor somebody else for it.
-fn rests(turn: &Turn<'_>) -> bool {
-    let (execution, volatile, now) = (&turn.execution, &turn.volatile, turn.now());
+/// Whether the run waits only for time: it has no task, update, child, message or operation in flight.
+fn is_idle(tx: &Transaction<'_>) -> bool {
+    let (execution, leader_state, now) = (&tx.execution, &tx.leader_state, tx.now());
     execution.is_running()
         && !execution.is_paused()
-        && !execution.parent.holds
-        && execution.tasks.owed.is_none()
-        && volatile.started.is_none()
-        && volatile.speculative.is_none()
-        && volatile.updates.is_empty()
+        && !execution.parent.awaits_release
+        && execution.tasks.pending.is_none()
+        && leader_state.started.is_none()
+        && leader_state.speculative.is_none()
+        && leader_state.updates.is_empty()
         && execution.children.is_empty()
         && execution.externals.signals.is_empty()
         && execution.externals.cancels.is_empty()
@@ -80,7 +80,7 @@ fn rests(turn: &Turn<'_>) -> bool {
         && execution.activities.values().all(|a| a.started.is_none() && a.scheduled_time > now)
 }
 
-/// What became of a fast-forward; nothing while it may still be reached, by this run or the one that follows it.
+/// The outcome of a fast-forward, or `None` while this run or its successor may still reach the target.
 pub fn forwarded(execution: &Execution, id: &str) -> Option<Result<(), &'static str>> {
     let skipping = &execution.skipping;
     if skipping.fast_forward().is_none_or(|current| current.fast_forward_id != id) {
@@ -98,8 +98,8 @@ pub fn forwarded(execution: &Execution, id: &str) -> Option<Result<(), &'static 
     (!skipping.is_on()).then_some(Err("time skipping was disabled before the fast-forward completed"))
 }
 
-/// What the run after this one goes on with.
-pub fn hand_on(execution: &Execution, next: &mut WorkflowExecutionStartedEventAttributes) {
+/// Propagates the configuration and the clock to the successor run.
+pub fn propagate(execution: &Execution, next: &mut WorkflowExecutionStartedEventAttributes) {
     let skipping = &execution.skipping;
     next.time_skipping_config = skipping.config.as_ref().filter(|config| config.enabled).map(|c| c.0.clone());
     let state = TimeSkippingStatePropagation {
@@ -111,7 +111,7 @@ pub fn hand_on(execution: &Execution, next: &mut WorkflowExecutionStartedEventAt
         (state != TimeSkippingStatePropagation::default()).then_some(state);
 }
 
-/// What a child begins with: the clock of its parent, which skips time for the child as well.
+/// The configuration and clock that a child inherits from its parent.
 pub fn for_child(
     execution: &Execution,
 ) -> (Option<TimeSkippingConfig>, Option<TimeSkippingStatePropagation>) {
@@ -120,7 +120,7 @@ pub fn for_child(
     (config, clock_ahead_by(execution.skipping.skipped))
 }
 
-/// What a run is told of a clock that is ahead; nothing if it is not.
+/// The propagated state of a clock that is ahead by `skipped`, or `None` if that is zero.
 pub fn clock_ahead_by(skipped: Duration) -> Option<TimeSkippingStatePropagation> {
     (!skipped.is_zero()).then(|| TimeSkippingStatePropagation {
         initial_skipped_duration: Some(proto_duration(skipped)),

@@ -17,12 +17,12 @@ use crate::{
     workflow::{
         decide::{BadCommand, command::too_long},
         record::InternalRecord,
-        turn::Turn,
+        transaction::Transaction,
     },
 };
 
 pub fn start(
-    turn: &mut Turn<'_>,
+    tx: &mut Transaction<'_>,
     command: &Command,
     attributes: &StartTimerCommandAttributes,
     completed_event_id: i64,
@@ -31,8 +31,8 @@ pub fn start(
     if attributes.timer_id.is_empty() {
         return Err(bad("TimerId is not set on StartTimerCommand.".into()));
     }
-    if attributes.timer_id.len() > turn.stamp.limits.id_bytes_max {
-        return Err(bad(too_long("TimerId", "StartTimer", &attributes.timer_id, turn.stamp.limits)));
+    if attributes.timer_id.len() > tx.ctx.limits.id_bytes_max {
+        return Err(bad(too_long("TimerId", "StartTimer", &attributes.timer_id, tx.ctx.limits)));
     }
     if is_negative(attributes.start_to_fire_timeout.as_ref()) {
         return Err(bad(format!(
@@ -41,7 +41,7 @@ pub fn start(
         )));
     }
     let timeout = duration(attributes.start_to_fire_timeout.as_ref());
-    if turn.execution.timers.contains_key(&attributes.timer_id) {
+    if tx.execution.timers.contains_key(&attributes.timer_id) {
         let message = illegal("add-timer-started-event", &attributes.timer_id);
         return Err(BadCommand::new(WorkflowTaskFailedCause::StartTimerDuplicateId, message));
     }
@@ -50,12 +50,12 @@ pub fn start(
         start_to_fire_timeout: Some(proto_duration(timeout.min(DURATION_MAX))),
         workflow_task_completed_event_id: completed_event_id,
     });
-    turn.full_event(turn.now(), started, command.user_metadata.clone(), Vec::new());
+    tx.full_event(tx.now(), started, command.user_metadata.clone(), Vec::new());
     Ok(())
 }
 
 pub fn cancel(
-    turn: &mut Turn<'_>,
+    tx: &mut Transaction<'_>,
     attributes: &CancelTimerCommandAttributes,
     completed_event_id: i64,
     identity: &str,
@@ -64,16 +64,16 @@ pub fn cancel(
     if attributes.timer_id.is_empty() {
         return Err(bad("TimerId is not set on CancelTimerCommand.".into()));
     }
-    if attributes.timer_id.len() > turn.stamp.limits.id_bytes_max {
-        return Err(bad(too_long("TimerId", "CancelTimer", &attributes.timer_id, turn.stamp.limits)));
+    if attributes.timer_id.len() > tx.ctx.limits.id_bytes_max {
+        return Err(bad(too_long("TimerId", "CancelTimer", &attributes.timer_id, tx.ctx.limits)));
     }
-    let started_event_id = match turn.execution.timers.get(&attributes.timer_id) {
+    let started_event_id = match tx.execution.timers.get(&attributes.timer_id) {
         Some(timer) => timer.started_event_id,
-        // It fired while this task was running: the worker never saw that, so it did not happen.
-        None => take_back_firing(turn, &attributes.timer_id)
+        // The timer fired during this task. The worker never saw that, so the buffered event is removed.
+        None => unbuffer_firing(tx, &attributes.timer_id)
             .ok_or_else(|| bad(illegal("add-timer-canceled-event", &attributes.timer_id)))?,
     };
-    turn.event(Attributes::TimerCanceledEventAttributes(TimerCanceledEventAttributes {
+    tx.event(Attributes::TimerCanceledEventAttributes(TimerCanceledEventAttributes {
         timer_id: attributes.timer_id.clone(),
         started_event_id,
         workflow_task_completed_event_id: completed_event_id,
@@ -82,13 +82,13 @@ pub fn cancel(
     Ok(())
 }
 
-/// What Temporal says of a timer that is not there, or is there already.
+/// Temporal's error text for a missing or duplicate timer.
 fn illegal(action: &str, timer_id: &str) -> String {
     format!("invalid history builder state for action: {action}, TimerID: {timer_id}")
 }
 
-fn take_back_firing(turn: &mut Turn<'_>, timer_id: &str) -> Option<i64> {
-    let fired = turn.execution.tasks.buffered.iter().enumerate().find_map(|(index, event)| {
+fn unbuffer_firing(tx: &mut Transaction<'_>, timer_id: &str) -> Option<i64> {
+    let fired = tx.execution.tasks.buffered.iter().enumerate().find_map(|(index, event)| {
         match &event.attributes {
             Some(Attributes::TimerFiredEventAttributes(a))
                 if event_type(event) == EventType::TimerFired && a.timer_id == timer_id =>
@@ -98,15 +98,15 @@ fn take_back_firing(turn: &mut Turn<'_>, timer_id: &str) -> Option<i64> {
             _ => None,
         }
     })?;
-    turn.record(InternalRecord::Unbuffered { index: fired.0 });
-    turn.unseen = turn.unseen.saturating_sub(1);
+    tx.record(InternalRecord::Unbuffered { index: fired.0 });
+    tx.unseen = tx.unseen.saturating_sub(1);
     Some(fired.1)
 }
 
-/// Fires what is due, in the order in which it fell due. Returns whether anything fired.
-pub fn wake(turn: &mut Turn<'_>) -> bool {
-    let now = turn.now();
-    let mut due: Vec<_> = turn
+/// Fires expired timers in order of expiry. Returns whether any fired.
+pub fn wake(tx: &mut Transaction<'_>) -> bool {
+    let now = tx.now();
+    let mut due: Vec<_> = tx
         .execution
         .timers
         .iter()
@@ -115,7 +115,7 @@ pub fn wake(turn: &mut Turn<'_>) -> bool {
         .collect();
     due.sort();
     for (_, started_event_id, timer_id) in &due {
-        turn.event(Attributes::TimerFiredEventAttributes(TimerFiredEventAttributes {
+        tx.event(Attributes::TimerFiredEventAttributes(TimerFiredEventAttributes {
             timer_id: timer_id.clone(),
             started_event_id: *started_event_id,
         }));

@@ -1,4 +1,4 @@
-//! Time has passed: everything of this run that fell due happens, in one turn.
+//! Timer processing: handles all expired deadlines of a run in one transaction.
 
 use std::time::Duration;
 
@@ -20,53 +20,53 @@ use crate::{
         pending,
         record::InternalRecord,
         reply::Reply,
-        turn::Turn,
+        transaction::Transaction,
     },
 };
 
-/// A closed run that is kept because the time is in doubt is looked at again after this.
-const DOUBT_PAUSE: Duration = Duration::from_secs(600);
+/// The delay before a deletion is retried while retention is suspended because the clock is not trusted.
+const DELETION_RETRY_DELAY: Duration = Duration::from_secs(600);
 
-pub fn wake(turn: &mut Turn<'_>) -> Decided {
-    query::wake(turn);
-    if turn.execution.deleted {
-        // It is gone from the tables, and only in memory until the next turn of its workflow.
+pub fn wake(tx: &mut Transaction<'_>) -> Decided {
+    query::wake(tx);
+    if tx.execution.deleted {
+        // The run's rows are deleted. It stays in memory only until the workflow's next transaction.
         return Ok(Some(Reply::Done));
     }
-    if !turn.execution.is_running() {
-        let is_over = turn.execution.retain_until.is_some_and(|until| until <= turn.now());
-        if is_over && pending::messages(&turn.execution).is_empty() {
-            if turn.stamp.limits.deletes_closed {
-                delete::erase(turn);
+    if !tx.execution.is_running() {
+        let is_expired = tx.execution.retain_until.is_some_and(|until| until <= tx.now());
+        if is_expired && pending::messages(&tx.execution).is_empty() {
+            if tx.ctx.limits.deletes_closed {
+                delete::erase(tx);
             } else {
-                turn.record(InternalRecord::RetainUntil(turn.now() + DOUBT_PAUSE));
+                tx.record(InternalRecord::RetainUntil(tx.now() + DELETION_RETRY_DELAY));
             }
         }
         return Ok(Some(Reply::Done));
     }
-    if time_out_run(turn) {
+    if time_out_run(tx) {
         return Ok(Some(Reply::Done));
     }
-    if turn.execution.is_backing_off() && turn.execution.execution_time <= turn.now() {
-        workflow_task::schedule_even_backing_off(turn);
+    if tx.execution.is_backing_off() && tx.execution.execution_time <= tx.now() {
+        workflow_task::schedule_even_backing_off(tx);
     }
-    time_skipping::wake(turn);
-    let task_ended = workflow_task::wake(turn);
-    let fired = timer::wake(turn);
-    let closed = activity::wake(turn);
-    let timed_out = nexus::wake(turn);
+    time_skipping::wake(tx);
+    let task_ended = workflow_task::wake(tx);
+    let fired = timer::wake(tx);
+    let closed = activity::wake(tx);
+    let timed_out = nexus::wake(tx);
     if task_ended || fired || closed || timed_out {
-        workflow_task::schedule_if_needed(turn);
+        workflow_task::schedule_if_needed(tx);
     }
     Ok(Some(Reply::Done))
 }
 
-/// The run's own timeout and that of its whole chain.
-fn time_out_run(turn: &mut Turn<'_>) -> bool {
-    let now = turn.now();
+/// Fires the run timeout or the execution timeout. Returns whether one fired.
+fn time_out_run(tx: &mut Transaction<'_>) -> bool {
+    let now = tx.now();
     let due = |time: Option<Time>| time.is_some_and(|time| time <= now);
-    let chain_ends = due(turn.execution.expiration());
-    if !chain_ends && !due(turn.execution.run_expiration) {
+    let chain_ends = due(tx.execution.expiration());
+    if !chain_ends && !due(tx.execution.run_expiration) {
         return false;
     }
     let failure = Failure {
@@ -81,27 +81,27 @@ fn time_out_run(turn: &mut Turn<'_>) -> bool {
     let next = if chain_ends {
         Next::Stop(RetryState::Timeout)
     } else {
-        let execution = &turn.execution;
+        let execution = &tx.execution;
         let policy = execution.start.retry_policy.as_ref();
         retry::next(policy, execution.start.attempt, execution.expiration(), &failure, now)
     };
-    workflow_task::fail_started(turn, WorkflowTaskFailedCause::ForceCloseCommand, None, SERVER_IDENTITY);
-    turn.flush_buffer();
+    workflow_task::fail_started(tx, WorkflowTaskFailedCause::ForceCloseCommand, None, SERVER_IDENTITY);
+    tx.flush_buffer();
     let (retry_state, new_run_id) = match next {
         Next::Retry { after } => {
-            let run_id = continue_as_new::retry(turn, after, failure);
+            let run_id = continue_as_new::retry(tx, after, failure);
             (RetryState::InProgress, run_id)
         }
-        // A chain that has run out of time has no further run.
+        // After the execution timeout there is no further run.
         Next::Stop(state) if chain_ends => (state, String::new()),
-        Next::Stop(state) => (state, continue_as_new::cron(turn, None, Some(failure))),
+        Next::Stop(state) => (state, continue_as_new::cron(tx, None, Some(failure))),
     };
-    turn.event(Attributes::WorkflowExecutionTimedOutEventAttributes(
+    tx.event(Attributes::WorkflowExecutionTimedOutEventAttributes(
         WorkflowExecutionTimedOutEventAttributes {
             retry_state: retry_state as i32,
             new_execution_run_id: new_run_id,
         },
     ));
-    terminate::closed(turn);
+    terminate::closed(tx);
     true
 }

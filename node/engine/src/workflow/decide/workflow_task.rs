@@ -1,18 +1,18 @@
-//! Workflow tasks: owed, handed out, completed, failed, timed out.
+//! Workflow tasks: scheduled, started, completed, failed, timed out.
 //!
-//! That a task was handed out is the leader's own knowledge ([`crate::workflow::volatile`]): its Started event gets
-//! an id at once but is written together with what ends the task. If the leader dies, the next one owes
-//! the same task again and rejects the old holder's token.
+//! Only the leader knows that a task is started ([`crate::workflow::leader_state`]). The Started event gets its id at
+//! once, but is written together with the event that ends the task. After a leader change, the same task is pending
+//! again and the old task token is rejected.
 
 mod complete;
 mod fail;
 mod speculative;
-mod take;
+mod start;
 
 pub use complete::{Outcome, complete};
-pub use fail::{end_attempt, fail, fail_started, fail_waiting, no_poller, take_back, wake};
-pub use speculative::{before_event, pending, schedule_for_updates, stamp, taken_until};
-pub use take::{held, take, take_eagerly, take_inline, unwritten_events};
+pub use fail::{end_attempt, fail, fail_started, fail_waiting, no_poller, undo_start, wake};
+pub use speculative::{before_event, pending, schedule_for_updates, stamp, start_deadline};
+pub use start::{start_eagerly, start_inline, start_task, started_reply, unwritten_events};
 
 use std::time::Duration;
 
@@ -30,66 +30,66 @@ use crate::{
     workflow::{
         decide::{Decided, terminate::SERVER_IDENTITY},
         execution::Execution,
+        leader_state::StartedTask,
         record::InternalRecord,
         reply::Reply,
-        turn::Turn,
-        volatile::StartedTask,
+        transaction::Transaction,
     },
 };
 
-/// Stands for the request of a poller where there was none.
+/// The request id in the Started event of a task that no poller started.
 const NO_POLLER: &str = "emptyUuid";
 
-/// Something happened that the worker has to see: owes it a task, unless one is owed already.
-pub fn schedule_if_needed(turn: &mut Turn<'_>) {
-    if !turn.execution.is_backing_off() {
-        schedule_even_backing_off(turn);
+/// Schedules a workflow task, unless one is pending or the first one is backing off.
+pub fn schedule_if_needed(tx: &mut Transaction<'_>) {
+    if !tx.execution.is_backing_off() {
+        schedule_even_backing_off(tx);
     }
 }
 
-/// The same for what does not wait for a start delay, such as a cancel request.
-pub fn schedule_even_backing_off(turn: &mut Turn<'_>) {
-    let execution = &turn.execution;
-    if execution.is_running() && execution.tasks.owed.is_none() && !execution.parent.holds {
-        schedule(turn);
+/// Like [`schedule_if_needed`], but ignores the backoff; for example for a cancel request.
+pub fn schedule_even_backing_off(tx: &mut Transaction<'_>) {
+    let execution = &tx.execution;
+    if execution.is_running() && execution.tasks.pending.is_none() && !execution.parent.awaits_release {
+        schedule(tx);
     }
 }
 
-/// Owes a new task. The first attempt is written; later ones are transient, unless events came in. None is owed
-/// while the run is paused, but what waited for its place gets it.
-pub(super) fn schedule(turn: &mut Turn<'_>) {
-    if turn.execution.is_paused() {
-        return turn.flush_buffer();
+/// Schedules a workflow task. A first attempt is written to the history; a retry is transient, unless events were
+/// buffered. A paused run only flushes its buffered events.
+pub(super) fn schedule(tx: &mut Transaction<'_>) {
+    if tx.execution.is_paused() {
+        return tx.flush_buffer();
     }
-    if turn.volatile.speculative.is_some() {
-        return speculative::write(turn, "");
+    if tx.leader_state.speculative.is_some() {
+        return speculative::write(tx, "");
     }
-    if !turn.execution.tasks.buffered.is_empty() {
-        turn.flush_buffer();
-        turn.record(InternalRecord::NextAttempt(1));
+    if !tx.execution.tasks.buffered.is_empty() {
+        tx.flush_buffer();
+        tx.record(InternalRecord::NextAttempt(1));
     }
-    if turn.execution.tasks.next_attempt > 1 {
-        let attempt = turn.execution.tasks.next_attempt;
-        turn.record(InternalRecord::TransientTask { attempt, scheduled_time: turn.now() });
+    if tx.execution.tasks.next_attempt > 1 {
+        let attempt = tx.execution.tasks.next_attempt;
+        tx.record(InternalRecord::TransientTask { attempt, scheduled_time: tx.now() });
     } else {
-        write_scheduled(turn, 1);
+        write_scheduled(tx, 1);
     }
-    turn.volatile.moved_to_normal = false;
+    tx.leader_state.moved_to_normal = false;
 }
 
-fn write_scheduled(turn: &mut Turn<'_>, attempt: i32) {
-    let task_queue = scheduled_queue(turn);
+fn write_scheduled(tx: &mut Transaction<'_>, attempt: i32) {
+    let task_queue = scheduled_queue(tx);
     let attributes = Attributes::WorkflowTaskScheduledEventAttributes(WorkflowTaskScheduledEventAttributes {
         task_queue: Some(task_queue),
-        start_to_close_timeout: turn.execution.start.workflow_task_timeout,
+        start_to_close_timeout: tx.execution.start.workflow_task_timeout,
         attempt,
     });
-    turn.event(attributes);
+    tx.event(attributes);
 }
 
-fn scheduled_queue(turn: &Turn<'_>) -> TaskQueue {
-    let normal_name = turn.execution.task_queue().to_owned();
-    match &turn.execution.tasks.sticky {
+fn scheduled_queue(tx: &Transaction<'_>) -> TaskQueue {
+    let normal_name = tx.execution.task_queue().to_owned();
+    match &tx.execution.tasks.sticky {
         Some(sticky) => {
             TaskQueue { name: sticky.queue.clone(), kind: TaskQueueKind::Sticky as i32, normal_name }
         }
@@ -99,7 +99,7 @@ fn scheduled_queue(turn: &Turn<'_>) -> TaskQueue {
     }
 }
 
-/// The Scheduled event of a transient task, which is written only if the task ends well.
+/// The Scheduled event of a transient task, which is written only if the task completes.
 pub(super) fn transient_scheduled(execution: &Execution, attempt: i32, timeout: Duration) -> Attributes {
     let name = execution.task_queue().to_owned();
     Attributes::WorkflowTaskScheduledEventAttributes(WorkflowTaskScheduledEventAttributes {
@@ -117,40 +117,40 @@ pub(super) fn started_attributes(started: &StartedTask) -> Attributes {
         suggest_continue_as_new: started.suggest_continue_as_new,
         suggest_continue_as_new_reasons: started.suggest_reasons.clone(),
         history_size_bytes: started.history_bytes,
-        #[allow(deprecated, reason = "workers without deployments say only this")]
+        #[allow(deprecated, reason = "workers without deployments send only this")]
         worker_version: stamp_of(&started.build_id),
         target_worker_deployment_version_changed: started.target_changed,
         ..Default::default()
     })
 }
 
-/// A worker's build as events show it.
+/// A worker's build id as history events have it.
 pub(in crate::workflow::decide) fn stamp_of(build_id: &str) -> Option<WorkerVersionStamp> {
     (!build_id.is_empty())
         .then(|| WorkerVersionStamp { build_id: build_id.to_owned(), use_versioning: false })
 }
 
-/// Writes the Started event of the task that now ends, and its Scheduled event if that was transient.
-/// Returns the task; afterwards nobody holds it.
-pub(super) fn write_started(turn: &mut Turn<'_>) -> Option<StartedTask> {
-    let started = turn.volatile.started.take()?;
-    let task = turn.execution.tasks.owed.clone()?;
+/// Writes the Started event of the task that is ending, preceded by its Scheduled event if it was transient. Removes
+/// the task from the leader's state and returns it.
+pub(super) fn write_started(tx: &mut Transaction<'_>) -> Option<StartedTask> {
+    let started = tx.leader_state.started.take()?;
+    let task = tx.execution.tasks.pending.clone()?;
     if !task.written {
         let timeout = started.deadline.since(started.time);
-        let attributes = transient_scheduled(&turn.execution, started.attempt, timeout);
-        turn.event_at(task.scheduled_time, attributes);
+        let attributes = transient_scheduled(&tx.execution, started.attempt, timeout);
+        tx.event_at(task.scheduled_time, attributes);
     }
-    turn.event_at(started.time, started_attributes(&started));
+    tx.event_at(started.time, started_attributes(&started));
     Some(started)
 }
 
-/// The Started event of a task that nobody has had and that is failed all the same.
-pub(in crate::workflow::decide) fn write_started_by_nobody(
-    turn: &mut Turn<'_>,
+/// Writes a Started event for a task that is failed without having reached a worker.
+pub(in crate::workflow::decide) fn write_synthetic_started(
+    tx: &mut Transaction<'_>,
     scheduled_event_id: i64,
     history_size_bytes: i64,
 ) -> i64 {
-    turn.event(Attributes::WorkflowTaskStartedEventAttributes(WorkflowTaskStartedEventAttributes {
+    tx.event(Attributes::WorkflowTaskStartedEventAttributes(WorkflowTaskStartedEventAttributes {
         scheduled_event_id,
         identity: SERVER_IDENTITY.into(),
         request_id: NO_POLLER.into(),
@@ -159,22 +159,23 @@ pub(in crate::workflow::decide) fn write_started_by_nobody(
     }))
 }
 
-pub fn reset_sticky(turn: &mut Turn<'_>) -> Decided {
-    if !turn.execution.is_running() {
+pub fn reset_sticky(tx: &mut Transaction<'_>) -> Decided {
+    if !tx.execution.is_running() {
         return Err(Reject::already_completed());
     }
-    if turn.execution.tasks.sticky.is_some() {
-        turn.record(InternalRecord::Sticky(None));
+    if tx.execution.tasks.sticky.is_some() {
+        tx.record(InternalRecord::Sticky(None));
     }
     Ok(Some(Reply::Done))
 }
 
-/// How long a worker may take: from the fourth attempt on it grows, as load control for broken code.
-pub(super) fn start_to_close_timeout(turn: &Turn<'_>, attempt: i32) -> Duration {
+/// The start-to-close timeout of an attempt. After repeated failures (by default from the fourth attempt on) it grows
+/// exponentially, to limit the load from broken workflow code.
+pub(super) fn start_to_close_timeout(tx: &Transaction<'_>, attempt: i32) -> Duration {
     const BACKOFF_INITIAL_SECONDS: u64 = 5;
     const RANDOM_PART: u32 = 5;
-    let limits = turn.stamp.limits;
-    let base = pending(turn).map(|task| task.start_to_close_timeout).unwrap_or_default();
+    let limits = tx.ctx.limits;
+    let base = pending(tx).map(|task| task.start_to_close_timeout).unwrap_or_default();
     let beyond = attempt - limits.workflow_task_attempts_before_backoff;
     if beyond <= 0 {
         return base;
@@ -182,7 +183,7 @@ pub(super) fn start_to_close_timeout(turn: &Turn<'_>, attempt: i32) -> Duration 
     let factor = 1u64.checked_shl(beyond.unsigned_abs() - 1).unwrap_or(u64::MAX);
     let backoff = Duration::from_secs(BACKOFF_INITIAL_SECONDS.saturating_mul(factor));
     let backoff = backoff.min(limits.workflow_task_retry_interval_max);
-    // A random part, up to a fifth, keeps workers that broke together from coming back together.
+    // Jitter of up to a fifth keeps tasks that failed together from being retried together.
     let random = (backoff / RANDOM_PART).as_nanos() as u64;
-    base + backoff - Duration::from_nanos(turn.stamp.rng() % random.max(1))
+    base + backoff - Duration::from_nanos(tx.ctx.rng() % random.max(1))
 }

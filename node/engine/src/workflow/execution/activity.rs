@@ -1,4 +1,4 @@
-//! An activity of a workflow, or one that runs on its own.
+//! The state of a pending activity, of a workflow or standalone.
 
 use std::time::Duration;
 
@@ -27,7 +27,7 @@ pub struct Activity {
     pub scheduled: Proto<ActivityTaskScheduledEventAttributes>,
     pub first_scheduled_time: Time,
     pub attempt: i32,
-    /// When the current attempt was, or may be, handed out.
+    /// The earliest dispatch time of the current attempt.
     pub scheduled_time: Time,
     pub started: Option<ActivityStart>,
     pub heartbeat_time: Option<Time>,
@@ -38,28 +38,29 @@ pub struct Activity {
     pub last_attempt_complete_time: Option<Time>,
     pub retry_interval: Option<Duration>,
     pub cancel_requested_event_id: i64,
-    /// Set while somebody has paused it: it is not handed out, and does not time out.
+    /// Set while the activity is paused: it is not dispatched and does not time out.
     pub pause: Option<Pause>,
-    /// It was reset while a worker held an attempt, whose heartbeats tell that worker so.
+    /// The activity was reset during the started attempt. Heartbeat responses report this.
     pub is_reset: bool,
     /// The next attempt begins without the heartbeat details of this one.
     pub drops_heartbeat: bool,
-    /// Grows whenever somebody changes by hand what queues may have been offered: those offers are void.
+    /// Incremented by each pause, reset or option update, to invalidate the tasks already offered to task queues.
     pub stamp: u32,
-    /// Grows whenever attempts are counted from one again. An attempt is named by both numbers, so that
-    /// whoever held the second of an earlier count cannot complete the second of this one.
+    /// Incremented when the attempt count restarts. Tokens have both numbers, so that attempt 2 from before a reset
+    /// cannot complete attempt 2 from after it.
     pub generation: u32,
-    /// The options that the workflow gave it, kept once others were set by hand.
+    /// The options from the workflow's command, saved at the first option update.
     pub original_options: Option<Proto<ActivityOptions>>,
-    /// Of the worker that has, or had, the latest attempt.
+    /// The deployment version of the worker that started the latest attempt.
     pub last_version: Option<WorkerVersion>,
-    /// On a slot of its queue, with the stamp that it had then. Read it by [`Activity::claim`].
+    /// The claim on a concurrency slot of the task queue, and the `stamp` at that time. Read it with
+    /// [`Activity::claim`].
     pub claim: Option<Box<(u32, Claim)>>,
-    /// How many tickets it has drawn.
+    /// The number of semaphore tickets issued to the activity.
     pub tickets: u32,
 }
 
-/// A worker holds this attempt.
+/// The start of an attempt by a worker.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct ActivityStart {
     pub time: Time,
@@ -78,7 +79,7 @@ impl Activity {
         self.scheduled.task_queue.as_ref().map_or("", |queue| &queue.name)
     }
 
-    /// The moment after which no further attempt may run, counted from the first schedule.
+    /// The schedule-to-close deadline, counted from the first scheduled time.
     pub fn expiration(&self) -> Option<Time> {
         set_duration(self.scheduled.schedule_to_close_timeout.as_ref())
             .map(|timeout| self.first_scheduled_time + timeout)
@@ -92,13 +93,13 @@ impl Activity {
         self.pause.is_some()
     }
 
-    /// The claim of the current attempt. A change by hand before the attempt starts ends it, as it voids offers.
+    /// The claim of the current attempt. If `stamp` changes before the attempt starts, the claim is void.
     pub fn claim(&self) -> Option<&Claim> {
         let (stamp, claim) = self.claim.as_deref()?;
         (self.started.is_some() || *stamp == self.stamp).then_some(claim)
     }
 
-    /// Whether the current attempt is to be offered, when its time has come.
+    /// Whether the current attempt is to be offered to its task queue once `scheduled_time` is reached.
     pub fn wants_worker(&self) -> bool {
         self.started.is_none() && !self.is_paused() && !self.waits_for_slot()
     }
@@ -107,7 +108,7 @@ impl Activity {
         self.claim().is_some_and(Claim::waits)
     }
 
-    /// The claim that the current attempt has to make before it starts, if its queue has a limit.
+    /// The claim that the current attempt must make before it starts, if its task queue has a concurrency limit.
     pub(crate) fn lacking_claim(
         &self,
         run: &RunKey,
@@ -132,7 +133,7 @@ impl Activity {
         self.claim = claim.map(|claim| Box::new((self.stamp, claim.clone())));
     }
 
-    /// A worker takes the current attempt.
+    /// Records the current attempt as started.
     pub(crate) fn start(&mut self, start: &ActivityStart) {
         if self.claim().is_none() {
             self.claim = None;
@@ -148,15 +149,15 @@ impl Activity {
         self.started.as_ref().is_some_and(|start| start.request_id == request_id && start.time == time)
     }
 
-    /// The current attempt has reached no worker. It keeps its slot.
-    pub(crate) fn take_back(&mut self) {
+    /// Undoes the start of an attempt that never reached a worker. The attempt keeps its slot.
+    pub(crate) fn undo_start(&mut self) {
         let claim = self.claim.take();
-        self.forget_attempt();
+        self.clear_attempt();
         self.claim = claim;
     }
 
-    /// Nobody holds an attempt any more.
-    pub(crate) fn forget_attempt(&mut self) {
+    /// Clears the state of the started attempt, including its claim.
+    pub(crate) fn clear_attempt(&mut self) {
         (self.started, self.claim) = (None, None);
         self.is_reset = false;
         if std::mem::take(&mut self.drops_heartbeat) {
@@ -168,7 +169,7 @@ impl Activity {
         self.scheduled.activity_type.as_ref().map_or("", |kind| &kind.name)
     }
 
-    /// Its options as they count now. What the policy says of types of errors is no option.
+    /// The current options. They exclude the policy's non-retryable error types, which cannot be updated.
     pub fn options(&self) -> ActivityOptions {
         let scheduled = &self.scheduled;
         let retry_policy = scheduled.retry_policy.clone();
@@ -185,7 +186,7 @@ impl Activity {
         }
     }
 
-    /// Its options as the workflow gave them.
+    /// The options from the workflow's command.
     pub fn original_options(&self) -> ActivityOptions {
         self.original_options.as_ref().map_or_else(|| self.options(), |options| options.0.clone())
     }

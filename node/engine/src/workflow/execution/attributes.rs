@@ -1,4 +1,4 @@
-//! What a workflow shows of itself.
+//! The memo and search attributes of a run.
 
 use std::collections::BTreeMap;
 

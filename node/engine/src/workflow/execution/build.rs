@@ -1,4 +1,4 @@
-//! The builds of workers that a run has met.
+//! The worker builds that have processed a run.
 
 use everlog_proto::api::workflow::v1::ResetPointInfo;
 use serde::{Deserialize, Serialize};
@@ -7,10 +7,10 @@ use crate::base::codec::Proto;
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Builds {
-    /// Where the run may be reset to: the first task completed by each build of the worker.
+    /// The auto-reset points: the first task completed by each worker build.
     pub reset_points: Vec<Proto<ResetPointInfo>>,
-    /// The build that completed the latest workflow task, if its worker said so.
+    /// The build id that completed the latest workflow task, if the worker sent one.
     pub latest: String,
-    /// Builds that completed tasks of this run, as the search attribute `BuildIds` has them.
+    /// The builds that completed tasks of this run, as values of the `BuildIds` search attribute.
     pub all: Vec<String>,
 }

@@ -1,4 +1,4 @@
-//! What a workflow wants of others that are not its children.
+//! Pending signals and cancel requests to other workflows.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::base::{codec::Proto, time::Time};
 
-/// Signals and cancel requests on their way to other workflows, by initiated event id. They outlast the close.
+/// Undelivered signals and cancel requests, by initiated event id. They are still sent after the run closes.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Externals {
     pub signals: BTreeMap<i64, ExternalSignal>,

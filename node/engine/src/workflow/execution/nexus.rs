@@ -1,4 +1,4 @@
-//! Nexus operations that a workflow has begun, and those that began it.
+//! A run's Nexus operations and completion callbacks.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,18 +18,18 @@ use crate::{
 pub struct Nexus {
     /// By scheduled event id.
     pub operations: BTreeMap<i64, Shared<NexusOperation>>,
-    /// Operations that went on by themselves and have ended: who tells of it again is not rejected.
+    /// Asynchronous operations that have completed, so that a duplicate completion is acknowledged.
     pub ended: BTreeSet<i64>,
-    /// Who is to be told of the workflow's end, or of an update's.
+    /// The completion callbacks of the workflow and of its updates.
     pub callbacks: Vec<Callback>,
-    /// The event that closed the run, if no other follows, until all callbacks have been told.
+    /// The close event of the chain's last run, kept until all its callbacks are resolved.
     pub end: Option<Shared<Proto<HistoryEvent>>>,
-    /// When and how updates ended, until all their callbacks have been told.
+    /// The times and outcomes of updates, kept until all their callbacks are resolved.
     pub update_ends: BTreeMap<u32, Shared<(Time, End)>>,
 }
 
 impl Nexus {
-    /// The callbacks, and the ends of updates that are kept for them.
+    /// The size in bytes of the callbacks and of the update outcomes kept for them.
     pub fn callback_bytes(&self) -> usize {
         let callbacks = self.callbacks.iter().map(|it| it.callback.0.encoded_len());
         let ends = self.update_ends.values().map(|end| match &end.1 {

@@ -1,4 +1,4 @@
-//! What of a run is paused, and by whom.
+//! The pause state of a run.
 
 use serde::{Deserialize, Serialize};
 
@@ -6,13 +6,13 @@ use crate::base::time::Time;
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Pauses {
-    /// Who has paused the run, until it goes on. What is closed meanwhile stays so.
+    /// The workflow's pause, until it is unpaused. It remains if the run closes while paused.
     pub workflow: Option<Pause>,
-    /// What of this run is paused, as the search attribute `TemporalPauseInfo` has it.
+    /// The values of the `TemporalPauseInfo` search attribute.
     pub info: Vec<String>,
 }
 
-/// Who paused a workflow or an activity, and why.
+/// The time, author and reason of a pause.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Pause {
     pub time: Time,

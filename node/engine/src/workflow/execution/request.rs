@@ -1,4 +1,4 @@
-//! Requests that a run has heard, so that a repetition is known.
+//! The request ids that a run has seen, for deduplication.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,7 +10,7 @@ use crate::base::shared::Shared;
 pub struct Requests {
     pub signal_count: i64,
     pub signal_ids: Shared<BTreeSet<String>>,
-    /// Request ids attached to this run, with the event that tells of them.
+    /// Request ids attached to this run, each with its event.
     pub attached: Shared<BTreeMap<String, AttachedRequest>>,
     pub cancel_requested: bool,
     pub cancel_id: String,

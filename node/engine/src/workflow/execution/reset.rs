@@ -1,25 +1,25 @@
-//! What resets have to do with a run; for nearly all runs nothing.
+//! The reset state of a run. It is empty for most runs.
 
 use serde::{Deserialize, Serialize};
 
 use crate::base::time::Time;
 
-/// How a run came out of a reset, and which runs came out of resetting it.
+/// The reset that created this run, and the runs created by resetting it.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Resets {
-    /// Whose events this run begins with, oldest first. Empty if no reset has made it.
+    /// The runs whose events this run begins with, oldest first. Empty unless a reset created it.
     pub copied: Vec<Copied>,
-    /// When the run that the first event was written for was started.
+    /// The start time of the run that wrote the first event.
     pub original_start_time: Option<Time>,
-    /// The request that made this run.
+    /// The id of the reset request that created this run.
     pub request_id: String,
-    /// The runs that resetting this one has made, by request, latest last.
+    /// The runs created by resetting this one, oldest first.
     pub made: Vec<MadeByReset>,
-    /// A reset has ended this run: what it had begun belongs to the run that the reset made.
+    /// A reset terminated this run. Its children and pending requests now belong to the new run.
     pub has_ended_it: bool,
 }
 
-/// A part of a history that was written for another run.
+/// A range of events copied from another run.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Copied {
     pub run_id: String,

@@ -1,20 +1,20 @@
-//! How a run came into being, beside what its first event says.
+//! The origin of a run, in addition to its first event.
 
 use everlog_proto::api::{history::v1::WorkflowExecutionStartedEventAttributes, sdk::v1::UserMetadata};
 use serde::{Deserialize, Serialize};
 
 use crate::base::{codec::Proto, shared::Shared};
 
-/// Type, queue, input and options with which each time of a cron schedule begins.
+/// The workflow type, task queue, input and options with which each cron run starts.
 pub type CronRun = Shared<Proto<WorkflowExecutionStartedEventAttributes>>;
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Origin {
-    /// Of the request that created the run.
+    /// The id of the request that created the run.
     pub request_id: String,
     pub user_metadata: Option<Proto<UserMetadata>>,
     /// The run that was the workflow's latest before this one.
     pub previous_run_id: String,
-    /// Only where the run continues one that its cron schedule began.
+    /// Set only if the run is a continue-as-new successor of a cron run.
     pub cron_run: Option<CronRun>,
 }

@@ -1,7 +1,7 @@
-//! How a run's state is stored: a record of its core and of each part that says anything.
+//! The storage format of the mutable state: the core, followed by each part that differs from its default.
 //!
-//! A part that changes its shape gets a new version, and its old shape is read by one more line here. A new part
-//! gets a letter: states without it have its default, which is never written.
+//! Each part has a one-letter tag and a format version. To change a part, give it a new version and keep a match arm
+//! that decodes the old one. A new part needs only a new tag: older states get its default, which is never written.
 
 use super::Execution;
 use crate::base::{
@@ -10,7 +10,7 @@ use crate::base::{
 };
 
 const KIND: u8 = b'X';
-/// Of the core.
+/// The format version of the core.
 const VERSION: u8 = 1;
 
 impl StoredState for Execution {
@@ -23,7 +23,7 @@ impl StoredState for Execution {
     }
 
     fn approximate_bytes(&self) -> usize {
-        // Most of it are the attributes of its first event, which take that much however little they say.
+        // Dominated by the first event's attributes, a large struct even when it is mostly empty.
         const EXECUTION_BYTES: usize = 3 << 10;
         const ACTIVITY_BYTES: usize = 1 << 10;
         EXECUTION_BYTES + self.activities.len() * ACTIVITY_BYTES + self.buffered_bytes()
@@ -101,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn only_parts_that_say_something_are_stored() {
+    fn only_non_default_parts_are_stored() {
         let mut execution = execution();
         let without = execution.encode();
         execution.pauses = Pauses { workflow: None, info: vec!["everything".to_owned()] }.into();
@@ -119,7 +119,7 @@ mod tests {
             codec::append_part(&mut bytes, name, version, &1_u8);
             let rejected = Execution::decode(&bytes);
             assert!(
-                matches!(rejected, Err(CodecError::Version { kind, version: found }) if (kind, found) == (name, version))
+                matches!(rejected, Err(CodecError::Version { kind, version: it }) if (kind, it) == (name, version))
             );
         }
     }

@@ -1,4 +1,4 @@
-//! A run whose clock is ahead, because it skips the time in which nobody works for it.
+//! The time-skipping state of a run, whose clock may be ahead of the wall clock.
 
 use std::time::Duration;
 
@@ -15,16 +15,16 @@ use crate::base::{
     time::{Time, duration},
 };
 
-/// Times in a run's state are those of its own clock.
+/// The run's clock. All times in the mutable state are on this clock.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Skipping {
-    /// As it is in force; none if the run was never given one.
+    /// The effective configuration, or `None` if the run never had one.
     pub config: Option<Proto<TimeSkippingConfig>>,
-    /// How far the run's clock is ahead.
+    /// The offset of the run's clock from the wall clock.
     pub skipped: Duration,
-    /// How often time was skipped since the configuration was last changed.
+    /// The number of skips since the configuration last changed.
     pub skips: i32,
-    /// The moment up to which time is skipped, if there is one.
+    /// The target time of the fast-forward, if any.
     pub target: Option<Time>,
     pub is_reached: bool,
 }
@@ -34,42 +34,42 @@ impl Skipping {
         self.config.as_ref().is_some_and(|config| config.enabled)
     }
 
-    /// The moment that is still to be reached.
+    /// The fast-forward target, if it is still to be reached.
     pub fn pending_target(&self) -> Option<Time> {
         self.target.filter(|_| self.is_on() && !self.is_reached)
     }
 
     pub fn fast_forward(&self) -> Option<TimeSkippingFastForwardInfo> {
-        let asked = self.config.as_ref()?.fast_forward_config.as_ref()?;
+        let requested = self.config.as_ref()?.fast_forward_config.as_ref()?;
         Some(TimeSkippingFastForwardInfo {
-            fast_forward_duration: asked.duration,
-            fast_forward_id: asked.id.clone(),
+            fast_forward_duration: requested.duration,
+            fast_forward_id: requested.id.clone(),
             target_time: self.target.map(Time::proto),
             has_completed: self.is_reached,
         })
     }
 }
 
-/// How far the clock of a run is ahead when it begins.
+/// The clock offset with which a run starts.
 pub fn skipped_before(started: &WorkflowExecutionStartedEventAttributes) -> Duration {
-    let handed_on = started.time_skipping_state_propagation.as_ref();
-    duration(handed_on.and_then(|state| state.initial_skipped_duration.as_ref()))
+    let inherited = started.time_skipping_state_propagation.as_ref();
+    duration(inherited.and_then(|state| state.initial_skipped_duration.as_ref()))
 }
 
-/// Whether the first event of a run has its time by that clock. In Temporal only that of a run does which was
-/// continued as new; others show in their second event how far they are ahead.
+/// Whether the first event's time includes the clock offset. In Temporal it does only after continue-as-new; in other
+/// runs the offset first shows in the second event.
 pub fn begins_ahead(started: &WorkflowExecutionStartedEventAttributes) -> bool {
     started.initiator() == ContinueAsNewInitiator::Workflow
 }
 
 impl Execution {
-    /// A moment by the run's own clock.
-    pub fn own_time(&self, time: Time) -> Time {
+    /// Converts wall-clock time to the run's clock.
+    pub fn run_time(&self, time: Time) -> Time {
         time + self.skipping.skipped
     }
 
-    /// A moment of the run's own clock, by that of the world.
-    pub fn world_time(&self, own: Time) -> Time {
+    /// Converts a time on the run's clock to wall-clock time.
+    pub fn wall_time(&self, own: Time) -> Time {
         if own == Time::NEVER { own } else { own - self.skipping.skipped }
     }
 }

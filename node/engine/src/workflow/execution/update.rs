@@ -7,20 +7,20 @@ use serde::{Deserialize, Serialize};
 
 use crate::base::{codec::Proto, shared::Shared, time::Time};
 
-/// The updates of a run, by their ids. One that was rejected is in none of these.
+/// The updates of a run, by update id. Rejected updates are not stored.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Updates {
-    /// Asked for, and not accepted yet. Most are accepted before they would be noted here.
+    /// Admitted but not yet accepted. Most updates are accepted before they would be persisted here.
     pub admitted: BTreeMap<String, AdmittedUpdate>,
-    /// With the event that tells so.
+    /// The id of each Accepted event.
     pub accepted: BTreeMap<String, i64>,
-    /// With the event that has the outcome.
+    /// The id of each Completed event, which has the outcome.
     pub completed: BTreeMap<String, i64>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct AdmittedUpdate {
-    /// None if an event of the history has it: from there workers know it.
+    /// `None` if the request is in an Admitted event, from which workers read it.
     pub request: Option<Shared<Proto<UpdateRequest>>>,
     pub time: Time,
 }

@@ -1,4 +1,4 @@
-//! Workflow tasks: the one that is owed, and how the last one went.
+//! The workflow task state of a run: the pending task, the last outcome, and buffered events.
 
 use std::time::Duration;
 
@@ -9,8 +9,8 @@ use crate::base::{codec::Proto, shared::Shared, time::Time};
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Tasks {
-    pub owed: Option<WorkflowTask>,
-    /// False while the first workflow task waits for its back-off.
+    pub pending: Option<WorkflowTask>,
+    /// False until the first workflow task is scheduled, for example during its backoff.
     pub has_first: bool,
     /// The attempt that the next workflow task will have.
     pub next_attempt: i32,
@@ -19,19 +19,19 @@ pub struct Tasks {
     /// Id of the last WorkflowTaskCompleted event.
     pub last_completed_event_id: i64,
     pub sticky: Option<Sticky>,
-    /// A close command met events that the worker had not seen; the next task will try again.
+    /// A close command failed because of buffered events; the next task will try again.
     pub close_attempted: bool,
     pub cause_of_last_failure: i32,
     pub problems: Problems,
-    /// Events that happened while a workflow task was running; they have no id yet.
+    /// Events that arrived while a workflow task was started. They have no ids yet.
     pub buffered: Vec<Shared<Proto<HistoryEvent>>>,
 }
 
-/// The tasks that have failed or timed out since one was completed.
+/// The workflow task failures and timeouts since the last completed task.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Problems {
     pub count: usize,
-    /// Category and cause of the latest, as the search attribute `TemporalReportedProblems` has them.
+    /// The category and cause of the latest one, as values of the `TemporalReportedProblems` search attribute.
     pub keywords: Vec<String>,
     pub are_reported: bool,
 }
@@ -42,20 +42,20 @@ impl Problems {
     }
 }
 
-/// A workflow task that is owed. Whether a worker holds it now is the leader's own knowledge.
+/// A scheduled workflow task. Only the leader's state records whether it is started.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct WorkflowTask {
     /// For a transient task: the id its Scheduled event would get.
     pub scheduled_event_id: i64,
     pub attempt: i32,
     pub scheduled_time: Time,
-    /// Where a chain of heartbeats began.
+    /// The scheduled time of the first task in a chain of workflow task heartbeats.
     pub original_scheduled_time: Time,
     pub queue: String,
-    /// Sticky tasks time out if nobody takes them.
+    /// The schedule-to-start timeout of a task on a sticky queue.
     pub sticky_timeout: Option<Duration>,
     pub start_to_close_timeout: Duration,
-    /// False for a transient task: an attempt after a failure, whose events are written only on success.
+    /// False for a transient or speculative task, whose Scheduled event is not yet in the history.
     pub written: bool,
 }
 

@@ -1,7 +1,7 @@
-//! Completion callbacks: whom a workflow, an update or a standalone activity tells how it ended.
+//! Completion callbacks, which report the outcome of a workflow, an update or a standalone activity.
 //!
-//! Each is tried until it is taken or rejected for good. One that leads back to this cluster completes an
-//! operation of another workflow: it is a message between workflows like any other. Others go out by HTTP.
+//! A callback is retried until it is accepted or permanently rejected. One that targets this cluster completes a Nexus
+//! operation, and is delivered like any other message between workflows. The others are sent by HTTP.
 
 use everlog_proto::api::{
     common::v1::{Callback as ApiCallback, Link, Payload, Payloads, callback::Variant, link},
@@ -17,28 +17,27 @@ use everlog_proto::api::{
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::{Attempts, Outcome, Settled};
+use super::{Attempts, Outcome, Resolution};
 use crate::{
     base::{
         codec::{self, Proto},
+        context::DecisionContext,
         key::RunKey,
-        stamp::Stamp,
         time::Time,
     },
-    standalone::{Kind, StandaloneRun},
     workflow::{
         decide::{nexus::next_time, update::abandoned},
         execution::Execution,
     },
 };
 
-/// Where callbacks to operations of this cluster go.
+/// The callback URL of operations in this cluster.
 pub const SYSTEM_URL: &str = "temporal://system";
 /// The header with the [`OperationRef`].
 pub const TOKEN_HEADER: &str = "temporal-callback-token";
-/// Parts it from its signature, which the node adds and verifies.
+/// Separates the token from its signature, which the node adds and verifies.
 pub const SIGNATURE_MARK: char = '.';
-/// The header in which a handler may say the operation's token, if the end is told before the start.
+/// The header with the operation token, needed if the completion arrives before the start response.
 pub const OPERATION_TOKEN_HEADER: &str = "nexus-operation-token";
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -46,10 +45,10 @@ pub struct Callback {
     pub callback: Proto<ApiCallback>,
     pub registered: Time,
     pub attempts: Attempts,
-    pub settled: Option<Settled>,
-    /// The request that brought it to an update or an activity. A repetition of that request brings nothing.
+    pub resolution: Option<Resolution>,
+    /// The id of the request that attached the callback to an update or an activity, for deduplication.
     pub request_id: String,
-    /// None if it waits for the end of the workflow or the activity.
+    /// `None` if the callback waits for the workflow or activity to close.
     pub update: Option<OfUpdate>,
 }
 
@@ -57,59 +56,57 @@ pub struct Callback {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct OfUpdate {
     pub id: String,
-    /// Once the update has ended: the key of that end in the run's `update_ends`.
+    /// Once the update has an outcome, its key in the run's `update_ends`.
     pub end: Option<u32>,
 }
 
 /// One attempt to deliver a callback.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Delivery {
-    /// The callback's place among those of its run.
+    /// The callback's index among those of its run.
     pub index: u32,
-    /// Attempts that failed before.
+    /// The number of earlier failed attempts.
     pub made: i32,
-    /// It goes to another server.
+    /// Whether the target is another server.
     pub is_external: bool,
 }
 
-/// What came of an attempt.
+/// The result of a delivery attempt.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Tried {
+pub struct DeliveryResult {
     pub index: u32,
     pub at: Time,
     pub failure: Option<Proto<Failure>>,
     pub next_time: Time,
-    pub settled: Option<Settled>,
+    pub resolution: Option<Resolution>,
 }
 
-/// Names an operation to whoever will complete it.
+/// The callback token: identifies an operation in its completion.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct OperationRef {
     pub run: RunKey,
-    /// The event of the workflow that scheduled it; of one that runs on its own there is none, which is zero.
+    /// The id of the event that scheduled the operation, or 0 for a standalone operation.
     pub scheduled_event_id: i64,
     pub request_id: String,
 }
 
-/// Callbacks of one run that are delivered at a time: each carries a copy of the result.
-const UNDER_WAY_MAX: usize = 16;
+/// Maximum number of concurrent deliveries per run. Each one has a copy of the result.
+const IN_FLIGHT_MAX: usize = 16;
 
 const TOKEN_KIND: u8 = b'B';
 const TOKEN_VERSION: u8 = 1;
 const CHECKSUM_BYTES: usize = 8;
 
 impl OperationRef {
-    pub fn on_its_own(run: RunKey, request_id: &str) -> OperationRef {
+    pub fn for_standalone(run: RunKey, request_id: &str) -> OperationRef {
         OperationRef { run, scheduled_event_id: 0, request_id: request_id.to_owned() }
     }
 
-    /// The operation, if it runs on its own.
-    pub fn standalone(&self) -> Option<StandaloneRun> {
-        let run = || StandaloneRun { kind: Kind::Operation, run: self.run.clone() };
-        (self.scheduled_event_id == 0).then(run)
+    pub fn is_standalone(&self) -> bool {
+        self.scheduled_event_id == 0
     }
 
-    /// As the value of a header.
+    /// Encodes the token as a header value: hexadecimal, with a checksum.
     pub fn encode(&self) -> String {
         let mut bytes = codec::encode(TOKEN_KIND, TOKEN_VERSION, self);
         bytes.extend(xxh3_64(&bytes).to_le_bytes());
@@ -122,17 +119,17 @@ impl OperationRef {
         let bytes: Vec<u8> =
             digits.chunks(2).map(|pair| pair.iter().fold(0, |n, d| n * 16 + d) as u8).collect();
         let (body, checksum) = bytes.split_at(bytes.len().checked_sub(CHECKSUM_BYTES)?);
-        let sound = digits.len().is_multiple_of(2) && xxh3_64(body).to_le_bytes() == checksum;
-        sound.then(|| codec::decode(TOKEN_KIND, TOKEN_VERSION, body).ok())?
+        let is_valid = digits.len().is_multiple_of(2) && xxh3_64(body).to_le_bytes() == checksum;
+        is_valid.then(|| codec::decode(TOKEN_KIND, TOKEN_VERSION, body).ok())?
     }
 }
 
-/// What an operation is told when it ends.
+/// The completion of an operation.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Completion {
-    /// None if the token was damaged, or is nobody's.
+    /// `None` if the token is missing or invalid.
     pub operation: Option<OperationRef>,
-    /// Only needed if the operation does not know that it was started.
+    /// Only needed if the operation is not yet recorded as started.
     pub operation_token: String,
     pub started: Time,
     pub closed: Time,
@@ -147,7 +144,7 @@ pub enum End {
 }
 
 impl End {
-    /// Of several results the first counts.
+    /// A success with the first of the result payloads.
     pub fn with_result(result: Option<&Payloads>) -> End {
         End::Succeeded(result.and_then(|result| result.payloads.first().cloned()).map(Proto))
     }
@@ -165,21 +162,21 @@ impl End {
     }
 }
 
-/// A completion for somebody elsewhere.
+/// A completion to send to another server by HTTP.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Posted {
+pub struct HttpCompletion {
     pub url: String,
     pub header: Vec<(String, String)>,
     pub completion: Completion,
 }
 
-impl Posted {
-    pub fn new(callback: &Callback, completion: Completion) -> Posted {
+impl HttpCompletion {
+    pub fn new(callback: &Callback, completion: Completion) -> HttpCompletion {
         let header = match &callback.callback.variant {
             Some(Variant::Nexus(nexus)) => nexus.header.clone().into_iter().collect(),
             _ => Vec::new(),
         };
-        Posted { url: callback.url().to_owned(), header, completion }
+        HttpCompletion { url: callback.url().to_owned(), header, completion }
     }
 }
 
@@ -209,10 +206,10 @@ impl Callback {
         self.update.as_ref().is_some_and(|update| update.id == update_id && update.end.is_none())
     }
 
-    /// The attempt that is to be made next, once the callback is triggered.
+    /// The next attempt to make once the callback is triggered, or `None` if it is resolved.
     pub fn delivery(&self, index: usize) -> Option<Delivery> {
         let (index, made, is_external) = (index as u32, self.attempts.made, !self.is_of_this_cluster());
-        self.settled.is_none().then_some(Delivery { index, made, is_external })
+        self.resolution.is_none().then_some(Delivery { index, made, is_external })
     }
 
     pub fn completion(&self, started: Time, closed: Time, link: link::Variant, end: End) -> Completion {
@@ -226,19 +223,19 @@ impl Callback {
         }
     }
 
-    pub fn note(&mut self, tried: &Tried) {
-        match tried.settled {
-            Some(Settled::Succeeded) => self.attempts.succeed(tried.at),
-            _ => self.attempts.fail(tried.at, tried.failure.clone(), tried.next_time),
+    pub fn apply_result(&mut self, result: &DeliveryResult) {
+        match result.resolution {
+            Some(Resolution::Succeeded) => self.attempts.succeed(result.at),
+            _ => self.attempts.fail(result.at, result.failure.clone(), result.next_time),
         }
-        self.settled = tried.settled;
+        self.resolution = result.resolution;
     }
 
     pub fn info(&self, triggered: bool, now: Time) -> CallbackInfo {
-        let backs_off = self.settled.is_none() && self.attempts.is_backing_off(now);
-        let state = match self.settled {
-            Some(Settled::Succeeded) => CallbackState::Succeeded,
-            Some(Settled::Failed) => CallbackState::Failed,
+        let backs_off = self.resolution.is_none() && self.attempts.is_backing_off(now);
+        let state = match self.resolution {
+            Some(Resolution::Succeeded) => CallbackState::Succeeded,
+            Some(Resolution::Failed) => CallbackState::Failed,
             None if !triggered => CallbackState::Standby,
             None if backs_off => CallbackState::BackingOff,
             None => CallbackState::Scheduled,
@@ -264,37 +261,43 @@ impl Callback {
 }
 
 impl Delivery {
-    /// What an outcome means for the callback. It counts only for the attempt that it was. A receiver that stays away
-    /// does not keep a closed run for ever: the first attempt behind its retention is the last.
-    pub fn tried(
+    /// Converts an outcome to a record, unless it belongs to an earlier attempt. The first attempt after the retention
+    /// period is the last, so that an unreachable receiver cannot keep a closed run forever.
+    pub fn attempted(
         self,
         callbacks: &[Callback],
         outcome: &Outcome,
-        stamp: &Stamp<'_>,
+        ctx: &DecisionContext<'_>,
         at: Time,
         retain_until: Option<Time>,
-    ) -> Option<Tried> {
+    ) -> Option<DeliveryResult> {
         let index = self.index;
         if callbacks.get(index as usize)?.delivery(index as usize) != Some(self) {
             return None;
         }
         let Outcome::Error { failure, retryable } = outcome else {
-            return Some(Tried {
+            return Some(DeliveryResult {
                 index,
                 at,
                 failure: None,
                 next_time: at,
-                settled: Some(Settled::Succeeded),
+                resolution: Some(Resolution::Succeeded),
             });
         };
-        let is_last = !retryable || retain_until.is_some_and(|until| until <= stamp.now);
-        let (failure, next_time) = (Some((**failure).clone()), next_time(stamp, self.made));
-        Some(Tried { index, at, failure, next_time, settled: is_last.then_some(Settled::Failed) })
+        let is_last = !retryable || retain_until.is_some_and(|until| until <= ctx.now);
+        let (failure, next_time) = (Some((**failure).clone()), next_time(ctx, self.made));
+        Some(DeliveryResult {
+            index,
+            at,
+            failure,
+            next_time,
+            resolution: is_last.then_some(Resolution::Failed),
+        })
     }
 }
 
-/// Whether the end that a callback waits for has come. An update ends with its run at the latest, unless a reset hands
-/// it to another.
+/// Whether the outcome that a callback waits for exists. An update ends with its run at the latest, unless a reset
+/// moves it to another run.
 pub fn is_triggered(execution: &Execution, callback: &Callback) -> bool {
     match &callback.update {
         None => execution.nexus.end.is_some(),
@@ -302,22 +305,22 @@ pub fn is_triggered(execution: &Execution, callback: &Callback) -> bool {
     }
 }
 
-/// The callbacks that a run has yet to deliver.
-pub fn owed(execution: &Execution) -> impl Iterator<Item = (Delivery, &Callback)> {
+/// The triggered callbacks that are not yet resolved.
+pub fn pending(execution: &Execution) -> impl Iterator<Item = (Delivery, &Callback)> {
     let triggered =
         execution.nexus.callbacks.iter().enumerate().filter(|(_, it)| is_triggered(execution, it));
     triggered.filter_map(|(index, callback)| Some((callback.delivery(index)?, callback)))
 }
 
-/// Those of them that may be under way now, the longest due first.
-pub fn due<'a>(owed: impl Iterator<Item = (Delivery, &'a Callback)>, now: Time) -> Vec<Delivery> {
-    let timed = owed.map(|(delivery, callback)| (callback.attempts.next_time, delivery));
+/// The pending callbacks that may be in flight at `now`, longest overdue first.
+pub fn due<'a>(pending: impl Iterator<Item = (Delivery, &'a Callback)>, now: Time) -> Vec<Delivery> {
+    let timed = pending.map(|(delivery, callback)| (callback.attempts.next_time, delivery));
     let mut due: Vec<(Time, Delivery)> = timed.filter(|(at, _)| *at <= now).collect();
     due.sort_unstable();
-    due.into_iter().take(UNDER_WAY_MAX).map(|(_, delivery)| delivery).collect()
+    due.into_iter().take(IN_FLIGHT_MAX).map(|(_, delivery)| delivery).collect()
 }
 
-/// What a triggered callback of a run says. The name of the namespace in its link is the shell's to fill in.
+/// The completion that a triggered callback delivers. The runtime fills in the namespace name in its link.
 pub fn completion(execution: &Execution, callback: &Callback) -> Option<Completion> {
     use link::workflow_event::{EventReference, Reference, RequestIdReference};
     let link = |reference| {
@@ -349,7 +352,7 @@ pub fn completion(execution: &Execution, callback: &Callback) -> Option<Completi
     Some(callback.completion(callback.registered, closed, link(Reference::RequestIdRef(accepted)), end))
 }
 
-/// The end of a workflow as that of an operation.
+/// Converts a workflow's close event to the outcome of an operation.
 fn end(event: &HistoryEvent) -> Option<End> {
     let failed = |message: &str, canceled: bool, info: FailureInfo| {
         let failure = Failure { message: message.into(), failure_info: Some(info), ..Failure::default() };
@@ -380,7 +383,7 @@ fn end(event: &HistoryEvent) -> Option<End> {
     })
 }
 
-/// Why a completion was not taken, as the descriptions of callbacks tell it.
+/// The failure for a rejected completion, as callback descriptions report it.
 pub fn rejection(kind: &str, why: &str, retryable: bool) -> Failure {
     let info = ApplicationFailureInfo { non_retryable: !retryable, ..ApplicationFailureInfo::default() };
     let colon = if why.is_empty() { "" } else { ": " };
@@ -391,7 +394,7 @@ pub fn rejection(kind: &str, why: &str, retryable: bool) -> Failure {
     }
 }
 
-/// The kind and the reason of such a rejection.
+/// Parses a [`rejection`] into its error type and reason.
 pub fn rejection_parts(failure: &Failure) -> (&str, &str) {
     let parts = failure.message.strip_prefix("handler error (").and_then(|rest| rest.split_once("): "));
     parts.unwrap_or(("INTERNAL", &failure.message))
@@ -403,15 +406,15 @@ mod tests {
     use crate::base::key::WorkflowKey;
 
     #[test]
-    fn few_callbacks_are_under_way_and_a_retry_waits_its_turn() {
+    fn in_flight_callbacks_are_limited_and_retries_queue_last() {
         let mut callbacks = vec![Callback::default(); 100];
         callbacks[0].attempts.next_time = Time(1);
-        let owed = callbacks.iter().enumerate().map(|(index, it)| (it.delivery(index).unwrap(), it));
-        assert!(due(owed, Time(1)).iter().map(|delivery| delivery.index).eq(1..=UNDER_WAY_MAX as u32));
+        let pending = callbacks.iter().enumerate().map(|(index, it)| (it.delivery(index).unwrap(), it));
+        assert!(due(pending, Time(1)).iter().map(|delivery| delivery.index).eq(1..=IN_FLIGHT_MAX as u32));
     }
 
     #[test]
-    fn a_token_is_whole_or_nothing() {
+    fn damaged_token_is_rejected() {
         let operation = OperationRef {
             run: WorkflowKey::new("n", "w").run("r"),
             scheduled_event_id: 5,

@@ -1,4 +1,4 @@
-//! Links to workflows' events, to activities and to operations as URLs, which is how Nexus carries them.
+//! Conversion between Temporal links (to events, activities and operations) and Nexus link URLs.
 
 use everlog_proto::api::{
     common::v1::{
@@ -11,20 +11,20 @@ use everlog_proto::api::{
 
 use super::callback::OperationRef;
 
-/// The type of links that lead to an event of a workflow.
+/// The type of links to a workflow event.
 pub const WORKFLOW_EVENT: &str = "temporal.api.common.v1.Link.WorkflowEvent";
 
-/// The type of links that lead to an operation that runs on its own.
+/// The type of links to a standalone operation.
 const NEXUS_OPERATION: &str = "temporal.api.common.v1.Link.NexusOperation";
 
-/// The type of links that lead to a standalone activity.
+/// The type of links to a standalone activity.
 const ACTIVITY: &str = "temporal.api.common.v1.Link.Activity";
 
-/// What tells a handler who calls: the event that scheduled the operation, or the operation itself. The
-/// namespace is meant by its name.
+/// The link that identifies the caller to a handler: the event that scheduled the operation, or the standalone
+/// operation. `namespace` is a name, not an id.
 pub fn to_caller(namespace: &str, operation: &OperationRef) -> NexusLink {
     let (id, run_id) = (&operation.run.workflow.workflow_id, &operation.run.run_id);
-    if operation.standalone().is_some() {
+    if operation.is_standalone() {
         let (namespace, id, run_id) = (escaped(namespace), escaped(id), escaped(run_id));
         let url = format!("temporal:///namespaces/{namespace}/nexus-operations/{id}/{run_id}/details");
         return NexusLink { url, r#type: NEXUS_OPERATION.into() };
@@ -45,7 +45,7 @@ fn history_url(namespace: &str, workflow_id: &str, run_id: &str) -> String {
     format!("temporal:///namespaces/{namespace}/workflows/{workflow_id}/{run_id}/history")
 }
 
-/// The link of a completion as Nexus carries it.
+/// Converts the link of a completion to a Nexus link.
 pub fn to_nexus(link: &Link) -> Option<NexusLink> {
     let event = match link.variant.as_ref()? {
         link::Variant::WorkflowEvent(event) => event,
@@ -69,7 +69,7 @@ pub fn to_nexus(link: &Link) -> Option<NexusLink> {
     Some(NexusLink { url, r#type: WORKFLOW_EVENT.into() })
 }
 
-/// A link of Nexus's as one of ours. Links that lead anywhere else are nothing to us.
+/// Converts a Nexus link to a Temporal link. Returns `None` for other types of links.
 pub fn from_nexus(link: &NexusLink) -> Option<Link> {
     let rest = link.url.strip_prefix("temporal://")?;
     let (path, query) = rest.split_once('?').unwrap_or((rest, ""));
@@ -125,7 +125,7 @@ fn camel(kind: EventType) -> String {
     name.split('_').filter(|word| !word.is_empty()).map(word).collect()
 }
 
-/// In either spelling; none if it is no type at all.
+/// Parses an event type in either spelling.
 fn event_type(text: &str) -> Option<EventType> {
     if text.is_empty() {
         return Some(EventType::Unspecified);
@@ -140,7 +140,7 @@ fn event_type(text: &str) -> Option<EventType> {
     EventType::from_str_name(&name).or_else(|| EventType::from_str_name(text))
 }
 
-/// As a segment of a path, the way Go escapes one.
+/// Escapes a URL path segment like Go's `url.PathEscape`.
 pub fn escaped(text: &str) -> String {
     let mut escaped = String::new();
     for byte in text.bytes() {
@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_is_read() {
+    fn event_url_round_trips() {
         let url = event_url("n", "an id/é", "r", 5, EventType::NexusOperationScheduled);
         assert_eq!(
             url,
@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn the_links_of_completions_come_back_as_they_were() {
+    fn completion_links_round_trip() {
         let id = String::from("a/b&c+d =%");
         let request = link::workflow_event::RequestIdReference { request_id: id.clone(), event_type: 41 };
         let (namespace, run_id) = (String::from("n"), String::from("r"));
@@ -210,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn other_links_are_nothing_to_us() {
+    fn other_links_are_ignored() {
         for url in [
             "http://somewhere/else",
             "temporal:///namespaces/n/workflows/w/history?referenceType=EventReference",

@@ -1,4 +1,4 @@
-//! The side of the member that is filled.
+//! The receiving side of a snapshot transfer.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,16 +21,16 @@ use crate::groups::inbox::RECOVERING;
 use crate::groups::recovery::Trust;
 use crate::groups::{C, Group, Groups, wire};
 
-/// Snapshots that a node receives at once.
+/// Maximum number of snapshots that a node receives concurrently.
 const RECEIVING_MAX: usize = 2;
-/// A complete snapshot waits so long for its group to have a leader.
+/// Maximum wait of a complete snapshot for its group to have a leader.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(60);
-const LEADER_LOOK_EVERY: Duration = Duration::from_millis(50);
+const LEADER_POLL_EVERY: Duration = Duration::from_millis(50);
 
 type Replies = mpsc::UnboundedSender<Result<SnapshotReply, Status>>;
 
-/// Answers an offer, and receives the snapshot if it is accepted. A complete one is installed even if its sender has
-/// gone.
+/// Answers an offer, and receives the snapshot if it is accepted. A complete snapshot is installed even if its sender
+/// has disconnected.
 pub(in crate::groups) fn receive(
     from: u64,
     groups: Groups,
@@ -71,7 +71,7 @@ async fn run(
         header = next(&mut chunks).await?.ok_or_else(|| Status::cancelled("the offer was withdrawn"))?.header;
     }
     let malformed = |error: wire::Error| Status::invalid_argument(error.to_string());
-    let (vote, meta) = wire::snapshot_header_back(header).map_err(malformed)?;
+    let (vote, meta) = wire::parse_snapshot_header(header).map_err(malformed)?;
     let index = meta.last_log_id.map(|last| last.index);
     lock(&slot.transfers.receiving).insert(group.id(), index);
     let snapshot = write(chunks, writer).await?;
@@ -80,7 +80,7 @@ async fn run(
     position(groups, group).await
 }
 
-/// A group's place among the snapshots that are being received, until this is dropped.
+/// One of the [`RECEIVING_MAX`] permits, released on drop.
 struct Slot {
     transfers: Arc<Transfers>,
     group: u64,
@@ -102,7 +102,7 @@ impl Drop for Slot {
     }
 }
 
-/// Accepts an offer, or says why not.
+/// Accepts an offer, or returns the reason for rejecting it.
 async fn accept(groups: &Groups, offer: SnapshotOffer) -> Result<(Slot, SnapshotWriter), String> {
     if offer.is_probe {
         return Err("nothing was offered".to_owned());
@@ -113,7 +113,7 @@ async fn accept(groups: &Groups, offer: SnapshotOffer) -> Result<(Slot, Snapshot
     Ok((slot, writer.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?))
 }
 
-/// The last entry that the group has applied, once that is durable: in the log, or as an installed snapshot.
+/// Returns the last entry that the group has applied, once that is durable in the log or in an installed snapshot.
 async fn position(groups: &Groups, group: &Group) -> Result<SnapshotReply, Status> {
     let applied = groups.store().position(group.id()).last_log_id.filter(|_| !group.is_observer());
     groups.sync_log().await.map_err(|error| Status::unavailable(error.to_string()))?;
@@ -132,7 +132,7 @@ async fn write(
         }
         writer.finish()
     });
-    // However the stream ends, the writer knows whether the snapshot is complete.
+    // The writer detects an incomplete snapshot, however the stream ends.
     while let Ok(Some(SnapshotChunk { data, .. })) = next(&mut chunks).await {
         if !data.is_empty() && queue.send(data).await.is_err() {
             break;
@@ -172,7 +172,7 @@ async fn install(
                 return Ok(());
             }
         }
-        tokio::time::sleep(LEADER_LOOK_EVERY).await;
+        tokio::time::sleep(LEADER_POLL_EVERY).await;
     }
     Err(Status::unavailable("cannot install the snapshot: the group has no leader"))
 }
@@ -180,7 +180,7 @@ async fn install(
 async fn next(chunks: &mut Streaming<SnapshotChunk>) -> Result<Option<SnapshotChunk>, Status> {
     tokio::time::timeout(CHUNK_TIMEOUT, chunks.message())
         .await
-        .map_err(|_| Status::deadline_exceeded("the sender of the snapshot is silent"))?
+        .map_err(|_| Status::deadline_exceeded("timed out waiting for the sender of the snapshot"))?
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! The leader's side of a snapshot.
+//! The sending side of a snapshot transfer.
 
 use std::io;
 use std::sync::Arc;
@@ -18,42 +18,42 @@ use tonic::{Request, Streaming};
 use super::{CHUNK_TIMEOUT, CHUNKS_AHEAD, Transfers};
 use crate::groups::network::Connection;
 use crate::groups::{C, wire};
-use crate::transport::Lane;
+use crate::transport::Priority;
 
-/// A sender that has no chunk yet says so at this interval.
+/// Interval of the empty chunks that a sender emits while it has no data.
 const KEEP_ALIVE_EVERY: Duration = Duration::from_secs(5);
-/// A group that waits for its turn asks for the member's position at this interval.
+/// Interval at which a group that waits for the sending permit polls the member's position.
 const PROBE_EVERY: Duration = Duration::from_secs(2);
 const OFFER_TIMEOUT: Duration = Duration::from_secs(5);
 /// The receiver may have to wait for a checkpoint, and for the end of an election.
 const INSTALL_TIMEOUT: Duration = Duration::from_secs(120);
-/// Exponential back-off: short after a rejected offer, which costs nothing, and long after a failed transfer.
+/// Exponential backoff: short after a rejected offer, which is cheap, and long after a failed transfer.
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
 const BACKOFF_REJECTED_MAX: Duration = Duration::from_secs(1);
 const BACKOFF_FAILED_MAX: Duration = Duration::from_secs(60);
 /// Short waits are normal.
 const WARN_AFTER: Duration = Duration::from_secs(30);
 
-/// Brings a member at least as far as `wanted`, however many attempts that takes. Returns the member's vote: `vote`
-/// if it has acknowledged that, or a higher one.
-pub(in crate::groups) async fn fill(
+/// Catches a member up to at least `wanted`, retrying without limit. Returns the member's vote: `vote` if it has
+/// acknowledged that, or a higher one.
+pub(in crate::groups) async fn catch_up(
     connection: &mut Connection,
     vote: VoteOf<C>,
     wanted: Option<LogIdOf<C>>,
     bytes: u64,
 ) -> VoteOf<C> {
     let (group, target) = (connection.group, connection.target);
-    let mut filling = Filling { connection, vote, wanted, bytes, failed: BACKOFF_MIN };
+    let mut catching_up = CatchUp { connection, vote, wanted, bytes, failed: BACKOFF_MIN };
     let (mut rejected, began, mut is_logged) = (BACKOFF_MIN, Instant::now(), false);
     loop {
-        match filling.attempt().await {
+        match catching_up.attempt().await {
             Ok(Some(vote)) => return vote,
             Ok(None) => {}
             Err(error) => {
-                // A member that is down is in the log already.
-                if !is_logged && began.elapsed() >= WARN_AFTER && filling.is_connected() {
+                // The transport already logs a member that is down.
+                if !is_logged && began.elapsed() >= WARN_AFTER && catching_up.is_connected() {
                     let why = format!("{error:#}");
-                    tracing::warn!(group, target, why, "a member that is behind waits for a snapshot");
+                    tracing::warn!(group, target, why, "a lagging member is waiting for a snapshot");
                     is_logged = true;
                 }
                 sleep(rejected).await;
@@ -63,7 +63,7 @@ pub(in crate::groups) async fn fill(
     }
 }
 
-struct Filling<'a> {
+struct CatchUp<'a> {
     connection: &'a mut Connection,
     vote: VoteOf<C>,
     wanted: Option<LogIdOf<C>>,
@@ -73,12 +73,12 @@ struct Filling<'a> {
     failed: Duration,
 }
 
-impl Filling<'_> {
+impl CatchUp<'_> {
     fn is_connected(&self) -> bool {
         self.connection.peers.up_for(self.connection.target, Duration::ZERO)
     }
 
-    /// Makes one offer and acts on the reply. Returns the member's vote if the filling has ended.
+    /// Makes one offer and acts on the reply. Returns the member's vote if no further attempt is needed.
     async fn attempt(&mut self) -> anyhow::Result<Option<VoteOf<C>>> {
         ensure!(self.is_connected(), "it is not connected");
         let (group, target) = (self.connection.group, self.connection.target);
@@ -96,14 +96,14 @@ impl Filling<'_> {
         }
         let Some(permit) = permit else { return Ok(None) };
         ensure!(reply.rejection.is_empty(), "{}", reply.rejection);
-        // A task of its own is not cancelled with the leadership.
+        // A separate task is not cancelled when the leadership is lost.
         let vote = self.vote;
         let sending = tokio::spawn(async move {
             let _permit = permit;
             (transfer.run(vote).await, transfer.bytes)
         });
         let (outcome, bytes) = sending.await?;
-        // A member whose disk was too small rejects the next offer.
+        // With the real size, a member whose disk is too small rejects the next offer.
         self.bytes = self.bytes.max(bytes);
         let error = match outcome {
             Ok(reply) => match self.reached_by_log(&reply).await? {
@@ -123,9 +123,9 @@ impl Filling<'_> {
         Ok(None)
     }
 
-    /// The member's position, if the log has all that it lacks.
+    /// Returns the member's position if the log has every entry after it.
     async fn reached_by_log(&mut self, reply: &SnapshotReply) -> io::Result<Option<LogIdOf<C>>> {
-        let Some(position) = reply.position.map(wire::log_id_back) else { return Ok(None) };
+        let Some(position) = reply.position.map(wire::parse_log_id) else { return Ok(None) };
         // The log must have that very entry, or begin right after it.
         let log = &mut self.connection.log;
         let own = log.try_get_log_entries(position.index..=position.index).await?.pop();
@@ -150,11 +150,11 @@ impl Filling<'_> {
             let last = entries.last().map(|entry| entry.log_id).or(previous);
             let request =
                 AppendEntriesRequest { vote: self.vote, prev_log_id: previous, entries, leader_commit: last };
-            match connection.append(Lane::Entries, request, CHUNK_TIMEOUT).await? {
+            match connection.append(Priority::Entries, request, CHUNK_TIMEOUT).await? {
                 AppendEntriesResponse::Success if last == self.wanted => return Ok(self.vote),
                 AppendEntriesResponse::Success => previous = last,
                 AppendEntriesResponse::HigherVote(higher) => return Ok(higher),
-                _ => bail!("it does not take entry {next}"),
+                _ => bail!("it rejected entry {next}"),
             }
         }
     }
@@ -167,7 +167,7 @@ struct Transfer {
     transfers: Arc<Transfers>,
     chunks: Option<mpsc::Sender<SnapshotChunk>>,
     replies: Streaming<SnapshotReply>,
-    /// Sent so far.
+    /// Bytes sent so far.
     bytes: u64,
 }
 
@@ -187,7 +187,7 @@ impl Transfer {
     /// Streams the group's current rows, and waits until they are installed.
     async fn run(&mut self, vote: VoteOf<C>) -> anyhow::Result<SnapshotReply> {
         let sent = self.stream(vote).await;
-        // Without its last chunk the receiver discards the snapshot. If it has failed first, it knows the reason.
+        // Without the last chunk the receiver discards the snapshot. If it failed first, its reply has the reason.
         let reply = timeout(INSTALL_TIMEOUT, self.replies.message());
         match sent {
             Ok(()) => reply.await??.context("the snapshot got no reply"),
@@ -211,24 +211,24 @@ impl Transfer {
         let reading = tokio::task::spawn_blocking(move || {
             snapshot.snapshot.stream(|data| queue.blocking_send(data).map_err(io::Error::other))
         });
-        let mut pace = Pace::new(self.transfers.bytes_per_second);
+        let mut limiter = RateLimiter::new(self.transfers.bytes_per_second);
         while let Some(data) = read.recv().await {
             self.transfers.retain(self.group, self.target, index);
             self.bytes += data.len() as u64;
-            pace.wait(data.len()).await;
+            limiter.wait(data.len()).await;
             timeout(CHUNK_TIMEOUT, chunks.send(SnapshotChunk { data, ..SnapshotChunk::default() })).await??;
         }
         reading.await?.context("the snapshot cannot be read")
     }
 }
 
-/// A rate limit: a leaky bucket that makes up for short delays only.
-struct Pace {
+/// A rate limiter: a leaky bucket with a burst of [`RateLimiter::BURST`].
+struct RateLimiter {
     bytes_per_second: u64,
     due: Instant,
 }
 
-impl Pace {
+impl RateLimiter {
     const BURST: Duration = Duration::from_millis(100);
 
     fn new(bytes_per_second: u64) -> Self {
@@ -242,7 +242,7 @@ impl Pace {
     }
 }
 
-/// The chunks, and empty ones in their pauses: a reader may pass over many deleted rows.
+/// Inserts empty chunks during pauses: the reader may skip many tombstones.
 fn kept_alive(chunks: mpsc::Receiver<SnapshotChunk>) -> impl Stream<Item = SnapshotChunk> + Send {
     futures::stream::unfold(chunks, |mut chunks| async move {
         let chunk = match timeout(KEEP_ALIVE_EVERY, chunks.recv()).await {
@@ -260,7 +260,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_sender_that_reads_for_long_is_not_silent() {
+    async fn a_slow_reader_does_not_time_out() {
         let (queue, chunks) = mpsc::channel(1);
         tokio::spawn(async move {
             sleep(10 * CHUNK_TIMEOUT).await;
@@ -275,11 +275,11 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn the_rate_holds_also_after_a_pause() {
-        let mut pace = Pace::new(1_000);
+        let mut limiter = RateLimiter::new(1_000);
         sleep(Duration::from_secs(60)).await;
         let began = Instant::now();
         for _ in 0..21 {
-            pace.wait(500).await;
+            limiter.wait(500).await;
         }
         assert_eq!(began.elapsed().as_secs(), 10);
     }

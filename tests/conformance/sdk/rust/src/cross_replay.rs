@@ -72,7 +72,7 @@ pub async fn replay(files: &[&str]) -> Result<()> {
     options.register_workflow::<Interpreter>()?;
     let replayer = WorkflowReplayer::new(options)?;
     for file in files {
-        // This SDK reads a JSON of its own only, so the history lies beside the file as Protobuf.
+        // This SDK reads only its own JSON format, so the history is stored beside the file as Protobuf.
         let history = History::decode(std::fs::read(format!("{file}.pb"))?.as_slice())?;
         let replayed = replayer.replay_workflow(WorkflowHistory::from(history)).await;
         let complaint = replayed.err().map(|error| error.to_string());

@@ -1,5 +1,5 @@
-//! What a program is written with: a client, workers, and names of its own. Whatever a case ran is replayed at its end,
-//! from the history that the server gives out.
+//! The API for SDK programs: a client, workers, and unique names. Every run that a case started is replayed at its end,
+//! from the server's history.
 
 use std::{
     any::TypeId,
@@ -41,7 +41,7 @@ pub struct Case {
     pub has_worker: bool,
 }
 
-/// The cases of a subject by the names of their functions; those after the semicolon have no worker.
+/// The cases of a topic by the names of their functions; those after the semicolon have no worker.
 #[macro_export]
 macro_rules! cases {
     ($($with:ident),* $(; $($without:ident),*)?) => {
@@ -80,7 +80,7 @@ async fn connect(address: &str) -> Result<Client> {
     connect_with(address, ClientOptions::new(NAMESPACE).build()).await
 }
 
-/// The part `security` gives a credential by the environment.
+/// The `security` part passes a credential in environment variables.
 pub async fn connect_with(address: &str, options: ClientOptions) -> Result<Client> {
     let file = |name: &str| std::env::var_os(name).map(std::fs::read).transpose();
     let own = file("CONFORMANCE_CERTIFICATE")?.zip(file("CONFORMANCE_KEY")?);
@@ -96,7 +96,7 @@ pub async fn connect_with(address: &str, options: ClientOptions) -> Result<Clien
     Ok(Client::new(Connection::connect(connection.build()).await?, options)?)
 }
 
-/// The surroundings of one case.
+/// The environment of one case.
 pub struct Env {
     pub client: Client,
     pub cached: bool,
@@ -123,7 +123,7 @@ impl Env {
         }
     }
 
-    /// A name of this case's own: of the one workflow of a case, or of one of several.
+    /// An id unique to this case, for its only workflow or for one of several.
     pub fn id(&self, name: &str) -> String {
         if name.is_empty() { self.prefix.clone() } else { format!("{}-{name}", self.prefix) }
     }
@@ -146,7 +146,7 @@ impl Env {
     pub fn worker_on(&self, client: Client) -> WorkerSetup<'_> {
         let options = WorkerOptions::new(self.queue.clone())
             .max_cached_workflows(if self.cached { 1000 } else { 0 })
-            // A worker that stops lets its activities hear of it at once.
+            // A worker that shuts down cancels its activities at once.
             .graceful_shutdown_period(Duration::ZERO)
             .build();
         WorkerSetup { env: self, client, options }
@@ -192,7 +192,7 @@ impl Env {
         Ok(result(&self.start(workflow, input).await?).await?)
     }
 
-    /// Has a run replayed at the end, with those that follow it.
+    /// Registers a run and its successors for replay at the end.
     pub fn replay<W>(&self, handle: &WorkflowHandle<Client, W>)
     where
         W: HasWorkflowDefinition,
@@ -228,12 +228,12 @@ impl Env {
         Ok(())
     }
 
-    /// Whatever run of an id is the current one.
+    /// A handle to the current run of an id.
     pub fn current<W: HasWorkflowDefinition>(&self, _workflow: W, name: &str) -> WorkflowHandle<Client, W> {
         self.client.get_workflow_handle(self.id(name))
     }
 
-    /// One run, whatever comes after it.
+    /// A handle to one run, which does not follow its successors.
     pub fn run_of<W: HasWorkflowDefinition>(
         &self,
         _workflow: W,
@@ -305,7 +305,7 @@ impl WorkerSetup<'_> {
     }
 }
 
-/// The options of one who asks for nothing special.
+/// The default options.
 pub fn usual<T: Default>() -> T {
     T::default()
 }
@@ -322,7 +322,7 @@ pub async fn events<W: HasWorkflowDefinition>(
     Ok(handle.fetch_history(usual()).into_events().await?)
 }
 
-/// How many events of a history are what `is_it` looks for.
+/// The number of events in a history that match `is_it`.
 pub async fn count_of<W: HasWorkflowDefinition>(
     handle: &WorkflowHandle<Client, W>,
     is_it: impl Fn(&Attributes) -> bool,
@@ -360,14 +360,14 @@ pub fn holds(condition: bool, what: impl Debug) -> Result<()> {
     Ok(())
 }
 
-/// What must fail has failed, and this is its error.
+/// The error of a result that must be one.
 #[track_caller]
 pub fn failure<T, E>(result: Result<T, E>) -> Result<E> {
     let place = Location::caller();
     result.err().with_context(|| format!("{place}: success"))
 }
 
-/// Waits until an asynchronous condition holds, and returns what it came to.
+/// Waits until an asynchronous condition holds, and returns its value.
 pub async fn until<T>(what: &str, mut condition: impl AsyncFnMut() -> Result<Option<T>>) -> Result<T> {
     let deadline = Instant::now() + WAIT_TIME_MAX;
     loop {
@@ -375,7 +375,7 @@ pub async fn until<T>(what: &str, mut condition: impl AsyncFnMut() -> Result<Opt
             return Ok(value);
         }
         if Instant::now() > deadline {
-            bail!("waited in vain for {what}");
+            bail!("timed out waiting for {what}");
         }
         tokio::time::sleep(WAIT_PAUSE).await;
     }

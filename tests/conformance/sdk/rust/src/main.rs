@@ -1,6 +1,6 @@
-//! Programs with the official Rust SDK: `everlog-conformance-rust SUBJECT ADDRESSES NONCE CASE..` runs cases of one
-//! subject, `--list` names the cases of all. One line of JSON is written for each case; the parent kills this process
-//! when its time is over. `work` and `replay` are this SDK's side of the cross-replay.
+//! Programs with the official Rust SDK: `everlog-conformance-rust TOPIC ADDRESSES NONCE CASE..` runs cases of one
+//! topic, `--list` lists the cases of all. One line of JSON is written for each case; the parent kills this process
+//! on timeout. `work` and `replay` are this SDK's side of the cross-replay.
 
 mod cross_replay;
 mod harness;
@@ -20,7 +20,7 @@ use tokio::{
 };
 
 use harness::{Case, Env, Nodes};
-use programs::SUBJECTS;
+use programs::TOPICS;
 
 const CASES_AT_A_TIME: usize = 4;
 const CASE_TIME_MAX: Duration = Duration::from_secs(120);
@@ -32,40 +32,38 @@ fn main() -> Result<()> {
         ["--list"] => list(),
         ["work", queue, mode] => runtime.block_on(cross_replay::work(queue, mode == "sealed"))?,
         ["replay", ref files @ ..] => runtime.block_on(cross_replay::replay(files))?,
-        [subject, addresses, nonce, ref titles @ ..] => {
-            // Whatever hangs ends with the process.
-            runtime.block_on(run(subject, addresses, nonce, titles))?;
+        [topic, addresses, nonce, ref titles @ ..] => {
+            // Tasks that hang are abandoned when the process exits.
+            runtime.block_on(run(topic, addresses, nonce, titles))?;
             runtime.shutdown_background();
         }
-        _ => anyhow::bail!("SUBJECT ADDRESSES NONCE CASE.., or --list"),
+        _ => anyhow::bail!("TOPIC ADDRESSES NONCE CASE.., or --list"),
     }
     Ok(())
 }
 
 fn list() {
-    for (subject, cases) in SUBJECTS {
+    for (topic, cases) in TOPICS {
         let titles: Vec<_> =
-            cases.iter().flat_map(|case| variants(subject, case)).map(|(title, _)| title).collect();
-        println!("{}", json!({ "subject": subject, "cases": titles }));
+            cases.iter().flat_map(|case| variants(topic, case)).map(|(title, _)| title).collect();
+        println!("{}", json!({ "topic": topic, "cases": titles }));
     }
 }
 
 /// A case runs with the SDK's cache of workflows and its sticky queue, and, where it has a worker, once more without
 /// either, when every workflow task replays the whole history.
-fn variants(subject: &str, case: &Case) -> Vec<(String, bool)> {
-    let title = format!("rust/{subject}.{}", case.name);
+fn variants(topic: &str, case: &Case) -> Vec<(String, bool)> {
+    let title = format!("rust/{topic}.{}", case.name);
     let without = case.has_worker.then(|| (format!("{title} without cache"), false));
     [(title, true)].into_iter().chain(without).collect()
 }
 
-async fn run(subject: &str, addresses: &str, nonce: &str, titles: &[&str]) -> Result<()> {
-    let (_, cases) = SUBJECTS.iter().find(|(name, _)| *name == subject).context("no such subject")?;
+async fn run(topic: &str, addresses: &str, nonce: &str, titles: &[&str]) -> Result<()> {
+    let (_, cases) = TOPICS.iter().find(|(name, _)| *name == topic).context("no such topic")?;
     let nodes = Rc::new(Nodes::connect(addresses.split(',')).await?);
     let chosen = cases
         .iter()
-        .flat_map(|case| {
-            variants(subject, case).into_iter().map(move |(title, cached)| (case, title, cached))
-        })
+        .flat_map(|case| variants(topic, case).into_iter().map(move |(title, cached)| (case, title, cached)))
         .filter(|(_, title, _)| titles.contains(&title.as_str()));
     let running = stream::iter(chosen).map(|(case, title, cached)| {
         let env = Env::new(nodes.clone(), &title, nonce, cached);
@@ -76,7 +74,7 @@ async fn run(subject: &str, addresses: &str, nonce: &str, titles: &[&str]) -> Re
                 Ok(Ok(Ok(()))) => String::new(),
                 Ok(Ok(Err(error))) => format!("{error:?}"),
                 Ok(Err(panic)) => panic.to_string(),
-                Err(_) => anyhow!("no end after {CASE_TIME_MAX:?}").to_string(),
+                Err(_) => anyhow!("timed out after {CASE_TIME_MAX:?}").to_string(),
             };
             let seconds = begun.elapsed().as_secs_f64();
             println!("{}", json!({ "case": title, "seconds": seconds, "complaint": complaint }));

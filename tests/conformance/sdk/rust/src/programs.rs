@@ -1,4 +1,4 @@
-//! The programs, a module for each subject.
+//! The programs, a module for each topic.
 
 use crate::harness::Case;
 
@@ -25,7 +25,7 @@ mod visibility;
 mod worker_heartbeats;
 mod workers;
 
-pub const SUBJECTS: &[(&str, &[Case])] = &[
+pub const TOPICS: &[(&str, &[Case])] = &[
     ("activity_operations", activity_operations::CASES),
     ("async_completion", async_completion::CASES),
     ("cancellation", cancellation::CASES),

@@ -1,6 +1,6 @@
 'use strict';
 
-// Activities that somebody else completes.
+// Asynchronous completion of activities.
 
 const { CompleteAsyncError, activityInfo } = require('@temporalio/activity');
 const { ActivityNotFoundError, ApplicationFailure } = require('@temporalio/client');
@@ -17,7 +17,7 @@ async function left(env, finish) {
     },
   };
   return await env.withWorker({ activities }, async () => {
-    const handle = await env.start('byHand');
+    const handle = await env.start('manual');
     await until('the activity to start', async () => info);
     await finish(env.client.activity, info);
     return await handle.result();
@@ -33,7 +33,7 @@ test('by_token', 'Completed with what the activity was given; a second time it i
   equal(result, { by: 'token' });
 });
 
-test('by_id', 'Completed by those who know its name.', async (env) => {
+test('by_id', 'Completed by id.', async (env) => {
   const result = await left(env, async (client, { activityId, workflowExecution }) => {
     await client.complete({ ...workflowExecution, activityId }, 'by id');
   });

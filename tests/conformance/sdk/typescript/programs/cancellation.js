@@ -43,7 +43,7 @@ test('of_a_workflow', 'It ends as cancelled.', async (env) => {
   });
 });
 
-test('with_clean_up', 'What is to be done before the end is done.', async (env) => {
+test('with_clean_up', 'Clean-up runs before the workflow closes.', async (env) => {
   notes.length = 0;
   await env.withWorker({ activities }, async () => {
     const handle = await env.start('cleansUp');
@@ -55,7 +55,7 @@ test('with_clean_up', 'What is to be done before the end is done.', async (env) 
   });
 });
 
-test('ignored', 'A workflow may go on.', async (env) => {
+test('ignored', 'A workflow may ignore the request.', async (env) => {
   await env.withWorker({}, async () => {
     const handle = await startedAndCancelled(env, 'ignoresIt');
     equal(await handle.result(), 'no matter');
@@ -81,7 +81,7 @@ test('inner_scope_only', 'The outer scope is not concerned.', async (env) => {
   });
 });
 
-test('beforehand', 'What begins in a cancelled scope does not begin.', async (env) => {
+test('beforehand', 'Nothing starts in a cancelled scope.', async (env) => {
   await env.withWorker({ activities }, async () => {
     equal(await env.execute('cancelledBeforehand'), 'cancelled');
   });

@@ -14,13 +14,13 @@ test('several', 'Ten at once; each knows its parent.', async (env) => {
   });
 });
 
-test('failure', 'The parent learns what its child died of.', async (env) => {
+test('failure', 'The parent gets the failure of its child.', async (env) => {
   await env.withWorker({}, async () => {
     equal(await env.execute('parentOfAFailure'), ['failingLeaf', 'Sad', 'a sad leaf', [1, 2]]);
   });
 });
 
-test('signalled', 'By the parent and by whoever knows its id.', async (env) => {
+test('signalled', 'Signalled by the parent, and externally by id.', async (env) => {
   await env.withWorker({}, async () => equal(await env.execute('parentThatSignals'), [1, 2]));
 });
 
@@ -34,7 +34,7 @@ const POLICIES = [
   ['ABANDON', 'RUNNING'],
 ];
 for (const [policy, status] of POLICIES) {
-  test(`left_to_${policy.toLowerCase()}`, 'What becomes of a child whose parent has ended.', async (env) => {
+  test(`left_to_${policy.toLowerCase()}`, 'The parent close policy.', async (env) => {
     await env.withWorker({}, async () => {
       const child = env.client.workflow.getHandle(await env.execute('parentThatLeaves', [policy]));
       await until(`the child to be ${status}`, async () => (await child.describe()).status.name === status);

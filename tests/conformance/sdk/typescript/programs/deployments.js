@@ -1,6 +1,6 @@
 'use strict';
 
-// Versions of workers: pinned workflows, those that move on, ramps, overrides, children.
+// Worker versioning: pinned and auto-upgrading workflows, ramps, overrides, children.
 
 const { isGrpcServiceError } = require('@temporalio/client');
 
@@ -11,7 +11,7 @@ const versionOf = (env, buildId) => ({ deploymentName: env.prefix.replaceAll('.'
 /** Runs workers of the versions 1 and 2, and the case when both are known. */
 async function withBoth(env, body) {
   const options = (buildId) => ({
-    // Which version the activity's worker is of.
+    // The version of the activity's worker.
     activities: { where: async () => buildId },
     workerDeploymentOptions: {
       version: versionOf(env, buildId),
@@ -27,11 +27,11 @@ async function withBoth(env, body) {
   );
 }
 
-/** What the server knows of the deployment; nothing, if there is none. */
+/** The description of the deployment, if it exists. */
 async function described(env) {
   const { deploymentName } = versionOf(env, '');
   const request = { namespace: 'default', deploymentName };
-  const answer = await unlessRefused(env.client.workflowService.describeWorkerDeployment(request));
+  const answer = await unlessRejected(env.client.workflowService.describeWorkerDeployment(request));
   return (
     answer && {
       conflictToken: answer.conflictToken,
@@ -41,7 +41,7 @@ async function described(env) {
   );
 }
 
-async function unlessRefused(promise) {
+async function unlessRejected(promise) {
   try {
     return await promise;
   } catch (error) {
@@ -72,11 +72,11 @@ async function setRamp(env, buildId, percentage) {
 /** The queue of a version may be known a little later than the version. */
 async function startOn(env, buildId, workflow, args = []) {
   const versioningOverride = { pinnedTo: versionOf(env, buildId) };
-  return await until("the version's queue", () => unlessRefused(env.start(workflow, args, { versioningOverride })));
+  return await until("the version's queue", () => unlessRejected(env.start(workflow, args, { versioningOverride })));
 }
 
-/** Where a new workflow of one step ran. */
-async function told(env, name) {
+/** The version on which a new one-step workflow ran. */
+async function versionsOf(env, name) {
   const handle = await env.start('pinned', [1], { workflowId: env.id(name) });
   await handle.signal('step');
   return await handle.result();
@@ -99,7 +99,7 @@ async function overAChange(env, workflow) {
 test('pinned', 'A pinned workflow ends where it began, and a new one begins on the current version.', async (env) => {
   await withBoth(env, async () => {
     equal(await overAChange(env, 'pinned'), ['1', '1']);
-    equal(await told(env, 'new'), ['2']);
+    equal(await versionsOf(env, 'new'), ['2']);
   });
 });
 
@@ -107,7 +107,7 @@ test('moving', 'The other kind goes with the current version.', async (env) => {
   await withBoth(env, async () => equal(await overAChange(env, 'moving'), ['1', '2']));
 });
 
-test('overridden', 'Whoever starts a workflow may say on which version it is to run.', async (env) => {
+test('overridden', 'A start may override the version.', async (env) => {
   await withBoth(env, async () => {
     await setCurrent(env, '2');
     const handle = await startOn(env, '1', 'moving', [1]);
@@ -118,13 +118,13 @@ test('overridden', 'Whoever starts a workflow may say on which version it is to 
   });
 });
 
-test('ramped', 'A ramp of a hundred per cent takes every new workflow, one of nought none.', async (env) => {
+test('ramped', 'A ramp of 100 % gets every new workflow, one of 0 % none.', async (env) => {
   await withBoth(env, async () => {
     await setCurrent(env, '1');
     await setRamp(env, '2', 100);
-    equal(await told(env, 'all'), ['2']);
+    equal(await versionsOf(env, 'all'), ['2']);
     await setRamp(env, '2', 0);
-    equal(await told(env, 'none'), ['1']);
+    equal(await versionsOf(env, 'none'), ['1']);
   });
 });
 

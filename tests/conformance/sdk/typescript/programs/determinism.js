@@ -1,12 +1,12 @@
 'use strict';
 
-// What makes replays come out alike: recorded chance, time and patches.
+// Determinism under replay: randomness, time, patches.
 
 const { assert, equal, test } = require('../harness');
 
 test('chance_and_time', 'Random numbers and the clock.', async (env) => {
   await env.withWorker({}, async () => {
-    const { before, after } = await env.execute('chance');
+    const { before, after } = await env.execute('randomness');
     assert(before[0] !== after[0] && before[1] !== after[1]);
     assert(after[2] - before[2] >= 100);
   });

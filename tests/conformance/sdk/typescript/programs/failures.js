@@ -20,7 +20,7 @@ const activities = {
 
 test('application_failure', 'Type, details and cause reach the caller.', async (env) => {
   await env.withWorker({}, async () => {
-    const { cause } = await raises(WorkflowFailedError, env.execute('failsForGood'));
+    const { cause } = await raises(WorkflowFailedError, env.execute('failsPermanently'));
     assert(cause instanceof ApplicationFailure, cause);
     equal(
       [cause.message, cause.type, cause.nonRetryable, cause.details],

@@ -45,7 +45,7 @@ test('started_before_the_worker', 'The workflow waits for its worker.', async (e
   await env.withWorker({ activities }, async () => equal(await handle.result(), 'Hello, late!'));
 });
 
-test('what_it_knows', 'A workflow is told who it is.', async (env) => {
+test('what_it_knows', 'A workflow can read its own information.', async (env) => {
   await env.withWorker({}, async () => {
     equal(await env.execute('whoAmI', [], { memo: { note: [1, 'two'] } }), {
       workflowId: env.id(),

@@ -19,7 +19,7 @@ function tracing(env, value) {
   return new Client({ connection: env.client.connection, namespace: 'default', interceptors });
 }
 
-test('headers', 'What the client sends along reaches the activity.', async (env) => {
+test('headers', 'A header of the client reaches the activity.', async (env) => {
   const seen = [];
   const inbound = {
     async execute(input, next) {

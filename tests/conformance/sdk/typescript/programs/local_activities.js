@@ -40,7 +40,7 @@ test('retried', 'Within one task of the workflow.', async (env) => {
   await env.withWorker({ activities }, async () => equal(await env.execute('localRetries'), 3));
 });
 
-test('retried_after_a_timer', 'A long pause is a timer of the server.', async (env) => {
+test('retried_after_a_timer', 'A long backoff is a timer of the server.', async (env) => {
   await env.withWorker({ activities }, async () => equal(await env.execute('localBackOff'), 3));
 });
 

@@ -34,7 +34,7 @@ test('before_the_worker', 'Signals wait for the worker, a query too.', async (en
   });
 });
 
-test('without_a_handler', 'The default handler gets what has no other.', async (env) => {
+test('without_a_handler', 'The default handler gets signals without a handler.', async (env) => {
   await env.withWorker({}, async () => {
     const handle = await env.start('box');
     await handle.signal('odd', 1, 'two');
@@ -63,7 +63,7 @@ test('slow_handlers', 'Handlers that wait, all at the same time.', async (env) =
   });
 });
 
-test('queries', 'With arguments, of a closed workflow, of one that nobody knows.', async (env) => {
+test('queries', 'With arguments, of a closed workflow, and an unknown query.', async (env) => {
   await env.withWorker({}, async () => {
     const handle = await env.start('box');
     await handle.signal('put', 20);
@@ -93,7 +93,7 @@ test('rejected_query', 'A client that wants no answer from what is closed.', asy
   });
 });
 
-test('too_late', 'A signal to what has closed, and to nobody.', async (env) => {
+test('too_late', 'A signal to a closed workflow, and to an unknown one.', async (env) => {
   await env.withWorker({}, async () => {
     const handle = await env.start('box');
     await handle.signal('finish');

@@ -29,7 +29,7 @@ test('retried', 'A handler that is unavailable once is asked again.', async (env
 });
 
 const FAILURES = [
-  ['refused', ApplicationFailure, 'no'],
+  ['rejected', ApplicationFailure, 'no'],
   ['not_for_us', HandlerError, 'not you'],
   ['broken', ApplicationFailure, 'broken 7'],
   ['too_slow', TimeoutFailure, 'operation timed out'],
@@ -49,14 +49,14 @@ test('failures', 'Failures of operations, handlers and workflows arrive as what 
 
 const CANCELLATIONS = ['WAIT_CANCELLATION_COMPLETED', 'WAIT_CANCELLATION_REQUESTED', 'TRY_CANCEL', 'ABANDON'];
 for (const type of CANCELLATIONS) {
-  test(`cancelled_${type.toLowerCase()}`, 'The caller hears that its operation is cancelled.', async (env) => {
+  test(`cancelled_${type.toLowerCase()}`, 'The caller learns that its operation is cancelled.', async (env) => {
     await withDesk(env, async (endpoint) => {
       const handle = await env.start('canceller', [endpoint, type]);
       equal(await handle.result(), ['NexusOperationFailure', 'CancelledFailure']);
       const { events } = await handle.fetchHistory();
       const asked = events.some((event) => event.nexusOperationCancelRequestedEventAttributes);
       equal(asked, type !== 'ABANDON');
-      // Whoever waits until it was asked may hear of the end as well.
+      // A caller that waits for the cancel request to be delivered may see the close as well.
       if (type !== 'WAIT_CANCELLATION_REQUESTED') {
         const done = events.some((event) => event.nexusOperationCanceledEventAttributes);
         equal(done, type === 'WAIT_CANCELLATION_COMPLETED');

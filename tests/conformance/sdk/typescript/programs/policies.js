@@ -1,6 +1,6 @@
 'use strict';
 
-// What happens to the second start of an id.
+// A second start with the same id.
 
 const { WorkflowExecutionAlreadyStartedError } = require('@temporalio/client');
 

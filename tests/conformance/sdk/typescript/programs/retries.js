@@ -30,7 +30,7 @@ const activities = {
   async beatsAndStops() {
     if (activityInfo().heartbeatDetails === undefined) {
       heartbeat({ half: 50 });
-      // It must never succeed, however late the time-out comes.
+      // It must never succeed, however late the timeout comes.
       await pause(5000);
       throw new Error('too late');
     }
@@ -89,13 +89,13 @@ const TIMED_OUT = [
   ],
 ];
 for (const [name, options, timeoutType, retryState] of TIMED_OUT) {
-  test(name, 'The workflow learns which time-out it was.', async (env) => {
+  test(name, 'The workflow learns which timeout it was.', async (env) => {
     await env.withWorker({ activities }, async () => {
       equal(await env.execute('timesOut', [options]), { timeoutType, retryState });
     });
   });
 }
 
-test('heartbeat_details', 'What the first attempt reported, the second is told.', async (env) => {
+test('heartbeat_details', 'The second attempt gets the heartbeat details of the first.', async (env) => {
   await env.withWorker({ activities }, async () => equal(await env.execute('heartbeats'), { half: 50 }));
 });

@@ -1,6 +1,6 @@
 'use strict';
 
-// Activities that clients start on their own, without a workflow.
+// Standalone activities: started by clients, without a workflow.
 
 const { ApplicationFailure, Context, activityInfo, heartbeat, sleep } = require('@temporalio/activity');
 const {
@@ -23,7 +23,7 @@ const activities = {
     }
     return attempt;
   },
-  async failsForGood() {
+  async failsPermanently() {
     throw ApplicationFailure.create({ message: 'as you wish', type: 'Wish', nonRetryable: true });
   },
   async untilCancelled() {
@@ -67,7 +67,7 @@ test('executed', 'Start, result, description.', async (env) => {
   });
 });
 
-test('found_again', 'The result is there for whoever knows the id, also long after the end.', async (env) => {
+test('found_again', 'The result is available by id, also long after the close.', async (env) => {
   await env.withWorker({ activities }, async () => {
     const handle = await begin(env, 'shout', ['hello'], { summary: 'a summary', priority: { priorityKey: 2 } });
     equal(await handle.result(), 'HELLO');
@@ -88,13 +88,13 @@ test('retried', 'The third attempt succeeds.', async (env) => {
 
 test('failed', 'The caller gets the failure of the last attempt.', async (env) => {
   await env.withWorker({ activities }, async () => {
-    const cause = await failure(await begin(env, 'failsForGood'));
+    const cause = await failure(await begin(env, 'failsPermanently'));
     assert(cause instanceof ApplicationFailure, cause);
     equal([cause.message, cause.type], ['as you wish', 'Wish']);
   });
 });
 
-test('cancelled', 'The worker hears of it by its heartbeats.', async (env) => {
+test('cancelled', 'The worker learns of it from its heartbeats.', async (env) => {
   await env.withWorker({ activities, maxHeartbeatThrottleInterval: '100ms' }, async () => {
     const handle = await begin(env, 'untilCancelled', [], { heartbeatTimeout: '10s' });
     await until('the start', async () => (await handle.describe()).lastStartedTime);
@@ -108,7 +108,7 @@ test('cancelled', 'The worker hears of it by its heartbeats.', async (env) => {
 
 test(
   'terminated',
-  'Nobody has to take it for that.',
+  'This needs no worker.',
   async (env) => {
     const handle = await begin(env, 'shout', ['hello']);
     await handle.terminate('enough');
@@ -119,7 +119,7 @@ test(
   { worker: false },
 );
 
-test('timed_out', 'By the time for one attempt, and by the time until a worker takes it.', async (env) => {
+test('timed_out', 'The start-to-close and the schedule-to-start timeouts.', async (env) => {
   await env.withWorker({ activities }, async () => {
     const handle = await begin(env, 'tooSlow', [], { startToCloseTimeout: '1s', retry: { maximumAttempts: 1 } });
     const cause = await failure(handle);
@@ -134,7 +134,7 @@ test('timed_out', 'By the time for one attempt, and by the time until a worker t
 
 test(
   'same_id',
-  'What the policies say to a second start.',
+  'The id policies for a second start.',
   async (env) => {
     const again = (options) => begin(env, 'shout', ['hello'], options);
     const first = await again();
@@ -152,7 +152,7 @@ test(
 
 test(
   'listed',
-  "Lists and counts of one's own.",
+  "Lists and counts of this case's activities.",
   async (env) => {
     const ids = ['0', '1', '2'].map((name) => env.id(name));
     const handles = await Promise.all(ids.map((id) => begin(env, 'shout', ['hello'], { id })));
@@ -168,7 +168,7 @@ test(
   { worker: false },
 );
 
-test('paused', 'It is handed out once it goes on.', async (env) => {
+test('paused', 'It is dispatched once it is unpaused.', async (env) => {
   const handle = await begin(env, 'shout', ['hello']);
   await handle.pause({ reason: 'not now' });
   equal((await handle.describe()).status, 'PAUSED');
@@ -180,7 +180,7 @@ test('paused', 'It is handed out once it goes on.', async (env) => {
 
 test(
   'other_options',
-  'Changed while nobody has taken it, and made what they were.',
+  'Options are changed before it starts, and restored.',
   async (env) => {
     const handle = await begin(env, 'shout', ['hello']);
     equal((await handle.updateOptions({ startToCloseTimeout: '7s' })).startToCloseTimeout, 7000);

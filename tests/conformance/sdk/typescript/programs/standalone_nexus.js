@@ -1,6 +1,6 @@
 'use strict';
 
-// Nexus operations that clients start on their own, without a workflow.
+// Standalone Nexus operations: started by clients, without a workflow.
 
 const {
   ApplicationFailure,
@@ -52,8 +52,8 @@ test('retried', 'A handler that is unavailable once is asked again.', async (env
 });
 
 const FAILURES = [
-  ['refuse', 'operation', ApplicationFailure],
-  ['refuse', 'handler', HandlerError],
+  ['reject', 'operation', ApplicationFailure],
+  ['reject', 'handler', HandlerError],
   ['breaks', 7, ApplicationFailure],
 ];
 test('failures', 'Failures of operations, handlers and workflows arrive as what they are.', async (env) => {
@@ -67,7 +67,7 @@ test('failures', 'Failures of operations, handlers and workflows arrive as what 
   });
 });
 
-test('too_slow', 'Nobody is there to start it, and what was started takes too long.', async (env) => {
+test('too_slow', 'One has no handler to start it, and a started one takes too long.', async (env) => {
   const nobody = { ...env, queue: `${env.queue}-nobody` };
   const options = { id: env.id('unheard'), scheduleToStartTimeout: '1s' };
   const unheard = await begin(env, await newEndpoint(nobody), 'echo', 'x', options);
@@ -90,7 +90,7 @@ test('cancelled', "The handler's workflow is cancelled, and with it the operatio
   });
 });
 
-test('terminated', "Ended at once; the handler's workflow goes on.", async (env) => {
+test('terminated', "Terminated; the handler's workflow keeps running.", async (env) => {
   await withDesk(env, async (endpoint) => {
     const handle = await begin(env, endpoint, 'endless', 1);
     await handle.terminate('enough');
@@ -102,7 +102,7 @@ test('terminated', "Ended at once; the handler's workflow goes on.", async (env)
   });
 });
 
-test('same_id', 'What runs is in the way or used instead; what ran may be followed or not.', async (env) => {
+test('same_id', 'The id conflict and reuse policies.', async (env) => {
   await withDesk(env, async (endpoint) => {
     const again = (operation, options) => begin(env, endpoint, operation, 'x', options);
     const first = await again('endless');

@@ -31,12 +31,12 @@ test(
   { worker: false },
 );
 
-// Not there if the suite was given a server that runs already.
+// Unset if the server under test was already running.
 const path = process.env.EVERLOG;
 if (path) {
   test(
     'time_skipping',
-    'A month passes at once while somebody waits for a result.',
+    'A month passes at once while a client waits for a result.',
     async (env) => {
       const server = { executable: { type: 'existing-path', path } };
       const environment = await TestWorkflowEnvironment.createTimeSkipping({ server });

@@ -46,12 +46,12 @@ test('rejected', 'By the validator: nothing is left of it.', async (env) => {
   });
 });
 
-test('failed', 'By the handler, and one that nobody handles.', async (env) => {
+test('failed', 'By the handler, and one without a handler.', async (env) => {
   await env.withWorker({}, async () => {
     const handle = await env.start('cart');
-    const failed = await handle.executeUpdate('refuse').catch((error) => error);
+    const failed = await handle.executeUpdate('reject').catch((error) => error);
     assert(failed instanceof WorkflowUpdateFailedError, failed);
-    equal([failed.cause.message, failed.cause.type, failed.cause.details], ['not today', 'Refused', [7]]);
+    equal([failed.cause.message, failed.cause.type, failed.cause.details], ['not today', 'Rejected', [7]]);
     await raises(WorkflowUpdateFailedError, handle.executeUpdate('nonsense'));
     await handle.executeUpdate('checkOut');
     await handle.result();
@@ -84,7 +84,7 @@ test('before_the_worker', 'It waits for the worker.', async (env) => {
   });
 });
 
-test('while_it_continues_as_new', 'Updates go to whichever run is there.', async (env) => {
+test('while_it_continues_as_new', 'Updates go to the current run.', async (env) => {
   await env.withWorker({}, async () => {
     const handle = await env.start('cart');
     await handle.signal('renew');

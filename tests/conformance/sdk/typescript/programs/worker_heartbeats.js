@@ -1,6 +1,6 @@
 'use strict';
 
-// Workers that tell the server how they are. How often is an option of the process (`main.js`).
+// Worker heartbeats. Their interval is an option of the process (`main.js`).
 
 const { equal, test, until } = require('../harness');
 

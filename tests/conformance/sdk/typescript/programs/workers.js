@@ -1,6 +1,6 @@
 'use strict';
 
-// Workers that come and go.
+// Workers that start and stop.
 
 const { Context, heartbeat } = require('@temporalio/activity');
 
@@ -21,16 +21,16 @@ test('one_after_another', 'Each step on another worker; the sticky queue of the 
   await env.withWorker({ activities }, async () => equal(await handle.result(), 3));
 });
 
-test('shut_down_over_an_activity', 'The activity hears of it; the next worker does it again.', async (env) => {
-  let heard;
+test('shut_down_over_an_activity', 'The activity is cancelled; the next worker retries it.', async (env) => {
+  let notified;
   const stopped = {
     async step() {
       const beating = setInterval(() => heartbeat(), 100);
       try {
-        heard = true;
+        notified = true;
         await Context.current().cancelled;
       } catch (error) {
-        heard = error.message;
+        notified = error.message;
         throw error;
       } finally {
         clearInterval(beating);
@@ -39,8 +39,8 @@ test('shut_down_over_an_activity', 'The activity hears of it; the next worker do
   };
   const handle = await env.start('steps', [1]);
   await handle.signal('allow');
-  await env.withWorker({ activities: stopped }, () => until('the activity to start', async () => heard));
-  equal(heard, 'WORKER_SHUTDOWN');
+  await env.withWorker({ activities: stopped }, () => until('the activity to start', async () => notified));
+  equal(notified, 'WORKER_SHUTDOWN');
   await env.withWorker({ activities }, async () => equal(await handle.result(), 1));
 });
 

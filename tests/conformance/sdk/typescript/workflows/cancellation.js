@@ -67,7 +67,7 @@ async function innerScopeOnly() {
   return answers;
 }
 
-/** Asked for before it began: nothing is ever scheduled. */
+/** Cancelled before it began: nothing is ever scheduled. */
 async function cancelledBeforehand() {
   const { note } = proxyActivities({ startToCloseTimeout: '20s' });
   const scope = new CancellationScope();

@@ -13,20 +13,20 @@ const {
 const step = defineSignal('step');
 const seen = defineQuery('seen');
 
-/** Tells on which version each of its steps ran. */
+/** Returns the version on which each of its steps ran. */
 async function toldByStep(count) {
   const { where } = proxyActivities({ startToCloseTimeout: '20s' });
-  const told = [];
+  const versions = [];
   let steps = 0;
   setHandler(step, () => {
     steps += 1;
   });
   setHandler(seen, () => steps);
-  while (told.length < count) {
-    await condition(() => steps > told.length);
-    told.push(await where());
+  while (versions.length < count) {
+    await condition(() => steps > versions.length);
+    versions.push(await where());
   }
-  return told;
+  return versions;
 }
 
 async function pinned(count) {

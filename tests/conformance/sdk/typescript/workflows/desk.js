@@ -4,7 +4,7 @@
 
 const { operation, service } = require('nexus-rpc');
 
-const OPERATIONS = ['echo', 'refuse', 'stumble', 'double', 'breaks', 'endless'];
+const OPERATIONS = ['echo', 'reject', 'stumble', 'double', 'breaks', 'endless'];
 
 const desk = service('Desk', Object.fromEntries(OPERATIONS.map((name) => [name, operation()])));
 

@@ -12,8 +12,8 @@ const {
 
 const go = defineSignal('go');
 
-/** Chance and time are the same in every replay. */
-async function chance() {
+/** Randomness and time are the same in every replay. */
+async function randomness() {
   const before = [uuid4(), Math.random(), Date.now()];
   await sleep('100ms');
   const after = [uuid4(), Math.random(), Date.now()];
@@ -31,4 +31,4 @@ async function patchedOnce() {
   return [before, patched('first-change') ? 'new' : 'old'];
 }
 
-module.exports = { chance, patchedOnce };
+module.exports = { randomness, patchedOnce };

@@ -2,7 +2,7 @@
 
 const { ApplicationFailure, proxyActivities, workflowInfo } = require('@temporalio/workflow');
 
-async function failsForGood() {
+async function failsPermanently() {
   throw ApplicationFailure.create({
     message: 'as you wish',
     type: 'Wish',
@@ -26,8 +26,8 @@ async function secondRunLucky() {
 }
 
 async function brokenTask() {
-  // Not a failure of the workflow but of its task: it is tried again, for ever.
+  // Not a failure of the workflow but of its task: it is tried again, forever.
   throw new TypeError('a bug');
 }
 
-module.exports = { failsForGood, failsOfItsActivity, secondRunLucky, brokenTask };
+module.exports = { failsPermanently, failsOfItsActivity, secondRunLucky, brokenTask };

@@ -19,7 +19,7 @@ async function localRetries() {
   return await thirdTimeLocally();
 }
 
-/** The pause between two attempts is longer than the worker keeps its task: a timer waits for it. */
+/** The backoff between two attempts is longer than the worker keeps its task: a timer waits for it. */
 async function localBackOff() {
   const { thirdTimeLocally } = proxyLocalActivities({
     startToCloseTimeout: '20s',
@@ -38,7 +38,7 @@ async function localFailure() {
   }
 }
 
-/** Longer than the time-out of the workflow's task, which the worker has to keep. */
+/** Longer than the timeout of the workflow's task, which the worker has to keep. */
 async function localAndLong() {
   const { takesFourSeconds } = proxyLocalActivities({ startToCloseTimeout: '20s' });
   return await takesFourSeconds();

@@ -13,7 +13,7 @@ const finish = defineSignal('finish');
 const items = defineQuery('items');
 const total = defineQuery('total');
 
-/** Keeps what it is sent, until it is told to end. */
+/** Collects signals until it is signalled to finish. */
 async function box() {
   const kept = [];
   let done = false;

@@ -33,18 +33,18 @@ const WAYS = {
     return Promise.all(numbers.map((number) => client.executeOperation('double', number)));
   },
   stumbled: (client) => client.executeOperation('stumble', 'try'),
-  refused: (client) => client.executeOperation('refuse', 'operation'),
-  not_for_us: (client) => client.executeOperation('refuse', 'handler'),
+  rejected: (client) => client.executeOperation('reject', 'operation'),
+  not_for_us: (client) => client.executeOperation('reject', 'handler'),
   broken: (client) => client.executeOperation('breaks', 7),
   too_slow: (client) => client.executeOperation('endless', 1, { scheduleToCloseTimeout: '1.9s' }),
 };
 
-/** Calls an operation in the way that it is told. */
+/** Calls an operation in the way that its input names. */
 async function caller(endpoint, way) {
   return await WAYS[way](createNexusServiceClient({ endpoint, service: desk }));
 }
 
-/** Cancels an operation that has been started, and tells what it came to. */
+/** Cancels an operation that has been started, and returns its outcome. */
 async function canceller(endpoint, cancellationType) {
   const client = createNexusServiceClient({ endpoint, service: desk });
   const scope = new CancellationScope();

@@ -9,7 +9,7 @@ async function retries() {
   return await thirdTimeLucky();
 }
 
-/** Fails in every way; what the workflow catches is what it answers. */
+/** Fails in every way; the workflow returns the error that it catches. */
 async function caught(kind, nonRetryable, maximumAttempts, nonRetryableErrorTypes) {
   const { fails } = proxyActivities({
     startToCloseTimeout: '20s',

@@ -16,7 +16,7 @@ const { price } = proxyActivities({ startToCloseTimeout: '20s' });
 
 const add = defineUpdate('add');
 const addPriced = defineUpdate('addPriced');
-const refuse = defineUpdate('refuse');
+const reject = defineUpdate('reject');
 const pass = defineUpdate('pass');
 const checkOut = defineUpdate('checkOut');
 const open = defineSignal('open');
@@ -40,8 +40,8 @@ async function cart(generation = 0) {
     items.push(`${item}:${await price(item)}`);
     return items.length;
   });
-  setHandler(refuse, () => {
-    throw ApplicationFailure.create({ message: 'not today', type: 'Refused', details: [7] });
+  setHandler(reject, () => {
+    throw ApplicationFailure.create({ message: 'not today', type: 'Rejected', details: [7] });
   });
   setHandler(pass, async () => {
     await condition(() => isOpen);

@@ -10,7 +10,7 @@ const {
   workflowInfo,
 } = require('@temporalio/workflow');
 
-/** Changes its own attributes and memo, and tells what it sees of them. */
+/** Changes its own attributes and memo, and returns its view of them. */
 async function describesItself(names) {
   const key = (name, type) => defineSearchAttributeKey(name, type);
   const before = workflowInfo().typedSearchAttributes.get(key(names.keyword, 'KEYWORD'));

@@ -27,7 +27,7 @@ async function steps(count) {
   return number;
 }
 
-async function byHand() {
+async function manual() {
   const { leftToOthers } = proxyActivities({ startToCloseTimeout: '20s', retry: { maximumAttempts: 1 } });
   try {
     return await leftToOthers();
@@ -36,4 +36,4 @@ async function byHand() {
   }
 }
 
-module.exports = { steps, byHand };
+module.exports = { steps, manual };

@@ -1,4 +1,4 @@
-//! What a workflow asks of its activities: to schedule one, and to cancel it.
+//! The `ScheduleActivityTask` and `RequestCancelActivityTask` commands.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -26,27 +26,27 @@ use crate::{
     },
     workflow::{
         decide::{BadCommand, retry},
-        turn::Turn,
+        transaction::Transaction,
     },
 };
 
-/// Names that begin so belong to the server.
+/// Task queue names with this prefix are reserved for the server.
 const RESERVED_QUEUE_PREFIX: &str = "/_sys/";
 
 const FAIRNESS_KEY_BYTES_MAX: usize = 64;
 
-/// The details of an activity that was cancelled before any worker had it.
+/// The details of an activity that is canceled before it starts.
 const NOT_STARTED_DETAILS: &[u8] = b"\"ACTIVITY_ID_NOT_STARTED\"";
 
-/// Writes ActivityTaskScheduled with everything filled in that the command left open.
+/// Writes ActivityTaskScheduled, with defaults filled in.
 pub fn schedule(
-    turn: &mut Turn<'_>,
+    tx: &mut Transaction<'_>,
     command: &Command,
     attributes: &ScheduleActivityTaskCommandAttributes,
     completed_event_id: i64,
 ) -> Result<i64, BadCommand> {
-    let limits = turn.stamp.limits;
-    let run_timeout = duration(turn.execution.start.workflow_run_timeout.as_ref());
+    let limits = tx.ctx.limits;
+    let run_timeout = duration(tx.execution.start.workflow_run_timeout.as_ref());
     let scheduled = normalised(attributes, run_timeout, limits)
         .map_err(|message| BadCommand::new(Cause::BadScheduleActivityAttributes, message))?;
     if attributes.input.as_ref().map_or(0, Message::encoded_len) > limits.blob_bytes_max {
@@ -55,7 +55,7 @@ pub fn schedule(
             "ScheduleActivityTaskCommandAttributes.Input exceeds size limit.",
         ));
     }
-    let pending = turn.execution.activities.len();
+    let pending = tx.execution.activities.len();
     if pending >= limits.pending_activities_max {
         let message = format!(
             "the number of pending activities, {pending}, has reached the per-workflow limit of {}",
@@ -63,7 +63,7 @@ pub fn schedule(
         );
         return Err(BadCommand::new(Cause::PendingActivitiesLimitExceeded, message));
     }
-    if turn.execution.activities.values().any(|activity| activity.id() == attributes.activity_id) {
+    if tx.execution.activities.values().any(|activity| activity.id() == attributes.activity_id) {
         let message = format!(
             "invalid history builder state for action: add-activitytask-scheduled-event, ActivityID: {}",
             attributes.activity_id
@@ -75,11 +75,11 @@ pub fn schedule(
         ..scheduled
     };
     let event = Attributes::ActivityTaskScheduledEventAttributes(scheduled);
-    Ok(turn.full_event(turn.now(), event, command.user_metadata.clone(), Vec::new()))
+    Ok(tx.full_event(tx.now(), event, command.user_metadata.clone(), Vec::new()))
 }
 
-/// The attributes as the history will show them, or what is wrong with them, in Temporal's words
-/// and order (chasm/lib/activity/validator.go).
+/// Validates the command and returns the event attributes. The error texts and their order are Temporal's
+/// (chasm/lib/activity/validator.go).
 pub(crate) fn normalised(
     attributes: &ScheduleActivityTaskCommandAttributes,
     run_timeout: Duration,
@@ -102,12 +102,12 @@ pub(crate) fn normalised(
     Ok(ActivityTaskScheduledEventAttributes {
         activity_id: attributes.activity_id.clone(),
         activity_type: attributes.activity_type.clone(),
-        #[allow(deprecated, reason = "workers without deployments say only this")]
+        #[allow(deprecated, reason = "workers without deployments send only this")]
         use_workflow_build_id: attributes.use_workflow_build_id,
         task_queue: Some(task_queue),
         header: attributes.header.clone(),
         input: attributes.input.clone(),
-        // Set even where they are zero: an SDK reads them without looking whether they are there.
+        // Set even if zero: an SDK reads them without checking for presence.
         schedule_to_close_timeout: Some(proto_duration(timeouts.schedule_to_close)),
         schedule_to_start_timeout: Some(proto_duration(timeouts.schedule_to_start)),
         start_to_close_timeout: Some(proto_duration(timeouts.start_to_close)),
@@ -144,11 +144,11 @@ fn check_length(what: &str, value: &str, limits: &Limits) -> Result<(), String> 
 }
 
 fn check_priority(priority: Option<&Priority>) -> Result<(), String> {
-    priority_fault(priority).map_or(Ok(()), |fault| Err(format!("invalid priorities: {fault}")))
+    priority_error(priority).map_or(Ok(()), |error| Err(format!("invalid priorities: {error}")))
 }
 
-/// What is wrong with a priority, in Temporal's words.
-pub(crate) fn priority_fault(priority: Option<&Priority>) -> Option<&'static str> {
+/// Temporal's error text for an invalid priority.
+pub(crate) fn priority_error(priority: Option<&Priority>) -> Option<&'static str> {
     let priority = priority?;
     if priority.priority_key < 0 {
         Some("priority key can't be negative")
@@ -170,7 +170,7 @@ struct Timeouts {
 }
 
 impl Timeouts {
-    /// Fills what is missing from what is there, and lets none outlive the run.
+    /// Derives missing timeouts from the given ones, and caps all at the run timeout.
     fn normalized(
         attributes: &ScheduleActivityTaskCommandAttributes,
         run_timeout: Duration,
@@ -214,11 +214,11 @@ impl Timeouts {
     }
 }
 
-/// Brings the start of an activity that runs on its own into the form in which it is kept: the checks are
-/// those of a command's, and precede all others.
+/// Validates a standalone activity's start request like a command, and fills in its defaults. These checks precede all
+/// others.
 pub fn normalise_start(request: &mut StartActivityExecutionRequest, limits: &Limits) -> Result<(), String> {
-    if let Some(fault) = time::fault(request.start_delay.as_ref()) {
-        return Err(format!("invalid StartDelay: {fault}"));
+    if let Some(error) = time::fault(request.start_delay.as_ref()) {
+        return Err(format!("invalid StartDelay: {error}"));
     }
     let attributes = ScheduleActivityTaskCommandAttributes {
         activity_id: request.activity_id.clone(),
@@ -242,31 +242,31 @@ pub fn normalise_start(request: &mut StartActivityExecutionRequest, limits: &Lim
     Ok(())
 }
 
-/// What is wrong with new options of an activity that runs on its own, before anybody looks at that activity.
-/// A whole policy of retries is filled in.
+/// Validates an option update for a standalone activity, without reading its state. A retry policy that is replaced as
+/// a whole gets its defaults.
 pub fn check_options(
     options: &mut ActivityOptions,
     fields: &BTreeSet<String>,
     limits: &Limits,
 ) -> Result<(), String> {
     let named = |field: &str| fields.contains(field);
-    let fault = |name: &str, duration: Option<&prost_types::Duration>, what: &str| match time::fault(duration)
+    let check = |name: &str, duration: Option<&prost_types::Duration>, what: &str| match time::fault(duration)
     {
-        Some(fault) if named(name) => Err(format!("{what}: {fault}")),
+        Some(error) if named(name) => Err(format!("{what}: {error}")),
         _ => Ok(()),
     };
     if named("taskQueue.name") {
         normalised_queue(options.task_queue.as_ref(), limits)?;
     }
     let to_close = options.schedule_to_close_timeout.as_ref();
-    fault("scheduleToCloseTimeout", to_close, "invalid ScheduleToCloseTimeout")?;
+    check("scheduleToCloseTimeout", to_close, "invalid ScheduleToCloseTimeout")?;
     let to_start = options.schedule_to_start_timeout.as_ref();
-    fault("scheduleToStartTimeout", to_start, "invalid ScheduleToStartTimeout")?;
+    check("scheduleToStartTimeout", to_start, "invalid ScheduleToStartTimeout")?;
     let attempt = options.start_to_close_timeout.as_ref();
-    fault("startToCloseTimeout", attempt, "invalid StartToCloseTimeout")?;
-    fault("heartbeatTimeout", options.heartbeat_timeout.as_ref(), "invalid HeartbeatTimeout")?;
+    check("startToCloseTimeout", attempt, "invalid StartToCloseTimeout")?;
+    check("heartbeatTimeout", options.heartbeat_timeout.as_ref(), "invalid HeartbeatTimeout")?;
     if fields.iter().any(|field| field.starts_with("priority")) {
-        priority_fault(options.priority.as_ref()).map_or(Ok(()), |fault| Err(fault.to_owned()))?;
+        priority_error(options.priority.as_ref()).map_or(Ok(()), |error| Err(error.to_owned()))?;
     }
     if named("retryPolicy") {
         let policy = retry::with_defaults(options.retry_policy.as_ref(), limits);
@@ -275,22 +275,21 @@ pub fn check_options(
     }
     if let Some(policy) = &options.retry_policy {
         let what = "invalid InitialInterval set on retry policy";
-        fault("retryPolicy.initialInterval", policy.initial_interval.as_ref(), what)?;
+        check("retryPolicy.initialInterval", policy.initial_interval.as_ref(), what)?;
         let coefficient = policy.backoff_coefficient;
         if named("retryPolicy.backoffCoefficient") && (coefficient < 1.0 || coefficient.is_nan()) {
             return Err("BackoffCoefficient cannot be less than 1 on retry policy.".into());
         }
         let what = "invalid MaximumInterval set on retry policy";
-        fault("retryPolicy.maximumInterval", policy.maximum_interval.as_ref(), what)?;
+        check("retryPolicy.maximumInterval", policy.maximum_interval.as_ref(), what)?;
         if named("retryPolicy.maximumAttempts") && policy.maximum_attempts < 0 {
             return Err("MaximumAttempts cannot be negative on retry policy.".into());
         }
     }
-    fault("startDelay", options.start_delay.as_ref(), "invalid StartDelay")
+    check("startDelay", options.start_delay.as_ref(), "invalid StartDelay")
 }
 
-/// Brings the timeouts of options into the form in which they count: filled in, and none longer than the
-/// one around it.
+/// Fills in missing timeouts, and caps each at the enclosing one.
 pub(crate) fn normalise_timeouts(id: &str, kind: &str, options: &mut ActivityOptions) -> Result<(), String> {
     let attributes = ScheduleActivityTaskCommandAttributes {
         activity_id: id.to_owned(),
@@ -311,20 +310,20 @@ pub(crate) fn normalise_timeouts(id: &str, kind: &str, options: &mut ActivityOpt
 
 fn given(name: &str, timeout: Option<&prost_types::Duration>) -> Result<Duration, String> {
     match time::fault(timeout) {
-        Some(fault) => Err(format!("invalid {name}: {fault}")),
+        Some(error) => Err(format!("invalid {name}: {error}")),
         None => Ok(duration(timeout).min(time::DURATION_MAX)),
     }
 }
 
-/// A timeout that is not set is as long as the one around it.
+/// Caps a timeout at the enclosing one, which is also its default.
 fn capped(timeout: Duration, around: Duration) -> Duration {
     if timeout.is_zero() { around } else { timeout.min(around) }
 }
 
-/// Writes ActivityTaskCancelRequested. An activity that no worker holds, also one that waits for its next
-/// attempt, is cancelled at once; true tells that the workflow has to hear of it.
+/// Writes ActivityTaskCancelRequested. An activity that is not started (or is backing off) is canceled at once; returns
+/// true in that case, because the workflow then needs a new task.
 pub fn request_cancel(
-    turn: &mut Turn<'_>,
+    tx: &mut Transaction<'_>,
     attributes: &RequestCancelActivityTaskCommandAttributes,
     completed_event_id: i64,
     identity: &str,
@@ -340,14 +339,14 @@ pub fn request_cancel(
              ScheduledEventID: {scheduled_event_id}"
         ))
     };
-    let cancels_at_once = match turn.execution.activities.get(&scheduled_event_id) {
+    let cancels_at_once = match tx.execution.activities.get(&scheduled_event_id) {
         Some(activity) if activity.cancel_requested() => return Err(no_such()),
         Some(activity) => activity.started.is_none(),
-        // It closed while the worker was deciding, which the worker could not know.
-        None if turn.execution.has_buffered_finish_of(scheduled_event_id) => false,
+        // The activity closed while the workflow task was running, which the worker could not know.
+        None if tx.execution.has_buffered_finish_of(scheduled_event_id) => false,
         None => return Err(no_such()),
     };
-    let cancel_requested_event_id = turn.event(Attributes::ActivityTaskCancelRequestedEventAttributes(
+    let cancel_requested_event_id = tx.event(Attributes::ActivityTaskCancelRequestedEventAttributes(
         ActivityTaskCancelRequestedEventAttributes {
             scheduled_event_id,
             workflow_task_completed_event_id: completed_event_id,
@@ -361,7 +360,7 @@ pub fn request_cancel(
             identity: identity.to_owned(),
             ..Default::default()
         };
-        super::close(turn, scheduled_event_id, None, |_| {
+        super::close(tx, scheduled_event_id, None, |_| {
             Attributes::ActivityTaskCanceledEventAttributes(canceled)
         });
     }

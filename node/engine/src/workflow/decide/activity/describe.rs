@@ -1,4 +1,4 @@
-//! An activity as DescribeWorkflowExecution shows it.
+//! Pending activities in the response to `DescribeWorkflowExecution`.
 
 use everlog_proto::api::{
     activity::v1::ActivityOptions,
@@ -17,10 +17,10 @@ use crate::{
 };
 
 #[allow(deprecated, reason = "older clients read the version's text")]
-/// What is to be seen of a pending activity at `now`.
+/// Describes a pending activity at `now`.
 pub fn pending_info(activity: &Activity, now: Time) -> PendingActivityInfo {
     let state = state(activity);
-    // Once a retry may be handed out it waits for a worker, no longer for its moment.
+    // After its backoff, a retry waits for a worker and no longer counts as backing off.
     let backs_off = state == PendingActivityState::Scheduled && now < activity.scheduled_time;
     let scheduled = &activity.scheduled;
     let version = activity.last_version.as_ref();
@@ -28,7 +28,7 @@ pub fn pending_info(activity: &Activity, now: Time) -> PendingActivityInfo {
         activity_id: scheduled.activity_id.clone(),
         activity_type: scheduled.activity_type.clone(),
         state: state as i32,
-        // Without a time there is no heartbeat, hence none of its details.
+        // Details are reported only together with a heartbeat time.
         heartbeat_details: activity.heartbeat_time.and(activity.heartbeat_details.clone()).map(|d| d.0),
         last_heartbeat_time: activity.heartbeat_time.map(Time::proto),
         last_started_time: activity.started.as_ref().map(|start| start.time.proto()),
@@ -71,8 +71,7 @@ fn pause_info(pause: &Pause) -> PauseInfo {
     PauseInfo { pause_time: Some(pause.time.proto()), paused_by: Some(pause_info::PausedBy::Manual(manual)) }
 }
 
-/// The moment that its schedule named. Timeouts that were set by hand count, but Temporal does not
-/// show them here.
+/// The expiration under the original options. Updated timeouts apply, but Temporal does not report them here.
 fn expiration(activity: &Activity) -> Option<Time> {
     let timeout = activity.original_options().schedule_to_close_timeout;
     set_duration(timeout.as_ref()).map(|timeout| activity.first_scheduled_time + timeout)
@@ -86,7 +85,7 @@ fn options(activity: &Activity) -> ActivityOptions {
     }
 }
 
-/// Temporal tells when an attempt ended only if its worker reported that.
+/// Whether the last attempt timed out. Temporal reports a completion time only for attempts that a worker failed.
 fn ended_by_timeout(activity: &Activity) -> bool {
     let info = activity.last_failure.as_ref().and_then(|failure| failure.failure_info.as_ref());
     matches!(info, Some(everlog_proto::api::failure::v1::failure::FailureInfo::TimeoutFailureInfo(_)))

@@ -1,4 +1,4 @@
-//! Handing an attempt to a worker.
+//! Dispatch of activity attempts to workers.
 
 use everlog_proto::api::{
     common::v1::{Priority, WorkflowExecution},
@@ -14,108 +14,107 @@ use crate::{
         execution::{Activity, ActivityStart, Execution},
         record::InternalRecord,
         reply::Reply,
-        request::{Routed, TakeActivityTask},
-        turn::Turn,
+        request::{StartActivityTask, TaskRouting},
+        transaction::Transaction,
     },
 };
 
-/// A poller wants an attempt that was offered. The same poller asking again is given the same answer.
-pub fn take(turn: &mut Turn<'_>, take: &TakeActivityTask) -> Decided {
-    let now = turn.now();
+/// Records an offered attempt as started by a poller. Idempotent by the poll's request id.
+pub fn start_task(tx: &mut Transaction<'_>, request: &StartActivityTask) -> Decided {
+    let now = tx.now();
     let gone = Ok(Some(Reply::TaskGone));
-    let Some(activity) = turn.execution.activities.get(&take.scheduled_event_id) else { return gone };
-    if !turn.execution.is_running() || activity.attempt != take.attempt {
+    let Some(activity) = tx.execution.activities.get(&request.scheduled_event_id) else { return gone };
+    if !tx.execution.is_running() || activity.attempt != request.attempt {
         return gone;
     }
-    let priority = priority(&turn.execution, activity);
+    let priority = priority(&tx.execution, activity);
     match &activity.started {
-        Some(start) if start.request_id != take.request_id => return gone,
+        Some(start) if start.request_id != request.request_id => return gone,
         Some(_) => {}
-        // Whatever was offered before somebody paused or changed it is void.
-        None if !turn.execution.hands_out() => return gone,
-        None if activity.is_paused() || activity.stamp != take.stamp => return gone,
+        // A pause or an option change invalidates earlier offers.
+        None if !tx.execution.can_dispatch() => return gone,
+        None if activity.is_paused() || activity.stamp != request.stamp => return gone,
         None if activity.scheduled_time > now || activity.waits_for_slot() => return gone,
-        None if must_move_on(turn, &take.routed) => {
-            // The run comes to the worker's version by a workflow task first.
-            workflow_task::schedule_if_needed(turn);
+        None if must_transition(tx, &request.routing) => {
+            // A workflow task must first move the run to the worker's deployment version.
+            workflow_task::schedule_if_needed(tx);
             return gone;
         }
         None => {
-            let holder = Holder::Activity(take.scheduled_event_id);
+            let holder = Holder::Activity(request.scheduled_event_id);
             let priority_key = priority.as_ref().map_or(0, |priority| priority.priority_key);
             if let Some(claim) =
-                activity.lacking_claim(turn.execution.key(), holder, priority_key, turn.stamp.limits)
+                activity.lacking_claim(tx.execution.key(), holder, priority_key, tx.ctx.limits)
             {
-                turn.record(InternalRecord::Claim { holder, claim: Some(Box::new(claim)) });
+                tx.record(InternalRecord::Claim { holder, claim: Some(Box::new(claim)) });
                 return gone;
             }
             let start = ActivityStart {
                 time: now,
-                identity: take.identity.clone(),
-                request_id: take.request_id.clone(),
-                build_id: take.build_id.clone(),
-                version: take.routed.version.clone(),
+                identity: request.identity.clone(),
+                request_id: request.request_id.clone(),
+                build_id: request.build_id.clone(),
+                version: request.routing.version.clone(),
             };
-            begin(turn, take.scheduled_event_id, start);
+            begin(tx, request.scheduled_event_id, start);
         }
     }
-    let Some(task) = task(&turn.execution, take.scheduled_event_id) else { return gone };
+    let Some(task) = task(&tx.execution, request.scheduled_event_id) else { return gone };
     let task = PollActivityTaskQueueResponse { priority, ..task };
     Ok(Some(Reply::ActivityTask(Box::new(task))))
 }
 
-/// No worker has seen the attempt: the same attempt waits for a worker again.
-pub fn take_back(turn: &mut Turn<'_>, token: &TaskToken) {
+/// Undoes the start of an attempt that never reached a worker, so that it is dispatched again.
+pub fn undo_start(tx: &mut Transaction<'_>, token: &TaskToken) {
     let TokenTask::Activity { scheduled_event_id, started, request_id, .. } = &token.task else { return };
-    let activity = turn.execution.activities.get(scheduled_event_id);
-    if turn.execution.is_running()
+    let activity = tx.execution.activities.get(scheduled_event_id);
+    if tx.execution.is_running()
         && activity.is_some_and(|activity| activity.is_started_by(request_id, *started))
     {
-        turn.record(InternalRecord::ActivityReturned { scheduled_event_id: *scheduled_event_id });
+        tx.record(InternalRecord::ActivityReturned { scheduled_event_id: *scheduled_event_id });
     }
 }
 
-/// Whether a worker of another version than the run is on offers to take an activity that belongs to that
-/// version: then the deployment has moved on, and the run has to move first.
-fn must_move_on(turn: &Turn<'_>, routed: &Routed) -> bool {
-    let versioning = &turn.execution.versioning;
-    !routed.independent && !versioning.is_pinned() && versioning.version() != routed.version.as_ref()
+/// Whether the activity follows the run's deployment version, but the poller has another one. The deployment's routing
+/// has then changed, and the run must transition first.
+fn must_transition(tx: &Transaction<'_>, routing: &TaskRouting) -> bool {
+    let versioning = &tx.execution.versioning;
+    !routing.independent && !versioning.is_pinned() && versioning.version() != routing.version.as_ref()
 }
 
-/// Starts an activity in the turn that scheduled it, for the worker that completes the workflow task. The
-/// caller sees to it that the command asked for that and that the limits allow it. None if the activity is
-/// gone: cancelled by a later command of the same task, or closed with its run; or if its queue has a limit.
+/// Starts an activity eagerly, for the worker whose workflow task scheduled it. The caller checks that the command
+/// requested this and that it is enabled. Returns `None` if a later command of the same task canceled the activity or
+/// closed the run, or if the task queue has a concurrency limit.
 pub fn start_eagerly(
-    turn: &mut Turn<'_>,
+    tx: &mut Transaction<'_>,
     scheduled_event_id: i64,
     identity: &str,
     request_id: &str,
     build_id: &str,
     version: Option<&WorkerVersion>,
 ) -> Option<PollActivityTaskQueueResponse> {
-    let activity = turn.execution.activities.get(&scheduled_event_id)?;
-    if activity.started.is_some() || turn.stamp.limits.queue_concurrency.contains_key(activity.queue()) {
+    let activity = tx.execution.activities.get(&scheduled_event_id)?;
+    if activity.started.is_some() || tx.ctx.limits.queue_concurrency.contains_key(activity.queue()) {
         return None;
     }
     let start = ActivityStart {
-        time: turn.now(),
+        time: tx.now(),
         identity: identity.to_owned(),
         request_id: request_id.to_owned(),
         build_id: build_id.to_owned(),
         version: version.cloned(),
     };
-    begin(turn, scheduled_event_id, start);
-    task(&turn.execution, scheduled_event_id)
+    begin(tx, scheduled_event_id, start);
+    task(&tx.execution, scheduled_event_id)
 }
 
-fn begin(turn: &mut Turn<'_>, scheduled_event_id: i64, start: ActivityStart) {
-    let Some(activity) = turn.execution.activities.get(&scheduled_event_id) else { return };
+fn begin(tx: &mut Transaction<'_>, scheduled_event_id: i64, start: ActivityStart) {
+    let Some(activity) = tx.execution.activities.get(&scheduled_event_id) else { return };
     let attempt = activity.attempt;
-    turn.record(InternalRecord::ActivityStarted { scheduled_event_id, attempt, start });
+    tx.record(InternalRecord::ActivityStarted { scheduled_event_id, attempt, start });
 }
 
-/// The attempt that a worker holds, as it is told to that worker. The namespace's name is not known here;
-/// the frontend fills it in.
+/// The poll response for the started attempt. The frontend fills in the namespace name.
 fn task(execution: &Execution, scheduled_event_id: i64) -> Option<PollActivityTaskQueueResponse> {
     let activity = execution.activities.get(&scheduled_event_id)?;
     let start = activity.started.as_ref()?;
@@ -131,7 +130,7 @@ fn task(execution: &Execution, scheduled_event_id: i64) -> Option<PollActivityTa
         },
     };
     let scheduled = &activity.scheduled;
-    // Temporal tells workers the timeouts that the workflow set, though others may count.
+    // Temporal sends workers the original timeouts, even if updated ones apply.
     let original = activity.original_options();
     Some(PollActivityTaskQueueResponse {
         task_token: token.encode(),
@@ -158,7 +157,7 @@ fn task(execution: &Execution, scheduled_event_id: i64) -> Option<PollActivityTa
     })
 }
 
-/// The priority under which an activity waits: its own, and its workflow's where it says nothing.
+/// The activity's effective priority: unset fields are inherited from the workflow.
 pub fn priority(execution: &Execution, activity: &Activity) -> Option<Priority> {
     let (workflow, own) = match (&execution.start.priority, &activity.scheduled.priority) {
         (None, own) => return own.clone(),

@@ -1,8 +1,7 @@
-//! Failures that the server makes or cuts.
+//! Failures that the server creates or truncates.
 //!
-//! A failure is code's own account of itself and may be of any size. What exceeds a limit is not rejected,
-//! which would leave the attempt hanging: it is cut to what matters most and wrapped, so that the reader
-//! sees both.
+//! A failure comes from user code and can have any size. Rejecting an oversized one would leave the attempt hanging, so
+//! it is truncated and wrapped in a server failure; the user sees both.
 
 use everlog_proto::api::{
     enums::v1::TimeoutType,
@@ -23,16 +22,16 @@ const FAILURE_TOO_LARGE: &str = "Failure exceeds size limit.";
 const NO_TIME_TO_RETRY: &str =
     "Not enough time to schedule next retry before activity ScheduleToClose timeout, giving up retrying";
 
-/// How deep into the causes a cut failure goes.
+/// Maximum depth of causes in a truncated failure.
 const CAUSES_MAX: usize = 20;
 
-/// What the frames of a string, of an application failure and of any other failure cost in protobuf, about.
+/// Approximate protobuf overhead of a string, an application failure and any other failure.
 const STRING_FRAME_BYTES: usize = 4;
 const APPLICATION_FRAME_BYTES: usize = 8;
 const FRAME_BYTES: usize = 4;
 
-/// A failure that the server itself has to report, for good.
-pub(crate) fn by_server(message: &str) -> Failure {
+/// A non-retryable server failure.
+pub(crate) fn server_failure(message: &str) -> Failure {
     wrapped(message, true, None)
 }
 
@@ -49,7 +48,7 @@ pub(crate) fn timeout(kind: TimeoutType) -> Failure {
     timed_out(format!("activity {} timeout", timeout_name(kind)), kind)
 }
 
-/// Another attempt would come too late: in the end it is the time for all of them that ran out.
+/// The schedule-to-close timeout reported when a retry would start after the expiration.
 pub(crate) fn no_time_to_retry() -> Failure {
     timed_out(NO_TIME_TO_RETRY.into(), TimeoutType::ScheduleToClose)
 }
@@ -64,28 +63,27 @@ fn timed_out(message: String, kind: TimeoutType) -> Failure {
     }
 }
 
-/// A reported failure as it is taken: cut if it is too large, and then final.
+/// The failure to record for a reported one. If it is too large, it is truncated and becomes non-retryable.
 pub(crate) fn reported(failure: &Failure, limits: &Limits) -> Failure {
     if failure.encoded_len() <= limits.blob_bytes_max {
         return failure.clone();
     }
-    wrapped(FAILURE_TOO_LARGE, true, Some(cut(failure, limits.blob_bytes_warn, CAUSES_MAX)))
+    wrapped(FAILURE_TOO_LARGE, true, Some(truncate(failure, limits.blob_bytes_warn, CAUSES_MAX)))
 }
 
-/// What is kept of the failure of an attempt that is followed by another.
+/// The failure to store for an attempt that is retried, truncated to about `bytes_max`.
 pub(crate) fn kept(failure: &Failure, bytes_max: usize) -> Failure {
     if failure.encoded_len() <= bytes_max {
         return failure.clone();
     }
-    wrapped(FAILURE_TOO_LARGE, false, Some(cut(failure, bytes_max, CAUSES_MAX)))
+    wrapped(FAILURE_TOO_LARGE, false, Some(truncate(failure, bytes_max, CAUSES_MAX)))
 }
 
-/// What `RespondActivityTaskFailedResponse.failures` tells the worker: parts of its report that were too
-/// large to be taken as they are.
+/// The value of `RespondActivityTaskFailedResponse.failures`: one entry for each oversized part of the request.
 pub fn oversize(request: &RespondActivityTaskFailedRequest, limits: &Limits) -> Vec<Failure> {
     let mut failures = Vec::new();
     if request.last_heartbeat_details.as_ref().map_or(0, Message::encoded_len) > limits.blob_bytes_max {
-        failures.push(by_server(HEARTBEAT_TOO_LARGE));
+        failures.push(server_failure(HEARTBEAT_TOO_LARGE));
     }
     if let Some(failure) = &request.failure
         && failure.encoded_len() > limits.blob_bytes_max
@@ -95,9 +93,9 @@ pub fn oversize(request: &RespondActivityTaskFailedRequest, limits: &Limits) -> 
     failures
 }
 
-/// Cuts a failure to about `bytes` (common/failure/failure.go). The most important comes first and takes
-/// what it needs: type, source, message, stack trace, then the cause.
-fn cut(failure: &Failure, bytes: usize, causes: usize) -> Failure {
+/// Truncates a failure to about `bytes` (common/failure/failure.go). The budget is spent in order of importance: type,
+/// source, message, stack trace, cause.
+fn truncate(failure: &Failure, bytes: usize, causes: usize) -> Failure {
     let mut budget = Budget(bytes);
     let failure_info = match &failure.failure_info {
         Some(FailureInfo::ApplicationFailureInfo(info)) => {
@@ -120,11 +118,11 @@ fn cut(failure: &Failure, bytes: usize, causes: usize) -> Failure {
         .cause
         .as_ref()
         .filter(|_| budget.0 > FRAME_BYTES && causes > 0)
-        .map(|cause| Box::new(cut(cause, budget.0 - FRAME_BYTES, causes - 1)));
+        .map(|cause| Box::new(truncate(cause, budget.0 - FRAME_BYTES, causes - 1)));
     Failure { message, source, stack_trace, cause, failure_info, ..Failure::default() }
 }
 
-/// Bytes that are still to be had.
+/// The remaining bytes.
 struct Budget(usize);
 
 impl Budget {
@@ -132,12 +130,12 @@ impl Budget {
         self.0 = self.0.saturating_sub(bytes);
     }
 
-    /// As much of the text as there is room for, whole characters only.
+    /// The longest prefix of whole characters that fits the budget.
     fn text(&mut self, text: &str) -> String {
-        let taken = &text[..text.floor_char_boundary(self.0)];
-        if !taken.is_empty() {
-            self.spend(taken.len() + STRING_FRAME_BYTES);
+        let prefix = &text[..text.floor_char_boundary(self.0)];
+        if !prefix.is_empty() {
+            self.spend(prefix.len() + STRING_FRAME_BYTES);
         }
-        taken.to_owned()
+        prefix.to_owned()
     }
 }

@@ -1,8 +1,7 @@
-//! Options of a pending activity, changed by hand.
+//! `UpdateActivityOptions` for a pending activity.
 //!
-//! A mask names the fields that count; what comes of them is checked as if the workflow had asked for it.
-//! They hold for whatever comes next: the timeouts of a running attempt, the back-off under way, the queue
-//! in which a task waits.
+//! A field mask selects the options, and the result is validated like a command. The options apply at once: to the
+//! timeouts of a started attempt, to the current backoff, and to the task queue of a pending task.
 
 use std::collections::BTreeSet;
 
@@ -15,8 +14,8 @@ use everlog_proto::api::{
 };
 
 use super::{
-    command::{normalised, priority_fault},
-    named::{Named, find},
+    command::{normalised, priority_error},
+    select::{Selector, find},
 };
 use crate::{
     base::{codec::Proto, limits::Limits, reject::Reject, time::Time},
@@ -25,29 +24,29 @@ use crate::{
         execution::Activity,
         record::InternalRecord,
         reply::Reply,
-        turn::Turn,
+        transaction::Transaction,
     },
 };
 
-pub fn update(turn: &mut Turn<'_>, request: &UpdateActivityOptionsRequest) -> Decided {
+pub fn update(tx: &mut Transaction<'_>, request: &UpdateActivityOptionsRequest) -> Decided {
     use update_activity_options_request::Activity as Of;
-    let named = match &request.activity {
-        Some(Of::Id(id)) => Named::Id(id),
-        Some(Of::Type(kind)) => Named::Type(kind),
-        Some(Of::MatchAll(_)) => Named::All,
-        None => Named::Id(""),
+    let selector = match &request.activity {
+        Some(Of::Id(id)) => Selector::Id(id),
+        Some(Of::Type(kind)) => Selector::Type(kind),
+        Some(Of::MatchAll(_)) => Selector::All,
+        None => Selector::Id(""),
     };
-    if !turn.execution.is_running() {
+    if !tx.execution.is_running() {
         return Err(Reject::already_completed());
     }
     let change = Change::from_request(request)?;
-    let limits = turn.stamp.limits;
-    // All are checked before one is changed.
+    let limits = tx.ctx.limits;
+    // Validate all activities before changing any.
     let mut changed = Vec::new();
-    for id in find(turn, named)? {
-        if let Some(activity) = turn.execution.activities.get(&id) {
+    for id in find(tx, selector)? {
+        if let Some(activity) = tx.execution.activities.get(&id) {
             let merged = change.apply(activity)?;
-            // The answer shows the policy without what is filled in where it says nothing.
+            // The response has the retry policy without defaults.
             let policy = merged.retry_policy.clone();
             let options = if request.restore_original { merged } else { checked(activity, merged, limits)? };
             changed.push((id, options, policy));
@@ -55,12 +54,12 @@ pub fn update(turn: &mut Turn<'_>, request: &UpdateActivityOptionsRequest) -> De
     }
     let mut shown = ActivityOptions::default();
     for (scheduled_event_id, options, policy) in changed {
-        turn.record(InternalRecord::ActivityOptions { scheduled_event_id, options: Proto(options.clone()) });
-        if let Some(activity) = turn.execution.activities.get(&scheduled_event_id)
+        tx.record(InternalRecord::ActivityOptions { scheduled_event_id, options: Proto(options.clone()) });
+        if let Some(activity) = tx.execution.activities.get(&scheduled_event_id)
             && activity.started.is_none()
         {
             let scheduled_time = next_attempt(activity);
-            turn.record(InternalRecord::ActivityRescheduled { scheduled_event_id, scheduled_time });
+            tx.record(InternalRecord::ActivityRescheduled { scheduled_event_id, scheduled_time });
         }
         shown = ActivityOptions { retry_policy: policy, ..options };
     }
@@ -72,8 +71,8 @@ pub fn update(turn: &mut Turn<'_>, request: &UpdateActivityOptionsRequest) -> De
     Ok(Some(Reply::ActivityOptions(Box::new(shown))))
 }
 
-/// When an activity that nobody holds may be handed out under the options that it has now. Temporal
-/// counts the attempt that is to come where it should count the one that failed; so do we.
+/// The dispatch time of a waiting activity under its current options. Like Temporal, this computes the backoff from the
+/// next attempt's number rather than the failed one's.
 fn next_attempt(activity: &Activity) -> Time {
     let policy = activity.scheduled.retry_policy.as_ref().filter(|_| activity.attempt > 1);
     match (policy, activity.last_attempt_complete_time) {
@@ -82,7 +81,7 @@ fn next_attempt(activity: &Activity) -> Time {
     }
 }
 
-/// What is asked for.
+/// The requested change.
 enum Change<'a> {
     Restore,
     Merge { from: &'a ActivityOptions, fields: BTreeSet<String> },
@@ -104,7 +103,7 @@ impl<'a> Change<'a> {
         }
     }
 
-    /// What this activity is to have afterwards.
+    /// The activity's options after the change.
     fn apply(&self, activity: &Activity) -> Result<ActivityOptions, Reject> {
         match self {
             Change::Restore => Ok(activity.original_options()),
@@ -113,7 +112,7 @@ impl<'a> Change<'a> {
     }
 }
 
-/// Masks name fields as they are in protobuf or as they are in JSON.
+/// Converts a field mask path, which may use protobuf or JSON names, to JSON names.
 pub fn camel_case(path: &str) -> String {
     let part = |part: &str| {
         let mut words = part.split('_');
@@ -128,7 +127,7 @@ pub fn camel_case(path: &str) -> String {
     path.split('.').map(part).collect::<Vec<_>>().join(".")
 }
 
-/// Takes the named fields; names of no field are no concern of ours.
+/// Copies the masked fields. Unknown field names are ignored.
 pub(crate) fn merge(
     mut into: ActivityOptions,
     from: &ActivityOptions,
@@ -194,14 +193,14 @@ fn merge_priority(own: &mut Priority, from: &Priority, named: &impl Fn(&str) -> 
     }
 }
 
-/// The options as they would have been scheduled.
+/// Validates and normalizes the options like those of a command.
 fn checked(
     activity: &Activity,
     options: ActivityOptions,
     limits: &Limits,
 ) -> Result<ActivityOptions, Reject> {
-    if let Some(fault) = priority_fault(options.priority.as_ref()) {
-        return Err(Reject::InvalidArgument(fault.into()));
+    if let Some(error) = priority_error(options.priority.as_ref()) {
+        return Err(Reject::InvalidArgument(error.into()));
     }
     let attributes = ScheduleActivityTaskCommandAttributes {
         activity_id: activity.id().to_owned(),

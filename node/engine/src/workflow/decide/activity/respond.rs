@@ -1,4 +1,4 @@
-//! What workers, and clients on their behalf, report of an attempt: done, failed, cancelled, still at it.
+//! Completions, failures, cancellations and heartbeats of an attempt, by task token or by id.
 
 use everlog_proto::api::{
     common::v1::Payloads,
@@ -18,7 +18,7 @@ use super::failure;
 use crate::{
     base::{
         codec::Proto,
-        mutant::{self, Bug},
+        mutant::{self, Mutant},
         reject::Reject,
         token::{TaskToken, TokenTask},
     },
@@ -28,31 +28,31 @@ use crate::{
         record::InternalRecord,
         reply::Reply,
         request::ActivityRef,
-        turn::Turn,
+        transaction::Transaction,
     },
 };
 
 pub fn complete(
-    turn: &mut Turn<'_>,
+    tx: &mut Transaction<'_>,
     reference: &ActivityRef,
     request: &RespondActivityTaskCompletedRequest,
 ) -> Decided {
-    let found = find(turn, reference, &request.identity)?;
-    if is_too_large(turn, request.result.as_ref()) {
-        let failure = failure::by_server(failure::RESULT_TOO_LARGE);
-        end_attempt(turn, &found.started()?, Some(failure), &request.identity);
+    let found = find(tx, reference, &request.identity)?;
+    if is_too_large(tx, request.result.as_ref()) {
+        let failure = failure::server_failure(failure::RESULT_TOO_LARGE);
+        end_attempt(tx, &found.started()?, Some(failure), &request.identity);
         return Ok(Some(Reply::Done));
     }
-    // Whoever knows the id may complete what no worker has, as if he had been that worker.
+    // Completion by id is allowed without a started attempt; the caller is then recorded as the worker.
     let start = found.start.unwrap_or_else(|| ActivityStart {
-        time: turn.now(),
+        time: tx.now(),
         identity: request.identity.clone(),
         request_id: String::new(),
         build_id: String::new(),
         version: None,
     });
     let scheduled_event_id = found.scheduled_event_id;
-    super::close(turn, scheduled_event_id, Some(&start), |started_event_id| {
+    super::close(tx, scheduled_event_id, Some(&start), |started_event_id| {
         Attributes::ActivityTaskCompletedEventAttributes(ActivityTaskCompletedEventAttributes {
             result: request.result.clone(),
             scheduled_event_id,
@@ -61,44 +61,44 @@ pub fn complete(
             ..Default::default()
         })
     });
-    schedule_if_needed(turn);
+    schedule_if_needed(tx);
     Ok(Some(Reply::Done))
 }
 
 pub fn fail(
-    turn: &mut Turn<'_>,
+    tx: &mut Transaction<'_>,
     reference: &ActivityRef,
     request: &RespondActivityTaskFailedRequest,
 ) -> Decided {
-    let is_of_code =
+    let is_application_failure =
         |failure: &Failure| matches!(failure.failure_info, Some(FailureInfo::ApplicationFailureInfo(_)));
-    if request.failure.as_ref().is_some_and(|failure| !is_of_code(failure)) {
+    if request.failure.as_ref().is_some_and(|failure| !is_application_failure(failure)) {
         return Err(Reject::InvalidArgument("Failure must have ApplicationFailureInfo.".into()));
     }
-    let attempt = find(turn, reference, &request.identity)?.started()?;
+    let attempt = find(tx, reference, &request.identity)?.started()?;
     if let Some(details) = &request.last_heartbeat_details
-        && !is_too_large(turn, Some(details))
+        && !is_too_large(tx, Some(details))
     {
-        record_progress(turn, attempt.scheduled_event_id, Some(Proto(details.clone())));
+        record_progress(tx, attempt.scheduled_event_id, Some(Proto(details.clone())));
     }
-    let failure = request.failure.as_ref().map(|failure| failure::reported(failure, turn.stamp.limits));
-    end_attempt(turn, &attempt, failure, &request.identity);
+    let failure = request.failure.as_ref().map(|failure| failure::reported(failure, tx.ctx.limits));
+    end_attempt(tx, &attempt, failure, &request.identity);
     Ok(Some(Reply::Done))
 }
 
 pub fn cancel(
-    turn: &mut Turn<'_>,
+    tx: &mut Transaction<'_>,
     reference: &ActivityRef,
     request: &RespondActivityTaskCanceledRequest,
 ) -> Decided {
-    let attempt = find(turn, reference, &request.identity)?.started()?;
-    if is_too_large(turn, request.details.as_ref()) {
-        let failure = failure::by_server(failure::CANCEL_DETAILS_TOO_LARGE);
-        end_attempt(turn, &attempt, Some(failure), &request.identity);
+    let attempt = find(tx, reference, &request.identity)?.started()?;
+    if is_too_large(tx, request.details.as_ref()) {
+        let failure = failure::server_failure(failure::CANCEL_DETAILS_TOO_LARGE);
+        end_attempt(tx, &attempt, Some(failure), &request.identity);
         return Ok(Some(Reply::Done));
     }
     let scheduled_event_id = attempt.scheduled_event_id;
-    let cancel_requested_event_id = turn
+    let cancel_requested_event_id = tx
         .execution
         .activities
         .get(&scheduled_event_id)
@@ -108,7 +108,7 @@ pub fn cancel(
             "unable to mark activity as canceled without activity being request canceled first".into(),
         ));
     }
-    super::close(turn, scheduled_event_id, Some(&attempt.start), |started_event_id| {
+    super::close(tx, scheduled_event_id, Some(&attempt.start), |started_event_id| {
         Attributes::ActivityTaskCanceledEventAttributes(ActivityTaskCanceledEventAttributes {
             details: request.details.clone(),
             latest_cancel_requested_event_id: cancel_requested_event_id,
@@ -118,28 +118,28 @@ pub fn cancel(
             ..Default::default()
         })
     });
-    schedule_if_needed(turn);
+    schedule_if_needed(tx);
     Ok(Some(Reply::Done))
 }
 
-/// The worker is alive, and this far. Details replace the former ones, also by none.
+/// Records a heartbeat. Its details replace the previous ones, even if they are absent.
 pub fn heartbeat(
-    turn: &mut Turn<'_>,
+    tx: &mut Transaction<'_>,
     reference: &ActivityRef,
     details: Option<&Proto<Payloads>>,
     identity: &str,
 ) -> Decided {
-    let attempt = find(turn, reference, identity)?.started()?;
-    if is_too_large(turn, details.map(|details| &details.0)) {
-        let failure = failure::by_server(failure::HEARTBEAT_TOO_LARGE);
-        end_attempt(turn, &attempt, Some(failure), identity);
-        // The attempt is over, and this is the only way to tell the worker so.
+    let attempt = find(tx, reference, identity)?.started()?;
+    if is_too_large(tx, details.map(|details| &details.0)) {
+        let failure = failure::server_failure(failure::HEARTBEAT_TOO_LARGE);
+        end_attempt(tx, &attempt, Some(failure), identity);
+        // The attempt has failed, and a cancel request is the only way to stop the worker.
         let over = Reply::Heartbeat { cancel_requested: true, paused: false, reset: false };
         return Ok(Some(over));
     }
-    restore_start(turn, &attempt);
-    record_progress(turn, attempt.scheduled_event_id, details.cloned());
-    let Some(activity) = turn.execution.activities.get(&attempt.scheduled_event_id) else {
+    restore_start(tx, &attempt);
+    record_progress(tx, attempt.scheduled_event_id, details.cloned());
+    let Some(activity) = tx.execution.activities.get(&attempt.scheduled_event_id) else {
         return Err(Reject::activity_not_found());
     };
     Ok(Some(Reply::Heartbeat {
@@ -149,13 +149,13 @@ pub fn heartbeat(
     }))
 }
 
-/// An activity that a report is about, with the start of its current attempt, if that has one.
+/// The activity that a response refers to, and the start of its current attempt, if any.
 struct Found {
     scheduled_event_id: i64,
     start: Option<ActivityStart>,
 }
 
-/// An attempt that a worker holds.
+/// A started attempt.
 struct Attempt {
     scheduled_event_id: i64,
     start: ActivityStart,
@@ -168,28 +168,28 @@ impl Found {
     }
 }
 
-fn find(turn: &Turn<'_>, reference: &ActivityRef, identity: &str) -> Result<Found, Reject> {
-    if !turn.execution.is_running() {
+fn find(tx: &Transaction<'_>, reference: &ActivityRef, identity: &str) -> Result<Found, Reject> {
+    if !tx.execution.is_running() {
         return Err(Reject::already_completed());
     }
     match reference {
-        ActivityRef::Token(token) => find_by_token(turn, token, identity),
-        ActivityRef::Id { activity_id, .. } => find_by_id(turn, activity_id),
+        ActivityRef::Token(token) => find_by_token(tx, token, identity),
+        ActivityRef::Id { activity_id, .. } => find_by_id(tx, activity_id),
     }
 }
 
-/// A token is proof enough that its attempt was started, even where the record of it was lost.
-fn find_by_token(turn: &Turn<'_>, token: &TaskToken, identity: &str) -> Result<Found, Reject> {
+/// Finds the attempt of a task token. The token proves that it was started, even if that record was lost.
+fn find_by_token(tx: &Transaction<'_>, token: &TaskToken, identity: &str) -> Result<Found, Reject> {
     let TokenTask::Activity { scheduled_event_id, attempt, started, request_id, generation, .. } =
         &token.task
     else {
         return Err(Reject::InvalidArgument("Error deserializing task token.".into()));
     };
-    let activity = turn
+    let activity = tx
         .execution
         .activities
         .get(scheduled_event_id)
-        .filter(|activity| activity.attempt == *attempt || mutant::is(Bug::OldAttemptCompletes))
+        .filter(|activity| activity.attempt == *attempt || mutant::is(Mutant::OldAttemptCompletes))
         .filter(|activity| activity.generation == *generation)
         .ok_or_else(Reject::activity_not_found)?;
     let start = match &activity.started {
@@ -205,12 +205,12 @@ fn find_by_token(turn: &Turn<'_>, token: &TaskToken, identity: &str) -> Result<F
     Ok(Found { scheduled_event_id: *scheduled_event_id, start: Some(start) })
 }
 
-fn find_by_id(turn: &Turn<'_>, activity_id: &str) -> Result<Found, Reject> {
+fn find_by_id(tx: &Transaction<'_>, activity_id: &str) -> Result<Found, Reject> {
     if activity_id.is_empty() {
         return Err(Reject::InvalidArgument("ActivityId is not set on request.".into()));
     }
     let (scheduled_event_id, activity) =
-        turn.execution.activities.iter().find(|(_, activity)| activity.id() == activity_id).ok_or_else(
+        tx.execution.activities.iter().find(|(_, activity)| activity.id() == activity_id).ok_or_else(
             || {
                 Reject::NotFound(format!(
                     "cannot find pending activity with ActivityID {activity_id}, \
@@ -221,12 +221,12 @@ fn find_by_id(turn: &Turn<'_>, activity_id: &str) -> Result<Found, Reject> {
     Ok(Found { scheduled_event_id: *scheduled_event_id, start: activity.started.clone() })
 }
 
-/// The attempt failed: there will be another, or the activity fails with it.
-fn end_attempt(turn: &mut Turn<'_>, attempt: &Attempt, failure: Option<Failure>, identity: &str) {
-    restore_start(turn, attempt);
+/// Fails the attempt, then retries or fails the activity.
+fn end_attempt(tx: &mut Transaction<'_>, attempt: &Attempt, failure: Option<Failure>, identity: &str) {
+    restore_start(tx, attempt);
     let scheduled_event_id = attempt.scheduled_event_id;
-    let Err(retry_state) = super::retry(turn, scheduled_event_id, failure.as_ref()) else { return };
-    super::close(turn, scheduled_event_id, Some(&attempt.start), |started_event_id| {
+    let Err(retry_state) = super::retry(tx, scheduled_event_id, failure.as_ref()) else { return };
+    super::close(tx, scheduled_event_id, Some(&attempt.start), |started_event_id| {
         Attributes::ActivityTaskFailedEventAttributes(ActivityTaskFailedEventAttributes {
             failure,
             scheduled_event_id,
@@ -236,26 +236,26 @@ fn end_attempt(turn: &mut Turn<'_>, attempt: &Attempt, failure: Option<Failure>,
             ..Default::default()
         })
     });
-    schedule_if_needed(turn);
+    schedule_if_needed(tx);
 }
 
-/// Records a start again that was lost with a former leader, so that its timeouts run.
-fn restore_start(turn: &mut Turn<'_>, attempt: &Attempt) {
-    let Some(activity) = turn.execution.activities.get(&attempt.scheduled_event_id) else { return };
+/// Records the start again if it was lost in a leader change, so that the attempt's timeouts run.
+fn restore_start(tx: &mut Transaction<'_>, attempt: &Attempt) {
+    let Some(activity) = tx.execution.activities.get(&attempt.scheduled_event_id) else { return };
     if activity.started.is_none() {
         let record = InternalRecord::ActivityStarted {
             scheduled_event_id: attempt.scheduled_event_id,
             attempt: activity.attempt,
             start: attempt.start.clone(),
         };
-        turn.record(record);
+        tx.record(record);
     }
 }
 
-fn record_progress(turn: &mut Turn<'_>, scheduled_event_id: i64, details: Option<Proto<Payloads>>) {
-    turn.record(InternalRecord::ActivityHeartbeat { scheduled_event_id, time: turn.now(), details });
+fn record_progress(tx: &mut Transaction<'_>, scheduled_event_id: i64, details: Option<Proto<Payloads>>) {
+    tx.record(InternalRecord::ActivityHeartbeat { scheduled_event_id, time: tx.now(), details });
 }
 
-fn is_too_large(turn: &Turn<'_>, payloads: Option<&Payloads>) -> bool {
-    payloads.map_or(0, Message::encoded_len) > turn.stamp.limits.blob_bytes_max
+fn is_too_large(tx: &Transaction<'_>, payloads: Option<&Payloads>) -> bool {
+    payloads.map_or(0, Message::encoded_len) > tx.ctx.limits.blob_bytes_max
 }

@@ -1,10 +1,10 @@
-//! Scenarios of activities: real requests, decided by the verbs as a shard would decide them, told as the
-//! records that they led to. A record is marked `*`, a buffered event `~`; times are since the start.
+//! Scenario tests of activities. Real requests are decided as in a shard, and the resulting records are printed: `*`
+//! marks an internal record and `~` a buffered event. Times are relative to the start.
 
 mod describe;
 mod dispatch;
 mod limits;
-mod operations;
+mod operator;
 mod respond;
 mod retry;
 mod schedule;
@@ -35,44 +35,44 @@ use expect_test::Expect;
 use crate::{
     base::{
         codec::Proto,
+        context::DecisionContext,
         key::WorkflowKey,
         limits::Limits,
         reject::Reject,
         shared::Shared,
-        stamp::Stamp,
         time::{Time, proto_duration},
         token::TaskToken,
     },
     workflow::{
-        apply::evolve,
+        apply::apply,
         decide,
         execution::{Activity, Execution},
+        leader_state::LeaderState,
         pending::{self, PendingTask},
         record::{InternalRecord, Record},
         reply::{CompletedReply, Reply},
-        request::{ActivityRef, Namespaces, Request, Routed, TakeActivityTask, TakeWorkflowTask},
-        turn::Turn,
-        volatile::Volatile,
+        request::{ActivityRef, Namespaces, Request, StartActivityTask, StartWorkflowTask, TaskRouting},
+        transaction::Transaction,
     },
 };
 
-/// When every scenario begins.
+/// The start time of every scenario.
 const BEGIN: Time = Time(1_700_000_000_000_000_000);
 
 const MILLISECOND: Duration = Duration::from_millis(1);
 
-/// One workflow, one moment, and what was decided so far.
+/// One workflow, the current time, and the output so far.
 struct Scenario {
     execution: Shared<Execution>,
-    volatile: Volatile,
+    leader_state: LeaderState,
     limits: Limits,
     now: Time,
     decisions: u64,
-    told: String,
+    output: String,
 }
 
 impl Scenario {
-    /// A run whose first workflow task is in a worker's hands. Its commands are the next thing to happen.
+    /// A run whose first workflow task is started and awaits its commands.
     fn begin() -> Scenario {
         Scenario::begin_as(WorkflowExecutionStartedEventAttributes::default())
     }
@@ -86,22 +86,22 @@ impl Scenario {
             ..attributes
         };
         let limits = Limits::default();
-        let stamp = Stamp::new(BEGIN, 1, &limits);
+        let ctx = DecisionContext::new(BEGIN, 1, &limits);
         let run = WorkflowKey::new("namespace-1", "order-1").run("run-1");
-        let mut turn = Turn::new(&stamp, Execution::fresh(run), Volatile::default());
-        turn.event(Attributes::WorkflowExecutionStartedEventAttributes(attributes));
-        decide::workflow_task::schedule_even_backing_off(&mut turn);
-        let Turn { execution, volatile, .. } = turn;
+        let mut tx = Transaction::new(&ctx, Execution::fresh(run), LeaderState::default());
+        tx.event(Attributes::WorkflowExecutionStartedEventAttributes(attributes));
+        decide::workflow_task::schedule_even_backing_off(&mut tx);
+        let Transaction { execution, leader_state, .. } = tx;
         let mut scenario =
-            Scenario { execution, volatile, limits, now: BEGIN, decisions: 1, told: String::new() };
-        scenario.take_workflow_task();
+            Scenario { execution, leader_state, limits, now: BEGIN, decisions: 1, output: String::new() };
+        scenario.start_workflow_task();
         scenario
     }
 
     /// A run with this activity, which is event 5, waiting for a worker.
     fn scheduled(attributes: ScheduleActivityTaskCommandAttributes) -> Scenario {
         let mut scenario = Scenario::begin();
-        scenario.commands(vec![schedule(attributes)]).forget();
+        scenario.commands(vec![schedule(attributes)]).clear();
         scenario
     }
 
@@ -110,33 +110,33 @@ impl Scenario {
         self
     }
 
-    /// Decides a request as a shard does, and tells the records.
-    fn ask(&mut self, request: Request) -> Result<Reply, Reject> {
+    /// Decides a request as a shard does, and prints the records.
+    fn request(&mut self, request: Request) -> Result<Reply, Reject> {
         self.decisions += 1;
-        let stamp = Stamp::new(self.now, self.decisions, &self.limits);
-        let mut turn = Turn::new(&stamp, self.execution.clone(), self.volatile.clone());
-        let reply = decide::decide(&mut turn, 1, &request)?.expect("an answer at once");
-        let Turn { execution, volatile, records, .. } = turn;
-        let mut folded = self.execution.clone();
+        let ctx = DecisionContext::new(self.now, self.decisions, &self.limits);
+        let mut tx = Transaction::new(&ctx, self.execution.clone(), self.leader_state.clone());
+        let reply = decide::decide(&mut tx, 1, &request)?.expect("an answer at once");
+        let Transaction { execution, leader_state, records, .. } = tx;
+        let mut applied = self.execution.clone();
         for record in &records {
             if let Some(line) = line(record) {
-                self.told.push_str(&line);
-                self.told.push('\n');
+                self.output.push_str(&line);
+                self.output.push('\n');
             }
-            evolve(&mut folded, record);
+            apply(&mut applied, record);
         }
-        assert_eq!(folded, execution, "a replica folds the facts to the state that was decided on");
+        assert_eq!(applied, execution, "applying the records yields the leader's state");
         self.execution = execution;
-        self.volatile = volatile;
+        self.leader_state = leader_state;
         match reply {
             Reply::Rejected(reject) => Err(reject),
             reply => Ok(reply),
         }
     }
 
-    fn take_workflow_task(&mut self) {
-        let task = self.execution.tasks.owed.clone().expect("a workflow task is owed");
-        self.ask(Request::TakeWorkflowTask(TakeWorkflowTask {
+    fn start_workflow_task(&mut self) {
+        let task = self.execution.tasks.pending.clone().expect("a pending workflow task");
+        self.request(Request::StartWorkflowTask(StartWorkflowTask {
             run_id: String::new(),
             scheduled_event_id: task.scheduled_event_id,
             attempt: task.attempt,
@@ -144,22 +144,22 @@ impl Scenario {
             identity: "workflow-worker".into(),
             request_id: format!("poll-{}", task.scheduled_event_id),
             build_id: String::new(),
-            routed: Routed::default(),
+            routing: TaskRouting::default(),
         }))
         .expect("the task is there");
     }
 
     fn complete_task(&mut self, commands: Vec<Command>) -> Result<Box<CompletedReply>, Reject> {
-        let stamp = Stamp::new(self.now, 0, &self.limits);
-        let turn = Turn::new(&stamp, self.execution.clone(), self.volatile.clone());
-        let token = decide::workflow_task::held(&turn).response.task_token;
+        let ctx = DecisionContext::new(self.now, 0, &self.limits);
+        let tx = Transaction::new(&ctx, self.execution.clone(), self.leader_state.clone());
+        let token = decide::workflow_task::started_reply(&tx).response.task_token;
         let request = RespondWorkflowTaskCompletedRequest {
             identity: "workflow-worker".into(),
             commands,
             ..Default::default()
         };
         let token = TaskToken::decode(&token).expect("our own token");
-        match self.ask(Request::CompleteWorkflowTask {
+        match self.request(Request::CompleteWorkflowTask {
             token,
             request: Box::new(request),
             namespaces: Namespaces::default(),
@@ -169,13 +169,13 @@ impl Scenario {
         }
     }
 
-    /// The workflow's commands, none of which is rejected.
+    /// Completes the workflow task with valid commands.
     fn commands(&mut self, commands: Vec<Command>) -> &mut Scenario {
         self.complete_task(commands).expect("the commands are in order");
         self
     }
 
-    /// What is wrong with an activity, as the worker reads it.
+    /// Completes the workflow task with invalid commands, and returns the error.
     fn rejected(&mut self, commands: Vec<Command>) -> String {
         match self.complete_task(commands) {
             Err(Reject::InvalidArgument(text)) => text,
@@ -183,39 +183,40 @@ impl Scenario {
         }
     }
 
-    /// Hands the only activity that is owed now to a worker.
+    /// Starts the first pending activity task.
     fn poll(&mut self) -> PollActivityTaskQueueResponse {
-        let owed = pending::tasks(&self.execution, &self.volatile, self.now);
-        let (scheduled_event_id, attempt, stamp) = owed
+        let pending = pending::tasks(&self.execution, &self.leader_state, self.now);
+        let (scheduled_event_id, attempt, stamp) = pending
             .iter()
-            .find_map(|todo| match todo {
+            .find_map(|task| match task {
                 PendingTask::ActivityTask { scheduled_event_id, attempt, stamp, .. } => {
                     Some((*scheduled_event_id, *attempt, *stamp))
                 }
                 _ => None,
             })
-            .expect("an activity is owed");
-        self.take_offered(scheduled_event_id, attempt, stamp, "poll-a").expect("the offered attempt is there")
+            .expect("a pending activity task");
+        self.start_offered(scheduled_event_id, attempt, stamp, "poll-a")
+            .expect("the offered attempt is there")
     }
 
-    /// The attempt as it was offered before anybody changed it by hand.
-    fn take(
+    /// Starts an attempt as it was offered before any pause, reset or option update.
+    fn start_attempt(
         &mut self,
         scheduled_event_id: i64,
         attempt: i32,
         request_id: &str,
     ) -> Option<PollActivityTaskQueueResponse> {
-        self.take_offered(scheduled_event_id, attempt, 0, request_id)
+        self.start_offered(scheduled_event_id, attempt, 0, request_id)
     }
 
-    fn take_offered(
+    fn start_offered(
         &mut self,
         scheduled_event_id: i64,
         attempt: i32,
         stamp: u32,
         request_id: &str,
     ) -> Option<PollActivityTaskQueueResponse> {
-        let take = TakeActivityTask {
+        let start = StartActivityTask {
             run_id: String::new(),
             scheduled_event_id,
             attempt,
@@ -223,62 +224,62 @@ impl Scenario {
             identity: "worker".into(),
             request_id: request_id.into(),
             build_id: String::new(),
-            routed: Routed::default(),
+            routing: TaskRouting::default(),
         };
-        match self.ask(Request::TakeActivityTask(take)).expect("a poller is never rejected") {
+        match self.request(Request::StartActivityTask(start)).expect("a poller is never rejected") {
             Reply::ActivityTask(task) => Some(*task),
             Reply::TaskGone => None,
             other => panic!("{other:?} does not answer a poller"),
         }
     }
 
-    fn complete(&mut self, reference: impl Into<Of>, result: &str) -> Result<Reply, Reject> {
+    fn complete(&mut self, reference: impl Into<Target>, result: &str) -> Result<Reply, Reject> {
         let request = RespondActivityTaskCompletedRequest {
             result: Some(payloads(result)),
             identity: "worker".into(),
             ..Default::default()
         };
-        self.ask(Request::CompleteActivity { reference: reference.into().0, request: Box::new(request) })
+        self.request(Request::CompleteActivity { reference: reference.into().0, request: Box::new(request) })
     }
 
-    fn fail(&mut self, reference: impl Into<Of>, failure: Failure) -> Result<Reply, Reject> {
+    fn fail(&mut self, reference: impl Into<Target>, failure: Failure) -> Result<Reply, Reject> {
         let request = RespondActivityTaskFailedRequest {
             failure: Some(failure),
             identity: "worker".into(),
             ..Default::default()
         };
-        self.ask(Request::FailActivity { reference: reference.into().0, request: Box::new(request) })
+        self.request(Request::FailActivity { reference: reference.into().0, request: Box::new(request) })
     }
 
-    fn cancel(&mut self, reference: impl Into<Of>, details: &str) -> Result<Reply, Reject> {
+    fn cancel(&mut self, reference: impl Into<Target>, details: &str) -> Result<Reply, Reject> {
         let request = RespondActivityTaskCanceledRequest {
             details: Some(payloads(details)),
             identity: "worker".into(),
             ..Default::default()
         };
-        self.ask(Request::CancelActivity { reference: reference.into().0, request: Box::new(request) })
+        self.request(Request::CancelActivity { reference: reference.into().0, request: Box::new(request) })
     }
 
-    fn heartbeat(&mut self, reference: impl Into<Of>, details: &str) -> Result<bool, Reject> {
+    fn heartbeat(&mut self, reference: impl Into<Target>, details: &str) -> Result<bool, Reject> {
         let details = (!details.is_empty()).then(|| Box::new(Proto(payloads(details))));
         let request =
             Request::HeartbeatActivity { reference: reference.into().0, details, identity: "worker".into() };
-        match self.ask(request)? {
+        match self.request(request)? {
             Reply::Heartbeat { cancel_requested, .. } => Ok(cancel_requested),
             other => panic!("{other:?} does not answer a heartbeat"),
         }
     }
 
     fn wake(&mut self) -> &mut Scenario {
-        self.ask(Request::Wake).expect("waking is never rejected");
+        self.request(Request::Wake).expect("waking is never rejected");
         self
     }
 
-    /// A new leader that has heard of everything but the start of this attempt.
+    /// Simulates a leader change that loses only the start of this attempt.
     fn lose_start(&mut self, scheduled_event_id: i64) {
         let activity = self.execution.activities.get_mut(&scheduled_event_id).expect("it is pending");
         activity.started = None;
-        self.volatile = Volatile::default();
+        self.leader_state = LeaderState::default();
     }
 
     fn activity(&self, scheduled_event_id: i64) -> &Activity {
@@ -289,42 +290,42 @@ impl Scenario {
         super::pending_info(self.activity(scheduled_event_id), self.now)
     }
 
-    /// Lets the next workflow task begin, so that what happens now has to wait for its end.
+    /// Starts the next workflow task, so that new events are buffered.
     fn begin_task(&mut self) -> &mut Scenario {
-        if self.execution.tasks.owed.is_none() {
-            let stamp = Stamp::new(self.now, 0, &self.limits);
-            let mut turn = Turn::new(&stamp, self.execution.clone(), self.volatile.clone());
-            decide::workflow_task::schedule_if_needed(&mut turn);
-            self.execution = turn.execution;
+        if self.execution.tasks.pending.is_none() {
+            let ctx = DecisionContext::new(self.now, 0, &self.limits);
+            let mut tx = Transaction::new(&ctx, self.execution.clone(), self.leader_state.clone());
+            decide::workflow_task::schedule_if_needed(&mut tx);
+            self.execution = tx.execution;
         }
-        self.take_workflow_task();
+        self.start_workflow_task();
         self
     }
 
-    /// Compares what was told since the last time.
-    fn tells(&mut self, expected: Expect) -> &mut Scenario {
-        expected.assert_eq(&std::mem::take(&mut self.told));
+    /// Compares the output since the previous call.
+    fn prints(&mut self, expected: Expect) -> &mut Scenario {
+        expected.assert_eq(&std::mem::take(&mut self.output));
         self
     }
 
-    fn forget(&mut self) -> &mut Scenario {
-        self.told.clear();
+    fn clear(&mut self) -> &mut Scenario {
+        self.output.clear();
         self
     }
 }
 
-/// Which activity a report is about: by token, or by id.
-struct Of(ActivityRef);
+/// A reference to an activity, by token or by id.
+struct Target(ActivityRef);
 
-impl From<&PollActivityTaskQueueResponse> for Of {
-    fn from(task: &PollActivityTaskQueueResponse) -> Of {
-        Of(ActivityRef::Token(TaskToken::decode(&task.task_token).expect("our own token")))
+impl From<&PollActivityTaskQueueResponse> for Target {
+    fn from(task: &PollActivityTaskQueueResponse) -> Target {
+        Target(ActivityRef::Token(TaskToken::decode(&task.task_token).expect("our own token")))
     }
 }
 
-impl From<&str> for Of {
-    fn from(activity_id: &str) -> Of {
-        Of(ActivityRef::Id { run_id: String::new(), activity_id: activity_id.into() })
+impl From<&str> for Target {
+    fn from(activity_id: &str) -> Target {
+        Target(ActivityRef::Id { run_id: String::new(), activity_id: activity_id.into() })
     }
 }
 
@@ -344,7 +345,7 @@ fn payloads(text: &str) -> Payloads {
     Payloads { payloads: vec![Payload { data: text.as_bytes().to_vec(), ..Default::default() }] }
 }
 
-/// An activity that may take ten seconds an attempt.
+/// An activity with a start-to-close timeout of ten seconds.
 fn plain(id: &str) -> ScheduleActivityTaskCommandAttributes {
     ScheduleActivityTaskCommandAttributes {
         activity_id: id.into(),
@@ -384,7 +385,7 @@ fn failure(message: &str, info: ApplicationFailureInfo) -> Failure {
     }
 }
 
-/// A record that concerns activities, in a line. Other records are left out.
+/// Prints an event or an activity record as one line. Other records are omitted.
 fn line(record: &Record) -> Option<String> {
     Some(match record {
         Record::Event(event) | Record::Flushed(event) => {

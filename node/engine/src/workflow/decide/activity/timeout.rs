@@ -1,8 +1,7 @@
-//! The four timeouts of an activity.
+//! The four activity timeouts.
 //!
-//! Two are counted from a schedule and end the activity: nobody took the attempt in time, or all attempts
-//! together took too long. Two are counted from the start of an attempt and end that attempt only; whether
-//! there is another is decided as for a failure.
+//! Schedule-to-start and schedule-to-close close the activity. Start-to-close and heartbeat fail only the attempt,
+//! which is retried like any other failure.
 
 use everlog_proto::api::{
     enums::v1::{RetryState, TimeoutType},
@@ -13,10 +12,10 @@ use everlog_proto::api::{
 use super::failure;
 use crate::{
     base::time::{Time, set_duration},
-    workflow::{execution::Activity, turn::Turn},
+    workflow::{execution::Activity, transaction::Transaction},
 };
 
-/// A timeout of one attempt, in the order in which such fall due: by time, then activity, then type
+/// An expired timeout of one attempt. Timeouts fire ordered by time, then activity, then type
 /// (service/history/workflow/timer_sequence.go).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Due {
@@ -26,11 +25,11 @@ struct Due {
     attempt: i32,
 }
 
-/// Carries out what is due. Returns whether an activity was closed by it, which the workflow has to hear
-/// of. A retry whose back-off has passed needs nothing here: it simply is owed.
-pub fn wake(turn: &mut Turn<'_>) -> bool {
-    let now = turn.now();
-    let mut due: Vec<Due> = turn
+/// Fires expired timeouts. Returns whether an activity closed, in which case the workflow needs a task. An expired
+/// backoff needs no record: it just makes the attempt pending.
+pub fn wake(tx: &mut Transaction<'_>) -> bool {
+    let now = tx.now();
+    let mut due: Vec<Due> = tx
         .execution
         .activities
         .iter()
@@ -44,14 +43,14 @@ pub fn wake(turn: &mut Turn<'_>) -> bool {
         })
         .filter(|due| due.at <= now)
         .collect();
-    // Of two at the same moment the one that says more decides: nobody took it, all took too long, one did.
+    // On a tie: schedule-to-start, then schedule-to-close, then start-to-close.
     due.sort_unstable_by_key(|due| (due.at, due.scheduled_event_id, rank(due.kind)));
     let mut closed = false;
     for due in due {
-        // An earlier timeout may have closed the activity, or replaced the attempt that this is of.
-        let attempt = turn.execution.activities.get(&due.scheduled_event_id).map(|activity| activity.attempt);
+        // An earlier timeout may have closed the activity or replaced this attempt.
+        let attempt = tx.execution.activities.get(&due.scheduled_event_id).map(|activity| activity.attempt);
         if attempt == Some(due.attempt) {
-            closed |= time_out(turn, due.scheduled_event_id, due.kind);
+            closed |= time_out(tx, due.scheduled_event_id, due.kind);
         }
     }
     closed
@@ -66,14 +65,14 @@ pub(crate) fn rank(kind: TimeoutType) -> u8 {
     }
 }
 
-/// All timeouts that an activity, as it stands, can run into.
-/// A paused one runs into none; what has fallen due meanwhile happens when it goes on.
+/// The timeouts that apply in the current state. None apply while the activity is paused; those that expire in the
+/// meantime fire when it is unpaused.
 pub(super) fn deadlines(activity: &Activity) -> impl Iterator<Item = (TimeoutType, Time)> + use<> {
     let paused = activity.is_paused();
     all_deadlines(activity).filter(move |_| !paused)
 }
 
-/// The same, paused or not.
+/// Like [`deadlines`], but ignoring a pause.
 pub(crate) fn all_deadlines(activity: &Activity) -> impl Iterator<Item = (TimeoutType, Time)> + use<> {
     let scheduled = &activity.scheduled;
     let after = |from: Time, timeout: Option<&prost_types::Duration>| {
@@ -103,10 +102,10 @@ pub(crate) fn all_deadlines(activity: &Activity) -> impl Iterator<Item = (Timeou
     .filter_map(|(kind, at)| Some((kind, at?)))
 }
 
-fn time_out(turn: &mut Turn<'_>, scheduled_event_id: i64, kind: TimeoutType) -> bool {
+fn time_out(tx: &mut Transaction<'_>, scheduled_event_id: i64, kind: TimeoutType) -> bool {
     let failure = failure::timeout(kind);
-    let Err(retry_state) = super::retry(turn, scheduled_event_id, Some(&failure)) else { return false };
-    let Some(activity) = turn.execution.activities.get(&scheduled_event_id) else { return false };
+    let Err(retry_state) = super::retry(tx, scheduled_event_id, Some(&failure)) else { return false };
+    let Some(activity) = tx.execution.activities.get(&scheduled_event_id) else { return false };
     let mut failure = if retry_state == RetryState::Timeout && kind != TimeoutType::ScheduleToStart {
         failure::no_time_to_retry()
     } else {
@@ -117,7 +116,7 @@ fn time_out(turn: &mut Turn<'_>, scheduled_event_id: i64, kind: TimeoutType) -> 
     }
     failure.cause = activity.last_failure.clone().map(|failure| Box::new(failure.0));
     let start = activity.started.clone();
-    super::close(turn, scheduled_event_id, start.as_ref(), |started_event_id| {
+    super::close(tx, scheduled_event_id, start.as_ref(), |started_event_id| {
         Attributes::ActivityTaskTimedOutEventAttributes(ActivityTaskTimedOutEventAttributes {
             failure: Some(failure),
             scheduled_event_id,

@@ -1,7 +1,7 @@
-//! Which events a run may be reset to: those inside a workflow task, where a transaction ended.
+//! Valid reset points: inside a workflow task, at a transaction boundary.
 //!
-//! Temporal keeps transactions apart and copies only whole ones. Ours writes several requests at once,
-//! so where the real one's transactions would have ended is told from the events themselves.
+//! Temporal stores the events of each transaction as a batch and copies only whole batches. Everlog writes the events
+//! of several requests together, so it infers Temporal's boundaries from the events.
 
 use everlog_proto::api::{
     enums::v1::EventType,
@@ -16,11 +16,12 @@ use crate::{
     workflow::{execution::Execution, record::Event},
 };
 
-/// The end of the first or the last workflow task: where it was completed, or behind where it was scheduled.
+/// The reset point of the first or last workflow task: its Completed event or, if no task was completed, the event
+/// after its Scheduled event.
 pub fn of_task(events: &[Event], last: bool) -> Result<i64, Reject> {
-    let points = |kind: EventType, behind: i64| {
+    let points = |kind: EventType, offset: i64| {
         let events = events.iter().map(|event| &*event.event);
-        events.filter(move |event| event_type(event) == kind).map(move |event| event.event_id + behind)
+        events.filter(move |event| event_type(event) == kind).map(move |event| event.event_id + offset)
     };
     let (mut completed, mut scheduled) =
         (points(EventType::WorkflowTaskCompleted, 0), points(EventType::WorkflowTaskScheduled, 1));
@@ -29,7 +30,7 @@ pub fn of_task(events: &[Event], last: bool) -> Result<i64, Reject> {
     found.ok_or_else(|| Reject::NotFound("no workflow task was found to reset to".into()))
 }
 
-/// The run and the first workflow task that a build of the worker has completed.
+/// The run id and reset point of the first workflow task that a worker build completed.
 pub fn of_build(
     execution: &Execution,
     build_id: &str,
@@ -44,7 +45,7 @@ pub fn of_build(
     }
 }
 
-/// Whether a run may be reset to before this event.
+/// Checks that a run can be reset to just before the event `point`.
 pub(super) fn check(events: &[Event], point: i64) -> Result<(), Reject> {
     let at = |id: i64| {
         let index = usize::try_from(id - 1).ok()?;
@@ -70,12 +71,12 @@ pub(super) fn check(events: &[Event], point: i64) -> Result<(), Reject> {
     Ok(())
 }
 
-/// The Started event of the workflow task in which the point lies, if it lies behind it.
+/// The id of the Started event of the task that contains the point, if that event precedes the point.
 pub(super) fn started_event_id(events: &[Event], point: i64) -> Option<i64> {
     pending_task(events, point).flatten()
 }
 
-/// The task that is owed just before the point: with the id of its Started event, if it was started.
+/// The workflow task pending just before the point, with the id of its Started event if it was started.
 fn pending_task(events: &[Event], point: i64) -> Option<Option<i64>> {
     let mut pending = None;
     for event in events.iter().map(|event| &*event.event).take_while(|event| event.event_id < point) {
@@ -91,7 +92,7 @@ fn pending_task(events: &[Event], point: i64) -> Option<Option<i64>> {
     pending
 }
 
-/// Whether Temporal would have written both events, which are neighbours, in one transaction.
+/// Whether Temporal would have written these adjacent events in one transaction.
 fn is_one_transaction(events: &[Event], last: &HistoryEvent, next: &HistoryEvent, in_task: bool) -> bool {
     let (last_type, next_type) = (event_type(last), event_type(next));
     if last_type == EventType::WorkflowTaskStarted {
@@ -114,7 +115,7 @@ fn is_one_transaction(events: &[Event], last: &HistoryEvent, next: &HistoryEvent
     let completed = completed_before(events, next.event_id);
     is_command_of(next, completed.map_or(0, |event| event.event_id))
         || is_close(next_type) && last_type == EventType::WorkflowTaskFailed
-        // What was buffered while the task ran has happened before it was completed.
+        // Events buffered during the task have times before its completion.
         || completed.is_some_and(|completed| time_of(next) <= time_of(completed))
 }
 
@@ -137,13 +138,13 @@ fn time_of(event: &HistoryEvent) -> (i64, i32) {
     event.event_time.as_ref().map_or((0, 0), |time| (time.seconds, time.nanos))
 }
 
-/// The end of the workflow task that was the last to end before this event.
+/// The last WorkflowTaskCompleted event before `event_id`.
 fn completed_before(events: &[Event], event_id: i64) -> Option<&HistoryEvent> {
     let before = events.iter().map(|event| &*event.event).take_while(|event| event.event_id < event_id);
     before.filter(|event| event_type(event) == EventType::WorkflowTaskCompleted).last()
 }
 
-/// Whether a command of the completed workflow task has made this event.
+/// Whether a command of the given completed workflow task produced this event.
 fn is_command_of(event: &HistoryEvent, completed_event_id: i64) -> bool {
     use Attributes as A;
     let by = match &event.attributes {
@@ -167,7 +168,7 @@ fn is_command_of(event: &HistoryEvent, completed_event_id: i64) -> bool {
         Some(A::WorkflowPropertiesModifiedEventAttributes(a)) => a.workflow_task_completed_event_id,
         Some(A::NexusOperationScheduledEventAttributes(a)) => a.workflow_task_completed_event_id,
         Some(A::NexusOperationCancelRequestedEventAttributes(a)) => a.workflow_task_completed_event_id,
-        // An update is accepted and completed by the same answer of the worker.
+        // One response from the worker accepts and completes an update.
         Some(A::WorkflowExecutionUpdateAcceptedEventAttributes(_))
         | Some(A::WorkflowExecutionUpdateCompletedEventAttributes(_)) => completed_event_id,
         _ => return false,

@@ -1,4 +1,4 @@
-//! What is applied again: what came from outside behind the point, and did not end the run.
+//! Reapplication of the external events after a reset point, except those that closed the run.
 
 use everlog_proto::api::{
     enums::v1::{ResetReapplyExcludeType as Exclude, UpdateAdmittedEventOrigin},
@@ -13,37 +13,37 @@ use everlog_proto::api::{
 use crate::{
     base::{
         event::finished_child,
-        mutant::{self, Bug},
+        mutant::{self, Mutant},
         reject::Reject,
     },
     workflow::{
         decide::{options, signal},
         execution::Execution,
         record::Event,
-        turn::Turn,
+        transaction::Transaction,
     },
 };
 
-/// Events that happened behind the point, in order, and what is not to be taken from them.
+/// The events after the reset point, in order, and the types to exclude.
 pub struct Reapplied<'a> {
     pub events: Vec<&'a Event>,
     pub excluded: &'a [Exclude],
 }
 
-/// Everything that can be excluded is: then not even the events that cannot be are looked at.
+/// Whether every excludable type is excluded. In that case no event of any type is reapplied.
 pub fn excludes_all(excluded: &[Exclude]) -> bool {
     #[allow(deprecated, reason = "Temporal counts it among those that can be excluded")]
     let all = [Exclude::Signal, Exclude::Update, Exclude::Nexus, Exclude::CancelRequest];
     all.iter().all(|exclude| excluded.contains(exclude))
 }
 
-pub(super) fn reapply(turn: &mut Turn<'_>, behind: Reapplied<'_>) {
-    for event in behind.events {
-        again(turn, &event.event, behind.excluded);
+pub(super) fn reapply(tx: &mut Transaction<'_>, later: Reapplied<'_>) {
+    for event in later.events {
+        reapply_event(tx, &event.event, later.excluded);
     }
 }
 
-fn again(turn: &mut Turn<'_>, event: &HistoryEvent, excluded: &[Exclude]) {
+fn reapply_event(tx: &mut Transaction<'_>, event: &HistoryEvent, excluded: &[Exclude]) {
     use Attributes as A;
     let Some(attributes) = &event.attributes else { return };
     match attributes {
@@ -57,21 +57,21 @@ fn again(turn: &mut Turn<'_>, event: &HistoryEvent, excluded: &[Exclude]) {
                 ..Default::default()
             };
             let attributes = A::WorkflowExecutionSignaledEventAttributes(attributes);
-            if mutant::is(Bug::SignalReappliedTwice) {
-                turn.full_event(turn.now(), attributes.clone(), None, event.links.clone());
+            if mutant::is(Mutant::SignalReappliedTwice) {
+                tx.full_event(tx.now(), attributes.clone(), None, event.links.clone());
             }
-            if !mutant::is(Bug::SignalNotReapplied) {
-                turn.full_event(turn.now(), attributes, None, event.links.clone());
+            if !mutant::is(Mutant::SignalNotReapplied) {
+                tx.full_event(tx.now(), attributes, None, event.links.clone());
             }
         }
         A::WorkflowExecutionUpdateAdmittedEventAttributes(_) if !excluded.contains(&Exclude::Update) => {
-            turn.event(attributes.clone());
+            tx.event(attributes.clone());
         }
-        // One that was admitted by an event of its own has its request there.
+        // An update with an Admitted event has its request there instead.
         A::WorkflowExecutionUpdateAcceptedEventAttributes(a)
             if a.accepted_request.is_some() && !excluded.contains(&Exclude::Update) =>
         {
-            turn.event(A::WorkflowExecutionUpdateAdmittedEventAttributes(
+            tx.event(A::WorkflowExecutionUpdateAdmittedEventAttributes(
                 WorkflowExecutionUpdateAdmittedEventAttributes {
                     request: a.accepted_request.clone(),
                     origin: UpdateAdmittedEventOrigin::Reapply as i32,
@@ -80,25 +80,25 @@ fn again(turn: &mut Turn<'_>, event: &HistoryEvent, excluded: &[Exclude]) {
         }
         A::WorkflowExecutionOptionsUpdatedEventAttributes(a) => {
             let is_known = !a.attached_request_id.is_empty()
-                && turn.execution.requests.attached.contains_key(&a.attached_request_id);
+                && tx.execution.requests.attached.contains_key(&a.attached_request_id);
             if !is_known {
-                turn.ignorable_event(attributes.clone(), event.links.clone());
+                tx.ignorable_event(attributes.clone(), event.links.clone());
             }
         }
         A::ChildWorkflowExecutionStartedEventAttributes(a) => {
-            let child = turn.execution.children.get(&a.initiated_event_id);
+            let child = tx.execution.children.get(&a.initiated_event_id);
             if child.is_some_and(|child| !child.is_started()) {
-                turn.event(attributes.clone());
+                tx.event(attributes.clone());
             }
         }
         _ => {
-            // The end of a child that had been begun before the point.
+            // The close event of a child that was initiated before the reset point.
             let finished = finished_child(event);
             if let Some(initiated_event_id) = finished
-                && turn.execution.children.contains_key(&initiated_event_id)
+                && tx.execution.children.contains_key(&initiated_event_id)
             {
-                let started_event_id = started_event_id(&turn.execution, initiated_event_id);
-                turn.event(with_start(attributes.clone(), started_event_id));
+                let started_event_id = started_event_id(&tx.execution, initiated_event_id);
+                tx.event(with_start(attributes.clone(), started_event_id));
             }
         }
     }
@@ -108,7 +108,7 @@ fn started_event_id(execution: &Execution, initiated_event_id: i64) -> i64 {
     execution.children.get(&initiated_event_id).map_or(0, |child| child.started_event_id)
 }
 
-/// The end of a child, with the id that its start has in this history.
+/// Sets the started event id in a child's close event to its id in the new history.
 fn with_start(mut attributes: Attributes, started_event_id: i64) -> Attributes {
     use Attributes as A;
     let field = match &mut attributes {
@@ -130,29 +130,29 @@ pub(super) fn check_operation(operation: &PostResetOperation) -> Result<(), Reje
     }
 }
 
-/// Does what was asked for with the reset, before the new run's first task.
-pub(super) fn carry_out(
-    turn: &mut Turn<'_>,
+/// Executes a post-reset operation, before the new run's first workflow task.
+pub(super) fn execute(
+    tx: &mut Transaction<'_>,
     operation: &PostResetOperation,
     identity: &str,
 ) -> Result<(), Reject> {
     match &operation.variant {
         Some(Variant::UpdateWorkflowOptions(update)) => {
-            let asked = update.workflow_execution_options.clone().unwrap_or_default();
+            let requested = update.workflow_execution_options.clone().unwrap_or_default();
             let paths = update.update_mask.as_ref().map(|mask| mask.paths.as_slice()).unwrap_or_default();
-            options::apply(turn, &asked, paths, "")?;
+            options::apply(tx, &requested, paths, "")?;
         }
-        Some(Variant::SignalWorkflow(asked)) => {
+        Some(Variant::SignalWorkflow(requested)) => {
             let request = SignalWorkflowExecutionRequest {
-                signal_name: asked.signal_name.clone(),
-                input: asked.input.clone(),
-                header: asked.header.clone(),
-                links: asked.links.clone(),
+                signal_name: requested.signal_name.clone(),
+                input: requested.input.clone(),
+                header: requested.header.clone(),
+                links: requested.links.clone(),
                 identity: identity.to_owned(),
                 ..Default::default()
             };
-            signal::check_room(turn)?;
-            signal::add(turn, &request, None);
+            signal::check_capacity(tx)?;
+            signal::add(tx, &request, None);
         }
         None => {}
     }

@@ -1,4 +1,4 @@
-//! Runs that follow each other: cron schedules, continue-as-new, resets.
+//! Chains of runs: cron schedules, continue-as-new, resets.
 
 use super::{check, expect};
 use crate::{base::limits::Limits, testing::Scenario};
@@ -6,14 +6,14 @@ use crate::{base::limits::Limits, testing::Scenario};
 /// Type and input of the run that is open at the end of a scenario.
 fn open_run(lines: &str) -> Option<String> {
     let mut scenario = Scenario::new(Limits::default());
-    lines.split(';').for_each(|line| scenario.tell(line.trim()));
+    lines.split(';').for_each(|line| scenario.step(line.trim()));
     let run = scenario.tables.executions().into_iter().find(|run| run.is_running())?;
     let input = run.start.input.as_ref().map_or(&[][..], |input| &input.payloads[0].data);
     Some(format!("{} {}", run.workflow_type(), String::from_utf8_lossy(input)))
 }
 
 #[test]
-fn a_cron_schedule_outlasts_continue_as_new_and_begins_as_at_first() {
+fn cron_schedule_survives_continue_as_new_and_uses_the_original_input() {
     let continued = "start job cron=@every_60s input=first; wait 61s; take job; finish job again=type:Page,input:2; \
                      wait 1s; take job; finish job again=input:3; wait 1s; take job";
     assert_eq!(open_run(continued).as_deref(), Some("Page 3"));
@@ -41,7 +41,7 @@ fn a_cancel_request_ends_a_cron_schedule_however_the_run_ends() {
 }
 
 #[test]
-fn commands_with_a_date_that_never_comes_are_rejected() {
+fn commands_with_an_unsatisfiable_cron_schedule_are_rejected() {
     check(
         "
         start  job
@@ -62,13 +62,13 @@ fn commands_with_a_date_that_never_comes_are_rejected() {
             6 WorkflowTaskScheduled on q
             7 WorkflowTaskStarted
             8 WorkflowTaskFailed BadStartChildExecutionAttributes "BadStartChildExecutionAttributes: invalid CronSchedule on StartChildWorkflowExecutionCommand: invalid CronSchedule, no time can be found to satisfy the schedule. WorkflowId=c WorkflowType=Child Namespace=ns"
-            todo: workflow task on q attempt 2
+            pending: workflow task on q attempt 2
         "#]],
     );
 }
 
 #[test]
-fn signal_with_start_waits_for_the_pause_between_runs() {
+fn signal_with_start_waits_for_the_backoff_between_runs() {
     check(
         "
         start  order
@@ -80,12 +80,12 @@ fn signal_with_start_waits_for_the_pause_between_runs() {
         signal-with-start job request=two
         ",
         expect![[r#"
-            ! signal-with-start order request=one: not started anew
-            ! signal-with-start job request=two: not started anew
+            ! signal-with-start order request=one: not started
+            ! signal-with-start job request=two: not started
             -- job
             1 WorkflowExecutionStarted
             2 WorkflowExecutionSignaled signal
-            todo: wake in 60s
+            pending: wake in 60s
             -- order
             1 WorkflowExecutionStarted
             2 WorkflowTaskScheduled on q
@@ -95,13 +95,13 @@ fn signal_with_start_waits_for_the_pause_between_runs() {
             -- order
             1 WorkflowExecutionStarted continued
             2 WorkflowExecutionSignaled signal
-            todo: wake in 20s
+            pending: wake in 20s
         "#]],
     );
 }
 
 #[test]
-fn a_signal_of_a_reset_comes_once_behind_those_that_are_applied_again() {
+fn post_reset_signal_is_added_once_after_the_reapplied_ones() {
     check(
         "
         start  order
@@ -129,7 +129,7 @@ fn a_signal_of_a_reset_comes_once_behind_those_that_are_applied_again() {
             5 WorkflowExecutionSignaled before
             6 WorkflowExecutionSignaled with
             7 WorkflowTaskScheduled on q
-            todo: workflow task on q
+            pending: workflow task on q
         "#]],
     );
 }
@@ -161,13 +161,13 @@ fn unseen_signals_go_to_the_next_run_in_order_and_once() {
             3 WorkflowExecutionSignaled two
             4 WorkflowTaskScheduled on q
             5 WorkflowExecutionSignaled three
-            todo: workflow task on q
+            pending: workflow task on q
         "#]],
     );
 }
 
 #[test]
-fn continue_as_new_fails_over_what_the_next_run_cannot_take() {
+fn continue_as_new_fails_if_buffered_work_cannot_be_carried_over() {
     for (between, command) in
         [("cancel order", "again"), ("query order", "again"), ("wait 1s", "again=type:Other")]
     {
@@ -175,25 +175,25 @@ fn continue_as_new_fails_over_what_the_next_run_cannot_take() {
         let finish = format!("finish order {command}");
         ["start order", "take order", "signal order", between, &finish]
             .iter()
-            .for_each(|line| scenario.tell(line));
+            .for_each(|line| scenario.step(line));
         assert!(scenario.end().contains("! InvalidArgument: UnhandledCommand"), "{between}, {command}");
     }
 }
 
 #[test]
-fn reset_points_expire_with_the_run_that_handed_them_on() {
+fn reset_points_expire_with_the_run_that_created_them() {
     let mut scenario =
         Scenario::new(Limits { retention: std::time::Duration::from_secs(60), ..Limits::default() });
-    let tell =
-        |scenario: &mut Scenario, lines: &str| lines.split(';').for_each(|line| scenario.tell(line.trim()));
-    tell(&mut scenario, "start job; take job; finish job again");
+    let run_lines =
+        |scenario: &mut Scenario, lines: &str| lines.split(';').for_each(|line| scenario.step(line.trim()));
+    run_lines(&mut scenario, "start job; take job; finish job again");
     let runs = scenario.tables.executions();
     let until = runs.iter().find_map(|run| run.retain_until).unwrap().proto();
     assert_eq!(runs.len(), 2);
     for run in &runs {
         assert_eq!(run.shown_reset_points()[0].expire_time, Some(until));
     }
-    tell(&mut scenario, "wait 61s; take job; finish job again");
+    run_lines(&mut scenario, "wait 61s; take job; finish job again");
     let last = scenario.tables.executions().into_iter().find(|run| run.is_running()).unwrap();
     assert!(last.shown_reset_points().is_empty());
 }

@@ -1,4 +1,4 @@
-//! Parent and child find each other after either has gone on in another run.
+//! Messages between a parent and a child after either has moved to a new run.
 
 use std::time::Duration;
 
@@ -13,13 +13,13 @@ use crate::{
 const BEGINNING: &str =
     "start order; take order; finish order child=pay,policy:abandon; take order; finish order";
 
-/// How often the open run of a workflow has an event at the end of a scenario. Closed runs are kept for a minute.
+/// Counts the events of one type in a workflow's open run after a scenario. The retention period is one minute.
 fn count(scenario: &str, id: &str, kind: EventType) -> usize {
-    let mut teller = Scenario::new(Limits { retention: Duration::from_secs(60), ..Limits::default() });
-    BEGINNING.split(';').chain(scenario.split(';')).for_each(|line| teller.tell(line.trim()));
-    let runs = teller.tables.executions();
+    let mut runner = Scenario::new(Limits { retention: Duration::from_secs(60), ..Limits::default() });
+    BEGINNING.split(';').chain(scenario.split(';')).for_each(|line| runner.step(line.trim()));
+    let runs = runner.tables.executions();
     let run = runs.iter().find(|run| run.workflow_id() == id && run.is_running()).expect("an open run");
-    teller.tables.history(run.key()).iter().filter(|event| event_type(event) == kind).count()
+    runner.tables.history(run.key()).iter().filter(|event| event_type(event) == kind).count()
 }
 
 #[test]
@@ -36,17 +36,18 @@ fn a_parent_that_was_reset_can_cancel_its_child() {
 }
 
 #[test]
-fn a_parent_that_was_reset_hears_once_of_an_end_that_came_before() {
+fn reset_parent_records_an_earlier_child_close_once() {
     let closed = "terminate order; wait 1s; take pay";
     for between in [
         "finish pay complete",
         "finish pay again; wait 2s; take pay; finish pay complete",
-        // The id has another workflow by now.
+        // Another workflow has reused the id.
         "finish pay complete; wait 1s; start pay",
         "finish pay again; wait 2s; take pay; finish pay complete; wait 1s; start pay; delete pay",
     ] {
-        let scenario =
-            format!("{closed}; {between}; wait 1s; deaf; reset order 9; new-leader; hearing; wait 9s");
+        let scenario = format!(
+            "{closed}; {between}; wait 1s; drop-messages; reset order 9; new-leader; deliver-messages; wait 9s"
+        );
         assert_eq!(count(&scenario, "order", ChildWorkflowExecutionCompleted), 1, "{between}");
     }
 }
@@ -58,7 +59,7 @@ fn a_child_that_was_deleted_meanwhile_counts_as_terminated() {
 }
 
 #[test]
-fn a_child_that_still_runs_tells_its_end_when_the_run_that_started_it_is_gone() {
+fn running_child_reports_its_close_after_the_initiating_run_is_deleted() {
     let reset = "terminate order; reset order 9; wait 2m";
     assert_eq!(count(reset, "order", ChildWorkflowExecutionTerminated), 0);
     let scenario = format!("{reset}; take pay; finish pay complete");

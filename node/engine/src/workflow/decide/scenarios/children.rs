@@ -3,7 +3,7 @@
 use super::{check, expect};
 
 #[test]
-fn a_child_is_created_then_written_down_then_run() {
+fn child_is_created_then_recorded_then_released() {
     check(
         "
         start  order
@@ -23,14 +23,14 @@ fn a_child_is_created_then_written_down_then_run() {
             6 ChildWorkflowExecutionStarted 5
             7 WorkflowTaskScheduled on q
             8 ChildWorkflowExecutionCompleted 5 started 6
-            todo: workflow task on q, held
+            pending: workflow task on q, held
             -- pay
             1 WorkflowExecutionStarted
             2 WorkflowTaskScheduled on q
             3 WorkflowTaskStarted
             4 WorkflowTaskCompleted
             5 WorkflowExecutionCompleted
-            todo: message Parent
+            pending: message Parent
         "#]],
     );
 }
@@ -60,20 +60,20 @@ fn a_child_that_closes_while_its_parents_task_runs_is_written_after_its_start() 
             9 WorkflowTaskCompleted
             10 ChildWorkflowExecutionFailed 5 started 6 RetryPolicyNotSet
             11 WorkflowTaskScheduled on q
-            todo: workflow task on q
+            pending: workflow task on q
             -- pay
             1 WorkflowExecutionStarted
             2 WorkflowTaskScheduled on q
             3 WorkflowTaskStarted
             4 WorkflowTaskCompleted
             5 WorkflowExecutionFailed RetryPolicyNotSet
-            todo: message Parent
+            pending: message Parent
         "#]],
     );
 }
 
 #[test]
-fn a_child_whose_id_is_taken_is_not_started() {
+fn child_whose_id_is_in_use_is_not_started() {
     check(
         "
         start  pay
@@ -90,17 +90,17 @@ fn a_child_whose_id_is_taken_is_not_started() {
             5 StartChildWorkflowExecutionInitiated pay
             6 StartChildWorkflowExecutionFailed 5 WorkflowAlreadyExists
             7 WorkflowTaskScheduled on q
-            todo: workflow task on q
+            pending: workflow task on q
             -- pay
             1 WorkflowExecutionStarted
             2 WorkflowTaskScheduled on q
-            todo: workflow task on q
+            pending: workflow task on q
         "#]],
     );
 }
 
 #[test]
-fn a_closed_parent_takes_its_children_with_it_as_their_policies_say() {
+fn parent_close_policies_are_applied() {
     check(
         "
         start  order
@@ -114,16 +114,16 @@ fn a_closed_parent_takes_its_children_with_it_as_their_policies_say() {
             1 WorkflowExecutionStarted
             2 WorkflowTaskScheduled on q
             3 WorkflowExecutionTerminated "by parent close policy"
-            todo: message Parent
+            pending: message Parent
             -- b
             1 WorkflowExecutionStarted
             2 WorkflowTaskScheduled on q
             3 WorkflowExecutionCancelRequested
-            todo: workflow task on q
+            pending: workflow task on q
             -- c
             1 WorkflowExecutionStarted
             2 WorkflowTaskScheduled on q
-            todo: workflow task on q
+            pending: workflow task on q
             -- order
             1 WorkflowExecutionStarted
             2 WorkflowTaskScheduled on q
@@ -139,21 +139,21 @@ fn a_closed_parent_takes_its_children_with_it_as_their_policies_say() {
             12 WorkflowTaskStarted
             13 WorkflowTaskCompleted
             14 WorkflowExecutionCompleted
-            todo: message ChildOfClosed(5)
-            todo: message ChildOfClosed(6)
+            pending: message ChildOfClosed(5)
+            pending: message ChildOfClosed(6)
         "#]],
     );
 }
 
 #[test]
-fn a_child_that_was_never_written_down_ends_with_its_parent() {
+fn unstarted_child_is_dropped_when_its_parent_closes() {
     check(
         "
         start  order
         take   order
-        deaf
+        drop-messages
         finish order child=pay
-        hearing
+        deliver-messages
         terminate order
         wait 10s
         ",
@@ -169,14 +169,14 @@ fn a_child_that_was_never_written_down_ends_with_its_parent() {
 }
 
 #[test]
-fn a_lost_message_is_repeated() {
+fn lost_message_is_resent() {
     check(
         "
         start  order
         take   order
-        deaf
+        drop-messages
         finish order child=pay signal-external=other,go
-        hearing
+        deliver-messages
         start other
         wait 3s
         ",
@@ -191,30 +191,30 @@ fn a_lost_message_is_repeated() {
             7 ChildWorkflowExecutionStarted 5
             8 WorkflowTaskScheduled on q
             9 ExternalWorkflowExecutionSignaled 6
-            todo: workflow task on q
+            pending: workflow task on q
             -- other
             1 WorkflowExecutionStarted
             2 WorkflowTaskScheduled on q
             3 WorkflowExecutionSignaled go
-            todo: workflow task on q
+            pending: workflow task on q
             -- pay
             1 WorkflowExecutionStarted
             2 WorkflowTaskScheduled on q
-            todo: workflow task on q
+            pending: workflow task on q
         "#]],
     );
 }
 
 #[test]
-fn a_new_leader_says_what_was_not_said() {
+fn new_leader_sends_pending_messages() {
     check(
         "
         start  order
         take   order
-        deaf
+        drop-messages
         finish order child=pay
         new-leader
-        hearing
+        deliver-messages
         wait 3s
         take pay
         finish pay complete
@@ -229,20 +229,20 @@ fn a_new_leader_says_what_was_not_said() {
             6 ChildWorkflowExecutionStarted 5
             7 WorkflowTaskScheduled on q
             8 ChildWorkflowExecutionCompleted 5 started 6
-            todo: workflow task on q
+            pending: workflow task on q
             -- pay
             1 WorkflowExecutionStarted
             2 WorkflowTaskScheduled on q
             3 WorkflowTaskStarted
             4 WorkflowTaskCompleted
             5 WorkflowExecutionCompleted
-            todo: message Parent
+            pending: message Parent
         "#]],
     );
 }
 
 #[test]
-fn the_end_of_the_last_run_of_a_chain_is_told() {
+fn parent_sees_only_the_close_of_the_last_run_of_a_chain() {
     check(
         "
         start  order
@@ -264,7 +264,7 @@ fn the_end_of_the_last_run_of_a_chain_is_told() {
             6 ChildWorkflowExecutionStarted 5
             7 WorkflowTaskScheduled on q
             8 ChildWorkflowExecutionCompleted 5 started 6
-            todo: workflow task on q
+            pending: workflow task on q
             -- pay
             1 WorkflowExecutionStarted
             2 WorkflowTaskScheduled on q
@@ -277,7 +277,7 @@ fn the_end_of_the_last_run_of_a_chain_is_told() {
             3 WorkflowTaskStarted
             4 WorkflowTaskCompleted
             5 WorkflowExecutionCompleted
-            todo: message Parent
+            pending: message Parent
         "#]],
     );
 }
@@ -304,15 +304,15 @@ fn children_do_not_outlive_a_parent_that_continues_as_new() {
             8 WorkflowTaskStarted
             9 WorkflowTaskCompleted
             10 WorkflowExecutionContinuedAsNew
-            todo: message ChildOfClosed(5)
+            pending: message ChildOfClosed(5)
             -- order
             1 WorkflowExecutionStarted continued
-            todo: wake in 1s
+            pending: wake in 1s
             -- pay
             1 WorkflowExecutionStarted
             2 WorkflowTaskScheduled on q
             3 WorkflowExecutionTerminated "by parent close policy"
-            todo: message Parent
+            pending: message Parent
         "#]],
     );
 }
@@ -342,13 +342,13 @@ fn signals_and_cancel_requests_reach_other_workflows() {
             11 SignalExternalWorkflowExecutionFailed 7 ExternalWorkflowExecutionNotFound
             12 RequestCancelExternalWorkflowExecutionFailed 8 ExternalWorkflowExecutionNotFound
             13 ExternalWorkflowExecutionCancelRequested 6
-            todo: workflow task on q, held
+            pending: workflow task on q, held
             -- other
             1 WorkflowExecutionStarted
             2 WorkflowTaskScheduled on q
             3 WorkflowExecutionSignaled go
             4 WorkflowExecutionCancelRequested
-            todo: workflow task on q
+            pending: workflow task on q
         "#]],
     );
 }
@@ -369,7 +369,7 @@ fn a_workflow_cannot_signal_itself() {
             5 SignalExternalWorkflowExecutionInitiated
             6 SignalExternalWorkflowExecutionFailed 5 ExternalWorkflowExecutionNotFound
             7 WorkflowTaskScheduled on q
-            todo: workflow task on q
+            pending: workflow task on q
         "#]],
     );
 }
@@ -401,16 +401,16 @@ fn child_only_means_own_children() {
             12 ExternalWorkflowExecutionSignaled 10
             13 WorkflowTaskScheduled on q
             14 SignalExternalWorkflowExecutionFailed 11 ExternalWorkflowExecutionNotFound
-            todo: workflow task on q
+            pending: workflow task on q
             -- other
             1 WorkflowExecutionStarted
             2 WorkflowTaskScheduled on q
-            todo: workflow task on q
+            pending: workflow task on q
             -- pay
             1 WorkflowExecutionStarted
             2 WorkflowTaskScheduled on q
             3 WorkflowExecutionSignaled go
-            todo: workflow task on q
+            pending: workflow task on q
         "#]],
     );
 }
@@ -429,13 +429,13 @@ fn starting_and_cancelling_a_child_at_once_is_rejected() {
             2 WorkflowTaskScheduled on q
             3 WorkflowTaskStarted
             4 WorkflowTaskFailed BadRequestCancelExternalWorkflowExecutionAttributes "BadRequestCancelExternalWorkflowExecutionAttributes: Start and RequestCancel for child workflow is not allowed in same workflow task. WorkflowId=pay RunId= Namespace="
-            todo: workflow task on q attempt 2
+            pending: workflow task on q attempt 2
         "#]],
     );
 }
 
 #[test]
-fn a_deleted_parent_tells_its_children_before_it_goes() {
+fn parent_notifies_its_children_before_deletion() {
     check(
         "
         start  order
@@ -453,7 +453,7 @@ fn a_deleted_parent_tells_its_children_before_it_goes() {
 }
 
 #[test]
-fn a_deleted_child_tells_its_parent_before_it_goes() {
+fn child_notifies_its_parent_before_deletion() {
     check(
         "
         start  order
@@ -471,7 +471,7 @@ fn a_deleted_child_tells_its_parent_before_it_goes() {
             6 ChildWorkflowExecutionStarted 5
             7 WorkflowTaskScheduled on q
             8 ChildWorkflowExecutionTerminated 5 started 6
-            todo: workflow task on q
+            pending: workflow task on q
         "#]],
     );
 }

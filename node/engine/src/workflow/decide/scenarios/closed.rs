@@ -1,4 +1,4 @@
-//! What becomes of a run after it has closed: it is kept for a while, asked, and deleted.
+//! Closed runs: retention, queries and deletion.
 
 use std::time::Duration;
 
@@ -25,14 +25,14 @@ fn a_closed_run_is_deleted_when_its_retention_has_passed() {
             ! NotFound: workflow not found for ID: order
             1 WorkflowExecutionStarted
             2 WorkflowTaskScheduled on q
-            todo: workflow task on q
+            pending: workflow task on q
         "#]],
     );
 }
 
 #[test]
 fn an_old_run_is_deleted_although_its_workflow_is_busy() {
-    // The workflow is in memory all the time, with its current run; the old one is only in the tables.
+    // The workflow stays in memory with its current run; the old run is only in the tables.
     check_with(
         "
         start  order
@@ -51,8 +51,8 @@ fn an_old_run_is_deleted_although_its_workflow_is_busy() {
             4 WorkflowTaskCompleted
             5 TimerStarted t
             6 ActivityTaskScheduled a
-            todo: activity 6 attempt 1 on q
-            todo: wake in 3539s
+            pending: activity 6 attempt 1 on q
+            pending: wake in 3539s
         "#]],
     );
 }
@@ -165,7 +165,7 @@ fn a_query_of_a_run_that_times_out_is_answered() {
 }
 
 #[test]
-fn a_run_that_would_outgrow_its_limit_ends_instead() {
+fn run_that_would_exceed_its_history_limit_is_terminated() {
     let limits = Limits { history_events_max: 6, ..Limits::default() };
     check_with(
         "
@@ -191,9 +191,9 @@ fn a_run_that_would_outgrow_its_limit_ends_instead() {
     );
 }
 
-/// What activities say of their progress stays until they end, and is in no history.
+/// Heartbeat details stay in the mutable state until the activity closes, and are not in the history.
 #[test]
-fn a_run_whose_activities_say_too_much_ends() {
+fn run_whose_heartbeat_details_exceed_the_state_limit_is_terminated() {
     let limits = Limits { state_bytes_max: 1, ..Limits::default() };
     check_with(
         "

@@ -1,4 +1,4 @@
-//! The life of a workflow task, told from the start of a run to its end.
+//! The life cycle of workflow tasks, from the start of a run to its close.
 
 use super::{check, expect};
 use crate::{base::limits::Limits, testing::Scenario};
@@ -22,7 +22,7 @@ fn a_workflow_starts_and_completes() {
 }
 
 #[test]
-fn a_signal_waits_for_the_running_task() {
+fn signal_is_buffered_during_a_workflow_task() {
     check(
         "
         start  order
@@ -37,13 +37,13 @@ fn a_signal_waits_for_the_running_task() {
             4 WorkflowTaskCompleted
             5 WorkflowExecutionSignaled paid
             6 WorkflowTaskScheduled on q
-            todo: workflow task on q
+            pending: workflow task on q
         "#]],
     );
 }
 
 #[test]
-fn a_signal_before_the_task_is_taken_comes_before_its_start() {
+fn signal_before_the_task_starts_precedes_its_started_event() {
     check(
         "
         start  order
@@ -87,7 +87,7 @@ fn failed_attempts_after_the_first_leave_no_events() {
 }
 
 #[test]
-fn a_signal_makes_a_transient_task_an_ordinary_one() {
+fn signal_converts_a_transient_task_to_a_normal_one() {
     check(
         "
         start     order
@@ -137,7 +137,7 @@ fn a_task_that_times_out_is_tried_again() {
 }
 
 #[test]
-fn closing_over_an_unseen_signal_is_rejected() {
+fn close_command_with_a_buffered_signal_is_rejected() {
     check(
         "
         start  order
@@ -195,7 +195,7 @@ fn timers_fire_in_order_and_wake_the_worker() {
 }
 
 #[test]
-fn a_timer_that_fired_unseen_can_be_cancelled() {
+fn timer_whose_firing_is_buffered_can_be_canceled() {
     check(
         "
         start  order
@@ -223,7 +223,7 @@ fn a_timer_that_fired_unseen_can_be_cancelled() {
 }
 
 #[test]
-fn a_sticky_task_nobody_takes_goes_to_the_normal_queue() {
+fn sticky_task_times_out_and_moves_to_the_normal_queue() {
     check(
         "
         start  order
@@ -306,9 +306,9 @@ fn a_failed_workflow_is_retried_by_its_policy() {
     );
 }
 
-/// No worker takes part, and still each run would follow at once.
+/// No worker is involved, so without a minimum interval each run would follow at once.
 #[test]
-fn runs_of_a_chain_keep_their_distance() {
+fn runs_of_a_chain_keep_the_minimum_interval() {
     check(
         "
         start order retry=1ms run-timeout=1ms
@@ -329,13 +329,13 @@ fn runs_of_a_chain_keep_their_distance() {
             3 WorkflowExecutionTimedOut InProgress
             -- order
             1 WorkflowExecutionStarted attempt 4 continued
-            todo: wake in 500ms
+            pending: wake in 500ms
         "#]],
     );
 }
 
 #[test]
-fn queries_travel_with_the_pending_task_or_go_directly() {
+fn queries_are_attached_to_the_pending_task_or_dispatched_directly() {
     check(
         "
         start        order
@@ -377,7 +377,7 @@ fn a_query_waits_for_a_first_task_that_is_due_before_its_deadline() {
             query soon state: here
             -- later
             1 WorkflowExecutionStarted
-            todo: wake in 2s
+            pending: wake in 2s
             -- soon
             1 WorkflowExecutionStarted
             2 WorkflowTaskScheduled on q
@@ -412,7 +412,7 @@ fn a_new_leader_offers_the_task_again_and_rejects_the_old_token() {
 }
 
 #[test]
-fn terminate_keeps_the_signals_that_waited() {
+fn terminate_flushes_buffered_signals() {
     check(
         "
         start     order
@@ -434,7 +434,7 @@ fn terminate_keeps_the_signals_that_waited() {
 }
 
 #[test]
-fn a_start_that_replaces_the_running_one_ends_it() {
+fn start_that_replaces_the_open_run_terminates_it() {
     check(
         "
         start order
@@ -446,7 +446,7 @@ fn a_start_that_replaces_the_running_one_ends_it() {
         ",
         expect![[r#"
             ! AlreadyStarted
-            ! start order conflict=use request=4: not started anew
+            ! start order conflict=use request=4: not started
             -- order
             1 WorkflowExecutionStarted
             2 WorkflowTaskScheduled on q
@@ -454,13 +454,13 @@ fn a_start_that_replaces_the_running_one_ends_it() {
             -- order
             1 WorkflowExecutionStarted
             2 WorkflowTaskScheduled on q
-            todo: workflow task on q
+            pending: workflow task on q
         "#]],
     );
 }
 
 #[test]
-fn a_request_that_an_earlier_run_answered_is_no_new_request() {
+fn requests_are_deduplicated_against_earlier_runs() {
     check(
         "
         start  order request=1
@@ -478,7 +478,7 @@ fn a_request_that_an_earlier_run_answered_is_no_new_request() {
         signal-with-start order request=3
         ",
         expect![[r#"
-            ! signal-with-start order request=3: not started anew
+            ! signal-with-start order request=3: not started
             -- order
             1 WorkflowExecutionStarted
             2 WorkflowTaskScheduled on q
@@ -498,7 +498,7 @@ fn a_request_that_an_earlier_run_answered_is_no_new_request() {
 }
 
 #[test]
-fn a_request_that_comes_long_after_is_a_new_one() {
+fn deduplication_expires() {
     check(
         "
         start  order request=1
@@ -524,20 +524,20 @@ fn a_request_that_comes_long_after_is_a_new_one() {
             -- order
             1 WorkflowExecutionStarted
             2 WorkflowTaskScheduled on q
-            todo: workflow task on q
+            pending: workflow task on q
         "#]],
     );
 }
 
 #[test]
-fn a_request_is_looked_for_in_the_sixteen_runs_before_the_current_one() {
+fn deduplication_covers_sixteen_earlier_runs() {
     for (runs_since, is_known) in [(15, true), (16, true), (17, false)] {
         let mut scenario = Scenario::new(Limits::default());
         for number in 0..=runs_since {
-            scenario.tell(&format!("start order request=r{number}"));
-            scenario.tell("terminate order");
+            scenario.step(&format!("start order request=r{number}"));
+            scenario.step("terminate order");
         }
-        scenario.tell("start order request=r0");
+        scenario.step("start order request=r0");
         let runs = scenario.end().lines().filter(|line| line.contains("1 WorkflowExecutionStarted")).count();
         assert_eq!(runs, runs_since + if is_known { 1 } else { 2 }, "{runs_since} runs since");
     }
@@ -556,7 +556,7 @@ fn a_delayed_start_waits_unless_cancelled() {
             2 WorkflowExecutionSignaled early
             3 WorkflowExecutionCancelRequested
             4 WorkflowTaskScheduled on q
-            todo: workflow task on q
+            pending: workflow task on q
         "#]],
     );
 }
@@ -586,21 +586,21 @@ fn a_heartbeat_keeps_the_task() {
 #[test]
 fn a_start_is_one_entry() {
     let mut scenario = Scenario::new(Limits::default());
-    scenario.tell("start order");
+    scenario.step("start order");
     assert_eq!(scenario.entries, 1);
-    scenario.tell("take order");
-    assert_eq!(scenario.entries, 1, "handing a task out writes nothing");
-    scenario.tell("finish order activity=a");
-    scenario.tell("take-activity order");
-    assert_eq!(scenario.entries, 2, "handing an activity out writes nothing that is waited for");
-    scenario.tell("complete-activity order a ok");
+    scenario.step("take order");
+    assert_eq!(scenario.entries, 1, "starting a workflow task writes nothing");
+    scenario.step("finish order activity=a");
+    scenario.step("take-activity order");
+    assert_eq!(scenario.entries, 2, "starting an activity waits for no write");
+    scenario.step("complete-activity order a ok");
     assert_eq!(scenario.entries, 3);
-    scenario.tell("signal order go");
+    scenario.step("signal order go");
     assert_eq!(scenario.entries, 4);
 }
 
 #[test]
-fn an_activity_runs_in_two_rounds() {
+fn activity_takes_two_workflow_tasks() {
     check(
         "
         start             order
@@ -676,13 +676,13 @@ fn an_activity_is_retried_by_the_clock_and_its_attempts_leave_no_events() {
             6 ActivityTaskStarted 5 attempt 2 after "oops"
             7 ActivityTaskCompleted 5 started 6
             8 WorkflowTaskScheduled on q
-            todo: workflow task on q
+            pending: workflow task on q
         "#]],
     );
 }
 
 #[test]
-fn the_first_of_two_timeouts_decides() {
+fn earlier_of_two_timeouts_wins() {
     check(
         "
         start             order
@@ -701,7 +701,7 @@ fn the_first_of_two_timeouts_decides() {
             6 ActivityTaskStarted 5 attempt 1
             7 ActivityTaskTimedOut 5 started 6 Timeout "Not enough time to schedule next retry before activity ScheduleToClose timeout, giving up retrying"
             8 WorkflowTaskScheduled on q
-            todo: workflow task on q
+            pending: workflow task on q
         "#]],
     );
 }
@@ -720,7 +720,7 @@ fn a_query_waits_for_the_task_that_an_update_has_brought_forward() {
         expect![[r#"
             ! WorkflowNotReady: Workflow task is not scheduled yet.
             order: task carries 1 queries
-            order: task brings change
+            order: task delivers change
             update order change (send-update 3): Completed by event 6
             query order state: here
             1 WorkflowExecutionStarted
@@ -739,8 +739,8 @@ fn run_ids_are_of_version_7_and_sort_by_time() {
     let lines =
         ["start a", "take a", "finish a child=b", "take a", "finish a again", "reset a 4 run=1", "start c"];
     for line in lines {
-        scenario.tell(line);
-        scenario.tell("wait 0.01ms");
+        scenario.step(line);
+        scenario.step("wait 0.01ms");
     }
     let mut runs = scenario.tables.executions();
     runs.sort_by_key(|run| run.start_time);
@@ -754,7 +754,7 @@ fn run_ids_are_of_version_7_and_sort_by_time() {
 fn tasks_that_keep_failing_are_reported_until_one_is_completed() {
     let mut scenario = Scenario::new(Limits { task_problems_before_report: 2, ..Limits::default() });
     let mut after = |lines: &str| {
-        lines.split(';').for_each(|line| scenario.tell(line.trim()));
+        lines.split(';').for_each(|line| scenario.step(line.trim()));
         let shown = scenario.tables.executions()[0].shown_search_attributes();
         shown.get("TemporalReportedProblems").map(|value| String::from_utf8_lossy(&value.data).into_owned())
     };
@@ -764,12 +764,12 @@ fn tasks_that_keep_failing_are_reported_until_one_is_completed() {
     assert_eq!(after("start order; take order; wait 11s"), None);
     assert_eq!(after("new-leader; take order; wait 11s").as_deref(), Some(timed_out));
     assert_eq!(after("take order; fail-task order").as_deref(), Some(failed));
-    assert_eq!(after("take order; wait 1m").as_deref(), Some(failed), "a silent attempt tells nothing new");
+    assert_eq!(after("take order; wait 1m").as_deref(), Some(failed), "a timed-out retry keeps the cause");
     assert_eq!(after("take order; finish order sticky=s"), None);
     assert_eq!(
         after("signal order; take order; fail-task order; take order; fail-task order"),
         None,
-        "a cache"
+        "a sticky failure does not count"
     );
     assert_eq!(after("take order; fail-task order; take order; terminate order").as_deref(), Some(failed));
 }

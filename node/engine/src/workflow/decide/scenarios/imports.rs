@@ -1,4 +1,4 @@
-//! Runs that move from one scenario to another, and histories that no server has written.
+//! Import of runs from one scenario into another, and of corrupt histories.
 
 use std::collections::BTreeSet;
 
@@ -7,7 +7,7 @@ use prost::Message as _;
 
 use crate::{
     base::{limits::Limits, reject::Reject, time::Time},
-    shard::World,
+    shard::StateReader,
     testing::Scenario,
     visibility::Row,
     workflow::{
@@ -22,15 +22,15 @@ use crate::{
 
 fn scenario(lines: &str) -> Scenario {
     let mut scenario = Scenario::new(Limits::default());
-    tell(&mut scenario, lines);
+    run_lines(&mut scenario, lines);
     scenario
 }
 
-fn tell(scenario: &mut Scenario, lines: &str) {
-    lines.split(';').filter(|line| !line.trim().is_empty()).for_each(|line| scenario.tell(line));
+fn run_lines(scenario: &mut Scenario, lines: &str) {
+    lines.split(';').filter(|line| !line.trim().is_empty()).for_each(|line| scenario.step(line));
 }
 
-/// All runs with their workflow ids: ancestors first, and of one id the closed ones.
+/// Exports all runs with their workflow ids: parents first, and closed runs before open ones.
 fn export(scenario: &Scenario) -> Vec<(String, Import)> {
     let mut runs = scenario.tables.executions();
     runs.sort_by_key(|run| (run.start.parent_workflow_execution.is_some(), run.is_running()));
@@ -73,7 +73,7 @@ fn copies_of_one_history_share_no_row_and_no_request_id() {
 }
 
 #[test]
-fn a_run_reaches_another_namespace_only_where_commands_may() {
+fn run_may_name_another_namespace_only_with_cross_namespace_commands() {
     let (id, mut run) = export(&scenario("start w; take w; finish w child=c")).remove(0);
     for event in &mut run.events {
         let mut changed = HistoryEvent::decode(&event.bytes[..]).unwrap();
@@ -89,7 +89,7 @@ fn a_run_reaches_another_namespace_only_where_commands_may() {
 }
 
 #[test]
-fn a_run_goes_on_as_it_would_have_at_its_source() {
+fn imported_run_continues_as_it_would_at_its_source() {
     let activity = "start w; take w; finish w activity=a timer=t,60s";
     let parent = "start w; take w; finish w child=c; take w; finish w";
     for (before, after) in [
@@ -115,25 +115,25 @@ fn a_run_goes_on_as_it_would_have_at_its_source() {
         for run in export(&source) {
             assert_eq!(import(&mut target, run), Ok(false), "{before}");
         }
-        tell(&mut source, after);
-        tell(&mut target, after);
-        let told = source.end();
-        assert!(!told.contains("! "), "{before}; {after}: {told}");
-        assert_eq!(target.end(), told, "{before}; {after}");
+        run_lines(&mut source, after);
+        run_lines(&mut target, after);
+        let output = source.end();
+        assert!(!output.contains("! "), "{before}; {after}: {output}");
+        assert_eq!(target.end(), output, "{before}; {after}");
     }
 }
 
 #[test]
-fn a_task_that_has_failed_is_owed_again() {
+fn failed_workflow_task_is_scheduled_again() {
     let mut target = scenario("");
     import(&mut target, export(&scenario("start w; take w; fail-task w")).remove(0)).unwrap();
-    assert!(target.end().ends_with("5 WorkflowTaskScheduled on q\ntodo: workflow task on q\n"));
+    assert!(target.end().ends_with("5 WorkflowTaskScheduled on q\npending: workflow task on q\n"));
 }
 
 #[test]
-fn a_closed_run_does_nothing_again_and_displaces_no_later_one() {
-    let source = scenario("start w; deaf; take w; finish w child=c complete; start w request=again");
-    let (mut runs, mut target) = (export(&source), scenario("deaf"));
+fn closed_run_sends_no_messages_and_does_not_replace_a_later_run() {
+    let source = scenario("start w; drop-messages; take w; finish w child=c complete; start w request=again");
+    let (mut runs, mut target) = (export(&source), scenario("drop-messages"));
     runs.reverse();
     let running = runs[0].1.run_id.clone();
     runs.into_iter().for_each(|run| assert_eq!(import(&mut target, run), Ok(true)));
@@ -144,31 +144,31 @@ fn a_closed_run_does_nothing_again_and_displaces_no_later_one() {
 }
 
 #[test]
-fn nothing_is_lost_in_silence() {
+fn import_that_would_lose_events_is_rejected() {
     let (mut source, mut target) =
         (scenario("start w; take w; finish w timer=t,1s"), scenario("start x; start w"));
     let rejection =
         |target: &mut Scenario, source: &Scenario| format!("{:?}", import(target, export(source).remove(0)));
     assert!(rejection(&mut target, &source).contains("has this workflow id"));
-    tell(&mut target, "terminate w");
+    run_lines(&mut target, "terminate w");
     assert_eq!(rejection(&mut target, &source), "Ok(true)");
-    tell(&mut source, "wait 2s");
+    run_lines(&mut source, "wait 2s");
     assert_eq!(rejection(&mut target, &source), "Ok(false)");
-    tell(&mut source, "signal w late");
-    assert!(rejection(&mut target, &source).contains("event 8 (WorkflowExecutionSignaled) is not here"));
-    let mut held = export(&source).remove(0);
-    held.1.events.truncate(3);
-    assert!(format!("{:?}", import(&mut scenario(""), held)).contains("a worker holds"));
+    run_lines(&mut source, "signal w late");
+    assert!(rejection(&mut target, &source).contains("event 8 (WorkflowExecutionSignaled) is missing here"));
+    let mut started = export(&source).remove(0);
+    started.1.events.truncate(3);
+    assert!(format!("{:?}", import(&mut scenario(""), started)).contains("workflow task is started"));
 }
 
 #[test]
 fn a_retry_of_the_source_does_not_run_a_workflow_again() {
     let (mut source, mut target) = (scenario("start w retry=1s,3 run-timeout=100s"), scenario(""));
     assert_eq!(import(&mut target, export(&source).remove(0)), Ok(true));
-    tell(&mut target, "take w; finish w complete");
-    tell(&mut source, "wait 105s");
+    run_lines(&mut target, "take w; finish w complete");
+    run_lines(&mut source, "wait 105s");
     let rejection = format!("{:?}", import(&mut target, export(&source).remove(1)));
-    assert!(rejection.contains("has ended here"), "{rejection}");
+    assert!(rejection.contains("has closed in this cluster"), "{rejection}");
 }
 
 #[test]
@@ -186,7 +186,7 @@ fn a_hostile_history_is_rejected_or_harmless() {
             (1..).zip(events).map(|(event_id, event)| HistoryEvent { event_id, ..event }).collect::<Vec<_>>()
         };
         histories.extend([vec![], vec![events[at].clone(); 2]].map(with).map(numbered));
-        // Every seventh byte is another.
+        // Corrupt every seventh byte, one at a time.
         for (place, flip) in (0..event.bytes.len()).step_by(7).zip([0x01, 0x08, 0x7f].into_iter().cycle()) {
             let mut bytes = event.bytes.to_vec();
             bytes[place] ^= flip;
@@ -209,14 +209,14 @@ fn a_hostile_history_is_rejected_or_harmless() {
             histories.push(with(vec![event]));
         }
     }
-    let (mut taken, all) = (0, histories.len());
+    let (mut accepted, all) = (0, histories.len());
     for events in histories {
         let (mut target, events) = (scenario(""), events.into_iter().map(Event::new).collect());
         match import(&mut target, (id.clone(), Import { events, ..whole.clone() })) {
-            Ok(_) => taken += 1,
+            Ok(_) => accepted += 1,
             Err(_) => assert!(target.tables.rows().is_empty()),
         }
-        tell(&mut target, "take w; take-activity w; wait 200s; signal w go; terminate w");
+        run_lines(&mut target, "take w; take-activity w; wait 200s; signal w go; terminate w");
     }
-    assert!(taken > all / 10 && taken < all * 9 / 10, "{taken} of {all}");
+    assert!(accepted > all / 10 && accepted < all * 9 / 10, "{accepted} of {all}");
 }

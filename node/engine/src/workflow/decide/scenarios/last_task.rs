@@ -1,9 +1,9 @@
-//! What a run asks for in its last workflow task happens after its close.
+//! Commands of a run's last workflow task take effect after it closes.
 
 use super::{check, expect};
 
 #[test]
-fn an_abandoned_child_starts_and_hears_its_signal() {
+fn abandoned_child_starts_and_receives_its_signal() {
     check(
         "
         start  order
@@ -25,22 +25,22 @@ fn an_abandoned_child_starts_and_hears_its_signal() {
             1 WorkflowExecutionStarted
             2 WorkflowTaskScheduled on q
             3 WorkflowExecutionSignaled go
-            todo: workflow task on q
+            pending: workflow task on q
         "#]],
     );
 }
 
 #[test]
-fn a_new_leader_sends_what_a_continued_run_has_left() {
+fn new_leader_sends_the_pending_messages_of_a_continued_run() {
     check(
         "
         start  other
         start  order
         take   order
-        deaf
+        drop-messages
         finish order signal-external=other,go cancel-external=other signal-external=nobody,go again
         new-leader
-        hearing
+        deliver-messages
         wait   3s
         new-leader
         wait   3s
@@ -58,18 +58,18 @@ fn a_new_leader_sends_what_a_continued_run_has_left() {
             -- order
             1 WorkflowExecutionStarted continued
             2 WorkflowTaskScheduled on q
-            todo: workflow task on q
+            pending: workflow task on q
             -- other
             1 WorkflowExecutionStarted
             2 WorkflowTaskScheduled on q
             3 WorkflowExecutionSignaled go
             4 WorkflowExecutionCancelRequested
-            todo: workflow task on q
+            pending: workflow task on q
         "#]],
     );
 }
 
-/// The id of the second child is taken.
+/// The workflow id of the second child is already in use.
 #[test]
 fn a_run_is_deleted_only_when_its_messages_have_arrived() {
     check(
@@ -77,11 +77,11 @@ fn a_run_is_deleted_only_when_its_messages_have_arrived() {
         start  other
         start  order
         take   order
-        deaf
+        drop-messages
         finish order child=pay,policy:abandon child=other,policy:abandon signal-external=other,go complete
         delete order
         wait   1m
-        hearing
+        deliver-messages
         wait   5m
         ",
         expect![[r#"
@@ -89,17 +89,17 @@ fn a_run_is_deleted_only_when_its_messages_have_arrived() {
             1 WorkflowExecutionStarted
             2 WorkflowTaskScheduled on q
             3 WorkflowExecutionSignaled go
-            todo: workflow task on q
+            pending: workflow task on q
             -- pay
             1 WorkflowExecutionStarted
             2 WorkflowTaskScheduled on q
-            todo: workflow task on q
+            pending: workflow task on q
         "#]],
     );
 }
 
 #[test]
-fn a_child_hears_its_signal_before_its_parents_close() {
+fn child_receives_its_signal_before_its_parents_close() {
     check(
         "
         start  order
@@ -132,17 +132,17 @@ fn a_child_hears_its_signal_before_its_parents_close() {
 }
 
 #[test]
-fn a_run_that_a_reset_ends_sends_nothing_more() {
+fn run_terminated_by_a_reset_sends_no_more_messages() {
     check(
         "
         start  other
         start  order
         take   order
-        deaf
+        drop-messages
         finish order child=pay,policy:abandon signal-external=other,go
         wait   1s
         reset  order 4
-        hearing
+        deliver-messages
         wait   1m
         ",
         expect![[r#"
@@ -160,11 +160,11 @@ fn a_run_that_a_reset_ends_sends_nothing_more() {
             3 WorkflowTaskStarted
             4 WorkflowTaskFailed ResetWorkflow "again"
             5 WorkflowTaskScheduled on q
-            todo: workflow task on q
+            pending: workflow task on q
             -- other
             1 WorkflowExecutionStarted
             2 WorkflowTaskScheduled on q
-            todo: workflow task on q
+            pending: workflow task on q
         "#]],
     );
 }

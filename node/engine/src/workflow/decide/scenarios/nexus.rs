@@ -1,22 +1,22 @@
-//! Nexus operations, and workflows that carry them out.
+//! Nexus operations, and the workflows that handle them.
 
 use super::{check, expect};
 use crate::base::limits::Limits;
 
-/// With an operation that is scheduled.
+/// A scenario prefix that schedules an operation.
 const SCHEDULED: &str = "
     start  order
     take   order
     finish order operation=ship,s2c:100s
 ";
 
-fn goes_on(scenario: &str, expected: expect_test::Expect) {
+fn check_scheduled(scenario: &str, expected: expect_test::Expect) {
     check(&format!("{SCHEDULED}\n{scenario}"), expected);
 }
 
 #[test]
-fn an_operation_that_is_answered_at_once() {
-    goes_on(
+fn operation_completes_synchronously() {
+    check_scheduled(
         "answer order done=shipped",
         expect![[r#"
         1 WorkflowExecutionStarted
@@ -26,14 +26,14 @@ fn an_operation_that_is_answered_at_once() {
         5 NexusOperationScheduled ship
         6 NexusOperationCompleted 5 "shipped"
         7 WorkflowTaskScheduled on q
-        todo: workflow task on q
+        pending: workflow task on q
     "#]],
     );
 }
 
 #[test]
 fn an_operation_that_is_started_and_then_completed_by_a_workflow() {
-    goes_on(
+    check_scheduled(
         "
         handle order pack
         answer order started=token
@@ -51,7 +51,7 @@ fn an_operation_that_is_started_and_then_completed_by_a_workflow() {
             6 NexusOperationStarted 5 "token"
             7 WorkflowTaskScheduled on q
             8 NexusOperationCompleted 5 "packed"
-            todo: workflow task on q
+            pending: workflow task on q
             -- pack
             1 WorkflowExecutionStarted
             2 WorkflowTaskScheduled on q
@@ -63,8 +63,8 @@ fn an_operation_that_is_started_and_then_completed_by_a_workflow() {
 }
 
 #[test]
-fn an_operation_that_ends_before_its_start_is_known() {
-    goes_on(
+fn operation_completes_before_its_start_response() {
+    check_scheduled(
         "
         handle order pack
         take   pack
@@ -81,7 +81,7 @@ fn an_operation_that_ends_before_its_start_is_known() {
             6 NexusOperationStarted 5 ""
             7 NexusOperationFailed 5 "broken"
             8 WorkflowTaskScheduled on q
-            todo: workflow task on q
+            pending: workflow task on q
             -- pack
             1 WorkflowExecutionStarted
             2 WorkflowTaskScheduled on q
@@ -93,8 +93,8 @@ fn an_operation_that_ends_before_its_start_is_known() {
 }
 
 #[test]
-fn a_call_that_fails_is_made_again_after_a_growing_pause() {
-    goes_on(
+fn failed_call_is_retried_with_exponential_backoff() {
+    check_scheduled(
         "
         answer order error=busy
         wait   1s
@@ -110,14 +110,14 @@ fn a_call_that_fails_is_made_again_after_a_growing_pause() {
             5 NexusOperationScheduled ship
             6 NexusOperationFailed 5 "no"
             7 WorkflowTaskScheduled on q
-            todo: workflow task on q
+            pending: workflow task on q
         "#]],
     );
 }
 
 #[test]
-fn a_call_that_will_never_do_fails_the_operation() {
-    goes_on(
+fn non_retryable_call_error_fails_the_operation() {
+    check_scheduled(
         "answer order error=nobody!",
         expect![[r#"
         1 WorkflowExecutionStarted
@@ -127,13 +127,13 @@ fn a_call_that_will_never_do_fails_the_operation() {
         5 NexusOperationScheduled ship
         6 NexusOperationFailed 5 "nobody"
         7 WorkflowTaskScheduled on q
-        todo: workflow task on q
+        pending: workflow task on q
     "#]],
     );
 }
 
 #[test]
-fn operations_time_out_in_three_ways() {
+fn operations_have_three_timeouts() {
     check(
         "
         start  order
@@ -161,7 +161,7 @@ fn operations_time_out_in_three_ways() {
             13 NexusOperationTimedOut 6
             14 WorkflowTaskScheduled on q
             15 NexusOperationTimedOut 5
-            todo: workflow task on q
+            pending: workflow task on q
         "#]],
     );
 }
@@ -193,7 +193,7 @@ fn a_cancel_request_waits_for_the_start_and_is_repeated() {
             9 NexusOperationCancelRequestCompleted 6 of 5
             10 WorkflowTaskStarted
             11 WorkflowTaskFailed BadRequestCancelNexusOperationAttributes "BadRequestCancelNexusOperationAttributes: cancelation was already requested for an operation with scheduled event ID 5"
-            todo: workflow task on q attempt 2
+            pending: workflow task on q attempt 2
         "#]],
     );
 }
@@ -223,14 +223,14 @@ fn a_cancel_request_that_is_rejected() {
             10 NexusOperationCancelRequested 5
             11 NexusOperationCancelRequestFailed 10 of 5
             12 WorkflowTaskScheduled on q
-            todo: workflow task on q
+            pending: workflow task on q
         "#]],
     );
 }
 
 #[test]
-fn a_cancel_request_for_what_is_over_is_a_bad_command_unless_the_worker_cannot_know() {
-    goes_on(
+fn canceling_a_closed_operation_is_invalid_unless_the_close_is_buffered() {
+    check_scheduled(
         "
         signal order
         take   order
@@ -255,14 +255,14 @@ fn a_cancel_request_for_what_is_over_is_a_bad_command_unless_the_worker_cannot_k
             12 WorkflowTaskScheduled on q
             13 WorkflowTaskStarted
             14 WorkflowTaskFailed BadRequestCancelNexusOperationAttributes "BadRequestCancelNexusOperationAttributes: requested cancelation for a non-existing or already completed operation with scheduled event ID of 5"
-            todo: workflow task on q attempt 2
+            pending: workflow task on q attempt 2
         "#]],
     );
 }
 
 #[test]
-fn a_new_leader_makes_the_call_again_and_knows_what_was_answered() {
-    goes_on(
+fn new_leader_repeats_a_call_until_its_outcome_is_recorded() {
+    check_scheduled(
         "
         new-leader
         answer order started=token
@@ -277,15 +277,15 @@ fn a_new_leader_makes_the_call_again_and_knows_what_was_answered() {
             5 NexusOperationScheduled ship
             6 NexusOperationStarted 5 "token"
             7 WorkflowTaskScheduled on q
-            todo: workflow task on q
-            todo: wake in 100s
+            pending: workflow task on q
+            pending: wake in 100s
         "#]],
     );
 }
 
 #[test]
-fn callbacks_are_handed_on_along_the_chain_and_told_once_at_its_end() {
-    goes_on(
+fn callbacks_are_inherited_along_the_chain_and_delivered_once() {
+    check_scheduled(
         "
         handle order pack retry=1s,2
         answer order started=token
@@ -310,7 +310,7 @@ fn callbacks_are_handed_on_along_the_chain_and_told_once_at_its_end() {
             6 NexusOperationStarted 5 "token"
             7 WorkflowTaskScheduled on q
             8 NexusOperationCompleted 5 "packed"
-            todo: workflow task on q
+            pending: workflow task on q
             -- pack
             1 WorkflowExecutionStarted attempt 2 continued
             2 WorkflowTaskScheduled on q
@@ -347,7 +347,7 @@ fn callbacks_can_be_attached_to_a_running_workflow() {
         finish pack complete=packed
         ",
         expect![[r#"
-            ! handle order pack conflict=use attach: not started anew
+            ! handle order pack conflict=use attach: not started
             -- order
             1 WorkflowExecutionStarted
             2 WorkflowTaskScheduled on q
@@ -357,7 +357,7 @@ fn callbacks_can_be_attached_to_a_running_workflow() {
             6 NexusOperationStarted 5 "token"
             7 WorkflowTaskScheduled on q
             8 NexusOperationCompleted 5 "packed"
-            todo: workflow task on q
+            pending: workflow task on q
             -- pack
             1 WorkflowExecutionStarted
             2 WorkflowTaskScheduled on q
@@ -370,7 +370,7 @@ fn callbacks_can_be_attached_to_a_running_workflow() {
 }
 
 #[test]
-fn a_callback_to_an_operation_that_is_over_fails_for_good() {
+fn callback_to_a_closed_operation_fails_permanently() {
     check(
         "
         start  order
@@ -390,7 +390,7 @@ fn a_callback_to_an_operation_that_is_over_fails_for_good() {
             5 NexusOperationScheduled ship
             6 NexusOperationTimedOut 5
             7 WorkflowTaskScheduled on q
-            todo: workflow task on q
+            pending: workflow task on q
             -- pack
             1 WorkflowExecutionStarted
             2 WorkflowTaskScheduled on q
@@ -402,7 +402,7 @@ fn a_callback_to_an_operation_that_is_over_fails_for_good() {
 }
 
 #[test]
-fn an_endpoint_that_is_not_there_is_a_bad_command() {
+fn unknown_endpoint_is_a_bad_command() {
     check(
         "
         start  order
@@ -415,12 +415,12 @@ fn an_endpoint_that_is_not_there_is_a_bad_command() {
             2 WorkflowTaskScheduled on q
             3 WorkflowTaskStarted
             4 WorkflowTaskFailed BadScheduleNexusOperationAttributes "BadScheduleNexusOperationAttributes: endpoint \"nobody\" not found"
-            todo: workflow task on q attempt 2
+            pending: workflow task on q attempt 2
         "#]],
     );
 }
 
-/// With an update of `pack` that carries the operation out, and is accepted.
+/// A scenario prefix in which an accepted update of `pack` handles the operation.
 const ACCEPTED: &str = "
     answer order started=token
     start  pack
@@ -429,52 +429,51 @@ const ACCEPTED: &str = "
     finish pack accept=change
 ";
 
-/// How the operations of all workflows have ended, and how many callbacks were attached by events.
-fn ends(scenario: &str) -> String {
-    ends_with(scenario, Limits::default())
+/// The outcomes of all workflows' operations, and the events that attached callbacks.
+fn outcomes(scenario: &str) -> String {
+    outcomes_with(scenario, Limits::default())
 }
 
-fn ends_with(scenario: &str, limits: Limits) -> String {
-    let mut told = crate::testing::Scenario::new(limits);
+fn outcomes_with(scenario: &str, limits: Limits) -> String {
+    let mut output = crate::testing::Scenario::new(limits);
     let lines = SCHEDULED.lines().chain(scenario.lines()).map(str::trim);
-    lines.filter(|line| !line.is_empty()).for_each(|line| told.tell(line));
-    let text = told.end();
+    lines.filter(|line| !line.is_empty()).for_each(|line| output.step(line));
+    let text = output.end();
     let words = ["NexusOperationCompleted", "NexusOperationFailed", "OptionsUpdated", "! "];
     let kept = text.lines().filter(|line| words.iter().any(|word| line.contains(word)));
     kept.map(|line| format!("{line}\n")).collect()
 }
 
 #[test]
-fn an_update_ends_its_operation_once_whatever_is_lost() {
-    let lost =
-        "signal pack go \n take pack \n deaf \n finish pack respond=change,packed \n hearing \n new-leader";
+fn update_completes_its_operation_once_despite_lost_messages() {
+    let lost = "signal pack go \n take pack \n drop-messages \n finish pack respond=change,packed \n deliver-messages \n new-leader";
     expect![[r#"
         8 NexusOperationCompleted 5 "packed"
     "#]]
-    .assert_eq(&ends(&format!("{ACCEPTED}{lost} \n wait 5s \n terminate pack")));
+    .assert_eq(&outcomes(&format!("{ACCEPTED}{lost} \n wait 5s \n terminate pack")));
 }
 
 #[test]
-fn an_update_that_its_run_leaves_behind_fails_its_operation() {
+fn update_abandoned_by_its_run_fails_its_operation() {
     expect![[r#"
         8 NexusOperationFailed 5 "Workflow Update failed because the Workflow completed before the Update completed."
-    "#]].assert_eq(&ends(&format!("{ACCEPTED} terminate pack")));
+    "#]].assert_eq(&outcomes(&format!("{ACCEPTED} terminate pack")));
 }
 
 #[test]
-fn a_callback_without_room_is_rejected_and_none_ends_its_run() {
+fn callback_over_the_size_limit_is_rejected_and_never_terminates_the_run() {
     let within = |state_bytes_max, scenario: &str| {
-        ends_with(scenario, Limits { state_bytes_max, ..Limits::default() })
+        outcomes_with(scenario, Limits { state_bytes_max, ..Limits::default() })
     };
-    let told = within(50, "start pack \n send-update pack change for=order");
-    assert!(told.contains("whose state would exceed 50 bytes"), "{told}");
+    let output = within(50, "start pack \n send-update pack change for=order");
+    assert!(output.contains("whose state would exceed 50 bytes"), "{output}");
     let result = "x".repeat(3_000);
     let scenario = format!("{ACCEPTED} signal pack go \n take pack \n finish pack respond=change,{result}");
     assert!(within(2_000, &scenario).contains("NexusOperationCompleted"));
 }
 
 #[test]
-fn each_request_for_an_update_leaves_its_callback_once() {
+fn each_request_for_an_update_attaches_its_callback_once() {
     let scenario = "
         start  other
         take   other
@@ -496,41 +495,41 @@ fn each_request_for_an_update_leaves_its_callback_once() {
         7 NexusOperationCompleted 5 "packed"
         6 WorkflowExecutionOptionsUpdated
     "#]]
-    .assert_eq(&ends(scenario));
+    .assert_eq(&outcomes(scenario));
 }
 
 #[test]
-fn a_reset_hands_an_update_on_with_its_callback() {
+fn reset_reapplies_an_update_with_its_callback() {
     let reset = format!("{ACCEPTED} reset pack 4 \n take pack \n");
-    assert_eq!(ends(&reset), "");
+    assert_eq!(outcomes(&reset), "");
     expect![[r#"
         8 NexusOperationCompleted 5 "again"
     "#]]
-    .assert_eq(&ends(&format!("{reset} finish pack accept=change respond=change,again")));
+    .assert_eq(&outcomes(&format!("{reset} finish pack accept=change respond=change,again")));
     expect![[r#"
         8 NexusOperationFailed 5 "no"
     "#]]
-    .assert_eq(&ends(&format!("{reset} finish pack reject=change,no")));
+    .assert_eq(&outcomes(&format!("{reset} finish pack reject=change,no")));
 }
 
 #[test]
-fn an_update_that_a_reset_leaves_out_fails_its_operation() {
-    let told = ends(&format!("{ACCEPTED} reset pack 4 exclude=update"));
-    assert!(told.contains("NexusOperationFailed") && told.contains("did not reapply it"), "{told}");
+fn update_excluded_by_a_reset_fails_its_operation() {
+    let output = outcomes(&format!("{ACCEPTED} reset pack 4 exclude=update"));
+    assert!(output.contains("NexusOperationFailed") && output.contains("did not reapply it"), "{output}");
 }
 
-/// The system's endpoint repeats a request whose answer it has lost.
+/// The system endpoint retries a request whose reply was lost.
 #[test]
 fn a_repeated_signal_with_start_does_not_terminate_its_own_run() {
     let request = "signal-with-start pack go request=r conflict=terminate\n";
     check(
         &request.repeat(2),
         expect![[r#"
-        ! signal-with-start pack go request=r conflict=terminate: not started anew
+        ! signal-with-start pack go request=r conflict=terminate: not started
         1 WorkflowExecutionStarted
         2 WorkflowExecutionSignaled signal
         3 WorkflowTaskScheduled on q
-        todo: workflow task on q
+        pending: workflow task on q
     "#]],
     );
 }

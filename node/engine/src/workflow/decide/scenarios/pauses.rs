@@ -1,9 +1,9 @@
-//! Runs that are paused by hand: what happens meanwhile is written, and nothing of it is handed out.
+//! Paused runs: events are still written, but no tasks are dispatched.
 
 use super::{check, expect};
 
 #[test]
-fn what_happens_to_a_paused_run_leads_to_no_task() {
+fn events_of_a_paused_run_schedule_no_task() {
     check(
         "
         start  order
@@ -36,7 +36,7 @@ fn what_happens_to_a_paused_run_leads_to_no_task() {
 }
 
 #[test]
-fn a_pause_is_repeated_under_its_id_and_going_on_owes_a_task_in_any_case() {
+fn pause_is_idempotent_and_unpause_always_schedules_a_task() {
     check(
         "
         start  order
@@ -59,14 +59,14 @@ fn a_pause_is_repeated_under_its_id_and_going_on_owes_a_task_in_any_case() {
             6 WorkflowExecutionPaused
             7 WorkflowExecutionUnpaused
             8 WorkflowTaskScheduled on q
-            todo: workflow task on q
-            todo: wake in 5s
+            pending: workflow task on q
+            pending: wake in 5s
         "#]],
     );
 }
 
 #[test]
-fn a_task_that_waits_is_handed_out_when_the_run_goes_on() {
+fn scheduled_task_is_failed_by_pause_and_rescheduled_by_unpause() {
     check(
         "
         start  order
@@ -92,7 +92,7 @@ fn a_task_that_waits_is_handed_out_when_the_run_goes_on() {
 }
 
 #[test]
-fn a_worker_may_finish_what_it_has() {
+fn worker_may_complete_its_started_task() {
     check(
         "
         start  order
@@ -119,14 +119,14 @@ fn a_worker_may_finish_what_it_has() {
             10 WorkflowTaskScheduled on q
             11 ActivityTaskStarted 5 attempt 1
             12 ActivityTaskCompleted 5 started 11
-            todo: workflow task on q
-            todo: wake in 3600s
+            pending: workflow task on q
+            pending: wake in 3600s
         "#]],
     );
 }
 
 #[test]
-fn a_run_is_not_closed_over_a_pause_that_its_worker_has_not_seen() {
+fn close_command_with_a_buffered_pause_is_rejected() {
     check(
         "
         start  order
@@ -154,7 +154,7 @@ fn a_run_is_not_closed_over_a_pause_that_its_worker_has_not_seen() {
 }
 
 #[test]
-fn a_task_that_fails_is_not_tried_again_before_the_run_goes_on() {
+fn failed_task_is_not_retried_until_unpause() {
     check(
         "
         start  order
@@ -182,7 +182,7 @@ fn a_task_that_fails_is_not_tried_again_before_the_run_goes_on() {
 }
 
 #[test]
-fn attempts_of_activities_wait_and_their_time_outs_run() {
+fn activities_are_not_dispatched_but_their_timeouts_run() {
     check(
         "
         start  order
@@ -207,15 +207,15 @@ fn attempts_of_activities_wait_and_their_time_outs_run() {
             8 ActivityTaskTimedOut 5 started 0 Timeout "activity ScheduleToStart timeout"
             9 WorkflowExecutionUnpaused
             10 WorkflowTaskScheduled on q
-            todo: workflow task on q
-            todo: activity 6 attempt 2 on q
-            todo: wake in 0ns
+            pending: workflow task on q
+            pending: activity 6 attempt 2 on q
+            pending: wake in 0ns
         "#]],
     );
 }
 
 #[test]
-fn a_new_leader_hands_nothing_out_either() {
+fn new_leader_dispatches_nothing_either() {
     check(
         "
         start  order
@@ -235,13 +235,13 @@ fn a_new_leader_hands_nothing_out_either() {
             3 WorkflowExecutionPaused
             4 WorkflowExecutionSignaled one
             5 WorkflowExecutionUnpaused
-            todo: workflow task on q, held
+            pending: workflow task on q, held
         "#]],
     );
 }
 
 #[test]
-fn a_sticky_task_that_waits_is_failed_and_the_next_is_for_anybody() {
+fn scheduled_sticky_task_is_failed_and_the_next_uses_the_normal_queue() {
     check(
         "
         start  order
@@ -263,13 +263,13 @@ fn a_sticky_task_that_waits_is_failed_and_the_next_is_for_anybody() {
             8 WorkflowExecutionPaused
             9 WorkflowExecutionUnpaused
             10 WorkflowTaskScheduled on q
-            todo: workflow task on q
+            pending: workflow task on q
         "#]],
     );
 }
 
 #[test]
-fn what_was_never_owed_a_task_cannot_be_paused() {
+fn run_without_a_first_task_cannot_be_paused() {
     check(
         "
         start  order delay=5s
@@ -283,13 +283,13 @@ fn what_was_never_owed_a_task_cannot_be_paused() {
             ! FailedPrecondition("workflow is not paused.")
             1 WorkflowExecutionStarted
             2 WorkflowTaskScheduled on q
-            todo: workflow task on q
+            pending: workflow task on q
         "#]],
     );
 }
 
 #[test]
-fn an_update_that_waits_goes_with_the_task_that_comes_when_the_run_goes_on() {
+fn admitted_update_is_delivered_after_unpause() {
     check(
         "
         start  order
@@ -305,7 +305,7 @@ fn an_update_that_waits_goes_with_the_task_that_comes_when_the_run_goes_on() {
         ",
         expect![[r#"
             ! take   order: task gone
-            order: task brings change
+            order: task delivers change
             update order change (send-update 4): Completed by event 14
             1 WorkflowExecutionStarted
             2 WorkflowTaskScheduled on q
@@ -326,7 +326,7 @@ fn an_update_that_waits_goes_with_the_task_that_comes_when_the_run_goes_on() {
 }
 
 #[test]
-fn a_reset_of_a_paused_run_makes_one_that_is_not() {
+fn reset_of_a_paused_run_creates_an_unpaused_one() {
     check(
         "
         start  order
@@ -345,7 +345,7 @@ fn a_reset_of_a_paused_run_makes_one_that_is_not() {
             4 WorkflowTaskFailed ResetWorkflow "again"
             5 WorkflowExecutionSignaled one
             6 WorkflowTaskScheduled on q
-            todo: workflow task on q, held
+            pending: workflow task on q, held
             -- order
             1 WorkflowExecutionStarted
             2 WorkflowTaskScheduled on q
@@ -360,7 +360,7 @@ fn a_reset_of_a_paused_run_makes_one_that_is_not() {
 }
 
 #[test]
-fn a_query_that_waited_sees_the_signals_that_no_task_has_brought() {
+fn buffered_query_sees_signals_that_no_task_delivered() {
     check(
         "
         start  order

@@ -1,4 +1,4 @@
-//! Going back: what a new run has of the old ones, and what becomes of those.
+//! Workflow reset: what the new run inherits, and what happens to the old runs.
 
 use super::{check, expect};
 
@@ -62,13 +62,13 @@ fn a_closed_workflow_is_reset() {
             3 WorkflowTaskStarted
             4 WorkflowTaskFailed ResetWorkflow "again"
             5 WorkflowTaskScheduled on q
-            todo: workflow task on q
+            pending: workflow task on q
         "#]],
     );
 }
 
 #[test]
-fn only_points_inside_a_workflow_task_will_do() {
+fn reset_point_must_be_inside_a_workflow_task() {
     check(
         "
         start  order
@@ -99,14 +99,14 @@ fn only_points_inside_a_workflow_task_will_do() {
             6 TimerStarted t1
             7 WorkflowExecutionSignaled buffered
             8 WorkflowTaskScheduled on q
-            todo: workflow task on q
-            todo: wake in 60s
+            pending: workflow task on q
+            pending: wake in 60s
         "#]],
     );
 }
 
 #[test]
-fn a_task_in_a_workers_hands_can_be_reset_to() {
+fn reset_point_may_be_in_the_started_task() {
     check(
         "
         start  order
@@ -134,13 +134,13 @@ fn a_task_in_a_workers_hands_can_be_reset_to() {
             4 WorkflowTaskFailed ResetWorkflow "again"
             5 WorkflowExecutionSignaled paid
             6 WorkflowTaskScheduled on q
-            todo: workflow task on q
+            pending: workflow task on q
         "#]],
     );
 }
 
 #[test]
-fn a_repeated_reset_is_the_same_reset() {
+fn reset_is_idempotent() {
     check(
         "
         start  order
@@ -167,13 +167,13 @@ fn a_repeated_reset_is_the_same_reset() {
             3 WorkflowTaskStarted
             4 WorkflowTaskFailed ResetWorkflow "again"
             5 WorkflowTaskScheduled on q
-            todo: workflow task on q
+            pending: workflow task on q
         "#]],
     );
 }
 
 #[test]
-fn a_signal_that_was_acknowledged_before_a_reset_is_known_behind_it() {
+fn signal_from_before_a_reset_is_deduplicated_after_it() {
     check(
         "
         start  order
@@ -200,13 +200,13 @@ fn a_signal_that_was_acknowledged_before_a_reset_is_known_behind_it() {
             4 WorkflowTaskFailed ResetWorkflow "again"
             5 WorkflowExecutionSignaled paid
             6 WorkflowTaskScheduled on q
-            todo: workflow task on q
+            pending: workflow task on q
         "#]],
     );
 }
 
 #[test]
-fn signals_can_be_left_out() {
+fn signals_can_be_excluded() {
     check(
         "
         start  order
@@ -234,13 +234,13 @@ fn signals_can_be_left_out() {
             4 WorkflowTaskFailed ResetWorkflow "again"
             5 WorkflowExecutionOptionsUpdated
             6 WorkflowTaskScheduled on q
-            todo: workflow task on q
+            pending: workflow task on q
         "#]],
     );
 }
 
 #[test]
-fn nothing_is_applied_again_where_everything_is_left_out() {
+fn nothing_is_reapplied_if_all_types_are_excluded() {
     check(
         "
         start  order
@@ -268,13 +268,13 @@ fn nothing_is_applied_again_where_everything_is_left_out() {
             4 WorkflowTaskFailed ResetWorkflow "again"
             5 WorkflowExecutionOptionsUpdated
             6 WorkflowTaskScheduled on q
-            todo: workflow task on q
+            pending: workflow task on q
         "#]],
     );
 }
 
 #[test]
-fn signals_of_a_chain_are_applied_again() {
+fn signals_of_a_chain_are_reapplied() {
     check(
         "
         start  order
@@ -323,13 +323,13 @@ fn signals_of_a_chain_are_applied_again() {
             6 WorkflowExecutionSignaled second
             7 WorkflowExecutionSignaled waiting
             8 WorkflowTaskScheduled on q
-            todo: workflow task on q
+            pending: workflow task on q
         "#]],
     );
 }
 
 #[test]
-fn an_unfinished_activity_is_owed_again() {
+fn unfinished_activity_is_dispatched_again() {
     check(
         "
         start  order
@@ -370,13 +370,13 @@ fn an_unfinished_activity_is_owed_again() {
             10 WorkflowTaskScheduled on q
             11 ActivityTaskStarted 5 attempt 1
             12 ActivityTaskCompleted 5 started 11
-            todo: workflow task on q
+            pending: workflow task on q
         "#]],
     );
 }
 
 #[test]
-fn a_timer_goes_on_and_one_that_has_fired_fires_again() {
+fn pending_timer_continues_and_a_fired_one_fires_again() {
     check(
         "
         start  order
@@ -418,13 +418,13 @@ fn a_timer_goes_on_and_one_that_has_fired_fires_again() {
             11 WorkflowTaskScheduled on q
             12 TimerFired short of 5
             13 TimerFired long of 6
-            todo: workflow task on q
+            pending: workflow task on q
         "#]],
     );
 }
 
 #[test]
-fn time_outs_count_from_the_reset() {
+fn timeouts_count_from_the_reset() {
     check(
         "
         start  order run-timeout=10s
@@ -458,7 +458,7 @@ fn time_outs_count_from_the_reset() {
 }
 
 #[test]
-fn a_child_belongs_to_the_run_that_the_reset_made() {
+fn child_belongs_to_the_new_run() {
     check(
         "
         start  order
@@ -507,13 +507,13 @@ fn a_child_belongs_to_the_run_that_the_reset_made() {
             3 WorkflowTaskStarted
             4 WorkflowTaskCompleted
             5 WorkflowExecutionCompleted
-            todo: message Parent
+            pending: message Parent
         "#]],
     );
 }
 
 #[test]
-fn a_child_of_a_reset_parent_ends_with_the_run_that_the_reset_made() {
+fn parent_close_policy_applies_when_the_new_run_closes() {
     check(
         "
         start  order
@@ -551,18 +551,18 @@ fn a_child_of_a_reset_parent_ends_with_the_run_that_the_reset_made() {
             11 WorkflowTaskStarted
             12 WorkflowTaskCompleted
             13 WorkflowExecutionCompleted
-            todo: message ChildOfClosed(5)
+            pending: message ChildOfClosed(5)
             -- parcel
             1 WorkflowExecutionStarted
             2 WorkflowTaskScheduled on q
             3 WorkflowExecutionTerminated "by parent close policy"
-            todo: message Parent
+            pending: message Parent
         "#]],
     );
 }
 
 #[test]
-fn the_end_of_a_child_is_written_again() {
+fn close_of_a_child_is_reapplied() {
     check(
         "
         start  order
@@ -602,7 +602,7 @@ fn the_end_of_a_child_is_written_again() {
             9 WorkflowTaskFailed ResetWorkflow "again"
             10 ChildWorkflowExecutionCompleted 5 started 6
             11 WorkflowTaskScheduled on q
-            todo: workflow task on q
+            pending: workflow task on q
             -- parcel
             1 WorkflowExecutionStarted
             2 WorkflowTaskScheduled on q
@@ -614,7 +614,7 @@ fn the_end_of_a_child_is_written_again() {
 }
 
 #[test]
-fn a_child_that_began_behind_the_point_is_nobodys() {
+fn child_started_after_the_reset_point_is_orphaned() {
     check(
         "
         start  order
@@ -650,20 +650,20 @@ fn a_child_that_began_behind_the_point_is_nobodys() {
             4 WorkflowTaskFailed ResetWorkflow "again"
             5 WorkflowExecutionSignaled go
             6 WorkflowTaskScheduled on q
-            todo: workflow task on q
+            pending: workflow task on q
             -- parcel
             1 WorkflowExecutionStarted
             2 WorkflowTaskScheduled on q
             3 WorkflowTaskStarted
             4 WorkflowTaskCompleted
             5 WorkflowExecutionCompleted
-            todo: message Parent
+            pending: message Parent
         "#]],
     );
 }
 
 #[test]
-fn the_parent_of_a_child_that_is_reset_hears_of_its_second_end() {
+fn parent_of_a_reset_child_sees_only_the_close_of_its_new_run() {
     check(
         "
         start  order
@@ -686,7 +686,7 @@ fn the_parent_of_a_child_that_is_reset_hears_of_its_second_end() {
             6 ChildWorkflowExecutionStarted 5
             7 WorkflowTaskScheduled on q
             8 ChildWorkflowExecutionCompleted 5 started 6
-            todo: workflow task on q
+            pending: workflow task on q
             -- parcel
             1 WorkflowExecutionStarted
             2 WorkflowTaskScheduled on q
@@ -703,13 +703,13 @@ fn the_parent_of_a_child_that_is_reset_hears_of_its_second_end() {
             6 WorkflowTaskStarted
             7 WorkflowTaskCompleted
             8 WorkflowExecutionCompleted
-            todo: message Parent
+            pending: message Parent
         "#]],
     );
 }
 
 #[test]
-fn a_signal_to_another_workflow_is_heard_once() {
+fn signal_to_another_workflow_is_delivered_once() {
     check(
         "
         start  shop
@@ -748,12 +748,12 @@ fn a_signal_to_another_workflow_is_heard_once() {
             9 WorkflowTaskFailed ResetWorkflow "again"
             10 WorkflowTaskScheduled on q
             11 ExternalWorkflowExecutionSignaled 5
-            todo: workflow task on q
+            pending: workflow task on q
             -- shop
             1 WorkflowExecutionStarted
             2 WorkflowTaskScheduled on q
             3 WorkflowExecutionSignaled paid
-            todo: workflow task on q
+            pending: workflow task on q
         "#]],
     );
 }
@@ -819,20 +819,20 @@ fn a_reset_run_is_reset() {
             12 WorkflowTaskFailed ResetWorkflow "again"
             13 WorkflowTaskScheduled on q
             14 ChildWorkflowExecutionCompleted 5 started 6
-            todo: workflow task on q
+            pending: workflow task on q
             -- parcel
             1 WorkflowExecutionStarted
             2 WorkflowTaskScheduled on q
             3 WorkflowTaskStarted
             4 WorkflowTaskCompleted
             5 WorkflowExecutionCompleted
-            todo: message Parent
+            pending: message Parent
         "#]],
     );
 }
 
 #[test]
-fn a_reset_survives_its_leader() {
+fn reset_survives_a_leader_change() {
     check(
         "
         start  order

@@ -1,9 +1,9 @@
-//! Sticky queues: the worker that knows a workflow is asked first, and everybody else if it is gone.
+//! Sticky queues: the worker that has a workflow cached is tried first, then any other.
 
 use super::{check, expect};
 
 #[test]
-fn a_failure_on_the_sticky_queue_costs_the_stickiness_and_no_attempt() {
+fn failure_on_the_sticky_queue_clears_stickiness_and_counts_no_attempt() {
     check(
         "
         start     order
@@ -23,7 +23,7 @@ fn a_failure_on_the_sticky_queue_costs_the_stickiness_and_no_attempt() {
             7 WorkflowTaskStarted
             8 WorkflowTaskFailed WorkflowWorkerUnhandledFailure "broken"
             9 WorkflowTaskScheduled on q
-            todo: workflow task on q
+            pending: workflow task on q
         "#]],
     );
 }
@@ -49,13 +49,13 @@ fn a_failure_on_the_normal_queue_counts_though_the_run_was_sticky_to_a_worker_th
             6 WorkflowTaskScheduled on mine
             7 WorkflowTaskStarted
             8 WorkflowTaskFailed WorkflowWorkerUnhandledFailure "broken"
-            todo: workflow task on q attempt 2
+            pending: workflow task on q attempt 2
         "#]],
     );
 }
 
 #[test]
-fn a_query_that_nobody_polls_for_goes_to_the_normal_queue_and_is_rejected_there() {
+fn query_without_pollers_moves_to_the_normal_queue_and_fails_there() {
     check(
         "
         start     order
@@ -76,7 +76,7 @@ fn a_query_that_nobody_polls_for_goes_to_the_normal_queue_and_is_rejected_there(
 }
 
 #[test]
-fn a_query_behind_a_task_hears_that_nobody_polls() {
+fn buffered_query_fails_if_the_queue_has_no_pollers() {
     check(
         "
         start order
@@ -88,13 +88,13 @@ fn a_query_behind_a_task_hears_that_nobody_polls() {
             query order state: ! FailedPrecondition("no poller seen for task queue recently, worker may be down: no poll of \"q\" for at least 8 s")
             1 WorkflowExecutionStarted
             2 WorkflowTaskScheduled on q
-            todo: workflow task on q
+            pending: workflow task on q
         "#]],
     );
 }
 
 #[test]
-fn a_query_hears_why_the_task_fails() {
+fn query_error_includes_the_task_failure() {
     check(
         "
         start order
@@ -115,13 +115,13 @@ fn a_query_hears_why_the_task_fails() {
             2 WorkflowTaskScheduled on q
             3 WorkflowTaskStarted
             4 WorkflowTaskFailed WorkflowWorkerUnhandledFailure "division-by-zero"
-            todo: workflow task on q attempt 3
+            pending: workflow task on q attempt 3
         "#]],
     );
 }
 
 #[test]
-fn a_task_that_reached_no_worker_goes_to_the_next() {
+fn task_that_reached_no_worker_is_dispatched_again() {
     check(
         "
         start order
@@ -147,7 +147,7 @@ fn a_task_that_reached_no_worker_goes_to_the_next() {
             7 ActivityTaskStarted 6 attempt 1
             8 ActivityTaskCompleted 6 started 7
             9 WorkflowTaskScheduled on q
-            todo: workflow task on q
+            pending: workflow task on q
         "#]],
     );
 }

@@ -1,11 +1,11 @@
-//! Runs whose clocks are ahead.
+//! Per-run time skipping.
 
 use expect_test::expect;
 
 use crate::testing::check;
 
 #[test]
-fn time_is_skipped_while_nobody_works() {
+fn time_is_skipped_while_the_run_is_idle() {
     check(
         "
         start  order skips=200 run-timeout=1000h
@@ -58,7 +58,7 @@ fn time_is_skipped_while_nobody_works() {
 }
 
 #[test]
-fn time_is_skipped_so_often_and_no_more() {
+fn number_of_skips_is_limited() {
     check(
         "
         start  order skips=1
@@ -81,7 +81,7 @@ fn time_is_skipped_so_often_and_no_more() {
             9 WorkflowTaskScheduled on q
             10 WorkflowTaskStarted
             11 WorkflowTaskCompleted
-            todo: wake in 17999.999s
+            pending: wake in 17999.999s
         "#]],
     );
 }

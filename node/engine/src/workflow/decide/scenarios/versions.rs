@@ -1,9 +1,9 @@
-//! Which version of its workers a run is on, what it rejects, and what it hands on.
+//! Worker Versioning: a run's version, the workers that it rejects, and what successors inherit.
 
 use super::{check, expect};
 
 #[test]
-fn a_pinned_run_is_worked_on_by_its_version_only() {
+fn pinned_run_is_processed_only_by_its_version() {
     check(
         "
         start     order
@@ -32,7 +32,7 @@ fn a_pinned_run_is_worked_on_by_its_version_only() {
 }
 
 #[test]
-fn a_run_that_moves_on_is_worked_on_by_whoever_its_queue_says() {
+fn auto_upgrade_run_follows_the_routing_of_its_queue() {
     check(
         "
         start     order
@@ -63,7 +63,7 @@ fn a_run_that_moves_on_is_worked_on_by_whoever_its_queue_says() {
 }
 
 #[test]
-fn an_activity_waits_until_its_run_has_moved_on() {
+fn activity_waits_for_the_version_transition_of_its_run() {
     check(
         "
         start     order
@@ -84,13 +84,13 @@ fn an_activity_waits_until_its_run_has_moved_on() {
             6 WorkflowTaskScheduled on q
             7 WorkflowTaskStarted
             8 WorkflowTaskCompleted AutoUpgrade on 2
-            todo: activity 5 attempt 1 on q
+            pending: activity 5 attempt 1 on q
         "#]],
     );
 }
 
 #[test]
-fn an_activity_elsewhere_needs_nobody_to_move() {
+fn independent_activity_needs_no_version_transition() {
     check(
         "
         start     order
@@ -104,13 +104,13 @@ fn an_activity_elsewhere_needs_nobody_to_move() {
             3 WorkflowTaskStarted
             4 WorkflowTaskCompleted AutoUpgrade on 1
             5 ActivityTaskScheduled a
-            todo: activity 5 attempt 1 on q
+            pending: activity 5 attempt 1 on q
         "#]],
     );
 }
 
 #[test]
-fn a_continued_run_begins_where_the_one_before_was() {
+fn successor_inherits_the_version() {
     check(
         "
         start     pinned
@@ -123,7 +123,7 @@ fn a_continued_run_begins_where_the_one_before_was() {
         expect![[r#"
             -- moving
             1 WorkflowExecutionStarted continued from 1
-            todo: wake in 1s
+            pending: wake in 1s
             -- moving
             1 WorkflowExecutionStarted
             2 WorkflowTaskScheduled on q
@@ -132,7 +132,7 @@ fn a_continued_run_begins_where_the_one_before_was() {
             5 WorkflowExecutionContinuedAsNew
             -- pinned
             1 WorkflowExecutionStarted continued pinned to 1
-            todo: wake in 1s
+            pending: wake in 1s
             -- pinned
             1 WorkflowExecutionStarted
             2 WorkflowTaskScheduled on q

@@ -1,7 +1,7 @@
-//! What workers say about updates: messages that come with the completion of a workflow task.
+//! Update protocol messages, which a worker sends with the completion of a workflow task.
 //!
-//! A command may give a message its place among the commands; messages without one take effect after all of
-//! them (service/history/api/respondworkflowtaskcompleted/workflow_task_completed_handler.go).
+//! A `ProtocolMessage` command orders a message among the commands. The remaining messages are handled after all
+//! commands (service/history/api/respondworkflowtaskcompleted/workflow_task_completed_handler.go).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,14 +18,14 @@ use everlog_proto::api::{
 };
 use prost::Message as _;
 
-use super::{callbacks, check_total, forget_note, wait, waiting};
+use super::{callbacks, check_total, remove_persisted, wait, waiting};
 use crate::{
     base::codec::Proto,
-    workflow::{decide::BadCommand, turn::Turn, volatile::WaitingUpdate},
+    workflow::{decide::BadCommand, leader_state::WaitingUpdate, transaction::Transaction},
 };
 
 const CAUSE: Cause = Cause::BadUpdateWorkflowExecutionMessage;
-/// The package that the messages of updates are in.
+/// The protobuf package of update messages.
 const PROTOCOL: &str = "temporal.api.update.v1";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,21 +48,21 @@ impl MessageKind {
     }
 }
 
-/// The full name of what a message says.
+/// The full protobuf type name of the message's body.
 fn name_of(message: &Message) -> Option<&str> {
     let url = &message.body.as_ref()?.type_url;
     Some(url.rsplit_once('/').map_or(url.as_str(), |(_, name)| name))
 }
 
-/// The messages of one completion, each to be taken once.
+/// The messages of one completion. Each is handled once.
 #[derive(Debug)]
 pub struct Messages<'a> {
     left: Vec<Option<&'a Message>>,
-    /// Where those of an id are, the first one last.
+    /// The indexes of the messages with each id, in reverse order.
     places: BTreeMap<&'a str, Vec<usize>>,
     /// Updates that this completion has rejected.
     rejected: BTreeSet<String>,
-    /// Events up to here were there before this completion.
+    /// The id of the WorkflowTaskCompleted event. Later events belong to this completion.
     completed_event_id: i64,
 }
 
@@ -76,10 +76,10 @@ impl<'a> Messages<'a> {
         Messages { left, places, rejected: BTreeSet::new(), completed_event_id }
     }
 
-    /// Carries out the message that a command names.
+    /// Handles the message that a command refers to.
     pub fn command(
         &mut self,
-        turn: &mut Turn<'_>,
+        tx: &mut Transaction<'_>,
         a: &ProtocolMessageCommandAttributes,
     ) -> Result<(), BadCommand> {
         if a.message_id.is_empty() {
@@ -90,21 +90,21 @@ impl<'a> Messages<'a> {
             let text = format!("ProtocolMessageCommand referenced absent message ID {}", a.message_id);
             return Err(BadCommand::new(CAUSE, text));
         };
-        self.carry_out(turn, message)
+        self.execute(tx, message)
     }
 
-    /// Carries out what no command has named.
-    pub fn rest(&mut self, turn: &mut Turn<'_>) -> Result<(), BadCommand> {
+    /// Handles the messages that no command referred to.
+    pub fn rest(&mut self, tx: &mut Transaction<'_>) -> Result<(), BadCommand> {
         for message in std::mem::take(&mut self.left).into_iter().flatten() {
-            self.carry_out(turn, message)?;
+            self.execute(tx, message)?;
         }
         Ok(())
     }
 
-    fn carry_out(&mut self, turn: &mut Turn<'_>, message: &Message) -> Result<(), BadCommand> {
+    fn execute(&mut self, tx: &mut Transaction<'_>, message: &Message) -> Result<(), BadCommand> {
         let Some(body) = &message.body else { return Err(BadCommand::of_call("nil message body")) };
         let name = name_of(message).unwrap_or_default();
-        if body.encoded_len() > turn.stamp.limits.blob_bytes_max {
+        if body.encoded_len() > tx.ctx.limits.blob_bytes_max {
             return Err(BadCommand::too_large(CAUSE, format!("Message type {name} exceeds size limit.")));
         }
         let protocol = name.rsplit_once('.').map_or("", |(protocol, _)| protocol);
@@ -112,10 +112,10 @@ impl<'a> Messages<'a> {
             return Err(BadCommand::new(CAUSE, format!("unsupported protocol type {protocol}")));
         }
         let bytes = body.value.as_slice();
-        let said = Said::parse(message, bytes)
+        let parsed = Body::parse(message, bytes)
             .map_err(|error| BadCommand::new(CAUSE, format!("unable to unmarshal request: {error}")))?;
         let id = &message.protocol_instance_id;
-        if self.state_of(turn, id).is_none() && !resurrect(turn, id, &said)? {
+        if self.state_of(tx, id).is_none() && !resurrect(tx, id, &parsed)? {
             return Err(BadCommand::new(
                 CAUSE,
                 format!(
@@ -124,31 +124,36 @@ impl<'a> Messages<'a> {
                 ),
             ));
         }
-        // Of a run that is over nothing more can be written; its updates are aborted.
-        if !turn.execution.is_running() && !matches!(said, Said::Rejection(_)) {
+        // A closed run accepts no more events; its updates are aborted.
+        if !tx.execution.is_running() && !matches!(parsed, Body::Rejection(_)) {
             return Ok(());
         }
-        match said {
-            Said::Acceptance(acceptance) => self.accept(turn, id, &acceptance),
-            Said::Rejection(rejection) => self.reject(turn, id, *rejection),
-            Said::Response(response) => self.respond(turn, id, *response),
-            Said::Other(name) => {
+        match parsed {
+            Body::Acceptance(acceptance) => self.accept(tx, id, &acceptance),
+            Body::Rejection(rejection) => self.reject(tx, id, *rejection),
+            Body::Response(response) => self.respond(tx, id, *response),
+            Body::Other(name) => {
                 Err(BadCommand::new(CAUSE, format!("Message type *update.{name} not supported")))
             }
         }
     }
 
-    fn accept(&mut self, turn: &mut Turn<'_>, id: &str, acceptance: &Acceptance) -> Result<(), BadCommand> {
-        self.check_state(turn, id, "Acceptance", UpdateState::is_waiting)?;
+    fn accept(
+        &mut self,
+        tx: &mut Transaction<'_>,
+        id: &str,
+        acceptance: &Acceptance,
+    ) -> Result<(), BadCommand> {
+        self.check_state(tx, id, "Acceptance", UpdateState::is_waiting)?;
         if acceptance.accepted_request_sequencing_event_id == 0 {
             let text = "invalid *update.Acceptance: accepted_request_sequencing_event_id is not set";
             return Err(BadCommand::new(CAUSE, text));
         }
-        let update = waiting(turn, id).map(|update| (update.request.clone(), update.attached.clone()));
+        let update = waiting(tx, id).map(|update| (update.request.clone(), update.attached.clone()));
         let (request, attached) = update.unwrap_or_default();
         let given = request.iter().flat_map(|request| &request.completion_callbacks);
         let links = given.flat_map(|callback| callback.links.clone()).collect();
-        turn.volatile.updates.retain(|update| update.id != id);
+        tx.leader_state.updates.retain(|update| update.id != id);
         let attributes = WorkflowExecutionUpdateAcceptedEventAttributes {
             protocol_instance_id: id.to_owned(),
             accepted_request_message_id: message_id(id),
@@ -156,20 +161,20 @@ impl<'a> Messages<'a> {
             accepted_request: request.map(|request| request.0.clone()),
         };
         let attributes = Attributes::WorkflowExecutionUpdateAcceptedEventAttributes(attributes);
-        turn.full_event(turn.now(), attributes, None, links);
-        attached.into_iter().for_each(|options| callbacks::write(turn, options));
+        tx.full_event(tx.now(), attributes, None, links);
+        attached.into_iter().for_each(|options| callbacks::write(tx, options));
         Ok(())
     }
 
-    fn reject(&mut self, turn: &mut Turn<'_>, id: &str, rejection: Rejection) -> Result<(), BadCommand> {
-        self.check_state(turn, id, "Rejection", UpdateState::is_waiting)?;
+    fn reject(&mut self, tx: &mut Transaction<'_>, id: &str, rejection: Rejection) -> Result<(), BadCommand> {
+        self.check_state(tx, id, "Rejection", UpdateState::is_waiting)?;
         self.rejected.insert(id.to_owned());
-        reject(turn, id, rejection.failure.unwrap_or_default());
+        reject(tx, id, rejection.failure.unwrap_or_default());
         Ok(())
     }
 
-    fn respond(&mut self, turn: &mut Turn<'_>, id: &str, response: Response) -> Result<(), BadCommand> {
-        self.check_state(turn, id, "Response", UpdateState::is_accepted)?;
+    fn respond(&mut self, tx: &mut Transaction<'_>, id: &str, response: Response) -> Result<(), BadCommand> {
+        self.check_state(tx, id, "Response", UpdateState::is_accepted)?;
         let invalid = |what: &str| Err(BadCommand::new(CAUSE, format!("invalid *update.Response: {what}")));
         let Some(meta) = &response.meta else { return invalid("meta is not set") };
         if meta.update_id.is_empty() {
@@ -182,22 +187,22 @@ impl<'a> Messages<'a> {
             return invalid("outcome is not set");
         }
         let attributes = WorkflowExecutionUpdateCompletedEventAttributes {
-            accepted_event_id: turn.execution.updates.accepted.get(id).copied().unwrap_or_default(),
+            accepted_event_id: tx.execution.updates.accepted.get(id).copied().unwrap_or_default(),
             meta: response.meta,
             outcome: response.outcome,
         };
-        turn.event(Attributes::WorkflowExecutionUpdateCompletedEventAttributes(attributes));
+        tx.event(Attributes::WorkflowExecutionUpdateCompletedEventAttributes(attributes));
         Ok(())
     }
 
     fn check_state(
         &self,
-        turn: &Turn<'_>,
+        tx: &Transaction<'_>,
         id: &str,
         message: &str,
         allowed: fn(&UpdateState) -> bool,
     ) -> Result<(), BadCommand> {
-        match self.state_of(turn, id) {
+        match self.state_of(tx, id) {
             Some(state) if allowed(&state) => Ok(()),
             state => {
                 let state = state.map_or("Created", UpdateState::name);
@@ -212,13 +217,13 @@ impl<'a> Messages<'a> {
         }
     }
 
-    fn state_of(&self, turn: &Turn<'_>, id: &str) -> Option<UpdateState> {
-        let updates = &turn.execution.updates;
+    fn state_of(&self, tx: &Transaction<'_>, id: &str) -> Option<UpdateState> {
+        let updates = &tx.execution.updates;
         let is_new = |event_id: &i64| *event_id > self.completed_event_id;
         if self.rejected.contains(id) {
             return Some(UpdateState::ProvisionallyCompleted);
         }
-        if let Some(update) = waiting(turn, id) {
+        if let Some(update) = waiting(tx, id) {
             return Some(if update.sent { UpdateState::Sent } else { UpdateState::Admitted });
         }
         if let Some(event_id) = updates.accepted.get(id) {
@@ -233,7 +238,7 @@ impl<'a> Messages<'a> {
     }
 }
 
-/// The states of an update, by the names under which Temporal rejects what does not fit them.
+/// The states of an update, named as in Temporal's errors for invalid transitions.
 #[derive(Clone, Copy, Debug)]
 enum UpdateState {
     Admitted,
@@ -265,68 +270,68 @@ impl UpdateState {
     }
 }
 
-enum Said {
+enum Body {
     Acceptance(Acceptance),
     Rejection(Box<Rejection>),
     Response(Box<Response>),
     Other(String),
 }
 
-impl Said {
-    fn parse(message: &Message, bytes: &[u8]) -> Result<Said, prost::DecodeError> {
+impl Body {
+    fn parse(message: &Message, bytes: &[u8]) -> Result<Body, prost::DecodeError> {
         Ok(match MessageKind::of(message) {
-            Some(MessageKind::Acceptance) => Said::Acceptance(Acceptance::decode(bytes)?),
-            Some(MessageKind::Rejection) => Said::Rejection(Box::new(Rejection::decode(bytes)?)),
-            Some(MessageKind::Response) => Said::Response(Box::new(Response::decode(bytes)?)),
+            Some(MessageKind::Acceptance) => Body::Acceptance(Acceptance::decode(bytes)?),
+            Some(MessageKind::Rejection) => Body::Rejection(Box::new(Rejection::decode(bytes)?)),
+            Some(MessageKind::Response) => Body::Response(Box::new(Response::decode(bytes)?)),
             _ => {
                 let name =
                     name_of(message).and_then(|name| name.rsplit_once('.')).map_or("", |(_, name)| name);
-                Said::Other(name.to_owned())
+                Body::Other(name.to_owned())
             }
         })
     }
 }
 
-/// A worker knows an update that nobody here remembers. If it tells the whole request, that is as good.
-fn resurrect(turn: &mut Turn<'_>, id: &str, said: &Said) -> Result<bool, BadCommand> {
-    check_total(turn).map_err(|_| BadCommand::new(CAUSE, "too many updates"))?;
-    let request: Option<&UpdateRequest> = match said {
-        Said::Acceptance(acceptance) => acceptance.accepted_request.as_ref(),
-        Said::Rejection(rejection) => rejection.rejected_request.as_ref(),
+/// Readmits an update that the worker knows but the leader has lost, if the message includes the full request.
+fn resurrect(tx: &mut Transaction<'_>, id: &str, parsed: &Body) -> Result<bool, BadCommand> {
+    check_total(tx).map_err(|_| BadCommand::new(CAUSE, "too many updates"))?;
+    let request: Option<&UpdateRequest> = match parsed {
+        Body::Acceptance(acceptance) => acceptance.accepted_request.as_ref(),
+        Body::Rejection(rejection) => rejection.rejected_request.as_ref(),
         _ => None,
     };
-    // Nobody has checked the callbacks that a worker names: a caller that repeats its request attaches its own.
+    // Callbacks from a worker are not validated, so drop them. A caller that retries attaches its own.
     let Some(request) = request else { return Ok(false) };
     let request = UpdateRequest { completion_callbacks: Vec::new(), ..request.clone() };
-    turn.volatile.updates.push(WaitingUpdate {
+    tx.leader_state.updates.push(WaitingUpdate {
         id: id.to_owned(),
         request: Some(Proto(request).into()),
-        admitted: turn.now(),
-        noted: false,
+        admitted: tx.now(),
+        persisted: false,
         sent: false,
         attached: Vec::new(),
     });
     Ok(true)
 }
 
-fn reject(turn: &mut Turn<'_>, id: &str, failure: Failure) {
-    let update = waiting(turn, id).cloned();
-    turn.volatile.updates.retain(|update| update.id != id);
+fn reject(tx: &mut Transaction<'_>, id: &str, failure: Failure) {
+    let update = waiting(tx, id).cloned();
+    tx.leader_state.updates.retain(|update| update.id != id);
     if let Some(update) = update {
-        forget_note(turn, &update);
+        remove_persisted(tx, &update);
     }
-    callbacks::rejected(turn, id, &failure);
-    wait::answer_with(turn, id, &Ok(Outcome { value: Some(outcome::Value::Failure(failure)) }));
+    callbacks::rejected(tx, id, &failure);
+    wait::answer_with(tx, id, &Ok(Outcome { value: Some(outcome::Value::Failure(failure)) }));
 }
 
-/// Rejects what the worker was given and has not answered: it does not know what an update is.
-pub fn reject_unanswered(turn: &mut Turn<'_>) {
+/// Rejects the updates that the worker received but ignored: it does not support updates.
+pub fn reject_unanswered(tx: &mut Transaction<'_>) {
     let ids: Vec<String> =
-        turn.volatile.updates.iter().filter(|update| update.sent).map(|update| update.id.clone()).collect();
+        tx.leader_state.updates.iter().filter(|update| update.sent).map(|update| update.id.clone()).collect();
     let message = "Workflow Update is rejected because it wasn't processed by worker. Probably, Workflow Update \
                    is not supported by the worker.";
     for id in ids {
-        reject(turn, &id, server_failure(message, "UnprocessedUpdate"));
+        reject(tx, &id, server_failure(message, "UnprocessedUpdate"));
     }
 }
 
@@ -343,15 +348,15 @@ pub(super) fn server_failure(message: &str, kind: &str) -> Failure {
     }
 }
 
-/// The id of the message that brings an update to a worker.
+/// The id of the message that delivers an update to a worker.
 pub(super) fn message_id(update_id: &str) -> String {
     format!("{update_id}/request")
 }
 
-/// The messages by which the updates of a task reach its worker.
-pub fn outgoing(turn: &Turn<'_>, ids: &[String], started_event_id: i64) -> Vec<Message> {
+/// The protocol messages that deliver a task's updates to its worker.
+pub fn outgoing(tx: &Transaction<'_>, ids: &[String], started_event_id: i64) -> Vec<Message> {
     use everlog_proto::api::protocol::v1::message::SequencingId;
-    let requests = ids.iter().filter_map(|id| Some((id, waiting(turn, id)?.request.as_ref()?)));
+    let requests = ids.iter().filter_map(|id| Some((id, waiting(tx, id)?.request.as_ref()?)));
     let message = |(id, request): (&String, &crate::base::shared::Shared<Proto<UpdateRequest>>)| Message {
         id: message_id(id),
         protocol_instance_id: id.clone(),

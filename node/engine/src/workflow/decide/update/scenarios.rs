@@ -1,4 +1,4 @@
-//! The life of updates, told from the first request to the answer.
+//! The life cycle of updates, from request to reply.
 
 use expect_test::expect;
 
@@ -8,7 +8,7 @@ use crate::{
 };
 
 #[test]
-fn it_is_accepted_and_completed_in_a_task_of_its_own() {
+fn update_is_accepted_and_completed_in_a_speculative_task() {
     check(
         "
         start  order
@@ -20,7 +20,7 @@ fn it_is_accepted_and_completed_in_a_task_of_its_own() {
         poll-update order change
         ",
         expect![[r#"
-            order: task brings change
+            order: task delivers change
             update order change (send-update 4): Completed by event 9
             poll-update order change: Completed by event 9
             1 WorkflowExecutionStarted
@@ -37,7 +37,7 @@ fn it_is_accepted_and_completed_in_a_task_of_its_own() {
 }
 
 #[test]
-fn a_rejection_leaves_nothing_behind() {
+fn rejection_leaves_no_events() {
     check(
         "
         start  order
@@ -49,8 +49,8 @@ fn a_rejection_leaves_nothing_behind() {
         poll-update order change
         ",
         expect![[r#"
-            order: task brings change
-            order: go back to 3
+            order: task delivers change
+            order: history reset to 3
             update order change (send-update 4): Completed failed: no
             ! NotFound: update "change" not found
             1 WorkflowExecutionStarted
@@ -62,7 +62,7 @@ fn a_rejection_leaves_nothing_behind() {
 }
 
 #[test]
-fn a_rejection_behind_a_command_is_written_unless_the_worker_goes_back() {
+fn speculative_task_after_other_events_is_written_unless_the_worker_can_roll_back() {
     check(
         "
         start  order
@@ -70,16 +70,16 @@ fn a_rejection_behind_a_command_is_written_unless_the_worker_goes_back() {
         finish order timer=t,60s
         send-update order one
         take   order
-        finish order reject=one,no goes-back
+        finish order reject=one,no can-discard
         send-update order two
         take   order
         finish order reject=two,no
         ",
         expect![[r#"
-            order: task brings one
-            order: go back to 3
+            order: task delivers one
+            order: history reset to 3
             update order one (send-update 4): Completed failed: no
-            order: task brings two
+            order: task delivers two
             update order two (send-update 7): Completed failed: no
             1 WorkflowExecutionStarted
             2 WorkflowTaskScheduled on q
@@ -89,13 +89,13 @@ fn a_rejection_behind_a_command_is_written_unless_the_worker_goes_back() {
             6 WorkflowTaskScheduled on q
             7 WorkflowTaskStarted
             8 WorkflowTaskCompleted
-            todo: wake in 60s
+            pending: wake in 60s
         "#]],
     );
 }
 
 #[test]
-fn a_signal_makes_its_task_an_ordinary_one() {
+fn signal_converts_a_scheduled_speculative_task_to_a_normal_one() {
     check(
         "
         start  order
@@ -107,7 +107,7 @@ fn a_signal_makes_its_task_an_ordinary_one() {
         finish order reject=change,no
         ",
         expect![[r#"
-            order: task brings change
+            order: task delivers change
             update order change (send-update 4): Completed failed: no
             1 WorkflowExecutionStarted
             2 WorkflowTaskScheduled on q
@@ -122,7 +122,7 @@ fn a_signal_makes_its_task_an_ordinary_one() {
 }
 
 #[test]
-fn a_signal_makes_the_task_that_is_held_an_ordinary_one() {
+fn signal_converts_a_started_speculative_task_to_a_normal_one() {
     check(
         "
         start  order
@@ -134,7 +134,7 @@ fn a_signal_makes_the_task_that_is_held_an_ordinary_one() {
         finish order reject=change,no
         ",
         expect![[r#"
-            order: task brings change
+            order: task delivers change
             update order change (send-update 4): Completed failed: no
             1 WorkflowExecutionStarted
             2 WorkflowTaskScheduled on q
@@ -145,13 +145,13 @@ fn a_signal_makes_the_task_that_is_held_an_ordinary_one() {
             7 WorkflowTaskCompleted
             8 WorkflowExecutionSignaled paid
             9 WorkflowTaskScheduled on q
-            todo: workflow task on q
+            pending: workflow task on q
         "#]],
     );
 }
 
 #[test]
-fn one_that_comes_while_a_task_is_held_comes_with_the_next() {
+fn update_that_arrives_during_a_task_is_delivered_with_the_next() {
     check(
         "
         start  order
@@ -167,12 +167,12 @@ fn one_that_comes_while_a_task_is_held_comes_with_the_next() {
         finish order accept=third respond=third
         ",
         expect![[r#"
-            order: task brings change
-            order: go back to 3
+            order: task delivers change
+            order: history reset to 3
             update order change (send-update 3): Completed failed: no
-            order: task brings other
+            order: task delivers other
             update order other (send-update 6): Completed by event 9
-            order: task brings third
+            order: task delivers third
             update order third (send-update 8): Completed by event 14
             1 WorkflowExecutionStarted
             2 WorkflowTaskScheduled on q
@@ -193,7 +193,7 @@ fn one_that_comes_while_a_task_is_held_comes_with_the_next() {
 }
 
 #[test]
-fn a_worker_that_needs_more_time_is_not_told_again() {
+fn update_is_not_resent_after_a_workflow_task_heartbeat() {
     check(
         "
         start  order
@@ -205,7 +205,7 @@ fn a_worker_that_needs_more_time_is_not_told_again() {
         finish order accept=change respond=change
         ",
         expect![[r#"
-            order: task brings change
+            order: task delivers change
             update order change (send-update 4): Completed by event 12
             1 WorkflowExecutionStarted
             2 WorkflowTaskScheduled on q
@@ -233,7 +233,7 @@ fn an_unanswered_update_is_rejected() {
         finish order
         ",
         expect![[r#"
-            order: task brings change
+            order: task delivers change
             update order change (send-update 2): Completed failed: Workflow Update is rejected because it wasn't processed by worker. Probably, Workflow Update is not supported by the worker.
             1 WorkflowExecutionStarted
             2 WorkflowTaskScheduled on q
@@ -260,7 +260,7 @@ fn callers_wait_for_their_stage_or_for_twenty_seconds() {
         ",
         expect![[r#"
             send-update order change: Admitted
-            order: task brings change
+            order: task delivers change
             update order change (send-update 4): Accepted
             update order change (send-update 5): Accepted
             poll-update order change: Accepted
@@ -277,7 +277,7 @@ fn callers_wait_for_their_stage_or_for_twenty_seconds() {
 }
 
 #[test]
-fn a_task_that_nobody_takes_is_written() {
+fn speculative_task_is_written_when_it_times_out() {
     check(
         "
         start  order
@@ -289,7 +289,7 @@ fn a_task_that_nobody_takes_is_written() {
         finish order accept=change respond=change
         ",
         expect![[r#"
-            order: task brings change
+            order: task delivers change
             update order change (send-update 4): Completed by event 11
             1 WorkflowExecutionStarted
             2 WorkflowTaskScheduled on q
@@ -307,40 +307,42 @@ fn a_task_that_nobody_takes_is_written() {
 }
 
 #[test]
-fn a_failed_task_brings_it_again_twice() {
+fn update_is_redelivered_until_its_task_has_failed_twice() {
     check(
         "
         start     order
         take      order
         finish    order
-        update    order change
+        send-update order change
         take      order
         fail-task order
         take      order
         fail-task order
-        update    order other
+        send-update order other
         take      order
         finish    order
         ",
         expect![[r#"
-            ! NotFound: workflow not found for ID: temporal-sys-scheduler:order
-            ! take      order: task gone
-            ! NotFound: Workflow task not found.
-            ! take      order: task gone
-            ! NotFound: Workflow task not found.
-            ! NotFound: workflow not found for ID: temporal-sys-scheduler:order
-            ! take      order: task gone
-            ! NotFound: Workflow task not found.
+            order: task delivers change
+            order: task delivers change
+            query order change (send-update 4): ! WorkflowNotReady: Unable to perform workflow execution update due to Workflow Task in failed state.
+            ! WorkflowNotReady: Unable to perform workflow execution update due to Workflow Task in failed state.
             1 WorkflowExecutionStarted
             2 WorkflowTaskScheduled on q
             3 WorkflowTaskStarted
             4 WorkflowTaskCompleted
+            5 WorkflowTaskScheduled on q
+            6 WorkflowTaskStarted
+            7 WorkflowTaskFailed WorkflowWorkerUnhandledFailure "broken"
+            8 WorkflowTaskScheduled on q attempt 3
+            9 WorkflowTaskStarted
+            10 WorkflowTaskCompleted
         "#]],
     );
 }
 
 #[test]
-fn nonsense_fails_the_task_and_the_update() {
+fn invalid_message_fails_the_task_and_the_update() {
     check(
         "
         start  order
@@ -348,12 +350,12 @@ fn nonsense_fails_the_task_and_the_update() {
         finish order
         send-update order change
         take   order
-        finish order say=change
+        finish order command-only=change
         poll-update order change
         ",
         expect![[r#"
-            order: task brings change
-            ! InvalidArgument: BadUpdateWorkflowExecutionMessage: ProtocolMessageCommand referenced absent message ID change/say
+            order: task delivers change
+            ! InvalidArgument: BadUpdateWorkflowExecutionMessage: ProtocolMessageCommand referenced absent message ID change/command-only
             query order change (send-update 4): ! WorkflowNotReady: Unable to perform workflow execution update due to unexpected workflow task failure.
             ! NotFound: update "change" not found
             1 WorkflowExecutionStarted
@@ -362,14 +364,14 @@ fn nonsense_fails_the_task_and_the_update() {
             4 WorkflowTaskCompleted
             5 WorkflowTaskScheduled on q
             6 WorkflowTaskStarted
-            7 WorkflowTaskFailed BadUpdateWorkflowExecutionMessage "BadUpdateWorkflowExecutionMessage: ProtocolMessageCommand referenced absent message ID change/say"
-            todo: workflow task on q attempt 2
+            7 WorkflowTaskFailed BadUpdateWorkflowExecutionMessage "BadUpdateWorkflowExecutionMessage: ProtocolMessageCommand referenced absent message ID change/command-only"
+            pending: workflow task on q attempt 2
         "#]],
     );
 }
 
 #[test]
-fn a_worker_may_know_more_than_the_server() {
+fn lost_update_is_restored_from_the_workers_acceptance() {
     check(
         "
         start  order
@@ -390,7 +392,7 @@ fn a_worker_may_know_more_than_the_server() {
 }
 
 #[test]
-fn an_end_fails_what_was_accepted_and_aborts_the_rest() {
+fn close_fails_accepted_updates_and_aborts_the_others() {
     check(
         "
         start  order
@@ -405,7 +407,7 @@ fn an_end_fails_what_was_accepted_and_aborts_the_rest() {
         send-update order three
         ",
         expect![[r#"
-            order: task brings one
+            order: task delivers one
             update order one (send-update 2): Completed failed: Workflow Update failed because the Workflow completed before the Update completed.
             query order two (send-update 4): ! UpdateAborted
             poll-update order one: Completed failed: Workflow Update failed because the Workflow completed before the Update completed.
@@ -424,7 +426,7 @@ fn an_end_fails_what_was_accepted_and_aborts_the_rest() {
 }
 
 #[test]
-fn what_an_old_run_has_not_accepted_may_be_tried_again() {
+fn unaccepted_update_may_be_retried_after_continue_as_new() {
     check(
         "
         start  order
@@ -433,7 +435,7 @@ fn what_an_old_run_has_not_accepted_may_be_tried_again() {
         finish order again
         ",
         expect![[r#"
-            order: task brings change
+            order: task delivers change
             query order change (send-update 2): ! BusyWorkflow: workflow operation can not be applied because workflow is closing
             -- order
             1 WorkflowExecutionStarted
@@ -443,13 +445,13 @@ fn what_an_old_run_has_not_accepted_may_be_tried_again() {
             5 WorkflowExecutionContinuedAsNew
             -- order
             1 WorkflowExecutionStarted continued
-            todo: wake in 1s
+            pending: wake in 1s
         "#]],
     );
 }
 
 #[test]
-fn a_termination_does_not_write_a_task_that_nobody_had() {
+fn termination_drops_an_unstarted_speculative_task() {
     check(
         "
         start  order
@@ -482,11 +484,11 @@ fn an_update_starts_its_workflow() {
         finish order reject=two,no complete=ok
         ",
         expect![[r#"
-            order: task brings one
-            update order one (update-with-start 1): Completed by event 6, started anew
-            update-with-start order one: Completed by event 6, not started anew
-            order: task brings two
-            update order two (update-with-start 5): Completed failed: no, not started anew
+            order: task delivers one
+            update order one (update-with-start 1): Completed by event 6, started
+            update-with-start order one: Completed by event 6, not started
+            order: task delivers two
+            update order two (update-with-start 5): Completed failed: no, not started
             1 WorkflowExecutionStarted
             2 WorkflowTaskScheduled on q
             3 WorkflowTaskStarted
@@ -502,7 +504,7 @@ fn an_update_starts_its_workflow() {
 }
 
 #[test]
-fn ten_may_be_under_way() {
+fn number_of_updates_is_limited() {
     let limits = Limits { updates_in_flight_max: 2, updates_total_max: 3, ..Limits::default() };
     check_with(
         "
@@ -520,9 +522,9 @@ fn ten_may_be_under_way() {
         limits,
         expect![[r#"
             ! TooManyUpdates("limit on number of concurrent in-flight updates has been reached (2)")
-            order: task brings one, two
+            order: task delivers one, two
             update order one (send-update 2): Completed by event 6
-            order: task brings three
+            order: task delivers three
             update order three (send-update 7): Completed by event 12
             update order two (send-update 3): Completed by event 13
             ! FailedPrecondition("The limit on the total number of distinct updates in this workflow has been reached (3). Make sure any duplicate updates share an Update ID so the server can deduplicate them, and consider rejecting updates that you aren't going to process. You can also Continue-as-New to avoid this; we recommend you check Continue-as-New Suggested in your Workflow.")
@@ -544,7 +546,7 @@ fn ten_may_be_under_way() {
 }
 
 #[test]
-fn twenty_megabytes_may_be_under_way() {
+fn size_of_in_flight_updates_is_limited() {
     let limits = Limits { updates_in_flight_bytes_max: 1000, ..Limits::default() };
     check_with(
         "
@@ -558,13 +560,13 @@ fn twenty_megabytes_may_be_under_way() {
             ! TooManyUpdates("limit on total payload size of in-flight updates has been reached (1000 bytes)")
             1 WorkflowExecutionStarted
             2 WorkflowTaskScheduled on q
-            todo: workflow task on q
+            pending: workflow task on q
         "#]],
     );
 }
 
 #[test]
-fn an_update_outlives_its_leader_once_it_has_waited() {
+fn update_survives_a_leader_change_after_a_delay() {
     check(
         "
         start  order
@@ -578,7 +580,7 @@ fn an_update_outlives_its_leader_once_it_has_waited() {
         ",
         expect![[r#"
             query order change (send-update 4): ! Unavailable("the leader of this workflow's shard is changing, please retry")
-            order: task brings change
+            order: task delivers change
             1 WorkflowExecutionStarted
             2 WorkflowTaskScheduled on q
             3 WorkflowTaskStarted
@@ -593,7 +595,7 @@ fn an_update_outlives_its_leader_once_it_has_waited() {
 }
 
 #[test]
-fn an_update_outlives_its_leader_once_anything_is_written() {
+fn update_survives_a_leader_change_after_any_write() {
     check(
         "
         start  order
@@ -606,7 +608,7 @@ fn an_update_outlives_its_leader_once_anything_is_written() {
         ",
         expect![[r#"
             query order change (send-update 3): ! Unavailable("the leader of this workflow's shard is changing, please retry")
-            order: task brings change
+            order: task delivers change
             1 WorkflowExecutionStarted
             2 WorkflowTaskScheduled on q
             3 WorkflowExecutionSignaled paid
@@ -633,8 +635,8 @@ fn an_update_that_was_rejected_does_not_come_back() {
         poll-update order change
         ",
         expect![[r#"
-            order: task brings change
-            order: go back to 3
+            order: task delivers change
+            order: history reset to 3
             update order change (send-update 4): Completed failed: no
             ! NotFound: update "change" not found
             1 WorkflowExecutionStarted
@@ -648,15 +650,15 @@ fn an_update_that_was_rejected_does_not_come_back() {
 #[test]
 fn an_update_costs_one_entry() {
     let mut scenario = Scenario::new(Limits::default());
-    ["start order", "take order", "finish order"].iter().for_each(|line| scenario.tell(line));
+    ["start order", "take order", "finish order"].iter().for_each(|line| scenario.step(line));
     let before = scenario.entries;
     ["send-update order one", "take order", "finish order accept=one respond=one"]
         .iter()
-        .for_each(|line| scenario.tell(line));
+        .for_each(|line| scenario.step(line));
     assert_eq!(scenario.entries - before, 1);
-    ["send-update order two", "take order", "finish order reject=two,no goes-back"]
+    ["send-update order two", "take order", "finish order reject=two,no can-discard"]
         .iter()
-        .for_each(|line| scenario.tell(line));
+        .for_each(|line| scenario.step(line));
     assert_eq!(scenario.entries - before, 1, "a rejection writes nothing");
 }
 
@@ -664,18 +666,18 @@ fn an_update_costs_one_entry() {
 fn a_new_leader_does_not_send_an_update_to_the_back_of_the_queue() {
     let mut scenario = Scenario::new(Limits::default());
     for line in ["start order", "take order", "finish order", "send-update order change", "wait 200ms"] {
-        scenario.tell(line);
+        scenario.step(line);
     }
     let since = scenario.waits_since("order");
     let offers = scenario.offers_of(Some("order"));
-    scenario.tell("new-leader");
-    scenario.tell("wait 1s");
+    scenario.step("new-leader");
+    scenario.step("wait 1s");
     assert!(scenario.offers_of(Some("order")) > offers, "the new leader offers it");
     assert_eq!(scenario.waits_since("order"), since);
 }
 
 #[test]
-fn a_task_for_those_that_came_later_is_written_when_the_others_were_rejected() {
+fn task_for_later_updates_is_written_after_a_discarded_one() {
     check(
         "
         start  order
@@ -688,22 +690,22 @@ fn a_task_for_those_that_came_later_is_written_when_the_others_were_rejected() {
         take   order
         ",
         expect![[r#"
-            order: task brings first
-            order: go back to 3
+            order: task delivers first
+            order: history reset to 3
             update order first (send-update 4): Completed failed: no
-            order: task brings second
+            order: task delivers second
             1 WorkflowExecutionStarted
             2 WorkflowTaskScheduled on q
             3 WorkflowTaskStarted
             4 WorkflowTaskCompleted
             5 WorkflowTaskScheduled on q
-            todo: workflow task on q, held
+            pending: workflow task on q, held
         "#]],
     );
 }
 
 #[test]
-fn an_update_that_is_applied_again_outlives_nonsense() {
+fn reapplied_update_survives_invalid_messages() {
     check(
         "
         start  order
@@ -714,19 +716,19 @@ fn an_update_that_is_applied_again_outlives_nonsense() {
         finish order accept=change respond=change,done
         reset  order 4
         take   order
-        finish order say=change
+        finish order command-only=change
         new-leader
         take   order
-        finish order say=change
+        finish order command-only=change
         take   order
         finish order accept=change respond=change,again
         poll-update order change
         ",
         expect![[r#"
-            order: task brings change
+            order: task delivers change
             update order change (send-update 4): Completed by event 9
-            ! InvalidArgument: BadUpdateWorkflowExecutionMessage: ProtocolMessageCommand referenced absent message ID change/say
-            ! InvalidArgument: BadUpdateWorkflowExecutionMessage: ProtocolMessageCommand referenced absent message ID change/say
+            ! InvalidArgument: BadUpdateWorkflowExecutionMessage: ProtocolMessageCommand referenced absent message ID change/command-only
+            ! InvalidArgument: BadUpdateWorkflowExecutionMessage: ProtocolMessageCommand referenced absent message ID change/command-only
             poll-update order change: Completed by event 13
             -- order
             1 WorkflowExecutionStarted
@@ -736,7 +738,7 @@ fn an_update_that_is_applied_again_outlives_nonsense() {
             5 WorkflowExecutionUpdateAdmitted
             6 WorkflowTaskScheduled on q
             7 WorkflowTaskStarted
-            8 WorkflowTaskFailed BadUpdateWorkflowExecutionMessage "BadUpdateWorkflowExecutionMessage: ProtocolMessageCommand referenced absent message ID change/say"
+            8 WorkflowTaskFailed BadUpdateWorkflowExecutionMessage "BadUpdateWorkflowExecutionMessage: ProtocolMessageCommand referenced absent message ID change/command-only"
             9 WorkflowTaskScheduled on q attempt 2
             10 WorkflowTaskStarted
             11 WorkflowTaskCompleted

@@ -1,4 +1,4 @@
-//! Callers that wait for an update, and what they are told.
+//! Callers that wait for an update to reach a stage.
 
 use std::time::Duration;
 
@@ -7,56 +7,56 @@ use everlog_proto::api::{
     update::v1::{Outcome, outcome},
 };
 
-use super::{abandoned, note, waiting};
+use super::{abandoned, persist, waiting};
 use crate::{
     base::reject::Reject,
     workflow::{
         decide::workflow_task,
+        leader_state::UpdateWaiter,
         reply::{Reply, Started, UpdateOutcome, UpdateReply},
-        turn::Turn,
-        volatile::UpdateWaiter,
+        transaction::Transaction,
     },
 };
 
-/// Aborted updates of a run that its leader remembers.
+/// Maximum number of aborted updates that the leader remembers per run.
 const ABORTED_REMEMBERED_MAX: usize = 100;
 
 pub(super) fn wait(
-    turn: &mut Turn<'_>,
+    tx: &mut Transaction<'_>,
     call: u64,
     update_id: &str,
     stage: Stage,
     timeout_ms: u64,
     started: Option<Box<Started>>,
 ) {
-    let deadline = turn.now() + Duration::from_millis(timeout_ms);
+    let deadline = tx.now() + Duration::from_millis(timeout_ms);
     let update_id = update_id.to_owned();
-    turn.volatile.update_waiters.push(UpdateWaiter { call, update_id, stage, deadline, started });
+    tx.leader_state.update_waiters.push(UpdateWaiter { call, update_id, stage, deadline, started });
 }
 
-/// What a turn owes to updates before it ends: a task, a note, an answer.
-pub fn settle(turn: &mut Turn<'_>) {
-    if turn.execution.is_running() {
-        workflow_task::schedule_for_updates(turn);
-        note(turn);
-        answer(turn);
+/// Finishes a transaction for updates: schedules a task, persists admitted updates, and replies to waiters.
+pub fn finish_transaction(tx: &mut Transaction<'_>) {
+    if tx.execution.is_running() {
+        workflow_task::schedule_for_updates(tx);
+        persist(tx);
+        answer(tx);
     } else {
-        answer(turn);
-        abort(turn);
+        answer(tx);
+        abort(tx);
     }
 }
 
-/// How far an update is. None if it is unknown.
-fn reached(turn: &Turn<'_>, id: &str) -> Option<(Stage, Option<UpdateOutcome>)> {
-    let updates = &turn.execution.updates;
+/// The stage and outcome of an update, or `None` if it is unknown.
+fn reached(tx: &Transaction<'_>, id: &str) -> Option<(Stage, Option<UpdateOutcome>)> {
+    let updates = &tx.execution.updates;
     if let Some(event_id) = updates.completed.get(id) {
         return Some((Stage::Completed, Some(UpdateOutcome::Event(*event_id))));
     }
     if updates.accepted.contains_key(id) {
-        let is_over = !turn.execution.is_running();
-        return Some(if is_over { failed() } else { (Stage::Accepted, None) });
+        let is_closed = !tx.execution.is_running();
+        return Some(if is_closed { failed() } else { (Stage::Accepted, None) });
     }
-    (turn.execution.is_running() && waiting(turn, id).is_some()).then_some((Stage::Admitted, None))
+    (tx.execution.is_running() && waiting(tx, id).is_some()).then_some((Stage::Admitted, None))
 }
 
 fn failed() -> (Stage, Option<UpdateOutcome>) {
@@ -64,55 +64,55 @@ fn failed() -> (Stage, Option<UpdateOutcome>) {
     (Stage::Completed, Some(UpdateOutcome::Value(Box::new(outcome))))
 }
 
-/// Answers all who have what they wait for, or have waited for long enough.
-fn answer(turn: &mut Turn<'_>) {
-    if turn.volatile.update_waiters.is_empty() {
+/// Replies to the waiters whose stage was reached or whose deadline has passed.
+fn answer(tx: &mut Transaction<'_>) {
+    if tx.leader_state.update_waiters.is_empty() {
         return;
     }
     let mut left = Vec::new();
-    for waiter in std::mem::take(&mut turn.volatile.update_waiters) {
-        match reached(turn, &waiter.update_id) {
-            Some((stage, outcome)) if stage >= waiter.stage || waiter.deadline <= turn.now() => {
-                tell(turn, waiter, Ok((stage, outcome)));
+    for waiter in std::mem::take(&mut tx.leader_state.update_waiters) {
+        match reached(tx, &waiter.update_id) {
+            Some((stage, outcome)) if stage >= waiter.stage || waiter.deadline <= tx.now() => {
+                reply_to(tx, waiter, Ok((stage, outcome)));
             }
             _ => left.push(waiter),
         }
     }
-    turn.volatile.update_waiters = left;
+    tx.leader_state.update_waiters = left;
 }
 
-/// The run is over: what it had not accepted it never will. If another run follows, the caller may try there.
-fn abort(turn: &mut Turn<'_>) {
-    turn.volatile.speculative = None;
-    let why = if turn.successor.is_some() { Reject::closing() } else { Reject::UpdateAborted };
+/// Aborts the unaccepted updates of a closed run. If the run has a successor, the caller may retry there.
+fn abort(tx: &mut Transaction<'_>) {
+    tx.leader_state.speculative = None;
+    let why = if tx.successor.is_some() { Reject::closing() } else { Reject::UpdateAborted };
     let aborted =
-        std::mem::take(&mut turn.volatile.updates).into_iter().map(|update| (update.id, why.clone()));
-    turn.volatile.aborted.extend(aborted);
-    turn.volatile.aborted.truncate(ABORTED_REMEMBERED_MAX);
-    for waiter in std::mem::take(&mut turn.volatile.update_waiters) {
-        tell(turn, waiter, Err(why.clone()));
+        std::mem::take(&mut tx.leader_state.updates).into_iter().map(|update| (update.id, why.clone()));
+    tx.leader_state.aborted.extend(aborted);
+    tx.leader_state.aborted.truncate(ABORTED_REMEMBERED_MAX);
+    for waiter in std::mem::take(&mut tx.leader_state.update_waiters) {
+        reply_to(tx, waiter, Err(why.clone()));
     }
 }
 
-/// Tells everybody who waits for this update.
-pub(super) fn answer_with(turn: &mut Turn<'_>, id: &str, outcome: &Result<Outcome, Reject>) {
-    let waiters = std::mem::take(&mut turn.volatile.update_waiters);
+/// Replies to all waiters of this update.
+pub(super) fn answer_with(tx: &mut Transaction<'_>, id: &str, outcome: &Result<Outcome, Reject>) {
+    let waiters = std::mem::take(&mut tx.leader_state.update_waiters);
     let (those, others): (Vec<_>, Vec<_>) = waiters.into_iter().partition(|waiter| waiter.update_id == id);
-    turn.volatile.update_waiters = others;
+    tx.leader_state.update_waiters = others;
     for waiter in those {
         let value = |outcome| Some(UpdateOutcome::Value(Box::new(outcome)));
         let outcome = outcome.clone().map(|outcome| (Stage::Completed, value(outcome)));
-        tell(turn, waiter, outcome);
+        reply_to(tx, waiter, outcome);
     }
 }
 
 type WaitResult = Result<(Stage, Option<UpdateOutcome>), Reject>;
 
-fn tell(turn: &mut Turn<'_>, waiter: UpdateWaiter, result: WaitResult) {
+fn reply_to(tx: &mut Transaction<'_>, waiter: UpdateWaiter, result: WaitResult) {
     let UpdateWaiter { call, started, .. } = waiter;
     let reply = match (result, started) {
         (Ok((stage, outcome)), started) => {
-            let run_id = turn.execution.run_id().to_owned();
+            let run_id = tx.execution.run_id().to_owned();
             Ok(Reply::Update(Box::new(UpdateReply { run_id, stage, outcome, started, is_linked: true })))
         }
         (Err(reject), None) => Err(reject),
@@ -120,5 +120,5 @@ fn tell(turn: &mut Turn<'_>, waiter: UpdateWaiter, result: WaitResult) {
             Err(Reject::UpdateRejected { reject: Box::new(reject), started: started.started })
         }
     };
-    turn.answers.push((call, reply));
+    tx.answers.push((call, reply));
 }

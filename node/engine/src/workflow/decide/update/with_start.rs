@@ -1,7 +1,7 @@
-//! Update-with-start: an update of the workflow that runs, or of one that is started for it.
+//! Update-with-start: updates the open run, or starts a run and updates that.
 //!
-//! The start and the note that the update was admitted are in one entry, so that neither is there without the
-//! other (service/history/api/multioperation/api.go).
+//! The start and the admission of the update are in one log entry, so they are atomic
+//! (service/history/api/multioperation/api.go).
 
 use everlog_proto::api::{
     enums::v1::{
@@ -10,32 +10,32 @@ use everlog_proto::api::{
     workflowservice::v1::{StartWorkflowExecutionRequest, UpdateWorkflowExecutionRequest},
 };
 
-use super::{admit, body_of, id_of, is_known, settle, stage_of, wait};
+use super::{admit, body_of, finish_transaction, id_of, is_known, stage_of, wait};
 use crate::{
-    base::{key::WorkflowKey, reject::Reject, stamp::Stamp},
+    base::{context::DecisionContext, key::WorkflowKey, reject::Reject},
     workflow::{
         decide::start::{self, StartDecided},
         reply::{Reply, Started, UpdateOutcome, UpdateReply},
-        turn::{NewRun, Turn},
+        transaction::{NewRun, Transaction},
     },
 };
 
-/// What the update is made to.
+/// The result of an update-with-start.
 #[derive(Debug)]
 pub enum WithStart<'a> {
-    /// The update is done, and was before.
+    /// The update had already completed.
     Done(UpdateReply),
-    Existing(Box<Turn<'a>>),
-    /// With what is answered at once.
+    Existing(Box<Transaction<'a>>),
+    /// A new run, with the replies that are ready at once.
     New(Box<StartDecided<'a>>, Answers),
 }
 
 type Answers = Vec<(u64, Result<Reply, Reject>)>;
 
 pub fn with_start<'a>(
-    stamp: &'a Stamp<'a>,
+    ctx: &'a DecisionContext<'a>,
     key: &WorkflowKey,
-    current: Option<Turn<'a>>,
+    current: Option<Transaction<'a>>,
     call: u64,
     start: &StartWorkflowExecutionRequest,
     update: &UpdateWorkflowExecutionRequest,
@@ -57,11 +57,11 @@ pub fn with_start<'a>(
     }
     let current = match current {
         Some(mut current) => {
-            if is_content(&mut current, start, id) {
+            if uses_existing(&mut current, start, id) {
                 admit(&mut current, body).map_err(of_update)?;
                 let started = existing(&current, WorkflowExecutionStatus::Running);
                 wait::wait(&mut current, call, id, stage_of(update), timeout_ms, Some(Box::new(started)));
-                settle(&mut current);
+                finish_transaction(&mut current);
                 return Ok(WithStart::Existing(Box::new(current)));
             }
             Some(current)
@@ -69,34 +69,39 @@ pub fn with_start<'a>(
         None => None,
     };
     let mut decided =
-        start::start(stamp, key, current, start).map_err(|reject| Reject::StartRejected(Box::new(reject)))?;
+        start::start(ctx, key, current, start).map_err(|reject| Reject::StartRejected(Box::new(reject)))?;
     let (Some(new), Reply::Started(started)) = (decided.new.take(), &decided.reply) else {
         let why = Reject::Unavailable("Workflow was not started: StartDeduped".into());
         return Err(Reject::StartRejected(Box::new(why)));
     };
-    let mut turn = Turn::new(stamp, new.execution, new.volatile);
-    turn.records = new.records;
-    admit(&mut turn, body).map_err(of_update)?;
-    wait::wait(&mut turn, call, id, stage_of(update), timeout_ms, Some(Box::new(started.clone())));
-    settle(&mut turn);
-    decided.new = Some(NewRun { execution: turn.execution, volatile: turn.volatile, records: turn.records });
-    Ok(WithStart::New(Box::new(decided), turn.answers))
+    let mut tx = Transaction::new(ctx, new.execution, new.leader_state);
+    tx.records = new.records;
+    admit(&mut tx, body).map_err(of_update)?;
+    wait::wait(&mut tx, call, id, stage_of(update), timeout_ms, Some(Box::new(started.clone())));
+    finish_transaction(&mut tx);
+    decided.new =
+        Some(NewRun { execution: tx.execution, leader_state: tx.leader_state, records: tx.records });
+    Ok(WithStart::New(Box::new(decided), tx.answers))
 }
 
-/// Whether the run that is there will do: it is the one that this start made, it has the update, or the caller
-/// is content with any.
-fn is_content(current: &mut Turn<'_>, start: &StartWorkflowExecutionRequest, update_id: &str) -> bool {
-    super::remember(current);
+/// Whether the existing run gets the update: this request started it, it knows the update, or the conflict policy is
+/// `UseExisting`.
+fn uses_existing(
+    current: &mut Transaction<'_>,
+    start: &StartWorkflowExecutionRequest,
+    update_id: &str,
+) -> bool {
+    super::restore(current);
     current.execution.is_running()
         && (current.execution.origin.request_id == start.request_id
             || is_known(current, update_id)
             || start.workflow_id_conflict_policy() == WorkflowIdConflictPolicy::UseExisting)
 }
 
-fn existing(current: &Turn<'_>, status: WorkflowExecutionStatus) -> Started {
+fn existing(current: &Transaction<'_>, status: WorkflowExecutionStatus) -> Started {
     Started {
         run_id: current.execution.run_id().to_owned(),
-        // The caller is told of the chain only if it has begun it.
+        // Only the caller that started the run gets the first run id.
         first_run_id: String::new(),
         started: false,
         status,

@@ -1,9 +1,9 @@
-//! Workflow tasks that only updates need.
+//! Speculative workflow tasks (Temporal's docs/architecture/speculative-workflow-task.md).
 //!
-//! Most of what a client asks by an update may come to nothing: the worker rejects it. So the task that brings
-//! updates to a workflow at rest is the leader's memory. It has the ids that it would have, and is written as
-//! soon as anything happens to the run, or with what it leads to; a task that ends in rejections alone is
-//! forgotten, and its worker told where to go back to (docs/architecture/speculative-workflow-task.md).
+//! A rejected update must leave no trace, so the task that delivers updates to an idle workflow is only in the leader's
+//! memory. It has the event ids of a normal task, and becomes one as soon as any event is written, including its own
+//! results. If the worker only rejects updates, the task is discarded, and the response has the event id to which the
+//! worker must roll back.
 
 use std::time::Duration;
 
@@ -24,74 +24,75 @@ use crate::{
         decide::update::MessageKind,
         execution::{Execution, WorkflowTask},
         pending,
-        turn::Turn,
+        transaction::Transaction,
     },
 };
 
-/// How long such a task waits for a worker of a normal queue. Then it is written, for whoever looks.
+/// The time for which a speculative task waits on a normal queue. It is then written, so that users can see it.
 const SCHEDULE_TO_START_TIMEOUT: Duration = Duration::from_secs(5);
-/// How many events after the last task a worker is able to go back over, if it says that it is.
-const EVENTS_TO_GO_BACK_OVER_MAX: i64 = 10;
+/// Maximum number of events since the last task that a worker with this capability can roll back.
+const ROLLBACK_EVENTS_MAX: i64 = 10;
 
-/// The workflow task that is owed or held, written or not.
-pub fn pending<'a>(turn: &'a Turn<'_>) -> Option<&'a WorkflowTask> {
-    turn.execution.tasks.owed.as_ref().or(turn.volatile.speculative.as_ref())
+/// The scheduled or started workflow task, which may be transient or speculative.
+pub fn pending<'a>(tx: &'a Transaction<'_>) -> Option<&'a WorkflowTask> {
+    tx.execution.tasks.pending.as_ref().or(tx.leader_state.speculative.as_ref())
 }
 
-/// Owes a task to the updates that wait, if none is owed that would carry them.
-pub fn schedule_for_updates(turn: &mut Turn<'_>) {
-    if !pending::lacks_task_for_updates(&turn.execution, &turn.volatile) {
+/// Schedules a task for the admitted updates, unless a pending task will deliver them.
+pub fn schedule_for_updates(tx: &mut Transaction<'_>) {
+    if !pending::lacks_task_for_updates(&tx.execution, &tx.leader_state) {
         return;
     }
-    if turn.execution.tasks.next_attempt > 1 {
-        return super::schedule(turn);
+    if tx.execution.tasks.next_attempt > 1 {
+        return super::schedule(tx);
     }
-    let execution = &turn.execution;
+    let execution = &tx.execution;
     let sticky = execution.tasks.sticky.as_ref();
-    turn.volatile.speculative = Some(WorkflowTask {
+    tx.leader_state.speculative = Some(WorkflowTask {
         scheduled_event_id: execution.next_event_id,
         attempt: 1,
-        scheduled_time: turn.now(),
-        original_scheduled_time: turn.now(),
+        scheduled_time: tx.now(),
+        original_scheduled_time: tx.now(),
         queue: sticky.map_or_else(|| execution.task_queue().to_owned(), |sticky| sticky.queue.clone()),
         sticky_timeout: sticky.map(|sticky| sticky.schedule_to_start_timeout),
         start_to_close_timeout: duration(execution.start.workflow_task_timeout.as_ref()),
         written: false,
     });
-    turn.volatile.moved_to_normal = false;
+    tx.leader_state.moved_to_normal = false;
 }
 
-/// Tells it from others, which may have the same ids.
+/// Distinguishes a speculative task from others, which may have the same event ids.
 pub fn stamp(task: &WorkflowTask) -> u32 {
     const NANOS_PER_MICRO: i64 = 1000;
     (task.scheduled_time.0 / NANOS_PER_MICRO) as u32
 }
 
-/// When somebody must have taken it.
-pub fn taken_until(task: &WorkflowTask) -> Time {
+/// The schedule-to-start deadline of a speculative task.
+pub fn start_deadline(task: &WorkflowTask) -> Time {
     task.scheduled_time + task.sticky_timeout.unwrap_or(SCHEDULE_TO_START_TIMEOUT)
 }
 
-/// An event is about to be added: the task becomes one like any other, before it. If the run ends without a
-/// worker having seen the task, there was none.
-pub fn before_event(turn: &mut Turn<'_>, kind: EventType) {
+/// Converts the speculative task to a normal one before an event is added. If the event closes the run and the task is
+/// not started, it is dropped instead.
+pub fn before_event(tx: &mut Transaction<'_>, kind: EventType) {
     if kind == EventType::WorkflowTaskScheduled {
         return;
     }
-    if is_close(kind) && turn.volatile.started.is_none() {
-        turn.volatile.speculative = None;
+    if is_close(kind) && tx.leader_state.started.is_none() {
+        tx.leader_state.speculative = None;
     }
-    write(turn, "");
+    write(tx, "");
 }
 
-/// Writes that the task was scheduled. Whoever made that necessary signs that it was started, if it was.
-pub(super) fn write(turn: &mut Turn<'_>, identity: &str) {
-    let Some(task) = turn.volatile.speculative.take() else { return };
-    if let Some(started) = &mut turn.volatile.started {
+/// Writes the Scheduled event of the speculative task. If the task is started, `identity` replaces the identity in its
+/// Started event.
+pub(super) fn write(tx: &mut Transaction<'_>, identity: &str) {
+    let Some(task) = tx.leader_state.speculative.take() else { return };
+    if let Some(started) = &mut tx.leader_state.started {
         started.identity = identity.to_owned();
     }
-    let attributes = scheduled(&turn.execution, &task);
-    turn.event_at(task.scheduled_time, attributes);
+    let attributes = scheduled(&tx.execution, &task);
+    tx.event_at(task.scheduled_time, attributes);
 }
 
 /// The Scheduled event of the task, as it is or will be written.
@@ -110,22 +111,21 @@ pub(super) fn scheduled(execution: &Execution, task: &WorkflowTask) -> Attribute
     })
 }
 
-/// Whether the task came to nothing, so that it need not be written: the worker has rejected what it was given,
-/// and can go back to where it was before.
-pub(super) fn is_forgettable(turn: &Turn<'_>, request: &RespondWorkflowTaskCompletedRequest) -> bool {
-    if turn.volatile.speculative.is_none()
+/// Whether the speculative task can be discarded: the worker only rejected updates, and is able to roll back.
+pub(super) fn is_discardable(tx: &Transaction<'_>, request: &RespondWorkflowTaskCompletedRequest) -> bool {
+    if tx.leader_state.speculative.is_none()
         || !request.commands.is_empty()
         || request.force_create_new_workflow_task
     {
         return false;
     }
-    let goes_back = request
+    let can_roll_back = request
         .capabilities
         .as_ref()
         .is_some_and(|capabilities| capabilities.discard_speculative_workflow_task_with_events);
-    let most = if goes_back { EVENTS_TO_GO_BACK_OVER_MAX } else { 0 };
-    // Behind the Started event of the last task there is its Completed event, and whatever followed.
-    let behind = turn.execution.next_event_id - (turn.execution.tasks.last_completed_started_event_id + 2);
+    let max = if can_roll_back { ROLLBACK_EVENTS_MAX } else { 0 };
+    // The number of events after the last task's Started and Completed events.
+    let events_since = tx.execution.next_event_id - (tx.execution.tasks.last_completed_started_event_id + 2);
     let is_rejection = |message: &Message| MessageKind::of(message) == Some(MessageKind::Rejection);
-    (0..=most).contains(&behind) && request.messages.iter().all(is_rejection)
+    (0..=max).contains(&events_since) && request.messages.iter().all(is_rejection)
 }

@@ -30,7 +30,7 @@ const SLOW_UPDATE: i64 = 4;
 const NUMBER: SearchAttributeKey<i64> = SearchAttributeKey::int("CustomIntField");
 
 type Context = WorkflowContext<Interpreter>;
-type Refusal = Box<dyn std::error::Error + Send + Sync>;
+type Rejection = Box<dyn std::error::Error + Send + Sync>;
 
 #[derive(Clone, Serialize, Deserialize)]
 pub struct Program {
@@ -46,9 +46,9 @@ fn other(at: &Program, steps: &str) -> Program {
     Program { id, steps: steps.split(' ').map(str::to_owned).collect(), ..at.clone() }
 }
 
-fn refusal() -> ApplicationFailure {
-    ApplicationFailure::builder(anyhow::anyhow!("refused"))
-        .type_name("Refused".to_owned())
+fn rejection() -> ApplicationFailure {
+    ApplicationFailure::builder(anyhow::anyhow!("rejected"))
+        .type_name("Rejected".to_owned())
         .non_retryable(true)
         .build()
 }
@@ -74,9 +74,9 @@ impl Activities {
         if ctx.info().attempt == 1 { Err(anyhow::anyhow!("not yet").into()) } else { Ok(value + 1) }
     }
 
-    #[activity(name = "refuse")]
-    async fn refuse(_ctx: ActivityContext, _value: i64) -> Result<i64, ActivityError> {
-        Err(refusal().into())
+    #[activity(name = "reject")]
+    async fn reject(_ctx: ActivityContext, _value: i64) -> Result<i64, ActivityError> {
+        Err(rejection().into())
     }
 
     #[activity(name = "leave")]
@@ -103,7 +103,7 @@ impl Activities {
 #[derive(Default)]
 pub struct Interpreter {
     steps_left: usize,
-    /// What signals and updates have brought.
+    /// The values received by signals and updates.
     received: VecDeque<i64>,
 }
 
@@ -130,7 +130,7 @@ impl Interpreter {
     }
 
     #[update]
-    async fn add(ctx: &mut WorkflowContext<Self>, more: i64) -> Result<i64, Refusal> {
+    async fn add(ctx: &mut WorkflowContext<Self>, more: i64) -> Result<i64, Rejection> {
         let more = match more == SLOW_UPDATE {
             true => {
                 ctx.execute_activity(Activities::add_one, more, ActivityOptions::start_to_close_timeout(SOON))
@@ -139,11 +139,11 @@ impl Interpreter {
             false => more,
         };
         ctx.state_mut(|it| it.received.push_back(more));
-        if more == 0 { Err(refusal().into()) } else { Ok(more) }
+        if more == 0 { Err(rejection().into()) } else { Ok(more) }
     }
 
     #[update_validator(add)]
-    fn validate_add(&self, _ctx: &WorkflowContextView, more: &i64) -> Result<(), Refusal> {
+    fn validate_add(&self, _ctx: &WorkflowContextView, more: &i64) -> Result<(), Rejection> {
         if *more < 0 { Err("negative".into()) } else { Ok(()) }
     }
 }
@@ -177,18 +177,18 @@ async fn step(ctx: &Context, name: &str, at: &Program) -> WorkflowResult<i64> {
         "window" => {
             let items = RefCell::new(0..6);
             let next = || items.borrow_mut().next();
-            let lane = || async {
+            let branch = || async {
                 let mut sum = 0;
                 while let Some(n) = next() {
                     sum += call(value + n, soon().build()).await?;
                 }
                 WorkflowResult::Ok(sum)
             };
-            join_all([lane(), lane()]).await.into_iter().sum::<Result<_, _>>()?
+            join_all([branch(), branch()]).await.into_iter().sum::<Result<_, _>>()?
         }
         "call_retried" => ctx.execute_activity(Activities::stumble, value, soon().build()).await?,
         "call_failing" => {
-            ten_if(ctx.execute_activity(Activities::refuse, value, soon().build()).await.is_err())
+            ten_if(ctx.execute_activity(Activities::reject, value, soon().build()).await.is_err())
         }
         "call_unserved" => ten_if(
             call(value, soon().task_queue("nobody").schedule_to_start_timeout(SHORT).build()).await.is_err(),
@@ -220,7 +220,7 @@ async fn step(ctx: &Context, name: &str, at: &Program) -> WorkflowResult<i64> {
         "locals" => join_all((0..3).map(|n| local(value + n))).await.into_iter().sum::<Result<_, _>>()?,
         "local_retried" => ctx.execute_local_activity(Activities::stumble, value, here()).await?,
         "local_failing" => {
-            ten_if(ctx.execute_local_activity(Activities::refuse, value, here()).await.is_err())
+            ten_if(ctx.execute_local_activity(Activities::reject, value, here()).await.is_err())
         }
         "patch" => value + i64::from(ctx.patched("new")),
         "patch_deprecated" => {
@@ -257,10 +257,10 @@ async fn step(ctx: &Context, name: &str, at: &Program) -> WorkflowResult<i64> {
         "signal_nobody" => ten_if(
             ctx.external_workflow("nobody", None).signal(Interpreter::inbox, 5, usual()).await.is_err(),
         ),
-        "nexus" => nexus(ctx, "at_once", other(at, "call")).await.ok_or_else(refusal)?,
-        "nexus_workflow" => nexus(ctx, "by_workflow", other(at, "sleep call")).await.ok_or_else(refusal)?,
+        "nexus" => nexus(ctx, "at_once", other(at, "call")).await.ok_or_else(rejection)?,
+        "nexus_workflow" => nexus(ctx, "by_workflow", other(at, "sleep call")).await.ok_or_else(rejection)?,
         "nexus_failing" => ten_if(nexus(ctx, "by_workflow", other(at, "fail")).await.is_none()),
-        "signal" | "update" | "update_refused" | "update_slow" | "update_failing" => {
+        "signal" | "update" | "update_rejected" | "update_slow" | "update_failing" => {
             received().await?;
             value + take().unwrap_or_default()
         }
@@ -288,7 +288,7 @@ async fn step(ctx: &Context, name: &str, at: &Program) -> WorkflowResult<i64> {
                 .map_err(|_| WorkflowTermination::cancelled())?
         }
         "continue" => match ctx.continue_as_new(at.clone(), usual())? {},
-        "fail" => return Err(refusal().into()),
+        "fail" => return Err(rejection().into()),
         _ => panic!("there is no step {name}"),
     })
 }

@@ -1,4 +1,4 @@
-//! Activities that are paused, reset and given other options while they run, by calls that the client has as they are.
+//! Activities that are paused, reset and given other options while they run, by raw gRPC calls.
 
 use std::time::Duration;
 
@@ -30,18 +30,18 @@ struct Works;
 
 #[activities]
 impl Works {
-    /// Tells in its second attempt that the first one was told to stop.
+    /// Reports in its second attempt that the first one was cancelled.
     #[activity]
     async fn until_told(ctx: ActivityContext) -> Result<String, ActivityError> {
-        if let Some(told) = ctx.heartbeat_details().deserialize::<Option<String>>()?.flatten() {
-            return Ok(told);
+        if let Some(details) = ctx.heartbeat_details().deserialize::<Option<String>>()?.flatten() {
+            return Ok(details);
         }
         while !ctx.is_cancelled() {
             ctx.record_heartbeat(None::<String>).await?;
             sleep(Duration::from_millis(50)).await;
         }
-        ctx.record_heartbeat(Some("told".to_owned())).await?;
-        Err(anyhow::anyhow!("was told to stop").into())
+        ctx.record_heartbeat(Some("notified".to_owned())).await?;
+        Err(anyhow::anyhow!("was cancelled").into())
     }
 }
 
@@ -106,7 +106,7 @@ async fn paused_while_it_runs(env: &Env) -> Result<()> {
                 ..UnpauseActivityRequest::default()
             };
             service.unpause_activity(Request::new(unpause)).await?;
-            equal(result(&handle).await?, "told")
+            equal(result(&handle).await?, "notified")
         })
         .await
 }
@@ -124,7 +124,7 @@ async fn reset_while_it_runs(env: &Env) -> Result<()> {
                 ..ResetActivityRequest::default()
             };
             env.client.connection().workflow_service().reset_activity(Request::new(reset)).await?;
-            equal(result(&handle).await?, "told")
+            equal(result(&handle).await?, "notified")
         })
         .await
 }

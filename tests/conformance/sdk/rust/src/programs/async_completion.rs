@@ -1,4 +1,4 @@
-//! Activities that somebody else completes.
+//! Asynchronous completion of activities.
 
 use std::sync::{Arc, Mutex};
 
@@ -32,16 +32,16 @@ impl LeftToOthers {
 
 #[workflow]
 #[derive(Default)]
-struct ByHand;
+struct Manual;
 
 #[workflow_methods]
-impl ByHand {
+impl Manual {
     #[run]
     async fn run(ctx: &mut WorkflowContext<Self>) -> WorkflowResult<String> {
         let once = RetryPolicy::builder().maximum_attempts(1).build();
         let options = ActivityOptions::with_start_to_close_timeout(SOON).retry_policy(once).build();
         Ok(match ctx.execute_activity(LeftToOthers::left, (), options).await {
-            Ok(told) => told,
+            Ok(outcome) => outcome,
             Err(ActivityExecutionError::Cancelled(_)) => "cancelled".to_owned(),
             Err(ActivityExecutionError::Failed(failure)) => match failure.cause() {
                 Some(IncomingError::Application(cause)) => format!("failed: {cause}"),
@@ -56,10 +56,10 @@ impl ByHand {
 /// Runs the workflow and gives what is needed to complete its activity to `finish`.
 async fn left(env: &Env, finish: impl AsyncFnOnce(&Client, ActivityInfo) -> Result<()>) -> Result<String> {
     let info = Left::default();
-    let worker = env.worker().workflow::<ByHand>().activities(LeftToOthers { info: info.clone() });
+    let worker = env.worker().workflow::<Manual>().activities(LeftToOthers { info: info.clone() });
     worker
         .during(async {
-            let handle = env.start(ByHand::run, ()).await?;
+            let handle = env.start(Manual::run, ()).await?;
             let info = until("the activity to start", async || Ok(info.lock().unwrap().take())).await?;
             finish(&env.client, info).await?;
             Ok(result(&handle).await?)
@@ -73,44 +73,44 @@ fn token(info: &ActivityInfo) -> ActivityIdentifier {
 
 /// Completed with what the activity was given; a second time it is unknown.
 async fn by_token(env: &Env) -> Result<()> {
-    let told = left(env, async |client, info| {
+    let outcome = left(env, async |client, info| {
         let activity = client.get_async_activity_handle(token(&info));
         activity.heartbeat(Some("half".to_owned()), usual()).await?;
         activity.complete(Some("by token".to_owned()), usual()).await?;
         let error = failure(activity.complete(Some("again".to_owned()), usual()).await)?;
         holds(matches!(error, AsyncActivityError::NotFound(_)), &error)
     });
-    equal(told.await?, "by token")
+    equal(outcome.await?, "by token")
 }
 
-/// Completed by those who know its name.
+/// Completed by id.
 async fn by_id(env: &Env) -> Result<()> {
-    let told = left(env, async |client, info| {
+    let outcome = left(env, async |client, info| {
         let (workflow_id, run_id) = (info.workflow_id.unwrap(), info.workflow_run_id.unwrap());
         let identifier = ActivityIdentifier::by_id_workflow(workflow_id, run_id, info.activity_id);
         let activity = client.get_async_activity_handle(identifier);
         Ok(activity.complete(Some("by id".to_owned()), usual()).await?)
     });
-    equal(told.await?, "by id")
+    equal(outcome.await?, "by id")
 }
 
 /// A failure from outside.
 async fn failed(env: &Env) -> Result<()> {
-    let told = left(env, async |client, info| {
+    let outcome = left(env, async |client, info| {
         let activity = client.get_async_activity_handle(token(&info));
         let failure = ApplicationFailure::non_retryable("so sad");
         Ok(activity.fail(failure, None::<String>, usual()).await?)
     });
-    equal(told.await?, "failed: so sad")
+    equal(outcome.await?, "failed: so sad")
 }
 
-/// Nobody has asked for it, so it may not be.
+/// Reporting a cancellation that was not requested is rejected.
 async fn cancelled(env: &Env) -> Result<()> {
-    let told = left(env, async |client, info| {
+    let outcome = left(env, async |client, info| {
         let activity = client.get_async_activity_handle(token(&info));
         let error = failure(activity.report_cancelation(None::<String>, usual()).await)?;
         holds(matches!(error, AsyncActivityError::Rpc(_)), &error)?;
         Ok(activity.complete(Some("still there".to_owned()), usual()).await?)
     });
-    equal(told.await?, "still there")
+    equal(outcome.await?, "still there")
 }

@@ -170,14 +170,14 @@ impl CancelledBeforehand {
     }
 }
 
-/// Asks for the cancellation once the workflow has begun.
+/// Requests the cancellation once the workflow has begun.
 async fn cancel<W: HasWorkflowDefinition>(handle: &WorkflowHandle<Client, W>) -> Result<()> {
     until("the first task", async || Ok((events(handle).await?.len() >= 4).then_some(()))).await?;
     let why = WorkflowCancelOptions::builder().reason("enough").build();
     Ok(handle.cancel(why).await?)
 }
 
-/// It ends as cancelled, and once more is no error.
+/// The workflow closes as cancelled, and a second request is not an error.
 async fn of_a_workflow(env: &Env) -> Result<()> {
     let worker = env.worker().workflow::<LetsItselfBeCancelled>();
     worker
@@ -192,7 +192,7 @@ async fn of_a_workflow(env: &Env) -> Result<()> {
         .await
 }
 
-/// The caller learns what the workflow says of it, which knows the reason.
+/// The caller gets the cancellation details from the workflow, which knows the reason.
 async fn with_details(env: &Env) -> Result<()> {
     let worker = env.worker().workflow::<CancelledWithDetails>();
     worker
@@ -209,7 +209,7 @@ async fn with_details(env: &Env) -> Result<()> {
         .await
 }
 
-/// What is to be done before the end is done.
+/// Clean-up runs before the workflow closes.
 async fn with_clean_up(env: &Env) -> Result<()> {
     let notes = Notes::default();
     let written = notes.notes.clone();
@@ -225,7 +225,7 @@ async fn with_clean_up(env: &Env) -> Result<()> {
         .await
 }
 
-/// A workflow may go on.
+/// A workflow may ignore the request.
 async fn ignored(env: &Env) -> Result<()> {
     let worker = env.worker().workflow::<IgnoresIt>();
     worker
@@ -260,28 +260,28 @@ async fn of_an_activity(env: &Env, kind: ActivityCancellationType) -> Result<()>
         .await
 }
 
-/// The workflow goes on as soon as it has asked.
+/// The workflow continues as soon as it has requested the cancellation.
 async fn activity_try_cancel(env: &Env) -> Result<()> {
     of_an_activity(env, ActivityCancellationType::TryCancel).await
 }
 
-/// It waits for what the activity makes of it.
+/// The workflow waits for the activity's outcome.
 async fn activity_wait_cancellation_completed(env: &Env) -> Result<()> {
     of_an_activity(env, ActivityCancellationType::WaitCancellationCompleted).await
 }
 
-/// The activity hears nothing of it.
+/// The activity is abandoned, and is not notified.
 async fn activity_abandon(env: &Env) -> Result<()> {
     of_an_activity(env, ActivityCancellationType::Abandon).await
 }
 
-/// The other activities are not concerned.
+/// The other activities are not affected.
 async fn one_group_only(env: &Env) -> Result<()> {
     let worker = env.worker().workflow::<TwoGroups>().activities(Notes::default());
     worker.during(async { equal(env.execute(TwoGroups::run, ()).await?, (true, true)) }).await
 }
 
-/// What is cancelled before its command has left never begins.
+/// An activity that is cancelled before its command is sent never starts.
 async fn beforehand(env: &Env) -> Result<()> {
     let worker = env.worker().workflow::<CancelledBeforehand>().activities(Notes::default());
     worker

@@ -95,7 +95,7 @@ impl Sums {
     }
 }
 
-/// Three times as new; the caller gets the last result.
+/// Continues as new three times; the caller gets the last result.
 async fn continued(env: &Env) -> Result<()> {
     let worker = env.worker().workflow::<CountsDown>();
     worker

@@ -281,7 +281,7 @@ async fn several(env: &Env) -> Result<()> {
         .await
 }
 
-/// The SDK makes an id up, the same in every replay.
+/// The SDK generates an id, the same in every replay.
 async fn without_an_id(env: &Env) -> Result<()> {
     let worker = env.worker().workflow::<ParentOfANamelessOne>().workflow::<Leaf>();
     worker
@@ -289,19 +289,19 @@ async fn without_an_id(env: &Env) -> Result<()> {
         .await
 }
 
-/// The parent learns what its child died of.
+/// The parent gets its child's failure.
 async fn failed(env: &Env) -> Result<()> {
     let worker = env.worker().workflow::<ParentOfAFailure>().workflow::<FailingLeaf>();
     worker
         .during(async {
             let (kind, name, message, details) = env.execute(ParentOfAFailure::run, ()).await?;
-            let told = (kind.as_str(), name.as_str(), message.as_str(), details);
-            equal(told, ("FailingLeaf", "Sad", "a sad leaf", Some((1, 2))))
+            let outcome = (kind.as_str(), name.as_str(), message.as_str(), details);
+            equal(outcome, ("FailingLeaf", "Sad", "a sad leaf", Some((1, 2))))
         })
         .await
 }
 
-/// By the parent and by whoever knows its id.
+/// Signalled by the parent, and externally by id.
 async fn signalled(env: &Env) -> Result<()> {
     let worker = env.worker().workflow::<ParentThatSignals>().workflow::<Bin>();
     worker.during(async { equal(env.execute(ParentThatSignals::run, ()).await?, [1, 2]) }).await
@@ -340,17 +340,17 @@ async fn left(env: &Env, policy: &str, status: WorkflowExecutionStatus) -> Resul
         .await
 }
 
-/// What becomes of a child whose parent has ended: it ends at once.
+/// The parent close policy `Terminate`: the child is terminated at once.
 async fn left_to_terminate(env: &Env) -> Result<()> {
     left(env, "terminate", WorkflowExecutionStatus::Terminated).await
 }
 
-/// It is asked to end.
+/// The child gets a cancel request.
 async fn left_to_request_cancel(env: &Env) -> Result<()> {
     left(env, "request cancel", WorkflowExecutionStatus::Canceled).await
 }
 
-/// It goes on.
+/// The child keeps running.
 async fn left_to_abandon(env: &Env) -> Result<()> {
     left(env, "abandon", WorkflowExecutionStatus::Running).await
 }

@@ -1,4 +1,4 @@
-//! Versions of workers: pinned workflows, those that move on, ramps, overrides, children.
+//! Worker versioning: pinned and auto-upgrading workflows, ramps, overrides, children.
 
 use anyhow::Result;
 use futures::future::LocalBoxFuture;
@@ -25,7 +25,7 @@ use crate::harness::{Case, Env, NAMESPACE, SOON, count_of, equal, result, until,
 
 pub const CASES: &[Case] = crate::cases![pinned, moving, overridden, ramped, children];
 
-/// An activity that tells of which version its worker is.
+/// An activity that returns its worker's version.
 struct Place {
     build_id: &'static str,
 }
@@ -33,12 +33,15 @@ struct Place {
 #[activities]
 impl Place {
     #[activity]
-    async fn tell(self: std::sync::Arc<Self>, _ctx: ActivityContext) -> Result<String, ActivityError> {
+    async fn version_name(
+        self: std::sync::Arc<Self>,
+        _ctx: ActivityContext,
+    ) -> Result<String, ActivityError> {
         Ok(self.build_id.to_owned())
     }
 }
 
-/// Tells on which version each of its steps ran.
+/// Returns the version on which each of its steps ran.
 #[workflow]
 #[derive(Default)]
 struct Steps {
@@ -49,13 +52,13 @@ struct Steps {
 impl Steps {
     #[run]
     async fn run(ctx: &mut WorkflowContext<Self>, count: usize) -> WorkflowResult<Vec<String>> {
-        let mut told = Vec::new();
+        let mut versions = Vec::new();
         for step in 0..count {
             ctx.wait_condition(|it| it.steps > step).await?;
             let options = ActivityOptions::start_to_close_timeout(SOON);
-            told.push(ctx.execute_activity(Place::tell, (), options).await?);
+            versions.push(ctx.execute_activity(Place::version_name, (), options).await?);
         }
-        Ok(told)
+        Ok(versions)
     }
 
     #[signal]
@@ -168,8 +171,8 @@ async fn set_ramp(env: &Env, build_id: &str, percentage: f32) -> Result<()> {
     Ok(())
 }
 
-/// Where a new workflow of one step ran.
-async fn told(env: &Env, name: &str) -> Result<Vec<String>> {
+/// The version on which a new one-step workflow ran.
+async fn versions_of(env: &Env, name: &str) -> Result<Vec<String>> {
     let handle = env.start_with(Steps::run, 1_usize, env.options(name).build()).await?;
     handle.signal(Steps::step, (), usual()).await?;
     Ok(result(&handle).await?)
@@ -194,12 +197,12 @@ async fn over_a_change(env: &Env) -> Result<Vec<String>> {
 async fn pinned(env: &Env) -> Result<()> {
     with_both(env, VersioningBehavior::Pinned, async {
         equal(over_a_change(env).await?, ["1", "1"])?;
-        equal(told(env, "new").await?, ["2"])
+        equal(versions_of(env, "new").await?, ["2"])
     })
     .await
 }
 
-/// The other kind goes with the current version.
+/// An auto-upgrading workflow follows the current version.
 async fn moving(env: &Env) -> Result<()> {
     with_both(env, VersioningBehavior::AutoUpgrade, async { equal(over_a_change(env).await?, ["1", "2"]) })
         .await
@@ -224,7 +227,7 @@ where
     .await
 }
 
-/// Whoever starts a workflow may say on which version it is to run.
+/// A start may override the version.
 async fn overridden(env: &Env) -> Result<()> {
     with_both(env, VersioningBehavior::AutoUpgrade, async {
         set_current(env, "2").await?;
@@ -238,14 +241,14 @@ async fn overridden(env: &Env) -> Result<()> {
     .await
 }
 
-/// A ramp of a hundred per cent takes every new workflow, one of nought none.
+/// A ramp of 100 % gets every new workflow, one of 0 % none.
 async fn ramped(env: &Env) -> Result<()> {
     with_both(env, VersioningBehavior::Pinned, async {
         set_current(env, "1").await?;
         set_ramp(env, "2", 100.0).await?;
-        equal(told(env, "all").await?, ["2"])?;
+        equal(versions_of(env, "all").await?, ["2"])?;
         set_ramp(env, "2", 0.0).await?;
-        equal(told(env, "none").await?, ["1"])
+        equal(versions_of(env, "none").await?, ["1"])
     })
     .await
 }

@@ -1,4 +1,4 @@
-//! What makes replays come out alike: recorded chance, time and patches.
+//! Determinism under replay: randomness, time, patches.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ pub const CASES: &[Case] = crate::cases![chance_and_time, patches, caught];
 
 type Seen = (String, u64, Option<std::time::SystemTime>);
 
-/// Chance and time are the same in every replay.
+/// Randomness and time are the same in every replay.
 #[workflow]
 #[derive(Default)]
 struct Chance;
@@ -106,7 +106,7 @@ async fn patches(env: &Env) -> Result<()> {
         .await
 }
 
-/// What is not deterministic fails the task and not the workflow.
+/// Nondeterminism fails the task and not the workflow.
 async fn caught(env: &Env) -> Result<()> {
     let worker = env.worker().workflow::<Sleeps>();
     worker

@@ -36,10 +36,10 @@ impl Broken {
 
 #[workflow]
 #[derive(Default)]
-struct FailsForGood;
+struct FailsPermanently;
 
 #[workflow_methods]
-impl FailsForGood {
+impl FailsPermanently {
     #[run]
     async fn run(_ctx: &mut WorkflowContext<Self>) -> WorkflowResult<()> {
         let failure = ApplicationFailure::builder(anyhow::anyhow!("as you wish"))
@@ -92,10 +92,10 @@ impl BrokenTask {
 
 /// Type and details reach the caller.
 async fn application_failure(env: &Env) -> Result<()> {
-    let worker = env.worker().workflow::<FailsForGood>();
+    let worker = env.worker().workflow::<FailsPermanently>();
     worker
         .during(async {
-            let handle = env.start(FailsForGood::run, ()).await?;
+            let handle = env.start(FailsPermanently::run, ()).await?;
             let WorkflowGetResultError::Failed(error) = failure(result(&handle).await)? else {
                 bail!("another end")
             };

@@ -201,7 +201,7 @@ async fn started_before_the_worker(env: &Env) -> Result<()> {
         .await
 }
 
-/// A workflow is told who it is.
+/// A workflow can read its own information.
 async fn what_it_knows(env: &Env) -> Result<()> {
     let mut memo = MemoValues::new();
     memo.insert("note", "one".to_owned());

@@ -40,7 +40,7 @@ impl ClientInterceptor for Sends {
     }
 }
 
-/// The workflow's part: what it was started with goes to its activities.
+/// The workflow's part: it passes the header of its start to its activities.
 #[derive(Default)]
 struct Carries {
     trace: Arc<Mutex<Option<Payload>>>,
@@ -92,7 +92,7 @@ impl ActivityInboundInterceptor for Sees {
     }
 }
 
-/// What the client sends along reaches the activity.
+/// The client's header reaches the activity.
 async fn headers(env: &Env) -> Result<()> {
     let sees = Sees::default();
     let seen = sees.seen.clone();

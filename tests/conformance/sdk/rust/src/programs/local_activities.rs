@@ -39,8 +39,8 @@ impl Local {
     }
 
     #[activity]
-    async fn takes_four_seconds(ctx: ActivityContext) -> Result<u32, ActivityError> {
-        sleep(Duration::from_secs(4)).await;
+    async fn takes_ten_seconds(ctx: ActivityContext) -> Result<u32, ActivityError> {
+        sleep(Duration::from_secs(10)).await;
         Ok(ctx.info().attempt)
     }
 }
@@ -88,7 +88,7 @@ impl Retries {
     }
 }
 
-/// The pause between two attempts is longer than the worker keeps its task: a timer waits for it.
+/// The backoff between two attempts is longer than the worker keeps its task: a timer waits for it.
 #[workflow]
 #[derive(Default)]
 struct BacksOff;
@@ -119,7 +119,7 @@ impl Fails {
     }
 }
 
-/// Longer than the time-out of the workflow's task, which the worker has to keep.
+/// Longer than the timeout of the workflow's task, which the worker has to keep.
 #[workflow]
 #[derive(Default)]
 struct Long;
@@ -128,7 +128,7 @@ struct Long;
 impl Long {
     #[run]
     async fn run(ctx: &mut WorkflowContext<Self>) -> WorkflowResult<u32> {
-        Ok(ctx.execute_local_activity(Local::takes_four_seconds, (), options(RetryPolicy::default())).await?)
+        Ok(ctx.execute_local_activity(Local::takes_ten_seconds, (), options(RetryPolicy::default())).await?)
     }
 }
 
@@ -153,7 +153,7 @@ async fn retried(env: &Env) -> Result<()> {
     worker.during(async { equal(env.execute(Retries::run, ()).await?, 3) }).await
 }
 
-/// A long pause is a timer of the server.
+/// A long backoff is a timer of the server.
 async fn retried_after_a_timer(env: &Env) -> Result<()> {
     let worker = env.worker().workflow::<BacksOff>().activities(Local);
     worker
@@ -172,12 +172,13 @@ async fn failed(env: &Env) -> Result<()> {
     worker.during(async { equal(env.execute(Fails::run, ()).await?, "no luck here") }).await
 }
 
-/// The worker keeps its task by heartbeats.
+/// The worker keeps its task by heartbeats. It sends them at 80 % of the timeout, and the SDK panics if a stall makes
+/// one late, so the timeout leaves a margin of 1.6 s.
 async fn long(env: &Env) -> Result<()> {
     let worker = env.worker().workflow::<Long>().activities(Local);
     worker
         .during(async {
-            let options = env.options("").task_timeout(Duration::from_secs(2)).build();
+            let options = env.options("").task_timeout(Duration::from_secs(8)).build();
             equal(result(&env.start_with(Long::run, (), options).await?).await?, 1)
         })
         .await

@@ -25,7 +25,7 @@ pub const CASES: &[Case] = crate::cases![
     too_late
 ];
 
-/// Keeps what it is given until it is told to finish.
+/// Collects signals until it is signalled to finish.
 #[workflow]
 #[derive(Default)]
 pub struct Bin {
@@ -175,7 +175,7 @@ async fn slow_handlers(env: &Env) -> Result<()> {
         .await
 }
 
-/// With arguments, of a closed workflow, of one that nobody knows, and one that fails.
+/// With arguments, of a closed workflow, an unknown query, and one that fails.
 async fn queries(env: &Env) -> Result<()> {
     let worker = env.worker().workflow::<Bin>();
     worker
@@ -215,7 +215,7 @@ async fn rejected_query(env: &Env) -> Result<()> {
         .await
 }
 
-/// A signal to what has closed, and to nobody.
+/// A signal to a closed workflow, and to an unknown one.
 async fn too_late(env: &Env) -> Result<()> {
     let worker = env.worker().workflow::<Bin>();
     worker

@@ -1,5 +1,5 @@
-//! Nexus operations as workflows call them. The SDK has no handlers yet, so here the case is the handler, by calls that
-//! the client has as they are.
+//! Nexus operations as workflows call them. The SDK has no handlers yet, so here the case is the handler, by raw gRPC
+//! calls.
 
 use std::{collections::HashMap, pin::pin, time::Duration};
 
@@ -38,7 +38,7 @@ pub const CASES: &[Case] = crate::cases![
     at_once,
     as_a_workflow,
     many,
-    refused,
+    rejected,
     not_for_us,
     broken,
     too_slow,
@@ -74,8 +74,8 @@ impl Breaker {
     }
 }
 
-/// What became of an operation: whether it had a token, and its end.
-type Told = (bool, String);
+/// The outcome of an operation, and whether it had a token.
+type Report = (bool, String);
 
 #[workflow]
 #[derive(Default)]
@@ -84,13 +84,13 @@ struct Caller;
 #[workflow_methods]
 impl Caller {
     #[run]
-    async fn run(ctx: &mut WorkflowContext<Self>, input: (String, String, i64)) -> WorkflowResult<Told> {
+    async fn run(ctx: &mut WorkflowContext<Self>, input: (String, String, i64)) -> WorkflowResult<Report> {
         let (endpoint, operation, number) = input;
-        Ok(told(ctx, endpoint, operation, number).await)
+        Ok(outcome_of(ctx, endpoint, operation, number).await)
     }
 }
 
-async fn told<W>(ctx: &WorkflowContext<W>, endpoint: String, operation: String, number: i64) -> Told {
+async fn outcome_of<W>(ctx: &WorkflowContext<W>, endpoint: String, operation: String, number: i64) -> Report {
     let mut options = NexusOperationOptions::builder()
         .endpoint(endpoint)
         .service(SERVICE)
@@ -135,7 +135,7 @@ impl CallerOfMany {
     #[run]
     async fn run(ctx: &mut WorkflowContext<Self>, endpoint: String) -> WorkflowResult<Vec<String>> {
         let ctx = &*ctx;
-        let calls = (0..8).map(|number| told(ctx, endpoint.clone(), "double".to_owned(), number));
+        let calls = (0..8).map(|number| outcome_of(ctx, endpoint.clone(), "double".to_owned(), number));
         Ok(join_all(calls).await.into_iter().map(|(_, end)| end).collect())
     }
 }
@@ -202,7 +202,7 @@ async fn desk(env: &Env) -> Result<()> {
             }
         };
         match responded {
-            // Nobody waits for this answer any more; the task comes again.
+            // The caller no longer waits for this response; the task is redelivered.
             Err(status) if status.code() == Code::NotFound => (),
             other => other?,
         }
@@ -215,7 +215,7 @@ async fn started(env: &Env, start: StartOperationRequest) -> Result<Started> {
     let number = i64::from_json_payload(start.payload.as_ref().context("an input")?)?;
     Ok(Ok(match start.operation.as_str() {
         "echo" => sync(number.as_json_payload()?),
-        "refuse" => start_operation_response::Variant::Failure(Failure {
+        "reject" => start_operation_response::Variant::Failure(Failure {
             message: "no".to_owned(),
             failure_info: Some(FailureInfo::ApplicationFailureInfo(ApplicationFailureInfo {
                 non_retryable: true,
@@ -245,7 +245,7 @@ fn sync(payload: Payload) -> start_operation_response::Variant {
     })
 }
 
-/// A workflow whose end is told to the caller; its id is the operation's token.
+/// A workflow whose outcome is reported to the caller; its id is the operation's token.
 async fn by_a_workflow(
     env: &Env,
     start: StartOperationRequest,
@@ -306,16 +306,16 @@ async fn many(env: &Env) -> Result<()> {
 }
 
 /// The operation has failed.
-async fn refused(env: &Env) -> Result<()> {
-    call(env, "refuse", (false, "not started: no")).await
+async fn rejected(env: &Env) -> Result<()> {
+    call(env, "reject", (false, "not started: no")).await
 }
 
-/// The handler wants nothing to do with it.
+/// The handler rejects the request.
 async fn not_for_us(env: &Env) -> Result<()> {
     call(env, "not-for-us", (false, "not started: not you")).await
 }
 
-/// The workflow behind it has failed.
+/// The workflow that backs the operation has failed.
 async fn broken(env: &Env) -> Result<()> {
     call(env, "break", (true, "failed: broken 21")).await
 }
@@ -330,7 +330,7 @@ async fn cancelled_and_waited(env: &Env) -> Result<()> {
     call(env, "cancelled", (true, "cancelled")).await
 }
 
-/// The caller does not wait for what becomes of it.
+/// The caller does not wait for the outcome.
 async fn cancelled_and_forgotten(env: &Env) -> Result<()> {
     call(env, "forgotten", (true, "cancelled")).await
 }

@@ -1,4 +1,4 @@
-//! What happens to the second start of an id.
+//! A second start with the same id.
 
 use anyhow::Result;
 use temporalio_client::{
@@ -22,7 +22,7 @@ async fn again(
     env.client.start_workflow(Bin::run, (), options).await
 }
 
-async fn is_refused(env: &Env, conflict: Conflict, reuse: Reuse, run_id: Option<&str>) -> Result<()> {
+async fn is_rejected(env: &Env, conflict: Conflict, reuse: Reuse, run_id: Option<&str>) -> Result<()> {
     let error = failure(again(env, conflict, reuse).await.map(|_| ()))?;
     match &error {
         WorkflowStartError::AlreadyStarted { run_id: other, .. } => equal(other.as_deref(), run_id),
@@ -33,8 +33,8 @@ async fn is_refused(env: &Env, conflict: Conflict, reuse: Reuse, run_id: Option<
 /// While the first one runs.
 async fn conflicts(env: &Env) -> Result<()> {
     let first = again(env, usual(), usual()).await?;
-    is_refused(env, usual(), usual(), first.run_id()).await?;
-    is_refused(env, Conflict::Fail, usual(), first.run_id()).await?;
+    is_rejected(env, usual(), usual(), first.run_id()).await?;
+    is_rejected(env, Conflict::Fail, usual(), first.run_id()).await?;
     let same = again(env, Conflict::UseExisting, usual()).await?;
     equal(same.run_id(), first.run_id())?;
     let other = again(env, Conflict::TerminateExisting, usual()).await?;
@@ -48,7 +48,7 @@ async fn reuse(env: &Env) -> Result<()> {
     again(env, usual(), usual()).await?.terminate(usual()).await?;
     let second = again(env, usual(), Reuse::AllowDuplicateFailedOnly).await?;
     second.terminate(usual()).await?;
-    is_refused(env, usual(), Reuse::RejectDuplicate, second.run_id()).await?;
+    is_rejected(env, usual(), Reuse::RejectDuplicate, second.run_id()).await?;
     let third = again(env, usual(), usual()).await?;
     let worker = env.worker().workflow::<Bin>();
     worker
@@ -57,5 +57,5 @@ async fn reuse(env: &Env) -> Result<()> {
             equal(result(&third).await?, Vec::<i64>::new())
         })
         .await?;
-    is_refused(env, usual(), Reuse::AllowDuplicateFailedOnly, third.run_id()).await
+    is_rejected(env, usual(), Reuse::AllowDuplicateFailedOnly, third.run_id()).await
 }

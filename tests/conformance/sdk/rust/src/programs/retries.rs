@@ -90,7 +90,7 @@ impl Failing {
     }
 }
 
-/// What is known of an activity that has failed for good.
+/// The details of an activity that has failed permanently.
 #[derive(Debug, Default, Deserialize, PartialEq, Serialize)]
 struct Caught {
     kind: String,
@@ -213,7 +213,7 @@ impl Beats {
     }
 }
 
-/// Attempts that follow each other at once; nought is no bound.
+/// Retries without delay; zero attempts means unlimited.
 fn quickly(attempts: u32) -> ActivityOptions {
     let policy =
         RetryPolicy::builder().initial_interval(Duration::from_millis(50)).maximum_attempts(attempts).build();
@@ -300,12 +300,12 @@ async fn start_to_close(env: &Env) -> Result<()> {
     timed_out(env, "StartToClose", "MaximumAttemptsReached").await
 }
 
-/// Nothing was heard of it.
+/// The heartbeat timeout expires.
 async fn heartbeat(env: &Env) -> Result<()> {
     timed_out(env, "Heartbeat", "MaximumAttemptsReached").await
 }
 
-/// Nobody took it.
+/// No worker started the activity.
 async fn schedule_to_start(env: &Env) -> Result<()> {
     timed_out(env, "ScheduleToStart", "Timeout").await
 }
@@ -315,7 +315,7 @@ async fn schedule_to_close(env: &Env) -> Result<()> {
     timed_out(env, "ScheduleToClose", "Timeout").await
 }
 
-/// What the first attempt reported, the second is told.
+/// The second attempt gets the heartbeat details of the first.
 async fn heartbeat_details(env: &Env) -> Result<()> {
     env.worker()
         .workflow::<Beats>()

@@ -87,12 +87,12 @@ async fn described(env: &Env) -> Result<()> {
     equal((started.workflow_type(), started.task_queue()), ("Greeting", env.queue.as_str()))?;
     equal(started.args::<String>().await?.as_deref(), Some("schedule"))?;
     let raw = description.raw().schedule.clone().unwrap_or_default();
-    let told = raw.spec.unwrap_or_default();
+    let described = raw.spec.unwrap_or_default();
     equal(
-        (told.timezone_name.as_str(), told.structured_calendar[0].comment.as_str()),
+        (described.timezone_name.as_str(), described.structured_calendar[0].comment.as_str()),
         ("Europe/Berlin", "early"),
     )?;
-    equal(told.jitter.map(|jitter| jitter.seconds), Some(300))?;
+    equal(described.jitter.map(|jitter| jitter.seconds), Some(300))?;
     equal(raw.policies.unwrap_or_default().overlap_policy, 2)?;
     equal(
         code(failure(create(env, spec, false).await.map_err(|error| error.downcast().unwrap()))?),
@@ -110,7 +110,7 @@ async fn triggered_and_backfilled(env: &Env) -> Result<()> {
             let spec = ScheduleSpec::builder().cron_strings(vec!["@daily".to_owned()]).build();
             let handle = create(env, spec, true).await?;
             handle.trigger(ScheduleOverlapPolicy::AllowAll, usual()).await?;
-            // The real server may lose a trigger that is followed by a backfill at once.
+            // Temporal may lose a trigger that is followed by a backfill at once.
             until("the trigger", async || {
                 Ok((handle.describe(usual()).await?.action_count() == 1).then_some(()))
             })
@@ -188,9 +188,9 @@ async fn paused_and_updated(env: &Env) -> Result<()> {
         let intervals = raw.spec.unwrap_or_default().interval;
         let seconds = |duration: Option<_>| duration.map(|it: prost_types::Duration| it.seconds);
         let policies = raw.policies.unwrap_or_default();
-        let told =
+        let described =
             (seconds(intervals[0].interval), seconds(intervals[0].phase), seconds(policies.catchup_window));
-        let is_done = told == (Some(9000 * 3600), Some(3600), Some(7200)) && policies.pause_on_failure;
+        let is_done = described == (Some(9000 * 3600), Some(3600), Some(7200)) && policies.pause_on_failure;
         Ok((is_done && description.note() == Some("updated")).then_some(()))
     })
     .await?;

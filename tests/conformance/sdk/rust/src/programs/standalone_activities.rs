@@ -1,4 +1,4 @@
-//! Activities that clients start on their own, without a workflow.
+//! Standalone activities: started by clients, without a workflow.
 
 use std::time::Duration;
 
@@ -45,7 +45,7 @@ impl Alone {
     }
 
     #[activity]
-    async fn fails_for_good(_ctx: ActivityContext) -> Result<(), ActivityError> {
+    async fn fails_permanently(_ctx: ActivityContext) -> Result<(), ActivityError> {
         let failure = ApplicationFailure::builder(anyhow::anyhow!("as you wish"))
             .type_name("Wish".to_owned())
             .non_retryable(true)
@@ -59,7 +59,7 @@ impl Alone {
             ctx.record_heartbeat("still there".to_owned()).await?;
             sleep(Duration::from_millis(100)).await;
         }
-        Err(ActivityError::cancelled_with_details("was told".to_owned()))
+        Err(ActivityError::cancelled_with_details("was cancelled".to_owned()))
     }
 
     #[activity]
@@ -73,7 +73,7 @@ fn options(env: &Env, name: &str) -> ActivityStartOptionsBuilder {
     ActivityStartOptions::with_start_to_close_timeout(env.queue.clone(), env.id(name), SOON)
 }
 
-/// An activity that nobody takes.
+/// An activity that no worker polls for.
 async fn begin(
     env: &Env,
     change: impl FnOnce(&mut ActivityStartOptions),
@@ -105,7 +105,7 @@ async fn executed(env: &Env) -> Result<()> {
         .await
 }
 
-/// The result is there for whoever knows the id, also long after the end.
+/// The result is available by id, also long after the close.
 async fn found_again(env: &Env) -> Result<()> {
     let worker = env.worker().activities(Alone);
     worker
@@ -144,7 +144,7 @@ async fn failed(env: &Env) -> Result<()> {
     worker
         .during(async {
             let handle =
-                env.client.start_activity(Alone::fails_for_good, (), options(env, "").build()).await?;
+                env.client.start_activity(Alone::fails_permanently, (), options(env, "").build()).await?;
             match failure(handle.result().await)? {
                 ActivityResultError::ActivityFailed(IncomingError::Application(cause)) => {
                     equal((cause.to_string().as_str(), cause.type_name()), ("as you wish", Some("Wish")))
@@ -155,7 +155,7 @@ async fn failed(env: &Env) -> Result<()> {
         .await
 }
 
-/// The worker hears of it by its heartbeats.
+/// The worker learns of the cancellation from its heartbeats.
 async fn cancelled(env: &Env) -> Result<()> {
     let worker = env
         .worker()
@@ -169,7 +169,7 @@ async fn cancelled(env: &Env) -> Result<()> {
             handle.cancel(ActivityCancelOptions::builder().reason("enough".to_owned()).build()).await?;
             match failure(handle.result().await)? {
                 ActivityResultError::Cancelled { details } => {
-                    equal(details.deserialize::<String>()?, "was told")?;
+                    equal(details.deserialize::<String>()?, "was cancelled")?;
                 }
                 other => bail!("another end: {other:?}"),
             }
@@ -180,7 +180,7 @@ async fn cancelled(env: &Env) -> Result<()> {
         .await
 }
 
-/// Nobody has to take it for that.
+/// This needs no worker.
 async fn terminated(env: &Env) -> Result<()> {
     let handle = begin(env, |_| ()).await?;
     handle.terminate(ActivityTerminateOptions::builder().reason("enough".to_owned()).build()).await?;
@@ -188,7 +188,7 @@ async fn terminated(env: &Env) -> Result<()> {
     holds(matches!(error, ActivityResultError::Terminated), &error)
 }
 
-/// By the time for one attempt, and by the time until a worker takes it.
+/// The start-to-close and the schedule-to-start timeouts.
 async fn timed_out(env: &Env) -> Result<()> {
     let second = Duration::from_secs(1);
     let worker = env.worker().activities(Alone);
@@ -216,29 +216,29 @@ fn is_timed_out<T>(result: Result<T, ActivityResultError>, of: TimeoutType) -> R
     }
 }
 
-/// What the policies say to a second start.
+/// The id policies for a second start.
 async fn same_id(env: &Env) -> Result<()> {
     let first = begin(env, |_| ()).await?;
-    is_refused(begin(env, |_| ()).await, first.run_id())?;
+    is_rejected(begin(env, |_| ()).await, first.run_id())?;
     let used =
         begin(env, |options| options.id_conflict_policy = ActivityIdConflictPolicy::UseExisting).await?;
     equal(used.run_id(), first.run_id())?;
     first.terminate(usual()).await?;
     let again = begin(env, |options| options.id_reuse_policy = ActivityIdReusePolicy::RejectDuplicate).await;
-    is_refused(again, first.run_id())?;
+    is_rejected(again, first.run_id())?;
     let second = begin(env, |_| ()).await?;
     holds(second.run_id() != first.run_id(), second.run_id())?;
     Ok(second.terminate(usual()).await?)
 }
 
-fn is_refused<T>(started: Result<T, StartActivityError>, by: Option<&str>) -> Result<()> {
+fn is_rejected<T>(started: Result<T, StartActivityError>, by: Option<&str>) -> Result<()> {
     match failure(started)? {
         StartActivityError::AlreadyStarted { run_id, .. } => equal(Some(run_id.as_str()), by),
         other => bail!("another error: {other:?}"),
     }
 }
 
-/// Lists and counts of one's own.
+/// Lists and counts of this case's activities.
 async fn listed(env: &Env) -> Result<()> {
     let mut started = Vec::new();
     for number in 0..3 {

@@ -125,7 +125,7 @@ async fn slept(env: &Env) -> Result<()> {
         .await
 }
 
-/// The short timer wins; the long one goes with the workflow.
+/// The short timer wins; the long one is dropped with the workflow.
 async fn race(env: &Env) -> Result<()> {
     env.worker().workflow::<Race>().during(async { equal(env.execute(Race::run, ()).await?, "fast") }).await
 }
@@ -138,7 +138,7 @@ async fn many(env: &Env) -> Result<()> {
         .await
 }
 
-/// A timer that is taken back.
+/// A timer that is cancelled.
 async fn cancelled(env: &Env) -> Result<()> {
     env.worker()
         .workflow::<CancelledTimer>()

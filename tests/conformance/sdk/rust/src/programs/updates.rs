@@ -35,7 +35,7 @@ pub const CASES: &[Case] = crate::cases![
     with_start_that_may_not
 ];
 
-type Refusal = Box<dyn std::error::Error + Send + Sync>;
+type Rejection = Box<dyn std::error::Error + Send + Sync>;
 
 struct Prices;
 
@@ -80,12 +80,12 @@ impl Cart {
     }
 
     #[update_validator(add)]
-    fn validate_add(&self, _ctx: &WorkflowContextView, item: &String) -> Result<(), Refusal> {
+    fn validate_add(&self, _ctx: &WorkflowContextView, item: &String) -> Result<(), Rejection> {
         if item.is_empty() { Err("nothing to add".into()) } else { Ok(()) }
     }
 
     #[update]
-    async fn add_priced(ctx: &mut WorkflowContext<Self>, item: String) -> Result<usize, Refusal> {
+    async fn add_priced(ctx: &mut WorkflowContext<Self>, item: String) -> Result<usize, Rejection> {
         let options = ActivityOptions::start_to_close_timeout(SOON);
         let price = ctx.execute_activity(Prices::price, item.clone(), options).await?;
         ctx.state_mut(|cart| cart.items.push(format!("{item}:{price}")));
@@ -93,16 +93,16 @@ impl Cart {
     }
 
     #[update]
-    fn refuse(&mut self, _ctx: &mut SyncWorkflowContext<Self>) -> Result<u32, Refusal> {
+    fn reject(&mut self, _ctx: &mut SyncWorkflowContext<Self>) -> Result<u32, Rejection> {
         let failure = ApplicationFailure::builder(anyhow::anyhow!("not today"))
-            .type_name("Refused".to_owned())
+            .type_name("Rejected".to_owned())
             .non_retryable(true)
             .build();
         Err(failure.into())
     }
 
     #[update]
-    async fn pass(ctx: &mut WorkflowContext<Self>) -> Result<usize, Refusal> {
+    async fn pass(ctx: &mut WorkflowContext<Self>) -> Result<usize, Rejection> {
         ctx.wait_condition(|cart| cart.is_open).await?;
         Ok(ctx.state(|cart| cart.items.len()))
     }
@@ -182,13 +182,13 @@ async fn rejected(env: &Env) -> Result<()> {
         .await
 }
 
-/// By the handler, and one that nobody handles.
+/// By the handler, and one without a handler.
 async fn failed(env: &Env) -> Result<()> {
     let worker = env.worker().workflow::<Cart>();
     worker
         .during(async {
             let handle = env.start(Cart::run, 0_u32).await?;
-            let error = failure(handle.execute_update(Cart::refuse, (), usual()).await)?;
+            let error = failure(handle.execute_update(Cart::reject, (), usual()).await)?;
             holds(
                 matches!(&error, WorkflowUpdateError::Failed(it) if it.message.contains("not today")),
                 &error,
@@ -247,7 +247,7 @@ async fn before_the_worker(env: &Env) -> Result<()> {
         .await
 }
 
-/// Updates go to whichever run is there.
+/// Updates go to the current run.
 async fn while_it_continues_as_new(env: &Env) -> Result<()> {
     let worker = env.worker().workflow::<Cart>();
     worker
@@ -324,9 +324,9 @@ async fn with_start_that_may_not(env: &Env) -> Result<()> {
             let handle = env.start(Cart::run, 0_u32).await?;
             let options = starting(env, WorkflowIdConflictPolicy::Fail);
             let item = "a".to_owned();
-            let refused =
+            let rejected =
                 env.client.execute_update_with_start_workflow(Cart::run, 0, Cart::add, item, options).await;
-            match failure(refused)? {
+            match failure(rejected)? {
                 WorkflowUpdateWithStartError::Start(WorkflowStartError::AlreadyStarted {
                     run_id, ..
                 }) => {

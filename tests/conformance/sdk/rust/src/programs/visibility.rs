@@ -46,7 +46,7 @@ async fn attributes(client: &Client) -> Result<()> {
     .await
 }
 
-/// Changes its own attributes and memo, and tells what it sees of them.
+/// Changes its own attributes and memo, and returns its view of them.
 #[workflow]
 #[derive(Default)]
 struct DescribesItself {

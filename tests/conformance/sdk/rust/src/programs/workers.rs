@@ -1,4 +1,4 @@
-//! Workers that come and go.
+//! Workers that start and stop.
 
 use std::{
     sync::{
@@ -36,7 +36,7 @@ pub const CASES: &[Case] = crate::cases![
 struct Stepper {
     is_stuck: bool,
     began: Arc<AtomicBool>,
-    heard: Arc<AtomicBool>,
+    notified: Arc<AtomicBool>,
 }
 
 #[activities]
@@ -49,7 +49,7 @@ impl Stepper {
                 ctx.record_heartbeat(()).await?;
                 sleep(Duration::from_millis(100)).await;
             }
-            self.heard.store(true, Ordering::SeqCst);
+            self.notified.store(true, Ordering::SeqCst);
             return Err(anyhow::anyhow!("the worker stops").into());
         }
         Ok(number + 1)
@@ -113,17 +113,17 @@ async fn one_after_another(env: &Env) -> Result<()> {
     worker.during(async { equal(result(&handle).await?, 3) }).await
 }
 
-/// The activity hears of it; the next worker does it again.
+/// The activity is cancelled at shutdown; the next worker retries it.
 async fn shut_down_over_an_activity(env: &Env) -> Result<()> {
     let stuck = Stepper { is_stuck: true, ..Stepper::default() };
-    let (began, heard) = (stuck.began.clone(), stuck.heard.clone());
+    let (began, notified) = (stuck.began.clone(), stuck.notified.clone());
     let handle = env.start(Steps::run, 1_u32).await?;
     handle.signal(Steps::allow, (), usual()).await?;
     let worker = env.worker().workflow::<Steps>().activities(stuck);
     worker
         .during(until("the activity to start", async || Ok(began.load(Ordering::SeqCst).then_some(()))))
         .await?;
-    holds(heard.load(Ordering::SeqCst), "heard of the shutdown")?;
+    holds(notified.load(Ordering::SeqCst), "was notified of the shutdown")?;
     let worker = env.worker().workflow::<Steps>().activities(Stepper::default());
     worker.during(async { equal(result(&handle).await?, 1) }).await
 }

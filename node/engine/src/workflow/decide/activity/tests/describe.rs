@@ -1,10 +1,10 @@
-//! Pending activities as they are shown.
+//! Descriptions of pending activities.
 
 use expect_test::expect;
 
 use super::*;
 
-/// What changes while an activity lives.
+/// The fields of the description that change over an activity's life.
 fn shown(scenario: &Scenario) -> String {
     let info = scenario.pending(5);
     let at = |time: Option<prost_types::Timestamp>| time.map_or("-".into(), |t| since(Time::from_proto(&t)));
@@ -28,7 +28,7 @@ fn shown(scenario: &Scenario) -> String {
 }
 
 #[test]
-fn a_pending_activity_is_shown_as_it_stands() {
+fn description_reflects_the_current_state() {
     let policy = RetryPolicy { maximum_attempts: 3, ..Default::default() };
     let attributes = ScheduleActivityTaskCommandAttributes {
         schedule_to_close_timeout: seconds(60),
@@ -36,21 +36,21 @@ fn a_pending_activity_is_shown_as_it_stands() {
         ..plain("a1")
     };
     let mut scenario = Scenario::scheduled(attributes);
-    let mut told = vec![shown(&scenario)];
+    let mut output = vec![shown(&scenario)];
     let task = scenario.at(10).poll();
-    told.push(shown(&scenario));
+    output.push(shown(&scenario));
     scenario.at(20).heartbeat(&task, "half").unwrap();
-    told.push(shown(&scenario));
+    output.push(shown(&scenario));
     scenario.at(30).fail(&task, broken("no")).unwrap();
-    told.push(shown(&scenario));
+    output.push(shown(&scenario));
     scenario.at(1029);
-    told.push(shown(&scenario));
+    output.push(shown(&scenario));
     scenario.at(1030);
-    told.push(shown(&scenario));
+    output.push(shown(&scenario));
     scenario.at(1040).poll();
-    told.push(shown(&scenario));
+    output.push(shown(&scenario));
     scenario.begin_task().commands(vec![request_cancel(5)]);
-    told.push(shown(&scenario));
+    output.push(shown(&scenario));
     expect![[r#"
         SCHEDULED attempt=1/3 scheduled=0ms expires=60000ms started=- beat=-: failure=- by="" done=- next=- in=-
         STARTED attempt=1/3 scheduled=0ms expires=60000ms started=10ms beat=-: failure=- by="worker" done=- next=- in=-
@@ -60,11 +60,11 @@ fn a_pending_activity_is_shown_as_it_stands() {
         SCHEDULED attempt=2/3 scheduled=1030ms expires=60000ms started=- beat=20ms:half failure=(no) by="worker" done=30ms next=- in=-
         STARTED attempt=2/3 scheduled=1030ms expires=60000ms started=1040ms beat=20ms:half failure=(no) by="worker" done=30ms next=- in=-
         CANCEL_REQUESTED attempt=2/3 scheduled=1030ms expires=60000ms started=1040ms beat=20ms:half failure=(no) by="worker" done=30ms next=- in=-
-    "#]].assert_eq(&(told.join("\n") + "\n"));
+    "#]].assert_eq(&(output.join("\n") + "\n"));
 }
 
 #[test]
-fn options_are_shown_as_they_were_filled_in() {
+fn description_has_the_options_with_defaults() {
     let policy = RetryPolicy { non_retryable_error_types: vec!["Fraud".into()], ..Default::default() };
     let attributes = ScheduleActivityTaskCommandAttributes {
         heartbeat_timeout: seconds(3),

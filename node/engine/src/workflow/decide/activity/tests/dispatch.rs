@@ -1,12 +1,12 @@
-//! Handing out attempts: to a poller that was offered one, and to the worker that scheduled it.
+//! Dispatch of attempts: to pollers, and eagerly to the worker that scheduled them.
 
 use expect_test::expect;
 
 use super::*;
 use crate::{base::token::TokenTask, workflow::decide::activity::must_be_durable_before_dispatch};
 
-/// What a worker is told, but for its token.
-fn told(task: &PollActivityTaskQueueResponse) -> String {
+/// Prints a poll response with its token decoded.
+fn output(task: &PollActivityTaskQueueResponse) -> String {
     let token = TaskToken::decode(&task.task_token).unwrap().task;
     let TokenTask::Activity { scheduled_event_id, attempt, activity_id, started, request_id, .. } = token
     else {
@@ -20,7 +20,7 @@ fn told(task: &PollActivityTaskQueueResponse) -> String {
 }
 
 #[test]
-fn a_worker_is_told_everything() {
+fn poll_response_has_all_fields() {
     let mut scenario = Scenario::begin();
     let header = [("trace".to_owned(), Payload { data: b"7".to_vec(), ..Default::default() })];
     let attributes = ScheduleActivityTaskCommandAttributes {
@@ -148,33 +148,33 @@ fn a_worker_is_told_everything() {
             poller_groups_info: None,
         }
     "#]]
-    .assert_eq(&told(&second));
+    .assert_eq(&output(&second));
 }
 
 #[test]
-fn a_poller_that_asks_again_is_told_the_same() {
+fn retried_poll_gets_the_same_task() {
     let mut scenario = Scenario::scheduled(plain("a1"));
-    let first = scenario.at(10).take(5, 1, "poll-a").unwrap();
-    scenario.forget();
-    assert_eq!(scenario.at(20).take(5, 1, "poll-a"), Some(first));
-    assert_eq!(scenario.take(5, 1, "poll-b"), None, "another poller goes on waiting");
-    scenario.tells(expect![[r#""#]]);
+    let first = scenario.at(10).start_attempt(5, 1, "poll-a").unwrap();
+    scenario.clear();
+    assert_eq!(scenario.at(20).start_attempt(5, 1, "poll-a"), Some(first));
+    assert_eq!(scenario.start_attempt(5, 1, "poll-b"), None, "another poller keeps waiting");
+    scenario.prints(expect![[r#""#]]);
 }
 
 #[test]
-fn obsolete_offers_lead_nowhere() {
+fn obsolete_offers_are_rejected() {
     let mut scenario = Scenario::scheduled(plain("a1"));
-    assert_eq!(scenario.take(6, 1, "poll-a"), None, "no such activity");
-    assert_eq!(scenario.take(5, 2, "poll-a"), None, "no such attempt yet");
+    assert_eq!(scenario.start_attempt(6, 1, "poll-a"), None, "no such activity");
+    assert_eq!(scenario.start_attempt(5, 2, "poll-a"), None, "no such attempt yet");
     let task = scenario.poll();
     scenario.fail(&task, broken("no")).unwrap();
-    assert_eq!(scenario.take(5, 1, "poll-a"), None, "that attempt is over");
-    for (at, owed) in [(999, false), (1000, true)] {
-        assert_eq!(scenario.at(at).take(5, 2, "poll-b").is_some(), owed, "at {at} ms");
+    assert_eq!(scenario.start_attempt(5, 1, "poll-a"), None, "that attempt is over");
+    for (at, pending) in [(999, false), (1000, true)] {
+        assert_eq!(scenario.at(at).start_attempt(5, 2, "poll-b").is_some(), pending, "at {at} ms");
     }
     let terminate = everlog_proto::api::workflowservice::v1::TerminateWorkflowExecutionRequest::default();
-    scenario.ask(Request::Terminate(Box::new(terminate))).unwrap();
-    assert_eq!(scenario.take(5, 2, "poll-b"), None, "the run is closed");
+    scenario.request(Request::Terminate(Box::new(terminate))).unwrap();
+    assert_eq!(scenario.start_attempt(5, 2, "poll-b"), None, "the run is closed");
 }
 
 #[test]
@@ -204,7 +204,7 @@ fn an_activity_has_its_workflows_priority_where_it_has_none() {
 }
 
 #[test]
-fn only_a_single_attempt_must_be_recorded_before_a_worker_hears_of_it() {
+fn only_a_single_attempt_must_be_durable_before_dispatch() {
     for (maximum_attempts, durable) in [(0, false), (1, true), (2, false)] {
         let policy = RetryPolicy { maximum_attempts, ..Default::default() };
         let scenario = Scenario::scheduled(ScheduleActivityTaskCommandAttributes {
@@ -220,25 +220,25 @@ fn eager(id: &str) -> ScheduleActivityTaskCommandAttributes {
 }
 
 #[test]
-fn a_worker_may_have_an_activity_with_the_answer_to_its_task() {
+fn eager_activity_is_returned_with_the_task_completion() {
     let mut scenario = Scenario::begin();
     let completed =
         scenario.at(10).complete_task(vec![schedule(eager("a1")), schedule(plain("a2"))]).unwrap();
     let [task] = &completed.response.activity_tasks[..] else { panic!("one activity was asked for") };
     assert_eq!((task.activity_id.as_str(), task.attempt), ("a1", 1));
-    scenario.tells(expect![[r#"
+    scenario.prints(expect![[r#"
         3 WORKFLOW_TASK_STARTED
         4 WORKFLOW_TASK_COMPLETED
         5 ACTIVITY_TASK_SCHEDULED a1
         6 ACTIVITY_TASK_SCHEDULED a2
         * started 5 attempt=1 workflow-worker at=10ms
     "#]]);
-    // It is an attempt like any other: its time runs, and it is reported by its token.
+    // It is a normal attempt: its timeouts run, and its token completes it.
     assert_eq!(pending::activity_deadline(scenario.activity(5)), Some(BEGIN + MILLISECOND * 10_010));
-    let owed = pending::tasks(&scenario.execution, &scenario.volatile, scenario.now);
-    assert_eq!(owed.len(), 1, "only the other one is owed: {owed:?}");
+    let pending = pending::tasks(&scenario.execution, &scenario.leader_state, scenario.now);
+    assert_eq!(pending.len(), 1, "only the other one is pending: {pending:?}");
     scenario.at(20).complete(task, "paid").unwrap();
-    scenario.tells(expect![[r#"
+    scenario.prints(expect![[r#"
         7 ACTIVITY_TASK_STARTED of=5 attempt=1 workflow-worker 1d0b14e4-db01-4fed-940e-a5e6606db127 at=10ms
         8 ACTIVITY_TASK_COMPLETED of=5 started=7 worker paid
         9 WORKFLOW_TASK_SCHEDULED
@@ -246,11 +246,11 @@ fn a_worker_may_have_an_activity_with_the_answer_to_its_task() {
 }
 
 #[test]
-fn an_eager_activity_may_be_gone_before_it_begins() {
+fn eager_activity_may_be_canceled_before_it_starts() {
     let mut scenario = Scenario::begin();
     let completed = scenario.complete_task(vec![schedule(eager("a1")), request_cancel(5)]).unwrap();
     assert_eq!(completed.response.activity_tasks, Vec::new());
-    scenario.tells(expect![[r#"
+    scenario.prints(expect![[r#"
         3 WORKFLOW_TASK_STARTED
         4 WORKFLOW_TASK_COMPLETED
         5 ACTIVITY_TASK_SCHEDULED a1
@@ -262,10 +262,10 @@ fn an_eager_activity_may_be_gone_before_it_begins() {
 }
 
 #[test]
-fn limits_may_forbid_eagerness() {
+fn eager_activities_can_be_disabled() {
     let mut scenario = Scenario::begin();
     scenario.limits.eager_activities = false;
     let completed = scenario.complete_task(vec![schedule(eager("a1"))]).unwrap();
     assert_eq!(completed.response.activity_tasks, Vec::new());
-    assert_eq!(scenario.poll().activity_id, "a1", "it is owed as any other");
+    assert_eq!(scenario.poll().activity_id, "a1", "it is dispatched normally");
 }

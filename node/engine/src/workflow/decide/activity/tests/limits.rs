@@ -1,4 +1,4 @@
-//! Reports that are too large: they end the attempt, they do not hang it.
+//! Oversized responses fail the attempt instead of leaving it hanging.
 
 use everlog_proto::api::failure::v1::ServerFailureInfo;
 use expect_test::expect;
@@ -6,12 +6,12 @@ use expect_test::expect;
 use super::*;
 use crate::workflow::decide::activity::oversize;
 
-/// A running activity, and payloads as large as the limit; one byte more is too much.
+/// A started activity, and a payload of exactly the size limit.
 fn scenario() -> (Scenario, PollActivityTaskQueueResponse, String) {
     let mut scenario = Scenario::scheduled(plain("a1"));
     scenario.limits.blob_bytes_max = 1024 + 6;
     let task = scenario.poll();
-    scenario.forget();
+    scenario.clear();
     (scenario, task, "x".repeat(1024))
 }
 
@@ -19,10 +19,10 @@ fn scenario() -> (Scenario, PollActivityTaskQueueResponse, String) {
 fn an_oversized_result_fails_the_activity() {
     let (mut at, task, largest) = scenario();
     at.complete(&task, &largest).unwrap();
-    assert!(at.told.contains("ACTIVITY_TASK_COMPLETED"));
+    assert!(at.output.contains("ACTIVITY_TASK_COMPLETED"));
     let (mut beyond, task, largest) = scenario();
     beyond.complete(&task, &(largest + "x")).unwrap();
-    beyond.tells(expect![[r#"
+    beyond.prints(expect![[r#"
         6 ACTIVITY_TASK_STARTED of=5 attempt=1 worker poll-a at=0ms
         7 ACTIVITY_TASK_FAILED of=5 started=6 worker NON_RETRYABLE_FAILURE failure=(Complete result exceeds size limit. server final=true)
         8 WORKFLOW_TASK_SCHEDULED
@@ -35,8 +35,8 @@ fn oversized_heartbeat_details_fail_the_activity_and_stop_the_worker() {
     assert!(!at.heartbeat(&task, &largest).unwrap());
     assert_eq!(text(at.activity(5).heartbeat_details.as_deref()), largest);
     let (mut beyond, task, largest) = scenario();
-    assert!(beyond.heartbeat(&task, &(largest + "x")).unwrap(), "the worker is told to stop");
-    beyond.tells(expect![[r#"
+    assert!(beyond.heartbeat(&task, &(largest + "x")).unwrap(), "the worker gets a cancel request");
+    beyond.prints(expect![[r#"
         6 ACTIVITY_TASK_STARTED of=5 attempt=1 worker poll-a at=0ms
         7 ACTIVITY_TASK_FAILED of=5 started=6 worker NON_RETRYABLE_FAILURE failure=(Heartbeat details exceed size limit. server final=true)
         8 WORKFLOW_TASK_SCHEDULED
@@ -46,9 +46,9 @@ fn oversized_heartbeat_details_fail_the_activity_and_stop_the_worker() {
 #[test]
 fn oversized_details_of_a_cancellation_fail_the_activity() {
     let (mut at, task, largest) = scenario();
-    at.begin_task().commands(vec![request_cancel(5)]).forget();
+    at.begin_task().commands(vec![request_cancel(5)]).clear();
     at.cancel(&task, &(largest + "x")).unwrap();
-    at.tells(expect![[r#"
+    at.prints(expect![[r#"
         10 ACTIVITY_TASK_STARTED of=5 attempt=1 worker poll-a at=0ms
         11 ACTIVITY_TASK_FAILED of=5 started=10 worker CANCEL_REQUESTED failure=(Cancel details exceed size limit. server final=true)
         12 WORKFLOW_TASK_SCHEDULED
@@ -56,20 +56,20 @@ fn oversized_details_of_a_cancellation_fail_the_activity() {
 }
 
 #[test]
-fn an_oversized_failure_is_cut_and_final() {
+fn oversized_failure_is_truncated_and_non_retryable() {
     let (mut scenario, task, _) = scenario();
     scenario.limits.blob_bytes_warn = 100;
     let info = ApplicationFailureInfo { r#type: "Fraud".into(), ..Default::default() };
     let long = failure(&"m".repeat(2000), info);
     let request = RespondActivityTaskFailedRequest { failure: Some(long.clone()), ..Default::default() };
     scenario.fail(&task, long).unwrap();
-    scenario.tells(expect![[r#"
+    scenario.prints(expect![[r#"
         6 ACTIVITY_TASK_STARTED of=5 attempt=1 worker poll-a at=0ms
         7 ACTIVITY_TASK_FAILED of=5 started=6 worker NON_RETRYABLE_FAILURE failure=(Failure exceeds size limit. server final=true <- (mmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmm type=Fraud))
         8 WORKFLOW_TASK_SCHEDULED
     "#]]);
-    let told = oversize(&request, &scenario.limits);
-    expect!["(Failure exceeds size limit. server final=true <- (mmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmm type=Fraud))"].assert_eq(&told.iter().map(summary).collect::<Vec<_>>().join("\n"));
+    let output = oversize(&request, &scenario.limits);
+    expect!["(Failure exceeds size limit. server final=true <- (mmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmmm type=Fraud))"].assert_eq(&output.iter().map(summary).collect::<Vec<_>>().join("\n"));
 }
 
 #[test]
@@ -80,11 +80,13 @@ fn heartbeat_details_that_come_with_a_failure_may_be_dropped() {
         last_heartbeat_details: Some(payloads(&(largest + "x"))),
         ..Default::default()
     };
-    let told = oversize(&request, &scenario.limits);
+    let output = oversize(&request, &scenario.limits);
     expect!["(Heartbeat details exceed size limit. server final=true)"]
-        .assert_eq(&told.iter().map(summary).collect::<Vec<_>>().join("\n"));
-    scenario.ask(Request::FailActivity { reference: Of::from(&task).0, request: Box::new(request) }).unwrap();
-    scenario.tells(expect![[r#"
+        .assert_eq(&output.iter().map(summary).collect::<Vec<_>>().join("\n"));
+    scenario
+        .request(Request::FailActivity { reference: Target::from(&task).0, request: Box::new(request) })
+        .unwrap();
+    scenario.prints(expect![[r#"
         * retry 5 attempt=2 at=1000ms failure=(no)
     "#]]);
 }
@@ -100,26 +102,26 @@ fn a_report_within_the_limits_is_not_oversize() {
     assert_eq!(oversize(&request, &scenario.limits), Vec::new());
 }
 
-/// How a failure is cut to so many bytes: type, source, message, stack trace and cause of each level.
-fn cut(failure: Failure, bytes: usize) -> String {
+/// Truncates a failure to `bytes`, and prints the type, source, message and stack trace of each level.
+fn truncated(failure: Failure, bytes: usize) -> String {
     let limits = Limits { blob_bytes_max: 0, blob_bytes_warn: bytes, ..Limits::default() };
     let request = RespondActivityTaskFailedRequest { failure: Some(failure), ..Default::default() };
     let mut level = oversize(&request, &limits).remove(0).cause;
-    let mut told = Vec::new();
+    let mut output = Vec::new();
     while let Some(failure) = level {
         let kind = match &failure.failure_info {
             Some(FailureInfo::ApplicationFailureInfo(info)) => format!("{:?}", info.r#type),
             Some(FailureInfo::ServerFailureInfo(_)) => "server".into(),
             _ => "-".into(),
         };
-        told.push(format!("{kind} {:?} {:?} {:?}", failure.source, failure.message, failure.stack_trace));
+        output.push(format!("{kind} {:?} {:?} {:?}", failure.source, failure.message, failure.stack_trace));
         level = failure.cause;
     }
-    told.join("\n")
+    output.join("\n")
 }
 
 #[test]
-fn a_cut_failure_keeps_the_most_important_first() {
+fn truncation_keeps_the_most_important_fields() {
     let nested = || Failure {
         source: "Sdk".into(),
         stack_trace: "main.rs:1\nlib.rs:2".into(),
@@ -130,12 +132,12 @@ fn a_cut_failure_keeps_the_most_important_first() {
         })),
         ..failure("größer", ApplicationFailureInfo { r#type: "Fraud".into(), ..Default::default() })
     };
-    // Type 5, source 3, message 8, stack 18, inner 5, each with its frame.
+    // Type 5, source 3, message 8, stack 18, inner 5 bytes, each plus its protobuf overhead.
     for (bytes, expected) in [
         (4, expect![[r#""Frau" "" "" """#]]),
         (5, expect![[r#""Fraud" "" "" """#]]),
         (23, expect![[r#""Fraud" "Sdk" "" """#]]),
-        // Half a character is none.
+        // A partial character is dropped.
         (27, expect![[r#""Fraud" "Sdk" "gr" """#]]),
         (28, expect![[r#""Fraud" "Sdk" "grö" """#]]),
         (40, expect![[r#""Fraud" "Sdk" "größer" "main""#]]),
@@ -152,15 +154,15 @@ fn a_cut_failure_keeps_the_most_important_first() {
             server "" "inner" """#]],
         ),
     ] {
-        expected.assert_eq(&cut(nested(), bytes));
+        expected.assert_eq(&truncated(nested(), bytes));
     }
 }
 
 #[test]
-fn a_cut_failure_has_so_many_causes() {
+fn truncation_limits_the_number_of_causes() {
     let mut chain = broken("0");
     for n in 1..30 {
         chain = Failure { cause: Some(Box::new(chain)), ..broken(&n.to_string()) };
     }
-    assert_eq!(cut(chain, 100_000).lines().count(), 21, "itself and twenty causes");
+    assert_eq!(truncated(chain, 100_000).lines().count(), 21, "itself and twenty causes");
 }

@@ -1,4 +1,4 @@
-//! Completed, failed, cancelled, alive: by token and by id.
+//! Completions, failures, cancellations and heartbeats, by token and by id.
 
 use expect_test::expect;
 
@@ -11,14 +11,14 @@ fn not_found() -> Reject {
 #[test]
 fn started_event_comes_with_the_completion_and_keeps_its_time() {
     let mut scenario = Scenario::begin();
-    scenario.commands(vec![schedule(plain("a1"))]).tells(expect![[r#"
+    scenario.commands(vec![schedule(plain("a1"))]).prints(expect![[r#"
         3 WORKFLOW_TASK_STARTED
         4 WORKFLOW_TASK_COMPLETED
         5 ACTIVITY_TASK_SCHEDULED a1
     "#]]);
     let task = scenario.at(20).poll();
     scenario.at(35).complete(&task, "paid").unwrap();
-    scenario.tells(expect![[r#"
+    scenario.prints(expect![[r#"
         * started 5 attempt=1 worker at=20ms
         6 ACTIVITY_TASK_STARTED of=5 attempt=1 worker poll-a at=20ms
         7 ACTIVITY_TASK_COMPLETED of=5 started=6 worker paid
@@ -27,14 +27,14 @@ fn started_event_comes_with_the_completion_and_keeps_its_time() {
 }
 
 #[test]
-fn reports_wait_for_the_running_task_and_find_their_started_event() {
+fn responses_are_buffered_and_linked_to_their_started_events() {
     let mut scenario = Scenario::begin();
     scenario.commands(vec![schedule(plain("a1")), schedule(plain("a2"))]).begin_task();
     let first = scenario.at(20).poll();
     let second = scenario.at(30).poll();
     scenario.at(40).complete(&second, "two").unwrap();
     scenario.at(50).complete(&first, "one").unwrap();
-    scenario.commands(Vec::new()).tells(expect![[r#"
+    scenario.commands(Vec::new()).prints(expect![[r#"
         3 WORKFLOW_TASK_STARTED
         4 WORKFLOW_TASK_COMPLETED
         5 ACTIVITY_TASK_SCHEDULED a1
@@ -56,12 +56,12 @@ fn reports_wait_for_the_running_task_and_find_their_started_event() {
 }
 
 #[test]
-fn a_token_stands_for_a_start_that_was_lost() {
+fn token_replaces_a_lost_start_record() {
     let mut scenario = Scenario::scheduled(plain("a1"));
     let task = scenario.at(20).poll();
-    scenario.forget().lose_start(5);
+    scenario.clear().lose_start(5);
     scenario.at(35).complete(&task, "paid").unwrap();
-    scenario.tells(expect![[r#"
+    scenario.prints(expect![[r#"
         6 ACTIVITY_TASK_STARTED of=5 attempt=1 worker poll-a at=20ms
         7 ACTIVITY_TASK_COMPLETED of=5 started=6 worker paid
         8 WORKFLOW_TASK_SCHEDULED
@@ -69,14 +69,14 @@ fn a_token_stands_for_a_start_that_was_lost() {
 }
 
 #[test]
-fn whoever_answers_first_has_done_an_attempt_that_was_handed_out_twice() {
+fn first_response_wins_if_an_attempt_is_dispatched_twice() {
     let mut scenario = Scenario::scheduled(plain("a1"));
     let first = scenario.at(20).poll();
     scenario.lose_start(5);
-    let second = scenario.at(30).take(5, 1, "poll-b").unwrap();
+    let second = scenario.at(30).start_attempt(5, 1, "poll-b").unwrap();
     assert_ne!(first.task_token, second.task_token);
-    scenario.forget().at(35).complete(&first, "paid").unwrap();
-    scenario.tells(expect![[r#"
+    scenario.clear().at(35).complete(&first, "paid").unwrap();
+    scenario.prints(expect![[r#"
         6 ACTIVITY_TASK_STARTED of=5 attempt=1 worker poll-a at=20ms
         7 ACTIVITY_TASK_COMPLETED of=5 started=6 worker paid
         8 WORKFLOW_TASK_SCHEDULED
@@ -88,16 +88,16 @@ fn whoever_answers_first_has_done_an_attempt_that_was_handed_out_twice() {
 fn a_heartbeat_restores_a_start_that_was_lost() {
     let mut scenario = Scenario::scheduled(plain("a1"));
     let task = scenario.at(20).poll();
-    scenario.forget().lose_start(5);
+    scenario.clear().lose_start(5);
     assert!(!scenario.at(35).heartbeat(&task, "half").unwrap());
-    scenario.tells(expect![[r#"
+    scenario.prints(expect![[r#"
         * started 5 attempt=1 worker at=20ms
         * heartbeat 5 at=35ms half
     "#]]);
     assert_eq!(
-        pending::tasks(&scenario.execution, &scenario.volatile, scenario.now),
+        pending::tasks(&scenario.execution, &scenario.leader_state, scenario.now),
         Vec::new(),
-        "nothing is owed"
+        "nothing is pending"
     );
 }
 
@@ -105,16 +105,16 @@ fn a_heartbeat_restores_a_start_that_was_lost() {
 fn a_failure_whose_start_was_lost_is_followed_by_another_attempt() {
     let mut scenario = Scenario::scheduled(plain("a1"));
     let task = scenario.at(20).poll();
-    scenario.forget().lose_start(5);
+    scenario.clear().lose_start(5);
     scenario.at(35).fail(&task, broken("no")).unwrap();
-    scenario.tells(expect![[r#"
+    scenario.prints(expect![[r#"
         * started 5 attempt=1 worker at=20ms
         * retry 5 attempt=2 at=1035ms failure=(no)
     "#]]);
 }
 
 #[test]
-fn reports_of_another_attempt_are_rejected() {
+fn responses_to_another_attempt_are_rejected() {
     let mut scenario = Scenario::scheduled(plain("a1"));
     let first = scenario.poll();
     scenario.fail(&first, broken("no")).unwrap();
@@ -129,11 +129,11 @@ fn reports_of_another_attempt_are_rejected() {
 }
 
 #[test]
-fn reports_to_a_closed_run_are_rejected() {
+fn responses_to_a_closed_run_are_rejected() {
     let mut scenario = Scenario::scheduled(plain("a1"));
     let task = scenario.poll();
     let terminate = everlog_proto::api::workflowservice::v1::TerminateWorkflowExecutionRequest::default();
-    scenario.ask(Request::Terminate(Box::new(terminate))).unwrap();
+    scenario.request(Request::Terminate(Box::new(terminate))).unwrap();
     assert_eq!(scenario.complete(&task, "late").unwrap_err(), Reject::already_completed());
     assert_eq!(scenario.heartbeat("a1", "late").unwrap_err(), Reject::already_completed());
 }
@@ -141,17 +141,17 @@ fn reports_to_a_closed_run_are_rejected() {
 #[test]
 fn a_workflow_task_token_is_no_activity_token() {
     let mut scenario = Scenario::begin();
-    let stamp = Stamp::new(scenario.now, 0, &scenario.limits);
-    let turn = Turn::new(&stamp, scenario.execution.clone(), scenario.volatile.clone());
-    let token = TaskToken::decode(&decide::workflow_task::held(&turn).response.task_token).unwrap();
+    let ctx = DecisionContext::new(scenario.now, 0, &scenario.limits);
+    let tx = Transaction::new(&ctx, scenario.execution.clone(), scenario.leader_state.clone());
+    let token = TaskToken::decode(&decide::workflow_task::started_reply(&tx).response.task_token).unwrap();
     let reference = ActivityRef::Token(token);
     let request = Box::new(RespondActivityTaskCompletedRequest::default());
-    let reject = scenario.ask(Request::CompleteActivity { reference, request }).unwrap_err();
+    let reject = scenario.request(Request::CompleteActivity { reference, request }).unwrap_err();
     assert_eq!(reject, Reject::InvalidArgument("Error deserializing task token.".into()));
 }
 
 #[test]
-fn by_id_a_running_attempt_is_meant() {
+fn by_id_refers_to_the_started_attempt() {
     let mut scenario = Scenario::scheduled(plain("a1"));
     for reject in [
         scenario.heartbeat("a1", "half").unwrap_err(),
@@ -161,9 +161,9 @@ fn by_id_a_running_attempt_is_meant() {
         assert_eq!(reject, not_found(), "no worker has it");
     }
     scenario.poll();
-    scenario.forget().at(10).heartbeat("a1", "half").unwrap();
+    scenario.clear().at(10).heartbeat("a1", "half").unwrap();
     scenario.at(20).fail("a1", broken("no")).unwrap();
-    scenario.tells(expect![[r#"
+    scenario.prints(expect![[r#"
         * heartbeat 5 at=10ms half
         * retry 5 attempt=2 at=1020ms failure=(no)
     "#]]);
@@ -182,10 +182,10 @@ fn by_id_unknown_activities_are_named() {
 #[test]
 fn by_id_an_activity_that_no_worker_has_can_be_completed() {
     let mut scenario = Scenario::scheduled(plain("a1"));
-    scenario.at(40).complete("a1", "paid by hand").unwrap();
-    scenario.tells(expect![[r#"
+    scenario.at(40).complete("a1", "paid manually").unwrap();
+    scenario.prints(expect![[r#"
         6 ACTIVITY_TASK_STARTED of=5 attempt=1 worker - at=40ms
-        7 ACTIVITY_TASK_COMPLETED of=5 started=6 worker paid by hand
+        7 ACTIVITY_TASK_COMPLETED of=5 started=6 worker paid manually
         8 WORKFLOW_TASK_SCHEDULED
     "#]]);
 }
@@ -195,26 +195,26 @@ fn by_id_an_activity_that_backs_off_can_be_completed() {
     let mut scenario = Scenario::scheduled(plain("a1"));
     let task = scenario.poll();
     scenario.fail(&task, broken("no")).unwrap();
-    scenario.forget().at(40).complete("a1", "paid by hand").unwrap();
-    scenario.tells(expect![[r#"
+    scenario.clear().at(40).complete("a1", "paid manually").unwrap();
+    scenario.prints(expect![[r#"
         6 ACTIVITY_TASK_STARTED of=5 attempt=2 worker - at=40ms after (no)
-        7 ACTIVITY_TASK_COMPLETED of=5 started=6 worker paid by hand
+        7 ACTIVITY_TASK_COMPLETED of=5 started=6 worker paid manually
         8 WORKFLOW_TASK_SCHEDULED
     "#]]);
 }
 
 #[test]
-fn cancelled_is_only_what_was_to_be_cancelled() {
+fn cancellation_requires_a_cancel_request() {
     let mut scenario = Scenario::scheduled(plain("a1"));
     let task = scenario.poll();
     let reject = scenario.cancel(&task, "on my own").unwrap_err();
     let text = "unable to mark activity as canceled without activity being request canceled first";
     assert_eq!(reject, Reject::InvalidArgument(text.into()));
 
-    scenario.begin_task().commands(vec![request_cancel(5)]).forget();
-    assert!(scenario.heartbeat(&task, "").unwrap(), "the worker hears of it");
+    scenario.begin_task().commands(vec![request_cancel(5)]).clear();
+    assert!(scenario.heartbeat(&task, "").unwrap(), "the heartbeat reports the cancel request");
     scenario.at(30).cancel(&task, "cleaned up").unwrap();
-    scenario.tells(expect![[r#"
+    scenario.prints(expect![[r#"
         * heartbeat 5 at=0ms none
         10 ACTIVITY_TASK_STARTED of=5 attempt=1 worker poll-a at=0ms
         11 ACTIVITY_TASK_CANCELED of=5 started=10 request=9 worker cleaned up
@@ -223,12 +223,12 @@ fn cancelled_is_only_what_was_to_be_cancelled() {
 }
 
 #[test]
-fn an_activity_that_is_to_be_cancelled_is_not_tried_again() {
+fn activity_is_not_retried_after_a_cancel_request() {
     let mut scenario = Scenario::scheduled(plain("a1"));
     let task = scenario.poll();
-    scenario.begin_task().commands(vec![request_cancel(5)]).forget();
+    scenario.begin_task().commands(vec![request_cancel(5)]).clear();
     scenario.fail(&task, broken("interrupted")).unwrap();
-    scenario.tells(expect![[r#"
+    scenario.prints(expect![[r#"
         10 ACTIVITY_TASK_STARTED of=5 attempt=1 worker poll-a at=0ms
         11 ACTIVITY_TASK_FAILED of=5 started=10 worker CANCEL_REQUESTED failure=(interrupted)
         12 WORKFLOW_TASK_SCHEDULED
@@ -236,12 +236,12 @@ fn an_activity_that_is_to_be_cancelled_is_not_tried_again() {
 }
 
 #[test]
-fn an_activity_that_is_to_be_cancelled_may_complete_all_the_same() {
+fn activity_may_complete_after_a_cancel_request() {
     let mut scenario = Scenario::scheduled(plain("a1"));
     let task = scenario.poll();
-    scenario.begin_task().commands(vec![request_cancel(5)]).forget();
+    scenario.begin_task().commands(vec![request_cancel(5)]).clear();
     scenario.complete(&task, "paid").unwrap();
-    scenario.tells(expect![[r#"
+    scenario.prints(expect![[r#"
         10 ACTIVITY_TASK_STARTED of=5 attempt=1 worker poll-a at=0ms
         11 ACTIVITY_TASK_COMPLETED of=5 started=10 worker paid
         12 WORKFLOW_TASK_SCHEDULED
@@ -262,7 +262,9 @@ fn details_of_the_last_heartbeat_reach_the_next_attempt() {
         last_heartbeat_details: Some(payloads("most")),
         ..Default::default()
     };
-    scenario.ask(Request::FailActivity { reference: Of::from(&task).0, request: Box::new(request) }).unwrap();
+    scenario
+        .request(Request::FailActivity { reference: Target::from(&task).0, request: Box::new(request) })
+        .unwrap();
     let task = scenario.at(4000).poll();
     assert_eq!(text(task.heartbeat_details.as_ref()), "most");
 
@@ -272,7 +274,7 @@ fn details_of_the_last_heartbeat_reach_the_next_attempt() {
 }
 
 #[test]
-fn only_failures_of_code_are_taken() {
+fn only_application_failures_are_accepted() {
     let mut scenario = Scenario::scheduled(plain("a1"));
     let task = scenario.poll();
     let bare = Failure { message: "bare".into(), ..Default::default() };
@@ -285,8 +287,8 @@ fn a_failure_without_a_reason_is_followed_by_another_attempt() {
     let mut scenario = Scenario::scheduled(plain("a1"));
     let task = scenario.poll();
     let request = Box::new(RespondActivityTaskFailedRequest::default());
-    scenario.forget().ask(Request::FailActivity { reference: Of::from(&task).0, request }).unwrap();
-    scenario.tells(expect![[r#"
+    scenario.clear().request(Request::FailActivity { reference: Target::from(&task).0, request }).unwrap();
+    scenario.prints(expect![[r#"
         * retry 5 attempt=2 at=1000ms failure=none
     "#]]);
 }

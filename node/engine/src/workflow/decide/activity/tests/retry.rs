@@ -1,4 +1,4 @@
-//! Which failures are followed by another attempt, and when.
+//! Retries: which failures are retried, and when.
 
 use expect_test::expect;
 
@@ -9,17 +9,21 @@ fn with_policy(policy: RetryPolicy) -> ScheduleActivityTaskCommandAttributes {
     ScheduleActivityTaskCommandAttributes { retry_policy: Some(policy), ..plain("a1") }
 }
 
-/// What comes of an activity whose first attempt fails at once.
+/// The result of an activity whose first attempt fails at once.
 fn failed(attributes: ScheduleActivityTaskCommandAttributes, info: ApplicationFailureInfo) -> String {
     let mut scenario = Scenario::scheduled(attributes);
     let task = scenario.poll();
-    scenario.forget().fail(&task, failure("no", info)).unwrap();
-    scenario.told.lines().next_back().filter(|line| line.starts_with('*')).map(str::to_owned).unwrap_or_else(
-        || {
-            let line = scenario.told.lines().find(|line| line.contains("ACTIVITY_TASK_FAILED"));
+    scenario.clear().fail(&task, failure("no", info)).unwrap();
+    scenario
+        .output
+        .lines()
+        .next_back()
+        .filter(|line| line.starts_with('*'))
+        .map(str::to_owned)
+        .unwrap_or_else(|| {
+            let line = scenario.output.lines().find(|line| line.contains("ACTIVITY_TASK_FAILED"));
             line.expect("the activity failed").to_owned()
-        },
-    )
+        })
 }
 
 #[test]
@@ -36,7 +40,7 @@ fn the_interval_grows_up_to_its_maximum_and_the_history_shows_the_last_attempt()
         let task = scenario.at(at).poll();
         scenario.fail(&task, broken(message)).unwrap();
     }
-    scenario.tells(expect![[r#"
+    scenario.prints(expect![[r#"
         * started 5 attempt=1 worker at=0ms
         * retry 5 attempt=2 at=1000ms failure=(one)
         * started 5 attempt=2 worker at=1000ms
@@ -51,19 +55,19 @@ fn the_interval_grows_up_to_its_maximum_and_the_history_shows_the_last_attempt()
 }
 
 #[test]
-fn an_attempt_is_owed_when_its_backoff_has_passed_without_a_further_record() {
+fn attempt_is_pending_after_its_backoff_without_another_record() {
     let mut scenario = Scenario::scheduled(plain("a1"));
     let task = scenario.poll();
     scenario.fail(&task, broken("no")).unwrap();
-    for (at, owed) in [(999, 0), (1000, 1), (1001, 1)] {
-        scenario.at(at).forget().wake().tells(expect![[r#""#]]);
-        let tasks = pending::tasks(&scenario.execution, &scenario.volatile, scenario.now);
-        assert_eq!(tasks.len(), owed, "at {at} ms");
+    for (at, pending) in [(999, 0), (1000, 1), (1001, 1)] {
+        scenario.at(at).clear().wake().prints(expect![[r#""#]]);
+        let tasks = pending::tasks(&scenario.execution, &scenario.leader_state, scenario.now);
+        assert_eq!(tasks.len(), pending, "at {at} ms");
     }
 }
 
 #[test]
-fn some_failures_are_final() {
+fn some_failures_are_not_retried() {
     let info = ApplicationFailureInfo { non_retryable: true, ..Default::default() };
     expect!["7 ACTIVITY_TASK_FAILED of=5 started=6 worker NON_RETRYABLE_FAILURE failure=(no)"]
         .assert_eq(&failed(plain("a1"), info.clone()));
@@ -79,7 +83,7 @@ fn some_failures_are_final() {
     let once = RetryPolicy { maximum_attempts: 1, ..Default::default() };
     expect!["7 ACTIVITY_TASK_FAILED of=5 started=6 worker MAXIMUM_ATTEMPTS_REACHED failure=(no)"]
         .assert_eq(&failed(with_policy(once.clone()), Default::default()));
-    // Why it is final counts for more than that it was the last.
+    // A non-retryable failure takes precedence over the attempt limit.
     expect!["7 ACTIVITY_TASK_FAILED of=5 started=6 worker NON_RETRYABLE_FAILURE failure=(no)"]
         .assert_eq(&failed(with_policy(once), info));
 }
@@ -92,20 +96,20 @@ fn the_last_attempt_may_begin_at_the_expiry_but_not_after_it() {
             ScheduleActivityTaskCommandAttributes { schedule_to_close_timeout: seconds(5), ..plain("a1") };
         let mut scenario = Scenario::scheduled(attributes);
         let task = scenario.poll();
-        scenario.forget().at(at).fail(&task, broken("no")).unwrap();
-        assert_eq!(scenario.told.contains("* retry"), retried, "at {at} ms: {}", scenario.told);
-        assert_eq!(scenario.told.contains(" TIMEOUT failure=(no)"), !retried, "{}", scenario.told);
+        scenario.clear().at(at).fail(&task, broken("no")).unwrap();
+        assert_eq!(scenario.output.contains("* retry"), retried, "at {at} ms: {}", scenario.output);
+        assert_eq!(scenario.output.contains(" TIMEOUT failure=(no)"), !retried, "{}", scenario.output);
     }
 }
 
 #[test]
-fn a_failure_may_ask_for_its_own_delay() {
+fn failure_may_set_the_next_retry_delay() {
     let delay = |delay: Option<prost_types::Duration>| ApplicationFailureInfo {
         next_retry_delay: delay,
         ..Default::default()
     };
     let short = || with_policy(RetryPolicy { maximum_interval: seconds(1), ..Default::default() });
-    // It stands above the maximum interval, yet not above the expiry or the number of attempts.
+    // The delay overrides the maximum interval, but not the expiration or the attempt limit.
     expect!["* retry 5 attempt=2 at=5000ms failure=(no)"].assert_eq(&failed(short(), delay(seconds(5))));
     let expiring = ScheduleActivityTaskCommandAttributes { schedule_to_close_timeout: seconds(4), ..short() };
     expect!["7 ACTIVITY_TASK_FAILED of=5 started=6 worker TIMEOUT failure=(no)"]
@@ -113,14 +117,14 @@ fn a_failure_may_ask_for_its_own_delay() {
     let once = with_policy(RetryPolicy { maximum_attempts: 1, ..Default::default() });
     expect!["7 ACTIVITY_TASK_FAILED of=5 started=6 worker MAXIMUM_ATTEMPTS_REACHED failure=(no)"]
         .assert_eq(&failed(once, delay(seconds(5))));
-    // No delay at all leaves no interval; one that has passed already leaves none to wait for.
+    // A zero delay prevents the retry; a negative one retries at once.
     expect!["7 ACTIVITY_TASK_FAILED of=5 started=6 worker TIMEOUT failure=(no)"]
         .assert_eq(&failed(short(), delay(seconds(0))));
     expect!["* retry 5 attempt=2 at=0ms failure=(no)"].assert_eq(&failed(short(), delay(seconds(-1))));
 }
 
 #[test]
-fn the_delay_that_a_run_asks_for_is_capped() {
+fn next_retry_delay_of_a_workflow_is_capped() {
     let policy = retry::with_defaults(
         Some(&RetryPolicy { maximum_interval: seconds(7), ..Default::default() }),
         &Limits::default(),
@@ -150,8 +154,8 @@ fn intervals_saturate() {
 }
 
 #[test]
-fn long_failures_are_cut_when_they_are_only_kept() {
-    // The message and its frame, and an empty application failure: 4,096 bytes, then one more.
+fn long_failures_of_retried_attempts_are_truncated() {
+    // The message, its overhead and an empty application failure: 4,096 bytes, then one more.
     for (bytes, whole) in [(4091, true), (4092, false)] {
         let mut scenario = Scenario::scheduled(plain("a1"));
         let task = scenario.poll();

@@ -1,4 +1,4 @@
-//! What a schedule command must say, and what is filled in where it says nothing.
+//! Validation and defaults of the `ScheduleActivityTask` command.
 
 use everlog_proto::api::sdk::v1::UserMetadata;
 use expect_test::expect;
@@ -8,11 +8,11 @@ use super::*;
 type Schedule = ScheduleActivityTaskCommandAttributes;
 
 fn rejections(cases: Vec<(&str, Schedule)>) -> String {
-    let mut told = String::new();
+    let mut output = String::new();
     for (name, attributes) in cases {
-        told += &format!("{name}: {}\n", Scenario::begin().rejected(vec![schedule(attributes)]));
+        output += &format!("{name}: {}\n", Scenario::begin().rejected(vec![schedule(attributes)]));
     }
-    told
+    output
 }
 
 fn policy(policy: RetryPolicy) -> Schedule {
@@ -28,7 +28,7 @@ fn priority(priority_key: i32, fairness_key: &str, fairness_weight: f32) -> Sche
 fn ids_types_and_queues_are_checked() {
     let kind = |name: &str| Some(ActivityType { name: name.into() });
     let long = "x".repeat(1001);
-    let told = rejections(vec![
+    let output = rejections(vec![
         ("no queue", Schedule { task_queue: None, ..plain("a1") }),
         ("nameless queue", Schedule { task_queue: Some(queue("")), ..plain("a1") }),
         ("long queue", Schedule { task_queue: Some(queue(&long)), ..plain("a1") }),
@@ -55,7 +55,7 @@ fn ids_types_and_queues_are_checked() {
         priority: BadScheduleActivityAttributes: invalid priorities: priority key can't be negative
         fairness key: BadScheduleActivityAttributes: invalid priorities: fairness key length exceeds limit
         fairness weight: BadScheduleActivityAttributes: invalid priorities: must be greater than zero
-    "#]].assert_eq(&told);
+    "#]].assert_eq(&output);
 }
 
 #[test]
@@ -73,7 +73,7 @@ fn names_may_be_as_long_as_the_limit() {
 #[test]
 fn timeouts_are_checked() {
     let crossed = Some(prost_types::Duration { seconds: 1, nanos: -1 });
-    let told = rejections(vec![
+    let output = rejections(vec![
         ("none", Schedule { start_to_close_timeout: None, ..plain("a1") }),
         ("zero", Schedule { start_to_close_timeout: seconds(0), ..plain("a1") }),
         ("to close", Schedule { schedule_to_close_timeout: seconds(-1), ..plain("a1") }),
@@ -90,7 +90,7 @@ fn timeouts_are_checked() {
         attempt: BadScheduleActivityAttributes: invalid StartToCloseTimeout: negative duration
         heartbeat: BadScheduleActivityAttributes: invalid HeartbeatTimeout: negative duration
         crossed: BadScheduleActivityAttributes: invalid HeartbeatTimeout: duration has seconds and nanos with different signs
-    "#]].assert_eq(&told);
+    "#]].assert_eq(&output);
 }
 
 #[test]
@@ -101,7 +101,7 @@ fn policies_are_checked() {
             ..Default::default()
         })
     };
-    let told = rejections(vec![
+    let output = rejections(vec![
         ("initial", policy(RetryPolicy { initial_interval: seconds(-1), ..Default::default() })),
         ("coefficient", policy(RetryPolicy { backoff_coefficient: 0.99, ..Default::default() })),
         ("maximum", policy(RetryPolicy { maximum_interval: seconds(-1), ..Default::default() })),
@@ -127,7 +127,7 @@ fn policies_are_checked() {
         timeout: BadScheduleActivityAttributes: Invalid timeout type value: Lunch.
         timeout: BadScheduleActivityAttributes: Invalid timeout type value: Unspecified.
         timeout: BadScheduleActivityAttributes: Invalid timeout type value: START_TO_CLOSE.
-    "#]].assert_eq(&told);
+    "#]].assert_eq(&output);
     for kind in ["StartToClose", "ScheduleToStart", "ScheduleToClose", "Heartbeat", "TIMEOUT_TYPE_HEARTBEAT"]
     {
         Scenario::begin().commands(vec![schedule(kinds(kind))]);
@@ -135,7 +135,7 @@ fn policies_are_checked() {
 }
 
 #[test]
-fn a_policy_of_one_attempt_is_taken_as_it_is() {
+fn policy_with_one_attempt_is_not_validated() {
     let odd = RetryPolicy {
         maximum_attempts: 1,
         initial_interval: seconds(-3),
@@ -160,11 +160,11 @@ fn shown_policy(scenario: &Scenario) -> String {
 }
 
 #[test]
-fn what_a_policy_leaves_open_is_filled_in() {
+fn retry_policy_gets_defaults() {
     expect!["1s0 x2 up to 100s0 attempts=0"].assert_eq(&shown_policy(&Scenario::scheduled(plain("a1"))));
     let three = RetryPolicy { initial_interval: seconds(3), ..Default::default() };
     expect!["3s0 x2 up to 300s0 attempts=0"].assert_eq(&shown_policy(&Scenario::scheduled(policy(three))));
-    // Nothing is longer than a hundred years.
+    // Durations are capped at a hundred years.
     let slow = RetryPolicy { initial_interval: seconds(31_536_001), ..Default::default() };
     expect!["31536001s0 x2 up to 3153600000s0 attempts=0"]
         .assert_eq(&shown_policy(&Scenario::scheduled(policy(slow))));
@@ -178,9 +178,10 @@ fn what_a_policy_leaves_open_is_filled_in() {
         .assert_eq(&shown_policy(&Scenario::scheduled(policy(fine))));
 }
 
-/// Schedule-to-close, schedule-to-start, start-to-close, heartbeat: what was given, what is shown.
+/// Each case has the given and the resulting schedule-to-close, schedule-to-start, start-to-close and heartbeat
+/// timeouts.
 #[test]
-fn timeouts_are_filled_in_and_none_outlives_the_one_around_it() {
+fn timeouts_get_defaults_and_are_capped_at_the_enclosing_one() {
     for (run, given, shown) in [
         (0, [0, 0, 5, 0], [0, 0, 5, 0]),
         (0, [7, 0, 0, 0], [7, 7, 7, 0]),
@@ -190,7 +191,7 @@ fn timeouts_are_filled_in_and_none_outlives_the_one_around_it() {
         (60, [0, 0, 10, 0], [60, 60, 10, 0]),
         (60, [0, 80, 100, 70], [60, 60, 60, 60]),
         (60, [61, 0, 0, 0], [60, 60, 60, 0]),
-        // A hundred years is the longest.
+        // Durations are capped at a hundred years.
         (0, [0, 0, 10_000_000_000, 0], [0, 0, 3_153_600_000, 0]),
     ] {
         let mut scenario = Scenario::begin_as(WorkflowExecutionStartedEventAttributes {
@@ -216,18 +217,18 @@ fn timeouts_are_filled_in_and_none_outlives_the_one_around_it() {
 }
 
 #[test]
-fn the_event_carries_what_the_command_says() {
+fn event_has_the_fields_of_the_command() {
     let mut scenario = Scenario::begin();
     let summary = Payload { data: b"charge".to_vec(), ..Default::default() };
     let metadata = UserMetadata { summary: Some(summary), details: None };
     let command = Command { user_metadata: Some(metadata.clone()), ..schedule(plain("a1")) };
-    let stamp = Stamp::new(scenario.now, 0, &scenario.limits);
-    let mut turn = Turn::new(&stamp, scenario.execution.clone(), Volatile::default());
+    let ctx = DecisionContext::new(scenario.now, 0, &scenario.limits);
+    let mut tx = Transaction::new(&ctx, scenario.execution.clone(), LeaderState::default());
     let Some(Attrs::ScheduleActivityTaskCommandAttributes(attributes)) = &command.attributes else {
         panic!("it is a schedule command");
     };
-    crate::workflow::decide::activity::schedule(&mut turn, &command, attributes, 4).unwrap();
-    let Some(Record::Event(event)) = turn.records.last() else { panic!("an event was added") };
+    crate::workflow::decide::activity::schedule(&mut tx, &command, attributes, 4).unwrap();
+    let Some(Record::Event(event)) = tx.records.last() else { panic!("an event was added") };
     assert_eq!(event.event.user_metadata, Some(metadata));
     scenario.commands(vec![command]);
     let scheduled = &scenario.activity(5).scheduled;
@@ -236,7 +237,7 @@ fn the_event_carries_what_the_command_says() {
 }
 
 #[test]
-fn ids_are_unique_among_what_is_pending() {
+fn ids_are_unique_among_pending_activities() {
     let mut scenario = Scenario::begin();
     let text = scenario.rejected(vec![schedule(plain("a1")), schedule(plain("a1"))]);
     expect!["ScheduleActivityDuplicateId: invalid history builder state for action: add-activitytask-scheduled-event, ActivityID: a1"].assert_eq(&text);
@@ -248,8 +249,8 @@ fn ids_are_unique_among_what_is_pending() {
 }
 
 #[test]
-fn only_so_many_may_be_pending() {
-    let commands = |most: usize| (0..most).map(|n| schedule(plain(&format!("a{n}")))).collect();
+fn pending_activities_are_limited() {
+    let commands = |max: usize| (0..max).map(|n| schedule(plain(&format!("a{n}")))).collect();
     let scenario = || {
         let mut scenario = Scenario::begin();
         scenario.limits.pending_activities_max = 3;
@@ -260,18 +261,18 @@ fn only_so_many_may_be_pending() {
 }
 
 #[test]
-fn an_oversized_input_ends_the_run() {
+fn oversized_input_terminates_the_run() {
     let scenario = |bytes: usize| {
         let mut scenario = Scenario::begin();
-        // The frames of two messages around a kilobyte.
+        // A kilobyte plus the protobuf overhead of two messages.
         scenario.limits.blob_bytes_max = 1024 + 6;
         let attributes = Schedule { input: Some(payloads(&"x".repeat(bytes))), ..plain("a1") };
         (scenario.complete_task(vec![schedule(attributes)]).is_ok(), scenario)
     };
     assert!(scenario(1024).0);
-    let (taken, mut rejected) = scenario(1025);
-    assert!(!taken);
-    rejected.tells(expect![[r#"
+    let (accepted, mut rejected) = scenario(1025);
+    assert!(!accepted);
+    rejected.prints(expect![[r#"
         3 WORKFLOW_TASK_STARTED
         4 WORKFLOW_TASK_FAILED
         5 WORKFLOW_EXECUTION_TERMINATED

@@ -1,4 +1,4 @@
-//! The four timeouts, at the moment before, the moment, and the moment after.
+//! The four timeouts, just before and at their deadlines.
 
 use expect_test::expect;
 
@@ -8,62 +8,62 @@ fn once() -> Option<RetryPolicy> {
     Some(RetryPolicy { maximum_attempts: 1, ..Default::default() })
 }
 
-/// Wakes at each of these moments, of which only the last is due.
+/// Wakes the run at `early`, when nothing may fire, and then at `due`.
 fn wake_at(scenario: &mut Scenario, early: u64, due: u64) {
     scenario.at(early).wake();
-    assert_eq!(scenario.told, "", "nothing is due at {early} ms");
+    assert_eq!(scenario.output, "", "nothing is due at {early} ms");
     assert_eq!(pending::activity_deadline(scenario.activity(5)), Some(BEGIN + MILLISECOND * due as u32));
     scenario.at(due).wake();
 }
 
 #[test]
-fn nobody_takes_it_in_time() {
+fn schedule_to_start_timeout_closes_the_activity() {
     let attributes =
         ScheduleActivityTaskCommandAttributes { schedule_to_start_timeout: seconds(3), ..plain("a1") };
     let mut scenario = Scenario::scheduled(attributes);
     wake_at(&mut scenario, 2999, 3000);
-    scenario.tells(expect![[r#"
+    scenario.prints(expect![[r#"
         6 ACTIVITY_TASK_TIMED_OUT of=5 started=0 TIMEOUT failure=(activity ScheduleToStart timeout SCHEDULE_TO_START)
         7 WORKFLOW_TASK_SCHEDULED
     "#]]);
 }
 
 #[test]
-fn nobody_takes_the_next_attempt_in_time() {
+fn schedule_to_start_timeout_applies_to_a_retry() {
     let attributes =
         ScheduleActivityTaskCommandAttributes { schedule_to_start_timeout: seconds(3), ..plain("a1") };
     let mut scenario = Scenario::scheduled(attributes);
     let task = scenario.poll();
     scenario.at(500).fail(&task, broken("no")).unwrap();
-    scenario.forget();
+    scenario.clear();
     wake_at(&mut scenario, 4499, 4500);
-    scenario.tells(expect![[r#"
+    scenario.prints(expect![[r#"
         6 ACTIVITY_TASK_TIMED_OUT of=5 started=0 TIMEOUT failure=(activity ScheduleToStart timeout SCHEDULE_TO_START <- (no))
         7 WORKFLOW_TASK_SCHEDULED
     "#]]);
 }
 
 #[test]
-fn an_attempt_takes_too_long_and_is_tried_again() {
+fn start_to_close_timeout_is_retried() {
     let mut scenario = Scenario::scheduled(plain("a1"));
     scenario.at(100).poll();
-    scenario.forget();
+    scenario.clear();
     wake_at(&mut scenario, 10_099, 10_100);
-    scenario.tells(expect![[r#"
+    scenario.prints(expect![[r#"
         * retry 5 attempt=2 at=11100ms failure=(activity StartToClose timeout START_TO_CLOSE)
     "#]]);
-    assert!(scenario.execution.tasks.owed.is_none(), "the workflow need not know");
+    assert!(scenario.execution.tasks.pending.is_none(), "the workflow need not know");
 }
 
 #[test]
-fn the_last_attempt_takes_too_long() {
+fn start_to_close_timeout_of_the_last_attempt_closes_the_activity() {
     let attributes = ScheduleActivityTaskCommandAttributes { retry_policy: once(), ..plain("a1") };
     let mut scenario = Scenario::scheduled(attributes);
     let task = scenario.at(100).poll();
     scenario.at(200).heartbeat(&task, "half").unwrap();
-    scenario.forget();
+    scenario.clear();
     wake_at(&mut scenario, 10_099, 10_100);
-    scenario.tells(expect![[r#"
+    scenario.prints(expect![[r#"
         6 ACTIVITY_TASK_STARTED of=5 attempt=1 worker poll-a at=100ms
         7 ACTIVITY_TASK_TIMED_OUT of=5 started=6 MAXIMUM_ATTEMPTS_REACHED failure=(activity StartToClose timeout START_TO_CLOSE beat=half)
         8 WORKFLOW_TASK_SCHEDULED
@@ -71,7 +71,7 @@ fn the_last_attempt_takes_too_long() {
 }
 
 #[test]
-fn a_policy_may_make_a_time_out_final() {
+fn policy_may_make_a_timeout_non_retryable() {
     for (kind, last_line) in [
         ("StartToClose", "NON_RETRYABLE_FAILURE"),
         ("Heartbeat", "retry"),
@@ -84,13 +84,13 @@ fn a_policy_may_make_a_time_out_final() {
             ..plain("a1")
         });
         scenario.poll();
-        scenario.forget().at(10_000).wake();
-        assert!(scenario.told.contains(last_line), "{kind}: {}", scenario.told);
+        scenario.clear().at(10_000).wake();
+        assert!(scenario.output.contains(last_line), "{kind}: {}", scenario.output);
     }
 }
 
 #[test]
-fn a_worker_falls_silent() {
+fn heartbeat_timeout_counts_from_the_last_heartbeat() {
     let attributes = ScheduleActivityTaskCommandAttributes {
         heartbeat_timeout: seconds(2),
         retry_policy: once(),
@@ -98,12 +98,12 @@ fn a_worker_falls_silent() {
     };
     let mut scenario = Scenario::scheduled(attributes);
     let task = scenario.at(100).poll();
-    // The first heartbeat is due as long after the start as any other after the one before.
+    // The heartbeat timeout first counts from the start of the attempt.
     assert_eq!(pending::activity_deadline(scenario.activity(5)), Some(BEGIN + MILLISECOND * 2100));
     scenario.at(2000).heartbeat(&task, "half").unwrap();
-    scenario.forget();
+    scenario.clear();
     wake_at(&mut scenario, 3999, 4000);
-    scenario.tells(expect![[r#"
+    scenario.prints(expect![[r#"
         6 ACTIVITY_TASK_STARTED of=5 attempt=1 worker poll-a at=100ms
         7 ACTIVITY_TASK_TIMED_OUT of=5 started=6 MAXIMUM_ATTEMPTS_REACHED failure=(activity Heartbeat timeout HEARTBEAT beat=half)
         8 WORKFLOW_TASK_SCHEDULED
@@ -118,15 +118,15 @@ fn heartbeats_of_a_former_attempt_do_not_count() {
     scenario.at(1500).heartbeat(&task, "half").unwrap();
     scenario.at(1600).fail(&task, broken("no")).unwrap();
     scenario.at(2600).poll();
-    scenario.forget();
+    scenario.clear();
     wake_at(&mut scenario, 4599, 4600);
-    scenario.tells(expect![[r#"
+    scenario.prints(expect![[r#"
         * retry 5 attempt=3 at=6600ms failure=(activity Heartbeat timeout HEARTBEAT)
     "#]]);
 }
 
 #[test]
-fn all_attempts_together_take_too_long() {
+fn schedule_to_close_timeout_covers_all_attempts() {
     let attributes = ScheduleActivityTaskCommandAttributes {
         schedule_to_close_timeout: seconds(5),
         start_to_close_timeout: seconds(5),
@@ -138,34 +138,34 @@ fn all_attempts_together_take_too_long() {
     scenario.at(100).heartbeat(&task, "half").unwrap();
     scenario.at(200).fail(&task, broken("no")).unwrap();
     scenario.at(1200).poll();
-    scenario.forget();
+    scenario.clear();
     wake_at(&mut scenario, 4999, 5000);
-    scenario.tells(expect![[r#"
+    scenario.prints(expect![[r#"
         6 ACTIVITY_TASK_STARTED of=5 attempt=2 worker poll-a at=1200ms after (no)
         7 ACTIVITY_TASK_TIMED_OUT of=5 started=6 TIMEOUT failure=(Not enough time to schedule next retry before activity ScheduleToClose timeout, giving up retrying SCHEDULE_TO_CLOSE beat=half <- (no))
         8 WORKFLOW_TASK_SCHEDULED
     "#]]);
-    // While the second attempt waits for a worker, there is no start to tell of:
+    // While the second attempt waits for a worker, so there is no Started event:
     let mut scenario = Scenario::scheduled(attributes);
     let task = scenario.poll();
     scenario.at(200).fail(&task, broken("no")).unwrap();
-    scenario.forget();
+    scenario.clear();
     wake_at(&mut scenario, 4999, 5000);
-    scenario.tells(expect![[r#"
+    scenario.prints(expect![[r#"
         6 ACTIVITY_TASK_TIMED_OUT of=5 started=0 TIMEOUT failure=(Not enough time to schedule next retry before activity ScheduleToClose timeout, giving up retrying SCHEDULE_TO_CLOSE <- (no))
         7 WORKFLOW_TASK_SCHEDULED
     "#]]);
 }
 
 #[test]
-fn a_time_out_that_leaves_no_time_to_retry_is_one_of_all_attempts() {
+fn timeout_without_time_to_retry_is_reported_as_schedule_to_close() {
     let attributes = ScheduleActivityTaskCommandAttributes {
         schedule_to_close_timeout: milliseconds(10_999),
         ..plain("a1")
     };
     let mut scenario = Scenario::scheduled(attributes);
     scenario.poll();
-    scenario.forget().at(10_000).wake().tells(expect![[r#"
+    scenario.clear().at(10_000).wake().prints(expect![[r#"
         6 ACTIVITY_TASK_STARTED of=5 attempt=1 worker poll-a at=0ms
         7 ACTIVITY_TASK_TIMED_OUT of=5 started=6 TIMEOUT failure=(Not enough time to schedule next retry before activity ScheduleToClose timeout, giving up retrying SCHEDULE_TO_CLOSE)
         8 WORKFLOW_TASK_SCHEDULED
@@ -177,14 +177,14 @@ fn a_time_out_that_leaves_no_time_to_retry_is_one_of_all_attempts() {
     };
     let mut scenario = Scenario::scheduled(attributes);
     scenario.poll();
-    scenario.forget().at(10_000).wake().tells(expect![[r#"
+    scenario.clear().at(10_000).wake().prints(expect![[r#"
         * retry 5 attempt=2 at=11000ms failure=(activity StartToClose timeout START_TO_CLOSE)
     "#]]);
 }
 
 #[test]
-fn time_outs_of_one_moment_have_an_order() {
-    // The end of the attempt comes before silence, and the schedule to start before that to close.
+fn simultaneous_timeouts_have_a_fixed_order() {
+    // Start-to-close wins over heartbeat, and schedule-to-start over schedule-to-close.
     let attributes = ScheduleActivityTaskCommandAttributes {
         heartbeat_timeout: seconds(10),
         retry_policy: once(),
@@ -192,8 +192,12 @@ fn time_outs_of_one_moment_have_an_order() {
     };
     let mut scenario = Scenario::scheduled(attributes);
     scenario.poll();
-    scenario.forget().at(10_000).wake();
-    assert!(scenario.told.contains("(activity StartToClose timeout START_TO_CLOSE)"), "{}", scenario.told);
+    scenario.clear().at(10_000).wake();
+    assert!(
+        scenario.output.contains("(activity StartToClose timeout START_TO_CLOSE)"),
+        "{}",
+        scenario.output
+    );
 
     let attributes = ScheduleActivityTaskCommandAttributes {
         schedule_to_close_timeout: seconds(4),
@@ -203,22 +207,22 @@ fn time_outs_of_one_moment_have_an_order() {
     let mut scenario = Scenario::scheduled(attributes);
     scenario.at(4000).wake();
     assert!(
-        scenario.told.contains("(activity ScheduleToStart timeout SCHEDULE_TO_START)"),
+        scenario.output.contains("(activity ScheduleToStart timeout SCHEDULE_TO_START)"),
         "{}",
-        scenario.told
+        scenario.output
     );
 }
 
 #[test]
-fn activities_time_out_in_the_order_of_their_moments() {
+fn activities_time_out_in_deadline_order() {
     let timeout = |id: &str, timeout| ScheduleActivityTaskCommandAttributes {
         schedule_to_start_timeout: seconds(timeout),
         ..plain(id)
     };
     let mut scenario = Scenario::begin();
     let activities = vec![timeout("late", 3), timeout("early", 1), timeout("same", 1), timeout("never", 9)];
-    scenario.commands(activities.into_iter().map(schedule).collect()).forget();
-    scenario.at(3000).wake().tells(expect![[r#"
+    scenario.commands(activities.into_iter().map(schedule).collect()).clear();
+    scenario.at(3000).wake().prints(expect![[r#"
         9 ACTIVITY_TASK_TIMED_OUT of=6 started=0 TIMEOUT failure=(activity ScheduleToStart timeout SCHEDULE_TO_START)
         10 ACTIVITY_TASK_TIMED_OUT of=7 started=0 TIMEOUT failure=(activity ScheduleToStart timeout SCHEDULE_TO_START)
         11 ACTIVITY_TASK_TIMED_OUT of=5 started=0 TIMEOUT failure=(activity ScheduleToStart timeout SCHEDULE_TO_START)
@@ -228,18 +232,18 @@ fn activities_time_out_in_the_order_of_their_moments() {
 
 #[test]
 fn a_late_wake_up_ends_an_attempt_once() {
-    // Both the attempt and its heartbeat are overdue; the retry of the one makes the other obsolete.
+    // Both timeouts have expired; the retry caused by the first makes the second obsolete.
     let attributes = ScheduleActivityTaskCommandAttributes { heartbeat_timeout: seconds(2), ..plain("a1") };
     let mut scenario = Scenario::scheduled(attributes);
     scenario.poll();
-    scenario.forget().at(60_000).wake().tells(expect![[r#"
+    scenario.clear().at(60_000).wake().prints(expect![[r#"
         * retry 5 attempt=2 at=61000ms failure=(activity Heartbeat timeout HEARTBEAT)
     "#]]);
-    scenario.wake().tells(expect![[r#""#]]);
+    scenario.wake().prints(expect![[r#""#]]);
 }
 
 #[test]
-fn an_activity_that_is_to_be_cancelled_times_out_as_what_it_is() {
+fn timeout_after_a_cancel_request_keeps_its_type() {
     let attributes = |schedule_to_close, start_to_close| ScheduleActivityTaskCommandAttributes {
         schedule_to_close_timeout: seconds(schedule_to_close),
         start_to_close_timeout: seconds(start_to_close),
@@ -250,21 +254,21 @@ fn an_activity_that_is_to_be_cancelled_times_out_as_what_it_is() {
         (attributes(4, 0), "CANCEL_REQUESTED failure=(activity ScheduleToClose timeout SCHEDULE_TO_CLOSE)"),
     ] {
         let mut scenario = Scenario::scheduled(attributes);
-        // A moment after the schedule, so that the two timeouts do not meet.
+        // Start just after the scheduled time, so that the two timeouts do not coincide.
         scenario.at(1).poll();
-        scenario.begin_task().commands(vec![request_cancel(5)]).forget();
+        scenario.begin_task().commands(vec![request_cancel(5)]).clear();
         scenario.at(4001).wake();
-        assert!(scenario.told.contains(expected), "{}", scenario.told);
+        assert!(scenario.output.contains(expected), "{}", scenario.output);
     }
 }
 
 #[test]
-fn time_outs_wait_for_the_running_task() {
+fn timeouts_are_buffered_during_a_workflow_task() {
     let mut scenario =
         Scenario::scheduled(ScheduleActivityTaskCommandAttributes { retry_policy: once(), ..plain("a1") });
     scenario.poll();
-    scenario.at(9000).begin_task().forget();
-    scenario.at(10_000).wake().commands(Vec::new()).tells(expect![[r#"
+    scenario.at(9000).begin_task().clear();
+    scenario.at(10_000).wake().commands(Vec::new()).prints(expect![[r#"
         ~ ACTIVITY_TASK_STARTED of=5 attempt=1 worker poll-a at=0ms
         ~ ACTIVITY_TASK_TIMED_OUT of=5 started=0 MAXIMUM_ATTEMPTS_REACHED failure=(activity StartToClose timeout START_TO_CLOSE)
         7 WORKFLOW_TASK_STARTED

@@ -1,13 +1,13 @@
-//! Cancelling an activity by command: at once where no worker holds it.
+//! The `RequestCancelActivityTask` command, which cancels an unstarted activity at once.
 
 use expect_test::expect;
 
 use super::*;
 
 #[test]
-fn an_activity_that_no_worker_holds_is_cancelled_at_once() {
+fn unstarted_activity_is_canceled_at_once() {
     let mut scenario = Scenario::scheduled(plain("a1"));
-    scenario.begin_task().commands(vec![request_cancel(5)]).tells(expect![[r#"
+    scenario.begin_task().commands(vec![request_cancel(5)]).prints(expect![[r#"
         7 WORKFLOW_TASK_STARTED
         8 WORKFLOW_TASK_COMPLETED
         9 ACTIVITY_TASK_CANCEL_REQUESTED of=5 task=8
@@ -23,7 +23,7 @@ fn an_activity_that_backs_off_is_cancelled_at_once() {
     let mut scenario = Scenario::scheduled(plain("a1"));
     let task = scenario.poll();
     scenario.fail(&task, broken("no")).unwrap();
-    scenario.forget().begin_task().commands(vec![request_cancel(5)]).tells(expect![[r#"
+    scenario.clear().begin_task().commands(vec![request_cancel(5)]).prints(expect![[r#"
         7 WORKFLOW_TASK_STARTED
         8 WORKFLOW_TASK_COMPLETED
         9 ACTIVITY_TASK_CANCEL_REQUESTED of=5 task=8
@@ -34,22 +34,22 @@ fn an_activity_that_backs_off_is_cancelled_at_once() {
 }
 
 #[test]
-fn a_running_activity_is_only_asked_to_stop() {
+fn started_activity_only_gets_a_cancel_request() {
     let mut scenario = Scenario::scheduled(plain("a1"));
     scenario.poll();
-    scenario.begin_task().forget().commands(vec![request_cancel(5)]).tells(expect![[r#"
+    scenario.begin_task().clear().commands(vec![request_cancel(5)]).prints(expect![[r#"
         7 WORKFLOW_TASK_STARTED
         8 WORKFLOW_TASK_COMPLETED
         9 ACTIVITY_TASK_CANCEL_REQUESTED of=5 task=8
     "#]]);
     assert!(scenario.activity(5).cancel_requested());
-    assert!(scenario.execution.tasks.owed.is_none(), "there is nothing to tell the workflow yet");
+    assert!(scenario.execution.tasks.pending.is_none(), "the workflow needs no task yet");
 }
 
 #[test]
 fn scheduled_and_cancelled_in_one_task() {
     let mut scenario = Scenario::begin();
-    scenario.commands(vec![schedule(plain("a1")), request_cancel(5)]).tells(expect![[r#"
+    scenario.commands(vec![schedule(plain("a1")), request_cancel(5)]).prints(expect![[r#"
         3 WORKFLOW_TASK_STARTED
         4 WORKFLOW_TASK_COMPLETED
         5 ACTIVITY_TASK_SCHEDULED a1
@@ -64,8 +64,8 @@ fn scheduled_and_cancelled_in_one_task() {
 fn an_activity_may_finish_while_its_cancellation_is_decided() {
     let mut scenario = Scenario::scheduled(plain("a1"));
     let task = scenario.poll();
-    scenario.begin_task().forget().complete(&task, "paid").unwrap();
-    scenario.commands(vec![request_cancel(5)]).tells(expect![[r#"
+    scenario.begin_task().clear().complete(&task, "paid").unwrap();
+    scenario.commands(vec![request_cancel(5)]).prints(expect![[r#"
         ~ ACTIVITY_TASK_STARTED of=5 attempt=1 worker poll-a at=0ms
         ~ ACTIVITY_TASK_COMPLETED of=5 started=0 worker paid
         7 WORKFLOW_TASK_STARTED
@@ -78,7 +78,7 @@ fn an_activity_may_finish_while_its_cancellation_is_decided() {
 }
 
 #[test]
-fn a_cancellation_is_asked_for_once() {
+fn second_cancel_request_is_rejected() {
     let mut scenario = Scenario::scheduled(plain("a1"));
     scenario.poll();
     scenario.begin_task().commands(vec![request_cancel(5)]);

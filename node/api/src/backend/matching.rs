@@ -1,0 +1,125 @@
+//! Task queues: long polls, Nexus dispatch and queue descriptions.
+
+use std::time::Duration;
+
+use everlog_engine::{base::codec::Proto, workflow::reply::WorkflowTaskReply};
+use everlog_proto::api::{
+    deployment::v1::WorkerDeploymentOptions,
+    failure::v1::Failure,
+    nexus::v1::{HandlerError, Request as NexusRequest, Response},
+    workflowservice::v1::{
+        DescribeTaskQueueRequest, DescribeTaskQueueResponse, PollActivityTaskQueueResponse,
+        PollNexusTaskQueueResponse,
+    },
+};
+use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
+
+use super::CallError;
+
+/// The metadata key for the request id of a forwarded poll. The forwarding node chooses the id.
+pub const POLL_ID: &str = "everlog-poll-id";
+
+/// The task queues that this node owns.
+///
+/// A poll returns `None` shortly before its deadline, when the node stops, or when its worker shuts down. Dropping
+/// the future removes the poller from the queue.
+#[tonic::async_trait]
+pub trait Matching: Send + Sync {
+    async fn poll_workflow_task(
+        &self,
+        poll: Poll,
+    ) -> Result<Option<(Box<WorkflowTaskReply>, Delivery)>, CallError>;
+
+    async fn poll_activity_task(
+        &self,
+        poll: Poll,
+    ) -> Result<Option<Box<PollActivityTaskQueueResponse>>, CallError>;
+
+    async fn poll_nexus_task(&self, poll: Poll)
+    -> Result<Option<Box<PollNexusTaskQueueResponse>>, CallError>;
+
+    /// Passes a worker's response to the Nexus request `id`. Returns `false` if that request is no longer waiting.
+    async fn respond_nexus_task(&self, namespace_id: &str, id: u64, outcome: NexusTaskOutcome) -> bool;
+
+    /// Sends a Nexus request to a worker of `queue`, on whichever node owns it, and waits for the response.
+    async fn dispatch_nexus_task(
+        &self,
+        namespace_id: &str,
+        queue: &str,
+        request: NexusRequest,
+        within: Duration,
+    ) -> NexusTaskOutcome;
+
+    async fn describe_task_queue(
+        &self,
+        namespace_id: &str,
+        request: DescribeTaskQueueRequest,
+    ) -> Result<DescribeTaskQueueResponse, CallError>;
+}
+
+/// A worker's long poll for a task.
+#[derive(Clone, Debug)]
+pub struct Poll {
+    pub namespace_id: String,
+    pub namespace: String,
+    pub queue: String,
+    pub sticky: bool,
+    /// For a sticky queue, the name of its normal queue.
+    pub normal_queue: String,
+    pub identity: String,
+    /// Identifies the worker process, so that its polls can be canceled when it shuts down.
+    pub worker_instance_key: String,
+    /// Makes the poll idempotent: a retry with the same id gets the same task.
+    pub request_id: String,
+    /// Empty if the worker reports none.
+    pub build_id: String,
+    /// The worker's deployment and version.
+    pub deployment: Option<WorkerDeploymentOptions>,
+    /// From the headers `client-name` and `client-version`.
+    pub sdk_name: String,
+    pub sdk_version: String,
+    /// The rate limit that the worker requests for an activity queue.
+    pub tasks_per_second_max: Option<f64>,
+    /// The caller's deadline. The queue responds shortly before it, because a task in a response that races the
+    /// deadline would be started without reaching a worker.
+    pub deadline: Instant,
+}
+
+/// A guard for a task in transit to a worker. If it is dropped unconfirmed, the task goes to the next poller.
+#[derive(Default)]
+pub struct Delivery(Option<Box<dyn FnOnce() + Send + Sync>>);
+
+impl Delivery {
+    pub fn new(undo: impl FnOnce() + Send + Sync + 'static) -> Delivery {
+        Delivery(Some(Box::new(undo)))
+    }
+
+    /// Disarms the guard: the task is leaving this node, so a worker may have it from now on.
+    pub fn confirm(mut self) {
+        self.0 = None;
+    }
+}
+
+impl Drop for Delivery {
+    fn drop(&mut self) {
+        if let Some(undo) = self.0.take() {
+            undo();
+        }
+    }
+}
+
+/// The result of dispatching a Nexus request to a worker.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub enum NexusTaskOutcome {
+    Completed(Proto<Response>),
+    /// The handler failed. Older workers send `error`, newer ones `failure`.
+    Failed {
+        error: Option<Proto<HandlerError>>,
+        failure: Option<Proto<Failure>>,
+    },
+    /// No worker picked up the request, or responded, in time.
+    TimedOut,
+    /// The queue changed owner while the request waited. The request must be sent to the new owner.
+    Moved,
+}

@@ -1,0 +1,102 @@
+//! Validates and normalizes the search attributes of requests and commands, against the namespace's schema and limits.
+
+use std::collections::BTreeMap;
+
+use everlog_engine::workflow::{apply::is_null, decide::attributes::too_large};
+use everlog_proto::api::common::v1::{Payload, SearchAttributes};
+use tonic::Status;
+
+use crate::{
+    call::Scope,
+    checks::search_attributes::{check_names, check_value, invalid, kind_of},
+};
+
+/// The payload metadata key for the value's type.
+const TYPE_METADATA: &str = "type";
+
+/// Validates search attributes, including their size, and annotates each value with its type.
+pub(crate) fn check(scope: &Scope, attributes: Option<&mut SearchAttributes>) -> Result<(), Status> {
+    validate(scope, attributes.as_deref())?;
+    annotate_types(scope, attributes);
+    Ok(())
+}
+
+/// Validates search attributes, including their size, without modifying them.
+pub(crate) fn validate(scope: &Scope, attributes: Option<&SearchAttributes>) -> Result<(), Status> {
+    check_fields(scope, attributes)?;
+    attributes.and_then(|given| too_large(given, &scope.limits)).map_or(Ok(()), invalid)
+}
+
+/// Like [`check`], for a request that creates an entity. Null values are removed.
+pub(crate) fn check_new(scope: &Scope, attributes: &mut Option<SearchAttributes>) -> Result<(), Status> {
+    remove_nulls(scope, attributes)?;
+    check(scope, attributes.as_mut())
+}
+
+/// Like [`check`], for a command. The engine checks the size, because the run's existing attributes count too.
+pub(crate) fn check_of_command(
+    scope: &Scope,
+    attributes: Option<&mut SearchAttributes>,
+) -> Result<(), Status> {
+    check_fields(scope, attributes.as_deref())?;
+    annotate_types(scope, attributes);
+    Ok(())
+}
+
+/// Like [`check_of_command`], for a command that starts a run. Null values are removed.
+pub(crate) fn check_new_of_command(
+    scope: &Scope,
+    attributes: &mut Option<SearchAttributes>,
+) -> Result<(), Status> {
+    remove_nulls(scope, attributes)?;
+    check_of_command(scope, attributes.as_mut())
+}
+
+/// Removes null values. Their names must still be valid.
+fn remove_nulls(scope: &Scope, attributes: &mut Option<SearchAttributes>) -> Result<(), Status> {
+    if let Some(attributes) = attributes {
+        let custom = scope.namespace.custom_attributes();
+        check_names(&scope.namespace.name, &attributes.indexed_fields.iter().collect(), &custom)?;
+        attributes.indexed_fields.retain(|_, payload| !is_null(payload));
+    }
+    attributes.take_if(|attributes| attributes.indexed_fields.is_empty());
+    Ok(())
+}
+
+/// Adds the `type` metadata to each value that lacks it.
+pub(crate) fn annotate_types(scope: &Scope, attributes: Option<&mut SearchAttributes>) {
+    let Some(attributes) = attributes.filter(|attributes| !attributes.indexed_fields.is_empty()) else {
+        return;
+    };
+    let custom = scope.namespace.custom_attributes();
+    for (name, payload) in &mut attributes.indexed_fields {
+        if let Some(kind) = kind_of(name, &custom) {
+            let kind = || kind.to_string().into_bytes();
+            payload.metadata.entry(TYPE_METADATA.to_owned()).or_insert_with(kind);
+        }
+    }
+}
+
+fn check_fields(scope: &Scope, attributes: Option<&SearchAttributes>) -> Result<(), Status> {
+    let Some(attributes) = attributes.filter(|attributes| !attributes.indexed_fields.is_empty()) else {
+        return Ok(());
+    };
+    let custom = scope.namespace.custom_attributes();
+    // Sorted, so that the reported error is deterministic.
+    let fields: BTreeMap<&String, &Payload> = attributes.indexed_fields.iter().collect();
+    check_names(&scope.namespace.name, &fields, &custom)?;
+    let limits = &scope.limits;
+    if fields.len() > limits.search_attribute_keys_max {
+        return invalid(format!(
+            "number of search attributes {} exceeds limit {}",
+            fields.len(),
+            limits.search_attribute_keys_max
+        ));
+    }
+    for (name, payload) in fields {
+        if let Some(kind) = kind_of(name, &custom) {
+            check_value(name, kind, payload)?;
+        }
+    }
+    Ok(())
+}

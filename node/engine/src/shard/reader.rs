@@ -1,0 +1,86 @@
+//! The shard's read-only view of the applied state and the effective limits.
+
+use std::{fmt::Debug, sync::Arc};
+
+use crate::{
+    base::{
+        codec::CodecError,
+        key::{RunKey, WorkflowKey},
+        limits::Limits,
+        rows::{self, Row},
+    },
+    deployment::{self, DeploymentKey, DeploymentState},
+    schedule::{self, ScheduleKey, state::ScheduleState},
+    standalone::{self, Standalone, StandaloneKey, StandaloneRun},
+    workflow::{execution::Execution, record::Event, run_rows},
+};
+
+/// History is read in pages, so that a long one is not in memory twice.
+const HISTORY_PAGE_ROWS: usize = 64;
+
+/// Read access to a shard's tables. The storage layer implements the row lookups; the provided methods decode them.
+pub trait StateReader {
+    fn limits(&self, namespace_id: &str) -> Arc<Limits>;
+    fn row(&self, key: &[u8]) -> Option<Vec<u8>>;
+    /// The first `limit` rows in `from..to`.
+    fn first_rows(&self, from: Vec<u8>, to: Vec<u8>, limit: usize) -> Vec<Row>;
+    fn last_row(&self, from: Vec<u8>, to: Vec<u8>) -> Option<Row>;
+    /// The state of a run, which the memtable may hold in decoded form.
+    fn execution(&self, run: &RunKey) -> Option<Arc<Execution>>;
+    fn standalone(&self, run: &StandaloneRun) -> Option<Arc<Standalone>>;
+
+    /// Reports a row that cannot be decoded. It is then treated as absent.
+    fn unreadable(&self, _object: &dyn Debug, _error: &dyn Debug) {}
+
+    fn current(&self, workflow: &WorkflowKey) -> Option<String> {
+        text(self.row(&rows::current_key(workflow)))
+    }
+
+    /// The events of a run, starting at event id `from`.
+    fn history(&self, run: &RunKey, from: i64) -> Vec<Event> {
+        // The row that holds the first event may begin before it.
+        let (first, after) = (rows::history_key(run, 0), rows::history_key(run, from.saturating_add(1)));
+        let begin = self.last_row(first, after).map_or_else(|| rows::history_key(run, from), |(key, _)| key);
+        let (mut next, mut events) = (Some(begin), Vec::new());
+        while let Some(begin) = next.take() {
+            let page = self.first_rows(begin, rows::history_key(run, i64::MAX), HISTORY_PAGE_ROWS);
+            for (_, row) in &page {
+                let read = run_rows::events_of(row, from);
+                events.extend(read.inspect_err(|error| self.unreadable(run, error)).unwrap_or_default());
+            }
+            next = page.into_iter().next_back().map(|(mut last, _)| {
+                last.push(0);
+                last
+            });
+        }
+        events
+    }
+
+    fn schedule(&self, key: &ScheduleKey) -> Option<Arc<ScheduleState>> {
+        let state = ScheduleState::decode(&self.row(&schedule::rows::state_key(key))?);
+        readable(self, key, state).map(Arc::new)
+    }
+
+    fn deployment(&self, key: &DeploymentKey) -> Option<Arc<DeploymentState>> {
+        let (from, to) = deployment::rows::range(key);
+        let found = self.first_rows(from, to, usize::MAX);
+        let states = deployment::rows::states(found.iter().map(|(_, row)| row));
+        readable(self, key, states)?.pop().map(Arc::new)
+    }
+
+    fn standalone_current(&self, key: &StandaloneKey) -> Option<String> {
+        text(self.row(&standalone::rows::current_key(key)))
+    }
+}
+
+fn text(row: Option<Vec<u8>>) -> Option<String> {
+    String::from_utf8(row?).ok()
+}
+
+fn readable<T>(
+    reader: &(impl StateReader + ?Sized),
+    object: &dyn Debug,
+    read: Result<T, CodecError>,
+) -> Option<T> {
+    read.inspect_err(|error| reader.unreadable(object, error)).ok()
+}

@@ -1,0 +1,125 @@
+//! Deduplicates requests across the runs of a workflow.
+//!
+//! A client retries a request whose reply was lost, with the same request id. A run stores the ids of the requests it
+//! accepted. But by the time of the retry it may have continued as new, or closed and been followed by another run,
+//! which would treat the retry as new: a duplicate signal, or a second chain of runs. So earlier runs are checked as
+//! well, as far back as a retry can reach. Their number is capped, so that requests to a heavily reused workflow id
+//! stay cheap.
+
+use std::{sync::Arc, time::Duration};
+
+use super::{super::StateReader, Workflow};
+use crate::{
+    base::{
+        mutant::{self, Mutant},
+        time::Time,
+    },
+    workflow::{
+        decide::start,
+        execution::Execution,
+        message::{Body, Message},
+        reply::Reply,
+        request::Request,
+    },
+};
+
+/// The longest time for which clients are assumed to retry a request. The official SDKs give up sooner.
+const CLIENT_RETRY_MAX: Duration = Duration::from_secs(5 * 60);
+/// Maximum earlier runs that are checked for a client request.
+const RUNS_CHECKED_MAX: usize = 16;
+/// The clock skew between nodes that deduplication tolerates.
+const CLOCK_SKEW_MAX: Duration = Duration::from_secs(60);
+
+/// Whether an earlier run has already received this message. Only runs that were open after it was first sent are
+/// checked.
+pub(super) fn is_duplicate(
+    workflow: &Workflow,
+    run_id: &str,
+    message: &Message,
+    reader: &dyn StateReader,
+) -> bool {
+    let (request_id, since) = match &message.body {
+        Body::Signal { request, since, .. } => (&request.request_id, *since),
+        Body::Cancel { request, since, .. } => (&request.request_id, *since),
+        _ => return false,
+    };
+    if message.to_run == run_id || mutant::is(Mutant::MessageDedupeLost) {
+        return false;
+    }
+    earlier_runs(workflow, run_id, since, reader)
+        .any(|run| run.requests.signal_ids.contains(request_id) || run.requests.cancel_id == *request_id)
+}
+
+/// The reply to a client request that an earlier run has already accepted.
+pub(super) fn answer(
+    workflow: &Workflow,
+    request: &Request,
+    now: Time,
+    reader: &dyn StateReader,
+) -> Option<Reply> {
+    let current = workflow.current.as_deref()?;
+    if mutant::is(Mutant::RequestDedupeLost) {
+        return None;
+    }
+    let means_current = |execution: &Option<everlog_proto::api::common::v1::WorkflowExecution>| {
+        execution.as_ref().is_none_or(|execution| execution.run_id.is_empty())
+    };
+    if workflow.runs.get(current).is_some_and(|run| knows(&run.execution, request)) {
+        return None;
+    }
+    let mut earlier = earlier_runs(workflow, current, now - CLIENT_RETRY_MAX, reader).take(RUNS_CHECKED_MAX);
+    match request {
+        Request::Start(request) => earlier.find_map(|run| start::repeated_of(&run, &request.request_id)),
+        Request::SignalWithStart(request) if !request.request_id.is_empty() => {
+            let run = earlier.find(|run| run.requests.signal_ids.contains(&request.request_id))?;
+            Some(start::signaled_already(&run))
+        }
+        Request::Signal(request)
+            if !request.request_id.is_empty() && means_current(&request.workflow_execution) =>
+        {
+            let run = earlier.find(|run| run.requests.signal_ids.contains(&request.request_id))?;
+            Some(Reply::Signaled { run_id: run.run_id().to_owned() })
+        }
+        Request::Cancel(request)
+            if !request.request_id.is_empty() && means_current(&request.workflow_execution) =>
+        {
+            earlier.find(|run| run.requests.cancel_id == request.request_id)?;
+            Some(Reply::Done)
+        }
+        _ => None,
+    }
+}
+
+/// Whether this run has accepted the request itself, and so handles the duplicate.
+fn knows(run: &Execution, request: &Request) -> bool {
+    match request {
+        Request::Start(request) => {
+            run.origin.request_id == request.request_id
+                || run.requests.attached.contains_key(&request.request_id)
+        }
+        Request::SignalWithStart(request) => run.requests.signal_ids.contains(&request.request_id),
+        Request::Signal(request) => run.requests.signal_ids.contains(&request.request_id),
+        Request::Cancel(request) => run.requests.cancel_id == request.request_id,
+        _ => true,
+    }
+}
+
+/// The runs before this one that were open at `since` or later, the latest first.
+fn earlier_runs<'a>(
+    workflow: &'a Workflow,
+    run_id: &str,
+    since: Time,
+    reader: &'a dyn StateReader,
+) -> impl Iterator<Item = Arc<Execution>> + 'a {
+    let known = |run_id: &str| workflow.runs.get(run_id).map(|run| run.execution.arc());
+    let mut next = known(run_id);
+    std::iter::from_fn(move || {
+        let run = next.take()?;
+        if run.start_time + CLOCK_SKEW_MAX < since || run.origin.previous_run_id.is_empty() {
+            return None;
+        }
+        let previous = &run.origin.previous_run_id;
+        next = known(previous).or_else(|| reader.execution(&workflow.key.run(previous)));
+        next.clone()
+    })
+}

@@ -1,0 +1,77 @@
+//! Repair of runs that were written while the clock was ahead, after the clock is rolled back.
+//!
+//! A ten-second timer that was started "tomorrow" would not fire until tomorrow. So the run's deadlines are shifted as
+//! if its latest event had happened just now. Deadlines that were set before the clock jumped are unchanged, because
+//! firing late is safer than firing early.
+
+use std::time::Duration;
+
+use crate::{
+    base::time::Time,
+    workflow::{execution::Execution, nexus::Attempts},
+};
+
+/// Normal clock skew between nodes is below this, and does not trigger a repair.
+const AHEAD_MIN: Duration = Duration::from_secs(5);
+
+/// Whether `written` is so far in the future that the clock must have been rolled back.
+pub(crate) fn is_ahead(written: Time, now: Time) -> bool {
+    written > now + AHEAD_MIN
+}
+
+impl Execution {
+    /// Rebases the run's times on `now`, which is before its latest event.
+    pub(crate) fn roll_back_clock(&mut self, now: Time) {
+        let by = self.latest.since(now);
+        self.latest = now;
+        // Shifts a deadline if it was computed from a time in the future.
+        let back = |time: &mut Time, from: Time| {
+            if from > now {
+                *time = *time - by;
+            }
+        };
+        let attempts = |attempts: &mut Attempts| {
+            if let Some(failed) = &mut attempts.last_complete_time {
+                back(&mut attempts.next_time, *failed);
+                *failed = (*failed).min(now);
+            }
+        };
+        let start = self.start_time;
+        back(&mut self.execution_time, start);
+        self.run_expiration.iter_mut().for_each(|time| back(time, start));
+        if let Some(mut expiration) = self.expiration().filter(|_| start > now) {
+            back(&mut expiration, start);
+            self.start.0.workflow_execution_expiration_time = Some(expiration.proto());
+        }
+        let closed = self.close_time.unwrap_or_default();
+        self.retain_until.iter_mut().for_each(|time| back(time, closed));
+        if let Some(task) = &mut self.tasks.pending {
+            task.scheduled_time = task.scheduled_time.min(now);
+            task.original_scheduled_time = task.original_scheduled_time.min(now);
+        }
+        if self.timers.values().any(|timer| timer.started_time > now) {
+            for timer in self.timers.values_mut() {
+                back(&mut timer.fire_at, timer.started_time);
+                timer.started_time = timer.started_time.min(now);
+            }
+        }
+        for activity in self.activities.values_mut().map(|activity| &mut **activity) {
+            // A retry's backoff counts from the end of the previous attempt.
+            let from = activity.last_attempt_complete_time.unwrap_or(activity.first_scheduled_time);
+            back(&mut activity.scheduled_time, from);
+            activity.first_scheduled_time = activity.first_scheduled_time.min(now);
+            let beat = activity.heartbeat_time.iter_mut();
+            let times = beat.chain(activity.started.iter_mut().map(|start| &mut start.time));
+            times.chain(&mut activity.last_attempt_complete_time).for_each(|time| *time = (*time).min(now));
+        }
+        for operation in self.nexus.operations.values_mut().map(|operation| &mut **operation) {
+            operation.scheduled_time = operation.scheduled_time.min(now);
+            operation.started_time = operation.started_time.map(|time| time.min(now));
+            attempts(&mut operation.start);
+            operation.cancel.iter_mut().for_each(|cancel| attempts(&mut cancel.attempts));
+        }
+        if !self.nexus.callbacks.is_empty() {
+            self.nexus.callbacks.iter_mut().for_each(|callback| attempts(&mut callback.attempts));
+        }
+    }
+}

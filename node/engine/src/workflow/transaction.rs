@@ -1,0 +1,246 @@
+//! A transaction on a run: a working copy of the mutable state, and the records added so far.
+//!
+//! Each event or record is applied to the copy at once, so a handler reads its own writes. At the end, the records are
+//! proposed to the log, and the copy is the state that the leader will have once they are committed. A handler that
+//! rejects a request must do so before it adds anything.
+
+use everlog_proto::api::{
+    common::v1::{Link, Principal},
+    enums::v1::EventType,
+    history::v1::{HistoryEvent, history_event::Attributes},
+    sdk::v1::UserMetadata,
+};
+
+use crate::{
+    base::{
+        codec::Proto,
+        context::DecisionContext,
+        event::{is_completion, started_of, type_of, waits_for_task, wire_started_id},
+        mutant::{self, Mutant},
+        reject::Reject,
+        shared::Shared,
+        time::Time,
+    },
+    workflow::{
+        apply::apply,
+        decide::workflow_task,
+        execution::Execution,
+        leader_state::LeaderState,
+        record::{Event, InternalRecord, Record},
+        reply::Reply,
+    },
+};
+
+/// Task ids only have to increase; Temporal's also start far from zero.
+const TASK_ID_BASE: i64 = 1 << 20;
+
+#[derive(Debug)]
+pub struct Transaction<'a> {
+    pub ctx: &'a DecisionContext<'a>,
+    pub execution: Shared<Execution>,
+    pub leader_state: LeaderState,
+    pub records: Vec<Record>,
+    /// Replies to callers that were waiting for a query or an update, by call id.
+    pub answers: Vec<(u64, Result<Reply, Reject>)>,
+    /// A run that this transaction starts: by continue-as-new, retry, or a start that replaces this run.
+    pub successor: Option<Box<NewRun>>,
+    /// Set while a task's commands are executed. Events that are not from commands are then buffered.
+    pub buffering: bool,
+    /// The number of buffered events at the start of the transaction, which the worker has not seen.
+    pub unseen: usize,
+    /// Whether the records may be lost in a leader change without harm.
+    pub best_effort: bool,
+    worker_may_ignore: bool,
+}
+
+/// A savepoint to which a transaction can be rolled back.
+#[derive(Debug)]
+pub struct Checkpoint {
+    execution: Shared<Execution>,
+    leader_state: LeaderState,
+    records: usize,
+    answers: usize,
+}
+
+/// A run that a transaction creates, in the same log entry that closes its predecessor, if any.
+#[derive(Debug)]
+pub struct NewRun {
+    pub execution: Shared<Execution>,
+    pub leader_state: LeaderState,
+    pub records: Vec<Record>,
+}
+
+impl<'a> Transaction<'a> {
+    pub fn new(
+        ctx: &'a DecisionContext<'a>,
+        execution: impl Into<Shared<Execution>>,
+        leader_state: LeaderState,
+    ) -> Transaction<'a> {
+        let execution = execution.into();
+        let unseen = execution.tasks.buffered.len();
+        Transaction {
+            unseen,
+            best_effort: false,
+            worker_may_ignore: false,
+            ctx,
+            execution,
+            leader_state,
+            records: Vec::new(),
+            answers: Vec::new(),
+            successor: None,
+            buffering: false,
+        }
+    }
+
+    /// The current time on the run's clock.
+    pub fn now(&self) -> Time {
+        self.execution.run_time(self.ctx.now)
+    }
+
+    /// Adds an event at the current time. Returns its id, or 0 if it is buffered.
+    pub fn event(&mut self, attributes: Attributes) -> i64 {
+        self.event_at(self.now(), attributes)
+    }
+
+    /// Adds an event with another time, such as the start of an activity attempt.
+    pub fn event_at(&mut self, at: Time, attributes: Attributes) -> i64 {
+        self.full_event(at, attributes, None, Vec::new())
+    }
+
+    pub fn full_event(
+        &mut self,
+        at: Time,
+        attributes: Attributes,
+        user_metadata: Option<UserMetadata>,
+        links: Vec<Link>,
+    ) -> i64 {
+        let kind = type_of(&attributes);
+        // The flag applies to this event, not to those that `before_event` inserts.
+        let worker_may_ignore = std::mem::take(&mut self.worker_may_ignore);
+        if self.leader_state.speculative.is_some() {
+            workflow_task::before_event(self, kind);
+        }
+        debug_assert_ne!(kind, EventType::Unspecified, "every event that is written has a type");
+        // History readers rely on events being durable.
+        self.best_effort = false;
+        let mut event = HistoryEvent {
+            event_time: Some(at.proto()),
+            event_type: kind as i32,
+            user_metadata,
+            links,
+            attributes: Some(attributes),
+            worker_may_ignore,
+            principal: self.principal_of(kind),
+            ..HistoryEvent::default()
+        };
+        if waits_for_task(kind) && (self.buffering || self.leader_state.started.is_some()) {
+            self.record(InternalRecord::Buffered(Proto(event).into()));
+            return 0;
+        }
+        self.number(&mut event);
+        let id = event.event_id;
+        self.push(Record::Event(Event::new(event)));
+        id
+    }
+
+    /// Adds an event of another run, unchanged.
+    pub fn copy(&mut self, event: Event) {
+        self.push(Record::Event(event));
+    }
+
+    /// Adds an event that another run had buffered, at the current time. It keeps its links and its principal.
+    pub fn adopt(&mut self, mut event: HistoryEvent) {
+        event.event_time = Some(self.now().proto());
+        self.number(&mut event);
+        self.push(Record::Event(Event::new(event)));
+    }
+
+    /// Adds an event that older workers may ignore.
+    pub fn ignorable_event(&mut self, attributes: Attributes, links: Vec<Link>) -> i64 {
+        self.worker_may_ignore = true;
+        self.full_event(self.now(), attributes, None, links)
+    }
+
+    pub fn record(&mut self, record: InternalRecord) {
+        self.push(Record::Internal(record));
+    }
+
+    /// Creates a savepoint for [`Transaction::roll_back`].
+    pub fn checkpoint(&self) -> Checkpoint {
+        Checkpoint {
+            execution: self.execution.clone(),
+            leader_state: self.leader_state.clone(),
+            records: self.records.len(),
+            answers: self.answers.len(),
+        }
+    }
+
+    pub fn roll_back(&mut self, checkpoint: Checkpoint) {
+        self.execution = checkpoint.execution;
+        self.leader_state = checkpoint.leader_state;
+        self.records.truncate(checkpoint.records);
+        self.answers.truncate(checkpoint.answers);
+        self.successor = None;
+        self.buffering = false;
+        self.best_effort = false;
+    }
+
+    /// Flushes the buffered events: completions last, so that each follows its Started event.
+    pub fn flush_buffer(&mut self) {
+        if self.execution.tasks.buffered.is_empty() || self.leader_state.started.is_some() {
+            return;
+        }
+        let buffered = self.execution.tasks.buffered.clone();
+        let (completions, others): (Vec<_>, Vec<_>) =
+            buffered.iter().partition(|event| is_completion(event) != mutant::is(Mutant::FlushMisordered));
+        let mut started = Vec::new();
+        let lost =
+            usize::from(mutant::is(Mutant::FlushLosesEvent) && self.execution.tasks.buffered.len() > 1);
+        for event in others.into_iter().chain(completions).skip(lost) {
+            let mut event = event.0.clone();
+            self.number(&mut event);
+            if let Some(what) = started_of(&event) {
+                started.push((what, event.event_id));
+            }
+            wire_started_id(&mut event, &started);
+            self.push(Record::Flushed(Event::new(event)));
+        }
+    }
+
+    /// Whether the transaction has nothing to write to the log.
+    pub fn is_empty(&self) -> bool {
+        self.records.is_empty() && self.successor.is_none()
+    }
+
+    /// The principal to record in an event. Events that the server or another caller caused have none, even if they are
+    /// written with this request.
+    fn principal_of(&self, kind: EventType) -> Option<Principal> {
+        use EventType::*;
+        let is_indirect = matches!(
+            kind,
+            WorkflowTaskScheduled
+                | WorkflowTaskStarted
+                | WorkflowTaskTimedOut
+                | ActivityTaskStarted
+                | ActivityTaskTimedOut
+                | TimerFired
+                | WorkflowExecutionTimedOut
+        );
+        let principal = self.ctx.principal.filter(|principal| !is_indirect && !principal.kind.is_empty())?;
+        Some(Principal { r#type: principal.kind.clone(), name: principal.name.clone() })
+    }
+
+    fn number(&self, event: &mut HistoryEvent) {
+        event.event_id = self.execution.next_event_id;
+        event.task_id = task_id(event.event_id);
+    }
+
+    fn push(&mut self, record: Record) {
+        apply(&mut self.execution, &record);
+        self.records.push(record);
+    }
+}
+
+pub fn task_id(event_id: i64) -> i64 {
+    TASK_ID_BASE + event_id
+}

@@ -1,0 +1,133 @@
+//! Elections, fast failover, leadership transfer and balancing.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use everlog_common::net::Network as _;
+use everlog_proto::cluster::{self as proto, raft_message::Body};
+use everlog_raft::groups::TransferError;
+use everlog_raft::transport::Priority;
+
+use crate::harness::{Cluster, TIMEOUT};
+
+/// Restarts a follower with an election timeout that is longer than any test.
+fn restart_without_election_timeout(cluster: &mut Cluster, follower: u64, leader: u64) {
+    cluster.kill(follower);
+    let raft = &mut cluster.config(follower).raft;
+    (raft.election_min_ms, raft.election_max_ms) = (500_000, 600_000);
+    cluster.start_node(follower);
+    cluster.wait_ready();
+    cluster.wait_until("it is connected to the leader", || {
+        cluster.peers(follower).up_for(leader, Duration::from_secs(2))
+    });
+}
+
+#[test]
+fn a_dead_leader_is_replaced_and_rejoins_as_a_follower() {
+    let mut cluster = Cluster::start(3, |_| {});
+    let (first, term) = cluster.leader(1);
+    let before = cluster.propose(first, 1, term, "before").expect("applied");
+
+    cluster.kill(first);
+    let killed = cluster.now();
+    let after = cluster.propose_anywhere(1, "after");
+    assert!(cluster.now() - killed < Duration::from_secs(3));
+    assert!(after.index > before.index && after.term > before.term);
+
+    cluster.start_node(first);
+    let group = cluster.group(first, 1);
+    cluster.wait_until("the node has caught up", || group.status().applied_index >= after.index);
+    cluster.wait_until("it knows the leader", || {
+        group.leadership().borrow().leader.is_some_and(|id| id != first)
+    });
+}
+
+#[test]
+fn a_leader_that_has_exited_is_replaced_without_an_election_timeout() {
+    let mut cluster = Cluster::start(3, |config| config.raft.shards = 1);
+    let (leader, term) = cluster.leader(0);
+    for follower in cluster.ids().into_iter().filter(|id| *id != leader) {
+        restart_without_election_timeout(&mut cluster, follower, leader);
+    }
+    cluster.kill(leader);
+    assert!(cluster.propose_anywhere(0, "after").term > term);
+}
+
+/// The follower dials its leader through a proxy, which exits.
+#[test]
+fn a_follower_that_wrongly_suspects_its_leader_renews_the_lease() {
+    let mut cluster = Cluster::start(3, |config| config.raft.shards = 1);
+    let (leader, term) = cluster.leader(0);
+    let (mistaken, other) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+    let (address, target) = (SocketAddr::from(([10, 0, 1, 1], 7333)), cluster.configs[&leader].peer.listen);
+    cluster.config(mistaken).peers[leader as usize - 1].peer = address.to_string();
+    let proxy = cluster.network.host(address.ip());
+    let (mut port, host) =
+        (proxy.bind(address).and_then(|port| port.listen()).expect("a port"), proxy.clone());
+    let forward = async move {
+        while let Ok((mut from, _)) = port.accept().await {
+            let mut to =
+                host.connect(&target.ip().to_string(), target.port()).await.expect("the leader listens");
+            tokio::spawn(async move { tokio::io::copy_bidirectional(&mut from, &mut to).await });
+        }
+    };
+    cluster.run(async { drop(tokio::spawn(forward)) });
+    restart_without_election_timeout(&mut cluster, other, leader);
+    restart_without_election_timeout(&mut cluster, mistaken, leader);
+
+    proxy.crash();
+    cluster.wait_until("it suspects the leader", || {
+        cluster.peers(mistaken).down_for(leader, Duration::from_secs(2))
+    });
+    let written = cluster.propose(leader, 0, term, "alive").expect("it is still the leader");
+    let group = cluster.group(mistaken, 0);
+    cluster.wait_until("it has received the entry", || group.status().applied_index >= written.index);
+
+    let pre_vote = Body::Vote(proto::VoteRequest {
+        vote: Some(proto::Vote { term: term + 1, node: other, committed: false }),
+        last_log_id: Some(proto::LogId { term, node: leader, index: written.index + 100 }),
+        leadership_transfer: false,
+        pre_vote: true,
+    });
+    let peers = cluster.peers(other);
+    cluster.wait_until("the followers are connected", || peers.up_for(mistaken, Duration::ZERO));
+    let reply =
+        cluster.run(peers.link(mistaken).expect("known").request(Priority::Control, 0, pre_vote, TIMEOUT));
+    assert!(matches!(reply, Ok(Body::VoteReply(proto::VoteReply { granted: false, .. }))), "{reply:?}");
+}
+
+#[test]
+fn leadership_is_transferred_without_an_election_timeout() {
+    let cluster = Cluster::start(3, |_| {});
+    let (old, old_term) = cluster.leader(1);
+    let group = cluster.group(old, 1);
+    let (to, started) = (group.successors()[0], cluster.now());
+    cluster.run(group.transfer_leader(to)).expect("transferred");
+    let (new, new_term) = cluster.leader(1);
+    assert!(cluster.now() - started < Duration::from_millis(cluster.configs[&to].raft.election_min_ms));
+    assert_eq!(new, to);
+    assert!(new_term > old_term);
+    assert!(cluster.propose(old, 1, old_term, "no").is_err());
+    cluster.propose(new, 1, new_term, "yes").expect("applied");
+}
+
+/// A failed transfer costs an election, so the target is checked first.
+#[test]
+fn leadership_is_not_transferred_to_a_node_that_cannot_accept_it() {
+    let mut cluster = Cluster::start(3, |_| {});
+    let (leader, term) = cluster.leader(1);
+    let (group, dead) = (cluster.group(leader, 1), cluster.other(&[leader]));
+    assert_eq!(cluster.run(group.transfer_leader(9)), Err(TransferError::NotAVoter { group: 1, to: 9 }));
+    cluster.kill(dead);
+    cluster.run_for(Duration::from_secs(2));
+    assert_eq!(cluster.run(group.transfer_leader(dead)), Err(TransferError::Silent { to: dead }));
+    assert_eq!(cluster.leader(1), (leader, term));
+}
+
+#[test]
+fn leaders_are_spread_over_the_nodes() {
+    let cluster = Cluster::start(3, |config| config.raft.balance_ms = 200);
+    cluster.wait_until("each shard has its preferred leader", || {
+        (0..3).all(|group| cluster.group(group + 1, group).leadership().borrow().is_me)
+    });
+}

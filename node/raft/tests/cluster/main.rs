@@ -1,0 +1,13 @@
+//! Whole Raft clusters in one thread: paused time, an in-memory network and simulated disks.
+//!
+//! All durations in these tests are simulated time.
+
+mod harness;
+mod leadership;
+mod machine;
+mod node;
+mod recovery;
+mod replication;
+mod snapshots;
+mod time;
+mod transport;

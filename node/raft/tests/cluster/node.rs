@@ -1,0 +1,176 @@
+//! The Raft layer of one node, wired as the server wires it, on a simulated disk and an in-memory network.
+
+use std::convert::Infallible;
+use std::future::ready;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use everlog_common::net::{Listener, Network as _, memory::Host};
+use everlog_common::{clock::Clock, config::Config, metrics::Metrics, random};
+use everlog_engine::base::time::Time;
+use everlog_proto::cluster as proto;
+use everlog_raft::data_dir::DataDir;
+use everlog_raft::groups::{self, Bootstrap, Groups, Recovery};
+use everlog_raft::health::NodeHealth;
+use everlog_raft::transport::{self, Dialer, Handlers, Identity, InternalHandler, Peers, Source};
+use everlog_raft_store::{Store, disk::sim::SimDisk, lsm::memory_table::MemoryTable};
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use hyper_util::{server::conn::auto, service::TowerToHyperService};
+use tokio::{sync::watch, task::JoinSet};
+use tonic::{Status, service::Routes};
+
+use crate::machine::Counting;
+use crate::time::Stores;
+
+pub(crate) struct Node {
+    pub(crate) dir: Arc<DataDir>,
+    pub(crate) store: Arc<Store>,
+    pub(crate) groups: Groups,
+    pub(crate) peers: Peers,
+    pub(crate) machine: Arc<Counting>,
+    host: Host,
+    tasks: JoinSet<()>,
+}
+
+impl Node {
+    pub(crate) async fn start(
+        config: Config,
+        disk: SimDisk,
+        host: Host,
+        stores: &Stores,
+    ) -> anyhow::Result<Node> {
+        let (me, metrics, machine) = (config.node_id, Metrics::new(), Arc::new(Counting::default()));
+        let dir = Arc::new(DataDir::over(Arc::new(disk.clone()), &config.data_dir, me, config.raft.shards)?);
+        dir.begin_incarnation(random::uuid().to_string())?;
+        let dialer = Dialer::new(Arc::new(host.clone()), None);
+        let peers = Peers::new(Identity::new(me, &dir), dialer, Clock::simulated(Time(0)), metrics.clone());
+        let others = dir.others(&config);
+        for (node, address) in &others {
+            peers.learn(*node, address, Source::Configuration)?;
+        }
+
+        // No test writes enough for rows to reach the base table, so each start can use an empty one.
+        let open =
+            || Store::over(Arc::new(disk.clone()), Arc::new(MemoryTable::new(&disk)), config.store.options());
+        let store = Arc::new(match open() {
+            Err(error) if error.is_damage() => {
+                dir.quarantine(&error.to_string())?;
+                open()?
+            }
+            opened => opened?,
+        });
+        stores.lock().expect("a lock").push(Arc::downgrade(&store));
+        let groups = Groups::start(me, &config.raft, &store, machine.clone(), &peers, &metrics).await?;
+        groups::activate_groups(&dir, &groups, !others.is_empty()).await?;
+
+        let routes =
+            transport::routes(&peers, Arc::new(groups.clone()), admin(&dir, &groups, &peers, &config));
+        let mut tasks = JoinSet::new();
+        tasks.spawn(serve(host.bind(config.peer.listen)?.listen()?, routes));
+        tasks.spawn(run(config, dir.clone(), groups.clone(), peers.clone(), metrics));
+        Ok(Node { dir, store, groups, peers, machine, host, tasks })
+    }
+
+    /// Stops the node without notice to its peers. Returns the result of closing its store.
+    pub(crate) async fn kill(mut self) -> Result<(), everlog_raft_store::Error> {
+        assert!(self.tasks.try_join_next().is_none(), "a background task has exited");
+        self.host.crash();
+        self.tasks.shutdown().await;
+        self.groups.shutdown().await;
+        tokio::task::spawn_blocking(move || self.store.close()).await.expect("no panic")
+    }
+}
+
+/// Runs the background tasks. None of them returns on a healthy node.
+async fn run(config: Config, dir: Arc<DataDir>, groups: Groups, peers: Peers, metrics: Metrics) {
+    let forward = Arc::new(Routes::new(tonic_health::server::health_reporter().1));
+    let _installed = peers.install(Handlers { internal: Arc::new(Echo), forward });
+    let (me, raft, (_running, stopping)) = (config.node_id, &config.raft, watch::channel(false));
+    let bootstrap = Bootstrap {
+        me,
+        members: config.members(),
+        dir: dir.clone(),
+        groups: groups.clone(),
+        peers: peers.clone(),
+        requested: watch::channel(me == 1).1,
+        obstacles: watch::Sender::default(),
+    };
+    let remembered = dir.others(&config).into_keys().collect();
+    let recovery = Recovery { remembered, dir, groups: groups.clone(), peers: peers.clone() };
+    let (balance, compare) =
+        (Duration::from_millis(raft.balance_ms), Duration::from_millis(raft.consistency_check_ms));
+    tokio::select! {
+        Err(error) = groups::bootstrap(bootstrap) => panic!("{error}"),
+        error = groups::recover(recovery) => panic!("{error}"),
+        () = groups::inform_observers(&groups, &peers) => {}
+        () = groups::fail_over(&groups, &peers) => {}
+        () = groups::check_consistency(groups.clone(), peers.clone(), compare, &metrics) => {}
+        () = groups::balance(me, groups.clone(), peers.clone(), balance, stopping), if !balance.is_zero() => {}
+    }
+}
+
+async fn serve(mut listener: Box<dyn Listener>, routes: Routes) {
+    let mut http = auto::Builder::new(TokioExecutor::new());
+    http.http2()
+        .initial_stream_window_size(transport::STREAM_WINDOW_BYTES)
+        .initial_connection_window_size(transport::CONNECTION_WINDOW_BYTES);
+    let service = TowerToHyperService::new(routes.prepare().into_axum_router());
+    while let Ok((socket, _)) = listener.accept().await {
+        tokio::spawn(http.serve_connection(TokioIo::new(socket), service.clone()).into_owned());
+    }
+}
+
+/// The methods of the admin service that nodes call on each other.
+fn admin(dir: &Arc<DataDir>, groups: &Groups, peers: &Peers, config: &Config) -> Routes {
+    let (own_dir, groups, own_peers) = (dir.clone(), groups.clone(), peers.clone());
+    let member = |it: everlog_common::config::Member| proto::MemberStatus {
+        node_id: it.id,
+        peer_address: it.peer,
+        api_address: it.api,
+    };
+    let members: Vec<_> = config.members().into_iter().map(member).collect();
+    let status = method("Status", move |_: proto::StatusRequest| proto::StatusReply {
+        members: members.clone(),
+        ..groups.node_status(&own_dir, &own_peers, &NodeHealth::default())
+    });
+    let (dir, identity) = (dir.clone(), peers.identity().clone());
+    let adopt = method("Adopt", move |request: proto::AdoptRequest| {
+        dir.set_cluster_id(&request.cluster_id).expect("the node is in no other cluster");
+        identity.set_cluster_id(&request.cluster_id);
+        proto::AdoptReply {}
+    });
+    let identity = peers.identity().clone();
+    let recover = method("Recover", move |request: proto::RecoverRequest| {
+        identity.require_recovery(&request.reason);
+        proto::RecoverReply {}
+    });
+    status.merge(adopt).merge(recover).into()
+}
+
+fn method<Request, Reply>(
+    name: &str,
+    handle: impl Fn(Request) -> Reply + Clone + Send + Sync + 'static,
+) -> axum::Router
+where
+    Request: everlog_proto::prost::Message + Default + 'static,
+    Reply: everlog_proto::prost::Message + 'static,
+{
+    let unary = tower::service_fn(move |request: tonic::Request<Request>| {
+        ready(Ok::<_, Status>(tonic::Response::new(handle(request.into_inner()))))
+    });
+    let service = tower::service_fn(move |request: axum::extract::Request| {
+        let (unary, codec) = (unary.clone(), tonic_prost::ProstCodec::<Reply, Request>::default());
+        async move { Ok::<_, Infallible>(tonic::server::Grpc::new(codec).unary(unary, request).await) }
+    });
+    axum::Router::new().route_service(&format!("/everlog.cluster.v1.Admin/{name}"), service)
+}
+
+struct Echo;
+
+#[tonic::async_trait]
+impl InternalHandler for Echo {
+    async fn handle(&self, _from: u64, request: Bytes) -> Result<Bytes, Status> {
+        Ok(request)
+    }
+}

@@ -1,0 +1,239 @@
+//! The decisions of membership changes, without I/O.
+//!
+//! This is a level-triggered controller. Its state is the member list in the cluster metadata and the Raft
+//! configuration of each group, both replicated, and every decision is a function of those two. So any node may crash
+//! at any point, and the next leader takes the same next step.
+
+use std::collections::BTreeSet;
+
+use everlog_engine::{
+    base::reject::Reject,
+    cluster::{Cluster, Member, MemberState, NodeId, NodeInfo, Request},
+};
+use everlog_raft::groups::Wanted;
+
+use crate::{admin::health::QUORUM_ADVICE, runtime::cluster::CLUSTER_SHARD};
+
+/// The Raft configuration of one shard, as this node knows it.
+#[derive(Clone, Debug, Default)]
+pub struct GroupConfig {
+    pub voters: BTreeSet<NodeId>,
+    pub learners: BTreeSet<NodeId>,
+    /// The configuration is committed, and not a joint consensus.
+    pub is_stable: bool,
+}
+
+impl GroupConfig {
+    fn contains(&self, node: NodeId) -> bool {
+        self.voters.contains(&node) || self.learners.contains(&node)
+    }
+
+    fn has_quorum(&self, is_live: impl Fn(&NodeId) -> bool) -> bool {
+        2 * self.voters.iter().filter(|voter| is_live(voter)).count() > self.voters.len()
+    }
+}
+
+/// A change that is only safe if enough nodes are live.
+#[derive(Clone, Debug)]
+pub enum Change {
+    /// Replaces a member of the same name or address, if there is one.
+    Join(NodeInfo),
+    Drain(NodeId),
+    Remove {
+        node: NodeId,
+        allow_fewer_replicas: bool,
+    },
+}
+
+/// A change of the member list that records how far the groups have come.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Transition {
+    /// A joining node is a voter in all of its shards.
+    Promote(NodeId),
+    /// A leaving node is in no group. This node's view may be stale, so every shard's leader has to confirm that.
+    ConfirmLeft(NodeId),
+}
+
+/// The replicated state that decisions are based on.
+pub struct View<'a> {
+    pub cluster: &'a Cluster,
+    /// By shard.
+    pub groups: Vec<GroupConfig>,
+}
+
+impl View<'_> {
+    /// Checks a change against the groups, and returns the request for shard 0, which checks it against the list.
+    pub fn admit(&self, change: Change, live: Vec<NodeId>) -> Result<Request, Reject> {
+        Ok(match change {
+            Change::Join(node) => {
+                if let Some(old) = self.cluster.replaced_by(&node).next() {
+                    self.check_quorums(&live, &format!("cannot replace node {}", old.info.id))?;
+                }
+                Request::Join { node, live }
+            }
+            Change::Drain(node) => {
+                let depends_on_node = |group: &GroupConfig| {
+                    group.voters.contains(&node)
+                        && !group.has_quorum(|voter| *voter != node && live.contains(voter))
+                };
+                if let Some(shard) = self.groups.iter().position(depends_on_node) {
+                    return Err(Reject::FailedPrecondition(format!(
+                        "cannot drain node {node}: without it, shard {shard} would have no quorum"
+                    )));
+                }
+                Request::Drain { node, live }
+            }
+            Change::Remove { node, allow_fewer_replicas } => {
+                self.check_quorums(&live, &format!("cannot remove node {node}"))?;
+                Request::Remove { node, live, allow_fewer_replicas }
+            }
+        })
+    }
+
+    /// Fails, with a message that starts with `operation`, unless every shard has a quorum of live voters. A removal
+    /// needs that, because every shard's leader has to confirm it.
+    pub fn check_quorums(&self, live: &[NodeId], operation: &str) -> Result<(), Reject> {
+        let is_live = |voter: &NodeId| live.contains(voter);
+        let shards: Vec<String> = (self.groups.iter().enumerate())
+            .filter(|(_, group)| !group.voters.is_empty() && !group.has_quorum(is_live))
+            .map(|(shard, _)| shard.to_string())
+            .collect();
+        if shards.is_empty() {
+            return Ok(());
+        }
+        let down: BTreeSet<_> =
+            self.groups.iter().flat_map(|it| &it.voters).filter(|it| !is_live(it)).collect();
+        Err(Reject::FailedPrecondition(format!(
+            "{operation}: shards without a quorum: {}. Nodes {down:?} are down or recovering. If a recovering node's \
+             directory is a complete copy, `everlog cluster vouch NODE --confirm` lets it vote without waiting for \
+             absent nodes. {QUORUM_ADVICE}",
+            shards.join(" ")
+        )))
+    }
+
+    /// The configuration that a shard's leader should move towards. `None` until the shards have been placed.
+    pub fn wanted(&self, shard: u16, unhealthy: &BTreeSet<NodeId>) -> Option<Wanted> {
+        let voters = self.cluster.placement.voters.get(usize::from(shard))?.clone();
+        // Every member replicates shard 0. That is how a node learns that it is leaving, so it leaves shard 0 last.
+        let is_wanted = |member: &&Member| match shard {
+            CLUSTER_SHARD => {
+                member.stays() || self.groups.iter().skip(1).any(|it| it.contains(member.info.id))
+            }
+            _ => voters.contains(&member.info.id),
+        };
+        let members = self.cluster.active_members().filter(is_wanted);
+        let members = members.map(|it| (it.info.id, raft_member(&it.info))).collect();
+        let leaving = self.cluster.members.values().filter(|it| !it.stays()).map(|it| it.info.id).collect();
+        Some(Wanted { members, voters, leaving, unhealthy: unhealthy.clone() })
+    }
+
+    /// The transitions that the leader of shard 0 should commit now.
+    pub fn transitions(&self) -> Vec<Transition> {
+        let placed = || self.groups.iter().zip(&self.cluster.placement.voters);
+        let votes_everywhere = |node| {
+            self.groups.first().is_some_and(|metadata| metadata.contains(node))
+                && placed().all(|(it, wanted)| {
+                    !wanted.contains(&node) || (it.is_stable && it.voters.contains(&node))
+                })
+        };
+        let transition = |Member { info, state, .. }: &Member| match state {
+            MemberState::Learner if votes_everywhere(info.id) => Some(Transition::Promote(info.id)),
+            MemberState::Leaving if placed().all(|(it, _)| !it.contains(info.id)) => {
+                Some(Transition::ConfirmLeft(info.id))
+            }
+            _ => None,
+        };
+        self.cluster.active_members().filter_map(transition).collect()
+    }
+}
+
+/// The addresses of a node, as a Raft configuration stores them.
+pub fn raft_member(node: &NodeInfo) -> everlog_raft_store::Member {
+    everlog_raft_store::Member {
+        peer_address: node.peer_address.clone(),
+        api_address: node.public_address.clone(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use everlog_engine::base::time::Time;
+
+    use super::*;
+
+    fn node(id: NodeId) -> NodeInfo {
+        let name = format!("node-{id}");
+        NodeInfo {
+            id,
+            peer_address: name.clone(),
+            public_address: name.clone(),
+            name,
+            zone: "".into(),
+            feature_level: 1,
+        }
+    }
+
+    /// Node 4 is replacing node 3 in both shards.
+    fn replacement() -> Cluster {
+        use MemberState::{Learner, Leaving, Voter};
+        let mut cluster = Cluster::initial(2);
+        for (id, state) in [(1, Voter), (2, Voter), (3, Leaving), (4, Learner)] {
+            cluster.members.insert(id, Member { info: node(id), state, joined: Time(0) });
+        }
+        cluster.placement.voters = vec![[1, 2, 4].into(); 2];
+        cluster
+    }
+
+    fn group(voters: &[NodeId], learners: &[NodeId]) -> GroupConfig {
+        let set = |nodes: &[NodeId]| nodes.iter().copied().collect();
+        GroupConfig { voters: set(voters), learners: set(learners), is_stable: true }
+    }
+
+    #[test]
+    fn a_leaving_node_leaves_the_metadata_shard_last() {
+        let cluster = replacement();
+        let members = |groups, shard| {
+            let wanted = View { cluster: &cluster, groups }.wanted(shard, &BTreeSet::new()).unwrap();
+            wanted.members.into_keys().collect::<Vec<_>>()
+        };
+        let (old, new) = (group(&[1, 2, 3], &[]), group(&[1, 2, 4], &[]));
+        assert_eq!(members(vec![old.clone(), old.clone()], 0), [1, 2, 3, 4]);
+        assert_eq!(members(vec![old.clone(), old.clone()], 1), [1, 2, 4]);
+        assert_eq!(members(vec![old, new], 0), [1, 2, 4]);
+    }
+
+    #[test]
+    fn the_list_follows_only_stable_configurations_of_all_shards() {
+        let cluster = replacement();
+        let transitions =
+            |first, second| View { cluster: &cluster, groups: vec![first, second] }.transitions();
+        let done = || group(&[1, 2, 4], &[]);
+        assert_eq!(transitions(done(), group(&[1, 2, 3], &[4])), []);
+        assert_eq!(transitions(done(), GroupConfig { is_stable: false, ..group(&[1, 2, 3, 4], &[]) }), []);
+        assert_eq!(transitions(group(&[1, 2, 4], &[3]), done()), [Transition::Promote(4)]);
+        assert_eq!(transitions(done(), done()), [Transition::ConfirmLeft(3), Transition::Promote(4)]);
+    }
+
+    #[test]
+    fn a_change_needs_a_quorum_in_every_shard() {
+        let cluster = replacement();
+        let view = View { cluster: &cluster, groups: vec![group(&[1, 2, 4], &[]), group(&[1, 3, 4], &[])] };
+        let rejection = |change, live: &[NodeId]| match view.admit(change, live.to_vec()) {
+            Err(Reject::FailedPrecondition(why)) => why.split(". ").next().map(str::to_owned),
+            _ => None,
+        };
+        let remove = || Change::Remove { node: 3, allow_fewer_replicas: false };
+        assert_eq!(rejection(remove(), &[1, 4]), None);
+        assert_eq!(rejection(remove(), &[1, 2]).unwrap(), "cannot remove node 3: shards without a quorum: 1");
+        assert_eq!(rejection(Change::Join(node(9)), &[1]), None, "a new name replaces nobody");
+        assert_eq!(
+            rejection(Change::Join(node(2)), &[1]).unwrap(),
+            "cannot replace node 2: shards without a quorum: 0 1"
+        );
+        assert_eq!(rejection(Change::Drain(2), &[1, 2, 4]), None);
+        assert_eq!(
+            rejection(Change::Drain(4), &[1, 2, 4]).unwrap(),
+            "cannot drain node 4: without it, shard 1 would have no quorum"
+        );
+    }
+}

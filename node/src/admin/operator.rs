@@ -1,0 +1,248 @@
+//! The `Operator` gRPC service of `cluster.proto`: commands on the whole cluster, which any node accepts.
+//!
+//! Callers are authenticated by the peer port's mutual TLS. Every change is recorded in the audit log under the name in
+//! the caller's certificate.
+
+use std::sync::Arc;
+
+use everlog_api::status::{low_disk_space, of_reject};
+use everlog_common::{audit::on_behalf, tls::Remote};
+use everlog_engine::{
+    base::{
+        access::Principal,
+        audit::{AuditEvent, AuditRecord, AuditedCall},
+        reject::Reject,
+        time::Time,
+    },
+    cluster::{ApiKey, Member, MemberState, NodeInfo, Reply, Request as Change},
+};
+use everlog_proto::cluster::{self as proto, member::State, operator_server};
+use futures::stream::{BoxStream, StreamExt as _, TryStreamExt as _};
+use tonic::{Request, Response, Status};
+
+use super::{
+    backup::Backups,
+    import,
+    membership::{self, plan},
+    quarantine, upgrade,
+};
+use crate::{
+    runtime::{cluster, context::NodeContext},
+    services::audit::{self, AuditCursor},
+    storage::disk_space::DiskSpace,
+};
+
+type Replied<T> = Result<Response<T>, Status>;
+
+pub struct Operator {
+    pub context: NodeContext,
+    pub backups: Arc<Backups>,
+    pub disk_space: DiskSpace,
+}
+
+impl Operator {
+    async fn change_members<T>(&self, request: &Request<T>, change: plan::Change) -> Replied<proto::Done> {
+        done(audited(request, membership::change(&self.context, change)).await)
+    }
+
+    async fn commit<T>(&self, request: &Request<T>, change: Change) -> Replied<proto::Done> {
+        done(audited(request, membership::commit(&self.context, change)).await)
+    }
+}
+
+#[tonic::async_trait]
+impl operator_server::Operator for Operator {
+    async fn list_members(&self, _: Request<proto::ListMembersRequest>) -> Replied<proto::ListMembersReply> {
+        let cluster = self.context.cluster.borrow().clone();
+        let placement = cluster.placement.voters.iter();
+        Ok(Response::new(proto::ListMembersReply {
+            members: cluster.members.values().map(member).collect(),
+            replication_factor: cluster.placement.replicas.into(),
+            placement: placement
+                .map(|it| proto::Configuration { voters: it.iter().copied().collect() })
+                .collect(),
+            feature_level: cluster.feature_level,
+        }))
+    }
+
+    async fn join(&self, request: Request<proto::JoinRequest>) -> Replied<proto::JoinReply> {
+        let proto::JoinRequest { name, zone, peer_address, api_address, feature_level } =
+            request.get_ref().clone();
+        // The cluster assigns the id.
+        let node = NodeInfo { id: 0, name, zone, peer_address, public_address: api_address, feature_level };
+        match audited(&request, membership::change(&self.context, plan::Change::Join(node))).await? {
+            Reply::Joined(node_id) => Ok(Response::new(proto::JoinReply { node_id })),
+            _ => Err(Status::internal("the join was committed without a node id")),
+        }
+    }
+
+    async fn drain(&self, request: Request<proto::DrainRequest>) -> Replied<proto::Done> {
+        self.change_members(&request, plan::Change::Drain(request.get_ref().node_id)).await
+    }
+
+    async fn resume(&self, request: Request<proto::ResumeRequest>) -> Replied<proto::Done> {
+        self.commit(&request, Change::Resume { node: request.get_ref().node_id }).await
+    }
+
+    async fn remove(&self, request: Request<proto::RemoveRequest>) -> Replied<proto::Done> {
+        let proto::RemoveRequest { node_id: node, allow_fewer_replicas } = *request.get_ref();
+        self.change_members(&request, plan::Change::Remove { node, allow_fewer_replicas }).await
+    }
+
+    async fn set_replicas(&self, request: Request<proto::SetReplicasRequest>) -> Replied<proto::Done> {
+        let replicas = request.get_ref().replicas.try_into().unwrap_or(u8::MAX);
+        self.commit(&request, Change::SetReplicas { replicas }).await
+    }
+
+    async fn upgrade(&self, request: Request<proto::UpgradeRequest>) -> Replied<proto::Done> {
+        let raise = upgrade::request(&self.context, std::time::Duration::ZERO).await.map_err(of_reject)?;
+        self.commit(&request, raise).await
+    }
+
+    async fn check_quorums(&self, _: Request<proto::CheckQuorumsRequest>) -> Replied<proto::Done> {
+        done(membership::check_quorums(&self.context).await.map_err(of_reject))
+    }
+
+    async fn list_quarantine(
+        &self,
+        _: Request<proto::ListQuarantineRequest>,
+    ) -> Replied<proto::ListQuarantineReply> {
+        Ok(Response::new(quarantine::list(&self.context).await))
+    }
+
+    async fn change_quarantine(
+        &self,
+        request: Request<proto::ChangeQuarantineRequest>,
+    ) -> Replied<proto::Done> {
+        let (action, entity) =
+            (request.get_ref().action(), request.get_ref().entity.clone().unwrap_or_default());
+        done(audited(&request, quarantine::change(&self.context, action, &entity)).await)
+    }
+
+    async fn list_api_keys(&self, _: Request<proto::ListApiKeysRequest>) -> Replied<proto::ListApiKeysReply> {
+        cluster::refresh(&self.context).await.map_err(of_reject)?;
+        let key = |key: &Arc<ApiKey>| proto::ApiKey {
+            name: key.name.clone(),
+            roles: key.permissions.clone(),
+            expires_unix_nanos: key.expires.0,
+        };
+        Ok(Response::new(proto::ListApiKeysReply {
+            keys: self.context.cluster.borrow().api_keys.values().map(key).collect(),
+        }))
+    }
+
+    async fn create_api_key(&self, request: Request<proto::CreateApiKeyRequest>) -> Replied<proto::Done> {
+        let proto::CreateApiKeyRequest { key, sha256 } = request.get_ref().clone();
+        let proto::ApiKey { name, roles, expires_unix_nanos } = key.unwrap_or_default();
+        let key = ApiKey { name, hash: sha256.into(), permissions: roles, expires: Time(expires_unix_nanos) };
+        done(audited(&request, cluster::decide(&self.context, Change::CreateApiKey(key))).await)
+    }
+
+    async fn revoke_api_key(&self, request: Request<proto::RevokeApiKeyRequest>) -> Replied<proto::Done> {
+        let revoke = Change::RevokeApiKey { name: request.get_ref().name.clone() };
+        done(audited(&request, cluster::decide(&self.context, revoke)).await)
+    }
+
+    async fn read_audit_log(
+        &self,
+        request: Request<proto::ReadAuditLogRequest>,
+    ) -> Replied<proto::ReadAuditLogReply> {
+        let proto::ReadAuditLogRequest { since_unix_nanos, read_until } = request.into_inner();
+        let read =
+            read_until.into_iter().filter_map(|(slot, time)| Some((slot.try_into().ok()?, Time(time))));
+        let cursor = AuditCursor { since: Time(since_unix_nanos), read: read.collect() };
+        let records = audit::read(&self.context, &cursor).await.map_err(of_reject)?;
+        let has_more = records.len() >= audit::PAGE_RECORDS;
+        Ok(Response::new(proto::ReadAuditLogReply {
+            records: records.into_iter().map(record).collect(),
+            has_more,
+        }))
+    }
+
+    async fn import_run(&self, request: Request<proto::ImportRunRequest>) -> Replied<proto::ImportRunReply> {
+        if self.disk_space.is_low() {
+            return Err(low_disk_space());
+        }
+        let caller = caller(&request);
+        let imported = on_behalf(caller, import::import(&self.context, request.into_inner())).await;
+        Ok(Response::new(proto::ImportRunReply { is_new: imported.map_err(of_reject)? }))
+    }
+
+    type BackupStream = BoxStream<'static, Result<proto::BackupChunk, Status>>;
+
+    async fn backup(&self, request: Request<proto::BackupRequest>) -> Replied<Self::BackupStream> {
+        let chunks = on_behalf(caller(&request), self.backups.stream(&request.get_ref().base)).await?;
+        Ok(Response::new(chunks.map_ok(|data| proto::BackupChunk { data }).boxed()))
+    }
+
+    async fn backup_status(
+        &self,
+        _: Request<proto::BackupStatusRequest>,
+    ) -> Replied<proto::BackupStatusReply> {
+        let status = self.backups.status().clone();
+        Ok(Response::new(proto::BackupStatusReply {
+            target: status.target,
+            every_seconds: status.every_seconds,
+            newest_unix_seconds: status.newest,
+            error: status.error,
+        }))
+    }
+}
+
+fn done<T>(result: Result<T, Status>) -> Replied<proto::Done> {
+    result.map(|_| Response::new(proto::Done {}))
+}
+
+/// Runs `work` on behalf of the request's caller.
+fn audited<T, R, F: Future<Output = Result<R, Reject>>>(
+    request: &Request<T>,
+    work: F,
+) -> impl Future<Output = Result<R, Status>> + use<T, R, F> {
+    let work = on_behalf(caller(request), work);
+    async { work.await.map_err(of_reject) }
+}
+
+fn caller<T>(request: &Request<T>) -> Option<Box<AuditedCall>> {
+    let remote = Remote::of(request.extensions());
+    let principal =
+        remote.names.first().map(|name| Principal { kind: "certificate".to_owned(), name: name.clone() });
+    let event = AuditEvent {
+        principal: principal.unwrap_or_default(),
+        from: remote.address_text(),
+        ..AuditEvent::default()
+    };
+    Some(Box::new(AuditedCall { event, is_routine: false }))
+}
+
+fn member(Member { info, state, .. }: &Member) -> proto::Member {
+    let state = match state {
+        MemberState::Learner => State::Joining,
+        MemberState::Voter => State::Voter,
+        MemberState::Draining => State::Drained,
+        MemberState::Leaving => State::Leaving,
+        MemberState::Removed => State::Removed,
+    };
+    proto::Member {
+        node_id: info.id,
+        name: info.name.clone(),
+        zone: info.zone.clone(),
+        peer_address: info.peer_address.clone(),
+        api_address: info.public_address.clone(),
+        state: state.into(),
+    }
+}
+
+fn record(AuditRecord { at, slot, shard, index, event }: AuditRecord) -> proto::AuditRecord {
+    proto::AuditRecord {
+        unix_nanos: at.0,
+        slot: slot.into(),
+        shard: shard.into(),
+        index,
+        principal: event.principal.to_string(),
+        address: event.from,
+        operation: event.operation,
+        namespace: event.namespace,
+        entity: event.entity,
+        outcome: event.outcome,
+    }
+}

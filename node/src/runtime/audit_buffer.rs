@@ -1,0 +1,115 @@
+//! The buffer for audit records of calls that produced no log entry, such as rejected ones. They go to shard 0.
+//!
+//! A token bucket limits the buffer, so that unauthenticated callers cannot fill the disks. Dropped records are
+//! counted in a record of their own.
+
+use std::{
+    collections::VecDeque,
+    sync::{Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+use everlog_engine::base::audit::AuditEvent;
+use tokio::time::sleep;
+
+const FLUSH_RETRY_EVERY: Duration = Duration::from_millis(50);
+/// Maximum number of records in one write.
+const PAGE_RECORDS: usize = 1_000;
+/// Capacity and refill rate of the token bucket.
+const REJECTIONS_BURST: usize = 5_000;
+const REJECTIONS_PER_SECOND: usize = 10;
+
+#[derive(Default)]
+pub struct AuditBuffer {
+    waiting: Mutex<Waiting>,
+    /// The page in flight, kept until its write is confirmed. The writer holds the lock.
+    page: tokio::sync::Mutex<Vec<AuditEvent>>,
+}
+
+#[derive(Default)]
+struct Waiting {
+    events: VecDeque<AuditEvent>,
+    /// Tokens taken from the bucket.
+    used: usize,
+    dropped: u64,
+}
+
+impl AuditBuffer {
+    fn lock(&self) -> MutexGuard<'_, Waiting> {
+        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub fn add(&self, event: AuditEvent) {
+        let mut waiting = self.lock();
+        // Authenticated callers have capacity left during a flood of unauthenticated ones.
+        let capacity = if event.principal.kind.is_empty() { REJECTIONS_BURST } else { 2 * REJECTIONS_BURST };
+        if waiting.used < capacity {
+            waiting.used += 1;
+            waiting.events.push_back(event.shortened());
+        } else {
+            waiting.dropped += 1;
+        }
+    }
+
+    fn next_page(&self) -> Vec<AuditEvent> {
+        let mut waiting = self.lock();
+        waiting.used = waiting.used.saturating_sub(REJECTIONS_PER_SECOND);
+        let (dropped, count) = (std::mem::take(&mut waiting.dropped), waiting.events.len().min(PAGE_RECORDS));
+        let rest = (dropped > 0).then(|| AuditEvent {
+            outcome: format!("{dropped} more calls have no record"),
+            ..AuditEvent::default()
+        });
+        waiting.events.drain(..count).chain(rest).collect()
+    }
+
+    /// Writes one page and returns whether that succeeded, or `None` if the buffer is empty. Call it once a second:
+    /// each new page refills the bucket.
+    pub async fn write_page<F: Future<Output = bool>>(
+        &self,
+        write: impl FnOnce(Vec<AuditEvent>) -> F,
+    ) -> Option<bool> {
+        let mut page = self.page.lock().await;
+        if page.is_empty() {
+            *page = self.next_page();
+        }
+        if page.is_empty() {
+            return None;
+        }
+        let is_written = write(page.clone()).await;
+        if is_written {
+            page.clear();
+        }
+        Some(is_written)
+    }
+
+    /// Writes until the buffer is empty.
+    pub async fn flush<F: Future<Output = bool>>(&self, write: impl Fn(Vec<AuditEvent>) -> F + Copy) {
+        while let Some(is_written) = self.write_page(write).await {
+            if !is_written {
+                sleep(FLUSH_RETRY_EVERY).await;
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{cell::Cell, future::ready};
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn flush_writes_everything_including_a_failed_page() {
+        let buffer = AuditBuffer::default();
+        (0..=2 * PAGE_RECORDS).for_each(|_| buffer.add(AuditEvent::default()));
+        assert_eq!(buffer.write_page(|_| ready(false)).await, Some(false));
+        let (has_leader, written) = (Cell::new(false), Cell::new(0));
+        let write = |events: Vec<AuditEvent>| {
+            let is_written = has_leader.replace(true);
+            written.set(written.get() + if is_written { events.len() } else { 0 });
+            ready(is_written)
+        };
+        buffer.flush(write).await;
+        assert_eq!(written.get(), 2 * PAGE_RECORDS + 1);
+    }
+}

@@ -1,0 +1,79 @@
+//! The effective limits of a namespace: dynamic configuration, combined with cluster metadata and the node's state.
+
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex, PoisonError, atomic::Ordering},
+};
+
+use everlog_api::checks::dynamic_config::DynamicConfig;
+use everlog_engine::{
+    base::{limits::Limits, time::DURATION_MAX},
+    cluster::{TaskQueueId, TaskQueueSettings},
+};
+
+use super::context::NodeContext;
+
+pub struct NamespaceLimits {
+    context: NodeContext,
+    dynamic: Arc<DynamicConfig>,
+    skips_time: bool,
+    concurrency: Mutex<QueueConcurrency>,
+}
+
+impl NamespaceLimits {
+    pub fn new(context: NodeContext, dynamic: Arc<DynamicConfig>, skips_time: bool) -> NamespaceLimits {
+        NamespaceLimits { context, dynamic, skips_time, concurrency: Mutex::default() }
+    }
+
+    /// The limits of a namespace. Retention deletes nothing while the clock is in doubt, or if time is skipped.
+    pub fn of(&self, namespace_id: &str) -> Arc<Limits> {
+        // Read first, so that the metadata below is at least as new.
+        let has_caught_up = self.context.has_caught_up.load(Ordering::Acquire);
+        let cluster = self.context.cluster.borrow().clone();
+        let mut limits = match cluster.namespace_by_id(namespace_id) {
+            Ok(namespace) => self.dynamic.limits(namespace),
+            Err(_) => Arc::default(),
+        };
+        if limits.feature_level != cluster.feature_level {
+            Arc::make_mut(&mut limits).feature_level = cluster.feature_level;
+        }
+        if !cluster.task_queues.is_empty() {
+            let mut concurrency = self.concurrency.lock().unwrap_or_else(PoisonError::into_inner);
+            if let Some(of_queues) = concurrency.of(&cluster.task_queues, namespace_id) {
+                Arc::make_mut(&mut limits).queue_concurrency = of_queues;
+            }
+        }
+        if !has_caught_up {
+            Arc::make_mut(&mut limits).knows_queue_concurrency = false;
+        }
+        if self.skips_time {
+            Arc::make_mut(&mut limits).retention = DURATION_MAX;
+        }
+        if !self.context.clock.is_certain() {
+            Arc::make_mut(&mut limits).deletes_closed = false;
+        }
+        limits
+    }
+}
+
+type QueueSettings = Arc<BTreeMap<TaskQueueId, Arc<TaskQueueSettings>>>;
+
+/// The concurrency limits of queues by namespace, rebuilt when the settings change.
+#[derive(Default)]
+struct QueueConcurrency {
+    settings: QueueSettings,
+    namespaces: BTreeMap<String, Arc<BTreeMap<String, u32>>>,
+}
+
+impl QueueConcurrency {
+    fn of(&mut self, settings: &QueueSettings, namespace_id: &str) -> Option<Arc<BTreeMap<String, u32>>> {
+        if !Arc::ptr_eq(&self.settings, settings) {
+            *self = QueueConcurrency { settings: settings.clone(), namespaces: BTreeMap::new() };
+            for (queue, limit) in settings.values().filter_map(|queue| Some((queue, queue.concurrency()?))) {
+                let limits = self.namespaces.entry(queue.namespace_id.clone()).or_default();
+                Arc::make_mut(limits).insert(queue.name.clone(), limit);
+            }
+        }
+        self.namespaces.get(namespace_id).cloned()
+    }
+}

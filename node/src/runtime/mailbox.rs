@@ -1,0 +1,159 @@
+//! The mailbox of a shard's driver: a bounded channel. When it is full, requests are rejected and hints are dropped.
+
+use std::{
+    collections::BTreeSet,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
+
+use everlog_common::{audit, traces::ShardSpan};
+use everlog_engine::{
+    base::{audit::AuditedCall, key::RunKey, reject::Reject},
+    entity::{Entity, EntityRequest},
+    shard::{Call, QueueFull},
+    workflow::reply::Reply,
+};
+use tokio::{
+    sync::{mpsc, oneshot},
+    time::Instant,
+};
+
+/// Capacity of a mailbox, in messages.
+const CAPACITY: usize = 16 * 1024;
+
+/// The receiving end of a mailbox.
+pub struct Inbox(pub(super) mpsc::Receiver<Message>);
+
+pub fn channel(shard: u16) -> (ShardHandle, Inbox) {
+    let (inbox, receiver) = mpsc::channel(CAPACITY);
+    (ShardHandle { id: shard, inbox, next_call: Arc::new(AtomicU64::new(1)) }, Inbox(receiver))
+}
+
+pub(super) enum Message {
+    Request {
+        call: Call,
+        request: EntityRequest,
+        reply: oneshot::Sender<Result<Reply, Reject>>,
+        span: Option<Box<ShardSpan>>,
+        audited: Option<Box<AuditedCall>>,
+    },
+    Cancel {
+        call: Call,
+        entity: Entity,
+    },
+    OfferRejected {
+        run: RunKey,
+    },
+    QueueFull(QueueFull),
+    QueuesMoved(Arc<BTreeSet<u16>>),
+    /// The clock has jumped.
+    Wake,
+    /// Propose nothing before this instant.
+    Hold(Instant),
+    IsBusy {
+        reply: oneshot::Sender<bool>,
+    },
+}
+
+/// A cheap handle to a shard of this node.
+#[derive(Clone)]
+pub struct ShardHandle {
+    id: u16,
+    inbox: mpsc::Sender<Message>,
+    next_call: Arc<AtomicU64>,
+}
+
+/// Cancels a call if its future is dropped before the reply.
+struct CancelOnDrop<'a> {
+    inbox: &'a mpsc::Sender<Message>,
+    call: Call,
+    entity: Option<Entity>,
+}
+
+impl Drop for CancelOnDrop<'_> {
+    fn drop(&mut self) {
+        if let Some(entity) = self.entity.take() {
+            // If the mailbox is full, the call is dropped at its own deadline instead.
+            let _ = self.inbox.try_send(Message::Cancel { call: self.call, entity });
+        }
+    }
+}
+
+impl ShardHandle {
+    /// Sends a request to an entity of this shard. Fails with [`Reject::Unavailable`] unless this node is the leader,
+    /// and with [`Reject::Overloaded`] if the mailbox is full.
+    pub async fn call(&self, request: impl Into<EntityRequest>) -> Result<Reply, Reject> {
+        let request = request.into();
+        let entity = request.entity();
+        let mut audited = audit::current_call();
+        if let Some(audited) = &mut audited {
+            let (noun, _, id) = entity.named();
+            audited.event.entity = format!("{noun} {id}");
+        }
+        let (reply, response) = oneshot::channel();
+        let call = self.next_call.fetch_add(1, Ordering::Relaxed);
+        match self.inbox.try_send(Message::Request {
+            call,
+            request,
+            reply,
+            span: ShardSpan::begin(self.id),
+            audited,
+        }) {
+            Ok(()) => {}
+            Err(mpsc::error::TrySendError::Full(_)) => {
+                return Err(Reject::Overloaded("too many requests wait for this shard".into()));
+            }
+            Err(mpsc::error::TrySendError::Closed(_)) => return Err(stopped()),
+        }
+        let mut guard = CancelOnDrop { inbox: &self.inbox, call, entity: Some(entity) };
+        let result = response.await.unwrap_or_else(|_| Err(stopped()));
+        guard.entity = None;
+        result
+    }
+
+    /// Reports that an offer of a task of this run did not reach its queue.
+    pub fn offer_rejected(&self, run: RunKey) {
+        // The shard repeats offers periodically, so losing this only delays the next one.
+        let _ = self.inbox.try_send(Message::OfferRejected { run });
+    }
+
+    /// Reports that a queue has reached its capacity.
+    pub fn queue_full(&self, rejection: QueueFull) {
+        let _ = self.inbox.try_send(Message::QueueFull(rejection));
+    }
+
+    /// Wakes the driver after time was skipped, since timers may be due.
+    pub fn wake(&self) {
+        // A driver with a full mailbox is about to run anyway.
+        let _ = self.inbox.try_send(Message::Wake);
+    }
+
+    /// Suspends proposals for `length`, replacing any earlier hold. Requests wait meanwhile.
+    pub fn hold(&self, length: Duration) {
+        // A hold is best effort: it expires, and the requester verifies its effect.
+        let _ = self.inbox.try_send(Message::Hold(Instant::now() + length));
+    }
+
+    /// Whether any work is in flight that is not visible in the tables.
+    pub async fn is_busy(&self) -> bool {
+        let (reply, response) = oneshot::channel();
+        self.inbox.try_send(Message::IsBusy { reply }).is_err() || response.await.unwrap_or(true)
+    }
+
+    /// Resolves when the driver has exited, on shutdown or after a panic.
+    pub async fn closed(&self) {
+        self.inbox.closed().await;
+    }
+
+    /// The queues of these slots may have moved to another node.
+    pub fn queues_moved(&self, slots: Arc<BTreeSet<u16>>) {
+        let _ = self.inbox.try_send(Message::QueuesMoved(slots));
+    }
+}
+
+fn stopped() -> Reject {
+    Reject::Unavailable("this node is stopping".into())
+}

@@ -1,0 +1,111 @@
+//! RPCs to the owner of a task queue.
+
+use everlog_engine::{
+    base::{fairness::Fairness, key::RunKey, reject::Reject, time::Time},
+    deployment::{Placement, WorkerVersion},
+    queue::{QueueKey, QueueKind, StickyWorkers, Task, TaskKey},
+    shard::OfferedTask,
+};
+use serde::{Deserialize, Serialize};
+
+use super::{Matching, Message};
+use crate::runtime::rpc::{Handlers, rpcs};
+
+/// The wire form of an unversioned [`QueueKey`].
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct QueueName {
+    namespace_id: String,
+    name: String,
+    kind: u8,
+}
+
+/// Adds a pending task to a queue. Fails with [`Reject::Overloaded`] if the owner's mailbox is full.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct OfferTask {
+    queue: QueueName,
+    run: RunKey,
+    task: OfferedTask,
+    shard: u16,
+    queued_at: Time,
+    priority_key: i32,
+    placement: Placement,
+    fairness: Fairness,
+    deadline: Option<Time>,
+}
+
+/// Asks what a node's sticky queues know about the workers of a normal queue.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct FindStickyWorkers {
+    pub queue: QueueName,
+    pub version: Option<WorkerVersion>,
+}
+
+rpcs! {
+    OfferTask => (), batched = true;
+    FindStickyWorkers => StickyWorkers;
+}
+
+pub(super) fn register(handlers: &mut Handlers, matching: &Matching) {
+    let overloaded = || Reject::Overloaded("too many tasks wait for this node's queues".into());
+    handlers.add(matching, move |matching, offer: OfferTask| {
+        std::future::ready(matching.inbox.try_send(offer.into()).map_err(|_| overloaded()))
+    });
+    handlers.add(matching, move |matching, FindStickyWorkers { queue, version }| async move {
+        matching.sticky_workers(queue.key().of_version(version)).await.ok_or_else(overloaded)
+    });
+}
+
+impl OfferTask {
+    pub(super) fn new(queue: &QueueKey, task: Task) -> OfferTask {
+        let Task {
+            key: TaskKey { run, task },
+            shard,
+            queued_at,
+            priority_key,
+            placement,
+            fairness,
+            deadline,
+        } = task;
+        let queue = QueueName::new(queue);
+        OfferTask { queue, run, task, shard, queued_at, priority_key, placement, fairness, deadline }
+    }
+}
+
+impl From<OfferTask> for Message {
+    fn from(offer: OfferTask) -> Message {
+        let OfferTask { queue, run, task, shard, queued_at, priority_key, placement, fairness, deadline } =
+            offer;
+        let task = Task {
+            key: TaskKey { run, task },
+            shard,
+            queued_at,
+            priority_key,
+            placement,
+            fairness,
+            deadline,
+        };
+        Message::Offer { key: queue.key(), task }
+    }
+}
+
+impl QueueName {
+    pub fn new(key: &QueueKey) -> QueueName {
+        let kind = match key.kind {
+            QueueKind::Workflow => 0,
+            QueueKind::Sticky => 1,
+            QueueKind::Activity => 2,
+            QueueKind::Nexus => 3,
+        };
+        QueueName { namespace_id: key.namespace_id.to_string(), name: key.name.to_string(), kind }
+    }
+
+    pub fn key(&self) -> QueueKey {
+        let kind = match self.kind {
+            0 => QueueKind::Workflow,
+            1 => QueueKind::Sticky,
+            2 => QueueKind::Activity,
+            _ => QueueKind::Nexus,
+        };
+        QueueKey::unversioned(&self.namespace_id, &self.name, kind)
+    }
+}

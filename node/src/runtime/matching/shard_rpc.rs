@@ -1,0 +1,184 @@
+//! RPCs from the owner of a task queue to the leader of a task's shard.
+
+use std::time::Duration;
+
+use everlog_engine::{
+    base::{
+        codec::Proto,
+        key::{RunKey, WorkflowKey},
+        reject::Reject,
+        token::TaskToken,
+    },
+    entity::EntityRequest,
+    queue,
+    shard::QueueFull,
+    standalone::{
+        StandaloneKey,
+        request::{StandaloneRequest, StartStandaloneTask},
+    },
+    workflow::{
+        reply::{HistorySpan, Reply, WorkflowTaskReply},
+        request::{Request, StartActivityTask, StartQueryTask, StartWorkflowTask},
+    },
+};
+use everlog_proto::api::{
+    history::v1::HistoryEvent,
+    workflowservice::v1::{PollActivityTaskQueueResponse, PollWorkflowTaskQueueResponse},
+};
+use serde::{Deserialize, Serialize};
+
+use super::DispatchedTask;
+use crate::runtime::{
+    cluster,
+    context::NodeContext,
+    rpc::{Handlers, rpcs},
+};
+
+/// Starts a matched task for its poller. The reply is `None` if the task is no longer pending.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) enum StartTask {
+    Workflow(WorkflowKey, StartWorkflowTask),
+    Activity(WorkflowKey, StartActivityTask),
+    Query(WorkflowKey, StartQueryTask),
+    StandaloneActivity(StandaloneKey, StartStandaloneTask),
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) enum StartedTask {
+    /// Carries the range of the history instead of its events: the poller's node may have a replica.
+    Workflow {
+        response: Proto<PollWorkflowTaskQueueResponse>,
+        run: RunKey,
+        from: i64,
+        to: i64,
+        suffix: Vec<Proto<HistoryEvent>>,
+    },
+    Activity(Proto<PollActivityTaskQueueResponse>),
+}
+
+/// Reports that no worker polls the queue of a sticky workflow task or of a query.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct ReportNoPoller {
+    pub workflow: WorkflowKey,
+    pub run_id: String,
+    pub scheduled_event_id: i64,
+    pub query: Option<u64>,
+    pub sticky: bool,
+    pub silence: Option<Duration>,
+}
+
+/// Reports that a queue has no capacity for a task, which the shard must then hold back.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct ReportQueueFull(pub QueueFull);
+
+/// Asks for the pending tasks of a run to be offered again soon.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct RequestOffer(pub RunKey);
+
+/// Makes a started task pending again, because it reached no worker. Idempotent: a token identifies one start.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct ReturnTask(pub TaskToken);
+
+/// Asks whether a worker is processing a workflow task of the run.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct HasStartedTask(pub RunKey);
+
+rpcs! {
+    StartTask => Option<StartedTask>, batched = true;
+    ReportNoPoller => ();
+    ReportQueueFull => (), batched = true;
+    RequestOffer => (), batched = true;
+    ReturnTask => ();
+    HasStartedTask => bool;
+}
+
+pub(super) fn register(handlers: &mut Handlers, context: &NodeContext) {
+    handlers.add(context, start_task);
+    handlers.add(context, async |context, report| {
+        let ReportNoPoller { workflow, run_id, scheduled_event_id, query, sticky, silence } = report;
+        let request = Request::NoPoller { run_id, scheduled_event_id, query, sticky, silence };
+        context.call((workflow, request)).await.map(drop)
+    });
+    handlers.add(context, async |context, ReportQueueFull(full)| {
+        if let Some(shard) = context.shard_of(full.run.workflow.slot()) {
+            shard.queue_full(full);
+        }
+        Ok(())
+    });
+    handlers.add(context, async |context, RequestOffer(run)| {
+        context.offer_again(&run);
+        Ok(())
+    });
+    handlers.add(context, async |context, ReturnTask(token)| match queue::returned(token) {
+        Some(request) => context.call(request).await.map(drop),
+        None => Ok(()),
+    });
+    handlers.add(context, async |context, HasStartedTask(run)| {
+        match context.call((run.workflow, Request::Read { run_id: run.run_id.to_string() })).await {
+            Ok(Reply::State(state)) => Ok(state.started.is_some()),
+            Ok(_) | Err(Reject::NotFound(_)) => Ok(false),
+            Err(reject) => Err(reject),
+        }
+    });
+}
+
+async fn start_task(context: NodeContext, start: StartTask) -> Result<Option<StartedTask>, Reject> {
+    let request = EntityRequest::from(start);
+    cluster::ensure_caught_up(&context).await?;
+    // Wait out a leadership transfer: the next leader would not know that the task was dispatched.
+    context.group(context.router.shard_of_slot(request.entity().slot()))?.transfer_finished().await;
+    Ok(match context.call(request).await? {
+        Reply::WorkflowTask(task) => {
+            let WorkflowTaskReply { response, history: HistorySpan { run, from, to, suffix } } = *task;
+            let suffix = suffix.into_iter().map(Proto).collect();
+            Some(StartedTask::Workflow { response: Proto(response), run, from, to, suffix })
+        }
+        Reply::ActivityTask(task) => Some(StartedTask::Activity(Proto(*task))),
+        _ => None,
+    })
+}
+
+impl StartTask {
+    /// `None` if the request does not start a task.
+    pub(super) fn new(request: EntityRequest) -> Option<StartTask> {
+        Some(match request {
+            EntityRequest::Workflow(key, Request::StartWorkflowTask(start)) => {
+                StartTask::Workflow(key, start)
+            }
+            EntityRequest::Workflow(key, Request::StartActivityTask(start)) => {
+                StartTask::Activity(key, start)
+            }
+            EntityRequest::Workflow(key, Request::StartQueryTask(start)) => StartTask::Query(key, start),
+            EntityRequest::Standalone(key, StandaloneRequest::StartActivityTask(start)) => {
+                StartTask::StandaloneActivity(key, start)
+            }
+            _ => return None,
+        })
+    }
+}
+
+impl From<StartTask> for EntityRequest {
+    fn from(start: StartTask) -> EntityRequest {
+        match start {
+            StartTask::Workflow(key, start) => (key, Request::StartWorkflowTask(start)).into(),
+            StartTask::Activity(key, start) => (key, Request::StartActivityTask(start)).into(),
+            StartTask::Query(key, start) => (key, Request::StartQueryTask(start)).into(),
+            StartTask::StandaloneActivity(key, start) => {
+                (key, StandaloneRequest::StartActivityTask(start)).into()
+            }
+        }
+    }
+}
+
+impl From<StartedTask> for DispatchedTask {
+    fn from(task: StartedTask) -> DispatchedTask {
+        match task {
+            StartedTask::Workflow { response, run, from, to, suffix } => {
+                let suffix = suffix.into_iter().map(|event| event.0).collect();
+                let history = HistorySpan { run, from, to, suffix };
+                DispatchedTask::Workflow(Box::new(WorkflowTaskReply { response: response.0, history }))
+            }
+            StartedTask::Activity(task) => DispatchedTask::Activity(Box::new(task.0)),
+        }
+    }
+}

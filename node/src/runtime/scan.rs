@@ -1,0 +1,40 @@
+//! The tables as the engine's visibility searches and event logs read them.
+
+use std::cell::Cell;
+
+use everlog_engine::visibility::{Rows, Stored};
+use everlog_raft_store::Tables;
+
+/// Reads the tables, and counts the rows that it touches.
+pub struct CountingReader<'a> {
+    tables: &'a Tables,
+    reads: Cell<u64>,
+}
+
+impl CountingReader<'_> {
+    pub fn new(tables: &Tables) -> CountingReader<'_> {
+        CountingReader { tables, reads: Cell::new(0) }
+    }
+
+    pub fn rows_read(&self) -> u64 {
+        self.reads.get()
+    }
+}
+
+impl Stored for CountingReader<'_> {
+    fn get(&self, key: &[u8]) -> Option<Vec<u8>> {
+        self.reads.set(self.reads.get() + 1);
+        self.tables.get(key).map(|value| value.to_bytes().to_vec())
+    }
+
+    fn scan(&self, from: Vec<u8>, to: Vec<u8>) -> Rows<'_> {
+        let mut scan = self.tables.scan(from, to);
+        let mut known = 0;
+        Box::new(std::iter::from_fn(move || {
+            let row = scan.next();
+            self.reads.set(self.reads.get() + scan.rows_read() - known);
+            known = scan.rows_read();
+            row.map(|(key, value)| (key, value.to_bytes().to_vec()))
+        }))
+    }
+}

@@ -1,0 +1,84 @@
+//! Calls from a schedule to the workflows that it starts, watches and stops.
+//!
+//! Delivery is at least once: nothing is stored here, and a schedule repeats a call that got no reply.
+
+use std::time::Duration;
+
+use everlog_api::backend::{HistoryRead, Order};
+use everlog_engine::{
+    base::{key::WorkflowKey, reject::Reject, rows},
+    schedule::outbound::{OutboundReply, OutboundRequest},
+    workflow::{execution::Execution, reply::Reply, run_rows},
+};
+use everlog_proto::api::history::v1::HistoryEvent;
+use serde::{Deserialize, Serialize};
+
+use super::{
+    context::NodeContext,
+    history,
+    rpc::{Handlers, rpcs},
+    state_machine,
+};
+
+/// Timeout of a call, in addition to the duration of its long poll.
+const CALL_TIMEOUT: Duration = Duration::from_secs(10);
+
+#[derive(Debug, Serialize, Deserialize)]
+struct CallFromSchedule {
+    workflow: WorkflowKey,
+    call: OutboundRequest,
+}
+
+rpcs! { CallFromSchedule => OutboundReply; }
+
+pub fn register(handlers: &mut Handlers, context: &NodeContext) {
+    handlers.add(context, async |context, CallFromSchedule { workflow, call }| {
+        Ok(handle(&context, &workflow, &call).await)
+    });
+}
+
+/// Sends a call to the leader of the workflow's shard.
+pub async fn send(context: &NodeContext, workflow: WorkflowKey, call: OutboundRequest) -> OutboundReply {
+    let timeout = match call {
+        OutboundRequest::Watch { timeout_ms, .. } => Duration::from_millis(timeout_ms) + CALL_TIMEOUT,
+        _ => CALL_TIMEOUT,
+    };
+    let shard = context.router.shard_of_slot(workflow.slot());
+    let reply = context.rpc.call_leader_within(shard, CallFromSchedule { workflow, call }, timeout);
+    let timed_out = |_| Err(Reject::Unavailable("the workflow's shard did not reply in time".into()));
+    tokio::time::timeout(timeout, reply)
+        .await
+        .unwrap_or_else(timed_out)
+        .unwrap_or_else(OutboundReply::Rejected)
+}
+
+async fn handle(context: &NodeContext, workflow: &WorkflowKey, call: &OutboundRequest) -> OutboundReply {
+    let reply = context.call((workflow.clone(), call.request(&workflow.workflow_id))).await;
+    let event = match &reply {
+        Ok(Reply::State(state)) if !state.execution.is_running() => {
+            match last_event(context, &state.execution).await {
+                Ok(event) => event,
+                Err(reject) => return OutboundReply::Rejected(reject),
+            }
+        }
+        _ => None,
+    };
+    call.conclude(
+        reply,
+        |_| event,
+        |run_id| {
+            let value = context.tables.get(&rows::execution_key(&workflow.run(run_id)))?;
+            Some(state_machine::state_of::<Execution>(value).ok()?.origin.request_id.clone())
+        },
+    )
+}
+
+/// The event that closed a run.
+async fn last_event(context: &NodeContext, execution: &Execution) -> Result<Option<HistoryEvent>, Reject> {
+    let id = execution.close_event_id;
+    let read = HistoryRead { from: id, to: id, order: Order::Forward, rows_max: 1, bytes_max: usize::MAX };
+    let rows = history::read(context, execution.key(), read).await?;
+    let events =
+        rows.iter().filter_map(|row| run_rows::decode_history(row).ok()).flat_map(|history| history.events);
+    Ok(events.into_iter().find(|event| event.event_id == id))
+}

@@ -1,0 +1,43 @@
+//! The key ranges of each shard. Keys hash to slots, and each shard owns a contiguous range of slots.
+
+use std::sync::Arc;
+
+use everlog_engine::{
+    base::{key::SLOTS_PER_BLOCK, rows},
+    cluster::{self, Cluster},
+};
+use everlog_raft_store::KeyRange;
+
+/// The slots of every shard, fixed for the lifetime of a cluster. Cheap to clone.
+#[derive(Clone)]
+pub struct ShardSlots(Arc<[Vec<u16>]>);
+
+impl ShardSlots {
+    pub fn new(shards: u16) -> ShardSlots {
+        let slots = Cluster::initial(shards).slots;
+        ShardSlots((0..shards).map(|shard| slots.slots_of(shard).collect()).collect())
+    }
+
+    /// The slots of a shard in ascending order; empty if there is no such shard.
+    pub fn of(&self, shard: u16) -> &[u16] {
+        self.0.get(usize::from(shard)).map_or(&[], |slots| slots)
+    }
+
+    /// The first slot of each block of a shard. Indexes and logs are kept per block of slots.
+    pub fn blocks(&self, shard: u16) -> impl Iterator<Item = u16> {
+        self.of(shard).iter().copied().step_by(SLOTS_PER_BLOCK.into())
+    }
+
+    /// The key ranges of a shard's rows, in order. Shard 0 also holds the cluster metadata.
+    pub fn ranges(&self, shard: u16) -> Vec<KeyRange> {
+        let (slots, mut ranges) = (self.of(shard), Vec::new());
+        if let (Some(first), Some(last)) = (slots.first(), slots.last()) {
+            ranges.push(KeyRange { from: rows::slot_start(*first), to: rows::slot_start(last + 1) });
+        }
+        if shard == 0 {
+            let cluster = cluster::rows::range();
+            ranges.push(KeyRange { from: cluster.start, to: cluster.end });
+        }
+        ranges
+    }
+}

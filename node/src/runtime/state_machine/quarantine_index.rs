@@ -1,0 +1,121 @@
+//! An in-memory index of quarantined entities, so that applying an entry or admitting a request needs no table lookup.
+//!
+//! Invariant: for each shard, the index equals the shard's quarantine rows at its applied index.
+
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard},
+};
+
+use everlog_common::metrics::Metrics;
+use everlog_engine::{
+    base::rows::{self, Kind},
+    entity::{Entity, quarantine::Quarantine},
+};
+use everlog_raft_store::Tables;
+use prometheus_client::metrics::gauge::Gauge;
+use tokio::sync::watch;
+
+type Entities = BTreeMap<Entity, Arc<Quarantine>>;
+
+/// Cheap to clone.
+#[derive(Clone)]
+pub struct QuarantineIndex(Arc<[ShardIndex]>);
+
+#[derive(Default)]
+struct ShardIndex {
+    /// `None` until loaded from the tables.
+    entities: RwLock<Option<Entities>>,
+    changes: watch::Sender<()>,
+}
+
+impl ShardIndex {
+    fn read(&self) -> RwLockReadGuard<'_, Option<Entities>> {
+        self.entities.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn write(&self) -> RwLockWriteGuard<'_, Option<Entities>> {
+        self.entities.write().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn len(&self) -> usize {
+        self.read().as_ref().map_or(0, BTreeMap::len)
+    }
+}
+
+impl QuarantineIndex {
+    pub(super) fn new(shards: u16) -> QuarantineIndex {
+        QuarantineIndex((0..shards).map(|_| ShardIndex::default()).collect())
+    }
+
+    fn shard(&self, shard: u16) -> Option<&ShardIndex> {
+        self.0.get(usize::from(shard))
+    }
+
+    /// Loads a shard from its rows, unless it is loaded already. The log is replayed before the node has started.
+    pub(super) fn load(&self, shard: u16, slots: &[u16], tables: &Tables) {
+        let Some(index) = self.shard(shard).filter(|index| index.read().is_none()) else { return };
+        let rows = slots.iter().flat_map(|slot| {
+            tables.scan(rows::kind_start(*slot, Kind::Quarantine), rows::kind_end(*slot, Kind::Quarantine))
+        });
+        let found = rows.filter_map(|(key, value)| {
+            let decoded = Quarantine::decode(&value.to_bytes());
+            decoded.inspect_err(|error| tracing::error!(?key, %error, "cannot decode a quarantine row")).ok()
+        });
+        let found = found.map(|it| (it.entity.clone(), Arc::new(it))).collect();
+        index.write().get_or_insert(found);
+    }
+
+    /// Drops a shard's index after a snapshot has replaced its rows.
+    pub(super) fn invalidate(&self, shard: u16) {
+        if let Some(index) = self.shard(shard) {
+            *index.write() = None;
+        }
+    }
+
+    /// Applies the quarantines and releases of one entry.
+    pub(super) fn update(&self, shard: u16, quarantined: Vec<Quarantine>, released: &[Entity]) {
+        let has_changed = !quarantined.is_empty() || !released.is_empty();
+        let Some(shard_index) = self.shard(shard).filter(|_| has_changed) else { return };
+        for Quarantine { entity, index, term, reason, .. } in &quarantined {
+            let (kind, namespace_id, id) = entity.named();
+            tracing::error!(shard, index, term, kind, namespace_id, id, reason, "entity quarantined");
+        }
+        {
+            let mut entities = shard_index.write();
+            let entities = entities.get_or_insert_default();
+            released.iter().for_each(|entity| drop(entities.remove(entity)));
+            entities.extend(quarantined.into_iter().map(|it| (it.entity.clone(), Arc::new(it))));
+        }
+        shard_index.changes.send_replace(());
+    }
+
+    pub fn get(&self, shard: u16, entity: &Entity) -> Option<Arc<Quarantine>> {
+        self.shard(shard)?.read().as_ref()?.get(entity).cloned()
+    }
+
+    pub fn is_empty(&self, shard: u16) -> bool {
+        self.shard(shard).is_none_or(|index| index.len() == 0)
+    }
+
+    pub fn list(&self, shard: u16) -> Vec<Quarantine> {
+        let Some(index) = self.shard(shard) else { return Vec::new() };
+        index.read().iter().flat_map(BTreeMap::values).map(|it| (**it).clone()).collect()
+    }
+
+    /// Signals each quarantine and release in a shard. Either makes the cached state of its driver stale.
+    pub fn changes(&self, shard: u16) -> Option<watch::Receiver<()>> {
+        self.shard(shard).map(|index| index.changes.subscribe())
+    }
+
+    pub(super) fn report(&self, metrics: &Metrics) {
+        let (index, gauge) = (self.clone(), Gauge::<i64>::default());
+        metrics.register(|registry| {
+            let help = "Workflows, schedules and other entities in quarantine";
+            registry.register("everlog_quarantined_entities", help, gauge.clone());
+        });
+        metrics.on_scrape(move || {
+            gauge.set(index.0.iter().map(ShardIndex::len).sum::<usize>() as i64);
+        });
+    }
+}

@@ -1,0 +1,127 @@
+//! Time skipping for the test server: whenever no work is in flight, the clock jumps to the next timer.
+
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+use everlog_engine::{
+    base::{key::RunKey, rows::Rows, time::Time},
+    entity::{entry::Entry, open::OpenEntities},
+    workflow::execution::Activity,
+};
+use tokio::sync::Notify;
+
+use super::mailbox::ShardHandle;
+use everlog_common::{
+    clock::Clock,
+    time_skipping::{Skips, TimeSkipping},
+};
+use everlog_raft::groups::Groups;
+
+/// Nothing signals that a query was answered or that the last entry was handled, so the skipper polls, with
+/// exponential backoff between these two intervals.
+const POLL_MIN: Duration = Duration::from_micros(250);
+const POLL_MAX: Duration = Duration::from_millis(20);
+
+/// The clock of a test server, and the open entities whose timers drive it. All nodes of one process share it.
+#[derive(Clone)]
+pub struct TestClock(Arc<Inner>);
+
+struct Inner {
+    time: Arc<TimeSkipping>,
+    applied: Mutex<Applied>,
+    has_changed: Notify,
+}
+
+#[derive(Default)]
+struct Applied {
+    pending: OpenEntities,
+    /// The last entry of each group that any node has applied.
+    indexes: BTreeMap<u64, u64>,
+}
+
+impl TestClock {
+    pub fn new(skips: Skips) -> TestClock {
+        let time = Arc::new(TimeSkipping::new(Clock::default(), skips));
+        TestClock(Arc::new(Inner { time, applied: Mutex::default(), has_changed: Notify::new() }))
+    }
+
+    pub fn time(&self) -> &Arc<TimeSkipping> {
+        &self.0.time
+    }
+
+    fn state(&self) -> MutexGuard<'_, Applied> {
+        self.0.applied.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Tracks an entry, once: the first node to apply it wins.
+    pub(super) fn applied(&self, group: u64, index: u64, entry: &Entry, rows: &impl Rows) {
+        let mut state = self.state();
+        if state.indexes.get(&group).is_none_or(|last| *last < index) {
+            state.indexes.insert(group, index);
+            state.pending.apply(entry, rows);
+            self.0.has_changed.notify_one();
+        }
+    }
+}
+
+/// The next event, if clients send no further input.
+enum Outlook {
+    /// Work is in flight.
+    Work,
+    Due(Time),
+    Nothing,
+}
+
+/// Skips time whenever skipping is unlocked and this node is the leader of all shards.
+pub async fn skip(clock: TestClock, groups: Groups, shards: Vec<ShardHandle>) {
+    let time = clock.time();
+    let mut changes = time.changes();
+    let mut pause = POLL_MIN;
+    loop {
+        changes.borrow_and_update();
+        if time.is_locked() {
+            time.set_stalls(false);
+            let _ = changes.changed().await;
+            continue;
+        }
+        if !groups.iter().all(|group| group.leadership().borrow().is_me) {
+            tokio::time::sleep(POLL_MAX).await;
+            continue;
+        }
+        let outlook = outlook(&clock, &shards).await;
+        time.set_stalls(matches!(outlook, Outlook::Nothing));
+        match outlook {
+            Outlook::Due(at) if at > time.now() && time.skip_to(at) => {
+                shards.iter().for_each(ShardHandle::wake);
+                pause = POLL_MIN;
+            }
+            _ => {
+                pause = tokio::select! {
+                    _ = changes.changed() => POLL_MIN,
+                    () = clock.0.has_changed.notified() => POLL_MIN,
+                    () = tokio::time::sleep(pause) => (pause * 2).min(POLL_MAX),
+                };
+            }
+        }
+    }
+}
+
+async fn outlook(clock: &TestClock, shards: &[ShardHandle]) -> Outlook {
+    let time = clock.time();
+    for shard in shards {
+        if shard.is_busy().await {
+            return Outlook::Work;
+        }
+    }
+    let completes_async = |run: &RunKey, activity: &Activity| {
+        time.completes_async((&run.run_id, &activity.scheduled.activity_id, activity.attempt))
+    };
+    let due = clock.state().pending.next_due(time.now(), &completes_async);
+    match due.into_iter().chain(time.next_sleeper()).min() {
+        Some(at) => Outlook::Due(at),
+        None => Outlook::Nothing,
+    }
+}

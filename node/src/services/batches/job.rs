@@ -1,0 +1,334 @@
+//! The sans-IO state machine of one batch.
+//!
+//! A batch alternates between two commits: it lists a page of targets and commits the page, then operates on them and
+//! commits the counts. A new leader resumes with the committed page, so every target is operated on at least once, even
+//! if the operation has meanwhile removed it from the query's result.
+
+use std::{collections::HashSet, sync::Arc, time::Duration};
+
+use everlog_api::backend::ListKind;
+use everlog_engine::{
+    base::reject::Reject,
+    cluster::{
+        Cluster, Request,
+        batches::{self, Batch, Page, Progress, Step},
+        work::Work,
+    },
+    visibility::{Part, Purpose, Row},
+};
+
+use crate::services::visibility::ListQuery;
+
+/// Maximum number of targets between two commits.
+const PAGE_TARGETS_MAX: usize = 100;
+/// The rate of a batch that sets none; the default of Temporal's `worker.BatcherRPS`.
+const DEFAULT_OPERATIONS_PER_SECOND: f64 = 50.0;
+/// Maximum time between two operations.
+const INTERVAL_MAX: Duration = Duration::from_secs(60);
+const BACKOFF_MIN: Duration = Duration::from_millis(50);
+const BACKOFF_MAX: Duration = Duration::from_secs(2);
+/// Maximum number of targets that are remembered, so that one that is listed twice counts once.
+const SEEN_MAX: usize = 1 << 20;
+
+/// Identifies one execution of a batch. A job id can be reused after its batch has been forgotten.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct JobId {
+    namespace_id: String,
+    job_id: String,
+    run_id: String,
+}
+
+pub(super) fn running(cluster: &Cluster) -> Vec<JobId> {
+    let id = |batch: &Arc<Batch>| JobId {
+        namespace_id: batch.namespace_id.clone(),
+        job_id: batch.job_id.clone(),
+        run_id: batch.run_id.clone(),
+    };
+    cluster.batches.values().filter(|batch| batch.is_running()).map(id).collect()
+}
+
+/// The result of the previous [`Action`].
+#[derive(Debug)]
+pub(super) enum Input {
+    /// At the start, and after a wait.
+    Ready,
+    Counted(i64),
+    Listed(Part),
+    QueryFailed(Reject),
+    /// Whether each operation succeeded, in the order of the page.
+    Operated(Vec<bool>),
+    Committed(Result<(), Reject>),
+}
+
+#[derive(Debug)]
+pub(super) enum Action {
+    Count(ListQuery),
+    List {
+        query: ListQuery,
+        after: Vec<u8>,
+        limit: usize,
+    },
+    Operate {
+        operations: Vec<Work>,
+        interval: Duration,
+    },
+    Commit(Request),
+    Wait(Duration),
+    /// The batch has finished, was stopped, or has been taken over by another leader.
+    Stop,
+}
+
+pub(super) struct Job {
+    id: JobId,
+    /// The state that the current page was planned from. Its cursor fences the commit against another leader.
+    batch: Option<Arc<Batch>>,
+    /// The number of targets, from counting until it is committed with the first page.
+    total: Option<i64>,
+    seen: HashSet<(String, String)>,
+    backoff: Duration,
+}
+
+impl Job {
+    pub(super) fn new(id: JobId) -> Job {
+        Job { id, batch: None, total: None, seen: HashSet::new(), backoff: BACKOFF_MIN }
+    }
+
+    pub(super) fn step(&mut self, cluster: &Cluster, input: Input) -> Action {
+        let Some(batch) = self.batch.clone() else { return self.plan(cluster) };
+        match input {
+            Input::Ready => self.plan(cluster),
+            Input::Committed(Ok(())) => {
+                self.backoff = BACKOFF_MIN;
+                self.plan(cluster)
+            }
+            Input::Counted(total) => {
+                self.total = Some(total);
+                self.next_page(&batch)
+            }
+            Input::Listed(part) => self.commit_page(&batch, listed_page(&batch, part)),
+            Input::Operated(results) => self.commit_results(&batch, &results),
+            // The query is invalid, and no retry will change that.
+            Input::QueryFailed(Reject::InvalidArgument(_)) => {
+                let JobId { namespace_id, job_id, .. } = self.id.clone();
+                Action::Commit(Request::StopBatch { namespace_id, job_id })
+            }
+            Input::Committed(Err(Reject::NotFound(_))) => Action::Stop,
+            Input::QueryFailed(_) | Input::Committed(Err(_)) => {
+                let next = (self.backoff * 2).min(BACKOFF_MAX);
+                Action::Wait(std::mem::replace(&mut self.backoff, next))
+            }
+        }
+    }
+
+    fn plan(&mut self, cluster: &Cluster) -> Action {
+        let found = batches::find(cluster, &self.id.namespace_id, &self.id.job_id).ok();
+        self.batch = found.filter(|batch| batch.is_running() && batch.run_id == self.id.run_id).cloned();
+        self.total = None;
+        let Some(batch) = self.batch.clone() else { return Action::Stop };
+        match &batch.page {
+            Some(page) => {
+                let operations =
+                    page.targets.iter().map(|(id, run_id)| Work::new(&batch, id, run_id)).collect();
+                Action::Operate { operations, interval: interval(&batch) }
+            }
+            None if batch.total.is_none() => Action::Count(query(&batch)),
+            None => self.next_page(&batch),
+        }
+    }
+
+    fn next_page(&mut self, batch: &Batch) -> Action {
+        let explicit = batches::targets_of(&batch.request);
+        if explicit.is_empty() {
+            return Action::List {
+                query: query(batch),
+                after: batch.cursor.clone(),
+                limit: PAGE_TARGETS_MAX,
+            };
+        }
+        let done = batch.cursor.clone().try_into().map_or(0, u64::from_be_bytes) as usize;
+        let page = explicit.into_iter().skip(done).take(PAGE_TARGETS_MAX);
+        let targets: Vec<_> = page.map(|target| (target.business_id, target.run_id)).collect();
+        let to = ((done + targets.len()) as u64).to_be_bytes().to_vec();
+        self.commit_page(batch, Page { ends: targets.len() < PAGE_TARGETS_MAX, targets, to })
+    }
+
+    fn commit_page(&self, batch: &Batch, page: Page) -> Action {
+        self.commit(batch, Progress::Page { page, total: self.total })
+    }
+
+    fn commit_results(&mut self, batch: &Batch, results: &[bool]) -> Action {
+        let (mut completed, mut failed) = (0, 0);
+        for (target, has_succeeded) in batch.page.iter().flat_map(|page| &page.targets).zip(results) {
+            if self.seen.len() >= SEEN_MAX || self.seen.insert(target.clone()) {
+                *(if *has_succeeded { &mut completed } else { &mut failed }) += 1;
+            }
+        }
+        self.commit(batch, Progress::Done { completed, failed })
+    }
+
+    fn commit(&self, batch: &Batch, what: Progress) -> Action {
+        let JobId { namespace_id, job_id, run_id } = self.id.clone();
+        Action::Commit(Request::StepBatch(Step {
+            namespace_id,
+            job_id,
+            run_id,
+            from: batch.cursor.clone(),
+            what,
+        }))
+    }
+}
+
+/// `LIMIT` and `ORDER BY` are rejected, which fails the batch before it has touched anything.
+fn query(batch: &Batch) -> ListQuery {
+    ListQuery::new(ListKind::Workflows, &batch.namespace_id, &batch.request.visibility_query)
+        .with(Purpose::Match, batch.start_time)
+}
+
+fn listed_page(batch: &Batch, part: Part) -> Page {
+    let executions = part.rows.iter().filter_map(|found| Row::decode(&found.row).ok()?.info().execution);
+    let targets = executions.map(|execution| (execution.workflow_id, execution.run_id)).collect();
+    Page { targets, ends: part.read_to.is_none(), to: part.read_to.unwrap_or_else(|| batch.cursor.clone()) }
+}
+
+fn interval(batch: &Batch) -> Duration {
+    let requested = f64::from(batch.request.max_operations_per_second);
+    let rate = if requested > 0.0 { requested } else { DEFAULT_OPERATIONS_PER_SECOND };
+    Duration::try_from_secs_f64(1.0 / rate).unwrap_or(INTERVAL_MAX).min(INTERVAL_MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use everlog_engine::{
+        base::{codec::Proto, context::DecisionContext, limits::Limits, time::Time},
+        cluster,
+    };
+    use everlog_proto::api::{
+        common::v1::Execution, enums::v1::BatchOperationState as State,
+        workflowservice::v1::StartBatchOperationRequest,
+    };
+
+    use super::*;
+
+    /// A cluster with one running batch, on these workflows or else on a query.
+    fn cluster_with_batch(workflows: impl IntoIterator<Item = usize>) -> Cluster {
+        let target = |number| Execution { business_id: format!("w{number}"), ..Default::default() };
+        let target_executions: Vec<_> = workflows.into_iter().map(target).collect();
+        let batch = Batch {
+            namespace_id: "namespace".into(),
+            job_id: "job".into(),
+            run_id: "run".into(),
+            start_request_id: "request".into(),
+            state: State::Running as i32,
+            start_time: Time(1),
+            close_time: None,
+            total: Some(target_executions.len() as i64).filter(|total| *total > 0),
+            request: Proto(StartBatchOperationRequest { target_executions, ..Default::default() }),
+            completed: 0,
+            failed: 0,
+            cursor: Vec::new(),
+            page: None,
+            keep_until: None,
+        };
+        let mut cluster = Cluster::initial(1);
+        cluster::rows::apply(&mut cluster, &cluster::Record::Batch(Box::new(batch)));
+        cluster
+    }
+
+    fn job(cluster: &Cluster) -> Job {
+        Job::new(running(cluster).remove(0))
+    }
+
+    fn commit(cluster: &mut Cluster, action: Action) -> Input {
+        let Action::Commit(request) = action else { panic!("expected a commit, got {action:?}") };
+        let decided =
+            cluster::decide(cluster, &request, &DecisionContext::new(Time(2), 0, &Limits::default()));
+        Input::Committed(decided.map(|(records, _)| {
+            records.iter().for_each(|record| drop(cluster::rows::apply(cluster, record)));
+        }))
+    }
+
+    fn outcome(cluster: &Cluster) -> (State, i64, i64) {
+        let batch = batches::find(cluster, "namespace", "job").unwrap();
+        (State::try_from(batch.state).unwrap(), batch.completed, batch.failed)
+    }
+
+    /// Runs a job until it stops, or crashes after `steps` actions. Operations on `w7` fail.
+    fn run(cluster: &mut Cluster, steps: usize, operated: &mut HashSet<String>) {
+        let (mut job, mut input) = (job(cluster), Input::Ready);
+        for _ in 0..steps {
+            input = match job.step(cluster, input) {
+                Action::Stop => return,
+                Action::Operate { operations, .. } => {
+                    let ids = operations.iter().map(|work| work.target.workflow.workflow_id.to_string());
+                    operated.extend(ids.clone());
+                    Input::Operated(ids.map(|id| id != "w7").collect())
+                }
+                action => commit(cluster, action),
+            };
+        }
+    }
+
+    #[test]
+    fn a_new_leader_finishes_the_batch_wherever_the_old_one_crashed() {
+        for steps in 0..9 {
+            let (mut cluster, mut operated) = (cluster_with_batch(0..250), HashSet::new());
+            run(&mut cluster, steps, &mut operated);
+            run(&mut cluster, usize::MAX, &mut operated);
+            assert_eq!(
+                (outcome(&cluster), operated.len()),
+                ((State::Completed, 249, 1), 250),
+                "after {steps}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_repeated_target_counts_once() {
+        let mut cluster = cluster_with_batch([7, 1, 7]);
+        run(&mut cluster, usize::MAX, &mut HashSet::new());
+        assert_eq!(outcome(&cluster), (State::Completed, 1, 1));
+    }
+
+    #[test]
+    fn a_deposed_leader_is_fenced_by_the_cursor() {
+        let mut cluster = cluster_with_batch(0..250);
+        let mut deposed = job(&cluster);
+        let stale = deposed.step(&cluster, Input::Ready);
+        run(&mut cluster, 3, &mut HashSet::new());
+        let rejected = commit(&mut cluster, stale);
+        assert!(matches!(deposed.step(&cluster, rejected), Action::Stop));
+        assert_eq!(outcome(&cluster), (State::Running, 99, 1));
+    }
+
+    #[test]
+    fn a_query_is_counted_and_then_listed_from_the_cursor() {
+        let mut cluster = cluster_with_batch([]);
+        let mut job = job(&cluster);
+        assert!(matches!(job.step(&cluster, Input::Ready), Action::Count(_)));
+        assert!(
+            matches!(job.step(&cluster, Input::Counted(5)), Action::List { after, .. } if after.is_empty())
+        );
+        let page = job.step(&cluster, Input::Listed(Part { rows: Vec::new(), read_to: Some(vec![9]) }));
+        let committed = commit(&mut cluster, page);
+        assert!(matches!(job.step(&cluster, committed), Action::Operate { .. }));
+        let done = job.step(&cluster, Input::Operated(Vec::new()));
+        let committed = commit(&mut cluster, done);
+        assert!(matches!(job.step(&cluster, committed), Action::List { after, .. } if after == [9]));
+    }
+
+    #[test]
+    fn transient_errors_back_off_and_an_invalid_query_fails_the_batch() {
+        let mut cluster = cluster_with_batch([]);
+        let mut job = job(&cluster);
+        for expected in [50, 100, 200, 400, 800, 1_600, 2_000, 2_000] {
+            job.step(&cluster, Input::Ready);
+            let action = job.step(&cluster, Input::QueryFailed(Reject::Unavailable(String::new())));
+            assert!(matches!(action, Action::Wait(backoff) if backoff.as_millis() == expected), "{action:?}");
+        }
+        job.step(&cluster, Input::Ready);
+        let stop = job.step(&cluster, Input::QueryFailed(Reject::InvalidArgument(String::new())));
+        let committed = commit(&mut cluster, stop);
+        assert!(matches!(job.step(&cluster, committed), Action::Stop));
+        assert_eq!(outcome(&cluster), (State::Failed, 0, 0));
+    }
+}

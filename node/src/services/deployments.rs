@@ -1,0 +1,255 @@
+//! Worker deployments: registering versions, propagating routing changes, and tracking drainage.
+//!
+//! Every node has all deployments in memory, so only changes go to the leader of shard 0. They come from the API, from
+//! a worker whose version polls a task queue for the first time, and from the drainage check.
+
+use std::{sync::Arc, time::Duration};
+
+use everlog_api::backend::ListKind;
+use everlog_api::backend::VersionedQueueStats;
+use everlog_common::audit;
+use everlog_engine::{
+    base::{audit::AuditedCall, codec::Proto, fairness::PRIORITY_DEFAULT, reject::Reject, time::Time},
+    deployment::{
+        DeploymentKey, DeploymentState, WorkerVersion,
+        name::dotted_or_unversioned,
+        request::{DeploymentRequest, DrainageTimes},
+        state::PolledQueue,
+    },
+    queue::{QueueKey, QueueKind, polled_queue},
+};
+use everlog_proto::api::{
+    enums::v1::{TaskQueueType, VersionDrainageStatus},
+    taskqueue::v1::{TaskQueueStats, TaskQueueVersioningInfo},
+};
+use serde::{Deserialize, Serialize};
+
+use super::visibility::{self, ListQuery};
+use crate::runtime::{
+    cluster::{self, CLUSTER_SHARD},
+    context::NodeContext,
+    matching::{Matching, QueueName},
+    rpc::{Handlers, rpcs},
+};
+
+/// Go's zero time, which Temporal returns for "never".
+const GO_ZERO_TIME: prost_types::Timestamp = prost_types::Timestamp { seconds: -62_135_596_800, nanos: 0 };
+/// Time that a routing change waits for each node to apply it. A healthy node needs milliseconds.
+const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(1);
+const DRAINAGE_CHECK_EVERY: Duration = Duration::from_secs(1);
+
+#[derive(Debug, Serialize, Deserialize)]
+struct ChangeDeployment {
+    key: DeploymentKey,
+    request: DeploymentRequest,
+    audited: Option<Box<AuditedCall>>,
+}
+
+/// Waits until the node has applied a revision of a deployment's routing configuration.
+#[derive(Debug, Serialize, Deserialize)]
+struct AwaitRouting {
+    key: DeploymentKey,
+    revision: i64,
+}
+
+/// Requests the pollers and the backlog of one version of a task queue.
+#[derive(Debug, Serialize, Deserialize)]
+struct DescribeVersionedQueue {
+    queue: QueueName,
+    version: WorkerVersion,
+}
+
+rpcs! {
+    ChangeDeployment => ();
+    AwaitRouting => ();
+    DescribeVersionedQueue => VersionedQueueStats;
+}
+
+pub fn register(handlers: &mut Handlers, context: &NodeContext, matching: &Matching) {
+    handlers.add(context, async |context, ChangeDeployment { key, request, audited }| {
+        audit::on_behalf(audited, context.call((key, request))).await.map(drop)
+    });
+    handlers.add(context, async |context, AwaitRouting { key, revision }| {
+        tokio::time::timeout(PROPAGATION_TIMEOUT, context.machine.deployments().wait_for(&key, revision))
+            .await
+            .map_err(|_| Reject::Unavailable("this node has not applied the deployment's change yet".into()))
+    });
+    handlers.add(matching, async |matching, DescribeVersionedQueue { queue, version }| {
+        Ok(describe_local(&matching, queue.key().of_version(Some(version))).await)
+    });
+}
+
+/// Registers a polling worker's version and task queue with its deployment. Sends nothing if they are known.
+pub async fn register_poller(
+    context: &NodeContext,
+    namespace_id: &str,
+    version: &WorkerVersion,
+    queue: PolledQueue,
+) -> Result<(), Reject> {
+    let others = {
+        let directory = context.machine.deployments().read();
+        if directory.has_queue(namespace_id, version, &queue) {
+            return Ok(());
+        }
+        directory.count(namespace_id)
+    };
+    let key = DeploymentKey::new(namespace_id, &version.deployment);
+    let request = DeploymentRequest::Polled { build_id: version.build_id.clone(), queue, others };
+    change(context, key, request).await
+}
+
+async fn change(context: &NodeContext, key: DeploymentKey, request: DeploymentRequest) -> Result<(), Reject> {
+    context
+        .rpc
+        .call_leader(CLUSTER_SHARD, ChangeDeployment { key, request, audited: audit::current_call() })
+        .await
+}
+
+/// Waits until all reachable nodes have applied the routing configuration that this node has, so that every later task
+/// is routed by it. Any node may own one of the deployment's task queues.
+pub async fn await_propagation(context: &NodeContext, key: &DeploymentKey) {
+    let revision = context.machine.deployments().revision(key);
+    let others = context.peers.known().into_iter().map(|(node, _)| async move {
+        let request = AwaitRouting { key: key.clone(), revision };
+        if let Err(reject) = context.rpc.call_within(node, request, PROPAGATION_TIMEOUT).await {
+            tracing::warn!(
+                node,
+                deployment = key.name(),
+                ?reject,
+                "a node may still route by the old configuration"
+            );
+        }
+    });
+    futures::future::join_all(others).await;
+}
+
+/// Describes one version of a task queue, from the queue's owner.
+pub async fn describe_queue(
+    context: &NodeContext,
+    namespace_id: &str,
+    version: &WorkerVersion,
+    queue: &PolledQueue,
+) -> Result<VersionedQueueStats, Reject> {
+    let kind = match queue.kind == TaskQueueType::Activity as i32 {
+        true => QueueKind::Activity,
+        false => QueueKind::Workflow,
+    };
+    let key = QueueKey::unversioned(namespace_id, &queue.name, kind);
+    let shard = context.router.shard_of(namespace_id, &queue.name);
+    let request = DescribeVersionedQueue { queue: QueueName::new(&key), version: version.clone() };
+    context.rpc.call_leader(shard, request).await
+}
+
+async fn describe_local(matching: &Matching, key: QueueKey) -> VersionedQueueStats {
+    let described = matching.describe(key, false).await.unwrap_or_default();
+    let mut stats_by_priority = described.stats_by_priority;
+    if stats_by_priority.is_empty() {
+        // Temporal always reports the default priority.
+        let idle = TaskQueueStats { approximate_backlog_age: Some(Default::default()), ..Default::default() };
+        stats_by_priority.insert(PRIORITY_DEFAULT, idle);
+    }
+    VersionedQueueStats {
+        is_polled: !described.pollers.is_empty(),
+        is_busy: described.stats.approximate_backlog_count > 0 || described.stats.tasks_add_rate > 0.0,
+        stats_by_priority: stats_by_priority.into_iter().map(|(p, stats)| (p, Proto(stats))).collect(),
+        stats: Proto(described.stats),
+    }
+}
+
+/// The current and ramping versions of a task queue, for `DescribeTaskQueue`.
+#[allow(deprecated, reason = "older clients read the version strings")]
+pub fn versioning_info(
+    context: &NodeContext,
+    namespace_id: &str,
+    name: &str,
+    kind: QueueKind,
+) -> TaskQueueVersioningInfo {
+    let queue = polled_queue(name, kind);
+    let directory = context.machine.deployments().read();
+    let current = directory.current(namespace_id, &queue).version;
+    let of_current = current.as_ref().and_then(|version| {
+        directory.get(&DeploymentKey::new(namespace_id, &version.deployment))?.head.routing.current_changed
+    });
+    let ramping = directory.ramping(namespace_id, &queue);
+    let ramp = ramping.and_then(|state| state.head.routing.ramp.clone());
+    let of_ramp =
+        ramping.and_then(|state| state.head.routing.percentage_changed.max(state.head.routing.ramp_changed));
+    let ramping_version = ramping
+        .zip(ramp.as_ref())
+        .and_then(|(state, ramp)| ramp.build_id.as_ref().map(|build_id| state.named(build_id)));
+    TaskQueueVersioningInfo {
+        current_version: dotted_or_unversioned(current.as_ref()),
+        current_deployment_version: current.as_ref().map(WorkerVersion::api),
+        ramping_version: match &ramp {
+            Some(_) => dotted_or_unversioned(ramping_version.as_ref()),
+            None => String::new(),
+        },
+        ramping_deployment_version: ramping_version.as_ref().map(WorkerVersion::api),
+        ramping_version_percentage: ramp.map_or(0.0, |ramp| ramp.percentage),
+        update_time: Some(of_current.max(of_ramp).map_or(GO_ZERO_TIME, Time::proto)),
+    }
+}
+
+/// Lists the deployments of a namespace, most recently changed first. Linearizable.
+pub async fn list(context: &NodeContext, namespace_id: &str) -> Result<Vec<Arc<DeploymentState>>, Reject> {
+    cluster::refresh(context).await?;
+    let directory = context.machine.deployments().read();
+    let mut states: Vec<_> =
+        directory.all().filter(|state| state.key.namespace_id() == namespace_id).cloned().collect();
+    states.sort_by(|one, other| {
+        let order = |state: &DeploymentState| (std::cmp::Reverse(state.changed_at()), state.key.clone());
+        order(one).cmp(&order(other))
+    });
+    Ok(states)
+}
+
+/// Periodically checks draining versions, while this node is the leader of shard 0. A version is drained when no
+/// running workflow is pinned to it.
+pub async fn watch_drainage(context: NodeContext, times: DrainageTimes) {
+    loop {
+        tokio::time::sleep(DRAINAGE_CHECK_EVERY).await;
+        for (key, build_id) in due(&context, times) {
+            let version = WorkerVersion::new(key.name(), &build_id);
+            match has_pinned_workflows(&context, key.namespace_id(), &version).await {
+                Ok(open) => {
+                    let request = DeploymentRequest::Counted { build_id, are_open: open };
+                    if let Err(reject) = change(&context, key, request).await {
+                        tracing::debug!(?reject, "cannot record the drainage of a version");
+                    }
+                }
+                Err(reject) => tracing::debug!(?reject, "pinned workflows could not be counted"),
+            }
+        }
+    }
+}
+
+fn due(context: &NodeContext, times: DrainageTimes) -> Vec<(DeploymentKey, String)> {
+    let now = context.clock.time();
+    let draining = VersionDrainageStatus::Draining as i32;
+    let directory = context.machine.deployments().read();
+    let mut due = Vec::new();
+    for state in directory.all().filter(|_| context.router.is_leader(CLUSTER_SHARD)) {
+        for (build_id, version) in &state.versions {
+            let drainage = version.drainage.as_ref().filter(|drainage| drainage.status == draining);
+            if drainage.is_some_and(|drainage| times.is_due(drainage.changed, drainage.checked, now)) {
+                due.push((state.key.clone(), build_id.clone()));
+            }
+        }
+    }
+    due
+}
+
+/// Whether any running workflow is pinned to a version.
+async fn has_pinned_workflows(
+    context: &NodeContext,
+    namespace_id: &str,
+    version: &WorkerVersion,
+) -> Result<bool, Reject> {
+    let name = version.colon().replace('\'', "''");
+    let query = format!(
+        "TemporalWorkerDeploymentVersion = '{name}' AND TemporalWorkflowVersioningBehavior = 'Pinned' AND \
+         ExecutionStatus = 'Running'"
+    );
+    let query = ListQuery::new(ListKind::Workflows, namespace_id, &query);
+    Ok(visibility::count(context, &query).await?.total > 0)
+}

@@ -1,0 +1,94 @@
+//! The node's store: opening and closing it, its encryption key, and monitoring it for faults.
+
+pub mod data_key;
+pub mod disk_space;
+
+use std::{path::Path, sync::Arc, time::Duration};
+
+use anyhow::Context as _;
+use everlog_common::config::Config;
+use everlog_raft::data_dir::DataDir;
+use everlog_raft_store::{Error as StoreError, Options, Store, StoreFault};
+use tokio::time::Instant;
+
+/// How long a full disk is tolerated. The node then exits, so that other nodes take over and its supervisor notices.
+const DISK_FULL_TIMEOUT: Duration = Duration::from_secs(10);
+const WATCH_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Opens the store in `path`, which is the data directory or its quarantine. Runs on a blocking thread, since crash
+/// recovery of the tables can take seconds.
+pub(crate) async fn open_store(
+    config: &Config,
+    dir: &DataDir,
+    path: &Path,
+    allow_tail_loss: bool,
+) -> anyhow::Result<Store> {
+    let key = data_key::of_dir(config, dir).await?;
+    let (directory, options) = (path.to_owned(), Options { allow_tail_loss, key, ..config.store.options() });
+    match tokio::task::spawn_blocking(move || Store::open(&directory, options)).await? {
+        Err(error) if error.is_full() => Err(disk_full(&error.to_string(), path)),
+        Err(error @ everlog_raft_store::Error::NotWrittenThrough(_)) => anyhow::bail!(
+            "{error}. Move the data directory to ext4, XFS or Btrfs, or accept the risk with `store.unsafe_tables = true`"
+        ),
+        opened => Ok(opened.with_context(|| format!("cannot open the data directory {}", path.display()))?),
+    }
+}
+
+/// Flushes and closes the store.
+pub(crate) async fn close_store(store: &Arc<Store>, dir: &Path) -> anyhow::Result<()> {
+    let store = store.clone();
+    match tokio::task::spawn_blocking(move || store.close()).await? {
+        Err(error) if error.is_full() => Err(disk_full(&error.to_string(), dir)),
+        closed => Ok(closed?),
+    }
+}
+
+/// Returns when the store has failed: immediately on a permanent fault, and after [`DISK_FULL_TIMEOUT`] on a full disk.
+pub(crate) async fn watch_store(store: &Store, dir: &Path) -> anyhow::Error {
+    let mut full_since: Option<Instant> = None;
+    loop {
+        match store.fault() {
+            None => full_since = None,
+            Some(fault) => {
+                let since = *full_since.get_or_insert_with(Instant::now);
+                if !fault.is_transient || since.elapsed() >= DISK_FULL_TIMEOUT {
+                    return fault_error(&fault, dir);
+                }
+            }
+        }
+        tokio::time::sleep(WATCH_INTERVAL).await;
+    }
+}
+
+/// Builds the error that reports a store fault to the operator.
+pub(crate) fn fault_error(fault: &StoreFault, dir: &Path) -> anyhow::Error {
+    if fault.is_full {
+        return disk_full(&fault.why, dir);
+    }
+    anyhow::anyhow!(
+        "the data directory {} failed: {}. The node exits, because only a restart can determine what is on disk",
+        dir.display(),
+        fault.why
+    )
+}
+
+fn disk_full(why: &str, dir: &Path) -> anyhow::Error {
+    anyhow::anyhow!(
+        "no space is left on the disk of the data directory {}: {why}. No acknowledged write is lost; free some \
+         space and restart the node",
+        dir.display()
+    )
+}
+
+/// The store error in the chain of `error`, if it reports damage.
+pub(crate) fn damage(error: &anyhow::Error) -> Option<&StoreError> {
+    error.chain().find_map(|cause| cause.downcast_ref::<StoreError>()).filter(|error| error.is_damage())
+}
+
+/// Whether an error indicates damaged data. Includes panics, since sled panics on some damaged files.
+pub(crate) fn is_damage(error: &anyhow::Error) -> bool {
+    let panicked = |cause: &(dyn std::error::Error + 'static)| {
+        cause.downcast_ref::<tokio::task::JoinError>().is_some_and(tokio::task::JoinError::is_panic)
+    };
+    damage(error).is_some() || error.chain().any(panicked)
+}

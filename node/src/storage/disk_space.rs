@@ -1,0 +1,160 @@
+//! Admission control by free disk space: new work is rejected before the disks are full.
+//!
+//! A node that cannot write exits, and nodes of the same size fill up at the same time. So each node monitors its disk,
+//! and reports low space in its status. When the voters with enough space are no longer a quorum of some shard, all
+//! nodes reject requests that start new work. Running workflows continue in the reserved space, and deletions free
+//! more.
+
+use std::{
+    path::{Path, PathBuf},
+    sync::{
+        Arc, Mutex, PoisonError,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
+
+use prometheus_client::metrics::gauge::Gauge;
+
+use everlog_common::metrics::Metrics;
+use everlog_raft::{
+    groups::{Group, Groups},
+    transport::Peers,
+};
+
+/// Frequent enough for a disk that fills at a few hundred megabytes per second.
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
+/// The reserve is at most the disk's size divided by this.
+const RESERVE_DIVISOR: u64 = 10;
+/// A warning is logged when free space falls below the disk's size divided by this.
+const WARNING_DIVISOR: u64 = 5;
+/// Hysteresis: a low disk recovers when free space exceeds the reserve by the reserve divided by this.
+const HYSTERESIS_DIVISOR: u64 = 4;
+
+/// The disk space state of this node and of the cluster. Cloning is cheap.
+#[derive(Clone, Debug, Default)]
+pub struct DiskSpace {
+    inner: Arc<Inner>,
+}
+
+#[derive(Debug, Default)]
+struct Inner {
+    is_low_locally: AtomicBool,
+    is_low: AtomicBool,
+    local: Mutex<Space>,
+}
+
+/// The space of a file system, in bytes.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Space {
+    pub free: u64,
+    /// Excludes blocks that are reserved for the superuser.
+    pub all: u64,
+}
+
+impl Space {
+    pub(crate) fn of(dir: &Path) -> std::io::Result<Space> {
+        let found = rustix::fs::statvfs(dir)?;
+        let bytes = |blocks: u64| blocks.saturating_mul(found.f_frsize);
+        Ok(Space {
+            free: bytes(found.f_bavail),
+            all: bytes(found.f_blocks.saturating_sub(found.f_bfree) + found.f_bavail),
+        })
+    }
+
+    fn is_low(self, reserve_bytes: u64, was_low: bool) -> bool {
+        self.is_below(reserve_bytes.min(self.all / RESERVE_DIVISOR), was_low)
+    }
+
+    fn is_below(self, reserve: u64, was_low: bool) -> bool {
+        self.free < if was_low { reserve + reserve / HYSTERESIS_DIVISOR } else { reserve }
+    }
+}
+
+impl DiskSpace {
+    pub fn local(&self) -> Space {
+        *self.inner.local.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Whether the disk of this node is nearly full.
+    pub fn is_low_locally(&self) -> bool {
+        self.inner.is_low_locally.load(Ordering::Relaxed)
+    }
+
+    /// Whether new work is rejected.
+    pub fn is_low(&self) -> bool {
+        self.inner.is_low.load(Ordering::Relaxed)
+    }
+}
+
+/// Polls the local disk and the other nodes' statuses. Never returns.
+pub async fn watch(
+    disk_space: DiskSpace,
+    dir: PathBuf,
+    reserve_bytes: u64,
+    groups: Groups,
+    peers: Peers,
+    metrics: &Metrics,
+) {
+    let gauge = |name: &str, help: &str| metrics.add(name, help, <Gauge>::default());
+    let size = gauge("disk_size_bytes", "Size of the data directory's file system");
+    let free = gauge("disk_free_bytes", "Free space on the data directory's file system");
+    let rejecting =
+        gauge("rejecting_new_work", "1 while new work is rejected, since the disks are nearly full");
+    let mut is_warned = false;
+    loop {
+        let (path, was_low) = (dir.clone(), disk_space.is_low_locally());
+        // `statvfs` blocks on a hung disk.
+        match tokio::task::spawn_blocking(move || Space::of(&path)).await {
+            Ok(Ok(space)) => {
+                free.set(space.free as i64);
+                size.set(space.all as i64);
+                *disk_space.inner.local.lock().unwrap_or_else(PoisonError::into_inner) = space;
+                let should_warn = space.is_below(space.all / WARNING_DIVISOR, is_warned);
+                if should_warn && !is_warned {
+                    tracing::warn!(
+                        free_bytes = space.free,
+                        "less than a fifth of the disk is free; free some space or add nodes"
+                    );
+                }
+                is_warned = should_warn;
+                let is_low = space.is_low(reserve_bytes, was_low);
+                disk_space.inner.is_low_locally.store(is_low, Ordering::Relaxed);
+                if is_low && !was_low {
+                    tracing::error!(free_bytes = space.free, "the disk of the data directory is nearly full");
+                }
+            }
+            Ok(Err(error)) => tracing::warn!(%error, "cannot read the free disk space"),
+            Err(error) => tracing::warn!(%error, "the disk space check did not complete"),
+        }
+        // A node that does not respond is assumed to have space.
+        let others = peers.statuses().await;
+        let has_space = |node: &&u64| match others.get(node) {
+            Some(status) => !status.low_disk_space,
+            None => **node != peers.identity().node_id || !disk_space.is_low_locally(),
+        };
+        let mut shards = groups.iter().map(Group::voters).filter(|voters| !voters.is_empty());
+        let is_low = shards.any(|voters| 2 * voters.iter().filter(has_space).count() <= voters.len());
+        if disk_space.inner.is_low.swap(is_low, Ordering::Relaxed) != is_low {
+            match is_low {
+                true => tracing::error!("new work is rejected: too few nodes have enough disk space"),
+                false => tracing::info!("disk space has recovered; new work is accepted again"),
+            }
+        }
+        rejecting.set(i64::from(is_low));
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_reserve_is_capped_and_has_hysteresis() {
+        let low = |free: u64, all: u64, was_low| Space { free, all }.is_low(1_000, was_low);
+        assert!(low(999, 1 << 20, false) && !low(1_000, 1 << 20, false));
+        assert!(low(1_249, 1 << 20, true) && !low(1_250, 1 << 20, true));
+        assert!(low(99, 1_000, false) && !low(100, 1_000, false));
+    }
+}

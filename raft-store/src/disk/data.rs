@@ -1,0 +1,62 @@
+//! Operations on a node's data directory as a whole, which the store itself does not need.
+
+use std::{
+    fs::{self, File},
+    io,
+    os::unix::fs::MetadataExt as _,
+    path::Path,
+    time::UNIX_EPOCH,
+};
+
+use super::{Disk, OsDisk};
+
+/// A [`Disk`] whose root is a data directory.
+pub trait DataDisk: Disk {
+    /// Whether a file or directory exists.
+    fn exists(&self, name: &str) -> bool;
+    /// Reads a whole file. Unlike [`Disk::open`], fails with `NotFound` if it is missing.
+    fn read(&self, name: &str) -> io::Result<Vec<u8>>;
+    /// Total size in bytes of the readable files in a directory.
+    fn dir_bytes(&self, dir: &str) -> u64;
+    /// Moves a directory with its contents, atomically and durably.
+    fn move_dir(&self, from: &str, to: &str) -> io::Result<()>;
+    /// A value that stays the same when the root is renamed, and differs in every copy of it. `lock` names a file
+    /// that [`Disk::lock`] has created.
+    fn fingerprint(&self, lock: &str) -> io::Result<String>;
+}
+
+impl OsDisk {
+    /// Like [`OsDisk::open`], but does not create `root`.
+    pub fn at(root: &Path) -> OsDisk {
+        OsDisk { root: root.to_owned() }
+    }
+}
+
+impl DataDisk for OsDisk {
+    fn exists(&self, name: &str) -> bool {
+        self.root.join(name).exists()
+    }
+
+    fn read(&self, name: &str) -> io::Result<Vec<u8>> {
+        fs::read(self.root.join(name))
+    }
+
+    fn dir_bytes(&self, dir: &str) -> u64 {
+        let files = fs::read_dir(self.root.join(dir)).into_iter().flatten();
+        files.filter_map(|file| Some(file.ok()?.metadata().ok()?.len())).sum()
+    }
+
+    fn move_dir(&self, from: &str, to: &str) -> io::Result<()> {
+        let (from, to) = (self.root.join(from), self.root.join(to));
+        fs::rename(&from, &to)?;
+        to.parent().into_iter().chain(from.parent()).try_for_each(|parent| File::open(parent)?.sync_all())
+    }
+
+    fn fingerprint(&self, lock: &str) -> io::Result<String> {
+        let file = fs::metadata(self.root.join(lock))?;
+        // Not every file system records a creation time.
+        let created =
+            file.created().ok().and_then(|at| at.duration_since(UNIX_EPOCH).ok()).unwrap_or_default();
+        Ok(format!("{}-{}", file.ino(), created.as_nanos()))
+    }
+}

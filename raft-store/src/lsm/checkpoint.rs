@@ -1,0 +1,528 @@
+//! Checkpoints: memtable flushes, and the write stall that bounds memory.
+//!
+//! A background thread freezes the active memtable, waits until the log is durable up to the applied entries, and
+//! writes the rows to a new SSTable together with the watermarks of all groups. Once that file is durable, the log can
+//! be purged up to those watermarks. Applies and reads continue during a flush; applies stall only when the new active
+//! memtable reaches twice its size limit.
+//!
+//! Invariant: the durable tables are never ahead of the durable log, except through an installed snapshot.
+
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc, Condvar, Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicU64, AtomicUsize, Ordering},
+    },
+    thread::JoinHandle,
+    time::{Duration, Instant},
+};
+
+use tokio::sync::Notify;
+
+use super::{
+    FrozenMemtable, KeyRange, Memtable, OrderedTable, Tables, Value, Watermark, Watermarks,
+    merge::merge_writes,
+    pin::Pins,
+    sstable::{Properties, SsTable},
+    table_set::{NewFile, TableSet},
+};
+use crate::{Error, StoreFault, keys};
+
+/// Interval at which the checkpointer checks for work.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// Delay before a checkpoint is retried on a full disk.
+const RETRY_AFTER: Duration = Duration::from_secs(1);
+/// A memtable is small if it is below its size limit divided by this.
+const SMALL_DIVISOR: usize = 16;
+/// With this many SSTables compaction is lagging, and each flush is delayed to let it catch up. The delay is bounded,
+/// because compaction may itself be waiting for disk space.
+const SLOWDOWN_SSTABLES: usize = 48;
+const SLOWDOWN_MAX: Duration = Duration::from_secs(5);
+/// Applies stall when the active memtable reaches this multiple of its size limit.
+const STALL_FACTOR: usize = 2;
+
+/// The triggers for memtable flushes, compaction and migration.
+#[derive(Clone, Copy, Debug)]
+pub struct CheckpointOptions {
+    /// A checkpoint starts when the active memtable reaches this many bytes.
+    pub memtable_bytes_max: usize,
+    /// Maximum time between checkpoints while there are changes.
+    pub every: Duration,
+    /// The number of similarly sized SSTables that compaction merges into one.
+    pub compaction_fan_in: usize,
+    /// When the SSTables total more than this many bytes, the oldest one is migrated into sled.
+    pub sstable_bytes_max: u64,
+}
+
+impl Default for CheckpointOptions {
+    fn default() -> CheckpointOptions {
+        CheckpointOptions {
+            memtable_bytes_max: 32 << 20,
+            every: Duration::from_secs(60),
+            compaction_fan_in: 8,
+            sstable_bytes_max: 1 << 30,
+        }
+    }
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct CheckpointMetrics {
+    pub(crate) made: AtomicU64,
+    pub(crate) failed: AtomicU64,
+    pub(crate) rows: AtomicU64,
+    pub(crate) bytes: AtomicU64,
+    /// Bytes written by compaction.
+    pub(crate) compacted_bytes: AtomicU64,
+    /// Rows migrated into the base table.
+    pub(crate) migrated_rows: AtomicU64,
+}
+
+pub(super) struct Checkpoints {
+    progress: Mutex<Progress>,
+    wanted: Condvar,
+    done: Condvar,
+    pub(super) pins: Pins,
+    active_bytes: AtomicUsize,
+    active_bytes_max: usize,
+    shrunk: Notify,
+    metrics: CheckpointMetrics,
+}
+
+#[derive(Default)]
+struct Progress {
+    /// Counters of requested and completed checkpoints, so that a caller waits for one that started after its request.
+    wanted: u64,
+    done: u64,
+    /// The watermarks of the last durable checkpoint.
+    durable: Watermarks,
+    /// The transient error that currently blocks checkpoints.
+    fault: Option<Arc<Error>>,
+    /// The error that has stopped the store permanently.
+    failed: Option<Arc<Error>>,
+    /// The store is closing, so a failed checkpoint is not retried.
+    is_last: bool,
+    is_closing: bool,
+    has_ended: bool,
+}
+
+impl Checkpoints {
+    pub(super) fn new(durable: &Watermarks, memtable_bytes_max: usize) -> Checkpoints {
+        Checkpoints {
+            progress: Mutex::new(Progress { durable: durable.clone(), ..Progress::default() }),
+            wanted: Condvar::new(),
+            done: Condvar::new(),
+            pins: Pins::default(),
+            active_bytes: AtomicUsize::new(0),
+            active_bytes_max: memtable_bytes_max,
+            shrunk: Notify::new(),
+            metrics: CheckpointMetrics::default(),
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Progress> {
+        self.progress.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Updates the size of the active memtable, and wakes the checkpointer when it reaches the limit.
+    pub(super) fn grown(&self, active_bytes: usize) {
+        let before = self.active_bytes.swap(active_bytes, Ordering::Relaxed);
+        if before < self.active_bytes_max && active_bytes >= self.active_bytes_max {
+            self.wanted.notify_all();
+        }
+    }
+
+    /// Sleeps for `duration`, or until a checkpoint completes.
+    pub(super) fn pause(&self, duration: Duration) {
+        let progress = self.lock();
+        if !progress.is_closing {
+            drop(self.done.wait_timeout(progress, duration).unwrap_or_else(PoisonError::into_inner));
+        }
+    }
+
+    pub(super) fn is_closing(&self) -> bool {
+        self.lock().is_closing
+    }
+
+    /// Ends a write stall after the active memtable was frozen.
+    pub(super) fn frozen(&self) {
+        self.active_bytes.store(0, Ordering::Relaxed);
+        self.shrunk.notify_waiters();
+    }
+
+    pub(super) fn set_durable(&self, durable: Watermarks) {
+        self.lock().durable.extend(durable);
+    }
+
+    fn is_small(&self) -> bool {
+        self.active_bytes.load(Ordering::Relaxed) <= self.active_bytes_max / SMALL_DIVISOR
+    }
+
+    fn is_large(&self) -> bool {
+        self.active_bytes.load(Ordering::Relaxed) >= self.active_bytes_max
+    }
+
+    fn is_too_large(&self) -> bool {
+        self.active_bytes.load(Ordering::Relaxed) >= STALL_FACTOR * self.active_bytes_max
+    }
+}
+
+impl Tables {
+    /// Blocks until everything applied so far is durable in the tables. On a full disk it waits for free space.
+    pub fn checkpoint(&self) -> Result<(), Error> {
+        self.checkpointed(false)
+    }
+
+    /// Like [`checkpoint`](Self::checkpoint), but fails on a full disk.
+    pub(crate) fn last_checkpoint(&self) -> Result<(), Error> {
+        self.checkpointed(true)
+    }
+
+    fn checkpointed(&self, is_last: bool) -> Result<(), Error> {
+        let checkpoints = &self.shared.checkpoints;
+        let mut progress = checkpoints.lock();
+        progress.is_last |= is_last;
+        progress.wanted += 1;
+        let ticket = progress.wanted;
+        checkpoints.wanted.notify_all();
+        while progress.done < ticket {
+            if let Some(why) = &progress.failed {
+                return Err(Error::Checkpoint(why.clone()));
+            }
+            if progress.has_ended {
+                return Err(Error::Closed);
+            }
+            progress = checkpoints.done.wait(progress).unwrap_or_else(PoisonError::into_inner);
+        }
+        Ok(())
+    }
+
+    /// Requests a checkpoint without waiting for it. Does nothing if the memtable is small.
+    pub(crate) fn checkpoint_soon(&self) {
+        let checkpoints = &self.shared.checkpoints;
+        if !checkpoints.is_small() {
+            checkpoints.lock().wanted += 1;
+            checkpoints.wanted.notify_all();
+        }
+    }
+
+    /// The write stall: waits while the memtable is far over its limit. Fails if it can never be flushed.
+    pub(crate) async fn wait_for_capacity(&self) -> Result<(), Error> {
+        let checkpoints = &self.shared.checkpoints;
+        while checkpoints.is_too_large() {
+            let shrunk = checkpoints.shrunk.notified();
+            tokio::pin!(shrunk);
+            shrunk.as_mut().enable();
+            if let Some(why) = &checkpoints.lock().failed {
+                return Err(Error::Checkpoint(why.clone()));
+            }
+            if checkpoints.is_too_large() {
+                shrunk.await;
+            }
+        }
+        Ok(())
+    }
+
+    /// The durable applied index of each group.
+    pub(crate) fn durable(&self) -> BTreeMap<u64, u64> {
+        let progress = self.shared.checkpoints.lock();
+        progress.durable.iter().filter_map(|(group, watermark)| Some((*group, watermark.index()?))).collect()
+    }
+
+    /// The watermark of a group at the last checkpoint.
+    pub(crate) fn durable_watermark(&self, group: u64) -> Option<Watermark> {
+        self.shared.checkpoints.lock().durable.get(&group).cloned()
+    }
+
+    /// The fault that blocks checkpoints or reads, if any.
+    pub(crate) fn fault(&self) -> Option<StoreFault> {
+        let progress = self.shared.checkpoints.lock();
+        let fault = |error: &Arc<Error>, is_transient| StoreFault {
+            why: error.to_string(),
+            is_full: error.is_full(),
+            is_transient,
+        };
+        let failed = progress.failed.as_ref().map(|error| fault(error, false));
+        failed.or_else(|| progress.fault.as_ref().map(|error| fault(error, true)))
+    }
+
+    /// Handles a failed foreground read. The node must not answer without rows that it had, so this stops the store and
+    /// unwinds the caller. The rest of the node sees a [`StoreFault`].
+    pub(super) fn abort_read(&self, error: Error) -> ! {
+        self.shared.damage.escalate(&error);
+        // This is not a bug, so bypass the panic hook: the node reports the reason once, when it exits.
+        std::panic::resume_unwind(Box::new(format!("the tables cannot be read: {}", self.stop(error))));
+    }
+
+    /// Stops the store permanently. The node reports the reason when it exits.
+    pub(crate) fn stop(&self, error: Error) -> Arc<Error> {
+        let error = Arc::new(error);
+        self.shared.checkpoints.lock().failed.get_or_insert_with(|| error.clone());
+        self.shared.checkpoints.done.notify_all();
+        self.shared.checkpoints.shrunk.notify_waiters();
+        error
+    }
+
+    /// Records that the rows differ from those of the other members. The store stops and does not open again.
+    pub fn fail_as_diverged(&self, why: &str) {
+        let error = Error::RowsLost(why.to_owned());
+        self.shared.damage.found_fatal("", &error);
+        self.stop(error);
+    }
+
+    /// Returns a guard that stops the store if the calling background thread panics.
+    pub(crate) fn panic_guard(&self, thread: &'static str) -> PanicGuard<'_> {
+        PanicGuard(&self.shared.checkpoints, thread)
+    }
+
+    /// Blocks a background thread until `deadline`. Returns false as soon as the store is closing.
+    pub(crate) fn sleep_until(&self, deadline: Instant) -> bool {
+        let checkpoints = &self.shared.checkpoints;
+        while !checkpoints.is_closing() {
+            let Some(left) = deadline.checked_duration_since(Instant::now()) else { return true };
+            checkpoints.pause(left);
+        }
+        false
+    }
+
+    /// Whether the tables have failed permanently.
+    pub fn has_failed(&self) -> bool {
+        self.shared.checkpoints.lock().failed.is_some()
+    }
+
+    pub(crate) fn checkpoint_metrics(&self) -> &CheckpointMetrics {
+        &self.shared.checkpoints.metrics
+    }
+
+    /// Signals the background threads to exit.
+    pub(crate) fn close(&self) {
+        let checkpoints = &self.shared.checkpoints;
+        checkpoints.lock().is_closing = true;
+        checkpoints.wanted.notify_all();
+        checkpoints.done.notify_all();
+        checkpoints.pins.revoke_all();
+    }
+}
+
+/// The background thread that takes checkpoints.
+pub(crate) struct Checkpointer {
+    pub(crate) tables: Tables,
+    pub(crate) flusher: Arc<Flusher>,
+    pub(crate) options: CheckpointOptions,
+    /// Garbage collection of the log. Called with `true` after a flush, and periodically with `false`.
+    pub(crate) gc: Box<dyn FnMut(bool) + Send>,
+}
+
+/// Stops the store and wakes all waiters if its thread panics.
+pub(crate) struct PanicGuard<'a>(&'a Checkpoints, &'static str);
+
+impl Drop for PanicGuard<'_> {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            let mut progress = self.0.lock();
+            progress.failed.get_or_insert_with(|| Arc::new(Error::ThreadPanicked(self.1)));
+            progress.has_ended = true;
+            drop(progress);
+            self.0.done.notify_all();
+            self.0.shrunk.notify_waiters();
+        }
+    }
+}
+
+impl Checkpointer {
+    pub(crate) fn start(self) -> std::io::Result<JoinHandle<()>> {
+        std::thread::Builder::new().name("checkpoint".to_owned()).spawn(move || self.run())
+    }
+
+    fn run(mut self) {
+        let checkpoints = &self.tables.shared.checkpoints;
+        let _guard = PanicGuard(checkpoints, "checkpointing");
+        let mut last = Instant::now();
+        loop {
+            let mut progress = checkpoints.lock();
+            let is_idle = progress.wanted == progress.done && !progress.is_closing && !checkpoints.is_large();
+            if is_idle {
+                progress = checkpoints
+                    .wanted
+                    .wait_timeout(progress, POLL_INTERVAL)
+                    .unwrap_or_else(PoisonError::into_inner)
+                    .0;
+            }
+            if progress.is_closing {
+                progress.has_ended = true;
+                checkpoints.done.notify_all();
+                return;
+            }
+            let wanted = progress.wanted;
+            let is_due = wanted > progress.done
+                || progress.fault.is_some()
+                || checkpoints.is_large()
+                || last.elapsed() >= self.options.every;
+            // Imported rows do not advance any watermark.
+            let has_rows = self.tables.memtable_bytes() > 0;
+            let is_changed = has_rows || self.tables.layers().watermarks != progress.durable;
+            drop(progress);
+            if !is_due {
+                (self.gc)(false);
+                continue;
+            }
+            last = Instant::now();
+            let delayed_since = Instant::now();
+            while self.tables.sstables().len() >= SLOWDOWN_SSTABLES
+                && delayed_since.elapsed() < SLOWDOWN_MAX
+                && !checkpoints.is_closing()
+            {
+                checkpoints.pause(POLL_INTERVAL);
+            }
+            let made = if is_changed { self.flusher.run(&self.tables).map(Some) } else { Ok(None) };
+            let mut progress = checkpoints.lock();
+            match made {
+                Ok(durable) => {
+                    progress.done = wanted;
+                    progress.durable.extend(durable.unwrap_or_default());
+                    progress.fault = None;
+                    drop(progress);
+                    checkpoints.done.notify_all();
+                    (self.gc)(is_changed);
+                }
+                Err(error) => {
+                    checkpoints.metrics.failed.fetch_add(1, Ordering::Relaxed);
+                    let why = Arc::new(error.error);
+                    if error.is_final || progress.is_last {
+                        progress.failed = Some(why);
+                        progress.has_ended = true;
+                        drop(progress);
+                        checkpoints.done.notify_all();
+                        checkpoints.shrunk.notify_waiters();
+                        return;
+                    }
+                    if progress.fault.replace(why.clone()).is_none() {
+                        tracing::warn!(error = %why, "cannot write a checkpoint; retrying every second");
+                    }
+                    let retry = checkpoints.wanted.wait_timeout(progress, RETRY_AFTER);
+                    drop(retry.unwrap_or_else(PoisonError::into_inner));
+                }
+            }
+        }
+    }
+}
+
+/// A failed checkpoint. It is retried unless `is_final`.
+pub(crate) struct Failure {
+    error: Error,
+    is_final: bool,
+}
+
+impl From<Failure> for Error {
+    fn from(failure: Failure) -> Error {
+        failure.error
+    }
+}
+
+/// Adds new SSTables on top of the tree: flushed memtables and installed snapshots.
+pub(crate) struct Flusher {
+    pub(crate) table_set: Arc<TableSet>,
+    /// The number of the last checkpoint. The lock also serializes checkpoints.
+    last: Mutex<u64>,
+    /// Blocks until all appended, and thus all applied, entries are durable in the log.
+    log_barrier: Box<dyn Fn() -> Result<(), Error> + Send + Sync>,
+}
+
+impl Flusher {
+    pub(crate) fn new(
+        table_set: Arc<TableSet>,
+        last: u64,
+        log_barrier: Box<dyn Fn() -> Result<(), Error> + Send + Sync>,
+    ) -> Flusher {
+        Flusher { table_set, last: Mutex::new(last), log_barrier }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, u64> {
+        self.last.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn run(&self, tables: &Tables) -> Result<Watermarks, Failure> {
+        self.flush(tables, &mut self.lock())
+    }
+
+    fn flush(&self, tables: &Tables, last: &mut u64) -> Result<Watermarks, Failure> {
+        let (frozen, watermarks) = tables.freeze();
+        (self.log_barrier)().map_err(|error| Failure { is_final: true, error })?;
+        let properties = Properties {
+            first: *last + 1,
+            last: *last + 1,
+            cleared: Vec::new(),
+            watermarks: watermarks.clone(),
+        };
+        let written = self.write(&frozen, properties);
+        let table = written.map_err(|error| Failure { is_final: !error.is_full(), error })?;
+        *last += 1;
+        let metrics = tables.checkpoint_metrics();
+        metrics.made.fetch_add(1, Ordering::Relaxed);
+        metrics.rows.fetch_add(table.rows(), Ordering::Relaxed);
+        metrics.bytes.fetch_add(table.bytes(), Ordering::Relaxed);
+        tables.flushed(&frozen, table);
+        Ok(watermarks)
+    }
+
+    fn write(&self, frozen: &[Arc<FrozenMemtable>], properties: Properties) -> Result<Arc<SsTable>, Error> {
+        let file = self.table_set.new_file().map_err(Error::io("a new table"))?;
+        let mut writer = file.writer();
+        let mut put = |rows: &Memtable| {
+            rows.iter().try_for_each(|(key, write)| {
+                // Encode one row at a time: encoding all at once would double the memory use.
+                let value = write.value.as_ref().map(Value::to_bytes);
+                writer.put(key, value.as_deref(), write.is_new)
+            })
+        };
+        match frozen {
+            [one] => put(&one.rows)?,
+            several => put(&merge_memtables(several))?,
+        }
+        self.table_set.put(&file, writer.finish(properties)?)
+    }
+
+    /// Ingests a snapshot file as the newest SSTable, replacing all older rows in `ranges`.
+    pub(crate) fn install(
+        &self,
+        tables: &Tables,
+        file: &NewFile,
+        ranges: Vec<KeyRange>,
+        group: u64,
+        watermark: &Watermark,
+    ) -> Result<(), Error> {
+        let mut last = self.lock();
+        // Flush first, because rows in a memtable would shadow the ingested ones.
+        let mut watermarks = self.flush(tables, &mut last)?;
+        watermarks.insert(group, watermark.clone());
+        let properties =
+            Properties { first: *last + 1, last: *last + 1, cleared: ranges, watermarks: watermarks.clone() };
+        let table = self.table_set.put(file, file.open()?.with(properties)?)?;
+        *last += 1;
+        tables.installed(table, group, watermark);
+        tables.shared.checkpoints.set_durable(watermarks);
+        Ok(())
+    }
+}
+
+/// Merges frozen memtables, given oldest first.
+fn merge_memtables(frozen: &[Arc<FrozenMemtable>]) -> Memtable {
+    let mut all = Memtable::new();
+    for (key, write) in frozen.iter().flat_map(|frozen| &frozen.rows) {
+        if let Some(write) = merge_writes(all.remove(key), write.clone()) {
+            all.insert(key.clone(), write);
+        }
+    }
+    all
+}
+
+/// Reads the watermarks that the last migration stored in the base table.
+pub(crate) fn read_watermarks(base: &dyn OrderedTable) -> Result<Watermarks, Error> {
+    let range = keys::all_applied();
+    let rows = base.range(&range.from, &range.to, usize::MAX, false)?;
+    let parse = |(key, value): (Vec<u8>, bytes::Bytes)| {
+        let group = keys::group(&key)
+            .ok_or_else(|| Error::Tables("malformed key of a group's applied index".to_owned()))?;
+        Ok((group, Watermark::decode(&value)?))
+    };
+    rows.into_iter().map(parse).collect()
+}

@@ -1,0 +1,296 @@
+//! Size-tiered compaction of SSTables, and scheduling of migrations into sled.
+//!
+//! Compaction merges adjacent SSTables into one and keeps only the newest version of each key. The *tier* of a table is
+//! the logarithm of its size to the base of the fan-in, so write amplification and the number of tables that a read
+//! consults are both logarithmic in the size of the data. A short-lived row is written once or twice and never reaches
+//! sled.
+//!
+//! A low-priority thread repeatedly performs the first step that applies:
+//!
+//! 1. [Migrate](super::migrate) the oldest table into sled, if the SSTables exceed their size limit or its tombstones
+//!    would free much space there. A pinned view postpones this.
+//! 2. Merge the newest tables, once a tier among them has as many tables as the fan-in ([`due`]).
+//! 3. Merge all tables (a major compaction), if tombstones are numerous or have waited long. Deletions thus free their
+//!    space without further writes.
+//!
+//! # Invariants
+//!
+//! - Only adjacent tables are merged, so the tables stay ordered by age. The inputs are deleted only after the output
+//!   is durable.
+//! - A tombstone is dropped only if no older layer can have its key: at the bottom of the tree ([`Compactor::merge`]),
+//!   or together with the put that created the key ([`merge_writes`](super::merge::merge_writes)).
+//! - Work starts only if its output is expected to fit on the disk, and a merge is aborted once it has used half of the
+//!   free space. The rest is reserved for the log and for checkpoints, without which nothing can be deleted.
+//! - A table with a bad block is left untouched, and only newer tables are merged, until the store is
+//!   [replaced](crate::damage).
+
+use std::{
+    ops::Range,
+    sync::{Arc, atomic::Ordering},
+    thread::JoinHandle,
+    time::{Duration, Instant},
+};
+
+use super::{
+    KeyRange, Tables,
+    checkpoint::CheckpointOptions,
+    merge::Merge,
+    migrate::Migrator,
+    sstable::{END_KEY_BYTES, Properties, SsTable},
+    table_set::TableSet,
+};
+use crate::Error;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// Backoff after running out of disk space. It doubles with each consecutive failure.
+const RETRY_AFTER_MIN: Duration = Duration::from_secs(1);
+const RETRY_AFTER_MAX: Duration = Duration::from_secs(60);
+/// A merge checks the free space and for shutdown after this many bytes of rows.
+const CHECK_EVERY_BYTES: usize = 1 << 20;
+/// The size unit of tiers. All smaller tables are in the lowest tier.
+const TIER_BYTES: u64 = 1 << 20;
+/// The nice value of the compaction thread.
+const NICENESS: i32 = 5;
+
+/// Tables are wasteful if more than one row in this many is a tombstone: with the rows they shadow, half is garbage.
+const ROWS_PER_TOMBSTONE: u64 = 4;
+/// A few tombstones may shadow large rows. To reclaim those, major compactions rewrite on average this many bytes per
+/// checkpoint interval.
+const RECLAIM_BYTES_PER_INTERVAL: u64 = 8 << 20;
+
+pub(crate) struct Compactor {
+    pub(crate) tables: Tables,
+    pub(crate) table_set: Arc<TableSet>,
+    pub(crate) migrator: Arc<Migrator>,
+    pub(crate) options: CheckpointOptions,
+    /// A migration of the oldest table is in progress, possibly from before a restart.
+    pub(crate) is_migrating: bool,
+    /// The time of the last major compaction.
+    pub(crate) reclaimed: Instant,
+}
+
+/// The outcome of a step.
+#[derive(PartialEq, Eq)]
+enum Step {
+    Done,
+    /// No work is due.
+    Idle,
+}
+
+impl Compactor {
+    pub(crate) fn start(self) -> std::io::Result<JoinHandle<()>> {
+        std::thread::Builder::new().name("compaction".to_owned()).spawn(move || self.run())
+    }
+
+    fn run(mut self) {
+        // Lowering the priority is best effort.
+        let _ = rustix::process::nice(NICENESS);
+        let tables = self.tables.clone();
+        let checkpoints = &tables.shared.checkpoints;
+        let _guard = tables.panic_guard("compaction");
+        let mut retry_after = RETRY_AFTER_MIN;
+        while !checkpoints.is_closing() {
+            let damaged = self.damaged_tables();
+            match self.step() {
+                Ok(Step::Done) => retry_after = RETRY_AFTER_MIN,
+                Ok(Step::Idle) => checkpoints.pause(POLL_INTERVAL),
+                // The next step skips the damaged table.
+                Err(_) if self.damaged_tables() > damaged => {}
+                // A failed migration is not retried: only recovery can determine which of its rows were written.
+                Err(error) if error.is_full() && !self.is_migrating => {
+                    if retry_after == RETRY_AFTER_MIN {
+                        tracing::warn!(%error, "compaction waits for free disk space");
+                    }
+                    tables.sleep_until(Instant::now() + retry_after);
+                    retry_after = (2 * retry_after).min(RETRY_AFTER_MAX);
+                }
+                Err(error) => {
+                    if error.is_damage() {
+                        tables.shared.damage.escalate(&error);
+                    }
+                    tables.stop(error);
+                    return;
+                }
+            }
+        }
+    }
+
+    fn damaged_tables(&self) -> usize {
+        self.tables.sstables().iter().filter(|table| table.is_damaged()).count()
+    }
+
+    /// Runs the size-tiered merge that is due among the tables from `first` on, if it fits on the disk.
+    fn merge_due(&self, sstables: &[Arc<SsTable>], first: usize) -> Result<Step, Error> {
+        let bytes: Vec<u64> = sstables[first..].iter().map(|table| table.bytes()).collect();
+        let due = due(&bytes, self.options.compaction_fan_in).map(|due| first + due.start..first + due.end);
+        let Some(due) = due.filter(|due| self.table_set.has_space_for(&sstables[due.clone()])) else {
+            return Ok(Step::Idle);
+        };
+        self.merge(&sstables[due.clone()], due.start == 0)?;
+        Ok(Step::Done)
+    }
+
+    fn step(&mut self) -> Result<Step, Error> {
+        let sstables = self.tables.sstables();
+        if let Some(damaged) = sstables.iter().rposition(|table| table.is_damaged()) {
+            return self.merge_due(&sstables, damaged + 1);
+        }
+        let bytes: Vec<u64> = sstables.iter().map(|table| table.bytes()).collect();
+        // This check revokes idle pins, so run it only when a pin would block a migration.
+        let is_pinned = || self.tables.shared.checkpoints.pins.are_held();
+        let since_reclaim = self.reclaimed.elapsed();
+        let may_reclaim = since_reclaim >= self.options.every && self.table_set.has_space_for(&sstables);
+        let has_base = self.tables.shared.is_base_used.load(Ordering::Acquire);
+        let frees_base = may_reclaim && has_base && sstables.get(..1).is_some_and(is_wasteful);
+        let is_migration_due = frees_base || bytes.iter().sum::<u64>() > self.options.sstable_bytes_max;
+        let fits = || sstables.get(..1).is_some_and(|oldest| self.table_set.has_space_for(oldest));
+        let should_migrate = self.is_migrating || (is_migration_due && fits());
+        if let Some(oldest) = sstables.first().filter(|_| should_migrate && !is_pinned()) {
+            self.migrate(oldest)?;
+            return Ok(Step::Done);
+        }
+        if self.merge_due(&sstables, usize::from(self.is_migrating))? == Step::Done {
+            return Ok(Step::Done);
+        }
+        let intervals =
+            u32::try_from(bytes.iter().sum::<u64>() / RECLAIM_BYTES_PER_INTERVAL + 1).unwrap_or(u32::MAX);
+        let is_overdue = since_reclaim / intervals >= self.options.every
+            && sstables.iter().skip(1).any(|table| table.tombstones() > 0);
+        if may_reclaim
+            && !frees_base
+            && !self.is_migrating
+            && sstables.len() > 1
+            && (is_overdue || is_wasteful(&sstables))
+        {
+            self.reclaimed = Instant::now();
+            self.merge(&sstables, true)?;
+            return Ok(Step::Done);
+        }
+        Ok(Step::Idle)
+    }
+
+    fn migrate(&mut self, table: &Arc<SsTable>) -> Result<(), Error> {
+        let checkpoints = &self.tables.shared.checkpoints;
+        self.tables.shared.is_base_used.store(true, Ordering::Release);
+        self.is_migrating = true;
+        self.is_migrating = !self.migrator.migrate(table, || checkpoints.is_closing())?;
+        if !self.is_migrating {
+            self.tables.replaced(std::slice::from_ref(table), None);
+            self.table_set.remove(table);
+            self.tables.checkpoint_metrics().migrated_rows.fetch_add(table.rows(), Ordering::Relaxed);
+        }
+        Ok(())
+    }
+
+    /// Merges adjacent tables into one.
+    fn merge(&self, old: &[Arc<SsTable>], are_oldest: bool) -> Result<(), Error> {
+        let checkpoints = &self.tables.shared.checkpoints;
+        let (Some(oldest), Some(newest)) = (old.first(), old.last()) else { return Ok(()) };
+        // With no older layer, tombstones can be dropped.
+        let is_bottom = are_oldest && !self.tables.shared.is_base_used.load(Ordering::Acquire);
+        let everything = KeyRange { from: Vec::new(), to: vec![u8::MAX; END_KEY_BYTES] };
+        let mut rows = Merge::new(None, old, &everything.into(), false)?;
+        let file = self.table_set.new_file().map_err(Error::io("a new table"))?;
+        let mut writer = file.writer();
+        let (reserve, mut unchecked) = (self.table_set.free_bytes() / 2, 0);
+        while let Some(row) = rows.next()? {
+            let value = row.value();
+            if value.is_some() || !is_bottom {
+                writer.put(&row.key, value.as_deref(), row.write.is_new || is_bottom)?;
+            }
+            unchecked += row.key.len() + value.map_or(0, |value| value.len());
+            if unchecked >= CHECK_EVERY_BYTES {
+                unchecked = 0;
+                if checkpoints.is_closing() {
+                    return Ok(());
+                }
+                if self.table_set.free_bytes() < reserve {
+                    return Err(Error::io("a merged table")(std::io::ErrorKind::StorageFull.into()));
+                }
+            }
+        }
+        let cleared = old.iter().filter(|_| !is_bottom).flat_map(|table| table.properties().cleared.clone());
+        let properties = Properties {
+            first: oldest.properties().first,
+            last: newest.properties().last,
+            cleared: union(cleared.collect()),
+            watermarks: newest.properties().watermarks.clone(),
+        };
+        let new = self.table_set.put(&file, writer.finish(properties)?)?;
+        self.tables.checkpoint_metrics().compacted_bytes.fetch_add(new.bytes(), Ordering::Relaxed);
+        self.tables.replaced(old, Some(new));
+        old.iter().for_each(|table| self.table_set.remove(table));
+        Ok(())
+    }
+}
+
+fn is_wasteful(tables: &[Arc<SsTable>]) -> bool {
+    let sum = |of: fn(&SsTable) -> u64| tables.iter().map(|table| of(table)).sum::<u64>();
+    ROWS_PER_TOMBSTONE * sum(SsTable::tombstones) > sum(SsTable::rows)
+        || tables.iter().any(|table| !table.properties().cleared.is_empty())
+}
+
+/// Merges overlapping ranges. Two snapshots of a group clear the same range, which the checksum must subtract only
+/// once.
+fn union(mut ranges: Vec<KeyRange>) -> Vec<KeyRange> {
+    ranges.sort_by(|a, b| a.from.cmp(&b.from));
+    ranges.dedup_by(|next, last| {
+        let overlaps = next.from < last.to;
+        if overlaps && next.to > last.to {
+            std::mem::swap(&mut last.to, &mut next.to);
+        }
+        overlaps
+    });
+    ranges
+}
+
+/// Selects the tables to merge, given their sizes oldest first: the newest tables up to some tier, as soon as enough of
+/// them are in that tier.
+fn due(bytes: &[u64], compaction_fan_in: usize) -> Option<Range<usize>> {
+    let fan_in = compaction_fan_in.max(2);
+    let tier = |bytes: &u64| (bytes / TIER_BYTES).max(1).ilog(fan_in as u64);
+    let highest = bytes.iter().map(tier).max()?;
+    (0..=highest).find_map(|max_tier| {
+        let newest = bytes.iter().rev().take_while(|bytes| tier(bytes) <= max_tier).count();
+        let newest = &bytes[bytes.len() - newest..];
+        let large = newest.iter().filter(|bytes| tier(bytes) == max_tier).count();
+        (large >= fan_in).then(|| bytes.len() - newest.len()..bytes.len())
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_newest_tables_of_a_size_are_merged() {
+        const MB: u64 = 1 << 20;
+        assert_eq!(due(&[], 4), None);
+        assert_eq!(due(&[MB; 3], 4), None);
+        assert_eq!(due(&[1; 5], 4), Some(0..5));
+        assert_eq!(due(&[90 * MB, MB, 2 * MB, 3 * MB, 10], 4), Some(1..5));
+        assert_eq!(due(&[90 * MB, 5 * MB, 5 * MB, 5 * MB, MB], 4), None);
+        let with_a_small_one = [90 * MB, 5 * MB, 5 * MB, 5 * MB, MB, 5 * MB];
+        assert_eq!(due(&with_a_small_one, 4), Some(1..6));
+        assert_eq!(due(&[5 * MB, 5 * MB, 90 * MB, 5 * MB, 5 * MB], 4), None);
+    }
+
+    /// Write amplification and the number of tables are logarithmic.
+    #[test]
+    fn write_amplification_and_table_count_stay_low() {
+        const FLUSH: u64 = 5 << 20;
+        let (mut tables, mut written, mut max_tables) = (Vec::new(), 0, 0);
+        for _ in 0..512 {
+            tables.push(FLUSH);
+            written += FLUSH;
+            while let Some(due) = due(&tables, 8) {
+                let merged = tables.drain(due).sum();
+                written += merged;
+                tables.push(merged);
+            }
+            max_tables = max_tables.max(tables.len());
+        }
+        assert!(written <= 4 * 512 * FLUSH, "{} times", written / (512 * FLUSH));
+        assert!(max_tables <= 3 * 7 + 1, "{max_tables} tables");
+    }
+}

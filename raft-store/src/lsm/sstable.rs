@@ -1,0 +1,782 @@
+//! SSTables: immutable files of rows in key order.
+//!
+//! A [checkpoint](super::checkpoint) writes one, [compaction](super::compaction) merges several, and a
+//! [snapshot](crate::snapshot) is received into one. Rows are stored in blocks, each compressed with LZ4 and
+//! checksummed. The meta block after them is kept in memory; it holds the table's properties, the block index and the
+//! [Bloom filters](filter).
+//!
+//! ```text
+//! block*       crc32c of the rest u32 | uncompressed bytes u32 | LZ4( ( key bytes u32 | key | tag u32 | value )* )
+//! meta block   see `MetaBlock`
+//! footer       offset of the meta block u64 | its crc32c u32 | crc32c of the above u32 | magic u64
+//! ```
+//!
+//! `tag` is 0 for a tombstone. Otherwise it is `2 * (value bytes + 1)`, plus 1 if no older table has the key.
+
+mod cache;
+mod filter;
+
+use std::sync::{
+    Arc,
+    atomic::{AtomicBool, Ordering},
+};
+
+use bincode::Options as _;
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use cache::TableId;
+pub(crate) use filter::KeyHash;
+use filter::{Filter, Hashes};
+
+use super::{KeyRange, Value, Watermark, Watermarks, Write, scan::Selection};
+use crate::{
+    Error,
+    damage::DamageRecord,
+    disk::{DiskFile, SYNC_EVERY_BYTES},
+};
+
+const MAGIC: &[u8; 8] = b"EVERSST1";
+const FOOTER_BYTES: usize = 8 + 4 + 4 + MAGIC.len();
+const BLOCK_HEADER_BYTES: usize = 8;
+/// A block ends with the row that crosses this size. Every point read decompresses a whole block.
+const BLOCK_BYTES: usize = 8 << 10;
+/// Blocks are written to the file in chunks of about this size.
+const CHUNK_BYTES: usize = 1 << 20;
+/// A filter partition ends with the block in which it reaches this many hashes.
+const FILTER_HASHES: usize = 1 << 16;
+
+/// A key of this many 0xff bytes sorts after every real key.
+pub(super) const END_KEY_BYTES: usize = 64;
+
+/// A row of a table.
+#[derive(Clone, Debug)]
+pub(crate) struct Entry {
+    pub(crate) key: Bytes,
+    pub(super) write: Write,
+}
+
+impl Entry {
+    /// `None` for a tombstone.
+    pub(crate) fn value(&self) -> Option<Bytes> {
+        self.write.value.as_ref().map(Value::to_bytes)
+    }
+}
+
+/// The properties of a table.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Properties {
+    /// The numbers of the first and the last checkpoint that the table covers.
+    pub(crate) first: u64,
+    pub(crate) last: u64,
+    /// Range tombstones: these ranges are deleted in all older layers.
+    pub(crate) cleared: Vec<KeyRange>,
+    /// The watermarks of all groups at the last checkpoint.
+    pub(crate) watermarks: Watermarks,
+}
+
+impl Properties {
+    /// Whether a range tombstone covers this key.
+    pub(crate) fn clears(&self, key: &[u8]) -> bool {
+        self.cleared.iter().any(|range| *range.from <= *key && *key < *range.to)
+    }
+}
+
+#[derive(Default, Serialize, Deserialize)]
+struct MetaBlock {
+    first: u64,
+    last: u64,
+    rows: u64,
+    tombstones: u64,
+    cleared: Vec<(Vec<u8>, Vec<u8>)>,
+    watermarks: Vec<(u64, Vec<u8>)>,
+    index: Index,
+    /// The filter partitions, each with its first block.
+    filters: Vec<(u32, Filter)>,
+}
+
+/// The block index: for each block, the shortest key that separates it from the previous block, and its file offset.
+#[derive(Default, Serialize, Deserialize)]
+struct Index {
+    #[serde(with = "serde_bytes")]
+    keys: Vec<u8>,
+    key_ends: Vec<u32>,
+    /// One offset per block, followed by the end of the last block.
+    offsets: Vec<u64>,
+}
+
+impl Index {
+    fn blocks(&self) -> usize {
+        self.key_ends.len()
+    }
+
+    fn key(&self, block: usize) -> &[u8] {
+        let from = block.checked_sub(1).map_or(0, |before| self.key_ends[before]);
+        &self.keys[from as usize..self.key_ends[block] as usize]
+    }
+}
+
+/// Binary search for the last of `count` items whose first key, `key_of`, is at most `key`. The first item covers all
+/// smaller keys.
+fn last_at<'a>(count: usize, key: &[u8], key_of: impl Fn(usize) -> &'a [u8]) -> Option<usize> {
+    let (mut from, mut to) = (0, count);
+    while to - from > 1 {
+        let middle = usize::midpoint(from, to);
+        if key_of(middle) <= key {
+            from = middle;
+        } else {
+            to = middle;
+        }
+    }
+    (count > 0).then_some(from)
+}
+
+pub(crate) struct SsTable {
+    id: TableId,
+    name: String,
+    file: Arc<dyn DiskFile>,
+    properties: Properties,
+    rows: u64,
+    tombstones: u64,
+    bytes: u64,
+    index: Index,
+    filters: Vec<(u32, Filter)>,
+    /// Where bad blocks are reported, once the table is part of a store.
+    damage: Option<Arc<DamageRecord>>,
+    is_damaged: AtomicBool,
+}
+
+impl SsTable {
+    /// Opens a complete file, reading only its footer and meta block.
+    pub(crate) fn open(name: String, file: Arc<dyn DiskFile>) -> Result<SsTable, Error> {
+        let failed = |error| Error::io(name.clone())(error);
+        let damaged = |what: &str| damaged(&name, what);
+        let bytes = file.bytes().map_err(failed)?;
+        let footer_at =
+            bytes.checked_sub(FOOTER_BYTES as u64).ok_or_else(|| damaged("the file is truncated"))?;
+        let mut end = [0; FOOTER_BYTES];
+        file.read_at(footer_at, &mut end).map_err(failed)?;
+        let (checked, magic) = end.split_at(FOOTER_BYTES - MAGIC.len());
+        let (fields, crc) = checked.split_at(checked.len() - 4);
+        if magic != MAGIC || crc32c::crc32c(fields).to_le_bytes() != crc {
+            return Err(damaged("the footer is missing or corrupt"));
+        }
+        let (at, crc) = fields.split_at(8);
+        let at = at.first_chunk().map_or(u64::MAX, |at| u64::from_le_bytes(*at));
+        let meta_block_bytes = footer_at
+            .checked_sub(at)
+            .ok_or_else(|| damaged("the offset of the meta block is out of range"))?;
+        let mut meta_block = vec![0; meta_block_bytes as usize];
+        file.read_at(at, &mut meta_block).map_err(failed)?;
+        if crc32c::crc32c(&meta_block).to_le_bytes() != crc {
+            return Err(damaged("checksum mismatch in the meta block"));
+        }
+        let decoded = bincode::DefaultOptions::new().with_fixint_encoding().deserialize(&meta_block);
+        let meta_block: MetaBlock = decoded.map_err(|error| damaged(&error.to_string()))?;
+        let watermarks = meta_block
+            .watermarks
+            .iter()
+            .map(|(group, watermark)| Ok((*group, Watermark::decode(watermark)?)));
+        let cleared = meta_block.cleared.into_iter().map(|(from, to)| KeyRange { from, to });
+        let properties = Properties {
+            first: meta_block.first,
+            last: meta_block.last,
+            cleared: cleared.collect(),
+            watermarks: watermarks.collect::<Result<Watermarks, Error>>()?,
+        };
+        let (rows, index, filters) = (meta_block.rows, meta_block.index, meta_block.filters);
+        Ok(SsTable {
+            id: TableId::new(),
+            name,
+            file,
+            properties,
+            rows,
+            tombstones: meta_block.tombstones,
+            bytes,
+            index,
+            filters,
+            damage: None,
+            is_damaged: AtomicBool::new(false),
+        })
+    }
+
+    pub(crate) fn properties(&self) -> &Properties {
+        &self.properties
+    }
+
+    pub(crate) fn name(&self) -> &str {
+        &self.name
+    }
+
+    /// The size of the file.
+    pub(crate) fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    /// The number of rows, including tombstones.
+    pub(crate) fn rows(&self) -> u64 {
+        self.rows
+    }
+
+    /// The number of point tombstones.
+    pub(super) fn tombstones(&self) -> u64 {
+        self.tombstones
+    }
+
+    pub(super) fn get(&self, key: &[u8], hash: KeyHash) -> Result<Option<Write>, Error> {
+        if !self.may_have(key, hash) {
+            return Ok(None);
+        }
+        let Some(block) = self.block_of(key) else { return Ok(None) };
+        let mut rows = Block { name: &self.name, rest: self.cached(block)? };
+        while let Some(row) = rows.next()? {
+            if *row.key >= *key {
+                return Ok((*row.key == *key).then_some(row.write));
+            }
+        }
+        Ok(None)
+    }
+
+    fn may_have(&self, key: &[u8], hash: KeyHash) -> bool {
+        let filters = &self.filters;
+        let filter = last_at(filters.len(), key, |at| self.index.key(filters[at].0 as usize));
+        filter.is_some_and(|at| filters[at].1.may_have(hash))
+    }
+
+    /// Whether the table may have any selected row, judging by the index and the filters alone.
+    pub(super) fn may_have_any(&self, selection: &Selection) -> bool {
+        let KeyRange { from, to } = &selection.range;
+        match selection.prefix {
+            Some(hash) if self.block_of(from) == self.block_of(to) => self.may_have(from, hash),
+            _ => self.rows > 0,
+        }
+    }
+
+    pub(crate) fn blocks(&self) -> usize {
+        self.index.blocks()
+    }
+
+    /// A lower bound of the keys of a block.
+    pub(super) fn block_begin(&self, block: usize) -> &[u8] {
+        self.index.key(block)
+    }
+
+    /// The key range that a block covers.
+    pub(crate) fn block_keys(&self, block: usize) -> KeyRange {
+        let next = (block + 1 < self.blocks()).then(|| self.index.key(block + 1).to_vec());
+        KeyRange {
+            from: self.index.key(block).to_vec(),
+            to: next.unwrap_or_else(|| vec![u8::MAX; END_KEY_BYTES]),
+        }
+    }
+
+    /// The file offset of a block.
+    pub(super) fn block_offset(&self, block: usize) -> u64 {
+        self.index.offsets[block]
+    }
+
+    /// The size of the blocks that may have rows of a range.
+    pub(super) fn bytes_of(&self, range: &KeyRange) -> u64 {
+        let blocks = self.block_of(&range.from).zip(self.block_of(&range.to));
+        blocks.map_or(0, |(first, last)| self.block_offset(last + 1) - self.block_offset(first))
+    }
+
+    /// The first key that is not less than `from`.
+    pub(crate) fn first_key_from(&self, from: &[u8]) -> Result<Option<Bytes>, Error> {
+        for block in self.block_of(from).unwrap_or_default()..self.blocks() {
+            if let Some(row) = self.block(block)?.into_iter().find(|row| *row.key >= *from) {
+                return Ok(Some(row.key));
+            }
+        }
+        Ok(None)
+    }
+
+    fn block_of(&self, key: &[u8]) -> Option<usize> {
+        last_at(self.index.blocks(), key, |block| self.index.key(block))
+    }
+
+    /// Reads a block through the block cache.
+    fn cached(&self, block: usize) -> Result<Bytes, Error> {
+        cache::block(self.id, block, || self.read(block))
+    }
+
+    /// Reads, verifies and decompresses a block. All readers use this, so every bad block is reported.
+    fn read(&self, block: usize) -> Result<Bytes, Error> {
+        let (from, to) = (self.index.offsets[block], self.index.offsets[block + 1]);
+        let mut stored = vec![0; (to - from) as usize];
+        let rows = match self.file.read_at(from, &mut stored) {
+            Err(error) => Err(Error::io(self.name.clone())(error)),
+            Ok(read) if read < stored.len() => Err(damaged(&self.name, "the file is truncated")),
+            Ok(_) => decompress(&stored)
+                .map(Bytes::from)
+                .ok_or_else(|| damaged(&self.name, "checksum mismatch in a block")),
+        };
+        rows.inspect_err(|error| self.report(error))
+    }
+
+    fn report(&self, error: &Error) {
+        self.is_damaged.store(true, Ordering::Relaxed);
+        if let Some(damage) = &self.damage {
+            damage.found(&self.name, error);
+        }
+    }
+
+    /// Whether a reader has found a bad block.
+    pub(crate) fn is_damaged(&self) -> bool {
+        self.is_damaged.load(Ordering::Relaxed)
+    }
+
+    /// Verifies about a megabyte starting at block `from`, bypassing the page cache. The meta block counts as the block
+    /// after the last. Returns the next block and the bytes read, or `None` at the end.
+    pub(crate) fn verify(&self, from: usize) -> Result<Option<(usize, u64)>, Error> {
+        let Some(&begin) = self.index.offsets.get(from) else { return Ok(None) };
+        if from == self.blocks() {
+            self.file.evict(begin, self.bytes - begin);
+            SsTable::open(self.name.clone(), self.file.clone()).inspect_err(|error| self.report(error))?;
+            return Ok(Some((from + 1, self.bytes - begin)));
+        }
+        let to = self.index.offsets.partition_point(|at| *at < begin + CHUNK_BYTES as u64).min(self.blocks());
+        let bytes = self.index.offsets[to] - begin;
+        self.file.evict(begin, bytes);
+        (from..to).try_for_each(|block| self.read(block).map(drop))?;
+        Ok(Some((to, bytes)))
+    }
+
+    /// All rows of a block, in order.
+    pub(crate) fn block(&self, block: usize) -> Result<Vec<Entry>, Error> {
+        let mut rows = Block { name: &self.name, rest: self.read(block)? };
+        std::iter::from_fn(|| rows.next().transpose()).collect()
+    }
+}
+
+/// A decoder of the rows of a block.
+struct Block<'a> {
+    name: &'a str,
+    rest: Bytes,
+}
+
+impl Block<'_> {
+    fn next(&mut self) -> Result<Option<Entry>, Error> {
+        if self.rest.is_empty() {
+            return Ok(None);
+        }
+        self.take_row().map(Some).ok_or_else(|| damaged(self.name, "a row is truncated"))
+    }
+
+    fn take_row(&mut self) -> Option<Entry> {
+        let key_bytes = self.take_number()?;
+        let key = self.take(key_bytes)?;
+        let tag = self.take_number()?;
+        let (is_new, value_bytes) = (tag & 1 == 1, (tag / 2).checked_sub(1));
+        let value = match value_bytes {
+            Some(bytes) => Some(Value::Bytes(self.take(bytes)?)),
+            None => None,
+        };
+        Some(Entry { key, write: Write { value, is_new } })
+    }
+
+    fn take_number(&mut self) -> Option<usize> {
+        Some(u32::from_le_bytes(*self.take(4)?.first_chunk()?) as usize)
+    }
+
+    fn take(&mut self, bytes: usize) -> Option<Bytes> {
+        (bytes <= self.rest.len()).then(|| self.rest.split_to(bytes))
+    }
+}
+
+fn decompress(stored: &[u8]) -> Option<Vec<u8>> {
+    let (crc, checked) = stored.split_first_chunk()?;
+    if crc32c::crc32c(checked) != u32::from_le_bytes(*crc) {
+        return None;
+    }
+    let (bytes, compressed) = checked.split_first_chunk()?;
+    let mut rows = vec![0; u32::from_le_bytes(*bytes) as usize];
+    let found = lz4_flex::block::decompress_into(compressed, &mut rows).ok()?;
+    (found == rows.len()).then_some(rows)
+}
+
+fn damaged(name: &str, what: &str) -> Error {
+    Error::Tables(format!("{name}: {what}"))
+}
+
+/// Writes a table into an empty file.
+pub(crate) struct Writer {
+    name: String,
+    file: Arc<dyn DiskFile>,
+    /// The number of bytes written to the file. `chunk` buffers the bytes that follow.
+    at: u64,
+    chunk: Vec<u8>,
+    synced_to: u64,
+    block: Vec<u8>,
+    last_key: Option<Vec<u8>>,
+    is_last_large: bool,
+    hashes: Hashes,
+    filter_from: usize,
+    rows: u64,
+    tombstones: u64,
+    index: Index,
+    filters: Vec<(u32, Filter)>,
+}
+
+impl Writer {
+    pub(crate) fn new(name: String, file: Arc<dyn DiskFile>) -> Writer {
+        let index = Index { offsets: vec![0], ..Index::default() };
+        Writer {
+            name,
+            file,
+            at: 0,
+            chunk: Vec::new(),
+            synced_to: 0,
+            block: Vec::with_capacity(BLOCK_BYTES),
+            last_key: None,
+            is_last_large: false,
+            hashes: Hashes::default(),
+            filter_from: 0,
+            rows: 0,
+            tombstones: 0,
+            index,
+            filters: Vec::new(),
+        }
+    }
+
+    /// Appends a row. Keys must be strictly ascending. `is_new` means that no older table has the key.
+    pub(crate) fn put(&mut self, key: &[u8], value: Option<&[u8]>, is_new: bool) -> Result<(), Error> {
+        // A large row gets its own block, whose key range ends right after its key. Scans of its small neighbours, or
+        // of the empty ranges around them, then do not read it.
+        let is_large = value.is_some_and(|value| value.len() >= BLOCK_BYTES);
+        let follows_large = std::mem::replace(&mut self.is_last_large, is_large);
+        if is_large && !self.block.is_empty() {
+            self.end_block()?;
+        }
+        let last_key = self.last_key.get_or_insert_default();
+        if self.rows > 0 && key <= &last_key[..] {
+            return Err(damaged(&self.name, "rows are out of order"));
+        }
+        if self.block.is_empty() {
+            if follows_large && !is_large {
+                self.index.keys.extend(last_key.iter().chain(&[0]));
+            } else if self.index.blocks() > 0 {
+                self.index.keys.extend_from_slice(separator(last_key, key));
+            }
+            self.index.key_ends.push(self.index.keys.len() as u32);
+        }
+        let tag = value.map_or(0, |value| ((value.len() + 1) << 1) | usize::from(is_new));
+        self.block.extend_from_slice(&(key.len() as u32).to_le_bytes());
+        self.block.extend_from_slice(key);
+        self.block.extend_from_slice(&(tag as u32).to_le_bytes());
+        self.block.extend_from_slice(value.unwrap_or_default());
+        self.hashes.add(key);
+        self.rows += 1;
+        self.tombstones += u64::from(value.is_none());
+        last_key.clear();
+        last_key.extend_from_slice(key);
+        if self.block.len() >= BLOCK_BYTES { self.end_block() } else { Ok(()) }
+    }
+
+    fn end_block(&mut self) -> Result<(), Error> {
+        let from = self.chunk.len();
+        let max_bytes = lz4_flex::block::get_maximum_output_size(self.block.len());
+        self.chunk.resize(from + BLOCK_HEADER_BYTES + max_bytes, 0);
+        let (header, compressed) = self.chunk[from..].split_at_mut(BLOCK_HEADER_BYTES);
+        header[4..].copy_from_slice(&(self.block.len() as u32).to_le_bytes());
+        let bytes = lz4_flex::block::compress_into(&self.block, compressed)
+            .map_err(|error| damaged(&self.name, &error.to_string()))?;
+        self.chunk.truncate(from + BLOCK_HEADER_BYTES + bytes);
+        let crc = crc32c::crc32c(&self.chunk[from + 4..]);
+        self.chunk[from..from + 4].copy_from_slice(&crc.to_le_bytes());
+        self.index.offsets.push(self.at + self.chunk.len() as u64);
+        self.block.clear();
+        if self.hashes.len() >= FILTER_HASHES {
+            self.end_filter();
+        }
+        if self.chunk.len() >= CHUNK_BYTES { self.write_chunk() } else { Ok(()) }
+    }
+
+    fn end_filter(&mut self) {
+        self.filters.push((self.filter_from as u32, self.hashes.take()));
+        self.filter_from = self.index.blocks();
+    }
+
+    fn write_chunk(&mut self) -> Result<(), Error> {
+        let failed = |error| Error::io(self.name.clone())(error);
+        self.file.write_at(self.at, &self.chunk).map_err(failed)?;
+        self.at += self.chunk.len() as u64;
+        self.chunk.clear();
+        if self.at - self.synced_to >= SYNC_EVERY_BYTES {
+            self.file.sync_data().map_err(failed)?;
+            self.synced_to = self.at;
+        }
+        Ok(())
+    }
+
+    /// Writes the meta block and the footer. The file is then complete, but not yet durable.
+    pub(crate) fn finish(mut self, properties: Properties) -> Result<SsTable, Error> {
+        if !self.block.is_empty() {
+            self.end_block()?;
+        }
+        if self.hashes.len() > 0 {
+            self.end_filter();
+        }
+        self.write_chunk()?;
+        let (rows, index, filters) = (self.rows, self.index, self.filters);
+        let (id, name, file) = (TableId::new(), self.name, self.file);
+        let mut table = SsTable {
+            id,
+            name,
+            file,
+            properties,
+            rows,
+            tombstones: self.tombstones,
+            bytes: 0,
+            index,
+            filters,
+            damage: None,
+            is_damaged: AtomicBool::new(false),
+        };
+        table.write_meta_block()?;
+        Ok(table)
+    }
+}
+
+impl SsTable {
+    /// Replaces the properties of the table, keeping its rows.
+    pub(crate) fn with(mut self, properties: Properties) -> Result<SsTable, Error> {
+        self.properties = properties;
+        self.write_meta_block()?;
+        Ok(self)
+    }
+
+    fn write_meta_block(&mut self) -> Result<(), Error> {
+        let watermarks = self
+            .properties
+            .watermarks
+            .iter()
+            .map(|(group, watermark)| Ok((*group, watermark.encode()?.to_vec())));
+        let cleared = self.properties.cleared.iter().map(|range| (range.from.clone(), range.to.clone()));
+        let meta_block = MetaBlock {
+            first: self.properties.first,
+            last: self.properties.last,
+            rows: self.rows,
+            tombstones: self.tombstones,
+            cleared: cleared.collect(),
+            watermarks: watermarks.collect::<Result<_, Error>>()?,
+            index: std::mem::take(&mut self.index),
+            filters: std::mem::take(&mut self.filters),
+        };
+        let encoded = bincode::DefaultOptions::new().with_fixint_encoding().serialize(&meta_block);
+        let mut end = encoded.map_err(|error| damaged(&self.name, &error.to_string()))?;
+        let crc = crc32c::crc32c(&end);
+        let at = meta_block.index.offsets.last().copied().unwrap_or_default();
+        (self.index, self.filters) = (meta_block.index, meta_block.filters);
+        let fields = [&at.to_le_bytes()[..], &crc.to_le_bytes()].concat();
+        end.extend_from_slice(&fields);
+        end.extend_from_slice(&crc32c::crc32c(&fields).to_le_bytes());
+        end.extend_from_slice(MAGIC);
+        let failed = |error| Error::io(self.name.clone())(error);
+        self.bytes = at + end.len() as u64;
+        self.file.write_at(at, &end).map_err(failed)?;
+        self.file.set_bytes(self.bytes).map_err(failed)
+    }
+
+    pub(crate) fn sync(&self) -> Result<(), Error> {
+        self.file.sync_data().map_err(Error::io(self.name.clone()))
+    }
+
+    /// The same table as part of a store, under its final name.
+    pub(crate) fn stored(self, name: String, damage: Arc<DamageRecord>) -> SsTable {
+        SsTable { name, damage: Some(damage), ..self }
+    }
+}
+
+/// The shortest prefix of `key` that is greater than `last`.
+fn separator<'a>(last: &[u8], key: &'a [u8]) -> &'a [u8] {
+    let common = last.iter().zip(key).take_while(|(last, key)| last == key).count();
+    &key[..(common + 1).min(key.len())]
+}
+
+/// An iterator over a range of a table, in ascending or descending key order.
+pub(super) struct Rows {
+    table: Arc<SsTable>,
+    range: KeyRange,
+    backward: bool,
+    /// The next block to read.
+    block: Option<usize>,
+    has_begun: bool,
+    rows: std::vec::IntoIter<Entry>,
+}
+
+impl Rows {
+    pub(super) fn new(table: Arc<SsTable>, range: KeyRange, backward: bool) -> Rows {
+        let block = table.block_of(if backward { &range.to } else { &range.from });
+        Rows { table, range, backward, block, has_begun: false, rows: Vec::new().into_iter() }
+    }
+
+    pub(super) fn next(&mut self) -> Result<Option<Entry>, Error> {
+        loop {
+            if let Some(row) = self.rows.next() {
+                return Ok(Some(row));
+            }
+            let Some(block) = self.block.take() else { return Ok(None) };
+            let KeyRange { from, to } = &self.range;
+            // Only the first block is cached: a scan that continues reads many blocks, each once.
+            let rest = if self.has_begun { self.table.read(block)? } else { self.table.cached(block)? };
+            self.has_begun = true;
+            let mut found = Block { name: &self.table.name, rest };
+            let mut rows = Vec::new();
+            while let Some(row) = found.next()?
+                && *row.key < **to
+            {
+                if **from <= *row.key {
+                    rows.push(row);
+                }
+            }
+            if self.backward {
+                rows.reverse();
+                let is_last = *self.table.block_begin(block) <= **from;
+                self.block = block.checked_sub(1).filter(|_| !is_last);
+            } else {
+                let next = block + 1;
+                let is_there = next < self.table.blocks() && *self.table.block_begin(next) < **to;
+                self.block = is_there.then_some(next);
+            }
+            self.rows = rows.into_iter();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::disk::{Disk, sim::SimDisk};
+
+    const NAME: &str = "table";
+
+    fn key(number: u32) -> Vec<u8> {
+        [b"a key of some length ", &number.to_be_bytes()[..]].concat()
+    }
+
+    fn value(number: u32) -> Option<Vec<u8>> {
+        (!number.is_multiple_of(5)).then(|| vec![number as u8; number as usize % 400])
+    }
+
+    fn properties() -> Properties {
+        let cleared = vec![KeyRange { from: b"from".to_vec(), to: b"to".to_vec() }];
+        Properties { first: 3, last: 5, cleared, watermarks: [(7, Watermark::default())].into() }
+    }
+
+    /// A table whose keys are the even numbers.
+    fn table(disk: &SimDisk, rows: u32) -> SsTable {
+        let mut writer = Writer::new(NAME.to_owned(), disk.open(NAME).expect("a file"));
+        for number in 0..rows {
+            writer.put(&key(2 * number), value(number).as_deref(), number % 3 == 0).expect("it writes");
+        }
+        writer.finish(properties()).expect("it is intact")
+    }
+
+    fn plain(row: Entry) -> (Vec<u8>, Option<Vec<u8>>, bool) {
+        let value = row.write.value.map(|value| value.to_bytes().to_vec());
+        (row.key.to_vec(), value, row.write.is_new)
+    }
+
+    #[test]
+    fn rows_are_readable_by_key_and_by_range() {
+        let disk = SimDisk::new(1);
+        drop(table(&disk, 3_000));
+        let table =
+            Arc::new(SsTable::open(NAME.to_owned(), disk.open(NAME).expect("a file")).expect("it opens"));
+        assert!(table.blocks() > 10 && table.rows() == 3_000);
+        assert_eq!(
+            (table.properties().first, table.properties().last, table.properties().watermarks.len()),
+            (3, 5, 1)
+        );
+        assert!(table.properties().clears(b"so") && !table.properties().clears(b"to"));
+        for number in 0..3_000 {
+            let found = table.get(&key(2 * number), KeyHash::of(&key(2 * number))).expect("it reads");
+            let found = found.expect("it is there");
+            assert_eq!(found.value.map(|value| value.to_bytes().to_vec()), value(number));
+            let between = key(2 * number + 1);
+            assert!(table.get(&between, KeyHash::of(&between)).expect("it reads").is_none());
+        }
+        for (from, to) in [(0, 6_000), (7, 8), (501, 3_333), (5_999, 9_000), (40, 40)] {
+            let expected: Vec<_> = (0..3_000)
+                .filter(|number| (from..to).contains(&(2 * number)))
+                .map(|number| (key(2 * number), value(number), value(number).is_some() && number % 3 == 0))
+                .collect();
+            for backward in [false, true] {
+                let range = KeyRange { from: key(from), to: key(to) };
+                let mut rows = Rows::new(table.clone(), range, backward);
+                let mut found: Vec<_> =
+                    std::iter::from_fn(|| rows.next().expect("it reads")).map(plain).collect();
+                if backward {
+                    found.reverse();
+                }
+                assert_eq!(found, expected, "{from} to {to}, backward: {backward}");
+            }
+        }
+    }
+
+    #[test]
+    fn small_rows_are_read_without_their_large_neighbours() {
+        let disk = SimDisk::new(1);
+        let mut writer = Writer::new(NAME.to_owned(), disk.open(NAME).expect("a file"));
+        for (key, bytes) in [(b"a", BLOCK_BYTES), (b"b", 1), (b"c", 1), (b"d", BLOCK_BYTES)] {
+            writer.put(key, Some(&vec![0; bytes]), true).expect("it writes");
+        }
+        let table = writer.finish(properties()).expect("it is intact");
+        let rows = (0..table.blocks()).map(|block| table.block(block).expect("it reads").len());
+        assert_eq!(rows.collect::<Vec<_>>(), [1, 2, 1]);
+        assert_eq!([&b"a"[..], b"a1", b"c1", b"d"].map(|key| table.block_of(key)), [0, 1, 1, 2].map(Some));
+    }
+
+    #[test]
+    fn an_empty_table_is_valid() {
+        let disk = SimDisk::new(1);
+        drop(table(&disk, 0));
+        let table = SsTable::open(NAME.to_owned(), disk.open(NAME).expect("a file")).expect("it opens");
+        assert!(table.get(b"key", KeyHash::of(b"key")).expect("it reads").is_none());
+        let range = KeyRange { from: vec![], to: vec![255] };
+        assert!(!table.may_have_any(&range.clone().into()));
+        assert!(Rows::new(Arc::new(table), range, true).next().expect("it reads").is_none());
+    }
+
+    #[test]
+    fn rows_out_of_order_are_rejected() {
+        let disk = SimDisk::new(1);
+        let mut writer = Writer::new(NAME.to_owned(), disk.open(NAME).expect("a file"));
+        writer.put(b"", None, false).expect("the first key of all");
+        writer.put(b"b", None, false).expect("it writes");
+        assert!(writer.put(b"b", None, false).is_err() && writer.put(b"a", None, false).is_err());
+    }
+
+    #[test]
+    fn every_changed_byte_is_noticed() {
+        let disk = SimDisk::new(1);
+        drop(table(&disk, 300));
+        let whole = disk.content(NAME);
+        for at in (0..whole.len()).step_by(101) {
+            disk.flip_bit(NAME, at as u64, 4);
+            let opened = SsTable::open(NAME.to_owned(), disk.open(NAME).expect("a file"));
+            let read =
+                opened.and_then(|table| (0..table.blocks()).try_for_each(|at| table.block(at).map(drop)));
+            assert!(matches!(read, Err(Error::Tables(_))), "byte {at}: {read:?}");
+            disk.flip_bit(NAME, at as u64, 4);
+        }
+        disk.replace(NAME, Some(whole[..whole.len() - 1].to_vec()));
+        assert!(SsTable::open(NAME.to_owned(), disk.open(NAME).expect("a file")).is_err());
+    }
+
+    #[test]
+    fn a_table_matches_the_golden_file() {
+        let disk = SimDisk::new(1);
+        drop(table(&disk, 7));
+        let golden = crate::tests::golden::check("sorted-1.bin", &disk.content(NAME));
+        disk.replace(NAME, Some(golden));
+        let table = SsTable::open(NAME.to_owned(), disk.open(NAME).expect("a file")).expect("it opens");
+        let rows = table.block(0).expect("it reads").into_iter().map(plain);
+        assert!(rows.eq(
+            (0..7).map(|number| {
+                (key(2 * number), value(number), value(number).is_some() && number % 3 == 0)
+            })
+        ));
+    }
+}

@@ -1,0 +1,196 @@
+//! The set of SSTable files in the directory `sorted`.
+//!
+//! There is no manifest. The name of a table is the range of checkpoint numbers that it covers, and a table is
+//! committed by an atomic rename. Invariant: the live tables cover consecutive ranges, starting after the last
+//! checkpoint in the base table. Recovery deletes a table that is covered by a compacted table or by the base table,
+//! and reports a gap as damage.
+
+use std::{
+    cmp::Reverse,
+    io,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicU64, Ordering},
+    },
+};
+
+use super::sstable::{Properties, SsTable, Writer};
+use crate::{
+    Error, Key,
+    damage::DamageRecord,
+    disk::{Disk, DiskFile, encrypted::EncryptedFile},
+    mutant::{self, Bug},
+};
+
+pub(crate) const DIR: &str = "sorted";
+const NEW: &str = "new-";
+
+pub(crate) struct TableSet {
+    disk: Arc<dyn Disk>,
+    key: Option<Key>,
+    damage: Arc<DamageRecord>,
+    next_new: AtomicU64,
+}
+
+/// A temporary file, which is deleted on drop unless it was [added](TableSet::put) to the table set.
+pub(crate) struct NewFile {
+    disk: Arc<dyn Disk>,
+    name: String,
+    file: Arc<dyn DiskFile>,
+    is_kept: AtomicBool,
+}
+
+impl NewFile {
+    pub(crate) fn writer(&self) -> Writer {
+        Writer::new(self.name.clone(), self.file.clone())
+    }
+
+    /// Opens the table that was written to this file.
+    pub(crate) fn open(&self) -> Result<SsTable, Error> {
+        SsTable::open(self.name.clone(), self.file.clone())
+    }
+}
+
+impl Drop for NewFile {
+    fn drop(&mut self) {
+        if !self.is_kept.load(Ordering::Relaxed) {
+            // If this fails, the next start deletes the file.
+            let _ = self.disk.remove(&self.name);
+        }
+    }
+}
+
+impl TableSet {
+    pub(crate) fn new(
+        disk: Arc<dyn Disk>,
+        key: Option<Key>,
+        damage: Arc<DamageRecord>,
+    ) -> Result<TableSet, Error> {
+        disk.create_dir(DIR).map_err(Error::io(DIR))?;
+        Ok(TableSet { disk, key, damage, next_new: AtomicU64::new(1) })
+    }
+
+    fn open(&self, name: &str) -> io::Result<Arc<dyn DiskFile>> {
+        let file = self.disk.open(name)?;
+        Ok(match self.key {
+            Some(key) => Arc::new(EncryptedFile { file, key }),
+            None => file,
+        })
+    }
+
+    pub(crate) fn new_file(&self) -> io::Result<NewFile> {
+        let name = format!("{DIR}/{NEW}{}", self.next_new.fetch_add(1, Ordering::Relaxed));
+        let file = self.open(&name)?;
+        Ok(NewFile { disk: self.disk.clone(), name, file, is_kept: AtomicBool::new(false) })
+    }
+
+    /// Whether the estimated live rows of these tables would take less than half of the free space.
+    pub(crate) fn has_space_for(&self, tables: &[Arc<SsTable>]) -> bool {
+        let sum = |of: fn(&SsTable) -> u64| tables.iter().map(|table| of(table)).sum::<u64>();
+        let left = sum(SsTable::rows).saturating_sub(2 * sum(SsTable::tombstones));
+        self.disk.free_bytes() / 2 > left * (sum(SsTable::bytes) / sum(SsTable::rows).max(1))
+    }
+
+    pub(crate) fn free_bytes(&self) -> u64 {
+        self.disk.free_bytes()
+    }
+
+    /// Whether a file is on this table set's disk.
+    pub(crate) fn has(&self, file: &NewFile) -> bool {
+        Arc::ptr_eq(&self.disk, &file.disk)
+    }
+
+    /// Makes a table durable under its final name.
+    pub(crate) fn put(&self, file: &NewFile, table: SsTable) -> Result<Arc<SsTable>, Error> {
+        let Properties { first, last, .. } = table.properties();
+        let name = format!("{DIR}/{first:016x}-{last:016x}");
+        if !mutant::is(Bug::NoTableFlush) {
+            table.sync()?;
+        }
+        self.disk.rename(&file.name, &name).map_err(Error::io(name.clone()))?;
+        file.is_kept.store(true, Ordering::Relaxed);
+        self.disk.sync_dir(DIR).map_err(Error::io(DIR))?;
+        Ok(Arc::new(table.stored(name, self.damage.clone())))
+    }
+
+    /// Deletes the file of an obsolete table. Open handles stay readable.
+    pub(crate) fn remove(&self, table: &SsTable) {
+        if let Err(error) = self.disk.remove(table.name()) {
+            tracing::warn!(%error, table = table.name(), "cannot delete an obsolete SSTable");
+        }
+    }
+
+    /// Recovery: deletes leftover files, and opens the tables after checkpoint `below`, oldest first.
+    pub(crate) fn open_all(&self, below: u64) -> Result<Vec<Arc<SsTable>>, Error> {
+        let mut names = Vec::new();
+        for name in self.disk.list(DIR).map_err(Error::io(DIR))? {
+            if let Some((first, last)) = checkpoints(&name) {
+                names.push((first, Reverse(last), format!("{DIR}/{name}")));
+            } else if name.starts_with(NEW) {
+                let name = format!("{DIR}/{name}");
+                self.disk.remove(&name).map_err(Error::io(name))?;
+            }
+        }
+        names.sort();
+        let (mut tables, mut reached) = (Vec::new(), below);
+        for (first, Reverse(last), name) in names {
+            if last <= reached {
+                self.disk.remove(&name).map_err(Error::io(name))?;
+                continue;
+            }
+            if first != reached + 1 {
+                let what = format!("the SSTables between checkpoints {reached} and {first} are missing");
+                return Err(Error::RowsLost(what));
+            }
+            let file = self.open(&name).map_err(Error::io(name.clone()))?;
+            let table = SsTable::open(name.clone(), file)?;
+            if (table.properties().first, table.properties().last) != (first, last) {
+                return Err(Error::Tables(format!("{name}: its checkpoint numbers do not match its name")));
+            }
+            tables.push(Arc::new(table.stored(name, self.damage.clone())));
+            reached = last;
+        }
+        Ok(tables)
+    }
+}
+
+/// Parses a file name into its first and last checkpoint number.
+fn checkpoints(name: &str) -> Option<(u64, u64)> {
+    let (first, last) = name.split_once('-')?;
+    Some((u64::from_str_radix(first, 16).ok()?, u64::from_str_radix(last, 16).ok()?))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::disk::sim::SimDisk;
+
+    fn put(table_set: &TableSet, first: u64, last: u64) -> Arc<SsTable> {
+        let file = table_set.new_file().expect("a file");
+        let table =
+            file.writer().finish(Properties { first, last, ..Properties::default() }).expect("it is intact");
+        table_set.put(&file, table).expect("it is durable")
+    }
+
+    fn found(table_set: &TableSet, below: u64) -> Result<Vec<(u64, u64)>, Error> {
+        let tables = table_set.open_all(below)?;
+        Ok(tables.iter().map(|table| (table.properties().first, table.properties().last)).collect())
+    }
+
+    #[test]
+    fn recovery_deletes_leftovers_and_detects_gaps() {
+        let disk = SimDisk::new(1);
+        let damage = Arc::new(DamageRecord::open(Arc::new(disk.clone())).expect("a directory"));
+        let table_set = TableSet::new(Arc::new(disk.clone()), None, damage).expect("a directory");
+        std::mem::forget(table_set.new_file().expect("a file"));
+        for (first, last) in [(1, 4), (5, 5), (6, 6), (5, 6), (7, 7)] {
+            put(&table_set, first, last);
+        }
+        assert_eq!(found(&table_set, 0).expect("they open"), [(1, 4), (5, 6), (7, 7)]);
+        assert_eq!(disk.list(DIR).expect("names").len(), 3);
+        assert_eq!(found(&table_set, 4).expect("they open"), [(5, 6), (7, 7)]);
+        table_set.remove(&put(&table_set, 8, 8));
+        put(&table_set, 9, 9);
+        assert!(matches!(found(&table_set, 4), Err(Error::RowsLost(_))));
+    }
+}

@@ -1,0 +1,139 @@
+//! Garbage collection of log segments.
+//!
+//! A segment can be deleted when every entry in it is purged, and segments are deleted oldest first. A rarely written
+//! group would therefore retain the oldest segment and all later ones forever. So when the log is several times larger
+//! than its live entries, the live entries of the oldest segment are copied to the end.
+//!
+//! An idle log that is larger than the tables is dropped entirely, because a snapshot is then the cheaper way to catch
+//! up a lagging member.
+
+use std::{
+    sync::atomic::Ordering,
+    time::{Duration, Instant},
+};
+
+use super::Inner;
+use crate::{
+    Error,
+    group::LogStore,
+    mutant::{self, Bug},
+    wal::{SMALL_SEGMENT_BYTES, WalMetrics},
+};
+
+/// Live entries are copied forward when the log is this many times larger than they are.
+const WASTE_FACTOR: u64 = 4;
+
+/// A log is idle if it grows by less than this in one checkpoint interval.
+const IDLE_BYTES_MAX: u64 = 1 << 20;
+/// The approximate size of a row in the base table.
+const BASE_ROW_BYTES: u64 = 200;
+
+/// Measures the growth of the log to detect when it is idle.
+pub(super) struct IdleDetector {
+    every: Duration,
+    checked: Instant,
+    written: u64,
+    should_shrink: bool,
+}
+
+impl IdleDetector {
+    pub(super) fn new(every: Duration) -> IdleDetector {
+        IdleDetector { every, checked: Instant::now(), written: 0, should_shrink: false }
+    }
+}
+
+impl Inner {
+    pub(super) fn shrink_if_idle(&self, idle: &mut IdleDetector) {
+        if idle.checked.elapsed() >= idle.every {
+            let written = WalMetrics::read(&self.wal.metrics().bytes);
+            let sstables: u64 = self.tables.sstables().iter().map(|table| table.bytes()).sum();
+            let tables = sstables
+                + self.migrator.scrubber.last().1.rows * BASE_ROW_BYTES
+                + self.tables.memtable_bytes() as u64;
+            let is_large = self.wal.extent().bytes > tables.max(WASTE_FACTOR * SMALL_SEGMENT_BYTES);
+            let is_shrinking = self.wal.oldest_within_bounds().is_some();
+            idle.should_shrink = written - idle.written < IDLE_BYTES_MAX && is_large && !is_shrinking;
+            (idle.checked, idle.written) = (Instant::now(), written);
+        }
+        if idle.should_shrink && self.wal.shrink() {
+            idle.should_shrink = false;
+            self.purged.store(true, Ordering::Release);
+        }
+    }
+
+    /// Deletes obsolete segments if entries were purged since the last call, or if a checkpoint was just written.
+    pub(super) fn gc(&self, after_checkpoint: bool) {
+        if after_checkpoint {
+            self.groups().values().for_each(LogStore::clear_cache);
+        }
+        if !self.purged.swap(false, Ordering::AcqRel) && !after_checkpoint {
+            return;
+        }
+        if let Err(error) = self.drop_segments().and_then(|()| self.empty_segments()) {
+            tracing::warn!(%error, "cannot delete obsolete log segments");
+        }
+    }
+
+    fn drop_segments(&self) -> Result<(), Error> {
+        let live = self.live();
+        // The purge records must be durable first, or recovery would report the entries as missing.
+        if !mutant::is(Bug::EarlyPurge) {
+            self.wal.barrier()?;
+        }
+        self.wal.drop_before(live.oldest)?;
+        Ok(())
+    }
+
+    fn empty_segments(&self) -> Result<(), Error> {
+        loop {
+            let (extent, live) = (self.wal.extent(), self.live());
+            let is_wasteful = extent.bytes > WASTE_FACTOR * live.bytes;
+            if extent.count <= self.wal.options().segments_min || !is_wasteful || live.oldest < extent.oldest
+            {
+                return Ok(());
+            }
+            let logs: Vec<LogStore> = self.groups().values().cloned().collect();
+            for log in logs {
+                while log.move_from(extent.oldest)? {
+                    self.wal.barrier()?;
+                }
+            }
+            if self.live().oldest <= extent.oldest {
+                // The segment has entries of a group that is not open.
+                return Ok(());
+            }
+            self.drop_segments()?;
+        }
+    }
+
+    fn live(&self) -> LiveEntries {
+        let durable = self.tables.durable();
+        let mut live = LiveEntries { oldest: u64::MAX, bytes: 0 };
+        for (group, log) in &*self.groups() {
+            let (oldest, bytes) = log.live();
+            live.add(oldest, bytes);
+            if log.extent().0 > durable.get(group).copied() {
+                // The purged entries are not yet durable in the tables, so a restart may need them again.
+                live.oldest = 0;
+            }
+        }
+        for recovered in self.recovered().values() {
+            let oldest = recovered.entries.values().map(|location| location.segment).min();
+            live.add(oldest, recovered.entries.values().map(|location| u64::from(location.bytes)).sum());
+        }
+        live
+    }
+}
+
+/// The live part of the log: its oldest segment and the size of its entries.
+struct LiveEntries {
+    oldest: u64,
+    bytes: u64,
+}
+
+impl LiveEntries {
+    fn add(&mut self, oldest: Option<u64>, bytes: u64) {
+        self.oldest = self.oldest.min(oldest.unwrap_or(u64::MAX));
+        self.bytes += bytes;
+    }
+}

@@ -1,0 +1,232 @@
+//! Background preallocation of the next log segment.
+//!
+//! Zero-filling a segment takes far longer than a write may wait, so a separate thread starts on it once the active
+//! segment is half full. The preallocated segment is also the reserve for a full disk: when no further one can be
+//! created, the log continues in it, reports a transient fault, and retries until space is freed.
+
+use std::{
+    io,
+    sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError},
+    thread,
+    time::Duration,
+};
+
+use super::{
+    SMALL_SEGMENT_BYTES,
+    segment::{self, Segment},
+};
+use crate::disk::{self, Disk};
+
+/// Retry interval on a full disk.
+const RETRY_EVERY: Duration = Duration::from_secs(1);
+
+pub(crate) struct Preallocator {
+    state: Mutex<State>,
+    changed: Condvar,
+}
+
+struct State {
+    ready: Option<Segment>,
+    next: u64,
+    is_requested: bool,
+    /// The size limit of the next segment. After the log has shrunk, it doubles with each segment.
+    bytes_max: u64,
+    /// The error of the last attempt, while the disk is full.
+    out_of_space: Option<String>,
+    /// The error that has stopped preallocation permanently.
+    failed: Option<Failure>,
+    has_panicked: bool,
+    /// Whether to retry on a full disk instead of failing.
+    waits_for_space: bool,
+    is_closing: bool,
+}
+
+impl State {
+    fn has_work(&self) -> bool {
+        self.is_requested && self.failed.is_none()
+    }
+}
+
+/// An I/O error that can be returned to several callers.
+struct Failure {
+    kind: io::ErrorKind,
+    why: String,
+}
+
+impl Failure {
+    fn full(why: String) -> Failure {
+        Failure { kind: io::ErrorKind::StorageFull, why }
+    }
+
+    fn error(&self) -> io::Error {
+        io::Error::new(self.kind, self.why.clone())
+    }
+}
+
+impl Preallocator {
+    /// Starts with `ready`, an unused segment found by recovery. `next` is the number of the next segment to create.
+    pub(crate) fn new(ready: Option<Segment>, next: u64) -> Preallocator {
+        let (out_of_space, failed, is_requested) = (None, None, false);
+        let (waits_for_space, has_panicked, is_closing) = (true, false, false);
+        let state = State {
+            ready,
+            next,
+            is_requested,
+            bytes_max: u64::MAX,
+            out_of_space,
+            failed,
+            has_panicked,
+            waits_for_space,
+            is_closing,
+        };
+        Preallocator { state: Mutex::new(state), changed: Condvar::new() }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn wait<'a>(&self, state: MutexGuard<'a, State>) -> MutexGuard<'a, State> {
+        self.changed.wait(state).unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Requests a segment without waiting for it.
+    pub(crate) fn request(&self) {
+        let mut state = self.lock();
+        if state.ready.is_none() && !state.is_requested {
+            state.is_requested = true;
+            self.changed.notify_all();
+        }
+    }
+
+    /// Requests a small segment without waiting for it. Returns the number of the next segment if it is ready.
+    pub(crate) fn request_small(&self) -> Option<u64> {
+        let mut state = self.lock();
+        state.bytes_max = SMALL_SEGMENT_BYTES;
+        if state.ready.is_none() {
+            state.is_requested = true;
+            self.changed.notify_all();
+        }
+        state.ready.as_ref().map(|ready| ready.number)
+    }
+
+    /// Blocks until the next segment is ready. On a full disk it waits for free space.
+    pub(crate) fn take(&self) -> io::Result<Segment> {
+        self.request();
+        let mut state = self.lock();
+        loop {
+            if let Some(ready) = state.ready.take() {
+                return Ok(ready);
+            }
+            if let Some(failure) = &state.failed {
+                return Err(failure.error());
+            }
+            if state.is_closing {
+                return Err(io::Error::other("the log is closed"));
+            }
+            state = self.wait(state);
+        }
+    }
+
+    /// The error message, if the preallocation thread has panicked.
+    pub(crate) fn panicked(&self) -> Option<String> {
+        let state = self.lock();
+        state.failed.as_ref().filter(|_| state.has_panicked).map(|failure| failure.why.clone())
+    }
+
+    /// The error message, while a full disk keeps the log from growing.
+    pub(crate) fn out_of_space(&self) -> Option<String> {
+        self.lock().out_of_space.clone()
+    }
+
+    /// Fails current and future waiters when the disk is full.
+    pub(crate) fn stop_waiting_for_space(&self) {
+        let mut state = self.lock();
+        state.waits_for_space = false;
+        if let Some(why) = state.out_of_space.clone() {
+            state.failed.get_or_insert_with(|| Failure::full(why));
+        }
+        drop(state);
+        self.changed.notify_all();
+    }
+
+    pub(crate) fn close(&self) {
+        self.lock().is_closing = true;
+        self.changed.notify_all();
+    }
+}
+
+/// Wakes all waiters with an error if the preallocation thread panics.
+struct PanicGuard(Arc<Preallocator>);
+
+impl Drop for PanicGuard {
+    fn drop(&mut self) {
+        if thread::panicking() {
+            let why = "the log preallocation thread panicked".to_owned();
+            let mut state = self.0.lock();
+            state.has_panicked = true;
+            state.failed = Some(Failure { kind: io::ErrorKind::Other, why });
+            drop(state);
+            self.0.changed.notify_all();
+        }
+    }
+}
+
+/// Starts the preallocation thread.
+pub(crate) fn start(
+    preallocator: Arc<Preallocator>,
+    disk: Arc<dyn Disk>,
+    segment_bytes: u64,
+) -> io::Result<thread::JoinHandle<()>> {
+    let guard = PanicGuard(preallocator);
+    let run = move || while make_next(&guard.0, &*disk, segment_bytes) {};
+    thread::Builder::new().name("log-prealloc".to_owned()).spawn(run)
+}
+
+/// Waits for a request and creates one segment. Returns false when the log is closing.
+fn make_next(preallocator: &Preallocator, disk: &dyn Disk, segment_bytes: u64) -> bool {
+    let mut state = preallocator.lock();
+    while !state.has_work() && !state.is_closing {
+        state = preallocator.wait(state);
+    }
+    if state.is_closing {
+        return false;
+    }
+    let (number, segment_bytes) = (state.next, segment_bytes.min(state.bytes_max));
+    drop(state);
+    let bytes = if number == 1 { segment_bytes.min(SMALL_SEGMENT_BYTES) } else { segment_bytes };
+    let made = segment::create(disk, number, bytes);
+    let mut state = preallocator.lock();
+    match made {
+        Ok(segment) => {
+            state.ready = Some(segment);
+            state.next += 1;
+            state.bytes_max = state.bytes_max.saturating_mul(2);
+            state.is_requested = false;
+            if state.out_of_space.take().is_some() {
+                tracing::info!("the log can grow again");
+            }
+        }
+        Err(error) if disk::is_full(&error) => {
+            if state.out_of_space.is_none() {
+                tracing::error!(%error, "cannot create the next log segment: the disk is full; free some space");
+            }
+            state.out_of_space = Some(error.to_string());
+            if !state.waits_for_space {
+                state.failed = Some(Failure::full(error.to_string()));
+                drop(state);
+                preallocator.changed.notify_all();
+                return true;
+            }
+            let waited = preallocator.changed.wait_timeout(state, RETRY_EVERY);
+            return !waited.unwrap_or_else(PoisonError::into_inner).0.is_closing;
+        }
+        Err(error) => {
+            state.failed = Some(Failure { kind: error.kind(), why: error.to_string() });
+            state.is_requested = false;
+        }
+    }
+    drop(state);
+    preallocator.changed.notify_all();
+    true
+}

@@ -1,1 +1,0 @@
-"""The stories, a file an area."""

@@ -1,0 +1,217 @@
+"""Differential testing: runs cases on the server under test and compares their transcripts with Temporal's.
+
+By default Temporal's transcripts are the recorded ones (`transcripts.py`). With `--live` Temporal runs each case at the
+same time, and the server under test must match both it and the recording. `--record` replaces the recording.
+
+Some cases run beside a timer of the server. If one differs and the machine stalled while it ran (`stalls.py`), the
+attempt is void, and the case is repeated on fresh servers once the others have finished. A difference without a stall
+is a failure at once.
+"""
+
+import collections
+import concurrent.futures
+import contextlib
+import dataclasses
+import difflib
+import re
+import secrets
+import time
+
+from harness import stalls
+from harness.report import Result, selected
+from harness.transcripts import Recordings, abridged, depth
+
+# The suffix of all ids. It is constant on fresh servers, so that recordings can contain it.
+NONCE = "c0ffee"
+# The prefix of the line that ends the transcript of a case that raised an exception.
+ABORTED = "*** "
+# Some answers of Temporal depend on the progress of its background work, and some on its own retries: a slow change of
+# a deployment then overwrites what it has just set.
+TEMPORAL_ATTEMPTS_MAX = 3
+TRANSIENT = re.compile("! (Unavailable|DeadlineExceeded)")
+REPEAT_JOBS_MAX = 4
+DIFF_LINES_MAX = 120
+DIFF_CONTEXT_LINES = 6
+COMMON_LINES_MAX = 60
+# Ids, and names derived from a case's id: they make equal differences look different.
+NAMES = re.compile(r'<uuid \d+>|"[^"]*-[0-9a-f]{6}[^"]*"')
+
+
+@dataclasses.dataclass
+class Side:
+    """A running server, and the function `(case, nonce) -> lines` that runs a case on it."""
+
+    address: str
+    transcript: object
+
+
+@dataclasses.dataclass
+class Attempt:
+    case: object
+    actual: list[str]
+    answers: list[list[str]]  # The transcripts of the running Temporal server; empty without `--live`.
+    start: float
+    end: float
+
+
+class Comparison:
+    """The comparison of one part's cases, each of which has a `name` and a `doc`.
+
+    `serve(cases, is_temporal)` is a context manager that starts what the cases need and yields a `Side`.
+    `waves(cases)` divides cases into groups that run one after another, each with its degree of parallelism.
+    """
+
+    def __init__(self, part, serve, waves, options, report):
+        self.part, self.serve, self.waves, self.options, self.report = part, serve, waves, options, report
+        self.recordings = Recordings(part)
+        self.complaints = []
+        # A server that was already running may have seen the constant nonce before, which the recordings depend on.
+        self.uses_recordings = not (options.server or options.temporal)
+        self.nonce = NONCE if self.uses_recordings else new_nonce()
+
+    def run(self, every_case, skip_reason=lambda case: None):
+        cases = []
+        for case in (it for it in every_case if selected(it.name, self.options)):
+            if reason := skip_reason(case):
+                self.report.skip(case.name, reason)
+            else:
+                cases.append(case)
+        for number in range(1, stalls.ATTEMPTS_MAX + 1):
+            cases = cases and self.round(cases, number)
+        orphans = sorted(self.recordings.answers.keys() - {case.name for case in every_case})
+        if self.options.record:
+            for name in orphans:
+                del self.recordings.answers[name]
+            self.recordings.save()
+        elif not self.options.only:
+            complaints = [f"{name} is recorded but does not exist; {self.how_to_record(name)}" for name in orphans]
+            self.report.add(Result(f"{self.part}/every_transcript_has_a_case", 0.0, "\n".join(complaints)))
+        if self.options.common:
+            show_common(self.complaints)
+
+    def round(self, cases, number):
+        """Runs the cases on fresh servers, and returns those whose attempt was void."""
+        void = []
+        with contextlib.ExitStack() as stack:
+            tested = stack.enter_context(self.serve(cases, is_temporal=False))
+            temporal = stack.enter_context(self.serve(cases, is_temporal=True)) if self.options.live else None
+            monitor = stack.enter_context(stalls.Monitor(tested.address))
+            for wave, jobs in self.waves(cases):
+                executor = concurrent.futures.ThreadPoolExecutor(jobs if number == 1 else min(jobs, REPEAT_JOBS_MAX))
+                stack.callback(executor.shutdown, cancel_futures=True)
+                futures = [executor.submit(self.attempt, case, tested, temporal) for case in wave]
+                for future in concurrent.futures.as_completed(futures):
+                    attempt = future.result()
+                    if not self.conclude(attempt, monitor, may_repeat=number < stalls.ATTEMPTS_MAX):
+                        void.append(attempt.case)
+        return void
+
+    def attempt(self, case, tested, temporal) -> Attempt:
+        start, answers = time.monotonic(), []
+        with concurrent.futures.ThreadPoolExecutor(1) as executor:
+            first = temporal and executor.submit(self.transcript, temporal, case, self.nonce)
+            actual = self.transcript(tested, case, self.nonce)
+        if temporal:
+            answers.append(first.result())
+            while len(answers) < TEMPORAL_ATTEMPTS_MAX and self.needs_another(case, actual, answers):
+                answers.append(self.transcript(temporal, case, new_nonce()))
+        return Attempt(case, actual, answers, start, time.monotonic())
+
+    def transcript(self, side, case, nonce) -> list[str]:
+        text = "\n".join(side.transcript(case, nonce))
+        lines = normalised(text.replace(nonce, self.nonce), f"{case.name.partition('/')[2]}-{self.nonce}")
+        return without(lines, self.options.ignore)
+
+    def needs_another(self, case, actual, answers) -> bool:
+        """Whether Temporal is to run the case again."""
+        return is_aborted(answers[-1]) or (case.name not in self.report.known and actual not in answers)
+
+    def conclude(self, attempt, monitor, may_repeat) -> bool:
+        """Reports an attempt, and returns whether it counts."""
+        name, actual = attempt.case.name, attempt.actual
+        live = [answer for answer in attempt.answers if not is_aborted(answer)]
+        if self.options.record and live:
+            self.recordings.answers[name] = worth_recording(live)
+        recorded = [without(answer, self.options.ignore) for answer in self.recordings.answers.get(name, ())]
+        result = Result(name, attempt.end - attempt.start)
+        if attempt.answers and not live:
+            result.complaint = "\n".join(["the case does not work on Temporal:", *attempt.answers[-1]])
+        elif self.uses_recordings and not recorded:
+            result.complaint = f"not recorded with the pinned version of Temporal; {self.how_to_record(name)}"
+        else:
+            result.complaint = self.difference(name, actual, live, recorded)
+            result.is_comparison = True
+        if self.options.show:
+            result.shown = "\n".join([attempt.case.doc or "", *(live or recorded or [[]])[-1], ""])
+        is_failure = self.report.is_failure(result)
+        if is_failure and may_repeat and (stall := monitor.stall(attempt.start, attempt.end)):
+            self.report.void(result, stall)
+            return False
+        self.complaints.append(result.complaint)
+        self.report.add(result)
+        return True
+
+    def difference(self, name, actual, live, recorded) -> str:
+        if live and actual not in live:
+            return diff(live, actual, "Temporal")
+        if not self.uses_recordings or abridged(actual) in recorded:
+            return ""
+        if live:
+            advice = f"Temporal's answer differs from its recording; {self.how_to_record(name)}"
+        else:
+            advice = f"differs from the recording; if the case was changed, {self.how_to_record(name)}"
+        return f"{advice}\n{diff(recorded, abridged(actual), 'recorded')}"
+
+    def how_to_record(self, name) -> str:
+        return f"run `tests/conformance/run.py --record --only {name.partition('/')[2]} {self.part}`"
+
+
+def worth_recording(answers) -> list[list[str]]:
+    """Temporal's distinct answers, without those that have more transient errors than another one."""
+    errors = [sum(bool(TRANSIENT.search(line)) for line in answer) for answer in answers]
+    distinct = {tuple(abridged(answer)) for answer, count in zip(answers, errors) if count == min(errors)}
+    return [list(answer) for answer in distinct]
+
+
+def new_nonce() -> str:
+    return secrets.token_hex(len(NONCE) // 2)
+
+
+def normalised(text, case_id) -> list[str]:
+    """The lines of a transcript, with placeholders for the id of its case and for trailing spaces."""
+    return re.sub(r"(?m) $", "<space>", text.replace(case_id, "<id>")).split("\n")
+
+
+def without(lines, pattern) -> list[str]:
+    """The lines without those that match `pattern`, if there is one, and without those indented under them."""
+    kept, dropping = [], None
+    for line in lines:
+        if dropping is not None and depth(line) > dropping:
+            continue
+        dropping = depth(line) if pattern and re.search(pattern, line) else None
+        if dropping is None:
+            kept.append(line)
+    return kept
+
+
+def is_aborted(lines) -> bool:
+    return any(line.startswith(ABORTED) for line in lines)
+
+
+def diff(answers, actual, origin) -> str:
+    """The difference from the most similar of Temporal's answers."""
+    diffs = (difflib.unified_diff(it, actual, origin, "tested", n=DIFF_CONTEXT_LINES, lineterm="") for it in answers)
+    lines = min(map(list, diffs), key=len)
+    if len(lines) > DIFF_LINES_MAX:
+        lines = [*lines[:DIFF_LINES_MAX], f".. {len(lines) - DIFF_LINES_MAX} more lines"]
+    return "\n".join(lines)
+
+
+def show_common(complaints):
+    """Prints the differing lines by the number of cases that have them, most frequent first."""
+    cases = collections.Counter()
+    for complaint in complaints:
+        changed = {line for line in complaint.splitlines() if re.match(r"[-+] ", line)}
+        cases.update({re.sub(r"\s+", " ", NAMES.sub("..", line)) for line in changed})
+    for line, count in cases.most_common(COMMON_LINES_MAX):
+        print(f"     {count:4} cases  {line}")

@@ -1,0 +1,19 @@
+//! Our gzip reader agrees with flate2's on every input that both accept, and reads back what our writer wrote.
+
+#![no_main]
+
+use std::io::Read as _;
+
+use everlog_api::http::fuzzing::{compress, decompress};
+
+const BYTES_MAX: usize = 1 << 20;
+
+libfuzzer_sys::fuzz_target!(|input: &[u8]| {
+    let mut reference = Vec::new();
+    if let Some(ours) = decompress(input, BYTES_MAX).filter(|message| message.len() <= BYTES_MAX)
+        && flate2::read::GzDecoder::new(input).read_to_end(&mut reference).is_ok()
+    {
+        assert_eq!(ours, reference);
+    }
+    assert_eq!(decompress(&compress(input), input.len()).as_deref(), Some(input));
+});

@@ -1,0 +1,92 @@
+//! One-line formatting of records, requests and history events for failure reports.
+
+use everlog_engine::base::event::event_type;
+use std::fmt::Write as _;
+
+use everlog_engine::workflow::{
+    record::{InternalRecord, Record},
+    request::Request,
+};
+use everlog_proto::api::history::v1::{HistoryEvent, history_event::Attributes};
+
+use crate::{machine::text_of, sim::Sim};
+
+pub fn record(record: &Record) -> String {
+    match record {
+        Record::Event(event) => event_line(&event.event),
+        Record::Flushed(event) => format!("flushed {}", event_line(&event.event)),
+        Record::Internal(InternalRecord::Buffered(event)) => format!("buffered {}", event_line(event)),
+        Record::Internal(record) => {
+            let text = format!("{record:?}");
+            let end = text.find([' ', '(']).unwrap_or(text.len());
+            text[..end].to_owned()
+        }
+    }
+}
+
+pub fn request(request: &Request) -> String {
+    match request {
+        Request::StartWorkflowTask(take) => {
+            format!(
+                "start_workflow_task {} attempt {} for {}",
+                take.scheduled_event_id, take.attempt, take.request_id
+            )
+        }
+        Request::StartActivityTask(take) => {
+            format!(
+                "start_activity_task {} attempt {} for {}",
+                take.scheduled_event_id, take.attempt, take.request_id
+            )
+        }
+        Request::Signal(signal) => format!("signal {}", signal.request_id),
+        _ => request.kind().to_owned(),
+    }
+}
+
+pub fn event_line(event: &HistoryEvent) -> String {
+    let mut line =
+        format!("{}.{}", event.event_id, event_type(event).as_str_name().trim_start_matches("EVENT_TYPE_"));
+    let more = match &event.attributes {
+        Some(Attributes::WorkflowExecutionSignaledEventAttributes(a)) => {
+            a.input.as_ref().map(text_of).unwrap_or_default()
+        }
+        Some(Attributes::ActivityTaskScheduledEventAttributes(a)) => a.activity_id.clone(),
+        Some(Attributes::ActivityTaskStartedEventAttributes(a)) => {
+            format!("of {} attempt {}", a.scheduled_event_id, a.attempt)
+        }
+        Some(Attributes::ActivityTaskCompletedEventAttributes(a)) => {
+            format!("of {} {}", a.scheduled_event_id, a.result.as_ref().map(text_of).unwrap_or_default())
+        }
+        Some(Attributes::TimerStartedEventAttributes(a)) => a.timer_id.clone(),
+        Some(Attributes::TimerFiredEventAttributes(a)) => a.timer_id.clone(),
+        Some(Attributes::WorkflowExecutionCompletedEventAttributes(a)) => {
+            a.result.as_ref().map(text_of).unwrap_or_default()
+        }
+        #[allow(deprecated, reason = "names the worker's answer")]
+        Some(Attributes::WorkflowTaskCompletedEventAttributes(a)) => a.binary_checksum.clone(),
+        _ => String::new(),
+    };
+    if !more.is_empty() {
+        let _ = write!(line, " {more}");
+    }
+    line
+}
+
+/// The committed histories of all runs of a workflow.
+pub fn histories(sim: &Sim, workflow: &str) -> String {
+    let mut text = String::new();
+    for log in &sim.logs {
+        let mut executions = log.reference.executions();
+        executions.sort_by_key(|execution| execution.start_time);
+        for execution in executions.iter().filter(|execution| execution.workflow_id() == workflow) {
+            let _ = writeln!(text, "-- run {} {:?}", execution.run_id(), execution.status());
+            for event in log.reference.history(execution.key()) {
+                let _ = writeln!(text, "   {}", event_line(&event));
+            }
+            if !execution.tasks.buffered.is_empty() {
+                let _ = writeln!(text, "   and {} buffered", execution.tasks.buffered.len());
+            }
+        }
+    }
+    text
+}
