@@ -21,7 +21,7 @@ pub(super) async fn join(config: &Config) -> anyhow::Result<()> {
     let (is_new, config) =
         (DataDir::origin(&config.data_dir)? == Origin::None, &with_assigned_id(config.clone())?);
     let dir = DataDir::open(&config.data_dir, config.node_id, config.raft.shards)?;
-    // A copy from when this was a single-node cluster must not run on its own: the cluster may have grown since.
+    // A copy from when this was a single-node cluster must not start alone: the cluster may have grown since.
     let may_have_grown = dir.recovering().is_some() && dir.others(config).is_empty();
     if !is_new && !may_have_grown {
         return Ok(());
