@@ -3,6 +3,8 @@
 //! Compare two builds in one session on a quiet machine. End-to-end benchmarks are `cargo x bench`.
 
 mod engine;
+mod queue;
+mod raft;
 mod store;
 
 fn main() {

@@ -1,4 +1,4 @@
-//! The store on real files: log appends and SSTable reads.
+//! The store on real files: log appends, checkpoints and SSTable reads.
 
 use std::sync::Arc;
 
@@ -49,18 +49,23 @@ impl Fixture {
     fn new() -> Self {
         // Not the system's temporary directory, which may be in memory.
         let dir = TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
-        let store =
-            Store::open(dir.path(), Options { unsafe_tables: true, ..Options::default() }).expect("a store");
+        let store = Store::open(dir.path(), Options::default()).expect("a store");
         let (log, state) = store.group(1, Arc::new(EvenRows)).expect("a group");
         Self { log, state, store, runtime: Runtime::new().expect("a runtime"), next_index: 0, _dir: dir }
     }
 
+    /// A store whose rows have all been applied.
+    fn applied(rows: u64) -> Self {
+        let mut fixture = Self::new();
+        fixture.append(rows);
+        let entries = futures::stream::iter((0..rows).map(|index| Ok((entry(index), None))));
+        fixture.runtime.block_on(fixture.state.apply(entries)).expect("the entries apply");
+        fixture
+    }
+
     /// A store whose rows are all in SSTables.
     fn flushed() -> Self {
-        let mut fixture = Self::new();
-        fixture.append(ROWS);
-        let entries = futures::stream::iter((0..ROWS).map(|index| Ok((entry(index), None))));
-        fixture.runtime.block_on(fixture.state.apply(entries)).expect("the entries apply");
+        let fixture = Self::applied(ROWS);
         fixture.store.tables().checkpoint().expect("a checkpoint");
         fixture
     }
@@ -87,6 +92,18 @@ fn entry(index: u64) -> EntryOf<Types> {
 fn log_append(bencher: Bencher, entries: u64) {
     let mut fixture = Fixture::new();
     bencher.counter(ItemsCount::new(entries)).bench_local(|| fixture.append(entries));
+}
+
+/// The checkpointer's work per row.
+#[divan::bench(sample_count = 5, sample_size = 1)]
+fn checkpoint(bencher: Bencher) {
+    let checkpoint = |fixture: &mut Fixture| fixture.store.tables().checkpoint().expect("a checkpoint");
+    // Fewer than would start a checkpoint in the background.
+    let rows = ROWS / 4;
+    bencher
+        .counter(ItemsCount::new(rows))
+        .with_inputs(|| Fixture::applied(rows))
+        .bench_local_refs(checkpoint);
 }
 
 /// A point lookup in scattered order. The Bloom filter answers most of those for absent keys.

@@ -24,6 +24,7 @@ use crate::net::{grpc, http, open_files};
 use crate::server::clocks::synchronize;
 use everlog_common::clock::Clock;
 use everlog_common::config::Config;
+use everlog_common::memory::MemoryBudget;
 use everlog_common::metrics::{self, HealthChecks, Metrics};
 use everlog_common::net::{Network, OsNetwork};
 use everlog_common::tls::Tls;
@@ -38,6 +39,7 @@ pub mod backend;
 pub mod clocks;
 pub mod expiry;
 pub mod health;
+pub mod memory;
 mod peer_monitor;
 pub(crate) mod repair;
 
@@ -49,6 +51,7 @@ use crate::storage::{
     watch_store,
 };
 use expiry::Expiry;
+use memory::Memory;
 pub use repair::NeedsRepair;
 
 /// Timeouts of the shutdown phases. Their sum is below [`STOP_TIMEOUT`].
@@ -79,6 +82,7 @@ pub struct Node {
     pub groups: Groups,
     pub peers: Peers,
     pub disk_space: DiskSpace,
+    pub memory: Memory,
     /// The `Admin` gRPC service.
     pub admin: Admin,
     /// Becomes true when the shutdown begins.
@@ -274,6 +278,7 @@ pub async fn run(
         groups: groups.clone(),
         peers: peers.clone(),
         disk_space: disk_space.clone(),
+        memory: Memory::new(MemoryBudget::new(config.memory_limit)),
         admin: admin.clone(),
         stopping: stopping.clone(),
     };
@@ -350,6 +355,7 @@ pub async fn run(
         () = locating => None,
         () = coverage.compare(&groups, &peers) => None,
         () = node.expiry.watch(&metrics) => None,
+        () = node.memory.watch(&metrics) => None,
         () = balancing => None,
         () = groups::inform_observers(&groups, &peers) => None,
         () = groups::fail_over(&groups, &peers) => None,

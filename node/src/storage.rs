@@ -7,6 +7,7 @@ use std::{path::Path, sync::Arc, time::Duration};
 
 use anyhow::Context as _;
 use everlog_common::config::Config;
+use everlog_engine::base::rows;
 use everlog_raft::data_dir::DataDir;
 use everlog_raft_store::{Error as StoreError, Options, Store, StoreFault};
 use tokio::time::Instant;
@@ -15,21 +16,23 @@ use tokio::time::Instant;
 const DISK_FULL_TIMEOUT: Duration = Duration::from_secs(10);
 const WATCH_INTERVAL: Duration = Duration::from_millis(250);
 
+/// The options of the store of a data directory.
+pub(crate) async fn options(config: &Config, dir: &DataDir) -> anyhow::Result<Options> {
+    let key = data_key::of_dir(config, dir).await?;
+    Ok(Options { key, is_separated: rows::is_history, ..config.store_options() })
+}
+
 /// Opens the store in `path`, which is the data directory or its quarantine. Runs on a blocking thread, since crash
-/// recovery of the tables can take seconds.
+/// recovery can take seconds.
 pub(crate) async fn open_store(
     config: &Config,
     dir: &DataDir,
     path: &Path,
     allow_tail_loss: bool,
 ) -> anyhow::Result<Store> {
-    let key = data_key::of_dir(config, dir).await?;
-    let (directory, options) = (path.to_owned(), Options { allow_tail_loss, key, ..config.store.options() });
+    let (directory, options) = (path.to_owned(), Options { allow_tail_loss, ..options(config, dir).await? });
     match tokio::task::spawn_blocking(move || Store::open(&directory, options)).await? {
         Err(error) if error.is_full() => Err(disk_full(&error.to_string(), path)),
-        Err(error @ everlog_raft_store::Error::NotWrittenThrough(_)) => anyhow::bail!(
-            "{error}. Move the data directory to ext4, XFS or Btrfs, or accept the risk with `store.unsafe_tables = true`"
-        ),
         opened => Ok(opened.with_context(|| format!("cannot open the data directory {}", path.display()))?),
     }
 }

@@ -13,19 +13,11 @@
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use bytes::Bytes;
-
-use crate::{
-    Error,
-    disk::Disk,
-    lsm::{OrderedTable, Row, table_set::DIR},
-};
+use crate::{Error, disk::Disk, lsm::table_set::DIR};
 
 const NAME: &str = "damage";
 const PATH: &str = "sorted/damage";
 const NEW_PATH: &str = "sorted/new-damage";
-/// The name of sled's directory in a record.
-pub(crate) const SLED: &str = "tables";
 
 /// One instance of damage.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -136,49 +128,5 @@ impl DamageRecord {
             *known = None;
         }
         Ok(())
-    }
-}
-
-/// A wrapper of the base table that records any damage its readers find.
-pub(crate) struct RecordingTable {
-    pub(crate) table: Arc<dyn OrderedTable>,
-    pub(crate) damage: Arc<DamageRecord>,
-}
-
-impl RecordingTable {
-    fn checked<T>(&self, outcome: Result<T, Error>) -> Result<T, Error> {
-        outcome.inspect_err(|error| {
-            if error.is_damage() {
-                self.damage.found(SLED, error);
-            }
-        })
-    }
-}
-
-impl OrderedTable for RecordingTable {
-    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
-        self.checked(self.table.get(key))
-    }
-
-    fn range(
-        &self,
-        from: &[u8],
-        to: &[u8],
-        limit: usize,
-        backward: bool,
-    ) -> Result<Vec<(Vec<u8>, Bytes)>, Error> {
-        self.checked(self.table.range(from, to, limit, backward))
-    }
-
-    fn write(&self, rows: &[Row]) -> Result<(), Error> {
-        self.checked(self.table.write(rows))
-    }
-
-    fn flush(&self) -> Result<(), Error> {
-        self.checked(self.table.flush())
-    }
-
-    fn value_hashes(&self, keys: &[&[u8]]) -> Result<Vec<Option<u64>>, Error> {
-        self.checked(self.table.value_hashes(keys))
     }
 }

@@ -1,10 +1,11 @@
-//! Storage for all Raft groups of one node: a write-ahead log and an LSM tree.
+//! Storage for all Raft groups of one node: a write-ahead log, an LSM tree, and a value log in sled.
 //!
 //! - The *log* ([`wal`]) is one append-only sequence of segments that all groups share. It uses group commit: one write
 //!   and one sync cover all waiting appends.
 //! - The *tables* ([`lsm`]) hold the ordered rows that result from applying committed entries. They form an LSM tree:
-//!   memtables, SSTables with Bloom filters, size-tiered compaction, and sled as the last level. The Raft log is its
-//!   write-ahead log.
+//!   memtables, SSTables with Bloom filters, and size-tiered compaction. The Raft log is its write-ahead log.
+//! - The *value log* ([`lsm::value_log`]) holds the values of the rows that never change, in sled. The LSM tree has
+//!   only pointers to them.
 //!
 //! # Invariants
 //!
@@ -23,8 +24,7 @@ mod damage;
 pub mod disk;
 mod force_new_cluster;
 mod group;
-mod keys;
-pub mod lsm;
+mod lsm;
 mod mutant;
 mod running_hash;
 mod scrub;
@@ -41,7 +41,9 @@ use std::sync::Arc;
 pub use cipher::Key;
 pub use disk::watched::{Wait, Waits, blocking};
 pub use group::LogStore;
-pub use lsm::{Batch, Deferred, KeyRange, Tables, Value, View, checkpoint::CheckpointOptions};
+pub use lsm::{
+    Batch, Deferred, KeyRange, Scan, Tables, Value, View, ViewRows, checkpoint::CheckpointOptions,
+};
 pub use running_hash::{RunningHash, SpanHash};
 pub use snapshot::{SnapshotData, SnapshotWriter};
 pub use state::{SnapshotBuilder, StateMachine};
@@ -71,7 +73,7 @@ pub enum Error {
     /// A record of a group cannot be decoded by this release.
     #[error("the log of group {group} holds {what}")]
     Damaged { group: u64, what: String },
-    /// An SSTable or the base table is unreadable.
+    /// An SSTable or a generation of the value log is unreadable.
     #[error("the tables are damaged: {0}")]
     Tables(String),
     /// The tables are readable, but their rows differ from those that were written.
@@ -80,17 +82,9 @@ pub enum Error {
     /// Fatal damage that was recorded before this start, and is still there.
     #[error("{0}")]
     Recorded(String),
-    /// The file system does not support `chattr +S`; see [`Options::unsafe_tables`].
-    #[error(
-        "the file system of {0} does not support synchronous files, so a power cut may damage the tables"
-    )]
-    NotWrittenThrough(String),
     /// The final checkpoint failed. Nothing is lost: the next start replays the changes from the log.
     #[error("the last changes could not be written to the tables: {0}")]
     Checkpoint(Arc<Error>),
-    /// A [`View`] was idle for too long, or the store is closing.
-    #[error("the snapshot expired because it was not read for too long; request it again")]
-    SnapshotGone,
     #[error("the store is closed")]
     Closed,
     #[error("the {0} thread panicked")]

@@ -6,55 +6,48 @@
 //!    between two checkpoints never reaches the disk, and a [`Deferred`] row is not even encoded.
 //! 2. *Frozen* (immutable) memtables, which a [`checkpoint`] flushes to an SSTable.
 //! 3. [SSTables](sstable), which size-tiered [`compaction`] merges, dropping overwritten and deleted rows.
-//! 4. The *base table*, [sled](sled_table). When the SSTables exceed a size limit, the oldest one is
-//!    [migrated](migrate) into it.
 //!
-//! A read merges all layers, and the newest version of a key wins.
+//! A read merges all layers, and the newest version of a key wins. For rows that never change, an SSTable holds only a
+//! pointer into the [value log](value_log).
 //!
 //! # Invariants
 //!
 //! - The writes of an entry and the group's watermark become visible together, and durable together.
 //! - No lock is held during disk I/O, so neither applies nor readers wait for another thread's I/O.
-//! - SSTables are immutable, and the base table only changes to a value that an SSTable above it already has. Freezing
-//!   or flushing a memtable increments a generation, and a scan that observes a change retries. Together these make a
-//!   read across all layers consistent.
+//! - Everything on disk is immutable. A reader takes the memtables and the current [`Version`] under one lock, which
+//!   makes a read across all layers consistent.
 
 mod batch;
-pub mod checkpoint;
+mod block;
+mod cache;
+pub(crate) mod checkpoint;
 pub(crate) mod compaction;
-#[cfg(any(test, feature = "testing"))]
-pub mod memory_table;
 mod merge;
-pub(crate) mod migrate;
-mod pin;
 mod scan;
-pub(crate) mod scrub;
-pub mod sled_table;
 pub(crate) mod sstable;
 pub(crate) mod table_set;
+pub(crate) mod value_log;
+mod view;
 
 use std::{
     any::Any,
     collections::{BTreeMap, btree_map::Entry},
     ops::Range,
-    sync::{
-        Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard,
-        atomic::{AtomicBool, Ordering},
-    },
+    sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard},
 };
 
 use bytes::Bytes;
 use openraft::type_config::alias::{LogIdOf, StoredMembershipOf};
 
 pub use batch::Batch;
-pub use pin::View;
 pub use scan::Scan;
+pub use view::{View, ViewRows};
 
 use scan::Selection;
 use sstable::{KeyHash, SsTable};
-use xxhash_rust::xxh3::xxh3_64;
+use value_log::{Generation, Pointer, Reader, ValueLog};
 
-use crate::{Error, codec, damage::DamageRecord, keys, types::Types};
+use crate::{Error, codec, damage::DamageRecord, types::Types};
 
 /// A row's value.
 #[derive(Clone)]
@@ -101,44 +94,27 @@ pub struct KeyRange {
     pub to: Vec<u8>,
 }
 
-/// A key and its new value, or `None` to delete the row.
-pub type Row = (Vec<u8>, Option<Bytes>);
-
-/// A durable ordered map: the interface of the base table. Writes become durable at the next
-/// [`flush`](OrderedTable::flush); until then a power cut may keep any subset of them.
-pub trait OrderedTable: Send + Sync + 'static {
-    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error>;
-    /// Up to `limit` rows of `from..to`, ascending from the start or, if `backward`, descending from the end.
-    fn range(
-        &self,
-        from: &[u8],
-        to: &[u8],
-        limit: usize,
-        backward: bool,
-    ) -> Result<Vec<(Vec<u8>, Bytes)>, Error>;
-    /// Puts and deletes rows, in order. Not atomic: readers may see only some of the changes.
-    fn write(&self, rows: &[Row]) -> Result<(), Error>;
-    fn flush(&self) -> Result<(), Error>;
-    /// The `xxh3_64` hash of the value of each key. The keys must be sorted.
-    fn value_hashes(&self, keys: &[&[u8]]) -> Result<Vec<Option<u64>>, Error> {
-        keys.iter().map(|key| Ok(self.get(key)?.map(|value| xxh3_64(&value)))).collect()
-    }
+/// A row's value, or where to find it.
+#[derive(Clone, Debug)]
+pub(crate) enum Stored {
+    Inline(Value),
+    Separated(Pointer),
 }
 
 /// The latest write of each key, in key order.
-pub(crate) type Memtable = BTreeMap<Vec<u8>, Write>;
+pub(crate) type Memtable = BTreeMap<Vec<u8>, Write<Value>>;
 
 /// A put or a tombstone.
 #[derive(Clone, Debug)]
-pub(crate) struct Write {
+pub(crate) struct Write<V> {
     /// `None` for a tombstone.
-    value: Option<Value>,
+    value: Option<V>,
     /// No older layer has this key, so deleting the row needs no tombstone.
     is_new: bool,
 }
 
 /// Inserts a write into a memtable, and returns the write that it replaces.
-fn insert_write(rows: &mut Memtable, key: Vec<u8>, mut write: Write) -> Option<Write> {
+fn insert_write(rows: &mut Memtable, key: Vec<u8>, mut write: Write<Value>) -> Option<Write<Value>> {
     match rows.entry(key) {
         Entry::Vacant(vacant) => {
             vacant.insert(write);
@@ -183,17 +159,39 @@ impl Watermark {
 
 pub(crate) type Watermarks = BTreeMap<u64, Watermark>;
 
-/// All layers above the base table, and the watermarks that they reflect.
+/// The files of the tree at one moment.
+#[derive(Clone, Default)]
+pub(crate) struct Version {
+    /// Oldest first.
+    pub(crate) sstables: Vec<Arc<SsTable>>,
+    /// In address order.
+    pub(crate) generations: Vec<Arc<Generation>>,
+}
+
+impl Version {
+    pub(crate) fn sstable_bytes(&self) -> u64 {
+        self.sstables.iter().map(|table| table.bytes()).sum()
+    }
+
+    pub(crate) fn value_log_bytes(&self) -> u64 {
+        self.generations.iter().map(|generation| generation.disk_bytes()).sum()
+    }
+
+    fn add(&mut self, generations: impl IntoIterator<Item = Arc<Generation>>) {
+        self.generations.extend(generations);
+        self.generations.sort_by_key(|generation| generation.addresses().start);
+    }
+}
+
+/// All layers, and the watermarks that they reflect.
 #[derive(Default)]
 pub(crate) struct Layers {
     active: Memtable,
     active_bytes: usize,
-    /// Oldest first, like `sstables`.
+    /// Oldest first.
     frozen: Vec<Arc<FrozenMemtable>>,
-    sstables: Arc<Vec<Arc<SsTable>>>,
+    version: Arc<Version>,
     watermarks: Watermarks,
-    /// Incremented whenever newer data may reach the on-disk layers.
-    generation: u64,
 }
 
 pub(crate) struct FrozenMemtable {
@@ -204,7 +202,6 @@ pub(crate) struct FrozenMemtable {
 impl Layers {
     /// Freezes the active memtable and starts an empty one.
     fn freeze(&mut self) {
-        self.generation += 1;
         if !self.active.is_empty() {
             let rows = std::mem::take(&mut self.active);
             self.frozen.push(Arc::new(FrozenMemtable { rows, bytes: self.active_bytes }));
@@ -228,26 +225,22 @@ pub struct Tables {
 
 struct Shared {
     layers: RwLock<Layers>,
-    base: Arc<dyn OrderedTable>,
-    /// Whether the base table has rows, or a migration into it has started.
-    is_base_used: AtomicBool,
+    value_log: Arc<ValueLog>,
     checkpoints: checkpoint::Checkpoints,
     damage: Arc<DamageRecord>,
 }
 
 impl Tables {
     pub(crate) fn new(
-        base: Arc<dyn OrderedTable>,
-        is_base_used: bool,
-        sstables: Vec<Arc<SsTable>>,
+        value_log: Arc<ValueLog>,
+        version: Version,
         watermarks: Watermarks,
         memtable_bytes_max: usize,
         damage: Arc<DamageRecord>,
     ) -> Tables {
         let checkpoints = checkpoint::Checkpoints::new(&watermarks, memtable_bytes_max);
-        let layers = RwLock::new(Layers { sstables: Arc::new(sstables), watermarks, ..Layers::default() });
-        let is_base_used = AtomicBool::new(is_base_used);
-        Tables { shared: Arc::new(Shared { layers, base, is_base_used, checkpoints, damage }) }
+        let layers = RwLock::new(Layers { version: Arc::new(version), watermarks, ..Layers::default() });
+        Tables { shared: Arc::new(Shared { layers, value_log, checkpoints, damage }) }
     }
 
     fn layers(&self) -> RwLockReadGuard<'_, Layers> {
@@ -260,7 +253,7 @@ impl Tables {
 
     /// The current value of a key.
     pub fn get(&self, key: &[u8]) -> Option<Value> {
-        let sstables = {
+        let version = {
             let layers = self.layers();
             if let Some(found) = layers.active.get(key) {
                 return found.value.clone();
@@ -268,23 +261,25 @@ impl Tables {
             if let Some(found) = layers.frozen.iter().rev().find_map(|frozen| frozen.rows.get(key)) {
                 return found.value.clone();
             }
-            layers.sstables.clone()
+            layers.version.clone()
         };
-        self.get_from_disk(key, &sstables).unwrap_or_else(|error| self.abort_read(error))
+        self.get_from_disk(key, version).unwrap_or_else(|error| self.abort_read(error))
     }
 
-    fn get_from_disk(&self, key: &[u8], sstables: &[Arc<SsTable>]) -> Result<Option<Value>, Error> {
+    fn get_from_disk(&self, key: &[u8], version: Arc<Version>) -> Result<Option<Value>, Error> {
         let hash = KeyHash::of(key);
-        for table in sstables.iter().rev() {
-            if let Some(found) = table.get(key, hash)? {
-                return Ok(found.value);
-            }
-            if table.properties().clears(key) {
-                return Ok(None);
+        for table in version.sstables.iter().rev() {
+            match table.get(key, hash)?.map(|found| found.value) {
+                Some(Some(Stored::Inline(value))) => return Ok(Some(value)),
+                Some(Some(Stored::Separated(pointer))) => {
+                    let mut values = Reader::new(self.value_log().clone(), version.clone());
+                    return Ok(Some(Value::Bytes(values.cached(pointer)?)));
+                }
+                None if !table.properties().clears(key) => {}
+                Some(None) | None => break,
             }
         }
-        let Some(base) = self.base_if_used() else { return Ok(None) };
-        Ok(base.get(&keys::user(key))?.map(Value::Bytes))
+        Ok(None)
     }
 
     /// Iterates over the rows of `from..to` in ascending key order.
@@ -328,13 +323,12 @@ impl Tables {
         self.layers().watermarks.get(&group).cloned()
     }
 
-    /// The base table, unless it is empty. Call this after reading the other layers.
-    fn base_if_used(&self) -> Option<Arc<dyn OrderedTable>> {
-        self.shared.is_base_used.load(Ordering::Acquire).then(|| self.shared.base.clone())
+    pub(crate) fn value_log(&self) -> &Arc<ValueLog> {
+        &self.shared.value_log
     }
 
-    pub(crate) fn sstables(&self) -> Arc<Vec<Arc<SsTable>>> {
-        self.layers().sstables.clone()
+    pub(crate) fn version(&self) -> Arc<Version> {
+        self.layers().version.clone()
     }
 
     /// Freezes the active memtable. Returns all frozen memtables and the watermarks that they reflect.
@@ -345,27 +339,33 @@ impl Tables {
         (layers.frozen.clone(), layers.watermarks.clone())
     }
 
-    /// Replaces frozen memtables with the SSTable that they were flushed to.
-    fn flushed(&self, frozen: &[Arc<FrozenMemtable>], table: Arc<SsTable>) {
+    /// Publishes a new SSTable with the generations that it points into. It replaces the memtables in `frozen`.
+    fn flushed(&self, frozen: &[Arc<FrozenMemtable>], table: Arc<SsTable>, generations: &[Arc<Generation>]) {
         let mut layers = self.layers_mut();
-        layers.generation += 1;
         layers.frozen.retain(|layer| !frozen.iter().any(|flushed| Arc::ptr_eq(layer, flushed)));
-        Arc::make_mut(&mut layers.sstables).push(table);
+        let version = Arc::make_mut(&mut layers.version);
+        version.sstables.push(table);
+        version.add(generations.iter().cloned());
     }
 
-    /// Adds the SSTable of an installed snapshot, and sets the group's watermark.
-    fn installed(&self, table: Arc<SsTable>, group: u64, watermark: &Watermark) {
-        self.flushed(&[], table);
-        self.layers_mut().watermarks.insert(group, watermark.clone());
-    }
-
-    /// Replaces adjacent SSTables with their compacted output, or with nothing after a migration.
-    fn replaced(&self, old: &[Arc<SsTable>], new: Option<Arc<SsTable>>) {
+    /// Replaces adjacent SSTables with their compacted output.
+    fn replace_sstables(&self, old: &[Arc<SsTable>], new: Arc<SsTable>) {
         let mut layers = self.layers_mut();
-        let sstables = Arc::make_mut(&mut layers.sstables);
+        let sstables = &mut Arc::make_mut(&mut layers.version).sstables;
         let from = sstables.iter().position(|table| Arc::ptr_eq(table, &old[0]));
         let from = from.expect("only compaction removes tables");
-        sstables.splice(from..from + old.len(), new);
+        sstables.splice(from..from + old.len(), [new]);
+    }
+
+    /// Removes generations, given in address order, and adds the one with their survivors. The old ones are deleted
+    /// after their last reader.
+    fn replace_generations(&self, old: &[Arc<Generation>], new: Option<Arc<Generation>>) {
+        let start = |generation: &Arc<Generation>| generation.addresses().start;
+        old.iter().for_each(|generation| generation.set_kept(false));
+        let mut layers = self.layers_mut();
+        let version = Arc::make_mut(&mut layers.version);
+        version.generations.retain(|generation| old.binary_search_by_key(&start(generation), start).is_err());
+        version.add(new);
     }
 
     /// Atomically publishes the writes of a batch and the group's new watermark.
@@ -400,6 +400,6 @@ impl Tables {
 /// The approximate overhead of a row in a memtable, in bytes.
 const ROW_BYTES: usize = 96;
 
-fn row_bytes(key_bytes: usize, write: &Write) -> usize {
+fn row_bytes(key_bytes: usize, write: &Write<Value>) -> usize {
     ROW_BYTES + key_bytes + write.value.as_ref().map_or(0, Value::approximate_bytes)
 }

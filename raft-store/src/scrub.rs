@@ -1,7 +1,7 @@
 //! The background scrub: reads every stored byte and verifies its checksum, so that bit rot is found while other
 //! members still have good copies.
 //!
-//! A pass covers the log, the SSTables and the rows in sled. One starts shortly after the store opens, and then every
+//! A pass covers the log, the SSTables and the value log. One starts shortly after the store opens, and then every
 //! half [period](crate::Options::scrub_period). It reads at [`BYTES_PER_SECOND_MIN`], or faster if that is needed to
 //! finish within the half period, so every byte is read at least once per period. Findings are written to the [damage
 //! record](crate::damage).
@@ -16,8 +16,8 @@ use std::{
 };
 
 use crate::{
-    damage::{DamageRecord, SLED},
-    lsm::{Tables, migrate::Migrator},
+    damage::DamageRecord,
+    lsm::{Tables, value_log::Verified},
     wal::{Wal, segment},
 };
 
@@ -36,12 +36,9 @@ pub(crate) struct ScrubMetrics {
 pub(crate) struct Scrub {
     pub(crate) wal: Wal,
     pub(crate) tables: Tables,
-    pub(crate) migrator: Arc<Migrator>,
     pub(crate) damage: Arc<DamageRecord>,
     pub(crate) metrics: Arc<ScrubMetrics>,
     pub(crate) period: Duration,
-    /// The size of sled's directory when the store was opened.
-    pub(crate) sled_bytes: u64,
 }
 
 /// The store is closing.
@@ -52,7 +49,7 @@ impl Scrub {
         std::thread::Builder::new().name("scrub".to_owned()).spawn(move || drop(self.run()))
     }
 
-    fn run(mut self) -> Result<(), Closed> {
+    fn run(self) -> Result<(), Closed> {
         let tables = self.tables.clone();
         let _guard = tables.panic_guard("scrub");
         let mut next = Instant::now() + FIRST_PASS_AFTER.min(self.period / 2);
@@ -66,10 +63,13 @@ impl Scrub {
         }
     }
 
-    fn pass(&mut self) -> Result<(), Closed> {
-        let names: Vec<String> = self.tables.sstables().iter().map(|table| table.name().to_owned()).collect();
-        let sstable_bytes: u64 = self.tables.sstables().iter().map(|table| table.bytes()).sum();
-        let stored = self.wal.extent().bytes + sstable_bytes + self.sled_bytes;
+    fn pass(&self) -> Result<(), Closed> {
+        let version = self.tables.version();
+        let names: Vec<String> = version.sstables.iter().map(|table| table.name().to_owned()).collect();
+        let generations: Vec<_> = version.generations.iter().map(Arc::downgrade).collect();
+        let value_bytes: u64 = version.generations.iter().map(|generation| generation.value_bytes()).sum();
+        let stored = self.wal.extent().bytes + version.sstable_bytes() + value_bytes;
+        drop(version);
         let rate = (stored as f64 / (self.period / 2).as_secs_f64()).max(BYTES_PER_SECOND_MIN as f64);
         let pace = |bytes: u64| {
             self.metrics.bytes.fetch_add(bytes, Ordering::Relaxed);
@@ -88,34 +88,18 @@ impl Scrub {
         // Look tables up by name: a handle would keep the file of a compacted table on disk.
         for name in &names {
             let mut block = 0;
-            while let Some(table) = self.tables.sstables().iter().find(|table| table.name() == name).cloned()
-                && let Ok(Some((next, bytes))) = table.verify(block)
-            {
+            let table = || self.tables.version().sstables.iter().find(|table| table.name() == name).cloned();
+            while let Some(Ok(Some((next, bytes)))) = table().map(|table| table.verify(block)) {
                 block = next;
                 pace(bytes)?;
             }
         }
-        self.migrator.scrubber.restart();
-        let mut sled_bytes = 0;
-        loop {
-            match self.migrator.verify() {
-                Ok(Some(bytes)) => {
-                    sled_bytes += bytes;
-                    pace(bytes)?;
-                }
-                Ok(None) => break,
-                Err(error @ crate::Error::RowsLost(_)) => {
-                    self.damage.found_fatal(SLED, &error);
-                    self.tables.stop(error);
-                    return Err(Closed);
-                }
-                Err(error) => {
-                    self.damage.found(SLED, &error);
-                    break;
-                }
+        for generation in generations {
+            let (log, mut progress) = (self.tables.value_log(), Verified::default());
+            while let Some(Ok(Some(bytes))) = generation.upgrade().map(|it| log.verify(&it, &mut progress)) {
+                pace(bytes)?;
             }
         }
-        self.sled_bytes = sled_bytes;
         self.forget_purged_damage();
         Ok(())
     }

@@ -1,5 +1,5 @@
-//! The store of a node: opens and recovers the log and the LSM tree, runs their background threads, and hands out the
-//! storage of each Raft group.
+//! The store of a node: opens and recovers the log, the LSM tree and the value log, runs their background threads, and
+//! hands out the storage of each Raft group.
 //!
 //! Five threads work in the background: the log writer, the segment preallocator, the checkpointer, the compactor and
 //! the scrub. A file lock keeps other processes out of the directory.
@@ -16,7 +16,7 @@ use std::{
         atomic::{AtomicBool, AtomicU64},
     },
     thread::JoinHandle,
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use bytes::Bytes;
@@ -29,20 +29,18 @@ pub use salvage::Salvaged;
 
 use crate::{
     Error, Key, StoreFault,
-    damage::{self, Damage, DamageRecord, RecordingTable},
+    damage::{Damage, DamageRecord},
     disk::{
         Disk, Lock, OsDisk,
-        watched::{Waits, WatchedDisk, WatchedTable},
+        watched::{Waits, WatchedDisk},
     },
     group::LogStore,
     lsm::{
-        OrderedTable, Tables,
-        checkpoint::{self, CheckpointOptions, Checkpointer, Flusher},
+        Tables, Version,
+        checkpoint::{CheckpointOptions, Checkpointer, Flusher},
         compaction::Compactor,
-        migrate::Migrator,
-        sled_table::SledTable,
-        sstable::SsTable,
         table_set::TableSet,
+        value_log::{self, Databases, ValueLog, sled::SledDatabases},
     },
     running_hash::{RunningHash, SpanHash},
     scrub::{Scrub, ScrubMetrics},
@@ -52,7 +50,6 @@ use crate::{
     wal::{self, Recovered, Wal, WalMetrics, WalOptions},
 };
 
-const TABLES_DIR: &str = damage::SLED;
 const LOCK_FILE: &str = "lock";
 
 /// The configuration of a [`Store`].
@@ -60,10 +57,11 @@ const LOCK_FILE: &str = "lock";
 pub struct Options {
     pub wal: WalOptions,
     pub checkpoint: CheckpointOptions,
-    /// Size of sled's page cache, in bytes.
+    /// Selects, by key, the rows whose values are stored in sled instead of SSTables. They should never change and be
+    /// read rarely: after the next checkpoint, a read can block for milliseconds. By default there are none.
+    pub is_separated: fn(&[u8]) -> bool,
+    /// The approximate memory for open sled databases, in bytes.
     pub cache_bytes: u64,
-    /// Opens the tables even if the file system lacks synchronous files, so that a power cut may damage them.
-    pub unsafe_tables: bool,
     /// Tolerates the loss of the log's tail, for example because other members have it: a damaged last write is
     /// truncated, and the tables may be ahead of the log.
     pub allow_tail_loss: bool,
@@ -80,8 +78,8 @@ impl Default for Options {
         Options {
             wal,
             checkpoint,
-            cache_bytes: 16 << 20,
-            unsafe_tables: false,
+            is_separated: |_| false,
+            cache_bytes: 64 << 20,
             allow_tail_loss: false,
             key: None,
             scrub_period: Duration::from_secs(24 * 3600),
@@ -98,7 +96,6 @@ struct Inner {
     wal: Wal,
     tables: Tables,
     flusher: Arc<Flusher>,
-    migrator: Arc<Migrator>,
     damage: Arc<DamageRecord>,
     scrubbed: Arc<ScrubMetrics>,
     snapshots: Arc<SnapshotMetrics>,
@@ -138,8 +135,11 @@ pub struct StoreMetrics {
     pub sstable_bytes: u64,
     /// Bytes that compaction has written.
     pub compacted_bytes: u64,
-    /// Rows that were migrated into sled.
-    pub migrated_rows: u64,
+    /// The number of generations of the value log, and their total size in bytes.
+    pub history_generations: u64,
+    pub history_bytes: u64,
+    /// Uncompressed bytes that garbage collection has copied from one generation to another.
+    pub history_copied_bytes: u64,
     /// Bytes that the scrub has verified, its complete passes, and the Unix time in seconds at which the last one
     /// ended.
     pub scrubbed_bytes: u64,
@@ -159,15 +159,13 @@ impl Store {
     /// [`Error::Locked`] if another process uses the directory, an error for which [`Error::is_damage`] holds if data
     /// is corrupt, or an I/O error.
     pub fn open(dir: &Path, options: Options) -> Result<Store, Error> {
-        let (disk, lock, base) = open_files(dir, &options)?;
-        let sled_bytes = std::fs::metadata(dir.join(TABLES_DIR).join("db")).map_or(0, |file| file.len());
-        Store::assemble(disk, lock, base, sled_bytes, options)
+        Store::assemble(Files::open(dir, &options)?, options)
     }
 
-    /// Like [`open`](Self::open), on any disk and base table.
-    pub fn over(disk: Arc<dyn Disk>, base: Arc<dyn OrderedTable>, options: Options) -> Result<Store, Error> {
-        let lock = lock(&*disk)?;
-        Store::assemble(disk, lock, base, 0, options)
+    /// Like [`open`](Self::open), on a simulated disk. Plain files stand in for sled.
+    #[cfg(any(test, feature = "testing"))]
+    pub fn over(disk: Arc<dyn Disk>, options: Options) -> Result<Store, Error> {
+        Store::assemble(Files::over(disk)?, options)
     }
 
     /// Makes a damaged store usable by dropping what is unreadable and accepting the rest. Afterwards the store must be
@@ -176,69 +174,46 @@ impl Store {
     ///
     /// # Errors
     ///
-    /// Fails if a whole SSTable, its meta block or sled's file is unreadable, since the extent of the loss is then
-    /// unknown.
+    /// Fails if a whole SSTable or its meta block is unreadable, since the extent of the loss is then unknown.
     pub fn salvage(dir: &Path, options: Options) -> Result<Salvaged, Error> {
-        let (disk, _lock, base) = open_files(dir, &options)?;
-        salvage::salvage(&disk, base, &options)
+        salvage::salvage(&Files::open(dir, &options)?, &options)
     }
 
-    /// Like [`salvage`](Self::salvage), on any disk and base table.
+    /// Like [`salvage`](Self::salvage), on a simulated disk.
     #[cfg(test)]
-    pub(crate) fn salvage_over(
-        disk: Arc<dyn Disk>,
-        base: Arc<dyn OrderedTable>,
-        options: Options,
-    ) -> Result<Salvaged, Error> {
-        salvage::salvage(&disk, base, &options)
+    pub(crate) fn salvage_over(disk: Arc<dyn Disk>, options: Options) -> Result<Salvaged, Error> {
+        salvage::salvage(&Files::over(disk)?, &options)
     }
 
-    fn assemble(
-        disk: Arc<dyn Disk>,
-        lock: Lock,
-        base: Arc<dyn OrderedTable>,
-        sled_bytes: u64,
-        mut options: Options,
-    ) -> Result<Store, Error> {
-        if options.key.is_some() {
-            // sled has to compare keys, which contain ids and search attributes. Encrypted rows therefore stay in
-            // SSTables.
-            options.checkpoint.sstable_bytes_max = u64::MAX;
-        }
-        let waits = Waits::default();
-        let disk: Arc<dyn Disk> = Arc::new(WatchedDisk { disk, waits: waits.clone() });
-        let base: Arc<dyn OrderedTable> = Arc::new(WatchedTable::new(base, waits.clone()));
+    fn assemble(Files { disk, databases, waits, lock }: Files, options: Options) -> Result<Store, Error> {
         let damage = Arc::new(DamageRecord::open(disk.clone())?);
-        let base: Arc<dyn OrderedTable> = Arc::new(RecordingTable { table: base, damage: damage.clone() });
         let table_set = Arc::new(TableSet::new(disk.clone(), options.key, damage.clone())?);
-        let migrator = Arc::new(Migrator::open(&*disk, base.clone())?);
-        let sstables = table_set.open_all(migrator.scrubber.last().0)?;
-        let is_migrating = migrator.resume(sstables.first())?;
-        migrator.scrubber.opened(&*base, is_migrating)?;
+        let sstables = table_set.open_all()?;
+        let (value_log, generations) = ValueLog::open(databases, &options, damage.clone(), &sstables)?;
+        let version = Version { sstables, generations };
+        if let Some(missing) = version.missing_addresses().first() {
+            let (dir, address) = (value_log::DIR, missing.start);
+            return Err(Error::RowsLost(format!(
+                "the generation with address {address:x} is missing from {dir}/"
+            )));
+        }
         if let Some(known) = damage.known() {
-            if !persists(&known, &sstables, &migrator, &*base) {
+            if !persists(&known, &version, &value_log) {
                 damage.clear()?;
             } else if known.is_fatal {
                 return Err(Error::Recorded(known.why));
             }
         }
-        let watermarks = match sstables.last() {
-            Some(newest) => newest.properties().watermarks.clone(),
-            None => checkpoint::read_watermarks(&*base)?,
-        };
-        let last = sstables.last().map_or(migrator.scrubber.last().0, |newest| newest.properties().last);
+        let newest = version.sstables.last().map(|newest| newest.properties().clone()).unwrap_or_default();
+        let (last, memtable_bytes_max) = (newest.last, options.checkpoint.memtable_bytes_max);
         let (wal, recovered) = wal::open(disk, options.wal, options.allow_tail_loss)?;
-        let is_base_used = migrator.scrubber.last().0 > 0 || is_migrating;
-        let memtable_bytes_max = options.checkpoint.memtable_bytes_max;
-        let tables =
-            Tables::new(base, is_base_used, sstables, watermarks, memtable_bytes_max, damage.clone());
+        let tables = Tables::new(value_log, version, newest.watermarks, memtable_bytes_max, damage.clone());
         let barrier = wal.clone();
         let flusher = Arc::new(Flusher::new(table_set.clone(), last, Box::new(move || barrier.barrier())));
         let inner = Arc::new(Inner {
             wal,
             tables: tables.clone(),
             flusher: flusher.clone(),
-            migrator: migrator.clone(),
             damage: damage.clone(),
             scrubbed: Arc::default(),
             snapshots: Arc::default(),
@@ -264,20 +239,11 @@ impl Store {
         let scrub = Scrub {
             wal: inner.wal.clone(),
             tables: tables.clone(),
-            migrator: migrator.clone(),
             damage,
             metrics: inner.scrubbed.clone(),
             period: options.scrub_period,
-            sled_bytes,
         };
-        let compactor = Compactor {
-            tables,
-            table_set,
-            migrator,
-            options: options.checkpoint,
-            is_migrating,
-            reclaimed: Instant::now(),
-        };
+        let compactor = Compactor::new(tables, table_set, options.checkpoint);
         let checkpointer = checkpointer.start().map_err(Error::io("the checkpointing thread"))?;
         inner.threads().push(checkpointer);
         inner.threads().push(compactor.start().map_err(Error::io("the compaction thread"))?);
@@ -319,9 +285,10 @@ impl Store {
         Ok((log, state))
     }
 
-    /// Requests a checkpoint. Call it once all groups have replayed their logs: otherwise a node in a crash loop would
-    /// have more to replay at each start, and would eventually do nothing else.
+    /// Deletes leftovers and requests a checkpoint. Call it once all groups have replayed their logs: otherwise a node
+    /// in a crash loop would have more to replay at each start, and would eventually do nothing else.
     pub fn opened(&self) {
+        self.inner.tables.value_log().remove_orphans();
         self.inner.tables.checkpoint_soon();
     }
 
@@ -381,11 +348,11 @@ impl Store {
 
     /// Verifies all rows without rate limit, and fails at the first damage. No entry may be applied concurrently.
     pub fn verify(&self) -> Result<(), Error> {
-        for table in self.inner.tables.sstables().iter() {
+        let version = self.inner.tables.version();
+        for table in &version.sstables {
             (0..table.blocks()).try_for_each(|block| table.block(block).map(drop))?;
         }
-        self.inner.migrator.scrubber.restart();
-        while self.inner.migrator.verify()?.is_some() {}
+        version.generations.iter().try_for_each(|it| self.inner.tables.value_log().verify_all(it))?;
         self.damage().map_or(Ok(()), |why| Err(Error::Recorded(why)))
     }
 
@@ -404,12 +371,12 @@ impl Store {
 
     /// Starts receiving a snapshot. Fails with `StorageFull` if the disk lacks the space for `expected_bytes`.
     pub fn receive_snapshot(&self, expected_bytes: u64) -> io::Result<SnapshotWriter> {
-        SnapshotWriter::new(self.inner.flusher.table_set.clone(), expected_bytes)
+        SnapshotWriter::new(&self.inner.tables, self.inner.flusher.table_set.clone(), expected_bytes)
     }
 
     pub fn metrics(&self) -> StoreMetrics {
         let (wal, made) = (self.inner.wal.metrics(), self.inner.tables.checkpoint_metrics());
-        let (read, sstables) = (WalMetrics::read, self.inner.tables.sstables());
+        let (read, version) = (WalMetrics::read, self.inner.tables.version());
         StoreMetrics {
             log_records: read(&wal.records),
             log_batches: read(&wal.batches),
@@ -422,10 +389,12 @@ impl Store {
             checkpoints_failed: read(&made.failed),
             checkpoint_rows: read(&made.rows),
             checkpoint_bytes: read(&made.bytes),
-            sstables: sstables.len() as u64,
-            sstable_bytes: sstables.iter().map(|table| table.bytes()).sum(),
+            sstables: version.sstables.len() as u64,
+            sstable_bytes: version.sstable_bytes(),
             compacted_bytes: read(&made.compacted_bytes),
-            migrated_rows: read(&made.migrated_rows),
+            history_generations: version.generations.len() as u64,
+            history_bytes: version.value_log_bytes(),
+            history_copied_bytes: read(&made.history_copied_bytes),
             scrubbed_bytes: read(&self.inner.scrubbed.bytes),
             scrub_passes: read(&self.inner.scrubbed.passes),
             scrub_ended: read(&self.inner.scrubbed.ended),
@@ -491,22 +460,41 @@ fn check(group: u64, log: &LogStore, applied: Option<u64>, installed: Option<u64
 }
 
 /// Whether recorded damage still exists. Segments need no check here, because opening the log verifies all of them.
-fn persists(known: &Damage, sstables: &[Arc<SsTable>], migrator: &Migrator, base: &dyn OrderedTable) -> bool {
-    match known.file.as_str() {
-        "" => true,
-        damage::SLED => migrator.scrubber.verify_all(base).is_err(),
-        file => {
-            let table = sstables.iter().find(|table| table.name() == file);
-            table.is_some_and(|table| (0..table.blocks()).any(|block| table.block(block).is_err()))
-        }
-    }
+fn persists(known: &Damage, version: &Version, value_log: &ValueLog) -> bool {
+    let table = version.sstables.iter().find(|table| table.name() == known.file);
+    let generation = version.generations.iter().find(|generation| generation.path() == known.file);
+    known.file.is_empty()
+        || table.is_some_and(|table| (0..table.blocks()).any(|block| table.block(block).is_err()))
+        || generation.is_some_and(|generation| value_log.verify_all(generation).is_err())
 }
 
-fn open_files(dir: &Path, options: &Options) -> Result<(Arc<dyn Disk>, Lock, Arc<dyn OrderedTable>), Error> {
-    let disk = OsDisk::open(dir).map_err(Error::io(dir.display().to_string()))?;
-    let lock = lock(&disk)?;
-    let base = SledTable::open(&dir.join(TABLES_DIR), options.cache_bytes, options.unsafe_tables)?;
-    Ok((Arc::new(disk), lock, Arc::new(base)))
+/// A locked data directory, all operations on which are watched for a hung disk.
+struct Files {
+    disk: Arc<dyn Disk>,
+    databases: Arc<dyn Databases>,
+    waits: Waits,
+    lock: Lock,
+}
+
+impl Files {
+    fn open(dir: &Path, options: &Options) -> Result<Files, Error> {
+        let disk = OsDisk::open(dir).map_err(Error::io(dir.display().to_string()))?;
+        Files::new(Arc::new(disk), |_, waits| SledDatabases::open(dir, options.cache_bytes, waits))
+    }
+
+    #[cfg(any(test, feature = "testing"))]
+    fn over(disk: Arc<dyn Disk>) -> Result<Files, Error> {
+        Files::new(disk, |disk, _| value_log::files::FileDatabases::open(disk))
+    }
+
+    fn new<D: Databases>(
+        disk: Arc<dyn Disk>,
+        databases: impl FnOnce(Arc<dyn Disk>, Waits) -> Result<D, Error>,
+    ) -> Result<Files, Error> {
+        let (lock, waits) = (lock(&*disk)?, Waits::default());
+        let disk: Arc<dyn Disk> = Arc::new(WatchedDisk { disk, waits: waits.clone() });
+        Ok(Files { databases: Arc::new(databases(disk.clone(), waits.clone())?), disk, waits, lock })
+    }
 }
 
 fn lock(disk: &dyn Disk) -> Result<Lock, Error> {
@@ -538,6 +526,7 @@ impl Inner {
         self.tables.close();
         let threads = std::mem::take(&mut *self.threads());
         let ended: Vec<_> = threads.into_iter().map(JoinHandle::join).collect();
+        self.tables.value_log().close();
         if ended.iter().any(Result::is_err) {
             return Err(Error::ThreadPanicked("checkpointing, compaction or scrub"));
         }

@@ -10,6 +10,7 @@
 //! - Votes, truncations and purges go through the same queue as entries, so the log on disk is always a prefix of the
 //!   submitted records.
 //! - Every segment starts with the metadata of all groups, so older segments can be deleted.
+//! - The records of a recycled file's previous use are never parsed: their sectors have another segment's stamp.
 //! - After a failed write or sync the content of the disk is unknown. The log then rejects all further appends, and the
 //!   process has to restart and recover.
 
@@ -17,6 +18,7 @@ mod open;
 mod prealloc;
 mod queue;
 pub(crate) mod record;
+mod sector;
 pub(crate) mod segment;
 mod writer;
 
@@ -53,8 +55,8 @@ pub struct WalOptions {
     pub batch_bytes_max: usize,
     /// Bytes of recent entries that each group caches. Entries that are not yet durable are always kept.
     pub cached_bytes_max: usize,
-    /// The target size of the log in bytes, including the preallocated segment. Entries in older segments should be
-    /// purged.
+    /// The target size of the log in bytes, including the preallocated segment and the spare. Entries in older
+    /// segments should be purged.
     pub log_bytes_max: u64,
     /// Live entries are copied forward only if there are more segments than this, and the log is over four times their
     /// size.
@@ -67,7 +69,7 @@ impl Default for WalOptions {
             segment_bytes: 64 << 20,
             batch_bytes_max: 16 << 20,
             cached_bytes_max: 256 << 10,
-            log_bytes_max: 256 << 20,
+            log_bytes_max: 320 << 20,
             segments_min: 4,
         }
     }
@@ -219,10 +221,7 @@ impl Wal {
         let path = || segment::path(from.segment);
         let segment = self.shared.segments().get(&from.segment).cloned();
         let gone = || self.damaged(from, "the segment of an entry is missing");
-        let mut content = vec![0; bytes];
-        let read = segment.ok_or_else(gone)?.file.read_at(from.offset, &mut content);
-        content.truncate(read.map_err(Error::io(path()))?);
-        Ok(content)
+        segment.ok_or_else(gone)?.read(from.offset, bytes as u64).map_err(Error::io(path()))
     }
 
     pub(crate) fn segment_numbers(&self) -> Vec<u64> {
@@ -235,21 +234,23 @@ impl Wal {
         let (current, durable) = *self.shared.durable_end();
         let segment = self.shared.segments().get(&number).cloned();
         let Some(segment) = segment.filter(|_| number <= current) else { return Ok(None) };
-        let end = if number == current { durable } else { segment.bytes };
+        let end = if number == current { durable } else { segment.capacity() };
         let read = |from: u64, bytes: u64| {
-            let mut content = vec![0; bytes.min(end - from) as usize];
-            segment.file.evict(from, content.len() as u64);
-            let read = segment.file.read_at(from, &mut content).map_err(Error::io(segment::path(number)))?;
-            content.truncate(read);
-            Ok::<_, Error>(content)
+            let bytes = bytes.min(end - from);
+            let position = segment::position(from);
+            segment.file.evict(position, segment::position(from + bytes) - position);
+            segment.read(from, bytes).map_err(Error::io(segment::path(number)))
         };
         let bad = |what| self.damaged(&Location { segment: number, offset, bytes: 0 }, what);
         if offset >= end {
             return Ok(None);
         }
         if offset == 0 {
-            let is_good = segment::is_header(&read(0, segment::HEADER_BYTES)?, number);
-            return if is_good { Ok(Some(segment::HEADER_BYTES)) } else { Err(bad("the header is corrupt")) };
+            segment.file.evict(0, segment::HEADER_BYTES);
+            if !segment.has_header().map_err(Error::io(segment::path(number)))? {
+                let what = "the header is corrupt".to_owned();
+                return Err(Error::Corrupt { segment: segment::path(number), offset: 0, what });
+            }
         }
         let first = record::claimed_size(&read(offset, record::HEADER_BYTES as u64)?).unwrap_or_default();
         let content = read(offset, VERIFY_BYTES.max(first.min(record::RECORD_BYTES_MAX) as u64))?;
@@ -271,7 +272,7 @@ impl Wal {
 
     pub(crate) fn damaged(&self, location: &Location, what: &str) -> Error {
         let segment = segment::path(location.segment);
-        Error::Corrupt { segment, offset: location.offset, what: what.to_owned() }
+        Error::Corrupt { segment, offset: segment::position(location.offset), what: what.to_owned() }
     }
 
     /// The current segments.
@@ -288,7 +289,8 @@ impl Wal {
     pub(crate) fn oldest_within_bounds(&self) -> Option<u64> {
         let options = self.options();
         let segments = self.shared.segments();
-        let mut left = options.log_bytes_max.saturating_sub(options.segment_bytes);
+        // The preallocated segment and the spare count too.
+        let mut left = options.log_bytes_max.saturating_sub(2 * options.segment_bytes);
         let kept = segments.values().rev().take_while(|segment| {
             let fits = segment.bytes <= left;
             left = left.saturating_sub(segment.bytes);
@@ -305,10 +307,15 @@ impl Wal {
     pub(crate) fn shrink(&self) -> bool {
         let Some(next) = self.shared.preallocator.request_small() else { return false };
         self.shared.shrunk_to.store(next, Ordering::Release);
+        if let Some(spare) = self.shared.preallocator.take_spare()
+            && let Err(error) = self.shared.disk.remove(&segment::unfinished_path(spare.number))
+        {
+            tracing::warn!(%error, "cannot delete the spare log segment");
+        }
         self.barrier().is_ok()
     }
 
-    /// Deletes the segments before `needed`, except the active one.
+    /// Deletes or recycles the segments before `needed`, except the active one.
     pub(crate) fn drop_before(&self, needed: u64) -> Result<usize, Error> {
         let mut dropped = 0;
         loop {
@@ -317,19 +324,36 @@ impl Wal {
                 if segments.len() < 2 {
                     return Ok(dropped);
                 }
-                match segments.first_key_value() {
-                    Some((&number, _)) if number < needed => {
-                        segments.remove(&number);
-                        segment::path(number)
-                    }
+                match segments.first_entry() {
+                    Some(oldest) if *oldest.key() < needed => oldest.remove(),
                     _ => return Ok(dropped),
                 }
             };
-            // Sync each deletion: a gap between segments would look like damage.
-            let removed = self.shared.disk.remove(&oldest);
-            removed.and_then(|()| self.shared.disk.sync_dir(segment::DIR)).map_err(Error::io(oldest))?;
+            let path = segment::path(oldest.number);
+            self.discard(oldest).map_err(Error::io(path))?;
             dropped += 1;
         }
+    }
+
+    /// Makes the file of an obsolete segment the spare, or deletes it. Each removal from the log is synced, because a
+    /// gap between segments would look like damage.
+    fn discard(&self, obsolete: Arc<Segment>) -> std::io::Result<()> {
+        let disk = &self.shared.disk;
+        let (path, unfinished) = (segment::path(obsolete.number), segment::unfinished_path(obsolete.number));
+        let active_bytes = self.shared.segments().last_key_value().map_or(0, |(_, active)| active.bytes);
+        let has_shrunk =
+            obsolete.number < self.shared.shrunk_to.load(Ordering::Acquire) || obsolete.bytes > active_bytes;
+        // A file that is still being read must not be overwritten.
+        let spare = Arc::into_inner(obsolete).filter(|_| !has_shrunk);
+        // A rename can fail on a full disk.
+        if let Some(spare) = spare
+            && disk.rename(&path, &unfinished).is_ok()
+        {
+            disk.sync_dir(segment::DIR)?;
+            return if self.shared.preallocator.offer(spare) { Ok(()) } else { disk.remove(&unfinished) };
+        }
+        disk.remove(&path)?;
+        disk.sync_dir(segment::DIR)
     }
 
     /// Writes all queued records and joins the threads.

@@ -1,6 +1,7 @@
 //! Starts `everlog dev` for a task that needs a server.
 
 use std::{
+    collections::BTreeMap,
     fs::{self, File},
     io::{BufRead, BufReader},
     net::TcpListener,
@@ -49,7 +50,7 @@ pub fn start(program: &Path, nodes: u16, port: u16, data: &Path, arguments: &[St
     }
 }
 
-/// The server prints a line for each node, `node N pid PID api ADDRESS ...`, and then `ready`.
+/// The server prints a line for each node, `node N pid PID api ADDRESS ...` in any order, and then `ready`.
 fn wait_ready(server: &mut Server, nodes: u16) -> Result<()> {
     let stdout = server.process.stdout.take().context("no stdout")?;
     let (sender, lines) = mpsc::channel();
@@ -60,6 +61,7 @@ fn wait_ready(server: &mut Server, nodes: u16) -> Result<()> {
         }
     });
     let deadline = Instant::now() + START_TIMEOUT;
+    let mut by_id = BTreeMap::<u64, (u32, String)>::new();
     loop {
         let left = deadline.saturating_duration_since(Instant::now());
         let Ok(line) = lines.recv_timeout(left) else { bail!("the server did not become ready") };
@@ -67,13 +69,15 @@ fn wait_ready(server: &mut Server, nodes: u16) -> Result<()> {
         if line == "ready" {
             break;
         }
-        if let ["node", _, "pid", pid, "api", address, ..] = words.as_slice() {
-            server.pids.push(pid.parse()?);
-            server.addresses.push((*address).to_owned());
+        if let ["node", id, "pid", pid, "api", address, ..] = words.as_slice() {
+            by_id.insert(id.parse()?, (pid.parse()?, (*address).to_owned()));
         }
     }
+    (server.pids, server.addresses) = by_id.into_values().unzip();
     ensure!(server.pids.len() == usize::from(nodes), "the server reports {} nodes", server.pids.len());
-    thread::sleep(SETTLE);
+    if nodes > 1 {
+        thread::sleep(SETTLE);
+    }
     Ok(())
 }
 

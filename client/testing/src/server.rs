@@ -80,7 +80,6 @@ impl Server {
             config.raft.balance_ms = 0;
             config.store.segment_bytes = 1 << 20;
             config.store.free_bytes_min = 0;
-            config.store.unsafe_tables = true;
             nodes.push(Node::start(config, &clock).await);
         }
         let addresses: Vec<_> = members.iter().map(|member| format!("http://{}", member.api)).collect();

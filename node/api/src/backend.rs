@@ -87,6 +87,14 @@ pub trait LocalNode: Send + Sync {
     /// Returns whether disk space is so low that new work must be rejected.
     fn is_low_on_disk(&self) -> bool;
 
+    /// Returns whether this node is so close to its memory limit that new work must be rejected.
+    fn is_low_on_memory(&self) -> bool;
+
+    /// The share of the memory limit for requests in flight.
+    fn request_bytes_max(&self) -> usize {
+        usize::MAX
+    }
+
     /// Resolves when this node is partitioned from the nodes that it needs to serve requests.
     async fn partitioned(&self) {
         std::future::pending().await

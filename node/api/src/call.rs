@@ -8,7 +8,7 @@ use everlog_engine::{
     cluster::Namespace,
 };
 use everlog_proto::prost::Message;
-use http::HeaderMap;
+use http::{HeaderMap, HeaderName};
 use tokio::time::Instant;
 use tonic::{Status, metadata::MetadataMap};
 
@@ -53,9 +53,20 @@ pub struct Scope {
     pub token: Option<TaskToken>,
 }
 
+// A header name that is given as text is parsed at each lookup.
+const CLIENT_NAME: HeaderName = HeaderName::from_static("client-name");
+const CLIENT_VERSION: HeaderName = HeaderName::from_static("client-version");
+const SUPPORTED_SERVERS: HeaderName = HeaderName::from_static("supported-server-versions");
+const GRPC_TIMEOUT: HeaderName = HeaderName::from_static("grpc-timeout");
+
 /// Headers that handlers read, and that must therefore accompany a forwarded call.
-const FORWARDED_HEADERS: [&str; 5] =
-    ["client-name", "client-version", "supported-server-versions", "supported-features", POLL_ID];
+const FORWARDED_HEADERS: [HeaderName; 5] = [
+    CLIENT_NAME,
+    CLIENT_VERSION,
+    SUPPORTED_SERVERS,
+    HeaderName::from_static("supported-features"),
+    HeaderName::from_static(POLL_ID),
+];
 
 impl Call {
     pub fn remaining(&self) -> Option<Duration> {
@@ -85,21 +96,21 @@ pub fn encode(message: &impl Message) -> Bytes {
 }
 
 pub(super) fn client(headers: &HeaderMap) -> Client {
-    let text = |name: &str| {
+    let text = |name: HeaderName| {
         let value = headers.get(name).and_then(|value| value.to_str().ok());
         value.unwrap_or_default().to_owned()
     };
     Client {
-        name: text("client-name"),
-        version: text("client-version"),
-        supported_servers: text("supported-server-versions"),
+        name: text(CLIENT_NAME),
+        version: text(CLIENT_VERSION),
+        supported_servers: text(SUPPORTED_SERVERS),
     }
 }
 
 pub(super) fn forwarded_metadata(headers: &HeaderMap) -> MetadataMap {
     let mut kept = HeaderMap::new();
     for name in FORWARDED_HEADERS {
-        if let Some(value) = headers.get(name) {
+        if let Some(value) = headers.get(&name) {
             kept.insert(name, value.clone());
         }
     }
@@ -109,7 +120,7 @@ pub(super) fn forwarded_metadata(headers: &HeaderMap) -> MetadataMap {
 /// Parses the `grpc-timeout` header: up to eight digits and a unit.
 pub(super) fn timeout(headers: &HeaderMap) -> Result<Option<Duration>, Status> {
     const DIGITS_MAX: usize = 8;
-    let Some(value) = headers.get("grpc-timeout") else { return Ok(None) };
+    let Some(value) = headers.get(GRPC_TIMEOUT) else { return Ok(None) };
     let malformed = || Status::internal("malformed grpc-timeout");
     let text = value.to_str().map_err(|_| malformed())?;
     let (digits, unit) = text.split_at_checked(text.len().saturating_sub(1)).ok_or_else(malformed)?;

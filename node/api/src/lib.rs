@@ -51,7 +51,7 @@ pub use self::system_endpoint::SystemEndpoint;
 use self::{
     auth::{Authenticator, Requirement},
     backend::Backend,
-    checks::dynamic_config::DynamicConfig,
+    checks::{dynamic_config::DynamicConfig, in_flight::InFlightBytes},
     grpc::service::{EventApi, OperatorApi, TestApi, WorkflowApi},
     http::Http,
     proto::{EVENT_SERVICE, OPERATOR_SERVICE, TEST_SERVICE, WORKFLOW_SERVICE},
@@ -76,12 +76,12 @@ impl Frontend {
     ) -> Frontend {
         Frontend {
             shared: Arc::new(Shared {
+                in_flight: InFlightBytes::new(backend.node.request_bytes_max()),
                 backend,
                 dynamic,
                 observer,
                 rates: Default::default(),
                 quotas: Default::default(),
-                in_flight: Default::default(),
                 large_requests: Default::default(),
                 authenticator,
             }),

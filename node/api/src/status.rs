@@ -218,6 +218,12 @@ pub fn low_disk_space() -> Status {
     )
 }
 
+pub fn low_memory() -> Status {
+    of_reject(Reject::Overloaded(
+        "this node is close to its memory limit; new work is rejected, retry later".into(),
+    ))
+}
+
 pub fn over_quota(resource: &str, cause: ResourceExhaustedCause) -> Status {
     exhausted(
         format!("namespace {resource} limit exceeded").as_str(),

@@ -84,6 +84,7 @@ pub(super) struct Fake {
     /// Whether forwarded calls hang forever.
     pub(super) hangs: bool,
     pub(super) is_low_on_disk: bool,
+    pub(super) is_low_on_memory: bool,
     /// The history of every run: one list of event ids per row.
     pub(super) rows: Vec<Vec<i64>>,
     pub(super) task: Option<WorkflowTaskReply>,
@@ -110,6 +111,7 @@ impl Default for Fake {
             forwarded: Mutex::default(),
             hangs: false,
             is_low_on_disk: false,
+            is_low_on_memory: false,
             rows: Vec::new(),
             task: None,
             polls: Mutex::default(),
@@ -282,6 +284,10 @@ impl LocalNode for Fake {
 
     fn is_low_on_disk(&self) -> bool {
         self.is_low_on_disk
+    }
+
+    fn is_low_on_memory(&self) -> bool {
+        self.is_low_on_memory
     }
 }
 

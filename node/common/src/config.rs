@@ -13,7 +13,7 @@ use everlog_engine::cluster::REPLICAS_DEFAULT;
 use everlog_raft_store::Options;
 use serde::{Deserialize, Serialize};
 
-use crate::{encryption::Encryption, limits::APPEND_BYTES_MAX};
+use crate::{encryption::Encryption, limits::APPEND_BYTES_MAX, memory::MemoryBudget};
 
 mod load;
 mod security;
@@ -25,8 +25,10 @@ pub use security::{Auth, Jwt, Mode, PEER_NAME, Tls};
 pub const SHARDS_MAX: u64 = 64;
 /// Maximum number of bootstrap members, which initially vote in all shards. Further nodes join.
 const BOOTSTRAP_MEMBERS_MAX: usize = 7;
-/// The log is purged in whole segments: one is being written, one is preallocated, and followers need some history.
+/// The log is purged in whole segments: one is active, one preallocated, one spare, and followers need some history.
 const LOG_SEGMENTS_MIN: u64 = 4;
+/// With less memory, the fixed costs of a node leave too little for its work.
+const MEMORY_LIMIT_MIN: u64 = 256 << 20;
 
 #[derive(Clone, Debug, Deserialize, Serialize, PartialEq)]
 #[serde(deny_unknown_fields, default)]
@@ -50,6 +52,8 @@ pub struct Config {
     pub upgrade_after_seconds: u64,
     /// Retention of the audit log. 0 keeps records forever.
     pub audit_days: u32,
+    /// The memory that the node may use, in bytes. 0 means the limit of its cgroup, or else the physical memory.
+    pub memory_limit: u64,
     pub api: Api,
     /// Without it, every caller has every permission.
     pub auth: Option<Auth>,
@@ -162,18 +166,13 @@ pub struct Store {
     /// A checkpoint flushes the memtable at this size, or after this time.
     pub checkpoint_bytes: usize,
     pub checkpoint_seconds: u64,
-    /// Above this total size of the SSTables, the rows of the oldest are migrated to sled.
-    pub sstable_bytes_max: u64,
-    /// The size of sled's page cache.
+    /// The memory for the open sled databases that hold histories.
     pub cache_bytes: u64,
     /// New work is rejected when too many nodes have less free space than this, or than a tenth of a small disk. 0
     /// disables it.
     pub free_bytes_min: u64,
     /// The scrub verifies every stored byte at least once in this time.
     pub scrub_seconds: u64,
-    /// Start even on a file system without synchronous files (NFS, ZFS, FUSE), where a power cut may damage the tables.
-    /// ext4, XFS, Btrfs and overlayfs on top of them have such files.
-    pub unsafe_tables: bool,
     /// Truncate a damaged last write of the log instead of failing. Meant for one start of a single node.
     pub truncate_damaged_tail: bool,
 }
@@ -230,6 +229,7 @@ impl Default for Config {
             api: Api::default(),
             auth: None,
             audit_days: 90,
+            memory_limit: 0,
             peer: Peer::default(),
             metrics: MetricsPort::default(),
             ui: Ui::default(),
@@ -302,11 +302,9 @@ impl Default for Store {
             batch_bytes_max: wal.batch_bytes_max,
             checkpoint_bytes: checkpoint.memtable_bytes_max,
             checkpoint_seconds: checkpoint.every.as_secs(),
-            sstable_bytes_max: checkpoint.sstable_bytes_max,
             cache_bytes,
             free_bytes_min: 1 << 30,
             scrub_seconds: scrub_period.as_secs(),
-            unsafe_tables: false,
             truncate_damaged_tail: false,
         }
     }
@@ -332,6 +330,11 @@ impl Config {
         require((1..=SHARDS_MAX).contains(&raft.shards), "raft.shards", "must be 1 to 64")?;
         require(matches!(raft.replicas, 3 | 5), "raft.replicas", "must be 3 or 5")?;
         require(self.zone.len() <= 253, "zone", "must not have more than 253 bytes")?;
+        require(
+            self.memory_limit == 0 || self.memory_limit >= MEMORY_LIMIT_MIN,
+            "memory_limit",
+            "must be 0, or at least 256 MiB",
+        )?;
         require(raft.heartbeat_ms >= 20, "raft.heartbeat_ms", "must be at least 20")?;
         require(
             raft.election_min_ms >= 2 * raft.heartbeat_ms,
@@ -425,6 +428,14 @@ impl Config {
         Config { node_id, bootstrap_expect: 0, peers: Vec::new(), ..self }
     }
 
+    /// Returns the store's options, with the memtable and the cache clamped to their shares of `memory_limit`.
+    pub fn store_options(&self) -> Options {
+        let (budget, mut store) = (MemoryBudget::new(self.memory_limit), self.store.clone());
+        store.checkpoint_bytes = store.checkpoint_bytes.min(budget.memtable_bytes());
+        store.cache_bytes = store.cache_bytes.min(budget.cache_bytes());
+        store.options()
+    }
+
     /// Renders the whole configuration as an equivalent file.
     pub fn to_toml(&self) -> Result<String, Error> {
         toml::to_string_pretty(self).map_err(|error| Error::Render(error.to_string()))
@@ -434,14 +445,12 @@ impl Config {
 impl Store {
     /// Translates this section to the store's options.
     pub fn options(&self) -> Options {
-        let (cache_bytes, unsafe_tables) = (self.cache_bytes, self.unsafe_tables);
-        let mut options = Options { cache_bytes, unsafe_tables, ..Options::default() };
+        let mut options = Options { cache_bytes: self.cache_bytes, ..Options::default() };
         options.scrub_period = Duration::from_secs(self.scrub_seconds);
         options.wal.segment_bytes = self.segment_bytes;
         options.wal.log_bytes_max = self.log_bytes_max;
         options.wal.batch_bytes_max = self.batch_bytes_max;
         options.checkpoint.memtable_bytes_max = self.checkpoint_bytes;
-        options.checkpoint.sstable_bytes_max = self.sstable_bytes_max;
         options.checkpoint.every = Duration::from_secs(self.checkpoint_seconds);
         options
     }
@@ -517,6 +526,19 @@ mod tests {
         assert!(matches!(config.validate(), Err(Error::Invalid { key: "peer.listen", .. })));
         config.insecure = true;
         config.validate().expect("the operator insisted");
+    }
+
+    #[test]
+    fn a_small_memory_limit_clamps_the_store() {
+        let sizes = |memory_limit| {
+            let store = Store { checkpoint_bytes: 32 << 20, cache_bytes: 20 << 20, ..Store::default() };
+            let options = Config { memory_limit, store, ..Config::default() }.store_options();
+            (options.checkpoint.memtable_bytes_max, options.cache_bytes)
+        };
+        assert_eq!(sizes(512 << 20), (16 << 20, 16 << 20));
+        assert_eq!(sizes(8 << 30), (32 << 20, 20 << 20));
+        let tiny = Config { memory_limit: 512, ..Config::default() };
+        assert!(matches!(tiny.validate(), Err(Error::Invalid { key: "memory_limit", .. })));
     }
 
     #[test]

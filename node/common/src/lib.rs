@@ -8,6 +8,7 @@ pub mod clock;
 pub mod config;
 pub mod encryption;
 pub mod limits;
+pub mod memory;
 pub mod metrics;
 pub mod net;
 pub mod random;

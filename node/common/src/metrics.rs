@@ -68,6 +68,8 @@ pub struct RaftMetrics {
     pub applied_index: Family<ShardLabel, Gauge>,
     pub apply_lag: Family<ShardLabel, Gauge>,
     pub snapshot_index: Family<ShardLabel, Gauge>,
+    pub snapshot_sent_bytes: Counter,
+    pub snapshot_received_bytes: Counter,
     pub purged_index: Family<ShardLabel, Gauge>,
     pub peer_lag: Family<PeerLabel, Gauge>,
     pub leader_changes: Family<ShardLabel, Counter>,
@@ -212,6 +214,16 @@ impl RaftMetrics {
         );
         registry.register("raft_apply_lag", "Entries committed and not yet applied", self.apply_lag.clone());
         registry.register("raft_snapshot_index", "Last index in the snapshot", self.snapshot_index.clone());
+        registry.register(
+            "raft_snapshot_sent_bytes",
+            "Bytes of snapshots sent",
+            self.snapshot_sent_bytes.clone(),
+        );
+        registry.register(
+            "raft_snapshot_received_bytes",
+            "Bytes of snapshots received",
+            self.snapshot_received_bytes.clone(),
+        );
         registry.register(
             "raft_purged_index",
             "Last index that was purged from the log",

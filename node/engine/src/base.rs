@@ -16,6 +16,7 @@ pub(crate) mod outputs;
 pub mod payload;
 pub mod reject;
 pub mod rows;
+pub(crate) mod share;
 pub mod shared;
 pub mod standalone_key;
 pub mod time;

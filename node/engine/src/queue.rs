@@ -40,6 +40,7 @@ use crate::{
     base::{
         fairness::{PRIORITY_DEFAULT, PRIORITY_MAX, PRIORITY_MIN},
         key::RunKey,
+        share::Share,
         time::{Time, proto_duration},
     },
     deployment::WorkerVersion,
@@ -237,7 +238,7 @@ impl Queue {
         self.dispatch(now, out);
     }
 
-    pub(crate) fn offer(&mut self, now: Time, task: Task, out: &mut VecDeque<Output>) {
+    pub(crate) fn offer(&mut self, now: Time, task: Task, share: Share, out: &mut VecDeque<Output>) {
         self.used_at = now;
         if self.worker_is_away(now) {
             out.push_back(self.reject(task, Rejection::NoPoller));
@@ -247,7 +248,7 @@ impl Queue {
             return;
         }
         let priority = task.priority();
-        match self.backlog.insert(now, task, &self.config) {
+        match self.backlog.insert(now, task, self.capacity(now, share), &self.config) {
             Insert::Refreshed => return,
             Insert::Added => self.meters.added(now, priority),
             Insert::Displaced(last) => {
@@ -257,6 +258,27 @@ impl Queue {
             Insert::Rejected(task) => out.push_back(self.reject(task, Rejection::Full)),
         }
         self.dispatch(now, out);
+    }
+
+    /// Rejects the tasks that exceed this queue's share of the node's limit.
+    fn shrink(&mut self, now: Time, share: Share, out: &mut VecDeque<Output>) {
+        for task in self.backlog.truncate(self.capacity(now, share)) {
+            out.push_back(self.reject(task, Rejection::Full));
+        }
+    }
+
+    fn capacity(&self, now: Time, share: Share) -> usize {
+        if self.is_budgeted() { share.of(self.was_polled(now)) } else { BACKLOG_TASKS_MAX }
+    }
+
+    /// Whether the node's limit applies. Sticky tasks and Nexus requests time out within seconds instead.
+    fn is_budgeted(&self) -> bool {
+        matches!(self.key.kind, QueueKind::Workflow | QueueKind::Activity)
+    }
+
+    /// The number of tasks that count against the node's limit.
+    fn budgeted_tasks(&self) -> usize {
+        if self.is_budgeted() { self.backlog.count() } else { 0 }
     }
 
     pub(crate) fn poll(&mut self, now: Time, mut poller: Poller, out: &mut VecDeque<Output>) {
@@ -442,7 +464,7 @@ impl Queue {
         if !task.is_query() {
             out.push_back(self.reject(task, Rejection::Expired));
         } else if self.was_polled(now) {
-            self.backlog.insert(now, Task { deadline: None, ..task }, &self.config);
+            self.backlog.insert(now, Task { deadline: None, ..task }, BACKLOG_TASKS_MAX, &self.config);
         } else {
             out.push_back(self.reject(task, Rejection::NoPoller));
         }

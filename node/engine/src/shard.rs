@@ -13,6 +13,7 @@ mod actors;
 mod deferred;
 mod deployment;
 mod outgoing;
+mod pending_scan;
 mod proposer;
 mod reader;
 #[cfg(test)]
@@ -41,7 +42,10 @@ pub use self::{
     actors::{ACTOR_WAITING_MAX, WAKES_PER_TICK_MAX},
     proposer::{ENTRY_BYTES_FULL, ENTRY_BYTES_MAX, ENTRY_RECORDS_MAX, REQUEST_RECORDS_BYTES_MAX},
     reader::StateReader,
-    workflow::{ACTOR_IDLE_KEPT, ACTORS_IDLE_MAX, TAKEOVER_PAGE_RUNS},
+    workflow::{
+        ACTOR_IDLE_KEPT, ACTORS_IDLE_MAX, TAKEOVER_PAGE_RUNS,
+        prefetch::{needs_history, prefetch},
+    },
 };
 use crate::{
     base::{
@@ -282,6 +286,11 @@ impl Shard {
         Shard { slots, ..Shard::default() }
     }
 
+    /// Limits the deferred tasks that are kept in memory. The others are read from their rows when their turn comes.
+    pub fn with_deferred_limit(self, tasks_max: usize) -> Shard {
+        Shard { deferred: DeferredTasks::new(Some(tasks_max)), ..self }
+    }
+
     pub fn is_leader(&self) -> bool {
         self.proposer.is_leader()
     }
@@ -291,7 +300,12 @@ impl Shard {
         self.kinds.workflows.len()
     }
 
-    /// The number of tasks deferred because their queues were full.
+    /// The number of workflows of which only the offers are in memory.
+    pub fn parked(&self) -> usize {
+        self.kinds.workflows.parked()
+    }
+
+    /// The number of tasks in memory that are deferred because their queues were full.
     pub fn deferred(&self) -> usize {
         self.deferred.len() + self.released.len()
     }
@@ -404,6 +418,9 @@ impl Shard {
         if self.released.is_empty() {
             self.released = self.deferred.due(now).into();
         }
+        let is_in_memory = |run: &RunKey| workflows.knows(&run.workflow);
+        self.deferred.refill(now, &self.slots, reader, is_in_memory);
+        self.deferred.spill(reader, is_in_memory);
         for source in self.released.drain(..self.released.len().min(RELEASED_PER_TICK_MAX)) {
             match source {
                 TaskSource::Workflow(run) => {
@@ -456,7 +473,7 @@ impl Shard {
     /// Drops all leader-only state. Waiting callers get a retryable error.
     fn step_down(&mut self) {
         self.proposer.step_down(self.kinds.step_down());
-        self.deferred = DeferredTasks::default();
+        self.deferred = DeferredTasks::new(self.deferred.tasks_max());
         self.takeover = Default::default();
         self.released.clear();
         self.unseen.clear();

@@ -117,7 +117,7 @@ impl Groups {
         let opened = opened.collect::<Result<Vec<_>, Error>>()?;
         // Replaying the log is the slow part of a start, so the groups do it in parallel.
         let mut starting = Vec::new();
-        let transfers = Arc::new(snapshot::Transfers::new(config.snapshot_bytes_per_second));
+        let transfers = Arc::new(snapshot::Transfers::new(config.snapshot_bytes_per_second, &metrics.raft));
         for (group, (log, state)) in opened {
             let log = bounded::Bounded { log, bytes_max: config.append_bytes_max as usize };
             let network = network::Network::new(group, peers.clone(), log.clone(), transfers.clone());

@@ -3,6 +3,7 @@
 //! The coordinator finds a consistent [`cut`], and then reads it from each shard's [`source`] node into a [`mod@file`].
 //! A full backup contains the rows; an incremental one contains the log entries since an earlier backup.
 
+mod blocks;
 #[cfg(feature = "object-store")]
 mod bucket;
 mod cut;
@@ -225,7 +226,7 @@ impl Cut {
         header.base = base.filter(|_| is_incremental).map(Header::name);
         let cursors = match is_incremental {
             true => since.iter().map(|end| Cursor::Entry(end.index + 1)).collect(),
-            false => context.router.shards().map(|_| Cursor::Row(Vec::new())).collect(),
+            false => context.router.shards().map(|_| Cursor::Row(0)).collect(),
         };
         Ok(Cut { header, pinned, cursors })
     }

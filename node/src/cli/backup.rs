@@ -72,7 +72,10 @@ pub(super) fn restore(options: Restore) -> Result<()> {
     let _within = runtime.enter();
     let config = options.node.load()?;
     let (mut target, name) = find(&options.source, &config.encryption)?;
-    print_summaries("is restored", &backup::restore::restore(&config, &mut target, &name)?);
+    let report = |progress: &str| {
+        outln!("{progress}");
+    };
+    print_summaries("is restored", &backup::restore::restore(&config, &mut target, &name, &report)?);
     outln!(
         "Start `everlog server` with the same options, and additional nodes with empty directories and `--join`."
     );

@@ -208,8 +208,6 @@ fn configs(options: &Options, data: &Path) -> anyhow::Result<Vec<Config>> {
         }
         config.peer.listen = chosen(port(options.peer_port, PORT_STEP, node)?)?;
         config.metrics.listen = chosen(port(options.metrics_port, 2 * PORT_STEP, node)?)?;
-        // A development server need not survive a power loss.
-        config.store.unsafe_tables = true;
         config.log = config::Log { format: options.log_format, level: options.log_level.clone() };
         config.bootstrap_expect = usize::from(options.nodes);
         if options.nodes > 1 {

@@ -25,12 +25,17 @@ struct ReadHistory {
 rpcs! { ReadHistory => Vec<Bytes>, batched = true; }
 
 pub fn register(handlers: &mut Handlers, context: &NodeContext) {
-    handlers.add(context, async |context, ReadHistory { run, read }| read_local(&context, &run, read));
+    handlers.add(context, async |context, ReadHistory { run, read }| {
+        // Batched requests share one task, which a read from disk would block.
+        let reading = tokio::spawn(async move { read_local(&context, &run, read) });
+        reading.await.map_err(|error| Reject::Unavailable(error.to_string()))?
+    });
 }
 
 /// Reads rows of a run's history. Each row is an encoded `History` message with the events of one commit.
 ///
-/// Falls back to the leader if this replica lags, or if this node holds no replica of the shard.
+/// Falls back to the leader if this replica lags, or if this node holds no replica of the shard. The read may block the
+/// calling task on the disk, so that task must serve nothing else.
 pub async fn read(context: &NodeContext, run: &RunKey, read: HistoryRead) -> Result<Vec<Bytes>, Reject> {
     if read.to < read.from {
         return Ok(Vec::new());
@@ -53,8 +58,8 @@ fn read_local(context: &NodeContext, run: &RunKey, read: HistoryRead) -> Result<
     let (start, number) = (rows::history_start(run), |event_id: i64| event_id.max(0) as u64);
     let end = number(read.to.saturating_add(1));
     // The row that holds the first event may begin before it.
-    let before = tables.scan_numbered_back(&start, 0..number(read.from.saturating_add(1))).next();
-    let first = before.and_then(|(key, _)| rows::history_first_event(&key)).unwrap_or(read.from);
+    let before = tables.scan_numbered_back(&start, 0..number(read.from.saturating_add(1))).keys().next();
+    let first = before.and_then(|key| rows::history_first_event(&key)).unwrap_or(read.from);
     let rows = match read.order {
         Order::Forward => tables.scan_numbered(&start, number(first)..end),
         Order::Backward => tables.scan_numbered_back(&start, number(first)..end),

@@ -13,23 +13,26 @@ use everlog_common::{audit, traces::ShardSpan};
 use everlog_engine::{
     base::{audit::AuditedCall, key::RunKey, reject::Reject},
     entity::{Entity, EntityRequest},
-    shard::{Call, QueueFull},
-    workflow::reply::Reply,
+    shard::{Call, QueueFull, needs_history},
+    workflow::{reply::Reply, request::Request},
 };
 use tokio::{
-    sync::{mpsc, oneshot},
+    sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot},
     time::Instant,
 };
 
 /// Capacity of a mailbox, in messages.
 const CAPACITY: usize = 16 * 1024;
+/// Maximum number of requests to a shard that hold prefetched histories, which may be large. Others wait.
+const PREFETCHED_MAX: usize = 2;
 
 /// The receiving end of a mailbox.
 pub struct Inbox(pub(super) mpsc::Receiver<Message>);
 
 pub fn channel(shard: u16) -> (ShardHandle, Inbox) {
     let (inbox, receiver) = mpsc::channel(CAPACITY);
-    (ShardHandle { id: shard, inbox, next_call: Arc::new(AtomicU64::new(1)) }, Inbox(receiver))
+    let prefetches = Arc::new(Semaphore::new(PREFETCHED_MAX));
+    (ShardHandle { id: shard, inbox, next_call: Arc::new(AtomicU64::new(1)), prefetches }, Inbox(receiver))
 }
 
 pub(super) enum Message {
@@ -39,6 +42,12 @@ pub(super) enum Message {
         reply: oneshot::Sender<Result<Reply, Reject>>,
         span: Option<Box<ShardSpan>>,
         audited: Option<Box<AuditedCall>>,
+    },
+    /// Read the histories that a request needs, on the blocking pool.
+    Prefetch {
+        request: Box<EntityRequest>,
+        permit: OwnedSemaphorePermit,
+        reply: oneshot::Sender<(EntityRequest, OwnedSemaphorePermit)>,
     },
     Cancel {
         call: Call,
@@ -64,6 +73,7 @@ pub struct ShardHandle {
     id: u16,
     inbox: mpsc::Sender<Message>,
     next_call: Arc<AtomicU64>,
+    prefetches: Arc<Semaphore>,
 }
 
 /// Cancels a call if its future is dropped before the reply.
@@ -86,7 +96,10 @@ impl ShardHandle {
     /// Sends a request to an entity of this shard. Fails with [`Reject::Unavailable`] unless this node is the leader,
     /// and with [`Reject::Overloaded`] if the mailbox is full.
     pub async fn call(&self, request: impl Into<EntityRequest>) -> Result<Reply, Reject> {
-        let request = request.into();
+        let (mut request, mut _permit) = (request.into(), None);
+        if needs_history(&request) {
+            (request, _permit) = Box::pin(self.prefetch(Box::new(request))).await?;
+        }
         let entity = request.entity();
         let mut audited = audit::current_call();
         if let Some(audited) = &mut audited {
@@ -95,23 +108,33 @@ impl ShardHandle {
         }
         let (reply, response) = oneshot::channel();
         let call = self.next_call.fetch_add(1, Ordering::Relaxed);
-        match self.inbox.try_send(Message::Request {
-            call,
-            request,
-            reply,
-            span: ShardSpan::begin(self.id),
-            audited,
-        }) {
-            Ok(()) => {}
-            Err(mpsc::error::TrySendError::Full(_)) => {
-                return Err(Reject::Overloaded("too many requests wait for this shard".into()));
-            }
-            Err(mpsc::error::TrySendError::Closed(_)) => return Err(stopped()),
-        }
+        self.enqueue(Message::Request { call, request, reply, span: ShardSpan::begin(self.id), audited })?;
         let mut guard = CancelOnDrop { inbox: &self.inbox, call, entity: Some(entity) };
         let result = response.await.unwrap_or_else(|_| Err(stopped()));
         guard.entity = None;
         result
+    }
+
+    /// Attaches the histories that a request needs. The permit is to be held for as long as the request holds them.
+    async fn prefetch(
+        &self,
+        request: Box<EntityRequest>,
+    ) -> Result<(EntityRequest, Option<OwnedSemaphorePermit>), Reject> {
+        let permit = self.prefetches.clone().acquire_owned().await.map_err(|_| stopped())?;
+        let (reply, response) = oneshot::channel();
+        self.enqueue(Message::Prefetch { request, permit, reply })?;
+        let (request, permit) = response.await.map_err(|_| stopped())?;
+        let has_histories = matches!(request, EntityRequest::Workflow(_, Request::Prefetched { .. }));
+        Ok((request, has_histories.then_some(permit)))
+    }
+
+    fn enqueue(&self, message: Message) -> Result<(), Reject> {
+        self.inbox.try_send(message).map_err(|error| match error {
+            mpsc::error::TrySendError::Full(_) => {
+                Reject::Overloaded("too many requests wait for this shard".into())
+            }
+            mpsc::error::TrySendError::Closed(_) => stopped(),
+        })
     }
 
     /// Reports that an offer of a task of this run did not reach its queue.

@@ -1,11 +1,16 @@
-//! The driver of the task queues that this node owns; the counterpart of Temporal's matching service.
+//! The drivers of the task queues that this node owns; the counterpart of Temporal's matching service.
 //!
-//! One task owns the sans-IO [`Queues`]. Shards offer it their pending tasks, and workers' polls wait in it. A match is
-//! only a proposal: the worker receives the task after the task's shard has recorded it as started. Queues are not
-//! durable. If one is lost or moves to another node, the shards offer their pending tasks again.
+//! The queues are hashed by name to [`PARTITIONS`] tasks, each of which owns a sans-IO [`Queues`]. So all kinds and
+//! versions of a task queue are served by one task. A sticky queue has a name of its own, and may be in another
+//! partition, just as it may be on another node. Messages about a worker or the whole node go to all partitions.
+//!
+//! Shards offer their pending tasks to the queues, and workers' polls wait in them. A match is only a proposal: the
+//! worker receives the task after the task's shard has recorded it as started. Queues are not durable. If one is lost
+//! or moves to another node, the shards offer their pending tasks again.
 
 mod liveness;
 mod nexus;
+mod partitions;
 mod queue_rpc;
 mod shard_rpc;
 
@@ -21,12 +26,17 @@ use std::{
 use everlog_api::backend::{Delivery, NexusTaskOutcome, WorkerShutdown};
 use everlog_common::time_slice::TimeSlice;
 use everlog_engine::{
-    base::{key::RunKey, reject::Reject, time::Time, token::TaskToken},
+    base::{
+        key::{RunKey, slot},
+        reject::Reject,
+        time::Time,
+        token::TaskToken,
+    },
     cluster::{TaskQueueId, TaskQueueSettings},
     deployment::WorkerVersion,
     queue::{
-        Config, Description, Match, Output, PollId, Poller, QueueKey, QueueKind, Queues, Rejection,
-        StickyWorkers, Task, TaskKey, place, routed,
+        BacklogStats, Config, Description, Match, Output, PollId, Poller, QueueKey, QueueKind, Queues,
+        Rejection, StickyWorkers, Task, TaskKey, place, routed,
     },
     shard::{Offer, OfferedTask},
     workflow::{reply::WorkflowTaskReply, request::Request},
@@ -40,6 +50,7 @@ use tokio::{
     time::Instant,
 };
 
+use self::partitions::Partitions;
 pub use self::queue_rpc::QueueName;
 use self::{
     nexus::NexusRequests,
@@ -48,7 +59,9 @@ use self::{
 };
 use super::{context::NodeContext, nexus::NexusDispatch, retry::Retry, rpc::Handlers};
 
-/// Capacity of the driver's mailbox, in messages.
+/// The number of drivers on a node.
+const PARTITIONS: usize = 8;
+/// Capacity of a driver's mailbox, in messages.
 const MAILBOX_CAPACITY: usize = 64 * 1024;
 /// Maximum number of messages handled before outputs are performed.
 const BATCH_MESSAGES_MAX: usize = 1024;
@@ -115,11 +128,14 @@ enum Message {
         normal: QueueKey,
         reply: oneshot::Sender<StickyWorkers>,
     },
-    ShutDownWorker(WorkerShutdown),
+    ShutDownWorker(Arc<WorkerShutdown>),
     Describe {
         key: QueueKey,
         all_versions: bool,
         reply: oneshot::Sender<Option<Description>>,
+    },
+    Backlogs {
+        reply: oneshot::Sender<Vec<BacklogStats>>,
     },
     Nexus {
         dispatch: Box<NexusDispatch>,
@@ -142,24 +158,37 @@ enum Message {
 #[derive(Clone)]
 pub struct Matching {
     context: NodeContext,
-    inbox: mpsc::Sender<Message>,
+    /// By partition.
+    inboxes: Arc<[mpsc::Sender<Message>; PARTITIONS]>,
+    partitions: Arc<Partitions>,
     next_poll: Arc<AtomicU64>,
     remote_offers: Arc<Semaphore>,
 }
 
-/// Spawns the driver, and registers the RPCs between queues and shards.
-pub fn start(context: NodeContext, handlers: &mut Handlers) -> Matching {
-    let (inbox, receiver) = mpsc::channel(MAILBOX_CAPACITY);
-    let driver = Driver {
-        queues: Queues::new(),
-        polls: BTreeMap::new(),
-        nexus: NexusRequests::default(),
-        context: context.clone(),
-        mailbox: inbox.clone(),
-    };
-    tokio::spawn(driver.run(receiver));
+/// The partition of a task queue. A shard has adjacent slots, so the queues of any node spread over all partitions.
+fn partition_of(namespace_id: &str, name: &str) -> usize {
+    usize::from(slot(namespace_id, name)) % PARTITIONS
+}
+
+/// Spawns the drivers, and registers the RPCs between queues and shards. The queues keep up to `tasks_max` tasks.
+pub fn start(context: NodeContext, tasks_max: usize, handlers: &mut Handlers) -> Matching {
+    let partitions = Arc::new(Partitions::new(tasks_max));
+    let inboxes = Arc::new(std::array::from_fn(|partition| {
+        let (inbox, receiver) = mpsc::channel(MAILBOX_CAPACITY);
+        let driver = Driver {
+            partition,
+            partitions: partitions.clone(),
+            queues: Queues::partition_of(PARTITIONS),
+            polls: BTreeMap::new(),
+            nexus: NexusRequests::new(partition, PARTITIONS),
+            context: context.clone(),
+            mailbox: inbox.clone(),
+        };
+        tokio::spawn(driver.run(receiver));
+        inbox
+    }));
     let remote_offers = Arc::new(Semaphore::new(REMOTE_OFFERS_MAX));
-    let matching = Matching { context, inbox, next_poll: Arc::default(), remote_offers };
+    let matching = Matching { context, inboxes, partitions, next_poll: Arc::default(), remote_offers };
     shard_rpc::register(handlers, &matching.context);
     queue_rpc::register(handlers, &matching);
     handlers.add(&matching, async |matching, dispatch| Ok(matching.dispatch_nexus(dispatch).await));
@@ -167,13 +196,28 @@ pub fn start(context: NodeContext, handlers: &mut Handlers) -> Matching {
 }
 
 impl Matching {
+    fn inbox(&self, key: &QueueKey) -> &mpsc::Sender<Message> {
+        &self.inboxes[partition_of(&key.namespace_id, &key.name)]
+    }
+
+    async fn broadcast(&self, message: impl Fn() -> Message) {
+        for inbox in self.inboxes.iter() {
+            let _ = inbox.send(message()).await;
+        }
+    }
+
+    /// Adds a task to a queue of this node. Returns false if the mailbox is full.
+    fn try_offer(&self, key: QueueKey, task: Task) -> bool {
+        self.inbox(&key).try_send(Message::Offer { key, task }).is_ok()
+    }
+
     /// Sends a pending task of a local shard to the owner of its queue.
     pub fn offer(&self, shard: u16, offer: Offer) {
         let run = offer.run.clone();
         let (key, task) = Task::offered(shard, offer);
         match self.context.router.queue_owner(&key) {
             Some(owner) if owner == self.context.me() => {
-                if self.inbox.try_send(Message::Offer { key, task }).is_err() {
+                if !self.try_offer(key, task) {
                     self.context.offer_again(&run);
                 }
             }
@@ -200,8 +244,9 @@ impl Matching {
     pub async fn poll(&self, key: QueueKey, mut poller: Poller) -> Polled {
         poller.id = self.next_poll.fetch_add(1, Ordering::Relaxed);
         let (reply, response) = oneshot::channel();
-        let guard = CancelOnDrop { id: poller.id, inbox: self.inbox.clone(), armed: true };
-        if self.inbox.try_send(Message::Poll { key, poller, reply }).is_err() {
+        let inbox = self.inbox(&key);
+        let guard = CancelOnDrop { id: poller.id, inbox: inbox.clone(), armed: true };
+        if inbox.try_send(Message::Poll { key, poller, reply }).is_err() {
             return Polled::Rejected;
         }
         let polled = response.await.unwrap_or(Polled::Empty);
@@ -210,28 +255,36 @@ impl Matching {
     }
 
     pub async fn shut_down_worker(&self, worker: WorkerShutdown) {
-        let _ = self.inbox.send(Message::ShutDownWorker(worker)).await;
+        let worker = self.partitions.announce(worker);
+        self.broadcast(|| Message::ShutDownWorker(worker.clone())).await;
     }
 
-    /// The workers of a normal queue, as this node's sticky queues see them. `None` if the mailbox is full.
+    /// The workers of a normal queue, as this node's sticky queues see them. `None` if a mailbox is full.
     async fn sticky_workers(&self, normal: QueueKey) -> Option<StickyWorkers> {
-        let (reply, response) = oneshot::channel();
-        self.inbox.try_send(Message::StickyWorkers { normal, reply }).ok()?;
-        response.await.ok()
+        let mut runs = Vec::new();
+        for inbox in self.inboxes.iter() {
+            let (reply, response) = oneshot::channel();
+            inbox.try_send(Message::StickyWorkers { normal: normal.clone(), reply }).ok()?;
+            match response.await.ok()? {
+                StickyWorkers::Present => return Some(StickyWorkers::Present),
+                StickyWorkers::NotPolling(more) => runs.extend(more),
+            }
+        }
+        Some(StickyWorkers::NotPolling(runs))
     }
 
     /// Describes all versions of a queue together, or only the key's version.
     pub async fn describe(&self, key: QueueKey, all_versions: bool) -> Option<Description> {
         let (reply, response) = oneshot::channel();
-        self.inbox.send(Message::Describe { key, all_versions, reply }).await.ok()?;
+        self.inbox(&key).send(Message::Describe { key, all_versions, reply }).await.ok()?;
         response.await.ok().flatten()
     }
 
     /// Waits for a worker's response to a Nexus request; see [`super::nexus::dispatch`].
     async fn dispatch_nexus(&self, dispatch: NexusDispatch) -> NexusTaskOutcome {
-        let within = dispatch.within;
+        let (within, inbox) = (dispatch.within, self.inbox(&dispatch.key()));
         let (reply, response) = oneshot::channel();
-        if self.inbox.try_send(Message::Nexus { dispatch: Box::new(dispatch), reply }).is_err() {
+        if inbox.try_send(Message::Nexus { dispatch: Box::new(dispatch), reply }).is_err() {
             return NexusTaskOutcome::Moved;
         }
         match tokio::time::timeout(within, response).await {
@@ -249,22 +302,37 @@ impl Matching {
             outcome: Box::new(outcome),
             reply,
         };
-        self.inbox.send(message).await.is_ok() && response.await.unwrap_or(false)
+        let inbox = &self.inboxes[nexus::partition_of(id, PARTITIONS)];
+        inbox.send(message).await.is_ok() && response.await.unwrap_or(false)
     }
 
     /// Signals that the owners of queues may have changed.
     pub async fn moved(&self) {
-        let _ = self.inbox.send(Message::Moved).await;
+        self.broadcast(|| Message::Moved).await;
     }
 
-    /// Resolves when the driver has exited, on shutdown or after a panic.
+    /// Resolves when a driver has exited, on shutdown or after a panic.
     pub async fn closed(&self) {
-        self.inbox.closed().await;
+        futures::future::select_all(self.inboxes.iter().map(|inbox| Box::pin(inbox.closed()))).await;
     }
 
     /// Completes all waiting polls with empty responses.
     pub async fn drain(&self) {
-        let _ = self.inbox.send(Message::Drain).await;
+        self.broadcast(|| Message::Drain).await;
+    }
+
+    /// Updates the backlog metrics from all partitions. Runs forever.
+    pub async fn report_backlogs(self) {
+        loop {
+            let mut backlogs = Vec::new();
+            for inbox in self.inboxes.iter() {
+                let (reply, response) = oneshot::channel();
+                let _ = inbox.send(Message::Backlogs { reply }).await;
+                backlogs.extend(response.await.unwrap_or_default());
+            }
+            self.context.metrics.set_backlogs(backlogs);
+            tokio::time::sleep(REPORT_EVERY).await;
+        }
     }
 }
 
@@ -289,6 +357,8 @@ impl Drop for CancelOnDrop {
 }
 
 struct Driver {
+    partition: usize,
+    partitions: Arc<Partitions>,
     queues: Queues,
     polls: BTreeMap<PollId, oneshot::Sender<Polled>>,
     nexus: NexusRequests,
@@ -305,8 +375,6 @@ impl Driver {
         let mut cluster = self.context.cluster.clone();
         let mut settings = Arc::default();
         let (mut is_watching, mut time_slice) = (true, TimeSlice::default());
-        let mut report = tokio::time::interval(REPORT_EVERY);
-        report.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
             let wake = match self.queues.wake_at() {
                 Time::NEVER => IDLE_WAKE,
@@ -321,7 +389,6 @@ impl Driver {
                     Some(message) => self.handle(message),
                     None => return,
                 },
-                _ = report.tick() => self.report(),
                 Ok(()) = deployments.changed() => self.reroute(),
                 () = &mut timer => self.queues.expire(self.context.clock.time()),
                 changed = cluster.changed(), if is_watching => is_watching = changed.is_ok(),
@@ -330,7 +397,7 @@ impl Driver {
             let latest = cluster.borrow_and_update().task_queues.clone();
             if !Arc::ptr_eq(&settings, &latest) {
                 settings = latest;
-                self.queues.configure(self.context.clock.time(), configs(&settings));
+                self.queues.configure(self.context.clock.time(), configs(&settings, self.partition));
             }
             for message in std::iter::from_fn(|| inbox.try_recv().ok()).take(BATCH_MESSAGES_MAX) {
                 self.handle(message);
@@ -338,12 +405,9 @@ impl Driver {
             while let Some(output) = self.queues.poll_output() {
                 self.perform(output);
             }
+            self.queues.set_limit(self.partitions.task_limit(self.partition, self.queues.tasks()));
             time_slice.spend(began).await;
         }
-    }
-
-    fn report(&self) {
-        self.context.metrics.set_backlogs(self.queues.backlogs(self.context.clock.time()).collect());
     }
 
     fn handle(&mut self, message: Message) {
@@ -372,7 +436,10 @@ impl Driver {
                 let (id, backlog, poll_delta) =
                     (matched.poller.id, matched.backlog_count_hint, matched.poll_delta);
                 // An SDK that is shutting down ignores all responses after the first empty one, which has been sent.
-                let has_stopped = self.queues.has_shut_down(&matched.queue, &matched.poller);
+                let has_stopped = self.queues.has_shut_down(&matched.queue, &matched.poller)
+                    || self
+                        .partitions
+                        .is_shutting_down(&matched.queue.namespace_id, &matched.poller.worker_instance_key);
                 let delivery = self.delivery(matched, &task);
                 if has_stopped {
                     drop(delivery);
@@ -399,11 +466,15 @@ impl Driver {
             Message::StickyWorkers { normal, reply } => {
                 let _ = reply.send(self.queues.sticky_workers(now, &normal));
             }
-            Message::ShutDownWorker(WorkerShutdown { namespace_id, sticky_queue, worker_instance_key }) => {
-                self.queues.shut_down_worker(now, &namespace_id, &worker_instance_key, &sticky_queue);
+            Message::ShutDownWorker(worker) => {
+                let WorkerShutdown { namespace_id, sticky_queue, worker_instance_key } = &*worker;
+                self.queues.shut_down_worker(now, namespace_id, worker_instance_key, sticky_queue);
             }
             Message::Describe { key, all_versions, reply } => {
                 let _ = reply.send(self.queues.describe(now, &key, all_versions));
+            }
+            Message::Backlogs { reply } => {
+                let _ = reply.send(self.queues.backlogs(now).collect());
             }
             Message::Nexus { dispatch, reply } => {
                 if let Some((key, task)) = self.nexus.wait(now, *dispatch, reply) {
@@ -560,8 +631,11 @@ impl Driver {
     }
 }
 
-/// The configuration of each task queue that has settings in the cluster metadata.
-fn configs(settings: &BTreeMap<TaskQueueId, Arc<TaskQueueSettings>>) -> BTreeMap<QueueKey, Config> {
+/// The configuration of each task queue of a partition that has settings in the cluster metadata.
+fn configs(
+    settings: &BTreeMap<TaskQueueId, Arc<TaskQueueSettings>>,
+    partition: usize,
+) -> BTreeMap<QueueKey, Config> {
     let of = |settings: &TaskQueueSettings| {
         let kind = match TaskQueueType::try_from(settings.kind).ok()? {
             TaskQueueType::Workflow => QueueKind::Workflow,
@@ -570,7 +644,10 @@ fn configs(settings: &BTreeMap<TaskQueueId, Arc<TaskQueueSettings>>) -> BTreeMap
         };
         Some((QueueKey::unversioned(&settings.namespace_id, &settings.name, kind), Config::of(settings)))
     };
-    settings.values().filter_map(|settings| of(settings)).collect()
+    let own = settings
+        .values()
+        .filter(|settings| partition_of(&settings.namespace_id, &settings.name) == partition);
+    own.filter_map(|settings| of(settings)).collect()
 }
 
 /// Asks the shard of a matched task to record it as started. Returns `None` if the task is no longer pending.

@@ -82,6 +82,7 @@ pub struct WorkMetrics {
     backlog: Family<Named<3>, Gauge>,
     backlog_age: Family<Named<3>, Gauge>,
     backlog_unpolled: Family<Named<3>, Gauge>,
+    deferred: Gauge,
 }
 
 /// The increments that an entry causes once it is committed.
@@ -183,6 +184,11 @@ impl WorkMetrics {
                 "everlog_backlog_without_workers",
                 "Tasks waiting in a queue without pollers",
             ),
+            deferred: metrics.add(
+                "everlog_deferred_tasks",
+                "Tasks in memory that wait for space in a full queue",
+                Gauge::default(),
+            ),
         }
     }
 
@@ -240,6 +246,13 @@ impl WorkMetrics {
 
     pub fn task_unpolled(&self, kind: QueueKind) {
         self.unpolled.get_or_create(&[("task_type", task_type(kind))]).inc();
+    }
+
+    /// Updates one shard's number of deferred tasks.
+    pub fn deferred_changed(&self, from: usize, to: usize) {
+        if from != to {
+            self.deferred.inc_by(to as i64 - from as i64);
+        }
     }
 
     /// Replaces all backlogs. The versions of a queue count together.

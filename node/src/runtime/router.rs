@@ -39,12 +39,12 @@ impl Router {
 
     /// The last known leader of a shard, which may be this node. `None` during an election.
     pub fn leader(&self, shard: u16) -> Option<u64> {
-        self.groups.get(shard.into()).ok()?.leadership().borrow().leader
+        self.groups.get(shard.into()).ok()?.current_leadership().leader
     }
 
     /// Whether this node is the leader of the shard and has applied the first entry of its term.
     pub fn is_leader(&self, shard: u16) -> bool {
-        self.groups.get(shard.into()).is_ok_and(|group| group.leadership().borrow().is_me)
+        self.groups.get(shard.into()).is_ok_and(|group| group.current_leadership().is_me)
     }
 
     pub fn queue_owner(&self, key: &QueueKey) -> Option<u64> {

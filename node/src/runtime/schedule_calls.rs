@@ -77,7 +77,10 @@ async fn handle(context: &NodeContext, workflow: &WorkflowKey, call: &OutboundRe
 async fn last_event(context: &NodeContext, execution: &Execution) -> Result<Option<HistoryEvent>, Reject> {
     let id = execution.close_event_id;
     let read = HistoryRead { from: id, to: id, order: Order::Forward, rows_max: 1, bytes_max: usize::MAX };
-    let rows = history::read(context, execution.key(), read).await?;
+    // A call to this node is polled by the task of the schedule's shard, which must not wait for the disk.
+    let (context, run) = (context.clone(), execution.key().clone());
+    let reading = tokio::spawn(async move { history::read(&context, &run, read).await });
+    let rows = reading.await.map_err(|error| Reject::Unavailable(error.to_string()))??;
     let events =
         rows.iter().filter_map(|row| run_rows::decode_history(row).ok()).flat_map(|history| history.events);
     Ok(events.into_iter().find(|event| event.event_id == id))

@@ -22,7 +22,7 @@ use everlog_engine::{
     base::{audit::Envelope, reject::Reject, time::Time},
     entity::entry::Entry,
     schedule::outbound::OutboundReply,
-    shard::{Call, Input, Output, Shard},
+    shard::{Call, Input, Output, Shard, prefetch},
     workflow::reply::Reply,
 };
 use everlog_raft::groups::{Group, Leadership, ProposeError};
@@ -60,12 +60,15 @@ pub struct Environment {
     pub messenger: Messenger,
     pub context: NodeContext,
     pub metrics: Metrics,
+    /// The limit of the deferred tasks that the shard keeps in memory.
+    pub deferred_tasks_max: usize,
 }
 
 /// Spawns the driver.
 pub fn start(environment: Environment, inbox: Inbox) {
     let driver = Driver {
-        shard: Shard::new(environment.context.slots().of(environment.id).to_vec()),
+        shard: Shard::new(environment.context.slots().of(environment.id).to_vec())
+            .with_deferred_limit(environment.deferred_tasks_max),
         environment,
         calls: BTreeMap::new(),
         spans: BTreeMap::new(),
@@ -76,6 +79,7 @@ pub fn start(environment: Environment, inbox: Inbox) {
         schedule_calls: FuturesUnordered::new(),
         recovering: false,
         held_until: None,
+        deferred: 0,
     };
     tokio::spawn(driver.run(inbox));
 }
@@ -96,6 +100,8 @@ struct Driver {
     schedule_calls: FuturesUnordered<BoxFuture<'static, (u64, OutboundReply)>>,
     recovering: bool,
     held_until: Option<Instant>,
+    /// This shard's part of the metric of deferred tasks.
+    deferred: usize,
 }
 
 impl Driver {
@@ -178,6 +184,13 @@ impl Driver {
                             None => Input::Request { call, request },
                         }
                     }
+                    Message::Prefetch { request, permit, reply } => {
+                        let world = self.environment.world.clone();
+                        tokio::task::spawn_blocking(move || {
+                            let _ = reply.send((prefetch(*request, &world), permit));
+                        });
+                        continue;
+                    }
                     Message::Cancel { call, entity } => {
                         self.calls.remove(&call);
                         self.spans.remove(&call);
@@ -206,6 +219,8 @@ impl Driver {
                 self.scanning_if(self.shard.is_taking_over(), |shard, now, world| shard.end_tick(now, world));
             }
             self.perform_outputs();
+            let reported = std::mem::replace(&mut self.deferred, self.shard.deferred());
+            self.environment.context.metrics.deferred_changed(reported, self.deferred);
             time_slice.spend(began).await;
         }
     }

@@ -100,6 +100,7 @@ impl Everlog {
                 upgrade::raise_when_due(context(), Duration::from_secs(config.upgrade_after_seconds)).boxed(),
             ),
             ("lost task", matching::return_lost_tasks(context()).boxed()),
+            ("backlog metrics", matching.clone().report_backlogs().boxed()),
             ("drainage", deployments::watch_drainage(context(), dynamic.drainage()).boxed()),
             ("workflow metrics", visibility::report_open_workflows(context(), node.metrics.clone()).boxed()),
             ("key rotation", data_key::keep_wrapped(Config::clone(config)).boxed()),
@@ -173,7 +174,7 @@ impl Application for Everlog {
         let context = NodeContext::new(groups, peers, tables.clone(), machine, shards, clock, &node.metrics);
 
         let mut handlers = Handlers::default();
-        let matching = matching::start(context.clone(), &mut handlers);
+        let matching = matching::start(context.clone(), node.memory.budget.queued_tasks(), &mut handlers);
         let workers = workers::register(&mut handlers, &context, &matching);
         let backups = Arc::new(Backups::new(context.clone(), node.config.clone(), &mut handlers));
         console::register(&mut handlers, &context, &backups);
@@ -212,6 +213,7 @@ impl Application for Everlog {
                 messenger: messenger.clone(),
                 context: context.clone(),
                 metrics: node.metrics.clone(),
+                deferred_tasks_max: node.memory.budget.deferred_tasks(node.config.raft.shards),
             };
             shard::start(environment, inbox);
         }
@@ -308,7 +310,7 @@ async fn first_failure(shards: Vec<ShardHandle>, matching: Matching, tasks: Vec<
     });
     let matching = async move {
         matching.closed().await;
-        "the matching driver".to_owned()
+        "a matching driver".to_owned()
     };
     let tasks = tasks.into_iter().map(|(name, task)| {
         async move {

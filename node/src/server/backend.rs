@@ -142,6 +142,14 @@ impl LocalNode for NodeBackend {
         self.node.disk_space.is_low()
     }
 
+    fn is_low_on_memory(&self) -> bool {
+        self.node.memory.is_low()
+    }
+
+    fn request_bytes_max(&self) -> usize {
+        self.node.memory.budget.request_bytes()
+    }
+
     async fn partitioned(&self) {
         self.node.peers.cut_off().await;
     }

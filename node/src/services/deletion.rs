@@ -3,7 +3,7 @@
 //! The leader of shard 0 lists what a deleted namespace still contains and deletes it, page by page. Once all lists are
 //! empty it purges the namespace. No progress is stored, because deleted entities no longer appear in the lists.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
 use everlog_api::backend::ListKind;
 use everlog_engine::{
@@ -14,6 +14,7 @@ use everlog_engine::{
     standalone::{self, Kind, StandaloneKey, request::StandaloneRequest},
     visibility::{ALL_DIVISIONS, Part, Row},
 };
+use everlog_proto::api::common::v1::WorkflowExecution;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use serde::{Deserialize, Serialize};
 use tokio::time::{sleep, timeout};
@@ -30,6 +31,8 @@ use crate::runtime::{
 
 const PAGE_ENTITIES: usize = 100;
 const CHECK_EVERY: Duration = Duration::from_secs(5);
+/// The pause after a full page.
+const PAGE_PAUSE: Duration = Duration::from_millis(10);
 
 /// Deletes an entity other than a workflow. Succeeds if it does not exist.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -83,25 +86,37 @@ pub fn register(handlers: &mut Handlers, context: &NodeContext) {
 pub async fn purge_namespaces(context: NodeContext) {
     let Ok(group) = context.group(CLUSTER_SHARD) else { return };
     let (mut leadership, mut view) = (group.leadership(), context.cluster.clone());
+    let mut last_pages = BTreeMap::new();
     loop {
         let (is_leader, now) = (leadership.borrow_and_update().is_me, context.clock.time());
         let cluster = view.borrow_and_update().clone();
+        let (mut pause, before) = (CHECK_EVERY, std::mem::take(&mut last_pages));
         for (namespace_id, _) in cluster.purges.iter().filter(|(_, due)| is_leader && **due <= now) {
-            if let Err(reject) = purge(&context, namespace_id).await {
-                tracing::debug!(%namespace_id, ?reject, "cannot purge a deleted namespace; will retry");
+            match purge(&context, namespace_id).await {
+                Ok(full_pages) => {
+                    // A run stays listed until its messages are delivered, so the same page may return for long.
+                    if !full_pages.is_empty() && before.get(namespace_id) != Some(&full_pages) {
+                        pause = PAGE_PAUSE;
+                    }
+                    last_pages.insert(namespace_id.clone(), full_pages);
+                }
+                Err(reject) => {
+                    tracing::debug!(%namespace_id, ?reject, "cannot purge a deleted namespace; will retry")
+                }
             }
         }
         tokio::select! {
             changed = leadership.changed() => if changed.is_err() { return },
             changed = view.changed() => if changed.is_err() { return },
-            () = sleep(CHECK_EVERY) => {}
+            () = sleep(pause) => {}
         }
     }
 }
 
-/// Deletes one page of each kind of entity, or the namespace itself if it is empty.
-async fn purge(context: &NodeContext, namespace_id: &str) -> Result<(), Reject> {
-    let mut is_empty = true;
+/// Deletes one page of each kind of entity, or the namespace itself if it is empty. Returns the runs of the full
+/// pages.
+async fn purge(context: &NodeContext, namespace_id: &str) -> Result<Vec<WorkflowExecution>, Reject> {
+    let (mut is_empty, mut full_pages) = (true, Vec::new());
     for list in [ListKind::Schedules, ListKind::Activities, ListKind::Operations, ListKind::Workflows] {
         // By default a list omits the workflows that have a namespace division.
         let query =
@@ -109,6 +124,9 @@ async fn purge(context: &NodeContext, namespace_id: &str) -> Result<(), Reject> 
         let page = visibility::list(context, &query, Vec::new(), PAGE_ENTITIES).await?;
         // A scan that timed out may have found nothing although there is more.
         is_empty &= page.rows.is_empty() && page.read_to.is_none();
+        if page.rows.len() >= PAGE_ENTITIES {
+            full_pages.extend(rows(&page).iter().filter_map(|row| row.info().execution));
+        }
         if list == ListKind::Workflows {
             delete_runs(context, namespace_id, &page).await?;
         }
@@ -119,7 +137,7 @@ async fn purge(context: &NodeContext, namespace_id: &str) -> Result<(), Reject> 
     if is_empty {
         cluster::decide_as_leader(context, Request::PurgeNamespace { id: namespace_id.to_owned() }).await?;
     }
-    Ok(())
+    Ok(full_pages)
 }
 
 /// Deletes the workflow runs of a page.

@@ -121,7 +121,8 @@ fn a_single_node_with_a_damaged_log_does_not_start_and_names_the_remedy() {
     cluster.kill(1);
     let log = cluster.configs[0].data_dir.join("log/segment-0000000000000001");
     let mut content = fs::read(&log).expect("readable");
-    let last = content.iter().rposition(|byte| *byte != 0).expect("it was written");
+    // The first eight bytes of each sector are its stamp.
+    let last = (0..content.len()).rfind(|at| at % 512 >= 8 && content[*at] != 0).expect("it was written");
     content[last] ^= 1;
     fs::write(&log, &content).expect("written");
     let why = format!("{:#}", cluster.start_node(1).expect_err("it is damaged"));

@@ -16,7 +16,7 @@ pub trait DataDisk: Disk {
     fn exists(&self, name: &str) -> bool;
     /// Reads a whole file. Unlike [`Disk::open`], fails with `NotFound` if it is missing.
     fn read(&self, name: &str) -> io::Result<Vec<u8>>;
-    /// Total size in bytes of the readable files in a directory.
+    /// Total size in bytes of the readable files in a directory and below it.
     fn dir_bytes(&self, dir: &str) -> u64;
     /// Moves a directory with its contents, atomically and durably.
     fn move_dir(&self, from: &str, to: &str) -> io::Result<()>;
@@ -32,6 +32,15 @@ impl OsDisk {
     }
 }
 
+fn bytes_below(dir: &Path) -> u64 {
+    let bytes = |entry: io::Result<fs::DirEntry>| {
+        let entry = entry.ok()?;
+        let metadata = entry.metadata().ok()?;
+        Some(if metadata.is_dir() { bytes_below(&entry.path()) } else { metadata.len() })
+    };
+    fs::read_dir(dir).into_iter().flatten().filter_map(bytes).sum()
+}
+
 impl DataDisk for OsDisk {
     fn exists(&self, name: &str) -> bool {
         self.root.join(name).exists()
@@ -42,8 +51,7 @@ impl DataDisk for OsDisk {
     }
 
     fn dir_bytes(&self, dir: &str) -> u64 {
-        let files = fs::read_dir(self.root.join(dir)).into_iter().flatten();
-        files.filter_map(|file| Some(file.ok()?.metadata().ok()?.len())).sum()
+        bytes_below(&self.root.join(dir))
     }
 
     fn move_dir(&self, from: &str, to: &str) -> io::Result<()> {

@@ -38,6 +38,7 @@ struct FileSystem {
     durable_names: BTreeMap<String, u64>,
     name_changes: Vec<NameChange>,
     operations: u64,
+    bytes_written: u64,
     cut_at: Option<u64>,
     is_off: bool,
     bytes_max: Option<u64>,
@@ -91,6 +92,7 @@ impl SimDisk {
             names,
             name_changes: Vec::new(),
             operations: 0,
+            bytes_written: 0,
             cut_at: None,
             is_off: false,
             bytes_max: None,
@@ -132,6 +134,11 @@ impl SimDisk {
         self.lock_state().operations
     }
 
+    /// The total size of all writes so far.
+    pub fn bytes_written(&self) -> u64 {
+        self.lock_state().bytes_written
+    }
+
     /// Returns the disk as it is after power returns. This handle stays powered off.
     pub fn survivor(&self) -> SimDisk {
         let mut state = self.lock_state();
@@ -153,13 +160,8 @@ impl SimDisk {
         SimDisk::with(state.seed, state.dirs.clone(), random, files, names)
     }
 
-    /// Returns true with probability `of / out_of`, drawn from the disk's seed.
-    pub fn random_ratio(&self, of: u32, out_of: u32) -> bool {
-        self.lock_state().random.random_ratio(of, out_of)
-    }
-
-    /// Counts an operation of another device that shares this disk's power supply. Fails if the power is off.
-    pub fn tick(&self) -> io::Result<()> {
+    /// Counts an operation. Fails if the power is off.
+    fn tick(&self) -> io::Result<()> {
         self.lock_state().tick()
     }
 
@@ -263,6 +265,7 @@ impl FileSystem {
             if self.bytes_max.is_some_and(|bytes_max| grows > 0 && self.bytes() + grows > bytes_max) {
                 return Err(io::ErrorKind::StorageFull.into());
             }
+            self.bytes_written += bytes.len() as u64;
         }
         if was_on {
             let file = self.file(number)?;

@@ -1,8 +1,8 @@
 //! Detection of a hung disk.
 //!
 //! A stalled network volume returns no errors: a write or sync simply blocks, for seconds or forever, and the blocked
-//! thread cannot report it. These wrappers therefore track every in-flight operation on the files and on the base
-//! table, and [`Waits`] reports the oldest one.
+//! thread cannot report it. These wrappers therefore track every in-flight operation on the files, the value log tracks
+//! those on sled, and [`Waits`] reports the oldest one.
 //!
 //! Async tasks read rows and log entries inline, and all those reads pass through here. A read that may block runs
 //! under `block_in_place`, which moves the worker's other tasks to another thread, so that it delays no heartbeat or
@@ -15,14 +15,9 @@ use std::{
     time::{Duration, Instant},
 };
 
-use bytes::Bytes;
 use tokio::runtime::{Handle, RuntimeFlavor};
 
 use super::{Disk, DiskFile, Lock};
-use crate::{
-    Error,
-    lsm::{OrderedTable, Row},
-};
 
 /// An in-flight disk operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -48,7 +43,7 @@ struct Operations {
 type Kind = &'static str;
 
 /// Tracks an operation until it is dropped.
-struct InFlightGuard<'a> {
+pub(crate) struct InFlightGuard<'a> {
     waits: &'a Waits,
     number: u64,
 }
@@ -71,7 +66,7 @@ impl Waits {
         self.operations.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn track(&self, kind: Kind, dir: &Arc<str>) -> InFlightGuard<'_> {
+    pub(crate) fn track(&self, kind: Kind, dir: &Arc<str>) -> InFlightGuard<'_> {
         let since = Instant::now();
         let mut operations = self.lock();
         operations.begun += 1;
@@ -190,47 +185,6 @@ impl DiskFile for WatchedFile {
     fn sync_data(&self) -> io::Result<()> {
         let _guard = self.waits.track("a sync", &self.dir);
         self.file.sync_data()
-    }
-}
-
-/// A base table whose operations are tracked.
-pub(crate) struct WatchedTable {
-    table: Arc<dyn OrderedTable>,
-    dir: Arc<str>,
-    waits: Waits,
-}
-
-impl WatchedTable {
-    pub(crate) fn new(table: Arc<dyn OrderedTable>, waits: Waits) -> WatchedTable {
-        WatchedTable { table, dir: "tables".into(), waits }
-    }
-}
-
-impl OrderedTable for WatchedTable {
-    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
-        let _guard = self.waits.track("a read", &self.dir);
-        blocking(|| self.table.get(key))
-    }
-
-    fn range(
-        &self,
-        from: &[u8],
-        to: &[u8],
-        limit: usize,
-        backward: bool,
-    ) -> Result<Vec<(Vec<u8>, Bytes)>, Error> {
-        let _guard = self.waits.track("a read", &self.dir);
-        blocking(|| self.table.range(from, to, limit, backward))
-    }
-
-    fn write(&self, rows: &[Row]) -> Result<(), Error> {
-        let _guard = self.waits.track("a write", &self.dir);
-        self.table.write(rows)
-    }
-
-    fn flush(&self) -> Result<(), Error> {
-        let _guard = self.waits.track("a sync", &self.dir);
-        self.table.flush()
     }
 }
 

@@ -27,7 +27,7 @@ impl Batch {
     /// A hash of all writes, equal on all members.
     pub(crate) fn hash(&mut self) -> u64 {
         self.keep();
-        let row = |(key, write): (&Vec<u8>, &Write)| {
+        let row = |(key, write): (&Vec<u8>, &Write<Value>)| {
             let value = write.value.as_ref().map_or(0, |value| xxh3_64(&value.to_bytes()));
             xxh3_64_with_seed(key, value)
         };
@@ -90,7 +90,7 @@ impl Batch {
 
     fn delete_selected(&mut self, selection: Selection) {
         let KeyRange { from, to } = selection.range.clone();
-        for (key, _) in Scan::new(self.tables.clone(), selection, false) {
+        for key in Scan::new(self.tables.clone(), selection, false).keys() {
             self.delete(key);
         }
         let written =

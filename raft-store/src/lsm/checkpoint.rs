@@ -1,9 +1,9 @@
 //! Checkpoints: memtable flushes, and the write stall that bounds memory.
 //!
 //! A background thread freezes the active memtable, waits until the log is durable up to the applied entries, and
-//! writes the rows to a new SSTable together with the watermarks of all groups. Once that file is durable, the log can
-//! be purged up to those watermarks. Applies and reads continue during a flush; applies stall only when the new active
-//! memtable reaches twice its size limit.
+//! writes the separated values to the value log, and the rows to a new SSTable together with the watermarks of all
+//! groups. Once that file is durable, the log can be purged up to those watermarks. Applies and reads continue during a
+//! flush; applies stall only when the new active memtable reaches twice its size limit.
 //!
 //! Invariant: the durable tables are never ahead of the durable log, except through an installed snapshot.
 
@@ -20,13 +20,13 @@ use std::{
 use tokio::sync::Notify;
 
 use super::{
-    FrozenMemtable, KeyRange, Memtable, OrderedTable, Tables, Value, Watermark, Watermarks,
+    FrozenMemtable, KeyRange, Memtable, Tables, Watermark, Watermarks,
     merge::merge_writes,
-    pin::Pins,
     sstable::{Properties, SsTable},
     table_set::{NewFile, TableSet},
+    value_log::{Appended, Appender},
 };
-use crate::{Error, StoreFault, keys};
+use crate::{Error, StoreFault};
 
 /// Interval at which the checkpointer checks for work.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -41,17 +41,15 @@ const SLOWDOWN_MAX: Duration = Duration::from_secs(5);
 /// Applies stall when the active memtable reaches this multiple of its size limit.
 const STALL_FACTOR: usize = 2;
 
-/// The triggers for memtable flushes, compaction and migration.
+/// The triggers for memtable flushes and compaction.
 #[derive(Clone, Copy, Debug)]
 pub struct CheckpointOptions {
     /// A checkpoint starts when the active memtable reaches this many bytes.
     pub memtable_bytes_max: usize,
     /// Maximum time between checkpoints while there are changes.
     pub every: Duration,
-    /// The number of similarly sized SSTables that compaction merges into one.
+    /// The number of similarly sized SSTables, or of small generations of the value log, that are merged into one.
     pub compaction_fan_in: usize,
-    /// When the SSTables total more than this many bytes, the oldest one is migrated into sled.
-    pub sstable_bytes_max: u64,
 }
 
 impl Default for CheckpointOptions {
@@ -60,7 +58,6 @@ impl Default for CheckpointOptions {
             memtable_bytes_max: 32 << 20,
             every: Duration::from_secs(60),
             compaction_fan_in: 8,
-            sstable_bytes_max: 1 << 30,
         }
     }
 }
@@ -73,15 +70,14 @@ pub(crate) struct CheckpointMetrics {
     pub(crate) bytes: AtomicU64,
     /// Bytes written by compaction.
     pub(crate) compacted_bytes: AtomicU64,
-    /// Rows migrated into the base table.
-    pub(crate) migrated_rows: AtomicU64,
+    /// Uncompressed bytes that garbage collection has copied within the value log.
+    pub(crate) history_copied_bytes: AtomicU64,
 }
 
 pub(super) struct Checkpoints {
     progress: Mutex<Progress>,
     wanted: Condvar,
     done: Condvar,
-    pub(super) pins: Pins,
     active_bytes: AtomicUsize,
     active_bytes_max: usize,
     shrunk: Notify,
@@ -111,7 +107,6 @@ impl Checkpoints {
             progress: Mutex::new(Progress { durable: durable.clone(), ..Progress::default() }),
             wanted: Condvar::new(),
             done: Condvar::new(),
-            pins: Pins::default(),
             active_bytes: AtomicUsize::new(0),
             active_bytes_max: memtable_bytes_max,
             shrunk: Notify::new(),
@@ -299,7 +294,6 @@ impl Tables {
         checkpoints.lock().is_closing = true;
         checkpoints.wanted.notify_all();
         checkpoints.done.notify_all();
-        checkpoints.pins.revoke_all();
     }
 }
 
@@ -367,7 +361,7 @@ impl Checkpointer {
             }
             last = Instant::now();
             let delayed_since = Instant::now();
-            while self.tables.sstables().len() >= SLOWDOWN_SSTABLES
+            while self.tables.version().sstables.len() >= SLOWDOWN_SSTABLES
                 && delayed_since.elapsed() < SLOWDOWN_MAX
                 && !checkpoints.is_closing()
             {
@@ -453,32 +447,53 @@ impl Flusher {
             cleared: Vec::new(),
             watermarks: watermarks.clone(),
         };
-        let written = self.write(&frozen, properties);
-        let table = written.map_err(|error| Failure { is_final: !error.is_full(), error })?;
+        let written = self.write(tables, &frozen, properties);
+        let (table, values) = written.map_err(|error| Failure { is_final: !error.is_full(), error })?;
         *last += 1;
         let metrics = tables.checkpoint_metrics();
         metrics.made.fetch_add(1, Ordering::Relaxed);
         metrics.rows.fetch_add(table.rows(), Ordering::Relaxed);
-        metrics.bytes.fetch_add(table.bytes(), Ordering::Relaxed);
-        tables.flushed(&frozen, table);
+        let value_bytes: u64 = values.generations.iter().map(|generation| generation.disk_bytes()).sum();
+        metrics.bytes.fetch_add(table.bytes() + value_bytes, Ordering::Relaxed);
+        tables.flushed(&frozen, table, &values.generations);
         Ok(watermarks)
     }
 
-    fn write(&self, frozen: &[Arc<FrozenMemtable>], properties: Properties) -> Result<Arc<SsTable>, Error> {
+    fn write(
+        &self,
+        tables: &Tables,
+        frozen: &[Arc<FrozenMemtable>],
+        properties: Properties,
+    ) -> Result<(Arc<SsTable>, Appended), Error> {
+        let rows = match frozen {
+            [one] => &one.rows,
+            several => &merge_memtables(several),
+        };
+        let log = tables.value_log();
+        let separated = rows.iter().filter(|(key, _)| log.is_separated(key));
+        let bytes = separated.filter_map(|(_, write)| Some(write.value.as_ref()?.to_bytes().len() as u64));
+        let mut values = Appender::new(log, bytes.sum());
         let file = self.table_set.new_file().map_err(Error::io("a new table"))?;
         let mut writer = file.writer();
-        let mut put = |rows: &Memtable| {
-            rows.iter().try_for_each(|(key, write)| {
-                // Encode one row at a time: encoding all at once would double the memory use.
-                let value = write.value.as_ref().map(Value::to_bytes);
-                writer.put(key, value.as_deref(), write.is_new)
-            })
-        };
-        match frozen {
-            [one] => put(&one.rows)?,
-            several => put(&merge_memtables(several))?,
+        for (key, write) in rows {
+            // Encode one row at a time: encoding all at once would double the memory use.
+            let value = write.value.as_ref().map(|value| values.store(key, value.to_bytes())).transpose()?;
+            writer.put(key, value.as_ref(), write.is_new)?;
         }
-        self.table_set.put(&file, writer.finish(properties)?)
+        let values = values.finish()?;
+        Ok((self.commit(&file, writer.finish(properties)?, &values)?, values))
+    }
+
+    /// Makes a table durable, and keeps the generations that it points into.
+    fn commit(&self, file: &NewFile, table: SsTable, values: &Appended) -> Result<Arc<SsTable>, Error> {
+        let committed = match self.table_set.put(file, table) {
+            Err(error) if error.is_full() && !file.is_kept() => return Err(error),
+            // Only recovery can tell whether the table exists, so this must not be retried.
+            Err(error) => Err(Error::io("a new table")(std::io::Error::other(error))),
+            committed => committed,
+        };
+        values.generations.iter().for_each(|generation| generation.set_kept(true));
+        committed
     }
 
     /// Ingests a snapshot file as the newest SSTable, replacing all older rows in `ranges`.
@@ -486,6 +501,7 @@ impl Flusher {
         &self,
         tables: &Tables,
         file: &NewFile,
+        values: &Appended,
         ranges: Vec<KeyRange>,
         group: u64,
         watermark: &Watermark,
@@ -496,9 +512,10 @@ impl Flusher {
         watermarks.insert(group, watermark.clone());
         let properties =
             Properties { first: *last + 1, last: *last + 1, cleared: ranges, watermarks: watermarks.clone() };
-        let table = self.table_set.put(file, file.open()?.with(properties)?)?;
+        let table = self.commit(file, file.open()?.with(properties)?, values)?;
         *last += 1;
-        tables.installed(table, group, watermark);
+        tables.flushed(&[], table, &values.generations);
+        tables.layers_mut().watermarks.insert(group, watermark.clone());
         tables.shared.checkpoints.set_durable(watermarks);
         Ok(())
     }
@@ -513,16 +530,4 @@ fn merge_memtables(frozen: &[Arc<FrozenMemtable>]) -> Memtable {
         }
     }
     all
-}
-
-/// Reads the watermarks that the last migration stored in the base table.
-pub(crate) fn read_watermarks(base: &dyn OrderedTable) -> Result<Watermarks, Error> {
-    let range = keys::all_applied();
-    let rows = base.range(&range.from, &range.to, usize::MAX, false)?;
-    let parse = |(key, value): (Vec<u8>, bytes::Bytes)| {
-        let group = keys::group(&key)
-            .ok_or_else(|| Error::Tables("malformed key of a group's applied index".to_owned()))?;
-        Ok((group, Watermark::decode(&value)?))
-    };
-    rows.into_iter().map(parse).collect()
 }

@@ -1,17 +1,16 @@
-//! Size-tiered compaction of SSTables, and scheduling of migrations into sled.
+//! Size-tiered compaction of SSTables.
 //!
 //! Compaction merges adjacent SSTables into one and keeps only the newest version of each key. The *tier* of a table is
 //! the logarithm of its size to the base of the fan-in, so write amplification and the number of tables that a read
-//! consults are both logarithmic in the size of the data. A short-lived row is written once or twice and never reaches
-//! sled.
+//! consults are both logarithmic in the size of the data. Separated values are not rewritten, only their
+//! pointers.
 //!
 //! A low-priority thread repeatedly performs the first step that applies:
 //!
-//! 1. [Migrate](super::migrate) the oldest table into sled, if the SSTables exceed their size limit or its tombstones
-//!    would free much space there. A pinned view postpones this.
-//! 2. Merge the newest tables, once a tier among them has as many tables as the fan-in ([`due`]).
-//! 3. Merge all tables (a major compaction), if tombstones are numerous or have waited long. Deletions thus free their
+//! 1. Merge the newest tables, once a tier among them has as many tables as the fan-in ([`due`]).
+//! 2. Merge all tables (a major compaction), if tombstones are numerous or have waited long. Deletions thus free their
 //!    space without further writes.
+//! 3. [Collect the garbage](gc) of the value log that the merges have left.
 //!
 //! # Invariants
 //!
@@ -26,18 +25,18 @@
 
 use std::{
     ops::Range,
-    sync::{Arc, atomic::Ordering},
+    sync::{Arc, Weak, atomic::Ordering},
     thread::JoinHandle,
     time::{Duration, Instant},
 };
 
 use super::{
-    KeyRange, Tables,
+    KeyRange, Tables, Version,
     checkpoint::CheckpointOptions,
     merge::Merge,
-    migrate::Migrator,
     sstable::{END_KEY_BYTES, Properties, SsTable},
     table_set::TableSet,
+    value_log::gc,
 };
 use crate::Error;
 
@@ -59,14 +58,13 @@ const ROWS_PER_TOMBSTONE: u64 = 4;
 const RECLAIM_BYTES_PER_INTERVAL: u64 = 8 << 20;
 
 pub(crate) struct Compactor {
-    pub(crate) tables: Tables,
-    pub(crate) table_set: Arc<TableSet>,
-    pub(crate) migrator: Arc<Migrator>,
-    pub(crate) options: CheckpointOptions,
-    /// A migration of the oldest table is in progress, possibly from before a restart.
-    pub(crate) is_migrating: bool,
+    tables: Tables,
+    table_set: Arc<TableSet>,
+    options: CheckpointOptions,
     /// The time of the last major compaction.
-    pub(crate) reclaimed: Instant,
+    reclaimed: Instant,
+    /// The last version in whose value log there was no garbage to collect, and when that was.
+    collected: (Weak<Version>, Instant),
 }
 
 /// The outcome of a step.
@@ -78,6 +76,11 @@ enum Step {
 }
 
 impl Compactor {
+    pub(crate) fn new(tables: Tables, table_set: Arc<TableSet>, options: CheckpointOptions) -> Compactor {
+        let now = Instant::now();
+        Compactor { tables, table_set, options, reclaimed: now, collected: (Weak::new(), now) }
+    }
+
     pub(crate) fn start(self) -> std::io::Result<JoinHandle<()>> {
         std::thread::Builder::new().name("compaction".to_owned()).spawn(move || self.run())
     }
@@ -96,8 +99,7 @@ impl Compactor {
                 Ok(Step::Idle) => checkpoints.pause(POLL_INTERVAL),
                 // The next step skips the damaged table.
                 Err(_) if self.damaged_tables() > damaged => {}
-                // A failed migration is not retried: only recovery can determine which of its rows were written.
-                Err(error) if error.is_full() && !self.is_migrating => {
+                Err(error) if error.is_full() => {
                     if retry_after == RETRY_AFTER_MIN {
                         tracing::warn!(%error, "compaction waits for free disk space");
                     }
@@ -116,7 +118,7 @@ impl Compactor {
     }
 
     fn damaged_tables(&self) -> usize {
-        self.tables.sstables().iter().filter(|table| table.is_damaged()).count()
+        self.tables.version().sstables.iter().filter(|table| table.is_damaged()).count()
     }
 
     /// Runs the size-tiered merge that is due among the tables from `first` on, if it fits on the disk.
@@ -131,36 +133,32 @@ impl Compactor {
     }
 
     fn step(&mut self) -> Result<Step, Error> {
-        let sstables = self.tables.sstables();
+        // Dead generations need no free space to be deleted, so their turn comes even after a merge that has failed.
+        let merged = self.compact();
+        if matches!(merged, Ok(Step::Done)) {
+            return merged;
+        }
+        let collected = self.collect_garbage()?;
+        merged.map(|_| collected)
+    }
+
+    fn compact(&mut self) -> Result<Step, Error> {
+        let sstables = self.tables.version().sstables.clone();
         if let Some(damaged) = sstables.iter().rposition(|table| table.is_damaged()) {
             return self.merge_due(&sstables, damaged + 1);
         }
-        let bytes: Vec<u64> = sstables.iter().map(|table| table.bytes()).collect();
-        // This check revokes idle pins, so run it only when a pin would block a migration.
-        let is_pinned = || self.tables.shared.checkpoints.pins.are_held();
-        let since_reclaim = self.reclaimed.elapsed();
-        let may_reclaim = since_reclaim >= self.options.every && self.table_set.has_space_for(&sstables);
-        let has_base = self.tables.shared.is_base_used.load(Ordering::Acquire);
-        let frees_base = may_reclaim && has_base && sstables.get(..1).is_some_and(is_wasteful);
-        let is_migration_due = frees_base || bytes.iter().sum::<u64>() > self.options.sstable_bytes_max;
-        let fits = || sstables.get(..1).is_some_and(|oldest| self.table_set.has_space_for(oldest));
-        let should_migrate = self.is_migrating || (is_migration_due && fits());
-        if let Some(oldest) = sstables.first().filter(|_| should_migrate && !is_pinned()) {
-            self.migrate(oldest)?;
+        if self.merge_due(&sstables, 0)? == Step::Done {
             return Ok(Step::Done);
         }
-        if self.merge_due(&sstables, usize::from(self.is_migrating))? == Step::Done {
-            return Ok(Step::Done);
-        }
-        let intervals =
-            u32::try_from(bytes.iter().sum::<u64>() / RECLAIM_BYTES_PER_INTERVAL + 1).unwrap_or(u32::MAX);
+        let (bytes, since_reclaim) =
+            (sstables.iter().map(|table| table.bytes()).sum::<u64>(), self.reclaimed.elapsed());
+        let intervals = u32::try_from(bytes / RECLAIM_BYTES_PER_INTERVAL + 1).unwrap_or(u32::MAX);
         let is_overdue = since_reclaim / intervals >= self.options.every
             && sstables.iter().skip(1).any(|table| table.tombstones() > 0);
-        if may_reclaim
-            && !frees_base
-            && !self.is_migrating
+        if since_reclaim >= self.options.every
             && sstables.len() > 1
             && (is_overdue || is_wasteful(&sstables))
+            && self.table_set.has_space_for(&sstables)
         {
             self.reclaimed = Instant::now();
             self.merge(&sstables, true)?;
@@ -169,36 +167,33 @@ impl Compactor {
         Ok(Step::Idle)
     }
 
-    fn migrate(&mut self, table: &Arc<SsTable>) -> Result<(), Error> {
-        let checkpoints = &self.tables.shared.checkpoints;
-        self.tables.shared.is_base_used.store(true, Ordering::Release);
-        self.is_migrating = true;
-        self.is_migrating = !self.migrator.migrate(table, || checkpoints.is_closing())?;
-        if !self.is_migrating {
-            self.tables.replaced(std::slice::from_ref(table), None);
-            self.table_set.remove(table);
-            self.tables.checkpoint_metrics().migrated_rows.fetch_add(table.rows(), Ordering::Relaxed);
+    fn collect_garbage(&mut self) -> Result<Step, Error> {
+        let (version, (collected, at)) = (Arc::downgrade(&self.tables.version()), &self.collected);
+        // The free space may have grown since.
+        if collected.ptr_eq(&version) && at.elapsed() < self.options.every {
+            return Ok(Step::Idle);
         }
-        Ok(())
+        if gc::step(&self.tables, self.options.compaction_fan_in, self.table_set.free_bytes() / 2)? {
+            return Ok(Step::Done);
+        }
+        self.collected = (version, Instant::now());
+        Ok(Step::Idle)
     }
 
-    /// Merges adjacent tables into one.
-    fn merge(&self, old: &[Arc<SsTable>], are_oldest: bool) -> Result<(), Error> {
+    /// Merges adjacent tables into one. If they are the bottom of the tree, tombstones are dropped.
+    fn merge(&self, old: &[Arc<SsTable>], is_bottom: bool) -> Result<(), Error> {
         let checkpoints = &self.tables.shared.checkpoints;
         let (Some(oldest), Some(newest)) = (old.first(), old.last()) else { return Ok(()) };
-        // With no older layer, tombstones can be dropped.
-        let is_bottom = are_oldest && !self.tables.shared.is_base_used.load(Ordering::Acquire);
         let everything = KeyRange { from: Vec::new(), to: vec![u8::MAX; END_KEY_BYTES] };
-        let mut rows = Merge::new(None, old, &everything.into(), false)?;
+        let mut rows = Merge::new(old, &everything.into(), false)?;
         let file = self.table_set.new_file().map_err(Error::io("a new table"))?;
         let mut writer = file.writer();
         let (reserve, mut unchecked) = (self.table_set.free_bytes() / 2, 0);
         while let Some(row) = rows.next()? {
-            let value = row.value();
-            if value.is_some() || !is_bottom {
-                writer.put(&row.key, value.as_deref(), row.write.is_new || is_bottom)?;
+            if row.value().is_some() || !is_bottom {
+                writer.put(&row.key, row.value(), row.write.is_new || is_bottom)?;
             }
-            unchecked += row.key.len() + value.map_or(0, |value| value.len());
+            unchecked += row.bytes();
             if unchecked >= CHECK_EVERY_BYTES {
                 unchecked = 0;
                 if checkpoints.is_closing() {
@@ -218,7 +213,7 @@ impl Compactor {
         };
         let new = self.table_set.put(&file, writer.finish(properties)?)?;
         self.tables.checkpoint_metrics().compacted_bytes.fetch_add(new.bytes(), Ordering::Relaxed);
-        self.tables.replaced(old, Some(new));
+        self.tables.replace_sstables(old, new);
         old.iter().for_each(|table| self.table_set.remove(table));
         Ok(())
     }
@@ -230,8 +225,7 @@ fn is_wasteful(tables: &[Arc<SsTable>]) -> bool {
         || tables.iter().any(|table| !table.properties().cleared.is_empty())
 }
 
-/// Merges overlapping ranges. Two snapshots of a group clear the same range, which the checksum must subtract only
-/// once.
+/// Merges overlapping ranges. Two snapshots of a group clear the same range.
 fn union(mut ranges: Vec<KeyRange>) -> Vec<KeyRange> {
     ranges.sort_by(|a, b| a.from.cmp(&b.from));
     ranges.dedup_by(|next, last| {

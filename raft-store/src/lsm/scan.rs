@@ -10,23 +10,27 @@ use std::{
 };
 
 use super::{
-    FrozenMemtable, KeyRange, Memtable, Tables, Value, Write,
+    FrozenMemtable, KeyRange, Memtable, Stored, Tables, Value, Write,
     merge::Merge,
     sstable::{Entry, KeyHash},
+    value_log::Reader,
 };
 use crate::Error;
 
 const BATCH_ROWS_MIN: usize = 8;
 const BATCH_ROWS_MAX: usize = 128;
 const BATCH_GROWTH: usize = 4;
+/// A batch ends with the row from disk that crosses this size.
+const BATCH_BYTES: usize = 256 << 10;
 
-/// An iterator over the rows of a range, in ascending or descending key order.
+/// An iterator over the rows of a range, in ascending or descending key order. It reads a separated value only
+/// when it yields its row.
 pub struct Scan {
     tables: Tables,
     cursor: Cursor,
-    /// The iterator over the on-disk layers, and the generation at which it was created.
-    disk_rows: Option<(u64, DiskRows)>,
-    rows: VecDeque<(Vec<u8>, Value)>,
+    /// The iterator over the SSTables of the version from which `rows` were read, and a reader of its values.
+    disk: Option<(DiskRows, Reader)>,
+    rows: VecDeque<(Vec<u8>, Stored)>,
     rows_read: u64,
 }
 
@@ -60,7 +64,7 @@ pub(super) struct Cursor {
     pub(super) batch_rows: usize,
 }
 
-/// A peekable iterator over the on-disk layers.
+/// A peekable iterator over the SSTables.
 pub(super) struct DiskRows {
     rows: Merge,
     peeked: Option<Entry>,
@@ -82,7 +86,7 @@ impl DiskRows {
 impl Scan {
     pub(super) fn new(tables: Tables, selection: Selection, backward: bool) -> Scan {
         let cursor = Cursor { selection, backward, batch_rows: BATCH_ROWS_MIN };
-        Scan { tables, cursor, disk_rows: None, rows: VecDeque::new(), rows_read: 0 }
+        Scan { tables, cursor, disk: None, rows: VecDeque::new(), rows_read: 0 }
     }
 
     /// The number of rows read so far, including buffered rows that were not yet returned.
@@ -90,31 +94,33 @@ impl Scan {
         self.rows_read
     }
 
-    fn fetch(&mut self) -> Result<(), Error> {
-        loop {
-            let (generation, active, frozen, sstables) = {
-                let layers = self.tables.layers();
-                let active = self.cursor.of(&layers.active);
-                (layers.generation, active, layers.frozen.clone(), layers.sstables.clone())
-            };
-            let disk_rows = match self.disk_rows.take() {
-                Some((of, disk_rows)) if of == generation => disk_rows,
-                _ => {
-                    let Cursor { selection, backward, .. } = &self.cursor;
-                    DiskRows::new(Merge::new(self.tables.base_if_used(), &sstables, selection, *backward)?)
-                }
-            };
-            let (_, disk_rows) = self.disk_rows.insert((generation, disk_rows));
-            let (rows, next) = self.cursor.read_batch(disk_rows, &frozen, active)?;
-            // If the generation has changed, rows newer than our layers may have reached the base table: retry.
-            if self.tables.layers().generation == generation {
-                self.rows_read += rows.len() as u64;
-                self.rows = rows;
-                self.cursor.advance(next);
-                return Ok(());
-            }
-            self.disk_rows = None;
+    /// Yields only the keys, and so never reads the value log.
+    pub fn keys(mut self) -> impl Iterator<Item = Vec<u8>> {
+        std::iter::from_fn(move || self.next_stored().map(|(key, _)| key))
+    }
+
+    fn next_stored(&mut self) -> Option<(Vec<u8>, Stored)> {
+        while self.rows.is_empty() && !self.cursor.is_empty() {
+            self.fetch().unwrap_or_else(|error| self.tables.abort_read(error));
         }
+        self.rows.pop_front()
+    }
+
+    fn fetch(&mut self) -> Result<(), Error> {
+        let (active, frozen, version) = {
+            let layers = self.tables.layers();
+            (self.cursor.of(&layers.active), layers.frozen.clone(), layers.version.clone())
+        };
+        let disk = match self.disk.take() {
+            Some(disk) if Arc::ptr_eq(disk.1.version(), &version) => disk,
+            _ => {
+                let merge = Merge::new(&version.sstables, &self.cursor.selection, self.cursor.backward)?;
+                (DiskRows::new(merge), Reader::new(self.tables.value_log().clone(), version))
+            }
+        };
+        self.rows = self.cursor.read_batch(&mut self.disk.insert(disk).0, &frozen, active)?;
+        self.rows_read += self.rows.len() as u64;
+        Ok(())
     }
 }
 
@@ -122,15 +128,22 @@ impl Iterator for Scan {
     type Item = (Vec<u8>, Value);
 
     fn next(&mut self) -> Option<Self::Item> {
-        while self.rows.is_empty() && !self.cursor.is_empty() {
-            self.fetch().unwrap_or_else(|error| self.tables.abort_read(error));
-        }
-        self.rows.pop_front()
+        Some(match self.next_stored()? {
+            (key, Stored::Inline(value)) => (key, value),
+            (key, Stored::Separated(pointer)) => {
+                let (_, values) = self.disk.as_mut().expect("the pointer was read from an SSTable");
+                (
+                    key,
+                    Value::Bytes(
+                        values.cached(pointer).unwrap_or_else(|error| self.tables.abort_read(error)),
+                    ),
+                )
+            }
+        })
     }
 }
 
-pub(super) type MemtableRows = Vec<(Vec<u8>, Option<Value>)>;
-type MergedBatch = (VecDeque<(Vec<u8>, Value)>, Option<Vec<u8>>);
+pub(super) type MemtableRows = Vec<(Vec<u8>, Option<Stored>)>;
 
 impl Cursor {
     pub(super) fn all(selection: Selection) -> Cursor {
@@ -149,7 +162,8 @@ impl Cursor {
             std::ops::Bound::Included(&self.selection.range.from[..]),
             std::ops::Bound::Excluded(&self.selection.range.to[..]),
         ));
-        let copy = |(key, write): (&Vec<u8>, &Write)| (key.clone(), write.value.clone());
+        let copy =
+            |(key, write): (&Vec<u8>, &Write<Value>)| (key.clone(), write.value.clone().map(Stored::Inline));
         if self.backward {
             range.rev().take(self.batch_rows).map(copy).collect()
         } else {
@@ -158,13 +172,13 @@ impl Cursor {
     }
 
     /// Reads a batch from each layer and merges them up to the *horizon*: the last key that all batches cover. Returns
-    /// the rows and the horizon, which is `None` at the end of the range.
+    /// the rows, and advances past the horizon.
     pub(super) fn read_batch(
-        &self,
+        &mut self,
         disk_rows: &mut DiskRows,
         frozen: &[Arc<FrozenMemtable>],
         active: MemtableRows,
-    ) -> Result<MergedBatch, Error> {
+    ) -> Result<VecDeque<(Vec<u8>, Stored)>, Error> {
         let frozen = frozen.iter().map(|frozen| self.of(&frozen.rows));
         let memtables: Vec<MemtableRows> = frozen.chain([active]).collect();
 
@@ -173,27 +187,25 @@ impl Cursor {
         let ends = full.filter_map(|rows| rows.last()).map(|(key, _)| key.clone());
         let mut horizon = if self.backward { ends.max() } else { ends.min() };
 
-        let mut merged: BTreeMap<Vec<u8>, Option<Value>> = BTreeMap::new();
+        let mut merged: BTreeMap<Vec<u8>, Option<Stored>> = BTreeMap::new();
         for memtable in memtables {
             merged.extend(memtable);
         }
-        let mut read = 0;
+        let (mut read, mut bytes) = (0, 0);
         let is_within = |key: &[u8]| match &horizon {
             Some(horizon) if self.backward => key >= &horizon[..],
             Some(horizon) => key <= &horizon[..],
             None => true,
         };
         let mut last = None;
-        while read < self.batch_rows
+        while last.is_none()
             && let Some(row) = disk_rows.next_if(is_within)?
         {
-            read += 1;
-            last = Some(row.key.to_vec());
-            merged.entry(row.key.into()).or_insert(row.write.value);
+            (read, bytes) = (read + 1, bytes + row.bytes());
+            last = (read == self.batch_rows || bytes >= BATCH_BYTES).then(|| row.key.to_vec());
+            merged.entry(row.key.to_vec()).or_insert(row.write.value);
         }
-        if read == self.batch_rows {
-            horizon = last;
-        }
+        horizon = last.or(horizon);
         if let Some(horizon) = &horizon {
             if self.backward {
                 merged = merged.split_off(horizon);
@@ -203,12 +215,12 @@ impl Cursor {
             }
         }
         let live = merged.into_iter().filter_map(|(key, value)| Some((key, value?)));
-        let rows = if self.backward { live.rev().collect() } else { live.collect() };
-        Ok((rows, horizon))
+        self.advance(horizon);
+        Ok(if self.backward { live.rev().collect() } else { live.collect() })
     }
 
     /// Advances past the horizon, or to the end of the range if there is none.
-    pub(super) fn advance(&mut self, horizon: Option<Vec<u8>>) {
+    fn advance(&mut self, horizon: Option<Vec<u8>>) {
         self.batch_rows = (self.batch_rows * BATCH_GROWTH).min(BATCH_ROWS_MAX);
         match horizon {
             None => self.selection.range.from = self.selection.range.to.clone(),

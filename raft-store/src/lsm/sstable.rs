@@ -1,19 +1,19 @@
 //! SSTables: immutable files of rows in key order.
 //!
 //! A [checkpoint](super::checkpoint) writes one, [compaction](super::compaction) merges several, and a
-//! [snapshot](crate::snapshot) is received into one. Rows are stored in blocks, each compressed with LZ4 and
-//! checksummed. The meta block after them is kept in memory; it holds the table's properties, the block index and the
-//! [Bloom filters](filter).
+//! [snapshot](crate::snapshot) is received into one. Rows are stored in compressed [blocks](block). The meta block
+//! after them is kept in memory; it holds the table's properties, the block index, the [Bloom filters](filter), and the
+//! addresses of the value log that the table points to.
 //!
 //! ```text
-//! block*       crc32c of the rest u32 | uncompressed bytes u32 | LZ4( ( key bytes u32 | key | tag u32 | value )* )
+//! block*       ( key bytes u32 | key | tag u32 | value )*
 //! meta block   see `MetaBlock`
 //! footer       offset of the meta block u64 | its crc32c u32 | crc32c of the above u32 | magic u64
 //! ```
 //!
-//! `tag` is 0 for a tombstone. Otherwise it is `2 * (value bytes + 1)`, plus 1 if no older table has the key.
+//! `tag` is 0 for a tombstone. Otherwise it is `4 * (value bytes + 1)`, plus 2 if the value is a [`Pointer`], plus 1
+//! if no older table has the key.
 
-mod cache;
 mod filter;
 
 use std::sync::{
@@ -25,22 +25,31 @@ use bincode::Options as _;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use cache::TableId;
 pub(crate) use filter::KeyHash;
 use filter::{Filter, Hashes};
 
-use super::{KeyRange, Value, Watermark, Watermarks, Write, scan::Selection};
+use super::{
+    KeyRange, Stored, Value, Watermark, Watermarks, Write, block,
+    cache::CacheId,
+    scan::Selection,
+    value_log::{Addresses, Pointer},
+};
 use crate::{
     Error,
     damage::DamageRecord,
     disk::{DiskFile, SYNC_EVERY_BYTES},
 };
 
-const MAGIC: &[u8; 8] = b"EVERSST1";
+const MAGIC: &[u8; 8] = b"EVERSST2";
 const FOOTER_BYTES: usize = 8 + 4 + 4 + MAGIC.len();
-const BLOCK_HEADER_BYTES: usize = 8;
+const IS_NEW: usize = 1;
+const IS_POINTER: usize = 2;
+const FLAG_BITS: u32 = 2;
 /// A block ends with the row that crosses this size. Every point read decompresses a whole block.
 const BLOCK_BYTES: usize = 8 << 10;
+/// The block of a row of this size covers no other key, so that no read of a neighbour or of an empty range touches
+/// it. Such a block may be too large for the cache.
+const HUGE_ROW_BYTES: usize = 64 << 10;
 /// Blocks are written to the file in chunks of about this size.
 const CHUNK_BYTES: usize = 1 << 20;
 /// A filter partition ends with the block in which it reaches this many hashes.
@@ -53,13 +62,21 @@ pub(super) const END_KEY_BYTES: usize = 64;
 #[derive(Clone, Debug)]
 pub(crate) struct Entry {
     pub(crate) key: Bytes,
-    pub(super) write: Write,
+    pub(super) write: Write<Stored>,
 }
 
 impl Entry {
     /// `None` for a tombstone.
-    pub(crate) fn value(&self) -> Option<Bytes> {
-        self.write.value.as_ref().map(Value::to_bytes)
+    pub(crate) fn value(&self) -> Option<&Stored> {
+        self.write.value.as_ref()
+    }
+
+    /// The approximate size in the table.
+    pub(super) fn bytes(&self) -> usize {
+        match self.value() {
+            Some(Stored::Inline(value)) => self.key.len() + value.approximate_bytes(),
+            Some(Stored::Separated(_)) | None => self.key.len(),
+        }
     }
 }
 
@@ -93,6 +110,7 @@ struct MetaBlock {
     index: Index,
     /// The filter partitions, each with its first block.
     filters: Vec<(u32, Filter)>,
+    references: Vec<(u64, u64)>,
 }
 
 /// The block index: for each block, the shortest key that separates it from the previous block, and its file offset.
@@ -101,13 +119,24 @@ struct Index {
     #[serde(with = "serde_bytes")]
     keys: Vec<u8>,
     key_ends: Vec<u32>,
-    /// One offset per block, followed by the end of the last block.
+    /// One offset per block, followed by the end of the last block. The blocks around a huge row may be empty.
     offsets: Vec<u64>,
 }
 
 impl Index {
     fn blocks(&self) -> usize {
         self.key_ends.len()
+    }
+
+    /// Whether the last block was begun and not yet ended.
+    fn has_open_block(&self) -> bool {
+        self.offsets.len() == self.blocks()
+    }
+
+    /// Begins a block that covers the keys from `key` on.
+    fn begin_block(&mut self, key: &[u8]) {
+        self.keys.extend_from_slice(key);
+        self.key_ends.push(self.keys.len() as u32);
     }
 
     fn key(&self, block: usize) -> &[u8] {
@@ -132,7 +161,7 @@ fn last_at<'a>(count: usize, key: &[u8], key_of: impl Fn(usize) -> &'a [u8]) -> 
 }
 
 pub(crate) struct SsTable {
-    id: TableId,
+    id: CacheId,
     name: String,
     file: Arc<dyn DiskFile>,
     properties: Properties,
@@ -141,6 +170,7 @@ pub(crate) struct SsTable {
     bytes: u64,
     index: Index,
     filters: Vec<(u32, Filter)>,
+    references: Addresses,
     /// Where bad blocks are reported, once the table is part of a store.
     damage: Option<Arc<DamageRecord>>,
     is_damaged: AtomicBool,
@@ -186,7 +216,7 @@ impl SsTable {
         };
         let (rows, index, filters) = (meta_block.rows, meta_block.index, meta_block.filters);
         Ok(SsTable {
-            id: TableId::new(),
+            id: CacheId::new(),
             name,
             file,
             properties,
@@ -195,6 +225,7 @@ impl SsTable {
             bytes,
             index,
             filters,
+            references: meta_block.references.into_iter().map(|(start, end)| start..end).collect(),
             damage: None,
             is_damaged: AtomicBool::new(false),
         })
@@ -202,6 +233,11 @@ impl SsTable {
 
     pub(crate) fn properties(&self) -> &Properties {
         &self.properties
+    }
+
+    /// The addresses of the value log that the rows point to.
+    pub(crate) fn references(&self) -> &Addresses {
+        &self.references
     }
 
     pub(crate) fn name(&self) -> &str {
@@ -223,7 +259,7 @@ impl SsTable {
         self.tombstones
     }
 
-    pub(super) fn get(&self, key: &[u8], hash: KeyHash) -> Result<Option<Write>, Error> {
+    pub(super) fn get(&self, key: &[u8], hash: KeyHash) -> Result<Option<Write<Stored>>, Error> {
         if !self.may_have(key, hash) {
             return Ok(None);
         }
@@ -237,19 +273,22 @@ impl SsTable {
         Ok(None)
     }
 
-    fn may_have(&self, key: &[u8], hash: KeyHash) -> bool {
-        let filters = &self.filters;
-        let filter = last_at(filters.len(), key, |at| self.index.key(filters[at].0 as usize));
-        filter.is_some_and(|at| filters[at].1.may_have(hash))
+    /// The filter partition that covers a key.
+    fn filter_of(&self, key: &[u8]) -> Option<usize> {
+        last_at(self.filters.len(), key, |at| self.index.key(self.filters[at].0 as usize))
     }
 
-    /// Whether the table may have any selected row, judging by the index and the filters alone.
+    fn may_have(&self, key: &[u8], hash: KeyHash) -> bool {
+        self.filter_of(key).is_some_and(|at| self.filters[at].1.may_have(hash))
+    }
+
+    /// Whether the table may have any selected row, judging by the filters alone.
     pub(super) fn may_have_any(&self, selection: &Selection) -> bool {
         let KeyRange { from, to } = &selection.range;
-        match selection.prefix {
-            Some(hash) if self.block_of(from) == self.block_of(to) => self.may_have(from, hash),
-            _ => self.rows > 0,
-        }
+        let (Some(hash), Some(first)) = (selection.prefix, self.filter_of(from)) else {
+            return self.rows > 0;
+        };
+        (first..=self.filter_of(to).unwrap_or(first)).any(|at| self.filters[at].1.may_have(hash))
     }
 
     pub(crate) fn blocks(&self) -> usize {
@@ -297,17 +336,20 @@ impl SsTable {
 
     /// Reads a block through the block cache.
     fn cached(&self, block: usize) -> Result<Bytes, Error> {
-        cache::block(self.id, block, || self.read(block))
+        self.id.get(block as u64, || self.read(block))
     }
 
     /// Reads, verifies and decompresses a block. All readers use this, so every bad block is reported.
     fn read(&self, block: usize) -> Result<Bytes, Error> {
         let (from, to) = (self.index.offsets[block], self.index.offsets[block + 1]);
+        if from == to {
+            return Ok(Bytes::new());
+        }
         let mut stored = vec![0; (to - from) as usize];
         let rows = match self.file.read_at(from, &mut stored) {
             Err(error) => Err(Error::io(self.name.clone())(error)),
             Ok(read) if read < stored.len() => Err(damaged(&self.name, "the file is truncated")),
-            Ok(_) => decompress(&stored)
+            Ok(_) => block::decode(&stored)
                 .map(Bytes::from)
                 .ok_or_else(|| damaged(&self.name, "checksum mismatch in a block")),
         };
@@ -367,11 +409,14 @@ impl Block<'_> {
         let key_bytes = self.take_number()?;
         let key = self.take(key_bytes)?;
         let tag = self.take_number()?;
-        let (is_new, value_bytes) = (tag & 1 == 1, (tag / 2).checked_sub(1));
-        let value = match value_bytes {
-            Some(bytes) => Some(Value::Bytes(self.take(bytes)?)),
+        let value = match (tag >> FLAG_BITS).checked_sub(1) {
+            Some(bytes) if tag & IS_POINTER != 0 => {
+                Some(Stored::Separated(Pointer::decode(&self.take(bytes)?)?))
+            }
+            Some(bytes) => Some(Stored::Inline(Value::Bytes(self.take(bytes)?))),
             None => None,
         };
+        let is_new = tag & IS_NEW != 0;
         Some(Entry { key, write: Write { value, is_new } })
     }
 
@@ -382,17 +427,6 @@ impl Block<'_> {
     fn take(&mut self, bytes: usize) -> Option<Bytes> {
         (bytes <= self.rest.len()).then(|| self.rest.split_to(bytes))
     }
-}
-
-fn decompress(stored: &[u8]) -> Option<Vec<u8>> {
-    let (crc, checked) = stored.split_first_chunk()?;
-    if crc32c::crc32c(checked) != u32::from_le_bytes(*crc) {
-        return None;
-    }
-    let (bytes, compressed) = checked.split_first_chunk()?;
-    let mut rows = vec![0; u32::from_le_bytes(*bytes) as usize];
-    let found = lz4_flex::block::decompress_into(compressed, &mut rows).ok()?;
-    (found == rows.len()).then_some(rows)
 }
 
 fn damaged(name: &str, what: &str) -> Error {
@@ -408,8 +442,8 @@ pub(crate) struct Writer {
     chunk: Vec<u8>,
     synced_to: u64,
     block: Vec<u8>,
-    last_key: Option<Vec<u8>>,
-    is_last_large: bool,
+    last_key: Vec<u8>,
+    references: Addresses,
     hashes: Hashes,
     filter_from: usize,
     rows: u64,
@@ -428,8 +462,8 @@ impl Writer {
             chunk: Vec::new(),
             synced_to: 0,
             block: Vec::with_capacity(BLOCK_BYTES),
-            last_key: None,
-            is_last_large: false,
+            last_key: Vec::new(),
+            references: Addresses::new(),
             hashes: Hashes::default(),
             filter_from: 0,
             rows: 0,
@@ -440,52 +474,68 @@ impl Writer {
     }
 
     /// Appends a row. Keys must be strictly ascending. `is_new` means that no older table has the key.
-    pub(crate) fn put(&mut self, key: &[u8], value: Option<&[u8]>, is_new: bool) -> Result<(), Error> {
-        // A large row gets its own block, whose key range ends right after its key. Scans of its small neighbours, or
-        // of the empty ranges around them, then do not read it.
-        let is_large = value.is_some_and(|value| value.len() >= BLOCK_BYTES);
-        let follows_large = std::mem::replace(&mut self.is_last_large, is_large);
-        if is_large && !self.block.is_empty() {
-            self.end_block()?;
-        }
-        let last_key = self.last_key.get_or_insert_default();
-        if self.rows > 0 && key <= &last_key[..] {
+    pub(crate) fn put(&mut self, key: &[u8], value: Option<&Stored>, is_new: bool) -> Result<(), Error> {
+        if self.rows > 0 && key <= &self.last_key[..] {
             return Err(damaged(&self.name, "rows are out of order"));
         }
-        if self.block.is_empty() {
-            if follows_large && !is_large {
-                self.index.keys.extend(last_key.iter().chain(&[0]));
-            } else if self.index.blocks() > 0 {
-                self.index.keys.extend_from_slice(separator(last_key, key));
+        let tag =
+            |value: &[u8], flags| (value.len() + 1) << FLAG_BITS | flags | if is_new { IS_NEW } else { 0 };
+        match value {
+            None => self.put_encoded(key, 0, &[]),
+            Some(Stored::Inline(value)) => {
+                let value = value.to_bytes();
+                self.put_encoded(key, tag(&value, 0), &value)
             }
-            self.index.key_ends.push(self.index.keys.len() as u32);
+            Some(Stored::Separated(pointer)) => {
+                self.references.insert(pointer.addresses());
+                let pointer = pointer.encode();
+                self.put_encoded(key, tag(&pointer, IS_POINTER), &pointer)
+            }
         }
-        let tag = value.map_or(0, |value| ((value.len() + 1) << 1) | usize::from(is_new));
+    }
+
+    fn put_encoded(&mut self, key: &[u8], tag: usize, value: &[u8]) -> Result<(), Error> {
+        let bytes = key.len() + value.len();
+        if self.index.blocks() == 0 {
+            self.index.begin_block(&[]);
+        }
+        // A large row gets its own block, so that lookups of its small neighbours do not read it.
+        if bytes >= HUGE_ROW_BYTES || (bytes >= BLOCK_BYTES && !self.block.is_empty()) {
+            self.end_block()?;
+        }
+        if !self.index.has_open_block() {
+            self.index.begin_block(if bytes >= HUGE_ROW_BYTES {
+                key
+            } else {
+                separator(&self.last_key, key)
+            });
+        }
         self.block.extend_from_slice(&(key.len() as u32).to_le_bytes());
         self.block.extend_from_slice(key);
         self.block.extend_from_slice(&(tag as u32).to_le_bytes());
-        self.block.extend_from_slice(value.unwrap_or_default());
+        self.block.extend_from_slice(value);
         self.hashes.add(key);
         self.rows += 1;
-        self.tombstones += u64::from(value.is_none());
-        last_key.clear();
-        last_key.extend_from_slice(key);
-        if self.block.len() >= BLOCK_BYTES { self.end_block() } else { Ok(()) }
+        self.tombstones += u64::from(tag == 0);
+        key.clone_into(&mut self.last_key);
+        if self.block.len() >= BLOCK_BYTES {
+            self.end_block()?;
+        }
+        if bytes >= HUGE_ROW_BYTES {
+            self.index.begin_block(&[key, &[0]].concat());
+        }
+        Ok(())
     }
 
     fn end_block(&mut self) -> Result<(), Error> {
-        let from = self.chunk.len();
-        let max_bytes = lz4_flex::block::get_maximum_output_size(self.block.len());
-        self.chunk.resize(from + BLOCK_HEADER_BYTES + max_bytes, 0);
-        let (header, compressed) = self.chunk[from..].split_at_mut(BLOCK_HEADER_BYTES);
-        header[4..].copy_from_slice(&(self.block.len() as u32).to_le_bytes());
-        let bytes = lz4_flex::block::compress_into(&self.block, compressed)
-            .map_err(|error| damaged(&self.name, &error.to_string()))?;
-        self.chunk.truncate(from + BLOCK_HEADER_BYTES + bytes);
-        let crc = crc32c::crc32c(&self.chunk[from + 4..]);
-        self.chunk[from..from + 4].copy_from_slice(&crc.to_le_bytes());
+        if !self.index.has_open_block() {
+            return Ok(());
+        }
+        if !self.block.is_empty() {
+            block::encode(&self.block, &mut self.chunk);
+            self.block.clear();
+        }
         self.index.offsets.push(self.at + self.chunk.len() as u64);
-        self.block.clear();
         if self.hashes.len() >= FILTER_HASHES {
             self.end_filter();
         }
@@ -511,15 +561,13 @@ impl Writer {
 
     /// Writes the meta block and the footer. The file is then complete, but not yet durable.
     pub(crate) fn finish(mut self, properties: Properties) -> Result<SsTable, Error> {
-        if !self.block.is_empty() {
-            self.end_block()?;
-        }
+        self.end_block()?;
         if self.hashes.len() > 0 {
             self.end_filter();
         }
         self.write_chunk()?;
         let (rows, index, filters) = (self.rows, self.index, self.filters);
-        let (id, name, file) = (TableId::new(), self.name, self.file);
+        let (id, name, file) = (CacheId::new(), self.name, self.file);
         let mut table = SsTable {
             id,
             name,
@@ -530,6 +578,7 @@ impl Writer {
             bytes: 0,
             index,
             filters,
+            references: self.references,
             damage: None,
             is_damaged: AtomicBool::new(false),
         };
@@ -562,6 +611,7 @@ impl SsTable {
             watermarks: watermarks.collect::<Result<_, Error>>()?,
             index: std::mem::take(&mut self.index),
             filters: std::mem::take(&mut self.filters),
+            references: self.references.iter().map(|range| (range.start, range.end)).collect(),
         };
         let encoded = bincode::DefaultOptions::new().with_fixint_encoding().serialize(&meta_block);
         let mut end = encoded.map_err(|error| damaged(&self.name, &error.to_string()))?;
@@ -607,7 +657,11 @@ pub(super) struct Rows {
 
 impl Rows {
     pub(super) fn new(table: Arc<SsTable>, range: KeyRange, backward: bool) -> Rows {
-        let block = table.block_of(if backward { &range.to } else { &range.from });
+        let block = match table.block_of(if backward { &range.to } else { &range.from }) {
+            // The end of the range is exclusive.
+            Some(block) if backward && *table.block_begin(block) == *range.to => block.checked_sub(1),
+            block => block,
+        };
         Rows { table, range, backward, block, has_begun: false, rows: Vec::new().into_iter() }
     }
 
@@ -668,13 +722,26 @@ mod tests {
     fn table(disk: &SimDisk, rows: u32) -> SsTable {
         let mut writer = Writer::new(NAME.to_owned(), disk.open(NAME).expect("a file"));
         for number in 0..rows {
-            writer.put(&key(2 * number), value(number).as_deref(), number % 3 == 0).expect("it writes");
+            writer
+                .put(&key(2 * number), value(number).map(inline).as_ref(), number % 3 == 0)
+                .expect("it writes");
         }
         writer.finish(properties()).expect("it is intact")
     }
 
+    fn inline(value: Vec<u8>) -> Stored {
+        Stored::Inline(Value::Bytes(value.into()))
+    }
+
+    fn bytes(stored: Stored) -> Vec<u8> {
+        match stored {
+            Stored::Inline(value) => value.to_bytes().to_vec(),
+            Stored::Separated(pointer) => pointer.encode().to_vec(),
+        }
+    }
+
     fn plain(row: Entry) -> (Vec<u8>, Option<Vec<u8>>, bool) {
-        let value = row.write.value.map(|value| value.to_bytes().to_vec());
+        let value = row.write.value.map(bytes);
         (row.key.to_vec(), value, row.write.is_new)
     }
 
@@ -693,7 +760,7 @@ mod tests {
         for number in 0..3_000 {
             let found = table.get(&key(2 * number), KeyHash::of(&key(2 * number))).expect("it reads");
             let found = found.expect("it is there");
-            assert_eq!(found.value.map(|value| value.to_bytes().to_vec()), value(number));
+            assert_eq!(found.value.map(bytes), value(number));
             let between = key(2 * number + 1);
             assert!(table.get(&between, KeyHash::of(&between)).expect("it reads").is_none());
         }
@@ -720,12 +787,38 @@ mod tests {
         let disk = SimDisk::new(1);
         let mut writer = Writer::new(NAME.to_owned(), disk.open(NAME).expect("a file"));
         for (key, bytes) in [(b"a", BLOCK_BYTES), (b"b", 1), (b"c", 1), (b"d", BLOCK_BYTES)] {
-            writer.put(key, Some(&vec![0; bytes]), true).expect("it writes");
+            writer.put(key, Some(&inline(vec![0; bytes])), true).expect("it writes");
         }
         let table = writer.finish(properties()).expect("it is intact");
         let rows = (0..table.blocks()).map(|block| table.block(block).expect("it reads").len());
         assert_eq!(rows.collect::<Vec<_>>(), [1, 2, 1]);
-        assert_eq!([&b"a"[..], b"a1", b"c1", b"d"].map(|key| table.block_of(key)), [0, 1, 1, 2].map(Some));
+    }
+
+    /// The blocks of the huge rows are corrupt, so a read that touches one fails.
+    #[test]
+    fn no_other_read_touches_a_huge_row() {
+        let disk = SimDisk::new(1);
+        let mut writer = Writer::new(NAME.to_owned(), disk.open(NAME).expect("a file"));
+        let huge_key = vec![b'x'; HUGE_ROW_BYTES];
+        let rows = [(&b"bb"[..], HUGE_ROW_BYTES), (b"dd", HUGE_ROW_BYTES), (b"f", 1), (&huge_key, 0)];
+        for (key, bytes) in rows {
+            writer.put(key, Some(&inline(vec![0; bytes])), true).expect("it writes");
+        }
+        let table = Arc::new(writer.finish(properties()).expect("it is intact"));
+        let count = |from: &[u8], to: &[u8], backward| {
+            let mut rows = Rows::new(table.clone(), KeyRange { from: from.into(), to: to.into() }, backward);
+            std::iter::from_fn(|| rows.next().transpose())
+                .try_fold(0, |count, row| row.map(|_| count + 1))
+                .ok()
+        };
+        for (key, _) in rows.into_iter().filter(|(key, _)| *key != b"f") {
+            disk.flip_bit(NAME, table.block_offset(table.block_of(key).expect("a block")), 0);
+            assert!(table.get(key, KeyHash::of(key)).is_err());
+        }
+        for backward in [false, true] {
+            let ranges = [(&b""[..], &b"bb"[..]), (b"bb\0", b"dd"), (b"dd\0", b"xx"), (b"y", b"z")];
+            assert_eq!(ranges.map(|(from, to)| count(from, to, backward)), [0, 0, 1, 0].map(Some));
+        }
     }
 
     #[test]
@@ -769,7 +862,7 @@ mod tests {
     fn a_table_matches_the_golden_file() {
         let disk = SimDisk::new(1);
         drop(table(&disk, 7));
-        let golden = crate::tests::golden::check("sorted-1.bin", &disk.content(NAME));
+        let golden = crate::tests::golden::check("sstable-2.bin", &disk.content(NAME));
         disk.replace(NAME, Some(golden));
         let table = SsTable::open(NAME.to_owned(), disk.open(NAME).expect("a file")).expect("it opens");
         let rows = table.block(0).expect("it reads").into_iter().map(plain);

@@ -1,9 +1,8 @@
 //! The set of SSTable files in the directory `sorted`.
 //!
 //! There is no manifest. The name of a table is the range of checkpoint numbers that it covers, and a table is
-//! committed by an atomic rename. Invariant: the live tables cover consecutive ranges, starting after the last
-//! checkpoint in the base table. Recovery deletes a table that is covered by a compacted table or by the base table,
-//! and reports a gap as damage.
+//! committed by an atomic rename. Invariant: the live tables cover consecutive ranges, starting at 1. Recovery
+//! deletes a table that is covered by a compacted table, and reports a gap as damage.
 
 use std::{
     cmp::Reverse,
@@ -45,6 +44,11 @@ impl NewFile {
         Writer::new(self.name.clone(), self.file.clone())
     }
 
+    /// Whether the file has its final name, which may be durable.
+    pub(crate) fn is_kept(&self) -> bool {
+        self.is_kept.load(Ordering::Relaxed)
+    }
+
     /// Opens the table that was written to this file.
     pub(crate) fn open(&self) -> Result<SsTable, Error> {
         SsTable::open(self.name.clone(), self.file.clone())
@@ -53,7 +57,7 @@ impl NewFile {
 
 impl Drop for NewFile {
     fn drop(&mut self) {
-        if !self.is_kept.load(Ordering::Relaxed) {
+        if !self.is_kept() {
             // If this fails, the next start deletes the file.
             let _ = self.disk.remove(&self.name);
         }
@@ -120,8 +124,8 @@ impl TableSet {
         }
     }
 
-    /// Recovery: deletes leftover files, and opens the tables after checkpoint `below`, oldest first.
-    pub(crate) fn open_all(&self, below: u64) -> Result<Vec<Arc<SsTable>>, Error> {
+    /// Recovery: deletes leftover files, and opens the tables, oldest first.
+    pub(crate) fn open_all(&self) -> Result<Vec<Arc<SsTable>>, Error> {
         let mut names = Vec::new();
         for name in self.disk.list(DIR).map_err(Error::io(DIR))? {
             if let Some((first, last)) = checkpoints(&name) {
@@ -132,7 +136,7 @@ impl TableSet {
             }
         }
         names.sort();
-        let (mut tables, mut reached) = (Vec::new(), below);
+        let (mut tables, mut reached) = (Vec::new(), 0);
         for (first, Reverse(last), name) in names {
             if last <= reached {
                 self.disk.remove(&name).map_err(Error::io(name))?;
@@ -172,8 +176,8 @@ mod tests {
         table_set.put(&file, table).expect("it is durable")
     }
 
-    fn found(table_set: &TableSet, below: u64) -> Result<Vec<(u64, u64)>, Error> {
-        let tables = table_set.open_all(below)?;
+    fn found(table_set: &TableSet) -> Result<Vec<(u64, u64)>, Error> {
+        let tables = table_set.open_all()?;
         Ok(tables.iter().map(|table| (table.properties().first, table.properties().last)).collect())
     }
 
@@ -186,11 +190,10 @@ mod tests {
         for (first, last) in [(1, 4), (5, 5), (6, 6), (5, 6), (7, 7)] {
             put(&table_set, first, last);
         }
-        assert_eq!(found(&table_set, 0).expect("they open"), [(1, 4), (5, 6), (7, 7)]);
+        assert_eq!(found(&table_set).expect("they open"), [(1, 4), (5, 6), (7, 7)]);
         assert_eq!(disk.list(DIR).expect("names").len(), 3);
-        assert_eq!(found(&table_set, 4).expect("they open"), [(5, 6), (7, 7)]);
         table_set.remove(&put(&table_set, 8, 8));
         put(&table_set, 9, 9);
-        assert!(matches!(found(&table_set, 4), Err(Error::RowsLost(_))));
+        assert!(matches!(found(&table_set), Err(Error::RowsLost(_))));
     }
 }

@@ -25,8 +25,6 @@ const WASTE_FACTOR: u64 = 4;
 
 /// A log is idle if it grows by less than this in one checkpoint interval.
 const IDLE_BYTES_MAX: u64 = 1 << 20;
-/// The approximate size of a row in the base table.
-const BASE_ROW_BYTES: u64 = 200;
 
 /// Measures the growth of the log to detect when it is idle.
 pub(super) struct IdleDetector {
@@ -46,10 +44,9 @@ impl Inner {
     pub(super) fn shrink_if_idle(&self, idle: &mut IdleDetector) {
         if idle.checked.elapsed() >= idle.every {
             let written = WalMetrics::read(&self.wal.metrics().bytes);
-            let sstables: u64 = self.tables.sstables().iter().map(|table| table.bytes()).sum();
-            let tables = sstables
-                + self.migrator.scrubber.last().1.rows * BASE_ROW_BYTES
-                + self.tables.memtable_bytes() as u64;
+            let version = self.tables.version();
+            let tables =
+                version.sstable_bytes() + version.value_log_bytes() + self.tables.memtable_bytes() as u64;
             let is_large = self.wal.extent().bytes > tables.max(WASTE_FACTOR * SMALL_SEGMENT_BYTES);
             let is_shrinking = self.wal.oldest_within_bounds().is_some();
             idle.should_shrink = written - idle.written < IDLE_BYTES_MAX && is_large && !is_shrinking;

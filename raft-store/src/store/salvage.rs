@@ -1,16 +1,22 @@
 //! Salvage: makes a damaged store usable again by discarding its unreadable data.
 //!
-//! This is an operator's last resort when no member has a good copy. SSTables are rewritten without their bad blocks,
-//! the rows in sled are accepted as they are, and the log is truncated before its first bad record. A row in a bad
-//! block is afterwards missing or has an older value, so a salvaged store must never rejoin other replicas.
+//! This is an operator's last resort when no member has a good copy. SSTables are rewritten without their bad blocks
+//! and without the rows whose values are unreadable in sled, and the log is truncated before its first bad record. Such
+//! a row is afterwards missing or has an older value, so a salvaged store must never rejoin other replicas.
 
 use std::sync::Arc;
 
+use super::Files;
 use crate::{
     Error, Options,
     damage::DamageRecord,
     disk::Disk,
-    lsm::{KeyRange, OrderedTable, migrate::Migrator, sstable::SsTable, table_set::TableSet},
+    lsm::{
+        KeyRange, Stored, Version,
+        sstable::SsTable,
+        table_set::TableSet,
+        value_log::{self, Addresses, Reader, ValueLog, gc},
+    },
     wal::{self, segment},
 };
 
@@ -19,7 +25,7 @@ use crate::{
 pub struct Salvaged {
     /// A description of each loss.
     pub accepted: Vec<String>,
-    /// The keys of the blocks that were dropped.
+    /// The keys of the rows that were dropped.
     dropped: Vec<KeyRange>,
     /// An unknown set of rows is missing or wrong.
     is_all_suspect: bool,
@@ -33,47 +39,89 @@ impl Salvaged {
     }
 }
 
-pub(super) fn salvage(
-    disk: &Arc<dyn Disk>,
-    base: Arc<dyn OrderedTable>,
-    options: &Options,
-) -> Result<Salvaged, Error> {
+pub(super) fn salvage(Files { disk, databases, .. }: &Files, options: &Options) -> Result<Salvaged, Error> {
     let damage = Arc::new(DamageRecord::open(disk.clone())?);
     let diverged = damage.known().filter(|known| known.file.is_empty()).map(|known| known.why);
-    let (mut accepted, mut dropped) = (Vec::from_iter(diverged), Vec::new());
-    let mut is_all_suspect = !accepted.is_empty();
+    let mut salvaged = Salvaged { is_all_suspect: diverged.is_some(), ..Salvaged::default() };
+    salvaged.accepted.extend(diverged);
     let table_set = TableSet::new(disk.clone(), options.key, damage.clone())?;
-    let migrator = Migrator::open(&**disk, base)?;
-    let mut oldest = None;
-    for table in table_set.open_all(migrator.scrubber.last().0)? {
-        let bad = (0..table.blocks()).filter(|block| table.block(*block).is_err());
-        let before = dropped.len();
-        dropped.extend(bad.map(|block| table.block_keys(block)));
-        let bad = dropped.len() - before;
-        let table = if bad == 0 {
-            table
-        } else {
-            accepted.push(format!("{}: dropped {bad} of {} blocks", table.name(), table.blocks()));
-            without_bad_blocks(&table_set, &table)?
-        };
-        oldest.get_or_insert(table);
+    let sstables = table_set.open_all()?;
+    let (log, generations) = ValueLog::open(databases.clone(), options, damage.clone(), &sstables)?;
+    let version = Arc::new(Version { sstables, generations });
+    let mut bad = Vec::new();
+    for generation in &version.generations {
+        log.repair(generation);
+        bad.extend(is_lost(log.verify_all(generation))?.then(|| generation.clone()));
     }
-    if migrator.accept(oldest.as_deref())? {
-        accepted.push("the rows in sled differ from their checksum".to_owned());
-        is_all_suspect = true;
+    let mut suspect = version.missing_addresses();
+    suspect.extend(bad.iter().map(|generation| generation.addresses()));
+
+    let mut values = Reader::new(log.clone(), version.clone());
+    let mut intact = Version::clone(&version);
+    for table in &mut intact.sstables {
+        let is_suspect = suspect.iter().any(|range| table.references().overlaps(range));
+        if is_suspect || (0..table.blocks()).any(|block| table.block(block).is_err()) {
+            *table = salvaged.rewrite(&table_set, table, &suspect, &mut values)?;
+        }
     }
-    accepted.extend(truncate_log(disk, options)?);
+    // Recovery prefers the rewritten generation, and deletes one that no row points into.
+    let intact = Arc::new(intact);
+    for generation in bad {
+        if intact.sstables.iter().any(|table| table.references().overlaps(&generation.addresses())) {
+            gc::rewrite(&log, &intact, &[generation])?;
+        }
+    }
+    salvaged.accepted.extend(truncate_log(disk, options)?);
     damage.clear()?;
-    Ok(Salvaged { accepted, dropped, is_all_suspect })
+    Ok(salvaged)
 }
 
-fn without_bad_blocks(table_set: &TableSet, table: &SsTable) -> Result<Arc<SsTable>, Error> {
-    let file = table_set.new_file().map_err(Error::io("a new table"))?;
-    let mut writer = file.writer();
-    for row in (0..table.blocks()).filter_map(|block| table.block(block).ok()).flatten() {
-        writer.put(&row.key, row.value().as_deref(), false)?;
+/// Whether a read of the value log has found damage. Any other error ends the salvage.
+fn is_lost<T>(read: Result<T, Error>) -> Result<bool, Error> {
+    read.map(|_| false).or_else(|error| if value_log::is_unreadable(&error) { Ok(true) } else { Err(error) })
+}
+
+impl Salvaged {
+    /// Rewrites a table without its bad blocks, and without the rows whose `suspect` values are unreadable.
+    fn rewrite(
+        &mut self,
+        table_set: &TableSet,
+        table: &SsTable,
+        suspect: &Addresses,
+        values: &mut Reader,
+    ) -> Result<Arc<SsTable>, Error> {
+        let file = table_set.new_file().map_err(Error::io("a new table"))?;
+        let (mut writer, mut blocks, mut rows) = (file.writer(), 0, 0);
+        for block in 0..table.blocks() {
+            let Ok(found) = table.block(block) else {
+                self.dropped.push(table.block_keys(block));
+                blocks += 1;
+                continue;
+            };
+            for row in found {
+                let is_lost = match row.value() {
+                    Some(Stored::Separated(pointer)) if suspect.overlaps(&pointer.addresses()) => {
+                        is_lost(values.value(*pointer))?
+                    }
+                    _ => false,
+                };
+                if is_lost {
+                    self.dropped.push(KeyRange { from: row.key.to_vec(), to: [&row.key[..], &[0]].concat() });
+                    rows += 1;
+                }
+                writer.put(&row.key, row.value().filter(|_| !is_lost), false)?;
+            }
+        }
+        if blocks > 0 {
+            self.accepted.push(format!("{}: dropped {blocks} of {} blocks", table.name(), table.blocks()));
+        }
+        if rows > 0 {
+            let dir = value_log::DIR;
+            self.accepted
+                .push(format!("{}: dropped {rows} rows that are unreadable in {dir}/", table.name()));
+        }
+        table_set.put(&file, writer.finish(table.properties().clone())?)
     }
-    table_set.put(&file, writer.finish(table.properties().clone())?)
 }
 
 /// Truncates the log until it opens. Returns a description of the loss, if any.

@@ -4,23 +4,26 @@ use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 
-use super::support::{Group, World, expected_rows, migrated, options, options_to_migrate, prefix, rows, run};
-use crate::{Batch, Error, KeyRange, Machine, Options, Payload, Store, Value, disk::Disk as _};
+use super::support::{Group, World, expected_rows, noise, options as separating, prefix, rows, run};
+use crate::{Batch, KeyRange, Machine, Options, Payload, Store, Value, disk::Disk as _};
 
 const GROUP: u64 = 3;
 const ENTRIES: u64 = 18;
 
-/// Bytes that do not compress, so that a table has many blocks.
+/// It does not compress, so that a table has many blocks.
 fn payload(index: u64) -> Vec<u8> {
-    (0..500)
-        .flat_map(|at| xxhash_rust::xxh3::xxh3_64_with_seed(&index.to_le_bytes(), at).to_le_bytes())
-        .collect()
+    noise(index, 4_000)
+}
+
+/// All values stay in the SSTables.
+fn options() -> Options {
+    Options { is_separated: |_| false, ..separating() }
 }
 
 /// A world with one SSTable, and the name of that table.
 async fn with_a_table() -> (World, String) {
     let world = World::new(1);
-    let store = world.open().expect("it opens");
+    let store = world.open_with(options()).expect("it opens");
     let mut group = Group::open(&store, GROUP).expect("a group");
     for index in 0..ENTRIES {
         group.append_durably(index, &payload(index)).await;
@@ -113,7 +116,7 @@ fn a_view_records_the_bad_block_that_it_reads() {
         flip_the_middle(&world, &table);
         let store = world.open().expect("it opens");
         let range = KeyRange { from: prefix(GROUP), to: prefix(GROUP + 1) };
-        assert!(store.tables().pin().read(&range, |_, _| Ok::<_, Error>(())).is_err());
+        assert!(store.tables().pin().rows(vec![range], 1).any(|row| row.is_err()));
         drop(store);
         assert!(world.cut().open().expect("the damage is latent").damage().is_some());
     });
@@ -160,33 +163,8 @@ fn compaction_records_a_bad_block_and_continues_with_newer_tables() {
     });
 }
 
-/// An SSTable marks a row as new although sled has it.
-#[test]
-fn the_checksum_of_sled_does_not_trust_a_row_that_claims_to_be_new() {
-    run(async {
-        let (world, _) = with_a_table().await;
-        let store = world.open_with(options_to_migrate()).expect("it opens");
-        assert!(migrated(&store).await);
-        drop(store);
-        let disk = Arc::new(world.disk.clone());
-        let damage = Arc::new(crate::damage::DamageRecord::open(disk.clone()).expect("it opens"));
-        let table_set = crate::lsm::table_set::TableSet::new(disk, None, damage).expect("it opens");
-        let file = table_set.new_file().expect("a file");
-        let mut writer = file.writer();
-        writer.put(&super::support::key(GROUP, "chain"), Some(b"again"), true).expect("it writes");
-        let properties = crate::lsm::sstable::Properties { first: 2, last: 2, ..Default::default() };
-        table_set.put(&file, writer.finish(properties).expect("it is intact")).expect("it is durable");
-
-        let store = world.open_with(options_to_migrate()).expect("it opens");
-        assert!(migrated(&store).await);
-        drop(store);
-        world.open().expect("the checksum is that of the rows");
-    });
-}
-
 fn salvage(world: &World) -> crate::Salvaged {
-    Store::salvage_over(Arc::new(world.disk.clone()), Arc::new(world.table.clone()), options())
-        .expect("it ends")
+    Store::salvage_over(Arc::new(world.disk.clone()), options()).expect("it ends")
 }
 
 #[test]
@@ -203,20 +181,6 @@ fn a_salvaged_table_lacks_the_rows_of_its_bad_block_and_no_others() {
         assert!(found.iter().all(|(key, value)| all.get(key) == Some(value)));
         assert!((1..=3).contains(&(all.len() - found.len())), "{} of {} rows", found.len(), all.len());
         assert_eq!(store.damage(), None);
-    });
-}
-
-#[test]
-fn rows_in_sled_are_accepted_as_they_are() {
-    run(async {
-        use crate::lsm::OrderedTable as _;
-        let (world, _) = with_a_table().await;
-        assert!(migrated(&world.open_with(options_to_migrate()).expect("it opens")).await);
-        let key = crate::keys::user(&super::support::key(GROUP, "chain"));
-        world.table.write(&[(key, None)]).expect("it is gone");
-        assert!(world.open().is_err());
-        salvage(&world);
-        assert_eq!(rows(&world.open().expect("it opens"), GROUP).len() as u64, ENTRIES + 7);
     });
 }
 

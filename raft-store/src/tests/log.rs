@@ -63,7 +63,7 @@ fn a_torn_write_is_truncated() {
             group.append_durably(9, &[7; 1500]).await;
             drop((group, store));
             let mut content = world.disk.content(FIRST_SEGMENT);
-            let last = last_record(&content);
+            let last = last_record(&world);
             let from = (last.start / 512 + sector) * 512;
             content[from.max(last.start)..from + 512].fill(0);
             world.disk.replace(FIRST_SEGMENT, Some(content));
@@ -81,7 +81,7 @@ fn an_entry_that_a_restart_finds_is_durable() {
             drop(with_entries(&world, 10).await);
             // Simulate a crash of the process between the write and the sync.
             let content = world.disk.content(FIRST_SEGMENT);
-            let last = last_record(&content);
+            let last = last_record(&world);
             let mut synced = content.clone();
             synced[last.clone()].fill(0);
             world.disk.replace(FIRST_SEGMENT, Some(synced));
@@ -100,7 +100,7 @@ fn a_later_write_that_ends_with_zeros_proves_damage() {
     run(async {
         let world = World::new(1);
         let (store, mut group) = with_entries(&world, 9).await;
-        let earlier = last_record(&world.disk.content(FIRST_SEGMENT));
+        let earlier = last_record(&world);
         group.append_durably(9, &[0; 4]).await;
         drop((group, store));
         world.disk.flip_bit(FIRST_SEGMENT, earlier.end as u64 - 1, 2);
@@ -114,8 +114,7 @@ fn a_damaged_last_write_is_truncated_only_if_allowed() {
     run(async {
         let world = World::new(1);
         drop(with_entries(&world, 10).await);
-        let before = world.disk.content(FIRST_SEGMENT);
-        let last = last_record(&before);
+        let last = last_record(&world);
         for (at, bit) in last.clone().flat_map(|at| [(at, 0), (at, 3), (at, 7)]) {
             world.disk.flip_bit(FIRST_SEGMENT, at as u64, bit);
             let damaged = world.disk.content(FIRST_SEGMENT);
@@ -146,7 +145,7 @@ fn zeros_in_a_damaged_last_write_do_not_make_it_a_torn_one() {
         let mut group = Group::open(&store, 3).expect("a group");
         group.append_durably(0, &[&[0; 2_000][..], b"the end"].concat()).await;
         drop((group, store));
-        let last = last_record(&world.disk.content(FIRST_SEGMENT));
+        let last = last_record(&world);
         let places = (last.start + 41..last.start + 50).chain([last.start + 1_000, last.end - 1]);
         for (at, bit) in places.flat_map(|at| [(at, 0), (at, 1), (at, 2)]) {
             world.disk.flip_bit(FIRST_SEGMENT, at as u64, bit);
@@ -226,7 +225,7 @@ fn a_log_that_lost_what_was_applied_is_rejected() {
             store.tables().checkpoint().expect("a checkpoint");
         }
         let mut content = world.disk.content(FIRST_SEGMENT);
-        let last = last_record(&content);
+        let last = last_record(&world);
         content[last].fill(0);
         world.disk.replace(FIRST_SEGMENT, Some(content));
         let store = world.open().expect("the log alone looks like one that was torn");
@@ -532,11 +531,13 @@ fn last_used(world: &World, name: &str) -> u64 {
     content.iter().rposition(|byte| *byte != 0).unwrap_or_default() as u64
 }
 
-/// The byte range of the last record of a segment.
-fn last_record(content: &[u8]) -> std::ops::Range<usize> {
-    let mut last = 0..segment::HEADER_BYTES as usize;
+/// The byte range of the last record in the file of the first segment.
+fn last_record(world: &World) -> std::ops::Range<usize> {
+    let content =
+        segment::Segment::open(&world.disk, 1).and_then(|it| it.read_all()).expect("it reads").bytes;
+    let mut last = 0..0;
     while let Some(bytes) = record::size(&content[last.end..]) {
         last = last.end..last.end + bytes;
     }
-    last
+    segment::position(last.start as u64) as usize..segment::position(last.end as u64) as usize
 }

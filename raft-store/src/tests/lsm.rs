@@ -1,8 +1,7 @@
-//! The LSM tree: reads across all layers, checkpoints and migrations.
+//! The LSM tree: reads across all layers, and checkpoints.
 
 use std::{
     any::Any,
-    collections::BTreeMap,
     sync::{
         Arc,
         atomic::{AtomicBool, AtomicU64, Ordering},
@@ -15,14 +14,8 @@ use futures::stream;
 use openraft::storage::RaftStateMachine;
 use rand::{Rng, SeedableRng, rngs::StdRng};
 
-use super::support::{
-    Group, Model, TestMachine, World, entry, expected_rows, migrated, options, options_to_migrate, payload,
-    rows, run,
-};
-use crate::{
-    Batch, Deferred, Error, KeyRange, Machine, Payload, StateMachine, Store, Value,
-    lsm::{OrderedTable, Row, memory_table::MemoryTable, sled_table::SledTable},
-};
+use super::support::{Group, Model, TestMachine, World, entry, expected_rows, options, payload, rows, run};
+use crate::{Batch, Deferred, KeyRange, Machine, Options, Payload, StateMachine, Store, Value};
 
 /// A closure to run in the next apply.
 type Work = Box<dyn FnOnce(&mut Batch) + Send>;
@@ -107,12 +100,17 @@ fn random_key(random: &mut StdRng) -> Vec<u8> {
 fn random_change(random: &mut StdRng) -> Change {
     match random.random_range(0..10) {
         0..6 => {
-            let bytes = if random.random_ratio(1, 30) { 60_000 } else { random.random_range(0..40) };
+            let bytes = if random.random_ratio(1, 30) { 70_000 } else { random.random_range(0..40) };
             Change::Put(random_key(random), vec![random.random(); bytes].into())
         }
         6..9 => Change::Delete(random_key(random)),
         _ => Change::DeleteRange(random_key(random), random_key(random)),
     }
+}
+
+/// Options that separate about half of the random keys.
+fn separating() -> Options {
+    Options { is_separated: |key| key.last().is_some_and(|last| last % 100 == 0), ..options() }
 }
 
 /// After any writes, deletions and checkpoints, every scan matches a sorted map.
@@ -172,15 +170,16 @@ async fn reads_like_a_sorted_map(seed: u64, store: &Store) {
             assert_eq!(found.as_ref(), model.get(&from), "seed {seed}");
         }
     }
+    let viewed =
+        tables.pin().rows(driver.machine.ranges(1), 50 * seed as usize).map(|row| row.expect("it reads"));
+    assert_eq!(viewed.collect::<Model>(), model, "seed {seed}");
 }
 
 #[test]
 fn scans_read_like_a_sorted_map_over_rows_in_memory() {
     run(async {
         for seed in 0..150 {
-            let mut options = options();
-            options.checkpoint.sstable_bytes_max = if seed % 2 == 0 { u64::MAX } else { seed * 100 };
-            let store = World::new(seed).open_with(options).expect("it opens");
+            let store = World::new(seed).open_with(separating()).expect("it opens");
             reads_like_a_sorted_map(seed, &store).await;
         }
     });
@@ -191,7 +190,7 @@ fn scans_read_like_a_sorted_map_over_sled() {
     run(async {
         for seed in 0..8 {
             let dir = tempfile::tempdir().expect("a directory");
-            let store = Store::open(dir.path(), options_to_migrate()).expect("it opens");
+            let store = Store::open(dir.path(), separating()).expect("it opens");
             reads_like_a_sorted_map(seed, &store).await;
         }
     });
@@ -387,7 +386,7 @@ fn a_batch_is_seen_as_a_whole_while_checkpoints_are_made() {
 fn a_checkpoint_that_finds_the_disk_full_is_retried() {
     run(async {
         let world = World::new(1);
-        let store = world.open().expect("it opens");
+        let store = world.open_with(Options { is_separated: |_| true, ..options() }).expect("it opens");
         let mut driver = Driver::open(&store);
         driver.apply(|batch| batch.put(b"key".to_vec(), Value::Bytes(vec![7; 100_000].into()))).await;
         world.disk.limit(Some(world.disk.bytes()));
@@ -406,108 +405,7 @@ fn a_checkpoint_that_finds_the_disk_full_is_retried() {
     });
 }
 
-/// The reader panics, and the store reports a permanent fault.
-#[test]
-fn unreadable_rows_are_a_permanent_fault() {
-    run(async {
-        let world = World::new(1);
-        let base = Arc::new(Unreadable(world.table.clone()));
-        let store = Store::over(Arc::new(world.disk.clone()), base, options_to_migrate()).expect("it opens");
-        Driver::open(&store).apply(|batch| batch.put(b"other".to_vec(), Value::Bytes("row".into()))).await;
-        let tables = store.tables();
-        tables.checkpoint().expect("a checkpoint");
-        assert!(migrated(&store).await);
-        let read = std::thread::spawn(move || tables.get(b"key")).join();
-        assert!(read.is_err(), "there is no answer");
-        assert!(store.fault().is_some_and(|fault| !fault.is_full && !fault.is_transient));
-        assert!(store.close().is_err());
-    });
-}
-
-/// A failed migration must stop the store, and not be skipped.
-#[test]
-fn a_failed_migration_is_resumed_by_the_next_start() {
-    run(async {
-        let world = World::new(1);
-        {
-            let base = Arc::new(FullOnce { inner: world.table.clone(), was_full: AtomicBool::new(false) });
-            let store =
-                Store::over(Arc::new(world.disk.clone()), base, options_to_migrate()).expect("it opens");
-            Driver::open(&store).apply(|batch| batch.put(b"key".to_vec(), Value::Bytes("row".into()))).await;
-            store.tables().checkpoint().expect("a checkpoint");
-            assert!(!migrated(&store).await, "a row could not be migrated");
-            assert!(store.fault().is_some_and(|fault| !fault.is_transient));
-        }
-        let store = world.open_with(options_to_migrate()).expect("it opens");
-        assert!(migrated(&store).await);
-        assert_eq!(store.tables().get(b"key").map(|value| value.to_bytes()), Some("row".into()));
-    });
-}
-
-/// A base table that reports a full disk once, on the first write of a row.
-struct FullOnce {
-    inner: MemoryTable,
-    was_full: AtomicBool,
-}
-
-impl OrderedTable for FullOnce {
-    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
-        self.inner.get(key)
-    }
-
-    fn range(
-        &self,
-        from: &[u8],
-        to: &[u8],
-        limit: usize,
-        backward: bool,
-    ) -> Result<Vec<(Vec<u8>, Bytes)>, Error> {
-        self.inner.range(from, to, limit, backward)
-    }
-
-    fn write(&self, rows: &[Row]) -> Result<(), Error> {
-        if rows.iter().any(|(key, _)| key == b"ukey") && !self.was_full.swap(true, Ordering::Relaxed) {
-            return Err(Error::io("tables")(std::io::ErrorKind::StorageFull.into()));
-        }
-        self.inner.write(rows)
-    }
-
-    fn flush(&self) -> Result<(), Error> {
-        self.inner.flush()
-    }
-}
-
-/// A table whose rows have become unreadable.
-struct Unreadable(MemoryTable);
-
-impl OrderedTable for Unreadable {
-    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
-        match key {
-            b"ukey" => Err(Error::Tables("bits have rotted".to_owned())),
-            other => self.0.get(other),
-        }
-    }
-
-    fn range(
-        &self,
-        from: &[u8],
-        to: &[u8],
-        limit: usize,
-        backward: bool,
-    ) -> Result<Vec<(Vec<u8>, Bytes)>, Error> {
-        self.0.range(from, to, limit, backward)
-    }
-
-    fn write(&self, rows: &[Row]) -> Result<(), Error> {
-        self.0.write(rows)
-    }
-
-    fn flush(&self) -> Result<(), Error> {
-        self.0.flush()
-    }
-}
-
-/// A power cut at any point of a checkpoint or migration leaves the rows of exactly one index, and replaying the log
+/// A power cut at any point of a checkpoint leaves the rows of exactly one index, and replaying the log
 /// leads to the expected rows.
 #[test]
 fn a_power_cut_anywhere_in_a_checkpoint_leaves_rows_of_one_index() {
@@ -515,25 +413,27 @@ fn a_power_cut_anywhere_in_a_checkpoint_leaves_rows_of_one_index() {
     let payloads: Vec<Vec<u8>> = (0..60).map(payload_of).collect();
     let model = |count: usize| expected_rows(3, payloads[..count].iter().map(Vec::as_slice));
     let (mut cuts, mut before, mut after) = (0, 0, 0);
-    for operations in 1.. {
+    // Whether an unsynced rename survives depends on the seed.
+    const SEEDS_PER_CUT: u64 = 16;
+    for seed in SEEDS_PER_CUT.. {
+        let operations = seed / SEEDS_PER_CUT;
         let is_done = run(async {
-            let world = World::new(operations);
+            let world = World::new(seed);
             {
-                let store = world.open_with(options_to_migrate()).expect("it opens");
+                let store = world.open().expect("it opens");
                 let mut group = Group::open(&store, 3).expect("a group");
                 for (index, payload) in payloads.iter().enumerate() {
                     group.append_durably(index as u64, payload).await;
                 }
                 group.apply(0, 25).await.expect("it applies");
                 store.tables().checkpoint().expect("a checkpoint");
-                assert!(migrated(&store).await);
                 group.apply(25, 55).await.expect("it applies");
                 world.disk.cut_after(operations);
-                if store.tables().checkpoint().is_ok() && migrated(&store).await {
+                if store.tables().checkpoint().is_ok() {
                     return true;
                 }
             }
-            let store = world.cut().open_with(options_to_migrate()).expect("it opens");
+            let store = world.cut().open().expect("it opens");
             let mut group = Group::open(&store, 3).expect("a group");
             let applied = group.applied().await.expect("something was applied") + 1;
             assert!(applied == 25 || applied == 55, "{applied}");
@@ -557,7 +457,7 @@ fn a_power_cut_anywhere_in_a_checkpoint_leaves_rows_of_one_index() {
 #[test]
 fn sled_and_the_log_together_lead_to_the_same_rows_after_a_kill() {
     run(async {
-        let (dir, options) = (tempfile::tempdir().expect("a directory"), options_to_migrate);
+        let dir = tempfile::tempdir().expect("a directory");
         let payloads: Vec<Vec<u8>> =
             (0..200u32).map(|index| vec![index as u8; 1 + index as usize * 300]).collect();
         {
@@ -585,35 +485,4 @@ fn sled_and_the_log_together_lead_to_the_same_rows_after_a_kill() {
         assert_eq!(state.applied_state().await.expect("known").0.map(|id| id.index), Some(199));
         assert_eq!(rows(&store, 3), expected);
     });
-}
-
-#[test]
-fn both_tables_agree() {
-    let dir = tempfile::tempdir().expect("a directory");
-    let sled = SledTable::open(dir.path(), 1 << 20, true).expect("it opens");
-    let memory = World::new(1).table;
-    let mut random = StdRng::seed_from_u64(7);
-    let mut model: BTreeMap<Vec<u8>, Bytes> = BTreeMap::new();
-    for _ in 0..300 {
-        let key = random_key(&mut random);
-        let bytes = if random.random_ratio(1, 5) { 70_000 } else { 50 };
-        let value = random.random_ratio(2, 3).then(|| Bytes::from(vec![random.random(); bytes]));
-        match value.clone() {
-            Some(value) => drop(model.insert(key.clone(), value)),
-            None => drop(model.remove(&key)),
-        }
-        for table in [&sled as &dyn OrderedTable, &memory] {
-            table.write(&[(key.clone(), value.clone())]).expect("it writes");
-            let (from, to) = (random_key(&mut random), random_key(&mut random));
-            let limit = random.random_range(1..5);
-            let in_range = model.iter().filter(|(key, _)| **key >= from && **key < to);
-            let mut expected: Vec<_> = in_range.map(|(k, v)| (k.clone(), v.clone())).collect();
-            let backward = random.random();
-            if backward {
-                expected.reverse();
-            }
-            expected.truncate(limit);
-            assert_eq!(table.range(&from, &to, limit, backward).expect("it reads"), expected);
-        }
-    }
 }

@@ -263,7 +263,6 @@ impl Scenario {
         let mut options = options();
         options.wal.segment_bytes = self.random.random_range(6..30) << 10;
         options.checkpoint.compaction_fan_in = self.random.random_range(2..5);
-        options.checkpoint.sstable_bytes_max = [0, 4 << 10, u64::MAX][self.random.random_range(0..3)];
         options.key = (self.seed % 5 == 4).then_some(crate::Key([7; 32]));
         match world.open_with(options) {
             Ok(store) => Some(store),

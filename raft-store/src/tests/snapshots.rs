@@ -7,9 +7,7 @@ use openraft::{
     type_config::alias::{SnapshotMetaOf, SnapshotOf},
 };
 
-use super::support::{
-    Group, Model, World, entry, expected_rows, log_id, migrated, options_to_migrate, rows, run,
-};
+use super::support::{Group, Model, World, entry, expected_rows, log_id, rows, run};
 use crate::{Error, SnapshotData, Store, Types, disk::Disk};
 
 type Snapshot = SnapshotOf<Types, SnapshotData>;
@@ -72,8 +70,7 @@ fn the_sender_of_a_snapshot_writes_nothing() {
 #[test]
 fn a_snapshot_that_would_fill_the_disk_is_rejected() {
     let directory = tempfile::tempdir().expect("a directory");
-    let options = crate::Options { unsafe_tables: true, ..super::support::options() };
-    let store = Store::open(directory.path(), options).expect("it opens");
+    let store = Store::open(directory.path(), super::support::options()).expect("it opens");
     let rejected = store.receive_snapshot(1 << 60).err().map(|error| error.kind());
     assert_eq!(rejected, Some(std::io::ErrorKind::StorageFull));
 }
@@ -111,17 +108,10 @@ fn an_installed_snapshot_replaces_the_rows_and_survives_a_restart() {
 }
 
 #[test]
-fn snapshots_that_are_merged_clear_the_rows_below_them_once() {
+fn snapshots_that_are_merged_clear_the_rows_below_them() {
     run(async {
         let world = World::new(1);
-        let migrate = async || {
-            let store = world.open_with(options_to_migrate()).expect("it opens");
-            store.tables().checkpoint().expect("a checkpoint");
-            assert!(migrated(&store).await);
-            store.close().expect("it closes");
-        };
         applied(&world, &payloads("old", 10)).await.0.close().expect("it closes");
-        migrate().await;
         let mut last = Vec::new();
         {
             let store = world.open().expect("it opens");
@@ -134,8 +124,7 @@ fn snapshots_that_are_merged_clear_the_rows_below_them_once() {
                 to.state.install_snapshot(&sent.meta, data).await.expect("it is installed");
             }
         }
-        migrate().await;
-        assert_eq!(rows(&world.open().expect("its checksum fits"), 3), model(&last));
+        assert_eq!(rows(&world.open().expect("it opens"), 3), model(&last));
     });
 }
 
@@ -146,7 +135,7 @@ fn a_snapshot_reflects_the_moment_of_its_request() {
         let (store, mut group) = applied(&World::new(1), &all).await;
         drop((store, group));
         let world = World::new(2);
-        let store = world.open_with(options_to_migrate()).expect("it opens");
+        let store = world.open().expect("it opens");
         group = Group::open(&store, 3).expect("a group");
         for (index, payload) in all.iter().enumerate() {
             group.append_durably(index as u64, payload).await;
@@ -155,19 +144,17 @@ fn a_snapshot_reflects_the_moment_of_its_request() {
         store.tables().checkpoint().expect("a checkpoint");
         group.apply(20, 40).await.expect("it applies");
         let sent = snapshot(&mut group).await;
-        // Later entries, checkpoints and pending migrations do not change its content.
+        // Later entries and checkpoints do not change its content.
         group.apply(40, 70).await.expect("it applies");
         let tables = store.tables();
         let checkpoint = std::thread::spawn(move || tables.checkpoint());
         group.apply(70, 90).await.expect("it applies");
         checkpoint.join().expect("no panic").expect("a checkpoint");
-        assert!(store.metrics().sstables > 0, "a pinned view blocks migration");
         let (other, mut to) = applied(&World::new(3), &[]).await;
         let data = transfer(&sent, &other).expect("it arrives");
         to.state.install_snapshot(&sent.meta, data).await.expect("it is installed");
         assert_eq!((to.applied().await, rows(&other, 3)), (Some(39), model(&all[..40])));
         drop(sent);
-        assert!(migrated(&store).await);
         assert_eq!(rows(&store, 3), model(&all));
     });
 }
@@ -312,14 +299,15 @@ fn encrypted_stores_exchange_a_group_and_their_files_show_nothing_of_it() {
             key: key.map(|key| crate::Key([key; 32])),
             ..super::support::options()
         };
-        let shows = |world: &World, dir: &str| {
+        let holds = |world: &World, dir: &str, text: &[u8]| {
             world.disk.list(dir).unwrap().iter().any(|name| {
                 let file = world.disk.open(&format!("{dir}/{name}")).unwrap();
                 let mut content = vec![0; file.bytes().unwrap() as usize];
                 file.read_at(0, &mut content).unwrap();
-                content.windows(6).any(|part| part == b"SECRET")
+                content.windows(6).any(|part| part == text)
             })
         };
+        let shows = |world: &World, dir: &str| holds(world, dir, b"SECRET");
         for (here, there) in [(None, Some(1)), (Some(1), Some(2)), (Some(2), None)] {
             let (first, second, payloads) = (World::new(1), World::new(2), payloads("SECRET", 80));
             {
@@ -334,7 +322,8 @@ fn encrypted_stores_exchange_a_group_and_their_files_show_nothing_of_it() {
                 let data = transfer(&sent, &to).unwrap();
                 Group::open(&to, 3).unwrap().state.install_snapshot(&sent.meta, data).await.unwrap();
             }
-            assert_eq!((shows(&first, "log"), shows(&second, "sorted")), (here.is_none(), there.is_none()));
+            assert_eq!((shows(&first, "log"), shows(&second, "history")), (here.is_none(), there.is_none()));
+            assert_eq!(holds(&second, "sorted", b"entry/"), there.is_none());
             let second = second.cut();
             assert!(second.open_with(keyed(Some(9))).is_err());
             assert_eq!(rows(&second.open_with(keyed(there)).unwrap(), 3), model(&payloads));

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use crate::{
     Batch, CheckpointOptions, Error, KeyRange, LogStore, Machine, Options, Payload, StateMachine, Store,
-    Types, Value, WalOptions, disk::sim::SimDisk, lsm::memory_table::MemoryTable,
+    Types, Value, WalOptions, disk::sim::SimDisk,
 };
 use bytes::Bytes;
 use futures::stream;
@@ -23,7 +23,7 @@ pub(crate) type Entry = EntryOf<Types>;
 /// Resolves when an append is durable.
 pub(crate) type Durable = OneshotReceiverOf<Types, Result<(), std::io::Error>>;
 
-/// Options with small segments, and checkpoints only on request.
+/// Options with small segments, and checkpoints only on request. The row of each entry is separated.
 pub(crate) fn options() -> Options {
     Options {
         wal: WalOptions {
@@ -37,46 +37,35 @@ pub(crate) fn options() -> Options {
             memtable_bytes_max: 64 << 20,
             every: Duration::from_secs(3600),
             compaction_fan_in: 3,
-            sstable_bytes_max: u64::MAX,
         },
         cache_bytes: 1 << 20,
-        unsafe_tables: true,
+        is_separated: |key| key.windows(6).any(|part| part == b"entry/"),
         allow_tail_loss: false,
         key: None,
         scrub_period: Duration::from_secs(3600),
     }
 }
 
-/// Like [`options`], but every SSTable is migrated into the base table at once.
-pub(crate) fn options_to_migrate() -> Options {
-    let mut options = options();
-    options.checkpoint.sstable_bytes_max = 0;
-    options
-}
-
-/// Waits until all SSTables are migrated. Returns false if a fault or damage prevents that.
-pub(crate) async fn migrated(store: &Store) -> bool {
-    while store.metrics().sstables > 0 {
-        if store.fault().is_some() || store.damage().is_some() {
-            return false;
-        }
-        tokio::time::sleep(Duration::from_millis(1)).await;
+/// Bytes that do not compress.
+pub(crate) fn noise(seed: u64, bytes: usize) -> Vec<u8> {
+    let mut noise = Vec::with_capacity(bytes + size_of::<u128>());
+    while noise.len() < bytes {
+        let word = xxhash_rust::xxh3::xxh3_128_with_seed(&seed.to_le_bytes(), noise.len() as u64);
+        noise.extend_from_slice(&word.to_le_bytes());
     }
-    true
+    noise.truncate(bytes);
+    noise
 }
 
-/// A simulated disk and base table that share a power supply.
+/// A simulated disk for a store.
 #[derive(Clone)]
 pub(crate) struct World {
     pub(crate) disk: SimDisk,
-    pub(crate) table: MemoryTable,
 }
 
 impl World {
     pub(crate) fn new(seed: u64) -> World {
-        let disk = SimDisk::new(seed);
-        let table = MemoryTable::new(&disk);
-        World { disk, table }
+        World { disk: SimDisk::new(seed) }
     }
 
     pub(crate) fn open(&self) -> Result<Store, Error> {
@@ -84,15 +73,13 @@ impl World {
     }
 
     pub(crate) fn open_with(&self, options: Options) -> Result<Store, Error> {
-        Store::over(Arc::new(self.disk.clone()), Arc::new(self.table.clone()), options)
+        Store::over(Arc::new(self.disk.clone()), options)
     }
 
     /// Cuts the power, and returns the state after it is restored.
     pub(crate) fn cut(self) -> World {
         self.disk.cut();
-        let disk = self.disk.survivor();
-        let table = self.table.survivor(&disk);
-        World { disk, table }
+        World { disk: self.disk.survivor() }
     }
 }
 

@@ -9,13 +9,10 @@ use std::{
     time::Duration,
 };
 
-use bytes::Bytes;
-
-use super::support::{Group, World, options, options_to_migrate, run};
+use super::support::{Group, World, options, run};
 use crate::{
-    Error, Store, StoreFault,
+    Store, StoreFault,
     disk::{Disk, DiskFile, Lock, sim::SimDisk},
-    lsm::{OrderedTable, Row, memory_table::MemoryTable},
 };
 
 const PAUSE: Duration = Duration::from_millis(1);
@@ -43,44 +40,15 @@ fn a_hung_sync_is_reported() {
     });
 }
 
-/// A wrapper that panics on demand.
-struct Brittle<T> {
-    inner: T,
+/// A disk that panics on demand.
+struct Brittle {
+    inner: SimDisk,
     panics: Arc<AtomicBool>,
+    /// The thread that panics.
+    thread: &'static str,
 }
 
-impl<T> Brittle<T> {
-    fn touch(&self) -> &T {
-        assert!(!self.panics.load(Ordering::Relaxed), "an injected panic");
-        &self.inner
-    }
-}
-
-impl OrderedTable for Brittle<MemoryTable> {
-    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
-        self.inner.get(key)
-    }
-
-    fn range(
-        &self,
-        from: &[u8],
-        to: &[u8],
-        limit: usize,
-        backward: bool,
-    ) -> Result<Vec<(Vec<u8>, Bytes)>, Error> {
-        self.inner.range(from, to, limit, backward)
-    }
-
-    fn write(&self, rows: &[Row]) -> Result<(), Error> {
-        self.touch().write(rows)
-    }
-
-    fn flush(&self) -> Result<(), Error> {
-        self.inner.flush()
-    }
-}
-
-impl Disk for Brittle<SimDisk> {
+impl Disk for Brittle {
     fn describe(&self) -> String {
         self.inner.describe()
     }
@@ -89,9 +57,11 @@ impl Disk for Brittle<SimDisk> {
         self.inner.create_dir(dir)
     }
 
-    /// Once the store is open, only the creation of a segment or an SSTable opens a file.
+    /// Once the store is open, only background threads open files.
     fn open(&self, name: &str) -> io::Result<Arc<dyn DiskFile>> {
-        self.touch().open(name)
+        let is_chosen = std::thread::current().name() == Some(self.thread);
+        assert!(!(is_chosen && self.panics.load(Ordering::Relaxed)), "an injected panic");
+        self.inner.open(name)
     }
 
     fn list(&self, dir: &str) -> io::Result<Vec<String>> {
@@ -128,8 +98,8 @@ async fn fault(store: &Store) -> StoreFault {
 fn a_panic_of_the_checkpointer_fails_its_waiters() {
     run(async {
         let (world, panics) = (World::new(1), Arc::new(AtomicBool::new(false)));
-        let disk = Brittle { inner: world.disk.clone(), panics: panics.clone() };
-        let store = Store::over(Arc::new(disk), Arc::new(world.table.clone()), options()).expect("it opens");
+        let disk = Brittle { inner: world.disk.clone(), panics: panics.clone(), thread: "checkpoint" };
+        let store = Store::over(Arc::new(disk), options()).expect("it opens");
         let mut group = Group::open(&store, 3).expect("a group");
         group.append_durably(0, b"applied").await;
         group.apply(0, 1).await.expect("it applies");
@@ -146,16 +116,16 @@ fn a_panic_of_the_checkpointer_fails_its_waiters() {
 fn a_panic_of_the_compactor_is_a_fault() {
     run(async {
         let (world, panics) = (World::new(1), Arc::new(AtomicBool::new(false)));
-        let table = Brittle { inner: world.table.clone(), panics: panics.clone() };
-        let store = Store::over(Arc::new(world.disk.clone()), Arc::new(table), options_to_migrate());
-        let store = store.expect("it opens");
+        let disk = Brittle { inner: world.disk.clone(), panics: panics.clone(), thread: "compaction" };
+        let store = Store::over(Arc::new(disk), options()).expect("it opens");
         let mut group = Group::open(&store, 3).expect("a group");
-        group.append_durably(0, b"applied").await;
-        group.apply(0, 1).await.expect("it applies");
         panics.store(true, Ordering::Relaxed);
-        let tables = store.tables();
-        let result = tokio::task::spawn_blocking(move || tables.checkpoint());
-        result.await.expect("no panic").expect("a checkpoint");
+        for index in 0..options().checkpoint.compaction_fan_in as u64 {
+            group.append_durably(index, b"applied").await;
+            group.apply(index, index + 1).await.expect("it applies");
+            // The last checkpoint may already see the fault.
+            let _ = store.tables().checkpoint();
+        }
         let fault = fault(&store).await;
         assert!(!fault.is_transient && fault.why.contains("compaction"), "{fault:?}");
     });
@@ -165,8 +135,8 @@ fn a_panic_of_the_compactor_is_a_fault() {
 fn a_panic_of_the_preallocator_fails_appends() {
     run(async {
         let (world, panics) = (World::new(1), Arc::new(AtomicBool::new(false)));
-        let disk = Brittle { inner: world.disk.clone(), panics: panics.clone() };
-        let store = Store::over(Arc::new(disk), Arc::new(world.table.clone()), options()).expect("it opens");
+        let disk = Brittle { inner: world.disk.clone(), panics: panics.clone(), thread: "log-prealloc" };
+        let store = Store::over(Arc::new(disk), options()).expect("it opens");
         let mut group = Group::open(&store, 3).expect("a group");
         group.append_durably(0, b"before").await;
         panics.store(true, Ordering::Relaxed);

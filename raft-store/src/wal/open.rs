@@ -1,18 +1,19 @@
 //! Crash recovery of the log: replays all segments, and distinguishes a torn write from corruption.
 //!
 //! The last segment may end with a write that a power cut interrupted. It was never acknowledged, so it is truncated. A
-//! torn write is recognized by its unwritten sectors, which still hold the zeros of preallocation.
+//! torn write is recognized by its unwritten sectors, which lack the [stamp](super::sector) of the segment.
 //!
 //! Any other bad record was once valid and may have been acknowledged, so it is damage. If a *later* write follows it,
 //! the log is never truncated. If it is part of the last write, it is truncated only when the caller allows that,
 //! because it can get the entries from other members.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{collections::BTreeMap, ops::Range, sync::Arc};
 
 use super::{
     Recovered, Shared, Wal, WalOptions,
     prealloc::{self, Preallocator},
-    record::{self, Kind, NO_GROUP, SECTOR_BYTES},
+    record::{self, Kind, NO_GROUP},
+    sector::{Content, State},
     segment::{self, DIR, Location, Segment},
     writer::Writer,
 };
@@ -30,15 +31,17 @@ pub(crate) fn open(
         let path = format!("{DIR}/{unfinished}");
         disk.remove(&path).map_err(Error::io(path))?;
     }
+    // A process that crashed may have renamed a segment without syncing the directory.
+    disk.sync_dir(DIR).map_err(Error::io(DIR))?;
     let mut numbers: Vec<u64> = names.iter().filter_map(|name| segment::number(name)).collect();
     numbers.sort_unstable();
     check_sequence(&numbers)?;
 
     let mut reading = Reading { disk: &*disk, allow_tail_loss, groups: BTreeMap::new(), last_write: None };
-    let mut unused = None;
+    let (mut segments, mut unused) = (BTreeMap::new(), None);
     for &number in &numbers {
         match reading.segment(number, Some(&number) == numbers.last())? {
-            Found::Begun => {}
+            Found::Begun(segment) => drop(segments.insert(number, Arc::new(segment))),
             Found::Unused(segment) => unused = Some(segment),
         }
     }
@@ -47,10 +50,6 @@ pub(crate) fn open(
         found.check(*group)?;
     }
 
-    let mut segments = BTreeMap::new();
-    for &number in numbers.iter().filter(|number| Some(**number) != unused.as_ref().map(|s| s.number)) {
-        segments.insert(number, Arc::new(open_segment(&*disk, number)?));
-    }
     let mut current = None;
     if let Some(write) = last_write
         && let Some(segment) = segments.get(&write.segment)
@@ -85,15 +84,14 @@ fn check_sequence(numbers: &[u64]) -> Result<(), Error> {
     }
 }
 
-fn open_segment(disk: &dyn Disk, number: u64) -> Result<Segment, Error> {
-    let path = segment::path(number);
-    let file = disk.open(&path).map_err(Error::io(path.clone()))?;
-    let bytes = file.bytes().map_err(Error::io(path))?;
-    Ok(Segment { number, file, bytes })
+fn read_segment(disk: &dyn Disk, number: u64) -> Result<(Segment, Content), Error> {
+    let segment = Segment::open(disk, number).map_err(Error::io(segment::path(number)))?;
+    let content = segment.read_all().map_err(Error::io(segment::path(number)))?;
+    Ok((segment, content))
 }
 
 enum Found {
-    Begun,
+    Begun(Segment),
     /// A preallocated segment without any acknowledged write.
     Unused(Segment),
 }
@@ -116,7 +114,7 @@ impl LastWrite {
     /// Makes the write durable. A process that crashed before its sync left it in the page cache, and this process will
     /// acknowledge it. It has to be rewritten, because Linux marks pages as clean after a failed sync.
     fn rewrite(&self, segment: &Segment) -> Result<(), Error> {
-        let written = segment.file.write_at(self.offset, &self.bytes);
+        let written = segment.append(self.offset, &self.bytes);
         written.and_then(|()| segment.file.sync_data()).map_err(Error::io(segment::path(self.segment)))
     }
 }
@@ -124,58 +122,61 @@ impl LastWrite {
 impl Reading<'_> {
     fn segment(&mut self, number: u64, is_last: bool) -> Result<Found, Error> {
         let path = segment::path(number);
-        let segment = open_segment(self.disk, number)?;
-        let mut content = vec![0; segment.bytes as usize];
-        let read = segment.file.read_at(0, &mut content).map_err(Error::io(path.clone()))?;
-        content.truncate(read);
+        let (mut segment, content) = read_segment(self.disk, number)?;
+        if !segment.has_header().map_err(Error::io(path.clone()))? {
+            let what = "the header is corrupt or belongs to another segment".to_owned();
+            return Err(Error::Corrupt { segment: path, offset: 0, what });
+        }
+        let position = |offset: usize| segment::position(offset as u64);
         let corrupt = |offset: usize, what: String| Error::Corrupt {
             segment: path.clone(),
-            offset: offset as u64,
+            offset: position(offset),
             what,
         };
-        if !segment::is_header(&content, number) {
-            return Err(corrupt(0, "the header is corrupt or belongs to another segment".to_owned()));
-        }
 
-        let (is_begun, readable) = preamble(&content);
-        let good = if is_begun { self.records(number, &content)? } else { segment::HEADER_BYTES as usize };
-        let rest = &content[good..];
-        let used = rest.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
+        let (is_begun, readable) = preamble(&content.bytes);
+        let good = if is_begun { self.records(number, &content.bytes)? } else { 0 };
+        *segment.end.get_mut() = good as u64;
+        let used = content.used_from(good);
         if !is_begun && !is_last {
             return Err(corrupt(good, "the preamble is incomplete, and later segments follow".to_owned()));
         }
         if used > 0 && is_begun && !is_last && !self.is_untouched(number + 1)? {
             return Err(corrupt(good, "an unreadable record, and later segments follow".to_owned()));
         }
-        if let Some(later) = later_write(rest, used, good as u64) {
+        if let Some(later) = later_write(&content.bytes[good..], used, good as u64) {
+            let later = segment::position(later);
             return Err(corrupt(good, format!("an unreadable record, and a later write at byte {later}")));
         }
         if used > 0 {
             let bad = good.max(readable);
+            if content.has(claimed_range(&content, bad), State::Corrupt) {
+                return Err(corrupt(good, "an unreadable sector, which may hold later writes".to_owned()));
+            }
             if is_torn(&content, bad) {
                 tracing::warn!(
                     segment = path,
-                    offset = good,
+                    offset = position(good),
                     bytes = used,
                     "truncated a torn write at the end of the log"
                 );
             } else if self.allow_tail_loss {
                 tracing::warn!(
                     segment = path,
-                    offset = bad,
+                    offset = position(bad),
                     bytes = used,
                     "truncated a damaged write at the end of the log"
                 );
             } else {
-                return Err(Error::DamagedEnd { segment: path, offset: bad as u64 });
+                return Err(Error::DamagedEnd { segment: path, offset: position(bad) });
             }
-            let wiped = segment.file.write_at(good as u64, &vec![0; used]);
+            let wiped = segment.file.preallocate(position(good), segment::size_for((used + good) as u64));
             wiped.and_then(|()| segment.file.sync_data()).map_err(Error::io(path))?;
         }
         if !is_begun {
             return Ok(Found::Unused(segment));
         }
-        Ok(Found::Begun)
+        Ok(Found::Begun(segment))
     }
 
     /// Whether this is the last segment and has never been written. Only then may the previous segment have a torn end.
@@ -184,17 +185,12 @@ impl Reading<'_> {
         if later.iter().filter_map(|name| segment::number(name)).any(|other| other > number) {
             return Ok(false);
         }
-        let segment = open_segment(self.disk, number)?;
-        let mut content = vec![0; (segment.bytes - segment::HEADER_BYTES.min(segment.bytes)) as usize];
-        let read = segment.file.read_at(segment::HEADER_BYTES, &mut content);
-        read.map_err(Error::io(segment::path(number)))?;
-        Ok(content.iter().all(|byte| *byte == 0))
+        Ok(read_segment(self.disk, number)?.1.used_from(0) == 0)
     }
 
     /// Replays all valid records of a segment, and returns their end offset.
     fn records(&mut self, number: u64, content: &[u8]) -> Result<usize, Error> {
-        let mut at = segment::HEADER_BYTES as usize;
-        let mut batch = at;
+        let (mut at, mut batch) = (0, 0);
         while let Some(record) = record::read(&content[at..]) {
             batch = at.min(record.batch as usize);
             let location = Location { segment: number, offset: at as u64, bytes: record.bytes as u32 };
@@ -205,7 +201,7 @@ impl Reading<'_> {
                 if !begins && record.chain != found.meta.chain {
                     return Err(Error::Corrupt {
                         segment: segment::path(number),
-                        offset: at as u64,
+                        offset: segment::position(at as u64),
                         what: format!("a record of group {} before this one is missing", record.head.group),
                     });
                 }
@@ -221,7 +217,7 @@ impl Reading<'_> {
 
 /// Whether the preamble of a segment, which holds the metadata of all groups, is complete; and how far it is readable.
 fn preamble(content: &[u8]) -> (bool, usize) {
-    let mut at = segment::HEADER_BYTES as usize;
+    let mut at = 0;
     while let Some(record) = record::read(&content[at..]) {
         if record.head.group == NO_GROUP {
             return (true, at);
@@ -231,24 +227,23 @@ fn preamble(content: &[u8]) -> (bool, usize) {
     (false, at)
 }
 
+/// The range that the bad record at `at` claims, and at least that of its header.
+fn claimed_range(content: &Content, at: usize) -> Range<usize> {
+    at..at + record::claimed_size(&content.bytes[at..]).unwrap_or_default().max(record::HEADER_BYTES)
+}
+
 /// Whether the bad record at `at` is torn, meaning that one of its sectors was never written.
-fn is_torn(content: &[u8], at: usize) -> bool {
-    let sector_end = |from: usize| ((from / SECTOR_BYTES + 1) * SECTOR_BYTES).min(content.len());
-    let is_missing = |from: usize| content[from..sector_end(from)].iter().all(|byte| *byte == 0);
-    let Some(claimed) = record::claimed_size(&content[at..]) else { return true };
-    // The first sector may hold only a part of the length field.
-    if is_missing(at) {
+fn is_torn(content: &Content, at: usize) -> bool {
+    let (rest, range) = (&content.bytes[at..], claimed_range(content, at));
+    // The first sector may have its stamp from the previous write, and may hold only a part of the length field.
+    if content.is_blank_from(at) {
         return true;
     }
-    if claimed > record::RECORD_BYTES_MAX || record::has_wrong_length(&content[at..]) {
+    if range.len() > record::RECORD_BYTES_MAX || record::has_wrong_length(rest) {
         return false;
     }
     // Either no record starts here, or the file was not extended for it.
-    if content[at..].starts_with(&[0; 4]) || at + claimed > content.len() {
-        return true;
-    }
-    let lacks_header = sector_end(at) < at + record::HEADER_BYTES && is_missing(sector_end(at));
-    lacks_header || record::lacks_sector(&content[at..at + claimed], at)
+    rest.starts_with(&[0; 4]) || range.len() > rest.len() || content.has(range, State::Unwritten)
 }
 
 /// The offset of a valid record in `rest` whose write started after `bad`. Only zeros follow the first `used` bytes,

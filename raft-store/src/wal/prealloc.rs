@@ -3,6 +3,9 @@
 //! Zero-filling a segment takes far longer than a write may wait, so a separate thread starts on it once the active
 //! segment is half full. The preallocated segment is also the reserve for a full disk: when no further one can be
 //! created, the log continues in it, reports a transient fault, and retries until space is freed.
+//!
+//! Under steady load nothing is zero-filled: the file of an obsolete segment is kept as the *spare*, and becomes the
+//! next segment.
 
 use std::{
     io,
@@ -27,6 +30,8 @@ pub(crate) struct Preallocator {
 
 struct State {
     ready: Option<Segment>,
+    /// An obsolete segment whose file has been renamed durably to its [`segment::unfinished_path`].
+    spare: Option<Segment>,
     next: u64,
     is_requested: bool,
     /// The size limit of the next segment. After the log has shrunk, it doubles with each segment.
@@ -70,6 +75,7 @@ impl Preallocator {
         let (waits_for_space, has_panicked, is_closing) = (true, false, false);
         let state = State {
             ready,
+            spare: None,
             next,
             is_requested,
             bytes_max: u64::MAX,
@@ -108,6 +114,22 @@ impl Preallocator {
             self.changed.notify_all();
         }
         state.ready.as_ref().map(|ready| ready.number)
+    }
+
+    /// Keeps `spare` unless there is one already. Returns whether it was kept.
+    pub(crate) fn offer(&self, spare: Segment) -> bool {
+        let mut state = self.lock();
+        let is_kept = state.spare.is_none();
+        if is_kept {
+            state.spare = Some(spare);
+            // The thread may be waiting for free space.
+            self.changed.notify_all();
+        }
+        is_kept
+    }
+
+    pub(crate) fn take_spare(&self) -> Option<Segment> {
+        self.lock().spare.take()
     }
 
     /// Blocks until the next segment is ready. On a full disk it waits for free space.
@@ -193,9 +215,10 @@ fn make_next(preallocator: &Preallocator, disk: &dyn Disk, segment_bytes: u64) -
         return false;
     }
     let (number, segment_bytes) = (state.next, segment_bytes.min(state.bytes_max));
+    let spare = state.spare.take();
     drop(state);
     let bytes = if number == 1 { segment_bytes.min(SMALL_SEGMENT_BYTES) } else { segment_bytes };
-    let made = segment::create(disk, number, bytes);
+    let made = segment::create(disk, number, bytes, spare);
     let mut state = preallocator.lock();
     match made {
         Ok(segment) => {

@@ -1,7 +1,7 @@
 //! The format of a log record.
 //!
 //! ```text
-//! length u32 | crc32c u32 | group u64 | kind u8 | term u64 | index u64 | chain u64 | batch u40 | blank u24 | body
+//! length u32 | crc32c u32 | group u64 | kind u8 | term u64 | index u64 | chain u64 | batch u64 | body
 //! ```
 //!
 //! Integers are little-endian. `length` and the checksum each cover everything after themselves.
@@ -9,7 +9,6 @@
 //! - `chain` is the hash of the group's previous record. The hash chain reveals a record missing in the middle.
 //! - `batch` is the offset at which the record's write started. A valid record of the *same* write after a bad one was
 //!   never acknowledged, whereas one of a later write proves that the bad record was once valid.
-//! - `blank` counts the all-zero sectors of the body. A record that has more of them was torn.
 //!
 //! An appender writes a record without `chain`, `batch` and checksum ([`begin`], [`end`]). Those depend on the order of
 //! all records, so the writer fills them in ([`seal`]).
@@ -24,10 +23,6 @@ const INDEX_AT: usize = 25;
 const CHAIN_AT: usize = 33;
 const BATCH_AT: usize = 41;
 pub(crate) const HEADER_BYTES: usize = 49;
-/// The width of `batch` within the eight bytes that it shares with `blank`.
-const BATCH_BITS: u32 = 40;
-/// The unit of atomic disk writes.
-pub(crate) const SECTOR_BYTES: usize = 512;
 /// Maximum size of a record, above that of any legal entry. A record that claims to be larger is corrupt.
 pub const RECORD_BYTES_MAX: usize = 128 << 20;
 
@@ -86,35 +81,13 @@ pub(crate) fn end(out: &mut [u8], start: usize) -> usize {
     bytes
 }
 
-/// Completes the header of a record at `offset` of a segment, and returns the group's new chain hash.
-pub(crate) fn seal(record: &mut [u8], chain: u64, batch: u64, offset: u64) -> u64 {
-    let shared = batch | blank_sectors(record, offset as usize) << BATCH_BITS;
+/// Completes the header of a record, and returns the group's new chain hash.
+pub(crate) fn seal(record: &mut [u8], chain: u64, batch: u64) -> u64 {
     record[CHAIN_AT..BATCH_AT].copy_from_slice(&chain.to_le_bytes());
-    record[BATCH_AT..HEADER_BYTES].copy_from_slice(&shared.to_le_bytes());
+    record[BATCH_AT..HEADER_BYTES].copy_from_slice(&batch.to_le_bytes());
     let crc = crc32c::crc32c(&record[GROUP_AT..]);
     record[CRC_AT..GROUP_AT].copy_from_slice(&crc.to_le_bytes());
     next_chain(chain, crc, record.len())
-}
-
-/// Counts the sectors that start in the body of a record at `offset` and in which it has only zeros.
-fn blank_sectors(record: &[u8], offset: usize) -> u64 {
-    let first = (offset + HEADER_BYTES).next_multiple_of(SECTOR_BYTES) - offset;
-    let sectors = record.get(first..).unwrap_or_default().chunks(SECTOR_BYTES);
-    sectors.filter(|sector| sector.iter().all(|byte| *byte == 0)).count() as u64
-}
-
-/// Whether the body of a record at `offset` has more blank sectors than it was sealed with.
-pub(crate) fn lacks_sector(record: &[u8], offset: usize) -> bool {
-    let (Some(shared), Some(batch)) = (number(record, BATCH_AT), batch(record)) else { return false };
-    let blank = blank_sectors(record, offset);
-    // The count itself may be the damaged part.
-    let mut repaired = record.to_vec();
-    repaired[BATCH_AT..HEADER_BYTES].copy_from_slice(&(batch | blank << BATCH_BITS).to_le_bytes());
-    blank > shared >> BATCH_BITS && read(&repaired).is_none()
-}
-
-fn batch(record: &[u8]) -> Option<u64> {
-    Some(number(record, BATCH_AT)? % (1 << BATCH_BITS))
 }
 
 /// The chain hash after a record. It hashes the checksum and the length instead of all the bytes.
@@ -161,7 +134,7 @@ pub(crate) fn read(bytes: &[u8]) -> Option<Read<'_>> {
     Some(Read {
         head,
         chain,
-        batch: batch(record)?,
+        batch: number(record, BATCH_AT)?,
         body: &record[HEADER_BYTES..],
         bytes: record.len(),
         next_chain: next_chain(chain, crc, record.len()),
@@ -171,7 +144,7 @@ pub(crate) fn read(bytes: &[u8]) -> Option<Read<'_>> {
 /// Whether `bytes` starts with a valid record whose write started at an offset in `writes`. Cheap in the negative case,
 /// so it can be called for every offset of a segment.
 pub(crate) fn is_of_write(bytes: &[u8], writes: std::ops::RangeInclusive<u64>) -> bool {
-    let plausible = batch(bytes).is_some_and(|batch| writes.contains(&batch));
+    let plausible = number(bytes, BATCH_AT).is_some_and(|batch| writes.contains(&batch));
     plausible && read(bytes).is_some_and(|record| writes.contains(&record.batch))
 }
 
@@ -211,7 +184,7 @@ mod tests {
         let start = begin(&mut bytes, &head);
         bytes.extend(b"body");
         assert_eq!(end(&mut bytes, start), HEADER_BYTES + 4);
-        let chain = seal(&mut bytes, 77, 4096, 4096);
+        let chain = seal(&mut bytes, 77, 4096);
         let back = read(&bytes).expect("a good record");
         assert_eq!((back.head, back.chain, back.batch), (head, 77, 4096));
         assert_eq!((back.body, back.next_chain), (&b"body"[..], chain));
@@ -228,7 +201,7 @@ mod tests {
         let mut bytes = Vec::new();
         let start = begin(&mut bytes, &Head { group: 1, kind: Kind::Vote, term: 0, index: 0 });
         end(&mut bytes, start);
-        seal(&mut bytes, 0, 5000, 5000);
+        seal(&mut bytes, 0, 5000);
         assert!(is_of_write(&bytes, 4097..=6000));
         assert!(!is_of_write(&bytes, 5001..=6000));
         assert!(!is_of_write(&bytes[..20], 0..=6000));
@@ -244,7 +217,7 @@ mod tests {
             let start = begin(&mut bytes, &head);
             bytes.extend(b"body");
             end(&mut bytes, start);
-            chain = seal(&mut bytes[start..], chain, 4096, 4096);
+            chain = seal(&mut bytes[start..], chain, 4096);
         }
         let golden = crate::tests::golden::check("records-1.bin", &bytes);
         let (mut rest, mut chain) = (&golden[..], 77);

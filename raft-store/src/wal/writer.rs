@@ -109,23 +109,32 @@ impl Writer {
     /// Writes and syncs a batch. Returns the segment and the offset of its first record.
     fn write(&mut self, pending: &mut Pending) -> io::Result<(u64, u64)> {
         let bytes = pending.records.len() as u64;
-        let fits = |(segment, at): &(Arc<Segment>, u64)| at + bytes <= segment.bytes && !self.should_shrink();
-        let (segment, batch, base) = match self.current.clone().filter(fits) {
-            Some((segment, at)) => (segment, at, at),
-            None => self.roll(bytes)?,
+        let fits =
+            |(segment, at): &(Arc<Segment>, u64)| at + bytes <= segment.capacity() && !self.should_shrink();
+        let ((segment, batch), preamble) = match self.current.clone().filter(fits) {
+            Some(current) => (current, Vec::new()),
+            None => {
+                let preamble = self.preamble();
+                ((self.roll(preamble.len() as u64 + bytes)?, 0), preamble)
+            }
         };
-        self.seal(&mut pending.records, batch, base)?;
-        segment.file.write_at(base, &pending.records)?;
+        let base = batch + preamble.len() as u64;
+        self.seal(&mut pending.records, batch)?;
+        if preamble.is_empty() {
+            segment.append(batch, &pending.records)?;
+        } else {
+            segment.append(batch, &[&preamble[..], &pending.records].concat())?;
+        }
         if mutant::is(Bug::EarlyAck) {
             complete(pending, segment.number, base);
         }
         self.sync(&segment)?;
-        if batch == segment::HEADER_BYTES {
+        if batch == 0 {
             // Older segments may be deleted only now that the preamble of this one is durable.
             self.shared.segments().insert(segment.number, segment.clone());
         }
         let end = base + bytes;
-        if end > segment.bytes / 2 {
+        if segment::position(end) > segment.bytes / 2 {
             self.shared.preallocator.request();
         }
         let metrics = &self.shared.metrics;
@@ -139,16 +148,15 @@ impl Writer {
     }
 
     /// Links each record into its group's hash chain and computes its checksum.
-    fn seal(&mut self, mut records: &mut [u8], batch: u64, mut offset: u64) -> io::Result<()> {
+    fn seal(&mut self, mut records: &mut [u8], batch: u64) -> io::Result<()> {
         while let Some(size) = record::size(records) {
             let (sealed, rest) = records.split_at_mut(size);
             if let Some(head) = record::head(sealed) {
                 let meta = self.meta.entry(head.group).or_default();
-                meta.chain = record::seal(sealed, meta.chain, batch, offset);
+                meta.chain = record::seal(sealed, meta.chain, batch);
                 meta.update(&head, &sealed[record::HEADER_BYTES..]);
             }
             records = rest;
-            offset += size as u64;
         }
         if !records.is_empty() {
             // Recovery would report an unsealed record as damage.
@@ -157,32 +165,30 @@ impl Writer {
         Ok(())
     }
 
-    /// Rolls over to the next segment and writes its preamble. The preamble and the following records count as one
-    /// write and share a sync. Returns the segment, the offset of the write and the offset of the records.
-    fn roll(&mut self, bytes: u64) -> io::Result<(Arc<Segment>, u64, u64)> {
+    /// Takes the next segment, and makes sure that it can hold `bytes` bytes of records.
+    fn roll(&self, bytes: u64) -> io::Result<Arc<Segment>> {
         let mut segment = self.shared.preallocator.take()?;
-        if self.should_shrink() && segment.bytes > SMALL_SEGMENT_BYTES {
-            segment.file.set_bytes(SMALL_SEGMENT_BYTES)?;
-            segment.bytes = SMALL_SEGMENT_BYTES;
+        if self.should_shrink() {
+            segment.bytes = segment.bytes.min(SMALL_SEGMENT_BYTES);
+            segment.file.set_bytes(segment.bytes)?;
+            // The file may be recycled, and an idle log would keep its old payloads forever.
+            segment.file.preallocate(segment::HEADER_BYTES, segment.bytes)?;
         }
-        let batch = segment::HEADER_BYTES;
-        let preamble = self.preamble(batch);
-        let base = batch + preamble.len() as u64;
-        if base + bytes > segment.bytes {
-            segment.file.preallocate(segment.bytes, base + bytes)?;
-            segment.bytes = base + bytes;
+        if bytes > segment.capacity() {
+            segment.file.preallocate(segment.bytes, segment::size_for(bytes))?;
+            segment.bytes = segment::size_for(bytes);
         }
-        segment.file.write_at(batch, &preamble)?;
-        Ok((Arc::new(segment), batch, base))
+        Ok(Arc::new(segment))
     }
 
-    fn preamble(&mut self, batch: u64) -> Vec<u8> {
+    /// The records with which a segment starts. They and the first batch are one write.
+    fn preamble(&mut self) -> Vec<u8> {
         let mut out = Vec::new();
         let mut put = |group: u64, kind: Kind, index: u64, body: &[u8], chain: u64| {
             let start = record::begin(&mut out, &Head { group, kind, term: 0, index });
             out.extend_from_slice(body);
             record::end(&mut out, start);
-            record::seal(&mut out[start..], chain, batch, batch + start as u64)
+            record::seal(&mut out[start..], chain, 0)
         };
         for (&group, meta) in &mut self.meta {
             put(group, Kind::Begin, 0, &[], meta.chain);

@@ -4,47 +4,66 @@
 //! the same load: one and three nodes of Everlog, Temporal's development server (with durable writes and its rate
 //! limits lifted), and Restate. The load generators are in `tests/load`. Downloads and builds are kept in the cache.
 //!
+//! A campaign replaces the scenarios by one long measurement, such as the growth of the data.
+//!
 //! No number fails the task: a run passes if it could be measured without errors.
 
 use std::{
     fs,
+    num::NonZero,
     path::{Path, PathBuf},
+    process::Command,
     time::Duration,
 };
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 
-use crate::{tally::Tally, tools, workspace::Workspace};
+use crate::{process::stream, tally::Tally, tools, workspace::Workspace};
 
+mod backlog;
+mod chart;
 mod client;
-mod growth;
 mod load;
 mod peers;
+mod replace;
 mod report;
 mod scenario;
+mod size;
 mod subject;
 mod turnover;
 mod usage;
 
+use report::Page;
 use scenario::Scenario;
-use subject::Kind;
+use subject::{Kind, Subject};
+
+const MEGABYTE: f64 = 1e6;
+const GIGABYTE: f64 = 1e9;
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(3_600);
 
 const USAGE: &str = "cargo x bench [--server FILE] [--servers a,b] [--scenarios a,b] [--seconds N]
                 [--warmup N] [--idle N] [--idle-peers N]
-                [--open N | --turnover N | --due N | --client] [--markdown FILE]
+                [--size GB | --replace GB | --turnover MINUTES | --backlog N | --due N | --client]
+                [--payload BYTES] [--set KEY=VALUE] [--generators DIRECTORY] [--markdown FILE]
 
   --server     the Everlog binary to measure, such as an older one (default: build one)
-  --servers    everlog-1, everlog-3, temporal, restate-1, restate-3 (default: the first four)
+  --servers    everlog-1, everlog-3, temporal, restate-1, restate-3 (default: the first four;
+               with --size, everlog-1 and restate-1)
   --scenarios  by name, such as hello-c1 (default: all; `none` lists them)
   --seconds    measured time of a run (default 8)
   --warmup     seconds of load before the measurement (default 2)
   --idle       sleeping workflows for measuring Everlog's memory (default 100000; 0 skips it)
   --idle-peers the same for Temporal and Restate, which take longer to start them (default 2000)
-  --open       only: start N workflows that stay open, in ten steps, and report the cost of a start
-  --turnover   only: start, complete and delete N workflows, in ten steps, on one node
+  --size       only: store so many GB of payloads; then kill -9, back up and restore
+  --replace    only: store so many GB on three nodes, and refill one that has lost its disk
+  --turnover   only: start, complete and expire workflows for so many minutes; then delete all
+  --backlog    only: start N workflows with a memory limit of 512 MB; then serve them
   --due        only: fire N timers that are due at the same time, on one node
   --client     only: compare the Rust crate with the official SDK: crates, build, processor time
-  --markdown   output file for the tables (default target/bench.md)";
+  --payload    of each workflow, for --size and --replace (default 8192), --turnover (4096), --backlog (128)
+  --set        a configuration key of Everlog; can be repeated
+  --generators a directory with built load generators (default: build them)
+  --markdown   output file for the tables (default target/bench.md); a chart is written beside it";
 
 /// The parsed command line.
 #[derive(Debug)]
@@ -57,46 +76,90 @@ struct Options {
     idle: u64,
     idle_peers: u64,
     campaign: Option<Campaign>,
+    payload: Option<u64>,
+    settings: Vec<String>,
+    generators: Option<PathBuf>,
     markdown: PathBuf,
 }
 
 /// A measurement that replaces the scenarios.
 #[derive(Clone, Copy, Debug)]
 enum Campaign {
-    Open(u64),
-    Turnover(u64),
+    Size(f64),
+    Replace(f64),
+    Turnover(f64),
+    Backlog(u64),
     Due(u64),
     Client,
 }
 
+/// The programs and the directory of a run. The directory is deleted on drop.
+struct Bench {
+    options: Options,
+    load: load::Load,
+    peers: peers::Peers,
+    server: Option<PathBuf>,
+    data: PathBuf,
+}
+
+impl Bench {
+    /// Starts a server on an empty directory. `settings` are configuration keys of Everlog.
+    fn start(&self, kind: Kind, settings: &[String]) -> Result<Subject> {
+        let settings = [settings, &self.options.settings].concat();
+        subject::start(kind, self.server.as_deref(), &settings, &self.peers, &self.data)
+    }
+
+    /// Starts one node of Everlog on the existing data.
+    fn restart(&self) -> Result<Subject> {
+        subject::start_everlog(self.server()?, 1, &self.options.settings, &self.data)
+    }
+
+    fn server(&self) -> Result<&Path> {
+        self.server.as_deref().context("--servers has no Everlog")
+    }
+}
+
+impl Drop for Bench {
+    fn drop(&mut self) {
+        // Best effort: the data may be large, and is not needed again.
+        let _ = fs::remove_dir_all(&self.data);
+    }
+}
+
 pub fn run(workspace: &Workspace, arguments: &[String]) -> Result<Tally> {
     let options = options(workspace, arguments)?;
-    let load = load::build(workspace)?;
+    let load = match &options.generators {
+        Some(binaries) => load::Load { binaries: binaries.clone() },
+        None => load::build(workspace)?,
+    };
     let peers = peers::install(&options.subjects)?;
     let server = match options.server.is_none() && options.subjects.iter().any(|kind| kind.is_ours()) {
         true => Some(tools::packaged_server(workspace)?),
         false => options.server.clone(),
     };
-    let data = workspace.path("target/bench-data");
-    let mut tally = Tally::default();
-    if let Some(campaign) = options.campaign {
-        let start = |kind| subject::start(kind, server.as_deref(), &peers, &data);
-        let one_node = || start(Kind::Everlog { nodes: 1 });
-        let grow = |open, kind: &Kind| growth::run(&load, start(*kind)?, &data, open, options.seconds);
-        let markdown = match campaign {
-            Campaign::Open(open) => options.subjects.iter().map(|kind| grow(open, kind)).collect(),
-            Campaign::Turnover(workflows) => turnover::run(&load, &one_node()?, &data, workflows),
-            Campaign::Due(timers) => turnover::fall_due(&load, &one_node()?, timers),
-            Campaign::Client => client::run(workspace, &load, &one_node()?),
-        };
-        finish(&options, &data, &markdown?)?;
-        return Ok(Tally { passed: 1, ..tally });
-    }
+    let mut page = Page::create(&options.markdown)?;
+    let bench = Bench { options, load, peers, server, data: workspace.path("target/bench-data") };
+    let outcome = match bench.options.campaign {
+        None => return scenarios(&bench, &mut page),
+        Some(Campaign::Size(gigabytes)) => size::run(&bench, &mut page, gigabytes),
+        Some(Campaign::Replace(gigabytes)) => replace::run(&bench, &mut page, gigabytes),
+        Some(Campaign::Turnover(minutes)) => turnover::run(&bench, &mut page, minutes),
+        Some(Campaign::Backlog(workflows)) => backlog::run(&bench, &mut page, workflows),
+        Some(Campaign::Due(timers)) => turnover::fall_due(&bench, &mut page, timers),
+        Some(Campaign::Client) => client::run(workspace, &bench, &mut page),
+    };
+    page.save()?;
+    outcome?;
+    ensure!(page.errors == 0, "{} calls failed", page.errors);
+    Ok(Tally { passed: 1, ..Tally::default() })
+}
+
+fn scenarios(bench: &Bench, page: &mut Page) -> Result<Tally> {
+    let (Bench { options, load, .. }, mut tally) = (bench, Tally::default());
     let mut measured = Vec::new();
     for kind in &options.subjects {
         println!("=== {}", kind.name());
-        let started = subject::start(*kind, server.as_deref(), &peers, &data.join(kind.name()));
-        let subject = match started {
+        let subject = match bench.start(*kind, &[]) {
             Ok(subject) => subject,
             Err(error) => {
                 tally.failures.push(format!("bench: {}: {error:#}", kind.name()));
@@ -122,7 +185,8 @@ pub fn run(workspace: &Workspace, arguments: &[String]) -> Result<Tally> {
         drop(subject);
         let asleep = if kind.is_ours() { options.idle } else { options.idle_peers };
         if asleep > 0 {
-            match measure_idle(*kind, asleep, &load, server.as_deref(), &peers, &data) {
+            // On a fresh server, because caches filled by earlier load would hide their memory.
+            match bench.start(*kind, &[]).and_then(|subject| load.idle(&subject, asleep)) {
                 Ok(measurement) => {
                     println!("    {}", report::idle_line(asleep, &measurement));
                     tally.passed += 1;
@@ -132,34 +196,17 @@ pub fn run(workspace: &Workspace, arguments: &[String]) -> Result<Tally> {
             }
         }
     }
-    println!("{}", report::text(&measured));
-    finish(&options, &data, &report::markdown(&measured))?;
+    page.heading("All scenarios");
+    report::summarize(page, &measured);
+    page.save()?;
     Ok(tally.not_empty("bench"))
 }
 
-fn finish(options: &Options, data: &Path, markdown: &str) -> Result<()> {
-    // Best effort: the data may be large, and is not needed again.
-    let _ = fs::remove_dir_all(data);
-    if let Some(dir) = options.markdown.parent() {
-        fs::create_dir_all(dir)?;
-    }
-    fs::write(&options.markdown, markdown)
-        .with_context(|| format!("write {}", options.markdown.display()))?;
-    println!("    as Markdown: {}", options.markdown.display());
+/// Runs a command of Everlog, and shows its output.
+fn run_to_end(command: &mut Command) -> Result<()> {
+    let status = stream(command, COMMAND_TIMEOUT, |_| {})?;
+    ensure!(status.success(), "the command failed with {status}");
     Ok(())
-}
-
-/// Measures sleeping workflows on a fresh server, because caches filled by earlier load would hide their memory.
-fn measure_idle(
-    kind: Kind,
-    asleep: u64,
-    load: &load::Load,
-    server: Option<&Path>,
-    peers: &peers::Peers,
-    data: &Path,
-) -> Result<load::Measurement> {
-    let subject = subject::start(kind, server, peers, &data.join(format!("{}-idle", kind.name())))?;
-    load.idle(&subject, asleep)
 }
 
 /// The timeout of one run, so that a hung server does not block the others.
@@ -170,18 +217,16 @@ fn run_timeout(seconds: f64, warmup: f64) -> Duration {
 fn options(workspace: &Workspace, arguments: &[String]) -> Result<Options> {
     let mut options = Options {
         server: None,
-        subjects: vec![
-            Kind::Everlog { nodes: 1 },
-            Kind::Everlog { nodes: 3 },
-            Kind::Temporal,
-            Kind::Restate { nodes: 1 },
-        ],
+        subjects: Vec::new(),
         scenarios: scenario::ALL.iter().collect(),
         seconds: 8.0,
         warmup: 2.0,
         idle: 100_000,
         idle_peers: 2_000,
         campaign: None,
+        payload: None,
+        settings: Vec::new(),
+        generators: None,
         markdown: workspace.path("target/bench.md"),
     };
     let mut arguments = arguments.iter();
@@ -192,7 +237,12 @@ fn options(workspace: &Workspace, arguments: &[String]) -> Result<Options> {
             "--markdown" => options.markdown = value()?.into(),
             "--seconds" => options.seconds = value()?.parse()?,
             "--warmup" => options.warmup = value()?.parse()?,
-            "--open" => options.campaign = Some(Campaign::Open(value()?.parse()?)),
+            "--payload" => options.payload = Some(value()?.parse::<NonZero<u64>>()?.get()),
+            "--set" => options.settings.push(value()?.clone()),
+            "--generators" => options.generators = Some(value()?.into()),
+            "--size" => options.campaign = Some(Campaign::Size(value()?.parse()?)),
+            "--replace" => options.campaign = Some(Campaign::Replace(value()?.parse()?)),
+            "--backlog" => options.campaign = Some(Campaign::Backlog(value()?.parse()?)),
             "--turnover" => options.campaign = Some(Campaign::Turnover(value()?.parse()?)),
             "--due" => options.campaign = Some(Campaign::Due(value()?.parse()?)),
             "--client" => options.campaign = Some(Campaign::Client),
@@ -204,6 +254,14 @@ fn options(workspace: &Workspace, arguments: &[String]) -> Result<Options> {
             }
             _ => bail!("{argument} is unknown\n{USAGE}"),
         }
+    }
+    if options.subjects.is_empty() {
+        let (everlog, restate) = (Kind::Everlog { nodes: 1 }, Kind::Restate { nodes: 1 });
+        options.subjects = match options.campaign {
+            None => vec![everlog, Kind::Everlog { nodes: 3 }, Kind::Temporal, restate],
+            Some(Campaign::Size(_)) => vec![everlog, restate],
+            Some(_) => vec![everlog],
+        };
     }
     Ok(options)
 }

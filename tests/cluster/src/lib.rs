@@ -20,5 +20,6 @@ pub mod program;
 pub mod record;
 pub mod scenario;
 pub mod stale_reads;
+pub mod stored;
 pub mod unique;
 pub mod wait;

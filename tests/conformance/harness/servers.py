@@ -6,6 +6,7 @@ killed run leaves no server behind.
 """
 
 import ctypes
+import json
 import os
 import pathlib
 import shutil
@@ -52,6 +53,9 @@ SWITCHED_ON = {
     "history.enableSignalWithStartFromWorkflow": "true",
     "callback.allowedAddresses": '[{"Pattern":"127.0.0.1:*","AllowInsecure":true},{"Pattern":"*.secure.invalid"}]',
 }
+# Settings under which no leader changes, even on a busy machine. A new leader dispatches a started workflow task again,
+# which Temporal does not, and balancing would move most shards of a new cluster while the first cases run.
+STABLE_LEADERS = ("raft.balance_ms=0", "raft.election_min_ms=3000", "raft.election_max_ms=4000")
 
 
 class Server:
@@ -123,6 +127,43 @@ class Server:
         return "\n".join(self.log.read_text(errors="replace").splitlines()[-20:])
 
 
+class StableCluster(Server):
+    """Several Everlog nodes whose leaders are spread before the first case, and do not change afterwards."""
+
+    def __init__(self, addresses, command, http, ui):
+        peer_port = free_ports(len(addresses))
+        command = [*command, "--nodes", str(len(addresses)), "--peer-port", str(peer_port)]
+        super().__init__("everlog", addresses, command + [f"--set={it}" for it in STABLE_LEADERS], http, ui)
+        self.peer = f"127.0.0.1:{peer_port}"
+
+    def wait_until_ready(self):
+        """Also assigns the leaders round-robin, so that calls and messages between shards cross nodes."""
+        super().wait_until_ready()
+        deadline = time.monotonic() + START_SECONDS_MAX
+        while report := self.spread_leaders():
+            if time.monotonic() > deadline:
+                sys.exit(f"cannot spread the leaders of {self.name}:\n{report}\n{self.tail()}")
+            time.sleep(0.1)
+
+    def spread_leaders(self) -> str:
+        """Requests the transfers that are still needed. Returns an empty string if there were none, else a report."""
+        status = self.cluster("status", "--json")
+        nodes = [node for node in json.loads(status.stdout or "{}").get("nodes", []) if node.get("shards")]
+        if len(nodes) < len(self.addresses):
+            return f"not all nodes report their shards: {status.stderr}"
+        transfers = [
+            self.cluster("transfer-leader", f"--shard={shard['shard']}", f"--to={node['node']}")
+            for node in nodes
+            for shard in node["shards"]
+            if shard["shard"] % len(nodes) + 1 == node["node"] and not shard["serving"]
+        ]
+        return "\n".join(f"exit code {it.returncode}: {it.stdout}{it.stderr}" for it in transfers)
+
+    def cluster(self, *arguments):
+        command = [self.command[0], "cluster", "--peer", self.peer, *arguments]
+        return subprocess.run(command, capture_output=True, text=True, stdin=subprocess.DEVNULL)
+
+
 def under_test(options, switched_on=SWITCHED_ON, with_ui=False, nodes=None):
     """The server that the command line selects for testing."""
     if options.server:
@@ -154,17 +195,19 @@ def everlog(binary, nodes, with_ui=False, switched_on=SWITCHED_ON):
     """Everlog, one node or several, its data in a directory that is removed afterwards."""
     port, http = free_ports(nodes), free_ports(nodes)
     command = [str(pathlib.Path(binary).resolve()), "dev", "--port", str(port), "--http-port", str(http)]
-    command += ["--data-dir", "{directory}/data"]
+    # Frequent checkpoints, so that the cases read histories from sled.
+    command += ["--data-dir", "{directory}/data", "--set=store.checkpoint_seconds=2"]
     for key, value in {**callback_url(http), **switched_on}.items():
         command += ["--dynamic-config-value", f"{key}={value}"]
-    if nodes > 1:
-        command += ["--nodes", str(nodes)]
     ui_port = free_ports(nodes)
     if with_ui:
         command += ["--ui-port", str(ui_port)]
     addresses = [f"127.0.0.1:{port + i}" for i in range(nodes)]
     over_http = [f"127.0.0.1:{http + i}" for i in range(nodes)]
-    return Server("everlog", addresses, command, over_http, f"127.0.0.1:{ui_port}")
+    ui = f"127.0.0.1:{ui_port}"
+    if nodes > 1:
+        return StableCluster(addresses, command, over_http, ui)
+    return Server("everlog", addresses, command, over_http, ui)
 
 
 def callback_url(http_port):

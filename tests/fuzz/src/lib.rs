@@ -8,7 +8,6 @@ use bytes::Bytes;
 use everlog_raft_store::{
     Batch, Error, KeyRange, Machine, Options, Payload, Store, Types, Value,
     disk::{Disk, sim::SimDisk},
-    lsm::memory_table::MemoryTable,
 };
 use openraft::{
     EntryPayload,
@@ -94,7 +93,7 @@ impl Machine for RowPerEntry {
 fn open(disk: &SimDisk) -> Result<Store, Error> {
     let mut options = Options::default();
     options.wal.segment_bytes = 64 << 10;
-    Store::over(Arc::new(disk.clone()), Arc::new(MemoryTable::new(disk)), options)
+    Store::over(Arc::new(disk.clone()), options)
 }
 
 fn entry(index: u64) -> EntryOf<Types> {

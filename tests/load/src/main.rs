@@ -1,11 +1,11 @@
 //! A load generator built on the Rust client: clients and a worker in one process. It prints its result as one line of
 //! JSON.
 
+mod bulk;
+mod closed_loop;
+
 use std::{
-    sync::{
-        Arc,
-        atomic::{AtomicBool, AtomicU64, Ordering},
-    },
+    sync::atomic::{AtomicBool, Ordering},
     time::{Instant, SystemTime},
 };
 
@@ -15,12 +15,14 @@ use everlog_client::{
     api::{namespace::v1::NamespaceConfig, workflowservice::v1::UpdateNamespaceRequest},
     prelude::*,
 };
-use serde_json::json;
-use tokio::{task::JoinSet, time::sleep};
+use tokio::time::sleep;
+
+use closed_loop::{Outcome, Plan, repeat};
 
 const PAYLOAD: &str = "sixteen bytes...";
 /// The start rate that is assumed when choosing the time at which the timers fire.
 const SLEEPERS_PER_SECOND: f64 = 800.0;
+const YEAR: Duration = Duration::from_secs(365 * 24 * 3600);
 
 #[derive(Parser)]
 struct Options {
@@ -29,10 +31,17 @@ struct Options {
     address: String,
     #[arg(long)]
     scenario: Scenario,
+    #[command(flatten)]
+    plan: Plan,
+    /// The task queue. By default a new one.
+    #[arg(long, default_value_t = everlog_client::new_id())]
+    queue: String,
+    /// Bytes of input of each workflow, for `start` and `hello`.
     #[arg(long, default_value_t = 16)]
-    concurrency: usize,
-    #[arg(long)]
-    workflows: u64,
+    payload: usize,
+    /// For `hello`: one in this many workflows never closes.
+    #[arg(long, default_value_t = u64::MAX)]
+    open_every: u64,
     /// Activities of each workflow.
     #[arg(long, default_value_t = 10)]
     n: u32,
@@ -43,6 +52,14 @@ struct Options {
 
 #[derive(Clone, Copy, ValueEnum)]
 enum Scenario {
+    /// Starts only, without a worker.
+    Start,
+    /// A worker only, for the workflows of an earlier `start`.
+    Serve,
+    /// Deletion of all workflows.
+    Delete,
+    /// One activity.
+    Hello,
     /// Activities in a row.
     Chain,
     /// All activities at once.
@@ -55,6 +72,15 @@ enum Scenario {
 
 #[activity(start_to_close = "1m")]
 async fn echo(text: String) -> Result<String> {
+    Ok(text)
+}
+
+#[workflow]
+async fn hello(cx: &Cx, text: String, stays_open: bool) -> Result<String> {
+    let text = cx.call(echo, text).await?;
+    if stays_open {
+        cx.sleep(YEAR).await?;
+    }
     Ok(text)
 }
 
@@ -76,7 +102,7 @@ async fn sleeper(cx: &Cx, until: SystemTime) -> Result<()> {
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
     let options = Options::parse();
-    let client = Client::connect(&options.address).queue(everlog_client::new_id()).await?;
+    let client = Client::connect(&options.address).queue(&options.queue).await?;
     if let Some(seconds) = options.retention {
         let retention = Some(Duration::from_secs(seconds).try_into()?);
         let config =
@@ -88,48 +114,65 @@ async fn main() -> anyhow::Result<()> {
             .await?;
     }
     let worker = Worker::new(&client, client.queue())
+        .workflow(bulk::accept)
+        .workflow(hello)
         .workflow(echoes)
         .workflow(sleeper)
         .activity(echo)
         .max_concurrent(512);
-    let (took, mut latencies) = match options.scenario {
+    let outcome = match options.scenario {
+        Scenario::Start => bulk::start(&client, options.plan, options.payload).await?,
+        Scenario::Serve => worker.run_during(bulk::serve(&client, options.plan.workflows)).await??,
+        Scenario::Delete => bulk::delete_all(&client).await?,
+        Scenario::Hello => worker.run_during(one_activity(&client, &options)).await??,
         Scenario::Chain => worker.run_during(complete(&client, &options, Some(1))).await??,
         Scenario::Joined => worker.run_during(complete(&client, &options, None)).await??,
         Scenario::Windowed => worker.run_during(complete(&client, &options, Some(100))).await??,
         Scenario::Due => fall_due(&client, &options, worker).await?,
     };
-    latencies.sort_unstable();
-    let percentile =
-        |part: usize| latencies.get(latencies.len() * part / 100).map(|took| took.as_secs_f64() * 1e3);
-    let rate = options.workflows as f64 / took.as_secs_f64();
-    println!(
-        "{}",
-        json!({ "workflows_per_s": rate, "latency_ms": { "p50": percentile(50), "p99": percentile(99) } })
-    );
+    println!("{}", outcome.into_json());
     Ok(())
 }
 
-/// The total duration, and the latency of each workflow.
-type Timed = anyhow::Result<(Duration, Vec<Duration>)>;
+async fn one_activity(client: &Client, options: &Options) -> anyhow::Result<Outcome> {
+    let (client, payload, open_every) = (client.clone(), options.payload, options.open_every);
+    repeat(options.plan, move |number| {
+        let (client, stays_open) = (client.clone(), (number + 1).is_multiple_of(open_every));
+        async move {
+            let handle = client.start(hello, (bulk::fresh_payload(payload), stays_open)).await?;
+            ensure!(
+                stays_open || handle.result().await?.len() == payload,
+                "the result differs from the input"
+            );
+            Ok(())
+        }
+    })
+    .await
+}
 
-async fn complete(client: &Client, options: &Options, window: Option<usize>) -> Timed {
-    let count = options.n;
-    repeat(client, options, move |client, _| async move {
-        let bytes = client.start(echoes, (count, window)).await?.result().await?;
-        ensure!(bytes == count as usize * PAYLOAD.len(), "{bytes} bytes were echoed");
-        Ok(())
+async fn complete(client: &Client, options: &Options, window: Option<usize>) -> anyhow::Result<Outcome> {
+    let (client, count) = (client.clone(), options.n);
+    repeat(options.plan, move |_| {
+        let client = client.clone();
+        async move {
+            let bytes = client.start(echoes, (count, window)).await?.result().await?;
+            ensure!(bytes == count as usize * PAYLOAD.len(), "{bytes} bytes were echoed");
+            Ok(())
+        }
     })
     .await
 }
 
 /// The worker has stopped by the time that the timers fire, so the time is the server's alone.
-async fn fall_due(client: &Client, options: &Options, worker: Worker) -> Timed {
-    let due =
-        SystemTime::now() + Duration::from_secs_f64(10.0 + options.workflows as f64 / SLEEPERS_PER_SECOND);
+async fn fall_due(client: &Client, options: &Options, worker: Worker) -> anyhow::Result<Outcome> {
+    let workflows = options.plan.workflows;
+    let due = SystemTime::now() + Duration::from_secs_f64(10.0 + workflows as f64 / SLEEPERS_PER_SECOND);
     let id = |client: &Client, number| format!("{}-{number}", client.queue());
     let asleep = async {
-        repeat(client, options, move |client, number| async move {
-            Ok(client.start(sleeper, due).id(id(&client, number)).await.map(drop)?)
+        let client = client.clone();
+        repeat(options.plan, move |number| {
+            let client = client.clone();
+            async move { Ok(client.start(sleeper, due).id(id(&client, number)).await.map(drop)?) }
         })
         .await?;
         sleep(due.duration_since(SystemTime::now())?.saturating_sub(Duration::from_secs(5))).await;
@@ -150,7 +193,7 @@ async fn fall_due(client: &Client, options: &Options, worker: Worker) -> Timed {
     // Samples the firing time of one timer in a hundred.
     let last_fired = async {
         let mut last = due;
-        for number in (0..options.workflows).step_by(100) {
+        for number in (0..workflows).step_by(100) {
             last = last.max(fired(client, &id(client, number), due).await?);
         }
         is_over.store(true, Ordering::Relaxed);
@@ -158,7 +201,8 @@ async fn fall_due(client: &Client, options: &Options, worker: Worker) -> Timed {
     };
     let (latencies, last) = tokio::try_join!(bystander, last_fired)?;
     let meanwhile = latencies.into_iter().filter(|(ended, took)| *ended - *took <= last);
-    Ok((last.duration_since(due)?, meanwhile.map(|(_, took)| took).collect()))
+    let latencies = meanwhile.map(|(_, took)| took).collect();
+    Ok(Outcome { workflows, took: last.duration_since(due)?, latencies, ..Outcome::default() })
 }
 
 async fn fired(client: &Client, id: &str, due: SystemTime) -> anyhow::Result<SystemTime> {
@@ -171,33 +215,4 @@ async fn fired(client: &Client, id: &str, due: SystemTime) -> anyhow::Result<Sys
         ensure!(due.elapsed()? < Duration::from_secs(120), "the timer of {id} does not fire");
         sleep(Duration::from_millis(100)).await;
     }
-}
-
-/// Runs closed-loop clients until the requested number of workflows is reached.
-async fn repeat<F>(
-    client: &Client,
-    options: &Options,
-    one: impl Fn(Client, u64) -> F + Copy + Send + 'static,
-) -> Timed
-where
-    F: Future<Output = anyhow::Result<()>> + Send,
-{
-    let (began, next, all) = (Instant::now(), Arc::new(AtomicU64::new(0)), options.workflows);
-    let mut loops = JoinSet::new();
-    for _ in 0..options.concurrency {
-        let (client, next) = (client.clone(), Arc::clone(&next));
-        loops.spawn(async move {
-            let mut latencies = Vec::new();
-            while let number = next.fetch_add(1, Ordering::Relaxed)
-                && number < all
-            {
-                let began = Instant::now();
-                one(client.clone(), number).await?;
-                latencies.push(began.elapsed());
-            }
-            anyhow::Ok(latencies)
-        });
-    }
-    let latencies = loops.join_all().await.into_iter().collect::<anyhow::Result<Vec<_>>>()?;
-    Ok((began.elapsed(), latencies.concat()))
 }

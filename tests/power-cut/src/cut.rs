@@ -1,13 +1,17 @@
 //! Reconstructs the files that a disk may hold after a power cut, from a recording.
 
-use std::{collections::BTreeMap, fs, path::Path};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fs,
+    path::Path,
+};
 
 use rand::{Rng, rngs::StdRng};
 
 use crate::record::{Event, FileId, Recording};
 
-/// sled's file, which is write-through: a write that has returned is durable.
-const WRITTEN_THROUGH: &str = "tables/db";
+/// The directory of the sled databases.
+const SLED_DIR: &str = "history/";
 const SECTOR_BYTES: usize = 512;
 const BLOCK_BYTES: usize = 4096;
 
@@ -26,15 +30,15 @@ enum Fate {
 const FATES: [Fate; 5] =
     [Fate::Kept, Fate::GrowthLost, Fate::Torn(BLOCK_BYTES), Fate::Torn(SECTOR_BYTES), Fate::WritesLost];
 
-/// Whether the disk honours the write-through flag of `tables/db`, or treats no write to that file as durable.
+/// Whether the disk honours the syncs of sled's new files, or treats no write to them as durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Flag {
+pub enum SledSyncs {
     Honoured,
     Ignored,
 }
 
 /// Writes into `dir` the files that remain after a power cut before event `at`.
-pub fn reconstruct(recording: &Recording, at: usize, flag: Flag, random: &mut StdRng, dir: &Path) {
+pub fn reconstruct(recording: &Recording, at: usize, syncs: SledSyncs, random: &mut StdRng, dir: &Path) {
     let events = &recording.events[..at];
     let fate = FATES[random.random_range(0..FATES.len())];
     let mut names = recording.names.clone();
@@ -42,15 +46,19 @@ pub fn reconstruct(recording: &Recording, at: usize, flag: Flag, random: &mut St
         match event {
             Event::Named { file, name } => drop(names.insert(name.clone(), *file)),
             Event::Renamed { from, to } => {
-                if let Some(file) = names.remove(from) {
-                    names.insert(to.clone(), file);
-                }
+                // The name may be that of a directory.
+                let moved = |name: String| match name.strip_prefix(from) {
+                    Some(rest) if rest.is_empty() || rest.starts_with('/') => format!("{to}{rest}"),
+                    _ => name,
+                };
+                names.remove(to);
+                names = names.into_iter().map(|(name, file)| (moved(name), file)).collect();
             }
             Event::Removed { name } => drop(names.remove(name)),
             _ => {}
         }
     }
-    let is_safe = safe(recording, events, flag);
+    let is_safe = safe(events, syncs);
     let mut files = recording.contents.clone();
     let mut synced_bytes: BTreeMap<FileId, usize> =
         files.iter().map(|(file, content)| (*file, content.len())).collect();
@@ -85,9 +93,14 @@ pub fn reconstruct(recording: &Recording, at: usize, flag: Flag, random: &mut St
 }
 
 /// For each event, whether it is a change that is certain to be durable.
-fn safe(recording: &Recording, events: &[Event], flag: Flag) -> Vec<bool> {
-    let tables = recording.names.get(WRITTEN_THROUGH).copied();
-    let (through, never) = if flag == Flag::Honoured { (tables, None) } else { (None, tables) };
+fn safe(events: &[Event], syncs: SledSyncs) -> Vec<bool> {
+    let unsynced = |event: &Event| match event {
+        Event::Named { file, name } if syncs == SledSyncs::Ignored && name.starts_with(SLED_DIR) => {
+            Some(*file)
+        }
+        _ => None,
+    };
+    let never: BTreeSet<FileId> = events.iter().filter_map(unsynced).collect();
     let file_of = |change: usize| match &events[change] {
         Event::Write { file, .. } | Event::Length { file, .. } => Some(*file),
         _ => None,
@@ -98,10 +111,9 @@ fn safe(recording: &Recording, events: &[Event], flag: Flag) -> Vec<bool> {
         match event {
             Event::Done { change } => {
                 let Some(file) = file_of(*change) else { continue };
-                safe[*change] = Some(file) == through;
                 done.entry(file).or_default().push((at, *change));
             }
-            Event::Synced { file, since } if Some(*file) != never => {
+            Event::Synced { file, since } if !never.contains(file) => {
                 let done = done.entry(*file).or_default();
                 done.retain(|(at, change)| {
                     let is_covered = at < since;

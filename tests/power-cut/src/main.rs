@@ -1,10 +1,11 @@
 //! Power-cut tests of the whole store on real files: the log, the SSTables and sled.
 //!
-//! Every write and sync of the process is recorded while a checkpoint is taken and migrated into sled. The recording is
-//! then cut at many random points, also within a write, and unsynced data is kept, torn or lost. The store must open on
-//! the result with all acknowledged entries, and its rows must reflect exactly one applied index.
+//! Every write and sync of the process is recorded while a checkpoint writes half of its values to sled, the SSTables
+//! are compacted, and the garbage in sled is collected. The recording is then cut at many random points, also within a
+//! write, and unsynced data is kept, torn or lost. The store must open on the result with all acknowledged entries, and
+//! its rows must reflect exactly one applied index.
 //!
-//! As a control, the same cuts are made on a disk that ignores the write-through flag of sled's file. Some of those
+//! As a control, the same cuts are made on a disk that ignores the syncs of sled's files. Some of those
 //! must be fatal, or the test proves nothing, and the store must detect each loss instead of serving wrong rows.
 //!
 //! Finally a whole [node] undergoes a fifth as many cuts.
@@ -28,7 +29,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use cut::Flag;
+use cut::SledSyncs;
 use everlog_raft_store::{
     Batch, CheckpointOptions, KeyRange, LogStore, Machine, Options, Payload, StateMachine, Store, Types,
     Value,
@@ -44,16 +45,16 @@ use openraft::{
     },
 };
 use rand::{Rng, SeedableRng, rngs::StdRng};
-use record::Recording;
+use record::{Event, Recording};
 
 const CUTS: usize = 200;
 const STORE_CUTS_PER_NODE_CUT: usize = 5;
 const CUTS_PER_CHECKPOINT: usize = 25;
-/// The number of control cuts per checkpoint, which ignore the write-through flag.
-const CUTS_WITHOUT_FLAG: usize = 25;
-/// Few control cuts cause damage. The test fails if this many have caused none.
-const HARMLESS_MAX: usize = 3_000;
-const KEYS: u32 = 12_000;
+/// The number of control cuts per checkpoint, which ignore the syncs of sled's files.
+const CONTROL_CUTS: usize = 5;
+/// The test fails if this many control cuts have caused no damage.
+const HARMLESS_MAX: usize = 300;
+const KEYS: u32 = 8_000;
 const ROWS_PER_ENTRY: u32 = 50;
 const ENTRIES_PER_CHECKPOINT: u64 = 120;
 const VALUE_BYTES_MAX: usize = 900;
@@ -68,7 +69,7 @@ fn changes(index: u64) -> impl Iterator<Item = (Vec<u8>, Option<Bytes>)> {
     let mut random = StdRng::seed_from_u64(index);
     (0..ROWS_PER_ENTRY).map(move |_| {
         let key = random.random_range(0..KEYS).wrapping_mul(2_654_435_761).to_be_bytes().to_vec();
-        // Random bytes, or the pages would compress to almost nothing.
+        // Random bytes, or the blocks would compress to almost nothing.
         let mut value = vec![0; random.random_range(60..VALUE_BYTES_MAX)];
         random.fill(&mut value[..]);
         (key, random.random_ratio(4, 5).then(|| value.into()))
@@ -97,10 +98,9 @@ fn open(dir: &Path) -> Result<(Store, LogStore, StateMachine), everlog_raft_stor
     let checkpoint = CheckpointOptions {
         memtable_bytes_max: 1 << 30,
         every: Duration::from_secs(3600),
-        sstable_bytes_max: 0,
-        ..CheckpointOptions::default()
+        compaction_fan_in: 2,
     };
-    let mut options = Options { checkpoint, cache_bytes: 4 << 20, unsafe_tables: true, ..Options::default() };
+    let mut options = Options { checkpoint, is_separated: |key| key[0] % 2 == 0, ..Options::default() };
     options.wal.segment_bytes = 1 << 20;
     let store = Store::open(dir, options)?;
     let (log, state) = store.group(1, Arc::new(Changing))?;
@@ -142,12 +142,15 @@ async fn checkpoint(dir: &Path, rows: &mut Rows, next: &mut u64) -> Expected {
     *next += ENTRIES_PER_CHECKPOINT;
     let tables = store.tables();
     tokio::task::spawn_blocking(move || tables.checkpoint()).await.expect("no panic").expect("a checkpoint");
-    while store.metrics().sstables > 0 {
+    // Small generations are merged like SSTables.
+    while store.metrics().sstables > 1 || store.metrics().history_generations > 1 {
         assert_eq!(store.fault(), None);
         std::thread::sleep(POLL_INTERVAL);
     }
-    let recording = record::end();
+    // A read opens a database, which writes to its file.
+    assert!(matches!(read(&store, rows), Found::Intact));
     store.close().expect("it closes");
+    let recording = record::end();
     Expected { rows: BTreeMap::from([before, (*next, rows.clone())]), recording }
 }
 
@@ -177,18 +180,10 @@ async fn start(dir: &Path, expected: &Expected, acknowledged: u64) -> Found {
     let Some(rows) = expected.rows.get(&applied) else {
         return Found::Wrong(format!("the tables are at {applied}"));
     };
-    // An SSTable shadows wrong rows in sled, so read again after it is migrated.
-    match read(&store, rows) {
-        Found::Intact if store.metrics().sstables > 0 || store.metrics().migrated_rows > 0 => {}
-        found => return found,
+    match (read(&store, rows), store.verify()) {
+        (Found::Intact, Err(error)) => Found::Rejected(error.to_string()),
+        (found, _) => found,
     }
-    while store.metrics().sstables > 0 {
-        if let Some(fault) = store.fault() {
-            return Found::Rejected(fault.why);
-        }
-        std::thread::sleep(POLL_INTERVAL);
-    }
-    read(&store, rows)
 }
 
 /// Checks all rows with a scan, and a sample with point lookups.
@@ -237,20 +232,22 @@ async fn main() -> ExitCode {
     while wrong.is_empty() && (intact < cuts || may_be_vacuous(rejected, harmless)) {
         let expected = checkpoint(&live, &mut rows, &mut next).await;
         let events = &expected.recording.events;
-        for number in 0..CUTS_PER_CHECKPOINT + CUTS_WITHOUT_FLAG {
-            let flag = if number < CUTS_PER_CHECKPOINT { Flag::Honoured } else { Flag::Ignored };
-            // Migration happens at the end of the recording, and only then does sled's file matter.
-            let first = if flag == Flag::Honoured && number % 2 == 0 { 0 } else { events.len() * 3 / 4 };
+        let appended =
+            events.iter().rposition(|event| matches!(event, Event::Acknowledged { .. })).unwrap_or(0);
+        for number in 0..CUTS_PER_CHECKPOINT + CONTROL_CUTS {
+            let syncs = if number < CUTS_PER_CHECKPOINT { SledSyncs::Honoured } else { SledSyncs::Ignored };
+            // The checkpoint starts after the last acknowledgement, and only then do sled's files matter.
+            let first = if syncs == SledSyncs::Honoured && number % 3 == 0 { 0 } else { appended };
             let at = random.random_range(first..=events.len());
-            cut::reconstruct(&expected.recording, at, flag, &mut random, &left);
+            cut::reconstruct(&expected.recording, at, syncs, &mut random, &left);
             let recorded = expected.recording.acknowledged_before(at);
             let acknowledged = recorded.unwrap_or(next - ENTRIES_PER_CHECKPOINT);
-            match (flag, start(&left, &expected, acknowledged).await) {
-                (Flag::Honoured, Found::Intact) => intact += 1,
-                (Flag::Ignored, Found::Intact) => harmless += 1,
-                (Flag::Ignored, Found::Rejected(_)) => rejected += 1,
-                (Flag::Honoured, Found::Rejected(why)) | (_, Found::Wrong(why)) => {
-                    wrong.push(format!("event {at} of {}, the flag {flag:?}: {why}", events.len()));
+            match (syncs, start(&left, &expected, acknowledged).await) {
+                (SledSyncs::Honoured, Found::Intact) => intact += 1,
+                (SledSyncs::Ignored, Found::Intact) => harmless += 1,
+                (SledSyncs::Ignored, Found::Rejected(_)) => rejected += 1,
+                (SledSyncs::Honoured, Found::Rejected(why)) | (_, Found::Wrong(why)) => {
+                    wrong.push(format!("event {at} of {}, syncs {syncs:?}: {why}", events.len()));
                 }
             }
         }
@@ -265,10 +262,13 @@ async fn main() -> ExitCode {
     for what in &wrong {
         println!("{what}");
     }
-    println!("{intact} cuts lost nothing; without the flag {rejected} were rejected; {:?}", began.elapsed());
+    println!(
+        "{intact} cuts lost nothing; without sled's syncs {rejected} were rejected; {:?}",
+        began.elapsed()
+    );
     let is_vacuous = rejected == 0 && cuts >= CUTS;
     if is_vacuous {
-        println!("without the flag nothing was lost either: these cuts prove nothing");
+        println!("without sled's syncs nothing was lost either: these cuts prove nothing");
     }
     ExitCode::from(u8::from(is_vacuous || !wrong.is_empty()))
 }

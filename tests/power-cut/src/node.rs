@@ -22,7 +22,7 @@ use tonic::transport::{Channel, Endpoint};
 
 use crate::{
     POLL_INTERVAL, PREALLOCATION_PAUSE,
-    cut::{self, Flag},
+    cut::{self, SledSyncs},
     record,
 };
 
@@ -48,12 +48,12 @@ pub fn cut(work: &Path, cuts: usize, random: &mut StdRng) -> Result<()> {
         let recording = record::end();
         for _ in 0..CUTS_PER_RUN.min(cuts - done) {
             let at = random.random_range(0..=recording.events.len());
-            cut::reconstruct(&recording, at, Flag::Honoured, random, &left);
+            cut::reconstruct(&recording, at, SledSyncs::Honoured, random, &left);
             let acknowledged = recording.acknowledged_before(at).unwrap_or(CALLS);
             with_node(&left, async |client| check(client, acknowledged).await)
                 .with_context(|| format!("event {at} of {}", recording.events.len()))?;
         }
-        cut::reconstruct(&recording, 0, Flag::Honoured, random, &left);
+        cut::reconstruct(&recording, 0, SledSyncs::Honoured, random, &left);
         let control = with_node(&left, async |client| check(client, CALLS + 1).await);
         let code = control.err().and_then(|error| error.downcast_ref().map(tonic::Status::code));
         ensure!(code == Some(tonic::Code::NotFound), "a lost call goes unnoticed: these cuts prove nothing");
@@ -113,7 +113,7 @@ async fn check(mut client: Client, acknowledged: u64) -> Result<()> {
     Ok(())
 }
 
-/// A node with fast elections and frequent checkpoints, each of which is migrated into sled.
+/// A node with fast elections and frequent checkpoints, each of which writes histories to sled.
 fn config(dir: &Path) -> Config {
     let mut config = Config { data_dir: dir.to_owned(), bootstrap_expect: 1, ..Config::default() };
     for listen in [&mut config.api.listen, &mut config.peer.listen, &mut config.metrics.listen] {
@@ -122,8 +122,7 @@ fn config(dir: &Path) -> Config {
     let (raft, store) = (&mut config.raft, &mut config.store);
     (raft.shards, raft.snapshot_entries, raft.snapshot_keep_entries) = (2, 40, 5);
     (raft.heartbeat_ms, raft.election_min_ms, raft.election_max_ms) = (20, 40, 60);
-    (store.segment_bytes, store.checkpoint_bytes, store.sstable_bytes_max) = (1 << 20, 32 << 10, 0);
-    (store.unsafe_tables, store.free_bytes_min) = (true, 0);
+    (store.segment_bytes, store.checkpoint_bytes, store.free_bytes_min) = (1 << 20, 32 << 10, 0);
     config
 }
 

@@ -5,9 +5,9 @@
 
 use std::{
     collections::BTreeMap,
-    ffi::{CStr, c_char, c_int, c_void},
+    ffi::{CStr, OsStr, c_char, c_int, c_void},
     fs,
-    os::unix::fs::MetadataExt,
+    os::unix::{ffi::OsStrExt, fs::MetadataExt},
     path::{Path, PathBuf},
     slice,
     sync::{Mutex, MutexGuard, PoisonError},
@@ -211,7 +211,7 @@ pub unsafe extern "C" fn fdatasync(file: c_int) -> c_int {
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn rename(from: *const c_char, to: *const c_char) -> c_int {
     let made = unsafe { libc::syscall(libc::SYS_renameat, libc::AT_FDCWD, from, libc::AT_FDCWD, to) };
-    renamed(unsafe { CStr::from_ptr(from) }, Some(unsafe { CStr::from_ptr(to) }), made);
+    renamed(unsafe { CStr::from_ptr(from) }, unsafe { CStr::from_ptr(to) }, made);
     made as c_int
 }
 
@@ -219,25 +219,33 @@ pub unsafe extern "C" fn rename(from: *const c_char, to: *const c_char) -> c_int
 /// The same requirements as for the libc function.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn unlink(name: *const c_char) -> c_int {
-    let path = unsafe { CStr::from_ptr(name) };
-    let inode = path.to_str().ok().and_then(|path| fs::metadata(path).ok()).map(|metadata| metadata.ino());
-    let made = unsafe { libc::syscall(libc::SYS_unlinkat, libc::AT_FDCWD, name, 0) };
-    renamed(path, None, made);
-    // Another file may get its inode.
-    if let (Some(recording), Some(inode), 0) = (&mut *recording(), inode, made) {
+    unsafe { unlinkat(libc::AT_FDCWD, name, 0) }
+}
+
+/// # Safety
+/// The same requirements as for the libc function.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn unlinkat(dir: c_int, name: *const c_char, flags: c_int) -> c_int {
+    let parent = fs::read_link(format!("/proc/self/fd/{dir}")).unwrap_or_default();
+    let path = parent.join(path_of(unsafe { CStr::from_ptr(name) }));
+    // Under the lock, or a new file could get the inode before it is forgotten.
+    let mut recording = recording();
+    let inode = fs::metadata(&path).map(|metadata| metadata.ino());
+    let made = unsafe { libc::syscall(libc::SYS_unlinkat, dir, name, flags) };
+    if let (Some(recording), Ok(inode), 0) = (&mut *recording, inode, made) {
         recording.files.remove(&inode);
+        recording.events.extend(recording.name(&path).map(|name| Event::Removed { name }));
     }
     made as c_int
 }
 
-fn renamed(from: &CStr, to: Option<&CStr>, made: i64) {
+fn path_of(name: &CStr) -> &Path {
+    Path::new(OsStr::from_bytes(name.to_bytes()))
+}
+
+fn renamed(from: &CStr, to: &CStr, made: i64) {
     let mut recording = recording();
     let Some(recording) = recording.as_mut().filter(|_| made == 0) else { return };
-    let name = |path: &CStr| recording.name(Path::new(path.to_str().ok()?));
-    let event = match (name(from), to.and_then(name)) {
-        (Some(from), Some(to)) => Event::Renamed { from, to },
-        (Some(name), None) => Event::Removed { name },
-        _ => return,
-    };
-    recording.events.push(event);
+    let names = recording.name(path_of(from)).zip(recording.name(path_of(to)));
+    recording.events.extend(names.map(|(from, to)| Event::Renamed { from, to }));
 }

@@ -7,7 +7,7 @@ use everlog_engine::{
     base::{reject::Reject, time::Time, token::TaskToken},
     entity::EntityRequest,
     queue::{self, Match, Poller, QueueKey, Task},
-    shard::{Input, Offer, Output, StateReader},
+    shard::{Input, Offer, Output, StateReader, prefetch},
     workflow::{
         reply::{HistorySpan, Reply},
         request::{Request, TaskRouting},
@@ -230,6 +230,7 @@ impl Sim {
                         format!("node {node} receives call {call}: {}", crate::format::request(request))
                     });
                 }
+                let request = prefetch(request, &self.nodes[node].drivers[shard].tables);
                 self.push_input(node, shard, Input::Request { call, request });
             }
             Some(leader) if hops == 0 => {

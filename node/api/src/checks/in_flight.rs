@@ -23,12 +23,13 @@ use tonic::Status;
 
 use crate::status;
 
-/// The maximum total size of the requests that are being read, handled or queued.
+/// The range of the limit on the total size of the requests that are being read, handled or queued.
+const IN_FLIGHT_BYTES_MIN: usize = 32 << 20;
 const IN_FLIGHT_BYTES_MAX: usize = 256 << 20;
 /// Requests above this size count as large.
 const SMALL_BYTES_MAX: usize = 256 << 10;
-/// Large requests are rejected above this total.
-const IN_FLIGHT_BYTES_MAX_FOR_LARGE: usize = IN_FLIGHT_BYTES_MAX - (32 << 20);
+/// The limit divided by this is reserved for small requests.
+const RESERVE_DIVISOR: usize = 8;
 /// The total size of the large requests that are handled concurrently. A larger request runs alone.
 const PERMIT_BYTES_MAX: usize = 2 << 20;
 /// A request releases its permits after this long: it is then waiting for something other than the disk, such as a
@@ -41,8 +42,17 @@ const SMALL_JSON_BYTES_MAX: usize = 16 << 10;
 /// A body that waits this long to be parsed is rejected.
 const PARSE_WAIT_MAX: Duration = Duration::from_secs(4);
 
-#[derive(Clone, Debug, Default)]
-pub struct InFlightBytes(Arc<AtomicUsize>);
+#[derive(Clone, Debug)]
+pub struct InFlightBytes {
+    used: Arc<AtomicUsize>,
+    limit: usize,
+}
+
+impl Default for InFlightBytes {
+    fn default() -> InFlightBytes {
+        InFlightBytes::new(IN_FLIGHT_BYTES_MAX)
+    }
+}
 
 /// The bytes that one request has reserved. They are released on drop.
 #[derive(Debug)]
@@ -52,6 +62,10 @@ pub struct Reservation {
 }
 
 impl InFlightBytes {
+    pub fn new(limit: usize) -> InFlightBytes {
+        InFlightBytes { used: Arc::default(), limit: limit.clamp(IN_FLIGHT_BYTES_MIN, IN_FLIGHT_BYTES_MAX) }
+    }
+
     pub fn begin(&self) -> Reservation {
         Reservation { all: self.clone(), bytes: 0 }
     }
@@ -115,10 +129,9 @@ impl Reservation {
     /// Reserves more bytes. Fails with `RESOURCE_EXHAUSTED` if that exceeds the node's budget.
     pub fn add(&mut self, bytes: usize) -> Result<(), Status> {
         self.bytes += bytes;
-        let before = self.all.0.fetch_add(bytes, Ordering::Relaxed);
-        let limit =
-            if self.bytes > SMALL_BYTES_MAX { IN_FLIGHT_BYTES_MAX_FOR_LARGE } else { IN_FLIGHT_BYTES_MAX };
-        if before + bytes > limit {
+        let before = self.all.used.fetch_add(bytes, Ordering::Relaxed);
+        let reserved = if self.bytes > SMALL_BYTES_MAX { self.all.limit / RESERVE_DIVISOR } else { 0 };
+        if before + bytes > self.all.limit - reserved {
             let text = "too many request bytes are in flight on this node; retry later";
             return Err(status::of_reject(Reject::Overloaded(text.into())));
         }
@@ -128,7 +141,7 @@ impl Reservation {
 
 impl Drop for Reservation {
     fn drop(&mut self) {
-        self.all.0.fetch_sub(self.bytes, Ordering::Relaxed);
+        self.all.used.fetch_sub(self.bytes, Ordering::Relaxed);
     }
 }
 
@@ -140,7 +153,7 @@ mod tests {
 
     #[test]
     fn requests_over_the_budget_are_rejected_until_others_finish() {
-        let all = InFlightBytes::default();
+        let all = InFlightBytes::new(64 << 20);
         let fill = |bytes| {
             let one = || {
                 Some(all.begin())
@@ -149,14 +162,14 @@ mod tests {
             std::iter::from_fn(one).collect::<Vec<_>>()
         };
         let large = fill(1 << 20);
-        assert_eq!(large.len(), IN_FLIGHT_BYTES_MAX_FOR_LARGE >> 20);
+        assert_eq!(large.len(), 56);
         let small = fill(SMALL_BYTES_MAX);
-        assert_eq!(small.len(), (IN_FLIGHT_BYTES_MAX - IN_FLIGHT_BYTES_MAX_FOR_LARGE) / SMALL_BYTES_MAX);
+        assert_eq!(small.len(), (8 << 20) / SMALL_BYTES_MAX);
         assert_eq!(all.begin().add(1).unwrap_err().code(), Code::ResourceExhausted);
         drop(small);
         all.begin().add(10).unwrap();
         drop(large);
-        assert_eq!(all.0.load(Ordering::Relaxed), 0);
+        assert_eq!(all.used.load(Ordering::Relaxed), 0);
     }
 
     #[tokio::test(start_paused = true)]

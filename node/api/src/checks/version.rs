@@ -122,8 +122,8 @@ impl Version {
             Some((numbers, prerelease)) => (numbers, Some(prerelease)),
             None => (core, None),
         };
-        let parts: Vec<&str> = numbers.splitn(3, '.').collect();
-        let [major, minor, patch] = parts[..] else {
+        let mut parts = numbers.splitn(3, '.');
+        let (Some(major), Some(minor), Some(patch)) = (parts.next(), parts.next(), parts.next()) else {
             return Err("No Major.Minor.Patch elements found".into());
         };
         let number = |name: &str, text: &str| {

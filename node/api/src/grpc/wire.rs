@@ -13,8 +13,9 @@ use tonic::{Status, body::Body};
 
 use crate::{checks::in_flight::Reservation, grpc::gzip, status};
 
-/// Smaller responses are not worth compressing.
-const COMPRESSED_BYTES_MIN: usize = 1 << 10;
+/// Smaller responses, such as most tasks, are not worth compressing: they fit into about one initial TCP window, and
+/// the compressor clears its large tables for each message.
+const COMPRESSED_BYTES_MIN: usize = 16 << 10;
 /// Most clients accept 16 KiB of headers. An error text of Temporal's maximum length fits, with its details.
 const HEADERS_BYTES_MAX: usize = 16_000;
 /// The overhead that HTTP/2 counts per header, in addition to its name and value.
@@ -255,8 +256,8 @@ mod tests {
     #[tokio::test]
     async fn a_response_is_compressed_if_the_request_was() {
         for (length, encoding, flag) in [
-            (5000, Encoding::Identity, 0),
-            (5000, Encoding::Gzip, 1),
+            (COMPRESSED_BYTES_MIN, Encoding::Identity, 0),
+            (COMPRESSED_BYTES_MIN, Encoding::Gzip, 1),
             (COMPRESSED_BYTES_MIN - 1, Encoding::Gzip, 0),
         ] {
             let message = Bytes::from(vec![3; length]);

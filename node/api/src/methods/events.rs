@@ -94,9 +94,11 @@ fn corrupt(run: &RunKey, error: &CorruptRow) -> Status {
 
 /// Encodes a workflow task with its history. If the history exceeds one page, the response has a token for
 /// `GetWorkflowExecutionHistory`.
-pub(crate) async fn workflow_task(shared: &Shared, task: &WorkflowTaskReply) -> Result<Bytes, RouteError> {
-    let span = &task.history;
-    let mut response = task.response.clone();
+pub(crate) async fn workflow_task(
+    shared: &Shared,
+    mut task: Box<WorkflowTaskReply>,
+) -> Result<Bytes, RouteError> {
+    let WorkflowTaskReply { response, history: span } = &mut *task;
     shared.signer().sign(&mut response.task_token);
     let mut page = Page::default();
     let mut next = span.from;
@@ -112,7 +114,7 @@ pub(crate) async fn workflow_task(shared: &Shared, task: &WorkflowTaskReply) -> 
     } else {
         response.next_page_token = Token::forward(&span.run.run_id, next).encode();
     }
-    Ok(with_message(&response, POLL_HISTORY, Some(&page.history)))
+    Ok(with_message(response, POLL_HISTORY, Some(&page.history)))
 }
 
 /// Encodes `message` and appends an already encoded message as field number `field`.

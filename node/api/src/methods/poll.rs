@@ -36,7 +36,7 @@ pub(crate) async fn workflow_task(scope: Scope, mut request: PollWorkflowTaskQue
     worker_version(&scope, stamp.as_ref(), request.deployment_options.as_ref(), request.task_queue.as_ref())?;
     let queue = validate::task_queue(&mut request.task_queue, &scope.limits)?;
     let build_id = stamp.map(|stamp| stamp.build_id).unwrap_or_default();
-    let deployment = request.deployment_options.clone();
+    let deployment = request.deployment_options;
     let poll =
         Poll { build_id, deployment, ..poll(&scope, queue, &request.identity, &request.worker_instance_key) };
     let (scope, poll) = (&scope, &poll);
@@ -44,7 +44,7 @@ pub(crate) async fn workflow_task(scope: Scope, mut request: PollWorkflowTaskQue
     to_leader(&scope.call, scope.namespace_id(), &poll.queue, Retry::Safe, |_| async move {
         match scope.call.shared.backend.matching.poll_workflow_task(poll.clone()).await? {
             Some((task, delivery)) => {
-                let response = events::workflow_task(&scope.call.shared, &task).await;
+                let response = events::workflow_task(&scope.call.shared, task).await;
                 // Confirm even if the history is unreadable, so that the task times out instead of being redelivered in
                 // a loop.
                 delivery.confirm();

@@ -37,8 +37,8 @@ pub(crate) async fn start(mut scope: Scope, mut request: StartWorkflowExecutionR
     to_leader(&scope.call, scope.namespace_id(), &request.workflow_id, Retry::Safe, |shard| async move {
         let reply =
             workflow::call_local(scope, shard, key, Request::Start(Box::new(request.clone()))).await?;
-        let Reply::Started(started) = reply else { return Err(workflow::unexpected("start").into()) };
-        let eager = match &started.eager_task {
+        let Reply::Started(mut started) = reply else { return Err(workflow::unexpected("start").into()) };
+        let eager = match started.eager_task.take() {
             Some(task) => Some(events::workflow_task(&scope.call.shared, task).await?),
             None => None,
         };

@@ -96,6 +96,10 @@ async fn describe_types(
 
 /// Updates a queue's configuration, which is part of the cluster state and so is replicated to every node.
 pub(crate) async fn configure(scope: Scope, mut request: UpdateTaskQueueConfigRequest) -> CallResult {
+    // The name becomes a key on every node. Temporal accepts any length, so a moderate excess is tolerated.
+    if request.task_queue.len() > scope.limits.id_bytes_max.saturating_mul(2) {
+        return Err(Status::invalid_argument("taskQueue length exceeds limit"));
+    }
     concurrency::read(&scope.call.message, &mut request)?;
     let (namespace_id, request) = (scope.namespace.id.clone(), Proto(request));
     let change = cluster::Request::ConfigureTaskQueue { namespace_id, request };

@@ -82,7 +82,7 @@ pub(crate) async fn completed(scope: Scope, mut request: RespondWorkflowTaskComp
         for task in &mut completed.response.activity_tasks {
             poll::finalize_activity_task(scope, task);
         }
-        let next = match &completed.workflow_task {
+        let next = match completed.workflow_task.take() {
             Some(task) => Some(events::workflow_task(&scope.call.shared, task).await?),
             None => None,
         };

@@ -235,7 +235,16 @@ async fn deep_nesting_is_rejected_at_every_entry_point() {
 
 #[tokio::test]
 async fn low_disk_space_rejects_only_new_work() {
-    let server = Fake { is_low_on_disk: true, ..Fake::default() }.serve();
+    rejects_only_new_work(Fake { is_low_on_disk: true, ..Fake::default() }).await;
+}
+
+#[tokio::test]
+async fn low_memory_rejects_only_new_work() {
+    rejects_only_new_work(Fake { is_low_on_memory: true, ..Fake::default() }).await;
+}
+
+async fn rejects_only_new_work(node: Fake) {
+    let server = node.serve();
     let rejected = server.call::<StartWorkflowExecutionResponse>("StartWorkflowExecution", &start()).await;
     let rejected = rejected.unwrap_err();
     assert_eq!(rejected.code, Code::ResourceExhausted);

@@ -3,6 +3,7 @@
 use prometheus_client::metrics::{counter::Counter, family::Family, gauge::Gauge};
 
 use super::Metrics;
+use crate::memory::bytes_of;
 
 pub fn report(metrics: &Metrics) {
     let build = metrics.add("everlog_build_info", "The version of this node", Family::<_, Gauge>::default());
@@ -20,8 +21,7 @@ pub fn report(metrics: &Metrics) {
         tasks.set(runtime.metrics().num_alive_tasks() as i64);
         let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
         for (name, gauge) in &memory {
-            let kibibytes = status.split_whitespace().skip_while(|word| word != name).nth(1);
-            gauge.set(kibibytes.and_then(|it| it.parse::<i64>().ok()).unwrap_or_default() << 10);
+            gauge.set(bytes_of(&status, name).unwrap_or_default() as i64);
         }
     });
 }

@@ -1,4 +1,4 @@
-//! Metrics of the write-ahead log and the LSM tree, read from the store at each scrape.
+//! Metrics of the write-ahead log, the LSM tree and sled, read from the store at each scrape.
 
 use std::sync::{Arc, atomic::Ordering};
 
@@ -18,16 +18,18 @@ const COUNTERS: [Metric; 10] = [
     ("store_checkpoint_rows", "Rows written by checkpoints", |it| it.checkpoint_rows),
     ("store_checkpoint_bytes", "Bytes written by checkpoints", |it| it.checkpoint_bytes),
     ("store_compacted_bytes", "Bytes written by compaction", |it| it.compacted_bytes),
-    ("store_migrated_rows", "Rows migrated from SSTables into sled", |it| it.migrated_rows),
+    ("store_history_copied_bytes", "Bytes of history copied to reclaim space", |it| it.history_copied_bytes),
     ("store_scrubbed_bytes", "Bytes that the scrub has verified", |it| it.scrubbed_bytes),
     ("store_scrub_passes", "Complete passes of the scrub", |it| it.scrub_passes),
 ];
 
-const GAUGES: [Metric; 6] = [
+const GAUGES: [Metric; 8] = [
     ("raft_log_segments", "Segments of the log on disk", |it| it.log_segments),
     ("store_memtable_bytes", "Bytes of rows that no checkpoint has written yet", |it| it.memtable_bytes),
     ("store_sstables", "SSTables on disk", |it| it.sstables),
     ("store_sstable_bytes", "Bytes of the SSTables", |it| it.sstable_bytes),
+    ("store_history_generations", "sled databases that hold histories", |it| it.history_generations),
+    ("store_history_bytes", "Bytes of the sled databases", |it| it.history_bytes),
     ("store_scrub_last_pass_timestamp_seconds", "Time at which the last pass of the scrub ended", |it| {
         it.scrub_ended
     }),

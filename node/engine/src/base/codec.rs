@@ -6,6 +6,7 @@
 use std::{fmt, ops::Deref};
 
 use bincode::Options;
+use bytes::Bytes;
 use everlog_proto::encode_ordered;
 use prost::{Message, Name};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de::DeserializeOwned};
@@ -144,7 +145,8 @@ impl<'de, M: Message + Default> Deserialize<'de> for Proto<M> {
             }
 
             fn visit_byte_buf<E: serde::de::Error>(self, bytes: Vec<u8>) -> Result<Proto<M>, E> {
-                self.visit_bytes(&bytes)
+                // From a slice, prost would copy each payload twice.
+                M::decode(Bytes::from(bytes)).map(Proto).map_err(E::custom)
             }
         }
         deserializer.deserialize_byte_buf(Visitor(std::marker::PhantomData))

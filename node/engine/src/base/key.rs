@@ -80,7 +80,7 @@ impl WorkflowKey {
 
 /// The slot of a workflow id or of a task-queue name.
 pub fn slot(namespace_id: &str, key: &str) -> u16 {
-    let mut hasher = xxhash_rust::xxh3::Xxh3::new();
+    let mut hasher = xxhash_rust::xxh3::Xxh3Default::new();
     hasher.update(namespace_id.as_bytes());
     hasher.update(&[0]);
     hasher.update(key.as_bytes());
@@ -100,15 +100,30 @@ impl fmt::Debug for RunKey {
 }
 
 mod arc_str {
-    use std::sync::Arc;
+    use std::{fmt, sync::Arc};
 
-    use serde::{Deserialize, Deserializer, Serializer};
+    use serde::{Deserializer, Serializer, de};
 
     pub(super) fn serialize<S: Serializer>(value: &Arc<str>, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.serialize_str(value)
     }
 
     pub(super) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Arc<str>, D::Error> {
-        String::deserialize(deserializer).map(Arc::from)
+        deserializer.deserialize_str(Visitor)
+    }
+
+    /// Copies the text once, instead of through a `String`.
+    struct Visitor;
+
+    impl de::Visitor<'_> for Visitor {
+        type Value = Arc<str>;
+
+        fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+            f.write_str("a string")
+        }
+
+        fn visit_str<E: de::Error>(self, text: &str) -> Result<Arc<str>, E> {
+            Ok(text.into())
+        }
     }
 }

@@ -147,7 +147,13 @@ pub fn slot_start(slot: u16) -> Vec<u8> {
 }
 
 pub fn kind_start(slot: u16, kind: Kind) -> Vec<u8> {
-    let mut key = slot_start(slot);
+    key_with_capacity(slot, kind, 0)
+}
+
+/// Like [`kind_start`], with capacity for `more` bytes, so that appending the rest of a key does not reallocate.
+fn key_with_capacity(slot: u16, kind: Kind, more: usize) -> Vec<u8> {
+    let mut key = Vec::with_capacity(size_of::<u16>() + size_of::<Kind>() + more);
+    key.extend(slot.to_be_bytes());
     key.push(kind as u8);
     key
 }
@@ -160,7 +166,7 @@ pub fn kind_end(slot: u16, kind: Kind) -> Vec<u8> {
 }
 
 pub fn current_key(workflow: &WorkflowKey) -> Vec<u8> {
-    let mut key = kind_start(workflow.slot(), Kind::Current);
+    let mut key = key_with_capacity(workflow.slot(), Kind::Current, workflow_bytes(workflow));
     push_workflow(&mut key, workflow);
     key
 }
@@ -180,6 +186,11 @@ pub fn is_execution(key: &[u8]) -> bool {
     key.get(2) == Some(&(Kind::Execution as u8))
 }
 
+/// Whether a key is that of a history row. The store keeps the values of these rows in sled.
+pub fn is_history(key: &[u8]) -> bool {
+    key.get(2) == Some(&(Kind::History as u8))
+}
+
 pub fn execution_key(run: &RunKey) -> Vec<u8> {
     run_row(Kind::Execution, run)
 }
@@ -190,7 +201,8 @@ pub fn history_start(run: &RunKey) -> Vec<u8> {
 }
 
 pub fn history_key(run: &RunKey, first_event_id: i64) -> Vec<u8> {
-    let mut key = history_start(run);
+    let mut key = key_with_capacity(run.workflow.slot(), Kind::History, run_bytes(run) + size_of::<i64>());
+    push_run(&mut key, run);
     key.extend(first_event_id.to_be_bytes());
     key
 }
@@ -202,16 +214,22 @@ pub fn history_first_event(key: &[u8]) -> Option<i64> {
 }
 
 pub fn wake_key(at: Time, run: &RunKey) -> Vec<u8> {
-    let mut key = time_key(run.workflow.slot(), Kind::Wake, at);
+    let mut key = key_with_capacity(run.workflow.slot(), Kind::Wake, size_of::<Time>() + run_bytes(run));
+    push_time(&mut key, at);
     push_run(&mut key, run);
     key
 }
 
-/// The key prefix of time-ordered rows at `at`. The sign bit is flipped so that times sort bytewise.
+/// The key prefix of time-ordered rows at `at`.
 pub fn time_key(slot: u16, kind: Kind, at: Time) -> Vec<u8> {
-    let mut key = kind_start(slot, kind);
-    key.extend((at.0 as u64 ^ (1 << 63)).to_be_bytes());
+    let mut key = key_with_capacity(slot, kind, size_of::<Time>());
+    push_time(&mut key, at);
     key
+}
+
+/// The sign bit is flipped so that times sort bytewise.
+fn push_time(key: &mut Vec<u8>, at: Time) {
+    key.extend((at.0 as u64 ^ (1 << 63)).to_be_bytes());
 }
 
 /// Splits a key built on [`time_key`] into its time and the remainder.
@@ -272,9 +290,19 @@ pub fn end_of(start: &[u8]) -> Vec<u8> {
 }
 
 pub(crate) fn run_row(kind: Kind, run: &RunKey) -> Vec<u8> {
-    let mut key = kind_start(run.workflow.slot(), kind);
+    let mut key = key_with_capacity(run.workflow.slot(), kind, run_bytes(run));
     push_run(&mut key, run);
     key
+}
+
+/// The number of bytes that [`push_run`] appends.
+fn run_bytes(run: &RunKey) -> usize {
+    workflow_bytes(&run.workflow) + size_of::<u16>() + run.run_id.len()
+}
+
+/// The number of bytes that [`push_workflow`] appends.
+fn workflow_bytes(workflow: &WorkflowKey) -> usize {
+    2 * size_of::<u16>() + workflow.namespace_id.len() + workflow.workflow_id.len()
 }
 
 fn push_run(key: &mut Vec<u8>, run: &RunKey) {
@@ -287,8 +315,14 @@ fn push_workflow(key: &mut Vec<u8>, workflow: &WorkflowKey) {
     push_text(key, &workflow.workflow_id);
 }
 
+/// Appends a string with its length in two bytes. From `u16::MAX` bytes on, that value is followed by the length in
+/// eight bytes: the limit on ids is a setting, and lookups use ids that were never checked against it.
 pub(crate) fn push_text(key: &mut Vec<u8>, text: &str) {
-    key.extend((text.len() as u16).to_be_bytes());
+    let length = u16::try_from(text.len()).unwrap_or(u16::MAX);
+    key.extend(length.to_be_bytes());
+    if length == u16::MAX {
+        key.extend((text.len() as u64).to_be_bytes());
+    }
     key.extend(text.as_bytes());
 }
 
@@ -305,6 +339,23 @@ fn parse_run(mut bytes: &[u8]) -> Option<RunKey> {
 /// Splits a string written by [`push_text`] off the front of `bytes`.
 pub(crate) fn take_text(bytes: &[u8]) -> Option<(&str, &[u8])> {
     let (length, rest) = bytes.split_first_chunk::<2>()?;
-    let (text, rest) = rest.split_at_checked(u16::from_be_bytes(*length) as usize)?;
+    let (length, rest) = match u16::from_be_bytes(*length) {
+        u16::MAX => rest.split_first_chunk().map(|(long, rest)| (u64::from_be_bytes(*long), rest))?,
+        short => (u64::from(short), rest),
+    };
+    let (text, rest) = rest.split_at_checked(usize::try_from(length).ok()?)?;
     Some((std::str::from_utf8(text).ok()?, rest))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ids_of_any_length_round_trip_through_a_key() {
+        for length in [0, 1_000, 65_534, 65_535, 65_536, 66_536] {
+            let run = WorkflowKey::new("namespace", &"w".repeat(length)).run("run");
+            assert!(parse_run_row(&execution_key(&run)) == Some(run), "{length} bytes");
+        }
+    }
 }

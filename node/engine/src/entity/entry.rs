@@ -14,7 +14,10 @@ use crate::{
     },
     entity::Entity,
     standalone::record::{ActivityRecord, StandaloneRecord},
-    workflow::record::{Change, InternalRecord, Record},
+    workflow::{
+        record::{Change, InternalRecord, Record},
+        run_rows::event_of,
+    },
 };
 
 /// The changes that a shard proposes together.
@@ -40,6 +43,7 @@ const ENTRY_VERSION: u8 = 1;
 impl Entry {
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = codec::encode(ENTRY_KIND, ENTRY_VERSION, &self.at);
+        bytes.reserve(self.parts.iter().map(Part::expected_bytes).sum());
         for part in &self.parts {
             codec::append_framed(&mut bytes, &part.entity());
             codec::append_framed(&mut bytes, part);
@@ -74,6 +78,17 @@ impl Entry {
 impl Part {
     pub fn decode(body: &[u8]) -> Result<Part, CodecError> {
         codec::decode_body(body)
+    }
+
+    /// An estimate of the encoded size that is cheap to compute, so that large events are copied only once.
+    fn expected_bytes(&self) -> usize {
+        /// Keys, framing and a typical internal record.
+        const OVERHEAD_BYTES: usize = 512;
+        /// The variant and the length of an event.
+        const RECORD_HEADER_BYTES: usize = size_of::<u32>() + size_of::<u64>();
+        let Part::Workflow(changes) = self else { return 0 };
+        let events = changes.iter().flat_map(|change| &change.records).filter_map(event_of);
+        OVERHEAD_BYTES + events.map(|event| event.bytes.len() + RECORD_HEADER_BYTES).sum::<usize>()
     }
 
     /// Tokens for the activity attempts that this part starts. They suffice to return a task, but not to complete it.

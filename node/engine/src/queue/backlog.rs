@@ -47,7 +47,8 @@ pub(super) enum Insert {
 }
 
 impl Backlog {
-    pub(super) fn insert(&mut self, now: Time, task: Task, config: &Config) -> Insert {
+    /// Adds a task. The backlog is full with `capacity` tasks other than queries, or at its maximum.
+    pub(super) fn insert(&mut self, now: Time, task: Task, capacity: usize, config: &Config) -> Insert {
         if let Some(position) = self.positions.get(&task.key) {
             if let Some(waiting) = self.tasks.get_mut(position) {
                 waiting.offered_at = now;
@@ -63,7 +64,7 @@ impl Backlog {
         let rank = if task.is_query() { RANK_QUERY } else { task.priority() };
         let position = (rank, task.fairness.key.clone(), task.queued_at, self.arrivals);
         let mut displaced = None;
-        if self.tasks.len() >= BACKLOG_TASKS_MAX {
+        if self.tasks.len() >= BACKLOG_TASKS_MAX || (rank != RANK_QUERY && self.count() >= capacity) {
             match self.tasks.last_key_value() {
                 Some((last, _)) if age(last) > age(&position) => displaced = self.take(&last.clone()),
                 _ => return Insert::Rejected(task),
@@ -134,6 +135,15 @@ impl Backlog {
     pub(super) fn remove_where(&mut self, mut condition: impl FnMut(&Task) -> bool) -> Vec<Task> {
         let chosen = self.tasks.iter().filter(|(_, waiting)| condition(&waiting.task));
         let positions: Vec<Position> = chosen.map(|(position, _)| position.clone()).collect();
+        positions.iter().filter_map(|position| self.take(position)).collect()
+    }
+
+    /// Removes the tasks beyond `capacity`: the newest of the lowest priority. Queries stay.
+    pub(super) fn truncate(&mut self, capacity: usize) -> Vec<Task> {
+        let excess = self.count().saturating_sub(capacity);
+        let Some(&first) = self.ages.iter().rev().take(excess).min() else { return Vec::new() };
+        let positions: Vec<Position> =
+            self.tasks.keys().filter(|position| age(position) >= first).cloned().collect();
         positions.iter().filter_map(|position| self.take(position)).collect()
     }
 

@@ -12,11 +12,15 @@ use super::{
     SHUTDOWN_REMEMBERED, SHUTDOWNS_REMEMBERED_MAX, StickyWorkers, Task, TaskKey,
 };
 use crate::{
-    base::{outputs::take_next, time::Time},
+    base::{outputs::take_next, share::Share, time::Time},
     deployment::WorkerVersion,
 };
 
-/// The queues of a node. A single driver calls in, drains [`Queues::poll_output`], and wakes up at [`Queues::wake_at`].
+/// Maximum tasks that are evicted at once when the queues exceed their limit.
+const EVICTED_TASKS_MAX: usize = 4096;
+
+/// The queues of a node, or of one of its partitions. A single driver calls in, drains [`Queues::poll_output`], and
+/// wakes up at [`Queues::wake_at`].
 #[derive(Debug, Default)]
 pub struct Queues {
     queues: BTreeMap<QueueKey, Entry>,
@@ -33,6 +37,12 @@ pub struct Queues {
     /// Workers that shut down recently, by [`worker_hash`], and when each entry expires.
     shut_down: BTreeSet<u128>,
     shutdowns: VecDeque<(Time, u128)>,
+    /// The number of tasks in all normal queues, its limit, and the part of the limit that each queue may use.
+    tasks: usize,
+    tasks_max: Option<usize>,
+    share: Share,
+    /// The number of other partitions, with which the maximums of the node are shared.
+    other_partitions: usize,
 }
 
 #[derive(Debug)]
@@ -109,6 +119,32 @@ impl Queues {
         Queues::default()
     }
 
+    /// Creates queues that together keep at most `tasks_max` workflow and activity tasks, but at least one each. Beyond
+    /// that the longest queues are full, first those without workers.
+    pub fn with_limit(tasks_max: usize) -> Queues {
+        Queues { tasks_max: Some(tasks_max), ..Queues::default() }
+    }
+
+    /// Changes that limit. The next offer enforces it.
+    pub fn set_limit(&mut self, tasks_max: usize) {
+        self.tasks_max = Some(tasks_max);
+    }
+
+    /// The number of tasks that count against the limit.
+    pub fn tasks(&self) -> usize {
+        self.tasks
+    }
+
+    /// One of a node's `partitions`, with an equal share of its maximums. All versions of a task queue must be in the
+    /// same partition.
+    pub fn partition_of(partitions: usize) -> Queues {
+        Queues { other_partitions: partitions.saturating_sub(1), ..Queues::default() }
+    }
+
+    fn share_of(&self, maximum: usize) -> usize {
+        maximum / (1 + self.other_partitions)
+    }
+
     /// Offers a pending task. Offers are idempotent and must be repeated: see [`super::TASK_LEASE`].
     pub fn offer(&mut self, now: Time, key: &QueueKey, task: Task) {
         if !self.has_capacity_for(key) {
@@ -119,7 +155,29 @@ impl Queues {
             });
             return;
         }
-        self.with(now, key, |queue, out| queue.offer(now, task, out));
+        self.enforce_limit(now);
+        let share = self.share;
+        self.with(now, key, |queue, out| queue.offer(now, task, share, out));
+    }
+
+    /// Updates the share of each queue, and evicts the tasks beyond it. That visits all queues, so it makes space for
+    /// many tasks at once.
+    fn enforce_limit(&mut self, now: Time) {
+        let Some(tasks_max) = self.tasks_max else { return };
+        let slack = tasks_max.div_ceil(8).min(EVICTED_TASKS_MAX);
+        if self.tasks + 2 * slack <= tasks_max {
+            self.share = Share::default();
+        } else if self.tasks >= tasks_max && self.share != Share::MIN {
+            let queues = || self.queues.values().map(|entry| &entry.queue);
+            let lengths: Vec<_> =
+                queues().map(|queue| (queue.budgeted_tasks(), queue.was_polled(now))).collect();
+            let share = Share::fit(&lengths, tasks_max - slack);
+            let too_long = queues().filter(|queue| queue.budgeted_tasks() > queue.capacity(now, share));
+            for key in too_long.map(|queue| queue.key.clone()).collect::<Vec<_>>() {
+                self.with(now, &key, |queue, out| queue.shrink(now, share, out));
+            }
+            self.share = share;
+        }
     }
 
     /// Adds a long poll. It results in [`Output::Match`], [`Output::PollerTimedOut`] or [`Output::PollerRejected`].
@@ -222,7 +280,7 @@ impl Queues {
 
     fn expire_shutdowns(&mut self, now: Time) {
         while let Some(&(until, hash)) = self.shutdowns.front()
-            && (until <= now || self.shutdowns.len() > SHUTDOWNS_REMEMBERED_MAX)
+            && (until <= now || self.shutdowns.len() > self.share_of(SHUTDOWNS_REMEMBERED_MAX))
         {
             self.shutdowns.pop_front();
             self.shut_down.remove(&hash);
@@ -354,7 +412,7 @@ impl Queues {
     }
 
     fn has_capacity_for(&self, key: &QueueKey) -> bool {
-        self.queues.len() < QUEUES_MAX || self.queues.contains_key(key)
+        self.queues.len() < self.share_of(QUEUES_MAX) || self.queues.contains_key(key)
     }
 
     fn remove(&mut self, key: &QueueKey) {
@@ -375,7 +433,9 @@ impl Queues {
             moved_at.into_iter().for_each(|at| queue.await_workers(at));
             Entry { queue, wake: Time::NEVER, normal: None }
         });
+        self.tasks -= entry.queue.budgeted_tasks();
         operation(&mut entry.queue, &mut self.outputs);
+        self.tasks += entry.queue.budgeted_tasks();
         for output in self.outputs.range(first_output..) {
             if let Output::Match(super::Match { poller, .. })
             | Output::PollerTimedOut { poller, .. }

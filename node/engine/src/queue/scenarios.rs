@@ -1,6 +1,7 @@
 //! Snapshot tests of queues: each line is a call, followed by its outputs.
 
 mod fairness;
+mod memory;
 mod workers;
 
 use std::{fmt::Write, time::Duration};
@@ -731,4 +732,15 @@ fn a_full_backlog_rejects_the_lowest_ranked_task() {
     };
     assert_eq!(rejected(Time::NEVER), "one more");
     assert_eq!(rejected(now), (BACKLOG_TASKS_MAX - 1).to_string());
+}
+
+#[test]
+fn a_partition_has_a_share_of_the_queues() {
+    let (mut queues, now) = (Queues::partition_of(super::QUEUES_MAX / 2), Time(1_000_000_000_000));
+    for name in ["a", "b", "a", "c"] {
+        queues.offer(now, &QueueKey::unversioned("ns", name, QueueKind::Workflow), task("normal", name));
+    }
+    let rejected = queues.poll_output();
+    assert!(matches!(rejected, Some(Output::TaskRejected { queue, .. }) if &*queue.name == "c"));
+    assert_eq!((queues.len(), queues.poll_output()), (2, None));
 }

@@ -271,6 +271,8 @@ pub(super) struct Actors<A: Actor> {
     /// Actors that may be evicted, least recently used first.
     idle: BTreeSet<(Time, A::Key)>,
     sleeping: BTreeMap<u16, Sleeping>,
+    /// The slots by [`Sleeping::at`], so that a tick need not visit them all.
+    slot_wakes: BTreeSet<(Time, u16)>,
     /// The number of actors with [`Active::woken`] set.
     woken: usize,
     /// Until this time, no more than [`WOKEN_MAX`] actors may be woken.
@@ -291,6 +293,7 @@ impl<A: Actor> Default for Actors<A> {
             wakes: BTreeSet::new(),
             idle: BTreeSet::new(),
             sleeping: BTreeMap::new(),
+            slot_wakes: BTreeSet::new(),
             woken: 0,
             throttled_until: Time(0),
             are_rows_first: false,
@@ -303,6 +306,11 @@ impl<A: Actor> Actors<A> {
     /// The number of actors in memory.
     pub(super) fn len(&self) -> usize {
         self.active.len()
+    }
+
+    /// The number of parked actors.
+    pub(super) fn parked(&self) -> usize {
+        self.parked.len()
     }
 
     pub(super) fn get(&self, key: &A::Key) -> Option<&A> {
@@ -469,10 +477,9 @@ impl<A: Actor> Actors<A> {
             return;
         }
         let woken = self.woken;
-        let due = |(slot, sleeping): (&u16, &Sleeping)| {
-            sleeping.at.filter(|at| *at <= now).map(|at| (at.0 / SLOT_GROUPING.as_nanos() as i64, *slot))
-        };
-        let mut slots: Vec<_> = self.sleeping.iter().filter_map(due).collect();
+        let due = self.slot_wakes.iter().take_while(|(at, _)| *at <= now);
+        let mut slots: Vec<_> =
+            due.map(|(at, slot)| (at.0 / SLOT_GROUPING.as_nanos() as i64, *slot)).collect();
         slots.sort_unstable();
         for (_, slot) in slots {
             if self.woken >= full {
@@ -529,8 +536,7 @@ impl<A: Actor> Actors<A> {
                 self.wake(now, &key, &run_id, reader, proposer);
             }
         }
-        let sleeping = self.sleeping.entry(slot).or_default();
-        sleeping.at = next;
+        let sleeping = self.set_slot_wake(slot, next);
         if let Some((last, _)) = found.into_iter().next_back() {
             sleeping.read = last;
         }
@@ -538,8 +544,18 @@ impl<A: Actor> Actors<A> {
             && next.is_none()
             && !sleeping.read.is_empty()
         {
-            *sleeping = Sleeping { at: Some(now + pause), read: Vec::new() };
+            self.set_slot_wake(slot, Some(now + pause)).read.clear();
         }
+    }
+
+    /// Sets the time at which the first unread row of a slot is due.
+    fn set_slot_wake(&mut self, slot: u16, at: Option<Time>) -> &mut Sleeping {
+        let sleeping = self.sleeping.entry(slot).or_default();
+        if let Some(old) = std::mem::replace(&mut sleeping.at, at) {
+            self.slot_wakes.remove(&(old, slot));
+        }
+        self.slot_wakes.extend(at.map(|at| (at, slot)));
+        sleeping
     }
 
     /// Whether a run is covered by [`Actors::wakes`], so that its row can be ignored.
@@ -552,8 +568,8 @@ impl<A: Actor> Actors<A> {
     /// Notes that this slot has a wake-up row at `at`, rewinding its scan position if needed.
     fn sleep(&mut self, slot: u16, at: Time) {
         let Some(kind) = A::WAKE_ROWS else { return };
-        let sleeping = self.sleeping.entry(slot).or_default();
-        sleeping.at = Some(sleeping.at.map_or(at, |known| known.min(at)));
+        let known = self.sleeping.get(&slot).and_then(|sleeping| sleeping.at);
+        let sleeping = self.set_slot_wake(slot, Some(known.map_or(at, |known| known.min(at))));
         let rows_of_time = rows::time_key(slot, kind, at);
         if sleeping.read >= rows_of_time {
             sleeping.read = rows_of_time;
@@ -566,10 +582,9 @@ impl<A: Actor> Actors<A> {
         while steps < STEPS_PER_TICK_MAX
             && let Some(key) = self.next_ready()
         {
-            let Some(mut active) = self.active.remove(&key) else { continue };
+            let Some(active) = self.active.get_mut(&key) else { continue };
             steps += active.decide(now, &key, reader, proposer);
             let rows = if active.in_flight { None } else { active.actor.trim() };
-            self.active.insert(key.clone(), active);
             if let Some(at) = rows {
                 self.sleep(key.slot(), at);
             }
@@ -746,11 +761,10 @@ impl<A: Actor> Actors<A> {
 
     /// Evicts idle actors, whose rows wake them again. Those with outstanding offers or messages are parked.
     pub(super) fn drop_idle(&mut self, now: Time) {
-        while let Some((since, key)) = self.idle.pop_first() {
-            if self.idle.len() < A::IDLE_MAX && since + A::IDLE_KEPT > now {
-                self.idle.insert((since, key));
-                break;
-            }
+        while let Some((since, _)) = self.idle.first()
+            && (self.idle.len() > A::IDLE_MAX || *since + A::IDLE_KEPT <= now)
+            && let Some((since, key)) = self.idle.pop_first()
+        {
             let Some(Active { mut actor, wake, .. }) = self.active.remove(&key) else { continue };
             // The wake-up row of a waiting task may be in the past, and then does not cover the run's timeouts.
             let has_past_row = actor.row_wakes().iter().any(|(_, at)| *at <= now);
@@ -791,8 +805,7 @@ impl<A: Actor> Actors<A> {
             return Some(Time(0));
         }
         let active = self.wakes.first().map(|(at, _)| *at);
-        let sleeping = self.sleeping.values().filter_map(|sleeping| sleeping.at).min();
-        let sleeping = sleeping.map(|at| at.max(self.sweep_at));
+        let sleeping = self.slot_wakes.first().map(|(at, _)| self.sweep_at.max(*at));
         let idle = self.idle.first().map(|(since, _)| *since + A::IDLE_KEPT);
         let at = [active, sleeping, idle].into_iter().flatten().min()?;
         // Before that time, only a commit allows further wake-ups.

@@ -7,6 +7,14 @@
 //!
 //! The index is not notified when a task stops being pending, for example on termination or timeout. So each insertion
 //! checks two existing entries, which amortizes garbage collection.
+//!
+//! The index has a limit. Beyond it the least urgent entries of the longest backlogs are *spilled*: they are dropped,
+//! and the backlog keeps only the most urgent of them, as a watermark. When it has drained up to the watermark, a scan
+//! of the shard's [`PendingRow`]s *refills* it with the most urgent tasks from there on. So tasks stay roughly in
+//! order, and a queue that does not drain causes no scans.
+//!
+//! A task is spilled only if its row lists it and its workflow is not in memory. Activating the workflow offers all its
+//! tasks again, so a scan can skip the workflows that are in memory and the rows that have changed.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -15,10 +23,10 @@ use std::{
     time::Duration,
 };
 
-use super::{OfferedTask, QueueFull};
+use super::{OfferedTask, QueueFull, StateReader, pending_scan::PendingScan};
 use crate::{
-    base::{fairness, key::RunKey, time::Time},
-    workflow::pending::PendingRowTask,
+    base::{fairness, key::RunKey, rows, share::Share, time::Time},
+    workflow::pending::{PendingRow, PendingRowTask},
 };
 
 /// The range of the batch size.
@@ -31,14 +39,54 @@ const PAUSE_MIN: Duration = Duration::from_millis(200);
 const PAUSE_MAX: Duration = Duration::from_secs(10);
 /// With two checks per insertion, at most half of the entries are stale.
 const CHECKS_PER_TASK: usize = 2;
+/// With many full queues, their batches after a rejection shrink to this total, but not below one task each.
+const PROBED_TASKS_MAX: usize = 256;
+/// With more full queues than this, the longest pause grows in proportion.
+const PROBED_QUEUES_MAX: usize = 1024;
+/// Maximum entries that are spilled at once when the index is at its limit. Each costs a read.
+const SPILLED_TASKS_MAX: usize = 512;
+/// The size of a page of a refill, and the pause after it.
+const REFILL_PAGE_RUNS: usize = 256;
+const REFILL_PAUSE: Duration = Duration::from_millis(10);
 
 #[derive(Debug, Default)]
 pub(super) struct DeferredTasks {
     queues: BTreeMap<QueueId, Backlog>,
+    /// The limit of the entries of all queues.
+    tasks_max: Option<usize>,
+    /// The size up to which nothing is spilled. It exceeds the limit if many entries cannot be spilled.
+    spill_above: usize,
+    /// The refill in progress, and the time of its next page.
+    scan: PendingScan,
+    scan_at: Time,
 }
 
-/// Namespace id, queue name and [`QueueFull::versioned_queue`]. The last is `None` for tasks that were never offered.
-type QueueId = (Arc<str>, String, Option<String>);
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct QueueId {
+    namespace_id: Arc<str>,
+    name: String,
+    is_activity: bool,
+    /// [`QueueFull::versioned_queue`], or `None` for tasks that were never offered.
+    versioned_queue: Option<String>,
+}
+
+impl QueueId {
+    /// The backlog of a task that was never offered. It sorts before the other backlogs that may hold the task.
+    fn unoffered(run: &RunKey, task: &PendingRowTask) -> QueueId {
+        QueueId {
+            namespace_id: run.workflow.namespace_id.clone(),
+            name: task.queue.clone(),
+            is_activity: task.activity_stamp.is_some(),
+            versioned_queue: None,
+        }
+    }
+
+    /// Whether a task of this run may belong to this backlog. A row does not show the version of its queue.
+    fn may_hold(&self, run: &RunKey, task: &PendingRowTask) -> bool {
+        (&self.namespace_id, &self.name, self.is_activity)
+            == (&run.workflow.namespace_id, &task.queue, task.activity_stamp.is_some())
+    }
+}
 
 #[derive(Debug)]
 struct Backlog {
@@ -51,10 +99,20 @@ struct Backlog {
     /// The number of staleness checks that are due, and the entry after which they resume.
     unchecked: usize,
     checked: Option<Entry>,
+    /// The most urgent entry that was spilled.
+    spilled: Option<Entry>,
+    /// Whether the backlog has drained up to `spilled`, and waits for the next scan.
+    needs_refill: bool,
+    /// The entry from which the current scan refills the backlog.
+    refill_from: Option<Entry>,
 }
 
 /// Priority, the time at which the task was queued, and its run.
 type Entry = (i32, Time, TaskSource);
+
+fn entry_of(run: &RunKey, task: &PendingRowTask) -> Entry {
+    (fairness::priority(task.priority_key), task.since, TaskSource::Workflow(run.clone()))
+}
 
 /// The run that has a pending task.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -74,8 +132,48 @@ impl TaskSource {
 
 impl Backlog {
     fn new(again_at: Time) -> Backlog {
-        let (entries, next, pause) = (BTreeSet::new(), TASKS_MIN, PAUSE_MIN);
-        Backlog { entries, again_at, next, pause, was_rejected: false, unchecked: 0, checked: None }
+        Backlog {
+            entries: BTreeSet::new(),
+            again_at,
+            next: TASKS_MIN,
+            pause: PAUSE_MIN,
+            was_rejected: false,
+            unchecked: 0,
+            checked: None,
+            spilled: None,
+            needs_refill: false,
+            refill_from: None,
+        }
+    }
+
+    /// Adds an entry that was read from a row, unless the next refill will find it.
+    fn insert_from_row(&mut self, entry: Entry) {
+        if self.spilled.as_ref().is_none_or(|spilled| entry < *spilled) {
+            self.entries.insert(entry);
+        }
+    }
+
+    /// Spills the entries beyond `capacity` that a refill can find.
+    fn spill(&mut self, capacity: usize, is_listed: impl Fn(&Entry) -> bool) {
+        let excess = self.entries.iter().rev().take(self.entries.len().saturating_sub(capacity));
+        let spilled: Vec<Entry> = excess.filter(|entry| is_listed(entry)).cloned().collect();
+        for entry in &spilled {
+            self.entries.remove(entry);
+        }
+        self.spilled = spilled.into_iter().chain(self.spilled.take()).min();
+    }
+
+    /// Whether the most urgent task is a spilled one.
+    fn is_exhausted(&self) -> bool {
+        self.spilled.as_ref().is_some_and(|spilled| self.entries.first().is_none_or(|first| first > spilled))
+    }
+
+    fn is_empty(&self) -> bool {
+        self.entries.is_empty() && self.spilled.is_none() && self.refill_from.is_none()
+    }
+
+    fn is_draining(&self) -> bool {
+        self.pause < PAUSE_MAX
     }
 
     fn insert(&mut self, entry: Entry) {
@@ -95,16 +193,26 @@ impl Backlog {
         }
     }
 
-    fn rejected(&mut self, now: Time) {
+    /// Backs off. `queues` is the number of backlogs, which limits how often and with how many tasks each is probed.
+    fn rejected(&mut self, now: Time, queues: usize) {
         if !std::mem::replace(&mut self.was_rejected, true) {
             self.again_at = now + self.pause;
-            self.pause = (2 * self.pause).min(PAUSE_MAX);
-            self.next = TASKS_MIN;
+            self.pause = (2 * self.pause).min(PAUSE_MAX * (1 + queues / PROBED_QUEUES_MAX) as u32);
+            self.next = (PROBED_TASKS_MAX / queues.max(1)).clamp(1, TASKS_MIN);
         }
     }
 }
 
 impl DeferredTasks {
+    pub(super) fn new(tasks_max: Option<usize>) -> DeferredTasks {
+        DeferredTasks { tasks_max, ..DeferredTasks::default() }
+    }
+
+    pub(super) fn tasks_max(&self) -> Option<usize> {
+        self.tasks_max
+    }
+
+    /// The number of entries in memory.
     pub(super) fn len(&self) -> usize {
         self.queues.values().map(|backlog| backlog.entries.len()).sum()
     }
@@ -112,25 +220,85 @@ impl DeferredTasks {
     /// Defers a task that its queue rejected.
     pub(super) fn add(&mut self, now: Time, rejection: QueueFull) {
         let QueueFull { queue, versioned_queue, run, task, priority, queued_at } = rejection;
-        let id = (run.workflow.namespace_id.clone(), queue, Some(versioned_queue));
-        let unoffered = (id.0.clone(), id.1.clone(), None);
-        if let Some(unoffered) = self.queues.get_mut(&unoffered) {
-            unoffered.rejected(now);
+        let is_activity =
+            matches!(task, OfferedTask::Activity { .. } | OfferedTask::StandaloneActivity { .. });
+        let namespace_id = run.workflow.namespace_id.clone();
+        let mut id = QueueId { namespace_id, name: queue, is_activity, versioned_queue: None };
+        let queues = self.queues.len();
+        if let Some(unoffered) = self.queues.get_mut(&id) {
+            unoffered.rejected(now, queues);
         }
+        id.versioned_queue = Some(versioned_queue);
         let backlog = self.queues.entry(id).or_insert_with(|| Backlog::new(now));
         backlog.insert((priority, queued_at, TaskSource::of(run, &task)));
-        backlog.rejected(now);
+        backlog.rejected(now, queues);
     }
 
     /// Defers a task without offering it first, because enough tasks have been offered to its queue for now.
     pub(super) fn add_unoffered(&mut self, now: Time, run: RunKey, task: &PendingRowTask) {
-        let id = (run.workflow.namespace_id.clone(), task.queue.clone(), None);
-        let backlog = self.queues.entry(id).or_insert_with(|| Backlog::new(now + NEXT_AFTER));
-        backlog.entries.insert((
-            fairness::priority(task.priority_key),
-            task.since,
-            TaskSource::Workflow(run),
-        ));
+        let backlog = self.queues.entry(QueueId::unoffered(&run, task));
+        backlog.or_insert_with(|| Backlog::new(now + NEXT_AFTER)).insert_from_row(entry_of(&run, task));
+    }
+
+    /// Spills entries if the index exceeds its limit.
+    pub(super) fn spill(&mut self, reader: &dyn StateReader, is_in_memory: impl Fn(&RunKey) -> bool) {
+        let Some(tasks_max) = self.tasks_max else { return };
+        let slack = (tasks_max / 8).min(SPILLED_TASKS_MAX);
+        // Entries that cannot be spilled are examined each time, so the interval grows with their number.
+        let next_above = |len: usize| tasks_max.max(len + slack.max(len.saturating_sub(tasks_max) / 8));
+        let len = self.len();
+        if len <= self.spill_above.max(tasks_max) {
+            self.spill_above = self.spill_above.min(next_above(len));
+            return;
+        }
+        let lengths = self.queues.values().map(|backlog| (backlog.entries.len(), backlog.is_draining()));
+        let share = Share::fit(&lengths.collect::<Vec<_>>(), tasks_max - slack);
+        for (id, backlog) in &mut self.queues {
+            backlog.spill(share.of(backlog.is_draining()), |entry| match &entry.2 {
+                TaskSource::Workflow(run) if !is_in_memory(run) => {
+                    let row = reader.row(&rows::run_row(rows::Kind::PendingTasks, run));
+                    let tasks = row.and_then(|row| PendingRow::decode(&row).ok()).unwrap_or_default().tasks;
+                    tasks.iter().any(|task| id.may_hold(run, task) && entry_of(run, task) == *entry)
+                }
+                _ => false,
+            });
+        }
+        self.spill_above = next_above(self.len());
+    }
+
+    /// Reads the next page of the refill, if one is due. One scan serves all backlogs that were waiting when it began.
+    pub(super) fn refill(
+        &mut self,
+        now: Time,
+        slots: &[u16],
+        reader: &dyn StateReader,
+        is_in_memory: impl Fn(&RunKey) -> bool,
+    ) {
+        if self.scan.is_done() && self.queues.values().any(|backlog| backlog.needs_refill) {
+            for backlog in self.queues.values_mut().filter(|backlog| backlog.needs_refill) {
+                (backlog.needs_refill, backlog.refill_from) = (false, backlog.spilled.take());
+            }
+            (self.scan, self.scan_at) = (PendingScan::of(slots), now);
+        }
+        if self.scan.is_done() || now < self.scan_at {
+            return;
+        }
+        self.scan_at = now + REFILL_PAUSE;
+        for (run, row) in self.scan.next_page(REFILL_PAGE_RUNS, reader) {
+            for task in row.tasks.iter().filter(|_| !is_in_memory(&run)) {
+                let (entry, first) = (entry_of(&run, task), QueueId::unoffered(&run, task));
+                for (_, backlog) in
+                    self.queues.range_mut(first..).take_while(|(id, _)| id.may_hold(&run, task))
+                {
+                    if backlog.refill_from.as_ref().is_some_and(|from| entry >= *from) {
+                        backlog.insert_from_row(entry.clone());
+                    }
+                }
+            }
+        }
+        if self.scan.is_done() {
+            self.queues.values_mut().for_each(|backlog| backlog.refill_from = None);
+        }
     }
 
     /// Performs the due staleness checks, removing entries without a pending task.
@@ -145,6 +313,11 @@ impl DeferredTasks {
             if backlog.again_at > now {
                 return true;
             }
+            // An emptied backlog stays until now, so that its last batch backs off if it is rejected.
+            if backlog.is_empty() {
+                return false;
+            }
+            backlog.needs_refill = backlog.refill_from.is_none() && backlog.is_exhausted();
             if !std::mem::take(&mut backlog.was_rejected) {
                 backlog.pause = PAUSE_MIN;
             }
@@ -153,7 +326,7 @@ impl DeferredTasks {
             }
             backlog.again_at = now + NEXT_AFTER;
             backlog.next = (2 * backlog.next).min(TASKS_MAX);
-            !backlog.entries.is_empty()
+            true
         });
         due
     }
@@ -166,7 +339,8 @@ impl DeferredTasks {
     }
 
     pub(super) fn wake_at(&self) -> Option<Time> {
-        self.queues.values().map(|backlog| backlog.again_at).min()
+        let scan_at = (!self.scan.is_done()).then_some(self.scan_at);
+        self.queues.values().map(|backlog| backlog.again_at).chain(scan_at).min()
     }
 }
 
@@ -243,6 +417,24 @@ mod tests {
             now = backlog.wake_at().expect("they wait").max(now);
         }
         assert!(offered < 200 * TASKS_MIN, "{offered} offers in ten minutes");
+    }
+
+    #[test]
+    fn many_full_queues_with_few_tasks_each_are_probed_rarely() {
+        const QUEUES: usize = 300;
+        let (mut backlog, mut now, mut offered) = (DeferredTasks::default(), Time(0), 0);
+        let add = |backlog: &mut DeferredTasks, now, number: usize| {
+            backlog.add(now, rejection(&(number % QUEUES).to_string(), number, 3));
+        };
+        (0..4 * QUEUES).for_each(|number| add(&mut backlog, now, number));
+        while now < Time(0) + Duration::from_secs(300) {
+            for TaskSource::Workflow(run) | TaskSource::Activity(run) in backlog.due(now) {
+                add(&mut backlog, now, run.workflow.workflow_id.parse().expect("a number"));
+                offered += 1;
+            }
+            now = backlog.wake_at().expect("they wait");
+        }
+        assert!(offered < 40 * QUEUES, "{offered} offers in five minutes");
     }
 
     #[test]

@@ -31,7 +31,10 @@ use crate::{
     },
     schedule::{ScheduleKey, outbound::OutboundRequest, record::ScheduleRecord},
     standalone::record::StandaloneRecord,
-    workflow::{record::Record, reply::Reply},
+    workflow::{
+        record::{InternalRecord, Record},
+        reply::Reply,
+    },
 };
 
 /// Soft limit on the records in an entry. A tick that decides more proposes several entries.
@@ -100,7 +103,8 @@ impl Validate for Record {
             Record::Event(event) | Record::Flushed(event) => {
                 !is_deeper(&event.bytes, nesting::LEVELS_MAX, &nesting::Unknown)
             }
-            Record::Internal(_) => false,
+            // The most frequent internal record contains no API message.
+            Record::Internal(record) => matches!(record, InternalRecord::ActivityStarted { .. }),
         }
     }
 }

@@ -15,9 +15,6 @@ use crate::{
     workflow::{execution::Execution, record::Event, run_rows},
 };
 
-/// History is read in pages, so that a long one is not in memory twice.
-const HISTORY_PAGE_ROWS: usize = 64;
-
 /// Read access to a shard's tables. The storage layer implements the row lookups; the provided methods decode them.
 pub trait StateReader {
     fn limits(&self, namespace_id: &str) -> Arc<Limits>;
@@ -36,24 +33,24 @@ pub trait StateReader {
         text(self.row(&rows::current_key(workflow)))
     }
 
-    /// The events of a run, starting at event id `from`.
-    fn history(&self, run: &RunKey, from: i64) -> Vec<Event> {
+    /// The history rows of a run, starting with the one that holds event `from`. They may be on disk: see
+    /// [`prefetch`](super::prefetch).
+    fn history_rows(&self, run: &RunKey, from: i64) -> Vec<Vec<u8>> {
         // The row that holds the first event may begin before it.
         let (first, after) = (rows::history_key(run, 0), rows::history_key(run, from.saturating_add(1)));
         let begin = self.last_row(first, after).map_or_else(|| rows::history_key(run, from), |(key, _)| key);
-        let (mut next, mut events) = (Some(begin), Vec::new());
-        while let Some(begin) = next.take() {
-            let page = self.first_rows(begin, rows::history_key(run, i64::MAX), HISTORY_PAGE_ROWS);
-            for (_, row) in &page {
-                let read = run_rows::events_of(row, from);
-                events.extend(read.inspect_err(|error| self.unreadable(run, error)).unwrap_or_default());
-            }
-            next = page.into_iter().next_back().map(|(mut last, _)| {
-                last.push(0);
-                last
-            });
-        }
-        events
+        let found = self.first_rows(begin, rows::history_key(run, i64::MAX), usize::MAX);
+        found.into_iter().map(|(_, row)| row).collect()
+    }
+
+    /// The events of a run, starting at event id `from`.
+    fn history(&self, run: &RunKey, from: i64) -> Vec<Event> {
+        let events = |row: Vec<u8>| {
+            run_rows::events_of(&row, from)
+                .inspect_err(|error| self.unreadable(run, error))
+                .unwrap_or_default()
+        };
+        self.history_rows(run, from).into_iter().flat_map(events).collect()
     }
 
     fn schedule(&self, key: &ScheduleKey) -> Option<Arc<ScheduleState>> {

@@ -3,6 +3,7 @@
 mod decide;
 mod dedup;
 mod import;
+pub(super) mod prefetch;
 mod reset;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
@@ -14,6 +15,7 @@ use super::{
     actors::{Actor, Actors, Batch, WAKES_PER_TICK_MAX},
     deferred::DeferredTasks,
     outgoing::Outgoing,
+    pending_scan::PendingScan,
     proposer::Proposer,
     semaphore::Tickets,
 };
@@ -109,7 +111,7 @@ impl Run {
     }
 
     /// The offers that are due now.
-    fn offers(&mut self, key: RunKey, now: Time) -> Vec<Offer> {
+    fn offers(&mut self, now: Time) -> Vec<Offer> {
         let due = due_tasks(&self.execution, &self.leader_state, now);
         if self.offered_on != self.execution.versioning {
             // The version changed, so offer all tasks again to the new version's workers.
@@ -121,7 +123,7 @@ impl Run {
         for DueTask { task, queue, scheduled_time, priority, fairness, deadline } in due {
             let execution = &self.execution;
             offers.extend(self.outgoing.offer(task, now, |task| Offer {
-                run: key.clone(),
+                run: execution.key().clone(),
                 queue: queue.to_owned(),
                 task,
                 scheduled_time,
@@ -208,6 +210,10 @@ impl Actor for Workflow {
         batch: &mut Batch<RunChanges>,
         reader: &dyn StateReader,
     ) {
+        if let Request::Prefetched { request, histories } = request {
+            batch.changes.prefetched = histories;
+            return batch.decide_request(self, call, &request, ctx, reader);
+        }
         batch.decide_request(self, call, &request, ctx, reader);
     }
 
@@ -220,10 +226,10 @@ impl Actor for Workflow {
     }
 
     fn watched(&mut self, now: Time) -> Vec<CallReply> {
-        let (done, waiting): (Vec<_>, Vec<_>) = std::mem::take(&mut self.watchers)
-            .into_iter()
-            .partition(|watcher| watcher.deadline <= now || self.is_seen(watcher));
-        self.watchers = waiting;
+        let mut watchers = std::mem::take(&mut self.watchers);
+        let is_done = |watcher: &mut Watcher| watcher.deadline <= now || self.is_seen(watcher);
+        let done: Vec<_> = watchers.extract_if(.., is_done).collect();
+        self.watchers = watchers;
         let answer = |watcher: Watcher| Some((watcher.call, Ok(Reply::State(self.state(&watcher.run_id)?))));
         done.into_iter().filter_map(answer).collect()
     }
@@ -272,10 +278,10 @@ impl Actor for Workflow {
         in_runs.chain(self.watchers.iter().map(|watcher| watcher.call)).collect()
     }
 
-    fn send_pending(&mut self, key: &WorkflowKey, now: Time, proposer: &mut Proposer) {
+    fn send_pending(&mut self, _: &WorkflowKey, now: Time, proposer: &mut Proposer) {
         self.tickets.release_all_but(tickets(&self.runs), proposer);
-        for (id, run) in &mut self.runs {
-            run.offers(key.run(id), now).into_iter().for_each(|offer| proposer.emit(Output::Offer(offer)));
+        for run in self.runs.values_mut() {
+            run.offers(now).into_iter().for_each(|offer| proposer.emit(Output::Offer(offer)));
             let due = pending::due_messages(&run.execution, now);
             let compose = |entity| message::compose(&run.execution, entity);
             for message in run.outgoing.messages(due, now, compose) {
@@ -344,33 +350,26 @@ impl Actors<Workflow> {
         reader: &dyn StateReader,
         proposer: &mut Proposer,
     ) {
-        let mut budget = TAKEOVER_PAGE_RUNS;
-        while budget > 0
-            && let Some(&slot) = takeover.slots.last()
-        {
-            let from = rows::pending_after(slot, takeover.last.as_ref());
-            let page = reader.first_rows(from, rows::kind_end(slot, Kind::PendingTasks), budget);
-            for (row, pending) in &page {
-                let Some(run) = rows::parse_run_row(row) else { continue };
-                takeover.last = Some(run.clone());
-                let pending = PendingRow::decode(pending).unwrap_or_default();
-                if let Some(task) = pending.only_workflow_task() {
-                    let offered = takeover.offered.entry(task.queue.clone()).or_default();
-                    *offered += 1;
-                    if *offered > OFFERED_AT_ONCE_MAX {
-                        deferred.add_unoffered(now, run, task);
-                        continue;
-                    }
+        for (run, pending) in takeover.scan.next_page(TAKEOVER_PAGE_RUNS, reader) {
+            if let Some(task) = pending.only_workflow_task() {
+                let offered = takeover.offered.entry(task.queue.clone()).or_default();
+                *offered += 1;
+                if *offered > OFFERED_AT_ONCE_MAX {
+                    deferred.add_unoffered(now, run, task);
+                    continue;
                 }
-                // An earlier run of a chain may still have a pending message.
-                if !self.offer_from_row(now, &run, pending, proposer) {
-                    self.take_over(now, &run.workflow, &run.run_id, reader, proposer);
+            } else if let Some(task) =
+                pending.only_activities_of_one_queue().filter(|_| pending.suffices(now))
+            {
+                takeover.with_activities += 1;
+                if deferred.tasks_max().is_some_and(|tasks_max| takeover.with_activities > tasks_max) {
+                    deferred.add_unoffered(now, run, task);
+                    continue;
                 }
             }
-            budget -= page.len();
-            if budget > 0 {
-                takeover.slots.pop();
-                takeover.last = None;
+            // An earlier run of a chain may still have a pending message.
+            if !self.offer_from_row(now, &run, pending, proposer) {
+                self.take_over(now, &run.workflow, &run.run_id, reader, proposer);
             }
         }
     }
@@ -450,20 +449,20 @@ impl Actors<Workflow> {
 /// The progress of a new leader's scan for runs with pending tasks.
 #[derive(Debug, Default)]
 pub(super) struct Takeover {
-    /// The remaining slots, the current one last.
-    slots: Vec<u16>,
-    last: Option<RunKey>,
-    /// The number of tasks found so far, by queue.
+    scan: PendingScan,
+    /// The number of workflow tasks found so far, by queue.
     offered: BTreeMap<String, usize>,
+    /// The number of runs found so far that wait only for activity workers.
+    with_activities: usize,
 }
 
 impl Takeover {
     pub(super) fn of(slots: &[u16]) -> Takeover {
-        Takeover { slots: slots.iter().rev().copied().collect(), ..Takeover::default() }
+        Takeover { scan: PendingScan::of(slots), ..Takeover::default() }
     }
 
     pub(super) fn is_done(&self) -> bool {
-        self.slots.is_empty()
+        self.scan.is_done()
     }
 }
 

@@ -254,7 +254,7 @@ fn create(state: &mut Standalone, creation: &Creation) {
             let first = creation.at + start_delay.unwrap_or_default();
             Body::Activity(Shared::from(ActivityBody {
                 activity: Activity {
-                    scheduled: scheduled.clone(),
+                    scheduled: scheduled.clone().into(),
                     first_scheduled_time: first,
                     scheduled_time: first,
                     attempt: 1,

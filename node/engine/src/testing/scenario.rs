@@ -44,7 +44,7 @@ use crate::{
     base::{key::WorkflowKey, limits::Limits, reject::Reject, time::Time, token::TaskToken},
     entity::open::OpenEntities,
     schedule::outbound::OutboundRequest,
-    shard::{Call, Input, Offer, OfferedTask, Output, QueueFull, Shard},
+    shard::{Call, Input, Offer, OfferedTask, Output, QueueFull, Shard, prefetch},
     workflow::{
         execution::Execution,
         message::Message,
@@ -318,7 +318,7 @@ impl Scenario {
         let call = self.next_call;
         self.next_call += 1;
         let workflow = WorkflowKey::new(NAMESPACE, id);
-        self.input(Input::request(call, (workflow, request)));
+        self.input(Input::request(call, prefetch((workflow, request).into(), &self.tables)));
         call
     }
 
@@ -417,7 +417,11 @@ impl Scenario {
         let call = self.next_call;
         self.next_call += 1;
         self.messages.insert(call, message.clone());
-        self.shard.handle(self.now, Input::request(call, message), &self.tables);
+        self.shard.handle(
+            self.now,
+            Input::request(call, prefetch(message.into(), &self.tables)),
+            &self.tables,
+        );
     }
 
     /// Routes a reply to the scenario, or to the entity that sent the message.

@@ -75,7 +75,12 @@ fn append(execution: &mut Execution, event: &Event) {
     let at = event.event.event_time.as_ref().map(Time::from_proto).unwrap_or_default();
     execution.latest = execution.latest.max(at);
     execution.history_bytes += event.bytes.len() as i64;
-    execution.history_hash = xxh3_64_with_seed(&event.bytes, execution.history_hash);
+    execution.history_hash = hash_event(execution.history_hash, event);
+}
+
+/// Extends the running hash of a history by one event.
+pub(crate) fn hash_event(hash: u64, event: &Event) -> u64 {
+    xxh3_64_with_seed(&event.bytes, hash)
 }
 
 /// Applies an event's effect on the state. This happens when the event is created, even if it is buffered.

@@ -151,6 +151,7 @@ pub fn decide(tx: &mut Transaction<'_>, call: u64, request: &Request) -> Decided
         | Request::UpdateWithStart { .. }
         | Request::Reset { .. }
         | Request::Import(_)
+        | Request::Prefetched { .. }
         | Request::Read { .. }
         | Request::Watch { .. } => {
             Err(Reject::Internal(format!("{} is not decided by a run", request.kind())))

@@ -86,7 +86,7 @@ pub struct Execution {
     pub state_transitions: i64,
 
     // The parts, each stored with its own format version.
-    /// Attributes of the first event. `input` is kept only where a retry or cron may need it again.
+    /// Attributes of the first event. `input` is kept only while a retry or cron may need it again.
     #[serde(skip)]
     pub start: Shared<Proto<WorkflowExecutionStartedEventAttributes>>,
     #[serde(skip)]

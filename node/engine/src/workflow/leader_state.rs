@@ -80,8 +80,9 @@ pub struct WaitingQuery {
     /// The shard's id of the waiting call.
     pub call: u64,
     /// The query's key in a workflow task and its response.
-    pub name: String,
-    pub query: WorkflowQuery,
+    pub name: Arc<str>,
+    /// Shared, because every decision on the run copies all its waiting queries.
+    pub query: Arc<WorkflowQuery>,
     pub state: QueryState,
     pub deadline: Time,
     /// The time at which it was last offered as a direct query task.

@@ -312,6 +312,15 @@ impl PendingRow {
         self.tasks.first().filter(|task| self.tasks.len() == 1 && task.activity_stamp.is_none())
     }
 
+    /// The first of the run's pending tasks, if all are activities on the same queue.
+    pub fn only_activities_of_one_queue(&self) -> Option<&PendingRowTask> {
+        let first = self.tasks.first()?;
+        self.tasks
+            .iter()
+            .all(|task| task.activity_stamp.is_some() && task.queue == first.queue)
+            .then_some(first)
+    }
+
     /// Whether offering these tasks is all the work that the run has at `now`.
     pub fn suffices(&self, now: Time) -> bool {
         !self.tasks.is_empty()
@@ -397,35 +406,34 @@ fn earliest(execution: &Execution, leader: Option<(&LeaderState, Time)>) -> Opti
         let kept = execution.retain_until.filter(|_| messages(execution).is_empty());
         return kept.or(callbacks);
     }
-    let mut due: Vec<Option<Time>> = vec![
-        execution.run_expiration,
-        execution.expiration(),
-        execution.skipping.pending_target(),
-        callbacks,
-    ];
+    let mut first = callbacks;
+    let mut consider = |time: Option<Time>| first = first.into_iter().chain(time).min();
+    consider(execution.run_expiration);
+    consider(execution.expiration());
+    consider(execution.skipping.pending_target());
     if execution.is_backing_off() {
-        due.push(Some(execution.execution_time));
+        consider(Some(execution.execution_time));
     }
     if let Some(task) = &execution.tasks.pending
         && leader
             .is_none_or(|(leader_state, _)| leader_state.started.is_none() && !leader_state.moved_to_normal)
     {
-        due.push(task.sticky_timeout.map(|timeout| task.scheduled_time + timeout));
+        consider(task.sticky_timeout.map(|timeout| task.scheduled_time + timeout));
     }
-    due.extend(execution.timers.values().map(|timer| Some(timer.fire_at)));
+    consider(execution.timers.values().map(|timer| timer.fire_at).min());
     for activity in execution.activities.values().filter(|activity| !activity.is_paused()) {
-        due.push(activity_deadline(activity));
+        consider(activity_deadline(activity));
         // A first attempt is delayed only by a reset or an unpause.
         let backs_off = execution.can_dispatch()
             && activity.wants_worker()
             && (activity.attempt > 1 || activity.scheduled_time > activity.first_scheduled_time);
         if backs_off && leader.is_none_or(|(_, now)| activity.scheduled_time > now) {
-            due.push(Some(activity.scheduled_time));
+            consider(Some(activity.scheduled_time));
         }
     }
     for operation in execution.nexus.operations.values() {
-        due.push(operation.deadline().map(|(time, _)| time));
-        due.push(match operation.pending_call() {
+        consider(operation.deadline().map(|(time, _)| time));
+        consider(match operation.pending_call() {
             Some((PendingCall::Start(_), _)) => retry_time(&operation.start, leader),
             Some((PendingCall::Cancel(_), _)) => {
                 operation.cancel.as_ref().and_then(|cancel| retry_time(&cancel.attempts, leader))
@@ -433,7 +441,7 @@ fn earliest(execution: &Execution, leader: Option<(&LeaderState, Time)>) -> Opti
             None => None,
         });
     }
-    due.into_iter().flatten().min()
+    first
 }
 
 /// The retry time of a failed call, unless the leader is already retrying it.

@@ -42,14 +42,16 @@ pub struct Event {
 }
 
 impl Event {
-    pub fn new(event: HistoryEvent) -> Event {
-        let bytes = event.encode_to_vec().into();
-        Event { event: Box::new(event), bytes }
+    pub fn new(event: impl Into<Box<HistoryEvent>>) -> Event {
+        let event = event.into();
+        Event { bytes: event.encode_to_vec().into(), event }
     }
 
     /// Decodes a stored event.
     pub fn of_bytes(bytes: Bytes) -> Result<Event, prost::DecodeError> {
-        Ok(Event { event: Box::new(HistoryEvent::decode(bytes.clone())?), bytes })
+        let mut event = Box::<HistoryEvent>::default();
+        event.merge(bytes.clone())?;
+        Ok(Event { event, bytes })
     }
 }
 

@@ -25,7 +25,7 @@ use everlog_proto::api::{
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    base::{codec::Proto, token::TaskToken},
+    base::{codec::Proto, key::RunKey, token::TaskToken},
     deployment::WorkerVersion,
     workflow::{
         decide::import::Import,
@@ -172,6 +172,24 @@ pub enum Request {
 
     /// A deadline of this workflow is due: a timer, timeout, retry or retention.
     Wake,
+
+    /// Another request, with the histories that deciding it needs. See [`prefetch`](crate::shard::prefetch).
+    Prefetched {
+        request: Box<Request>,
+        histories: Vec<HistoryPrefix>,
+    },
+}
+
+/// The events `from..=to` of a run, whose history ended at `to` when they were read.
+#[derive(Clone, Debug)]
+pub struct HistoryPrefix {
+    pub run: RunKey,
+    pub from: i64,
+    pub to: i64,
+    /// The hash of the run's history up to `to`.
+    pub hash: u64,
+    /// The stored rows that hold the events.
+    pub rows: Vec<Vec<u8>>,
 }
 
 /// The cluster metadata needed to execute the commands of a completion.
@@ -311,6 +329,7 @@ impl Request {
             Request::Message(_) => "message",
             Request::Delivered { .. } => "delivered",
             Request::Wake => "wake",
+            Request::Prefetched { request, .. } => request.kind(),
         }
     }
 }

@@ -28,7 +28,8 @@ use crate::{
 
 /// Applies one committed change. On error it may be partly written, and the caller must roll it back.
 pub fn apply(rows: &mut impl Rows, change: &Change) -> Result<Arc<Execution>, ApplyError> {
-    let before = rows.state::<Execution>(&execution_key(&change.run))?;
+    let key = execution_key(&change.run);
+    let before = rows.state::<Execution>(&key)?;
     let found = before.as_ref().map_or(0, |execution| execution.version);
     check_version(&change.run, change.version, found)?;
     let after = match &change.prepared {
@@ -45,13 +46,14 @@ pub fn apply(rows: &mut impl Rows, change: &Change) -> Result<Arc<Execution>, Ap
     if after.deleted {
         delete(rows, before.as_deref(), &after)?;
     } else {
-        write(rows, before.as_deref(), &after, change)?;
+        write(rows, key, before.as_deref(), &after, change)?;
     }
     Ok(after)
 }
 
 fn write(
     rows: &mut impl Rows,
+    state_key: Vec<u8>,
     before: Option<&Execution>,
     after: &Arc<Execution>,
     change: &Change,
@@ -93,8 +95,8 @@ fn write(
         index::replace(rows, run.workflow.slot(), old.as_ref(), Some(&ListRow::of(after)))?;
     }
     match before {
-        None => rows.put_new_state(execution_key(run), after.clone()),
-        Some(_) => rows.put_state(execution_key(run), after.clone()),
+        None => rows.put_new_state(state_key, after.clone()),
+        Some(_) => rows.put_state(state_key, after.clone()),
     }
     Ok(())
 }

@@ -123,7 +123,7 @@ impl<'a> Transaction<'a> {
         debug_assert_ne!(kind, EventType::Unspecified, "every event that is written has a type");
         // History readers rely on events being durable.
         self.best_effort = false;
-        let mut event = HistoryEvent {
+        let mut event = Box::new(HistoryEvent {
             event_time: Some(at.proto()),
             event_type: kind as i32,
             user_metadata,
@@ -132,9 +132,9 @@ impl<'a> Transaction<'a> {
             worker_may_ignore,
             principal: self.principal_of(kind),
             ..HistoryEvent::default()
-        };
+        });
         if waits_for_task(kind) && (self.buffering || self.leader_state.started.is_some()) {
-            self.record(InternalRecord::Buffered(Proto(event).into()));
+            self.record(InternalRecord::Buffered(Proto(*event).into()));
             return 0;
         }
         self.number(&mut event);

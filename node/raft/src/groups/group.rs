@@ -10,7 +10,7 @@ use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use everlog_proto::cluster::{Configuration, GroupStatus};
-use everlog_raft_store::{KeyRange, Machine, Member, Payload, StateMachine, Tables};
+use everlog_raft_store::{KeyRange, Machine, Member, Payload, StateMachine, Tables, View};
 use futures::FutureExt as _;
 use openraft::async_runtime::WatchReceiver as _;
 use openraft::impls::ProgressResponder;
@@ -20,6 +20,7 @@ use openraft::{Instant as _, ReadPolicy, ServerState};
 use prometheus_client::metrics::{counter::Counter, gauge::Gauge};
 use tokio::sync::watch;
 use tokio::time::Instant;
+use xxhash_rust::xxh3::{xxh3_64, xxh3_128_with_seed};
 
 use super::propose::{Applied, Pending, Proposal, ProposeError};
 use super::recovery::Trust;
@@ -257,6 +258,11 @@ impl Group {
             Ok(Err(_)) => Err(ReadError::Behind),
             Err(_) => Err(ReadError::Fatal),
         }
+    }
+
+    /// Returns the current leader, without subscribing to changes.
+    pub fn current_leadership(&self) -> Leadership {
+        *self.inner.leadership.borrow()
     }
 
     /// Returns a receiver of the current leader and its changes.
@@ -512,20 +518,18 @@ impl Group {
         metrics.running_state.as_ref().err().map(ToString::to_string)
     }
 
-    /// Returns the applied index and the hash of all rows at that index, for comparing replicas. This scans all rows of
-    /// the group, and blocks applying meanwhile.
+    /// Returns the applied index and the hash of all rows at that index, for comparing replicas. This reads all rows of
+    /// the group from a view, while applies continue.
     pub async fn state_hash(&self) -> Result<(u64, Bytes), ProposeError> {
         let tables = self.inner.tables.clone();
         let ranges = self.inner.machine.ranges(self.inner.id);
-        let hashed = self.inner.raft.with_state_machine(move |state| {
-            Box::pin(async move {
-                let (applied, _) = state.applied_state().await?;
-                let hash = tokio::task::spawn_blocking(move || hash_rows(&tables, ranges));
-                let hash = hash.await.map_err(std::io::Error::other)?;
-                Ok::<_, std::io::Error>((applied.map_or(0, |log_id| log_id.index), hash))
-            })
+        let pinned = self.inner.raft.with_state_machine(move |state| {
+            Box::pin(async move { Ok::<_, std::io::Error>((state.applied_state().await?.0, tables.pin())) })
         });
-        hashed.await.map_err(|_| ProposeError::Fatal)?.map_err(|_| ProposeError::Fatal)
+        let (applied, view) =
+            pinned.await.map_err(|_| ProposeError::Fatal)?.map_err(|_| ProposeError::Fatal)?;
+        let hash = tokio::task::spawn_blocking(move || hash_rows(&view, ranges)).await;
+        Ok((applied.map_or(0, |log_id| log_id.index), hash.ok().flatten().ok_or(ProposeError::Fatal)?))
     }
 
     /// Triggers a snapshot, regardless of the policy.
@@ -634,19 +638,15 @@ impl Group {
     }
 }
 
-fn hash_rows(tables: &Tables, ranges: Vec<KeyRange>) -> Bytes {
-    let mut hash = xxhash_rust::xxh3::Xxh3::new();
-    for KeyRange { from, to } in ranges {
-        for (key, value) in tables.scan(from, to) {
-            let value = value.to_bytes();
-            // The lengths make the encoding unambiguous.
-            hash.update(&(key.len() as u64).to_le_bytes());
-            hash.update(&key);
-            hash.update(&(value.len() as u64).to_le_bytes());
-            hash.update(&value);
-        }
+/// The sum of the hashes of all rows, which does not depend on their order. `None` if a row is unreadable.
+fn hash_rows(view: &View, ranges: Vec<KeyRange>) -> Option<Bytes> {
+    const WINDOW_BYTES: usize = 16 << 20;
+    let mut sum = 0_u128;
+    for row in view.rows(ranges, WINDOW_BYTES) {
+        let (key, value) = row.ok()?;
+        sum = sum.wrapping_add(xxh3_128_with_seed(&key, xxh3_64(&value)));
     }
-    Bytes::copy_from_slice(&hash.digest128().to_be_bytes())
+    Some(Bytes::copy_from_slice(&sum.to_be_bytes()))
 }
 
 /// Disables openraft's tick, which fires 25 times a second per group, while the leader is the only member: it then

@@ -204,6 +204,7 @@ impl Recovery {
         let has_data =
             self.dir.loss().is_some_and(|loss| loss.kind != LossKind::Total && loss.waiver.is_none());
         let me = self.peers.identity().node_id;
+        let progress = self.groups.transfers.progress().map(|it| format!(" ({it})")).unwrap_or_default();
         match obstacle {
             Some(obstacle) if has_data => format!(
                 "{obstacle}. If this node's directory is complete and up to date, `everlog cluster vouch {me}` \
@@ -212,10 +213,11 @@ impl Recovery {
             Some(obstacle) => obstacle.to_string(),
             None => match self.dir.last_resort() {
                 Some(quarantine) => format!(
-                    "the other nodes are refilling shards {left:?}. If the disk cannot hold both copies, delete {}",
+                    "the other nodes are refilling shards {left:?}{progress}. If the disk cannot hold both copies, \
+                     delete {}",
                     quarantine.display()
                 ),
-                None => format!("the other nodes are refilling shards {left:?}"),
+                None => format!("the other nodes are refilling shards {left:?}{progress}"),
             },
         }
     }

@@ -19,6 +19,8 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 use std::time::Duration;
 
+use everlog_common::metrics::RaftMetrics;
+use prometheus_client::metrics::counter::Counter;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
@@ -31,8 +33,9 @@ use super::Group;
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(30);
 /// Number of chunks that are read ahead of the network, or received ahead of the disk.
 const CHUNKS_AHEAD: usize = 4;
-/// The entries after a snapshot are kept for this long after its last progress.
+/// The entries after a snapshot are kept for this long after its transfer.
 const RETAINED_FOR: Duration = Duration::from_secs(60);
+const MEGABYTE: u64 = 1_000_000;
 
 /// The snapshots in flight from and to this node.
 pub(super) struct Transfers {
@@ -40,21 +43,46 @@ pub(super) struct Transfers {
     bytes_per_second: u64,
     /// One permit, so the rate limit of a transfer is that of the node.
     sending: Arc<Semaphore>,
-    /// By group: the snapshot's index, once its header has arrived.
-    receiving: Mutex<BTreeMap<u64, Option<u64>>>,
+    /// By group.
+    receiving: Mutex<BTreeMap<u64, Incoming>>,
     /// By group and member: the index after which it needs entries, and when that expires.
     retained: Mutex<BTreeMap<(u64, u64), (u64, Instant)>>,
+    sent_bytes: Counter,
+    received_bytes: Counter,
+}
+
+/// A snapshot that this node is receiving.
+#[derive(Default)]
+struct Incoming {
+    /// Known once its header has arrived.
+    index: Option<u64>,
+    bytes: u64,
+    /// The sender's estimate.
+    expected_bytes: u64,
 }
 
 impl Transfers {
-    pub(super) fn new(bytes_per_second: u64) -> Self {
+    pub(super) fn new(bytes_per_second: u64, metrics: &RaftMetrics) -> Self {
         Self {
             groups: OnceLock::new(),
             bytes_per_second,
             sending: Arc::new(Semaphore::new(1)),
             receiving: Mutex::default(),
             retained: Mutex::default(),
+            sent_bytes: metrics.snapshot_sent_bytes.clone(),
+            received_bytes: metrics.snapshot_received_bytes.clone(),
         }
+    }
+
+    /// Describes for operators how much this node has received since it started; `None` if it has received nothing.
+    pub(super) fn progress(&self) -> Option<String> {
+        let total = Some(self.received_bytes.get()).filter(|total| *total > 0)?;
+        let mut parts = vec![format!("{} MB of snapshots received", total / MEGABYTE)];
+        parts.extend(lock(&self.receiving).iter().map(|(group, it)| {
+            let (bytes, expected) = (it.bytes / MEGABYTE, it.expected_bytes.max(it.bytes) / MEGABYTE);
+            format!("shard {group} is at {bytes} of about {expected} MB")
+        }));
+        Some(parts.join(", "))
     }
 
     /// Sets the groups, which are created after their network.

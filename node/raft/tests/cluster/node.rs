@@ -14,7 +14,7 @@ use everlog_raft::data_dir::DataDir;
 use everlog_raft::groups::{self, Bootstrap, Groups, Recovery};
 use everlog_raft::health::NodeHealth;
 use everlog_raft::transport::{self, Dialer, Handlers, Identity, InternalHandler, Peers, Source};
-use everlog_raft_store::{Store, disk::sim::SimDisk, lsm::memory_table::MemoryTable};
+use everlog_raft_store::{Store, disk::sim::SimDisk};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::{server::conn::auto, service::TowerToHyperService};
 use tokio::{sync::watch, task::JoinSet};
@@ -51,8 +51,7 @@ impl Node {
         }
 
         // No test writes enough for rows to reach the base table, so each start can use an empty one.
-        let open =
-            || Store::over(Arc::new(disk.clone()), Arc::new(MemoryTable::new(&disk)), config.store.options());
+        let open = || Store::over(Arc::new(disk.clone()), config.store.options());
         let store = Arc::new(match open() {
             Err(error) if error.is_damage() => {
                 dir.quarantine(&error.to_string())?;

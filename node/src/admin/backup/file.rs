@@ -1,22 +1,25 @@
-//! A backup file: one gzip stream, whose checksum covers all of it.
+//! A backup file: a header and records, stored in [blocks](super::blocks).
 //!
 //! ```text
-//! "EVERBAK1" | header as JSON | key | value | key | value | ... | an empty key
+//! header as JSON | key | value | key | value | ... | an empty key
 //! ```
 //!
-//! Each part after the magic is prefixed with its length as a little-endian `u32`. In a full backup, the records are
-//! rows. In an incremental backup they are the positions and payloads of log entries.
+//! Each part is prefixed with its length as a little-endian `u32`. In a full backup, the records are rows, in any
+//! order. In an incremental backup they are the positions and payloads of log entries.
 
-use std::io::{self, BufReader, BufWriter, Read, Write};
+use std::io::{self, Read, Write};
 
 use anyhow::{Context, Result, ensure};
 use everlog_engine::base::time::Time;
-use flate2::{Compression, read::GzDecoder, write::GzEncoder};
 use serde::{Deserialize, Serialize};
+
+use super::blocks::{BlockReader, BlockWriter};
 
 pub(super) const PREFIX: &str = "everlog-";
 pub(super) const SUFFIX: &str = ".backup";
-const MAGIC: &[u8; 8] = b"EVERBAK1";
+const FOREIGN: &str = "not an Everlog backup";
+/// Memory for a part is reserved up to this size before it is read.
+const RESERVED_BYTES_MAX: u64 = 4 << 20;
 const DAMAGED: &str = "the backup is damaged or incomplete";
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -65,12 +68,11 @@ pub struct Summary {
     pub records: u64,
 }
 
-pub(super) struct Writer<W: Write>(BufWriter<GzEncoder<W>>);
+pub(super) struct Writer<W: Write>(BlockWriter<W>);
 
 impl<W: Write> Writer<W> {
     pub(super) fn new(to: W, header: &Header) -> io::Result<Self> {
-        let mut writer = Writer(BufWriter::new(GzEncoder::new(to, Compression::fast())));
-        writer.0.write_all(MAGIC)?;
+        let mut writer = Writer(BlockWriter::new(to)?);
         writer.part(&serde_json::to_vec(header)?)?;
         Ok(writer)
     }
@@ -82,26 +84,24 @@ impl<W: Write> Writer<W> {
 
     pub(super) fn finish(mut self) -> io::Result<()> {
         self.part(&[])?;
-        self.0.into_inner()?.finish()?.flush()
+        self.0.finish()
     }
 
     fn part(&mut self, bytes: &[u8]) -> io::Result<()> {
-        self.0.write_all(&u32::try_from(bytes.len()).map_err(io::Error::other)?.to_le_bytes())?;
-        self.0.write_all(bytes)
+        self.0.append(&u32::try_from(bytes.len()).map_err(io::Error::other)?.to_le_bytes())?;
+        self.0.append(bytes)
     }
 }
 
-pub(super) struct Reader<R>(BufReader<GzDecoder<R>>);
+pub(super) struct Reader<R>(BlockReader<R>);
 
 impl<R: Read> Reader<R> {
     pub(super) fn new(from: R) -> Result<(Header, Self)> {
-        let (mut reader, mut magic) = (Reader(BufReader::new(GzDecoder::new(from))), [0; MAGIC.len()]);
-        reader.0.read_exact(&mut magic).context("not an Everlog backup")?;
-        ensure!(magic == *MAGIC, "not an Everlog backup");
+        let mut reader = Reader(BlockReader::new(from).context(FOREIGN)?);
         Ok((serde_json::from_slice(&reader.part()?).context(DAMAGED)?, reader))
     }
 
-    /// Reads the next record. Records are verified only once this returns `None`, since the checksum comes last.
+    /// Reads the next record. The file is known to be complete only once this returns `None`.
     pub(super) fn record(&mut self) -> Result<Option<(Vec<u8>, Vec<u8>)>> {
         let key = self.part()?;
         if key.is_empty() {
@@ -112,16 +112,22 @@ impl<R: Read> Reader<R> {
     }
 
     fn part(&mut self) -> Result<Vec<u8>> {
-        let (mut length, mut bytes) = ([0; 4], Vec::new());
+        let mut length = [0; 4];
         self.0.read_exact(&mut length).context(DAMAGED)?;
         let length = u64::from(u32::from_le_bytes(length));
+        let mut bytes = Vec::with_capacity(length.min(RESERVED_BYTES_MAX) as usize);
         let read = self.0.by_ref().take(length).read_to_end(&mut bytes).context(DAMAGED)?;
         ensure!(read as u64 == length, DAMAGED);
         Ok(bytes)
     }
 }
 
-/// Reads a whole backup, and verifies its checksum.
+/// Verifies only the checksums of a whole backup, which is about as fast as reading it.
+pub(super) fn verify_checksums(from: impl Read) -> Result<()> {
+    BlockReader::new(from).context(FOREIGN)?.skip_to_end().context(DAMAGED)
+}
+
+/// Reads all records of a backup, and verifies them.
 pub fn verify(from: impl Read) -> Result<Summary> {
     let ((header, mut reader), mut records) = (Reader::new(from)?, 0);
     while reader.record()?.is_some() {
@@ -189,7 +195,7 @@ mod tests {
         for bit in 0..bytes.len() * 8 {
             let mut flipped = bytes.clone();
             flipped[bit / 8] ^= 1 << (bit % 8);
-            assert!(read(&flipped).ok().is_none_or(|found| found == content()), "bit {bit}");
+            assert!(read(&flipped).is_err() && verify_checksums(&flipped[..]).is_err(), "bit {bit}");
         }
     }
 }

@@ -3,42 +3,66 @@
 //!
 //! It gets a new cluster id, so it never accepts a member of the old cluster as its own.
 
-use std::{path::Path, sync::Arc};
+use std::{
+    io::{self, Read},
+    path::Path,
+    sync::Arc,
+};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use everlog_engine::cluster::{self, FEATURE_LEVEL};
-use everlog_raft_store::{Batch, Machine as _, Options, Payload, Salvaged, Store, Value};
+use everlog_raft_store::{Batch, Machine as _, Payload, Salvaged, Store, Value};
 use tokio::runtime::Handle;
 
 use super::{
-    file::{EntryKey, Reader, Summary},
+    file::{self, EntryKey, Reader, Summary},
     target::Target,
 };
 use crate::{admin::membership, runtime::state_machine::StateMachine, storage};
 use everlog_common::{clock::Clock, config::Config, encryption::Encryption};
 use everlog_raft::data_dir::{DataDir, FORMAT_VERSION, Origin};
 
+const MEGABYTE: u64 = 1_000_000;
+const REPORT_EVERY_BYTES: u64 = 500 * MEGABYTE;
+
 /// Restores a backup into an empty data directory. Rows are keyed by slot, so the shard count may differ from the
-/// backup's.
-pub fn restore(config: &Config, target: &mut Target, name: &str) -> Result<Vec<Summary>> {
+/// backup's. `report` receives lines about the progress.
+pub fn restore(
+    config: &Config,
+    target: &mut Target,
+    name: &str,
+    report: &dyn Fn(&str),
+) -> Result<Vec<Summary>> {
     ensure!(
         config.members().len() == 1,
         "restore one node, without `peers`; the others join it with `--join`"
     );
     let (data, runtime) = (&config.data_dir, Handle::current());
     ensure!(DataDir::origin(data)? == Origin::None, "the data directory {} is not empty", data.display());
-    let summaries = target.verify(name)?;
-    for Summary { header, .. } in &summaries {
+    let chain = target.chain(name)?;
+    for name in &chain {
+        let header = target.header(name)?;
         let is_readable = header.format_version == FORMAT_VERSION && header.feature_level <= FEATURE_LEVEL;
         ensure!(is_readable, "version {} wrote the backup, and this version cannot read it", header.release);
+    }
+    // The sizes only serve the reports, and listing may not be permitted.
+    let sizes = target.names().unwrap_or_default();
+    let open = |verb: &str, name: &str| {
+        let (action, total_bytes) = (format!("{verb} {name}"), sizes.get(name).copied());
+        anyhow::Ok(Progress { file: target.open(name)?, action, bytes: 0, total_bytes, report })
+    };
+    // A damaged backup must leave the directory empty.
+    for name in &chain {
+        file::verify_checksums(open("verifying", name)?).with_context(|| name.clone())?;
     }
     let dir = DataDir::open(data, config.node_id, config.raft.shards)?;
     ensure!(dir.shards() == config.raft.shards, "the data directory {} is not empty", data.display());
     let mut opened = runtime.block_on(Opened::new(config, &dir, dir.path(), false))?;
     dir.begin_force_new_cluster()?;
     let mut import = |write: &dyn Fn(&mut Batch)| runtime.block_on(opened.groups[0].import(write));
-    for name in target.chain(name)? {
-        let (header, mut reader) = Reader::new(target.open(&name)?)?;
+    let mut summaries = Vec::new();
+    for name in &chain {
+        let ((header, mut reader), mut records) = (Reader::new(open("restoring", name)?)?, 0);
         let machine = StateMachine::new(header.ends.len() as u16, None);
         while let Some((key, value)) = reader.record()? {
             let payload = Payload::new(value);
@@ -48,10 +72,33 @@ pub fn restore(config: &Config, target: &mut Target, name: &str) -> Result<Vec<S
             } else {
                 import(&|batch| batch.put(key.clone(), Value::Bytes(payload.bytes.clone())))?;
             }
+            records += 1;
         }
+        summaries.push(Summary { header, records });
     }
     runtime.block_on(opened.force_new_cluster(config, &dir))?;
     Ok(summaries)
+}
+
+/// A backup file that reports how much of it has been read.
+struct Progress<'a> {
+    file: Box<dyn Read>,
+    action: String,
+    bytes: u64,
+    total_bytes: Option<u64>,
+    report: &'a dyn Fn(&str),
+}
+
+impl Read for Progress<'_> {
+    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
+        let (read, before) = (self.file.read(into)?, self.bytes);
+        self.bytes += read as u64;
+        if self.bytes / REPORT_EVERY_BYTES > before / REPORT_EVERY_BYTES {
+            let total = self.total_bytes.map(|total| format!(" of {}", total / MEGABYTE)).unwrap_or_default();
+            (self.report)(&format!("{}: {}{total} MB", self.action, self.bytes / MEGABYTE));
+        }
+        Ok(read)
+    }
 }
 
 /// The kinds of imperfect data that the operator accepts.
@@ -146,8 +193,7 @@ impl Opened {
         }
         // After the salvage, its rows may differ from those of the other replicas.
         dir.begin_force_new_cluster()?;
-        let options =
-            Options { key: storage::data_key::of_dir(config, dir).await?, ..config.store.options() };
+        let options = storage::options(config, dir).await?;
         let directory = path.to_owned();
         let salvaged = tokio::task::spawn_blocking(move || Store::salvage(&directory, options)).await?;
         let salvaged =

@@ -6,9 +6,10 @@ use std::{
     time::Duration,
 };
 
+use anyhow::Context as _;
 use bytes::Bytes;
 use everlog_engine::base::reject::Reject;
-use everlog_raft_store::{KeyRange, View};
+use everlog_raft_store::{KeyRange, View, ViewRows};
 use serde::{Deserialize, Serialize};
 use tokio::{task::spawn_blocking, time::Instant};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -24,6 +25,8 @@ use crate::runtime::{
 
 /// A page ends with the record that exceeds this size.
 const PAGE_BYTES: usize = 1 << 20;
+/// Memory for sorting the rows of all shards, which are read in turn; see [`View::rows`].
+const WINDOW_BYTES: usize = 64 << 20;
 
 /// Suspends a shard's proposals, replacing any earlier hold. Zero releases it.
 #[derive(Debug, Serialize, Deserialize)]
@@ -62,8 +65,8 @@ pub(super) struct Page {
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum Cursor {
-    /// A key, in a full backup.
-    Row(Vec<u8>),
+    /// The number of rows that were read, in a full backup. Pages must be read in order, each once.
+    Row(u64),
     /// A log index, in an incremental backup.
     Entry(u64),
 }
@@ -80,12 +83,19 @@ rpcs! {
     UnpinTables => ();
 }
 
+struct Pinned {
+    view: View,
+    window_bytes: usize,
+    /// For each shard that is being read: the number of rows read, and the rest.
+    readers: Mutex<BTreeMap<u16, (u64, ViewRows)>>,
+}
+
 /// Pinned snapshots by id, each with the time of its last use.
 #[derive(Clone, Default)]
-struct Pins(Arc<Mutex<BTreeMap<u64, (Arc<View>, Instant)>>>);
+struct Pins(Arc<Mutex<BTreeMap<u64, (Arc<Pinned>, Instant)>>>);
 
 impl Pins {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, (Arc<View>, Instant)>> {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, (Arc<Pinned>, Instant)>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -112,7 +122,7 @@ pub(super) fn register(handlers: &mut Handlers, context: &NodeContext) {
 }
 
 async fn pin(context: &NodeContext, pins: Pins, id: u64, since: &[End]) -> Result<PinnedShards, Reject> {
-    let (view, mut shards) = (Arc::new(context.tables.pin()), BTreeMap::new());
+    let (view, mut shards) = (context.tables.pin(), BTreeMap::new());
     for (shard, index) in
         context.router.shards().filter_map(|shard| Some((shard, view.applied(shard.into())?)))
     {
@@ -129,7 +139,9 @@ async fn pin(context: &NodeContext, pins: Pins, id: u64, since: &[End]) -> Resul
         }
         shards.insert(shard, (End { index, hash: hash(context, shard, index).await }, continues));
     }
-    pins.lock().insert(id, (view, Instant::now()));
+    let window_bytes = WINDOW_BYTES / shards.len().max(1);
+    pins.lock()
+        .insert(id, (Arc::new(Pinned { view, window_bytes, readers: Mutex::default() }), Instant::now()));
     tokio::spawn(unpin_when_idle(pins, id));
     Ok(PinnedShards { shards, feature_level: context.cluster.borrow().feature_level })
 }
@@ -147,19 +159,18 @@ async fn unpin_when_idle(pins: Pins, id: u64) {
 }
 
 async fn read(context: &NodeContext, pins: &Pins, id: u64, shard: u16, from: Cursor) -> anyhow::Result<Page> {
-    let view = pins.lock().get_mut(&id).map(|(view, used)| {
+    let pinned = pins.lock().get_mut(&id).map(|(pinned, used)| {
         *used = Instant::now();
-        view.clone()
+        pinned.clone()
     });
-    let view =
-        view.ok_or_else(|| anyhow::anyhow!("the node has restarted, or the backup is read too slowly"))?;
+    let pinned = pinned.context("the node has restarted, or the backup is read too slowly")?;
     match from {
         Cursor::Entry(first) => {
-            entries(context, shard, first, view.applied(shard.into()).unwrap_or_default()).await
+            entries(context, shard, first, pinned.view.applied(shard.into()).unwrap_or_default()).await
         }
-        Cursor::Row(first) => {
+        Cursor::Row(read) => {
             let ranges = context.slots().ranges(shard);
-            spawn_blocking(move || rows(&view, ranges, &first)).await?
+            spawn_blocking(move || pinned.rows(shard, ranges, read)).await?
         }
     }
 }
@@ -171,9 +182,7 @@ async fn entries(context: &NodeContext, shard: u16, first: u64, last: u64) -> an
             return Ok(Page { records, next: Some(Cursor::Entry(index)) });
         }
         let entry = context.groups.store().entry(shard.into(), index).await;
-        if let (term, Some(entry)) =
-            anyhow::Context::context(entry, "the log was truncated during the backup; try again")?
-        {
+        if let (term, Some(entry)) = entry.context("the log was truncated during the backup; try again")? {
             bytes += entry.len();
             records.push((bincode::serialize(&EntryKey { shard, index, term })?.into(), entry));
         }
@@ -181,25 +190,23 @@ async fn entries(context: &NodeContext, shard: u16, first: u64, last: u64) -> an
     Ok(Page { records, next: None })
 }
 
-fn rows(view: &View, ranges: Vec<KeyRange>, first: &[u8]) -> anyhow::Result<Page> {
-    let (mut records, mut bytes, mut next) = (Vec::new(), 0, None);
-    for KeyRange { from, to } in ranges.into_iter().filter(|range| *first < *range.to) {
-        // `Err(None)` stops the scan when the page is full.
-        let read = view.read(&KeyRange { from: from.max(first.to_vec()), to }, |key, value| {
-            if bytes >= PAGE_BYTES {
-                next = Some(Cursor::Row(key));
-                return Err(None::<everlog_raft_store::Error>);
-            }
-            let value = value.to_bytes();
+impl Pinned {
+    /// The page of a shard that follows its first `read` rows. Rows come in no particular order.
+    fn rows(&self, shard: u16, ranges: Vec<KeyRange>, read: u64) -> anyhow::Result<Page> {
+        let readers = || self.readers.lock().unwrap_or_else(PoisonError::into_inner);
+        let continued = readers().remove(&shard).filter(|(before, _)| *before == read).map(|(_, rows)| rows);
+        let rows = continued.or_else(|| (read == 0).then(|| self.view.rows(ranges, self.window_bytes)));
+        let mut rows = rows.context("a page of the backup was requested out of order; try again")?;
+        let (mut records, mut bytes) = (Vec::new(), 0);
+        while bytes < PAGE_BYTES {
+            let Some((key, value)) = rows.next().transpose()? else {
+                return Ok(Page { records, next: None });
+            };
             bytes += key.len() + value.len();
             records.push((key.into(), value));
-            Ok(())
-        });
-        match read {
-            Ok(()) => {}
-            Err(None) => break,
-            Err(Some(error)) => return Err(error.into()),
         }
+        let read = read + records.len() as u64;
+        readers().insert(shard, (read, rows));
+        Ok(Page { records, next: Some(Cursor::Row(read)) })
     }
-    Ok(Page { records, next })
 }

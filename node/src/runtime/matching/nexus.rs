@@ -1,4 +1,4 @@
-//! The Nexus requests in flight on this node: waiting for a poller, and then for that worker's response.
+//! The Nexus requests in flight in a partition: waiting for a poller, and then for that worker's response.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -19,7 +19,7 @@ use tokio::sync::oneshot;
 use crate::runtime::nexus::{NexusDispatch, format_timeout};
 use everlog_api::backend::NexusTaskOutcome;
 
-/// Maximum number of requests in flight on one node. Further callers retry.
+/// Maximum number of requests in flight on one node, in equal shares for its partitions. Further callers retry.
 const REQUESTS_MAX: usize = 50_000;
 
 /// The header with the time that a worker has left. The caller sets the same header in lower case; SDKs read either.
@@ -29,8 +29,9 @@ const TIMEOUT_HEADER: &str = "Request-Timeout";
 const SWEEP_EVERY: usize = 1_000;
 
 /// Keyed by a random id, so that a late response to a previous owner's request matches nothing here.
-#[derive(Default)]
 pub(super) struct NexusRequests {
+    partition: usize,
+    partitions: usize,
     waiting: BTreeMap<u64, Waiting>,
     arrivals: usize,
 }
@@ -41,7 +42,22 @@ struct Waiting {
     reply: oneshot::Sender<NexusTaskOutcome>,
 }
 
+/// The partition in which the request with this id waits.
+pub(super) fn partition_of(id: u64, partitions: usize) -> usize {
+    (id % partitions as u64) as usize
+}
+
 impl NexusRequests {
+    pub(super) fn new(partition: usize, partitions: usize) -> NexusRequests {
+        NexusRequests { partition, partitions, waiting: BTreeMap::new(), arrivals: 0 }
+    }
+
+    /// A random id that [`partition_of`] maps to this partition.
+    fn new_id(&self) -> u64 {
+        let partitions = self.partitions as u64;
+        random::seed() % (u64::MAX / partitions) * partitions + self.partition as u64
+    }
+
     /// Adds a request, and returns the task to offer to its queue.
     pub(super) fn wait(
         &mut self,
@@ -50,14 +66,15 @@ impl NexusRequests {
         reply: oneshot::Sender<NexusTaskOutcome>,
     ) -> Option<(QueueKey, Task)> {
         self.arrivals += 1;
-        if self.arrivals.is_multiple_of(SWEEP_EVERY) || self.waiting.len() >= REQUESTS_MAX {
+        let capacity = REQUESTS_MAX / self.partitions;
+        if self.arrivals.is_multiple_of(SWEEP_EVERY) || self.waiting.len() >= capacity {
             self.waiting.retain(|_, waiting| !waiting.reply.is_closed());
         }
-        if self.waiting.len() >= REQUESTS_MAX {
+        if self.waiting.len() >= capacity {
             let _ = reply.send(NexusTaskOutcome::Moved);
             return None;
         }
-        let id = random::seed();
+        let id = self.new_id();
         let key = dispatch.key();
         let until = now + dispatch.within;
         let task = Task {

@@ -8,7 +8,7 @@ use everlog_engine::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::{Matching, Message};
+use super::Matching;
 use crate::runtime::rpc::{Handlers, rpcs};
 
 /// The wire form of an unversioned [`QueueKey`].
@@ -48,7 +48,8 @@ rpcs! {
 pub(super) fn register(handlers: &mut Handlers, matching: &Matching) {
     let overloaded = || Reject::Overloaded("too many tasks wait for this node's queues".into());
     handlers.add(matching, move |matching, offer: OfferTask| {
-        std::future::ready(matching.inbox.try_send(offer.into()).map_err(|_| overloaded()))
+        let (key, task) = offer.into_parts();
+        std::future::ready(matching.try_offer(key, task).then_some(()).ok_or_else(overloaded))
     });
     handlers.add(matching, move |matching, FindStickyWorkers { queue, version }| async move {
         matching.sticky_workers(queue.key().of_version(version)).await.ok_or_else(overloaded)
@@ -69,12 +70,10 @@ impl OfferTask {
         let queue = QueueName::new(queue);
         OfferTask { queue, run, task, shard, queued_at, priority_key, placement, fairness, deadline }
     }
-}
 
-impl From<OfferTask> for Message {
-    fn from(offer: OfferTask) -> Message {
+    fn into_parts(self) -> (QueueKey, Task) {
         let OfferTask { queue, run, task, shard, queued_at, priority_key, placement, fairness, deadline } =
-            offer;
+            self;
         let task = Task {
             key: TaskKey { run, task },
             shard,
@@ -84,7 +83,7 @@ impl From<OfferTask> for Message {
             fairness,
             deadline,
         };
-        Message::Offer { key: queue.key(), task }
+        (queue.key(), task)
     }
 }
 

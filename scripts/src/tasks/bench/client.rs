@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, fs, process::Command};
 
 use anyhow::{Result, ensure};
 
-use super::{load::Load, report::Page, subject::Subject, usage::cpu_seconds_of};
+use super::{Bench, report::Page, subject::Kind, usage::cpu_seconds_of};
 use crate::{
     process::output,
     workspace::{Workspace, cache_dir},
@@ -16,14 +16,14 @@ temporalio-client = { version = "=1.1.1", features = ["vendored-protox"] }"#;
 /// Of ten activities each.
 const WORKFLOWS: u64 = 1_000;
 
-pub fn run(workspace: &Workspace, load: &Load, subject: &Subject) -> Result<String> {
-    let mut page = Page::default();
+pub fn run(workspace: &Workspace, bench: &Bench, page: &mut Page) -> Result<()> {
+    let (load, subject) = (&bench.load, &bench.start(Kind::Everlog { nodes: 1 }, &[])?);
     let row = |page: &mut Page, what: &str, first: f64, second: f64| {
         page.line(&format!("| {what} | {first:.0} | {second:.0} | {:.2} |", first / second));
     };
     page.table(&["", "all at once", "100 at a time", "ratio"]);
     let wide = |how| load.ours(subject, 5, &["--scenario", how, "--n", "2000", "--concurrency", "1"]);
-    row(&mut page, "2,000 activities, ms", wide("joined")?.p50_ms, wide("windowed")?.p50_ms);
+    row(page, "2,000 activities, ms", wide("joined")?.p50_ms, wide("windowed")?.p50_ms);
 
     page.table(&["", "everlog-client", "temporalio-sdk", "ratio"]);
     let ours = cpu_seconds_of(|| load.ours(subject, WORKFLOWS, &["--scenario", "chain"]))?;
@@ -34,12 +34,12 @@ pub fn run(workspace: &Workspace, load: &Load, subject: &Subject) -> Result<Stri
         Ok(())
     })?;
     let each = 1e6 / (10 * WORKFLOWS) as f64;
-    row(&mut page, "cpu of worker and client for an activity, us", ours * each, official * each);
+    row(page, "cpu of worker and client for an activity, us", ours * each, official * each);
     let ours = build(&format!("everlog-client = {{ path = {:?} }}", workspace.path("client")))?;
     let official = build(OFFICIAL)?;
-    row(&mut page, "crates linked", ours.0 as f64, official.0 as f64);
-    row(&mut page, "clean debug build, cpu s", ours.1, official.1);
-    Ok(page.0)
+    row(page, "crates linked", ours.0 as f64, official.0 as f64);
+    row(page, "clean debug build, cpu s", ours.1, official.1);
+    Ok(())
 }
 
 /// Builds a new project with these dependencies: how many crates it links, and the seconds of processor time.

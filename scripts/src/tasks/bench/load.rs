@@ -1,11 +1,20 @@
 //! Builds and runs the load generators of `tests/load`.
 
-use std::{path::PathBuf, process::Command};
+use std::{
+    path::PathBuf,
+    process::{Child, Command, Stdio},
+    time::Duration,
+};
 
 use anyhow::{Context, Result, bail, ensure};
 use serde_json::Value;
 
-use super::{run_timeout, scenario::Scenario, subject::Subject};
+use super::{
+    MEGABYTE, run_timeout,
+    scenario::Scenario,
+    subject::{Kind, Subject},
+    usage::{cpu_seconds, resident_bytes},
+};
 use crate::{
     process::{stream, watch},
     tools::BUILD_TIMEOUT,
@@ -13,10 +22,10 @@ use crate::{
 };
 
 const PACKAGES: [&str; 3] = ["tests/load", "tests/load/temporal", "tests/load/restate"];
+const OUR_GENERATOR: &str = "everlog-load";
 const IDLE_CONCURRENCY: &str = "64";
-const GROWTH_CONCURRENCY: &str = "64";
-/// A run times out below this many starts per second.
-const GROWTH_STARTS_MIN: f64 = 50.0;
+/// A run times out below this many workflows per second.
+const WORKFLOWS_PER_SECOND_MIN: f64 = 50.0;
 /// Long enough for Everlog's checkpoint, once a minute, to flush the memtable.
 const IDLE_SETTLE_SECONDS: &str = "75";
 /// How long the idle server's processor time is read.
@@ -25,12 +34,43 @@ const IDLE_LIMIT_SECONDS: f64 = 480.0;
 
 #[derive(Debug)]
 pub struct Load {
-    binaries: PathBuf,
+    pub binaries: PathBuf,
+}
+
+/// The load of a campaign.
+#[derive(Clone, Copy, Debug)]
+pub enum Work {
+    /// Starts without a worker, from 64 clients.
+    Start,
+    /// Workflows of one activity, from 16 clients.
+    OneActivity,
+    /// The same from 32 clients, with one workflow in a hundred that never closes. Only for Temporal's API.
+    Turnover { retention_seconds: u64 },
+}
+
+#[derive(Clone, Copy, Debug)]
+pub enum Limit {
+    Seconds(f64),
+    /// Seconds and workflows, whichever is reached first.
+    Both(f64, u64),
+}
+
+/// A light load of starts at the first node, which runs in the background. It ends when this is dropped.
+pub struct LiveCalls(Child);
+
+impl LiveCalls {
+    pub fn finish(self) -> Result<Measurement> {
+        // Waiting closes its standard input.
+        let output = self.0.wait_with_output()?;
+        ensure!(output.status.success(), "the load generator failed with {}", output.status);
+        Ok(parse(&serde_json::from_slice(&output.stdout)?))
+    }
 }
 
 /// The result of one run.
 #[derive(Clone, Debug, Default)]
 pub struct Measurement {
+    pub workflows: u64,
     pub workflows_per_s: f64,
     pub steps_per_s: f64,
     pub p50_ms: f64,
@@ -38,6 +78,8 @@ pub struct Measurement {
     pub cpu_s_per_1000: f64,
     pub rss_mb: f64,
     pub errors: u64,
+    /// Calls that the server rejected to shed load, and that were retried.
+    pub rejections: u64,
     pub idle_bytes: Option<f64>,
     /// Cores that the server uses while all workflows sleep.
     pub idle_cores: Option<f64>,
@@ -89,21 +131,65 @@ impl Load {
         measurement(&mut command, IDLE_LIMIT_SECONDS, 0.0)
     }
 
-    /// Starts workflows on a task queue without workers.
-    pub fn grow(&self, subject: &Subject, workflows: u64) -> Result<Measurement> {
-        self.official(subject, workflows, &["--scenario", "start", "--concurrency", GROWTH_CONCURRENCY])
+    /// Runs the load of a campaign, with the cheapest generator for the server's API.
+    pub fn work(
+        &self,
+        subject: &Subject,
+        work: Work,
+        payload_bytes: u64,
+        limit: Limit,
+    ) -> Result<Measurement> {
+        let is_restate = matches!(subject.kind, Kind::Restate { .. });
+        let mut command = if is_restate { self.command(subject) } else { self.our_command(subject) };
+        let hello = if is_restate { "hello-call" } else { "hello" };
+        match work {
+            Work::Start if is_restate => command.args(["--scenario", "start", "--concurrency", "64"]),
+            // One queue for all runs: each new one would keep another 50,000 tasks in memory and offer them repeatedly.
+            Work::Start => command.args(["--scenario", "start", "--queue", "waiting", "--concurrency", "64"]),
+            Work::OneActivity => command.args(["--scenario", hello, "--concurrency", "16"]),
+            Work::Turnover { retention_seconds } => command
+                .args(["--scenario", hello, "--concurrency", "32", "--open-every", "100"])
+                .args(["--retention", &retention_seconds.to_string()]),
+        };
+        let (Limit::Seconds(seconds) | Limit::Both(seconds, _)) = limit;
+        command.args(["--payload", &payload_bytes.to_string(), "--seconds", &seconds.to_string()]);
+        if let Limit::Both(_, workflows) = limit {
+            command.args(["--workflows", &workflows.to_string()]);
+        }
+        let before = subject.sum(cpu_seconds)?;
+        let measured = measurement(&mut command, seconds, 0.0)?;
+        ensure!(measured.workflows > 0, "no workflow succeeded in {seconds} s");
+        let cpu_s_per_1000 = (subject.sum(cpu_seconds)? - before) / measured.workflows as f64 * 1e3;
+        Ok(Measurement { cpu_s_per_1000, rss_mb: subject.sum(resident_bytes)? as f64 / MEGABYTE, ..measured })
     }
 
-    /// Runs workflows with the Rust client.
+    pub fn live_calls(&self, subject: &Subject) -> Result<LiveCalls> {
+        let mut command = Command::new(self.binaries.join(OUR_GENERATOR));
+        command.args(["--address", &subject.addresses[0]]);
+        command.args(["--scenario", "start", "--concurrency", "4", "--pause-ms", "20", "--until-stdin-end"]);
+        Ok(LiveCalls(command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?))
+    }
+
+    pub fn delete_all(&self, subject: &Subject, timeout: Duration) -> Result<Measurement> {
+        measurement(self.our_command(subject).args(["--scenario", "delete"]), timeout.as_secs_f64(), 0.0)
+    }
+
+    /// Runs workflows with the Rust client. Fails if a call failed.
     pub fn ours(&self, subject: &Subject, workflows: u64, arguments: &[&str]) -> Result<Measurement> {
-        let mut command = Command::new(self.binaries.join("everlog-load"));
-        command.args(["--address", &subject.addresses.join(",")]);
-        counted(command, workflows, arguments)
+        let measurement = counted(self.our_command(subject), workflows, arguments)?;
+        ensure!(measurement.errors == 0, "{} calls failed", measurement.errors);
+        Ok(measurement)
     }
 
     /// Runs workflows with the server's official SDK.
     pub fn official(&self, subject: &Subject, workflows: u64, arguments: &[&str]) -> Result<Measurement> {
         counted(self.command(subject), workflows, arguments)
+    }
+
+    fn our_command(&self, subject: &Subject) -> Command {
+        let mut command = Command::new(self.binaries.join(OUR_GENERATOR));
+        command.args(["--address", &subject.addresses.join(",")]);
+        command
     }
 
     fn command(&self, subject: &Subject) -> Command {
@@ -117,7 +203,7 @@ impl Load {
 
 fn counted(mut command: Command, workflows: u64, arguments: &[&str]) -> Result<Measurement> {
     command.args(arguments).args(["--workflows", &workflows.to_string()]);
-    measurement(&mut command, workflows as f64 / GROWTH_STARTS_MIN, 0.0)
+    measurement(&mut command, workflows as f64 / WORKFLOWS_PER_SECOND_MIN, 0.0)
 }
 
 /// Runs the load; its last line that is JSON is the result.
@@ -127,12 +213,18 @@ fn measurement(command: &mut Command, seconds: f64, warmup: f64) -> Result<Measu
     let status = watch(command, run_timeout(seconds, warmup), |line| {
         match serde_json::from_str::<Value>(line).ok().filter(Value::is_object) {
             Some(json) => result = Some(json),
+            None if line.starts_with("progress: ") => println!("    {line}"),
             None => line.clone_into(&mut last),
         }
     })?;
     let Some(json) = result.filter(|_| status.success()) else {
         bail!("the load generator failed with {status}: {last}")
     };
+    Ok(parse(&json))
+}
+
+/// Converts the result of a load generator, and prints its errors.
+fn parse(json: &Value) -> Measurement {
     if let Some(samples) = json["error_samples"].as_object().filter(|samples| !samples.is_empty()) {
         for (error, times) in samples {
             println!("    error, {times} times: {error}");
@@ -142,7 +234,9 @@ fn measurement(command: &mut Command, seconds: f64, warmup: f64) -> Result<Measu
     let latency = |name: &str| json["latency_ms"][name].as_f64().unwrap_or_default();
     // That scenario sends a thousand signals to each workflow, and is counted in signals.
     let unit = if json["scenario"] == "signals" { "steps" } else { "workflows" };
-    Ok(Measurement {
+    Measurement {
+        workflows: number("workflows") as u64,
+        rejections: json["rejections"].as_u64().unwrap_or_default(),
         workflows_per_s: number(&format!("{unit}_per_s")),
         steps_per_s: number("steps_per_s"),
         p50_ms: latency("p50"),
@@ -152,5 +246,5 @@ fn measurement(command: &mut Command, seconds: f64, warmup: f64) -> Result<Measu
         errors: json["errors"].as_u64().unwrap_or_default(),
         idle_bytes: json["idle_bytes_per_workflow"].as_f64(),
         idle_cores: json["idle_cpu_cores"].as_f64(),
-    })
+    }
 }

@@ -1,17 +1,35 @@
 //! Tables of the measurements, and the ratios that the design must reach.
 
-use std::fmt::Write;
+use std::{
+    fs,
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
-use super::{load::Measurement, scenario, subject::Kind};
+use anyhow::{Context, Result};
+
+use super::{MEGABYTE, load::Measurement, scenario, subject::Kind};
 
 type Measured = (&'static str, Kind, Measurement);
 
+const COLUMNS: [&str; 9] = [
+    "scenario",
+    "subject",
+    "workflows/s",
+    "p50 ms",
+    "p99 ms",
+    "cpu s/1000",
+    "peak MB",
+    "idle B",
+    "idle cores",
+];
 const OURS: Kind = Kind::Everlog { nodes: 1 };
 const RESTATE: Kind = Kind::Restate { nodes: 1 };
 
-/// A goal for one node: the maximum ratio of a measurement to that of another server.
+/// The maximum ratio of a measurement of one server to that of another.
 struct Goal {
     scenarios: &'static [&'static str],
+    subject: Kind,
     peer: Kind,
     what: &'static str,
     value: fn(&Measurement) -> f64,
@@ -21,6 +39,7 @@ struct Goal {
 const GOALS: &[Goal] = &[
     Goal {
         scenarios: &["hello-c1", "hello-c16", "chain10-c1", "chain10-c16"],
+        subject: OURS,
         peer: Kind::Temporal,
         what: "server cpu per workflow",
         value: |measurement| measurement.cpu_s_per_1000,
@@ -28,17 +47,43 @@ const GOALS: &[Goal] = &[
     },
     Goal {
         scenarios: &["hello-c1", "chain10-c1"],
+        subject: OURS,
         peer: Kind::Temporal,
         what: "p50 of one client",
         value: |measurement| measurement.p50_ms,
         at_most: 0.2,
     },
     Goal {
-        scenarios: &["start-c16", "hello-c16", "chain10-c16", "local10-c16"],
+        scenarios: &["start-c16", "hello-c16", "local10-c16"],
+        subject: OURS,
         peer: RESTATE,
         what: "server cpu per workflow",
         value: |measurement| measurement.cpu_s_per_1000,
         at_most: 1.0,
+    },
+    Goal {
+        scenarios: &["chain10-c16"],
+        subject: OURS,
+        peer: RESTATE,
+        what: "server cpu per workflow",
+        value: |measurement| measurement.cpu_s_per_1000,
+        at_most: 0.15,
+    },
+    Goal {
+        scenarios: &["query-c16"],
+        subject: OURS,
+        peer: RESTATE,
+        what: "server cpu per workflow",
+        value: |measurement| measurement.cpu_s_per_1000,
+        at_most: 0.5,
+    },
+    Goal {
+        scenarios: &["start-c16", "hello-c16", "chain10-c16"],
+        subject: Kind::Everlog { nodes: 3 },
+        peer: OURS,
+        what: "server cpu per workflow",
+        value: |measurement| measurement.cpu_s_per_1000,
+        at_most: 2.5,
     },
 ];
 
@@ -47,14 +92,82 @@ const IDLE_BYTES_MAX: f64 = 1024.0;
 /// The goal for the processor use while all workflows sleep: that of an empty node.
 const IDLE_CORES_MAX: f64 = 0.05;
 
+/// The part of the disk's sequential speed at which a node must be filled.
+const COPY_SPEED_MIN: f64 = 0.5;
+
+#[derive(Clone, Copy, Debug)]
+pub enum Target {
+    AtLeast(f64),
+    AtMost(f64),
+}
+
+impl Target {
+    fn verdict(self, what: &str, value: f64) -> String {
+        let (is_reached, relation, limit) = match self {
+            Self::AtLeast(limit) => (value >= limit, "at least", limit),
+            Self::AtMost(limit) => (value <= limit, "at most", limit),
+        };
+        let verdict = if is_reached { "reached" } else { "NOT reached" };
+        format!("- {what}: {value:.3}, to be {relation} {limit}: {verdict}")
+    }
+}
+
 /// Markdown that is printed as it grows.
-#[derive(Debug, Default)]
-pub struct Page(pub String);
+#[derive(Debug)]
+pub struct Page {
+    path: PathBuf,
+    text: String,
+    /// The calls that failed in the measurements on this page.
+    pub errors: u64,
+}
 
 impl Page {
+    pub fn create(path: &Path) -> Result<Self> {
+        path.parent().map_or(Ok(()), fs::create_dir_all)?;
+        Ok(Self { path: path.to_owned(), text: String::new(), errors: 0 })
+    }
+
+    pub fn save(&self) -> Result<()> {
+        write(&self.path, &self.text)
+    }
+
+    /// Writes a chart beside the page.
+    pub fn chart(&self, svg: &str) -> Result<()> {
+        write(&self.path.with_extension("svg"), svg)
+    }
+
     pub fn line(&mut self, line: &str) {
         println!("    {line}");
-        self.0.extend([line, "\n"]);
+        self.text.extend([line, "\n"]);
+    }
+
+    pub fn heading(&mut self, title: &str) {
+        ["", &format!("## {title}"), ""].iter().for_each(|line| self.line(line));
+    }
+
+    pub fn check(&mut self, what: &str, value: f64, target: Target) {
+        self.line(&target.verdict(what, value));
+    }
+
+    pub fn measurement(&mut self, what: &str, measurement: &Measurement) {
+        let Measurement { workflows_per_s, p50_ms, p99_ms, cpu_s_per_1000: cpu, errors, .. } = *measurement;
+        let cpu = if cpu > 0.0 { format!(", cpu {cpu:.2} s/1000") } else { String::new() };
+        self.line(&format!(
+            "- {what}: {workflows_per_s:.0} a second, p50 {p50_ms:.1} ms, p99 {p99_ms:.1} ms{cpu}"
+        ));
+        self.errors += errors;
+    }
+
+    /// Reports the speed at which a data directory was filled, beside the disk's, which is in bytes per second.
+    pub fn copy(&mut self, what: &str, took: Duration, payload_bytes: f64, directory_bytes: u64, disk: f64) {
+        let [payloads, files] = [payload_bytes, directory_bytes as f64].map(|it| it / took.as_secs_f64());
+        self.line(&format!(
+            "- {what}: {took:.1?}, {:.0} MB/s of payloads, {:.0} MB/s of files; the disk writes {:.0} MB/s",
+            payloads / MEGABYTE,
+            files / MEGABYTE,
+            disk / MEGABYTE
+        ));
+        self.check(&format!("{what}, payloads / disk"), payloads / disk, Target::AtLeast(COPY_SPEED_MIN));
     }
 
     /// Begins a table of numbers.
@@ -63,6 +176,12 @@ impl Page {
         self.line(&format!("| {} |", columns.join(" | ")));
         self.line(&format!("|{}", " ---: |".repeat(columns.len())));
     }
+}
+
+fn write(path: &Path, text: &str) -> Result<()> {
+    fs::write(path, text).with_context(|| format!("cannot write {}", path.display()))?;
+    println!("    written: {}", path.display());
+    Ok(())
 }
 
 /// One run, as a line of text.
@@ -88,49 +207,17 @@ pub fn idle_line(asleep: u64, measurement: &Measurement) -> String {
     )
 }
 
-pub fn text(measured: &[Measured]) -> String {
-    let mut text = String::from("=== all\n");
-    for row in rows(measured) {
-        let [scenario, subject, rest @ ..] = &row;
-        let rest: Vec<String> = rest.iter().map(|cell| format!("{cell:>11}")).collect();
-        let _ = writeln!(text, "    {scenario:13} {subject:10} {}", rest.join(" "));
-    }
-    for ratio in ratios(measured) {
-        let _ = writeln!(text, "    {ratio}");
-    }
-    text
+/// Adds the table of all runs, and the goals.
+pub fn summarize(page: &mut Page, measured: &[Measured]) {
+    page.table(&COLUMNS);
+    rows(measured).iter().for_each(|row| page.line(&format!("| {} |", row.join(" | "))));
+    page.line("");
+    ratios(measured).iter().for_each(|ratio| page.line(ratio));
 }
 
-pub fn markdown(measured: &[Measured]) -> String {
-    let mut text = String::new();
-    for (index, row) in rows(measured).iter().enumerate() {
-        let _ = writeln!(text, "| {} |", row.join(" | "));
-        if index == 0 {
-            let _ = writeln!(text, "| --- | --- |{}", " ---: |".repeat(row.len() - 2));
-        }
-    }
-    text.push('\n');
-    for ratio in ratios(measured) {
-        let _ = writeln!(text, "- {ratio}");
-    }
-    text
-}
-
-/// A header and a row for each run, scenario by scenario.
-fn rows(measured: &[Measured]) -> Vec<[String; 9]> {
-    let header = [
-        "scenario",
-        "subject",
-        "workflows/s",
-        "p50 ms",
-        "p99 ms",
-        "cpu s/1000",
-        "peak MB",
-        "idle B",
-        "idle cores",
-    ]
-    .map(String::from);
-    let mut rows = vec![header];
+/// A row for each run, scenario by scenario.
+fn rows(measured: &[Measured]) -> Vec<[String; COLUMNS.len()]> {
+    let mut rows = Vec::new();
     let names = scenario::ALL.iter().map(|scenario| scenario.name).chain([scenario::IDLE]);
     for name in names {
         for (_, kind, measurement) in measured.iter().filter(|(of, _, _)| *of == name) {
@@ -160,31 +247,18 @@ fn ratios(measured: &[Measured]) -> Vec<String> {
                     .find(|(of, by, _)| of == name && *by == kind)
                     .map(|(_, _, it)| (goal.value)(it))
             };
-            let (Some(ours), Some(theirs)) = (of(OURS), of(goal.peer)) else { continue };
+            let (Some(ours), Some(theirs)) = (of(goal.subject), of(goal.peer)) else { continue };
             if theirs <= 0.0 {
                 continue;
             }
-            let ratio = ours / theirs;
-            lines.push(format!(
-                "{name}: {} is {ratio:.3} of {}'s, to be at most {}: {}",
-                goal.what,
-                goal.peer.name(),
-                goal.at_most,
-                if ratio <= goal.at_most { "reached" } else { "NOT reached" }
-            ));
+            let what = format!("{name}, {}, {} / {}", goal.what, goal.subject.name(), goal.peer.name());
+            lines.push(Target::AtMost(goal.at_most).verdict(&what, ours / theirs));
         }
     }
     let asleep = measured.iter().find(|(of, by, _)| *of == scenario::IDLE && *by == OURS);
     if let Some((_, _, Measurement { idle_bytes: Some(bytes), idle_cores: Some(cores), .. })) = asleep {
-        let verdict = |reached: bool| if reached { "reached" } else { "NOT reached" };
-        lines.push(format!(
-            "idle: {bytes:.0} bytes per sleeping workflow, to be at most {IDLE_BYTES_MAX}: {}",
-            verdict(*bytes <= IDLE_BYTES_MAX)
-        ));
-        lines.push(format!(
-            "idle: {cores:.3} cores while all sleep, to be at most {IDLE_CORES_MAX}: {}",
-            verdict(*cores <= IDLE_CORES_MAX)
-        ));
+        lines.push(Target::AtMost(IDLE_BYTES_MAX).verdict("bytes per sleeping workflow", *bytes));
+        lines.push(Target::AtMost(IDLE_CORES_MAX).verdict("cores while all sleep", *cores));
     }
     lines
 }
@@ -202,12 +276,15 @@ mod tests {
         let measured = [
             ("hello-c1", OURS, measurement(5.0, 1.0)),
             ("hello-c1", Kind::Temporal, measurement(20.0, 20.0)),
+            ("chain10-c16", OURS, measurement(5.0, 10.0)),
+            ("chain10-c16", Kind::Everlog { nodes: 3 }, measurement(5.0, 26.0)),
         ];
         assert_eq!(
             ratios(&measured),
             [
-                "hello-c1: server cpu per workflow is 0.050 of temporal's, to be at most 0.1: reached",
-                "hello-c1: p50 of one client is 0.250 of temporal's, to be at most 0.2: NOT reached",
+                "- hello-c1, server cpu per workflow, everlog-1 / temporal: 0.050, to be at most 0.1: reached",
+                "- hello-c1, p50 of one client, everlog-1 / temporal: 0.250, to be at most 0.2: NOT reached",
+                "- chain10-c16, server cpu per workflow, everlog-3 / everlog-1: 2.600, to be at most 2.5: NOT reached",
             ]
         );
     }
@@ -215,12 +292,5 @@ mod tests {
     #[test]
     fn a_peer_that_was_not_measured_gives_no_ratio() {
         assert!(ratios(&[("hello-c1", OURS, measurement(5.0, 1.0))]).is_empty());
-    }
-
-    #[test]
-    fn the_markdown_is_one_table() {
-        let table = markdown(&[("hello-c1", OURS, measurement(5.0, 1.0))]);
-        assert!(table.starts_with("| scenario | subject |"), "{table}");
-        assert!(table.contains("| hello-c1 | everlog-1 | 10.0 | 5.00 |"), "{table}");
     }
 }

@@ -2,6 +2,8 @@
 
 use std::{
     fs::{self, File},
+    io::{self, Write},
+    iter::Sum,
     net::TcpStream,
     path::Path,
     process::{Child, Command, Stdio},
@@ -13,11 +15,14 @@ use anyhow::{Context, Result, ensure};
 
 use super::peers::Peers;
 use crate::{
-    process::kill_tree,
+    process::{kill_tree, output},
     server::{self, SETTLE, START_TIMEOUT, free_ports},
 };
 
 const RESTATE_SETTLE: Duration = Duration::from_secs(8);
+/// Offsets from the API port of a node of `everlog dev`.
+const PEER_PORT_OFFSET: u16 = 100;
+const METRICS_PORT_OFFSET: u16 = 200;
 
 /// Limits that a default installation sets on one client, which would be measured instead of the server.
 /// Everlog gets those in [`LIFTED_OURS`].
@@ -97,29 +102,38 @@ impl Kind {
 }
 
 /// Starts a subject on an empty directory and waits until it serves.
-pub fn start(kind: Kind, everlog: Option<&Path>, peers: &Peers, data: &Path) -> Result<Subject> {
+pub fn start(
+    kind: Kind,
+    everlog: Option<&Path>,
+    settings: &[String],
+    peers: &Peers,
+    data: &Path,
+) -> Result<Subject> {
     if data.exists() {
         fs::remove_dir_all(data)?;
     }
     fs::create_dir_all(data)?;
-    let port = free_ports()?;
     match kind {
-        Kind::Everlog { nodes } => start_everlog(everlog.context("no server")?, nodes, port, data),
-        Kind::Temporal => start_temporal(peers.temporal.as_deref().context("no program")?, port, data),
+        Kind::Everlog { nodes } => start_everlog(everlog.context("no server")?, nodes, settings, data),
+        Kind::Temporal => {
+            start_temporal(peers.temporal.as_deref().context("no program")?, free_ports()?, data)
+        }
         Kind::Restate { nodes } => {
-            start_restate(peers.restate.as_deref().context("no program")?, nodes, port, data)
+            start_restate(peers.restate.as_deref().context("no program")?, nodes, free_ports()?, data)
         }
     }
 }
 
-fn start_everlog(program: &Path, nodes: u16, port: u16, data: &Path) -> Result<Subject> {
+/// Starts Everlog on the data that the directory has, and waits until it serves.
+pub fn start_everlog(program: &Path, nodes: u16, settings: &[String], data: &Path) -> Result<Subject> {
     let lifted: Vec<String> = LIFTED
         .iter()
         .filter(|(key, _)| LIFTED_OURS.contains(key))
         .map(|(key, value)| format!("--dynamic-config-value={key}={value}"))
         .chain(["--dynamic-config-value=system.namespaceMinRetentionLocal=1s".to_owned()])
+        .chain(settings.iter().map(|setting| format!("--set={setting}")))
         .collect();
-    let server = server::start(program, nodes, port, data, &lifted)?;
+    let server = server::start(program, nodes, free_ports()?, data, &lifted)?;
     Ok(Subject {
         kind: Kind::Everlog { nodes },
         addresses: server.addresses,
@@ -221,16 +235,43 @@ fn wait_open(port: u16) -> Result<()> {
 }
 
 impl Subject {
-    /// Kills a single Everlog node and restarts it on the same data. Returns the time until it was ready.
-    pub fn kill_and_restart(&mut self, data: &Path) -> Result<Duration> {
-        let mut process = self.processes.pop().context("no process")?;
-        let program = fs::read_link(format!("/proc/{}/exe", process.id()))?;
-        let port = self.addresses[0].rsplit(':').next().unwrap_or_default().parse()?;
-        let began = Instant::now();
-        process.kill()?;
-        process.wait()?;
-        *self = start_everlog(&program, 1, port, data)?;
-        Ok(began.elapsed() - SETTLE)
+    /// Sums a measure of [`usage`](super::usage) over the server's processes.
+    pub fn sum<T: Sum>(&self, measure: fn(u32) -> Result<T>) -> Result<T> {
+        self.pids.iter().map(|pid| measure(*pid)).sum()
+    }
+
+    pub fn peer_address(&self, node: usize) -> Result<String> {
+        Ok(format!("127.0.0.1:{}", self.port(node, PEER_PORT_OFFSET)?))
+    }
+
+    fn port(&self, node: usize, offset: u16) -> Result<u16> {
+        Ok(self.addresses[node].rsplit(':').next().unwrap_or_default().parse::<u16>()? + offset)
+    }
+
+    pub fn kill_node(&self, node: usize) -> Result<()> {
+        output(Command::new("kill").args(["-KILL", &self.pids[node].to_string()])).map(drop)
+    }
+
+    /// Starts a node of Everlog that was killed, with its log in `data`.
+    pub fn start_node(&mut self, node: usize, program: &Path, config: &Path, data: &Path) -> Result<()> {
+        let (mut command, log) = (Command::new(program), format!("log-{node}"));
+        command.arg("server").arg("--config").arg(config);
+        let mut started = spawn(self.kind, command, data, &log)?;
+        self.pids[node] = started.pids[0];
+        self.processes.append(&mut started.processes);
+        wait_open(self.port(node, METRICS_PORT_OFFSET)?)
+            .with_context(|| fs::read_to_string(data.join(log)).unwrap_or_default())
+    }
+
+    /// Fails with the node's reasons unless its `/readyz` succeeds.
+    pub fn check_ready(&self, node: usize) -> Result<()> {
+        let mut connection = TcpStream::connect(("127.0.0.1", self.port(node, METRICS_PORT_OFFSET)?))?;
+        connection.set_read_timeout(Some(START_TIMEOUT))?;
+        connection.write_all(b"GET /readyz HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")?;
+        let response = io::read_to_string(connection)?;
+        let (head, body) = response.split_once("\r\n\r\n").context("the response is incomplete")?;
+        ensure!(head.starts_with("HTTP/1.1 200"), "{}", body.trim().replace('\n', "; "));
+        Ok(())
     }
 }
 

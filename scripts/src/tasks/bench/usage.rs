@@ -1,10 +1,19 @@
 //! Resource usage of processes and directories, as Linux reports it.
 
-use std::{fs, os::linux::fs::MetadataExt, path::Path};
+use std::{
+    fs::{self, File},
+    hash::{BuildHasher, RandomState},
+    io::{ErrorKind, Write},
+    os::linux::fs::MetadataExt,
+    path::Path,
+    time::Instant,
+};
 
 use anyhow::{Context, Result};
 
 const SECTOR_BYTES: u64 = 512;
+const PROBE_BLOCK_BYTES: usize = 4 << 20;
+const PROBE_BYTES_MAX: f64 = 2e9;
 const TICKS_PER_SECOND: f64 = 100.0;
 /// Offsets in `/proc/PID/stat`, after the name: user and system time of the process, and of its exited children.
 const OWN_TIMES: usize = 11;
@@ -28,14 +37,14 @@ fn seconds(pid: u32, field: usize) -> Result<f64> {
 }
 
 pub fn resident_bytes(pid: u32) -> Result<u64> {
-    let status = fs::read_to_string(format!("/proc/{pid}/status"))?;
-    let line =
-        status.lines().find_map(|line| line.strip_prefix("VmRSS:")).context("the process has exited")?;
-    Ok(line.trim_end_matches("kB").trim().parse::<u64>()? * 1024)
+    Ok(counter(pid, "status", "VmRSS:")? * 1024)
 }
 
-/// Bytes written since boot to the device that holds a directory. The per-process counter would count whole pages of
-/// the page cache.
+pub fn peak_resident_bytes(pid: u32) -> Result<u64> {
+    Ok(counter(pid, "status", "VmHWM:")? * 1024)
+}
+
+/// Bytes written since boot to the device that holds a directory, by all processes.
 pub fn device_bytes(dir: &Path) -> Result<u64> {
     let device = fs::metadata(dir)?.st_dev();
     let major = ((device >> 8) & 0xfff) | ((device >> 32) & !0xfff);
@@ -49,10 +58,40 @@ pub fn device_bytes(dir: &Path) -> Result<u64> {
     Ok(found.with_context(|| format!("no statistics for device {major}:{minor}"))? * SECTOR_BYTES)
 }
 
+/// Bytes of the page cache that a process has made dirty. A small write counts as a whole folio, which may be far more
+/// than reaches the device.
+pub fn dirtied_bytes(pid: u32) -> Result<u64> {
+    counter(pid, "io", "write_bytes:")
+}
+
+fn counter(pid: u32, file: &str, name: &str) -> Result<u64> {
+    let text = fs::read_to_string(format!("/proc/{pid}/{file}")).unwrap_or_default();
+    let line = text.lines().find_map(|line| line.strip_prefix(name)).context("the server has exited")?;
+    Ok(line.trim_end_matches("kB").trim().parse()?)
+}
+
+/// The speed at which a file in this directory is written and synced. Writes up to `bytes` of random data.
+pub fn sequential_bytes_per_second(dir: &Path, bytes: f64) -> Result<f64> {
+    let (path, random) = (dir.join("sequential"), RandomState::new());
+    let block: Vec<u8> =
+        (0..PROBE_BLOCK_BYTES / 8).flat_map(|at| random.hash_one(at).to_le_bytes()).collect();
+    let blocks = (bytes.min(PROBE_BYTES_MAX) as usize).div_ceil(PROBE_BLOCK_BYTES);
+    let (mut file, began) = (File::create(&path)?, Instant::now());
+    (0..blocks).try_for_each(|_| file.write_all(&block))?;
+    file.sync_all()?;
+    let seconds = began.elapsed().as_secs_f64();
+    fs::remove_file(path)?;
+    Ok((blocks * PROBE_BLOCK_BYTES) as f64 / seconds)
+}
+
 /// The disk space of all files in a directory tree.
 pub fn dir_bytes(dir: &Path) -> Result<u64> {
     let mut bytes = 0;
-    for entry in fs::read_dir(dir)? {
+    let entries = match fs::read_dir(dir) {
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(0),
+        entries => entries?,
+    };
+    for entry in entries {
         let Ok(metadata) = entry.as_ref().map_err(|_| ()).and_then(|entry| entry.metadata().map_err(|_| ()))
         else {
             // The file was deleted meanwhile.

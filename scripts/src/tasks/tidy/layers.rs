@@ -35,7 +35,7 @@ const EDGES: &[(&str, &[&str])] = &[
         "everlog-workspace-hack",
         &["everlog-client", "everlog-common", "everlog-engine", "everlog-proto", "everlog-raft-store"],
     ),
-    ("everlog-benches", &["everlog-engine", "everlog-raft-store"]),
+    ("everlog-benches", &["everlog-common", "everlog-engine", "everlog-raft", "everlog-raft-store"]),
     // A test either links the engine, or treats the server as a black box.
     ("everlog-sim", &["everlog-engine", "everlog-proto"]),
     ("everlog-cluster-tests", &["everlog-proto"]),

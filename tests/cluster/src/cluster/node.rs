@@ -220,6 +220,9 @@ impl Node {
     }
 }
 
+/// A test is shorter than the default interval of checkpoints, and only they move histories to sled.
+const FREQUENT_CHECKPOINTS: &str = "store.checkpoint_bytes=1048576";
+
 /// The node's configuration file.
 fn config(node: &Node, members: &[Addresses], settings: &[&str]) -> Result<String> {
     let mut sections: std::collections::BTreeMap<&str, String> = [
@@ -236,7 +239,9 @@ fn config(node: &Node, members: &[Addresses], settings: &[&str]) -> Result<Strin
         node.data_dir().display(),
         members.len()
     );
-    for setting in settings {
+    let is_set = |key: &str| settings.iter().any(|setting| setting.starts_with(key));
+    let checkpoints = (!is_set("store.checkpoint_bytes=")).then_some(&FREQUENT_CHECKPOINTS);
+    for setting in settings.iter().chain(checkpoints) {
         let (key, value) =
             setting.split_once('=').with_context(|| format!("{setting} is not a key=value setting"))?;
         match key.split_once('.') {

@@ -14,6 +14,7 @@ use everlog_cluster_tests::{
     program::Program,
     record::Recorder,
     unique::unique,
+    wait::until,
 };
 
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -28,22 +29,42 @@ async fn a_damaged_member_is_rebuilt() -> Result<()> {
     let kinds: [(&str, Damage); 6] = [
         ("the last write", |data| flip(&segment(data)?, |content| content.len() as u64 - 1)),
         ("the middle of the log", |data| flip(&segment(data)?, |_| RECORDS_FROM + 60)),
-        ("the file of the tables", |data| Ok(fs::write(data.join("tables/db"), [7; 100_000])?)),
-        ("the tables are gone", |data| Ok(fs::remove_dir_all(data.join("tables"))?)),
+        ("a generation", |data| Ok(fs::write(generation(data)?.join("db"), [7; 100_000])?)),
+        ("the histories are gone", |data| Ok(fs::remove_dir_all(data.join("history"))?)),
         ("the log is gone", |data| Ok(fs::remove_dir_all(data.join("log"))?)),
         ("everything is gone", |data| Ok(fs::remove_dir_all(data)?)),
     ];
     let mut cluster = Cluster::start_with(&[]).await?;
     for (what, damage) in kinds {
         write(&cluster).await.context(what)?;
-        cluster.node(3).kill();
+        if what.contains("generation") || what.contains("histories") {
+            // A node that stops takes a checkpoint.
+            cluster.node(3).terminate(TIMEOUT)?;
+        } else {
+            cluster.node(3).kill();
+        }
+        let before = quarantines(&cluster.node(3).data_dir());
         damage(&cluster.node(3).data_dir()).context(what)?;
         cluster.node(3).start()?;
+        if what.contains("generation") {
+            // Only the scrub reads it. The node then quarantines its store and restarts itself.
+            let data = cluster.node(3).data_dir();
+            until("the store is quarantined", async || Ok(quarantines(&data) > before)).await?;
+        }
         cluster.wait_ready().await.context(what)?;
         write(&cluster).await.context(what)?;
         ensure!(admin::compare_replicas(&cluster).await.context(what)? > 0, "{what}: nothing was compared");
     }
     cluster.passed()
+}
+
+fn generation(data: &Path) -> Result<PathBuf> {
+    Ok(fs::read_dir(data.join("history"))?.next().context("no generation")??.path())
+}
+
+fn quarantines(data: &Path) -> usize {
+    let names = data.read_dir().into_iter().flatten().flatten().map(|entry| entry.file_name());
+    names.filter(|name| name.to_string_lossy().starts_with("damaged-")).count()
 }
 
 fn segment(data: &Path) -> Result<PathBuf> {

@@ -111,7 +111,7 @@ async fn a_dir_that_can_not_be_read_is_rejected() -> Result<()> {
     let mut cluster = Cluster::start_with(&[]).await?;
     cluster.node(2).kill();
     let data = cluster.node(2).data_dir();
-    for unreadable in [data.clone(), data.join("log"), data.join("tables").join("db")] {
+    for unreadable in [data.clone(), data.join("log"), data.join("history")] {
         let before = fs::metadata(&unreadable)?.permissions();
         fs::set_permissions(&unreadable, Permissions::from_mode(0o000))?;
         let second = rejected(&cluster, 2, &[]);

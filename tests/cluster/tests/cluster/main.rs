@@ -11,6 +11,7 @@ mod drill;
 mod fuzz;
 mod gray_failure;
 mod health;
+mod histories_in_sled;
 mod kill;
 mod limits;
 mod lost_tasks;

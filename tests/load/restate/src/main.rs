@@ -92,7 +92,7 @@ impl Counter {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Scenario {
-    /// One-way sends (`/send`), accepted durably; the handler sleeps a day, so nothing else runs
+    /// One-way sends (`/send`), accepted durably; they are delayed by a day, so nothing else runs
     Start,
     /// One ingress call of a handler with no step
     Echo,
@@ -323,7 +323,8 @@ async fn main() -> Result<()> {
     let pay = "x".repeat(args.payload);
     let step_arg = format!("{n}|{pay}");
     let (path, body): (String, String) = match args.scenario {
-        Scenario::Start | Scenario::Idle => ("Load/sleeps/send".into(), format!("1|{}", 24 * 3600 * 1000)),
+        Scenario::Start => ("Load/echo/send?delay=24h".into(), String::new()),
+        Scenario::Idle => ("Load/sleeps/send".into(), format!("1|{}", 24 * 3600 * 1000)),
         Scenario::Echo => ("Load/echo".into(), pay),
         Scenario::Hello | Scenario::Run10 => ("Load/run_chain".into(), step_arg),
         Scenario::HelloCall | Scenario::Call10 => ("Load/call_chain".into(), step_arg),
@@ -343,6 +344,7 @@ async fn main() -> Result<()> {
                 Scenario::Query => {
                     http.post(format!("http://{base}/Counter/{run}-{}/get", i as usize % targets))
                 }
+                Scenario::Start => http.post(format!("http://{base}/{path}")).json(&fresh_payload(bytes)),
                 Scenario::Hello
                 | Scenario::Run10
                 | Scenario::HelloCall

@@ -46,7 +46,7 @@ pub(super) trait ApiRequest: Send + Sync + 'static {
         Class::Execution
     }
 
-    /// Returns whether the request adds new work, and is therefore subject to disk space checks and quotas.
+    /// Returns whether the request adds new work, and is therefore subject to checks of memory, disk space and quotas.
     fn is_new_work(&self) -> bool {
         false
     }
@@ -132,6 +132,10 @@ pub(super) async fn admit(call: Call, request: &dyn ApiRequest) -> Result<(Scope
     let allowed = request.allowed_states();
     if !allowed.contains(&namespace_state(&namespace)) {
         return Err(status::namespace_state(&namespace.name, namespace_state(&namespace), allowed));
+    }
+    // Also for forwarded calls, since the work takes memory on the shard's leader.
+    if request.is_new_work() && shared.backend.node.is_low_on_memory() {
+        return Err(status::low_memory());
     }
     let mut waiting = None;
     if !call.forwarded {

@@ -32,7 +32,7 @@ use crate::{
         message::{self, Body, Message, MessageKey, Outcome},
         record::{Change, InternalRecord, Record},
         reply::Reply,
-        request::{ActivityRef, Request},
+        request::{ActivityRef, HistoryPrefix, Request},
         run_rows,
         transaction::{NewRun, Transaction},
     },
@@ -45,6 +45,8 @@ pub(in super::super) struct RunChanges {
     list: Vec<Change>,
     /// The state of each run at the start of this batch.
     bases: BTreeMap<Arc<str>, Base>,
+    /// The histories that came with the latest [`Request::Prefetched`].
+    pub(super) prefetched: Vec<HistoryPrefix>,
 }
 
 impl RunChanges {
@@ -300,7 +302,7 @@ impl Batch<RunChanges> {
             };
         }
         if let Body::HasChildClosed { first_run_id } = &message.body {
-            return outcome(reset::end_of_chain(workflow, first_run_id, reader));
+            return outcome(reset::end_of_chain(workflow, first_run_id, &self.changes.prefetched, reader));
         }
         let is_external = matches!(message.body, Body::Signal { .. } | Body::Cancel { .. });
         if is_external && message.from.workflow == workflow.key {
@@ -478,10 +480,10 @@ pub(super) fn find_run(
     reader: &dyn StateReader,
 ) -> Result<Arc<str>, Reject> {
     let workflow_id = workflow.key.workflow_id.clone();
-    let wanted: Arc<str> = match (run_id.is_empty(), &workflow.current) {
-        (false, _) => run_id.into(),
-        (true, Some(current)) => current.clone(),
-        (true, None) => return Err(Reject::workflow_not_found(&workflow_id)),
+    let wanted: Arc<str> = match &workflow.current {
+        Some(current) if run_id.is_empty() || **current == *run_id => current.clone(),
+        None if run_id.is_empty() => return Err(Reject::workflow_not_found(&workflow_id)),
+        _ => run_id.into(),
     };
     match workflow.load(&wanted, reader) {
         Some(run) if !run.execution.deleted => Ok(wanted),

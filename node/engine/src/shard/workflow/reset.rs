@@ -1,6 +1,6 @@
-//! Executes a workflow reset: reads the histories involved, and changes the base, current and new runs in one entry.
+//! Executes a workflow reset: takes the histories involved, and changes the base, current and new runs in one entry.
 
-use std::{iter::successors, sync::Arc};
+use std::sync::Arc;
 
 use everlog_proto::api::{
     history::v1::history_event::Attributes, workflowservice::v1::ResetWorkflowExecutionRequest,
@@ -10,6 +10,7 @@ use super::{
     super::{StateReader, actors::Batch, proposer::validate},
     Workflow,
     decide::{RunChanges, current_transaction, find_run},
+    prefetch::{self, HOPS_MAX, LATER_EVENTS_MAX, last_of_chain},
 };
 use crate::{
     base::{codec::Proto, context::DecisionContext, key::RunKey, reject::Reject},
@@ -18,19 +19,13 @@ use crate::{
             self,
             reset::{self, Base, Reapplied},
         },
-        execution::Execution,
         message::{self, Outcome},
         record::{Event, Record},
         reply::Reply,
-        request::ResetTo,
+        request::{HistoryPrefix, ResetTo},
         transaction::Transaction,
     },
 };
-
-/// Maximum reset or continue-as-new links that are followed.
-const HOPS_MAX: usize = 1_000;
-/// Maximum events of later runs that are read for reapplying. The shard is blocked meanwhile.
-const LATER_EVENTS_MAX: usize = 100_000;
 
 impl Batch<RunChanges> {
     pub(super) fn reset(
@@ -172,7 +167,7 @@ impl Batch<RunChanges> {
 
     /// The events of a run, with those that this batch has added.
     pub(super) fn events(&self, run: &RunKey, reader: &dyn StateReader) -> Vec<Event> {
-        let mut events = reader.history(run, 1);
+        let mut events = prefetch::history(&self.changes.prefetched, run, 1, reader);
         let added = self.changes.get(&run.run_id).map(|change| &change.records[..]).unwrap_or_default();
         events.extend(events_of(added).cloned());
         events
@@ -181,38 +176,22 @@ impl Batch<RunChanges> {
 
 /// The outcome of a child's chain, for a parent created by a reset. `Done` if the child is running and will report its
 /// close.
-pub(super) fn end_of_chain(workflow: &Workflow, first_run_id: &str, reader: &dyn StateReader) -> Outcome {
+pub(super) fn end_of_chain(
+    workflow: &Workflow,
+    first_run_id: &str,
+    prefetched: &[HistoryPrefix],
+    reader: &dyn StateReader,
+) -> Outcome {
     let Some(last) = last_of_chain(workflow, first_run_id, reader) else { return Outcome::Unknown };
     if last.is_running() {
         return Outcome::Done;
     }
     let event = last.parent.report.as_ref().map(|report| report.0.clone()).or_else(|| {
-        let mut events = reader.history(last.key(), last.close_event_id);
+        let mut events = prefetch::history(prefetched, last.key(), last.close_event_id, reader);
         events.pop().map(|event| *event.event)
     });
     let child = Proto(message::execution_of(&last));
     event.map_or(Outcome::Unknown, |event| Outcome::Closed { child, event: Box::new(Proto(event)) })
-}
-
-/// The latest run of a chain. It is searched from both ends, because earlier and later runs may have been deleted.
-fn last_of_chain(
-    workflow: &Workflow,
-    first_run_id: &str,
-    reader: &dyn StateReader,
-) -> Option<Arc<Execution>> {
-    let read = |run_id: &str| match workflow.runs.get(run_id) {
-        Some(run) => Some(run.execution.arc()),
-        None => reader.execution(&workflow.key.run(run_id)),
-    };
-    let next = |run: &Execution| match run.reset_run_id() {
-        "" => read(&run.new_run_id),
-        made => read(made),
-    };
-    let back =
-        successors(workflow.current.as_deref().and_then(read), |run| read(&run.origin.previous_run_id));
-    let last = back.take(HOPS_MAX).find(|run| run.start.first_execution_run_id == first_run_id);
-    let last = last.or_else(|| successors(read(first_run_id), |run| next(run)).take(HOPS_MAX).last());
-    last.filter(|run| !run.deleted && run.new_run_id.is_empty() && !run.is_ended_by_reset())
 }
 
 fn events_of(records: &[Record]) -> impl Iterator<Item = &Event> {

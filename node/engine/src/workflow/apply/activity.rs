@@ -22,7 +22,7 @@ pub(super) fn scheduled(
     at: Time,
 ) {
     let activity = Activity {
-        scheduled: Proto(attributes.clone()),
+        scheduled: Proto(attributes.clone()).into(),
         first_scheduled_time: at,
         scheduled_time: at,
         attempt: 1,

@@ -26,6 +26,12 @@ pub(super) fn completed_task(
         None => attributes.worker_version.as_ref().map_or("", |ctx| &ctx.build_id),
     };
     record_build(execution, attributes, build_id);
+    let is_same = |known: &Proto<ResetPointInfo>| {
+        known.binary_checksum == attributes.binary_checksum && known.build_id == build_id
+    };
+    if execution.builds.reset_points.iter().any(is_same) {
+        return;
+    }
     let point = ResetPointInfo {
         build_id: build_id.to_owned(),
         binary_checksum: attributes.binary_checksum.clone(),
@@ -35,16 +41,11 @@ pub(super) fn completed_task(
         expire_time: None,
         resettable: true,
     };
-    let is_same = |known: &Proto<ResetPointInfo>| {
-        known.binary_checksum == point.binary_checksum && known.build_id == point.build_id
-    };
-    if !execution.builds.reset_points.iter().any(is_same) {
-        let points = &mut execution.builds.reset_points;
-        if points.len() == RESET_POINTS_MAX {
-            points.remove(0);
-        }
-        points.push(Proto(point));
+    let points = &mut execution.builds.reset_points;
+    if points.len() == RESET_POINTS_MAX {
+        points.remove(0);
     }
+    points.push(Proto(point));
 }
 
 /// Records the build id. It is usually unchanged, and then this copy-on-write part of the state is not copied.
@@ -60,11 +61,10 @@ fn record_build(
     if attributes.versioning_behavior != VersioningBehavior::Unspecified as i32 {
         return;
     }
-    let unversioned = "unversioned".to_owned();
     let of_build = has_no_version.then(|| format!("unversioned:{build_id}"));
-    for build in [unversioned].into_iter().chain(of_build) {
-        if !execution.builds.all.contains(&build) {
-            execution.builds.all.push(build);
+    for build in ["unversioned"].into_iter().chain(of_build.as_deref()) {
+        if !execution.builds.all.iter().any(|known| known == build) {
+            execution.builds.all.push(build.to_owned());
         }
     }
 }

@@ -31,7 +31,14 @@ pub(super) fn closed(execution: &mut Execution, event: &HistoryEvent, at: Time) 
     execution.close_time = Some(at);
     execution.close_event_id = event.event_id;
     execution.new_run_id = new_run_id;
-    // Pending activities and children are kept, because descriptions of closed runs include them.
+    // Pending activities and children are kept, because descriptions of closed runs include them. Inputs are in the
+    // history, and no decision needs them any more: a retry or cron run was started before this event.
+    if execution.start.input.is_some() {
+        execution.start.0.input = None;
+    }
+    if !execution.activities.is_empty() {
+        execution.activities.values_mut().for_each(|activity| activity.scheduled.0.input = None);
+    }
     execution.timers.clear();
     execution.tasks.buffered.clear();
     if execution.is_ended_by_reset() {

@@ -20,9 +20,10 @@ pub(super) fn scheduled(
     event_id: i64,
     at: Time,
 ) {
-    let queue = attributes.task_queue.clone().unwrap_or_default();
+    let queue = attributes.task_queue.as_ref();
+    let is_sticky = queue.is_some_and(|queue| queue.kind == TaskQueueKind::Sticky as i32);
     let tasks = &mut execution.tasks;
-    let sticky = tasks.sticky.as_ref().filter(|_| queue.kind == TaskQueueKind::Sticky as i32);
+    let sticky = tasks.sticky.as_ref().filter(|_| is_sticky);
     let sticky_timeout = sticky.map(|sticky| sticky.schedule_to_start_timeout);
     tasks.has_first = true;
     tasks.pending = Some(WorkflowTask {
@@ -31,7 +32,7 @@ pub(super) fn scheduled(
         scheduled_time: at,
         original_scheduled_time: at,
         sticky_timeout,
-        queue: queue.name,
+        queue: queue.map(|queue| queue.name.clone()).unwrap_or_default(),
         start_to_close_timeout: duration(attributes.start_to_close_timeout.as_ref()),
         written: true,
     });

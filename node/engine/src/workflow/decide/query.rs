@@ -5,7 +5,7 @@
 
 #[allow(clippy::disallowed_types, reason = "the API's messages have this map")]
 use std::collections::HashMap as ApiMap;
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use everlog_proto::api::{
     common::v1::{WorkflowExecution, WorkflowType},
@@ -75,8 +75,8 @@ pub fn query(
     let id = tx.leader_state.next_query_id;
     tx.leader_state.next_query_id += 1;
     let state = if direct { direct_state(tx) } else { QueryState::Buffered };
-    let name = tx.ctx.uuid();
-    let waiting = WaitingQuery { name, call, query: query.clone(), state, deadline, offered: tx.now() };
+    let (name, query) = (tx.ctx.uuid().into(), Arc::new(query.clone()));
+    let waiting = WaitingQuery { name, call, query, state, deadline, offered: tx.now() };
     tx.leader_state.queries.insert(id, waiting);
     Ok(None)
 }
@@ -155,7 +155,7 @@ pub fn attached(tx: &Transaction<'_>) -> ApiMap<String, WorkflowQuery> {
     let queries = tx.leader_state.queries.iter();
     queries
         .filter(|(_, q)| q.state == QueryState::Attached)
-        .map(|(_, q)| (q.name.clone(), q.query.clone()))
+        .map(|(_, q)| (q.name.to_string(), (*q.query).clone()))
         .collect()
 }
 
@@ -181,8 +181,7 @@ pub fn task_completed(tx: &mut Transaction<'_>, results: &ApiMap<String, Workflo
         .map(|(id, _)| *id)
         .collect();
     for id in attached {
-        let name = tx.leader_state.queries.get(&id).map(|query| query.name.clone()).unwrap_or_default();
-        match results.get(&name) {
+        match tx.leader_state.queries.get(&id).and_then(|query| results.get(&*query.name)) {
             Some(result) => {
                 if let Some(query) = tx.leader_state.queries.remove(&id) {
                     tx.answers.push((query.call, outcome(tx, result)));
@@ -272,7 +271,7 @@ pub fn start_task(tx: &mut Transaction<'_>, request: &StartQueryTask) -> Decided
         workflow_type: Some(WorkflowType { name: execution.workflow_type().to_owned() }),
         previous_started_event_id: execution.tasks.last_completed_started_event_id,
         attempt: 1,
-        query: Some(query.query.clone()),
+        query: Some((*query.query).clone()),
         workflow_execution_task_queue: Some(TaskQueue {
             name: execution.task_queue().to_owned(),
             kind: TaskQueueKind::Normal as i32,

@@ -29,7 +29,7 @@ use crate::{
     base::{reject::Reject, time::proto_duration},
     workflow::{
         decide::{Decided, terminate::SERVER_IDENTITY},
-        execution::Execution,
+        execution::{Execution, WorkflowTask},
         leader_state::StartedTask,
         record::InternalRecord,
         reply::Reply,
@@ -134,11 +134,11 @@ pub(in crate::workflow::decide) fn stamp_of(build_id: &str) -> Option<WorkerVers
 /// the task from the leader's state and returns it.
 pub(super) fn write_started(tx: &mut Transaction<'_>) -> Option<StartedTask> {
     let started = tx.leader_state.started.take()?;
-    let task = tx.execution.tasks.pending.clone()?;
-    if !task.written {
+    let &WorkflowTask { written, scheduled_time, .. } = tx.execution.tasks.pending.as_ref()?;
+    if !written {
         let timeout = started.deadline.since(started.time);
         let attributes = transient_scheduled(&tx.execution, started.attempt, timeout);
-        tx.event_at(task.scheduled_time, attributes);
+        tx.event_at(scheduled_time, attributes);
     }
     tx.event_at(started.time, started_attributes(&started));
     Some(started)

@@ -16,6 +16,7 @@ use crate::{
         codec::Proto,
         key::RunKey,
         limits::Limits,
+        shared::Shared,
         time::{Time, set_duration},
     },
     deployment::WorkerVersion,
@@ -24,7 +25,8 @@ use crate::{
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Activity {
-    pub scheduled: Proto<ActivityTaskScheduledEventAttributes>,
+    /// Shared, so that a start or a heartbeat does not copy the input.
+    pub scheduled: Shared<Proto<ActivityTaskScheduledEventAttributes>>,
     pub first_scheduled_time: Time,
     pub attempt: i32,
     /// The earliest dispatch time of the current attempt.

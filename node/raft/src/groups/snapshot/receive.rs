@@ -16,7 +16,7 @@ use tokio::time::Instant;
 use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::{Status, Streaming};
 
-use super::{CHUNK_TIMEOUT, CHUNKS_AHEAD, Transfers, lock};
+use super::{CHUNK_TIMEOUT, CHUNKS_AHEAD, Incoming, Transfers, lock};
 use crate::groups::inbox::RECOVERING;
 use crate::groups::recovery::Trust;
 use crate::groups::{C, Group, Groups, wire};
@@ -26,6 +26,7 @@ const RECEIVING_MAX: usize = 2;
 /// Maximum wait of a complete snapshot for its group to have a leader.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(60);
 const LEADER_POLL_EVERY: Duration = Duration::from_millis(50);
+const LOG_PROGRESS_EVERY: Duration = Duration::from_secs(10);
 
 type Replies = mpsc::UnboundedSender<Result<SnapshotReply, Status>>;
 
@@ -60,7 +61,7 @@ async fn run(
     let (slot, writer) = match accept(groups, offer).await {
         Ok(accepted) => accepted,
         Err(rejection) => {
-            let receiving = lock(&groups.transfers.receiving).get(&group.id()).copied().flatten();
+            let receiving = lock(&groups.transfers.receiving).get(&group.id()).and_then(|it| it.index);
             return Ok(SnapshotReply { rejection, receiving, ..position(groups, group).await? });
         }
     };
@@ -73,9 +74,10 @@ async fn run(
     let malformed = |error: wire::Error| Status::invalid_argument(error.to_string());
     let (vote, meta) = wire::parse_snapshot_header(header).map_err(malformed)?;
     let index = meta.last_log_id.map(|last| last.index);
-    lock(&slot.transfers.receiving).insert(group.id(), index);
-    let snapshot = write(chunks, writer).await?;
-    tracing::info!(group = group.id(), from, index, "snapshot received");
+    let incoming = Incoming { index, bytes: 0, expected_bytes: offer.bytes };
+    lock(&slot.transfers.receiving).insert(group.id(), incoming);
+    let (snapshot, bytes) = write(chunks, writer, &slot).await?;
+    tracing::info!(group = group.id(), from, index, bytes, "snapshot received");
     install(group, vote, SnapshotOf::<C, SnapshotData> { meta, snapshot }).await?;
     position(groups, group).await
 }
@@ -90,9 +92,14 @@ impl Slot {
     fn take(transfers: &Arc<Transfers>, group: u64) -> Option<Slot> {
         let mut receiving = lock(&transfers.receiving);
         (receiving.len() < RECEIVING_MAX && !receiving.contains_key(&group)).then(|| {
-            receiving.insert(group, None);
+            receiving.insert(group, Incoming::default());
             Slot { transfers: transfers.clone(), group }
         })
+    }
+
+    fn count(&self, bytes: u64) {
+        self.transfers.received_bytes.inc_by(bytes);
+        lock(&self.transfers.receiving).entry(self.group).and_modify(|it| it.bytes += bytes);
     }
 }
 
@@ -120,11 +127,12 @@ async fn position(groups: &Groups, group: &Group) -> Result<SnapshotReply, Statu
     Ok(SnapshotReply { position: applied.as_ref().map(wire::log_id), ..SnapshotReply::default() })
 }
 
-/// Writes the chunks on a thread that may block.
+/// Writes the chunks on a thread that may block. Returns the snapshot, and its size in transfer.
 async fn write(
     mut chunks: Streaming<SnapshotChunk>,
     mut writer: SnapshotWriter,
-) -> Result<SnapshotData, Status> {
+    slot: &Slot,
+) -> Result<(SnapshotData, u64), Status> {
     let (queue, mut received) = mpsc::channel::<Bytes>(CHUNKS_AHEAD);
     let writing = spawn_blocking(move || {
         while let Some(data) = received.blocking_recv() {
@@ -132,15 +140,22 @@ async fn write(
         }
         writer.finish()
     });
+    let (mut bytes, mut logged) = (0, Instant::now());
     // The writer detects an incomplete snapshot, however the stream ends.
     while let Ok(Some(SnapshotChunk { data, .. })) = next(&mut chunks).await {
+        bytes += data.len() as u64;
+        slot.count(data.len() as u64);
+        if logged.elapsed() >= LOG_PROGRESS_EVERY {
+            logged = Instant::now();
+            tracing::info!(group = slot.group, progress = slot.transfers.progress(), "receiving a snapshot");
+        }
         if !data.is_empty() && queue.send(data).await.is_err() {
             break;
         }
     }
     drop(queue);
     let written = writing.await.map_err(|error| Status::internal(error.to_string()))?;
-    written.map_err(|error| Status::aborted(format!("cannot store the snapshot: {error}")))
+    Ok((written.map_err(|error| Status::aborted(format!("cannot store the snapshot: {error}")))?, bytes))
 }
 
 /// Installs a snapshot under the vote of the latest leader: its sender, or a successor.
@@ -189,12 +204,27 @@ mod tests {
 
     #[test]
     fn a_node_receives_two_snapshots_at_once_and_one_of_each_group() {
-        let transfers = Arc::new(Transfers::new(1));
+        let transfers = Arc::new(Transfers::new(1, &Default::default()));
         let first = Slot::take(&transfers, 1);
         assert!(first.is_some() && Slot::take(&transfers, 1).is_none());
         let second = Slot::take(&transfers, 2);
         assert!(second.is_some() && Slot::take(&transfers, 3).is_none());
         drop(first);
         assert!(Slot::take(&transfers, 3).is_some());
+    }
+
+    #[test]
+    fn progress_counts_finished_snapshots_and_those_in_flight() {
+        let transfers = Arc::new(Transfers::new(1, &Default::default()));
+        let [first, second] = [1, 2].map(|group| Slot::take(&transfers, group).unwrap());
+        assert_eq!(transfers.progress(), None);
+        lock(&transfers.receiving).insert(2, Incoming { expected_bytes: 9_000_000, ..Incoming::default() });
+        first.count(5_000_000);
+        second.count(2_000_000);
+        drop(first);
+        assert_eq!(
+            transfers.progress().unwrap(),
+            "7 MB of snapshots received, shard 2 is at 2 of about 9 MB"
+        );
     }
 }

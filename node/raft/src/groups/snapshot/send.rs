@@ -1,21 +1,23 @@
 //! The sending side of a snapshot transfer.
 
+use std::convert::Infallible;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
 use everlog_proto::cluster::{SnapshotChunk, SnapshotOffer, SnapshotReply};
+use everlog_raft_store::SnapshotData;
 use futures::Stream;
 use openraft::RaftLogReader as _;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
 use openraft::storage::RaftLogStorage as _;
-use openraft::type_config::alias::{LogIdOf, VoteOf};
+use openraft::type_config::alias::{LogIdOf, SnapshotOf, VoteOf};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tonic::{Request, Streaming};
 
-use super::{CHUNK_TIMEOUT, CHUNKS_AHEAD, Transfers};
+use super::{CHUNK_TIMEOUT, CHUNKS_AHEAD, RETAINED_FOR, Transfers};
 use crate::groups::network::Connection;
 use crate::groups::{C, wire};
 use crate::transport::Priority;
@@ -186,7 +188,22 @@ impl Transfer {
 
     /// Streams the group's current rows, and waits until they are installed.
     async fn run(&mut self, vote: VoteOf<C>) -> anyhow::Result<SnapshotReply> {
-        let sent = self.stream(vote).await;
+        let group = self.transfers.group(self.group).context("the group has stopped")?;
+        let snapshot = group.raft().get_snapshot().await?.context("the group has no rows")?;
+        let index = snapshot.meta.last_log_id.map_or(0, |last| last.index);
+        tokio::select! {
+            biased;
+            never = keep_retained(self.transfers.clone(), self.group, self.target, index) => match never {},
+            reply = self.send(vote, snapshot) => reply,
+        }
+    }
+
+    async fn send(
+        &mut self,
+        vote: VoteOf<C>,
+        snapshot: SnapshotOf<C, SnapshotData>,
+    ) -> anyhow::Result<SnapshotReply> {
+        let sent = self.stream(vote, snapshot).await;
         // Without the last chunk the receiver discards the snapshot. If it failed first, its reply has the reason.
         let reply = timeout(INSTALL_TIMEOUT, self.replies.message());
         match sent {
@@ -198,12 +215,8 @@ impl Transfer {
         }
     }
 
-    async fn stream(&mut self, vote: VoteOf<C>) -> anyhow::Result<()> {
+    async fn stream(&mut self, vote: VoteOf<C>, snapshot: SnapshotOf<C, SnapshotData>) -> anyhow::Result<()> {
         let chunks = self.chunks.take().context("the transfer has ended")?;
-        let group = self.transfers.group(self.group).context("the group has stopped")?;
-        let snapshot = group.raft().get_snapshot().await?.context("the group has no rows")?;
-        let index = snapshot.meta.last_log_id.map_or(0, |last| last.index);
-        self.transfers.retain(self.group, self.target, index);
         let header = Some(wire::snapshot_header(&vote, &snapshot.meta)?);
         timeout(CHUNK_TIMEOUT, chunks.send(SnapshotChunk { header, ..SnapshotChunk::default() })).await??;
 
@@ -213,12 +226,21 @@ impl Transfer {
         });
         let mut limiter = RateLimiter::new(self.transfers.bytes_per_second);
         while let Some(data) = read.recv().await {
-            self.transfers.retain(self.group, self.target, index);
+            self.transfers.sent_bytes.inc_by(data.len() as u64);
             self.bytes += data.len() as u64;
             limiter.wait(data.len()).await;
             timeout(CHUNK_TIMEOUT, chunks.send(SnapshotChunk { data, ..SnapshotChunk::default() })).await??;
         }
         reading.await?.context("the snapshot cannot be read")
+    }
+}
+
+/// Keeps the entries after a snapshot in the log until this is dropped. A large shard sends no chunk for minutes while
+/// it is scanned and while it is installed.
+async fn keep_retained(transfers: Arc<Transfers>, group: u64, member: u64, after: u64) -> Infallible {
+    loop {
+        transfers.retain(group, member, after);
+        sleep(RETAINED_FOR / 12).await;
     }
 }
 
@@ -242,7 +264,7 @@ impl RateLimiter {
     }
 }
 
-/// Inserts empty chunks during pauses: the reader may skip many tombstones.
+/// Inserts empty chunks during pauses: the reader scans the shard first, and may skip many tombstones.
 fn kept_alive(chunks: mpsc::Receiver<SnapshotChunk>) -> impl Stream<Item = SnapshotChunk> + Send {
     futures::stream::unfold(chunks, |mut chunks| async move {
         let chunk = match timeout(KEEP_ALIVE_EVERY, chunks.recv()).await {

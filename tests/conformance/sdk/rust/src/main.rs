@@ -4,6 +4,7 @@
 
 mod cross_replay;
 mod harness;
+mod panics;
 mod programs;
 
 use std::{
@@ -59,6 +60,7 @@ fn variants(topic: &str, case: &Case) -> Vec<(String, bool)> {
 }
 
 async fn run(topic: &str, addresses: &str, nonce: &str, titles: &[&str]) -> Result<()> {
+    panics::record();
     let (_, cases) = TOPICS.iter().find(|(name, _)| *name == topic).context("no such topic")?;
     let nodes = Rc::new(Nodes::connect(addresses.split(',')).await?);
     let chosen = cases
@@ -70,12 +72,15 @@ async fn run(topic: &str, addresses: &str, nonce: &str, titles: &[&str]) -> Resu
         async move {
             let begun = Instant::now();
             let done = timeout(CASE_TIME_MAX, spawn_local(run_case(case, env))).await;
-            let complaint = match done {
+            let mut complaint = match done {
                 Ok(Ok(Ok(()))) => String::new(),
                 Ok(Ok(Err(error))) => format!("{error:?}"),
                 Ok(Err(panic)) => panic.to_string(),
                 Err(_) => anyhow!("timed out after {CASE_TIME_MAX:?}").to_string(),
             };
+            if !complaint.is_empty() {
+                complaint.push_str(&panics::since(begun));
+            }
             let seconds = begun.elapsed().as_secs_f64();
             println!("{}", json!({ "case": title, "seconds": seconds, "complaint": complaint }));
         }

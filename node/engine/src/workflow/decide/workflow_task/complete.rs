@@ -20,7 +20,7 @@ use crate::{
     base::{
         mutant::{self, Mutant},
         reject::Reject,
-        time::{DURATION_MAX, set_duration},
+        time::{DURATION_MAX, Time, set_duration},
         token::TaskToken,
     },
     deployment::WorkerVersion,
@@ -54,10 +54,10 @@ pub fn complete(
     }
     command::check_sequence(&request.commands)?;
 
-    let task = pending(tx).cloned().unwrap_or_default();
+    let first_scheduled = pending(tx).map(|task| task.original_scheduled_time).unwrap_or_default();
     let heartbeat =
         request.force_create_new_workflow_task && request.commands.is_empty() && request.messages.is_empty();
-    if heartbeat && task.original_scheduled_time + tx.ctx.limits.workflow_task_heartbeat_max < tx.now() {
+    if heartbeat && first_scheduled + tx.ctx.limits.workflow_task_heartbeat_max < tx.now() {
         end_attempt_of_heartbeat(tx);
         return Ok(Some(Reply::HeartbeatTimedOut));
     }
@@ -69,7 +69,7 @@ pub fn complete(
         false => execute(tx, request, namespaces),
     };
     match executed {
-        Ok(ended) => Ok(Some(finish(tx, request, ended, heartbeat, &task))),
+        Ok(ended) => Ok(Some(finish(tx, request, ended, heartbeat, first_scheduled))),
         Err(bad) => {
             if !mutant::is(Mutant::CommandsHalfApplied) {
                 tx.roll_back(before);
@@ -174,7 +174,7 @@ fn finish(
     request: &RespondWorkflowTaskCompletedRequest,
     outcome: Outcome,
     heartbeat: bool,
-    task: &crate::workflow::execution::WorkflowTask,
+    first_scheduled: Time,
 ) -> Reply {
     tx.buffering = false;
     query::task_completed(tx, &request.query_results);
@@ -204,7 +204,7 @@ fn finish(
         if needs_task {
             super::schedule(tx);
             if heartbeat {
-                tx.record(InternalRecord::OriginalSchedule(task.original_scheduled_time));
+                tx.record(InternalRecord::OriginalSchedule(first_scheduled));
             }
         } else if tx.leader_state.updates.iter().any(|update| !update.sent) {
             // Only updates are waiting. The task can be speculative only if the worker starts it inline.

@@ -119,11 +119,11 @@ struct Worker<'a> {
 
 /// Records the task as started, with the values sent to the worker.
 fn record_started(tx: &mut Transaction<'_>, worker: Worker<'_>, sticky: bool, after_heartbeat: bool) {
-    let Some(task) = pending(tx).cloned() else { return };
+    let Some(&WorkflowTask { scheduled_event_id, attempt, written, .. }) = pending(tx) else { return };
     let limits = tx.ctx.limits;
     let versioning = tx.execution.versioning.clone();
     let mut reasons = Vec::new();
-    let started_event_id = tx.execution.next_event_id + i64::from(!task.written);
+    let started_event_id = tx.execution.next_event_id + i64::from(!written);
     if tx.execution.history_bytes >= limits.suggest_continue_as_new_bytes {
         reasons.push(SuggestContinueAsNewReason::HistorySizeTooLarge as i32);
     }
@@ -134,9 +134,9 @@ fn record_started(tx: &mut Transaction<'_>, worker: Worker<'_>, sticky: bool, af
         reasons.push(SuggestContinueAsNewReason::TooManyUpdates as i32);
     }
     tx.leader_state.started = Some(StartedTask {
-        scheduled_event_id: if task.written { task.scheduled_event_id } else { tx.execution.next_event_id },
+        scheduled_event_id: if written { scheduled_event_id } else { tx.execution.next_event_id },
         started_event_id,
-        attempt: task.attempt,
+        attempt,
         time: tx.now(),
         identity: worker.identity.to_owned(),
         request_id: worker.request_id.to_owned(),
@@ -154,7 +154,7 @@ fn record_started(tx: &mut Transaction<'_>, worker: Worker<'_>, sticky: bool, af
         suggest_continue_as_new: !reasons.is_empty(),
         suggest_reasons: reasons,
         nonce: tx.ctx.rng(),
-        deadline: tx.now() + super::start_to_close_timeout(tx, task.attempt),
+        deadline: tx.now() + super::start_to_close_timeout(tx, attempt),
         sticky,
         queries: query::attach(tx),
         updates: update::attach(tx, after_heartbeat),
@@ -164,8 +164,9 @@ fn record_started(tx: &mut Transaction<'_>, worker: Worker<'_>, sticky: bool, af
 /// Builds the poll response for the started task. A sticky worker gets only the new events.
 fn reply(tx: &Transaction<'_>) -> Box<WorkflowTaskReply> {
     let execution = &tx.execution;
-    let started = tx.leader_state.started.clone().unwrap_or_default();
-    let task = pending(tx).cloned().unwrap_or_default();
+    let unstarted = StartedTask::default();
+    let started = tx.leader_state.started.as_ref().unwrap_or(&unstarted);
+    let scheduled_time = pending(tx).map(|task| task.scheduled_time).unwrap_or_default();
     let key = execution.key().clone();
     let token = TaskToken {
         run: key.clone(),
@@ -192,7 +193,7 @@ fn reply(tx: &Transaction<'_>) -> Box<WorkflowTaskReply> {
             kind: TaskQueueKind::Normal as i32,
             normal_name: String::new(),
         }),
-        scheduled_time: Some(task.scheduled_time.proto()),
+        scheduled_time: Some(scheduled_time.proto()),
         started_time: Some(started.time.proto()),
         queries: query::attached(tx),
         messages: update::outgoing(tx, &started.updates, started.started_event_id),
@@ -218,7 +219,8 @@ pub fn unwritten_events(
     let Some(task) = pending.filter(|_| execution.is_running()) else { return Vec::new() };
     let scheduled_event_id = if task.written { task.scheduled_event_id } else { execution.next_event_id };
     let timeout = started.map_or(task.start_to_close_timeout, |started| started.deadline.since(started.time));
-    let mut events = Vec::new();
+    // An event takes two kilobytes, and a growing vector would begin with four.
+    let mut events = Vec::with_capacity(usize::from(!task.written) + usize::from(started.is_some()));
     if !task.written {
         events.push(HistoryEvent {
             event_id: scheduled_event_id,

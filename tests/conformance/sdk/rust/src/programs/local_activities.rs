@@ -172,8 +172,10 @@ async fn failed(env: &Env) -> Result<()> {
     worker.during(async { equal(env.execute(Fails::run, ()).await?, "no luck here") }).await
 }
 
-/// The worker keeps its task by heartbeats. It sends them at 80 % of the timeout, and the SDK panics if a stall makes
-/// one late, so the timeout leaves a margin of 1.6 s.
+/// The worker keeps its task by heartbeats. It sends them at 80 % of the timeout, which leaves a margin of 1.6 s.
+///
+/// Needs stable leaders: a new leader dispatches the task again, and a debug build of the SDK panics if it receives a
+/// second task for a run.
 async fn long(env: &Env) -> Result<()> {
     let worker = env.worker().workflow::<Long>().activities(Local);
     worker

@@ -1,0 +1,54 @@
+//! A resumable scan of the index of runs with pending tasks.
+
+use super::StateReader;
+use crate::{
+    base::{
+        key::RunKey,
+        rows::{self, Kind},
+    },
+    workflow::pending::PendingRow,
+};
+
+/// The position of a scan over a shard's [`Kind::PendingTasks`] rows. The default is a finished scan.
+#[derive(Debug, Default)]
+pub(super) struct PendingScan {
+    /// The remaining slots, the current one last.
+    slots: Vec<u16>,
+    last: Option<RunKey>,
+}
+
+impl PendingScan {
+    pub(super) fn of(slots: &[u16]) -> PendingScan {
+        PendingScan { slots: slots.iter().rev().copied().collect(), last: None }
+    }
+
+    pub(super) fn is_done(&self) -> bool {
+        self.slots.is_empty()
+    }
+
+    /// Reads the next `limit` rows. An undecodable row is returned as one that lists no tasks.
+    pub(super) fn next_page(
+        &mut self,
+        mut limit: usize,
+        reader: &dyn StateReader,
+    ) -> Vec<(RunKey, PendingRow)> {
+        let mut found = Vec::new();
+        while limit > 0
+            && let Some(&slot) = self.slots.last()
+        {
+            let from = rows::pending_after(slot, self.last.as_ref());
+            let page = reader.first_rows(from, rows::kind_end(slot, Kind::PendingTasks), limit);
+            for (key, row) in &page {
+                let Some(run) = rows::parse_run_row(key) else { continue };
+                self.last = Some(run.clone());
+                found.push((run, PendingRow::decode(row).unwrap_or_default()));
+            }
+            limit -= page.len();
+            if limit > 0 {
+                self.slots.pop();
+                self.last = None;
+            }
+        }
+        found
+    }
+}

@@ -1,0 +1,134 @@
+//! Scenarios that store, serve and delete many workflows. Starts and deletions are raw gRPC calls, which leave most of
+//! the machine to the server.
+
+use std::{
+    hash::{BuildHasher, RandomState},
+    sync::atomic::{AtomicU64, Ordering},
+    time::Instant,
+};
+
+use anyhow::ensure;
+use everlog_client::{
+    api::{
+        common::v1::{Payload, Payloads, WorkflowType},
+        taskqueue::v1::TaskQueue,
+        workflowservice::v1::{
+            DeleteWorkflowExecutionRequest, ListWorkflowExecutionsRequest, StartWorkflowExecutionRequest,
+        },
+    },
+    new_id,
+    prelude::*,
+};
+use tokio::{task::JoinSet, time::sleep};
+
+use crate::closed_loop::{Outcome, Plan, STALL_TIMEOUT, repeat};
+
+const POLL_EVERY: Duration = Duration::from_millis(200);
+const REPORT_EVERY: Duration = Duration::from_secs(10);
+const PAGE_WORKFLOWS: i32 = 500;
+
+/// Executions of [`accept`], including repeated ones.
+static ACCEPTED: AtomicU64 = AtomicU64::new(0);
+
+#[workflow]
+pub(crate) async fn accept(_cx: &Cx, _text: String) -> Result<()> {
+    ACCEPTED.fetch_add(1, Ordering::Relaxed);
+    Ok(())
+}
+
+/// Text that no other workflow has, in the form that the other generators send. Half of it is random hex digits.
+pub(crate) fn fresh_payload(bytes: usize) -> String {
+    let (mut text, mut state) = (Vec::with_capacity(bytes + 32), RandomState::new().hash_one(()) | 1);
+    for item in 0..bytes.div_ceil(32) {
+        // xorshift64
+        state ^= state << 13;
+        state ^= state >> 7;
+        state ^= state << 17;
+        let mut line = *b"item 0000 is 0000000000000000 ; ";
+        for (digit, unit) in line[5..9].iter_mut().zip([1000, 100, 10, 1]) {
+            *digit += (item / unit % 10) as u8;
+        }
+        for (at, digit) in line[13..29].iter_mut().enumerate() {
+            *digit = b"0123456789abcdef"[(state >> (4 * at)) as usize % 16];
+        }
+        text.extend_from_slice(&line);
+    }
+    text.truncate(bytes);
+    String::from_utf8(text).expect("it is ASCII")
+}
+
+/// Starts [`accept`] on the client's task queue, and does not wait for a worker.
+pub(crate) async fn start(client: &Client, plan: Plan, payload_bytes: usize) -> anyhow::Result<Outcome> {
+    let client = client.clone();
+    repeat(plan, move |_| {
+        let payload = Payload {
+            metadata: [("encoding".to_owned(), b"json/plain".to_vec())].into(),
+            data: [b"\"", fresh_payload(payload_bytes).as_bytes(), b"\""].concat(),
+            ..Payload::default()
+        };
+        let request = StartWorkflowExecutionRequest {
+            namespace: client.namespace().to_owned(),
+            workflow_id: new_id(),
+            request_id: new_id(),
+            workflow_type: Some(WorkflowType { name: "accept".to_owned() }),
+            task_queue: Some(TaskQueue { name: client.queue().to_owned(), ..TaskQueue::default() }),
+            input: Some(Payloads { payloads: vec![payload] }),
+            ..Default::default()
+        };
+        let mut service = client.service();
+        async move { Ok(service.start_workflow_execution(request).await.map(drop)?) }
+    })
+    .await
+}
+
+/// Waits until this process's worker has run so many workflows, and the namespace has no open one.
+pub(crate) async fn serve(client: &Client, workflows: u64) -> anyhow::Result<Outcome> {
+    let began = Instant::now();
+    let (mut served, mut progressed, mut reported) = (0, began, began);
+    while served < workflows || client.count("ExecutionStatus = 'Running'").await? > 0 {
+        sleep(POLL_EVERY).await;
+        let now = ACCEPTED.load(Ordering::Relaxed);
+        if now > served {
+            (served, progressed) = (now, Instant::now());
+        }
+        ensure!(progressed.elapsed() < STALL_TIMEOUT, "the worker gets no more tasks after {served}");
+        if reported.elapsed() >= REPORT_EVERY {
+            reported = Instant::now();
+            println!("progress: {served} served");
+        }
+    }
+    Ok(Outcome { workflows, took: began.elapsed(), ..Outcome::default() })
+}
+
+/// Deletes all workflows of the namespace, open or closed.
+pub(crate) async fn delete_all(client: &Client) -> anyhow::Result<Outcome> {
+    let (began, namespace) = (Instant::now(), client.namespace());
+    let (mut workflows, mut next_page_token) = (0, Default::default());
+    loop {
+        let request = ListWorkflowExecutionsRequest {
+            namespace: namespace.to_owned(),
+            page_size: PAGE_WORKFLOWS,
+            next_page_token,
+            ..Default::default()
+        };
+        let page = client.service().list_workflow_executions(request).await?.into_inner();
+        let mut deletions = JoinSet::new();
+        for info in page.executions {
+            let (mut service, namespace) = (client.service(), namespace.to_owned());
+            let request = DeleteWorkflowExecutionRequest { namespace, workflow_execution: info.execution };
+            deletions.spawn(async move { service.delete_workflow_execution(request).await });
+        }
+        for deleted in deletions.join_all().await {
+            match deleted {
+                Ok(_) => workflows += 1,
+                // Its retention has expired meanwhile.
+                Err(status) if status.code() == tonic::Code::NotFound => {}
+                Err(status) => return Err(status.into()),
+            }
+        }
+        next_page_token = page.next_page_token;
+        if next_page_token.is_empty() && client.count("").await? == 0 {
+            return Ok(Outcome { workflows, took: began.elapsed(), ..Outcome::default() });
+        }
+    }
+}
