@@ -395,7 +395,7 @@ pub async fn run(
                 groups::transfer_leaderships(&groups, &peers).await;
             };
             if tokio::time::timeout(TRANSFER_TIMEOUT, transferred).await.is_err() {
-                tracing::warn!("timed out transferring leaderships");
+                tracing::warn!("timed out transferring leadership");
             }
         }
         // Drain: requests in flight are still served, here or by the new leaders, and no connection is closed during a

@@ -53,13 +53,13 @@ pub(super) async fn run(
         tokio::time::sleep_until(started + round.after).await;
         let leader = wait_healthy(processes, watch, shards[round.shard]).await?;
         let node = usize::try_from(leader)? - 1;
-        let leads = watch.leads().get(&leader).copied().unwrap_or_default();
+        let shards_led = watch.leads().get(&leader).copied().unwrap_or_default();
         let pid = processes.nodes[node].kill().await?;
         killed.nodes += 1;
         screen.note(&format!(
             "kill -9 {pid}: node {leader}, the leader of shard {} and {} more",
             shards[round.shard],
-            leads.saturating_sub(1)
+            shards_led.saturating_sub(1)
         ));
         tokio::time::sleep(WORKER_DIES_AFTER).await;
         let worker = &mut processes.workers[round.worker];

@@ -191,7 +191,7 @@ impl Run {
         self.last_started_id
     }
 
-    /// Applies `steps`. A final opening without a closing is the live task.
+    /// Applies `steps`. If the last workflow task has started but not completed, it runs live and is not replayed.
     pub(crate) fn advance(&mut self, mut steps: VecDeque<Step>) -> Result<(), TaskError> {
         if self.wakes.is_foreign() {
             return Err(TaskError::ForeignWake { after: self.state.last_call() });
@@ -547,7 +547,7 @@ impl Run {
         Ok(())
     }
 
-    /// Finishes the step and fixes the commands that the history must match.
+    /// Finishes the step and records the commands that the history must match.
     fn issue(&mut self) {
         if matches!(self.outcome, Some(Outcome::Returned(_)))
             && !self.state.is_replaying()

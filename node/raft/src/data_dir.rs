@@ -51,7 +51,7 @@ pub enum Error {
     OtherFormatVersion { path: PathBuf, found: u32 },
     #[error(
         "{path} is missing or empty, but the directory has a log. Restore the file. On a member of a cluster you \
-         can instead move the whole data directory away: the node then starts empty, and the others refill it. On \
+         can instead move the whole data directory away: the node then starts empty, and the others resync it. On \
         a single node, create the file with this content: {replacement}"
     )]
     IdentityMissing { path: PathBuf, replacement: String },
@@ -423,7 +423,7 @@ impl DataDir {
         self.change(|identity| {
             identity.record_loss(LossKind::Total, why);
             if let Some(loss) = &mut identity.recovering {
-                // Keep the first: a partly refilled store is no better a last resort than the one it replaces.
+                // Keep the first: a partly resynced store is no better a last resort than the one it replaces.
                 loss.quarantine.get_or_insert(name);
             }
         })?;

@@ -1,8 +1,8 @@
 //! The health of this node, as far as it affects leadership.
 //!
 //! A node can be alive and followed by a quorum, yet useless as a leader, for example when its disk hangs. Each monitor
-//! reports such a condition here, with a reason for operators. The node then [transfers its
-//! leaderships](crate::groups::step_down_when_unhealthy), and gets them back when the condition clears.
+//! reports such a condition here, with a reason for operators. The node then [transfers
+//! leadership](crate::groups::step_down_when_unhealthy), and regains it when the condition clears.
 
 use std::{
     collections::BTreeMap,
@@ -19,9 +19,9 @@ use everlog_common::metrics::{KindLabel, Metrics};
 /// The disk counts as hung when a store operation has been in flight for this long. A healthy disk under load needs a
 /// second or two for the largest.
 const DISK_HANGS_AFTER: Duration = Duration::from_secs(5);
-/// The disk counts as recovered when no operation has waited longer than `DISK_CALM_WAIT` for this long.
-const DISK_CALM_FOR: Duration = Duration::from_secs(2);
-const DISK_CALM_WAIT: Duration = Duration::from_secs(1);
+/// The disk counts as recovered when no operation has waited longer than `DISK_FAST_WAIT` for this long.
+const DISK_FAST_FOR: Duration = Duration::from_secs(2);
+const DISK_FAST_WAIT: Duration = Duration::from_secs(1);
 const DISK_CHECK_EVERY: Duration = Duration::from_millis(250);
 
 /// A node's eligibility for leadership. Later variants are worse.
@@ -29,9 +29,9 @@ const DISK_CHECK_EVERY: Duration = Duration::from_millis(250);
 pub enum Grade {
     #[default]
     Healthy,
-    /// Not known yet: it does not campaign, but keeps its leaderships.
+    /// Not known yet: it does not campaign, but does not step down.
     Undecided,
-    /// It transfers its leaderships as soon as another node can accept them.
+    /// It transfers leadership as soon as another node can accept it.
     Unhealthy,
     /// It cannot work as a leader, and resigns in favour of any other node.
     Unable,
@@ -137,7 +137,7 @@ fn run_watchdog(waits: &Waits, causes: &Weak<watch::Sender<Causes>>) {
             None => {}
             Some(Some(what)) => {
                 let why = format!("the disk hangs: {what} has not returned for {DISK_HANGS_AFTER:?}");
-                tracing::warn!("{why}; this node gives up its leaderships until the disk responds");
+                tracing::warn!("{why}; this node gives up leadership until the disk responds");
                 set(&causes, Cause::Disk, Some((Grade::Unable, why)));
             }
             Some(None) => {
@@ -152,7 +152,7 @@ fn run_watchdog(waits: &Waits, causes: &Weak<watch::Sender<Causes>>) {
 #[derive(Debug, Default)]
 struct Watchdog {
     /// While the disk hangs: the time since which no operation has waited long.
-    calm_since: Option<Instant>,
+    fast_since: Option<Instant>,
     hangs: bool,
 }
 
@@ -162,15 +162,15 @@ impl Watchdog {
         let waited = longest.as_ref().map_or(Duration::ZERO, |wait| wait.duration);
         if !self.hangs {
             self.hangs = waited >= DISK_HANGS_AFTER;
-            self.calm_since = None;
+            self.fast_since = None;
             return longest.filter(|_| self.hangs).map(|wait| Some(wait.what));
         }
-        if waited > DISK_CALM_WAIT {
-            self.calm_since = None;
+        if waited > DISK_FAST_WAIT {
+            self.fast_since = None;
             return None;
         }
-        let calm_since = *self.calm_since.get_or_insert(now);
-        self.hangs = now.duration_since(calm_since) < DISK_CALM_FOR;
+        let fast_since = *self.fast_since.get_or_insert(now);
+        self.hangs = now.duration_since(fast_since) < DISK_FAST_FOR;
         (!self.hangs).then_some(None)
     }
 }

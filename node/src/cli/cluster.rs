@@ -77,7 +77,7 @@ enum Command {
     Upgrade,
     /// Permanently remove a node from the cluster. If the node is running, it exits.
     Remove(members::Removal),
-    /// Transfer all leaderships away from a node, so that it can be stopped safely.
+    /// Transfer the leadership of all shards away from a node, so that it can be stopped safely.
     Drain(members::Target),
     /// Make a drained node eligible for leadership again.
     Resume(members::Target),

@@ -38,7 +38,7 @@ pub(super) fn check_cluster(node: &Node) {
     let store = node.store.clone();
     checks.check("damage", move || match store.damage() {
         Some(why) => Err(format!(
-            "{why}. The node is refilled once all others have caught up and its disk has space for a second copy; or \
+            "{why}. The node is resynced once all others have caught up and its disk has space for a second copy; or \
              start it with an empty directory. If no node has good data, see `everlog cluster recover --help`"
         )),
         None => Ok(()),

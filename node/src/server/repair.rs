@@ -1,4 +1,4 @@
-//! Repair of a damaged store: it is quarantined, and the node is refilled from the other members.
+//! Repair of a damaged store: it is quarantined, and the node is resynced from the other members.
 //!
 //! Members may share a bug or a bad batch of disks, so their data cannot be assumed intact. The store stays in place
 //! until a [survey](Survey::check_replaceable) has shown that they hold every shard. Until then, a store with latent
@@ -90,7 +90,7 @@ impl Opening<'_> {
             tracing::error!(
                 why,
                 quarantine = %quarantine.display(),
-                "the data of this node is damaged, and the other nodes refill it. Delete the quarantined directory when \
+                "the data of this node is damaged, and the other nodes resync it. Delete the quarantined directory when \
                  the node is ready"
             );
         }
@@ -234,7 +234,7 @@ pub(super) async fn watch(node: &super::Node) -> anyhow::Error {
 }
 
 /// Whether the replacement fits next to the quarantined store. A node that still serves is more useful than one that
-/// cannot be refilled.
+/// cannot be resynced.
 fn has_space_for_a_copy(dir: &DataDir) -> bool {
     Space::of(dir.path()).is_ok_and(|space| space.free > dir.store_bytes())
 }

@@ -366,7 +366,7 @@ impl ValueLog {
     }
 }
 
-/// Whether an error lies in the stored data or in the device. Opening a database can also fail for lack of a resource.
+/// Whether an error comes from the stored data or the device. Opening a database can also fail for lack of a resource.
 pub(crate) fn is_unreadable(error: &Error) -> bool {
     let is_of_device =
         |error: &std::io::Error| error.raw_os_error() == Some(rustix::io::Errno::IO.raw_os_error());

@@ -18,7 +18,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// A run fails if it makes no progress for this long.
 pub(crate) const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The pace and the end of a run. It ends at the first limit that it reaches.
+/// The concurrency and the limits of a run. It stops at the first limit that it reaches.
 #[derive(Args, Clone, Copy)]
 pub(crate) struct Plan {
     #[arg(long, default_value_t = 16)]

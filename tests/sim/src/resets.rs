@@ -12,7 +12,7 @@ use everlog_proto::api::{
 use crate::sim::{NAMESPACE, Sim};
 
 /// One reset in this many targets the first or last task instead of an event id, as batch resets do.
-const TO_AN_END_ONE_IN: usize = 3;
+const BY_TYPE_ONE_IN: usize = 3;
 
 impl Sim {
     /// Draws a reset request. `None` if the current run has completed no workflow task.
@@ -29,11 +29,11 @@ impl Sim {
         if points.is_empty() {
             return None;
         }
-        let to_an_end = self.random.below(TO_AN_END_ONE_IN) == 0;
-        let to = to_an_end.then(|| self.random.pick(&[ResetTo::FirstTask, ResetTo::LastTask]).clone());
+        let by_type = self.random.below(BY_TYPE_ONE_IN) == 0;
+        let to = by_type.then(|| self.random.pick(&[ResetTo::FirstTask, ResetTo::LastTask]).clone());
         let request = Box::new(ResetWorkflowExecutionRequest {
             workflow_execution: Some(WorkflowExecution { workflow_id: workflow.into(), run_id }),
-            workflow_task_finish_event_id: if to_an_end { 0 } else { *self.random.pick(&points) },
+            workflow_task_finish_event_id: if by_type { 0 } else { *self.random.pick(&points) },
             request_id: request_id.into(),
             reason: "back".into(),
             identity: "client".into(),

@@ -39,7 +39,7 @@ pub struct Loss {
     /// Unique to each loss of each directory, so that a waiver for one never applies to another.
     pub id: String,
     pub waiver: Option<Waiver>,
-    /// The subdirectory with the damaged store, which is the last resort until the node is refilled.
+    /// The subdirectory with the damaged store, which is the last resort until the node is resynced.
     pub quarantine: Option<String>,
 }
 

@@ -28,7 +28,7 @@ const LEAD_MIN: Duration = Duration::from_secs(5);
 /// Pause for a group after a failed transfer.
 const PAUSE_AFTER_FAILURE: Duration = Duration::from_secs(30);
 
-/// Transfers leaderships to the preferred nodes, checking about once per `every`, until `stop` becomes true.
+/// Transfers leadership to the preferred nodes, checking about once per `every`, until `stop` becomes true.
 pub async fn balance(
     me: u64,
     groups: Groups,
@@ -134,7 +134,7 @@ pub async fn accepts_leadership(peers: &Peers, node: u64) -> bool {
     }
 }
 
-/// Whether a node with this status may receive leaderships.
+/// Whether a node with this status may become a leader.
 pub(super) fn is_eligible(status: &StatusReply) -> bool {
     status.initialized && !status.draining && !status.recovering && !status.unhealthy
 }

@@ -2,7 +2,7 @@
 //!
 //! Each node periodically compares the hashes of its writes, by span of entries, with those of the others. The quorum
 //! is right, since clients were answered from it. A replica that has diverged marks its own store as damaged: its node
-//! exits, and is refilled after its next start. The cause may be memory, a processor or a bug.
+//! exits, and is resynced after its next start. The cause may be memory, a processor or a bug.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicU64;

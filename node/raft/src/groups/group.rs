@@ -569,7 +569,7 @@ impl Group {
         &self.inner.rows_lock
     }
 
-    /// Marks the store as damaged, because its rows are wrong. The node exits, and is refilled after its next start.
+    /// Marks the store as damaged, because its rows are wrong. The node exits, and is resynced after its next start.
     pub(super) async fn condemn(&self, why: String) {
         let tables = self.inner.tables.clone();
         // If this fails, the next start detects the same problem.

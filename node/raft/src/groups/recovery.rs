@@ -8,7 +8,7 @@
 //!    below holds. Only then does it claim its node id, which fences off any earlier process with that id, and use
 //!    their votes and log positions from after that claim.
 //! 2. `Above`: it has adopted the highest of these votes, so it rejects what it may have promised to reject. It follows
-//!    leaders, which refill it with entries or a snapshot. It votes only for a candidate whose log is at least as
+//!    leaders, which resync it with entries or a snapshot. It votes only for a candidate whose log is at least as
 //!    advanced as the most advanced one that it saw (the *floor*), and does not campaign.
 //! 3. `Full`: its own log has reached the floor.
 //!
@@ -177,7 +177,7 @@ impl Recovery {
                 tokio::time::sleep(CHECK_EVERY).await;
             }
             Action::Finish => {
-                // The entries that refilled this node must be durable before the loss is cleared.
+                // The entries that resynced this node must be durable before the loss is cleared.
                 self.groups.sync_log().await?;
                 self.groups.recovering().send_replace(None);
                 self.dir.end_recovery()?;
@@ -213,11 +213,11 @@ impl Recovery {
             Some(obstacle) => obstacle.to_string(),
             None => match self.dir.last_resort() {
                 Some(quarantine) => format!(
-                    "the other nodes are refilling shards {left:?}{progress}. If the disk cannot hold both copies, \
+                    "the other nodes are resyncing shards {left:?}{progress}. If the disk cannot hold both copies, \
                      delete {}",
                     quarantine.display()
                 ),
-                None => format!("the other nodes are refilling shards {left:?}{progress}"),
+                None => format!("the other nodes are resyncing shards {left:?}{progress}"),
             },
         }
     }

@@ -1,4 +1,4 @@
-//! An unhealthy node does not campaign, and gives up its leaderships.
+//! An unhealthy node does not campaign, and gives up leadership.
 //!
 //! When a disk hangs, openraft may hang with it: saving a vote blocks the whole group on this node, and its metrics go
 //! stale. So nothing here waits for openraft. The node stops its heartbeats, which alone lets the others elect a

@@ -138,7 +138,7 @@ impl Survey {
     }
 
     /// Fails unless this node can discard all its data: it could recover, and each shard has an undamaged, caught-up
-    /// witness to refill it from.
+    /// witness to resync it from.
     pub fn check_replaceable(&self) -> Result<(), Obstacle> {
         self.check_premise()?;
         let has_good_copy = |shard: &u64| {

@@ -1,4 +1,4 @@
-//! Members that have lost state: the loss is detected, they are refilled, and no acknowledged write is lost.
+//! Members that have lost state: the loss is detected, they are resynced, and no acknowledged write is lost.
 
 use std::time::Duration;
 

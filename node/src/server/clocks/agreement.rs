@@ -20,7 +20,7 @@ pub(super) enum Verdict {
     Unknown,
     /// A quorum agrees with our clock.
     Right,
-    /// A quorum agrees on a time that is `behind` later than ours.
+    /// A quorum agrees on another time. `behind` is that time minus ours.
     Wrong { behind: Nanos },
     /// No quorum agrees. `earliest` is the offset of the earliest clock from ours, at most zero.
     Disputed { earliest: Nanos },

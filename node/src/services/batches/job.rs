@@ -30,7 +30,7 @@ const BACKOFF_MAX: Duration = Duration::from_secs(2);
 /// Maximum number of targets that are remembered, so that one that is listed twice counts once.
 const SEEN_MAX: usize = 1 << 20;
 
-/// Identifies one execution of a batch. A job id can be reused after its batch has been forgotten.
+/// Identifies one execution of a batch. A job id can be reused after its batch has been evicted.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct JobId {
     namespace_id: String,

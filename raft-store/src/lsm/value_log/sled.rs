@@ -44,8 +44,9 @@ const DB_FILE: &str = "db";
 const DERIVED_FILES: [&str; 2] = ["conf", "snap."];
 /// A leaf splits when it has 17 keys, so a key is in its final leaf once this many follow it.
 const KEYS_AHEAD: usize = 17;
-/// sled's default, and the trees of the padding: one fills the last segment with blocks, the other the next one.
+/// sled's default segment size.
 const SEGMENT_BYTES: u64 = 512 << 10;
+/// The trees for padding: one fills up the last segment that holds blocks, the other fills the next segment.
 const PADDING_TREES: [&str; 2] = ["padding-1", "padding-2"];
 /// sled stores a value above a quarter of a segment in a file of its own.
 const PADDING_BYTES_MAX: u64 = 120 << 10;

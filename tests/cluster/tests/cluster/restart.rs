@@ -9,7 +9,7 @@ use everlog_cluster_tests::{
     scenario::Load,
 };
 
-/// Time for a node to transfer its leaderships, complete its polls, flush and exit.
+/// Time for a node to transfer leadership, complete its polls, flush and exit.
 const TERMINATE_LIMIT: Duration = Duration::from_secs(60);
 
 /// Errors that a client may get while its node shuts down gracefully. It retries all of them.

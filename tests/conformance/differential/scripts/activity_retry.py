@@ -39,7 +39,7 @@ def backs_off(t):
 
 @script(seconds=2)
 def delay_given_by_the_worker(t):
-    """`next_retry_delay` of the failure replaces what the policy says, even above its maximum."""
+    """`next_retry_delay` of the failure overrides the retry interval, even above its maximum."""
     t.start()
     policy = {"initial_interval": seconds(60), "maximum_interval": seconds(60)}
     t.step(schedule_activity(t, retry_policy=policy))

@@ -463,7 +463,7 @@ def history_of(t, workflow_id):
 
 @script(seconds=3)
 def backfilled(t):
-    """Times of the past, both ends included, whatever the limit of actions and the pause say."""
+    """A backfill includes both ends of its range, and ignores the action limit and a pause."""
     create(t, spec={"interval": [{"interval": seconds(DAY)}]}, state={"paused": True})
     midnight = SUNDAY - SUNDAY % DAY
     request = {

@@ -92,7 +92,7 @@ def waits_for_its_next_attempt(t):
 
 @script
 def next_delay_of_the_failure(t):
-    """A failure may say when it is to be tried again."""
+    """A failure may set the next retry delay."""
     start(t, retry_policy=QUICK)
     t.fail_activity(t.poll_activity(), failure("first", next_retry_delay=seconds(77)))
     describe(t)

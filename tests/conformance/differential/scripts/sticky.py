@@ -141,7 +141,7 @@ def asking_on_the_normal_queue(t):
 
 @script(seconds=3)
 def shutdown_of_the_worker(t):
-    """A worker that shuts down says which sticky queue dies with it."""
+    """A worker that shuts down reports its sticky queue."""
     t.start()
     announce(t)
     t.step(**sticky(t, after=5))

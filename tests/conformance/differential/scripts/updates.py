@@ -410,7 +410,7 @@ def task_failed(t):
 
 @script
 def task_failed_permanently(t):
-    """From the third attempt on updates are rejected at once, and those that wait are forgotten."""
+    """From the third attempt on updates are rejected at once, and those that wait are dropped."""
     resting(t)
     t.signal()
     t.fail_task(t.poll())

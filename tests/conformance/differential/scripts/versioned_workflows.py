@@ -113,7 +113,7 @@ def unversioned_with_a_name(t):
 
 @script
 def overridden_at_the_start(t):
-    """A start that says which version to run."""
+    """A start with a versioning override."""
     worker(t, "1")
     worker(t, "2")
     set_current(t, "2")

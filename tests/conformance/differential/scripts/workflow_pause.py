@@ -705,7 +705,7 @@ def resets_inside_a_pause(t):
 
 @script
 def lists(t):
-    """A status of its own, and what the search attribute says."""
+    """The paused status, and its search attribute."""
     t.start(workflow_type={"name": t.id})
     t.step(schedule_activity(t))
     pause(t)

@@ -49,7 +49,7 @@ def run_retried(t):
 
 @script(seconds=7)
 def run_retries_run_out(t):
-    """The last attempt's timeout says why there is no other."""
+    """The last attempt's timeout has the retry state."""
     t.start(workflow_run_timeout=seconds(AMPLE), retry_policy={**FAST, "maximum_attempts": 2})
     first = next(iter(t.runs))[2]
     last = t.until_event("WORKFLOW_EXECUTION_TIMED_OUT", run_id=first)

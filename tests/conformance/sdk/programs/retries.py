@@ -162,7 +162,7 @@ async def until_giving_up(env):
 
 @case
 async def delay_of_its_own(env):
-    """The failure says when to try again."""
+    """The failure sets the next retry delay."""
     async with env.worker([Delay], [asks_for_a_delay]):
         seconds = await env.execute(Delay.run)
         assert 0.9 < seconds < 4, seconds

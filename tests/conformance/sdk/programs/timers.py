@@ -74,7 +74,7 @@ class ManyTimers:
 
 @case
 async def sleep(env):
-    """A workflow sleeps as long as it says."""
+    """A workflow sleeps for the requested duration."""
     async with env.worker([Sleeps]):
         slept = await env.execute(Sleeps.run, 1.0)
         assert 1.0 <= slept < 5.0, slept

@@ -332,7 +332,7 @@ async def update_with_start_that_may_not(env):
 
 @case
 async def update_with_start_that_waits_for_the_acceptance(env):
-    """The outcome is asked for later."""
+    """The outcome is fetched later."""
     async with env.worker([Cart], [price]):
         start = with_start(env)
         update = await env.client.start_update_with_start_workflow(

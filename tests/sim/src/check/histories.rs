@@ -17,7 +17,7 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Checked {
             |text: String| violated(INVARIANT, run.workflow(), format!("{}: {text}", run.execution.run_id()));
         for (index, event) in run.events.iter().enumerate() {
             if event.event_id != index as i64 + 1 {
-                return wrong(format!("event {} is at place {}", event.event_id, index + 1));
+                return wrong(format!("event {} is at position {}", event.event_id, index + 1));
             }
             if (event_type(event) == EventType::WorkflowExecutionStarted) != (index == 0) {
                 return wrong(format!("{:?} is event {}", event_type(event), event.event_id));

@@ -78,7 +78,7 @@ async fn started<W: HasWorkflowDefinition>(handle: &WorkflowHandle<Client, W>) -
     Ok(WorkflowExecution { workflow_id: handle.info().workflow_id.clone(), run_id: String::new() })
 }
 
-/// The code is cancelled; after the unpause it is tried again with its heartbeat.
+/// A pause cancels the attempt; after the unpause it is retried with its heartbeat details.
 async fn paused_while_it_runs(env: &Env) -> Result<()> {
     let worker = env.worker().workflow::<HasItDone>().activities(Works);
     worker
@@ -111,7 +111,7 @@ async fn paused_while_it_runs(env: &Env) -> Result<()> {
         .await
 }
 
-/// The code is cancelled, and tried again with its heartbeat.
+/// A reset cancels the attempt, which is retried with its heartbeat details.
 async fn reset_while_it_runs(env: &Env) -> Result<()> {
     let worker = env.worker().workflow::<HasItDone>().activities(Works);
     worker

@@ -71,7 +71,7 @@ fn token(info: &ActivityInfo) -> ActivityIdentifier {
     ActivityIdentifier::from_task_token(TaskToken::from(info.task_token.clone()))
 }
 
-/// Completed with what the activity was given; a second time it is unknown.
+/// Completion by task token. A second completion is rejected.
 async fn by_token(env: &Env) -> Result<()> {
     let outcome = left(env, async |client, info| {
         let activity = client.get_async_activity_handle(token(&info));
@@ -94,7 +94,7 @@ async fn by_id(env: &Env) -> Result<()> {
     equal(outcome.await?, "by id")
 }
 
-/// A failure from outside.
+/// A client fails the activity asynchronously.
 async fn failed(env: &Env) -> Result<()> {
     let outcome = left(env, async |client, info| {
         let activity = client.get_async_activity_handle(token(&info));

@@ -125,7 +125,7 @@ async fn as_another(env: &Env) -> Result<()> {
         .await
 }
 
-/// No signal is lost or doubled while runs change.
+/// No signal is lost or duplicated across continue-as-new.
 async fn signals_between_runs(env: &Env) -> Result<()> {
     let worker = env.worker().workflow::<Sums>();
     worker
@@ -140,7 +140,7 @@ async fn signals_between_runs(env: &Env) -> Result<()> {
         .await
 }
 
-/// Once a second, until it is terminated.
+/// A cron workflow runs once a second until it is terminated.
 async fn cron(env: &Env) -> Result<()> {
     let worker = env.worker().workflow::<Nothing>();
     worker

@@ -270,7 +270,7 @@ impl UntilCancelled {
     }
 }
 
-/// Ten at once; each knows its parent.
+/// Ten concurrent children; each can read its parent's identity.
 async fn several(env: &Env) -> Result<()> {
     let worker = env.worker().workflow::<Tree>().workflow::<Leaf>();
     worker
@@ -314,12 +314,12 @@ async fn cancels(env: &Env, by_its_future: bool) -> Result<()> {
         .await
 }
 
-/// By its parent, with a reason.
+/// The parent cancels its child, with a reason.
 async fn cancelled(env: &Env) -> Result<()> {
     cancels(env, false).await
 }
 
-/// With the future that waits for it.
+/// Cancelling the child's future cancels the child.
 async fn cancelled_by_its_future(env: &Env) -> Result<()> {
     cancels(env, true).await
 }
@@ -355,7 +355,7 @@ async fn left_to_abandon(env: &Env) -> Result<()> {
     left(env, "abandon", WorkflowExecutionStatus::Running).await
 }
 
-/// An id that is taken.
+/// Starting a child whose workflow id is already in use.
 async fn twin(env: &Env) -> Result<()> {
     let worker = env.worker().workflow::<ParentOfATwin>().workflow::<Bin>();
     worker
@@ -373,7 +373,7 @@ async fn continued(env: &Env) -> Result<()> {
     worker.during(async { equal(env.execute(ParentOfACountdown::run, ()).await?, 3) }).await
 }
 
-/// To a workflow that is no child.
+/// Signalling and cancelling an external workflow.
 async fn signal_and_cancel_from_afar(env: &Env) -> Result<()> {
     let worker = env.worker().workflow::<SignalsAndCancels>().workflow::<UntilCancelled>();
     worker
@@ -385,7 +385,7 @@ async fn signal_and_cancel_from_afar(env: &Env) -> Result<()> {
         .await
 }
 
-/// Fails, and says so.
+/// A signal to an unknown external workflow fails.
 async fn signal_to_nobody(env: &Env) -> Result<()> {
     let worker = env.worker().workflow::<SignalsNobody>();
     worker.during(async { equal(env.execute(SignalsNobody::run, ()).await?, "not found") }).await

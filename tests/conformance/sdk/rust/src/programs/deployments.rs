@@ -193,7 +193,7 @@ async fn over_a_change(env: &Env) -> Result<Vec<String>> {
     Ok(result(&handle).await?)
 }
 
-/// A pinned workflow ends where it began.
+/// A pinned workflow completes on the version on which it started.
 async fn pinned(env: &Env) -> Result<()> {
     with_both(env, VersioningBehavior::Pinned, async {
         equal(over_a_change(env).await?, ["1", "1"])?;

@@ -1,4 +1,4 @@
-//! Workflows that fail, are tried again, terminated, or run out of time.
+//! Workflows that fail, are retried, are terminated, or time out.
 
 use std::time::Duration;
 
@@ -107,7 +107,7 @@ async fn application_failure(env: &Env) -> Result<()> {
         .await
 }
 
-/// The chain of causes is whole.
+/// An activity's failure reaches the caller with all its causes.
 async fn failure_of_an_activity(env: &Env) -> Result<()> {
     let worker = env.worker().workflow::<FailsOfItsActivity>().activities(Broken);
     worker
@@ -162,13 +162,13 @@ async fn broken_task(env: &Env) -> Result<()> {
     Ok(())
 }
 
-/// Time runs out for a run without a worker.
+/// The run timeout expires for a run without a worker.
 async fn run_timeout(env: &Env) -> Result<()> {
     let options = env.options("").run_timeout(Duration::from_secs(1)).build();
     timed_out(env, options).await
 }
 
-/// The same for all runs together.
+/// The execution timeout expires.
 async fn execution_timeout(env: &Env) -> Result<()> {
     let options = env.options("").execution_timeout(Duration::from_secs(1)).build();
     timed_out(env, options).await

@@ -152,7 +152,7 @@ async fn nothing(env: &Env) -> Result<()> {
     env.worker().workflow::<Nothing>().during(async { equal(env.execute(Nothing::run, ()).await?, ()) }).await
 }
 
-/// One after the other and all at once.
+/// Sequential and concurrent activities.
 async fn several_activities(env: &Env) -> Result<()> {
     let names: Vec<String> = "abcdefgh".chars().map(String::from).collect();
     let worker = env.worker().workflow::<ManyGreetings>().activities(Greeter);
@@ -165,7 +165,7 @@ async fn several_activities(env: &Env) -> Result<()> {
         .await
 }
 
-/// Arguments of their own payloads, as other languages write them.
+/// One payload for each argument, as other SDKs encode them.
 async fn two_arguments(env: &Env) -> Result<()> {
     let names = ("Ada".to_owned(), "Bob".to_owned());
     env.worker()
@@ -222,7 +222,7 @@ async fn what_it_knows(env: &Env) -> Result<()> {
         .await
 }
 
-/// A quarter of a megabyte there and back.
+/// A payload of a quarter of a megabyte makes a round trip.
 async fn large_payloads(env: &Env) -> Result<()> {
     let name = "x".repeat(1 << 18);
     let worker = env.worker().workflow::<Greeting>().activities(Greeter);

@@ -132,7 +132,7 @@ impl Long {
     }
 }
 
-/// One after the other and all at once.
+/// Sequential and concurrent local activities.
 async fn several(env: &Env) -> Result<()> {
     let worker = env.worker().workflow::<Doubles>().activities(Local);
     worker
@@ -147,7 +147,7 @@ async fn several(env: &Env) -> Result<()> {
         .await
 }
 
-/// Within one task of the workflow.
+/// A local activity is retried within one workflow task.
 async fn retried(env: &Env) -> Result<()> {
     let worker = env.worker().workflow::<Retries>().activities(Local);
     worker.during(async { equal(env.execute(Retries::run, ()).await?, 3) }).await
@@ -166,7 +166,7 @@ async fn retried_after_a_timer(env: &Env) -> Result<()> {
         .await
 }
 
-/// The workflow learns what it was.
+/// The workflow receives the failure of a local activity.
 async fn failed(env: &Env) -> Result<()> {
     let worker = env.worker().workflow::<Fails>().activities(Local);
     worker.during(async { equal(env.execute(Fails::run, ()).await?, "no luck here") }).await

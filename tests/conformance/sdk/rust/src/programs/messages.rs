@@ -124,7 +124,7 @@ async fn before_the_worker(env: &Env) -> Result<()> {
         .await
 }
 
-/// Once to start, once to signal what runs.
+/// The first signal-with-start starts the workflow; the second only signals it.
 async fn signal_with_start(env: &Env) -> Result<()> {
     let worker = env.worker().workflow::<Bin>();
     worker
@@ -160,7 +160,7 @@ async fn signal_with_start_of_a_name(env: &Env) -> Result<()> {
         .await
 }
 
-/// Handlers that wait, all at the same time.
+/// Asynchronous signal handlers run concurrently.
 async fn slow_handlers(env: &Env) -> Result<()> {
     let worker = env.worker().workflow::<Slow>();
     worker
@@ -175,7 +175,7 @@ async fn slow_handlers(env: &Env) -> Result<()> {
         .await
 }
 
-/// With arguments, of a closed workflow, an unknown query, and one that fails.
+/// Queries: with arguments, of a closed workflow, of an unknown type, and one that fails.
 async fn queries(env: &Env) -> Result<()> {
     let worker = env.worker().workflow::<Bin>();
     worker
@@ -199,7 +199,7 @@ async fn queries(env: &Env) -> Result<()> {
         .await
 }
 
-/// A client that wants no answer from what is closed.
+/// A query's reject condition excludes a closed workflow.
 async fn rejected_query(env: &Env) -> Result<()> {
     let worker = env.worker().workflow::<Bin>();
     worker

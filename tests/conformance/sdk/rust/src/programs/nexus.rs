@@ -284,7 +284,7 @@ async fn call(env: &Env, operation: &str, expected: (bool, &str)) -> Result<()> 
     worker.during(with_desk(env, asked)).await
 }
 
-/// The handler answers at once.
+/// A synchronous operation.
 async fn at_once(env: &Env) -> Result<()> {
     call(env, "echo", (false, "21")).await
 }
@@ -294,7 +294,7 @@ async fn as_a_workflow(env: &Env) -> Result<()> {
     call(env, "double", (true, "42")).await
 }
 
-/// Eight at a time.
+/// Eight concurrent operations.
 async fn many(env: &Env) -> Result<()> {
     let endpoint = endpoint(env).await?;
     let worker = env.worker().workflow::<CallerOfMany>().workflow::<Doubler>();
@@ -320,12 +320,12 @@ async fn broken(env: &Env) -> Result<()> {
     call(env, "break", (true, "failed: broken 21")).await
 }
 
-/// It has taken too long.
+/// The operation times out.
 async fn too_slow(env: &Env) -> Result<()> {
     call(env, "too-slow", (true, "timed out")).await
 }
 
-/// The caller cancels it, and the handler the workflow.
+/// The caller cancels the operation, and the handler cancels the backing workflow.
 async fn cancelled_and_waited(env: &Env) -> Result<()> {
     call(env, "cancelled", (true, "cancelled")).await
 }

@@ -30,7 +30,7 @@ async fn is_rejected(env: &Env, conflict: Conflict, reuse: Reuse, run_id: Option
     }
 }
 
-/// While the first one runs.
+/// Workflow id conflict policies, which apply while the first run is open.
 async fn conflicts(env: &Env) -> Result<()> {
     let first = again(env, usual(), usual()).await?;
     is_rejected(env, usual(), usual(), first.run_id()).await?;
@@ -43,7 +43,7 @@ async fn conflicts(env: &Env) -> Result<()> {
     Ok(other.terminate(usual()).await?)
 }
 
-/// When the first one has ended.
+/// Workflow id reuse policies, which apply after the first run has closed.
 async fn reuse(env: &Env) -> Result<()> {
     again(env, usual(), usual()).await?.terminate(usual()).await?;
     let second = again(env, usual(), Reuse::AllowDuplicateFailedOnly).await?;

@@ -245,17 +245,17 @@ async fn given_up(env: &Env, how: How, retry_state: &str) -> Result<()> {
         .await
 }
 
-/// The workflow learns why nothing more is tried: there were enough attempts.
+/// The retry state reports that the maximum number of attempts was reached.
 async fn attempts_run_out(env: &Env) -> Result<()> {
     given_up(env, How { attempts: 2, ..How::default() }, "MaximumAttemptsReached").await
 }
 
-/// The failure itself says so.
+/// A failure that is marked non-retryable is not retried.
 async fn not_retryable(env: &Env) -> Result<()> {
     given_up(env, How { non_retryable: true, attempts: 5, ..How::default() }, "NonRetryableFailure").await
 }
 
-/// The policy names its type.
+/// The retry policy lists the failure's type as non-retryable.
 async fn listed_as_not_retryable(env: &Env) -> Result<()> {
     let how = How { attempts: 5, not_retried: vec!["Sad".to_owned()], ..How::default() };
     given_up(env, how, "NonRetryableFailure").await
@@ -274,7 +274,7 @@ async fn a_panic(env: &Env) -> Result<()> {
         .await
 }
 
-/// A failure says when the next attempt is due.
+/// A failure sets the next retry delay.
 async fn delay_of_its_own(env: &Env) -> Result<()> {
     let worker = env.worker().workflow::<Delayed>().activities(Failing);
     worker
@@ -295,7 +295,7 @@ async fn timed_out(env: &Env, which: &str, retry_state: &str) -> Result<()> {
         .await
 }
 
-/// An attempt has taken too long.
+/// The start-to-close timeout expires.
 async fn start_to_close(env: &Env) -> Result<()> {
     timed_out(env, "StartToClose", "MaximumAttemptsReached").await
 }
@@ -310,7 +310,7 @@ async fn schedule_to_start(env: &Env) -> Result<()> {
     timed_out(env, "ScheduleToStart", "Timeout").await
 }
 
-/// All attempts together have taken too long.
+/// The schedule-to-close timeout expires.
 async fn schedule_to_close(env: &Env) -> Result<()> {
     timed_out(env, "ScheduleToClose", "Timeout").await
 }
@@ -324,7 +324,7 @@ async fn heartbeat_details(env: &Env) -> Result<()> {
         .await
 }
 
-/// A worker that does not know the activity fails it, and it is tried again until its time is over.
+/// An unregistered activity fails, and is retried until it times out.
 async fn unknown_activity(env: &Env) -> Result<()> {
     let worker = env.worker().workflow::<TimesOut>().activities(Greeter);
     worker

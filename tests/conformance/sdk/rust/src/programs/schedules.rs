@@ -54,7 +54,7 @@ async fn greeted(env: &Env, handle: &ScheduleHandle<Client>, count: i64) -> Resu
     Ok(())
 }
 
-/// A calendar with everything, as it was given.
+/// The description returns a full calendar specification unchanged.
 async fn described(env: &Env) -> Result<()> {
     let calendar = ScheduleCalendarSpec::builder()
         .comment("early")
@@ -102,7 +102,7 @@ async fn described(env: &Env) -> Result<()> {
     equal(code(failure(handle.describe(usual()).await.map(|_| ()))?), format!("{:?}", Code::NotFound))
 }
 
-/// The worker does what the schedule starts.
+/// A trigger and a backfill start workflows.
 async fn triggered_and_backfilled(env: &Env) -> Result<()> {
     let worker = env.worker().workflow::<Greeting>().activities(Greeter);
     worker
@@ -127,7 +127,7 @@ async fn triggered_and_backfilled(env: &Env) -> Result<()> {
         .await
 }
 
-/// It begins with an action.
+/// A schedule that is triggered immediately on creation.
 async fn at_once(env: &Env) -> Result<()> {
     let worker = env.worker().workflow::<Greeting>().activities(Greeter);
     worker
@@ -144,7 +144,7 @@ async fn at_once(env: &Env) -> Result<()> {
         .await
 }
 
-/// Three times by the clock.
+/// A schedule with an interval of one second takes three actions.
 async fn every_second(env: &Env) -> Result<()> {
     let worker = env.worker().workflow::<Greeting>().activities(Greeter);
     worker
@@ -160,7 +160,7 @@ async fn every_second(env: &Env) -> Result<()> {
         .await
 }
 
-/// Paused, unpaused, and given another definition.
+/// A schedule is paused, unpaused and updated.
 async fn paused_and_updated(env: &Env) -> Result<()> {
     let handle = create(env, ScheduleSpec::from_interval(8000 * HOUR), false).await?;
     handle.pause(Some("stop"), usual()).await?;
@@ -197,7 +197,7 @@ async fn paused_and_updated(env: &Env) -> Result<()> {
     Ok(handle.delete(usual()).await?)
 }
 
-/// Found among the others.
+/// A schedule appears in the list.
 async fn listed(env: &Env) -> Result<()> {
     let handle = create(env, ScheduleSpec::from_interval(8000 * HOUR), true).await?;
     let found = until("the list", async || {

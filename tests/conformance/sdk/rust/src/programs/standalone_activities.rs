@@ -180,7 +180,7 @@ async fn cancelled(env: &Env) -> Result<()> {
         .await
 }
 
-/// This needs no worker.
+/// Termination needs no worker.
 async fn terminated(env: &Env) -> Result<()> {
     let handle = begin(env, |_| ()).await?;
     handle.terminate(ActivityTerminateOptions::builder().reason("enough".to_owned()).build()).await?;

@@ -1,4 +1,4 @@
-//! Time as workflows see it.
+//! Timers and wait conditions.
 
 use std::time::Duration;
 
@@ -101,20 +101,20 @@ struct Conditions {
 impl Conditions {
     #[run]
     async fn run(ctx: &mut WorkflowContext<Self>) -> WorkflowResult<(bool, bool)> {
-        let in_vain = select! {
+        let before_set = select! {
             _ = ctx.wait_condition(|it| it.is_set) => true,
             _ = ctx.timer(Duration::from_millis(100)) => false,
         };
         ctx.state_mut(|it| it.is_set = true);
-        let with_success = select! {
+        let after_set = select! {
             _ = ctx.wait_condition(|it| it.is_set) => true,
             _ = ctx.timer(LONG) => false,
         };
-        Ok((in_vain, with_success))
+        Ok((before_set, after_set))
     }
 }
 
-/// Not less than was asked for.
+/// A timer never fires early.
 async fn slept(env: &Env) -> Result<()> {
     let worker = env.worker().workflow::<Slept>();
     worker
@@ -130,7 +130,7 @@ async fn race(env: &Env) -> Result<()> {
     env.worker().workflow::<Race>().during(async { equal(env.execute(Race::run, ()).await?, "fast") }).await
 }
 
-/// A hundred at once.
+/// A hundred concurrent timers.
 async fn many(env: &Env) -> Result<()> {
     env.worker()
         .workflow::<ManyTimers>()
@@ -146,7 +146,7 @@ async fn cancelled(env: &Env) -> Result<()> {
         .await
 }
 
-/// Three timers with one token.
+/// Three timers share one cancellation token.
 async fn cancelled_as_a_group(env: &Env) -> Result<()> {
     env.worker()
         .workflow::<CancelledGroup>()
@@ -154,7 +154,7 @@ async fn cancelled_as_a_group(env: &Env) -> Result<()> {
         .await
 }
 
-/// Waiting with and without success.
+/// One wait for a condition times out, and one is satisfied.
 async fn conditions(env: &Env) -> Result<()> {
     env.worker()
         .workflow::<Conditions>()

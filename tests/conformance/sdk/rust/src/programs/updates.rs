@@ -129,7 +129,7 @@ impl Cart {
     }
 }
 
-/// One after the other, then one that closes the workflow.
+/// Sequential updates, then one that closes the workflow.
 async fn answered(env: &Env) -> Result<()> {
     let worker = env.worker().workflow::<Cart>();
     worker
@@ -143,7 +143,7 @@ async fn answered(env: &Env) -> Result<()> {
         .await
 }
 
-/// Eight at the same time, with an activity each.
+/// Eight concurrent updates, with an activity each.
 async fn at_once(env: &Env) -> Result<()> {
     let worker = env.worker().workflow::<Cart>().activities(Prices);
     worker
@@ -161,7 +161,7 @@ async fn at_once(env: &Env) -> Result<()> {
         .await
 }
 
-/// By the validator: nothing is left of it.
+/// An update that the validator rejects leaves no trace.
 async fn rejected(env: &Env) -> Result<()> {
     let worker = env.worker().workflow::<Cart>();
     worker
@@ -182,7 +182,7 @@ async fn rejected(env: &Env) -> Result<()> {
         .await
 }
 
-/// By the handler, and one without a handler.
+/// An update whose handler fails, and one without a handler.
 async fn failed(env: &Env) -> Result<()> {
     let worker = env.worker().workflow::<Cart>();
     worker
@@ -207,7 +207,7 @@ async fn failed(env: &Env) -> Result<()> {
         .await
 }
 
-/// Accepted first; the outcome comes later, and twice.
+/// The caller waits for acceptance, then fetches the outcome twice.
 async fn stages(env: &Env) -> Result<()> {
     let worker = env.worker().workflow::<Cart>();
     worker
@@ -232,7 +232,7 @@ async fn stages(env: &Env) -> Result<()> {
         .await
 }
 
-/// It waits for the worker.
+/// An update waits for a worker to start.
 async fn before_the_worker(env: &Env) -> Result<()> {
     let handle = env.start(Cart::run, 0_u32).await?;
     let mut first = pin!(handle.execute_update(Cart::add, "a".to_owned(), usual()));
@@ -271,7 +271,7 @@ fn starting(env: &Env, policy: WorkflowIdConflictPolicy) -> WorkflowUpdateWithSt
     WorkflowUpdateWithStartOptions::new(env.queue.clone(), env.id(""), policy).build()
 }
 
-/// The first starts the workflow, the second finds it.
+/// The first update-with-start starts the workflow; the second uses the existing run.
 async fn with_start(env: &Env) -> Result<()> {
     let worker = env.worker().workflow::<Cart>();
     worker
@@ -295,7 +295,7 @@ async fn with_start(env: &Env) -> Result<()> {
         .await
 }
 
-/// Several at once wait for one workflow, which one of them has started.
+/// Concurrent update-with-start calls share one workflow.
 async fn with_start_and_a_stage(env: &Env) -> Result<()> {
     let worker = env.worker().workflow::<Cart>();
     worker
@@ -316,7 +316,7 @@ async fn with_start_and_a_stage(env: &Env) -> Result<()> {
         .await
 }
 
-/// The id is taken, and the policy says to fail.
+/// Update-with-start fails if the id is in use and the conflict policy is `Fail`.
 async fn with_start_that_may_not(env: &Env) -> Result<()> {
     let worker = env.worker().workflow::<Cart>();
     worker

@@ -26,7 +26,7 @@ const NUMBER: SearchAttributeKey<i64> = SearchAttributeKey::int("RustNumber");
 const FLAG: SearchAttributeKey<bool> = SearchAttributeKey::bool("RustFlag");
 const LIST: SearchAttributeKey<Vec<String>> = SearchAttributeKey::keyword_list("RustList");
 
-/// Makes the attributes known, unless another case has done it.
+/// Registers the search attributes, unless another case already has.
 async fn attributes(client: &Client) -> Result<()> {
     let wanted = HashMap::from([
         (KEYWORD.name().to_owned(), IndexedValueType::Keyword as i32),
@@ -78,7 +78,7 @@ impl DescribesItself {
     }
 }
 
-/// Set at the start, changed by the workflow, seen by everybody.
+/// Search attributes and a memo are set at the start, and upserted by the workflow.
 async fn attributes_and_memo(env: &Env) -> Result<()> {
     attributes(&env.client).await?;
     let worker = env.worker().workflow::<DescribesItself>();
@@ -122,7 +122,7 @@ async fn attributes_and_memo(env: &Env) -> Result<()> {
         .await
 }
 
-/// Found by a filter, and counted in groups.
+/// A filtered list, and a grouped count.
 async fn lists_and_counts(env: &Env) -> Result<()> {
     let worker = env.worker().workflow::<Nothing>().workflow::<Bin>();
     worker

@@ -56,7 +56,7 @@ impl Stepper {
     }
 }
 
-/// A step for each permission.
+/// Runs activities in sequence, each only once it has been allowed.
 #[workflow]
 #[derive(Default)]
 struct Steps {
@@ -159,7 +159,7 @@ async fn small_cache(env: &Env) -> Result<()> {
     worker.during(five_at_a_time(env)).await
 }
 
-/// Workers that follow the server's advice on how many polls to make.
+/// Workers with poller autoscaling.
 async fn autoscaled_pollers(env: &Env) -> Result<()> {
     let worker = env.worker().workflow::<Steps>().activities(Stepper::default()).with(|options| {
         let advised = AutoscalingOptions::builder().minimum(1).maximum(20).initial(2).build();
