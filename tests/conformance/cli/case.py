@@ -69,7 +69,7 @@ class Cli:
         return self.execute(command).stdout
 
     def call(self, method, **fields):
-        """Makes a raw call that is not compared, for what no command does."""
+        """Makes a raw gRPC call that is not compared, for set-up that the CLI cannot do."""
         connection = wire.Connection([self.address])
         try:
             request = wire.METHODS.request(method, {"namespace": "default", **fields})
@@ -90,7 +90,7 @@ class Cli:
 
     def execute(self, command):
         arguments = [servers.temporal_cli(), *shlex.split(command), "--address", self.address]
-        # Nothing of the user's own configuration shall reach the CLI.
+        # Isolates the CLI from the user's configuration.
         with tempfile.TemporaryDirectory() as home:
             env = {"PATH": os.environ["PATH"], "HOME": home, "NO_COLOR": "1", "TZ": "UTC"}
             done = subprocess.run(

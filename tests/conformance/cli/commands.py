@@ -34,14 +34,14 @@ def check(succeeded) -> Result:
 
 
 def without_scenario() -> dict[str, str]:
-    """Command to reason; the two are separated by a colon."""
+    """Maps each command in `without_scenario.txt` to its reason; a colon separates the two."""
     lines = (line.strip() for line in TABLE.read_text().splitlines())
     pairs = (line.partition(":") for line in lines if line and not line.startswith("#"))
     return {command.strip(): reason.strip() for command, _, reason in pairs}
 
 
 def command_of(line, commands) -> str:
-    """The command that a line runs: the longest of all whose words it begins with."""
+    """The command that a command line runs, by longest prefix match."""
     words = shlex.split(line)
     for count in range(len(words), 0, -1):
         if " ".join(words[:count]) in commands:
@@ -50,7 +50,7 @@ def command_of(line, commands) -> str:
 
 
 def every_command() -> set[str]:
-    """All commands that do something, some of which have commands under them as well."""
+    """All runnable commands, including those that also have subcommands."""
     found, names = set(), [""]
     with concurrent.futures.ThreadPoolExecutor(JOBS_MAX) as executor:
         while names:
@@ -64,7 +64,7 @@ def every_command() -> set[str]:
 
 
 def described(name):
-    """Whether a command does something itself, and which commands are under it."""
+    """Whether a command is runnable, and its subcommands."""
     command = [servers.temporal_cli(), *name.split(), "--help"]
     text = subprocess.run(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True).stdout
     runs = any(not line.endswith("[command]") for line in section(text, "Usage"))

@@ -4,7 +4,7 @@ import json
 import re
 
 UUID = re.compile(r"[0-9a-f]{8}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{12}|\b[0-9a-f]{32}\b")
-# Every way in which the CLI writes a moment or a span of time.
+# The CLI's formats for timestamps and durations.
 TIMES = (
     re.compile(r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d(\.\d+)?(Z|[+-]\d\d:\d\d)"),
     re.compile(r"(a few|\d+|an?) (second|minute|hour|day)s? (ago|from now)|\bnow\b"),
@@ -14,7 +14,7 @@ TIMES = (
 IDENTITY = re.compile(r"temporal-cli:[^@\s]*@[\w.-]*")
 ANSI = re.compile(r"\x1b\[[0-9;]*[A-Za-z]")
 
-# Fields that measure the server or this run of it.
+# Fields whose values are specific to the server or to this run.
 MEASURES = {
     "eventTime",
     "taskId",

@@ -13,7 +13,7 @@ from harness.comparison import ABORTED, NONCE, Comparison, Side
 from . import commands, scenarios
 from .case import SCENARIOS, Cli
 
-# Every command is a process of a large program.
+# Each command starts a CLI process, which is expensive.
 JOBS_MAX = 4
 QUEUE = f"cli-{NONCE}"
 

@@ -115,7 +115,7 @@ class Desk:
 
     @nexus.workflow_run_operation
     async def box(self, ctx: nexus.WorkflowRunOperationContext, name: str) -> nexus.WorkflowHandle[list[str]]:
-        """A box of this name, which completes when it is signalled to."""
+        """Starts a `Box` workflow with this name, which completes on a signal."""
         return await ctx.start_workflow(Box.run, "stay", id=name)
 
 

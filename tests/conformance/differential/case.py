@@ -36,7 +36,7 @@ class Script:
     function: object
     seconds: float  # The approximate duration; used only to start slow scripts first.
     settings: str  # A key of `runner.SETTINGS`.
-    heavy: bool  # Megabytes, or thousands of things: it would stall the others, so it runs after them.
+    heavy: bool  # Uses megabytes or thousands of items: it runs last, so that it does not stall other scripts.
 
 
 def script(function=None, *, seconds=1.0, by_default=False, lowered=False, heavy=False):
@@ -115,7 +115,7 @@ class Case:
     # The transcript
 
     def note(self, label, value):
-        """Records something the script worked out itself."""
+        """Records a value that the script computed."""
         self.lines.append(f"# {label}: {self.renderer.text(str(value))}")
 
     def record(self, heading, body):
@@ -138,7 +138,7 @@ class Case:
             try:
                 self.quiet("DescribeWorkflowExecution", execution={"workflow_id": self.id})
             except wire.Failure:
-                pass  # That there is no such workflow is an answer too.
+                pass  # A NotFound response also completes a round trip.
 
     def until(self, condition, what):
         """Waits until a condition holds; a timeout aborts the script."""
@@ -193,7 +193,7 @@ class Case:
         return info.status == 1
 
     def runs_of_id(self, workflow_id=None):
-        """The runs of a workflow that responses to this script have named."""
+        """The runs of a workflow whose ids were returned to this script."""
         return [run for _, workflow, run in self.runs if workflow == self.named(workflow_id)]
 
     def quiet_backoff(self, workflow_id=None):
@@ -218,7 +218,7 @@ class Case:
         self.record(f"{method}, all pages", self.renderer.history(History(events=events), 0))
         return pages
 
-    # The end
+    # Teardown
 
     def conclude(self):
         """Records the final history of every run that the script started, and of its successors."""
@@ -386,7 +386,7 @@ class Case:
     # Queries
 
     def ask(self, kind="state", workflow_id=None, run_id="", query=None, **fields):
-        """Begins a query: it is answered only when a worker does."""
+        """Sends a query in the background; the call returns when a worker responds."""
         return self.background(
             "QueryWorkflow",
             execution={"workflow_id": self.named(workflow_id), "run_id": run_id},
@@ -395,7 +395,7 @@ class Case:
         )
 
     def answer(self, task, value="answer", **fields):
-        """Answers a query that was dispatched on its own."""
+        """Responds to a direct query task."""
         fields = {
             "completed_type": "QUERY_RESULT_TYPE_ANSWERED",
             "query_result": payloads(value),
@@ -406,7 +406,7 @@ class Case:
     # Updates
 
     def update(self, update_id="u", name="change", workflow_id=None, run_id="", stage="COMPLETED", **fields):
-        """Begins an update: it is answered only when a worker has brought it to the stage."""
+        """Sends an update in the background; the call returns when the update reaches the wait stage."""
         return self.background(
             "UpdateWorkflowExecution", **self.update_request(update_id, name, workflow_id, run_id, stage, fields)
         )
@@ -420,7 +420,7 @@ class Case:
         }
 
     def poll_update(self, update_id="u", workflow_id=None, run_id="", stage="COMPLETED", **fields):
-        """Begins to wait for an update that was requested before."""
+        """Starts PollWorkflowExecutionUpdate in the background."""
         execution = {"workflow_id": self.named(workflow_id), "run_id": run_id}
         return self.background(
             "PollWorkflowExecutionUpdate",
@@ -432,11 +432,11 @@ class Case:
         )
 
     def until_admitted(self, update_id="u", workflow_id=None):
-        """Waits until the server knows an update, unrecorded."""
+        """Waits until an update is admitted, unrecorded."""
         return self.until(lambda: self.known_update(update_id, workflow_id), f"update {update_id}")
 
     def known_update(self, update_id="u", workflow_id=None):
-        """How far an update is, or None if the server does not know it; unrecorded."""
+        """The poll response with an update's lifecycle stage, or None if the update is not found; unrecorded."""
         reference = {"workflow_execution": {"workflow_id": self.named(workflow_id)}, "update_id": update_id}
         try:
             return self.quiet("PollWorkflowExecutionUpdate", update_ref=reference)
@@ -444,7 +444,7 @@ class Case:
             return None
 
     def update_with_start(self, update_id="u", name="change", workflow_id=None, stage="COMPLETED", **fields):
-        """Begins an update that starts its workflow if there is none; fields are of the start."""
+        """Sends an update-with-start in the background; the fields go into the start request."""
         update_fields = fields.pop("update", {})
         start = {
             "namespace": self.namespace,
@@ -459,7 +459,7 @@ class Case:
         return self.multi({"start_workflow": start}, {"update_workflow": update})
 
     def multi(self, *operations, **fields):
-        """Begins a call of several operations."""
+        """Starts ExecuteMultiOperation in the background."""
         return self.background("ExecuteMultiOperation", operations=list(operations), **fields)
 
     # Helpers
@@ -480,7 +480,7 @@ class Case:
         return {"task_queue": queue if isinstance(queue, dict) else {"name": queue}, **fields}
 
     def remember(self, request, response):
-        """Notes the run that a response names, for the final histories."""
+        """Registers the run id of a response, so that its final history is recorded."""
         run_id = getattr(response, "run_id", "")
         workflow_id = getattr(request, "workflow_id", "")
         if run_id and workflow_id:
@@ -519,7 +519,7 @@ def token_of(task) -> bytes:
 
 
 def children(events):
-    """The workflow ids and run ids of children that a history says were started."""
+    """The workflow ids and run ids of the child workflows started in a history."""
     for event in events:
         if event.HasField("child_workflow_execution_started_event_attributes"):
             execution = event.child_workflow_execution_started_event_attributes.workflow_execution
@@ -527,7 +527,7 @@ def children(events):
 
 
 def successors(event):
-    """The runs that an event says continue its own."""
+    """The successor runs that an event refers to."""
     for field, attributes in event.ListFields():
         if field.name.endswith("_event_attributes"):
             run = getattr(attributes, "new_execution_run_id", "")

@@ -40,7 +40,7 @@ def command(kind, attributes=None, **rest):
 
 
 def schedule_activity(t, activity_id="a", **fields):
-    """An activity on the script's own queue, with ten seconds for each attempt."""
+    """An activity on the script's task queue, with a start-to-close timeout of ten seconds."""
     attributes = {
         "activity_id": activity_id,
         "activity_type": {"name": "work"},
@@ -144,7 +144,7 @@ def update_body(update_id="u", name="change", args=("in",)):
 
 
 def message(kind, update_id, message_id, **fields):
-    """A message of a worker about an update, e.g. `message("Response", "u", "u/done", ..)`."""
+    """An update protocol message from a worker, e.g. `message("Response", "u", "u/done", ..)`."""
     body = Any()
     body.Pack(getattr(update, kind)(**fields))
     return {"id": message_id, "protocol_instance_id": update_id, "body": body}
@@ -181,5 +181,5 @@ def reject(update_id="u", why="unwanted", name="change", **fields):
 
 
 def at(message):
-    """The command that gives a message its place among the commands."""
+    """The ProtocolMessage command, which orders a message among the commands."""
     return command("PROTOCOL_MESSAGE", {"message_id": message["id"]})

@@ -49,7 +49,7 @@ def succeed(t, task, value="out", **fields):
 
 
 def go_on(t, task, token="token", **fields):
-    """The operation was started and will complete later."""
+    """Responds that the operation has started asynchronously."""
     return respond(t, task, start_operation={"async_success": {"operation_token": token, **fields}})
 
 
@@ -59,7 +59,7 @@ def fail_with(t, task, failure):
 
 
 def fail_task(t, task, failure=None, **fields):
-    """The handler could not carry the task out."""
+    """Fails the Nexus task with a handler error."""
     if failure is not None:
         fields["failure"] = failure
     return t.call("RespondNexusTaskFailed", task_token=task.task_token, **fields)

@@ -18,13 +18,13 @@ def start(t, operation_id=None, **fields):
 
 
 def begin(t, operation_id=None, **fields):
-    """The same, with the endpoint that it leads to."""
+    """Creates the script's endpoint and starts an operation on it."""
     endpoint(t)
     return start(t, operation_id, **fields)
 
 
 def of(t, method, operation_id=None, **fields):
-    """A call that names an operation."""
+    """Calls `{method}NexusOperationExecution` for an operation id."""
     return t.call(f"{method}NexusOperationExecution", operation_id=named(t, operation_id), **fields)
 
 
@@ -54,12 +54,12 @@ def until_stage(t, stage="CLOSED", operation_id=None):
 
 
 def until_attempts(t, count, operation_id=None):
-    """Waits until so many calls of a handler are over, unrecorded."""
+    """Waits until the operation is backing off after at least `count` attempts, unrecorded."""
 
     def info():
         return t.quiet("DescribeNexusOperationExecution", operation_id=named(t, operation_id)).info
 
-    # An attempt is counted when it begins; a failure is there when it is over.
+    # The attempt count rises when an attempt starts, so also wait for the backoff.
     t.until(lambda: info().state == 2 and info().attempt >= count, "the attempt's end")
 
 

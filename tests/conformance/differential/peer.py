@@ -18,7 +18,7 @@ OPAQUE = re.compile(".*(callback-token|-timeout|-time)")
 
 
 class Peer(http.server.ThreadingHTTPServer):
-    """Gives the answers in their order, each a status, headers and a body; the last one from then on."""
+    """Serves the given responses (status, headers, body) in order, and then repeats the last one."""
 
     def __init__(self, t, *answers):
         super().__init__(("127.0.0.1", 0), Handler)

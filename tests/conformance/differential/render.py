@@ -22,9 +22,9 @@ ADDRESS = re.compile(r"(127\.0\.0\.1|localhost):\d{4,5}")
 
 RUN_OF_ONE = re.compile(r"([^ ])\1{39,}")
 
-# Opaque bytes: a server may put into them what it likes.
+# Opaque, server-specific bytes.
 TOKENS = {"task_token", "next_page_token", "token", "run_id_token", "long_poll_token", "conflict_token"}
-# Measures of the server's own encoding and bookkeeping, not of the workflow.
+# Values that depend on the server's encoding and bookkeeping, not on the workflow.
 MEASURES = {
     "history_size_bytes",
     "state_transition_count",
@@ -32,9 +32,9 @@ MEASURES = {
     "state_size_bytes",
     "execution_duration",
 }
-# Maps whose keys the server makes up.
+# Maps with server-generated keys.
 NAMED_BY_SERVER = {"queries"}
-# Lists that Temporal makes from a map, in whatever order.
+# Lists that Temporal builds from a map, in nondeterministic order.
 UNORDERED = {
     "messages",
     "pending_activities",
@@ -53,12 +53,12 @@ OFFERS = {"capabilities"}
 STORAGE = {"task_id_block"}
 # The API's RATE_LIMIT_SOURCE_SYSTEM.
 SOURCE_SYSTEM = 3
-# Headers with such durations, or with opaque tokens.
+# Headers that contain measured durations or opaque tokens.
 MEASURED_HEADERS = {"request-timeout", "operation-timeout", "nexus-operation-timeout"}
 TOKEN_HEADERS = {"temporal-callback-token"}
-# The result of the server's own Nexus operation: ids are among its bytes.
+# The result of the system Nexus operation: its serialised form contains ids.
 SYSTEM_RESULT = SignalWithStartWorkflowExecutionResponse
-# Durations that contain how long something took.
+# Durations that depend on elapsed time.
 MEASURED_DURATIONS = {"first_workflow_task_backoff"}
 
 
@@ -92,12 +92,12 @@ class Renderer:
             if field.name in HINTS | OFFERS | STORAGE:
                 continue
             if field.name == "requests_per_second" and is_the_systems(message):
-                # A limit of the server's own, if it has one.
+                # The system default rate limit is server-specific.
                 continue
             if field.name == "first_workflow_task_backoff" and is_throttled(message):
                 continue
             if field.name == "first_workflow_task_backoff" and message.cron_schedule:
-                # Until the next time of the schedule: it depends on when the script runs.
+                # The backoff until the next cron time depends on when the script runs.
                 lines.append(f"{INDENT * depth}{field.name}: <until its time>")
                 continue
             if field.name == "start_to_close_timeout" and is_backed_off(message):
@@ -234,7 +234,7 @@ class Renderer:
     # Over HTTP
 
     def http(self, status, headers, text):
-        """An answer over HTTP, as lines and as what its JSON says."""
+        """An HTTP response, as transcript lines and as parsed JSON."""
         kind = (headers["content-type"] or "").partition(";")[0]
         # Temporal sends plain JSON with the content type `*`.
         kind = "application/json" if kind == "*" else kind
@@ -288,7 +288,7 @@ def measured(seconds: float) -> str:
 
 
 def is_throttled(message) -> bool:
-    """Whether a run was delayed only because the one before was short: by what is left of a second, if any."""
+    """Whether the first workflow task backoff is only continue-as-new throttling, which is at most a second."""
     continued = "CONTINUE_AS_NEW_INITIATOR_WORKFLOW"
     initiators = message.DESCRIPTOR.fields_by_name["initiator"].enum_type.values_by_number
     backoff = message.first_workflow_task_backoff
@@ -296,7 +296,7 @@ def is_throttled(message) -> bool:
 
 
 def is_backed_off(message) -> bool:
-    """Whether this is a workflow task so often retried that its timeout has grown, by a random part."""
+    """Whether this workflow task was retried so often that its timeout includes a jittered backoff."""
     if message.DESCRIPTOR.name != "WorkflowTaskScheduledEventAttributes":
         return False
     return message.attempt > 3 and message.start_to_close_timeout.nanos != 0

@@ -10,12 +10,12 @@ def around(limit):
 
 
 def text_of(t, size, name=""):
-    """A text of so many bytes that no other script has."""
+    """A string of the given size in bytes, unique to the script."""
     return t.other(name).ljust(size, "x")[:size]
 
 
 def placed(fields, path, value):
-    """Fields of a request with a value at a place in them, such as `executions[].workflow_id`."""
+    """Request fields with a value set at a path such as `executions[].workflow_id`."""
     head, _, rest = path.partition(".")
     name = head.removesuffix("[]")
     there = fields.get(name)
@@ -40,7 +40,7 @@ def all_lengths(t, method, paths, fields, limit=ID_BYTES_MAX, **options):
 
 
 def payload_of(size):
-    """A payload of so many bytes as a message."""
+    """A payload with the given serialised size."""
 
     def filled(count):
         return {"data": b"x" * count}
@@ -50,7 +50,7 @@ def payload_of(size):
 
 
 def payloads_of(size):
-    """A list of one payload, together of so many bytes."""
+    """A `Payloads` message with one payload and the given serialised size."""
 
     def filled(count):
         return {"payloads": [{"data": b"x" * count}]}

@@ -4,7 +4,7 @@ from .commands import payloads, seconds
 
 
 def start(t, activity_id=None, **fields):
-    """Starts an activity on the script's own queue, with ten seconds for each attempt."""
+    """Starts an activity on the script's task queue, with a start-to-close timeout of ten seconds."""
     fields = {
         "activity_id": named(t, activity_id),
         "activity_type": {"name": "work"},
@@ -16,7 +16,7 @@ def start(t, activity_id=None, **fields):
 
 
 def of(t, method, activity_id=None, **fields):
-    """A call that names an activity."""
+    """Calls a method that takes the id of a standalone activity."""
     return t.call(method, activity_id=named(t, activity_id), **fields)
 
 
@@ -43,7 +43,7 @@ def complete_by_id(t, activity_id=None, result="result", **fields):
 
 
 def until_closed(t, activity_id=None):
-    """Waits for the end without recording it."""
+    """Waits until the activity has closed, unrecorded."""
     t.quiet("PollActivityExecution", activity_id=named(t, activity_id))
 
 

@@ -12,7 +12,7 @@ from harness.report import Result, selected
 DIRECTORY = pathlib.Path(__file__).resolve().parents[3] / "client" / "examples"
 PRINTS = "//! Prints: "
 SECONDS_MAX = 120
-# Short programs are a promise of the crate: whole programs as rustfmt's defaults lay them out, without comments.
+# Line limits that keep the examples short: whole programs in rustfmt's default layout, without comments.
 LINES_MAX = {
     "hello": 24,
     "saga": 58,

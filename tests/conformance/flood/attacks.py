@@ -84,7 +84,7 @@ class Target:
 
 
 def say(connection, what):
-    """As much as the node reads, if it has not closed the connection."""
+    """Sends as much as the node reads, unless it has closed the connection."""
     with contextlib.suppress(OSError):
         connection.send(what)
 
@@ -127,7 +127,7 @@ def idle(target):
 
 
 def endless_header(target):
-    """Each byte is a field that the node must remember."""
+    """Each byte decodes to a header field that the node must buffer."""
     begun = frame(HEADERS, 0, 1, REQUEST + FIELD * 8_000)
     return target.many(PREFACE + begun + frame(CONTINUATION, 0, 1, FIELD * FRAME_BYTES), tls=True, count=HANDSHAKES)
 

@@ -19,7 +19,7 @@ from security.site import Site
 CALM_SECONDS = 5
 PAUSE_SECONDS = 0.002
 NEWCOMER_EVERY_SECONDS = 0.5
-# Longer than a silent connection is kept, and than the allocator keeps what was freed.
+# Longer than the timeout for silent connections, and than the allocator retains freed memory.
 REST_SECONDS = 15
 ON_EVERY_PORT = ("silent", "garbage", "half_open", "slow")
 ATTACKS = {
@@ -97,7 +97,7 @@ def one(name, attack, address, target, control):
 
 
 def watch(target, control, is_running):
-    """The p99 of starts at both nodes, the longest wait of a new caller, and the most memory."""
+    """The p99 start latency on both nodes, the longest wait of a new caller, and the peak memory."""
 
     def every(seconds, measure):
         found = [measure()]

@@ -22,7 +22,7 @@ SET_BY_CARGO_RUN = ("CARGO_MANIFEST_", "CARGO_PKG_", "OUT_DIR")
 
 
 class Program:
-    """A package with one program of its own name."""
+    """A Cargo package with one binary of the same name."""
 
     def __init__(self, package: pathlib.Path):
         name = package_name(package)

@@ -18,7 +18,7 @@ NODE_MAJOR_MIN = 20
 
 
 def ensure(directory: pathlib.Path) -> dict:
-    """The environment in which programs find what `directory/package.json` names."""
+    """Installs the packages of `directory/package.json` if needed, and returns an environment that resolves them."""
     if NEWEST in sys.argv:
         directory = with_newest_sdk(directory)
     files = [directory / name for name in ("package.json", "package-lock.json")]
@@ -58,7 +58,7 @@ def build(home: pathlib.Path, files) -> None:
     try:
         for file in files:
             shutil.copy(file, aside)
-        # The packages that matter bring their binaries with them: no script has to run.
+        # The packages ship prebuilt binaries, so install scripts are not needed.
         run("npm", "ci", "--prefix", aside, "--ignore-scripts", "--no-audit", "--no-fund")
         os.rename(aside, home)
     except OSError:

@@ -37,7 +37,7 @@ CLI_METADATA = {"client-name": "temporal-cli", "client-version": "1.9.1"}
 
 @dataclasses.dataclass
 class Failure(Exception):
-    """An answer that is not OK, with its typed details decoded."""
+    """A gRPC error status, with its typed details decoded."""
 
     code: str
     message: str
@@ -77,7 +77,7 @@ class Connection:
             ("grpc.max_send_message_length", MESSAGE_BYTES_MAX),
             ("grpc.use_local_subchannel_pool", 1),
             ("grpc.enable_retries", 0),
-            # Long texts of errors come as metadata.
+            # Long error messages arrive in gRPC metadata.
             ("grpc.max_metadata_size", MESSAGE_BYTES_MAX),
             ("grpc.absolute_max_metadata_size", MESSAGE_BYTES_MAX),
         ]

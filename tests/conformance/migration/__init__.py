@@ -1,1 +1,1 @@
-"""Running workflows move from Temporal to Everlog."""
+"""Migration of running workflows from Temporal to Everlog."""

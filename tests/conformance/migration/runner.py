@@ -122,7 +122,7 @@ class Move:
             await self.old.workflow_service.reset_workflow_execution(request, retry=True)
             await self.until_idle(handle, kind)
         if kind == "large":
-            # More than one call of the API can carry.
+            # Makes the history larger than one gRPC message.
             for _ in range(12):
                 await handle.signal(Mover.ignore, bytes(400_000))
         if kind == "update":

@@ -11,7 +11,7 @@ MINUTE = timedelta(minutes=1)
 
 
 class Activities:
-    """The worker of each server has its own."""
+    """One instance for each server's worker."""
 
     def __init__(self, is_moved):
         self.is_moved, self.doubled = is_moved, []
@@ -23,7 +23,7 @@ class Activities:
 
     @activity.defn
     async def resume(self, number: int) -> int:
-        """It fails before the move, and needs its heartbeat and its attempts after it."""
+        """Fails before the migration; afterwards it needs its heartbeat details and attempt count."""
         if not self.is_moved:
             activity.heartbeat(number)
             raise ApplicationError("not here")

@@ -48,7 +48,7 @@ class Prometheus:
         return [it["metric"] for it in json.loads(body)["data"]["result"]]
 
     def until_alerts(self, *names):
-        """Waits until these fire, and no other one does or is about to."""
+        """Waits until exactly these alerts are firing, and no other is pending."""
         expected = {(name, "firing") for name in ("Watching", *(f"Everlog{it}" for it in names))}
 
         def alerts():
@@ -113,7 +113,7 @@ def a_clock_is_wrong(t):
 
 @case
 def disks_fill(t):
-    """All nodes share a small disk in memory, which is mounted where only its holder sees it."""
+    """All nodes share a small tmpfs, mounted in a private mount namespace."""
     if subprocess.run(["unshare", "--map-root-user", "--mount", "true"], capture_output=True).returncode:
         raise Skipped("this machine does not allow user namespaces")
     mount = f"mkdir disk && mount -t tmpfs -o size={DISK_BYTES} everlog-test disk && exec sleep infinity"
@@ -133,7 +133,7 @@ def disks_fill(t):
 
 @case
 def the_dashboard_has_its_metrics(t):
-    """Every query has an answer, with the labels that its legend names."""
+    """Every dashboard query returns data, with the labels that its legend uses."""
     watch, node = Prometheus(t, "backup.target=backups"), t.nodes[0]
     panels = json.loads((ROOT / "docs/dashboard.json").read_text())["panels"]
     targets = [target for panel in panels for target in panel.get("targets", ())]
@@ -155,7 +155,7 @@ def the_dashboard_has_its_metrics(t):
 
 
 def work(node, queue, end):
-    """Closes the run that waits in a queue."""
+    """Polls a workflow task from the queue and closes its run."""
     task = node.call("PollWorkflowTaskQueue", task_queue={"name": queue})
     attributes = {"failure": {"message": "no"}} if end == "fail" else {}
     command = {

@@ -1,4 +1,4 @@
-"""Traces, as a collector of OpenTelemetry gets them."""
+"""Traces, as received by an OpenTelemetry collector."""
 
 import concurrent.futures
 import http.server

@@ -22,7 +22,7 @@ NUMBER = common.SearchAttributeKey.for_int("CustomIntField")
 
 
 class Reversed(converter.PayloadCodec):
-    """Writes the bytes of a value backwards."""
+    """A payload codec that reverses the bytes."""
 
     async def encode(self, payloads):
         return [Payload(metadata={**each.metadata, "reversed": b"yes"}, data=each.data[::-1]) for each in payloads]

@@ -99,7 +99,7 @@ async def record_mode(sdks, mode, nonce, address, options, directory, limit) -> 
 
     client = await Client.connect(address, data_converter=python.SEALED if mode == "sealed" else python.PLAIN)
     queues = {sdk: f"{sdk}-{mode}-{nonce}" for sdk in sdks}
-    # Our worker carries out the Nexus operations of all.
+    # Our worker handles the Nexus operations of all SDKs.
     await asyncio.wait_for(prepare(client, queues["everlog"], queues.values() if mode == "sealed" else ()), limit)
     permits = asyncio.Semaphore(16)
 

@@ -89,7 +89,7 @@ class Env:
         handle = await self.start(workflow, *args, **options)
         return await handle.result()
 
-    # The end
+    # Teardown
 
     async def replay_everything(self):
         """Replays every run that the case started, with its successors, on the code that ran it."""

@@ -49,7 +49,7 @@ def encrypted_at_rest(site):
     use(old)
     assert "none of the master keys" in site.everlog("server", *node.options(), code=1)
     use(new)
-    # From the log, and then from the tables.
+    # Reads from the log first, and from the SSTables after the restart.
     for _ in range(2):
         start_and_read(node)
         stop(node)

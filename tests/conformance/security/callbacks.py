@@ -1,4 +1,4 @@
-"""Completion callbacks over HTTPS. A node trusts the site's authority through SSL_CERT_FILE."""
+"""Completion callbacks over HTTPS. A node trusts the site's CA through SSL_CERT_FILE."""
 
 import contextlib
 import http.server
@@ -25,7 +25,7 @@ class Receiver(http.server.BaseHTTPRequestHandler):
 
 @contextlib.contextmanager
 def receiver(site, authority):
-    """Its certificate comes from the authority in this directory."""
+    """A callback receiver whose certificate is signed by the CA in this directory."""
     site.everlog("cert", "node", "receiver", "127.0.0.1", "--dir", authority)
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.load_cert_chain(site.directory / authority / "receiver.pem", site.directory / authority / "receiver.key")

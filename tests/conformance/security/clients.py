@@ -22,7 +22,7 @@ KINDS = ("api-key", "jwt", "certificate")
 
 
 def credential(site, kind, role, name):
-    """A bearer token, and the files of a certificate, of its key and of the authority."""
+    """A bearer token, and the files of a certificate, its key and the CA certificate."""
     if kind == "certificate":
         return None, *site.files(role)
     permission = f"default:{role}"

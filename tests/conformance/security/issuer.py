@@ -1,4 +1,4 @@
-"""An issuer of tokens, which serves its public keys."""
+"""A JWT issuer that serves its public keys (JWKS)."""
 
 import http.server
 import json

@@ -30,6 +30,6 @@ class Load:
             self.rounds += 1
 
     def flow(self):
-        """Waits for a whole round of the present callers."""
+        """Waits until each current caller has completed another step."""
         goal = self.rounds + 2
         until(lambda: self.future.result() if self.future.done() else self.rounds >= goal, True, "calls")

@@ -86,7 +86,7 @@ def http_doors(node):
     def knock(address, verb, path, caller, namespace):
         status, body = caller.https(address, verb, path.format(namespace), AS_A_PAGE | {"request-timeout": "1ms"})
         is_denied = DENIED.message.encode() in body
-        # A whole history has its errors in its body.
+        # A history download reports errors in its body.
         assert is_denied == (status in (401, 403)) or path.endswith(".json"), (path, status, body)
         return is_denied and (status, body)
 
@@ -187,7 +187,7 @@ def task_token_of_another_namespace(site):
 
 @case
 def forged_task_token(site):
-    """Its bearer has the role, and knows all that a token says."""
+    """A task token without a valid signature is rejected, even from a caller with the worker role."""
     token, worker = task_token(site, "forged"), site.holder("temporal-system:worker")
     for forged in (token[:-SIGNATURE_BYTES], token[:-SIGNATURE_BYTES] + bytes(SIGNATURE_BYTES)):
         assert worker.code("RespondWorkflowTaskCompleted", task_token=forged) != "Ok"
@@ -212,7 +212,7 @@ def forged_callback_token(site):
         start = {"workflow_id": f"backs-{number}", "workflow_type": {"name": "T"}, "task_queue": {"name": "backs"}}
         start["completion_callbacks"] = [{"nexus": {"url": "temporal://system", "header": {name: token}}}]
         equal(who.code("StartWorkflowExecution", namespace="other", request_id="r", **start), code, number)
-    # Nor does a handler attach it for an external caller.
+    # An external caller cannot have a handler attach the forged token either.
     path = "/namespaces/other/task-queues/handler/nexus-services/s/o?callback=temporal://system"
     for token, status in ((forged, 400), (signed, 520)):
         headers = {f"nexus-callback-{name}": token, "request-timeout": "1ms"}
@@ -221,7 +221,7 @@ def forged_callback_token(site):
 
 @case
 def nexus_routes_lead_to_a_namespace(site):
-    """An endpoint needs the role in its target's namespace, a completion in its operation's."""
+    """An endpoint requires a role in its target namespace; a completion, in the namespace of its operation."""
     target = {"worker": {"namespace": "other", "task_queue": "desk"}}
     made = site.holder("temporal-system:admin").call("CreateNexusEndpoint", spec={"name": "desk", "target": target})
     attributes = {"endpoint": "desk", "service": "s", "operation": "o"}

@@ -161,7 +161,7 @@ class Caller:
         return response.FromString(self.send(path, request(**fields).SerializeToString()))
 
     def code(self, method="CountWorkflowExecutions", **fields):
-        """The code of the answer to a method, or to a path."""
+        """The status code returned for a method or a path."""
         try:
             (self.send if "/" in method else self.call)(method, **fields)
             return "Ok"

@@ -1,4 +1,4 @@
-"""The cluster's own page, as an operator uses it."""
+"""The cluster console, as an operator uses it."""
 
 import os
 

@@ -10,7 +10,7 @@ NOT_SERVED = ("/worker-deployments", "/nexus", "/batch-operations", "/activities
 
 @case
 def lists_with_filters(t):
-    """Workflows in a list, counted by status, and those that a query names."""
+    """The workflow list, with counts by status and with a list filter."""
     t.start()
     t.start("Stuck", f"{t.id}-stuck")
     t.open("workflows")
@@ -44,7 +44,7 @@ def a_history(t):
 
 @case
 def tabs_of_a_workflow(t):
-    """Everything else that is shown of a run."""
+    """The other tabs of the workflow page."""
     t.start(memo={"fields": {"colour": payload("red")}})
     t.until_events(t.id, 10)
     t.open_workflow(t.id, "memo")
@@ -123,7 +123,7 @@ def cancelling(t):
 
 @case
 def pausing(t):
-    """A pause, where that is switched on."""
+    """Pauses a workflow, with workflow pause enabled."""
     t.start()
     t.until_events(t.id, 10)
     t.open_workflow(t.id)
@@ -192,7 +192,7 @@ def workers(t):
 
 @case(rejected=NOT_SERVED)
 def pages_of_unserved_features(t):
-    """They open, and say that there is nothing or that something is wrong."""
+    """Pages of unused or unsupported features still load."""
     pages = ("batch-operations", "activities", "nexus-operations", "worker-deployments", "/nexus", "archival")
     for path in pages:
         t.open(path)

@@ -60,7 +60,7 @@ class Stuck:
 
 
 async def main(address, queue):
-    # As often as it can: the default is a minute, and too long for a case.
+    # The minimum worker heartbeat interval: the default of a minute is too long for a case.
     runtime = Runtime(telemetry=TelemetryConfig(), worker_heartbeat_interval=timedelta(seconds=1))
     client = await Client.connect(address, runtime=runtime)
     async with Worker(client, task_queue=queue, workflows=[Order, Stuck], activities=[greet, stubborn]):

@@ -30,7 +30,7 @@ def paused(t):
 
 @scenario
 def reset(t):
-    """Reset, and reset with its own options."""
+    """A plain reset, and one that keeps the pause, clears heartbeat details and restores the original options."""
     waiting(t)
     of = f"-w {t.id} --activity-id elsewhere"
     t.run(f"activity reset {of}", text=True)
@@ -41,7 +41,7 @@ def reset(t):
 
 @scenario
 def options(t):
-    """Other options, and the old ones again."""
+    """Updates the activity options, then restores the original ones."""
     waiting(t)
     of = f"-w {t.id} --activity-id elsewhere"
     t.run(f"activity update-options {of} --heartbeat-timeout 7s --retry-maximum-attempts 3", text=True)

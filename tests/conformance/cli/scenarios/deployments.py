@@ -25,7 +25,7 @@ def not_found(t):
 
 @scenario
 def rejected_without_workers(t):
-    """A deployment from its creation to its end; without pollers it has no versions."""
+    """The lifecycle of a deployment; without pollers it has no versions."""
     name = named(t)
     of = f"--deployment-name {name}"
     t.run(f"worker deployment create --name {name}", text=True)
@@ -56,7 +56,7 @@ def rejected_without_workers(t):
 
 @scenario
 def versions(t):
-    """Versions that were made by raw calls: the command makes none without a compute provider."""
+    """Deployment versions, created over gRPC because `create-version` requires a compute provider."""
     name = named(t)
     of = f"--deployment-name {name}"
     t.call("CreateWorkerDeployment", deployment_name=name, request_id=t.id)

@@ -8,7 +8,7 @@ UNPOLLED = "--task-queue nobody-polls-this-queue"
 
 
 def several(t):
-    """Two done and one running, once the server lists them."""
+    """Creates two closed workflows and a running one, and waits until they are listed."""
     for word in ("a", "b"):
         t.quietly(
             f"workflow execute --type Box --task-queue {t.queue} -w {t.id}-{word} -i '\"{word}\"' -o json"

@@ -6,7 +6,7 @@ from ..case import scenario
 
 
 def made(t):
-    """An endpoint that leads to the worker; unrecorded, since the other scenarios show it."""
+    """Creates a Nexus endpoint that targets the worker; unrecorded, since other scenarios cover it."""
     name = "cli-" + t.id.replace(".", "-").replace("_", "-")
     t.quietly(
         f"operator nexus endpoint create --name {name} --target-namespace default --target-task-queue {t.queue}"
@@ -23,7 +23,7 @@ def until(t, command, word):
 
 @scenario
 def answered_at_once(t):
-    """Started, and its result; executed while the CLI waits."""
+    """A synchronous operation: `start` and `result`, then `execute`."""
     at = made(t)
     t.run(f"nexus operation start {at} --operation shout --operation-id {t.id} -i '\"hello\"'", text=False)
     t.run(f"nexus operation result --operation-id {t.id}", text=True)
@@ -33,7 +33,7 @@ def answered_at_once(t):
 
 @scenario
 def carried_out_by_a_workflow(t):
-    """Described while it runs, and ended by the workflow."""
+    """A workflow-backed operation: described while it runs, and completed by its workflow."""
     at = made(t)
     of = f"--operation-id {t.id}"
     more = "--schedule-to-close-timeout 1h --start-to-close-timeout 30m --static-summary sum"

@@ -24,7 +24,7 @@ def namespaces(t):
 
 @scenario
 def default_namespace(t):
-    """The namespace that is there from the start."""
+    """The `default` namespace exists at startup."""
     t.keys(
         "operator namespace describe -n default",
         "namespaceInfo",
@@ -121,7 +121,7 @@ def partitions(t):
 
 @scenario
 def task_queue_config(t):
-    """Rates and weights of a queue."""
+    """Rate limits and fairness weights of a task queue."""
     of = f"--task-queue {t.id} --task-queue-type activity"
     t.run(f"task-queue config get {of}", text=True)
     t.run(f"task-queue config set {of} --queue-rps-limit 5 --queue-rps-limit-reason 'too many'", text=True)

@@ -10,7 +10,7 @@ UNPOLLED = "--task-queue nobody-polls-this-queue"
 
 @scenario
 def reset(t):
-    """To an event, to the first and to the last task, and what the old run says of it."""
+    """Resets to an event id, to the first and to the last workflow task, and shows the original run."""
     t.run(f"workflow start --type Box --task-queue {t.queue} -w {t.id}")
     t.run(f"workflow signal -w {t.id} --name put -i '\"one\"'")
     t.run(f"workflow query -w {t.id} --type count")
@@ -30,7 +30,7 @@ def reset(t):
 
 @scenario
 def update_options(t):
-    """Priority is no option of the command; the override is."""
+    """Sets a versioning override. The command has no flag for priority."""
     t.run(f"workflow start --type Lonely {UNPOLLED} -w {t.id}")
     t.run(f"workflow update-options -w {t.id} --versioning-override-behavior auto_upgrade", text=True)
     t.run(f"workflow show -w {t.id}", text=True)
@@ -57,7 +57,7 @@ def several(t, namespace, count=3):
 
 
 def job(t, command):
-    """Begins a batch, waits for its end, and shows it."""
+    """Starts a batch job, waits until it finishes, and describes it."""
     namespace = command.split(" -n ")[1].split()[0]
     said = t.quietly(f"{command} -o json")
     found = re.search(r'"batchJobId": "([^"]+)"', said)
@@ -71,7 +71,7 @@ def job(t, command):
 
 @scenario
 def batches(t):
-    """Signalled, cancelled, reset and deleted by a filter."""
+    """Batch signal, cancel, reset and delete by a visibility query."""
     namespace = own_namespace(t)
     query = several(t, namespace)
     job(t, f"workflow signal -n {namespace} --name go {query}")
@@ -108,7 +108,7 @@ def batch_terminated(t):
 
 @scenario
 def batches_of_nobody(t):
-    """Unknown jobs, and a filter that cannot be read."""
+    """Unknown job ids, and a query that does not parse."""
     namespace = own_namespace(t)
     t.run(f"batch describe -n {namespace} --job-id nobody", text=True)
     t.run(f"batch terminate -n {namespace} --job-id nobody --reason enough", text=True)
@@ -128,7 +128,7 @@ def namespace_deleted(t):
 
 @scenario
 def options_after_a_reset(t):
-    """A reset that also changes whose versions the workflow follows."""
+    """A reset that also sets a versioning override."""
     t.run(f"workflow start --type Box --task-queue {t.queue} -w {t.id}")
     t.run(f"workflow query -w {t.id} --type count")
     t.run(

@@ -13,7 +13,7 @@ def create(t, *more):
 
 
 def until(t, text):
-    """Waits until the description has a text: Temporal acts a moment after it has answered."""
+    """Waits until the description contains a text: Temporal applies schedule changes asynchronously."""
     deadline = time.monotonic() + 20
     while text not in t.quietly(f"schedule describe -s {t.id} -o json"):
         assert time.monotonic() < deadline, f"timed out waiting for {text}"
@@ -42,7 +42,7 @@ def created_described_deleted(t):
 
 @scenario
 def triggered(t):
-    """The worker does what the schedule starts."""
+    """A triggered schedule starts a workflow, which the worker runs."""
     t.quietly(create(t, FAR, "-i '\"word\"'"))
     t.run(f"schedule trigger -s {t.id}", json=False)
     until(t, '"actionCount": "1"')
@@ -52,7 +52,7 @@ def triggered(t):
 
 @scenario
 def backfilled(t):
-    """Three days at once."""
+    """Backfills three days of a daily schedule."""
     t.quietly(create(t, "--cron '@daily'", "--paused", "-i '\"word\"'"))
     t.run(
         f"schedule backfill -s {t.id} --start-time 2030-03-17T00:00:00Z --end-time 2030-03-19T00:00:00Z"
@@ -110,7 +110,7 @@ def mistakes(t):
 
 @scenario
 def matching_times(t):
-    """The times of a schedule in a span."""
+    """The matching times of a schedule in a time range."""
     t.quietly(create(t, "--cron '0 12 * * MON'"))
     span = "--start-time 2030-03-01T00:00:00Z --end-time 2030-04-01T00:00:00Z"
     t.run(f"schedule list-matching-times -s {t.id} {span}", text=True)

@@ -35,7 +35,7 @@ def completed(t):
 
 @scenario
 def executed(t):
-    """The worker does it while the CLI waits."""
+    """`activity execute` waits for the worker's result."""
     t.run(
         f"activity execute --activity-id {t.id} --type shout --task-queue {t.queue} "
         "--start-to-close-timeout 1m -i '\"hello\"'",
@@ -61,7 +61,7 @@ def ended_manually(t):
 
 @scenario
 def operated_on(t):
-    """Paused, unpaused, reset, given other options."""
+    """Pause, unpause, reset and update of options."""
     begin(t)
     of = f"--activity-id {t.id}-a"
     t.run(f"activity pause {of} --reason 'not now'", text=True)

@@ -5,7 +5,7 @@ from ..case import scenario
 
 def start(t, name=""):
     t.quietly(f"workflow start --type Box --task-queue {t.queue} -w {t.id}{name}")
-    # An update that meets the first task has another history than one that comes after it.
+    # The history depends on whether the update is delivered with the first workflow task or after it.
     t.until(f"workflow show -w {t.id}{name} -o json", "EVENT_TYPE_WORKFLOW_TASK_COMPLETED")
 
 
@@ -18,7 +18,7 @@ def with_start(t, verb, name, *more):
 
 @scenario
 def execute(t):
-    """Requested and waited for."""
+    """`update execute` waits for the outcome."""
     start(t)
     t.run(f"workflow update execute -w {t.id} --name add -i '\"one\"' --update-id first", text=True)
     t.run(f"workflow update execute -w {t.id} --name add -i '\"two\"'")
@@ -90,7 +90,7 @@ def execute_with_start(t):
 
 @scenario
 def start_with_start(t):
-    """The same, waiting for no more than the acceptance."""
+    """Update-with-start that waits only for the Accepted stage."""
     stage = "--update-wait-for-stage accepted --update-id w"
     t.run(with_start(t, "start-update-with-start", "wait_until_done", stage), text=True)
     t.run(f"workflow signal -w {t.id} --name put -i '\"one\"'")

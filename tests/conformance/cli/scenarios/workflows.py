@@ -35,7 +35,7 @@ def started_in_text(t):
 
 @scenario
 def execute(t):
-    """Started and waited for, with its history on the way."""
+    """`workflow execute` prints the history while it waits for the result."""
     t.run(f"workflow execute --type Box --task-queue {t.queue} -w {t.id}-json -i '\"hello\"'")
     t.run(f"workflow execute --type Box --task-queue {t.queue} -w {t.id}-text -i '\"hello\"'", json=False)
     t.run(f"workflow show -w {t.id}-json", text=True)
@@ -69,7 +69,7 @@ def messages(t):
 
 @scenario
 def cancelled(t):
-    """A workflow that lets itself be cancelled."""
+    """A workflow that honours a cancel request."""
     t.run(f"workflow start --type Box --task-queue {t.queue} -w {t.id}")
     t.run(f"workflow query -w {t.id} --type count")
     t.run(f"workflow cancel -w {t.id}")
@@ -80,7 +80,7 @@ def cancelled(t):
 
 @scenario
 def signal_with_start(t):
-    """Once to start, once to signal what runs."""
+    """The first call starts the workflow; the second only signals it."""
     command = f"workflow signal-with-start --type Box --task-queue {t.queue} -w {t.id}"
     for word in ("one", "two"):
         t.run(f"{command} --signal-name put --signal-input '\"{word}\"'")
@@ -105,7 +105,7 @@ def started_twice(t):
 
 @scenario
 def start_delay(t):
-    """A start that waits."""
+    """A workflow with a start delay."""
     t.run(f"workflow start --type Box --task-queue {t.queue} -w {t.id} --start-delay 1s -i '\"late\"'")
     t.run(f"workflow result -w {t.id}")
 

@@ -1,4 +1,4 @@
-"""Activities: dispatched, finished in every way, by token and by id."""
+"""Activities: dispatch, and every kind of response, by task token and by id."""
 
 from ..case import script
 from ..commands import (
@@ -49,7 +49,7 @@ def with_everything(t):
 
 @script
 def timeouts_are_filled_in(t):
-    """Missing timeouts follow from the given ones and from the run's; heartbeat is cut to start-to-close."""
+    """Omitted timeouts derive from the given ones and the run timeout; heartbeat is capped at start-to-close."""
     t.start(workflow_run_timeout=seconds(40))
     t.step(
         schedule_activity(t, "only schedule-to-close", start_to_close_timeout=None, schedule_to_close_timeout=seconds(30)),
@@ -231,7 +231,7 @@ def completed_before_it_was_started(t):
 
 @script
 def same_id_after_the_end(t):
-    """An activity's id is free again when it has ended."""
+    """An activity id can be reused once the activity has closed."""
     t.start()
     t.step(schedule_activity(t))
     t.complete_activity(t.poll_activity())

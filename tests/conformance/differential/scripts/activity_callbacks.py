@@ -1,4 +1,4 @@
-"""Completion callbacks of standalone activities: an activity carries out a Nexus operation."""
+"""Completion callbacks of standalone activities that back a Nexus operation."""
 
 from .. import standalone
 from ..case import script
@@ -13,7 +13,7 @@ ATTACH = {
 
 
 def operation(t, number=1, is_started=True, **fields):
-    """Schedules another operation for the script's activity to carry out. Returns the fields of the start request."""
+    """Schedules another Nexus operation, backed by the script's activity. Returns the fields of the start request."""
     if number == 1:
         endpoint(t)
         t.start()
@@ -49,7 +49,7 @@ def ends(t, kind, count=1):
 
 @script
 def completed(t):
-    """An activity's result is the operation's."""
+    """The activity's result becomes the result of the Nexus operation."""
     operation(t)
     standalone.describe(t)
     t.complete_activity(t.poll_activity())
@@ -58,7 +58,7 @@ def completed(t):
 
 @script
 def completed_before_the_start(t):
-    """The completion overtakes the handler's response: it starts the operation, with a link."""
+    """The completion arrives before the handler's start response: the operation is marked started, with a link."""
     operation(t, is_started=False)
     t.complete_activity(t.poll_activity())
     ends(t, "COMPLETED")
@@ -101,7 +101,7 @@ def timed_out(t):
 
 @script
 def attached(t):
-    """A start that uses the running activity leaves its callback there, once."""
+    """A start with USE_EXISTING attaches its callback to the running activity, once."""
     operation(t)
     standalone.start(t, **operation(t, 2, **ATTACH))
     t.note("states", states(t))
@@ -120,14 +120,14 @@ def nobody_is_there(t):
 
 @script
 def rejected(t):
-    """Callbacks are checked as those of a workflow."""
+    """Callbacks are validated like those of a workflow."""
     for callback in ({"nexus": {"url": "http://elsewhere.invalid"}}, {}):
         standalone.start(t, completion_callbacks=[callback])
 
 
 @script(by_default=True)
 def switched_off(t):
-    """Without the setting."""
+    """Activity callbacks are disabled by default."""
     standalone.start(t, completion_callbacks=[{"nexus": {"url": "temporal://system"}}])
 
 

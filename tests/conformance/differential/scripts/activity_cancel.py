@@ -1,4 +1,4 @@
-"""Cancelling activities: before, during and after their work."""
+"""Activity cancellation: before, during and after execution."""
 
 from ..case import AMPLE, script
 from ..commands import (
@@ -83,7 +83,7 @@ def started_but_completes(t):
 
 @script
 def by_id(t):
-    """The report of a cancellation by id."""
+    """RespondActivityTaskCanceledById reports the cancellation."""
     t.start()
     t.step(schedule_activity(t))
     t.poll_activity()

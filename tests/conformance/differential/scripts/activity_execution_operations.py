@@ -1,4 +1,4 @@
-"""The newer methods for the same operations, given a workflow's id."""
+"""PauseActivityExecution and the related methods, applied to the activities of a workflow."""
 
 from ..case import script
 from ..commands import complete_workflow, failure, schedule_activity, seconds

@@ -1,4 +1,4 @@
-"""Options of a pending activity, changed manually."""
+"""UpdateActivityOptions on a pending activity."""
 
 from ..case import script
 from ..commands import complete_workflow, failure, schedule_activity, seconds
@@ -16,7 +16,7 @@ def update(t, paths, activity_id="a", **fields):
 
 @script
 def every_field(t):
-    """Each is changed if the mask names it, and only then."""
+    """An option changes if and only if it is in the update mask."""
     t.start()
     t.step(schedule_activity(t))
     options = {
@@ -73,7 +73,7 @@ def restored(t):
 
 @script
 def of_a_waiting_task(t):
-    """A task that waits in a queue is found in the new queue afterwards."""
+    """A scheduled activity task moves to the new task queue."""
     t.start()
     t.step(schedule_activity(t))
     update(t, "task_queue.name", activity_options={"task_queue": {"name": t.queue_of("new")}})

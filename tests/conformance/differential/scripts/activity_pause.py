@@ -259,7 +259,7 @@ def cancelled_while_paused(t):
 
 @script
 def cancelled_and_paused_while_a_worker_has_it(t):
-    """Both at once, in the worker's heartbeat and in the description."""
+    """The heartbeat response and the description report both the cancel request and the pause."""
     from ..commands import cancel_activity
 
     t.start()
@@ -324,7 +324,7 @@ def schedule_to_start_while_paused(t):
 
 @script(seconds=6)
 def start_to_close_while_paused(t):
-    """An attempt whose worker is silent stays started for as long as it is paused."""
+    """The start-to-close timeout does not fire while the activity is paused."""
     t.start()
     t.step(schedule_activity(t, start_to_close_timeout=seconds(AMPLE), retry_policy=FAST))
     task = t.poll_activity()

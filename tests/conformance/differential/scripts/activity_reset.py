@@ -18,7 +18,7 @@ def reset(t, activity_id="a", **fields):
 
 @script
 def during_the_back_off(t):
-    """The first attempt begins again, at once."""
+    """A reset during the retry backoff dispatches attempt 1 at once."""
     t.start()
     t.step(schedule_activity(t, retry_policy=SLOW))
     t.fail_activity(t.poll_activity(), failure("first"))
@@ -30,7 +30,7 @@ def during_the_back_off(t):
 
 @script
 def heartbeats_kept_and_reset(t):
-    """Details survive a reset, unless it says otherwise."""
+    """Heartbeat details survive a reset, unless the request clears them."""
     t.start()
     for name in ("kept", "gone"):
         t.step(schedule_activity(t, name, retry_policy=SLOW, heartbeat_timeout=seconds(10)))

@@ -62,7 +62,7 @@ def attempts_run_out(t):
 
 @script
 def failures_that_are_not_retried(t):
-    """By the failure's own flag, and by its type when the policy names it."""
+    """Non-retryable by the failure's flag, and by the policy's non-retryable error types."""
     t.start()
     policy = {**FAST, "non_retryable_error_types": ["Fatal"]}
     for name, kind in (("flag", failure("x", "Some", non_retryable=True)), ("type", failure("x", "Fatal"))):
@@ -73,7 +73,7 @@ def failures_that_are_not_retried(t):
 
 @script
 def failures_of_other_kinds(t):
-    """A worker may only report failures of the application; other kinds are the server's."""
+    """A worker may report only application failures; other failure types are reserved for the server."""
     t.start()
     t.step(schedule_activity(t, retry_policy=FAST))
     activity = t.poll_activity()

@@ -1,4 +1,4 @@
-"""The four timeouts of an activity, and the failures that they become."""
+"""The four activity timeouts, and the resulting failures."""
 
 from ..case import AMPLE, LONG_TASK_TIMEOUT, script
 from ..commands import complete_workflow, failure, payloads, schedule_activity, seconds
@@ -40,7 +40,7 @@ def schedule_to_close_started(t):
 
 @script(seconds=2)
 def start_to_close_once(t):
-    """The attempt takes too long and there is no other."""
+    """Start-to-close expires with no attempts left."""
     t.start()
     t.step(schedule_activity(t, start_to_close_timeout=seconds(1), retry_policy=ONCE))
     activity = t.poll_activity()
@@ -53,7 +53,7 @@ def start_to_close_once(t):
 
 @script(seconds=4)
 def start_to_close_retried(t):
-    """A timeout is retried like a failure; the next attempt knows it."""
+    """A start-to-close timeout is retried like a failure."""
     t.start()
     t.step(schedule_activity(t, start_to_close_timeout=seconds(AMPLE), retry_policy=FAST))
     t.poll_activity()
@@ -92,7 +92,7 @@ def start_to_close_attempts_run_out(t):
 
 @script(seconds=2)
 def start_to_close_not_retryable(t):
-    """A timeout can be named among the errors that are not retried."""
+    """A timeout type can be listed in the non-retryable error types."""
     t.start()
     policy = {**FAST, "non_retryable_error_types": ["TemporalTimeout:StartToClose"]}
     t.step(schedule_activity(t, start_to_close_timeout=seconds(1), retry_policy=policy))
@@ -102,7 +102,7 @@ def start_to_close_not_retryable(t):
 
 @script(seconds=5)
 def heartbeat_once(t):
-    """Silence for longer than the heartbeat timeout; the last details are in the failure."""
+    """The heartbeat timeout expires; the failure has the last heartbeat details."""
     t.start()
     t.step(schedule_activity(t, heartbeat_timeout=seconds(AMPLE), retry_policy=ONCE))
     activity = t.poll_activity()

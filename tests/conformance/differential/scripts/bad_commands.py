@@ -80,7 +80,7 @@ def activity_retry_policies(t):
 
 @script
 def timers(t):
-    """A timer needs an id and a time that is not negative."""
+    """A timer needs an id and a non-negative duration."""
     try_each(
         t,
         command("START_TIMER"),
@@ -123,7 +123,7 @@ def closing_commands(t):
 
 @script(seconds=2)
 def continuing_as_new(t):
-    """The next run's fields follow the rules of a start."""
+    """The attributes of continue-as-new are validated like a start request."""
     try_each(
         t,
         continue_as_new(t, workflow_type={"name": "t" * 1001}),
@@ -139,7 +139,7 @@ def continuing_as_new(t):
 
 @script
 def markers_and_properties(t):
-    """A marker needs a name; changes of properties must change something that exists."""
+    """Invalid markers, search attribute upserts and memo upserts."""
     try_each(
         t,
         command("RECORD_MARKER"),
@@ -177,7 +177,7 @@ def attributes_without_an_encoding(t):
 
 @script
 def unknown_kinds(t):
-    """A command of no known kind is rejected without failing the task."""
+    """An unknown command type is rejected without failing the workflow task."""
     t.start()
     task = t.poll()
     t.complete(task, {"command_type": 0})
@@ -188,7 +188,7 @@ def unknown_kinds(t):
 
 @script
 def mismatched_attributes(t):
-    """A kind with another kind's attributes has no attributes."""
+    """Attributes that do not match the command type count as missing."""
     t.start()
     t.complete(
         t.poll(),

@@ -6,7 +6,7 @@ from ..commands import complete_workflow, schedule_activity, start_timer
 
 @script
 def hello(t):
-    """Start, one workflow task, complete: the four events everything is made of."""
+    """The minimal workflow: a start, one workflow task, and the completion."""
     t.start()
     task = t.poll()
     t.complete(task, complete_workflow())

@@ -1,4 +1,4 @@
-"""Operations on many workflows at once."""
+"""Batch operations."""
 
 from ..case import script
 from ..commands import payloads, schedule_activity, seconds, start_timer

@@ -1,4 +1,4 @@
-"""Completion callbacks: the starter of a workflow is notified of its outcome when the whole chain has closed."""
+"""Completion callbacks: the outcome of a workflow is delivered when the last run of its chain closes."""
 
 from ..case import AMPLE, script
 from ..commands import (
@@ -51,14 +51,14 @@ def handler_step(t, *commands, name=HANDLER):
 
 
 def operation_of_a_workflow(t, **fields):
-    """An operation that was started and that a workflow will complete."""
+    """Sets up a started, workflow-backed Nexus operation."""
     endpoint(t)
     t.start()
     t.step(schedule_operation(t))
     task = poll_nexus(t)
     go_on(t, task)
     t.until_event("NEXUS_OPERATION_STARTED")
-    # Only now, or the timeout of the workflow could overtake the start of the operation.
+    # Started last, so that the workflow cannot time out before the operation has started.
     start_handler(t, [callback_of(task)], **fields)
 
 
@@ -72,14 +72,14 @@ def delivered(t, name=HANDLER, count=1):
 
 
 def in_any_order(t):
-    """Several callbacks overtake each other, so the caller's final history is left out."""
+    """Callbacks are delivered in any order, so the caller's final history is not recorded."""
     t.terminate()
     t.runs = {key: None for key in t.runs if key[1] != t.id}
 
 
 @script
 def completed(t):
-    """A workflow's result is the operation's."""
+    """The workflow's result becomes the result of the Nexus operation."""
     operation_of_a_workflow(t)
     t.describe(t.other(HANDLER))
     handler_step(t, complete_workflow("handled"))
@@ -91,7 +91,7 @@ def completed(t):
 
 @script
 def failed(t):
-    """A workflow's failure is the cause of the operation's."""
+    """The workflow's failure becomes the cause of the Nexus operation's failure."""
     operation_of_a_workflow(t)
     handler_step(t, fail_workflow("broken", "Broken", non_retryable=True))
     t.until_event("NEXUS_OPERATION_FAILED")
@@ -145,7 +145,7 @@ def of_a_chain(t):
 
 @script
 def completed_before_it_started(t):
-    """The end of an operation may be reported before its start; both are written."""
+    """The completion may arrive before the handler's start response; both events are written."""
     endpoint(t)
     t.start()
     t.step(schedule_operation(t))
@@ -162,7 +162,7 @@ def completed_before_it_started(t):
 
 @script
 def completed_without_a_token(t):
-    """Without a token no start is written."""
+    """Without an operation token no NexusOperationStarted event is written."""
     endpoint(t)
     t.start()
     t.step(schedule_operation(t))
@@ -179,7 +179,7 @@ def sent_to_a_missing_workflow(t):
     """Callbacks to an operation that has closed fail permanently."""
     endpoint(t)
     t.start()
-    # No handler is called in the last second and a half.
+    # No request is sent to a handler with less than 1.5 seconds of the timeout left.
     t.step(schedule_operation(t, schedule_to_close_timeout=seconds(AMPLE + 1.5)))
     task = poll_nexus(t)
     go_on(t, task)
@@ -230,7 +230,7 @@ def linked(t):
 
 @script
 def attached(t):
-    """A start that uses the running workflow can add its callbacks to it."""
+    """A start with USE_EXISTING can attach its callbacks to the running workflow."""
     endpoint(t)
     t.start()
     t.step(schedule_operation(t))

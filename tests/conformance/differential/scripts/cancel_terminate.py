@@ -62,7 +62,7 @@ def cancel_nobody(t):
 
 @script
 def cancel_by_the_first_run_of_a_chain(t):
-    """With `first_execution_run_id` the current run is meant, if the chain is the right one."""
+    """With `first_execution_run_id` the request targets the current run, if that belongs to the same chain."""
     first = t.start()
     t.step(continue_as_new(t, backoff_start_interval=seconds(30)))
     t.cancel(run_id=first.run_id)
@@ -74,7 +74,7 @@ def cancel_by_the_first_run_of_a_chain(t):
 
 @script
 def terminate(t):
-    """Reason and details are kept; a second termination finds nothing to end."""
+    """Reason and details are recorded; a second termination fails."""
     t.start()
     t.step(start_timer(), schedule_activity(t))
     t.terminate(reason="because", details=payloads("d", 1), identity="operator")
@@ -86,7 +86,7 @@ def terminate(t):
 
 @script
 def terminate_during_a_started_task(t):
-    """The started task is failed first and the buffer written, so that no signal is lost."""
+    """The started workflow task is failed and buffered events are flushed first, so that no signal is lost."""
     t.start()
     task = t.poll()
     t.signal("kept")

@@ -1,4 +1,4 @@
-"""Runs that follow each other: continue-as-new and the workflow's own retry policy."""
+"""Workflow execution chains: continue-as-new and workflow retries."""
 
 from ..case import script
 from ..commands import (
@@ -91,7 +91,7 @@ def continued_twice(t):
 
 @script(seconds=2)
 def signals_during_the_delay(t):
-    """The successor that waits can be signalled and does not start earlier for it; cancelling wakes it."""
+    """A signal does not end the new run's first workflow task backoff; a cancel request does."""
     t.start()
     t.step(continue_as_new(t, backoff_start_interval=seconds(30)))
     t.signal("while waiting")
@@ -102,7 +102,7 @@ def signals_during_the_delay(t):
 
 @script
 def signal_with_start_during_the_delay(t):
-    """On Temporal it ends the delay."""
+    """On Temporal, signal-with-start ends the first workflow task backoff."""
     t.start()
     t.step(continue_as_new(t, backoff_start_interval=seconds(600)))
     t.signal_with_start()
@@ -110,7 +110,7 @@ def signal_with_start_during_the_delay(t):
 
 @script(seconds=2)
 def failed_and_retried(t):
-    """A failed run with attempts left is followed by another; the failure is carried along."""
+    """A failed run with attempts left is retried; the new run has the failure as `continued_failure`."""
     t.start(
         retry_policy={**FAST, "maximum_attempts": 3},
         memo={"fields": {"m": payload(1)}},
@@ -134,7 +134,7 @@ def retried_until_it_completes(t):
 
 @script(seconds=2)
 def failures_that_are_not_retried(t):
-    """By the failure's own flag, by its type, and without a retry policy."""
+    """No retry: by the failure's non-retryable flag, by its error type, and without a retry policy."""
     policy = {**FAST, "non_retryable_error_types": ["Fatal"]}
     t.start(retry_policy=policy)
     t.step(fail_workflow("flag", "Some", non_retryable=True))
@@ -205,7 +205,7 @@ def continued_without_a_policy(t):
 
 @script(seconds=4)
 def continued_from_cron(t):
-    """The command may name another schedule."""
+    """Continue-as-new may set a different cron schedule."""
     t.start(cron_schedule="@every 1s")
     t.step(continue_as_new(t, cron_schedule="@every 2s"))
     t.step(cancel_workflow())

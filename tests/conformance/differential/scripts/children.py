@@ -1,4 +1,4 @@
-"""Child workflows: started in two phases, closed in every way, and what becomes of them when parents close."""
+"""Child workflows: initiation and start, every close status, and parent close policies."""
 
 from ..case import AMPLE, script
 from ..commands import (
@@ -66,7 +66,7 @@ def with_everything(t):
 
 @script
 def with_defaults(t):
-    """The child has its parent's queue if none is named; its timeouts are its own."""
+    """The child's task queue defaults to its parent's; timeouts are not inherited."""
     t.start(workflow_execution_timeout=seconds(100), workflow_run_timeout=seconds(90))
     t.step(start_child(t, task_queue=None, input=None))
     started(t)
@@ -75,7 +75,7 @@ def with_defaults(t):
 
 @script
 def metadata_and_headers(t):
-    """Summary and details of the command are those of the child."""
+    """The command's user metadata (summary and details) is passed to the child."""
     t.start()
     child = start_child(t)
     child["user_metadata"] = {"summary": payload("sum"), "details": payload("det")}
@@ -135,7 +135,7 @@ def timed_out(t):
 
 @script
 def closed_during_a_task(t):
-    """The child's end waits for the parent's running workflow task, and forbids its completion."""
+    """The child's close event is buffered during the parent's workflow task, and keeps the parent from closing."""
     t.start()
     t.step(start_child(t))
     started(t)
@@ -176,7 +176,7 @@ def id_in_use(t):
 
 @script
 def id_used_before(t):
-    """The reuse policy of the command decides over closed runs."""
+    """The command's workflow id reuse policy applies to closed runs."""
     t.start(t.other("child"), task_queue={"name": t.queue_of("child")})
     t.terminate(t.other("child"))
     t.start()
@@ -190,7 +190,7 @@ def id_used_before(t):
 
 @script
 def policies_of_a_completed_parent(t):
-    """Terminate, request to cancel, or leave alone."""
+    """The parent close policies: TERMINATE, REQUEST_CANCEL and ABANDON."""
     t.start()
     t.step(
         start_child(t, "a", parent_close_policy="PARENT_CLOSE_POLICY_TERMINATE"),
@@ -213,7 +213,7 @@ def policies_of_a_completed_parent(t):
 
 @script
 def policies_of_a_terminated_parent(t):
-    """Termination is a close like any other."""
+    """Parent close policies also apply when the parent is terminated."""
     t.start()
     t.step(start_child(t))
     started(t)
@@ -223,7 +223,7 @@ def policies_of_a_terminated_parent(t):
 
 @script(seconds=2)
 def policies_of_a_continued_parent(t):
-    """Children of the run that continues as new are not the next run's."""
+    """Child workflows do not carry over when their parent continues as new."""
     t.start()
     t.step(start_child(t))
     started(t)
@@ -234,7 +234,7 @@ def policies_of_a_continued_parent(t):
 
 @script(seconds=2)
 def a_chain_is_one_child(t):
-    """A child that continues as new is followed to its last run, which is also under its parent's policy."""
+    """A child that continues as new is tracked to its last run, to which the parent close policy also applies."""
     t.start()
     t.step(start_child(t))
     started(t)
@@ -247,7 +247,7 @@ def a_chain_is_one_child(t):
 
 @script(seconds=2)
 def canceled_after_it_continued(t):
-    """The parent names the run that it started; on Temporal the request does not reach the next run."""
+    """The cancel request has the child's first run id; on Temporal it does not reach the run after continue-as-new."""
     t.start()
     t.step(start_child(t))
     first = t.until_event("CHILD_WORKFLOW_EXECUTION_STARTED").child_workflow_execution_started_event_attributes
@@ -273,7 +273,7 @@ def a_retried_child_is_one_child(t):
 
 @script
 def grandchildren(t):
-    """The root is that of the topmost parent."""
+    """The root execution of a grandchild is the topmost parent."""
     t.start()
     t.step(start_child(t))
     started(t)
@@ -286,7 +286,7 @@ def grandchildren(t):
 
 @script
 def started_and_canceled_at_once(t):
-    """Both in one task is a bad command."""
+    """Starting and cancelling a child in the same workflow task is invalid."""
     t.start()
     t.step(start_child(t), cancel_external(t, "child"))
     t.step(complete_workflow())
@@ -340,7 +340,7 @@ def rejected_retry_policy(t):
 
 @script(heavy=True)
 def rejected_priority(t):
-    """The priority is checked among the rest."""
+    """The child's priority is validated too."""
     long = {"priority": {"fairness_key": "k" * 65}}
     t.start()
     for fields in (
@@ -370,6 +370,6 @@ def unknown_namespace(t):
 
 @script(heavy=True)
 def too_large_input(t):
-    """An input that is too large ends the parent."""
+    """An input above the payload size limit terminates the parent."""
     t.start()
     t.step(start_child(t, input=payloads("x" * (2 * 1024 * 1024))))

@@ -14,7 +14,7 @@ LINK_BYTES_MAX = 4000
 EXECUTIONS_MAX = 1000
 ERROR_BYTES_MAX = 4000
 BLOB_BYTES_MAX = 2 << 20
-# Names of encoding and type, and the lengths of everything.
+# Serialisation overhead: the encoding and type names, and the length prefixes.
 UPDATE_BYTES_AROUND = 109
 SUMMARY_BYTES_MAX = 400
 DETAILS_BYTES_MAX = 20_000
@@ -22,7 +22,7 @@ DETAILS_BYTES_MAX = 20_000
 
 @script(seconds=2)
 def links(t):
-    """How many, and how large."""
+    """The limits on the number and size of links."""
 
     def link(size=None):
         event = {"namespace": "default", "workflow_id": "w", "run_id": t.nonce}
@@ -83,7 +83,7 @@ def is_over(t, job_id):
 
 @script(seconds=3)
 def metadata_of_users(t):
-    """Summaries and details of everything that takes them."""
+    """Size limits of user metadata (summary and details), wherever it is accepted."""
     endpoint(t)
     for part, limit in (("summary", SUMMARY_BYTES_MAX), ("details", DETAILS_BYTES_MAX)):
         for size in around(limit):
@@ -117,7 +117,7 @@ def metadata_of_users(t):
 
 @script(seconds=3)
 def texts_of_errors(t):
-    """A text that is too long is truncated."""
+    """An error message that is too long is truncated."""
     t.start()
     t.step()
     failed = {"completed_type": "QUERY_RESULT_TYPE_FAILED", "query_result": None}

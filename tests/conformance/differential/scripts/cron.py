@@ -1,4 +1,4 @@
-"""Cron: runs that follow each other by the calendar."""
+"""Cron workflows (`cron_schedule`)."""
 
 from ..case import AMPLE, script
 from ..commands import (
@@ -24,7 +24,7 @@ def until_due(t, workflow_id=None):
 
 @script(seconds=9)
 def completed(t):
-    """A completed run is followed by the next, which has its result."""
+    """After a completed run, the next cron run gets its result as the last completion result."""
     t.start(cron_schedule=EVERY, input=payloads("in"), memo={"fields": {"m": payload(1)}})
     t.describe()
     t.step(complete_workflow("first"))
@@ -35,7 +35,7 @@ def completed(t):
 
 @script(seconds=16)
 def failed(t):
-    """A failed run is followed too; the next has its failure, and the last result that there was."""
+    """After a failed run, the next cron run gets its failure and the last completion result."""
     t.start(cron_schedule=EVERY)
     t.step(complete_workflow("good"))
     t.step(fail_workflow("bad"))
@@ -46,7 +46,7 @@ def failed(t):
 
 @script(seconds=12)
 def failed_and_retried(t):
-    """Retries come before the next time."""
+    """The retry policy takes precedence over the cron schedule."""
     t.start(
         cron_schedule=EVERY,
         retry_policy={"initial_interval": seconds(0.2), "maximum_attempts": 2},
@@ -69,7 +69,7 @@ def timed_out(t):
 
 @script
 def canceled(t):
-    """A cancelled run is the last one."""
+    """A run that closes as cancelled ends the cron schedule."""
     t.start(cron_schedule="@every 600s")
     t.cancel()
     t.step(cancel_workflow())
@@ -78,7 +78,7 @@ def canceled(t):
 
 @script(seconds=5)
 def continued_by_command(t):
-    """The successor begins at once. On Temporal it has no schedule, and is the last run."""
+    """Continue-as-new starts the new run at once. On Temporal that run has no cron schedule, and is the last."""
     t.start(cron_schedule=EVERY)
     t.step(continue_as_new(t))
     t.step(complete_workflow("done"))
@@ -88,7 +88,7 @@ def continued_by_command(t):
 
 @script(seconds=8)
 def a_child_with_a_schedule(t):
-    """A child runs on while its parent does."""
+    """A child workflow with a cron schedule repeats until its parent closes."""
     t.start()
     t.step(start_child(t, cron_schedule=EVERY))
     t.until_event("CHILD_WORKFLOW_EXECUTION_STARTED")
@@ -111,7 +111,7 @@ def rejected(t):
 
 @script
 def never(t):
-    """A date that never comes is rejected, of a child too."""
+    """A cron schedule that never matches is rejected, for a child workflow too."""
     for schedule in ["0 0 31 2 *", "0 0 30 2 *", "0 0 31 4,6,9,11 *"]:
         t.start(cron_schedule=schedule)
     t.signal_with_start(cron_schedule="0 0 31 2 *")
@@ -121,14 +121,14 @@ def never(t):
 
 @script
 def continued_with_a_date_that_never_comes(t):
-    """Temporal does not validate the schedule of this command."""
+    """Temporal does not validate the cron schedule of continue-as-new."""
     t.start()
     t.step(continue_as_new(t, cron_schedule="0 0 31 2 *", backoff_start_interval=seconds(600)))
 
 
 @script
 def canceled_in_its_pause(t):
-    """The workflow's code ignores the request; on Temporal another run follows."""
+    """The workflow ignores a cancel request sent during its cron backoff; on Temporal another run follows."""
     t.start(cron_schedule="@every 600s")
     t.cancel()
     t.step(complete_workflow())
@@ -137,7 +137,7 @@ def canceled_in_its_pause(t):
 
 @script
 def far_away(t):
-    """Zones, names, ranges, steps: all of them wait."""
+    """Cron strings with time zones, names, ranges and steps: each delays the first workflow task."""
     for number, schedule in enumerate(["CRON_TZ=Europe/Berlin 0 12 * * MON-FRI", "*/15 3,4 1-7 JAN *", "@yearly"]):
         t.start(t.other(f"w{number}"), cron_schedule=schedule)
         t.note("waits", t.quiet_backoff(t.other(f"w{number}")) > 0)

@@ -27,7 +27,7 @@ def delete(t, workflow_id=None, run_id="", **fields):
 
 @script(seconds=3)
 def closed(t):
-    """A deleted run is not found by anything any more; its id is free."""
+    """No call finds a deleted run; its workflow id can be reused."""
     run = t.start()
     t.step(complete_workflow())
     delete(t)

@@ -1,4 +1,4 @@
-"""Worker deployments and their versions: how they appear, and what operators may do with them."""
+"""Worker deployments and their versions: registration and management."""
 
 from harness import wire
 
@@ -106,7 +106,7 @@ def nothing_there(t):
 
 @script
 def appears_with_a_poll(t):
-    """A versioned poll makes the deployment, the version and its queue known."""
+    """A versioned poll registers the deployment, the version and its task queue."""
     worker(t, "1")
     t.call("DescribeWorkerDeployment", deployment_name=name_of(t))
     t.call("DescribeWorkerDeploymentVersion", deployment_version=version(t, "1"))
@@ -157,7 +157,7 @@ def current(t):
 
 @script
 def ramping(t):
-    """A version is ramped, more and more, and then made the current one."""
+    """A version's ramp percentage is raised in steps, and then it becomes the current version."""
     worker(t, "1")
     worker(t, "2")
     t.call("SetWorkerDeploymentRampingVersion", deployment_name=name_of(t), build_id="1", percentage=10)
@@ -216,7 +216,7 @@ def created_manually(t):
 
 @script
 def manager(t):
-    """Only its manager may change a deployment that has one."""
+    """A deployment with a manager identity can be changed only by that identity."""
     worker(t, "1")
     t.call("SetWorkerDeploymentManager", deployment_name=name_of(t), manager_identity="boss")
     t.call("DescribeWorkerDeployment", deployment_name=name_of(t))
@@ -262,7 +262,7 @@ def metadata(t):
 
 @script
 def missing_queues(t):
-    """A version without a queue of the current one is made current only by force, if that queue has tasks."""
+    """A version that lacks a backlogged task queue of the current version needs `ignore_missing_task_queues`."""
     worker(t, "1")
     worker(t, "1", "PollActivityTaskQueue", f"{t.queue}-more")
     worker(t, "1", queue=f"{t.queue}-full")
@@ -281,7 +281,7 @@ def missing_queues(t):
 # own first attempt as the previous value.
 @script
 def nobody_polls(t):
-    """A version without pollers is made current only if that is allowed."""
+    """A version without pollers becomes current only with `allow_no_pollers`."""
     worker(t, "1")
     t.call("SetWorkerDeploymentCurrentVersion", deployment_name=name_of(t), build_id="9")
     t.call(
@@ -293,7 +293,7 @@ def nobody_polls(t):
 
 @script
 def nobody_polls_for_what_ramps(t):
-    """A version without pollers is ramped only if that is allowed, beside a current one of that kind."""
+    """A version without pollers is ramped only with `allow_no_pollers`; the current version has none either."""
     worker(t, "1")
     t.quiet(
         "SetWorkerDeploymentCurrentVersion", deployment_name=name_of(t), build_id="9", allow_no_pollers=True
@@ -407,7 +407,7 @@ def conflict_tokens(t):
 
 @script
 def names(t):
-    """Names of deployments and build ids, as far as they are checked."""
+    """Validation of deployment names and build ids."""
     own = name_of(t)
     for name, build in (
         ("a:b", "1"),

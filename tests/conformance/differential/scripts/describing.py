@@ -16,7 +16,7 @@ from ..commands import (
 
 @script
 def of_nobody(t):
-    """Unknown workflow, run, namespace; nothing at all."""
+    """Unknown workflow, run and namespace; an empty request."""
     t.describe()
     t.describe("")
     t.call("DescribeWorkflowExecution")

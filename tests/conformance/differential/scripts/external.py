@@ -19,7 +19,7 @@ def other(t, name="other"):
 
 @script
 def signaled(t):
-    """The receiver's event names the sender; the sender's says that it arrived."""
+    """The target's event identifies the sender; the sender's event confirms the delivery."""
     other(t)
     t.start()
     t.step(signal_external(t, header={"fields": {"h": payload(1)}}, control="control"))
@@ -30,7 +30,7 @@ def signaled(t):
 
 @script
 def signaled_by_run(t):
-    """A run that is named must be the one."""
+    """An external signal addressed to a run id."""
     run_id = t.start(t.other("other"), task_queue={"name": t.queue_of("other")}).run_id
     t.start()
     t.step(signal_external(t, run_id=run_id))
@@ -66,7 +66,7 @@ def signaling_itself(t):
 
 @script
 def signaling_children_only(t):
-    """A child may be reached; another workflow may not."""
+    """With `child_workflow_only`, a signal to a child succeeds and one to another workflow fails."""
     other(t)
     t.start()
     t.step(start_child(t))
@@ -195,7 +195,7 @@ def rejected_cancel_of_a_foreign_run(t):
 
 @script
 def another_namespace(t):
-    """Commands stay in their namespace."""
+    """Cross-namespace commands are not allowed."""
     t.start()
     task = t.poll()
     t.complete(task, signal_external(t, namespace="temporal-system"))

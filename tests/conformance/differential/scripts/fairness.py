@@ -8,7 +8,7 @@ def started(t, *keys):
     """Starts a workflow for each key and weight, while no worker polls."""
     for number, (key, weight) in enumerate(keys):
         fairness = {"fairness_key": key, "fairness_weight": weight}
-        # Nothing shall time out before the script ends.
+        # No timeout may fire before the script ends.
         t.start(workflow_id=f"{t.id}-{key}{number}", priority=fairness, workflow_task_timeout=seconds(100))
     t.sleep(1)
 
@@ -32,14 +32,14 @@ def update(t, kind, **fields):
 
 @script(seconds=3)
 def in_turn(t):
-    """Two keys of the same weight, one of which came first."""
+    """Two fairness keys of equal weight alternate, although one was enqueued first."""
     started(t, *[("a", 0)] * 4, *[("b", 0)] * 4)
     note_shares(t, 8, 1 / 2)
 
 
 @script(seconds=3)
 def weighted(t):
-    """Three tasks of one key for each of the other."""
+    """Fairness weights of 3 to 1."""
     started(t, *[("a", 0)] * 3, *[("b", 3)] * 9)
     note_shares(t, 12, 3 / 4)
 

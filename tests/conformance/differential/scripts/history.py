@@ -23,7 +23,7 @@ def pages(t):
 
 @script
 def backwards_while_running(t):
-    """The reverse reading of a running workflow, whole."""
+    """GetWorkflowExecutionHistoryReverse on a running workflow."""
     t.start()
     t.poll()
     t.signal()
@@ -32,7 +32,7 @@ def backwards_while_running(t):
 
 @script(seconds=3, heavy=True)
 def pages_of_a_task(t):
-    """A task's history that is too long for one answer is continued with the token that came with it."""
+    """A long history in a workflow task is paginated with the task's `next_page_token`."""
     t.start(workflow_task_timeout=LONG_TASK_TIMEOUT)
     task = t.quiet_poll()
     for batch in range(6):
@@ -133,14 +133,14 @@ def waiting_for_the_close_in_vain(t):
 
 @script(seconds=2)
 def waiting_shorter_than_the_server(t):
-    """A caller with little time gets an empty answer before its deadline, not an error."""
+    """A long poll with a short deadline returns an empty response before the deadline, not an error."""
     t.start()
     t.history(wait_new_event=True, history_event_filter_type=CLOSE_EVENT, timeout=3)
 
 
 @script
 def waiting_on_a_chain(t):
-    """Without a run id, waiting follows the run that was current when the waiting began."""
+    """Without a run id, a long poll stays on the run that was current when it began."""
     first = t.start()
     page = t.history(wait_new_event=True)
     t.step(continue_as_new(t))
@@ -168,7 +168,7 @@ def foreign_tokens(t):
 
 @script
 def of_nobody(t):
-    """Unknown workflow, run, namespace; nothing at all."""
+    """Unknown workflow, run and namespace; an empty request."""
     t.history()
     t.history("")
     t.history(namespace="no-such-namespace")
@@ -184,7 +184,7 @@ def of_nobody(t):
 
 @script
 def transient_events(t):
-    """An SDK sees the unwritten events of a retried task, the CLI and the UI do not."""
+    """An SDK sees the events of a transient workflow task; the CLI and the UI do not."""
     t.start()
     t.fail_task(t.poll())
     t.history()

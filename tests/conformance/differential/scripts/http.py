@@ -37,7 +37,7 @@ def start(t, **more):
 
 
 def full(data, **metadata):
-    """A payload in full."""
+    """A payload in its full JSON form, without shorthand."""
     encode = lambda value: base64.b64encode(value.encode()).decode()  # noqa: E731
     return {"metadata": {key: encode(value) for key, value in metadata.items()}, "data": encode(data)}
 
@@ -78,7 +78,7 @@ def about_the_server(t):
 
 @script(seconds=4)
 def every_route(t):
-    """Each path of each served method leads to it: an unknown namespace is rejected by all alike."""
+    """Every route reaches its method, as shown by the error for an unknown namespace."""
     unserved = set(re.findall(r"`(\w+)`", " ".join(right_columns(COMPATIBILITY.read_text()))))
     for name, (method, _, _) in sorted(wire.METHODS.by_name.items()):
         if name in unserved:
@@ -122,7 +122,7 @@ def a_life(t):
 
 @script
 def lists(t):
-    """Filters and pages in the query."""
+    """List filters and pagination as query parameters."""
     start(t)
     query = f"WorkflowId%3D%27{t.id}%27"
     t.until(lambda: t.quiet("CountWorkflowExecutions", query=f"WorkflowId='{t.id}'").count == 1, "the list")
@@ -247,7 +247,7 @@ def payloads_in_short(t):
 
 @script
 def payloads_that_are_none(t):
-    """Payloads in full for a caller that accepts only those."""
+    """Requests and responses with payload shorthand disabled."""
     headers = {"Content-Type": "application/json+no-payload-shorthand"}
     path = f"NS/workflows/{t.id}"
     t.http("POST", path, started(t, input=["x"]), headers)
@@ -316,7 +316,7 @@ def headers(t):
 
 @script(heavy=True)
 def sizes(t):
-    """A body may have four mebibytes."""
+    """The request body limit is 4 MiB."""
     for length in ((4 << 20) - 1, 4 << 20, (4 << 20) + 1):
         frame = '{"identity":""}'
         body = '{"identity":"' + "x" * (length - len(frame)) + '"}'
@@ -340,7 +340,7 @@ def activities_by_id(t):
 
 @script
 def schedules(t):
-    """A schedule's life."""
+    """The lifecycle of a schedule."""
     path = f"NS/schedules/{t.id}"
     action = {"startWorkflow": {"workflowId": t.id, **{k: started(t)[k] for k in ("workflowType", "taskQueue")}}}
     spec = {"interval": [{"interval": "3600s"}], "jitter": "0s"}
@@ -365,7 +365,7 @@ def gone(t):
 
 @script
 def namespaces(t):
-    """A namespace of its own, and the search attributes of one."""
+    """Registers, describes and updates a namespace, and lists search attributes."""
     name = f"http-{t.nonce}"
     body = {"namespace": name, "workflowExecutionRetentionPeriod": "86400s", "data": {"k": "v"}}
     t.http("POST", "/api/v1/namespaces", body)
@@ -378,7 +378,7 @@ def namespaces(t):
 
 @script
 def retried_and_delayed(t):
-    """Numbers and times of all kinds, read and written."""
+    """JSON encoding of numbers and durations, in requests and responses."""
     policy = {
         "initialInterval": "0.5s",
         "backoffCoefficient": 1.25,

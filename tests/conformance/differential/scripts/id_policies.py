@@ -30,7 +30,7 @@ def running(t):
 
 @script
 def terminate_existing_with_a_started_task(t):
-    """The old run's started task is failed and its buffer written before it is terminated."""
+    """The old run's started workflow task is failed and its buffered events are flushed before it is terminated."""
     t.start()
     task = t.poll()
     t.signal("kept")
@@ -87,7 +87,7 @@ def after_failures(t):
 
 @script
 def repeated_start(t):
-    """The request id that created a run gets that run again, while it runs and after it has closed."""
+    """A start is idempotent by request id, while the run is open and after it has closed."""
     t.start(request_id="once")
     t.start(request_id="once")
     t.start(request_id="once", workflow_id_reuse_policy=REUSE + "REJECT_DUPLICATE")
@@ -121,7 +121,7 @@ def repeated_start_of_a_continued_run(t):
 
 @script
 def attach_to_the_running_workflow(t):
-    """USE_EXISTING can leave a trace: the request id and links are written, without a workflow task."""
+    """USE_EXISTING with `on_conflict_options` attaches the request id and links, without a workflow task."""
     t.start(request_id="creates")
     t.step(start_timer())
     attach = {"attach_request_id": True}
@@ -140,7 +140,7 @@ def attach_to_the_running_workflow(t):
 
 @script
 def attach_during_a_started_task(t):
-    """The trace waits for the started task like a signal."""
+    """The WorkflowExecutionOptionsUpdated event is buffered during a started workflow task, like a signal."""
     t.start()
     task = t.poll()
     t.start(
@@ -165,7 +165,7 @@ def attach_during_a_started_task(t):
 
 @script
 def rejected_attach_options(t):
-    """Options for a conflict make sense only with USE_EXISTING; callbacks need a request id attached."""
+    """`on_conflict_options` requires USE_EXISTING; attaching callbacks requires attaching the request id."""
     t.start()
     t.start(on_conflict_options={"attach_request_id": True})
     t.start(

@@ -27,7 +27,7 @@ from .namespaces import own_namespace
 FAIRNESS_KEY_BYTES_MAX = 64
 BUILD_ID_BYTES_MAX = 255
 DEPLOYMENT_BYTES_MAX = 480
-# The id of a schedule is a part of a workflow's, and the workflow id of its action gets a time.
+# A schedule id is embedded in a workflow id, and the workflow id of its action gets a timestamp suffix.
 SCHEDULE_ID_BYTES_MAX = 977
 ACTION_ID_BYTES_MAX = 979
 # The API's WORKFLOW_TASK_FAILED.
@@ -121,7 +121,7 @@ def messages(t):
     all_lengths(t, "RequestCancelWorkflowExecution", ("identity", "request_id", "reason"), named)
 
     def asked(name):
-        # One at a time may wait for the first workflow task.
+        # Only one query can be buffered for the first workflow task.
         t.start(t.other(name))
         return {"execution": {"workflow_id": t.other(name)}, "query": {"query_type": "state"}}
 
@@ -139,7 +139,7 @@ def messages(t):
 
 @script(seconds=3)
 def endings(t):
-    """Fields of terminations, resets and other options, each with a workflow of its own."""
+    """Fields of terminate, reset and update-options requests, each on a separate workflow."""
 
     def started(name):
         fields = workflow(t, name)
@@ -306,7 +306,7 @@ def polls_of_operations(t):
             task = t.call("PollNexusTaskQueue", **placed(poll, path, text_of(t, size, path)))
             if task is None:
                 task = t.quiet("PollNexusTaskQueue", **poll)
-            # A task without an answer comes again after ten seconds, and a later poll would get it.
+            # An unanswered task is redelivered after ten seconds, and a later poll would get it.
             t.quiet("RespondNexusTaskCompleted", **success(task))
 
     def taken(name):
@@ -501,7 +501,7 @@ def of_deployments(t):
 
 
 def of_deployment(t, method, path, fields):
-    """A name is half of a workflow id, including Temporal's prefix. It has no dots."""
+    """A name is limited to half the length of a workflow id, including Temporal's prefix. Dots are not allowed."""
     for size in around(DEPLOYMENT_BYTES_MAX):
         t.note(path, size)
         t.call(method, **placed(fields, path, text_of(t, size).replace(".", "-")))

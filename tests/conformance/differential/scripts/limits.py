@@ -78,7 +78,7 @@ def activity_answers(t):
 
 @script(heavy=True)
 def failure_of_an_activity(t):
-    """A failure beyond the limit is truncated, wrapped in one that says so, and still decides about a retry."""
+    """An oversized failure is truncated and wrapped in a size limit failure; its retryability is preserved."""
     t.start()
     once = {"maximum_attempts": 1}
     t.step(schedule_activity(t, retry_policy=once))
@@ -104,7 +104,7 @@ def query_answer(t):
 
 @script(seconds=3, heavy=True)
 def commands(t):
-    """A command with too large a payload ends the workflow, with the reason."""
+    """A command with an oversized payload terminates the workflow, with the reason."""
     for each in (
         schedule_activity(t, input=TOO_LARGE),
         record_marker(details={"d": TOO_LARGE}),
@@ -155,7 +155,7 @@ def many_events(t):
 
 @script(seconds=2, heavy=True)
 def large_history(t):
-    """So does a history of 4 MiB or more."""
+    """Continue-as-new is suggested for a history of 4 MiB or more."""
     t.start(workflow_task_timeout=LONG_TASK_TIMEOUT)
     for _ in range(5):
         t.signal(input=blob(1 << 20))

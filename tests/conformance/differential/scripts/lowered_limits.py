@@ -103,7 +103,7 @@ def pending_nexus_operations(t):
 
 @script(lowered=True)
 def nexus_headers(t):
-    """Names and values count together."""
+    """The size limit of Nexus headers applies to the sum of names and values."""
     endpoint(t)
     for size in around(NEXUS_HEADER_BYTES):
         name, queue = t.other(str(size)), t.queue_of(str(size))
@@ -150,7 +150,7 @@ def signals_of_other_workflows(t):
 
 @script(lowered=True)
 def updates_in_flight(t):
-    """Updates that are accepted and not completed yet. Temporal forgets those that wait when it rejects one."""
+    """The limit on in-flight updates. Temporal drops the admitted updates when it rejects one."""
     resting(t)
     for number in range(UPDATES_IN_FLIGHT):
         update = t.update(str(number), stage="ACCEPTED")
@@ -171,7 +171,7 @@ def updates_in_flight(t):
 
 @script(lowered=True)
 def updates_of_a_run(t):
-    """All that were ever accepted, and those that wait; rejected ones do not count."""
+    """The limit on total updates per run counts accepted and admitted updates, not rejected ones."""
     resting(t)
     for number in range(UPDATES_TOTAL):
         update = t.update(str(number))
@@ -195,7 +195,7 @@ def suggested(task):
 
 
 def memo_of(size, name="m"):
-    """A memo of so many bytes."""
+    """A memo of the given size in bytes."""
 
     def filled(count):
         return {name: {"data": b"x" * count}}
@@ -223,7 +223,7 @@ def memos(t):
         t.complete(t.poll(t.queue_of(str(size))), start_child(t, f"child-{size}", memo=memo_of(size)))
     for size in around(MEMO_BYTES)[:2]:
         t.until_event("CHILD_WORKFLOW_EXECUTION_STARTED", workflow_id=t.other(f"parent-{size}"))
-        # The successor waits for a moment.
+        # The new run has a short first workflow task backoff.
         t.until_event("WORKFLOW_TASK_SCHEDULED", workflow_id=t.other(f"CONTIN-{size}"))
 
 
@@ -260,7 +260,7 @@ def attributes_of(size):
 
 @script(lowered=True)
 def search_attributes(t):
-    """How many, how large, and how large together."""
+    """The limits on the number of search attributes, the size of each, and their total size."""
     for count in range(1, len(NAMES) + 1):
         fields = {"indexed_fields": {name: payload(["a"]) for name in NAMES[:count]}}
         t.start(t.other(f"keys-{count}"), search_attributes=fields)
@@ -284,5 +284,5 @@ def search_attributes(t):
         t.complete(t.poll(queue), command("CONTINUE_AS_NEW_WORKFLOW_EXECUTION", fields))
     for size in around(ATTRIBUTES_BYTES)[:2]:
         t.until_event("CHILD_WORKFLOW_EXECUTION_STARTED", workflow_id=t.other(f"parent-{size}"))
-        # The successor waits for a moment.
+        # The new run has a short first workflow task backoff.
         t.until_event("WORKFLOW_TASK_SCHEDULED", workflow_id=t.other(f"continued-{size}"))

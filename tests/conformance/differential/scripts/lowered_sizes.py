@@ -1,4 +1,4 @@
-"""Payloads and numbers of things one below their limit, at it and beyond, on servers whose limits are low."""
+"""Payload sizes and counts one below, at and one above their limits, on servers with lowered limits."""
 
 from harness import wire
 
@@ -233,7 +233,7 @@ def of_operations(t):
 
 @script(lowered=True, seconds=6)
 def of_schedules(t):
-    """Memos of actions, and whole definitions: how much input of an action is too much for them, byte by byte."""
+    """Size limits of an action's memo and of the whole schedule: finds the exact input size that is rejected."""
     for size in around(MEMO_BYTES):
         fields = {"memo": memo_of(size)}
         schedules.create(t, schedule_id=t.other(f"action-{size}"), action_fields=fields)
@@ -249,7 +249,7 @@ def of_schedules(t):
 
 
 def creation(t, name, **fields):
-    """Creates a schedule whose action has so much input."""
+    """Creates a schedule whose action has an input of the given size."""
 
     def create(size):
         schedule = {
@@ -280,7 +280,7 @@ def first_rejected(call):
 
 @script(lowered=True, seconds=2)
 def of_standalone(t):
-    """Inputs, answers and the like of activities and standalone operations."""
+    """Payloads of standalone activities and standalone Nexus operations."""
     endpoint(t)
     for size in around(BLOB_BYTES):
         fields = {
@@ -315,7 +315,7 @@ def callbacks(t):
 
 @script(lowered=True, seconds=2)
 def buffered_events(t):
-    """Events that wait for a running workflow task; one too many fails it."""
+    """Exceeding the limit on buffered events fails the started workflow task."""
     for count in around(BUFFERED_EVENTS):
         name, queue = t.other(f"{count}"), t.queue_of(f"{count}")
         t.start(name, task_queue={"name": queue})
@@ -327,7 +327,7 @@ def buffered_events(t):
 
 @script(lowered=True, seconds=2)
 def pages(t):
-    """Rows of a page of a list."""
+    """The maximum page size of list requests."""
     for name in ("0", "1", "2", "3", "4"):
         t.start(t.other(name))
     query = f"WorkflowId STARTS_WITH '{t.id}'"
@@ -346,7 +346,7 @@ def history_events(t):
     """
 
     def of_size(name, size, *commands):
-        """A workflow with so many events: a start and a task are four."""
+        """A workflow with the given number of events; the start and the first workflow task account for four."""
         markers = [record_marker(f"m{number}") for number in range(size - 4 - len(commands))]
         queue = t.queue_of(name)
         t.quiet("StartWorkflowExecution", **{**workflow, "workflow_id": t.other(name), "task_queue": {"name": queue}})
@@ -395,7 +395,7 @@ def history_events(t):
 
 @script(lowered=True, seconds=10)
 def deployments(t):
-    """Deployments of a namespace, versions of a deployment. With limits this low, Temporal itself can do no more."""
+    """Limits on deployments per namespace and versions per deployment. Temporal can do no more at such low limits."""
     own_namespace(t)
     for number in range(DEPLOYMENTS):
         t.call("CreateWorkerDeployment", deployment_name=f"d{number}", request_id="r")

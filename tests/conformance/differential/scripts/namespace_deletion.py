@@ -1,4 +1,4 @@
-"""Namespaces that are deleted."""
+"""Namespace deletion."""
 
 from ..case import script
 from ..commands import seconds
@@ -41,7 +41,7 @@ def rejected_requests(t):
 
 @script
 def by_id(t):
-    """With a delay."""
+    """Deletion by namespace id, with `namespace_delete_delay`."""
     name = own(t)
     described = t.quiet("DescribeNamespace", namespace=name)
     deleted = t.quiet(

@@ -9,7 +9,7 @@ DAY = 24 * 3600
 
 
 def until_usable(t, name):
-    """Servers may take a moment until a new namespace is known everywhere."""
+    """Waits until a new namespace has propagated."""
 
     def usable():
         try:
@@ -76,7 +76,7 @@ def described_by_id(t):
 
 @script(seconds=2)
 def updated(t):
-    """Description, owner, data and retention can be changed; what is not mentioned stays."""
+    """Description, owner, data and retention can be updated; omitted fields are unchanged."""
     name = f"ns-{t.nonce}-updated"
     t.call(
         "RegisterNamespace",

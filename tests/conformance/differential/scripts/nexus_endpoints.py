@@ -1,4 +1,4 @@
-"""Nexus endpoints: names for targets, the same for the whole cluster."""
+"""The cluster-wide registry of Nexus endpoints."""
 
 from ..case import script
 
@@ -25,7 +25,7 @@ def update(t, endpoint, version=None, **spec):
 
 @script
 def created_changed_and_deleted(t):
-    """An endpoint's versions count its changes, and its time of modification comes with the first."""
+    """Each update increments the endpoint's version; the first one sets its last modified time."""
     created = create(t, description={"metadata": {"encoding": b"json/plain"}, "data": b'"about"'}).endpoint
     t.call("GetNexusEndpoint", id=created.id)
     changed = update(t, created, target=worker(t, "another")).endpoint
@@ -52,7 +52,7 @@ def renamed(t):
 
 @script
 def external(t):
-    """A target can be a URL, of two schemes."""
+    """An external target is an HTTP or HTTPS URL."""
     created = create(t, target={"external": {"url": "http://localhost:1/nexus"}}).endpoint
     update(t, created, target={"external": {"url": "https://localhost/nexus?a=b"}})
     for number, url in enumerate(
@@ -95,7 +95,7 @@ def names(t):
 
 @script
 def rejected_specs(t):
-    """Several faults are reported together."""
+    """Several validation errors are reported together."""
     t.call("CreateNexusEndpoint")
     t.call("CreateNexusEndpoint", spec={})
     t.call("CreateNexusEndpoint", spec={"name": name(t)})
@@ -138,7 +138,7 @@ def rejected_ids(t):
 
 @script
 def listed(t):
-    """Lists are by id, in pages; a name finds one endpoint whatever the page."""
+    """Lists are paginated and ordered by id; a name filter ignores pagination."""
     made = [create(t, name(t, f"-{number}")).endpoint for number in range(3)]
     ids, token, full = [], b"", True
     while True:

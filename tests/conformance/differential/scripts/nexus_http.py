@@ -1,4 +1,4 @@
-"""Nexus over HTTP: callbacks to other servers, endpoints elsewhere, and callers from elsewhere."""
+"""Nexus over HTTP: callbacks to external servers, external endpoints, and external callers."""
 
 import concurrent.futures
 import urllib.parse
@@ -61,7 +61,7 @@ def callbacks_of_each_end(t):
 
 @script(seconds=3)
 def callback_is_repeated_and_rejected(t):
-    """It is repeated while the other server is unavailable, and not after a rejection."""
+    """A callback is retried while the receiver is unavailable, but not after a rejection."""
     with Peer(t, (503, {}, b""), (400, {}, {"message": "never"})) as peer:
         start_handler(t, [callback_to(peer)])
         handler_step(t, complete_workflow())
@@ -102,7 +102,7 @@ def complete(t, called, state, body=b"", **headers):
 
 @script
 def answers_of_an_endpoint(t):
-    """Each answer of another server that ends an operation at once."""
+    """Each response of an external endpoint that closes an operation synchronously."""
     answers = [
         (200, {"nexus-link": LINK}, "out"),
         OK,
@@ -138,7 +138,7 @@ def odd_answers_are_tried_again(t):
 
 @script
 def completed_later(t):
-    """The other server completes the operation at the address that it was given."""
+    """The external handler completes the operation asynchronously through its callback URL."""
     with Peer(t, (201, {"nexus-link": LINK}, STARTED[2])) as peer:
         called = operation_at(t, peer, schedule_to_close_timeout={"seconds": 600})
         t.until_event("NEXUS_OPERATION_STARTED")

@@ -1,4 +1,4 @@
-"""Nexus operations of workflows: scheduled by a command, carried out by a handler, written into the history."""
+"""Nexus operations called from workflows: commands, handler responses and history events."""
 
 import time
 
@@ -63,7 +63,7 @@ def failed(t):
 
 @script
 def failed_plainly_as_older_workers_say(t):
-    """The same without anything but a message, with a cause, and with everything."""
+    """Operation errors in the legacy failure format: only a message, with a cause, and with all fields."""
     endpoint(t)
     t.start()
     full = {"message": "no", "stack_trace": "here", "metadata": {"k": "v"}, "details": b'{"a": 1}'}
@@ -86,7 +86,7 @@ def failed_plainly_as_older_workers_say(t):
 
 @script(seconds=6)
 def too_late_for_another_attempt(t):
-    """The time that is left is too short for the next call."""
+    """Too little of the operation's timeout is left for a retry."""
     endpoint(t)
     t.start()
     t.step(schedule_operation(t, schedule_to_close_timeout=seconds(AMPLE + 2.2)))
@@ -101,7 +101,7 @@ def too_late_for_another_attempt(t):
 
 @script
 def failed_as_older_workers_say(t):
-    """The same in the legacy failure format."""
+    """An operation failure in the legacy failure format."""
     endpoint(t)
     t.start()
     t.step(schedule_operation(t))
@@ -120,7 +120,7 @@ def failed_as_older_workers_say(t):
 
 @script
 def handler_errors(t):
-    """Errors of handlers that may not be retried fail the operation."""
+    """Non-retryable handler errors fail the operation."""
     endpoint(t)
     t.start()
     for kind in ("BAD_REQUEST", "UNAUTHENTICATED", "UNAUTHORIZED", "NOT_FOUND", "NOT_IMPLEMENTED", "CONFLICT"):
@@ -133,7 +133,7 @@ def handler_errors(t):
 
 @script
 def handler_errors_of_older_workers(t):
-    """The same in the legacy failure format."""
+    """Handler errors in the legacy failure format."""
     endpoint(t)
     t.start()
     for error in (
@@ -152,7 +152,7 @@ def handler_errors_of_older_workers(t):
 
 @script(seconds=4)
 def retried(t):
-    """Other errors are retried after a while, and only Describe shows them."""
+    """Retryable handler errors are retried after a backoff, and only Describe shows them."""
     endpoint(t)
     t.start()
     t.step(schedule_operation(t))
@@ -172,7 +172,7 @@ def retried(t):
 
 @script(seconds=3)
 def timed_out(t):
-    """An operation that takes longer than it may is timed out, by any of three limits."""
+    """The schedule-to-close, schedule-to-start and start-to-close timeouts of an operation."""
     endpoint(t)
     t.start()
     t.step(schedule_operation(t, schedule_to_close_timeout=seconds(1.2)))
@@ -220,7 +220,7 @@ def cancel_rejected(t):
 
 @script
 def cancelled_before_it_started(t):
-    """A cancel request waits for the start; two are one too many."""
+    """A cancel request is deferred until the operation has started; a second one is invalid."""
     endpoint(t)
     t.start()
     t.step(schedule_operation(t), cancel_operation())
@@ -235,7 +235,7 @@ def cancelled_before_it_started(t):
 
 @script
 def cancel_of_what_is_over(t):
-    """A cancel request for an operation that has ended, or never was, is a bad command."""
+    """A cancel request for a closed or unknown operation is an invalid command."""
     endpoint(t)
     t.start()
     t.step(schedule_operation(t))
@@ -303,7 +303,7 @@ def bad_commands(t):
 
 @script
 def trimmed_timeouts(t):
-    """No timeout is longer than the run's, and the others are not longer than schedule-to-close."""
+    """Schedule-to-close is capped at the run timeout, and the other timeouts at schedule-to-close."""
     endpoint(t)
     t.start(workflow_run_timeout=seconds(100))
     t.step(
@@ -322,7 +322,7 @@ def trimmed_timeouts(t):
 
 @script
 def too_many(t):
-    """A workflow may have only so many operations at once."""
+    """The limit on pending Nexus operations per workflow."""
     endpoint(t)
     t.start()
     task = t.poll()
@@ -355,7 +355,7 @@ def nobody_answers(t):
 
 @script
 def without_a_name(t):
-    """An operation without a name is found nowhere."""
+    """An operation with an empty name fails."""
     endpoint(t)
     t.start()
     t.step(schedule_operation(t, ""))
@@ -390,7 +390,7 @@ def reserved_headers(t):
 
 @script(seconds=2)
 def no_time_left(t):
-    """An operation with too little time for a call times out without one."""
+    """An operation whose timeout is below the minimum request timeout times out without a request."""
     endpoint(t)
     t.start()
     t.step(schedule_operation(t, schedule_to_close_timeout=seconds(0.5)))

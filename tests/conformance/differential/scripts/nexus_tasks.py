@@ -17,7 +17,7 @@ from ..nexus import (
 
 
 def waiting(t):
-    """A workflow whose operation waits for a handler; its task."""
+    """Starts a workflow that schedules a Nexus operation, and returns the Nexus task."""
     endpoint(t)
     t.start()
     t.step(schedule_operation(t))
@@ -26,7 +26,7 @@ def waiting(t):
 
 @script(seconds=4)
 def polls(t):
-    """A poll without a task is answered empty, before its caller gives up."""
+    """A poll without a task returns an empty response before the caller's deadline."""
     poll_nexus(t, timeout=3)
     t.call("PollNexusTaskQueue")
     t.call("PollNexusTaskQueue", task_queue={})
@@ -78,7 +78,7 @@ def rejected_completions(t):
 
 @script
 def rejected_failures(t):
-    """A failed task has a handler's failure."""
+    """RespondNexusTaskFailed requires a handler failure."""
     task = waiting(t)
     fail_task(t, task)
     fail_task(t, task, failure("why"))
@@ -132,7 +132,7 @@ def failures_of_another_kind(t):
 
 @script
 def links(t):
-    """Links of the handler are those of the events; only links to workflows are kept."""
+    """The handler's links are copied to the events; only links to workflows are kept."""
     endpoint(t)
     t.start()
     kind = "temporal.api.common.v1.Link.WorkflowEvent"

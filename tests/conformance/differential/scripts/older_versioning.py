@@ -9,7 +9,7 @@ def rejected(t, method, **fields):
 
 @script
 def deployments_of_the_first_kind(t):
-    """The pre-release calls about deployments."""
+    """The pre-release deployment API."""
     deployment = {"series_name": f"series-{t.id}", "build_id": "1"}
     t.call("DescribeDeployment", deployment=deployment)
     t.call("DescribeDeployment")

@@ -48,7 +48,7 @@ def archive(t):
 
 @script(by_default=True)
 def standalone_nexus_operations(t):
-    """standalone Nexus operations."""
+    """Standalone Nexus operations."""
     t.call("StartNexusOperationExecution", operation_id=t.id, endpoint="e", service="s", operation="o")
     for method in ("Start", "Describe", "Poll", "RequestCancel", "Terminate", "Delete"):
         t.call(f"{method}NexusOperationExecution")

@@ -1,4 +1,4 @@
-"""Queries: answered by workers, written nowhere."""
+"""Workflow queries."""
 
 import time
 
@@ -28,7 +28,7 @@ def answered(value):
 
 @script
 def direct(t):
-    """An idle workflow: the query comes to a worker as a task of its own, with the whole history."""
+    """On an idle workflow the query is dispatched as a direct query task, with the full history."""
     t.start()
     t.step(start_timer())
     query = t.ask("state", query={"query_args": payloads(1), "header": {"fields": {"h": {"data": b"v"}}}})
@@ -40,7 +40,7 @@ def direct(t):
 
 @script
 def direct_on_a_closed_workflow(t):
-    """Closed workflows answer too."""
+    """Closed workflows can be queried."""
     t.start()
     t.step(complete_workflow())
     query = t.ask()
@@ -73,7 +73,7 @@ def direct_when_the_sticky_worker_is_silent(t):
 
 @script
 def with_the_waiting_task(t):
-    """With a workflow task pending, the query travels in it and is answered with its completion."""
+    """A query is attached to a scheduled workflow task, and answered in its completion."""
     t.start()
     t.step(start_timer())
     t.signal()
@@ -101,7 +101,7 @@ def with_the_next_task(t):
 
 @script
 def with_the_next_task_inline(t):
-    """A next task that is given inline brings the waiting query."""
+    """A workflow task returned in the completion response includes the buffered query."""
     t.start()
     t.step(start_timer())
     t.signal()
@@ -132,7 +132,7 @@ def with_the_first_task(t):
 
 @script
 def with_the_task_that_closes(t):
-    """The answer may come with the end of the workflow."""
+    """The workflow task that closes the workflow may also answer the query."""
     t.start()
     t.step(start_timer())
     t.signal()
@@ -193,7 +193,7 @@ def failed_directly(t):
 
 @script
 def answered_wrongly(t):
-    """An answer without a kind is a mistake of the worker."""
+    """A query result without a result type is invalid."""
     t.start()
     t.step(start_timer())
     query = t.ask(timeout=3)
@@ -203,7 +203,7 @@ def answered_wrongly(t):
 
 @script
 def rejected(t):
-    """The caller may reject queries of workflows that are closed, or did not complete cleanly."""
+    """The query reject conditions NOT_OPEN and NOT_COMPLETED_CLEANLY."""
     t.start()
     t.step(complete_workflow())
     t.ask(query_reject_condition=REJECT + "NOT_OPEN").join()
@@ -221,7 +221,7 @@ def rejected(t):
 
 @script
 def not_rejected_while_running(t):
-    """The conditions concern only workflows that are closed."""
+    """Query reject conditions do not apply to a running workflow."""
     t.start()
     t.step(start_timer())
     for condition in ("NOT_OPEN", "NOT_COMPLETED_CLEANLY", "NONE"):
@@ -240,7 +240,7 @@ def without_a_worker(t):
 
 @script
 def not_ready(t):
-    """Closed before any worker saw it; delayed start."""
+    """Queries of a workflow that closed before its first workflow task, and of one with a start delay."""
     t.start()
     t.terminate()
     t.ask().join()
@@ -250,7 +250,7 @@ def not_ready(t):
 
 @script
 def during_a_broken_task(t):
-    """A task that fails again and again."""
+    """A query while the workflow task keeps failing."""
     t.start()
     for _ in range(3):
         t.fail_task(t.poll())
@@ -275,11 +275,11 @@ def before_the_first_task(t):
 
 @script(seconds=2)
 def between_runs(t):
-    """A run that follows the one before too soon begins late, and a query of it waits."""
+    """A query waits for a new run whose first workflow task is delayed by continue-as-new throttling."""
     t.start()
     t.step(continue_as_new(t))
     query = t.ask(timeout=20)
-    t.settle()  # After a stall the run does not begin late, and the poll must not overtake the query.
+    t.settle()  # After a stall the run has no backoff, and the poll must not overtake the query.
     task = t.poll()
     t.complete(task, complete_workflow(), query_results={name: answered("here") for name in task.queries})
     query.join()
@@ -301,7 +301,7 @@ def of_nobody(t):
 
 @script
 def during_a_failing_task(t):
-    """A query that travels in a task that fails is delivered again with the next."""
+    """A query attached to a workflow task that fails is redelivered with the next one."""
     t.start()
     t.step(start_timer())
     t.signal()
@@ -316,7 +316,7 @@ def during_a_failing_task(t):
 
 @script(seconds=31)
 def nobody_in_time(t):
-    """A query waits for thirty seconds at most, however long its caller would."""
+    """A query times out after thirty seconds, even if the caller's deadline is later."""
     t.start()
     query = t.ask(timeout=40)
     begun = time.monotonic()

@@ -37,7 +37,7 @@ def reset(t, event_id, workflow_id=None, run_id="", **fields):
 
 @script
 def of_a_running_workflow(t):
-    """The current run is terminated, the new one has the events before the point and a failed task."""
+    """The current run is terminated; the new run has the events before the reset point and a WorkflowTaskFailed."""
     started = t.start(user_metadata={"summary": payloads("s")["payloads"][0]})
     t.step(start_timer("one"), modify_properties(m=1))
     t.signal("go")
@@ -51,7 +51,7 @@ def of_a_running_workflow(t):
 
 @script
 def of_a_closed_workflow(t):
-    """A closed run is left as it is, but for a note of the run that follows it."""
+    """A closed base run is unchanged, except that it records the id of the reset run."""
     started = t.start()
     t.step(start_timer("one"))
     t.signal("go")
@@ -176,7 +176,7 @@ def activities(t):
 
 @script
 def a_started_activity(t):
-    """The point is between the start of an activity and its end."""
+    """The reset point is between the start of an activity and its close."""
     t.start()
     t.step(schedule_activity(t, "a"))
     t.signal("go")
@@ -203,7 +203,7 @@ def timers(t):
 
 @script(seconds=5)
 def timers_of_a_later_point(t):
-    """A timer that runs at the point keeps running in the new run."""
+    """A timer that is pending at the reset point keeps running in the new run."""
     t.start()
     t.step(start_timer("short", AMPLE + 1))
     t.signal("go")
@@ -214,7 +214,7 @@ def timers_of_a_later_point(t):
 
 
 def updated_and_reset(t):
-    """A run that has taken an update, and is reset to before it."""
+    """Sets up a run that has accepted an update and is reset to a point before it."""
     t.start()
     t.step(start_timer("one"))
     update = t.update()
@@ -275,7 +275,7 @@ def reapplied_updates_may_be_left(t):
 
 @script
 def chain(t):
-    """Signals of the runs that continued the base are reapplied too."""
+    """Signals of the base run's continue-as-new successors are reapplied too."""
     first = t.start()
     t.step(start_timer())
     t.signal("in the first", 1)
@@ -291,7 +291,7 @@ def chain(t):
 
 @script
 def of_an_earlier_run(t):
-    """The base is closed and another run, no successor of it, runs."""
+    """The base run is closed, and the current run belongs to a different chain."""
     first = t.start()
     t.step(start_timer())
     t.signal("one", 1)
@@ -339,7 +339,7 @@ def timeouts_restart(t):
 
 @script
 def with_a_signal(t):
-    """Temporal rejects this."""
+    """Temporal rejects a signal as a post-reset operation."""
     t.start()
     t.step(start_timer())
     reset(t, 4, request_id="nameless", post_reset_operations=[{"signal_workflow": {}}])
@@ -348,7 +348,7 @@ def with_a_signal(t):
 
 @script
 def with_options(t):
-    """Options that are applied after the reset."""
+    """A post-reset operation that updates the workflow options."""
     t.start()
     t.step(start_timer())
     reset(t, 4, request_id="two", post_reset_operations=[{}])
@@ -370,7 +370,7 @@ def with_options(t):
 
 @script
 def queries_and_attributes(t):
-    """Memo and search attributes are those of the point; a query is answered by the new run's worker."""
+    """Memo and search attributes revert to the reset point; a query is answered by the new run's worker."""
     t.start(memo={"fields": {"a": payloads(1)["payloads"][0]}})
     t.step(modify_properties(b=2), upsert_search_attributes(TemporalChangeVersion=["x"]), start_timer())
     t.signal("go")
@@ -383,7 +383,7 @@ def queries_and_attributes(t):
 
 @script
 def children_before(t):
-    """A child that runs at the point belongs to the new run."""
+    """A child that is running at the reset point belongs to the new run."""
     t.start()
     t.step(start_child(t))
     t.until_event("CHILD_WORKFLOW_EXECUTION_STARTED")
@@ -400,7 +400,7 @@ def children_before(t):
 
 @script
 def children_before_that_closed(t):
-    """A child that closed after the point: its end is written again."""
+    """The close event of a child that closed after the reset point is reapplied."""
     t.start()
     t.step(start_child(t))
     t.until_event("CHILD_WORKFLOW_EXECUTION_STARTED")
@@ -414,7 +414,7 @@ def children_before_that_closed(t):
 
 @script
 def children_before_that_started(t):
-    """The point is after the child's initiation and before its start."""
+    """The reset point is after the child's initiation and before its start."""
     t.start()
     t.signal("go")
     task = t.poll()
@@ -465,7 +465,7 @@ def a_child_itself(t):
 
 @script
 def signals_to_others(t):
-    """A signal to another workflow that was sent after the point is sent again."""
+    """An external signal that was sent after the reset point is sent again."""
     t.start(workflow_id=t.other("other"), task_queue={"name": t.queue_of("other")})
     t.start()
     t.step(signal_external(t))

@@ -30,7 +30,7 @@ def action(t, **fields):
 
 
 def create(t, spec=None, schedule_id=None, request_id="create", action_fields=None, **fields):
-    """A schedule whose next time is far away, unless a specification is given."""
+    """Creates a schedule. Unless a spec is given, its next action is far in the future."""
     schedule = {
         "spec": {"interval": [{"interval": seconds(300 * DAY)}]} if spec is None else spec,
         "action": action(t, **(action_fields or {})),
@@ -60,7 +60,7 @@ def patch(t, request_id="", **fields):
 
 
 def trigger(t, at=None, **fields):
-    """Starts now, for a time of its own: Temporal runs one trigger a second."""
+    """Triggers an action, optionally with a distinct scheduled time: Temporal runs one trigger per second."""
     if at is not None:
         fields["scheduled_time"] = {"seconds": at}
     return patch(t, trigger_immediately=fields)
@@ -103,7 +103,7 @@ def created_twice(t):
 
 @script
 def created_paused_with_a_patch(t):
-    """A patch that comes with the creation takes effect at once."""
+    """The initial patch takes effect at once."""
     create(t, initial_patch={"trigger_immediately": {}, "pause": "not yet"})
     t.step(complete_workflow("done"))
     until(t, actions(1), "the action")
@@ -132,7 +132,7 @@ def rejected_requests(t):
 
 @script(heavy=True)
 def rejected_actions(t):
-    """The workflow is checked as a start would be, and may have no schedule of its own."""
+    """The action is validated like a start request, and may not have a cron schedule."""
     for fields in (
         {"workflow_id": "x" * 980},
         {"workflow_type": None},
@@ -177,7 +177,7 @@ def not_found(t):
     delete(t)
 
 
-# Times
+# Schedule specs
 
 
 def shows(t, number, **spec):
@@ -276,7 +276,7 @@ def rejected_cron_strings(t):
 
 @script(seconds=2)
 def zones(t):
-    """A zone in front of a cron string, or with the specification; all have to agree."""
+    """A time zone as a cron string prefix or in the spec; all must agree."""
     berlin, utc = "CRON_TZ=Europe/Berlin 0 1 * * *", "CRON_TZ=UTC 0 1 * * *"
     for number, spec in enumerate(
         (
@@ -344,7 +344,7 @@ def calendars_and_intervals(t):
 
 @script
 def matching_times(t):
-    """Up to a thousand of them; both ends of the range have to be given."""
+    """ListScheduleMatchingTimes returns up to 1,000 times, and requires both ends of the range."""
     create(t, spec={"interval": [{"interval": seconds(60)}]}, state={"paused": True})
 
     def times(start, end):
@@ -368,12 +368,12 @@ def matching_times(t):
     delete(t)
 
 
-# Acting
+# Actions
 
 
 @script(seconds=3)
 def a_time_has_come(t):
-    """Two actions, and no third: the limit is reached. The second one waits for the first."""
+    """The schedule stops at its limit of two actions. The second waits for the first."""
     create(
         t,
         spec={"interval": [{"interval": seconds(1)}]},
@@ -394,7 +394,7 @@ def a_time_has_come(t):
 
 @script(seconds=2)
 def triggered(t):
-    """The workflow carries what its schedule says, and its result is given to the next one."""
+    """The workflow gets the action's input and memo; the next one gets its result as the last completion result."""
     create(t, action_fields={"input": payloads(5), "memo": {"fields": {"m": payload(1)}}})
     trigger(t, at=SUNDAY)
     first = t.poll()
@@ -412,7 +412,7 @@ def triggered(t):
 
 @script(seconds=2)
 def overlaps(t):
-    """Skipped, buffered, started all the same: by the policy of each trigger."""
+    """Each trigger's overlap policy decides whether its action is skipped, buffered or started concurrently."""
     create(t, action_fields={"workflow_task_timeout": LONG_TASK_TIMEOUT})
     trigger(t, at=SUNDAY)
     first = t.poll()
@@ -438,7 +438,7 @@ def overlaps(t):
 
 @script(seconds=2)
 def others_are_evicted(t):
-    """A start cancels or terminates the running workflow, and waits until it has closed."""
+    """The overlap policies CANCEL_OTHER and TERMINATE_OTHER wait until the running workflow has closed."""
     create(t)
     trigger(t, at=SUNDAY)
     t.quiet_step()
@@ -484,7 +484,7 @@ def backfilled(t):
 
 @script(seconds=3)
 def paused_by_a_failure(t):
-    """The failure is noted, and the schedule starts nothing until it is unpaused."""
+    """Pause-on-failure records the failure in the notes; no action starts until the schedule is unpaused."""
     create(
         t,
         policies={"pause_on_failure": True, "overlap_policy": "SCHEDULE_OVERLAP_POLICY_BUFFER_ALL"},
@@ -550,7 +550,7 @@ def updated(t):
 
 @script
 def rejected_updates(t):
-    """They are checked as creations are."""
+    """UpdateSchedule is validated like CreateSchedule."""
     create(t)
 
     def update(spec=None, **fields):
@@ -586,7 +586,7 @@ def times_of_2030(t, cron):
 
 @script
 def once_across_a_change_of_clocks(t):
-    """The clocks skip 02:30 on this day. To Temporal the comment is only a comment."""
+    """Daylight saving time skips 02:30 on this day. Temporal does not interpret the comment."""
     times_of_2030(t, "CRON_TZ=America/New_York 30 2 10 3 * # dst=once")
 
 

@@ -60,7 +60,7 @@ def cluster_info(t):
 
 @script
 def clients_that_are_too_old(t):
-    """A client says which servers it supports; a server says which clients it does."""
+    """Version checks: the client's supported server versions, and the server's supported client versions."""
     info = {"workflow_execution": {"workflow_id": t.id}}
     t.start()
     for metadata in (

@@ -1,4 +1,4 @@
-"""Signal-with-start: one call that starts the workflow if it must and signals it in any case."""
+"""Signal-with-start: signals a workflow, starting it first if it is not running."""
 
 from ..case import script
 from ..commands import complete_workflow, fail_workflow, payloads, seconds, start_timer
@@ -80,7 +80,7 @@ def ends_a_start_delay(t):
 
 @script
 def with_a_start_delay_of_its_own(t):
-    """The delay of the request holds for the run that it starts."""
+    """The request's start delay applies to the run that it starts."""
     t.signal_with_start("go", workflow_start_delay=seconds(3))
     t.history()
     t.step(complete_workflow())
@@ -88,7 +88,7 @@ def with_a_start_delay_of_its_own(t):
 
 @script
 def described(t):
-    """The request id of a run that came with a signal is that of its second event; later signals leave no trace."""
+    """The request id of a signal-with-start maps to the run's second event; those of later signals are not shown."""
     t.signal_with_start("go", request_id="first")
     t.signal_with_start("go", request_id="second")
     t.signal("go", request_id="third")

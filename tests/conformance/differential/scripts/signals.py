@@ -14,7 +14,7 @@ def between_scheduled_and_started(t):
 
 @script
 def makes_a_task_for_an_idle_workflow(t):
-    """A signal to a workflow that waits gives it a workflow task."""
+    """A signal to an idle workflow schedules a workflow task."""
     t.start()
     t.step(start_timer())
     t.signal("go", {"amount": 3}, header={"fields": {"trace": {"data": b"abc"}}})
@@ -72,7 +72,7 @@ def repeated_while_buffered(t):
 
 @script(seconds=4)
 def repeated_to_the_next_run(t):
-    """A repeat that comes when the run which took the signal has continued as new."""
+    """A duplicate signal that arrives after the run that received it has continued as new."""
     t.start()
     t.signal("go", 1, request_id="once")
     t.step(continue_as_new(t, backoff_start_interval=seconds(AMPLE)))
@@ -82,7 +82,7 @@ def repeated_to_the_next_run(t):
 
 @script
 def repeated_after_the_close(t):
-    """A repeat is recognised before the run is found closed: it is OK, a new signal is not."""
+    """Deduplication precedes the check for a closed run: a duplicate succeeds, a new signal fails."""
     t.start()
     t.signal("go", 1, request_id="once")
     t.step(complete_workflow())
@@ -129,7 +129,7 @@ def many_during_one_task(t):
 
 @script
 def over_the_buffer_limit(t):
-    """Beyond 100 buffered events the started task is failed and the buffer is written; the signals are OK."""
+    """Above 100 buffered events the started workflow task is failed and the buffer is flushed; the signals succeed."""
     t.start(workflow_task_timeout=LONG_TASK_TIMEOUT)
     task = t.poll()
     for number in range(101):

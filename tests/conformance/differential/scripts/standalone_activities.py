@@ -162,7 +162,7 @@ def details_of_the_last_heartbeat(t):
 
 @script
 def by_id_and_run(t):
-    """The run of an activity, if one is named, has to be the right one."""
+    """A run id, if given, must match the activity's."""
     first = start(t)
     t.poll_activity()
     complete_by_id(t, run_id="00000000-0000-4000-8000-000000000000")
@@ -256,7 +256,7 @@ def schedule_to_close_while_it_waits(t):
 
 @script(seconds=2)
 def polled_while_it_runs(t):
-    """A poll that comes before the end is answered by it."""
+    """A long poll for the outcome returns when the activity closes."""
     start(t)
     waiting = t.background("PollActivityExecution", activity_id=t.id)
     t.complete_activity(t.poll_activity())
@@ -265,7 +265,7 @@ def polled_while_it_runs(t):
 
 @script(seconds=4)
 def polled_in_vain(t):
-    """Nothing has happened: the answer is empty and comes before the caller's deadline."""
+    """A long poll without an outcome returns an empty response before the caller's deadline."""
     start(t)
     outcome(t, timeout=3)
     outcome(t, timeout=1)
@@ -273,7 +273,7 @@ def polled_in_vain(t):
 
 @script(seconds=4)
 def described_when_something_changes(t):
-    """A description with a token waits until there is something new."""
+    """Describe with a long-poll token waits for a state change."""
     first = start(t)
     token = describe(t).long_poll_token
     waiting = t.background(
@@ -341,7 +341,7 @@ def delayed(t):
     task = t.poll_activity()
     describe(t)
     t.complete_activity(task)
-    # Only a delay that is long still lasts when its activity is described.
+    # Only a long start delay is still pending when the activity is described.
     start(t, t.other("waits"), start_delay=seconds(40), **limits)
     describe(t, t.other("waits"))
     start(t, t.other("negative"), start_delay={"seconds": -1})

@@ -32,7 +32,7 @@ def change(t, *paths, activity_id=None, **options):
 
 @script
 def cancelled_unstarted(t):
-    """An activity that no worker has is cancelled at once."""
+    """An activity that has not started is cancelled at once."""
     start(t)
     cancel(t, reason="enough", request_id="one")
     describe(t)
@@ -314,7 +314,7 @@ def reset_while_a_worker_has_it(t):
 
 @script
 def reset_and_completed(t):
-    """The attempt that was to be reset may end the activity."""
+    """An attempt with a pending reset may still complete the activity."""
     start(t)
     task = t.poll_activity()
     reset(t)
@@ -453,7 +453,7 @@ def rejected_options(t):
 
 @script(seconds=2)
 def delayed_and_then(t):
-    """A start delay is kept by whatever happens before the first attempt."""
+    """Operations before the first attempt preserve the start delay."""
     start(t, start_delay=seconds(100))
     change(t, start_delay=seconds(200))
     describe(t)
@@ -499,7 +499,7 @@ def id_policies(t):
 
 @script
 def attached(t):
-    """Options for an id conflict."""
+    """The `on_conflict_options` of a start request."""
     link = {"workflow_event": {"namespace": "default", "workflow_id": "w", "run_id": "r"}}
     use = {"id_conflict_policy": "ACTIVITY_ID_CONFLICT_POLICY_USE_EXISTING"}
     start(t, request_id="one", links=[link])
@@ -552,7 +552,7 @@ def completed_by_id_unstarted(t):
 
 @script
 def by_id_while_a_worker_has_it(t):
-    """An id means the attempt that runs, whichever it is."""
+    """A response by activity id applies to the current attempt."""
     start(t, retry_policy=QUICK)
     t.poll_activity()
     of(t, "RecordActivityTaskHeartbeatById", details=payloads("half"))
@@ -619,7 +619,7 @@ def reset_and_then(t):
 
 @script
 def reset_with_the_original_options(t):
-    """Both at once."""
+    """A reset with `restore_original_options`."""
     start(t, retry_policy=SLOW)
     change(t, heartbeat_timeout=seconds(5), start_to_close_timeout=seconds(100))
     t.fail_activity(t.poll_activity(), failure("first"))
@@ -662,7 +662,7 @@ def no_time_after_a_time_out(t):
 
 @script(seconds=5)
 def timed_out_while_a_reset_is_asked_for(t):
-    """The next attempt is the first again."""
+    """After a timeout with a pending reset, the next attempt is attempt 1."""
     start(t, start_to_close_timeout=seconds(AMPLE), retry_policy=SLOW)
     t.poll_activity()
     reset(t)

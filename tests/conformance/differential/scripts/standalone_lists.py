@@ -14,7 +14,7 @@ def mine(t, more=""):
 
 
 def until_listed(t, count, query=None):
-    """Temporal's lists lag."""
+    """Waits for the list to catch up: Temporal's visibility store is eventually consistent."""
     query = query or mine(t)
     t.until(lambda: t.quiet("CountActivityExecutions", query=query).count >= count, "the list")
 
@@ -188,7 +188,7 @@ def large_values(t):
     """Payloads at their limits."""
 
     def blob(size):
-        # Frames of the payload, of its metadata and of the list around it.
+        # Protobuf overhead of the payload, its metadata and the enclosing list.
         return {"payloads": [{"data": b"x" * size}]}
 
     over = 10
@@ -204,7 +204,7 @@ def large_values(t):
 
 @script(seconds=3, heavy=True)
 def large_answers(t):
-    """A worker's answers that are too large end the activity."""
+    """An oversized response from a worker closes the activity."""
 
     def blob(size):
         return {"payloads": [{"data": b"x" * size}]}

@@ -107,7 +107,7 @@ def started(t):
 
 @script(seconds=2)
 def completed_by_a_workflow(t):
-    """A workflow that was started with the callback of the task ends the operation, however it ends."""
+    """A workflow started with the Nexus task's callback closes the operation, with any close status."""
     endpoint(t)
     for end in ("complete", "nothing", "fail", "cancel", "terminate"):
         operation_id = t.other(end)
@@ -378,7 +378,7 @@ def ended_while_it_backs_off(t):
 
 @script
 def cancelled_unstarted(t):
-    """Before the handler has it, a cancel request waits."""
+    """A cancel request is deferred until the operation has started."""
     begin(t)
     cancel(t, reason="enough", request_id="one")
     describe(t)
@@ -494,7 +494,7 @@ def deleted(t):
 
 @script(seconds=7)
 def timed_out(t):
-    """Three timeouts, each with its name."""
+    """The schedule-to-close, schedule-to-start and start-to-close timeouts of an operation."""
     endpoint(t)
     for name, timeout in (
         ("run", {"start_to_close_timeout": seconds(1)}),
@@ -515,7 +515,7 @@ def timed_out(t):
 
 @script(seconds=6)
 def too_late_for_another_attempt(t):
-    """The time that is left is too short for the next call."""
+    """Too little of the operation's timeout is left for a retry."""
     begin(t, schedule_to_close_timeout=seconds(AMPLE + 2.2))
     late = time.monotonic() + AMPLE
     task = poll_nexus(t)
@@ -528,7 +528,7 @@ def too_late_for_another_attempt(t):
 
 @script
 def timeouts_are_trimmed(t):
-    """None is longer than the whole operation may take."""
+    """The other timeouts are capped at schedule-to-close."""
     endpoint(t)
     start(
         t,
@@ -603,7 +603,7 @@ def attached_on_conflict(t):
 
 @script
 def runs_are_distinguished(t):
-    """By their run ids."""
+    """Runs with the same operation id are distinguished by run id."""
     first = begin(t).run_id
     terminate(t)
     second = start(t).run_id
@@ -619,7 +619,7 @@ def runs_are_distinguished(t):
 
 @script
 def waiting_for_changes(t):
-    """A description that waits until something has happened."""
+    """Describe with a long-poll token waits for a state change."""
     run_id = begin(t).run_id
     token = t.quiet("DescribeNexusOperationExecution", operation_id=t.id, run_id=run_id).long_poll_token
     task = poll_nexus(t)

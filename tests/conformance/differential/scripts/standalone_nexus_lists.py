@@ -16,7 +16,7 @@ def mine(t, more=""):
 
 
 def until_listed(t, count, query=None):
-    """Temporal's lists lag."""
+    """Waits for the list to catch up: Temporal's visibility store is eventually consistent."""
     query = query or mine(t)
     t.until(lambda: t.quiet("CountNexusOperationExecutions", query=query).count >= count, "the list")
 

@@ -72,7 +72,7 @@ def bad_timeouts(t):
 
 @script
 def bad_retry_policies(t):
-    """A retry policy must make sense."""
+    """Invalid retry policies are rejected."""
     for policy in (
         {"initial_interval": seconds(-1)},
         {"backoff_coefficient": 0.5},
@@ -101,7 +101,7 @@ def missing_fields(t):
 
 @script
 def long_names(t):
-    """Names may have 1000 bytes, not characters, and not one more."""
+    """Names are limited to 1,000 bytes, not characters."""
     t.start("w" * 1001)
     t.start(workflow_type={"name": "t" * 1001})
     t.start(task_queue={"name": "q" * 1001})
@@ -122,7 +122,7 @@ def strange_queues(t):
 
 @script(seconds=4)
 def start_delay(t):
-    """With a delay there is only the started event until it is over; signals wait for it too."""
+    """No workflow task is scheduled until the start delay has elapsed, not even for a signal."""
     t.start(workflow_start_delay=seconds(3), workflow_run_timeout=seconds(100))
     t.describe()
     t.signal()
@@ -133,7 +133,7 @@ def start_delay(t):
 
 @script
 def start_delay_with_cron(t):
-    """The two ways of waiting exclude each other."""
+    """A start delay and a cron schedule are mutually exclusive."""
     t.start(workflow_start_delay=seconds(1), cron_schedule="* * * * *")
 
 
@@ -180,7 +180,7 @@ def search_attributes(t):
 
 @script
 def with_everything_unusual(t):
-    """Values that a careless server stumbles over: empty payloads, empty maps, unicode, zero bytes."""
+    """Edge cases: empty payloads, empty maps, Unicode, zero bytes."""
     t.start(
         t.id + " \u00e4\u4f60\U0001f600/?#%",
         input={"payloads": [{}, {"data": b""}, {"metadata": {"encoding": b"binary/null"}}]},

@@ -1,11 +1,11 @@
-"""Sticky queues: a worker that keeps a workflow in memory gets its tasks, with only the new events."""
+"""Sticky task queues: the worker that has a workflow cached gets its tasks, with only the new events."""
 
 from ..case import AMPLE, script
 from ..commands import complete_workflow, record_marker, seconds, start_timer
 
 
 def sticky(t, after=10):
-    """The attributes by which a completion asks for the next task on the worker's own queue."""
+    """The sticky attributes of a workflow task completion."""
     return {
         "sticky_attributes": {
             "worker_task_queue": {
@@ -19,7 +19,7 @@ def sticky(t, after=10):
 
 
 def announce(t):
-    """A poll that finds nothing: without a recent one the sticky queue counts as dead."""
+    """Makes an empty poll: without a recent poller the sticky worker counts as unavailable."""
     t.poll_sticky(timeout=3)
 
 
@@ -51,7 +51,7 @@ def given_up_by_the_next_completion(t):
 
 @script(seconds=3)
 def nobody_takes_it(t):
-    """A task that waits too long on the sticky queue is written as timed out and goes to the normal one."""
+    """A sticky schedule-to-start timeout writes WorkflowTaskTimedOut and moves the task to the normal queue."""
     t.start()
     announce(t)
     t.step(**sticky(t, after=1))

@@ -1,4 +1,4 @@
-"""The server's own Nexus endpoint: signal-with-start out of a workflow."""
+"""The system Nexus endpoint: signal-with-start from a workflow."""
 
 from google.protobuf.json_format import MessageToJson
 from harness import wire
@@ -33,7 +33,7 @@ def signal_with_start(t, command=(), as_json=False, **fields):
 
 @script
 def starts_and_then_signals(t):
-    """The first starts the workflow, the second finds it. Events on both sides link to each other."""
+    """The first operation starts the workflow, the second only signals it. Events on both sides link to each other."""
     t.start()
     for count in (1, 2):
         t.step(signal_with_start(t, as_json=count == 2))
@@ -45,7 +45,7 @@ def starts_and_then_signals(t):
 
 @script
 def id_is_taken(t):
-    """A start that the id's policy rejects fails the operation."""
+    """A start that the workflow id policy rejects fails the operation."""
     t.start(t.other("target"), task_queue={"name": t.queue_of("target")})
     t.terminate(t.other("target"))
     t.start()
@@ -78,6 +78,6 @@ def rejected(t):
 
 @script(by_default=True)
 def switched_off(t):
-    """Without the setting the completion is rejected."""
+    """With the feature disabled, the workflow task completion is rejected."""
     t.start()
     t.step(signal_with_start(t))

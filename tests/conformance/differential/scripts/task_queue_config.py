@@ -1,11 +1,11 @@
-"""UpdateTaskQueueConfig: rates and weights of a queue, and what DescribeTaskQueue shows of them."""
+"""UpdateTaskQueueConfig: rate limits and fairness weights, and how DescribeTaskQueue reports them."""
 
 from ..case import script
 from ..commands import schedule_activity
 
 
 def update(t, kind="ACTIVITY", **fields):
-    """Updates, and waits until it is seen: Temporal's queues learn of it a moment later."""
+    """Updates the configuration and waits until it is visible: Temporal propagates it asynchronously."""
     name = fields.pop("task_queue", t.queue)
     kind = f"TASK_QUEUE_TYPE_{kind}"
     answer = t.call("UpdateTaskQueueConfig", task_queue=name, task_queue_type=kind, **fields)
@@ -31,7 +31,7 @@ def describe(t, kind="ACTIVITY", **fields):
 
 @script
 def queue_rate(t):
-    """Set, replaced, removed."""
+    """The queue's rate limit is set, replaced and removed."""
     describe(t)
     update(t, update_queue_rate_limit=rate(5))
     describe(t)
@@ -47,7 +47,7 @@ def queue_rate(t):
 
 @script
 def fairness(t):
-    """The rate of each key, and weights."""
+    """The default rate limit per fairness key, and fairness weight overrides."""
     update(t, update_fairness_key_rate_limit_default=rate(3))
     update(t, set_fairness_weight_overrides={"a": 2.5, "b": 0.5})
     describe(t)
@@ -62,7 +62,7 @@ def fairness(t):
 
 @script
 def of_a_workflow_queue(t):
-    """Workflow tasks have rates as well."""
+    """Rate limits and fairness weights on workflow and Nexus task queues."""
     update(t, "WORKFLOW", update_queue_rate_limit=rate(5))
     update(t, "WORKFLOW", update_fairness_key_rate_limit_default=rate(5))
     update(t, "WORKFLOW", set_fairness_weight_overrides={"a": 2.5})

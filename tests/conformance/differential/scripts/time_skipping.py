@@ -1,4 +1,4 @@
-"""Single workflows that skip time, switched on by a key."""
+"""Per-workflow time skipping, enabled by a dynamic config key."""
 
 from ..case import AMPLE, script
 from ..commands import (
@@ -44,7 +44,7 @@ def awaited(t, fast_forward_id, **fields):
 
 @script
 def timers(t):
-    """Timers are skipped to, one after the other, and nothing while a worker has something to do."""
+    """Time skips to each timer in turn, but not while a task is pending."""
     t.start(time_skipping_config=SKIPS)
     t.describe()
     t.step(start_timer("a", 10 * HOUR), start_timer("b", 30 * HOUR))
@@ -72,7 +72,7 @@ def activities(t):
 
 @script
 def fast_forwards(t):
-    """Time is skipped up to a moment, and then no more."""
+    """A fast-forward skips time up to its target, and then stops."""
     t.start(time_skipping_config=fast_forward("f", 15 * HOUR))
     t.describe()
     t.step(start_timer("a", 10 * HOUR), start_timer("b", 30 * HOUR))
@@ -96,7 +96,7 @@ def fast_forwards(t):
 
 @script
 def switched_on_later(t):
-    """A workflow that runs begins to skip time, and stops."""
+    """Time skipping is enabled and then disabled on a running workflow."""
     t.start()
     t.step(start_timer("a", 10 * HOUR), start_timer("b", 30 * HOUR))
     awaited(t, "f")
@@ -142,7 +142,7 @@ def rejections(t):
 
 @script
 def successors_and_children(t):
-    """The time of a workflow continues in the run after it, and begins in its children."""
+    """Child workflows and the run after continue-as-new inherit the workflow's virtual time."""
     t.start(time_skipping_config=SKIPS)
     t.step(start_timer("a", 10 * HOUR))
     t.step(start_child(t))
@@ -161,7 +161,7 @@ def successors_and_children(t):
 
 @script
 def no_propagation(t):
-    """Children begin at the time of their parent, and skip none."""
+    """Without propagation, children start at their parent's virtual time but do not skip time."""
     t.start(time_skipping_config={**SKIPS, "disable_propagation": True})
     t.step(start_timer("a", 10 * HOUR))
     t.step(start_child(t))
@@ -174,7 +174,7 @@ def no_propagation(t):
 
 @script
 def timeouts(t):
-    """A run that waits for nothing else is skipped to its timeout, once it has begun."""
+    """After its first workflow task, an idle run skips to its run timeout."""
     t.start(time_skipping_config=SKIPS, workflow_run_timeout=seconds(5 * HOUR))
     t.step()
     t.until_event("WORKFLOW_EXECUTION_TIMED_OUT")
@@ -209,7 +209,7 @@ def chains(t):
 
 @script
 def no_more_in_the_next_run(t):
-    """A run that follows one which skips no time any more begins at its time, and skips none."""
+    """After time skipping is disabled, the next run inherits the virtual time but does not skip time."""
     t.start(time_skipping_config=SKIPS)
     t.step(start_timer("a", 10 * HOUR))
     t.until_event("TIMER_FIRED")
@@ -222,7 +222,7 @@ def no_more_in_the_next_run(t):
 
 @script
 def asked_for_twice(t):
-    """The same configuration again is another event."""
+    """Setting the same configuration again writes another event."""
     t.start()
     for config in (SKIPS, SKIPS, fast_forward("f", DAY), fast_forward("f", DAY), {}, {}):
         options(t, config)
@@ -281,7 +281,7 @@ def switched_off(t):
 
 @script
 def used_up_at_once(t):
-    """An event of changed options has them as they were requested, though they are used up in the same moment."""
+    """The options-updated event has the requested configuration, even if its skip count is exhausted at once."""
     t.start()
     t.step(start_timer("a", 10 * HOUR))
     options(t, {"enabled": True, "max_session_skip_count": 1})

@@ -1,4 +1,4 @@
-"""Timers, markers, and what a workflow may change about itself."""
+"""Timers, markers, and upserts of search attributes and memo."""
 
 from ..case import AMPLE, LONG_TASK_TIMEOUT, script
 from ..commands import (
@@ -64,7 +64,7 @@ def timer_with_metadata(t):
 
 @script(seconds=4)
 def timer_fires_during_a_started_task(t):
-    """A firing that occurs during a started task is written after its completion."""
+    """A TimerFired event is buffered during a started workflow task, and written after its completion."""
     t.start(workflow_task_timeout=LONG_TASK_TIMEOUT)
     task = t.step_and_hold(start_timer("t", after=0.5))
     t.sleep(AMPLE + 0.5)
@@ -108,7 +108,7 @@ def search_attributes_are_changed(t):
 
 @script
 def rejected_search_attributes(t):
-    """Values of another type and attributes of the system."""
+    """Values of the wrong type, and system search attributes."""
     t.start()
     wrong = {"metadata": {"encoding": b"json/plain", "type": b"Keyword"}, "data": b"{}"}
     for fields in (
@@ -126,7 +126,7 @@ def rejected_search_attributes(t):
 
 @script
 def memo_is_changed(t):
-    """Properties are added and replaced; a null payload removes one."""
+    """Memo fields are added and replaced; a null payload removes one."""
     t.start(memo={"fields": {"kept": payload(1), "replaced": payload(2), "removed": payload(3)}})
     null = {"metadata": {"encoding": b"binary/null"}}
     t.step(modify_properties(replaced="two", added=4))

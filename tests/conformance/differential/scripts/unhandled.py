@@ -45,7 +45,7 @@ def every_close_command(t):
 
 @script(seconds=2)
 def continued_with_signals_buffered(t):
-    """Temporal rejects this too."""
+    """Temporal rejects continue-as-new while signals are buffered."""
     t.start()
     task = t.poll()
     t.signal("one")
@@ -93,17 +93,17 @@ def on_the_second_attempt(t):
 
 @script(seconds=4)
 def timer_fired_but_buffered(t):
-    """Cancelling a timer that fired during the task removes the firing, so the workflow can close."""
+    """Cancelling a timer that fired during the task removes the buffered TimerFired, so the workflow can close."""
     t.start(workflow_task_timeout=LONG_TASK_TIMEOUT)
     task = t.step_and_hold(start_timer("t", after=0.5))
     t.sleep(AMPLE + 0.5)
-    t.settle()  # A firing that is only buffered is shown nowhere.
+    t.settle()  # No call reveals a buffered TimerFired.
     t.complete(task, cancel_timer("t"), complete_workflow())
 
 
 @script(seconds=4)
 def timer_fired_and_not_cancelled(t):
-    """A firing that the workflow has not seen keeps it from closing."""
+    """A buffered TimerFired keeps the workflow from closing."""
     t.start(workflow_task_timeout=LONG_TASK_TIMEOUT)
     task = t.step_and_hold(start_timer("t", after=0.5))
     t.sleep(AMPLE + 0.5)
@@ -114,7 +114,7 @@ def timer_fired_and_not_cancelled(t):
 
 @script
 def cancel_request_buffered(t):
-    """A request for cancellation counts like a signal."""
+    """A buffered cancel request keeps the workflow from closing, like a signal."""
     t.start()
     task = t.poll()
     t.cancel()

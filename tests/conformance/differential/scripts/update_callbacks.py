@@ -1,4 +1,4 @@
-"""Completion callbacks of updates: an update carries out a Nexus operation."""
+"""Completion callbacks of workflow updates that back a Nexus operation."""
 
 from ..case import script
 from ..commands import (
@@ -28,7 +28,7 @@ from .lengths import rejected_or_admitted
 
 
 def operations(t, count=1, are_started=True, **fields):
-    """An idle workflow of a handler, and the callbacks of operations that wait for it."""
+    """Sets up an idle handler workflow, and returns the callbacks of pending Nexus operations."""
     endpoint(t)
     start_handler(t, [], **fields)
     handler_step(t)
@@ -82,7 +82,7 @@ def ends(t, kind, count=1):
 
 @script
 def completed(t):
-    """An update's result is the operation's, while its workflow keeps running."""
+    """The update's result becomes the result of the Nexus operation, while its workflow keeps running."""
     accepted(t)
     t.describe(t.other(HANDLER))
     later(t, respond())
@@ -91,7 +91,7 @@ def completed(t):
 
 @script
 def failed(t):
-    """An update's failure is the cause of the operation's."""
+    """The update's failure becomes the cause of the Nexus operation's failure."""
     accepted(t)
     later(t, respond(outcome={"failure": failure("broken", "Broken")}))
     ends(t, "FAILED")
@@ -99,7 +99,7 @@ def failed(t):
 
 @script
 def completed_before_the_start(t):
-    """The completion overtakes the handler's response: it starts the operation, with a link."""
+    """The completion arrives before the handler's start response: the operation is marked started, with a link."""
     update = ask(t, operations(t, are_started=False)[0])
     answer(t, accept(), respond())
     update.join()
@@ -125,7 +125,7 @@ def workflow_completes(t):
 
 @script
 def workflow_is_terminated(t):
-    """So does the end of a workflow from outside."""
+    """Terminating the workflow of an unfinished update fails the operation."""
     accepted(t)
     t.terminate(t.other(HANDLER))
     ends(t, "FAILED")
@@ -142,7 +142,7 @@ def workflow_continues_as_new(t):
 
 @script
 def workflow_is_retried(t):
-    """Nor has the next attempt."""
+    """A workflow retry inherits neither the update nor its callback."""
     accepted(t, retry_policy={"initial_interval": {"seconds": 600}})
     later(t, then=[fail_workflow("broken", "Broken")])
     ends(t, "FAILED")
@@ -159,7 +159,7 @@ def completed_with_its_workflow(t):
 
 @script
 def attached_to_an_accepted_update(t):
-    """A second request for the update leaves its callback by an event; a repeated one leaves nothing."""
+    """A second request for the update attaches its callback with an event; a duplicate request attaches nothing."""
     first, second = accepted(t, 2)
     ask(t, first).join()
     ask(t, second, "second").join()
@@ -242,7 +242,7 @@ def reset(t):
 
 @script
 def links(t):
-    """The event of an acceptance has the links of the callbacks, and not those of the request."""
+    """The update's accepted event has the links of the callbacks, not those of the request."""
     t.start()
     t.step()
     own, of_callback = ({"batch_job": {"job_id": name}} for name in ("own", "of the callback"))

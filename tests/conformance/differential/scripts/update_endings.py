@@ -49,7 +49,7 @@ def accepted_and_abandoned(t):
 
 @script
 def accepted_long_before(t):
-    """The same with a task in between."""
+    """An update accepted in an earlier workflow task fails when the workflow closes."""
     resting(t)
     update = t.update()
     m = accept()
@@ -71,7 +71,7 @@ def unanswered_at_the_end(t):
 
 @script
 def rejected_at_the_end(t):
-    """A rejection that comes with the end."""
+    """An update is rejected in the workflow task that closes the workflow."""
     resting(t)
     update = t.update()
     t.complete(t.poll(), complete_workflow(), messages=[reject()])
@@ -80,7 +80,7 @@ def rejected_at_the_end(t):
 
 @script
 def answered_after_the_end(t):
-    """Messages without a command come after the command that ends the workflow: too late."""
+    """Messages without a ProtocolMessage command are applied after the closing command, which is too late."""
     resting(t)
     update = t.update()
     t.complete(t.poll(), complete_workflow(), messages=[accept(), respond()])
@@ -101,7 +101,7 @@ def unseen_at_the_end(t):
 
 @script
 def unseen_at_failure(t):
-    """The same with a failure."""
+    """The workflow fails while an update is admitted but not yet delivered."""
     resting(t)
     t.signal()
     task = t.poll()
@@ -113,7 +113,7 @@ def unseen_at_failure(t):
 
 @script(seconds=2)
 def unseen_by_a_continued_run(t):
-    """An update that the old run has not seen goes to the new one."""
+    """An update that was not delivered before continue-as-new goes to the new run."""
     resting(t)
     t.signal()
     task = t.poll()
@@ -128,7 +128,7 @@ def unseen_by_a_continued_run(t):
 
 @script(seconds=2)
 def given_to_the_run_before(t):
-    """So does one that the old run was given, and did not accept."""
+    """An update that was delivered but not accepted before continue-as-new goes to the new run."""
     resting(t)
     update = t.update()
     t.sleep(1)
@@ -140,7 +140,7 @@ def given_to_the_run_before(t):
 
 @script(seconds=2)
 def of_a_run_by_its_id(t):
-    """An update that names the old run does not."""
+    """An update addressed to the old run id does not go to the new run."""
     run_id = t.start().run_id
     t.step(start_timer())
     t.sleep(1)
@@ -152,7 +152,7 @@ def of_a_run_by_its_id(t):
 
 @script(seconds=2)
 def accepted_by_the_run_before(t):
-    """An update that was accepted fails with its run."""
+    """An accepted update fails when its run continues as new."""
     resting(t)
     update = t.update()
     m = accept()
@@ -164,7 +164,7 @@ def accepted_by_the_run_before(t):
 
 @script(seconds=2)
 def unseen_by_a_retried_run(t):
-    """A run that is retried."""
+    """An update that a failed run did not accept goes to the retry."""
     t.start(retry_policy={"initial_interval": seconds(1), "maximum_attempts": 2})
     t.step(start_timer())
     update = t.update()
@@ -201,7 +201,7 @@ def terminated_while_it_is_held(t):
 
 @script
 def closing(t):
-    """A workflow that tried to end and is about to try again accepts no updates."""
+    """Updates are rejected while a workflow retries a rejected close command."""
     resting(t)
     t.signal()
     task = t.poll()
@@ -214,7 +214,7 @@ def closing(t):
 
 @script
 def replaced(t):
-    """A start that replaces the workflow."""
+    """An admitted update whose workflow is replaced by a start with TERMINATE_EXISTING."""
     resting(t)
     update = t.update()
     t.until_admitted()
@@ -224,7 +224,7 @@ def replaced(t):
 
 @script(seconds=3)
 def timed_out(t):
-    """A run that runs out of time."""
+    """An update whose run times out."""
     resting(t, workflow_run_timeout=seconds(AMPLE))
     update = t.update()
     t.until_admitted()
@@ -243,7 +243,7 @@ def wrong(t, *commands, messages=(), **fields):
 
 @script
 def absent_message(t):
-    """A command that names no message fails the task, and with it the update that came with it."""
+    """A ProtocolMessage command for a missing message fails the workflow task and the update delivered with it."""
     update = wrong(t, at(accept()))
     update.join()
     t.poll_update(stage="").join()
@@ -252,7 +252,7 @@ def absent_message(t):
 
 @script
 def empty_message_id(t):
-    """A command without a name."""
+    """A ProtocolMessage command without a message id."""
     wrong(t, {**at(accept()), "protocol_message_command_attributes": {}}).join()
     t.step()
 
@@ -266,7 +266,7 @@ def unknown_update(t):
 
 @script
 def unknown_protocol(t):
-    """A message of another kind."""
+    """A message whose body is not of the update protocol."""
     wrong(t, messages=[{**accept(), "body": {"type_url": "type.googleapis.com/temporal.api.common.v1.Payload", "value": b""}}]).join()
 
 
@@ -286,7 +286,7 @@ def accepted_twice(t):
 
 @script
 def accepted_and_rejected(t):
-    """Both at once."""
+    """An acceptance and a rejection of the same update."""
     wrong(t, messages=[accept(), reject()]).join()
     t.step()
 
@@ -324,7 +324,7 @@ def requests_as_messages(t):
 
 @script
 def known_to_the_worker_alone(t):
-    """A worker that includes the whole request may accept an update of which the server knows nothing."""
+    """An acceptance that includes the original request is valid even if the update is unknown to the server."""
     resting(t)
     t.signal()
     messages = [accept(), respond()]
@@ -360,7 +360,7 @@ def too_large(t):
 
 @script
 def too_many_at_once(t):
-    """Ten may be in flight."""
+    """At most ten updates may be in flight."""
     resting(t)
     # An ordinary task waits forever. The speculative one of an update would time out after five seconds.
     t.signal()
@@ -381,7 +381,7 @@ def too_many_at_once(t):
 
 @script(seconds=3, heavy=True)
 def too_much_at_once(t):
-    """Twenty megabytes may be in flight."""
+    """In-flight updates are limited to twenty megabytes in total."""
     resting(t)
     # An ordinary task waits forever. The speculative one of an update would time out after five seconds.
     t.signal()
@@ -402,7 +402,7 @@ def too_much_at_once(t):
 
 @script
 def asked_again_after_the_end(t):
-    """An update that the end of the workflow aborted stays aborted to all who ask."""
+    """An update aborted by the close of its workflow is reported as aborted to later requests too."""
     resting(t)
     update = t.update()
     t.until_admitted()

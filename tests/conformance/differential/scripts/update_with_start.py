@@ -1,4 +1,4 @@
-"""Update-with-start: one call that starts a workflow, unless it runs, and updates it."""
+"""Update-with-start: updates a workflow, starting it first if it is not running."""
 
 from ..case import script
 from ..commands import (
@@ -48,7 +48,7 @@ def started_and_accepted(t):
 
 @script
 def of_a_running_workflow(t):
-    """It runs: only the update is made."""
+    """With USE_EXISTING a running workflow only gets the update."""
     resting(t)
     call = t.update_with_start(**USE_EXISTING)
     finish(t, t.poll())
@@ -57,14 +57,14 @@ def of_a_running_workflow(t):
 
 @script
 def of_a_running_workflow_that_may_not(t):
-    """It runs, and that is a conflict."""
+    """With the conflict policy FAIL a running workflow fails the call."""
     resting(t)
     t.update_with_start(**FAIL).join()
 
 
 @script
 def replacing_a_running_workflow(t):
-    """It runs and is replaced."""
+    """With TERMINATE_EXISTING a running workflow is replaced."""
     resting(t)
     call = t.update_with_start(**TERMINATE)
     finish(t, t.poll())
@@ -73,7 +73,7 @@ def replacing_a_running_workflow(t):
 
 @script
 def without_a_policy(t):
-    """A policy has to be named."""
+    """A request without a workflow id conflict policy."""
     t.update_with_start().join()
     resting(t)
     t.update_with_start().join()
@@ -96,7 +96,7 @@ def of_an_update_in_flight(t):
 
 @script
 def of_an_update_that_is_done(t):
-    """The answer of an update that is done is given again, whatever the policy, while it runs and afterwards."""
+    """A repeat of a completed update returns its outcome under any policy, before and after the workflow closes."""
     resting(t)
     update = t.update()
     finish(t, t.poll())
@@ -122,7 +122,7 @@ def repeated(t):
 
 @script
 def after_the_end(t):
-    """It is closed: the policy for ids decides."""
+    """For a closed workflow the workflow id reuse policy applies."""
     t.start()
     t.step(complete_workflow())
     call = t.update_with_start(**USE_EXISTING)
@@ -137,7 +137,7 @@ def after_the_end(t):
 
 @script
 def aborted_by_the_end(t):
-    """The workflow that runs ends without having seen the update: another one is started."""
+    """The running workflow closes before the update is delivered: a new run is started."""
     resting(t)
     t.signal()
     task = t.poll()
@@ -166,7 +166,7 @@ def failing_task(t):
 
 @script
 def too_many_updates(t):
-    """The update is rejected: nothing was done."""
+    """At the limit of in-flight updates the call is rejected and has no effect."""
     resting(t)
     # An ordinary task waits forever. The speculative one of an update would time out after five seconds.
     t.signal()

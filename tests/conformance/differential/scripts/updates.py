@@ -1,4 +1,4 @@
-"""Updates: requested by clients, accepted or rejected by workers, answered when they are done."""
+"""Workflow updates: admission, acceptance, rejection and completion."""
 
 from ..case import AMPLE, script
 from ..commands import (
@@ -30,7 +30,7 @@ def finish(t, task, update_id="u", result="out", **fields):
 
 
 def resting(t, **fields):
-    """A workflow that has nothing to do, and whose last event is that a task was completed."""
+    """Sets up an idle workflow whose last event is WorkflowTaskCompleted."""
     t.start(**fields)
     t.step()
 
@@ -82,7 +82,7 @@ def rejected(t):
 
 @script
 def rejected_after_a_signal(t):
-    """A rejection in a task that other events need is written with it."""
+    """An update is rejected in a normal workflow task, scheduled by a signal: the task's events are written."""
     resting(t)
     t.signal()
     update = t.update(stage="ACCEPTED")
@@ -131,7 +131,7 @@ def failed(t):
 
 @script
 def without_commands(t):
-    """Messages without a command take their effect after all commands."""
+    """Messages without a ProtocolMessage command are applied after all commands."""
     resting(t)
     update = t.update()
     t.complete(t.poll(), record_marker(), messages=[accept(), respond()])
@@ -150,7 +150,7 @@ def with_the_first_task(t):
 
 @script
 def with_headers_and_links(t):
-    """All that a request may carry."""
+    """An update request with all optional fields."""
     resting(t)
     link = {
         "workflow_event": {
@@ -183,7 +183,7 @@ def unnamed(t):
 
 @script
 def stages_to_wait_for(t):
-    """A client waits for the acceptance or for the end, not for the admission."""
+    """The wait stage may be Accepted or Completed, but not Admitted."""
     resting(t)
     t.update(stage="ADMITTED").join()
     unspecified = t.update(stage="UNSPECIFIED")
@@ -227,7 +227,7 @@ def caller_gives_up(t):
 
 @script
 def asked_twice(t):
-    """An id is one update, before and after it is done."""
+    """Updates are deduplicated by update id, before and after completion."""
     resting(t)
     one = t.update()
     t.until_admitted()
@@ -342,7 +342,7 @@ def rejected_with_events_before(t):
 
 @script
 def rejected_after_a_timer(t):
-    """A command follows the last task: for a worker that cannot roll back over it, the rejecting task is written."""
+    """With command events after the last task, the speculative task is written unless the worker can discard it."""
     t.start()
     t.step(start_timer())
     update = t.update()
@@ -355,7 +355,7 @@ CAPABLE = {"capabilities": {"discard_speculative_workflow_task_with_events": Tru
 
 @script
 def forgotten_after_a_timer(t):
-    """A worker that can roll back over commands."""
+    """A worker with the capability to discard a speculative workflow task that has events."""
     t.start()
     t.step(start_timer())
     update = t.update()
@@ -365,7 +365,7 @@ def forgotten_after_a_timer(t):
 
 @script
 def forgotten_after_ten_events(t):
-    """Ten events may follow the last task."""
+    """A speculative task can be discarded with at most ten events after the last workflow task."""
     t.start()
     t.step(*[record_marker(f"m{number}") for number in range(10)])
     update = t.update()
@@ -436,7 +436,7 @@ def task_not_taken(t):
 
 @script(seconds=4)
 def task_timed_out(t):
-    """A worker that keeps the task for too long."""
+    """The update's workflow task exceeds its start-to-close timeout."""
     resting(t, workflow_task_timeout=seconds(AMPLE))
     update = t.update(timeout=30)
     t.poll()
@@ -477,7 +477,7 @@ def while_a_task_is_held_by_another(t):
 
 @script
 def together_with_a_signal_while_a_task_is_held(t):
-    """With events waiting too, the next task is one like any other."""
+    """With buffered events as well, the next workflow task is normal, not speculative."""
     resting(t)
     t.signal()
     task = t.poll()
@@ -491,7 +491,7 @@ def together_with_a_signal_while_a_task_is_held(t):
 
 @script
 def heartbeat(t):
-    """A worker that needs more time keeps the update."""
+    """An update survives a workflow task heartbeat."""
     resting(t)
     update = t.update()
     following = t.complete(
@@ -503,7 +503,7 @@ def heartbeat(t):
 
 @script(seconds=2)
 def on_the_sticky_queue(t):
-    """The task of an update goes to the worker that has the workflow in memory."""
+    """The update's workflow task goes to the sticky queue."""
     t.start()
     announce(t)
     t.step(start_timer(), **sticky(t))
@@ -549,7 +549,7 @@ def with_a_query(t):
 
 @script
 def during_a_start_delay(t):
-    """A workflow that has not begun."""
+    """An update during the workflow's start delay."""
     t.start(workflow_start_delay=seconds(600))
     update = t.update()
     t.until_admitted()

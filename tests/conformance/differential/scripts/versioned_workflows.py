@@ -6,7 +6,7 @@ from .deployments import UNVERSIONED, name_of, options, version, worker
 
 PINNED = "VERSIONING_BEHAVIOR_PINNED"
 AUTO_UPGRADE = "VERSIONING_BEHAVIOR_AUTO_UPGRADE"
-# A run that is younger is continued with a delay.
+# Continue-as-new of a younger run is throttled.
 OLD_ENOUGH_SECONDS = 1.1
 
 
@@ -27,7 +27,7 @@ def done(t, task, build_id, *commands, behavior=PINNED, **fields):
 
 
 def set_current(t, build_id):
-    """Makes a version the current one, and waits until its queues know."""
+    """Sets the current version, and waits until that has propagated to its task queues."""
     t.call("SetWorkerDeploymentCurrentVersion", deployment_name=name_of(t), build_id=build_id)
     wanted = "completed"
 
@@ -99,7 +99,7 @@ def auto_upgrade(t):
 
 @script
 def unversioned_with_a_name(t):
-    """A worker that names its build and wants no versioning."""
+    """An unversioned worker that reports a build id."""
     t.start()
     o = options(t, "1", UNVERSIONED)
     task = t.poll(deployment_options=o)
@@ -158,7 +158,7 @@ def overridden_at_the_start(t):
 
 @script
 def activities(t):
-    """An activity goes to the version of its workflow, wherever that is."""
+    """An activity is dispatched to the deployment version of its workflow."""
     worker(t, "1")
     set_current(t, "1")
     t.start()
@@ -194,7 +194,7 @@ def children(t):
 
 @script
 def continued(t):
-    """A pinned workflow that is continued stays with its version; an auto-upgrading one does not."""
+    """A pinned workflow keeps its version across continue-as-new; an auto-upgrading one does not."""
     worker(t, "1")
     worker(t, "2")
     set_current(t, "1")
@@ -219,7 +219,7 @@ def continued(t):
 
 @script
 def overrides_are_inherited(t):
-    """An override is taken over by the run that continues, and by children."""
+    """A versioning override is inherited across continue-as-new and by child workflows."""
     worker(t, "1")
     worker(t, "2")
     set_current(t, "2")
@@ -299,7 +299,7 @@ def continued_with_another_behavior(t):
 
 @script
 def continued_on_the_ramping_version(t):
-    """The first task of the next run goes to the ramping version, whatever its share; so does that of a retry."""
+    """The new run's first task goes to the ramping version regardless of the ramp percentage; so does a retry's."""
     worker(t, "1")
     worker(t, "2")
     set_current(t, "1")
@@ -341,7 +341,7 @@ def retried(t):
 
 @script
 def after_unversioned(t):
-    """A workflow without a version comes to one, and its activities with it."""
+    """An unversioned workflow transitions to the current version, together with its activities."""
     t.start()
     t.step(schedule_activity(t))
     t.describe()
@@ -397,7 +397,7 @@ def what_workers_say(t):
 
 @script
 def ramped(t):
-    """At a hundred per cent every new workflow goes to the version that is ramped."""
+    """With a ramp of 100 % every new workflow goes to the ramping version."""
     worker(t, "1")
     worker(t, "2")
     set_current(t, "1")
@@ -431,7 +431,7 @@ def ramped(t):
 
 @script
 def sticky_workers(t):
-    """An auto-upgrading workflow leaves the cache of the worker of its old version."""
+    """An auto-upgrading workflow leaves the sticky queue of its old version's worker."""
     worker(t, "1")
     worker(t, "2")
     set_current(t, "1")

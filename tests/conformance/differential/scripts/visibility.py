@@ -1,8 +1,7 @@
-"""Listing and counting: by filter, in pages, in order.
+"""Visibility: listing and counting workflows, with filters, pagination and ordering.
 
-Temporal indexes a workflow a little after it has answered for it, so each
-script first waits until Temporal shows what is to be listed; a server that
-shows its own writes at once passes without waiting.
+Temporal's visibility store is eventually consistent, so each script first waits until its workflows are listed. A
+server with read-your-writes visibility passes without waiting.
 """
 
 from harness import wire
@@ -66,7 +65,7 @@ def list_everything(t):
 
 @script(seconds=2)
 def filters(t):
-    """The grammar on the fields of every workflow."""
+    """The list filter syntax on the system search attributes."""
     several(t)
     kinds = f"'red-{t.id}'", f"'blue-{t.id}'"
     for condition in (
@@ -113,7 +112,7 @@ def pages(t):
 
 @script(seconds=2)
 def count(t):
-    """Counting, alone and by status."""
+    """CountWorkflowExecutions, with and without grouping by status."""
     several(t)
     t.call("CountWorkflowExecutions", query=mine(t))
     t.call("CountWorkflowExecutions", query=mine(t, "ExecutionStatus = 'Nonsense'"))
@@ -152,7 +151,7 @@ def rejected_queries(t):
 
 @script(seconds=2)
 def more_words(t):
-    """Temporal rejects all of these."""
+    """Extensions of the list filter syntax, such as LIKE, CONTAINS and LIMIT. Temporal rejects all of them."""
     several(t)
     for more in (
         "AND WorkflowType LIKE 'r_d-%'",
@@ -169,7 +168,7 @@ def more_words(t):
 
 @script
 def rejected_requests(t):
-    """Pages and namespaces."""
+    """Unknown and empty namespaces."""
     t.call("ListWorkflowExecutions", query="WorkflowId = 'x'", page_size=-1)
     t.call("ListWorkflowExecutions", namespace="no-such-namespace")
     t.call("CountWorkflowExecutions", namespace="no-such-namespace")
@@ -257,7 +256,7 @@ def last_pages(t):
 
 
 def page_sizes(t, method, field, fields):
-    """How many rows each page has, until one has no token."""
+    """The number of rows on each page, up to the last."""
     sizes, token = [], b""
     while not sizes or token:
         page = t.quiet(method, next_page_token=token, **fields)
@@ -314,7 +313,7 @@ NULL = {"metadata": {"encoding": b"binary/null"}}
 
 
 def enumerated_nulls():
-    """Null and nothing in all encodings; the last two are neither."""
+    """Null and empty payloads in each encoding; the last two are neither."""
     for encoding, data in (
         (b"binary/null", b""),
         (b"json/plain", b"null"),

@@ -1,6 +1,6 @@
-"""Workers as they describe themselves: heartbeats, lists, counts, one worker, and what a shutdown leaves.
+"""Worker heartbeats: listing, counting and describing workers, and worker shutdown.
 
-Heartbeats are kept for each namespace, so every script registers one of its own: what it lists is its own.
+Heartbeats are stored per namespace, so each script registers its own namespace for isolation.
 """
 
 from harness import wire
@@ -51,7 +51,7 @@ def heartbeat(key, **fields):
 
 
 def three(t):
-    """Three workers that differ in everything that queries may ask for."""
+    """Three workers that differ in every filterable field."""
     own_namespace(t)
     beats = [
         heartbeat("a"),
@@ -77,7 +77,7 @@ def three(t):
 
 
 def found(t, query, **fields):
-    """Records which workers a query finds. Only pages are in order, so it asks for one."""
+    """Records which workers a query matches. It requests a page, because only paginated results are ordered."""
     try:
         answer = t.quiet("ListWorkers", query=query, page_size=100, **fields)
     except wire.Failure as failure:
@@ -295,7 +295,7 @@ def pages(t):
 
 @script
 def odd_heartbeats(t):
-    """Heartbeats without a key, without anything, twice the same; none at all."""
+    """Heartbeats without an instance key, empty ones, duplicates, and a request without any."""
     own_namespace(t)
     t.call("RecordWorkerHeartbeat")
     t.call("CountWorkers")
@@ -359,7 +359,7 @@ def shut_down(t):
 
 @script
 def system_workers(t):
-    """The server's own workers are left out unless asked for."""
+    """System workers are omitted unless the request includes them."""
     own_namespace(t)
     t.call("RecordWorkerHeartbeat", worker_heartbeat=[heartbeat("a", task_queue="temporal-sys-x"), heartbeat("b")])
     t.call("CountWorkers")

@@ -1,4 +1,4 @@
-"""Options of a workflow, changed manually while it runs."""
+"""UpdateWorkflowExecutionOptions on a running workflow."""
 
 from ..case import script
 from ..commands import complete_workflow, continue_as_new, schedule_activity, seconds, start_timer
@@ -7,7 +7,7 @@ from .versioned_workflows import done, set_current, take
 
 
 def update_options(t, options=None, *paths, workflow_id=None, run_id="", **fields):
-    """Changes the options that the paths name."""
+    """Updates the options in the given field mask paths."""
     if paths:
         fields["update_mask"] = {"paths": list(paths)}
     return t.call(
@@ -23,7 +23,7 @@ AUTO_UPGRADE = {"versioning_override": {"auto_upgrade": True}}
 
 @script
 def priority(t):
-    """A priority is set, changed by its fields, and taken away."""
+    """A priority is set, updated field by field, and cleared."""
     t.start()
     update_options(t, {"priority": {"priority_key": 2}}, "priority")
     t.describe()
@@ -64,7 +64,7 @@ def both(t):
 
 @script
 def during_a_started_task(t):
-    """The event waits for the task like a signal, and gives no new task."""
+    """The event is buffered like a signal, and schedules no new workflow task."""
     t.start()
     task = t.poll()
     update_options(t, {"priority": {"priority_key": 2}}, "priority")
@@ -113,7 +113,7 @@ def rejected_requests(t):
 
 @script
 def older_form(t):
-    """An override in its older form is written whenever it is requested, in the newer one."""
+    """A versioning override in the deprecated format always writes an event, in the current format."""
     older = {"versioning_override": {"behavior": "VERSIONING_BEHAVIOR_AUTO_UPGRADE"}}
     t.start()
     update_options(t, older, "versioning_override")
@@ -134,7 +134,7 @@ def pinned(build_id="1", deployment="nobody"):
 
 @script
 def pinned_to_what_is_not_there(t):
-    """A version must have the queue of the workflow, also if the mask does not name the override."""
+    """The pinned version must contain the workflow's task queue, even if the override is not in the update mask."""
     t.start()
     update_options(t, pinned(), "versioning_override")
     update_options(t, pinned(), "priority")
@@ -152,7 +152,7 @@ def pinned_to_what_is_not_there(t):
 
 @script
 def pinned_where_it_is(t):
-    """An override without a version pins a workflow to that on which it is pinned, if it is."""
+    """A pinned override without a version uses the version to which the workflow is already pinned, if any."""
     where_it_is = {"versioning_override": {"pinned": {"behavior": PINNED_BEHAVIOR}}}
     t.start()
     update_options(t, where_it_is, "versioning_override")
@@ -169,7 +169,7 @@ def pinned_where_it_is(t):
 
 @script
 def after_a_reset(t):
-    """Options that a reset brings along are checked against the workflow that is reset."""
+    """Post-reset options are validated against the workflow that is reset."""
     t.start()
     t.step(start_timer())
 

@@ -20,7 +20,7 @@ from .queries import answered
 from .sticky import announce, sticky
 
 ID_BYTES_MAX = 1000
-TIMED_OUT = 4  # Its type as an event.
+TIMED_OUT = 4  # The event type.
 NOBODY = "7d5a6ad4-7e3a-4a0c-9d42-000000000000"
 FAST = {"initial_interval": seconds(0.2), "backoff_coefficient": 1}
 
@@ -113,7 +113,7 @@ def repeated(t):
     unpause(t)
     unpause(t, reason="", request_id="", identity="")
     t.step()
-    # An id that was used before is as good as any.
+    # The request id of an earlier pause can be reused.
     pause(t, request_id="q")
     pause(t, request_id="q")
     unpause(t, request_id="q")
@@ -125,7 +125,7 @@ def repeated(t):
 
 @script(seconds=5)
 def before_the_first_task(t):
-    """The task that waits is not dispatched before the workflow is unpaused."""
+    """The first workflow task is not dispatched until the workflow is unpaused."""
     t.start()
     pause(t)
     t.describe()
@@ -137,7 +137,7 @@ def before_the_first_task(t):
 
 @script(seconds=5)
 def a_task_that_waits(t):
-    """A later task waits as well; signals come after it."""
+    """A later scheduled workflow task is not dispatched either; signals are written after it."""
     t.start()
     t.step(start_timer())
     t.signal("one")
@@ -192,7 +192,7 @@ def a_task_in_flight(t):
 
 @script
 def a_task_in_flight_that_closes(t):
-    """The pause is an event that the worker has not seen."""
+    """A close command while the pause is an unhandled event."""
     t.start()
     task = t.poll()
     pause(t)
@@ -204,7 +204,7 @@ def a_task_in_flight_that_closes(t):
 
 @script
 def a_task_in_flight_that_continues(t):
-    """The same for a new run."""
+    """Continue-as-new while the pause is an unhandled event."""
     t.start()
     task = t.poll()
     pause(t)
@@ -275,7 +275,7 @@ def a_task_in_flight_when_it_goes_on(t):
 
 @script
 def a_task_in_flight_and_another_asked_for(t):
-    """A worker may not ask for another task."""
+    """A worker cannot force a new workflow task while the workflow is paused."""
     t.start()
     task = t.poll()
     pause(t)
@@ -410,7 +410,7 @@ def timeouts_of_activities(t):
 
 @script
 def operations_on_activities(t):
-    """Activities are paused, reset and changed all the same."""
+    """Activities can still be paused, reset and updated."""
     t.start()
     t.step(schedule_activity(t))
     of = {"execution": {"workflow_id": t.id}, "id": "a"}
@@ -462,7 +462,7 @@ def timers(t):
 
 @script
 def queries(t):
-    """They are rejected."""
+    """Queries of a paused workflow are rejected."""
     t.start()
     pause(t)
     t.ask().join()
@@ -483,7 +483,7 @@ def queries(t):
 
 @script
 def updates(t):
-    """They are rejected."""
+    """Updates of a paused workflow are rejected."""
     t.start()
     t.step(start_timer())
     update = t.update("before", stage="ACCEPTED")
@@ -505,7 +505,7 @@ def updates(t):
 
 @script
 def an_update_that_waits(t):
-    """The task that it needed is failed as if it had been started."""
+    """The speculative workflow task of an admitted update is failed as if it had been started."""
     t.start()
     t.step(start_timer())
     t.update("u", stage="ACCEPTED")
@@ -520,7 +520,7 @@ def an_update_that_waits(t):
 
 @script
 def an_update_in_flight(t):
-    """One that a worker has can be accepted and completed."""
+    """An update that was already delivered to a worker can be accepted and completed."""
     t.start()
     t.step(start_timer())
     update = t.update("u", stage="ACCEPTED")
@@ -739,7 +739,7 @@ def listed(t, query):
 
 @script
 def over_http(t):
-    """The same, as JSON."""
+    """Pause and unpause over the HTTP API."""
     t.start()
     t.step(start_timer())
     t.http("POST", f"NS/workflows/{t.id}/pause", {"reason": "because", "requestId": "p", "identity": "me"})
@@ -781,7 +781,7 @@ def deletion(t):
 
 @script
 def a_second_attempt_that_waits(t):
-    """Nothing is written of it, and the next task is a first attempt."""
+    """A scheduled transient workflow task leaves no events, and the next task is attempt 1."""
     t.start()
     t.fail_task(t.poll())
     t.fail_task(t.poll())

@@ -1,4 +1,4 @@
-"""The workflow task: scheduled, started, completed, and everything that ends it otherwise."""
+"""Workflow tasks: scheduling, start, completion, failure and timeout."""
 
 from ..case import AMPLE, script
 from ..commands import complete_workflow, payloads, record_marker, schedule_activity, seconds, start_timer
@@ -52,7 +52,7 @@ def stale_attempt(t):
 
 @script
 def as_an_sdk_sends_it(t):
-    """Builds, capabilities and keys that today's workers send along with every call."""
+    """The build ids, capabilities and keys that current SDK workers send with every call."""
     version = {"build_id": "build-1", "use_versioning": False}
     options = {"build_id": "build-1", "worker_versioning_mode": "WORKER_VERSIONING_MODE_UNVERSIONED"}
     t.start()
@@ -102,7 +102,7 @@ def forged_tokens(t):
 
 @script
 def tokens_of_another_server(t):
-    """They have Temporal's form: a namespace, a workflow, a run, an event and an attempt."""
+    """Task tokens in Temporal's format: namespace, workflow id, run id, event id and attempt."""
     own = t.quiet("DescribeNamespace").namespace_info.id
     strange = "01234567-89ab-4def-8123-456789abcdef"
     for namespace_id in (strange, own, ""):
@@ -115,7 +115,7 @@ def tokens_of_another_server(t):
 
 @script
 def failed(t):
-    """A failure is written with its cause; the next task is attempt 2 and is not written."""
+    """A failure is written with its cause; attempt 2 is a transient workflow task."""
     t.start()
     task = t.poll()
     t.fail_task(task, identity="failer", binary_checksum="sum")
@@ -136,7 +136,7 @@ def failed_again_writes_nothing(t):
 
 @script
 def attempt_two_becomes_normal_by_a_signal(t):
-    """An event that arrives while a retried task is unstarted makes it a written task of attempt 1."""
+    """An event that arrives before a transient workflow task starts converts it to a normal task with attempt 1."""
     t.start()
     t.fail_task(t.poll())
     t.signal()
@@ -177,7 +177,7 @@ def failed_with_every_cause(t):
 
 @script
 def failed_with_a_too_large_message(t):
-    """A worker that could not send its completion ends the workflow."""
+    """The failure cause GRPC_MESSAGE_TOO_LARGE terminates the workflow."""
     t.start()
     t.fail_task(t.poll(), "GRPC_MESSAGE_TOO_LARGE", "too large")
 
@@ -214,7 +214,7 @@ def times_out_with_a_buffered_signal(t):
 
 @script
 def heartbeat(t):
-    """A completion without commands that asks for a new task: completed, scheduled, started."""
+    """A workflow task heartbeat (no commands, a forced new task) writes completed, scheduled and started events."""
     t.start()
     task = t.poll()
     answer = t.complete(task, return_new_workflow_task=True, force_create_new_workflow_task=True)
@@ -285,7 +285,7 @@ def until_problems_listed(t, count):
 
 @script
 def reported_problems(t):
-    """Five failures in a row show in a search attribute, also across a signal, until a task is completed."""
+    """Five consecutive failures set TemporalReportedProblems, also across a signal, until a task completes."""
     t.start()
     for attempt in range(6):
         t.fail_task(t.poll())
@@ -311,7 +311,7 @@ def reported_problems_with_another_cause(t):
 
 @script
 def reported_problems_of_a_closed_run(t):
-    """They stay with a run that is terminated."""
+    """A terminated run keeps its TemporalReportedProblems."""
     t.start()
     for _ in range(5):
         t.fail_task(t.poll(), cause="NON_DETERMINISTIC_ERROR")

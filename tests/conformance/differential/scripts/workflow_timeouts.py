@@ -8,7 +8,7 @@ FAST = {"initial_interval": seconds(0.2), "backoff_coefficient": 1}
 
 @script(seconds=4)
 def run(t):
-    """A run that takes too long is closed; nothing is left to do in it."""
+    """The run timeout closes the run, and no task remains pending."""
     t.start(workflow_run_timeout=seconds(AMPLE))
     t.step(start_timer(), schedule_activity(t))
     activity = t.poll_activity()
@@ -21,7 +21,7 @@ def run(t):
 
 @script(seconds=4)
 def run_during_a_started_task(t):
-    """The started task is failed and the buffer written first."""
+    """The started workflow task is failed and buffered events are flushed first."""
     t.start(workflow_run_timeout=seconds(AMPLE))
     task = t.poll()
     t.signal("kept")
@@ -40,7 +40,7 @@ def run_that_never_started(t):
 @script(seconds=5)
 def run_retried(t):
     """A run's timeout is retried under the workflow's policy."""
-    # The second run has as long to hand its task out, also by a server that is busy.
+    # The timeout also applies to the second run, which must get its task even on a busy server.
     t.start(workflow_run_timeout=seconds(AMPLE), retry_policy={**FAST, "maximum_attempts": 2})
     first = next(iter(t.runs))[2]
     t.until_event("WORKFLOW_EXECUTION_TIMED_OUT", run_id=first)
@@ -78,7 +78,7 @@ def execution(t):
 
 @script(seconds=4)
 def execution_over_a_chain(t):
-    """The expiry is that of the first run, and successors inherit it."""
+    """Successor runs inherit the execution expiration time of the first run."""
     t.start(workflow_execution_timeout=seconds(AMPLE + 1))
     t.step(continue_as_new(t))
     t.step(start_timer())
@@ -87,7 +87,7 @@ def execution_over_a_chain(t):
 
 @script(seconds=5)
 def run_with_a_start_delay(t):
-    """The delay is not part of the run's time."""
+    """The start delay does not count towards the run timeout."""
     t.start(workflow_run_timeout=seconds(AMPLE), workflow_start_delay=seconds(AMPLE))
     t.describe()
     t.step(start_timer())

@@ -13,7 +13,7 @@ from ..case import case, equal, until
 
 SOON = timedelta(seconds=30)
 BEAT = timedelta(seconds=10)
-# By default the SDK sends a heartbeat only when four fifths of its timeout are over.
+# By default the SDK throttles heartbeats to 80 % of the heartbeat timeout.
 OFTEN = timedelta(seconds=0.2)
 AGAIN = RetryPolicy(initial_interval=timedelta(milliseconds=200), backoff_coefficient=1)
 
@@ -65,7 +65,7 @@ async def started(handle):
 
 @case
 async def paused_while_it_runs(env):
-    """The code is cancelled and can see why; after the unpause it is tried again with its heartbeat."""
+    """The activity gets cancellation details; after the unpause it is retried with its heartbeat details."""
     async with env.worker([Works], [works_until_told], max_heartbeat_throttle_interval=OFTEN):
         handle = await env.start(Works.run)
         execution = await started(handle)
@@ -89,7 +89,7 @@ async def paused_while_it_runs(env):
 
 @case
 async def reset_while_it_runs(env):
-    """The code is cancelled and can see why; it is tried again with its heartbeat."""
+    """The activity is cancelled with cancellation details, and retried with its heartbeat details."""
     async with env.worker([Works], [works_until_told], max_heartbeat_throttle_interval=OFTEN):
         handle = await env.start(Works.run)
         execution = await started(handle)

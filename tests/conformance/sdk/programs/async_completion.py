@@ -97,7 +97,7 @@ async def failed(env):
 
 @case
 async def cancelled(env):
-    """The heartbeat says that the activity is to be cancelled, and that can be reported."""
+    """The heartbeat reports the cancel request, and the client reports the cancellation."""
     async with env.worker([Waits], [left_to_others]):
         handle = await env.start(Waits.run, True)
         other = env.client.get_async_activity_handle(task_token=await token())

@@ -1,4 +1,4 @@
-"""Cancelling workflows and activities, from outside and from inside."""
+"""Cancellation of workflows and activities, by clients and by workflow code."""
 
 import asyncio
 from datetime import timedelta
@@ -12,7 +12,7 @@ from ..case import case, equal, raises, until
 
 SOON = timedelta(seconds=30)
 BEAT = timedelta(seconds=10)
-# By default the SDK sends a heartbeat only when four fifths of its timeout are over.
+# By default the SDK throttles heartbeats to 80 % of the heartbeat timeout.
 OFTEN = timedelta(seconds=0.2)
 
 
@@ -63,7 +63,7 @@ class CleansUp:
 
 @workflow.defn
 class Cancels:
-    """Cancels an activity of its own, in one of the three ways."""
+    """Cancels its activity with one of the three activity cancellation types."""
 
     def __init__(self) -> None:
         self.signalled = False
@@ -206,7 +206,7 @@ async def unstarted_activity(env):
 
 @case
 async def through_the_workflow(env):
-    """From the workflow to the activity and back."""
+    """Cancellation propagates from the workflow to its activity, and the outcome back to the workflow."""
     async with env.worker([Passes], [works_until_cancelled], max_heartbeat_throttle_interval=OFTEN):
         handle = await env.start(Passes.run)
         await working(handle)

@@ -1,4 +1,4 @@
-"""Workflows that continue in another run, and callers that follow them."""
+"""Continue-as-new and workflow retries, and clients that follow the chain of runs."""
 
 import asyncio
 from datetime import timedelta
@@ -67,7 +67,7 @@ class Sleeps:
 
 @case
 async def continued(env):
-    """Three runs, one result; each knows the one before."""
+    """Two continue-as-new steps and one result; each run has the id of the previous one."""
     async with env.worker([CountsDown]):
         handle = await env.start(CountsDown.run, args=[2, []])
         seen = await handle.result()
@@ -108,7 +108,7 @@ async def retried(env):
 
 @case
 async def retries_run_out(env):
-    """After the last attempt its failure is the caller's."""
+    """The caller gets the failure of the last attempt."""
     policy = RetryPolicy(initial_interval=timedelta(milliseconds=200), maximum_attempts=2)
     async with env.worker([ThirdRun]):
         error = await raises(WorkflowFailureError, env.execute(ThirdRun.run, retry_policy=policy))
@@ -117,7 +117,7 @@ async def retries_run_out(env):
 
 @case
 async def timeouts(env):
-    """A run and an execution that take too long."""
+    """The run timeout and the execution timeout."""
     async with env.worker([Sleeps]):
         for name, limit in (
             ("run", {"run_timeout": timedelta(seconds=1)}),

@@ -1,4 +1,4 @@
-"""Workflows that start, signal and cancel others."""
+"""Child workflows, and signals and cancel requests to external workflows."""
 
 import asyncio
 from datetime import timedelta
@@ -168,7 +168,7 @@ async def asked(env, what, expected):
 
 @case
 async def one(env):
-    """A child's result is its parent's."""
+    """The parent returns its child's result."""
     await asked(env, "one", 42)
 
 
@@ -192,7 +192,7 @@ async def retried(env):
 
 @case
 async def chained(env):
-    """A child that continues as new is one child."""
+    """A child's continue-as-new is transparent to its parent."""
     await asked(env, "chained", "landed")
 
 
@@ -243,7 +243,7 @@ async def cancels_before_it_starts(env):
 
 @case
 async def taken(env):
-    """The id of a running workflow is not given to a child."""
+    """A child cannot start with the id of a running workflow."""
     async with env.worker(WORKFLOWS):
         other = await env.start(WaitsForever.run, id=env.id("other"))
         equal(await (await env.start(Parent.run, "taken")).result(), "WaitsForever")
@@ -252,7 +252,7 @@ async def taken(env):
 
 @case
 async def leaves(env):
-    """Three children, three policies."""
+    """One child for each of the three parent close policies."""
     async with env.worker(WORKFLOWS):
         equal(await (await env.start(Parent.run, "leaves")).result(), "gone")
         terminated = env.client.get_workflow_handle(env.id("terminate"))
@@ -275,7 +275,7 @@ class Adds:
 
 @case
 async def follows_a_schedule(env):
-    """A cron schedule runs a workflow again and again, each run with the last result."""
+    """A cron workflow runs repeatedly, and each run gets the last completion result."""
     async with env.worker([Adds]):
         handle = await env.start(Adds.run, cron_schedule="@every 1s")
 

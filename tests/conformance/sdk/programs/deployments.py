@@ -146,7 +146,7 @@ async def versions_of(env, name):
 
 
 async def stepped(handle, times):
-    """One more step, and waits until it was seen."""
+    """Sends the `step` signal and waits until the workflow has handled it."""
     await handle.signal("step")
 
     async def seen():

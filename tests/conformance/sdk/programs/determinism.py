@@ -123,7 +123,7 @@ async def randomness(env):
 
 @case
 async def patches(env):
-    """Workflows begun by old code continue under new code, and those begun by new code too."""
+    """With patching, new code runs both the workflows started on old code and those started on new code."""
     async with env.worker([Old], [echo]):
         old = await env.start("Versioned", id=env.id("old"))
         await after_first_step(env, old)

@@ -1,4 +1,4 @@
-"""The first programs that everybody writes."""
+"""Basic workflows and activities."""
 
 import asyncio
 import time
@@ -66,7 +66,7 @@ async def hello(env):
 
 @case
 async def thread(env):
-    """An activity that is an ordinary function."""
+    """A synchronous activity, run in a thread."""
     async with env.worker([GreetingInAThread], [greet_in_a_thread]):
         equal(await env.execute(GreetingInAThread.run, "world"), "Hello, world!")
 
@@ -80,7 +80,7 @@ async def nothing(env):
 
 @case
 async def several_activities(env):
-    """One after the other and all at once."""
+    """Activities in sequence and in parallel."""
     names = [str(number) for number in range(8)]
     async with env.worker([ManyGreetings], [greet]):
         equal(await env.execute(ManyGreetings.run, names), [f"Hello, {n}!" for n in names])
@@ -106,7 +106,7 @@ async def started_before_the_worker(env):
 
 @case
 async def eager_start(env):
-    """The first task comes with the answer to the start, for the worker in the same process."""
+    """Eager workflow start: the start response has the first task, for the worker in the same process."""
     async with env.worker([Greeting], [greet], client=env.client):
         handle = await env.start(Greeting.run, "eager", request_eager_start=True)
         equal(await handle.result(), "Hello, eager!")
@@ -114,7 +114,7 @@ async def eager_start(env):
 
 @case
 async def large_payloads(env):
-    """A megabyte there and back."""
+    """An input and a result of one megabyte."""
     async with env.worker([Greeting], [greet]):
         name = "x" * (1 << 20)
         equal(await env.execute(Greeting.run, name), f"Hello, {name}!")

@@ -73,7 +73,7 @@ class Retries:
 
 @workflow.defn
 class BacksOff:
-    """A retry that is longer away than a workflow task may last becomes a timer."""
+    """A retry backoff above `local_retry_threshold` becomes a timer."""
 
     @workflow.run
     async def run(self) -> int:
@@ -110,7 +110,7 @@ async def several(env):
 
 @case
 async def mixed(env):
-    """Beside ordinary activities."""
+    """Local activities mixed with regular activities."""
     async with env.worker([Mixed], [double]):
         equal(await env.execute(Mixed.run), [2, 4, 6])
 

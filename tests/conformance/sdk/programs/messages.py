@@ -94,7 +94,7 @@ async def before_the_worker(env):
 
 @case
 async def handlers_with_activities(env):
-    """A signal's handler may take its time."""
+    """A signal handler may await activities."""
     async with env.worker([Mailbox], [record]):
         handle = await env.start(Mailbox.run)
         await handle.signal(Mailbox.put_slowly, "slow")
@@ -116,7 +116,7 @@ async def signal_with_start(env):
 
 @case
 async def queries(env):
-    """Asked while it runs and after it has ended, with and without arguments."""
+    """Queries of a running and of a closed workflow, with and without arguments."""
     async with env.worker([Mailbox], [record]):
         handle = await env.start(Mailbox.run)
         equal(await handle.query(Mailbox.count), 0)
@@ -142,7 +142,7 @@ async def queries_see_what_was_signalled(env):
 
 @case
 async def queries_that_fail(env):
-    """An unknown query, a handler that raises, a condition that rejects."""
+    """An unknown query type, a handler that raises, and a query reject condition."""
     async with env.worker([Mailbox], [record]):
         handle = await env.start(Mailbox.run)
         await raises(WorkflowQueryFailedError, handle.query("no such query"))
@@ -156,7 +156,7 @@ async def queries_that_fail(env):
 
 @case
 async def to_the_departed(env):
-    """Signals and queries to workflows that are gone or never were."""
+    """Signals and queries to closed and unknown workflows."""
     async with env.worker([Mailbox], [record]):
         handle = await env.start(Mailbox.run)
         await handle.signal(Mailbox.close)

@@ -1,4 +1,4 @@
-"""Nexus: operations that answer at once, operations that are workflows, and what goes wrong with both."""
+"""Nexus: synchronous and workflow-backed operations, and their failures."""
 
 import asyncio
 import uuid
@@ -159,7 +159,7 @@ async def call(env, what):
 
 @case
 async def operations(env):
-    """Answers at once, and workflows that answer later."""
+    """Synchronous and workflow-backed operations."""
     async with worker(env):
         name = await endpoint(env)
         for what, expected in (
@@ -172,14 +172,14 @@ async def operations(env):
 
 @case
 async def retried(env):
-    """A handler that is unavailable once is asked again."""
+    """A request is retried after the handler was unavailable once."""
     async with worker(env):
         equal(await call(env, "stumbled"), "try 2")
 
 
 @case
 async def failures(env):
-    """Failures of operations, handlers and workflows arrive as what they are."""
+    """Operation, handler and workflow failures reach the caller with their types."""
     async with worker(env):
         name = await endpoint(env)
         for what, kind in (
@@ -197,7 +197,7 @@ async def failures(env):
 
 @case
 async def cancellation(env):
-    """Operations are cancelled in every way that the SDK knows."""
+    """Each of the SDK's Nexus operation cancellation types."""
     async with worker(env):
         name = await endpoint(env)
         for what in ("cancelled_and_waited", "cancelled_and_heard", "cancelled_and_forgotten"):
@@ -284,7 +284,7 @@ class Customer:
 
 @case
 async def updates_and_activities(env):
-    """A workflow starts another by a signal; an update of that one and an activity carry out its operations."""
+    """Signal-with-start from a workflow, then Nexus operations backed by an update and by an activity."""
     async with env.worker([Customer, Account], [audit], nexus_service_handlers=[BankHandler()]):
         account = env.id("account")
         results = await env.execute(Customer.run, args=[await endpoint(env), account])

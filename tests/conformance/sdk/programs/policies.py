@@ -56,7 +56,7 @@ class Looks:
 
 @case
 async def already_started(env):
-    """A second start of a running workflow is an error of its own kind, with the run's id."""
+    """A second start of a running workflow raises WorkflowAlreadyStartedError, with the run id."""
     async with env.worker([Waits]):
         handle = await env.start(Waits.run, "one")
         error = await raises(WorkflowAlreadyStartedError, env.start(Waits.run, "two"))
@@ -83,7 +83,7 @@ async def conflict_policies(env):
 
 @case
 async def reuse_policies(env):
-    """After the end: again, never again, only after a failure."""
+    """The workflow id reuse policies: allow duplicate, reject duplicate, allow duplicate failed only."""
     async with env.worker([Waits]):
         handle = await env.start(Waits.run, "one")
         await handle.signal(Waits.finish)

@@ -1,4 +1,4 @@
-"""Activities that fail: retried, given up, timed out."""
+"""Activity failures: retries, exhausted retries and timeouts."""
 
 import asyncio
 from datetime import timedelta
@@ -179,7 +179,7 @@ async def timeouts(env):
 
 @case
 async def heartbeat_details(env):
-    """The attempt after a heartbeat timeout knows how far the one before came."""
+    """The attempt after a heartbeat timeout gets the last heartbeat details."""
     async with env.worker([RetriedTimeout], [beats_and_stops]):
         equal(await env.execute(RetriedTimeout.run), ["half", 50])
 

@@ -25,7 +25,7 @@ from ..case import case, equal, raises, until
 
 @workflow.defn
 class Count:
-    """One more than the run before it."""
+    """Returns the last completion result plus `step`."""
 
     @workflow.run
     async def run(self, step: int) -> int:
@@ -69,7 +69,7 @@ async def described_until(handle, condition, what):
 
 @case
 async def acts_by_the_calendar(env):
-    """Three actions, a second apart; each is given the result of the one before."""
+    """Three actions, a second apart; each gets the last completion result."""
     async with env.worker([Count]):
         schedule = Schedule(
             action=starts(env, Count.run, 5),
@@ -123,7 +123,7 @@ async def triggered_paused_and_updated(env):
 
 @case
 async def the_past_is_filled_in(env):
-    """Each day of a range, at once."""
+    """A backfill starts an action for each day of its range."""
     async with env.worker([Count]):
         schedule = Schedule(
             action=starts(env, Count.run, 1),

@@ -37,7 +37,7 @@ async def failure(handle):
 
 @case
 async def executed(env):
-    """Handlers that answer at once, and workflows that answer later."""
+    """Synchronous and workflow-backed operations."""
     async with worker(env):
         client = await desk(env)
         equal(await client.execute_operation(Desk.echo, "hello", id=env.id()), "hello")
@@ -50,7 +50,7 @@ async def executed(env):
 
 @case
 async def retried(env):
-    """A handler that is unavailable once is asked again."""
+    """A request is retried after the handler was unavailable once."""
     async with worker(env):
         handle = await (await desk(env)).start_operation(Desk.stumble, "try", id=env.id())
         equal(await handle.result(), "try 2")
@@ -59,7 +59,7 @@ async def retried(env):
 
 @case
 async def failures(env):
-    """Failures of operations, handlers and workflows arrive as what they are."""
+    """Operation, handler and workflow failures reach the caller with their types."""
     async with worker(env):
         client = await desk(env)
         for operation, value, kind in (

@@ -1,4 +1,4 @@
-"""The SDK's own environments for tests, with the server under test as the binary that they start."""
+"""The SDK's test environments, with the server under test as their server binary."""
 
 import asyncio
 import os
@@ -72,7 +72,7 @@ async def time_of_each_workflow(env):
         try:
             equal(await environment.fast_forward(handle, 12 * MONTH), False)
         except Exception as error:
-            # The newest SDK says so by an error.
+            # The newest SDK raises an error for an interrupted fast-forward.
             equal(type(error).__name__, "FastForwardInterruptedError")
         equal(await handle.result(), list(range(3)))
 

@@ -1,4 +1,4 @@
-"""Waiting: for time, for conditions, for whichever comes first."""
+"""Timers, wait conditions, and races between them."""
 
 import asyncio
 from datetime import timedelta

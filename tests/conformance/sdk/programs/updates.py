@@ -1,4 +1,4 @@
-"""Updates, alone and with a start."""
+"""Updates and update-with-start."""
 
 import asyncio
 from datetime import timedelta
@@ -26,7 +26,7 @@ async def price(item: str) -> int:
 
 @workflow.defn
 class Cart:
-    """Items are added, checked first and priced by an activity; it is closed by an update too."""
+    """A cart with updates to add items (with a validator and a pricing activity) and to close it."""
 
     @workflow.init
     def __init__(self, generation: int = 0) -> None:
@@ -99,7 +99,7 @@ class Cart:
 
 @case
 async def answered(env):
-    """A handler answers at once, as often as it is asked."""
+    """Repeated updates whose handler returns immediately."""
     async with env.worker([Cart], [price]):
         handle = await env.start(Cart.run)
         for number in range(1, 21):
@@ -111,7 +111,7 @@ async def answered(env):
 
 @case
 async def at_once(env):
-    """Ten at the same time, each with its own answer."""
+    """Ten concurrent updates, each with its own result."""
     async with env.worker([Cart], [price]):
         handle = await env.start(Cart.run)
         counts = await asyncio.gather(*(handle.execute_update(Cart.add, str(n)) for n in range(10)))
@@ -122,7 +122,7 @@ async def at_once(env):
 
 @case
 async def more_than_may_be_in_flight(env):
-    """Thirty at the same time: the client tries again what the server rejects."""
+    """Thirty concurrent updates exceed the in-flight limit: the client retries the rejected ones."""
     async with env.worker([Cart], [price]):
         handle = await env.start(Cart.run)
         counts = await asyncio.gather(*(handle.execute_update(Cart.add, str(n)) for n in range(30)))
@@ -132,7 +132,7 @@ async def more_than_may_be_in_flight(env):
 
 @case
 async def rejected(env):
-    """A validator rejects, and nothing of it is in the history."""
+    """An update that its validator rejects leaves no history events."""
     async with env.worker([Cart], [price]):
         handle = await env.start(Cart.run)
         await handle.execute_update(Cart.add, "first")
@@ -149,7 +149,7 @@ async def rejected(env):
 
 @case
 async def failed(env):
-    """A handler fails: the update does, not the workflow."""
+    """A failing handler fails the update, not the workflow."""
     async with env.worker([Cart], [price]):
         handle = await env.start(Cart.run)
         error = await raises(WorkflowUpdateFailedError, handle.execute_update(Cart.fail))
@@ -159,7 +159,7 @@ async def failed(env):
 
 @case
 async def handlers_with_activities(env):
-    """A handler takes its time; several do so at once, beside others."""
+    """Concurrent update handlers that await activities or a timer."""
     async with env.worker([Cart], [price]):
         handle = await env.start(Cart.run)
         slow = [handle.execute_update(Cart.add_priced, "x" * n) for n in range(1, 6)]
@@ -171,7 +171,7 @@ async def handlers_with_activities(env):
 
 @case
 async def stages(env):
-    """A caller continues when the update is accepted, and asks for the outcome later, by whatever handle."""
+    """A caller waits for the Accepted stage, and fetches the outcome later through any handle."""
     async with env.worker([Cart], [price]):
         handle = await env.start(Cart.run)
         update = await handle.start_update(
@@ -206,7 +206,7 @@ async def unknown(env):
 
 @case
 async def before_the_worker(env):
-    """An update that comes before any worker is answered by the first."""
+    """An update sent before any worker runs is handled by the first worker."""
     handle = await env.start(Cart.run)
     update = asyncio.create_task(handle.execute_update(Cart.add, "early"))
     await asyncio.sleep(1)

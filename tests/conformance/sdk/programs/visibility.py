@@ -59,7 +59,7 @@ async def list_and_count(env):
 
 @case(worker=False)
 async def bad_filter(env):
-    """A mistake in a filter is the caller's."""
+    """An invalid list filter is a client error."""
 
     async def first():
         async for found in env.client.list_workflows("nonsense"):

@@ -39,7 +39,7 @@ async def beating_client(env, node) -> Client:
 
 
 async def listed(env, condition="Status = 'Running'"):
-    """The workers of this case as the server lists them; any node must know."""
+    """This case's workers from ListWorkers, which every node must be able to serve."""
     query = f"TaskQueue = '{env.queue}' AND {condition}"
     request = ListWorkersRequest(namespace=env.namespace, query=query)
     return (await env.client.workflow_service.list_workers(request)).workers

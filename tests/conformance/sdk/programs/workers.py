@@ -121,7 +121,7 @@ async def small_cache(env):
 
 @case
 async def autoscaled_pollers(env):
-    """Workers that follow the server's advice on how many polls to make."""
+    """Poller autoscaling: workers follow the server's scaling decisions."""
     behaviour = PollerBehaviorAutoscaling(initial=2)
     options = {"workflow_task_poller_behavior": behaviour, "activity_task_poller_behavior": behaviour}
     async with env.worker([Steps], [step], **options):
@@ -146,7 +146,7 @@ async def limited_activities(env):
 
 @case(worker=False)
 async def unknown_namespace(env):
-    """A worker for a namespace that does not exist says so instead of polling forever."""
+    """A worker for an unknown namespace fails instead of polling forever."""
     env.namespace = "no-such-namespace"
     env.worker_client = await env.client_of(0)
     error = await raises(Exception, env.worker([Steps], [step]).run())

@@ -1,4 +1,4 @@
-"""Workflows that are paused while they work, as their workers and clients see it."""
+"""Workflow pause, as seen by SDK workers and clients."""
 
 import asyncio
 from datetime import timedelta
@@ -96,7 +96,7 @@ async def described(env, handle):
 
 
 async def queried(env, handle):
-    """The same of a query that is rejected."""
+    """The raw query response, which has the workflow status if the query is rejected."""
     execution, query = WorkflowExecution(workflow_id=handle.id), WorkflowQuery(query_type="so_far")
     request = QueryWorkflowRequest(namespace="default", execution=execution, query=query)
     return await env.client.workflow_service.query_workflow(request)
@@ -132,5 +132,5 @@ async def paused_among_activities(env):
 
 @case
 async def paused_among_timers(env):
-    """The timer that it had started fires, and that is all."""
+    """A pending timer fires during the pause, but the workflow makes no progress."""
     await holds_still(env, False)
