@@ -1,4 +1,4 @@
-# Three nodes. Name your image below, apply the file, and bootstrap the cluster once:
+# Three nodes. Set your image below, apply the file, and bootstrap the cluster once:
 #
 #     kubectl exec everlog-0 -- everlog cluster init
 #
@@ -16,14 +16,14 @@ data:
         { id = 3, peer = "everlog-2.everlog-peers:7333", api = "everlog-2.everlog-peers:7233" },
     ]
   everlog.toml: |
-    # The node sets flags that only an owner may set, and the top of the volume belongs to root.
+    # A subdirectory: the node must own its data directory to set flags on it, and root owns the mount point.
     data_dir = "/var/lib/everlog/data"
     insecure = true
     api.listen = "0.0.0.0:7233"
     peer.listen = "0.0.0.0:7333"
     metrics.listen = "0.0.0.0:7433"
     log.format = "json"
-  # With an empty volume, an initial member recovers under its id, and a later pod replaces the dead node of its name.
+  # With an empty volume, an initial member recovers under its id; any other pod replaces the dead node with its name.
   start: |
     set -eu
     server="everlog server --config /etc/everlog/everlog.toml --name $POD"
@@ -68,7 +68,7 @@ spec:
       topologySpreadConstraints:
         - topologyKey: topology.kubernetes.io/zone
           maxSkew: 1
-          # DoNotSchedule insists, and needs a zone on every machine.
+          # DoNotSchedule would enforce the spread, but needs a zone label on every Kubernetes node.
           whenUnsatisfiable: ScheduleAnyway
           labelSelector:
             matchLabels: { app: everlog }
@@ -93,7 +93,7 @@ spec:
             httpGet: { path: /livez, port: metrics }
             timeoutSeconds: 5
             failureThreshold: 6
-          # Three failures outlast an election, during which no pod is ready.
+          # No pod is ready during a leader election. Three failed probes take longer than that.
           readinessProbe:
             httpGet: { path: /readyz, port: metrics }
             periodSeconds: 2
@@ -124,7 +124,7 @@ metadata:
   name: everlog-peers
 spec:
   clusterIP: None
-  # Nodes must find each other to get ready.
+  # Peers must resolve each other's addresses before they can become ready.
   publishNotReadyAddresses: true
   selector: { app: everlog }
   ports:

@@ -1,10 +1,10 @@
 'use strict';
 
-// The API for TypeScript SDK programs. The programs are plain JavaScript: the wire is the same, and nothing has to be
-// compiled.
+// The API for TypeScript SDK programs. The programs are plain JavaScript: they send the same requests, and need no
+// compilation.
 //
-// Each case runs with the SDK's cache of workflows and its sticky queue, and, where it has a worker, once more without
-// either, when every workflow task replays the whole history. Every run that a case started is replayed at its end,
+// Each case runs with the SDK's workflow cache and sticky queue. A case with a worker runs again without them, so that
+// every workflow task replays the whole history. Afterwards, every run that the case started is replayed
 // from the server's history.
 
 const assert = require('node:assert/strict');
@@ -51,7 +51,7 @@ class Env {
     this.handles = [];
   }
 
-  /** Numbers beyond the last node begin again at the first. */
+  /** Returns the client of a node. The index wraps around. */
   clientOf(node) {
     return this.nodes.clients[node % this.nodes.clients.length];
   }
@@ -60,7 +60,7 @@ class Env {
     return name ? `${this.prefix}-${name}` : this.prefix;
   }
 
-  /** A worker on the second node, where there are several: not on the caller's. */
+  /** Creates a worker, by default on the second node if there is one, so that it does not share the client's. */
   async newWorker({ node = 1, ...options } = {}) {
     return await Worker.create({
       connection: this.nodes.natives[node % this.nodes.natives.length],

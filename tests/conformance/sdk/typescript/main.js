@@ -1,8 +1,8 @@
 'use strict';
 
-// Runs the cases of one topic: `node main.js TOPIC ADDRESSES NONCE BUNDLE CASE..`, or names the cases of all
-// topics: `node main.js --list`. One line of JSON is written for each case; the parent kills this process when its
-// time is over.
+// Runs the cases of one topic: `node main.js TOPIC ADDRESSES NONCE BUNDLE CASE..`, or lists the cases of all
+// topics: `node main.js --list`. One line of JSON is written for each case; the parent kills this process on
+// timeout.
 
 const fs = require('node:fs');
 const path = require('node:path');
@@ -34,12 +34,12 @@ function list() {
 async function run(topic, addresses, nonce, codePath, titles) {
   const { DefaultLogger, Runtime } = require('@temporalio/worker');
   const { Env, Nodes, replay } = require('./harness');
-  // Workflows and activities fail on purpose here; what matters is thrown.
+  // Logging is off: workflows and activities fail on purpose here, and test failures are thrown.
   Runtime.install({
     logger: new DefaultLogger('ERROR', () => {}),
     telemetryOptions: { logging: { filter: 'OFF', forward: {} } },
     shutdownSignals: [],
-    // As often as they can: one of the topics waits for them.
+    // The minimum interval: the topic `worker_heartbeats` waits for heartbeats.
     workerHeartbeatInterval: '1s',
   });
   const nodes = await Nodes.connect(addresses);

@@ -1,6 +1,6 @@
 'use strict';
 
-// Helpers for Nexus programs: the handlers of the desk, an endpoint that leads to them, and a worker with both.
+// Helpers for Nexus programs: the handlers of the `Desk` service, an endpoint that routes to them, and their worker.
 
 const { randomUUID } = require('node:crypto');
 
@@ -9,7 +9,7 @@ const { HandlerError, OperationError, serviceHandler } = require('nexus-rpc');
 
 const { desk } = require('./workflows/desk');
 
-/** An operation that is a workflow. */
+/** Creates a workflow-backed operation. */
 const byWorkflow = (workflow) =>
   new WorkflowRunOperationHandler(async (ctx, number) => {
     const workflowId = `${ctx.operation}-${ctx.requestId}`;
@@ -36,7 +36,7 @@ function handlers() {
   });
 }
 
-/** Makes an endpoint that leads to the case's worker, and returns its name. */
+/** Creates an endpoint that targets the case's task queue, and returns its name. */
 async function newEndpoint(env) {
   const name = `sdk-${randomUUID()}`;
   const target = { worker: { namespace: 'default', taskQueue: env.queue } };
@@ -44,7 +44,7 @@ async function newEndpoint(env) {
   return name;
 }
 
-/** Runs a worker with workflows and handlers for as long as `body` runs, which is given the endpoint. */
+/** Runs a worker with workflows and Nexus handlers until `body` returns. `body` receives the endpoint's name. */
 async function withDesk(env, body) {
   const endpoint = await newEndpoint(env);
   return await env.withWorker({ nexusServices: [handlers()] }, () => body(endpoint));

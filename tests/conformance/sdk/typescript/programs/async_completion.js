@@ -7,7 +7,7 @@ const { ActivityNotFoundError, ApplicationFailure } = require('@temporalio/clien
 
 const { equal, raises, test, until } = require('../harness');
 
-/** Runs the workflow and gives what is needed to complete its activity to `finish`. */
+/** Runs the workflow and calls `finish` to complete its activity asynchronously. */
 async function left(env, finish) {
   let info;
   const activities = {

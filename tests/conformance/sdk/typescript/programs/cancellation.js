@@ -39,7 +39,7 @@ test('of_a_workflow', 'It ends as cancelled.', async (env) => {
     const { cause } = await raises(WorkflowFailedError, handle.result());
     assert(cause instanceof CancelledFailure, cause);
     equal((await handle.describe()).status.name, 'CANCELLED');
-    await handle.cancel(); // Once more is no error.
+    await handle.cancel(); // Cancellation is idempotent.
   });
 });
 

@@ -1,6 +1,6 @@
 'use strict';
 
-// Runs that follow each other: continue-as-new and cron.
+// Workflow execution chains: continue-as-new and cron.
 
 const { equal, raises, test, until } = require('../harness');
 const { WorkflowContinuedAsNewError } = require('@temporalio/client');

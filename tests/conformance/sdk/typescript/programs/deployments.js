@@ -8,7 +8,7 @@ const { equal, test, until } = require('../harness');
 
 const versionOf = (env, buildId) => ({ deploymentName: env.prefix.replaceAll('.', '-'), buildId });
 
-/** Runs workers of the versions 1 and 2, and the case when both are known. */
+/** Runs workers of versions 1 and 2, and calls `body` once both versions are registered. */
 async function withBoth(env, body) {
   const options = (buildId) => ({
     // The version of the activity's worker.
@@ -69,7 +69,7 @@ async function setRamp(env, buildId, percentage) {
   await env.client.workflowService.setWorkerDeploymentRampingVersion(request);
 }
 
-/** The queue of a version may be known a little later than the version. */
+/** Starts a workflow pinned to a version. Retries, because the version's task queue may not be registered yet. */
 async function startOn(env, buildId, workflow, args = []) {
   const versioningOverride = { pinnedTo: versionOf(env, buildId) };
   return await until("the version's queue", () => unlessRejected(env.start(workflow, args, { versioningOverride })));
@@ -82,7 +82,7 @@ async function versionsOf(env, name) {
   return await handle.result();
 }
 
-/** A workflow of two steps whose second one comes after the current version has changed from 1 to 2. */
+/** Runs a two-step workflow, and changes the current version from 1 to 2 between the steps. */
 async function overAChange(env, workflow) {
   await setCurrent(env, '1');
   const handle = await env.start(workflow, [2]);

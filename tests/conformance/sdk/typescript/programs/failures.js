@@ -1,6 +1,6 @@
 'use strict';
 
-// Workflows that fail, are tried again, terminated, or run out of time.
+// Workflow failures, retries, termination and timeouts.
 
 const {
   ApplicationFailure,
@@ -58,7 +58,7 @@ test('broken_task', 'A bug fails the task and not the workflow, which is then te
     assert(cause instanceof TerminatedFailure, cause);
     equal(cause.message, 'enough');
   });
-  env.handles.length = 0; // It cannot be replayed: that is its point.
+  env.handles.length = 0; // Skip the replay check: this workflow fails it by design.
 });
 
 test(

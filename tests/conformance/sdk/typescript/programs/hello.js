@@ -1,6 +1,6 @@
 'use strict';
 
-// The first programs that everybody writes.
+// Hello-world programs.
 
 const { equal, pause, test } = require('../harness');
 

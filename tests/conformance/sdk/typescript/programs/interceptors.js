@@ -1,6 +1,6 @@
 'use strict';
 
-// Headers, which interceptors carry from the client through workflow and activity.
+// Header propagation by interceptors, from the client to workflows and activities.
 
 const { defaultPayloadConverter } = require('@temporalio/common');
 const { Client } = require('@temporalio/client');
@@ -11,7 +11,7 @@ const HEADER = 'everlog-trace';
 
 const activities = { greet: async (name) => `Hello, ${name}!` };
 
-/** A client whose starts carry a header. */
+/** A client that adds a header to its start requests. */
 function tracing(env, value) {
   const header = { [HEADER]: defaultPayloadConverter.toPayload(value) };
   const carry = (input, next) => next({ ...input, headers: { ...input.headers, ...header } });

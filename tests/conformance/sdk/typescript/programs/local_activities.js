@@ -1,6 +1,6 @@
 'use strict';
 
-// Local activities: in the history they are markers.
+// Local activities, which the history records as markers.
 
 const { activityInfo } = require('@temporalio/activity');
 

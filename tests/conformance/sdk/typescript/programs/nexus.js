@@ -1,6 +1,6 @@
 'use strict';
 
-// Nexus: operations that answer at once, operations that are workflows, and what goes wrong with both.
+// Nexus: synchronous and workflow-backed operations, and their failure modes.
 
 const { ApplicationFailure, TimeoutFailure, WorkflowFailedError } = require('@temporalio/client');
 const { NexusOperationFailure } = require('@temporalio/common');
@@ -56,7 +56,7 @@ for (const type of CANCELLATIONS) {
       const { events } = await handle.fetchHistory();
       const asked = events.some((event) => event.nexusOperationCancelRequestedEventAttributes);
       equal(asked, type !== 'ABANDON');
-      // A caller that waits for the cancel request to be delivered may see the close as well.
+      // With WAIT_CANCELLATION_REQUESTED, the history may or may not have the canceled event.
       if (type !== 'WAIT_CANCELLATION_REQUESTED') {
         const done = events.some((event) => event.nexusOperationCanceledEventAttributes);
         equal(done, type === 'WAIT_CANCELLATION_COMPLETED');

@@ -1,6 +1,6 @@
 'use strict';
 
-// A second start with the same id.
+// Workflow id reuse and conflict policies.
 
 const { WorkflowExecutionAlreadyStartedError } = require('@temporalio/client');
 

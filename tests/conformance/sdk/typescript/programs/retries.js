@@ -1,6 +1,6 @@
 'use strict';
 
-// Activities that fail: retried, given up, timed out; heartbeats that carry over to the next attempt.
+// Activity failures: retries, exhausted attempts, timeouts, and heartbeat details passed to the next attempt.
 
 const { ApplicationFailure, Context, activityInfo, heartbeat, sleep } = require('@temporalio/activity');
 

@@ -1,6 +1,6 @@
 'use strict';
 
-// The package for tests, against a server that is already there and against one that it starts.
+// The SDK's testing package, against an existing server and against one that it starts.
 
 const { TestWorkflowEnvironment } = require('@temporalio/testing');
 const { Worker } = require('@temporalio/worker');

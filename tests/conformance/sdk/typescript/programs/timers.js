@@ -1,6 +1,6 @@
 'use strict';
 
-// Time as workflows see it.
+// Timers and workflow time.
 
 const { assert, equal, test } = require('../harness');
 

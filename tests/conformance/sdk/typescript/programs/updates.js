@@ -1,6 +1,6 @@
 'use strict';
 
-// Updates, alone and with a start.
+// Updates and update-with-start.
 
 const {
   WithStartWorkflowOperation,

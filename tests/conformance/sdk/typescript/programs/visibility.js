@@ -18,7 +18,7 @@ async function attributes(env) {
     return Object.values(NAMES).every((name) => name in customAttributes);
   };
   if (!(await has())) {
-    // Another case may do the same at this moment.
+    // Another case may add them concurrently.
     await operatorService.addSearchAttributes({ namespace: 'default', searchAttributes }).catch(() => {});
   }
   await until('the attributes to be known', has);

@@ -10,7 +10,7 @@ const activities = { greet: async (name) => `Hello, ${name}!` };
 
 test('seen_and_gone', 'Listed while it runs, described with what it has done, then gone.', async (env) => {
   const { workflowService } = env.client;
-  // The workers of this case; any node must know.
+  // Selects this case's workers. Any node must be able to list them.
   const query = `TaskQueue = '${env.queue}' AND Status = 'Running'`;
   const listed = async () => (await workflowService.listWorkers({ namespace: 'default', query })).workers;
   await env.withWorker({ activities, identity: 'a-worker-that-beats' }, async () => {

@@ -1,6 +1,6 @@
 'use strict';
 
-// Workers that start and stop.
+// Worker start-up and shutdown.
 
 const { Context, heartbeat } = require('@temporalio/activity');
 

@@ -15,7 +15,7 @@ async function letsItselfBeCancelled() {
   await sleep('1h');
 }
 
-/** Cleans up in a scope that the cancellation does not reach. */
+/** Cleans up in a non-cancellable scope. */
 async function cleansUp() {
   const { note } = proxyActivities({ startToCloseTimeout: '20s' });
   try {
@@ -40,7 +40,7 @@ async function ignoresIt() {
   }
 }
 
-/** The scope's time is over before the activity is; what the activity came to depends on the type. */
+/** The scope times out while the activity runs; the outcome depends on the cancellation type. */
 async function scopeWithTimeout(cancellationType) {
   const { beatsUntilCancelled } = proxyActivities({ ...beating, cancellationType });
   try {
@@ -67,7 +67,7 @@ async function innerScopeOnly() {
   return answers;
 }
 
-/** Cancelled before it began: nothing is ever scheduled. */
+/** Calls an activity in an already cancelled scope, so it is never scheduled. */
 async function cancelledBeforehand() {
   const { note } = proxyActivities({ startToCloseTimeout: '20s' });
   const scope = new CancellationScope();

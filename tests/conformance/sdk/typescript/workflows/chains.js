@@ -26,7 +26,7 @@ async function becomesAnother(word) {
 
 const PER_RUN = 5;
 
-/** Adds up so many signals, a few in each run: none may get lost or doubled between two runs. */
+/** Sums `wanted` signals, a few per run: none may be lost or duplicated across continue-as-new. */
 async function sums(wanted, before = 0, sum = 0) {
   let taken = 0;
   setHandler(add, (number) => {

@@ -1,6 +1,6 @@
 'use strict';
 
-// The Nexus service of these programs, as callers and handlers know it.
+// The Nexus service definition, shared by callers and handlers.
 
 const { operation, service } = require('nexus-rpc');
 

@@ -26,7 +26,7 @@ async function secondRunLucky() {
 }
 
 async function brokenTask() {
-  // Not a failure of the workflow but of its task: it is tried again, forever.
+  // Fails the workflow task, not the workflow, so it is retried forever.
   throw new TypeError('a bug');
 }
 

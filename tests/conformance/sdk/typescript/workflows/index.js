@@ -1,6 +1,6 @@
 'use strict';
 
-// Everything that the bundle has; the names are those of the workflows' types.
+// The entry point of the workflow bundle. The exported names are the workflow types.
 
 module.exports = {
   ...require('./cancellation'),

@@ -2,7 +2,7 @@
 
 const HEADER = 'everlog-trace';
 
-/** Carries a header from the workflow's start to its activities and children; does nothing where there is none. */
+/** Propagates the header of the start request, if any, to the workflow's activities and children. */
 function interceptors() {
   let trace;
   const carry = (headers) => (trace ? { ...headers, [HEADER]: trace } : headers);

@@ -19,7 +19,7 @@ async function localRetries() {
   return await thirdTimeLocally();
 }
 
-/** The backoff between two attempts is longer than the worker keeps its task: a timer waits for it. */
+/** The retry backoff exceeds `localRetryThreshold`, so the SDK uses a server-side timer. */
 async function localBackOff() {
   const { thirdTimeLocally } = proxyLocalActivities({
     startToCloseTimeout: '20s',
@@ -38,7 +38,7 @@ async function localFailure() {
   }
 }
 
-/** Longer than the timeout of the workflow's task, which the worker has to keep. */
+/** The local activity outlasts the workflow task timeout, so the worker must heartbeat the workflow task. */
 async function localAndLong() {
   const { takesFourSeconds } = proxyLocalActivities({ startToCloseTimeout: '20s' });
   return await takesFourSeconds();

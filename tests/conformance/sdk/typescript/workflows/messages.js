@@ -30,7 +30,7 @@ async function box() {
   return kept;
 }
 
-/** Waits for so many signals, whose handlers wait too. */
+/** Waits until `count` asynchronous signal handlers have finished. */
 async function slowHandlers(count) {
   let finished = 0;
   setHandler(put, async (milliseconds) => {

@@ -9,7 +9,7 @@ async function retries() {
   return await thirdTimeLucky();
 }
 
-/** Fails in every way; the workflow returns the error that it catches. */
+/** Runs an activity that fails as the arguments specify, and returns the caught error. */
 async function caught(kind, nonRetryable, maximumAttempts, nonRetryableErrorTypes) {
   const { fails } = proxyActivities({
     startToCloseTimeout: '20s',

@@ -23,7 +23,7 @@ const open = defineSignal('open');
 const renew = defineSignal('renew');
 const generationNow = defineQuery('generation');
 
-/** Items are added, checked first and priced by an activity; an update closes it. */
+/** A shopping cart: updates add validated items, price them with an activity, and close the cart. */
 async function cart(generation = 0) {
   const items = [];
   let closed = false;

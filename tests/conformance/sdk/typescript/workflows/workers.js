@@ -5,7 +5,7 @@ const { condition, defineQuery, defineSignal, proxyActivities, setHandler } = re
 const allow = defineSignal('allow');
 const progress = defineQuery('progress');
 
-/** A step for each permission. */
+/** Runs one `step` activity for each `allow` signal. */
 async function steps(count) {
   const { step } = proxyActivities({
     startToCloseTimeout: '20s',
