@@ -26,6 +26,7 @@ use std::{
 use super::{OfferedTask, QueueFull, StateReader, pending_scan::PendingScan};
 use crate::{
     base::{fairness, key::RunKey, rows, share::Share, time::Time},
+    deployment::Placement,
     workflow::pending::{PendingRow, PendingRowTask},
 };
 
@@ -66,25 +67,37 @@ struct QueueId {
     namespace_id: Arc<str>,
     name: String,
     is_activity: bool,
-    /// [`QueueFull::versioned_queue`], or `None` for tasks that were never offered.
-    versioned_queue: Option<String>,
+    route: Route,
+}
+
+/// Separates the backlogs of one queue name, so that a version without workers does not delay the others.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Route {
+    /// Tasks that were never offered. Only the queue's owner can resolve a placement to a version.
+    Unoffered(Placement),
+    /// Tasks that this [`QueueFull::versioned_queue`] has rejected.
+    Rejected(String),
 }
 
 impl QueueId {
-    /// The backlog of a task that was never offered. It sorts before the other backlogs that may hold the task.
+    /// The backlog of a task that was never offered.
     fn unoffered(run: &RunKey, task: &PendingRowTask) -> QueueId {
         QueueId {
             namespace_id: run.workflow.namespace_id.clone(),
             name: task.queue.clone(),
             is_activity: task.activity_stamp.is_some(),
-            versioned_queue: None,
+            route: Route::Unoffered(task.placement.clone()),
         }
+    }
+
+    fn without_route(&self) -> (&str, &str, bool) {
+        (&self.namespace_id, &self.name, self.is_activity)
     }
 
     /// Whether a task of this run may belong to this backlog. A row does not show the version of its queue.
     fn may_hold(&self, run: &RunKey, task: &PendingRowTask) -> bool {
-        (&self.namespace_id, &self.name, self.is_activity)
-            == (&run.workflow.namespace_id, &task.queue, task.activity_stamp.is_some())
+        self.without_route() == (&run.workflow.namespace_id, &task.queue, task.activity_stamp.is_some())
+            && !matches!(&self.route, Route::Unoffered(placement) if *placement != task.placement)
     }
 }
 
@@ -96,6 +109,8 @@ struct Backlog {
     pause: Duration,
     /// Whether a task of the last batch was rejected. One rejection counts for the whole batch.
     was_rejected: bool,
+    /// The last batch of an unoffered backlog, by which it recognizes its rejections.
+    probed: BTreeSet<TaskSource>,
     /// The number of staleness checks that are due, and the entry after which they resume.
     unchecked: usize,
     checked: Option<Entry>,
@@ -138,6 +153,7 @@ impl Backlog {
             next: TASKS_MIN,
             pause: PAUSE_MIN,
             was_rejected: false,
+            probed: BTreeSet::new(),
             unchecked: 0,
             checked: None,
             spilled: None,
@@ -217,20 +233,26 @@ impl DeferredTasks {
         self.queues.values().map(|backlog| backlog.entries.len()).sum()
     }
 
+    /// The backlogs of all routes of a queue.
+    fn routes(&mut self, queue: QueueId) -> impl Iterator<Item = (&QueueId, &mut Backlog)> {
+        let first = QueueId { route: Route::Unoffered(Placement::default()), ..queue };
+        self.queues.range_mut(&first..).take_while(move |(id, _)| id.without_route() == first.without_route())
+    }
+
     /// Defers a task that its queue rejected.
     pub(super) fn add(&mut self, now: Time, rejection: QueueFull) {
         let QueueFull { queue, versioned_queue, run, task, priority, queued_at } = rejection;
         let is_activity =
             matches!(task, OfferedTask::Activity { .. } | OfferedTask::StandaloneActivity { .. });
         let namespace_id = run.workflow.namespace_id.clone();
-        let mut id = QueueId { namespace_id, name: queue, is_activity, versioned_queue: None };
-        let queues = self.queues.len();
-        if let Some(unoffered) = self.queues.get_mut(&id) {
+        let id = QueueId { namespace_id, name: queue, is_activity, route: Route::Rejected(versioned_queue) };
+        let (queues, source) = (self.queues.len(), TaskSource::of(run, &task));
+        for (_, unoffered) in self.routes(id.clone()).filter(|(_, backlog)| backlog.probed.contains(&source))
+        {
             unoffered.rejected(now, queues);
         }
-        id.versioned_queue = Some(versioned_queue);
         let backlog = self.queues.entry(id).or_insert_with(|| Backlog::new(now));
-        backlog.insert((priority, queued_at, TaskSource::of(run, &task)));
+        backlog.insert((priority, queued_at, source));
         backlog.rejected(now, queues);
     }
 
@@ -286,10 +308,8 @@ impl DeferredTasks {
         self.scan_at = now + REFILL_PAUSE;
         for (run, row) in self.scan.next_page(REFILL_PAGE_RUNS, reader) {
             for task in row.tasks.iter().filter(|_| !is_in_memory(&run)) {
-                let (entry, first) = (entry_of(&run, task), QueueId::unoffered(&run, task));
-                for (_, backlog) in
-                    self.queues.range_mut(first..).take_while(|(id, _)| id.may_hold(&run, task))
-                {
+                let (entry, queue) = (entry_of(&run, task), QueueId::unoffered(&run, task));
+                for (_, backlog) in self.routes(queue).filter(|(id, _)| id.may_hold(&run, task)) {
                     if backlog.refill_from.as_ref().is_some_and(|from| entry >= *from) {
                         backlog.insert_from_row(entry.clone());
                     }
@@ -309,7 +329,7 @@ impl DeferredTasks {
     /// Removes and returns the runs whose tasks are due to be offered again.
     pub(super) fn due(&mut self, now: Time) -> Vec<TaskSource> {
         let mut due = Vec::new();
-        self.queues.retain(|_, backlog| {
+        self.queues.retain(|id, backlog| {
             if backlog.again_at > now {
                 return true;
             }
@@ -321,8 +341,12 @@ impl DeferredTasks {
             if !std::mem::take(&mut backlog.was_rejected) {
                 backlog.pause = PAUSE_MIN;
             }
+            let first = due.len();
             for _ in 0..backlog.next {
                 due.extend(backlog.entries.pop_first().map(|(_, _, source)| source));
+            }
+            if matches!(id.route, Route::Unoffered(_)) {
+                backlog.probed = due[first..].iter().cloned().collect();
             }
             backlog.again_at = now + NEXT_AFTER;
             backlog.next = (2 * backlog.next).min(TASKS_MAX);
@@ -410,13 +434,35 @@ mod tests {
             backlog.add_unoffered(now, WorkflowKey::new("namespace", &number.to_string()).run("run"), &task);
         }
         while now < Time(0) + Duration::from_secs(600) {
-            for _ in backlog.due(now) {
-                backlog.add(now, rejection("full", offered, 3));
+            for TaskSource::Workflow(run) | TaskSource::Activity(run) in backlog.due(now) {
+                backlog.add(now, QueueFull { run, ..rejection("full", offered, 3) });
                 offered += 1;
             }
             now = backlog.wake_at().expect("they wait").max(now);
         }
         assert!(offered < 200 * TASKS_MIN, "{offered} offers in ten minutes");
+    }
+
+    #[test]
+    fn unoffered_tasks_of_a_full_version_do_not_delay_other_versions() {
+        let (mut backlog, mut now, mut accepted) = (DeferredTasks::default(), Time(0), 0);
+        for number in 0..6_000 {
+            let pinned = number < 5_000;
+            let (since, placement) = (Time(number), Placement { pinned, ..Placement::default() });
+            let task =
+                PendingRowTask { queue: "q".to_owned(), since, placement, ..PendingRowTask::default() };
+            backlog.add_unoffered(now, WorkflowKey::new("namespace", &number.to_string()).run("run"), &task);
+        }
+        while now < Time(0) + Duration::from_secs(10) {
+            for TaskSource::Workflow(run) | TaskSource::Activity(run) in backlog.due(now) {
+                match run.workflow.workflow_id.parse().expect("a number") {
+                    pinned @ ..5_000 => backlog.add(now, rejection("q", pinned, 3)),
+                    _ => accepted += 1,
+                }
+            }
+            now = backlog.wake_at().expect("the pinned tasks wait");
+        }
+        assert_eq!(accepted, 1_000);
     }
 
     #[test]

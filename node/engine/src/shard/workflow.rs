@@ -110,6 +110,12 @@ impl Run {
         self.soft_since.map(|since| since + SOFT_RECORDS_DELAY)
     }
 
+    /// Whether only the leader knows that the workflow task has left its sticky queue.
+    fn has_unpersisted_move(&self) -> bool {
+        let pending = self.execution.tasks.pending.as_ref();
+        self.leader_state.moved_to_normal && pending.is_some_and(|task| task.sticky_timeout.is_some())
+    }
+
     /// The offers that are due now.
     fn offers(&mut self, now: Time) -> Vec<Offer> {
         let due = due_tasks(&self.execution, &self.leader_state, now);
@@ -212,7 +218,8 @@ impl Actor for Workflow {
     ) {
         if let Request::Prefetched { request, histories } = request {
             batch.changes.prefetched = histories;
-            return batch.decide_request(self, call, &request, ctx, reader);
+            batch.decide_request(self, call, &request, ctx, reader);
+            return batch.changes.prefetched.clear();
         }
         batch.decide_request(self, call, &request, ctx, reader);
     }
@@ -316,7 +323,7 @@ impl Actor for Workflow {
                     && run.leader_state.update_waiters.is_empty()
                     && run.leader_state.updates.iter().all(|update| update.persisted && !update.sent)
                     && !run.outgoing.has_sent()
-                    && !run.leader_state.moved_to_normal
+                    && !run.has_unpersisted_move()
                     && !pending::lacks_task_for_updates(&run.execution, &run.leader_state)
             })
     }

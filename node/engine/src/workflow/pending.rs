@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     base::{
         codec::{self, CodecError},
-        fairness::Fairness,
+        fairness::{self, Fairness},
         mutant::{self, Mutant},
         time::{Time, set_duration},
     },
@@ -312,9 +312,10 @@ impl PendingRow {
         self.tasks.first().filter(|task| self.tasks.len() == 1 && task.activity_stamp.is_none())
     }
 
-    /// The first of the run's pending tasks, if all are activities on the same queue.
+    /// The most urgent of the run's pending tasks, if all are activities on the same queue.
     pub fn only_activities_of_one_queue(&self) -> Option<&PendingRowTask> {
-        let first = self.tasks.first()?;
+        let first =
+            self.tasks.iter().min_by_key(|task| (fairness::priority(task.priority_key), task.since))?;
         self.tasks
             .iter()
             .all(|task| task.activity_stamp.is_some() && task.queue == first.queue)
@@ -415,8 +416,7 @@ fn earliest(execution: &Execution, leader: Option<(&LeaderState, Time)>) -> Opti
         consider(Some(execution.execution_time));
     }
     if let Some(task) = &execution.tasks.pending
-        && leader
-            .is_none_or(|(leader_state, _)| leader_state.started.is_none() && !leader_state.moved_to_normal)
+        && leader.is_none_or(|(leader_state, _)| leader_state.started.is_none())
     {
         consider(task.sticky_timeout.map(|timeout| task.scheduled_time + timeout));
     }

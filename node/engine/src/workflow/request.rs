@@ -188,8 +188,10 @@ pub struct HistoryPrefix {
     pub to: i64,
     /// The hash of the run's history up to `to`.
     pub hash: u64,
-    /// The stored rows that hold the events.
-    pub rows: Vec<Vec<u8>>,
+    /// The encoded events. For a run after the base of a reset, only those that may be reapplied.
+    pub events: Vec<bytes::Bytes>,
+    /// Whether `events` has all of them.
+    pub is_whole: bool,
 }
 
 /// The cluster metadata needed to execute the commands of a completion.

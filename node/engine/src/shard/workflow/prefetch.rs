@@ -10,8 +10,10 @@ mod tests;
 
 use std::{iter::successors, sync::Arc};
 
+use bytes::Bytes;
 use everlog_proto::api::{
-    enums::v1::WorkflowExecutionStatus as Status, workflowservice::v1::ResetWorkflowExecutionRequest,
+    enums::v1::{ResetReapplyExcludeType, WorkflowExecutionStatus as Status},
+    workflowservice::v1::ResetWorkflowExecutionRequest,
 };
 
 use super::{
@@ -36,6 +38,8 @@ use crate::{
 pub(super) const HOPS_MAX: usize = 1_000;
 /// Maximum events of later runs that a reset examines for reapplying. The shard is blocked meanwhile.
 pub(super) const LATER_EVENTS_MAX: usize = 100_000;
+/// Maximum size of those among them that may be reapplied. It exceeds the default limit of a history, 50 MiB.
+pub(super) const LATER_BYTES_MAX: usize = 64 << 20;
 
 /// Whether deciding the request may need history, so that it should pass through [`prefetch`].
 pub fn needs_history(request: &EntityRequest) -> bool {
@@ -51,19 +55,20 @@ pub fn needs_history(request: &EntityRequest) -> bool {
 /// Wraps a request in [`Request::Prefetched`] if it needs stored history. May block on the disk.
 pub fn prefetch(request: EntityRequest, reader: &dyn StateReader) -> EntityRequest {
     let EntityRequest::Workflow(key, request) = request else { return request };
-    let whole = |run: Arc<Execution>| read(&run, 1, reader);
     let histories: Vec<HistoryPrefix> = match &request {
         Request::Reset { request, to } => {
-            runs_of_reset(&key, request, to.as_ref(), reader).into_iter().flatten().map(whole).collect()
+            histories_of_reset(&key, request, to.as_ref(), reader).unwrap_or_default()
         }
-        Request::Import(import) => {
-            reader.execution(&key.run(&import.run_id)).map(whole).into_iter().collect()
-        }
+        Request::Import(import) => reader
+            .execution(&key.run(&import.run_id))
+            .and_then(|run| read(&run, 1, |_| true, reader))
+            .into_iter()
+            .collect(),
         Request::Message(message) => match &message.body {
             Body::HasChildClosed { first_run_id } => {
                 let last = last_of_chain(&<Workflow as Actor>::load(&key, reader), first_run_id, reader);
                 let closed = last.filter(|run| !run.is_running() && run.parent.report.is_none());
-                closed.map(|run| read(&run, run.close_event_id, reader)).into_iter().collect()
+                closed.and_then(|run| read(&run, run.close_event_id, |_| true, reader)).into_iter().collect()
             }
             _ => Vec::new(),
         },
@@ -75,18 +80,33 @@ pub fn prefetch(request: EntityRequest, reader: &dyn StateReader) -> EntityReque
     (key, Request::Prefetched { request: Box::new(request), histories }).into()
 }
 
-fn read(run: &Execution, from: i64, reader: &dyn StateReader) -> HistoryPrefix {
-    let rows = reader.history_rows(run.key(), from);
-    HistoryPrefix { run: run.key().clone(), from, to: run.history_length(), hash: run.history_hash, rows }
+/// Reads the wanted events of a run from id `from` on. `None` if events are missing, as after a deletion.
+fn read(
+    run: &Execution,
+    from: i64,
+    is_wanted: impl Fn(&Event) -> bool,
+    reader: &dyn StateReader,
+) -> Option<HistoryPrefix> {
+    let (to, mut found, mut events) = (run.history_length(), 0, Vec::new());
+    for row in reader.history_rows(run.key(), from) {
+        let mut stored = run_rows::events_of(&row, from).ok()?;
+        // The rows are read after the state, so they may be ahead of it.
+        stored.retain(|event| event.event.event_id <= to);
+        found += stored.len();
+        events.extend(stored.into_iter().filter(&is_wanted).map(|event| event.bytes));
+    }
+    let is_whole = events.len() == found;
+    let prefix = HistoryPrefix { run: run.key().clone(), from, to, hash: run.history_hash, events, is_whole };
+    (found as i64 == to - from + 1).then_some(prefix)
 }
 
-/// The base run of a reset, and the runs that continued it if their events are reapplied.
-fn runs_of_reset(
+/// The history of the base run of a reset, and the reappliable events of the runs that continued it.
+fn histories_of_reset(
     key: &WorkflowKey,
     request: &ResetWorkflowExecutionRequest,
     to: Option<&ResetTo>,
     reader: &dyn StateReader,
-) -> Option<Vec<Arc<Execution>>> {
+) -> Option<Vec<HistoryPrefix>> {
     let run = |run_id: &str| reader.execution(&key.run(run_id));
     let mut base = match request.workflow_execution.as_ref().map_or("", |execution| &execution.run_id) {
         "" => run(&reader.current(key)?)?,
@@ -95,17 +115,25 @@ fn runs_of_reset(
     if let Some(ResetTo::Build { id, current_run_only }) = to {
         base = run(&reset::point_of_build(&base, id, *current_run_only).ok()?.0)?;
     }
-    let hops = if reset::excludes_all(&reset::exclusions(request)) { 0 } else { HOPS_MAX };
-    let next = |last: &Execution| {
-        (last.status == Status::ContinuedAsNew as i32).then(|| run(&last.new_run_id)).flatten()
-    };
-    let mut events = 0;
-    let later = successors(next(&base), |last| next(last)).take(hops).take_while(|run| {
-        let is_examined = events <= LATER_EVENTS_MAX;
-        events += run.history_length() as usize;
-        is_examined
-    });
-    Some(std::iter::once(base).chain(later).collect())
+    let excluded = reset::exclusions(request);
+    let hops = if reset::excludes_all(&excluded) { 0 } else { HOPS_MAX };
+    let next = |last: &Execution| run(continued_by(last)?);
+    let (mut histories, mut events, mut bytes) = (vec![read(&base, 1, |_| true, reader)?], 0, 0);
+    for later in successors(next(&base), |last| next(last)).take(hops) {
+        let history = read(&later, 1, |event| reset::is_reappliable(event, &excluded), reader)?;
+        events += later.history_length() as usize;
+        bytes += history.events.iter().map(Bytes::len).sum::<usize>();
+        histories.push(history);
+        if events > LATER_EVENTS_MAX || bytes > LATER_BYTES_MAX {
+            break;
+        }
+    }
+    Some(histories)
+}
+
+/// The id of the run that has continued this one as new.
+pub(super) fn continued_by(run: &Execution) -> Option<&str> {
+    (run.status == Status::ContinuedAsNew as i32).then_some(&run.new_run_id)
 }
 
 /// The stored events of a run from id `from` on. Reads from the tables only those that `prefetched` lacks.
@@ -115,25 +143,34 @@ pub(super) fn history(
     from: i64,
     reader: &dyn StateReader,
 ) -> Vec<Event> {
-    let prefix = prefetched.iter().find(|prefix| prefix.run == *run && prefix.from == from);
+    let prefix =
+        prefetched.iter().find(|prefix| prefix.run == *run && prefix.from == from && prefix.is_whole);
     prefix.and_then(|prefix| complete(prefix, reader)).unwrap_or_else(|| reader.history(run, from))
+}
+
+/// The stored events of a run that a reset may reapply. `prefetched` must belong to that reset.
+pub(super) fn reappliable(
+    prefetched: &[HistoryPrefix],
+    run: &RunKey,
+    excluded: &[ResetReapplyExcludeType],
+    reader: &dyn StateReader,
+) -> Vec<Event> {
+    let prefix = prefetched.iter().find(|prefix| prefix.run == *run);
+    let mut events =
+        prefix.and_then(|prefix| complete(prefix, reader)).unwrap_or_else(|| reader.history(run, 1));
+    events.retain(|event| reset::is_reappliable(event, excluded));
+    events
 }
 
 /// Appends the events that were committed after a prefix was read. `None` if the run has been replaced since.
 fn complete(prefix: &HistoryPrefix, reader: &dyn StateReader) -> Option<Vec<Event>> {
-    let HistoryPrefix { run, from, to, hash, rows } = prefix;
+    let HistoryPrefix { run, to, hash, events, .. } = prefix;
     let stored = reader.execution(run)?;
     let newer = if stored.history_length() > *to { reader.history(run, to + 1) } else { Vec::new() };
-    let mut events = Vec::new();
-    for row in rows {
-        events.extend(run_rows::events_of(row, *from).ok()?);
-    }
-    // The rows were read after the state, so they may be ahead of it.
-    events.retain(|event| event.event.event_id <= *to);
-    let is_complete = events.len() as i64 == to - from + 1;
+    let mut events = events.iter().cloned().map(Event::of_bytes).collect::<Result<Vec<_>, _>>().ok()?;
     let is_same_run = newer.iter().fold(*hash, hash_event) == stored.history_hash;
     events.extend(newer);
-    (is_complete && is_same_run).then_some(events)
+    is_same_run.then_some(events)
 }
 
 /// The latest run of a chain. It is searched from both ends, because earlier and later runs may have been deleted.

@@ -2,15 +2,13 @@
 
 use std::sync::Arc;
 
-use everlog_proto::api::{
-    history::v1::history_event::Attributes, workflowservice::v1::ResetWorkflowExecutionRequest,
-};
+use everlog_proto::api::workflowservice::v1::ResetWorkflowExecutionRequest;
 
 use super::{
     super::{StateReader, actors::Batch, proposer::validate},
     Workflow,
     decide::{RunChanges, current_transaction, find_run},
-    prefetch::{self, HOPS_MAX, LATER_EVENTS_MAX, last_of_chain},
+    prefetch::{self, HOPS_MAX, LATER_BYTES_MAX, LATER_EVENTS_MAX, continued_by, last_of_chain},
 };
 use crate::{
     base::{codec::Proto, context::DecisionContext, key::RunKey, reject::Reject},
@@ -133,7 +131,7 @@ impl Batch<RunChanges> {
         Ok((base, request))
     }
 
-    /// The events of the runs that continued the base.
+    /// The events to reapply from the runs that continued the base.
     fn later_events(
         &self,
         workflow: &mut Workflow,
@@ -146,21 +144,26 @@ impl Batch<RunChanges> {
         if reset::excludes_all(excluded) {
             return Ok(later_events);
         }
-        let mut next = continued_by(base.events.last());
+        let (mut next, mut examined, mut bytes) = (continued_by(base.execution).map(str::to_owned), 0, 0);
         for _ in 0..HOPS_MAX {
             let Some(run_id) = next else { break };
             let run_id = find_run(workflow, &run_id, reader)?;
-            later_events.extend(self.events(&workflow.key.run(&run_id), reader));
+            let run = &workflow.runs.get(&run_id).ok_or_else(Reject::execution_not_found)?.execution;
+            let mut events = prefetch::reappliable(&self.changes.prefetched, run.key(), excluded, reader);
+            events.extend(self.added_events(run.key()).cloned());
             if *current.execution.key().run_id == *run_id {
-                later_events.extend(events_of(&current.records).cloned());
+                events.extend(events_of(&current.records).cloned());
             }
-            next = continued_by(later_events.last());
-            if later_events.len() > LATER_EVENTS_MAX {
+            examined += run.history_length() as usize;
+            bytes += events.iter().map(|event| event.bytes.len()).sum::<usize>();
+            if examined > LATER_EVENTS_MAX || bytes > LATER_BYTES_MAX {
                 return Err(Reject::InvalidArgument(format!(
-                    "the runs that follow have more than {LATER_EVENTS_MAX} events: reset a later one, or exclude signals \
-                     and updates"
+                    "the runs that follow have more than {LATER_EVENTS_MAX} events, or more than {LATER_BYTES_MAX} \
+                     bytes to reapply: reset a later one, or exclude signals and updates"
                 )));
             }
+            later_events.extend(events);
+            next = continued_by(run).map(str::to_owned);
         }
         Ok(later_events)
     }
@@ -168,9 +171,12 @@ impl Batch<RunChanges> {
     /// The events of a run, with those that this batch has added.
     pub(super) fn events(&self, run: &RunKey, reader: &dyn StateReader) -> Vec<Event> {
         let mut events = prefetch::history(&self.changes.prefetched, run, 1, reader);
-        let added = self.changes.get(&run.run_id).map(|change| &change.records[..]).unwrap_or_default();
-        events.extend(events_of(added).cloned());
+        events.extend(self.added_events(run).cloned());
         events
+    }
+
+    fn added_events(&self, run: &RunKey) -> impl Iterator<Item = &Event> {
+        events_of(self.changes.get(&run.run_id).map(|change| &change.records[..]).unwrap_or_default())
     }
 }
 
@@ -199,13 +205,6 @@ fn events_of(records: &[Record]) -> impl Iterator<Item = &Event> {
         Record::Event(event) | Record::Flushed(event) => Some(event),
         Record::Internal(_) => None,
     })
-}
-
-fn continued_by(last: Option<&Event>) -> Option<String> {
-    match last?.event.attributes.as_ref()? {
-        Attributes::WorkflowExecutionContinuedAsNewEventAttributes(a) => Some(a.new_execution_run_id.clone()),
-        _ => None,
-    }
 }
 
 /// Follows resets from a closed run to the run that now receives its children's messages.

@@ -17,7 +17,7 @@ use everlog_proto::api::{
     workflowservice::v1::ResetWorkflowExecutionRequest,
 };
 pub use point::{of_build as point_of_build, of_task as point_of_task};
-pub use reapply::{Reapplied, excludes_all};
+pub use reapply::{Reapplied, excludes_all, is_reappliable};
 
 use crate::{
     base::{

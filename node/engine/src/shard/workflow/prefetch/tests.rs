@@ -125,6 +125,21 @@ fn a_prefetched_reset_reads_no_history_of_the_chain() {
 }
 
 #[test]
+fn a_reset_holds_only_the_reappliable_events_of_later_runs() {
+    let mut scenario = scenario("start order; take order; finish order; signal order one");
+    let first = scenario.tables.executions()[0].run_id().to_owned();
+    (0..5)
+        .for_each(|_| run_lines(&mut scenario, "take order; finish order again; wait 2s; signal order two"));
+    let EntityRequest::Workflow(_, Request::Prefetched { histories, .. }) =
+        prefetch(reset(&first), &scenario.tables)
+    else {
+        panic!("nothing was prefetched")
+    };
+    assert_eq!(histories[1..].iter().map(|later| later.events.len()).collect::<Vec<_>>(), [1; 5]);
+    assert_eq!(rows_read(&scenario.tables, &scenario.tables, &reset(&first), "entry"), 0);
+}
+
+#[test]
 fn events_after_the_prefetch_are_read_and_reapplied() {
     let mut scenario = scenario("start order; take order; finish order");
     (0..20).for_each(|_| scenario.step("signal order early"));

@@ -37,17 +37,34 @@ pub fn excludes_all(excluded: &[Exclude]) -> bool {
     all.iter().all(|exclude| excluded.contains(exclude))
 }
 
-pub(super) fn reapply(tx: &mut Transaction<'_>, later: Reapplied<'_>) {
-    for event in later.events {
-        reapply_event(tx, &event.event, later.excluded);
+/// Whether an event may be reapplied, depending on the state of the new run.
+pub fn is_reappliable(event: &Event, excluded: &[Exclude]) -> bool {
+    use Attributes as A;
+    match &event.event.attributes {
+        Some(A::WorkflowExecutionSignaledEventAttributes(_)) => !excluded.contains(&Exclude::Signal),
+        Some(
+            A::WorkflowExecutionUpdateAdmittedEventAttributes(_)
+            | A::WorkflowExecutionUpdateAcceptedEventAttributes(_),
+        ) => !excluded.contains(&Exclude::Update),
+        Some(
+            A::WorkflowExecutionOptionsUpdatedEventAttributes(_)
+            | A::ChildWorkflowExecutionStartedEventAttributes(_),
+        ) => true,
+        _ => finished_child(&event.event).is_some(),
     }
 }
 
-fn reapply_event(tx: &mut Transaction<'_>, event: &HistoryEvent, excluded: &[Exclude]) {
+pub(super) fn reapply(tx: &mut Transaction<'_>, later: Reapplied<'_>) {
+    for event in later.events.iter().filter(|event| is_reappliable(event, later.excluded)) {
+        reapply_event(tx, &event.event);
+    }
+}
+
+fn reapply_event(tx: &mut Transaction<'_>, event: &HistoryEvent) {
     use Attributes as A;
     let Some(attributes) = &event.attributes else { return };
     match attributes {
-        A::WorkflowExecutionSignaledEventAttributes(a) if !excluded.contains(&Exclude::Signal) => {
+        A::WorkflowExecutionSignaledEventAttributes(a) => {
             let attributes = WorkflowExecutionSignaledEventAttributes {
                 signal_name: a.signal_name.clone(),
                 input: a.input.clone(),
@@ -64,13 +81,11 @@ fn reapply_event(tx: &mut Transaction<'_>, event: &HistoryEvent, excluded: &[Exc
                 tx.full_event(tx.now(), attributes, None, event.links.clone());
             }
         }
-        A::WorkflowExecutionUpdateAdmittedEventAttributes(_) if !excluded.contains(&Exclude::Update) => {
+        A::WorkflowExecutionUpdateAdmittedEventAttributes(_) => {
             tx.event(attributes.clone());
         }
         // An update with an Admitted event has its request there instead.
-        A::WorkflowExecutionUpdateAcceptedEventAttributes(a)
-            if a.accepted_request.is_some() && !excluded.contains(&Exclude::Update) =>
-        {
+        A::WorkflowExecutionUpdateAcceptedEventAttributes(a) if a.accepted_request.is_some() => {
             tx.event(A::WorkflowExecutionUpdateAdmittedEventAttributes(
                 WorkflowExecutionUpdateAdmittedEventAttributes {
                     request: a.accepted_request.clone(),

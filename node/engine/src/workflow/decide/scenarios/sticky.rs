@@ -55,6 +55,26 @@ fn a_failure_on_the_normal_queue_counts_though_the_run_was_sticky_to_a_worker_th
 }
 
 #[test]
+fn a_workflow_whose_task_has_left_its_sticky_queue_does_not_stay_in_memory() {
+    let mut scenario = crate::testing::Scenario::new(Default::default());
+    let lines = "start order; take order; finish order sticky=mine; signal order; no-poller order; wait 60s";
+    lines.split("; ").for_each(|line| scenario.step(line));
+    assert_eq!(scenario.actors(), 0);
+    ["take order queue=q", "finish order"].iter().for_each(|line| scenario.step(line));
+    let history = expect![[r#"
+        1 WorkflowExecutionStarted
+        2 WorkflowTaskScheduled on q
+        3 WorkflowTaskStarted
+        4 WorkflowTaskCompleted
+        5 WorkflowExecutionSignaled signal
+        6 WorkflowTaskScheduled on mine
+        7 WorkflowTaskStarted
+        8 WorkflowTaskCompleted
+    "#]];
+    history.assert_eq(&scenario.end());
+}
+
+#[test]
 fn query_without_pollers_moves_to_the_normal_queue_and_fails_there() {
     check(
         "

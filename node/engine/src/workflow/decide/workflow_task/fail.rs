@@ -222,7 +222,8 @@ fn count_attempt(tx: &mut Transaction<'_>, attempt: i32, on_normal_queue: bool) 
     tx.record(InternalRecord::NextAttempt(next));
 }
 
-/// Moves the task from a sticky queue without pollers to the normal queue. Nothing is written.
+/// Moves the task from a sticky queue without pollers to the normal queue. Nothing is written unless the task
+/// still waits when its sticky timeout expires.
 pub fn no_poller(tx: &mut Transaction<'_>, scheduled_event_id: i64) -> Decided {
     let task = pending(tx);
     if tx.leader_state.started.is_none()
@@ -244,14 +245,16 @@ pub fn wake(tx: &mut Transaction<'_>) -> bool {
         return true;
     }
     let waited_too_long = match (&tx.execution.tasks.pending, &tx.leader_state.speculative) {
-        (Some(task), _) => {
-            let sticky = task.sticky_timeout.filter(|_| !tx.leader_state.moved_to_normal);
-            sticky.is_some_and(|timeout| task.scheduled_time + timeout <= now)
-        }
+        (Some(task), _) => task.sticky_timeout.is_some_and(|timeout| task.scheduled_time + timeout <= now),
         (None, Some(task)) => start_deadline(task) <= now,
         (None, None) => false,
     };
     if !waited_too_long {
+        return false;
+    }
+    if tx.execution.tasks.pending.is_some() && std::mem::take(&mut tx.leader_state.moved_to_normal) {
+        // The task may wait for hours. Once the move is persisted, the workflow need not stay in memory.
+        tx.record(InternalRecord::TaskMoved { queue: tx.execution.task_queue().to_owned() });
         return false;
     }
     end_attempt(tx, TaskEnd::TimedOut(TimeoutType::ScheduleToStart), None);
