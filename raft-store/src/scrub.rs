@@ -17,7 +17,10 @@ use std::{
 
 use crate::{
     damage::DamageRecord,
-    lsm::{Tables, value_log::Verified},
+    lsm::{
+        Tables,
+        value_log::{self, Verified},
+    },
     wal::{Wal, segment},
 };
 
@@ -104,14 +107,18 @@ impl Scrub {
         Ok(())
     }
 
-    /// A damaged log segment is harmless once its entries are in the tables and it is removed.
+    /// A damaged log segment is harmless once its entries are in the tables and it is removed. So is a generation
+    /// that garbage collection has deleted.
     fn forget_purged_damage(&self) {
         let Some(known) = self.damage.known().filter(|known| !known.is_fatal) else { return };
         let number = known.file.rsplit('/').next().and_then(segment::number);
-        if number.is_some_and(|number| !self.wal.segment_numbers().contains(&number))
+        let is_purged = number.is_some_and(|number| !self.wal.segment_numbers().contains(&number));
+        let is_collected = known.file.starts_with(value_log::DIR)
+            && self.tables.version().generations.iter().all(|generation| generation.path() != known.file);
+        if (is_purged || is_collected)
             && let Err(error) = self.damage.clear()
         {
-            tracing::warn!(%error, "cannot remove the record of damage to a purged log segment");
+            tracing::warn!(%error, "cannot remove the record of damage to a deleted file");
         }
     }
 

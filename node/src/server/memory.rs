@@ -3,7 +3,8 @@
 //! Resident memory is what gets a process killed, but it overstates the memory in use, because an allocator may keep
 //! freed pages for reuse. So shedding works like a circuit breaker. After a pause, new work is admitted again even if
 //! resident memory is still high. If that work fits into freed pages, the node carries on. If resident memory grows,
-//! the node sheds again, for twice as long.
+//! the node sheds again, for twice as long. That only slows a load that keeps adding memory, so there is also a
+//! ceiling above which the node always sheds.
 
 use std::{
     sync::{
@@ -25,6 +26,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const HIGH_PERCENT: u64 = 85;
 /// Shedding ends immediately below this percentage.
 const LOW_PERCENT: u64 = 80;
+/// Shedding never pauses above this percentage.
+const CEILING_PERCENT: u64 = 95;
 /// After a pause, resident memory may grow by the limit divided by this before shedding resumes.
 const GROWTH_DIVISOR: u64 = 512;
 const PAUSE_MIN: Duration = Duration::from_secs(1);
@@ -111,7 +114,7 @@ impl Breaker {
         let tolerated =
             (resident_bytes + self.limit_bytes / GROWTH_DIVISOR).max(self.limit_bytes / 100 * HIGH_PERCENT);
         self.threshold_bytes = if is_open { tolerated } else { self.threshold_bytes.min(tolerated) };
-        is_open
+        is_open || resident_bytes > self.limit_bytes / 100 * CEILING_PERCENT
     }
 }
 
@@ -141,7 +144,7 @@ mod tests {
 
     #[test]
     fn shedding_ends_even_if_the_allocator_keeps_freed_memory() {
-        assert_eq!(run(LIMIT / 100 * 97, 600, |resident, _| resident).1, 10);
+        assert_eq!(run(LIMIT / 100 * 94, 600, |resident, _| resident).1, 10);
     }
 
     #[test]
@@ -150,10 +153,10 @@ mod tests {
     }
 
     #[test]
-    fn a_load_that_only_adds_memory_is_held_below_the_limit_for_an_hour() {
+    fn a_load_that_only_adds_memory_is_held_below_the_limit() {
         // Without shedding, these 3 MB a second reach the limit within two minutes.
         let grow = |resident, is_admitted| resident + if is_admitted { 300_000 } else { 0 };
-        let (resident, _) = run(LIMIT / 2, 3_600, grow);
-        assert!((LIMIT / 100 * HIGH_PERCENT..LIMIT / 100 * 95).contains(&resident), "{resident}");
+        let (resident, _) = run(LIMIT / 2, 86_400, grow);
+        assert!((LIMIT / 100 * HIGH_PERCENT..LIMIT / 100 * 96).contains(&resident), "{resident}");
     }
 }

@@ -24,7 +24,7 @@ use super::{
     merge::merge_writes,
     sstable::{Properties, SsTable},
     table_set::{NewFile, TableSet},
-    value_log::{Appended, Appender},
+    value_log::{Appended, Appender, is_unreadable},
 };
 use crate::{Error, StoreFault};
 
@@ -243,7 +243,9 @@ impl Tables {
     /// Handles a failed foreground read. The node must not answer without rows that it had, so this stops the store and
     /// unwinds the caller. The rest of the node sees a [`StoreFault`].
     pub(super) fn abort_read(&self, error: Error) -> ! {
-        self.shared.damage.escalate(&error);
+        if is_unreadable(&error) {
+            self.shared.damage.escalate(&error);
+        }
         // This is not a bug, so bypass the panic hook: the node reports the reason once, when it exits.
         std::panic::resume_unwind(Box::new(format!("the tables cannot be read: {}", self.stop(error))));
     }

@@ -316,6 +316,20 @@ fn garbage_collection_leaves_a_damaged_generation_alone() {
     });
 }
 
+#[test]
+fn damage_is_forgotten_when_its_generation_is_deleted() {
+    run(async {
+        let world = with_generations(1).await;
+        world.disk.flip_bit(&generations(&world)[0], 100, 0);
+        let store = world.open_with(Options { scrub_period: Duration::from_millis(2), ..eager() });
+        let store = store.expect("it opens");
+        until("the damage is found", || store.damage().is_some()).await;
+        change(&store, &mut group(&store), '-', 0..10).await;
+        until("the damage is gone", || store.damage().is_none()).await;
+        assert_eq!(rows(&store, GROUP), model(10..40));
+    });
+}
+
 /// Covers a pointer, the name of a generation and its blocks.
 #[test]
 fn a_golden_generation_is_readable() {

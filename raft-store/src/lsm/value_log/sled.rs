@@ -55,6 +55,8 @@ const SLACK_BYTES: u64 = 2 << 10;
 /// The estimated memory of an open database, and of each leaf that was read.
 const DATABASE_BYTES: u64 = 1 << 20;
 const LEAF_BYTES: u64 = 128 << 10;
+/// Each open database takes a file descriptor. A node with the usual limit of 1,024 reserves 256 for its store.
+const OPEN_DATABASES_MAX: usize = 128;
 /// Writing fails with less free space, because sled's errors on a full disk come from its background threads.
 const FREE_BYTES_MIN: u64 = 4 << 20;
 /// Maximum wait for a dropped database of this process to release its file lock.
@@ -115,7 +117,7 @@ impl OpenDatabases {
 
     fn excess(&mut self) -> Vec<Slot> {
         let mut evicted = Vec::new();
-        while self.bytes > self.bytes_max
+        while (self.bytes > self.bytes_max || self.usage.len() > OPEN_DATABASES_MAX)
             && let Some((oldest, _)) = self.usage.iter().min_by_key(|(_, usage)| usage.last_read)
         {
             evicted.extend(self.evict(&oldest.clone()));
@@ -463,6 +465,16 @@ mod tests {
         assert_eq!(databases.block_after("a", 48 * BLOCK_BYTES).unwrap(), None);
         databases.close();
         assert!(databases.lock().slots.values().all(|slot| slot.read().unwrap().is_none()));
+    }
+
+    #[test]
+    fn a_large_cache_does_not_use_up_the_file_descriptors() {
+        let mut open = OpenDatabases { bytes_max: u64::MAX, ..OpenDatabases::default() };
+        let closed = (0..1_000).flat_map(|number| {
+            open.slot(&number.to_string());
+            open.was_read(&number.to_string(), 0)
+        });
+        assert_eq!(closed.count(), 1_000 - OPEN_DATABASES_MAX);
     }
 
     /// A read may also find fewer blocks, which the value log notices.
