@@ -390,9 +390,9 @@ pub async fn run(
     let stopped = tokio::time::timeout(STOP_TIMEOUT, async {
         if failed.is_none() {
             let transferred = async {
-                groups::transfer_leaderships(&groups, &peers).await;
+                groups::transfer_all_leadership(&groups, &peers).await;
                 // A transfer to this node may have been in flight.
-                groups::transfer_leaderships(&groups, &peers).await;
+                groups::transfer_all_leadership(&groups, &peers).await;
             };
             if tokio::time::timeout(TRANSFER_TIMEOUT, transferred).await.is_err() {
                 tracing::warn!("timed out transferring leadership");

@@ -15,7 +15,7 @@ pub(crate) enum Bug {
     /// A checkpoint does not wait until its rows are durable.
     NoTableFlush,
     /// A new segment does not repeat the votes of the groups.
-    ForgottenVote,
+    LostVote,
     /// Segments are deleted before the purge of their entries is durable.
     EarlyPurge,
 }
@@ -32,14 +32,8 @@ pub(crate) fn is(bug: Bug) -> bool {
 
     static CHOSEN: LazyLock<Option<Bug>> = LazyLock::new(|| {
         let name = std::env::var("EVERLOG_MUTANT").ok()?;
-        let bugs = [
-            Bug::NoSync,
-            Bug::EarlyAck,
-            Bug::NoDirSync,
-            Bug::NoTableFlush,
-            Bug::ForgottenVote,
-            Bug::EarlyPurge,
-        ];
+        let bugs =
+            [Bug::NoSync, Bug::EarlyAck, Bug::NoDirSync, Bug::NoTableFlush, Bug::LostVote, Bug::EarlyPurge];
         let bug = bugs.into_iter().find(|bug| format!("{bug:?}") == name);
         Some(bug.unwrap_or_else(|| panic!("unknown mutant {name}; expected one of {bugs:?}")))
     });

@@ -16,7 +16,7 @@ use crate::{
 };
 
 /// Long enough for a clean build on a small machine.
-pub const BUILD_TIMEOUT: Duration = Duration::from_secs(30 * 60);
+pub const BUILD_TIMEOUT: Duration = Duration::from_hours(1);
 
 /// The Cargo feature that enables everything optional in the server.
 pub const FULL: &str = "--features=everlog-node/full";

@@ -53,7 +53,7 @@ pub(super) async fn run(
         tokio::time::sleep_until(started + round.after).await;
         let leader = wait_healthy(processes, watch, shards[round.shard]).await?;
         let node = usize::try_from(leader)? - 1;
-        let shards_led = watch.leads().get(&leader).copied().unwrap_or_default();
+        let shards_led = watch.leader_counts().get(&leader).copied().unwrap_or_default();
         let pid = processes.nodes[node].kill().await?;
         killed.nodes += 1;
         screen.note(&format!(

@@ -85,7 +85,7 @@ impl Watch {
     }
 
     /// How many shards each node leads.
-    pub(super) fn leads(&self) -> BTreeMap<u64, usize> {
+    pub(super) fn leader_counts(&self) -> BTreeMap<u64, usize> {
         let mut leads = BTreeMap::new();
         for node in lock(&self.seen).record.leaders.values().flatten() {
             *leads.entry(*node).or_default() += 1;

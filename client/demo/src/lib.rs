@@ -182,18 +182,18 @@ async fn start_cluster(processes: &mut Processes, watch: &Watch) -> anyhow::Resu
 /// Whether no node leads more than its share of the shards.
 fn is_balanced(watch: &Watch) -> bool {
     let part = watch.shards().len().div_ceil(NODES);
-    watch.leads().values().all(|shards| *shards <= part)
+    watch.leader_counts().values().all(|shards| *shards <= part)
 }
 
 fn show(screen: &Screen, processes: &Processes, watch: &Watch) {
-    let leads = watch.leads();
+    let counts = watch.leader_counts();
     for (node, ports) in processes.nodes.iter().zip(&processes.ports) {
         screen.line(&format!(
             "{}    process {:<7} API at {}, leads {} shards",
             node.name,
             node.pid().unwrap_or_default(),
             ports.api,
-            leads.get(&ports.node).copied().unwrap_or_default()
+            counts.get(&ports.node).copied().unwrap_or_default()
         ));
     }
     for worker in &processes.workers {

@@ -45,7 +45,7 @@ mod survey;
 mod timeline;
 mod wire;
 
-pub use balance::{accepts_leadership, balance, transfer_leadership_to, transfer_leaderships};
+pub use balance::{accepts_leadership, balance, transfer_all_leadership, transfer_leadership_to};
 pub use bootstrap::{Bootstrap, Obstacles, activate_groups, bootstrap};
 pub use compare::check_consistency;
 pub use failover::fail_over;

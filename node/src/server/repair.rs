@@ -227,7 +227,7 @@ pub(super) async fn watch(node: &super::Node) -> anyhow::Error {
         let is_ahead =
             |it: &StatusReply| it.recovering || (!it.damage.is_empty() && it.node_id < config.node_id);
         if survey.is_redundant() && !survey.answers().values().any(is_ahead) && has_space_for_a_copy(dir) {
-            groups::transfer_leaderships(groups, peers).await;
+            groups::transfer_all_leadership(groups, peers).await;
             return anyhow::anyhow!(why);
         }
     }

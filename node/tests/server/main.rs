@@ -92,7 +92,7 @@ fn a_second_process_cannot_open_the_data_directory() {
 }
 
 #[test]
-fn a_node_with_a_diverged_replica_exits_and_is_refilled_at_its_next_start() {
+fn a_node_with_a_diverged_replica_exits_and_is_resynced_at_its_next_start() {
     let mut cluster = Cluster::start(3, |config| config.raft.consistency_check_ms = 200);
     let (victim, _) = cluster.leader(1);
     cluster.running(victim).machine.diverge();

@@ -192,7 +192,7 @@ impl Writer {
         };
         for (&group, meta) in &mut self.meta {
             put(group, Kind::Begin, 0, &[], meta.chain);
-            if let Some(vote) = meta.vote.as_ref().filter(|_| !mutant::is(Bug::ForgottenVote)) {
+            if let Some(vote) = meta.vote.as_ref().filter(|_| !mutant::is(Bug::LostVote)) {
                 meta.chain = put(group, Kind::Vote, 0, vote, meta.chain);
             }
             if let Some((index, body)) = &meta.purged {

@@ -55,7 +55,7 @@ const USAGE: &str = "cargo x bench [--server FILE] [--servers a,b] [--scenarios 
   --idle       sleeping workflows for measuring Everlog's memory (default 100000; 0 skips it)
   --idle-peers the same for Temporal and Restate, which take longer to start them (default 2000)
   --size       only: store so many GB of payloads; then kill -9, back up and restore
-  --replace    only: store so many GB on three nodes, and refill one that has lost its disk
+  --replace    only: store so many GB on three nodes, and resync one that has lost its disk
   --turnover   only: start, complete and expire workflows for so many minutes; then delete all
   --backlog    only: start N workflows with a memory limit of 512 MB; then serve them
   --due        only: fire N timers that are due at the same time, on one node

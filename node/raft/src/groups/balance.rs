@@ -67,7 +67,7 @@ pub async fn balance(
 }
 
 /// Transfers each leadership of this node to the most advanced voter that accepts it. Best effort.
-pub async fn transfer_leaderships(groups: &Groups, peers: &Peers) {
+pub async fn transfer_all_leadership(groups: &Groups, peers: &Peers) {
     let leading = groups.iter().filter(|group| group.leadership().borrow().is_me);
     futures::future::join_all(leading.map(|group| transfer_leadership_to(group, peers, |_| true))).await;
 }

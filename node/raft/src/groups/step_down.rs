@@ -35,7 +35,7 @@ pub async fn step_down_when_unhealthy(groups: Groups, peers: Peers, node_health:
             futures::future::join_all(groups.iter().map(|group| resign_or_follow(group, &others))).await;
         }
         if grade == Grade::Unhealthy {
-            super::transfer_leaderships(&groups, &peers).await;
+            super::transfer_all_leadership(&groups, &peers).await;
             let others = peers.statuses().await;
             if was != grade || groups.iter().all(|group| is_led(group, &others)) {
                 all_led = Instant::now();

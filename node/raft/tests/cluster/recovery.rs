@@ -40,7 +40,7 @@ fn wait_blocked_on(cluster: &Cluster, id: u64, nodes: &str) {
 }
 
 #[test]
-fn a_member_that_lost_its_data_directory_is_refilled() {
+fn a_member_that_lost_its_data_directory_is_resynced() {
     let mut cluster = Cluster::start(3, |_| {});
     write(&cluster, 20);
     let (leader, _) = cluster.leader(GROUP);

@@ -55,7 +55,7 @@ pub fn run(bench: &Bench, page: &mut Page, gigabytes: f64) -> Result<()> {
     }
     let (took, meanwhile) = (began.elapsed(), calls.finish()?);
     page.measurement("live calls, meanwhile", &meanwhile);
-    page.copy("refill", took, stored as f64, dir_bytes(&directory)?, disk);
+    page.copy("resync", took, stored as f64, dir_bytes(&directory)?, disk);
     page.check(
         "p99 of live calls, meanwhile / before",
         meanwhile.p99_ms / before.p99_ms,
