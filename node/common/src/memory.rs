@@ -42,6 +42,11 @@ impl MemoryBudget {
         saturate(self.limit_bytes / 32)
     }
 
+    /// The limit of the keys that a backup sorts. It makes one pass over the histories each time they fill this.
+    pub fn backup_bytes(self) -> usize {
+        saturate((self.limit_bytes / 16).min(1 << 30))
+    }
+
     /// The limit of `store.cache_bytes`.
     pub fn cache_bytes(self) -> u64 {
         self.limit_bytes / 32

@@ -44,7 +44,7 @@ use tonic::Status;
 
 use self::{
     cut::{Action, CutFinder, Input},
-    file::Header,
+    file::{End, Header},
     source::{Cursor, HoldProposals, Page, PinTables, ReadBackupPage, UnpinTables},
 };
 use super::membership::NO_QUORUM;
@@ -55,6 +55,7 @@ use crate::{
 use everlog_api::status::of_reject;
 use everlog_common::config::Config;
 use everlog_common::encryption::Encryption;
+use everlog_common::memory::MemoryBudget;
 use everlog_raft::data_dir::FORMAT_VERSION;
 
 const PAGE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -87,7 +88,7 @@ pub struct BackupStatus {
 impl Backups {
     /// Creates the coordinator, and registers this node as a source for the backups of any node.
     pub fn new(context: NodeContext, config: Arc<Config>, handlers: &mut Handlers) -> Backups {
-        source::register(handlers, &context);
+        source::register(handlers, &context, MemoryBudget::new(config.memory_limit).backup_bytes());
         Backups {
             context,
             config,
@@ -128,8 +129,8 @@ impl Backups {
 struct Cut {
     header: Header,
     pinned: Pinned,
-    /// By shard: the position of the first read.
-    cursors: Vec<Cursor>,
+    /// The first page of each stream of records, with the node that serves it.
+    cursors: VecDeque<(u64, Cursor)>,
 }
 
 /// Table snapshots that stay pinned on their nodes until this is dropped.
@@ -224,28 +225,35 @@ impl Cut {
             is_incremental &= continues;
         }
         header.base = base.filter(|_| is_incremental).map(Header::name);
-        let cursors = match is_incremental {
-            true => since.iter().map(|end| Cursor::Entry(end.index + 1)).collect(),
-            false => context.router.shards().map(|_| Cursor::Row(0)).collect(),
+        let sources = || context.router.shards().zip(pinned.nodes.iter().copied());
+        let cursors = if is_incremental {
+            let after =
+                |((shard, node), end): (_, &End)| (node, Cursor::Entries { shard, index: end.index + 1 });
+            sources().zip(since).map(after).collect()
+        } else {
+            let shards = |of| sources().filter(|(_, node)| *node == of).map(|(shard, _)| shard).collect();
+            replies.keys().map(|&node| (node, Cursor::Rows { shards: shards(node), read: 0 })).collect()
         };
         Ok(Cut { header, pinned, cursors })
     }
 
-    /// Reads the cut and writes its file; blocks. Shards are read round-robin, so that no pin expires from idleness.
-    fn write(self, to: impl Write, encryption: &Encryption) -> io::Result<()> {
-        let Pinned { context, id, nodes } = &self.pinned;
+    /// Reads the cut and writes its file; blocks. The streams are read round-robin, so that no pin expires from
+    /// idleness, and the next page is read while one is compressed.
+    fn write(mut self, to: impl Write, encryption: &Encryption) -> io::Result<()> {
         let to = sealed::writer(to, encryption).map_err(|error| io::Error::other(format!("{error:#}")))?;
         let mut writer = file::Writer::new(to, &self.header)?;
-        let mut left: VecDeque<(u16, Cursor)> = context.router.shards().zip(self.cursors).collect();
-        while let Some((shard, from)) = left.pop_front() {
-            let node = nodes[usize::from(shard)];
-            let failed = |reject| {
-                io::Error::other(format!("shard {shard} on node {node}: {}", of_reject(reject).message()))
-            };
-            let page = context.rpc.call_within(node, ReadBackupPage { id: *id, shard, from }, PAGE_TIMEOUT);
-            let Page { records, next } = Handle::current().block_on(page).map_err(failed)?;
+        let read = |(node, from)| {
+            let (context, request) =
+                (self.pinned.context.clone(), ReadBackupPage { id: self.pinned.id, from });
+            (node, tokio::spawn(async move { context.rpc.call_within(node, request, PAGE_TIMEOUT).await }))
+        };
+        let mut in_flight = self.cursors.pop_front().map(read);
+        while let Some((node, page)) = in_flight {
+            let failed = |reject| io::Error::other(format!("node {node}: {}", of_reject(reject).message()));
+            let Page { records, next } = Handle::current().block_on(page)?.map_err(failed)?;
+            self.cursors.extend(next.map(|next| (node, next)));
+            in_flight = self.cursors.pop_front().map(read);
             records.iter().try_for_each(|(key, value)| writer.record(key, value))?;
-            left.extend(next.map(|next| (shard, next)));
         }
         writer.finish()
     }

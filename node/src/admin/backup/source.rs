@@ -25,8 +25,6 @@ use crate::runtime::{
 
 /// A page ends with the record that exceeds this size.
 const PAGE_BYTES: usize = 1 << 20;
-/// Memory for sorting the rows of all shards, which are read in turn; see [`View::rows`].
-const WINDOW_BYTES: usize = 64 << 20;
 
 /// Suspends a shard's proposals, replacing any earlier hold. Zero releases it.
 #[derive(Debug, Serialize, Deserialize)]
@@ -52,23 +50,24 @@ pub(super) struct PinnedShards {
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct ReadBackupPage {
     pub id: u64,
-    pub shard: u16,
     pub from: Cursor,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Page {
     pub records: Vec<(Bytes, Bytes)>,
-    /// `None` on the last page of the shard.
+    /// `None` on the last page of the stream.
     pub next: Option<Cursor>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum Cursor {
-    /// The number of rows that were read, in a full backup. Pages must be read in order, each once.
-    Row(u64),
-    /// A log index, in an incremental backup.
-    Entry(u64),
+    /// The rows of some shards after the first `read`, in a full backup. Pages must be read in order, each once.
+    ///
+    /// All shards of a node form one stream, because each generation of the value log has rows of all of them.
+    Rows { shards: Vec<u16>, read: u64 },
+    /// The log of a shard from an index on, in an incremental backup.
+    Entries { shard: u16, index: u64 },
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -85,9 +84,10 @@ rpcs! {
 
 struct Pinned {
     view: View,
+    /// Memory for sorting rows by address; see [`View::rows`].
     window_bytes: usize,
-    /// For each shard that is being read: the number of rows read, and the rest.
-    readers: Mutex<BTreeMap<u16, (u64, ViewRows)>>,
+    /// Between two pages of rows: the number that were read, and the rest.
+    reader: Mutex<Option<(u64, ViewRows)>>,
 }
 
 /// Pinned snapshots by id, each with the time of its last use.
@@ -100,7 +100,7 @@ impl Pins {
     }
 }
 
-pub(super) fn register(handlers: &mut Handlers, context: &NodeContext) {
+pub(super) fn register(handlers: &mut Handlers, context: &NodeContext, window_bytes: usize) {
     let state = (context.clone(), Pins::default());
     handlers.add(context, async |context, HoldProposals { shard, millis }| {
         if let Some(shard) = context.shard(shard) {
@@ -108,12 +108,11 @@ pub(super) fn register(handlers: &mut Handlers, context: &NodeContext) {
         }
         Ok(())
     });
-    handlers
-        .add(&state, async |(context, pins), PinTables { id, since }| pin(&context, pins, id, &since).await);
-    handlers.add(&state, async |(context, pins), ReadBackupPage { id, shard, from }| {
-        read(&context, &pins, id, shard, from)
-            .await
-            .map_err(|error| Reject::Unavailable(format!("{error:#}")))
+    handlers.add(&state, move |(context, pins), PinTables { id, since }| async move {
+        pin(&context, pins, id, &since, window_bytes).await
+    });
+    handlers.add(&state, async |(context, pins), ReadBackupPage { id, from }| {
+        read(&context, &pins, id, from).await.map_err(|error| Reject::Unavailable(format!("{error:#}")))
     });
     handlers.add(&state.1, async |pins, UnpinTables { id }| {
         pins.lock().remove(&id);
@@ -121,7 +120,13 @@ pub(super) fn register(handlers: &mut Handlers, context: &NodeContext) {
     });
 }
 
-async fn pin(context: &NodeContext, pins: Pins, id: u64, since: &[End]) -> Result<PinnedShards, Reject> {
+async fn pin(
+    context: &NodeContext,
+    pins: Pins,
+    id: u64,
+    since: &[End],
+    window_bytes: usize,
+) -> Result<PinnedShards, Reject> {
     let (view, mut shards) = (context.tables.pin(), BTreeMap::new());
     for (shard, index) in
         context.router.shards().filter_map(|shard| Some((shard, view.applied(shard.into())?)))
@@ -139,9 +144,8 @@ async fn pin(context: &NodeContext, pins: Pins, id: u64, since: &[End]) -> Resul
         }
         shards.insert(shard, (End { index, hash: hash(context, shard, index).await }, continues));
     }
-    let window_bytes = WINDOW_BYTES / shards.len().max(1);
     pins.lock()
-        .insert(id, (Arc::new(Pinned { view, window_bytes, readers: Mutex::default() }), Instant::now()));
+        .insert(id, (Arc::new(Pinned { view, window_bytes, reader: Mutex::default() }), Instant::now()));
     tokio::spawn(unpin_when_idle(pins, id));
     Ok(PinnedShards { shards, feature_level: context.cluster.borrow().feature_level })
 }
@@ -158,19 +162,19 @@ async fn unpin_when_idle(pins: Pins, id: u64) {
     pins.lock().remove(&id);
 }
 
-async fn read(context: &NodeContext, pins: &Pins, id: u64, shard: u16, from: Cursor) -> anyhow::Result<Page> {
+async fn read(context: &NodeContext, pins: &Pins, id: u64, from: Cursor) -> anyhow::Result<Page> {
     let pinned = pins.lock().get_mut(&id).map(|(pinned, used)| {
         *used = Instant::now();
         pinned.clone()
     });
     let pinned = pinned.context("the node has restarted, or the backup is read too slowly")?;
     match from {
-        Cursor::Entry(first) => {
-            entries(context, shard, first, pinned.view.applied(shard.into()).unwrap_or_default()).await
+        Cursor::Entries { shard, index } => {
+            entries(context, shard, index, pinned.view.applied(shard.into()).unwrap_or_default()).await
         }
-        Cursor::Row(read) => {
-            let ranges = context.slots().ranges(shard);
-            spawn_blocking(move || pinned.rows(shard, ranges, read)).await?
+        Cursor::Rows { shards, read } => {
+            let ranges = shards.iter().flat_map(|shard| context.slots().ranges(*shard)).collect();
+            spawn_blocking(move || pinned.rows(shards, ranges, read)).await?
         }
     }
 }
@@ -179,7 +183,7 @@ async fn entries(context: &NodeContext, shard: u16, first: u64, last: u64) -> an
     let (mut records, mut bytes) = (Vec::new(), 0);
     for index in first..=last {
         if bytes >= PAGE_BYTES {
-            return Ok(Page { records, next: Some(Cursor::Entry(index)) });
+            return Ok(Page { records, next: Some(Cursor::Entries { shard, index }) });
         }
         let entry = context.groups.store().entry(shard.into(), index).await;
         if let (term, Some(entry)) = entry.context("the log was truncated during the backup; try again")? {
@@ -191,10 +195,10 @@ async fn entries(context: &NodeContext, shard: u16, first: u64, last: u64) -> an
 }
 
 impl Pinned {
-    /// The page of a shard that follows its first `read` rows. Rows come in no particular order.
-    fn rows(&self, shard: u16, ranges: Vec<KeyRange>, read: u64) -> anyhow::Result<Page> {
-        let readers = || self.readers.lock().unwrap_or_else(PoisonError::into_inner);
-        let continued = readers().remove(&shard).filter(|(before, _)| *before == read).map(|(_, rows)| rows);
+    /// The page that follows the first `read` rows. Rows come in no particular order.
+    fn rows(&self, shards: Vec<u16>, ranges: Vec<KeyRange>, read: u64) -> anyhow::Result<Page> {
+        let reader = || self.reader.lock().unwrap_or_else(PoisonError::into_inner);
+        let continued = reader().take().filter(|(before, _)| *before == read).map(|(_, rows)| rows);
         let rows = continued.or_else(|| (read == 0).then(|| self.view.rows(ranges, self.window_bytes)));
         let mut rows = rows.context("a page of the backup was requested out of order; try again")?;
         let (mut records, mut bytes) = (Vec::new(), 0);
@@ -206,7 +210,7 @@ impl Pinned {
             records.push((key.into(), value));
         }
         let read = read + records.len() as u64;
-        readers().insert(shard, (read, rows));
-        Ok(Page { records, next: Some(Cursor::Row(read)) })
+        *reader() = Some((read, rows));
+        Ok(Page { records, next: Some(Cursor::Rows { shards, read }) })
     }
 }
