@@ -135,12 +135,14 @@ impl SnapshotData {
         };
         put(SIZE, &[&(value_log::count(addresses.iter().cloned()) + unflushed_bytes).to_le_bytes()])?;
         // The first address of each range, and its offset among all values.
-        let (mut offsets, mut offset, mut values) = (Vec::new(), 0, view.values());
-        for range in addresses {
+        let (mut offsets, mut offset) = (Vec::new(), 0);
+        for range in addresses.iter() {
             offsets.push((range.start, offset));
             offset += range.end - range.start;
-            values.read(range, |_, piece| put(VALUES, &[piece]))?;
         }
+        view.values().read_ahead(addresses, |values| {
+            values.chunks(CHUNK_BYTES).try_for_each(|piece| put(VALUES, &[piece]))
+        })?;
         let (mut stored, mut rows) = (view.stored(ranges.clone()), 0_u64);
         while let Some((key, value)) = stored.next()? {
             rows += 1;

@@ -23,6 +23,7 @@
 #[cfg(any(test, feature = "testing"))]
 pub(crate) mod files;
 pub(crate) mod gc;
+mod read_ahead;
 pub(crate) mod sled;
 mod writer;
 
@@ -428,15 +429,19 @@ impl Reader {
     /// Reads and verifies a value.
     pub(crate) fn value(&mut self, pointer: Pointer) -> Result<Bytes, Error> {
         let mut value = Vec::with_capacity(pointer.bytes as usize);
-        self.read(pointer.addresses(), |_, piece| {
-            value.extend_from_slice(piece);
-            Ok::<_, Error>(())
-        })?;
+        self.append_to(&mut value, pointer.addresses())?;
         if crc32c::crc32c(&value) != pointer.crc {
             let generation = self.version.generation_of(pointer.address)?;
             return Err(self.log.damaged(generation, "checksum mismatch in a value"));
         }
         Ok(value.into())
+    }
+
+    fn append_to(&mut self, bytes: &mut Vec<u8>, range: Range<u64>) -> Result<(), Error> {
+        self.read(range, |_, piece| {
+            bytes.extend_from_slice(piece);
+            Ok(())
+        })
     }
 
     /// Passes the bytes of a range to `piece` with their address, once for each block.

@@ -1,6 +1,7 @@
 //! The value log: separation, garbage collection, and damage.
 
 use std::{
+    io::Write as _,
     ops::Range,
     sync::Arc,
     time::{Duration, Instant},
@@ -190,6 +191,21 @@ fn a_snapshot_that_arrives_during_checkpoints_keeps_its_values() {
         assert!(rows(&store, GROUP) == model(0..40));
         drop((group, store));
         assert!(rows(&world.cut().open().expect("it opens"), GROUP) == model(0..40));
+    });
+}
+
+#[test]
+fn values_that_are_read_ahead_arrive_in_order() {
+    run(async {
+        let store = World::new(1).open_with(lazy()).expect("it opens");
+        let (mut group, mut expected) = (group(&store), Vec::new());
+        for first in (0..1_400).step_by(200) {
+            change(&store, &mut group, '+', first..first + 200).await;
+            expected.extend(model(first..first + 200).into_values().flatten());
+        }
+        let (addresses, mut found) = (std::iter::once(0..expected.len() as u64).collect(), Vec::new());
+        let read = store.tables().pin().values().read_ahead(addresses, |bytes| found.write_all(bytes));
+        assert!(read.is_ok() && found == expected, "{read:?}");
     });
 }
 
