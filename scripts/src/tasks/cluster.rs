@@ -27,7 +27,7 @@ pub fn run(workspace: &Workspace, names: &[String]) -> Result<Tally> {
     nextest(workspace, "cluster", PROCESS_TESTS, &arguments.collect::<Vec<_>>())
 }
 
-/// Runs the tests of the whole workspace that plain `cargo test` ignores. Nearly all are process tests.
+/// Runs the tests of the whole workspace that plain `cargo test` ignores. Most are process tests.
 pub fn ignored(workspace: &Workspace, arguments: &[String]) -> Result<Tally> {
     let profile = if arguments == [SHORT] { "--profile=ci" } else { "--profile=full" };
     nextest(workspace, "ignored", &format!("not {ENTRY_POINTS}"), &[profile, "--run-ignored=only"])
@@ -73,8 +73,7 @@ mod tests {
     fn every_name_in_a_filter_exists() -> Result<()> {
         let workspace = Workspace::find()?;
         let mut declarations = String::new();
-        for file in workspace.files()?.iter().filter(|file| file.contains("tests/") && file.ends_with(".rs"))
-        {
+        for file in workspace.files()?.iter().filter(|file| file.ends_with(".rs")) {
             let is_declaration =
                 |line: &&str| ["mod ", "fn ", "async fn "].iter().any(|it| line.starts_with(it));
             declarations.extend(workspace.read(file)?.lines().filter(is_declaration));

@@ -102,6 +102,7 @@ fn workers_without_heartbeats_expire() {
 }
 
 #[test]
+#[ignore = "slow: run by `cargo x ci`"]
 fn memory_is_bounded_by_number_and_by_size() {
     let mut node = Workers::default();
     for i in 0..=WORKERS_MAX {

@@ -224,6 +224,7 @@ fn routed(id: &str, key: QueueKey) -> QueueKey {
 const IN_MEMORY_MAX: usize = 2 * QUEUED_MAX + DEFERRED_MAX + ACTORS_IDLE_MAX;
 
 #[test]
+#[ignore = "slow: run by `cargo x ci`"]
 fn a_backlog_beyond_the_limits_stays_in_its_rows_and_is_dispatched_roughly_in_order() {
     let mut node = Node::empty();
     node.start_all("w", WORKFLOWS, "q");
@@ -244,6 +245,7 @@ fn a_backlog_beyond_the_limits_stays_in_its_rows_and_is_dispatched_roughly_in_or
 }
 
 #[test]
+#[ignore = "slow: run by `cargo x ci`"]
 fn a_new_leader_keeps_the_limits_and_dispatches_every_task() {
     let mut node = Node::empty();
     node.start_all("w", WORKFLOWS, "q");
@@ -258,6 +260,7 @@ fn a_new_leader_keeps_the_limits_and_dispatches_every_task() {
 }
 
 #[test]
+#[ignore = "slow: run by `cargo x ci`"]
 fn a_stalled_backlog_starves_neither_other_queues_nor_other_versions() {
     let mut node = Node::empty();
     node.start_all("old", WORKFLOWS / 2, "q");
@@ -286,6 +289,7 @@ fn spilled_tasks_are_dispatched_after_their_workflows_have_changed() {
 }
 
 #[test]
+#[ignore = "slow: run by `cargo x ci`"]
 fn a_new_leader_keeps_the_limits_for_activities() {
     const RUNS: usize = 3 * DEFERRED_MAX;
     let mut scenario = Scenario::new(Limits::default());
