@@ -1,6 +1,7 @@
 //! Automatic repair never loses an acknowledged write, whatever has happened to the data directories.
 
 use std::{
+    collections::BTreeMap,
     fs,
     path::{Path, PathBuf},
     process::Command,
@@ -62,6 +63,11 @@ impl Copies {
             admin::compare_replicas(&cluster).await?;
             cluster.node(3).terminate(TIMEOUT)?;
             copies.acknowledged.extend(write(&cluster).await?);
+            // A follower learns of a commit after the client. Until then, the write is only in its log.
+            until("both nodes have applied all writes", async || {
+                Ok(applied_indexes(&cluster, 1).await? == applied_indexes(&cluster, 2).await?)
+            })
+            .await?;
             for id in 1..=NODES {
                 if cluster.node(id).is_running() {
                     cluster.node(id).terminate(TIMEOUT)?;
@@ -219,6 +225,15 @@ async fn is_intact(cluster: &Cluster) -> bool {
         }
     }
     true
+}
+
+/// The applied index of each shard on a node.
+async fn applied_indexes(cluster: &Cluster, id: usize) -> Result<BTreeMap<String, u64>> {
+    let metrics = metrics::read(&cluster.nodes[id - 1].addresses.metrics).await?;
+    let indexes: BTreeMap<_, _> =
+        metrics.all("raft_applied_index").map(|(shard, index)| (shard.to_owned(), index as u64)).collect();
+    ensure!(!indexes.is_empty(), "node {id} reports no applied index");
+    Ok(indexes)
 }
 
 async fn readiness(cluster: &Cluster, id: usize) -> (bool, String) {
