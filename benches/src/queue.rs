@@ -4,7 +4,7 @@ use divan::{Bencher, counter::ItemsCount};
 use everlog_engine::{
     base::{key::WorkflowKey, time::Time},
     queue::{Output, Poller, QueueKey, QueueKind, Queues, Task, TaskKey},
-    shard::OfferedTask,
+    task::OfferedTask,
 };
 
 /// The simulated time between two tasks.

@@ -42,7 +42,7 @@ pub use cipher::Key;
 pub use disk::watched::{Wait, Waits, blocking};
 pub use group::LogStore;
 pub use lsm::{
-    Batch, Deferred, KeyRange, Scan, Tables, Value, View, ViewRows, checkpoint::CheckpointOptions,
+    Batch, Deferred, KeyRange, Scan, Tables, Traffic, Value, View, ViewRows, checkpoint::CheckpointOptions,
 };
 pub use running_hash::{RunningHash, SpanHash};
 pub use snapshot::{SnapshotData, SnapshotWriter};

@@ -33,7 +33,10 @@ use std::{
     any::Any,
     collections::{BTreeMap, btree_map::Entry},
     ops::Range,
-    sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard},
+    sync::{
+        Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard,
+        atomic::{AtomicU64, Ordering},
+    },
 };
 
 use bytes::Bytes;
@@ -61,8 +64,12 @@ pub enum Value {
 pub trait Deferred: Any + Send + Sync {
     fn to_bytes(&self) -> Vec<u8>;
     fn as_any(self: Arc<Self>) -> Arc<dyn Any + Send + Sync>;
-    /// The approximate size in memory. Must not change while the value is in a memtable.
-    fn approximate_bytes(&self) -> usize;
+    /// The size in memory. Must not change while the value is in a memtable.
+    fn heap_bytes(&self) -> usize;
+    /// A hash by which members compare the value. An implementation may avoid encoding it.
+    fn digest(&self) -> u64 {
+        xxhash_rust::xxh3::xxh3_64(&self.to_bytes())
+    }
 }
 
 impl Value {
@@ -73,17 +80,29 @@ impl Value {
         }
     }
 
-    fn approximate_bytes(&self) -> usize {
+    /// The size of a value that is encoded already. A deferred one is shared with its reader.
+    fn encoded_bytes(&self) -> usize {
+        if let Value::Bytes(bytes) = self { bytes.len() } else { 0 }
+    }
+
+    fn digest(&self) -> u64 {
+        match self {
+            Value::Bytes(bytes) => xxhash_rust::xxh3::xxh3_64(bytes),
+            Value::Deferred(deferred) => deferred.digest(),
+        }
+    }
+
+    fn heap_bytes(&self) -> usize {
         match self {
             Value::Bytes(bytes) => bytes.len(),
-            Value::Deferred(deferred) => deferred.approximate_bytes(),
+            Value::Deferred(deferred) => deferred.heap_bytes(),
         }
     }
 }
 
 impl std::fmt::Debug for Value {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "Value({} bytes)", self.approximate_bytes())
+        write!(f, "Value({} bytes)", self.heap_bytes())
     }
 }
 
@@ -192,6 +211,8 @@ pub(crate) struct Layers {
     frozen: Vec<Arc<FrozenMemtable>>,
     version: Arc<Version>,
     watermarks: Watermarks,
+    rows_written: u64,
+    bytes_written: u64,
 }
 
 pub(crate) struct FrozenMemtable {
@@ -214,6 +235,15 @@ impl Layers {
     }
 }
 
+/// Counts of lookups, scanned rows and applied writes. The bytes are those of values; a [`Deferred`] one has none.
+#[derive(Clone, Copy, Debug)]
+pub struct Traffic {
+    pub rows_read: u64,
+    pub bytes_read: u64,
+    pub rows_written: u64,
+    pub bytes_written: u64,
+}
+
 /// A read handle to the LSM tree. Cheap to clone.
 ///
 /// Reads return no errors. If stored data is unreadable, the store is marked as failed and the read panics, because any
@@ -228,6 +258,8 @@ struct Shared {
     value_log: Arc<ValueLog>,
     checkpoints: checkpoint::Checkpoints,
     damage: Arc<DamageRecord>,
+    rows_read: AtomicU64,
+    bytes_read: AtomicU64,
 }
 
 impl Tables {
@@ -240,7 +272,8 @@ impl Tables {
     ) -> Tables {
         let checkpoints = checkpoint::Checkpoints::new(&watermarks, memtable_bytes_max);
         let layers = RwLock::new(Layers { version: Arc::new(version), watermarks, ..Layers::default() });
-        Tables { shared: Arc::new(Shared { layers, value_log, checkpoints, damage }) }
+        let (rows_read, bytes_read) = Default::default();
+        Tables { shared: Arc::new(Shared { layers, value_log, checkpoints, damage, rows_read, bytes_read }) }
     }
 
     fn layers(&self) -> RwLockReadGuard<'_, Layers> {
@@ -253,6 +286,28 @@ impl Tables {
 
     /// The current value of a key.
     pub fn get(&self, key: &[u8]) -> Option<Value> {
+        let value = self.lookup(key);
+        self.count_reads(1, value.as_ref().map_or(0, Value::encoded_bytes));
+        value
+    }
+
+    /// The reads and writes since the store was opened.
+    pub fn traffic(&self) -> Traffic {
+        let Layers { rows_written, bytes_written, .. } = *self.layers();
+        let [rows_read, bytes_read] =
+            [&self.shared.rows_read, &self.shared.bytes_read].map(|it| it.load(Ordering::Relaxed));
+        Traffic { rows_read, bytes_read, rows_written, bytes_written }
+    }
+
+    fn count_reads(&self, rows: usize, bytes: usize) {
+        for (counter, by) in [(&self.shared.rows_read, rows), (&self.shared.bytes_read, bytes)] {
+            if by > 0 {
+                counter.fetch_add(by as u64, Ordering::Relaxed);
+            }
+        }
+    }
+
+    fn lookup(&self, key: &[u8]) -> Option<Value> {
         let version = {
             let layers = self.layers();
             if let Some(found) = layers.active.get(key) {
@@ -375,6 +430,8 @@ impl Tables {
         {
             let mut layers = self.layers_mut();
             for (key, write) in writes {
+                layers.rows_written += 1;
+                layers.bytes_written += write.value.as_ref().map_or(0, Value::encoded_bytes) as u64;
                 let key_bytes = key.len();
                 let bytes = row_bytes(key_bytes, &write);
                 let before = layers.active.len();
@@ -397,9 +454,9 @@ impl Tables {
     }
 }
 
-/// The approximate overhead of a row in a memtable, in bytes.
-const ROW_BYTES: usize = 96;
+/// The memory of a row in the B-tree of a memtable, whose nodes are half full after ascending inserts.
+const ROW_BYTES: usize = 2 * size_of::<(Vec<u8>, Write<Value>)>();
 
 fn row_bytes(key_bytes: usize, write: &Write<Value>) -> usize {
-    ROW_BYTES + key_bytes + write.value.as_ref().map_or(0, Value::approximate_bytes)
+    ROW_BYTES + key_bytes + write.value.as_ref().map_or(0, Value::heap_bytes)
 }

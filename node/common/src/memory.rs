@@ -2,11 +2,6 @@
 
 use std::{fs, path::Path};
 
-/// The approximate size of a task in a queue, together with the offer that its shard keeps.
-const QUEUED_TASK_BYTES: u64 = 2_000;
-/// The approximate size of a task that its shard has deferred.
-const DEFERRED_TASK_BYTES: u64 = 350;
-
 /// The memory that a node may use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MemoryBudget {
@@ -22,14 +17,14 @@ impl MemoryBudget {
         MemoryBudget { limit_bytes: limit_bytes.unwrap_or(i64::MAX as u64) }
     }
 
-    /// The limit of the tasks in all task queues: an eighth of the memory.
-    pub fn queued_tasks(self) -> usize {
-        saturate(self.limit_bytes / 8 / QUEUED_TASK_BYTES)
+    /// The limit of the stored tasks that all shards together offer to their queues. One node may own all those queues.
+    pub fn offered_bytes(self) -> usize {
+        saturate((self.limit_bytes / 8).min(256 << 20))
     }
 
-    /// The limit of the deferred tasks of one shard. All `shards` together get a sixteenth of the memory.
-    pub fn deferred_tasks(self, shards: u64) -> usize {
-        saturate(self.limit_bytes / 16 / DEFERRED_TASK_BYTES / shards.max(1))
+    /// The limit of the idle workflows that all shards together cache.
+    pub fn workflow_cache_bytes(self) -> usize {
+        saturate((self.limit_bytes / 32).min(64 << 20))
     }
 
     /// The limit of the requests in flight, each of which is in memory in several forms.

@@ -37,6 +37,7 @@ use crate::base::{
     codec::{self, CodecError, Proto},
     context::DecisionContext,
     reject::Reject,
+    shared::Shared,
     time::Time,
 };
 
@@ -80,8 +81,8 @@ pub struct Cluster {
     pub members: BTreeMap<NodeId, Member>,
     pub slots: SlotMap,
     pub placement: ShardPlacement,
-    /// By id. In `Arc`s, so that cloning the cluster is cheap.
-    pub namespaces: BTreeMap<String, Arc<Namespace>>,
+    /// By id. Copy-on-write, so that cloning the cluster is cheap.
+    pub namespaces: Shared<BTreeMap<String, Arc<Namespace>>>,
     /// Task queues with custom settings. In an `Arc`, so that cloning the cluster is cheap.
     pub task_queues: Arc<BTreeMap<TaskQueueId, Arc<TaskQueueSettings>>>,
     pub batches: batches::Batches,
@@ -93,7 +94,7 @@ pub struct Cluster {
     pub api_keys: Arc<BTreeMap<String, Arc<ApiKey>>>,
     pub signing_key: SigningKey,
     /// Indexes from name to id. Not stored.
-    names: BTreeMap<String, String>,
+    names: Shared<BTreeMap<String, String>>,
     endpoint_names: BTreeMap<String, String>,
 }
 

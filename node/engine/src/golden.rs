@@ -22,9 +22,10 @@ use crate::{
     schedule::state::ScheduleState,
     semaphore::{self, SemaphoreKey, rows::List},
     standalone::{self, Standalone, StandaloneRun},
+    task::Offer,
     testing::{MemoryTables, Sampler, Scenario, check_golden, check_golden_keys, golden_file},
     visibility::{PageToken, Row, index::Tally},
-    workflow::{execution::Execution, nexus::callback::OperationRef, pending::PendingRow},
+    workflow::{execution::Execution, nexus::callback::OperationRef},
 };
 
 macro_rules! path {
@@ -54,7 +55,7 @@ golden! {
     standalone_executions: Standalone = "standalone-1.bin";
     rows_in_lists: Row = "list-row-1.bin";
     tallies: Tally = "tally-1.bin";
-    pending_rows: PendingRow = "pending-row-1.bin";
+    tasks: Offer = "task-1.bin";
     slots_of_semaphores: semaphore::Slot = "slot-1.bin";
     task_tokens: TaskToken = "task-token-1.bin";
 }

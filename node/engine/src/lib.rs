@@ -19,6 +19,7 @@ pub mod schedule;
 pub mod semaphore;
 pub mod shard;
 pub mod standalone;
+pub mod task;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
 pub mod visibility;

@@ -1,6 +1,6 @@
 //! Task matching: the in-memory queues that pair tasks with pollers, like Temporal's matching service.
 //!
-//! A queue is soft state. Pending tasks are derived from the state of the runs, and each shard offers its tasks
+//! A queue is soft state. Shards store the waiting tasks, and offer the first of each priority and fairness key
 //! repeatedly until a worker has them. So a queue may be lost, moved or started empty at any time, and the next round
 //! of offers refills it. There is no persistence, acknowledgement or recovery here.
 //!
@@ -19,6 +19,7 @@ mod protocol;
 mod rate;
 mod scaling;
 mod task;
+mod unoffered;
 mod versioned;
 
 #[cfg(test)]
@@ -31,19 +32,20 @@ use std::{collections::VecDeque, sync::Arc, time::Duration};
 use everlog_proto::api::taskqueue::v1::TaskQueueStats;
 
 use self::{
-    backlog::{Backlog, Insert, Matched},
+    backlog::{Backlog, Matched},
     poller::{PollerHistory, Waiting},
     rate::{Meters, RateLimit},
     scaling::Scaling,
+    unoffered::Unoffered,
 };
 use crate::{
     base::{
         fairness::{PRIORITY_DEFAULT, PRIORITY_MAX, PRIORITY_MIN},
         key::RunKey,
-        share::Share,
         time::{Time, proto_duration},
     },
     deployment::WorkerVersion,
+    task::Notice,
 };
 
 pub use self::{
@@ -53,11 +55,9 @@ pub use self::{
     poller::{PollId, Poller, RATE_PER_SECOND_DEFAULT},
     protocol::returned,
     task::{Task, TaskKey},
-    versioned::{place, polled_queue, routed},
+    versioned::{place, polled_queue, ramp, routed},
 };
 
-/// Maximum backlog of one queue. Further tasks are rejected, and their shards offer them again later.
-pub const BACKLOG_TASKS_MAX: usize = 50_000;
 /// Maximum waiting polls per queue.
 pub const POLLS_WAITING_MAX: usize = 20_000;
 /// Maximum queues per node.
@@ -163,7 +163,7 @@ pub struct Match {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Rejection {
-    /// The backlog is full. Offer the task again later.
+    /// The node has too many queues.
     Full,
     /// The worker of a sticky queue is gone, so the task belongs in the normal queue; or a query near its deadline has
     /// no poller.
@@ -179,6 +179,7 @@ pub enum Rejection {
 pub(crate) struct Queue {
     key: QueueKey,
     backlog: Backlog,
+    unoffered: Unoffered,
     matched: Matched,
     waiting: Waiting,
     history: PollerHistory,
@@ -212,6 +213,7 @@ impl Queue {
         let mut queue = Queue {
             key,
             backlog: Backlog::default(),
+            unoffered: Unoffered::default(),
             matched: Matched::default(),
             waiting: Waiting::default(),
             history: PollerHistory::default(),
@@ -238,7 +240,7 @@ impl Queue {
         self.dispatch(now, out);
     }
 
-    pub(crate) fn offer(&mut self, now: Time, task: Task, share: Share, out: &mut VecDeque<Output>) {
+    pub(crate) fn offer(&mut self, now: Time, task: Task, out: &mut VecDeque<Output>) {
         self.used_at = now;
         if self.worker_is_away(now) {
             out.push_back(self.reject(task, Rejection::NoPoller));
@@ -248,37 +250,10 @@ impl Queue {
             return;
         }
         let priority = task.priority();
-        match self.backlog.insert(now, task, self.capacity(now, share), &self.config) {
-            Insert::Refreshed => return,
-            Insert::Added => self.meters.added(now, priority),
-            Insert::Displaced(last) => {
-                self.meters.added(now, priority);
-                out.push_back(self.reject(last, Rejection::Full));
-            }
-            Insert::Rejected(task) => out.push_back(self.reject(task, Rejection::Full)),
+        if self.backlog.insert(now, task, &self.config) {
+            self.meters.added(now, priority, 1);
+            self.dispatch(now, out);
         }
-        self.dispatch(now, out);
-    }
-
-    /// Rejects the tasks that exceed this queue's share of the node's limit.
-    fn shrink(&mut self, now: Time, share: Share, out: &mut VecDeque<Output>) {
-        for task in self.backlog.truncate(self.capacity(now, share)) {
-            out.push_back(self.reject(task, Rejection::Full));
-        }
-    }
-
-    fn capacity(&self, now: Time, share: Share) -> usize {
-        if self.is_budgeted() { share.of(self.was_polled(now)) } else { BACKLOG_TASKS_MAX }
-    }
-
-    /// Whether the node's limit applies. Sticky tasks and Nexus requests time out within seconds instead.
-    fn is_budgeted(&self) -> bool {
-        matches!(self.key.kind, QueueKind::Workflow | QueueKind::Activity)
-    }
-
-    /// The number of tasks that count against the node's limit.
-    fn budgeted_tasks(&self) -> usize {
-        if self.is_budgeted() { self.backlog.count() } else { 0 }
     }
 
     pub(crate) fn poll(&mut self, now: Time, mut poller: Poller, out: &mut VecDeque<Output>) {
@@ -308,8 +283,22 @@ impl Queue {
         }
     }
 
-    pub(crate) fn withdraw(&mut self, key: &TaskKey) {
-        self.backlog.remove(key);
+    pub(crate) fn notify(&mut self, now: Time, task: &Task, notice: Notice) {
+        match notice {
+            // The offer that replaces a task may overtake its withdrawal.
+            Notice::Withdrawn => self.backlog.remove_if(&task.key, |queued| queued.is_ranked_like(task)),
+            Notice::Unoffered { window, tasks } => {
+                let before = self.unoffered.set(now, task.priority(), window, tasks);
+                // A task that moves from the store to the queue was not added twice.
+                self.meters.added(now, task.priority(), tasks.wrapping_sub(before) as i32);
+            }
+        }
+    }
+
+    /// The number of waiting tasks with this priority, or of all, and when the oldest was queued.
+    fn waiting_tasks(&self, priority: Option<i32>) -> (usize, Option<Time>) {
+        let (offered, oldest) = self.backlog.stats(priority);
+        (offered + self.unoffered.count(priority), oldest)
     }
 
     pub(crate) fn match_failed(&mut self, key: &TaskKey) {
@@ -338,7 +327,12 @@ impl Queue {
 
     /// Removes and returns the tasks that belong in another queue.
     pub(crate) fn remove_where(&mut self, belongs_elsewhere: impl FnMut(&Task) -> bool) -> Vec<Task> {
-        self.backlog.remove_where(belongs_elsewhere)
+        let moved = self.backlog.remove_where(belongs_elsewhere);
+        if !moved.is_empty() {
+            // The stored tasks move too. Shards repeat their counts.
+            self.unoffered = Unoffered::default();
+        }
+        moved
     }
 
     /// Returns all polls empty and drops all tasks.
@@ -353,6 +347,7 @@ impl Queue {
     pub(crate) fn expire(&mut self, now: Time, out: &mut VecDeque<Output>) {
         self.dispatch(now, out);
         self.backlog.sweep(now);
+        self.unoffered.sweep(now);
         self.check_absence(now, out);
         if self.worker_is_away(now) {
             self.reject_all(Rejection::NoPoller, out);
@@ -361,7 +356,7 @@ impl Queue {
 
     /// The next moment at which [`Queue::expire`] has something to do.
     pub(crate) fn wake_at(&self) -> Time {
-        let mut wake = self.waiting.first_end().unwrap_or(Time::NEVER);
+        let mut wake = self.waiting.first_end().unwrap_or(Time::NEVER).min(self.unoffered.sweep_at());
         if let Some(deadline) = self.backlog.first_deadline() {
             wake = wake.min(deadline);
         }
@@ -447,7 +442,7 @@ impl Queue {
                 self.received(now, &poller, &task);
             }
             self.meters.dispatched(now, task.priority());
-            let backlog_count_hint = self.backlog.count() as i64;
+            let backlog_count_hint = (self.backlog.count() + self.unoffered.count(None)) as i64;
             let poll_delta = self.poll_delta(now, since);
             out.push_back(Output::Match(Match {
                 queue: self.key.clone(),
@@ -464,7 +459,7 @@ impl Queue {
         if !task.is_query() {
             out.push_back(self.reject(task, Rejection::Expired));
         } else if self.was_polled(now) {
-            self.backlog.insert(now, Task { deadline: None, ..task }, BACKLOG_TASKS_MAX, &self.config);
+            self.backlog.insert(now, Task { deadline: None, ..task }, &self.config);
         } else {
             out.push_back(self.reject(task, Rejection::NoPoller));
         }
@@ -479,7 +474,7 @@ impl Queue {
     }
 
     fn stats(&self, now: Time, priority: Option<i32>) -> TaskQueueStats {
-        let (count, oldest) = self.backlog.stats(priority);
+        let (count, oldest) = self.waiting_tasks(priority);
         TaskQueueStats {
             approximate_backlog_count: count as i64,
             approximate_backlog_age: Some(proto_duration(now.since(oldest.unwrap_or(now)))),

@@ -10,7 +10,7 @@
 //! which makes it linearizable. Apart from the log and the tables, all state is soft and is dropped with leadership.
 
 mod actors;
-mod deferred;
+mod backlogs;
 mod deployment;
 mod outgoing;
 mod pending_scan;
@@ -25,46 +25,40 @@ mod workflow;
 mod workflow_call;
 
 use std::{
-    collections::{BTreeMap, BTreeSet, VecDeque},
+    collections::{BTreeMap, BTreeSet},
     sync::Arc,
 };
 
-use serde::{Deserialize, Serialize};
-
-use self::{
-    actors::Actors,
-    deferred::{DeferredTasks, TaskSource},
-    proposer::Proposer,
-    schedule::Inbound,
-    workflow::{Takeover, Workflow},
-};
 pub use self::{
     actors::{ACTOR_WAITING_MAX, WAKES_PER_TICK_MAX},
     proposer::{ENTRY_BYTES_FULL, ENTRY_BYTES_MAX, ENTRY_RECORDS_MAX, REQUEST_RECORDS_BYTES_MAX},
     reader::StateReader,
     workflow::{
-        ACTOR_IDLE_KEPT, ACTORS_IDLE_MAX, TAKEOVER_PAGE_RUNS,
+        ACTOR_IDLE_KEPT, TAKEOVER_PAGE_RUNS,
         prefetch::{needs_history, prefetch},
     },
+};
+use self::{
+    actors::{Actor, Actors},
+    backlogs::{Backlogs, OFFERED_BYTES_DEFAULT, Source},
+    pending_scan::PendingScan,
+    proposer::Proposer,
+    schedule::Inbound,
+    workflow::Workflow,
 };
 use crate::{
     base::{
         audit::AuditedCall,
-        fairness::Fairness,
         key::{RunKey, WorkflowKey},
         reject::Reject,
-        rows,
         time::Time,
     },
-    deployment::Placement,
     entity::{Entity, EntityRequest, entry::Entry},
     schedule::outbound::{OutboundReply, OutboundRequest},
-    standalone::{Kind, StandaloneKey, StandaloneRun},
+    standalone::{Kind, StandaloneKey},
+    task::{Notice, Offer, OfferedTask},
     workflow::{message::Message, reply::Reply},
 };
-
-/// Maximum deferred tasks that are offered again per tick, over all queues. This bounds the delay for client calls.
-const RELEASED_PER_TICK_MAX: usize = 16;
 
 /// The id of a call, assigned by the driver.
 pub type Call = u64;
@@ -118,7 +112,6 @@ pub enum Input {
     OfferRejected {
         run: RunKey,
     },
-    QueueFull(QueueFull),
     /// The queues of these slots may have moved to another node: their pending tasks are offered again.
     QueuesMoved {
         slots: Arc<BTreeSet<u16>>,
@@ -148,6 +141,8 @@ pub enum Output {
         reply: Result<Reply, Reject>,
     },
     Offer(Offer),
+    /// A notice for the queue of this task.
+    Notify(Offer, Notice),
     /// A message for another entity. Its outcome comes back as `Request::Delivered`.
     Send(Box<Message>),
     /// A schedule's request to a workflow in any shard. The reply comes back as [`Input::WorkflowReplied`], unless
@@ -156,62 +151,6 @@ pub enum Output {
         id: u64,
         workflow: WorkflowKey,
         request: OutboundRequest,
-    },
-}
-
-/// A pending task, offered to its queue.
-#[derive(Clone, Debug, PartialEq)]
-pub struct Offer {
-    pub run: RunKey,
-    pub queue: String,
-    pub task: OfferedTask,
-    pub scheduled_time: Time,
-    pub priority: i32,
-    pub placement: Placement,
-    pub fairness: Fairness,
-    /// For a query, the time after which it no longer waits for absent workers.
-    pub deadline: Option<Time>,
-}
-
-/// A queue rejected a task because its backlog is full.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct QueueFull {
-    pub queue: String,
-    /// Distinguishes the queues under one name: the task kind and the worker version.
-    pub versioned_queue: String,
-    pub run: RunKey,
-    pub task: OfferedTask,
-    pub priority: i32,
-    pub queued_at: Time,
-}
-
-/// Identifies a task within its run. Sent between nodes: append variants, never reorder them.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum OfferedTask {
-    /// `stamp` distinguishes speculative tasks, since the event ids of a discarded one are reused.
-    Workflow {
-        scheduled_event_id: i64,
-        attempt: i32,
-        sticky: bool,
-        stamp: u32,
-    },
-    Activity {
-        scheduled_event_id: i64,
-        attempt: i32,
-        stamp: u32,
-    },
-    Query {
-        id: u64,
-        sticky: bool,
-    },
-    /// An attempt of a standalone activity, which `run` identifies.
-    StandaloneActivity {
-        attempt: i32,
-        stamp: u32,
-    },
-    /// A Nexus request whose caller waits at the queue's owner. It belongs to no run, and no shard offers it.
-    Nexus {
-        id: u64,
     },
 }
 
@@ -268,27 +207,52 @@ kinds! {
     Semaphore: semaphores, semaphore::Semaphore;
 }
 
-#[derive(Debug, Default)]
+impl Kinds {
+    /// Whether the row of a task agrees with what its actor has reported.
+    fn is_waiting(&self, offer: &Offer) -> bool {
+        if offer.task.is_standalone() {
+            let key = StandaloneKey { kind: Kind::Activity, named: offer.run.workflow.clone() };
+            return self.standalones.get(&key).is_none_or(|actor| actor.is_waiting(offer));
+        }
+        self.workflows.get(&offer.run.workflow).is_none_or(|actor| actor.is_waiting(offer))
+    }
+}
+
+/// The memory of a shard that grows with the load, or its limits.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ShardMemory {
+    /// The stored tasks that are offered, with their copies in the queues.
+    pub offered_bytes: usize,
+    /// The states of idle workflows.
+    pub cached_bytes: usize,
+}
+
+#[derive(Debug)]
 pub struct Shard {
     slots: Vec<u16>,
     kinds: Kinds,
     proposer: Proposer,
-    deferred: DeferredTasks,
-    /// Deferred tasks that are due to be offered again. Each costs a read.
-    released: VecDeque<TaskSource>,
-    takeover: Takeover,
+    backlogs: Backlogs,
+    /// A new leader's scan for the runs that it must load.
+    takeover: PendingScan,
     /// Slots that a new leader has yet to check for a backward clock jump, each with the wake-up time to resume from.
     unseen: BTreeMap<u16, Time>,
 }
 
 impl Shard {
     pub fn new(slots: Vec<u16>) -> Shard {
-        Shard { slots, ..Shard::default() }
+        Shard::with_memory(
+            slots,
+            ShardMemory { offered_bytes: OFFERED_BYTES_DEFAULT, cached_bytes: Workflow::IDLE_BYTES_MAX },
+        )
     }
 
-    /// Limits the deferred tasks that are kept in memory. The others are read from their rows when their turn comes.
-    pub fn with_deferred_limit(self, tasks_max: usize) -> Shard {
-        Shard { deferred: DeferredTasks::new(Some(tasks_max)), ..self }
+    pub fn with_memory(slots: Vec<u16>, limits: ShardMemory) -> Shard {
+        let mut kinds = Kinds::default();
+        kinds.workflows.idle_bytes_max = limits.cached_bytes;
+        let backlogs = Backlogs::new(&slots, limits.offered_bytes);
+        let (proposer, takeover, unseen) = Default::default();
+        Shard { slots, kinds, proposer, backlogs, takeover, unseen }
     }
 
     pub fn is_leader(&self) -> bool {
@@ -305,9 +269,9 @@ impl Shard {
         self.kinds.workflows.parked()
     }
 
-    /// The number of tasks in memory that are deferred because their queues were full.
-    pub fn deferred(&self) -> usize {
-        self.deferred.len() + self.released.len()
+    /// The memory in use.
+    pub fn memory(&self) -> ShardMemory {
+        ShardMemory { offered_bytes: self.backlogs.bytes(), cached_bytes: self.kinds.workflows.idle_bytes() }
     }
 
     /// The number of schedules in memory.
@@ -371,65 +335,16 @@ impl Shard {
             Input::ReadReady { read } => proposer.read_ended(read, true),
             Input::ReadFailed { read } => proposer.read_ended(read, false),
             Input::OfferRejected { run } => {
+                self.backlogs.rejected(now, run.clone());
                 self.kinds.workflows.rejected(now, &run.workflow, &run.run_id, proposer);
                 let activity = StandaloneKey { kind: Kind::Activity, named: run.workflow };
                 self.kinds.standalones.rejected(now, &activity, &run.run_id, proposer);
             }
-            Input::QueueFull(rejection) => self.hold(now, rejection),
             Input::QueuesMoved { slots } => {
-                self.deferred.moved(now);
+                self.backlogs.queues_moved(now, &slots);
                 self.kinds.workflows.repeat_offers(now, &slots, proposer);
                 self.kinds.standalones.repeat_offers(now, &slots, proposer);
                 self.kinds.semaphores.repeat_offers(now, &slots, proposer);
-            }
-        }
-    }
-
-    fn hold(&mut self, now: Time, rejection: QueueFull) {
-        if !self.is_leader() {
-            return;
-        }
-        let (RunKey { workflow, run_id }, task) = (&rejection.run, &rejection.task);
-        let proposer = &mut self.proposer;
-        if let OfferedTask::StandaloneActivity { .. } = task {
-            let activity = StandaloneKey { kind: Kind::Activity, named: workflow.clone() };
-            self.kinds.standalones.hold(now, &activity, run_id, task, proposer);
-        } else {
-            self.kinds.workflows.hold(now, workflow, run_id, task, proposer);
-        }
-        self.deferred.add(now, rejection);
-    }
-
-    /// Offers deferred tasks again when they are due.
-    fn release(&mut self, now: Time, reader: &dyn StateReader) {
-        let workflows = &self.kinds.workflows;
-        self.deferred.remove_stale(|source| match source {
-            // Leader-only tasks, such as queries, have no row but keep their workflow in memory.
-            TaskSource::Workflow(run) => {
-                reader.row(&rows::run_row(rows::Kind::PendingTasks, run)).is_some()
-                    || workflows.get(&run.workflow).is_some()
-            }
-            TaskSource::Activity(run) => {
-                let run = StandaloneRun { kind: Kind::Activity, run: run.clone() };
-                reader.standalone(&run).is_some_and(|activity| activity.is_running())
-            }
-        });
-        let proposer = &mut self.proposer;
-        if self.released.is_empty() {
-            self.released = self.deferred.due(now).into();
-        }
-        let is_in_memory = |run: &RunKey| workflows.knows(&run.workflow);
-        self.deferred.refill(now, &self.slots, reader, is_in_memory);
-        self.deferred.spill(reader, is_in_memory);
-        for source in self.released.drain(..self.released.len().min(RELEASED_PER_TICK_MAX)) {
-            match source {
-                TaskSource::Workflow(run) => {
-                    self.kinds.workflows.release_run(now, &run, reader, proposer);
-                }
-                TaskSource::Activity(run) => {
-                    let activity = StandaloneKey { kind: Kind::Activity, named: run.workflow };
-                    self.kinds.standalones.release(now, &activity, &run.run_id, reader, proposer);
-                }
             }
         }
     }
@@ -439,11 +354,14 @@ impl Shard {
         if !self.is_leader() {
             return;
         }
-        self.release(now, reader);
         let proposer = &mut self.proposer;
-        self.kinds.workflows.take_over_page(now, &mut self.takeover, &mut self.deferred, reader, proposer);
+        for run in self.takeover.next_page(TAKEOVER_PAGE_RUNS, reader) {
+            self.kinds.workflows.take_over(now, &run.workflow, &run.run_id, reader, proposer);
+        }
         self.kinds.workflows.wake_after_clock_jump(now, &mut self.unseen, reader, proposer);
         self.kinds.end_tick(now, reader, proposer);
+        let is_waiting = |offer: &Offer| self.kinds.is_waiting(offer);
+        self.backlogs.end_tick(now, &Source { reader, is_waiting: &is_waiting }, proposer);
         proposer.end_tick();
     }
 
@@ -456,10 +374,10 @@ impl Shard {
         if !self.is_leader() {
             return None;
         }
-        if self.is_taking_over() || !self.released.is_empty() {
+        if self.is_taking_over() || self.proposer.has_task_changes() {
             return Some(Time(0));
         }
-        self.kinds.wake_at().into_iter().chain(self.deferred.wake_at()).min()
+        self.kinds.wake_at().into_iter().chain(self.backlogs.wake_at()).min()
     }
 
     fn become_leader(&mut self, now: Time, term: u64, seed: u64, reader: &dyn StateReader) {
@@ -467,15 +385,14 @@ impl Shard {
         self.proposer.become_leader(term, seed);
         self.kinds.become_leader(&self.slots, reader);
         self.unseen = self.kinds.workflows.sleeping_slots().map(|slot| (slot, now)).collect();
-        self.takeover = Takeover::of(&self.slots);
+        self.takeover = PendingScan::of(&self.slots);
     }
 
     /// Drops all leader-only state. Waiting callers get a retryable error.
     fn step_down(&mut self) {
         self.proposer.step_down(self.kinds.step_down());
-        self.deferred = DeferredTasks::new(self.deferred.tasks_max());
+        self.backlogs.clear();
         self.takeover = Default::default();
-        self.released.clear();
         self.unseen.clear();
     }
 }

@@ -1,4 +1,4 @@
-//! Limits on the heap allocations of an activity step and of a query, from the shard's input to the applied rows.
+//! Limits on the heap allocations of the engine, from the shard's input to the applied rows.
 //!
 //! Nearly every copy of a request, an event or a state allocates, and these counts do not depend on the machine's
 //! speed, so they catch a regression that a benchmark's noise would hide. Payloads are measured separately, as the
@@ -23,22 +23,28 @@ use everlog_engine::{
         entry::Entry,
         quarantine::{self, LogPosition},
     },
-    shard::{Input, Offer, OfferedTask, Output, Shard, StateReader},
+    queue::{Queues, Task},
+    shard::{Input, Output, Shard, StateReader},
     standalone::{Standalone, StandaloneRun},
+    task::{Offer, OfferedTask},
     workflow::{
         execution::Execution,
         reply::Reply,
-        request::{ActivityRef, Namespaces, Request, StartActivityTask, StartQueryTask, StartWorkflowTask},
+        request::{
+            ActivityRef, Namespaces, Request, ResetTo, StartActivityTask, StartQueryTask, StartWorkflowTask,
+        },
     },
 };
 use everlog_proto::api::{
-    command::v1::{Command, ScheduleActivityTaskCommandAttributes, command::Attributes},
+    command::v1::{
+        Command, ScheduleActivityTaskCommandAttributes, StartTimerCommandAttributes, command::Attributes,
+    },
     common::v1::{ActivityType, Payload, Payloads, WorkflowType},
     enums::v1::{CommandType, QueryRejectCondition, QueryResultType},
     query::v1::WorkflowQuery,
     taskqueue::v1::{StickyExecutionAttributes, TaskQueue},
     workflowservice::v1::{
-        RespondActivityTaskCompletedRequest, RespondQueryTaskCompletedRequest,
+        ResetWorkflowExecutionRequest, RespondActivityTaskCompletedRequest, RespondQueryTaskCompletedRequest,
         RespondWorkflowTaskCompletedRequest, StartWorkflowExecutionRequest,
     },
 };
@@ -76,6 +82,79 @@ fn a_query() {
         counted
     });
     cost.assert_within(Cost { allocations: 72, bytes: 17_000, payload_copies: 3 });
+}
+
+/// A leader whose workflow has so many pending activities and timers, and a pending workflow task.
+fn wide_workflow(pending: usize, payload_bytes: usize) -> Leader {
+    let mut leader = Leader::with_workflow(payload_bytes);
+    let commands = (0..pending).flat_map(|id| {
+        let timeout = Some(proto_duration(Duration::from_hours(1)));
+        let timer = StartTimerCommandAttributes { timer_id: id.to_string(), start_to_fire_timeout: timeout };
+        let attributes = Some(Attributes::StartTimerCommandAttributes(timer));
+        let timer =
+            Command { command_type: CommandType::StartTimer as i32, attributes, ..Default::default() };
+        [leader.activity(&format!("wide-{id}"), "nobody"), timer]
+    });
+    leader.complete_workflow_task(commands.collect());
+    leader.call(Request::Signal(Box::default()));
+    leader.payload_bytes = SMALL_PAYLOAD_BYTES;
+    leader
+}
+
+#[test]
+fn a_step_and_its_digest_cost_little_more_beside_many_large_activities() {
+    let [narrow, wide] = [(20, SMALL_PAYLOAD_BYTES), (640, LARGE_PAYLOAD_BYTES)].map(|(pending, bytes)| {
+        let mut leader = wide_workflow(pending, bytes);
+        let before = leader.state().digest();
+        count(|| {
+            leader.step();
+            assert_ne!(leader.state().digest(), before);
+        })
+    });
+    assert!(wide.0 < narrow.0 * 5 / 4 && wide.1 < narrow.1 * 5 / 4, "{narrow:?} grows to {wide:?}");
+}
+
+#[test]
+fn a_state_reports_the_memory_that_it_takes() {
+    for (pending, payload_bytes) in [(0, 0), (1, 1 << 20), (200, SMALL_PAYLOAD_BYTES), (200, 1_400)] {
+        let (encoded, mut state) = (wide_workflow(pending, payload_bytes).state().encode(), None);
+        let real = allocation_counter::measure(|| state = Execution::decode(&encoded).ok().map(Arc::new));
+        let (reported, real) = (state.expect("a state").heap_bytes(), real.bytes_current as usize);
+        assert!(reported.abs_diff(real) < real / 4, "{pending} of {payload_bytes}: {reported}, not {real}");
+        assert!(real < (8 << 10) + pending * (5 << 10), "{pending} of {payload_bytes} take {real}");
+    }
+}
+
+#[test]
+fn a_shard_reports_the_memory_of_its_offers() {
+    let Leader { tables, workflow, now, .. } = wide_workflow(500, SMALL_PAYLOAD_BYTES);
+    let (mut shard, mut queues) = (Shard::new(vec![workflow.slot()]), Queues::new());
+    let real = allocation_counter::measure(|| {
+        shard.handle(now, Input::BecomeLeader { term: 2, seed: 7 }, &tables);
+        shard.end_tick(now, &tables);
+        while let Some(Output::Offer(offer)) = shard.poll() {
+            // On another node, the queue shares no string with the shard.
+            let (key, task) = Task::offered(0, Offer::decode(&offer.encode()).expect("an offer"));
+            queues.offer(now, &key, task);
+        }
+    });
+    let (reported, real) = (shard.memory().offered_bytes, real.bytes_current as usize);
+    assert!(reported.abs_diff(real) < real / 4, "{reported}, not {real}");
+}
+
+/// The events that were read, the log entry and the new rows each take the size of the history.
+#[test]
+fn a_reset_takes_less_than_four_times_its_history() {
+    let mut leader = Leader::with_workflow(2_000);
+    (0..300).for_each(|_| leader.step());
+    let request =
+        Box::new(ResetWorkflowExecutionRequest { request_id: "reset".into(), ..Default::default() });
+    let peak = allocation_counter::measure(|| {
+        let reply = leader.call(Request::Reset { request, to: Some(ResetTo::LastTask) });
+        assert!(matches!(reply, Some(Reply::Reset { .. })));
+    });
+    let history = leader.state().history_bytes as u64;
+    assert!(peak.bytes_max < 4 * history, "{} bytes for a history of {history}", peak.bytes_max);
 }
 
 /// The average cost of an operation that has two payloads, its input and its result.
@@ -184,6 +263,7 @@ impl Leader {
                         }
                     }
                     Output::Offer(offer) => self.offer = Some(offer),
+                    Output::Notify(..) => {}
                     other => panic!("unexpected output: {other:?}"),
                 }
             }
@@ -227,7 +307,7 @@ impl Leader {
         };
         let token = match self.call(request) {
             Some(Reply::WorkflowTask(task)) => task.response.task_token,
-            Some(Reply::ActivityTask(task)) => task.task_token,
+            Some(Reply::ActivityTask(task, _)) => task.task_token,
             other => panic!("the task was not started: {other:?}"),
         };
         TaskToken::decode(&token).expect("a valid token")
@@ -249,21 +329,30 @@ impl Leader {
         assert!(matches!(reply, Some(Reply::Completed(_))), "{reply:?}");
     }
 
-    /// Runs a workflow task that schedules an activity, and then that activity.
-    fn step(&mut self) {
+    fn state(&self) -> Arc<Execution> {
+        let run_id = self.tables.current(&self.workflow).expect("a run");
+        self.tables.execution(&self.workflow.run(&run_id)).expect("its state")
+    }
+
+    fn activity(&self, id: &str, task_queue: &str) -> Command {
         let activity = ScheduleActivityTaskCommandAttributes {
-            activity_id: self.calls.to_string(),
+            activity_id: id.into(),
             activity_type: Some(ActivityType { name: "Charge".into() }),
-            task_queue: Some(queue("orders")),
+            task_queue: Some(queue(task_queue)),
             input: self.payloads(),
             start_to_close_timeout: Some(proto_duration(Duration::from_secs(60))),
             ..Default::default()
         };
-        self.complete_workflow_task(vec![Command {
+        Command {
             command_type: CommandType::ScheduleActivityTask as i32,
             attributes: Some(Attributes::ScheduleActivityTaskCommandAttributes(activity)),
             ..Default::default()
-        }]);
+        }
+    }
+
+    /// Runs a workflow task that schedules an activity, and then that activity.
+    fn step(&mut self) {
+        self.complete_workflow_task(vec![self.activity(&self.calls.to_string(), "orders")]);
         let reference = ActivityRef::Token(self.poll());
         let request = Box::new(RespondActivityTaskCompletedRequest {
             result: self.payloads(),

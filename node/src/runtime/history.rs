@@ -4,9 +4,9 @@ use bytes::Bytes;
 use everlog_api::backend::{HistoryRead, Order};
 use everlog_engine::{
     base::{key::RunKey, reject::Reject, rows},
-    workflow::execution::Execution,
+    workflow::{execution::Execution, record::Event, run_rows},
 };
-use everlog_raft_store::Tables;
+use everlog_raft_store::{Tables, Value};
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -50,6 +50,14 @@ pub async fn read(context: &NodeContext, run: &RunKey, read: HistoryRead) -> Res
     Retry::LEADER_CHANGE.run(attempt).await
 }
 
+/// Reads one committed event, like [`read`].
+pub async fn event(context: &NodeContext, run: &RunKey, id: i64) -> Result<Event, Reject> {
+    let only = HistoryRead { from: id, to: id, order: Order::Forward, rows_max: 1, bytes_max: 1 };
+    let row = read(context, run, only).await?.pop().unwrap_or_default();
+    let events = run_rows::events_of(&row, id).map_err(|error| Reject::Internal(error.to_string()))?;
+    events.into_iter().next().ok_or_else(Reject::execution_not_found)
+}
+
 fn read_local(context: &NodeContext, run: &RunKey, read: HistoryRead) -> Result<Vec<Bytes>, Reject> {
     let tables = &context.tables;
     if !has_applied(tables, run, read.to) {
@@ -83,10 +91,11 @@ fn read_local(context: &NodeContext, run: &RunKey, read: HistoryRead) -> Result<
 }
 
 fn has_applied(tables: &Tables, run: &RunKey, event_id: i64) -> bool {
-    let execution = tables
-        .get(&rows::execution_key(run))
-        .and_then(|value| state_machine::state_of::<Execution>(value).ok());
-    execution.is_some_and(|execution| execution.history_length() >= event_id)
+    let length = tables.get(&rows::execution_key(run)).map(|state| match state {
+        Value::Bytes(bytes) => Execution::decode_core(&bytes).map(|run| run.history_length()),
+        decoded => state_machine::state_of::<Execution>(decoded).map(|run| run.history_length()),
+    });
+    matches!(length, Some(Ok(length)) if length >= event_id)
 }
 
 fn lagging() -> Reject {

@@ -13,7 +13,7 @@ use everlog_common::{audit, traces::ShardSpan};
 use everlog_engine::{
     base::{audit::AuditedCall, key::RunKey, reject::Reject},
     entity::{Entity, EntityRequest},
-    shard::{Call, QueueFull, needs_history},
+    shard::{Call, needs_history},
     workflow::{reply::Reply, request::Request},
 };
 use tokio::{
@@ -56,7 +56,6 @@ pub(super) enum Message {
     OfferRejected {
         run: RunKey,
     },
-    QueueFull(QueueFull),
     QueuesMoved(Arc<BTreeSet<u16>>),
     /// The clock has jumped.
     Wake,
@@ -141,11 +140,6 @@ impl ShardHandle {
     pub fn offer_rejected(&self, run: RunKey) {
         // The shard repeats offers periodically, so losing this only delays the next one.
         let _ = self.inbox.try_send(Message::OfferRejected { run });
-    }
-
-    /// Reports that a queue has reached its capacity.
-    pub fn queue_full(&self, rejection: QueueFull) {
-        let _ = self.inbox.try_send(Message::QueueFull(rejection));
     }
 
     /// Wakes the driver after time was skipped, since timers may be due.

@@ -38,8 +38,8 @@ use everlog_engine::{
         BacklogStats, Config, Description, Match, Output, PollId, Poller, QueueKey, QueueKind, Queues,
         Rejection, StickyWorkers, Task, TaskKey, place, routed,
     },
-    shard::{Offer, OfferedTask},
-    workflow::{reply::WorkflowTaskReply, request::Request},
+    task::{Notice, Offer, OfferedTask},
+    workflow::{decide::activity::attach_input, reply::WorkflowTaskReply, request::Request},
 };
 use everlog_proto::api::{
     enums::v1::TaskQueueType,
@@ -55,9 +55,9 @@ pub use self::queue_rpc::QueueName;
 use self::{
     nexus::NexusRequests,
     queue_rpc::OfferTask,
-    shard_rpc::{ReportNoPoller, ReportQueueFull, RequestOffer, ReturnTask, StartTask},
+    shard_rpc::{ReportNoPoller, RequestOffer, ReturnTask, StartTask, StartedTask},
 };
-use super::{context::NodeContext, nexus::NexusDispatch, retry::Retry, rpc::Handlers};
+use super::{context::NodeContext, history, nexus::NexusDispatch, retry::Retry, rpc::Handlers};
 
 /// The number of drivers on a node.
 const PARTITIONS: usize = 8;
@@ -100,6 +100,11 @@ enum Message {
     Offer {
         key: QueueKey,
         task: Task,
+    },
+    Notify {
+        key: QueueKey,
+        task: Task,
+        notice: Notice,
     },
     Poll {
         key: QueueKey,
@@ -170,9 +175,9 @@ fn partition_of(namespace_id: &str, name: &str) -> usize {
     usize::from(slot(namespace_id, name)) % PARTITIONS
 }
 
-/// Spawns the drivers, and registers the RPCs between queues and shards. The queues keep up to `tasks_max` tasks.
-pub fn start(context: NodeContext, tasks_max: usize, handlers: &mut Handlers) -> Matching {
-    let partitions = Arc::new(Partitions::new(tasks_max));
+/// Spawns the drivers, and registers the RPCs between queues and shards.
+pub fn start(context: NodeContext, handlers: &mut Handlers) -> Matching {
+    let partitions = Arc::new(Partitions::default());
     let inboxes = Arc::new(std::array::from_fn(|partition| {
         let (inbox, receiver) = mpsc::channel(MAILBOX_CAPACITY);
         let driver = Driver {
@@ -206,37 +211,41 @@ impl Matching {
         }
     }
 
-    /// Adds a task to a queue of this node. Returns false if the mailbox is full.
-    fn try_offer(&self, key: QueueKey, task: Task) -> bool {
-        self.inbox(&key).try_send(Message::Offer { key, task }).is_ok()
+    /// Passes an offer or a notice to a queue of this node. Returns false if the mailbox is full.
+    fn try_offer(&self, OfferTask { shard, offer, notice }: OfferTask) -> bool {
+        let (key, task) = Task::offered(shard, offer);
+        let inbox = self.inbox(&key);
+        let message = match notice {
+            None => Message::Offer { key, task },
+            Some(notice) => Message::Notify { key, task, notice },
+        };
+        inbox.try_send(message).is_ok()
     }
 
-    /// Sends a pending task of a local shard to the owner of its queue.
-    pub fn offer(&self, shard: u16, offer: Offer) {
-        let run = offer.run.clone();
-        let (key, task) = Task::offered(shard, offer);
-        match self.context.router.queue_owner(&key) {
-            Some(owner) if owner == self.context.me() => {
-                if !self.try_offer(key, task) {
-                    self.context.offer_again(&run);
+    /// Sends a pending task of a local shard, or a notice about it, to the owner of its queue.
+    pub fn offer(&self, shard: u16, offer: Offer, notice: Option<Notice>) {
+        let owning_shard = self.context.router.shard_of(&offer.run.workflow.namespace_id, &offer.queue);
+        // The effect of a lost notice ends with a lease.
+        let run = notice.is_none().then(|| offer.run.clone());
+        let failed = move |context: &NodeContext| run.iter().for_each(|run| context.offer_again(run));
+        let offer = OfferTask { shard, offer, notice };
+        match self.context.rpc.leader(owning_shard) {
+            Ok(owner) if owner == self.context.me() => {
+                if !self.try_offer(offer) {
+                    failed(&self.context);
                 }
             }
-            Some(owner) => {
-                let Ok(permit) = self.remote_offers.clone().try_acquire_owned() else {
-                    return self.context.offer_again(&run);
-                };
+            Ok(owner) if let Ok(permit) = self.remote_offers.clone().try_acquire_owned() => {
                 let context = self.context.clone();
                 tokio::spawn(async move {
                     let _permit = permit;
                     // An overloaded owner gets the task again with the shard's periodic offer.
-                    if let Err(Reject::Unavailable(_)) =
-                        context.rpc.call(owner, OfferTask::new(&key, task)).await
-                    {
-                        context.offer_again(&run);
+                    if let Err(Reject::Unavailable(_)) = context.rpc.call(owner, offer).await {
+                        failed(&context);
                     }
                 });
             }
-            None => self.context.offer_again(&run),
+            _ => failed(&self.context),
         }
     }
 
@@ -405,7 +414,6 @@ impl Driver {
             while let Some(output) = self.queues.poll_output() {
                 self.perform(output);
             }
-            self.queues.set_limit(self.partitions.task_limit(self.partition, self.queues.tasks()));
             time_slice.spend(began).await;
         }
     }
@@ -424,6 +432,11 @@ impl Driver {
                 }
                 None => self.reject(task, Rejection::NoPoller),
             },
+            Message::Notify { key, task, notice } => {
+                if let Some(version) = self.place(&key, &task) {
+                    self.queues.notify(now, &QueueKey { version, ..key }, &task, notice);
+                }
+            }
             Message::Poll { key, poller, reply } => {
                 self.polls.insert(poller.id, reply);
                 self.poll(now, &key, poller);
@@ -512,11 +525,11 @@ impl Driver {
         place(&directory, key, task)
     }
 
-    /// Routes all waiting tasks again, after a deployment has changed.
+    /// Routes the waiting tasks again, after a deployment has changed.
     fn reroute(&mut self) {
         let context = self.context.clone();
         let directory = context.machine.deployments().read();
-        self.queues.reassign_versions(self.context.clock.time(), |key, task| place(&directory, key, task));
+        self.queues.reassign_versions(self.context.clock.time(), &directory);
     }
 
     fn perform(&mut self, output: Output) {
@@ -525,7 +538,6 @@ impl Driver {
             Output::PollerTimedOut { poller, .. } => self.respond(poller.id, Polled::Empty),
             Output::PollerRejected { poller, .. } => self.respond(poller.id, Polled::Rejected),
             Output::NoPollers { queue, runs } => self.check_workers(queue, runs),
-            Output::TaskRejected { queue, task, reason: Rejection::Full } => self.report_full(&queue, task),
             Output::TaskRejected { task, reason, .. } => self.reject(task, reason),
         }
     }
@@ -606,21 +618,6 @@ impl Driver {
         }
     }
 
-    /// Reports a full queue to the shard, which then holds the task back.
-    fn report_full(&mut self, queue: &QueueKey, task: Task) {
-        if let OfferedTask::Nexus { id } = task.key.task {
-            self.nexus.reject(id, Rejection::Full);
-            return;
-        }
-        let (context, rejection) = (self.context.clone(), queue.queue_full(task));
-        let workflow = &rejection.run.workflow;
-        let shard = context.router.shard_of(&workflow.namespace_id, &workflow.workflow_id);
-        tokio::spawn(async move {
-            // If the report is lost, the shard repeats its offer periodically.
-            let _ = context.rpc.call_leader(shard, ReportQueueFull(rejection)).await;
-        });
-    }
-
     fn reject(&mut self, task: Task, reason: Rejection) {
         if let OfferedTask::Nexus { id } = task.key.task {
             self.nexus.reject(id, reason);
@@ -665,12 +662,23 @@ async fn start_task(context: &NodeContext, matched: &Match) -> Result<Option<Dis
     } else {
         context.rpc.call(leader, start).await
     };
-    Ok(started?.map(DispatchedTask::from))
+    let mut started = started?;
+    if let Some(StartedTask::Activity(task, Some(event_id))) = &mut started {
+        match history::event(context, &matched.task.key.run, *event_id).await {
+            Ok(event) => attach_input(&mut task.0, event),
+            // If the task cannot be returned either, it times out.
+            Err(reject) => {
+                return return_task(context, TaskToken::decode(&task.task_token)?).await.and(Err(reject));
+            }
+        }
+    }
+    Ok(started.map(DispatchedTask::from))
 }
 
 /// Reports to a task's shard that the queue has dropped the task.
 async fn report_rejected(context: &NodeContext, key: &TaskKey, reason: Rejection) {
-    if matches!(reason, Rejection::Expired) {
+    // A node with too many queues gets the task again with the periodic offer.
+    if matches!(reason, Rejection::Expired | Rejection::Full) {
         return;
     }
     let Some(Request::NoPoller { run_id, scheduled_event_id, query, sticky, silence }) = key.rejected(reason)

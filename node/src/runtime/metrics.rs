@@ -11,6 +11,7 @@ use everlog_engine::{
     cluster::Cluster,
     entity::entry::Entry,
     queue::{BacklogStats, QueueKind},
+    shard::ShardMemory,
     workflow::record::{Event, Record},
 };
 use everlog_proto::api::{
@@ -82,7 +83,8 @@ pub struct WorkMetrics {
     backlog: Family<Named<3>, Gauge>,
     backlog_age: Family<Named<3>, Gauge>,
     backlog_unpolled: Family<Named<3>, Gauge>,
-    deferred: Gauge,
+    offered_bytes: Gauge,
+    cached_bytes: Gauge,
 }
 
 /// The increments that an entry causes once it is committed.
@@ -184,9 +186,14 @@ impl WorkMetrics {
                 "everlog_backlog_without_workers",
                 "Tasks waiting in a queue without pollers",
             ),
-            deferred: metrics.add(
-                "everlog_deferred_tasks",
-                "Tasks in memory that wait for space in a full queue",
+            offered_bytes: metrics.add(
+                "everlog_offered_tasks_bytes",
+                "Memory of the stored tasks that are offered to their queues",
+                Gauge::default(),
+            ),
+            cached_bytes: metrics.add(
+                "everlog_workflow_cache_bytes",
+                "Memory of the idle workflows that leaders cache",
                 Gauge::default(),
             ),
         }
@@ -248,10 +255,11 @@ impl WorkMetrics {
         self.unpolled.get_or_create(&[("task_type", task_type(kind))]).inc();
     }
 
-    /// Updates one shard's number of deferred tasks.
-    pub fn deferred_changed(&self, from: usize, to: usize) {
+    /// Updates one shard's part of the memory metrics.
+    pub fn memory_changed(&self, from: ShardMemory, to: ShardMemory) {
         if from != to {
-            self.deferred.inc_by(to as i64 - from as i64);
+            self.offered_bytes.inc_by(to.offered_bytes as i64 - from.offered_bytes as i64);
+            self.cached_bytes.inc_by(to.cached_bytes as i64 - from.cached_bytes as i64);
         }
     }
 

@@ -22,7 +22,7 @@ use everlog_engine::{
     base::{audit::Envelope, reject::Reject, time::Time},
     entity::entry::Entry,
     schedule::outbound::OutboundReply,
-    shard::{Call, Input, Output, Shard, prefetch},
+    shard::{Call, Input, Output, Shard, ShardMemory, prefetch},
     workflow::reply::Reply,
 };
 use everlog_raft::groups::{Group, Leadership, ProposeError};
@@ -60,15 +60,16 @@ pub struct Environment {
     pub messenger: Messenger,
     pub context: NodeContext,
     pub metrics: Metrics,
-    /// The limit of the deferred tasks that the shard keeps in memory.
-    pub deferred_tasks_max: usize,
+    pub memory_limits: ShardMemory,
 }
 
 /// Spawns the driver.
 pub fn start(environment: Environment, inbox: Inbox) {
     let driver = Driver {
-        shard: Shard::new(environment.context.slots().of(environment.id).to_vec())
-            .with_deferred_limit(environment.deferred_tasks_max),
+        shard: Shard::with_memory(
+            environment.context.slots().of(environment.id).to_vec(),
+            environment.memory_limits,
+        ),
         environment,
         calls: BTreeMap::new(),
         spans: BTreeMap::new(),
@@ -79,7 +80,7 @@ pub fn start(environment: Environment, inbox: Inbox) {
         schedule_calls: FuturesUnordered::new(),
         recovering: false,
         held_until: None,
-        deferred: 0,
+        memory: ShardMemory::default(),
     };
     tokio::spawn(driver.run(inbox));
 }
@@ -100,8 +101,8 @@ struct Driver {
     schedule_calls: FuturesUnordered<BoxFuture<'static, (u64, OutboundReply)>>,
     recovering: bool,
     held_until: Option<Instant>,
-    /// This shard's part of the metric of deferred tasks.
-    deferred: usize,
+    /// This shard's part of the memory metrics.
+    memory: ShardMemory,
 }
 
 impl Driver {
@@ -197,7 +198,6 @@ impl Driver {
                         Input::CancelCall { call, entity }
                     }
                     Message::OfferRejected { run } => Input::OfferRejected { run },
-                    Message::QueueFull(rejection) => Input::QueueFull(rejection),
                     Message::QueuesMoved(slots) => {
                         self.input(Input::QueuesMoved { slots });
                         continue;
@@ -219,8 +219,8 @@ impl Driver {
                 self.scanning_if(self.shard.is_taking_over(), |shard, now, world| shard.end_tick(now, world));
             }
             self.perform_outputs();
-            let reported = std::mem::replace(&mut self.deferred, self.shard.deferred());
-            self.environment.context.metrics.deferred_changed(reported, self.deferred);
+            let reported = std::mem::replace(&mut self.memory, self.shard.memory());
+            self.environment.context.metrics.memory_changed(reported, self.memory);
             time_slice.spend(began).await;
         }
     }
@@ -321,7 +321,10 @@ impl Driver {
                         let _ = caller.send(reply);
                     }
                 }
-                Output::Offer(offer) => self.environment.matching.offer(self.environment.id, offer),
+                Output::Offer(offer) => self.environment.matching.offer(self.environment.id, offer, None),
+                Output::Notify(offer, notice) => {
+                    self.environment.matching.offer(self.environment.id, offer, Some(notice))
+                }
                 Output::CallWorkflow { id, workflow, request } => {
                     let context = self.environment.context.clone();
                     let reply = async move { (id, schedule_calls::send(&context, workflow, request).await) };

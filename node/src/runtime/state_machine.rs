@@ -282,25 +282,46 @@ impl EventLogFlag {
 }
 
 /// A state that stays decoded in the memtable, and is encoded only when it is flushed.
-struct Decoded<S>(Arc<S>);
+struct Decoded<S> {
+    state: Arc<S>,
+    heap_bytes: usize,
+}
 
 impl<S: StoredState> Deferred for Decoded<S> {
     fn to_bytes(&self) -> Vec<u8> {
-        self.0.encode()
+        self.state.encode()
     }
 
     fn as_any(self: Arc<Self>) -> Arc<dyn Any + Send + Sync> {
         self
     }
 
-    fn approximate_bytes(&self) -> usize {
-        self.0.approximate_bytes()
+    fn heap_bytes(&self) -> usize {
+        self.heap_bytes
+    }
+
+    fn digest(&self) -> u64 {
+        self.state.digest()
     }
 }
 
 struct BatchRows<'a> {
     batch: &'a mut Batch,
     written: &'a Written,
+}
+
+impl BatchRows<'_> {
+    fn deferred<S: StoredState>(&self, key: &[u8], state: Arc<S>) -> Value {
+        let heap_bytes = state.heap_bytes();
+        self.written.count(key, heap_bytes);
+        Value::Deferred(Arc::new(Decoded { state, heap_bytes }))
+    }
+
+    /// The memtable counts the length of a value, so it must not keep spare capacity.
+    fn encoded(&self, key: &[u8], value: Vec<u8>) -> Value {
+        self.written.count(key, value.len());
+        Value::Bytes(value.into_boxed_slice().into())
+    }
 }
 
 impl Rows for BatchRows<'_> {
@@ -313,23 +334,23 @@ impl Rows for BatchRows<'_> {
     }
 
     fn put_state<S: StoredState>(&mut self, key: Vec<u8>, state: Arc<S>) {
-        self.written.count(&key, state.approximate_bytes());
-        self.batch.put(key, Value::Deferred(Arc::new(Decoded(state))));
+        let value = self.deferred(&key, state);
+        self.batch.put(key, value);
     }
 
     fn put_new_state<S: StoredState>(&mut self, key: Vec<u8>, state: Arc<S>) {
-        self.written.count(&key, state.approximate_bytes());
-        self.batch.put_new(key, Value::Deferred(Arc::new(Decoded(state))));
+        let value = self.deferred(&key, state);
+        self.batch.put_new(key, value);
     }
 
     fn put(&mut self, key: Vec<u8>, value: Vec<u8>) {
-        self.written.count(&key, value.len());
-        self.batch.put(key, Value::Bytes(value.into()));
+        let value = self.encoded(&key, value);
+        self.batch.put(key, value);
     }
 
     fn put_new(&mut self, key: Vec<u8>, value: Vec<u8>) {
-        self.written.count(&key, value.len());
-        self.batch.put_new(key, Value::Bytes(value.into()));
+        let value = self.encoded(&key, value);
+        self.batch.put_new(key, value);
     }
 
     fn delete(&mut self, key: Vec<u8>) {
@@ -365,7 +386,7 @@ impl Rows for BatchRows<'_> {
 pub fn state_of<S: StoredState>(value: Value) -> Result<Arc<S>, CodecError> {
     match value {
         Value::Deferred(deferred) => match deferred.clone().as_any().downcast::<Decoded<S>>() {
-            Ok(decoded) => Ok(decoded.0.clone()),
+            Ok(decoded) => Ok(decoded.state.clone()),
             Err(_) => S::decode(&deferred.to_bytes()).map(Arc::new),
         },
         Value::Bytes(bytes) => S::decode(&bytes).map(Arc::new),

@@ -13,6 +13,7 @@ use everlog_api::{
     Frontend, auth::Authenticator, backend::Backend, checks::dynamic_config::DynamicConfig, ui,
 };
 use everlog_common::{clock::Clock, config::Config};
+use everlog_engine::shard::ShardMemory;
 use everlog_proto::cluster::operator_server::OperatorServer;
 use everlog_raft::{groups::Leadership, transport};
 use everlog_raft_store::Machine;
@@ -111,7 +112,7 @@ impl Everlog {
             ),
             ("event log retention", event_log::expire(context()).boxed()),
             ("batch", batches::supervise(context()).boxed()),
-            ("namespace purge", deletion::purge_namespaces(context()).boxed()),
+            ("namespace purge", deletion::purge_namespaces(context(), node.metrics.clone()).boxed()),
             match &self.test_clock {
                 Some(clock) => {
                     let skip =
@@ -174,7 +175,7 @@ impl Application for Everlog {
         let context = NodeContext::new(groups, peers, tables.clone(), machine, shards, clock, &node.metrics);
 
         let mut handlers = Handlers::default();
-        let matching = matching::start(context.clone(), node.memory.budget.queued_tasks(), &mut handlers);
+        let matching = matching::start(context.clone(), &mut handlers);
         let workers = workers::register(&mut handlers, &context, &matching);
         let backups = Arc::new(Backups::new(context.clone(), node.config.clone(), &mut handlers));
         console::register(&mut handlers, &context, &backups);
@@ -203,7 +204,12 @@ impl Application for Everlog {
         let limits =
             Arc::new(NamespaceLimits::new(context.clone(), dynamic.clone(), self.test_clock.is_some()));
         let messenger = Messenger::new(context.clone(), limits.clone(), dynamic.clone());
-        let world = NodeWorld { tables, limits };
+        let world = NodeWorld { tables, limits, machine: context.machine.clone() };
+        let (budget, shards) = (node.memory.budget, context.shards.len());
+        let memory_limits = ShardMemory {
+            offered_bytes: budget.offered_bytes() / shards,
+            cached_bytes: budget.workflow_cache_bytes() / shards,
+        };
         for (group, inbox) in node.groups.iter().zip(inboxes) {
             let environment = Environment {
                 id: group.id() as u16,
@@ -213,7 +219,7 @@ impl Application for Everlog {
                 messenger: messenger.clone(),
                 context: context.clone(),
                 metrics: node.metrics.clone(),
-                deferred_tasks_max: node.memory.budget.deferred_tasks(node.config.raft.shards),
+                memory_limits,
             };
             shard::start(environment, inbox);
         }

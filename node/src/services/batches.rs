@@ -24,8 +24,8 @@ use crate::runtime::{
     rpc::{Handlers, rpcs},
 };
 
-/// Maximum number of operations of one batch in flight.
-pub(super) const CONCURRENCY_MAX: usize = 5;
+/// Maximum number of operations of one batch in flight. A client call waits for no more than these.
+pub(super) const CONCURRENCY_MAX: usize = 16;
 /// Timeout of one attempt of an operation.
 pub(super) const OPERATION_TIMEOUT: Duration = Duration::from_secs(10);
 const OPERATION_RETRY: Retry =

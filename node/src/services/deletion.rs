@@ -6,6 +6,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use everlog_api::backend::ListKind;
+use everlog_common::metrics::Metrics;
 use everlog_engine::{
     base::{key::WorkflowKey, reject::Reject},
     cluster::{Request, work::Work},
@@ -14,10 +15,10 @@ use everlog_engine::{
     standalone::{self, Kind, StandaloneKey, request::StandaloneRequest},
     visibility::{ALL_DIVISIONS, Part, Row},
 };
-use everlog_proto::api::common::v1::WorkflowExecution;
-use futures::{StreamExt as _, TryStreamExt as _, stream};
+use futures::{StreamExt as _, stream};
+use prometheus_client::metrics::gauge::Gauge;
 use serde::{Deserialize, Serialize};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::{
     batches::{self, CONCURRENCY_MAX, OPERATION_TIMEOUT},
@@ -29,10 +30,13 @@ use crate::runtime::{
     rpc::{Handlers, rpcs},
 };
 
-const PAGE_ENTITIES: usize = 100;
+const PAGE_ENTITIES: usize = 500;
+/// Schedules go first, because they start workflows.
+const LISTS: [ListKind; 4] =
+    [ListKind::Schedules, ListKind::Activities, ListKind::Operations, ListKind::Workflows];
+/// The pause while there is nothing that can be deleted.
 const CHECK_EVERY: Duration = Duration::from_secs(5);
-/// The pause after a full page.
-const PAGE_PAUSE: Duration = Duration::from_millis(10);
+const REPORT_EVERY: Duration = Duration::from_secs(10);
 
 /// Deletes an entity other than a workflow. Succeeds if it does not exist.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -82,62 +86,108 @@ pub fn register(handlers: &mut Handlers, context: &NodeContext) {
     });
 }
 
-/// Empties and purges deleted namespaces, while this node is the leader of shard 0.
-pub async fn purge_namespaces(context: NodeContext) {
+/// Empties and purges deleted namespaces, a page of each in turn, while this node is the leader of shard 0.
+pub async fn purge_namespaces(context: NodeContext, metrics: Metrics) {
     let Ok(group) = context.group(CLUSTER_SHARD) else { return };
     let (mut leadership, mut view) = (group.leadership(), context.cluster.clone());
-    let mut last_pages = BTreeMap::new();
+    let remaining: Gauge = metrics.add(
+        "everlog_deleted_namespace_runs",
+        "Runs that are left in deleted namespaces",
+        Gauge::default(),
+    );
+    let mut purges = BTreeMap::<String, Purge>::new();
     loop {
         let (is_leader, now) = (leadership.borrow_and_update().is_me, context.clock.time());
         let cluster = view.borrow_and_update().clone();
-        let (mut pause, before) = (CHECK_EVERY, std::mem::take(&mut last_pages));
+        purges.retain(|id, _| is_leader && cluster.purges.contains_key(id));
+        let mut has_work = false;
         for (namespace_id, _) in cluster.purges.iter().filter(|(_, due)| is_leader && **due <= now) {
-            match purge(&context, namespace_id).await {
-                Ok(full_pages) => {
-                    // A run stays listed until its messages are delivered, so the same page may return for long.
-                    if !full_pages.is_empty() && before.get(namespace_id) != Some(&full_pages) {
-                        pause = PAGE_PAUSE;
-                    }
-                    last_pages.insert(namespace_id.clone(), full_pages);
-                }
+            match purges.entry(namespace_id.clone()).or_default().step(&context, namespace_id).await {
+                Ok(continues) => has_work |= continues,
                 Err(reject) => {
                     tracing::debug!(%namespace_id, ?reject, "cannot purge a deleted namespace; will retry")
                 }
             }
         }
-        tokio::select! {
-            changed = leadership.changed() => if changed.is_err() { return },
-            changed = view.changed() => if changed.is_err() { return },
-            () = sleep(pause) => {}
+        remaining.set(purges.values().map(|purge| purge.runs_left).sum());
+        if !has_work {
+            let delays = cluster.purges.values().filter(|due| **due > now).map(|due| due.since(now));
+            let pause = delays.fold(CHECK_EVERY, Duration::min);
+            tokio::select! {
+                changed = leadership.changed() => if changed.is_err() { return },
+                changed = view.changed() => if changed.is_err() { return },
+                () = sleep(pause) => {}
+            }
         }
     }
 }
 
-/// Deletes one page of each kind of entity, or the namespace itself if it is empty. Returns the runs of the full
-/// pages.
-async fn purge(context: &NodeContext, namespace_id: &str) -> Result<Vec<WorkflowExecution>, Reject> {
-    let (mut is_empty, mut full_pages) = (true, Vec::new());
-    for list in [ListKind::Schedules, ListKind::Activities, ListKind::Operations, ListKind::Workflows] {
+/// The progress of emptying one namespace, in passes over its lists.
+#[derive(Default)]
+struct Purge {
+    /// The index in [`LISTS`], and the sort key after which it continues.
+    list: usize,
+    after: Vec<u8>,
+    /// The entities that this pass has found, and that the previous one found.
+    found: usize,
+    found_before: usize,
+    paused_until: Option<Instant>,
+    runs_left: i64,
+    reported_at: Option<Instant>,
+}
+
+impl Purge {
+    /// Deletes one page, or the namespace itself after an empty pass. Returns whether to continue at once.
+    async fn step(&mut self, context: &NodeContext, namespace_id: &str) -> Result<bool, Reject> {
+        if self.paused_until.is_some_and(|until| Instant::now() < until) {
+            return Ok(false);
+        }
+        let Some(&list) = LISTS.get(self.list) else { return self.end_pass(context, namespace_id).await };
+        if self.reported_at.is_none_or(|at| at.elapsed() >= REPORT_EVERY) {
+            let runs =
+                visibility::count(context, &ListQuery::new(ListKind::Workflows, namespace_id, "")).await?;
+            (self.runs_left, self.reported_at) = (runs.total, Some(Instant::now()));
+            tracing::info!(namespace_id, runs_left = self.runs_left, "emptying a deleted namespace");
+        }
         // By default a list omits the workflows that have a namespace division.
         let query =
             ListQuery::new(list, namespace_id, if list == ListKind::Workflows { ALL_DIVISIONS } else { "" });
-        let page = visibility::list(context, &query, Vec::new(), PAGE_ENTITIES).await?;
-        // A scan that timed out may have found nothing although there is more.
-        is_empty &= page.rows.is_empty() && page.read_to.is_none();
-        if page.rows.len() >= PAGE_ENTITIES {
-            full_pages.extend(rows(&page).iter().filter_map(|row| row.info().execution));
+        let page = visibility::list(context, &query, self.after.clone(), PAGE_ENTITIES).await?;
+        // The next pass finds what cannot be deleted now.
+        self.found += page.rows.len();
+        self.list += usize::from(page.read_to.is_none());
+        self.after = page.read_to.clone().unwrap_or_default();
+        let deleted = if list == ListKind::Workflows {
+            delete_runs(context, namespace_id, &page).await
+        } else {
+            let entities =
+                rows(&page).into_iter().filter_map(|row| DeleteEntity::of_row(list, namespace_id, &row));
+            attempt_all(entities.map(|entity| delete(context, entity)).collect()).await
+        };
+        if let Err(reject) = deleted {
+            tracing::debug!(
+                namespace_id,
+                ?reject,
+                "cannot delete an entity of a deleted namespace; will retry"
+            );
         }
-        if list == ListKind::Workflows {
-            delete_runs(context, namespace_id, &page).await?;
-        }
-        for entity in rows(&page).iter().filter_map(|row| DeleteEntity::of_row(list, namespace_id, row)) {
-            delete(context, entity).await?;
-        }
+        Ok(true)
     }
-    if is_empty {
-        cluster::decide_as_leader(context, Request::PurgeNamespace { id: namespace_id.to_owned() }).await?;
+
+    async fn end_pass(&mut self, context: &NodeContext, namespace_id: &str) -> Result<bool, Reject> {
+        let found = std::mem::take(&mut self.found);
+        self.list = 0;
+        if found == 0 {
+            cluster::decide_as_leader(context, Request::PurgeNamespace { id: namespace_id.to_owned() })
+                .await?;
+            tracing::info!(namespace_id, "purged a deleted namespace");
+            return Ok(false);
+        }
+        // A run stays listed until its messages are delivered, which another pass does not speed up.
+        let is_stuck = std::mem::replace(&mut self.found_before, found) == found;
+        self.paused_until = is_stuck.then(|| Instant::now() + CHECK_EVERY);
+        Ok(!is_stuck)
     }
-    Ok(full_pages)
 }
 
 /// Deletes the workflow runs of a page.
@@ -147,7 +197,12 @@ pub async fn delete_runs(context: &NodeContext, namespace_id: &str, page: &Part)
         .map(|it| Work::deletion(WorkflowKey::new(namespace_id, &it.workflow_id).run(&it.run_id)))
         .collect();
     let delete = |work| async move { batches::operate(context, &work).await };
-    stream::iter(deletions).map(Ok).try_for_each_concurrent(CONCURRENCY_MAX, delete).await
+    attempt_all(deletions.into_iter().map(delete).collect()).await
+}
+
+/// Runs all deletions, even if one fails, as that of a quarantined entity does. Returns the first error.
+async fn attempt_all(deletions: Vec<impl Future<Output = Result<(), Reject>>>) -> Result<(), Reject> {
+    stream::iter(deletions).buffer_unordered(CONCURRENCY_MAX).collect::<Vec<_>>().await.into_iter().collect()
 }
 
 async fn delete(context: &NodeContext, entity: DeleteEntity) -> Result<(), Reject> {

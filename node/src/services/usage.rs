@@ -56,7 +56,7 @@ async fn measure(
         });
         let states = starts.flat_map(|start| context.tables.scan(start.clone(), rows::end_of(&start)));
         let size = |key: &[u8], state: &[u8]| {
-            let run = rows::is_execution(key).then(|| Execution::decode(state).ok()).flatten();
+            let run = rows::is_execution(key).then(|| Execution::decode_core(state).ok()).flatten();
             state.len() as u64 + run.map_or(0, |run| run.history_bytes.unsigned_abs())
         };
         states.map(|(key, state)| size(&key, &state.to_bytes())).sum()

@@ -24,7 +24,6 @@ use everlog_engine::{
     schedule,
     standalone::{self, Kind as StandaloneKind},
     visibility::{Counts, ExecutionKind, Filter, PageToken, Part, Purpose, Row, Search, SearchError, merge},
-    workflow::list,
 };
 use futures::future::try_join_all;
 use prometheus_client::metrics::{family::Family, gauge::Gauge};
@@ -41,6 +40,8 @@ use crate::runtime::{
 
 /// Maximum number of rows that a shard reads in one round.
 const READS_MAX: usize = 16 * 1024;
+/// Matches that a shard reads beyond its share of a page, so that one round nearly always fills it.
+const SHARD_SLACK_ROWS: usize = 8;
 /// Bytes of rows in one node's reply. The rows of all its shards together could exceed a message between nodes.
 const REPLY_BYTES_MAX: usize = 16 << 20;
 /// After this time a list returns a short page, with a token to continue.
@@ -120,6 +121,8 @@ struct ListShards {
     query: ListQuery,
     cursors: Cursors,
     limit: usize,
+    /// Maximum matches that one shard reads.
+    shard_limit: usize,
 }
 
 /// Counts the matches of some shards. The reply has a cursor for each shard that has not been read to its end.
@@ -136,10 +139,10 @@ rpcs! {
 
 pub fn register(handlers: &mut Handlers, context: &NodeContext, metrics: &Metrics) {
     let scanner = Scanner { context: context.clone(), metrics: metrics.clone() };
-    handlers.add(&scanner, async |scanner, ListShards { query, cursors, limit }| {
+    handlers.add(&scanner, async |scanner, ListShards { query, cursors, limit, shard_limit }| {
         let parts = scanner.scan(&query, cursors, move |search, tables, prefixes| match prefixes {
-            None => search.list(tables, limit),
-            Some(prefixes) => search.list_at(tables, prefixes, limit),
+            None => search.list(tables, shard_limit),
+            Some(prefixes) => search.list_at(tables, prefixes, shard_limit),
         });
         Ok(fit_reply(merge(parts.await?.into_iter().map(|(_, part)| part).collect(), limit)))
     });
@@ -199,12 +202,21 @@ pub async fn list(
     mut after: Vec<u8>,
     mut limit: usize,
 ) -> Result<Part, Reject> {
-    query.filter(context)?;
+    // Runs are spread evenly, so each shard reads a little more than its share. A sorted round reads all rows anyway.
+    let shares = if query.filter(context)?.is_sorted() { 1 } else { context.shards.len() };
+    let mut shard_limit = limit / shares + limit / shares / 2 + SHARD_SLACK_ROWS;
     let (deadline, mut listed) = (Instant::now() + LIST_TIMEOUT, Part::default());
     loop {
         let cursors = context.router.shards().map(|shard| (shard, after.clone())).collect();
-        let parts = scatter(context, &cursors, |cursors| ListShards { query: query.clone(), cursors, limit });
+        shard_limit = shard_limit.min(limit);
+        let parts = scatter(context, &cursors, |cursors| ListShards {
+            query: query.clone(),
+            cursors,
+            limit,
+            shard_limit,
+        });
         let part = merge(parts.await?, limit);
+        shard_limit = limit;
         limit -= part.rows.len();
         listed.rows.extend(part.rows);
         listed.read_to = part.read_to;
@@ -294,7 +306,7 @@ fn search<'a>(
     after: &'a [u8],
 ) -> Result<Search<'a>, Reject> {
     let (namespace_id, filter) = (&query.namespace_id, query.filter(context)?);
-    Ok(Search { namespace_id, filter, blocks, after, reads_max: READS_MAX, row_of_state: list::row_of_state })
+    Ok(Search { namespace_id, filter, blocks, after, reads_max: READS_MAX })
 }
 
 /// Periodically updates `everlog_open_workflows` for the shards led by this node. Reads counters, not workflows.

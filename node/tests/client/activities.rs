@@ -148,3 +148,25 @@ async fn a_timeout_error_names_its_type() {
     })
     .await;
 }
+
+#[activity(start_to_close = "20s", retry(initial = "10ms"))]
+async fn echoes_when_retried(acx: &Acx, text: String) -> Result<String> {
+    if acx.attempt() == 1 { Err(Error::new("stumbled")) } else { Ok(text) }
+}
+
+#[workflow]
+async fn echoing(cx: &Cx, texts: Vec<String>) -> Result<Vec<String>> {
+    let echoed = cx.join_all(texts.into_iter().map(|text| cx.call(echoes_when_retried, text))).await;
+    echoed.into_iter().map(|text| Ok(text?)).collect()
+}
+
+/// The server reads these inputs from the history, in which they span several rows.
+#[tokio::test]
+async fn each_activity_gets_its_own_large_input() {
+    let client = connect("large-inputs").await;
+    let texts: Vec<String> = (0..8).map(|number| number.to_string().repeat(number * 9_000)).collect();
+    with_worker(&client, |w| w.workflow(echoing).activity(echoes_when_retried), async {
+        assert!(client.start(echoing, texts.clone()).await.unwrap().result().await.unwrap() == texts);
+    })
+    .await;
+}

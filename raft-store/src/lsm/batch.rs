@@ -1,6 +1,6 @@
 //! The write batch of one apply, with read-your-writes and a single savepoint.
 
-use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::{KeyRange, Memtable, Scan, Tables, Value, Write, insert_write, scan::Selection};
 
@@ -28,7 +28,7 @@ impl Batch {
     pub(crate) fn hash(&mut self) -> u64 {
         self.keep();
         let row = |(key, write): (&Vec<u8>, &Write<Value>)| {
-            let value = write.value.as_ref().map_or(0, |value| xxh3_64(&value.to_bytes()));
+            let value = write.value.as_ref().map_or(0, Value::digest);
             xxh3_64_with_seed(key, value)
         };
         self.writes.iter().map(row).fold(0, u64::wrapping_add)

@@ -119,6 +119,7 @@ impl Scan {
             }
         };
         self.rows = self.cursor.read_batch(&mut self.disk.insert(disk).0, &frozen, active)?;
+        self.tables.count_reads(self.rows.len(), 0);
         self.rows_read += self.rows.len() as u64;
         Ok(())
     }
@@ -128,7 +129,7 @@ impl Iterator for Scan {
     type Item = (Vec<u8>, Value);
 
     fn next(&mut self) -> Option<Self::Item> {
-        Some(match self.next_stored()? {
+        let (key, value) = match self.next_stored()? {
             (key, Stored::Inline(value)) => (key, value),
             (key, Stored::Separated(pointer)) => {
                 let (_, values) = self.disk.as_mut().expect("the pointer was read from an SSTable");
@@ -139,7 +140,9 @@ impl Iterator for Scan {
                     ),
                 )
             }
-        })
+        };
+        self.tables.count_reads(0, value.encoded_bytes());
+        Some((key, value))
     }
 }
 

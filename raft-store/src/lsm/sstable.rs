@@ -74,7 +74,7 @@ impl Entry {
     /// The approximate size in the table.
     pub(super) fn bytes(&self) -> usize {
         match self.value() {
-            Some(Stored::Inline(value)) => self.key.len() + value.approximate_bytes(),
+            Some(Stored::Inline(value)) => self.key.len() + value.heap_bytes(),
             Some(Stored::Separated(_)) | None => self.key.len(),
         }
     }

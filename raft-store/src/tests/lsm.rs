@@ -251,7 +251,7 @@ impl Deferred for Counted {
         self
     }
 
-    fn approximate_bytes(&self) -> usize {
+    fn heap_bytes(&self) -> usize {
         self.text.len()
     }
 }

@@ -27,6 +27,7 @@ mod load;
 mod peers;
 mod replace;
 mod report;
+mod scale;
 mod scenario;
 mod size;
 mod subject;
@@ -43,7 +44,7 @@ const COMMAND_TIMEOUT: Duration = Duration::from_secs(3_600);
 
 const USAGE: &str = "cargo x bench [--server FILE] [--servers a,b] [--scenarios a,b] [--seconds N]
                 [--warmup N] [--idle N] [--idle-peers N]
-                [--size GB | --replace GB | --turnover MINUTES | --backlog N | --due N | --client]
+                [--size GB | --replace GB | --turnover MINUTES | --backlog N | --scale N | --due N | --client]
                 [--payload BYTES] [--set KEY=VALUE] [--generators DIRECTORY] [--markdown FILE]
 
   --server     the Everlog binary to measure, such as an older one (default: build one)
@@ -58,6 +59,7 @@ const USAGE: &str = "cargo x bench [--server FILE] [--servers a,b] [--scenarios 
   --replace    only: store so many GB on three nodes, and resync one that has lost its disk
   --turnover   only: start, complete and expire workflows for so many minutes; then delete all
   --backlog    only: start N workflows with a memory limit of 512 MB; then serve them
+  --scale      only: on three nodes, drain 2N tasks; fire N timers; terminate and remove their workflows
   --due        only: fire N timers that are due at the same time, on one node
   --client     only: compare the Rust crate with the official SDK: crates, build, processor time
   --payload    of each workflow, for --size and --replace (default 8192), --turnover (4096), --backlog (128)
@@ -89,6 +91,7 @@ enum Campaign {
     Replace(f64),
     Turnover(f64),
     Backlog(u64),
+    Scale(u64),
     Due(u64),
     Client,
 }
@@ -145,6 +148,7 @@ pub fn run(workspace: &Workspace, arguments: &[String]) -> Result<Tally> {
         Some(Campaign::Replace(gigabytes)) => replace::run(&bench, &mut page, gigabytes),
         Some(Campaign::Turnover(minutes)) => turnover::run(&bench, &mut page, minutes),
         Some(Campaign::Backlog(workflows)) => backlog::run(&bench, &mut page, workflows),
+        Some(Campaign::Scale(workflows)) => scale::run(&bench, &mut page, workflows),
         Some(Campaign::Due(timers)) => turnover::fall_due(&bench, &mut page, timers),
         Some(Campaign::Client) => client::run(workspace, &bench, &mut page),
     };
@@ -244,6 +248,7 @@ fn options(workspace: &Workspace, arguments: &[String]) -> Result<Options> {
             "--replace" => options.campaign = Some(Campaign::Replace(value()?.parse()?)),
             "--backlog" => options.campaign = Some(Campaign::Backlog(value()?.parse()?)),
             "--turnover" => options.campaign = Some(Campaign::Turnover(value()?.parse()?)),
+            "--scale" => options.campaign = Some(Campaign::Scale(value()?.parse::<NonZero<u64>>()?.get())),
             "--due" => options.campaign = Some(Campaign::Due(value()?.parse()?)),
             "--client" => options.campaign = Some(Campaign::Client),
             "--idle" => options.idle = value()?.parse()?,

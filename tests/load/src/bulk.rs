@@ -57,22 +57,27 @@ pub(crate) fn fresh_payload(bytes: usize) -> String {
     String::from_utf8(text).expect("it is ASCII")
 }
 
+/// A [`fresh_payload`] as the only argument of a call.
+pub(crate) fn fresh_input(bytes: usize) -> Payloads {
+    let payload = Payload {
+        metadata: [("encoding".to_owned(), b"json/plain".to_vec())].into(),
+        data: [b"\"", fresh_payload(bytes).as_bytes(), b"\""].concat(),
+        ..Payload::default()
+    };
+    Payloads { payloads: vec![payload] }
+}
+
 /// Starts [`accept`] on the client's task queue, and does not wait for a worker.
 pub(crate) async fn start(client: &Client, plan: Plan, payload_bytes: usize) -> anyhow::Result<Outcome> {
     let client = client.clone();
     repeat(plan, move |_| {
-        let payload = Payload {
-            metadata: [("encoding".to_owned(), b"json/plain".to_vec())].into(),
-            data: [b"\"", fresh_payload(payload_bytes).as_bytes(), b"\""].concat(),
-            ..Payload::default()
-        };
         let request = StartWorkflowExecutionRequest {
             namespace: client.namespace().to_owned(),
             workflow_id: new_id(),
             request_id: new_id(),
             workflow_type: Some(WorkflowType { name: "accept".to_owned() }),
             task_queue: Some(TaskQueue { name: client.queue().to_owned(), ..TaskQueue::default() }),
-            input: Some(Payloads { payloads: vec![payload] }),
+            input: Some(fresh_input(payload_bytes)),
             ..Default::default()
         };
         let mut service = client.service();

@@ -43,6 +43,8 @@ pub(crate) struct Outcome {
     pub(crate) latencies: Vec<Duration>,
     /// Attempts that the server rejected with `ResourceExhausted`.
     pub(crate) rejections: u64,
+    /// The largest relative deviation of a fairness key from its share.
+    pub(crate) share_deviation: f64,
     /// Other failed attempts, by message.
     pub(crate) errors: BTreeMap<String, u64>,
 }
@@ -57,6 +59,7 @@ impl Outcome {
             "workflows": self.workflows,
             "workflows_per_s": self.workflows as f64 / self.took.as_secs_f64(),
             "latency_ms": { "p50": percentile(50), "p99": percentile(99) },
+            "share_deviation": self.share_deviation,
             "rejections": self.rejections,
             "errors": self.errors.values().sum::<u64>(),
             "error_samples": self.errors.iter().take(5).collect::<BTreeMap<_, _>>(),

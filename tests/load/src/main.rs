@@ -3,6 +3,7 @@
 
 mod bulk;
 mod closed_loop;
+mod scale;
 
 use std::{
     sync::atomic::{AtomicBool, Ordering},
@@ -12,7 +13,10 @@ use std::{
 use anyhow::ensure;
 use clap::{Parser, ValueEnum};
 use everlog_client::{
-    api::{namespace::v1::NamespaceConfig, workflowservice::v1::UpdateNamespaceRequest},
+    api::{
+        namespace::v1::NamespaceConfig,
+        workflowservice::v1::{RegisterNamespaceRequest, UpdateNamespaceRequest},
+    },
     prelude::*,
 };
 use tokio::time::sleep;
@@ -33,6 +37,9 @@ struct Options {
     scenario: Scenario,
     #[command(flatten)]
     plan: Plan,
+    /// It is registered if it does not exist.
+    #[arg(long, default_value = "default")]
+    namespace: String,
     /// The task queue. By default a new one.
     #[arg(long, default_value_t = everlog_client::new_id())]
     queue: String,
@@ -68,6 +75,13 @@ enum Scenario {
     Windowed,
     /// Timers that fire at the same time. The latencies are those of another client's starts meanwhile.
     Due,
+    // The phases of `scale.rs`, in their order.
+    Fill,
+    Drain,
+    StartTimers,
+    AwaitTimers,
+    Terminate,
+    AwaitRemoval,
 }
 
 #[activity(start_to_close = "1m")]
@@ -102,7 +116,17 @@ async fn sleeper(cx: &Cx, until: SystemTime) -> Result<()> {
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
     let options = Options::parse();
-    let client = Client::connect(&options.address).queue(&options.queue).await?;
+    let register = RegisterNamespaceRequest {
+        namespace: options.namespace.clone(),
+        workflow_execution_retention_period: Some(Duration::from_hours(24).try_into()?),
+        ..Default::default()
+    };
+    if let Err(status) = Client::connect(&options.address).await?.service().register_namespace(register).await
+    {
+        ensure!(status.code() == tonic::Code::AlreadyExists, status);
+    }
+    let client =
+        Client::connect(&options.address).namespace(&options.namespace).queue(&options.queue).await?;
     if let Some(seconds) = options.retention {
         let retention = Some(Duration::from_secs(seconds).try_into()?);
         let config =
@@ -129,6 +153,12 @@ async fn main() -> anyhow::Result<()> {
         Scenario::Joined => worker.run_during(complete(&client, &options, None)).await??,
         Scenario::Windowed => worker.run_during(complete(&client, &options, Some(100))).await??,
         Scenario::Due => fall_due(&client, &options, worker).await?,
+        Scenario::Fill => scale::fill(&client, options.plan).await?,
+        Scenario::Drain => scale::drain(&client, options.plan).await?,
+        Scenario::StartTimers => scale::start_timers(&client, options.plan).await?,
+        Scenario::AwaitTimers => scale::await_timers(&client, options.plan.workflows).await?,
+        Scenario::Terminate => scale::terminate(&client).await?,
+        Scenario::AwaitRemoval => scale::await_removal(&client).await?,
     };
     println!("{}", outcome.into_json());
     Ok(())

@@ -7,7 +7,8 @@ use everlog_engine::{
     base::{reject::Reject, time::Time, token::TaskToken},
     entity::EntityRequest,
     queue::{self, Match, Poller, QueueKey, Task},
-    shard::{Input, Offer, Output, StateReader, prefetch},
+    shard::{Input, Output, StateReader, prefetch},
+    task::Offer,
     workflow::{
         reply::{HistorySpan, Reply},
         request::{Request, TaskRouting},
@@ -117,6 +118,12 @@ impl Sim {
                 }
             }
             Output::Offer(offer) => self.offer(node, shard, offer),
+            Output::Notify(offer, notice) => {
+                let (key, task) = Task::offered(shard as u16, offer);
+                if let Some(owner) = self.owner_of(node, &key) {
+                    self.send(Some(node), owner, Message::Notify { key, task, notice });
+                }
+            }
             Output::Send(message) => self.post(node, *message),
             Output::CallWorkflow { id: call_id, workflow, request } => {
                 self.call_workflow(node, shard, call_id, workflow, request)
@@ -197,9 +204,9 @@ impl Sim {
                 let shard = self.shard_of(&run.workflow);
                 self.push_input(node, shard, Input::OfferRejected { run });
             }
-            Message::QueueFull(rejection) => {
-                let shard = self.shard_of(&rejection.run.workflow);
-                self.push_input(node, shard, Input::QueueFull(rejection));
+            Message::Notify { key, task, notice } => {
+                self.nodes[node].queues.notify(clock, &key, &task, notice);
+                self.drain_queues(node);
             }
             Message::Poll { key, poller, by, hops } => self.poll_arrives(node, key, *poller, by, hops),
             Message::CancelPoll { by } => {
@@ -401,13 +408,6 @@ impl Sim {
                     let clock = self.nodes[node].clock(self.now);
                     self.nodes[node].queues.workers_absent(clock, &queue);
                 }
-                queue::Output::TaskRejected { queue, task, reason: queue::Rejection::Full } => {
-                    let rejection = queue.queue_full(task);
-                    let shard = self.shard_of(&rejection.run.workflow);
-                    if let Some(leader) = self.nodes[node].drivers[shard].known_leader {
-                        self.send(Some(node), leader, Message::QueueFull(rejection));
-                    }
-                }
                 queue::Output::TaskRejected { task, reason, .. } => {
                     if let Some(request) = task.key.rejected(reason) {
                         self.coverage.hit("a sticky queue had lost its worker");
@@ -481,7 +481,7 @@ impl Sim {
     fn taken(&mut self, node: usize, matched: Match, answer: Answer) {
         let task = match answer.reply {
             Ok(Reply::WorkflowTask(task)) => PolledTask::Workflow(task.response, answer.events),
-            Ok(Reply::ActivityTask(task)) => PolledTask::Activity(*task),
+            Ok(Reply::ActivityTask(task, _)) => PolledTask::Activity(*task),
             _ => {
                 let clock = self.nodes[node].clock(self.now);
                 self.nodes[node].queues.match_failed(clock, &matched.queue, &matched.task.key);

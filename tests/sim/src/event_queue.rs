@@ -6,7 +6,7 @@ use everlog_engine::{
     base::{key::RunKey, reject::Reject, time::Time},
     entity::EntityRequest,
     queue::{Match, Poller, QueueKey, Task, TaskKey},
-    shard::QueueFull,
+    task::Notice,
     workflow::{reply::Reply, request::Request},
 };
 use everlog_proto::api::history::v1::HistoryEvent;
@@ -152,7 +152,7 @@ pub enum Message {
     Request { request: Box<EntityRequest>, caller: Caller, hops: u32 },
     Offer { key: QueueKey, task: Task },
     OfferRejected { run: RunKey },
-    QueueFull(QueueFull),
+    Notify { key: QueueKey, task: Task, notice: Notice },
     Poll { key: QueueKey, poller: Box<Poller>, by: PollBy, hops: u32 },
     CancelPoll { by: PollBy },
     TaskRejected { key: TaskKey, request: Box<Request> },

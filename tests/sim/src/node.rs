@@ -10,7 +10,7 @@ use std::{
 use everlog_engine::{
     base::{key::SLOTS, limits::Limits, time::Time},
     queue::{PollId, Queues},
-    shard::{Call, Input, Shard},
+    shard::{Call, Input, Shard, ShardMemory},
     testing::MemoryTables,
 };
 
@@ -113,8 +113,11 @@ impl Driver {
         let mut tables = MemoryTables::default();
         tables.limits = limits.clone();
         let of = |slot: &u16| usize::from(*slot) * shards / usize::from(SLOTS) == shard;
+        let slots = (0..SLOTS).filter(of).collect();
+        // Every other shard has so little memory that it evicts workflows and backlogs.
+        let scarce = ShardMemory { offered_bytes: 16 << 10, cached_bytes: 0 };
         Driver {
-            shard: Shard::new((0..SLOTS).filter(of).collect()),
+            shard: if shard % 2 == 1 { Shard::with_memory(slots, scarce) } else { Shard::new(slots) },
             inbox: Vec::new(),
             tick_at: None,
             idle_ticks: 0,

@@ -13,7 +13,7 @@ impl Sim {
     pub fn check_dispatch(&mut self, node: usize, shard: usize, reply: &Reply) {
         let (of, started): (&Option<WorkflowExecution>, &Option<Timestamp>) = match reply {
             Reply::WorkflowTask(task) => (&task.response.workflow_execution, &task.response.started_time),
-            Reply::ActivityTask(task) => (&task.workflow_execution, &task.started_time),
+            Reply::ActivityTask(task, _) => (&task.workflow_execution, &task.started_time),
             _ => return,
         };
         let log = &self.logs[shard];

@@ -355,7 +355,7 @@ fn duplicate_of(message: &Message) -> Option<Message> {
         }
         Message::Offer { .. }
         | Message::OfferRejected { .. }
-        | Message::QueueFull(_)
+        | Message::Notify { .. }
         | Message::TaskRejected { .. } => Some(message.clone()),
         Message::Poll { .. } | Message::CancelPoll { .. } => None,
     }

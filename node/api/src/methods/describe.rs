@@ -181,7 +181,7 @@ fn pending_task(state: &StateReply, task: &WorkflowTask) -> PendingWorkflowTaskI
 
 fn extended(execution: &Execution, now: Time) -> WorkflowExecutionExtendedInfo {
     // A signal-with-start has one request id for both events, and it maps to the signal's event id.
-    let with_signal = execution.requests.signal_ids.contains(&execution.origin.request_id);
+    let with_signal = execution.requests.signal_ids.contains_key(&execution.origin.request_id);
     let started = RequestIdInfo {
         event_type: EventType::WorkflowExecutionStarted as i32,
         event_id: if with_signal { 2 } else { 1 },

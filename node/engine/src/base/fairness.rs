@@ -27,7 +27,8 @@ impl Fairness {
     pub fn of(priority: Option<&everlog_proto::api::common::v1::Priority>) -> Fairness {
         priority.map_or_else(Fairness::default, |priority| Fairness {
             key: priority.fairness_key.clone(),
-            weight: priority.fairness_weight,
+            // An offer must equal itself.
+            weight: if priority.fairness_weight.is_nan() { 0.0 } else { priority.fairness_weight },
         })
     }
 }

@@ -1,8 +1,8 @@
 //! The key layout of the state tables, and the interface through which applying an entry writes to them.
 //!
-//! Every key starts with its slot, so slots can move to another shard without rewriting. Visibility rows use the block
-//! of the slot instead (`key::block`). All rows of a change are written atomically, so indexes, wake-ups and history
-//! are always consistent. Strings in keys are length-prefixed, so no id is a prefix of another.
+//! Every key starts with its slot, so slots can move to another shard without rewriting. Visibility and task rows use
+//! the block of the slot instead (`key::block`). All rows of a change are written atomically, so indexes, wake-ups and
+//! history are always consistent. Strings in keys are length-prefixed, so no id is a prefix of another.
 
 use std::{fmt::Debug, sync::Arc};
 
@@ -36,8 +36,12 @@ pub enum Kind {
     ScheduleList = b'L',
     /// Run counts.
     Tally = b'N',
-    /// Runs with pending tasks. A new leader scans these first.
-    PendingTasks = b'O',
+    /// Runs that a new leader must load: they have pending messages, updates or a sticky task.
+    PendingWork = b'O',
+    /// Tasks that wait for a worker, in dispatch order.
+    Task = b'Q',
+    /// The number of those tasks in each backlog.
+    TaskCount = b'R',
     /// The state of a schedule.
     Schedule = b'S',
     /// Schedules by their next wake-up time.
@@ -67,8 +71,12 @@ pub enum Kind {
 pub trait StoredState: Send + Sync + Sized + 'static {
     fn encode(&self) -> Vec<u8>;
     fn decode(bytes: &[u8]) -> Result<Self, CodecError>;
-    /// Approximate memory use in bytes.
-    fn approximate_bytes(&self) -> usize;
+    /// The memory that the decoded state takes, payloads included.
+    fn heap_bytes(&self) -> usize;
+    /// A hash by which replicas compare the state.
+    fn digest(&self) -> u64 {
+        xxhash_rust::xxh3::xxh3_64(&self.encode())
+    }
 }
 
 /// The state tables while an entry is applied. Point reads see the entry's own writes.
@@ -171,14 +179,14 @@ pub fn current_key(workflow: &WorkflowKey) -> Vec<u8> {
     key
 }
 
-/// The key at which a scan for runs with pending tasks starts: after `run`, or at the start of the slot.
+/// The key at which a scan for runs with pending work starts: after `run`, or at the start of the slot.
 pub fn pending_after(slot: u16, run: Option<&RunKey>) -> Vec<u8> {
     let after = |run| {
-        let mut key = run_row(Kind::PendingTasks, run);
+        let mut key = run_row(Kind::PendingWork, run);
         key.push(0);
         key
     };
-    run.map_or_else(|| kind_start(slot, Kind::PendingTasks), after)
+    run.map_or_else(|| kind_start(slot, Kind::PendingWork), after)
 }
 
 /// Whether a key is that of a run's state.
@@ -215,7 +223,7 @@ pub fn history_first_event(key: &[u8]) -> Option<i64> {
 
 pub fn wake_key(at: Time, run: &RunKey) -> Vec<u8> {
     let mut key = key_with_capacity(run.workflow.slot(), Kind::Wake, size_of::<Time>() + run_bytes(run));
-    push_time(&mut key, at);
+    key.extend(time_bytes(at));
     push_run(&mut key, run);
     key
 }
@@ -223,13 +231,13 @@ pub fn wake_key(at: Time, run: &RunKey) -> Vec<u8> {
 /// The key prefix of time-ordered rows at `at`.
 pub fn time_key(slot: u16, kind: Kind, at: Time) -> Vec<u8> {
     let mut key = key_with_capacity(slot, kind, size_of::<Time>());
-    push_time(&mut key, at);
+    key.extend(time_bytes(at));
     key
 }
 
 /// The sign bit is flipped so that times sort bytewise.
-fn push_time(key: &mut Vec<u8>, at: Time) {
-    key.extend((at.0 as u64 ^ (1 << 63)).to_be_bytes());
+pub(crate) fn time_bytes(at: Time) -> [u8; 8] {
+    (at.0 as u64 ^ (1 << 63)).to_be_bytes()
 }
 
 /// Splits a key built on [`time_key`] into its time and the remainder.
@@ -250,7 +258,7 @@ pub fn parse_wake(key: &[u8]) -> Option<(Time, RunKey)> {
     Some((time, parse_run(rest)?))
 }
 
-/// The run in the key of a [`Kind::PendingTasks`] or [`Kind::Execution`] row.
+/// The run in the key of a [`Kind::PendingWork`] or [`Kind::Execution`] row.
 pub fn parse_run_row(key: &[u8]) -> Option<RunKey> {
     parse_run(key.get(3..)?)
 }

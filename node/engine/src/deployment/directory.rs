@@ -85,6 +85,11 @@ impl Directory {
         self.deployments.values()
     }
 
+    /// The namespace id and name of each queue that a version has.
+    pub fn queue_names(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.by_queue.keys().map(|(namespace_id, queue)| (&**namespace_id, &*queue.name))
+    }
+
     /// The number of deployments in a namespace.
     pub fn count(&self, namespace_id: &str) -> usize {
         self.deployments.keys().filter(|key| key.namespace_id() == namespace_id).count()
@@ -182,7 +187,7 @@ fn latest<T>(dated: impl Iterator<Item = (Time, T)>) -> Option<T> {
 }
 
 /// A workflow's position in a ramp: a stable hash of its id, uniform in `0.0..100.0`.
-fn percentile(workflow_id: &str) -> f32 {
+pub(crate) fn percentile(workflow_id: &str) -> f32 {
     const PARTS: u64 = 1_000_000;
     let part = xxhash_rust::xxh3::xxh3_64(workflow_id.as_bytes()) % PARTS;
     (part as f64 * 100.0 / PARTS as f64) as f32

@@ -25,7 +25,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use crate::{
     base::{
         codec::{self, CodecError},
-        event::{event_type, is_close},
+        event::is_close,
         key::block,
         payload,
         rows::{self, Kind, Rows},
@@ -196,8 +196,8 @@ pub(super) fn of_run(
     change: &Change,
     after: &Execution,
 ) -> Result<(), CodecError> {
-    let events = change.records.iter().filter_map(run_rows::event_of);
-    let events: Vec<_> = events.filter(|event| is_logged(event_type(&event.event))).collect();
+    let events = change.records.iter().flat_map(|record| record.events());
+    let events: Vec<_> = events.filter(|event| is_logged(event.event_type())).collect();
     if events.is_empty() {
         return Ok(());
     }
@@ -210,7 +210,7 @@ pub(super) fn of_run(
     let run = Row { memo: Default::default(), ..Row::of(after) };
     for events in run_rows::in_rows(&events) {
         let events = events.iter().map(|event| Logged::History {
-            event_type: event.event.event_type,
+            event_type: event.event_type() as i32,
             bytes: event.bytes.to_vec().into(),
         });
         head.append(rows, block, at, run.clone(), events.collect());

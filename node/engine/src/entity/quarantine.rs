@@ -29,6 +29,8 @@ use crate::{
         entry::{Entry, Frame, Part},
         event_log,
     },
+    standalone,
+    task::{self, Offer},
     workflow::run_rows,
 };
 
@@ -227,6 +229,9 @@ pub fn apply_command(rows: &mut impl Rows, position: LogPosition, command: &Quar
             for key in wake_rows(rows, entity) {
                 rows.put(key, Vec::new());
             }
+            for task in stored_tasks(rows, entity) {
+                task::rows::replace(rows, None, Some(&task));
+            }
             rows.delete(row_key(entity));
             outcome.cleared.push(entity.clone());
         }
@@ -249,14 +254,31 @@ pub fn apply_command(rows: &mut impl Rows, position: LogPosition, command: &Quar
     outcome
 }
 
-/// Writes the quarantine row and deletes the rows that would wake the entity.
+/// Writes the quarantine row and deletes the rows that would wake the entity or offer its tasks.
 pub fn write_quarantine(rows: &mut impl Rows, quarantine: &Quarantine) {
     for key in wake_rows(rows, &quarantine.entity) {
         rows.delete(key);
+    }
+    for task in stored_tasks(rows, &quarantine.entity) {
+        task::rows::replace(rows, Some(&task), None);
     }
     rows.put(row_key(&quarantine.entity), quarantine.encode());
 }
 
 fn wake_rows(rows: &impl Rows, entity: &Entity) -> Vec<Vec<u8>> {
     catch_panic(|| Ok::<_, CodecError>(entity.wake_rows(rows))).unwrap_or_default()
+}
+
+/// The tasks that an entity has outside of quarantine. A row that stayed behind would block its flow.
+fn stored_tasks(rows: &impl Rows, entity: &Entity) -> Vec<Offer> {
+    let tasks = || match entity {
+        Entity::Workflow(key) => {
+            run_rows::tasks(rows, key).unwrap_or_else(|| task::rows::search(rows, key, false))
+        }
+        Entity::Standalone(key) if key.kind == standalone::Kind::Activity => {
+            standalone::rows::tasks(rows, key).unwrap_or_else(|| task::rows::search(rows, &key.named, true))
+        }
+        _ => Vec::new(),
+    };
+    catch_panic(|| Ok::<_, CodecError>(tasks())).unwrap_or_default()
 }

@@ -1,9 +1,9 @@
-//! The backlog of a queue in dispatch order, and the set of recently matched tasks.
+//! The offered tasks of a queue in dispatch order, and the set of recently matched tasks.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::{
-    BACKLOG_TASKS_MAX, MATCH_REMEMBERED, MATCHES_REMEMBERED_MAX, TASK_LEASE,
+    MATCH_REMEMBERED, MATCHES_REMEMBERED_MAX, TASK_LEASE,
     config::Config,
     fairness::StrideScheduler,
     task::{Task, TaskKey},
@@ -36,19 +36,10 @@ struct Waiting {
     offered_at: Time,
 }
 
-pub(super) enum Insert {
-    Added,
-    /// The task was already queued; its lease is renewed.
-    Refreshed,
-    /// Added by evicting this task, which would have been dispatched last.
-    Displaced(Task),
-    /// The backlog is full of tasks that rank before this one.
-    Rejected(Task),
-}
-
 impl Backlog {
-    /// Adds a task. The backlog is full with `capacity` tasks other than queries, or at its maximum.
-    pub(super) fn insert(&mut self, now: Time, task: Task, capacity: usize, config: &Config) -> Insert {
+    /// Adds a task, or replaces an earlier offer of it. Returns false if that only renews its lease.
+    pub(super) fn insert(&mut self, now: Time, task: Task, config: &Config) -> bool {
+        self.remove_if(&task.key, |queued| !queued.is_ranked_like(&task));
         if let Some(position) = self.positions.get(&task.key) {
             if let Some(waiting) = self.tasks.get_mut(position) {
                 waiting.offered_at = now;
@@ -59,17 +50,10 @@ impl Backlog {
                 }
                 self.deadlines.extend(task.deadline.map(|deadline| (deadline, position.clone())));
             }
-            return Insert::Refreshed;
+            return false;
         }
         let rank = if task.is_query() { RANK_QUERY } else { task.priority() };
         let position = (rank, task.fairness.key.clone(), task.queued_at, self.arrivals);
-        let mut displaced = None;
-        if self.tasks.len() >= BACKLOG_TASKS_MAX || (rank != RANK_QUERY && self.count() >= capacity) {
-            match self.tasks.last_key_value() {
-                Some((last, _)) if age(last) > age(&position) => displaced = self.take(&last.clone()),
-                _ => return Insert::Rejected(task),
-            }
-        }
         if self.tasks.is_empty() {
             self.swept_at = now;
         }
@@ -82,7 +66,7 @@ impl Backlog {
             self.deadlines.insert((deadline, position.clone()));
         }
         self.tasks.insert(position, Waiting { task, offered_at: now });
-        displaced.map_or(Insert::Added, Insert::Displaced)
+        true
     }
 
     /// Whether the per-key rate limits allow any task to be dispatched now.
@@ -126,24 +110,17 @@ impl Backlog {
         if deadline > now { None } else { self.take(&position) }
     }
 
-    pub(super) fn remove(&mut self, key: &TaskKey) {
-        if let Some(position) = self.positions.get(key).cloned() {
-            self.take(&position);
+    pub(super) fn remove_if(&mut self, key: &TaskKey, condition: impl FnOnce(&Task) -> bool) {
+        if let Some(position) = self.positions.get(key)
+            && self.tasks.get(position).is_some_and(|waiting| condition(&waiting.task))
+        {
+            self.take(&position.clone());
         }
     }
 
     pub(super) fn remove_where(&mut self, mut condition: impl FnMut(&Task) -> bool) -> Vec<Task> {
         let chosen = self.tasks.iter().filter(|(_, waiting)| condition(&waiting.task));
         let positions: Vec<Position> = chosen.map(|(position, _)| position.clone()).collect();
-        positions.iter().filter_map(|position| self.take(position)).collect()
-    }
-
-    /// Removes the tasks beyond `capacity`: the newest of the lowest priority. Queries stay.
-    pub(super) fn truncate(&mut self, capacity: usize) -> Vec<Task> {
-        let excess = self.count().saturating_sub(capacity);
-        let Some(&first) = self.ages.iter().rev().take(excess).min() else { return Vec::new() };
-        let positions: Vec<Position> =
-            self.tasks.keys().filter(|position| age(position) >= first).cloned().collect();
         positions.iter().filter_map(|position| self.take(position)).collect()
     }
 

@@ -9,15 +9,13 @@ use everlog_proto::api::taskqueue::v1::{PollerInfo, TaskQueueStats};
 
 use super::{
     Config, Output, PRIORITY_DEFAULT, PollId, Poller, QUEUES_MAX, Queue, QueueKey, QueueKind, Rejection,
-    SHUTDOWN_REMEMBERED, SHUTDOWNS_REMEMBERED_MAX, StickyWorkers, Task, TaskKey,
+    SHUTDOWN_REMEMBERED, SHUTDOWNS_REMEMBERED_MAX, StickyWorkers, Task, TaskKey, place,
 };
 use crate::{
-    base::{outputs::take_next, share::Share, time::Time},
-    deployment::WorkerVersion,
+    base::{outputs::take_next, time::Time},
+    deployment::Directory,
+    task::Notice,
 };
-
-/// Maximum tasks that are evicted at once when the queues exceed their limit.
-const EVICTED_TASKS_MAX: usize = 4096;
 
 /// The queues of a node, or of one of its partitions. A single driver calls in, drains [`Queues::poll_output`], and
 /// wakes up at [`Queues::wake_at`].
@@ -37,10 +35,6 @@ pub struct Queues {
     /// Workers that shut down recently, by [`worker_hash`], and when each entry expires.
     shut_down: BTreeSet<u128>,
     shutdowns: VecDeque<(Time, u128)>,
-    /// The number of tasks in all normal queues, its limit, and the part of the limit that each queue may use.
-    tasks: usize,
-    tasks_max: Option<usize>,
-    share: Share,
     /// The number of other partitions, with which the maximums of the node are shared.
     other_partitions: usize,
 }
@@ -119,22 +113,6 @@ impl Queues {
         Queues::default()
     }
 
-    /// Creates queues that together keep at most `tasks_max` workflow and activity tasks, but at least one each. Beyond
-    /// that the longest queues are full, first those without workers.
-    pub fn with_limit(tasks_max: usize) -> Queues {
-        Queues { tasks_max: Some(tasks_max), ..Queues::default() }
-    }
-
-    /// Changes that limit. The next offer enforces it.
-    pub fn set_limit(&mut self, tasks_max: usize) {
-        self.tasks_max = Some(tasks_max);
-    }
-
-    /// The number of tasks that count against the limit.
-    pub fn tasks(&self) -> usize {
-        self.tasks
-    }
-
     /// One of a node's `partitions`, with an equal share of its maximums. All versions of a task queue must be in the
     /// same partition.
     pub fn partition_of(partitions: usize) -> Queues {
@@ -155,29 +133,7 @@ impl Queues {
             });
             return;
         }
-        self.enforce_limit(now);
-        let share = self.share;
-        self.with(now, key, |queue, out| queue.offer(now, task, share, out));
-    }
-
-    /// Updates the share of each queue, and evicts the tasks beyond it. That visits all queues, so it makes space for
-    /// many tasks at once.
-    fn enforce_limit(&mut self, now: Time) {
-        let Some(tasks_max) = self.tasks_max else { return };
-        let slack = tasks_max.div_ceil(8).min(EVICTED_TASKS_MAX);
-        if self.tasks + 2 * slack <= tasks_max {
-            self.share = Share::default();
-        } else if self.tasks >= tasks_max && self.share != Share::MIN {
-            let queues = || self.queues.values().map(|entry| &entry.queue);
-            let lengths: Vec<_> =
-                queues().map(|queue| (queue.budgeted_tasks(), queue.was_polled(now))).collect();
-            let share = Share::fit(&lengths, tasks_max - slack);
-            let too_long = queues().filter(|queue| queue.budgeted_tasks() > queue.capacity(now, share));
-            for key in too_long.map(|queue| queue.key.clone()).collect::<Vec<_>>() {
-                self.with(now, &key, |queue, out| queue.shrink(now, share, out));
-            }
-            self.share = share;
-        }
+        self.with(now, key, |queue, out| queue.offer(now, task, out));
     }
 
     /// Adds a long poll. It results in [`Output::Match`], [`Output::PollerTimedOut`] or [`Output::PollerRejected`].
@@ -215,10 +171,10 @@ impl Queues {
         }
     }
 
-    /// Removes a task that is no longer pending.
-    pub fn withdraw(&mut self, now: Time, key: &QueueKey, task: &TaskKey) {
+    /// Handles a shard's notice about a task that it has offered.
+    pub fn notify(&mut self, now: Time, key: &QueueKey, task: &Task, notice: Notice) {
         if self.queues.contains_key(key) {
-            self.with(now, key, |queue, _| queue.withdraw(task));
+            self.with(now, key, |queue, _| queue.notify(now, task, notice));
         }
     }
 
@@ -339,7 +295,7 @@ impl Queues {
     pub fn backlogs(&self, now: Time) -> impl Iterator<Item = BacklogStats> {
         let shared = self.queues.iter().filter(|(key, _)| key.kind != QueueKind::Sticky);
         shared.filter_map(move |(key, Entry { queue, .. })| {
-            let (tasks, oldest) = queue.backlog.stats(None);
+            let (tasks, oldest) = queue.waiting_tasks(None);
             Some(BacklogStats {
                 age: now.since(oldest?),
                 queue: key.clone(),
@@ -354,19 +310,22 @@ impl Queues {
         self.queues.get(key).is_some_and(|entry| entry.queue.was_polled(now))
     }
 
-    /// Reassigns tasks after a routing change. `place` returns the version for each task, or `None` to reject the task
-    /// from this queue.
-    pub fn reassign_versions(
-        &mut self,
-        now: Time,
-        mut place: impl FnMut(&QueueKey, &Task) -> Option<Option<Arc<WorkerVersion>>>,
-    ) {
-        let keys: Vec<QueueKey> = self.queues.keys().cloned().collect();
+    /// Reassigns tasks after a routing change. A task that must leave its sticky queue is rejected.
+    pub fn reassign_versions(&mut self, now: Time, directory: &Directory) {
+        let routed: BTreeSet<_> = directory.queue_names().collect();
+        let may_move = |key: &QueueKey| {
+            key.version.is_some()
+                || key.kind == QueueKind::Sticky
+                || routed.contains(&(&*key.namespace_id, &*key.name))
+        };
+        let affected =
+            self.queues.iter().filter(|(key, entry)| !entry.queue.backlog.is_empty() && may_move(key));
+        let keys: Vec<QueueKey> = affected.map(|(key, _)| key.clone()).collect();
         for key in keys {
             let mut moved = Vec::new();
             self.with(now, &key, |queue, out| {
                 let mut to = Vec::new();
-                let tasks = queue.remove_where(|task| match place(&key, task) {
+                let tasks = queue.remove_where(|task| match place(directory, &key, task) {
                     Some(version) if version == key.version => false,
                     elsewhere => {
                         to.push(elsewhere);
@@ -433,9 +392,7 @@ impl Queues {
             moved_at.into_iter().for_each(|at| queue.await_workers(at));
             Entry { queue, wake: Time::NEVER, normal: None }
         });
-        self.tasks -= entry.queue.budgeted_tasks();
         operation(&mut entry.queue, &mut self.outputs);
-        self.tasks += entry.queue.budgeted_tasks();
         for output in self.outputs.range(first_output..) {
             if let Output::Match(super::Match { poller, .. })
             | Output::PollerTimedOut { poller, .. }

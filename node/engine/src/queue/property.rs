@@ -7,7 +7,7 @@ use super::*;
 use crate::{
     base::{context::DecisionContext, fairness::Fairness, key::WorkflowKey},
     deployment::Placement,
-    shard::OfferedTask,
+    task::{Notice, OfferedTask},
 };
 
 const SEEDS: u64 = 300;
@@ -42,8 +42,9 @@ fn run(seed: u64) -> usize {
         match below(10) {
             0..=4 => {
                 let task = task(below(40), now - Duration::from_secs(below(30)), below(6) as i32);
-                let is_new = !model.waiting.contains_key(&task.key)
-                    && model.matched.get(&task.key).is_none_or(|at| now >= *at + MATCH_REMEMBERED);
+                let is_new =
+                    model.waiting.get(&task.key).is_none_or(|(priority, _)| *priority != task.priority())
+                        && model.matched.get(&task.key).is_none_or(|at| now >= *at + MATCH_REMEMBERED);
                 if is_new {
                     model.waiting.insert(task.key.clone(), (task.priority(), task.queued_at));
                 }
@@ -62,9 +63,9 @@ fn run(seed: u64) -> usize {
                     queues.cancel_poll(now, id);
                 }
                 1 => {
-                    let gone = task(below(40), now, 0).key;
-                    model.waiting.remove(&gone);
-                    queues.withdraw(now, &key, &gone);
+                    let mut gone = task(below(40), now, 0);
+                    gone.priority_key = model.waiting.remove(&gone.key).map_or(0, |(priority, _)| priority);
+                    queues.notify(now, &key, &gone, Notice::Withdrawn);
                 }
                 _ => {
                     let failed = task(below(40), now, 0).key;

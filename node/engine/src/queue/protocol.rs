@@ -7,11 +7,11 @@ use crate::{
         token::{TaskToken, TokenTask},
     },
     entity::EntityRequest,
-    shard::{Offer, OfferedTask, QueueFull},
     standalone::{
         Kind, StandaloneKey,
         request::{StandaloneRequest, StartStandaloneTask},
     },
+    task::{Offer, OfferedTask},
     workflow::request::{Request, StartActivityTask, StartQueryTask, StartWorkflowTask, TaskRouting},
 };
 
@@ -37,21 +37,6 @@ impl Task {
             placement: offer.placement,
         };
         (key, task)
-    }
-}
-
-impl QueueKey {
-    /// The notification to a task's shard that this queue is full.
-    pub fn queue_full(&self, task: Task) -> QueueFull {
-        let version = self.version.as_ref().map(|version| (&version.deployment, &version.build_id));
-        QueueFull {
-            queue: self.name.to_string(),
-            versioned_queue: format!("{:?} {version:?}", self.kind),
-            priority: task.priority(),
-            queued_at: task.queued_at,
-            run: task.key.run,
-            task: task.key.task,
-        }
     }
 }
 

@@ -86,12 +86,12 @@ pub(super) struct Meters {
 }
 
 impl Meters {
-    pub(super) fn added(&mut self, now: Time, priority: i32) {
-        self.added[index(priority)].count(now);
+    pub(super) fn added(&mut self, now: Time, priority: i32, tasks: i32) {
+        self.added[index(priority)].count(now, tasks);
     }
 
     pub(super) fn dispatched(&mut self, now: Time, priority: i32) {
-        self.dispatched[index(priority)].count(now);
+        self.dispatched[index(priority)].count(now, 1);
     }
 
     /// Notes that a rate limit prevented a match.
@@ -126,29 +126,29 @@ fn index(priority: i32) -> usize {
 /// A ring of counters, one per time bucket. Counters outside the window are ignored.
 #[derive(Debug, Default)]
 struct Meter {
-    counts: [(i64, u32); BUCKETS],
+    counts: [(i64, i32); BUCKETS],
 }
 
 impl Meter {
-    fn count(&mut self, now: Time) {
+    fn count(&mut self, now: Time, tasks: i32) {
         let number = bucket(now);
         let (of, count) = &mut self.counts[number.rem_euclid(BUCKETS as i64) as usize];
         if *of != number {
             (*of, *count) = (number, 0);
         }
-        *count = count.saturating_add(1);
+        *count = count.saturating_add(tasks);
     }
 
     fn rate(&self, now: Time) -> f32 {
         let current = bucket(now);
         let recent = current - BUCKETS as i64 + 1..=current;
-        let total: u64 = self
+        let total: i64 = self
             .counts
             .iter()
             .filter(|(of, _)| recent.contains(of))
-            .map(|(_, count)| u64::from(*count))
+            .map(|(_, count)| i64::from(*count))
             .sum();
-        total as f32 / WINDOW.as_secs_f32()
+        total.max(0) as f32 / WINDOW.as_secs_f32()
     }
 }
 

@@ -1,10 +1,9 @@
 //! Snapshot tests of queues: each line is a call, followed by its outputs.
 
 mod fairness;
-mod memory;
 mod workers;
 
-use std::{fmt::Write, time::Duration};
+use std::fmt::Write;
 
 use expect_test::{Expect, expect};
 
@@ -12,7 +11,7 @@ use super::*;
 use crate::{
     base::{fairness::Fairness, key::WorkflowKey},
     deployment::Placement,
-    shard::OfferedTask,
+    task::{Notice, OfferedTask},
 };
 
 /// Runs a scenario. `at <seconds>` advances the clock and fires due timers. The queues are `normal`, `sticky` and
@@ -63,7 +62,9 @@ impl Runner {
                 self.queues.poll(self.now, &queue(), poller);
             }
             "cancel" => self.queues.cancel_poll(self.now, words[1].parse().unwrap()),
-            "withdraw" => self.queues.withdraw(self.now, &queue(), &task(words[1], words[2]).key),
+            "withdraw" => {
+                self.queues.notify(self.now, &queue(), &task(words[1], words[2]), Notice::Withdrawn)
+            }
             "fail" => self.queues.match_failed(self.now, &queue(), &task(words[1], words[2]).key),
             "shutdown" => {
                 let sticky_queue = if words[1] == "sticky" { "q" } else { "" };
@@ -712,26 +713,17 @@ fn a_queue_that_moves_returns_its_polls() {
 }
 
 #[test]
-fn a_full_backlog_rejects_the_lowest_ranked_task() {
-    let mut queues = Queues::new();
-    let now = Time(1_000_000_000_000);
-    for i in 0..BACKLOG_TASKS_MAX {
-        let mut task = task("normal", &i.to_string());
-        task.queued_at = now + Duration::from_secs(i as u64);
-        queues.offer(now, &key("normal"), task);
+fn a_late_withdrawal_does_not_remove_the_offer_that_replaced_its_task() {
+    let (mut queues, now, old) = (Queues::new(), Time(1_000_000_000_000), task("normal", "a"));
+    let raised = Task { priority_key: 1, ..old.clone() };
+    for task in [&old, &raised] {
+        queues.offer(now, &key("normal"), task.clone());
     }
-    assert_eq!(queues.poll_output(), None);
-    let mut rejected = |queued_at: Time| {
-        let mut task = task("normal", "one more");
-        task.queued_at = queued_at;
-        queues.offer(now, &key("normal"), task);
-        match queues.poll_output() {
-            Some(Output::TaskRejected { task, reason: Rejection::Full, .. }) => name(&task),
-            other => panic!("expected a rejection, found {other:?}"),
-        }
+    let mut left_after = |withdrawn| {
+        queues.notify(now, &key("normal"), withdrawn, Notice::Withdrawn);
+        queues.backlogs(now).map(|backlog| backlog.tasks).sum::<usize>()
     };
-    assert_eq!(rejected(Time::NEVER), "one more");
-    assert_eq!(rejected(now), (BACKLOG_TASKS_MAX - 1).to_string());
+    assert_eq!((left_after(&old), left_after(&raised)), (1, 0));
 }
 
 #[test]

@@ -7,7 +7,7 @@ use crate::{
         time::Time,
     },
     deployment::Placement,
-    shard::OfferedTask,
+    task::OfferedTask,
 };
 
 /// Identifies one attempt of one task. Offers with equal keys are the same task.
@@ -45,6 +45,12 @@ impl Task {
     /// The effective priority.
     pub fn priority(&self) -> i32 {
         fairness::priority(self.priority_key)
+    }
+
+    /// Whether two offers of a task are dispatched by the same rules.
+    pub(super) fn is_ranked_like(&self, other: &Task) -> bool {
+        (self.priority(), &self.fairness, &self.placement)
+            == (other.priority(), &other.fairness, &other.placement)
     }
 
     /// Whether this is a query. Queries bypass the backlog, because a caller is waiting and they are cheap for the

@@ -7,6 +7,7 @@ use everlog_proto::api::enums::v1::TaskQueueType;
 use super::{Match, QueueKey, QueueKind, Task};
 use crate::{
     deployment::{Directory, WorkerVersion, state::PolledQueue},
+    task::Offer,
     workflow::request::TaskRouting,
 };
 
@@ -45,6 +46,13 @@ pub fn routed(directory: &Directory, matched: &Match) -> TaskRouting {
     }
 }
 
+/// The percentage of workflows for which the queue of a stored task is routed to a ramping version.
+pub fn ramp(directory: &Directory, offer: &Offer) -> f32 {
+    let kind = if offer.task.is_activity() { QueueKind::Activity } else { QueueKind::Workflow };
+    let deployment = directory.ramping(&offer.run.workflow.namespace_id, &polled_queue(&offer.queue, kind));
+    deployment.and_then(|it| it.head.routing.ramp.as_ref()).map_or(0.0, |ramp| ramp.percentage)
+}
+
 fn queue_of(key: &QueueKey, task: &Task) -> PolledQueue {
     let name = if key.kind == QueueKind::Sticky { &task.placement.normal_queue } else { &*key.name };
     polled_queue(name, key.kind)
@@ -67,7 +75,7 @@ mod tests {
         base::{fairness::Fairness, key::WorkflowKey, time::Time},
         deployment::{DeploymentKey, DeploymentState, Placement},
         queue::TaskKey,
-        shard::OfferedTask,
+        task::OfferedTask,
     };
 
     /// Versions 1 and 2 poll for workflow tasks of `orders`; only 2 polls for its activities, and 2 is current.

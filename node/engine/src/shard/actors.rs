@@ -2,8 +2,8 @@
 //!
 //! An actor is activated by its first request or by a due wake-up row. It has at most one batch in flight; requests
 //! that arrive meanwhile are decided together after the commit. An idle actor is evicted, and its rows wake it again.
-//! If it has outstanding offers or messages it is *parked* instead: only their retry state is kept, so that a hundred
-//! thousand tasks waiting for a worker cost little memory.
+//! If it has outstanding offers or messages it is *parked* instead: only their retry state is kept. Stored tasks need
+//! no actor: see [`super::backlogs`].
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -13,7 +13,7 @@ use std::{
 };
 
 use super::{
-    Call, CallReply, OfferedTask, Output, StateReader,
+    Call, CallReply, Output, StateReader,
     outgoing::{Outgoing, Parked},
     proposer::{Proposer, Weight, not_leader},
 };
@@ -60,8 +60,8 @@ pub(super) trait Actor: Debug + Sized {
     /// Set if the wake-up rows carry no time. A slow sweep then wakes all entities that have one, and restarts after
     /// this pause.
     const SWEEP_PAUSE: Option<Duration> = None;
-    /// How many idle actors stay in memory, and for how long.
-    const IDLE_MAX: usize = 0;
+    /// How much memory idle actors may take by default, and for how long.
+    const IDLE_BYTES_MAX: usize = 0;
     const IDLE_KEPT: Duration = Duration::ZERO;
 
     /// Loads the actor from the tables.
@@ -102,6 +102,14 @@ pub(super) trait Actor: Debug + Sized {
     /// Replies to the long polls that are satisfied or have timed out.
     fn watched(&mut self, _now: Time) -> Vec<CallReply> {
         Vec::new()
+    }
+
+    /// Reports the stored tasks that have changed since the last call. Called when all decisions are committed.
+    fn report_changes(&mut self, _proposer: &mut Proposer) {}
+
+    /// The memory of its states, if it is cached while idle.
+    fn heap_bytes(&self) -> usize {
+        0
     }
 
     /// Evicts state that is no longer needed. Called when all decisions are committed. Returns the earliest wake-up
@@ -243,8 +251,6 @@ struct Asleep {
     runs: Vec<(Arc<str>, Parked)>,
     /// The time of its next timer.
     due: Option<Time>,
-    /// The time of the earliest wake-up row of these runs.
-    row: Option<Time>,
     /// Its entry in [`Actors::wakes`].
     wake: Option<Time>,
 }
@@ -268,8 +274,10 @@ pub(super) struct Actors<A: Actor> {
     round: BTreeSet<A::Key>,
     /// Active and parked actors by their next wake-up time.
     wakes: BTreeSet<(Time, A::Key)>,
-    /// Actors that may be evicted, least recently used first.
-    idle: BTreeSet<(Time, A::Key)>,
+    /// Actors that may be evicted, least recently used first, each with its memory.
+    idle: BTreeMap<(Time, A::Key), usize>,
+    idle_bytes: usize,
+    pub(super) idle_bytes_max: usize,
     sleeping: BTreeMap<u16, Sleeping>,
     /// The slots by [`Sleeping::at`], so that a tick need not visit them all.
     slot_wakes: BTreeSet<(Time, u16)>,
@@ -291,7 +299,9 @@ impl<A: Actor> Default for Actors<A> {
             ready: BTreeSet::new(),
             round: BTreeSet::new(),
             wakes: BTreeSet::new(),
-            idle: BTreeSet::new(),
+            idle: BTreeMap::new(),
+            idle_bytes: 0,
+            idle_bytes_max: A::IDLE_BYTES_MAX,
             sleeping: BTreeMap::new(),
             slot_wakes: BTreeSet::new(),
             woken: 0,
@@ -306,6 +316,11 @@ impl<A: Actor> Actors<A> {
     /// The number of actors in memory.
     pub(super) fn len(&self) -> usize {
         self.active.len()
+    }
+
+    /// The memory of the idle actors.
+    pub(super) fn idle_bytes(&self) -> usize {
+        self.idle_bytes
     }
 
     /// The number of parked actors.
@@ -327,7 +342,8 @@ impl<A: Actor> Actors<A> {
 
     /// Drops all leader-only state. Returns the waiting calls.
     pub(super) fn step_down(&mut self) -> Vec<Call> {
-        let active = std::mem::take(self).active.into_values();
+        let empty = Actors { idle_bytes_max: self.idle_bytes_max, ..Actors::default() };
+        let active = std::mem::replace(self, empty).active.into_values();
         let calls = active.flat_map(|active| {
             let waiting = active.waiting.into_iter().filter_map(|waiting| match waiting {
                 Waiting::Request(call, _) => call,
@@ -395,7 +411,7 @@ impl<A: Actor> Actors<A> {
         self.woken += usize::from(!std::mem::replace(&mut active.woken, true));
     }
 
-    /// Loads a run with pending tasks or messages, and sends them.
+    /// Loads a run with pending work, and sends its offers and messages.
     pub(super) fn take_over(
         &mut self,
         now: Time,
@@ -406,19 +422,6 @@ impl<A: Actor> Actors<A> {
     ) {
         self.activate(key, reader).actor.load_run(run_id, reader);
         self.touch(now, key, proposer);
-    }
-
-    /// Whether the actor is active or parked.
-    pub(super) fn knows(&self, key: &A::Key) -> bool {
-        self.active.contains_key(key) || self.parked.contains_key(key)
-    }
-
-    /// Parks an actor without activating it, given the offers of a run and the time of that run's wake-up row.
-    pub(super) fn park(&mut self, key: A::Key, run_id: Arc<str>, outgoing: Outgoing, row: Option<Time>) {
-        let wake = outgoing.again_at().into_iter().chain(row).min();
-        self.wakes.extend(wake.map(|at| (at, key.clone())));
-        let runs = vec![(run_id, outgoing.park().unwrap_or_default())];
-        self.parked.insert(key, Asleep { runs, due: row, row, wake });
     }
 
     /// The slots that have wake-up rows.
@@ -584,7 +587,7 @@ impl<A: Actor> Actors<A> {
         {
             let Some(active) = self.active.get_mut(&key) else { continue };
             steps += active.decide(now, &key, reader, proposer);
-            let rows = if active.in_flight { None } else { active.actor.trim() };
+            let rows = if active.in_flight { None } else { active.finish_batch(proposer) };
             if let Some(at) = rows {
                 self.sleep(key.slot(), at);
             }
@@ -609,7 +612,7 @@ impl<A: Actor> Actors<A> {
         active.in_flight = false;
         proposer.reply_all(std::mem::take(&mut active.replies));
         proposer.reply_all(active.actor.watched(now));
-        if let Some(at) = active.actor.trim() {
+        if let Some(at) = active.finish_batch(proposer) {
             self.sleep(key.slot(), at);
         }
         self.touch(now, key, proposer);
@@ -630,52 +633,7 @@ impl<A: Actor> Actors<A> {
         }
     }
 
-    /// Suspends the offers of a task whose queue is full.
-    pub(super) fn hold(
-        &mut self,
-        now: Time,
-        key: &A::Key,
-        run_id: &str,
-        task: &OfferedTask,
-        proposer: &mut Proposer,
-    ) {
-        if let Some(active) = self.active.get_mut(key) {
-            let of_run = active.actor.outgoing().filter(|(id, _)| ***id == *run_id);
-            of_run.for_each(|(_, outgoing)| outgoing.hold(task));
-            self.touch(now, key, proposer);
-        } else if let Some(parked) = self.parked.get_mut(key) {
-            parked.runs.iter_mut().filter(|(id, _)| **id == *run_id).for_each(|(_, run)| run.hold(task));
-            if parked.runs.iter().all(|(_, run)| run.is_empty()) && parked.row.is_none_or(|row| row > now) {
-                // Nothing is left to retry, so its rows wake it from now on.
-                let Some(Asleep { row, wake, .. }) = self.parked.remove(key) else { return };
-                if let Some(wake) = wake {
-                    self.wakes.remove(&(wake, key.clone()));
-                }
-                if let Some(row) = row {
-                    self.sleep(key.slot(), row);
-                }
-            }
-        }
-    }
-
-    /// Offers the deferred tasks of a run again.
-    pub(super) fn release(
-        &mut self,
-        now: Time,
-        key: &A::Key,
-        run_id: &str,
-        reader: &dyn StateReader,
-        proposer: &mut Proposer,
-    ) {
-        let active = self.activate(key, reader);
-        active.actor.load_run(run_id, reader);
-        let of_run = active.actor.outgoing().filter(|(id, _)| ***id == *run_id);
-        of_run.for_each(|(_, outgoing)| outgoing.release());
-        self.touch(now, key, proposer);
-    }
-
-    /// Repeats the offers to queues in `slots`, which have moved. Other parked offers are not repeated; otherwise each
-    /// election would cost as much as all backlogs together, and trigger the next election.
+    /// Repeats the offers to queues in `slots`, which have moved. Other parked offers are not repeated.
     pub(super) fn repeat_offers(&mut self, now: Time, slots: &BTreeSet<u16>, proposer: &mut Proposer) {
         let moved = self.parked.iter_mut().filter_map(|(key, parked)| {
             let had = parked
@@ -728,7 +686,7 @@ impl<A: Actor> Actors<A> {
             self.wakes.remove(&(old, key.clone()));
         }
         if let Some(since) = active.idle_since.take() {
-            self.idle.remove(&(since, key.clone()));
+            self.idle_bytes -= self.idle.remove(&(since, key.clone())).unwrap_or_default();
         }
         if active.in_flight {
             return;
@@ -755,36 +713,35 @@ impl<A: Actor> Actors<A> {
         }
         if active.actor.is_idle(now) {
             active.idle_since = Some(now);
-            self.idle.insert((now, key.clone()));
+            let bytes = size_of::<Active<A>>() + active.actor.heap_bytes();
+            self.idle.insert((now, key.clone()), bytes);
+            self.idle_bytes += bytes;
         }
     }
 
     /// Evicts idle actors, whose rows wake them again. Those with outstanding offers or messages are parked.
     pub(super) fn drop_idle(&mut self, now: Time) {
-        while let Some((since, _)) = self.idle.first()
-            && (self.idle.len() > A::IDLE_MAX || *since + A::IDLE_KEPT <= now)
-            && let Some((since, key)) = self.idle.pop_first()
+        // The last one stays whatever its size: a wide workflow would otherwise be decoded for each read.
+        while let Some((since, _)) = self.idle.keys().next()
+            && (self.idle_bytes > self.idle_bytes_max && self.idle.len() > 1 || *since + A::IDLE_KEPT <= now)
+            && let Some(((since, key), bytes)) = self.idle.pop_first()
         {
+            self.idle_bytes -= bytes;
             let Some(Active { mut actor, wake, .. }) = self.active.remove(&key) else { continue };
-            // The wake-up row of a waiting task may be in the past, and then does not cover the run's timeouts.
-            let has_past_row = actor.row_wakes().iter().any(|(_, at)| *at <= now);
             let park = |(id, outgoing): (&Arc<str>, &mut Outgoing)| {
-                let stays = has_past_row && outgoing.is_held();
-                Some((id.clone(), std::mem::take(outgoing).park().or(stays.then(Parked::default))?))
+                Some((id.clone(), std::mem::take(outgoing).park()?))
             };
             let runs: Vec<_> = actor.outgoing().filter_map(park).collect();
-            let rows = actor.row_wakes();
-            let first_row = |of_parked| {
-                let is_parked = |run_id: &str| runs.iter().any(|(id, _)| **id == *run_id);
-                rows.iter().filter(|(run_id, _)| is_parked(run_id) == of_parked).map(|(_, at)| *at).min()
-            };
-            if let Some(at) = first_row(false) {
+            let unparked = actor
+                .row_wakes()
+                .into_iter()
+                .filter(|(run_id, _)| runs.iter().all(|(id, _)| **id != **run_id));
+            if let Some(at) = unparked.map(|(_, at)| at).min() {
                 self.sleep(key.slot(), A::SWEEP_PAUSE.map_or(at, |pause| now + pause));
             }
             if !runs.is_empty() {
-                // Use the time at which it became idle: a retry that became due since has not been offered yet.
-                let (due, row) = (actor.wake_at(since), first_row(true));
-                self.parked.insert(key, Asleep { runs, due, row, wake });
+                // Use the time at which it became idle: a call that became due since has not been made yet.
+                self.parked.insert(key, Asleep { runs, due: actor.wake_at(since), wake });
             } else if let Some(wake) = wake {
                 self.wakes.remove(&(wake, key));
             }
@@ -806,7 +763,7 @@ impl<A: Actor> Actors<A> {
         }
         let active = self.wakes.first().map(|(at, _)| *at);
         let sleeping = self.slot_wakes.first().map(|(at, _)| self.sweep_at.max(*at));
-        let idle = self.idle.first().map(|(since, _)| *since + A::IDLE_KEPT);
+        let idle = self.idle.keys().next().map(|(since, _)| *since + A::IDLE_KEPT);
         let at = [active, sleeping, idle].into_iter().flatten().min()?;
         // Before that time, only a commit allows further wake-ups.
         Some(if self.woken >= WOKEN_MAX { at.max(self.throttled_until) } else { at })
@@ -814,6 +771,12 @@ impl<A: Actor> Actors<A> {
 }
 
 impl<A: Actor> Active<A> {
+    /// Follows up on decisions that are committed, or needed no entry. Returns the result of [`Actor::trim`].
+    fn finish_batch(&mut self, proposer: &mut Proposer) -> Option<Time> {
+        self.actor.report_changes(proposer);
+        self.actor.trim()
+    }
+
     /// Decides the waiting requests and passes the result to the proposer. Returns the search steps used.
     fn decide(
         &mut self,

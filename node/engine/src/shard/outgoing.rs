@@ -27,25 +27,58 @@ const CALL_LOST_AFTER: Duration = Duration::from_secs(30);
 /// How long a child waits for its parent's release before it requests it.
 const REQUEST_RELEASE_AFTER: Duration = Duration::from_secs(2);
 
-/// The retry state of a run's offers and messages.
+/// The retry state of a run's messages, and of the offers of its tasks that have no row.
 #[derive(Debug, Default)]
 pub(super) struct Outgoing {
     offered: BTreeMap<OfferedTask, Offered>,
     sent: BTreeMap<MessageKey, Backoff>,
 }
 
-/// A compact [`Outgoing`] for a run that is not in memory. A hundred thousand tasks may be waiting for workers, and
-/// their offers are repeated without loading the runs.
+/// A compact [`Outgoing`] for a run that is not in memory. Its offers are repeated without loading it.
 #[derive(Debug, Default)]
 pub(super) struct Parked {
     offered: Vec<Offered>,
     sent: Vec<(MessageKey, Backoff)>,
 }
 
+/// An offer that was sent, with its retry state.
 #[derive(Debug)]
-struct Offered {
+pub(super) struct Offered {
     backoff: Backoff,
-    offer: Box<Offer>,
+    pub(super) offer: Box<Offer>,
+}
+
+impl Offered {
+    pub(super) fn new(offer: Offer, now: Time) -> Offered {
+        Offered { backoff: Backoff::again(now, 0), offer: Box::new(offer) }
+    }
+
+    pub(super) fn again_at(&self) -> Time {
+        self.backoff.again_at
+    }
+
+    /// Returns the offer if it is due again, and advances its backoff.
+    pub(super) fn repeat(&mut self, now: Time) -> Option<Offer> {
+        (self.backoff.again_at <= now).then(|| {
+            self.backoff = Backoff::again(now, self.backoff.times);
+            (*self.offer).clone()
+        })
+    }
+
+    /// Schedules an early retry, because it was not delivered.
+    pub(super) fn rejected(&mut self, now: Time) {
+        self.backoff.retry_soon(now);
+    }
+
+    /// Makes it due now, and restarts its backoff.
+    pub(super) fn reset(&mut self, now: Time) {
+        self.backoff = Backoff { again_at: now, times: 0 };
+    }
+
+    /// Whether its queue is in one of these slots.
+    pub(super) fn is_in(&self, slots: &BTreeSet<u16>) -> bool {
+        slots.contains(&slot(&self.offer.run.workflow.namespace_id, &self.offer.queue))
+    }
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -90,11 +123,12 @@ impl Outgoing {
         Some(offer)
     }
 
-    /// Drops the state of tasks that are no longer pending.
-    pub(super) fn keep_offers(&mut self, is_pending: impl Fn(&OfferedTask) -> bool) {
-        if !self.offered.is_empty() {
-            self.offered.retain(|task, _| is_pending(task));
-        }
+    /// Drops and returns the offers of tasks that are no longer pending.
+    pub(super) fn keep_offers(
+        &mut self,
+        is_pending: impl Fn(&OfferedTask) -> bool,
+    ) -> impl Iterator<Item = Offer> {
+        self.offered.extract_if(.., move |task, _| !is_pending(task)).map(|(_, offered)| *offered.offer)
     }
 
     /// Composes those of the `pending` messages that are due, and advances their backoff.
@@ -149,22 +183,6 @@ impl Outgoing {
         offered.chain(messages).for_each(|backoff| backoff.retry_soon(now));
     }
 
-    /// Suspends retries of a task whose queue is full. [`DeferredTasks`](super::deferred::DeferredTasks) resumes them.
-    pub(super) fn hold(&mut self, task: &OfferedTask) {
-        if let Some(offered) = self.offered.get_mut(task) {
-            offered.backoff.again_at = Time::NEVER;
-        }
-    }
-
-    pub(super) fn is_held(&self) -> bool {
-        self.offered.values().any(|offered| offered.backoff.again_at == Time::NEVER)
-    }
-
-    /// Makes the deferred tasks due now.
-    pub(super) fn release(&mut self) {
-        self.offered.retain(|_, offered| offered.backoff.again_at < Time::NEVER);
-    }
-
     /// Makes all offers and messages due now, except for calls, which are still in flight.
     pub(super) fn reset(&mut self) {
         self.offered.clear();
@@ -172,8 +190,7 @@ impl Outgoing {
     }
 
     /// Converts to the compact representation. Returns `None` if there is nothing to retry.
-    pub(super) fn park(mut self) -> Option<Parked> {
-        self.release();
+    pub(super) fn park(self) -> Option<Parked> {
         let offered = self.offered.into_values().collect();
         let parked = Parked { offered, sent: Vec::from_iter(self.sent) };
         (!parked.is_empty()).then_some(parked)
@@ -191,12 +208,7 @@ impl Parked {
         if self.sent.iter().any(|(_, backoff)| backoff.again_at <= now) {
             return None;
         }
-        let due = self.offered.iter_mut().filter(|offered| offered.backoff.again_at <= now);
-        let repeated = due.map(|offered| {
-            offered.backoff = Backoff::again(now, offered.backoff.times);
-            (*offered.offer).clone()
-        });
-        Some(repeated.collect())
+        Some(self.offered.iter_mut().filter_map(|offered| offered.repeat(now)).collect())
     }
 
     pub(super) fn again_at(&self) -> Option<Time> {
@@ -213,19 +225,13 @@ impl Parked {
         backoff.min()
     }
 
-    /// Drops the offer of a task whose queue is full.
-    pub(super) fn hold(&mut self, task: &OfferedTask) {
-        self.offered.retain(|offered| offered.offer.task != *task);
-    }
-
-    pub(super) fn is_empty(&self) -> bool {
+    fn is_empty(&self) -> bool {
         self.offered.is_empty() && self.sent.is_empty()
     }
 
     /// Makes all messages, and the offers to queues in `slots`, due now. Returns whether there are any.
     pub(super) fn repeat_offers(&mut self, now: Time, slots: &BTreeSet<u16>) -> bool {
-        let has_moved = |offer: &Offer| slots.contains(&slot(&offer.run.workflow.namespace_id, &offer.queue));
-        let offered = self.offered.iter_mut().filter(|offered| has_moved(&offered.offer));
+        let offered = self.offered.iter_mut().filter(|offered| offered.is_in(slots));
         let messages =
             self.sent.iter_mut().filter(|(entity, _)| !entity.is_call()).map(|(_, backoff)| backoff);
         let backoff = offered.map(|offered| &mut offered.backoff).chain(messages);

@@ -1,15 +1,12 @@
-//! A resumable scan of the index of runs with pending tasks.
+//! A resumable scan of the index of runs with pending work.
 
 use super::StateReader;
-use crate::{
-    base::{
-        key::RunKey,
-        rows::{self, Kind},
-    },
-    workflow::pending::PendingRow,
+use crate::base::{
+    key::RunKey,
+    rows::{self, Kind},
 };
 
-/// The position of a scan over a shard's [`Kind::PendingTasks`] rows. The default is a finished scan.
+/// The position of a scan over a shard's [`Kind::PendingWork`] rows. The default is a finished scan.
 #[derive(Debug, Default)]
 pub(super) struct PendingScan {
     /// The remaining slots, the current one last.
@@ -26,22 +23,18 @@ impl PendingScan {
         self.slots.is_empty()
     }
 
-    /// Reads the next `limit` rows. An undecodable row is returned as one that lists no tasks.
-    pub(super) fn next_page(
-        &mut self,
-        mut limit: usize,
-        reader: &dyn StateReader,
-    ) -> Vec<(RunKey, PendingRow)> {
+    /// Reads the next `limit` rows.
+    pub(super) fn next_page(&mut self, mut limit: usize, reader: &dyn StateReader) -> Vec<RunKey> {
         let mut found = Vec::new();
         while limit > 0
             && let Some(&slot) = self.slots.last()
         {
             let from = rows::pending_after(slot, self.last.as_ref());
-            let page = reader.first_rows(from, rows::kind_end(slot, Kind::PendingTasks), limit);
-            for (key, row) in &page {
+            let page = reader.first_rows(from, rows::kind_end(slot, Kind::PendingWork), limit);
+            for (key, _) in &page {
                 let Some(run) = rows::parse_run_row(key) else { continue };
                 self.last = Some(run.clone());
-                found.push((run, PendingRow::decode(row).unwrap_or_default()));
+                found.push(run);
             }
             limit -= page.len();
             if limit > 0 {

@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use serde::{Serialize, de::DeserializeOwned};
 
-use super::{Call, CallReply, Output, schedule::WorkflowCall};
+use super::{Call, CallReply, Offer, Output, backlogs::TaskChange, schedule::WorkflowCall};
 use crate::{
     base::{
         audit::{AuditEvent, AuditedCall},
@@ -103,6 +103,7 @@ impl Validate for Record {
             Record::Event(event) | Record::Flushed(event) => {
                 !is_deeper(&event.bytes, nesting::LEVELS_MAX, &nesting::Unknown)
             }
+            Record::Copied(_) => true,
             // The most frequent internal record contains no API message.
             Record::Internal(record) => matches!(record, InternalRecord::ActivityStarted { .. }),
         }
@@ -142,6 +143,7 @@ pub(super) struct Proposer {
     next_workflow_call: u64,
     /// Audit information of the calls that are not decided yet.
     audited: BTreeMap<Call, AuditedCall>,
+    task_changes: VecDeque<TaskChange>,
     outputs: VecDeque<Output>,
 }
 
@@ -171,6 +173,7 @@ impl Proposer {
         self.proposals.clear();
         self.workflow_calls.clear();
         self.audited.clear();
+        self.task_changes.clear();
         let reads = std::mem::take(&mut self.reads).into_values().flatten();
         let waiting: Vec<CallReply> = reads.chain(std::mem::take(&mut self.reads_of_tick)).collect();
         for call in calls.into_iter().chain(waiting.into_iter().map(|(call, _)| call)) {
@@ -186,6 +189,26 @@ impl Proposer {
 
     pub(super) fn emit(&mut self, output: Output) {
         self.outputs.push_back(output);
+    }
+
+    /// Reports to the backlogs that a stored task was replaced. `is_started` says whether a worker has the old one.
+    pub(super) fn replace_task(&mut self, old: Option<Offer>, new: Option<Offer>, is_started: bool) {
+        if old != new {
+            self.task_changes.extend(old.map(if is_started {
+                TaskChange::Started
+            } else {
+                TaskChange::Removed
+            }));
+            self.task_changes.extend(new.map(TaskChange::Added));
+        }
+    }
+
+    pub(super) fn has_task_changes(&self) -> bool {
+        !self.task_changes.is_empty()
+    }
+
+    pub(super) fn next_task_change(&mut self) -> Option<TaskChange> {
+        take_next(&mut self.task_changes)
     }
 
     pub(super) fn next_output(&mut self) -> Option<Output> {

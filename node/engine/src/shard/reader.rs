@@ -12,7 +12,8 @@ use crate::{
     deployment::{self, DeploymentKey, DeploymentState},
     schedule::{self, ScheduleKey, state::ScheduleState},
     standalone::{self, Standalone, StandaloneKey, StandaloneRun},
-    workflow::{execution::Execution, record::Event, run_rows},
+    task::Offer,
+    workflow::{execution::Execution, record::EncodedEvent, run_rows},
 };
 
 /// Read access to a shard's tables. The storage layer implements the row lookups; the provided methods decode them.
@@ -25,6 +26,11 @@ pub trait StateReader {
     /// The state of a run, which the memtable may hold in decoded form.
     fn execution(&self, run: &RunKey) -> Option<Arc<Execution>>;
     fn standalone(&self, run: &StandaloneRun) -> Option<Arc<Standalone>>;
+
+    /// The percentage of workflows for which a ramp routes the queue of this task to another version.
+    fn ramp(&self, _task: &Offer) -> f32 {
+        0.0
+    }
 
     /// Reports a row that cannot be decoded. It is then treated as absent.
     fn unreadable(&self, _object: &dyn Debug, _error: &dyn Debug) {}
@@ -44,13 +50,17 @@ pub trait StateReader {
     }
 
     /// The events of a run, starting at event id `from`.
-    fn history(&self, run: &RunKey, from: i64) -> Vec<Event> {
+    fn history(&self, run: &RunKey, from: i64) -> Vec<EncodedEvent> {
         let events = |row: Vec<u8>| {
             run_rows::events_of(&row, from)
                 .inspect_err(|error| self.unreadable(run, error))
                 .unwrap_or_default()
         };
-        self.history_rows(run, from).into_iter().flat_map(events).collect()
+        self.history_rows(run, from)
+            .into_iter()
+            .flat_map(events)
+            .map(|event| event.encoded().into_owned())
+            .collect()
     }
 
     fn schedule(&self, key: &ScheduleKey) -> Option<Arc<ScheduleState>> {

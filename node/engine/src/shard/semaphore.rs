@@ -37,9 +37,9 @@ use crate::{
 
 /// The page size for reading waiters. At most two pages are in memory.
 const PAGE_TICKETS: usize = if cfg!(test) { 8 } else { 128 };
-/// Maximum idle semaphores in memory, with or without waiters. One that is reloaded with waiters contacts all its
+/// Maximum memory of the idle semaphores, with or without waiters. One that is reloaded with waiters contacts all its
 /// holders.
-const SEMAPHORES_IDLE_MAX: usize = if cfg!(test) { 4 } else { 1024 };
+const SEMAPHORES_IDLE_BYTES_MAX: usize = if cfg!(test) { 8 << 10 } else { 4 << 20 };
 /// The range of the exponential backoff between `Grant` retries.
 const GRANT_INTERVAL_MIN: Duration = Duration::from_millis(250);
 const GRANT_INTERVAL_MAX: Duration = Duration::from_secs(10);
@@ -172,7 +172,7 @@ impl Actor for Semaphore {
 
     const WAKE_ROWS: Option<Kind> = Some(Kind::SemaphoreWake);
     const SWEEP_PAUSE: Option<Duration> = Some(GRANT_INTERVAL_MAX);
-    const IDLE_MAX: usize = SEMAPHORES_IDLE_MAX;
+    const IDLE_BYTES_MAX: usize = SEMAPHORES_IDLE_BYTES_MAX;
     /// Longer than the interval between grants, so that a semaphore with waiters stays in memory while there is
     /// capacity.
     const IDLE_KEPT: Duration = GRANT_INTERVAL_MAX.saturating_mul(2);
@@ -294,6 +294,12 @@ impl Actor for Semaphore {
         self.has_wake_row.then_some(("", Time(0))).into_iter().collect()
     }
 
+    /// A position has the ids of its ticket, and the nodes of the maps are half full.
+    fn heap_bytes(&self) -> usize {
+        let ids = self.holders.keys().chain(self.waiters.keys()).next().map_or(0, Vec::len);
+        (self.holders.len() + self.waiters.len()) * (2 * size_of::<(Position, Holding)>() + 3 * ids)
+    }
+
     fn of_wake_row(row: &[u8]) -> Option<(SemaphoreKey, String)> {
         Some((rows::parse_wake(row)?, String::new()))
     }
@@ -315,7 +321,11 @@ impl Tickets {
     ) {
         let before = std::mem::replace(self, Tickets::new(tickets));
         for ended in before.0.into_iter().filter(|ticket| !self.0.contains(ticket)) {
-            proposer.emit(Output::Send(Box::new(message::of_ticket(TicketMessage::Release, ended))));
+            release(ended, proposer);
         }
     }
+}
+
+pub(super) fn release(ticket: Ticket, proposer: &mut Proposer) {
+    proposer.emit(Output::Send(Box::new(message::of_ticket(TicketMessage::Release, ticket))));
 }

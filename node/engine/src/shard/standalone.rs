@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use super::{
-    Call, CallReply, Offer, OfferedTask, Output, StateReader,
+    Call, CallReply, Offer, Output, StateReader,
     actors::{Actor, Batch},
     outgoing::Outgoing,
     proposer::{Proposer, validate},
@@ -12,14 +12,12 @@ use super::{
 };
 use crate::{
     base::{
-        codec,
         context::DecisionContext,
         mutant::{self, Mutant},
         reject::Reject,
-        rows,
+        rows::{self, StoredState},
         time::Time,
     },
-    deployment::Placement,
     entity::entry::Part,
     semaphore::{Stage, Ticket, TicketMessage},
     standalone::{
@@ -52,6 +50,8 @@ struct Run {
     soft: Vec<StandaloneRecord>,
     soft_since: Option<Time>,
     outgoing: Outgoing,
+    /// The task as the backlogs know it.
+    task: Option<Offer>,
 }
 
 /// A long poll.
@@ -67,7 +67,13 @@ type Changes = Vec<StandaloneChange>;
 
 impl Run {
     fn new(state: Arc<standalone::Standalone>) -> Run {
-        Run { state, soft: Vec::new(), soft_since: None, outgoing: Outgoing::default() }
+        Run {
+            task: activity::stored_task(&state),
+            state,
+            soft: Vec::new(),
+            soft_since: None,
+            outgoing: Outgoing::default(),
+        }
     }
 
     fn soft_until(&self) -> Option<Time> {
@@ -109,7 +115,7 @@ impl Actor for Standalone {
         }
         let (Some(call), Some(outcome)) = (call, outcome) else { return };
         let is_immediate =
-            batch.changes.is_empty() && matches!(outcome, Ok(Reply::ActivityTask(_) | Reply::TaskGone));
+            batch.changes.is_empty() && matches!(outcome, Ok(Reply::ActivityTask(..) | Reply::TaskGone));
         if is_immediate { batch.immediate.push((call, outcome)) } else { batch.replies.push((call, outcome)) }
     }
 
@@ -129,6 +135,10 @@ impl Actor for Standalone {
         let mut changes = std::mem::take(&mut batch.changes);
         for change in &mut changes {
             if let Some(run) = self.runs.get_mut(&change.run.run.run_id) {
+                // The prepared state includes the soft records that followed the last durable one.
+                batch.weight.add(&run.soft);
+                change.records.append(&mut run.soft);
+                run.soft_since = None;
                 Arc::make_mut(&mut run.state).version += 1;
                 change.prepared = Some(run.state.clone());
             }
@@ -155,6 +165,14 @@ impl Actor for Standalone {
         replies
     }
 
+    fn report_changes(&mut self, proposer: &mut Proposer) {
+        for run in self.runs.values_mut() {
+            let old = std::mem::replace(&mut run.task, activity::stored_task(&run.state));
+            let is_started = run.state.activity().is_some_and(|body| body.activity.started.is_some());
+            proposer.replace_task(old, run.task.clone(), is_started);
+        }
+    }
+
     fn trim(&mut self) -> Option<Time> {
         self.runs.retain(|_, run| !run.state.deleted);
         if self.current.as_ref().is_some_and(|current| !self.runs.contains_key(current)) {
@@ -178,10 +196,6 @@ impl Actor for Standalone {
     fn send_pending(&mut self, _: &StandaloneKey, now: Time, proposer: &mut Proposer) {
         self.tickets.release_all_but(tickets(&self.runs), proposer);
         for run in self.runs.values_mut() {
-            let offer = offer(&run.state, now);
-            run.outgoing.keep_offers(|task| offer.as_ref().is_some_and(|offer| offer.task == *task));
-            let due = offer.and_then(|offer| run.outgoing.offer(offer.task.clone(), now, |_| offer));
-            due.into_iter().for_each(|offer| proposer.emit(Output::Offer(offer)));
             let mut call = match run.state.run.kind {
                 Kind::Activity => {
                     let acquiring = run.state.claim().filter(|claim| claim.stage == Stage::Requested);
@@ -239,6 +253,11 @@ impl Actor for Standalone {
 }
 
 impl Standalone {
+    /// Whether the row of a task agrees with the changes that were reported.
+    pub(super) fn is_waiting(&self, offer: &Offer) -> bool {
+        self.runs.get(&offer.run.run_id).is_none_or(|run| run.task.as_ref() == Some(offer))
+    }
+
     fn decide_one(
         &mut self,
         ctx: &DecisionContext<'_>,
@@ -334,7 +353,7 @@ impl Standalone {
         let position = batch.changes.iter().position(|change| change.run == state.run);
         let position = position.unwrap_or_else(|| {
             // The state and its visibility row. Later growth is counted as records.
-            batch.weigh_run(&state.run.run.run_id, 2 * codec::size(&state));
+            batch.weigh_run(&state.run.run.run_id, 2 * state.heap_bytes());
             let (run, version) = (state.run.clone(), state.version);
             batch.changes.push(StandaloneChange { run, version, records: Vec::new(), prepared: None });
             batch.changes.len() - 1
@@ -355,22 +374,6 @@ fn tickets(runs: &BTreeMap<Arc<str>, Run>) -> impl Iterator<Item = &Ticket> {
 
 fn unknown(key: &StandaloneKey) -> Reject {
     Reject::NotFound(format!("{} not found for ID: {}", key.kind.noun(), key.id()))
-}
-
-/// The offer for the activity's pending task, if it has one.
-fn offer(state: &standalone::Standalone, now: Time) -> Option<Offer> {
-    let pending = matches!(state.run.kind, Kind::Activity).then(|| activity::pending_task(state, now))??;
-    Some(Offer {
-        run: state.run.run.clone(),
-        queue: pending.queue.to_owned(),
-        task: OfferedTask::StandaloneActivity { attempt: pending.attempt, stamp: pending.stamp },
-        scheduled_time: pending.scheduled_time,
-        priority: pending.priority,
-        fairness: pending.fairness,
-        // Routed by the queue's routing config alone.
-        placement: Placement::default(),
-        deadline: None,
-    })
 }
 
 /// Whether a long poll's condition is met. Any different change count qualifies, even a smaller one: the state that the

@@ -13,30 +13,27 @@ use decide::RunChanges;
 use super::{
     Call, CallReply, Offer, OfferedTask, Output, StateReader,
     actors::{Actor, Actors, Batch, WAKES_PER_TICK_MAX},
-    deferred::DeferredTasks,
     outgoing::Outgoing,
-    pending_scan::PendingScan,
     proposer::Proposer,
-    semaphore::Tickets,
+    semaphore::{self, Tickets},
 };
 use crate::{
     base::{
         context::DecisionContext,
-        fairness::Fairness,
-        key::{RunKey, WorkflowKey},
-        rows::{self, Kind},
+        key::WorkflowKey,
+        rows::{self, Kind, StoredState},
         shared::Shared,
         time::Time,
     },
     entity::entry::Part,
-    semaphore::Ticket,
+    semaphore::{Holder, Ticket},
+    task::Notice,
     workflow::{
         clock_rollback,
         decide::time_skipping,
         execution::Execution,
         leader_state::{LeaderState, QUERY_TIMEOUT, QueryState},
-        message,
-        pending::{self, PendingRow, PendingRowTask, PendingTask},
+        message, pending,
         record::Record,
         reply::{Reply, StateReply},
         request::{Request, Until},
@@ -44,14 +41,10 @@ use crate::{
     },
 };
 
-/// Maximum idle workflows that stay in memory, as a cache for further requests.
-pub const ACTORS_IDLE_MAX: usize = 128;
 /// How long an idle workflow stays in memory.
 pub const ACTOR_IDLE_KEPT: Duration = Duration::from_secs(10);
-/// The number of runs with pending tasks that a new leader scans per tick.
+/// The number of runs with pending work that a new leader loads per tick.
 pub const TAKEOVER_PAGE_RUNS: usize = 64;
-/// Maximum tasks per queue that a new leader offers immediately. The rest are deferred.
-const OFFERED_AT_ONCE_MAX: usize = 64;
 /// The minimum cost of scanning a slot, in runs.
 const SLOT_SCAN_COST: usize = 8;
 /// Maximum delay before soft records are written, if no other change carries them.
@@ -81,6 +74,9 @@ pub(super) struct Run {
     outgoing: Outgoing,
     /// The run's versioning state when its tasks were last offered.
     offered_on: Shared<Versioning>,
+    /// The state at the last [`Actor::report_changes`], and whether a worker had its workflow task.
+    reported: Shared<Execution>,
+    was_started: bool,
 }
 
 /// A long poll on a run's history.
@@ -97,6 +93,8 @@ impl Run {
         let execution = execution.into();
         Box::new(Run {
             offered_on: execution.versioning.clone(),
+            reported: execution.clone(),
+            was_started: false,
             execution,
             leader_state,
             soft: Vec::new(),
@@ -116,30 +114,74 @@ impl Run {
         self.leader_state.moved_to_normal && pending.is_some_and(|task| task.sticky_timeout.is_some())
     }
 
-    /// The offers that are due now.
-    fn offers(&mut self, now: Time) -> Vec<Offer> {
-        let due = due_tasks(&self.execution, &self.leader_state, now);
-        if self.offered_on != self.execution.versioning {
-            // The version changed, so offer all tasks again to the new version's workers.
-            self.outgoing.keep_offers(|_| false);
-            self.offered_on = self.execution.versioning.clone();
+    fn reported_workflow_task(&self) -> Option<Offer> {
+        if self.was_started { None } else { pending::stored_workflow_task(&self.reported) }
+    }
+
+    /// Reports the changes of the stored tasks, and releases the slots that activities no longer claim. Soft records
+    /// only start tasks, so every task that is reported as waiting has its row.
+    fn report_changes(&mut self, proposer: &mut Proposer) {
+        let (after, is_started) = (&self.execution, self.leader_state.started.is_some());
+        if self.reported.is_same(after) && self.was_started == is_started {
+            return;
         }
-        self.outgoing.keep_offers(|task| due.binary_search_by(|due| due.task.cmp(task)).is_ok());
-        let mut offers = Vec::new();
-        for DueTask { task, queue, scheduled_time, priority, fairness, deadline } in due {
-            let execution = &self.execution;
-            offers.extend(self.outgoing.offer(task, now, |task| Offer {
-                run: execution.key().clone(),
-                queue: queue.to_owned(),
-                task,
-                scheduled_time,
-                priority,
-                fairness,
-                placement: pending::placement(execution, queue),
-                deadline,
-            }));
+        let (old, before) =
+            (self.reported_workflow_task(), std::mem::replace(&mut self.reported, after.clone()));
+        self.was_started = is_started;
+        proposer.replace_task(old, self.reported_workflow_task(), is_started);
+        pending::changed_activities(Some(&before), after, |id| {
+            let [old, new] = [&before, after].map(|run| pending::stored_activity_task(run, id));
+            proposer.replace_task(old, new, after.activities.get(&id).is_some_and(|it| it.started.is_some()));
+            let [old, new] =
+                [&before, after].map(|run| run.claim_of(Holder::Activity(id)).map(|it| &it.ticket));
+            if let Some(ended) = old.filter(|_| old != new) {
+                semaphore::release(ended.clone(), proposer);
+            }
+        });
+    }
+
+    /// Sends the due offers of the tasks that have no row: queries, and a sticky or speculative workflow task.
+    fn offer(&mut self, now: Time, proposer: &mut Proposer) {
+        let Run { execution, leader_state, outgoing, offered_on, .. } = self;
+        let task = pending::unstored_workflow_task(execution, leader_state);
+        let has_task = task.is_some() || execution.tasks.pending.is_some() && execution.can_dispatch();
+        let task_waits = has_task && leader_state.started.is_none();
+        // Whether a query is offered to the sticky queue, if at all.
+        let stickiness = |id: &u64| {
+            let query = leader_state.queries.get(id)?;
+            let is_overdue = execution.wall_time(query.offered) + QUERY_TIMEOUT <= now;
+            match query.state {
+                QueryState::Direct { sticky } => Some(sticky),
+                // No worker will get a buffered query from the queue, but the queue reports if there are no workers.
+                QueryState::Buffered if task_waits && is_overdue => Some(false),
+                QueryState::Buffered | QueryState::Attached => None,
+            }
+        };
+        // After a change of the version, all tasks are offered again to its workers.
+        let is_same_version =
+            std::mem::replace(offered_on, execution.versioning.clone()) == execution.versioning;
+        let is_pending = |offered: &OfferedTask| match offered {
+            OfferedTask::Query { id, sticky } => stickiness(id) == Some(*sticky),
+            _ => task.as_ref().is_some_and(|task| task.task == *offered),
+        };
+        for dropped in outgoing.keep_offers(|offered| is_same_version && is_pending(offered)) {
+            // The task has got a row, and now takes its turn in the backlog.
+            if task_waits && matches!(dropped.task, OfferedTask::Workflow { sticky: false, .. }) {
+                proposer.emit(Output::Notify(dropped, Notice::Withdrawn));
+            }
         }
-        offers
+        let task = task.and_then(|offer| outgoing.offer(offer.task.clone(), now, |_| offer));
+        let queries = leader_state.queries.iter().filter_map(|(id, query)| {
+            let sticky = stickiness(id)?;
+            outgoing.offer(OfferedTask::Query { id: *id, sticky }, now, |task| {
+                let queue = execution.tasks.sticky.as_ref().filter(|_| sticky);
+                let queue = queue.map_or(execution.task_queue(), |sticky| &sticky.queue);
+                let reject_at = execution.wall_time(query.deadline) - NO_POLLER_MARGIN;
+                let deadline = (query.state == QueryState::Direct { sticky: false }).then_some(reject_at);
+                Offer { deadline, ..pending::offer(execution, queue, task, query.offered, None) }
+            })
+        });
+        task.into_iter().chain(queries).for_each(|offer| proposer.emit(Output::Offer(offer)));
     }
 }
 
@@ -180,6 +222,18 @@ impl Workflow {
         })
     }
 
+    /// Whether the row of a task agrees with the changes that were reported.
+    pub(super) fn is_waiting(&self, offer: &Offer) -> bool {
+        let Some(run) = self.runs.get(&offer.run.run_id) else { return true };
+        let reported = match offer.task {
+            OfferedTask::Activity { scheduled_event_id, .. } => {
+                pending::stored_activity_task(&run.reported, scheduled_event_id)
+            }
+            _ => run.reported_workflow_task(),
+        };
+        reported.as_ref() == Some(offer)
+    }
+
     /// Whether a worker holds a workflow task of the current run.
     pub(super) fn holds_task(&self) -> bool {
         let run = self.current.as_ref().and_then(|current| self.runs.get(current));
@@ -193,7 +247,7 @@ impl Actor for Workflow {
     type Changes = RunChanges;
 
     const WAKE_ROWS: Option<Kind> = Some(Kind::Wake);
-    const IDLE_MAX: usize = ACTORS_IDLE_MAX;
+    const IDLE_BYTES_MAX: usize = 512 << 10;
     const IDLE_KEPT: Duration = ACTOR_IDLE_KEPT;
 
     fn load(key: &WorkflowKey, reader: &dyn StateReader) -> Workflow {
@@ -251,6 +305,14 @@ impl Actor for Workflow {
         })
     }
 
+    fn report_changes(&mut self, proposer: &mut Proposer) {
+        self.runs.values_mut().for_each(|run| run.report_changes(proposer));
+    }
+
+    fn heap_bytes(&self) -> usize {
+        self.runs.values().map(|run| size_of::<Run>() + run.execution.heap_bytes()).sum()
+    }
+
     /// Evicts earlier runs of the chain. Their wake-up rows reload them.
     fn trim(&mut self) -> Option<Time> {
         let mut due = Vec::new();
@@ -288,7 +350,7 @@ impl Actor for Workflow {
     fn send_pending(&mut self, _: &WorkflowKey, now: Time, proposer: &mut Proposer) {
         self.tickets.release_all_but(tickets(&self.runs), proposer);
         for run in self.runs.values_mut() {
-            run.offers(now).into_iter().for_each(|offer| proposer.emit(Output::Offer(offer)));
+            run.offer(now, proposer);
             let due = pending::due_messages(&run.execution, now);
             let compose = |entity| message::compose(&run.execution, entity);
             for message in run.outgoing.messages(due, now, compose) {
@@ -347,77 +409,6 @@ impl Actor for Workflow {
 }
 
 impl Actors<Workflow> {
-    /// Scans one page of the runs with pending tasks; calls are served between pages. Tasks are offered directly from
-    /// their rows where possible. After many offers to one queue, its remaining tasks are deferred.
-    pub(super) fn take_over_page(
-        &mut self,
-        now: Time,
-        takeover: &mut Takeover,
-        deferred: &mut DeferredTasks,
-        reader: &dyn StateReader,
-        proposer: &mut Proposer,
-    ) {
-        for (run, pending) in takeover.scan.next_page(TAKEOVER_PAGE_RUNS, reader) {
-            if let Some(task) = pending.only_workflow_task() {
-                let offered = takeover.offered.entry(task.queue.clone()).or_default();
-                *offered += 1;
-                if *offered > OFFERED_AT_ONCE_MAX {
-                    deferred.add_unoffered(now, run, task);
-                    continue;
-                }
-            } else if let Some(task) =
-                pending.only_activities_of_one_queue().filter(|_| pending.suffices(now))
-            {
-                takeover.with_activities += 1;
-                if deferred.tasks_max().is_some_and(|tasks_max| takeover.with_activities > tasks_max) {
-                    deferred.add_unoffered(now, run, task);
-                    continue;
-                }
-            }
-            // An earlier run of a chain may still have a pending message.
-            if !self.offer_from_row(now, &run, pending, proposer) {
-                self.take_over(now, &run.workflow, &run.run_id, reader, proposer);
-            }
-        }
-    }
-
-    /// Offers the deferred tasks of a run.
-    pub(super) fn release_run(
-        &mut self,
-        now: Time,
-        run: &RunKey,
-        reader: &dyn StateReader,
-        proposer: &mut Proposer,
-    ) {
-        let pending =
-            reader.row(&rows::run_row(Kind::PendingTasks, run)).and_then(|row| PendingRow::decode(&row).ok());
-        if !self.offer_from_row(now, run, pending.unwrap_or_default(), proposer) {
-            self.release(now, &run.workflow, &run.run_id, reader, proposer);
-        }
-    }
-
-    /// Offers the tasks of a run without loading its state. Returns false if the row is insufficient or the workflow is
-    /// in memory.
-    fn offer_from_row(
-        &mut self,
-        now: Time,
-        run: &RunKey,
-        pending: PendingRow,
-        proposer: &mut Proposer,
-    ) -> bool {
-        if !pending.suffices(now) || self.knows(&run.workflow) {
-            return false;
-        }
-        let mut outgoing = Outgoing::default();
-        for offer in pending.tasks.into_iter().map(|task| offer_of(run, task)) {
-            if let Some(offer) = outgoing.offer(offer.task.clone(), now, |_| offer) {
-                proposer.emit(Output::Offer(offer));
-            }
-        }
-        self.park(run.workflow.clone(), run.run_id.clone(), outgoing, pending.wake_at);
-        true
-    }
-
     /// Wakes runs whose wake-up row was written at a time that is still in the future. The clock has jumped backward,
     /// and they would otherwise sleep for the length of the jump. A new leader scans one page per tick. `unseen` holds
     /// the remaining slots, each with the time to resume from.
@@ -453,100 +444,7 @@ impl Actors<Workflow> {
     }
 }
 
-/// The progress of a new leader's scan for runs with pending tasks.
-#[derive(Debug, Default)]
-pub(super) struct Takeover {
-    scan: PendingScan,
-    /// The number of workflow tasks found so far, by queue.
-    offered: BTreeMap<String, usize>,
-    /// The number of runs found so far that wait only for activity workers.
-    with_activities: usize,
-}
-
-impl Takeover {
-    pub(super) fn of(slots: &[u16]) -> Takeover {
-        Takeover { scan: PendingScan::of(slots), ..Takeover::default() }
-    }
-
-    pub(super) fn is_done(&self) -> bool {
-        self.scan.is_done()
-    }
-}
-
-fn offer_of(run: &RunKey, pending: PendingRowTask) -> Offer {
-    let PendingRowTask { queue, scheduled_event_id, attempt, fairness, placement, .. } = pending;
-    let task = match pending.activity_stamp {
-        Some(stamp) => OfferedTask::Activity { scheduled_event_id, attempt, stamp },
-        None => OfferedTask::Workflow { scheduled_event_id, attempt, sticky: false, stamp: 0 },
-    };
-    let (scheduled_time, priority) = (pending.since, pending.priority_key);
-    Offer { run: run.clone(), queue, task, scheduled_time, priority, placement, fairness, deadline: None }
-}
-
+/// The tickets of the runs themselves, which pass from a run to its successor.
 fn tickets(runs: &BTreeMap<Arc<str>, Box<Run>>) -> impl Iterator<Item = &Ticket> {
-    runs.values().flat_map(|run| run.execution.claims()).map(|claim| &claim.ticket)
-}
-
-/// A pending task that is to be offered to its queue.
-struct DueTask<'a> {
-    task: OfferedTask,
-    queue: &'a str,
-    scheduled_time: Time,
-    priority: i32,
-    fairness: Fairness,
-    deadline: Option<Time>,
-}
-
-fn due_tasks<'a>(execution: &'a Execution, leader_state: &'a LeaderState, now: Time) -> Vec<DueTask<'a>> {
-    let mut due: Vec<DueTask<'_>> = pending::tasks(execution, leader_state, now)
-        .into_iter()
-        .filter_map(|pending_task| match pending_task {
-            PendingTask::WorkflowTask {
-                queue,
-                sticky,
-                scheduled_event_id,
-                attempt,
-                stamp,
-                scheduled_time,
-            } => {
-                let priority = execution.start.priority.as_ref();
-                let (priority, fairness) = (priority.map_or(0, |p| p.priority_key), Fairness::of(priority));
-                let task = OfferedTask::Workflow { scheduled_event_id, attempt, sticky, stamp };
-                Some(DueTask { task, queue, scheduled_time, priority, fairness, deadline: None })
-            }
-            PendingTask::ActivityTask {
-                queue,
-                scheduled_event_id,
-                attempt,
-                stamp,
-                scheduled_time,
-                priority,
-                fairness,
-            } => {
-                let task = OfferedTask::Activity { scheduled_event_id, attempt, stamp };
-                Some(DueTask { task, queue, scheduled_time, priority, fairness, deadline: None })
-            }
-            PendingTask::Wake(_) => None,
-        })
-        .collect();
-    let task_waits = due.first().is_some_and(|due| matches!(due.task, OfferedTask::Workflow { .. }));
-    for (id, query) in &leader_state.queries {
-        let scheduled_time = execution.wall_time(query.offered);
-        let reject_at = execution.wall_time(query.deadline) - NO_POLLER_MARGIN;
-        let (sticky, deadline) = match query.state {
-            QueryState::Direct { sticky } => (sticky, (!sticky).then_some(reject_at)),
-            // No worker will get a buffered query from the queue, but the queue reports if there are no workers.
-            QueryState::Buffered if task_waits && scheduled_time + QUERY_TIMEOUT <= now => (false, None),
-            QueryState::Buffered | QueryState::Attached => continue,
-        };
-        let queue = match (&execution.tasks.sticky, sticky) {
-            (Some(sticky), true) => &sticky.queue,
-            _ => execution.task_queue(),
-        };
-        let (task, fairness) = (OfferedTask::Query { id: *id, sticky }, Fairness::default());
-        due.push(DueTask { task, queue, scheduled_time, priority: 0, fairness, deadline });
-    }
-    // Sorted for binary search.
-    due.sort_unstable_by(|one, other| one.task.cmp(&other.task));
-    due
+    runs.values().filter_map(|run| run.execution.claim_of(Holder::Workflow)).map(|claim| &claim.ticket)
 }

@@ -14,7 +14,8 @@ mod timeout;
 
 pub(super) use describe::status;
 pub use describe::{Shown, info, outcome};
-pub use dispatch::{PendingAttempt, on_semaphore_message, pending_task, start_task, undo_start};
+pub(super) use dispatch::end_backoff;
+pub use dispatch::{on_semaphore_message, start_task, stored_task, undo_start};
 pub use operations::{pause, reset, unpause};
 pub use options::update as update_options;
 pub use respond::{cancel, complete, fail, heartbeat};

@@ -115,7 +115,10 @@ pub fn wake(tx: &mut Transaction<'_>) {
         return;
     }
     match tx.state.run.kind {
-        Kind::Activity => activity::time_out(tx),
+        Kind::Activity => {
+            activity::time_out(tx);
+            activity::end_backoff(tx);
+        }
         Kind::Operation => operation::time_out(tx),
     }
 }

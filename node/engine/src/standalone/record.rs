@@ -133,6 +133,8 @@ pub enum ActivityRecord {
     Returned,
     /// The new state of the attempt's claim on a concurrency slot of its task queue.
     Claim(Box<Claim>),
+    /// The scheduled time of the attempt has come, so it joins the backlog of its queue.
+    BackoffEnded,
 }
 
 /// A state change of a Nexus operation.
@@ -194,7 +196,9 @@ pub fn apply_change(state: &mut Standalone, change: &StandaloneChange) {
 
 /// Applies one record. Infallible, because a committed record cannot be rejected.
 pub fn apply(state: &mut Standalone, record: &StandaloneRecord) {
-    state.transitions += 1;
+    // Clients cannot see the end of a backoff.
+    state.transitions +=
+        i64::from(!matches!(record, StandaloneRecord::Activity(ActivityRecord::BackoffEnded)));
     match record {
         StandaloneRecord::Created(creation) => create(state, creation),
         StandaloneRecord::LinksAttached { request_id, links } => {
@@ -257,6 +261,7 @@ fn create(state: &mut Standalone, creation: &Creation) {
                     scheduled: scheduled.clone().into(),
                     first_scheduled_time: first,
                     scheduled_time: first,
+                    reached_time: creation.at,
                     attempt: 1,
                     ..Activity::default()
                 },
@@ -330,6 +335,7 @@ fn apply_to_activity(body: &mut ActivityBody, start_time: Time, record: &Activit
             }
         }
         ActivityRecord::Claim(claim) => activity.set_claim(Some(claim)),
+        ActivityRecord::BackoffEnded => activity.end_backoff(),
         ActivityRecord::Returned => activity.undo_start(),
         ActivityRecord::Heartbeat { time, details } => {
             activity.heartbeat_time = Some(*time);

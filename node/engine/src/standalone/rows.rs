@@ -1,21 +1,23 @@
-//! Storage layout of standalone executions: the current run by id, the state by run, a wake-up by time, and a
-//! visibility row.
-//!
-//! Pending tasks have no row. The wake-up of an attempt that waits for a worker is keyed by its dispatch time, so a new
-//! leader finds it among the due wake-ups.
+//! Storage layout of standalone executions: the current run by id, the state by run, a wake-up by time, a task,
+//! and a visibility row.
 
 use std::sync::Arc;
 
 use super::{
-    Kind as StandaloneKind, StandaloneKey, StandaloneRun, list,
+    Kind as StandaloneKind, StandaloneKey, StandaloneRun,
+    activity::stored_task,
+    list,
     record::{StandaloneChange, apply_change},
     state::Standalone,
 };
-use crate::base::{
-    entity::EntityKey,
-    key::{WorkflowKey, block},
-    rows::{self, ApplyError, Kind, Rows},
-    time::Time,
+use crate::{
+    base::{
+        entity::EntityKey,
+        key::{WorkflowKey, block},
+        rows::{self, ApplyError, Kind, Rows},
+        time::Time,
+    },
+    task::{self, Offer},
 };
 
 /// Applies one committed change, like [`crate::workflow::run_rows::apply`].
@@ -37,6 +39,7 @@ pub fn apply(rows: &mut impl Rows, change: &StandaloneChange) -> Result<Arc<Stan
         rows.upsert(current.clone(), change.run.run.run_id.as_bytes().to_vec());
     }
     let before = before.as_deref();
+    task::rows::replace(rows, before.and_then(stored_task).as_ref(), stored_task(&after).as_ref());
     rows::replace(rows, before.and_then(wake_row), wake_row(&after));
     if !before.is_some_and(|before| list::is_same(before, &after)) {
         rows::replace(rows, before.and_then(list_row), list_row(&after));
@@ -166,6 +169,13 @@ impl EntityKey for StandaloneKey {
         }
         rows.delete(current_key(self));
     }
+}
+
+/// The stored tasks of all runs of an id, or `None` if a state is unreadable.
+pub(crate) fn tasks(rows: &impl Rows, key: &StandaloneKey) -> Option<Vec<Offer>> {
+    let runs: Vec<Standalone> =
+        states(rows, key).into_iter().map(|(_, state)| state).collect::<Option<_>>()?;
+    Some(runs.iter().filter_map(stored_task).collect())
 }
 
 /// The runs of an id: the row key of each, and its state if that can be decoded.

@@ -29,7 +29,8 @@ use crate::{
         time::{Time, proto_duration},
         token::TaskToken,
     },
-    shard::{Input, Offer, OfferedTask, Output, Shard},
+    shard::{Input, Output, Shard},
+    task::{Offer, OfferedTask},
     testing::MemoryTables,
     workflow::{message::Message, reply::Reply},
 };
@@ -96,7 +97,7 @@ impl World {
                     Output::Reply { call, reply } => self.replies.push((call, reply)),
                     Output::Offer(offer) => self.offers.push(offer),
                     Output::Send(message) => self.sent.push(*message),
-                    Output::CallWorkflow { .. } => {}
+                    Output::CallWorkflow { .. } | Output::Notify(..) => {}
                 }
             }
             if is_idle {
@@ -161,7 +162,7 @@ impl World {
     fn poll(&mut self) -> PollActivityTaskQueueResponse {
         let offer = self.offers.pop().expect("an offered task");
         match self.request(start_request(&offer, "poll")) {
-            Ok(Reply::ActivityTask(task)) => *task,
+            Ok(Reply::ActivityTask(task, _)) => *task,
             other => panic!("{other:?}"),
         }
     }
@@ -507,4 +508,15 @@ fn text(reject: &Reject) -> String {
         Reject::NotFound(text) | Reject::FailedPrecondition(text) => text.clone(),
         other => format!("{other:?}"),
     }
+}
+
+/// The tables compare the state that the leader has prepared with the one that a follower reaches.
+#[test]
+fn a_start_that_follows_a_durable_change_in_one_batch_is_written_with_it() {
+    let mut world = World::new();
+    world.start("start", |_| {});
+    let again = start_request(&world.offers[0], "second poll");
+    let returned = StandaloneRequest::ReturnActivity(TaskToken::decode(&world.poll().task_token).unwrap());
+    world.shard.handle(world.now, Input::request(u64::MAX, (key(), returned)), &world.tables);
+    assert!(matches!(world.request(again), Ok(Reply::ActivityTask(..))));
 }

@@ -9,10 +9,12 @@ pub use crate::workflow::execution::standalone::{
 use crate::{
     base::{
         codec::{self, CodecError},
+        heap,
         mutant::{self, Mutant},
         rows::StoredState,
         shared::Shared,
         time::Time,
+        trie::Item,
     },
     semaphore::{Claim, Stage},
 };
@@ -29,9 +31,31 @@ impl StoredState for Standalone {
         Standalone::decode(bytes)
     }
 
-    fn approximate_bytes(&self) -> usize {
-        const STANDALONE_BYTES: usize = 2 << 10;
-        STANDALONE_BYTES + self.payload_bytes()
+    fn heap_bytes(&self) -> usize {
+        let args = &self.args;
+        let attributes = args.search_attributes.values().map(|it| it.encoded_len() + heap::overhead([&it.0]));
+        let links = self.links.iter().flat_map(|(_, links)| links).map(heap::boxed_bytes);
+        let callbacks = self.callbacks.iter().map(|it| size_of_val(it) + it.callback.encoded_len());
+        let outcome = self.outcome.iter().map(|it| {
+            size_of::<Outcome>()
+                + heap::input_bytes(it.result.as_deref(), None)
+                + heap::encoded_bytes(it.failure.as_ref())
+        });
+        let body = match &self.body {
+            Body::None => 0,
+            Body::Activity(body) => size_of::<ActivityBody>() + body.activity.summary().heap_bytes,
+            Body::Operation(body) => size_of::<OperationBody>() + body.operation.scheduled.encoded_len(),
+        };
+        size_of::<(Standalone, StartArgs)>()
+            + heap::input_bytes(args.input.as_deref(), args.header.as_deref())
+            + heap::encoded_bytes(args.user_metadata.as_ref())
+            + attributes.chain(links).chain(callbacks).chain(outcome).sum::<usize>()
+            + body
+    }
+
+    /// The start arguments may be large, and never change.
+    fn digest(&self) -> u64 {
+        xxhash_rust::xxh3::xxh3_64(&Standalone { args: Shared::default(), ..self.clone() }.encode())
     }
 }
 
@@ -108,7 +132,7 @@ impl Standalone {
         self.transitions + operation::passed_backoffs(self, now)
     }
 
-    /// The time at which a leader must load this run if it is not cached. Tasks that are already pending count.
+    /// The time at which a leader must load this run if it is not cached. Calls that are already pending count.
     pub fn wake_row(&self) -> Option<Time> {
         if mutant::is(Mutant::StandaloneRowMissing) && self.is_running() {
             return None;
@@ -116,7 +140,7 @@ impl Standalone {
         self.due(None)
     }
 
-    /// The next timer, for a leader that has offered all tasks due by `now`.
+    /// The next timer, for a leader that has made all calls due by `now`.
     pub fn next_due(&self, now: Time) -> Option<Time> {
         self.due(Some(now))
     }
@@ -152,10 +176,12 @@ impl Standalone {
         }
         let (next, deadline) = match &self.body {
             Body::None => return None,
-            Body::Activity(body) => (
-                activity::dispatch_time(body).filter(|_| !self.is_queued()),
-                activity::deadlines(body).map(|(_, at)| at).min(),
-            ),
+            Body::Activity(body) => {
+                let requests_slot = self.claim().is_some_and(|claim| claim.stage == Stage::Requested);
+                let backoff = activity::dispatch_time(body).filter(|_| body.activity.is_backing_off());
+                let deadline = activity::deadlines(body).map(|(_, at)| at).chain(backoff).min();
+                (activity::dispatch_time(body).filter(|_| requests_slot), deadline)
+            }
             Body::Operation(body) => {
                 let operation = &body.operation;
                 (operation.pending_call().map(|(_, at)| at), operation.deadline().map(|(at, _)| at))
@@ -171,14 +197,5 @@ impl Standalone {
 
     pub fn decode(bytes: &[u8]) -> Result<Standalone, CodecError> {
         codec::decode(STANDALONE_KIND, STANDALONE_VERSION, bytes)
-    }
-
-    /// The approximate size of the payloads in the state.
-    fn payload_bytes(&self) -> usize {
-        let args = self.args.input.as_ref().map_or(0, |input| input.encoded_len());
-        let operation = self.operation().and_then(|body| body.operation.scheduled.input.as_ref());
-        let input = args + operation.map_or(0, |input| input.encoded_len());
-        let result = self.outcome.as_ref().and_then(|outcome| outcome.result.as_ref());
-        input + result.map_or(0, |result| result.encoded_len())
     }
 }

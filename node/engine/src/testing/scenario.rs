@@ -44,7 +44,8 @@ use crate::{
     base::{key::WorkflowKey, limits::Limits, reject::Reject, time::Time, token::TaskToken},
     entity::open::OpenEntities,
     schedule::outbound::OutboundRequest,
-    shard::{Call, Input, Offer, OfferedTask, Output, QueueFull, Shard, prefetch},
+    shard::{Call, Input, Output, Shard, prefetch},
+    task::{Offer, OfferedTask},
     workflow::{
         execution::Execution,
         message::Message,
@@ -275,21 +276,22 @@ impl Scenario {
     }
 
     fn pending_tasks(&self, execution: &Execution) -> Vec<String> {
-        use crate::workflow::pending::PendingTask;
+        use crate::workflow::pending::{stored_tasks, unstored_workflow_task};
         let held = self.held_task(execution.workflow_id());
         let nothing = crate::workflow::leader_state::LeaderState::default();
-        let mut tasks: Vec<String> = crate::workflow::pending::tasks(execution, &nothing, self.now)
+        let mut tasks: Vec<String> = unstored_workflow_task(execution, &nothing)
             .into_iter()
-            .map(|task| match task {
-                PendingTask::WorkflowTask { queue, attempt, .. } => {
+            .chain(stored_tasks(execution))
+            .map(|Offer { task, queue, .. }| match task {
+                OfferedTask::Workflow { attempt, .. } => {
                     let held = if held { ", held" } else { "" };
                     let attempt = if attempt > 1 { format!(" attempt {attempt}") } else { String::new() };
                     format!("workflow task on {queue}{attempt}{held}")
                 }
-                PendingTask::ActivityTask { queue, scheduled_event_id, attempt, .. } => {
+                OfferedTask::Activity { scheduled_event_id, attempt, .. } => {
                     format!("activity {scheduled_event_id} attempt {attempt} on {queue}")
                 }
-                PendingTask::Wake(_) => String::new(),
+                other => format!("{other:?}"),
             })
             .collect();
         tasks.extend(
@@ -340,11 +342,6 @@ impl Scenario {
         self.shard.semaphores()
     }
 
-    /// The number of tasks deferred because their queues were full.
-    pub fn deferred(&self) -> usize {
-        self.shard.deferred()
-    }
-
     /// The number of offers for a workflow, or for all if `id` is `None`.
     pub fn offers_of(&self, id: Option<&str>) -> usize {
         let is_meant = |offer: &&Offer| id.is_none_or(|id| &*offer.run.workflow.workflow_id == id);
@@ -361,22 +358,6 @@ impl Scenario {
         if let Some(offer) = self.offered(id, |_| true) {
             self.input(Input::OfferRejected { run: offer.run });
         }
-    }
-
-    /// Rejects all offers after the first `skip` as if their queues were full. Returns the total number of offers.
-    pub fn send_back_offers(&mut self, skip: usize) -> usize {
-        let rejected: Vec<Offer> = self.offers[skip..].to_vec();
-        for Offer { run, queue, task, priority, scheduled_time: queued_at, .. } in rejected {
-            self.input(Input::QueueFull(QueueFull {
-                queue,
-                versioned_queue: String::new(),
-                run,
-                task,
-                priority,
-                queued_at,
-            }));
-        }
-        self.offers.len()
     }
 
     fn input(&mut self, input: Input) {
@@ -402,6 +383,7 @@ impl Scenario {
                 }
                 Output::Reply { call, reply } => self.answered(call, reply),
                 Output::Offer(offer) => self.offers.push(offer),
+                Output::Notify(..) => {}
                 Output::Send(message) => self.send(*message),
                 Output::CallWorkflow { id: ask, workflow, request } => self.ask(ask, workflow, request),
             }
@@ -653,7 +635,7 @@ impl Scenario {
             routing: routed(words),
         };
         let reply = self.request(id, Request::StartActivityTask(take))?;
-        if let Reply::ActivityTask(task) = &reply {
+        if let Reply::ActivityTask(task, _) = &reply {
             self.tokens.insert(format!("{id}/{}", task.activity_id), task.task_token.clone());
         }
         Ok(reply)

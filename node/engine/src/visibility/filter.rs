@@ -114,6 +114,11 @@ pub(super) enum Comparison {
 }
 
 impl Filter {
+    /// Whether it has an `ORDER BY` other than the order of the list.
+    pub fn is_sorted(&self) -> bool {
+        !self.order_by.is_empty()
+    }
+
     /// Parses a query over workflows for [`Purpose::Match`], without relative times. `custom` holds the namespace's
     /// custom search attributes.
     pub fn parse(query: &str, custom: &BTreeMap<String, ValueType>) -> Result<Filter, FilterError> {

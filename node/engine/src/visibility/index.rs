@@ -5,13 +5,14 @@
 //! ```text
 //! V namespace, sort key                            the visibility row
 //! I namespace, 'T', type, status, sort key         index by type and status
+//! I namespace, 'W', id prefix, id, sort key        index by workflow id; the prefix ends with a zero byte
 //! I namespace, 'P', workflow id, sort key          index by parent
 //! I namespace, 'A', attribute, text, sort key      index by a keyword, or by an item of a keyword list
 //! I namespace, 'O', attribute, sort key            overflow: the values of this attribute are not indexed
 //! N namespace, type                                the number of runs, by status
 //! ```
 //!
-//! Parents, attributes and values are hashed to keep the keys short. A collision only costs a read, because every run
+//! Ids, attributes and values are hashed to keep the keys short. A collision only costs a read, because every run
 //! found through an index is checked against the query. For the same reason, a run with too many values needs only an
 //! overflow row, which every query on that attribute reads.
 
@@ -30,13 +31,15 @@ use crate::{
         codec::{self, CodecError},
         key::block,
         mutant::{self, Mutant},
-        rows::{Kind, Rows, kind_start, push_text, take_text},
+        rows::{Kind, Rows, kind_start, namespace_start, push_text, take_text},
     },
     visibility::predefined_attributes,
 };
 
 /// Maximum number of attribute values of one run that get an index row. Part of the stored format.
 pub(super) const INDEXED_TEXTS_MAX: usize = 256;
+/// Maximum length of the indexed prefix of a workflow id. Part of the stored format.
+const ID_PREFIX_BYTES_MAX: usize = 128;
 /// The only predefined attributes that are indexed. Most runs have the others, and few queries use them.
 const INDEXED_PREDEFINED: [&str; 1] = ["TemporalScheduledById"];
 
@@ -47,6 +50,7 @@ const TALLY_VERSION: u8 = 1;
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Term<'a> {
     Class { workflow_type: &'a str, status: i32 },
+    Id(&'a str),
     Parent(&'a str),
     Attribute { name: &'a str, text: &'a str },
     Overflow { name: &'a str },
@@ -62,6 +66,11 @@ impl Term<'_> {
                 key.push(b'T');
                 push_text(&mut key, workflow_type);
                 key.push(*status as u8);
+            }
+            Term::Id(workflow_id) => {
+                push_id_prefix(&mut key, workflow_id);
+                key.push(0);
+                push_hash(&mut key, workflow_id);
             }
             Term::Parent(workflow_id) => {
                 key.push(b'P');
@@ -79,6 +88,24 @@ impl Term<'_> {
         }
         key
     }
+}
+
+/// Appends the first bytes of a workflow id. Zeros are replaced, because one marks the end.
+fn push_id_prefix(key: &mut Vec<u8>, id: &str) {
+    key.push(b'W');
+    key.extend(id.bytes().take(ID_PREFIX_BYTES_MAX).map(|byte| byte.max(1)));
+}
+
+/// The key prefix of the index rows of all workflow ids that may start with `prefix`.
+pub(super) fn ids_start(block: u16, namespace_id: &str, prefix: &str) -> Vec<u8> {
+    let mut key = namespace_start(block, Kind::Index, namespace_id);
+    push_id_prefix(&mut key, prefix);
+    key
+}
+
+/// The sort key in the `rest` of an index key, after its [`ids_start`].
+pub(super) fn sort_key_after_id(rest: &[u8]) -> Option<&[u8]> {
+    rest.get(rest.iter().position(|byte| *byte == 0)? + 1 + size_of::<u64>()..)
 }
 
 fn push_hash(key: &mut Vec<u8>, text: &str) {
@@ -108,6 +135,7 @@ pub fn keys(slot: u16, row: &Row) -> BTreeSet<Vec<u8>> {
         keys.insert([term.start(slot, &row.namespace_id), sort_key.clone()].concat());
     };
     add(class);
+    add(Term::Id(&row.workflow_id));
     if let Some(parent) = &row.parent {
         add(Term::Parent(&parent.workflow_id));
     }

@@ -21,12 +21,11 @@ use crate::{
         context::DecisionContext,
         key::{SLOTS, SLOTS_PER_BLOCK, WorkflowKey},
         limits::Limits,
-        rows::execution_key,
         time::Time,
     },
     testing::MemoryTables,
     visibility::ValueType,
-    workflow::{execution::Execution, list::row_of_state},
+    workflow::execution::Execution,
 };
 
 const SEEDS: u64 = 400;
@@ -340,7 +339,7 @@ impl Stored for MemoryTables {
 }
 
 fn search<'a>(filter: &'a Filter, blocks: &'a [u16], after: &'a [u8], reads_max: usize) -> Search<'a> {
-    Search { namespace_id: NAMESPACE, filter, blocks, after, reads_max, row_of_state }
+    Search { namespace_id: NAMESPACE, filter, blocks, after, reads_max }
 }
 
 /// Random rows in several blocks of several shards, some updated or deleted after their first write.
@@ -571,9 +570,9 @@ fn runs_are_found_by_workflow_id() {
     let mut add = |workflow_id: &str, runs: usize| {
         for run in 0..runs {
             let key = WorkflowKey::new(NAMESPACE, workflow_id).run(&format!("{workflow_id}-{run}"));
-            let (at, start_time) = (execution_key(&key), Time(run as i64));
+            let (slot, start_time) = (key.workflow.slot(), Time(run as i64));
             let execution = Execution { key: Some(key), start_time, ..Execution::default() };
-            crate::base::rows::Rows::put_state(&mut tables, at, execution.into());
+            super::index::replace(&mut tables, slot, None, Some(&Row::of(&execution))).unwrap();
         }
     };
     for number in 0..300 {
@@ -590,7 +589,7 @@ fn runs_are_found_by_workflow_id() {
         let mut after = Vec::new();
         let mut found = Vec::new();
         loop {
-            let search = search(&filter, &blocks, &after, 1);
+            let search = search(&filter, &blocks, &after, 700);
             assert_eq!(search.count(&tables).unwrap().1, None);
             let part = search.list(&tables, size).unwrap();
             found.extend(part.rows.iter().map(|found| Row::decode(&found.row).unwrap().run_id));
@@ -612,6 +611,7 @@ fn runs_are_found_by_workflow_id() {
     assert_eq!(found("WorkflowId STARTS_WITH 'order-'", 100).len(), 307);
     assert_eq!(found("WorkflowId STARTS_WITH 'or'", 50).len(), 609);
     assert_eq!(found("WorkflowId STARTS_WITH 'xxxx'", 50).len(), 296);
+    assert_eq!(found(&format!("WorkflowId STARTS_WITH '{}'", "x".repeat(200)), 50).len(), 100);
     assert_eq!(
         found("WorkflowId LIKE 'or%29_' AND WorkflowId LIKE '%9' ORDER BY WorkflowId DESC", 1),
         runs(&["order-299-0", "or299-0"])

@@ -13,18 +13,13 @@ use std::{
 
 use super::{
     filter::Filter,
-    index::{Tally, Term, listed_prefix, tally_prefix, tally_type},
+    index::{Tally, Term, ids_start, listed_prefix, sort_key_after_id, tally_prefix, tally_type},
     order,
     page::{Counts, Found, GROUPS_BYTES_MAX, GROUPS_MAX, Part, SortKeys},
     plan::{self, AccessPath, CLOCK_SKEW_MAX_NANOS, Plan},
     row::Row,
 };
-use crate::base::{
-    codec::CodecError,
-    key::{SLOTS_PER_BLOCK, WorkflowKey, block},
-    reject::Reject,
-    rows::{Kind, end_of, executions_start, kind_end, kind_start, parse_run_row, push_text},
-};
+use crate::base::{codec::CodecError, key, reject::Reject, rows::end_of};
 
 /// Maximum number of workflow types in a block for which the type index is used. With more, all rows are scanned.
 const TYPES_MERGED_MAX: usize = 256;
@@ -32,9 +27,9 @@ const TYPES_MERGED_MAX: usize = 256;
 const INDEX_SELECTIVITY_MIN: i64 = 4;
 /// If the type index selects at most this many runs of a block, no other index is considered.
 const FEW_RUNS: i64 = 64;
-/// Maximum number of runs that a lookup by id prefix collects. With more, a scan in list order finds matches soon
-/// enough.
-const RUNS_BY_PREFIX_MAX: usize = 4_096;
+/// Maximum number of runs that a lookup by id prefix collects in a block. With more, a scan in list order finds matches
+/// soon enough.
+const RUNS_BY_PREFIX_MAX: usize = 1_024;
 
 /// Maximum size of one shard's result, regardless of the page size.
 const PART_BYTES_MAX: usize = 8 << 20;
@@ -78,25 +73,12 @@ pub struct Search<'a> {
     pub after: &'a [u8],
     /// Maximum number of rows to read in one call.
     pub reads_max: usize,
-    /// Builds the visibility row of a run from its stored state.
-    pub row_of_state: fn(&[u8]) -> Result<Row, CodecError>,
 }
 
 impl Search<'_> {
     /// Returns the first `limit` matching runs.
     pub fn list(&self, stored: &dyn Stored, limit: usize) -> Result<Part, SearchError> {
-        let plan = Plan::of(self.filter);
-        if let Some(runs) = self.by_id(stored, &plan)? {
-            let mut first = TopK::new(self, limit);
-            for row in runs {
-                let row = row?;
-                if self.filter.matches(&row) {
-                    first.add(&row, row.encode());
-                }
-            }
-            return Ok(first.part());
-        }
-        self.page(self.streams(stored, &plan)?, limit)
+        self.page(self.streams(stored, &Plan::of(self.filter))?, limit)
     }
 
     /// Like [`list`](Self::list), for rows that are stored in list order under the key prefixes `starts`.
@@ -155,13 +137,6 @@ impl Search<'_> {
                     }
                     counts.check().is_ok()
                 })?;
-                counts.check()?;
-            }
-            return Ok((counts, None));
-        }
-        if let Some(runs) = self.by_id(stored, &plan)? {
-            for row in runs {
-                counts.add(self.filter, &row?);
                 counts.check()?;
             }
             return Ok((counts, None));
@@ -255,12 +230,26 @@ impl Search<'_> {
         block: u16,
         streams: &mut Vec<Stream<'s>>,
     ) -> Result<(), CodecError> {
-        let classes = if plan.classes.is_any() { None } else { self.classes(stored, plan, block)? };
+        if let AccessPath::IdPrefix(prefix) = &plan.path
+            && let Some(stream) = self.stream_by_prefix(stored, block, prefix)
+        {
+            streams.push(stream);
+            return Ok(());
+        }
+        let classes = if plan.classes.is_any() || matches!(plan.path, AccessPath::Ids(_)) {
+            None
+        } else {
+            self.classes(stored, plan, block)?
+        };
         let is_selective = classes.as_ref().is_some_and(|classes| classes.is_selective());
         let by_term = matches!(plan.path, AccessPath::Parents(_) | AccessPath::Attribute { .. });
         let terms = match (&plan.path, &classes) {
             // With so few runs, the type index beats a parent or attribute index of unknown selectivity.
             (_, Some(classes)) if is_selective && (!by_term || classes.wanted <= FEW_RUNS) => classes.terms(),
+            (AccessPath::Ids(ids), _) => {
+                let here = ids.iter().filter(|id| key::block(key::slot(self.namespace_id, id)) == block);
+                here.map(|id| Term::Id(id)).collect()
+            }
             (AccessPath::Parents(parents), _) => parents.iter().map(|parent| Term::Parent(parent)).collect(),
             (AccessPath::Attribute { name, texts }, _) => {
                 let terms = texts.iter().map(|text| Term::Attribute { name, text });
@@ -285,8 +274,7 @@ impl Search<'_> {
         start: Vec<u8>,
         listed: Option<Vec<u8>>,
     ) -> Stream<'s> {
-        let after = if self.filter.order_by.is_empty() { self.after } else { &[] };
-        let left = plan.within.iter().filter_map(|keys| keys.after(after)).collect();
+        let left = plan.within.iter().filter_map(|keys| keys.after(self.resume_after())).collect();
         Stream { stored, start, listed, left, rows: None }
     }
 
@@ -336,76 +324,25 @@ impl Search<'_> {
         Ok(())
     }
 
-    /// Looks up runs by workflow id, unordered. Returns `None` if the plan has another path or a prefix matches too
-    /// many.
-    fn by_id<'s>(
-        &'s self,
-        stored: &'s dyn Stored,
-        plan: &Plan<'_>,
-    ) -> Result<Option<Box<dyn Iterator<Item = Result<Row, CodecError>> + 's>>, CodecError> {
-        let of_state = self.row_of_state;
-        let row = move |(_, state): (Vec<u8>, Vec<u8>)| of_state(&state);
-        let Search { namespace_id, blocks, .. } = *self;
-        match &plan.path {
-            AccessPath::Ids(ids) => {
-                let mut ids = ids.clone();
-                ids.sort();
-                ids.dedup();
-                let runs = ids
-                    .into_iter()
-                    .map(move |id| WorkflowKey::new(namespace_id, &id))
-                    .filter(move |workflow| blocks.contains(&block(workflow.slot())))
-                    .map(|workflow| executions_start(&workflow))
-                    .flat_map(move |start| stored.scan(start.clone(), end_of(&start)));
-                Ok(Some(Box::new(runs.map(row))))
-            }
-            AccessPath::IdPrefix(prefix) => {
-                let mut found = Vec::new();
-                for block in self.blocks {
-                    for slot in *block..*block + SLOTS_PER_BLOCK {
-                        self.runs_with_prefix(stored, slot, prefix, &mut found);
-                        if found.len() > RUNS_BY_PREFIX_MAX {
-                            return Ok(None);
-                        }
-                    }
-                }
-                Ok(Some(Box::new(found.into_iter().map(row))))
-            }
-            _ => Ok(None),
+    /// The runs of a block whose workflow id may have a prefix, or `None` if there are too many to sort.
+    fn stream_by_prefix<'s>(&self, stored: &'s dyn Stored, block: u16, prefix: &str) -> Option<Stream<'s>> {
+        let start = ids_start(block, self.namespace_id, prefix);
+        let found = stored.scan(start.clone(), end_of(&start)).take(RUNS_BY_PREFIX_MAX + 1);
+        let mut keys: Vec<_> =
+            found.filter_map(|(key, _)| Some(sort_key_after_id(&key[start.len()..])?.to_vec())).collect();
+        if keys.len() > RUNS_BY_PREFIX_MAX {
+            return None;
         }
+        keys.retain(|key| **key > *self.resume_after());
+        keys.sort_unstable();
+        let rows: Rows<'s> = Box::new(keys.into_iter().map(|key| (key, Vec::new())));
+        let listed = Some(listed_prefix(block, self.namespace_id));
+        Some(Stream { stored, start: Vec::new(), listed, left: VecDeque::new(), rows: Some(rows) })
     }
 
-    /// Collects the states of a slot's runs whose workflow id has a prefix. Keys sort by id length first, so this is a
-    /// skip scan over the lengths that exist.
-    fn runs_with_prefix(
-        &self,
-        stored: &dyn Stored,
-        slot: u16,
-        prefix: &str,
-        found: &mut Vec<(Vec<u8>, Vec<u8>)>,
-    ) {
-        let mut start = kind_start(slot, Kind::Execution);
-        push_text(&mut start, self.namespace_id);
-        let mut bytes = prefix.len();
-        while bytes <= usize::from(u16::MAX) && found.len() <= RUNS_BY_PREFIX_MAX {
-            let with = [&start[..], &(bytes as u16).to_be_bytes(), prefix.as_bytes()].concat();
-            let mut next = None;
-            for (key, state) in stored.scan(with.clone(), kind_end(slot, Kind::Execution)) {
-                if !key.starts_with(&with) {
-                    next = Some(key);
-                    break;
-                }
-                found.push((key, state));
-                if found.len() > RUNS_BY_PREFIX_MAX {
-                    return;
-                }
-            }
-            let after = next.filter(|key| key.starts_with(&start)).and_then(|key| parse_run_row(&key));
-            match after.map(|run| run.workflow.workflow_id.len()) {
-                Some(longer) => bytes = longer.max(bytes + 1),
-                None => return,
-            }
-        }
+    /// The position in list order after which to read. A sorted page has to read all candidates again.
+    fn resume_after(&self) -> &[u8] {
+        if self.filter.order_by.is_empty() { self.after } else { &[] }
     }
 }
 

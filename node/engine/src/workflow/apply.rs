@@ -57,6 +57,9 @@ pub fn apply(execution: &mut Execution, record: &Record) {
             request::index(execution, &event.event);
             append(execution, event);
         }
+        Record::Copied(events) => {
+            events.iter().for_each(|event| apply(execution, &Record::Event(event.decode())))
+        }
         Record::Flushed(event) => {
             // A flush writes the whole buffer, so its first event empties it.
             execution.tasks.buffered.clear();
@@ -207,10 +210,11 @@ fn apply_internal(execution: &mut Execution, record: &InternalRecord) {
         R::CloseAttempted(attempted) => execution.tasks.close_attempted = *attempted,
         R::TaskFailure { cause } => execution.tasks.cause_of_last_failure = *cause,
         R::TaskProblems(problems) => execution.tasks.problems = problems.clone(),
+        R::AwaitsTransition => execution.tasks.awaits_transition = true,
         R::TaskEnded => execution.tasks.pending = None,
 
         R::SignalRequest(id) => {
-            execution.requests.signal_ids.insert(id.clone());
+            execution.requests.signal_ids.insert(id.clone(), ());
         }
         R::CancelRequest(id) => execution.requests.cancel_id = id.clone(),
         R::RequestAttached { request_id, event_type, event_id } => {
@@ -263,6 +267,9 @@ fn apply_internal(execution: &mut Execution, record: &InternalRecord) {
             activity::change(execution, *scheduled_event_id, |activity| activity.set_claim(claim.as_deref()))
         }
         R::Claim { claim, .. } => execution.claim = claim.clone(),
+        R::ActivityBackoffEnded { scheduled_event_id } => {
+            activity::change(execution, *scheduled_event_id, Activity::end_backoff)
+        }
         R::ActivityReturned { scheduled_event_id } => {
             activity::change(execution, *scheduled_event_id, Activity::undo_start)
         }

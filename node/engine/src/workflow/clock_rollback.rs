@@ -49,13 +49,12 @@ impl Execution {
             task.scheduled_time = task.scheduled_time.min(now);
             task.original_scheduled_time = task.original_scheduled_time.min(now);
         }
-        if self.timers.values().any(|timer| timer.started_time > now) {
-            for timer in self.timers.values_mut() {
-                back(&mut timer.fire_at, timer.started_time);
-                timer.started_time = timer.started_time.min(now);
-            }
-        }
-        for activity in self.activities.values_mut().map(|activity| &mut **activity) {
+        self.timers.update_all(|timer| {
+            back(&mut timer.fire_at, timer.started_time);
+            timer.started_time = timer.started_time.min(now);
+        });
+        self.activities.update_all(|activity| {
+            let activity = &mut **activity;
             // A retry's backoff counts from the end of the previous attempt.
             let from = activity.last_attempt_complete_time.unwrap_or(activity.first_scheduled_time);
             back(&mut activity.scheduled_time, from);
@@ -63,7 +62,7 @@ impl Execution {
             let beat = activity.heartbeat_time.iter_mut();
             let times = beat.chain(activity.started.iter_mut().map(|start| &mut start.time));
             times.chain(&mut activity.last_attempt_complete_time).for_each(|time| *time = (*time).min(now));
-        }
+        });
         for operation in self.nexus.operations.values_mut().map(|operation| &mut **operation) {
             operation.scheduled_time = operation.scheduled_time.min(now);
             operation.started_time = operation.started_time.map(|time| time.min(now));

@@ -222,7 +222,7 @@ pub fn exceeded_limit(tx: &Transaction<'_>, before: &Before) -> Option<&'static 
     let unseen = tx.records.iter().rev().map_while(|record| match record {
         Record::Event(record) => event::waits_for_task(event_type(&record.event)).then_some(1),
         Record::Internal(_) => Some(0),
-        Record::Flushed(_) => None,
+        Record::Flushed(_) | Record::Copied(_) => None,
     });
     let events = execution.history_length() + i64::from(started) - unseen.sum::<i64>();
     let grows_state = |record: &Record| {

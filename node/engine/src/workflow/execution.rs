@@ -53,8 +53,9 @@ use crate::{
         payload::keywords,
         shared::Shared,
         time::Time,
+        trie::{Names, Trie},
     },
-    semaphore::{Claim, Holder},
+    semaphore::{Claim, Holder, Stage},
     workflow::versioning::{self, Versioning},
 };
 
@@ -95,13 +96,13 @@ pub struct Execution {
     pub tasks: Tasks,
     /// By scheduled event id.
     #[serde(skip)]
-    pub activities: Shared<BTreeMap<i64, Shared<Activity>>>,
+    pub activities: Trie<i64, Shared<Activity>>,
     /// By timer id.
     #[serde(skip)]
-    pub timers: Shared<BTreeMap<String, Timer>>,
+    pub timers: Trie<String, Timer>,
     /// Child workflows, by initiated event id. After the run closes, they remain for the parent close policy.
     #[serde(skip)]
-    pub children: Shared<BTreeMap<i64, Shared<Child>>>,
+    pub children: Trie<i64, Shared<Child>>,
     #[serde(skip)]
     pub externals: Shared<Externals>,
     #[serde(skip)]
@@ -176,10 +177,16 @@ impl Execution {
         self.claim.as_ref().is_some_and(|claim| claim.waits())
     }
 
-    /// The live claims of the run and of its activities.
-    pub fn claims(&self) -> impl Iterator<Item = &Claim> {
-        let of_activities = self.activities.values().filter_map(|activity| activity.claim());
-        self.claim.as_deref().into_iter().chain(of_activities).filter(|_| self.is_running())
+    /// The claims of the run and of its activities that their semaphores have yet to acknowledge.
+    pub fn requested_claims(&self) -> impl Iterator<Item = &Claim> {
+        let own = self.claim.as_deref().filter(|claim| claim.stage == Stage::Requested);
+        let of_activities = self.activities.flagged(Activity::REQUESTS_SLOT).filter_map(|(_, it)| it.claim());
+        own.into_iter().chain(of_activities)
+    }
+
+    /// The pending activity with this activity id, and its scheduled event id.
+    pub fn activity_by_id(&self, id: &str) -> Option<(&i64, &Shared<Activity>)> {
+        self.activities.candidates(Names::of(id)).find(|(_, activity)| activity.id() == id)
     }
 
     pub fn claim_of(&self, holder: Holder) -> Option<&Claim> {
@@ -271,12 +278,7 @@ impl Execution {
 
     /// The size in bytes of the payloads in the state that are not in the history. The history has its own limit.
     pub fn state_bytes(&self) -> usize {
-        use prost::Message;
-        let activity = |activity: &Shared<Activity>| {
-            let details = activity.heartbeat_details.as_ref().map_or(0, |details| details.0.encoded_len());
-            details + activity.last_failure.as_ref().map_or(0, |failure| failure.0.encoded_len())
-        };
-        self.activities.values().map(activity).sum::<usize>() + self.buffered_bytes()
+        self.activities.summary().payload_bytes + self.buffered_bytes()
     }
 
     pub fn buffered_bytes(&self) -> usize {

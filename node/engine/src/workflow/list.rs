@@ -3,15 +3,9 @@
 use everlog_proto::api::common::v1::WorkflowExecution;
 
 use crate::{
-    base::codec::CodecError,
     visibility::{Closed, Parent, Row, encode_payloads},
     workflow::execution::Execution,
 };
-
-/// Builds the visibility row from an encoded mutable state.
-pub fn row_of_state(state: &[u8]) -> Result<Row, CodecError> {
-    Execution::decode(state).map(|execution| Row::of(&execution))
-}
 
 impl Row {
     pub fn of(execution: &Execution) -> Row {

@@ -25,6 +25,7 @@ use crate::{
         key::{RunKey, WorkflowKey},
         shared::Shared,
         time::{Time, duration},
+        trie::Names,
     },
     semaphore::{Holder, Ticket, TicketMessage},
     workflow::{
@@ -301,7 +302,8 @@ fn target_child(execution: &Execution, to: &WorkflowKey, run_id: &str) -> Option
             && child.is_started()
             && (run_id.is_empty() || run_id == child.run_id)
     };
-    execution.children.values().rfind(is_target).map(|child| child.run_id.clone())
+    let candidates = execution.children.candidates(Names::of(&to.workflow_id)).map(|(_, child)| child);
+    candidates.filter(is_target).last().map(|child| child.run_id.clone())
 }
 
 /// Derives the first run id of a child from the run that wrote the initiated event. After a reset that is the base run,

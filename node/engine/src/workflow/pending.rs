@@ -1,98 +1,119 @@
 //! Pending tasks, messages and timers of a run.
 //!
-//! They are computed from the mutable state instead of being stored in task queues or an outbox, so a new leader needs
-//! no recovery step. [`PendingRow`] and the wake-up row only index the runs that have some.
+//! They are computed from the mutable state instead of being kept in an outbox, so a new leader needs no recovery step.
+//! The rows of tasks, pending work and wake-ups are only indexes. Executing a task twice is harmless, because every
+//! effect is keyed by run, event id and attempt.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::collections::BTreeMap;
 
-use everlog_proto::api::enums::v1::ParentClosePolicy;
-use serde::{Deserialize, Serialize};
+use everlog_proto::api::{common::v1::Priority, enums::v1::ParentClosePolicy};
 
 use crate::{
     base::{
-        codec::{self, CodecError},
-        fairness::{self, Fairness},
+        fairness::Fairness,
         mutant::{self, Mutant},
-        time::{Time, set_duration},
+        time::Time,
     },
-    deployment::Placement,
-    semaphore::Stage,
+    task::{Offer, OfferedTask},
     workflow::{
-        decide::{update, workflow_task},
-        execution::{Activity, Execution, Externals},
+        decide::{activity, update, workflow_task},
+        execution::{Activity, Child, Execution, Externals, WorkflowTask},
         leader_state::{LeaderState, QUERY_TIMEOUT, QueryState},
         message::MessageKey,
         nexus::{Attempts, PendingCall, callback},
     },
 };
 
-/// A pending task of a run. Executing it twice is harmless, because every effect is keyed by run, event id and attempt.
-#[derive(Clone, Debug, PartialEq)]
-pub enum PendingTask<'a> {
-    /// A workflow task waits for a worker of this queue.
-    WorkflowTask {
-        queue: &'a str,
-        sticky: bool,
-        scheduled_event_id: i64,
-        attempt: i32,
-        /// 0 except for speculative tasks.
-        stamp: u32,
-        scheduled_time: Time,
-    },
-    /// An attempt of an activity waits for a worker of this queue.
-    ActivityTask {
-        queue: &'a str,
-        scheduled_event_id: i64,
-        attempt: i32,
-        stamp: u32,
-        scheduled_time: Time,
-        priority: i32,
-        fairness: Fairness,
-    },
-    /// A timer: the run must be processed again at this time.
-    Wake(Time),
+/// The offer of a task that has waited `since` a time on the run's clock.
+pub fn offer(
+    execution: &Execution,
+    queue: &str,
+    task: OfferedTask,
+    since: Time,
+    priority: Option<&Priority>,
+) -> Offer {
+    let normal_queue = if queue == execution.task_queue() { "" } else { execution.task_queue() };
+    Offer {
+        run: execution.key().clone(),
+        queue: queue.to_owned(),
+        task,
+        scheduled_time: execution.wall_time(since),
+        priority: priority.map_or(0, |priority| priority.priority_key),
+        placement: execution.versioning.placement(normal_queue, !execution.has_completed_task()),
+        fairness: Fairness::of(priority),
+        deadline: None,
+    }
 }
 
-/// The tasks that wait for a worker at `now`.
-pub fn tasks<'a>(execution: &'a Execution, leader_state: &'a LeaderState, now: Time) -> Vec<PendingTask<'a>> {
-    let mut tasks = Vec::new();
-    if !execution.can_dispatch() {
-        return tasks;
-    }
-    let now = execution.run_time(now);
-    if let Some(task) = execution.tasks.pending.as_ref().or(leader_state.speculative.as_ref())
-        && leader_state.started.is_none()
+/// The offer of a pending or speculative workflow task.
+fn workflow_offer(execution: &Execution, task: &WorkflowTask, sticky: bool) -> Offer {
+    let queue = if sticky { &task.queue } else { execution.task_queue() };
+    // Each new leader creates a new speculative task. Using the admission time keeps the updates from moving to the
+    // back of a long task queue each time.
+    let since =
+        execution.updates.admitted.values().map(|update| update.time).fold(task.scheduled_time, Time::min);
+    let stamp = if execution.tasks.pending.is_some() { 0 } else { workflow_task::stamp(task) };
+    let WorkflowTask { scheduled_event_id, attempt, .. } = *task;
+    let task = OfferedTask::Workflow { scheduled_event_id, attempt, sticky, stamp };
+    offer(execution, queue, task, since, execution.start.priority.as_ref())
+}
+
+/// The waiting workflow task if it has no row, because it is sticky or speculative. Both time out within seconds.
+pub fn unstored_workflow_task(execution: &Execution, leader_state: &LeaderState) -> Option<Offer> {
+    let task = match &execution.tasks.pending {
+        Some(task) => task.sticky_timeout.map(|_| task),
+        None => leader_state.speculative.as_ref(),
+    };
+    let task = task.filter(|_| execution.can_dispatch() && leader_state.started.is_none())?;
+    Some(workflow_offer(execution, task, task.sticky_timeout.is_some() && !leader_state.moved_to_normal))
+}
+
+fn has_stored_tasks(execution: &Execution) -> bool {
+    execution.can_dispatch() && !execution.deleted
+}
+
+fn has_stored_activities(execution: &Execution) -> bool {
+    has_stored_tasks(execution) && !(execution.tasks.awaits_transition && execution.tasks.pending.is_some())
+}
+
+/// The pending workflow task if it has a row. It keeps that row while a worker has it.
+pub fn stored_workflow_task(execution: &Execution) -> Option<Offer> {
+    let task = execution.tasks.pending.as_ref().filter(|task| task.sticky_timeout.is_none())?;
+    has_stored_tasks(execution).then(|| workflow_offer(execution, task, false))
+}
+
+/// The task of an activity, if it waits for a worker.
+pub fn stored_activity_task(execution: &Execution, scheduled_event_id: i64) -> Option<Offer> {
+    let activity = execution.activities.get(&scheduled_event_id)?;
+    (has_stored_activities(execution) && activity.is_in_backlog()).then(|| {
+        let task =
+            OfferedTask::Activity { scheduled_event_id, attempt: activity.attempt, stamp: activity.stamp };
+        let priority = activity::priority(execution, activity);
+        offer(execution, activity.queue(), task, activity.scheduled_time, priority.as_ref())
+    })
+}
+
+/// All tasks of the run that have a row.
+pub fn stored_tasks(execution: &Execution) -> impl Iterator<Item = Offer> {
+    let activities = execution.activities.keys().filter_map(|id| stored_activity_task(execution, *id));
+    stored_workflow_task(execution).into_iter().chain(activities)
+}
+
+/// Visits the scheduled event id of each activity whose task or claim may differ between two states of a run.
+pub fn changed_activities(before: Option<&Execution>, after: &Execution, mut visit: impl FnMut(i64)) {
+    let Some(before) = before else { return after.activities.keys().copied().for_each(visit) };
+    let mode = |run: &Execution| {
+        (run.is_running(), has_stored_activities(run), run.has_completed_task(), run.skipping.skipped)
+    };
+    if mode(before) == mode(after)
+        && before.start.priority == after.start.priority
+        && before.versioning == after.versioning
     {
-        let sticky = task.sticky_timeout.is_some() && !leader_state.moved_to_normal;
-        let queue = if sticky { &task.queue } else { execution.task_queue() };
-        // Each new leader creates a new speculative task. Using the admission time keeps the updates from moving to the
-        // back of a long task queue each time.
-        let waits_since = leader_state.updates.iter().map(|update| update.admitted).min();
-        let waits_since = waits_since.unwrap_or(task.scheduled_time);
-        tasks.push(PendingTask::WorkflowTask {
-            queue,
-            sticky,
-            scheduled_event_id: task.scheduled_event_id,
-            attempt: task.attempt,
-            stamp: if execution.tasks.pending.is_some() { 0 } else { workflow_task::stamp(task) },
-            scheduled_time: execution.wall_time(task.scheduled_time.min(waits_since)),
-        });
+        before.activities.diff(&after.activities, |id, _, _| visit(*id));
+    } else {
+        let finished = before.activities.keys().filter(|id| !after.activities.contains_key(id));
+        finished.chain(after.activities.keys()).copied().for_each(visit);
     }
-    for (id, activity) in execution.activities.iter() {
-        if activity.wants_worker() && activity.scheduled_time <= now {
-            let priority = crate::workflow::decide::activity::priority(execution, activity);
-            tasks.push(PendingTask::ActivityTask {
-                queue: activity.queue(),
-                scheduled_event_id: *id,
-                attempt: activity.attempt,
-                stamp: activity.stamp,
-                scheduled_time: execution.wall_time(activity.scheduled_time),
-                priority: priority.as_ref().map_or(0, |p| p.priority_key),
-                fairness: Fairness::of(priority.as_ref()),
-            });
-        }
-    }
-    tasks
 }
 
 /// The run's pending outgoing messages.
@@ -106,15 +127,15 @@ pub fn messages(execution: &Execution) -> Vec<MessageKey> {
     keys.extend(execution.externals.cancels.keys().map(|id| MessageKey::Cancel(*id)));
     if execution.is_running() {
         keys.extend(callbacks);
-        let unstarted = execution.children.iter().filter(|(_, child)| !child.is_started());
+        let children = || execution.children.flagged(Child::AWAITS_OPEN_PARENT);
+        let unstarted = children().filter(|(_, child)| !child.is_started());
         keys.splice(..0, unstarted.map(|(id, _)| MessageKey::Child(*id)));
-        let unchecked =
-            execution.children.iter().filter(|(_, child)| child.may_have_closed && child.is_started());
+        let unchecked = children().filter(|(_, child)| child.is_started());
         keys.extend(unchecked.map(|(id, _)| MessageKey::ChildOfReset(*id)));
         keys.extend(execution.parent.awaits_release.then_some(MessageKey::Release));
         // A run needs no slot before it has work for a worker.
         let needs_worker = execution.tasks.has_first || !execution.updates.admitted.is_empty();
-        let acquiring = execution.claims().filter(|claim| needs_worker && claim.stage == Stage::Requested);
+        let acquiring = execution.requested_claims().filter(|_| needs_worker);
         keys.extend(acquiring.map(|claim| MessageKey::Ticket(claim.ticket.holder)));
         for (id, operation) in &execution.nexus.operations {
             keys.extend(operation.pending_call().map(|(pending, _)| match pending {
@@ -130,13 +151,11 @@ pub fn messages(execution: &Execution) -> Vec<MessageKey> {
     // After a reset, the children belong to the new run or are orphaned.
     let left = execution
         .children
-        .iter()
-        .filter(|(_, child)| !child.close_policy_applied && !execution.is_ended_by_reset());
-    keys.extend(left.filter_map(|(id, child)| match child.policy() {
-        ParentClosePolicy::Abandon if !child.is_started() => Some(MessageKey::Child(*id)),
-        // A child that started after the close must be released before its parent can be deleted.
-        ParentClosePolicy::Abandon => (child.started_event_id == 0).then_some(MessageKey::ChildOfClosed(*id)),
-        _ => Some(MessageKey::ChildOfClosed(*id)),
+        .flagged(Child::AWAITS_CLOSED_PARENT)
+        .take_while(|_| !execution.is_ended_by_reset());
+    keys.extend(left.map(|(id, child)| match child.policy() {
+        ParentClosePolicy::Abandon if !child.is_started() => MessageKey::Child(*id),
+        _ => MessageKey::ChildOfClosed(*id),
     }));
     keys.extend(execution.parent.report.as_ref().map(|_| MessageKey::Parent));
     keys.extend(callbacks);
@@ -189,9 +208,13 @@ fn keep_order(execution: &Execution, keys: &mut Vec<MessageKey>) {
     keys.retain(|key| rank(key).is_none_or(|(to, rank)| first.get(to) == Some(&rank)));
 }
 
-/// Whether the run has a pending message, or a task that is pending now or after a backoff.
+/// Whether a new leader must load the run, because it has pending work other than stored tasks and timers.
 pub fn has_work(execution: &Execution) -> bool {
-    has_tasks(execution) || !messages(execution).is_empty()
+    let has_unstored_task = match &execution.tasks.pending {
+        Some(task) => task.sticky_timeout.is_some(),
+        None => !execution.updates.admitted.is_empty(),
+    };
+    has_unstored_task && execution.can_dispatch() || !messages(execution).is_empty()
 }
 
 /// Whether the run is closed and has no pending messages, so that only its deletion remains.
@@ -217,144 +240,14 @@ pub fn has_active_work(
             && (execution.tasks.pending.is_some() || !execution.updates.admitted.is_empty())
 }
 
-/// The index row of a run with pending work. From it, a new leader can offer the run's tasks without reading the
-/// mutable state, which contains payloads.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct PendingRow {
-    /// All pending work, if it consists of a few tasks. Empty if the state must be read.
-    pub tasks: Vec<PendingRowTask>,
-    /// If `tasks` is not empty, the time by which the state must be read anyway.
-    pub wake_at: Option<Time>,
-}
-
-/// The fields of a task that a task queue needs.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct PendingRowTask {
-    pub queue: String,
-    pub priority_key: i32,
-    pub since: Time,
-    pub scheduled_event_id: i64,
-    pub attempt: i32,
-    /// None for a workflow task.
-    pub activity_stamp: Option<u32>,
-    pub fairness: Fairness,
-    pub placement: Placement,
-}
-
-const PENDING_ROW_KIND: u8 = b'o';
-const PENDING_ROW_VERSION: u8 = 1;
-/// Maximum number of activities for which the row lists tasks, because it is rebuilt on each change of the run.
-const PENDING_ROW_ACTIVITIES_MAX: usize = 8;
-
-/// The deployment versions to which a task of the run on this task queue may be dispatched.
-pub fn placement(execution: &Execution, queue: &str) -> Placement {
-    let normal_queue = if queue == execution.task_queue() { "" } else { execution.task_queue() };
-    execution.versioning.placement(normal_queue, !execution.has_completed_task())
-}
-
-impl PendingRowTask {
-    fn of(execution: &Execution, pending: PendingTask<'_>) -> Option<PendingRowTask> {
-        let task = |queue: &str, since, scheduled_event_id, attempt, priority_key, fairness| PendingRowTask {
-            queue: queue.to_owned(),
-            priority_key,
-            since,
-            scheduled_event_id,
-            attempt,
-            activity_stamp: None,
-            fairness,
-            placement: placement(execution, queue),
-        };
-        match pending {
-            PendingTask::WorkflowTask { queue, scheduled_event_id: id, attempt, scheduled_time, .. } => {
-                let priority = execution.start.priority.as_ref();
-                let key = priority.map_or(0, |priority| priority.priority_key);
-                Some(task(queue, scheduled_time, id, attempt, key, Fairness::of(priority)))
-            }
-            PendingTask::ActivityTask {
-                queue,
-                scheduled_event_id: id,
-                attempt,
-                stamp,
-                scheduled_time,
-                priority,
-                fairness,
-            } => {
-                let task = task(queue, scheduled_time, id, attempt, priority, fairness);
-                Some(PendingRowTask { activity_stamp: Some(stamp), ..task })
-            }
-            PendingTask::Wake(_) => None,
-        }
-    }
-}
-
-impl PendingRow {
-    /// Builds the row, or returns `None` if the run has no pending work.
-    pub fn of(execution: &Execution) -> Option<PendingRow> {
-        if !has_work(execution) {
-            return None;
-        }
-        // A sticky task is about to time out, which needs the state anyway.
-        let is_listed = execution.tasks.pending.as_ref().is_none_or(|task| task.sticky_timeout.is_none())
-            && execution.activities.len() <= PENDING_ROW_ACTIVITIES_MAX
-            && execution.updates.admitted.is_empty()
-            && messages(execution).is_empty();
-        if !is_listed {
-            return Some(PendingRow::default());
-        }
-        let leader_state = LeaderState::default();
-        let tasks = tasks(execution, &leader_state, Time::NEVER).into_iter();
-        let tasks = tasks.filter_map(|pending| PendingRowTask::of(execution, pending)).collect();
-        Some(PendingRow { tasks, wake_at: wake_at(execution) })
-    }
-
-    /// The run's only pending task, if that is a workflow task.
-    pub fn only_workflow_task(&self) -> Option<&PendingRowTask> {
-        self.tasks.first().filter(|task| self.tasks.len() == 1 && task.activity_stamp.is_none())
-    }
-
-    /// The most urgent of the run's pending tasks, if all are activities on the same queue.
-    pub fn only_activities_of_one_queue(&self) -> Option<&PendingRowTask> {
-        let first =
-            self.tasks.iter().min_by_key(|task| (fairness::priority(task.priority_key), task.since))?;
-        self.tasks
-            .iter()
-            .all(|task| task.activity_stamp.is_some() && task.queue == first.queue)
-            .then_some(first)
-    }
-
-    /// Whether offering these tasks is all the work that the run has at `now`.
-    pub fn suffices(&self, now: Time) -> bool {
-        !self.tasks.is_empty()
-            && self.tasks.iter().all(|task| task.since <= now)
-            && self.wake_at.is_none_or(|at| at > now)
-    }
-
-    pub fn encode(&self) -> Vec<u8> {
-        codec::encode(PENDING_ROW_KIND, PENDING_ROW_VERSION, self)
-    }
-
-    pub fn decode(bytes: &[u8]) -> Result<PendingRow, CodecError> {
-        codec::decode(PENDING_ROW_KIND, PENDING_ROW_VERSION, bytes)
-    }
-}
-
-/// Whether the run has a task that is pending now or after a backoff. A new leader does not load runs that only wait
-/// for timers or external requests.
-fn has_tasks(execution: &Execution) -> bool {
-    execution.can_dispatch()
-        && (execution.tasks.pending.is_some()
-            || !execution.updates.admitted.is_empty()
-            || execution.activities.values().any(|activity| activity.wants_worker()))
-}
-
 /// The run's earliest deadline according to its persisted state. A wake-up row is stored for it, so that an idle run
 /// needs no memory.
 pub fn wake_at(execution: &Execution) -> Option<Time> {
     earliest(execution, None).map(|own| execution.wall_time(own))
 }
 
-/// Like [`wake_at`], but including the leader's state. A started task has no schedule-to-start timeout, and a retry
-/// whose backoff has expired is a pending task, not a timer.
+/// Like [`wake_at`], but including the leader's state. A started task has no schedule-to-start timeout, and a call
+/// whose backoff has expired is a pending message, not a timer.
 pub fn wake_at_of_leader(execution: &Execution, leader_state: &LeaderState, now: Time) -> Option<Time> {
     let now = execution.run_time(now);
     let started = leader_state.started.as_ref().map(|task| task.deadline);
@@ -420,17 +313,8 @@ fn earliest(execution: &Execution, leader: Option<(&LeaderState, Time)>) -> Opti
     {
         consider(task.sticky_timeout.map(|timeout| task.scheduled_time + timeout));
     }
-    consider(execution.timers.values().map(|timer| timer.fire_at).min());
-    for activity in execution.activities.values().filter(|activity| !activity.is_paused()) {
-        consider(activity_deadline(activity));
-        // A first attempt is delayed only by a reset or an unpause.
-        let backs_off = execution.can_dispatch()
-            && activity.wants_worker()
-            && (activity.attempt > 1 || activity.scheduled_time > activity.first_scheduled_time);
-        if backs_off && leader.is_none_or(|(_, now)| activity.scheduled_time > now) {
-            consider(Some(activity.scheduled_time));
-        }
-    }
+    consider(execution.timers.summary().due);
+    consider(execution.activities.summary().due);
     for operation in execution.nexus.operations.values() {
         consider(operation.deadline().map(|(time, _)| time));
         consider(match operation.pending_call() {
@@ -448,21 +332,4 @@ fn earliest(execution: &Execution, leader: Option<(&LeaderState, Time)>) -> Opti
 fn retry_time(attempts: &Attempts, leader: Option<(&LeaderState, Time)>) -> Option<Time> {
     let pending = attempts.made > 0 && leader.is_none_or(|(_, now)| attempts.next_time > now);
     pending.then_some(attempts.next_time)
-}
-
-/// The activity's earliest timeout in its current state.
-pub fn activity_deadline(activity: &Activity) -> Option<Time> {
-    let a = &activity.scheduled;
-    let after = |start: Time, timeout: Option<Duration>| timeout.map(|timeout| start + timeout);
-    let mut deadline = activity.expiration();
-    let mut consider = |time: Option<Time>| deadline = deadline.into_iter().chain(time).min();
-    match &activity.started {
-        None => consider(after(activity.scheduled_time, set_duration(a.schedule_to_start_timeout.as_ref()))),
-        Some(start) => {
-            consider(after(start.time, set_duration(a.start_to_close_timeout.as_ref())));
-            let beat = activity.heartbeat_time.map_or(start.time, |beat| beat.max(start.time));
-            consider(after(beat, set_duration(a.heartbeat_timeout.as_ref())));
-        }
-    }
-    deadline
 }

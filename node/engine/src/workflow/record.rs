@@ -8,8 +8,8 @@ use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use everlog_proto::api::{
-    activity::v1::ActivityOptions, common::v1::Payloads, failure::v1::Failure, history::v1::HistoryEvent,
-    sdk::v1::UserMetadata, update::v1::Request as UpdateRequest,
+    activity::v1::ActivityOptions, common::v1::Payloads, enums::v1::EventType, failure::v1::Failure,
+    history::v1::HistoryEvent, sdk::v1::UserMetadata, update::v1::Request as UpdateRequest,
 };
 use prost::Message;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -31,6 +31,48 @@ pub enum Record {
     Internal(InternalRecord),
     /// A buffered event that now gets its id. It took effect when it was buffered.
     Flushed(Event),
+    /// Events that a reset copies from another run. Each takes effect like a [`Record::Event`].
+    Copied(Vec<EncodedEvent>),
+}
+
+impl Record {
+    /// The events that this record appends to the history.
+    pub fn events(&self) -> impl Iterator<Item = EncodedEvent<&Bytes>> {
+        let (own, copied) = match self {
+            Record::Event(event) | Record::Flushed(event) => (Some(event.encoded()), &[][..]),
+            Record::Internal(_) => (None, &[][..]),
+            Record::Copied(events) => (None, &events[..]),
+        };
+        let copied =
+            copied.iter().map(|it| EncodedEvent { id: it.id, event_type: it.event_type, bytes: &it.bytes });
+        own.into_iter().chain(copied)
+    }
+}
+
+/// A valid event that is decoded only on demand. A whole history of [`Event`]s would take several times its size.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct EncodedEvent<B = Bytes> {
+    pub id: i64,
+    event_type: i32,
+    pub bytes: B,
+}
+
+impl<B> EncodedEvent<B> {
+    pub fn event_type(&self) -> EventType {
+        EventType::try_from(self.event_type).unwrap_or_default()
+    }
+}
+
+impl EncodedEvent<&Bytes> {
+    pub fn into_owned(self) -> EncodedEvent {
+        EncodedEvent { id: self.id, event_type: self.event_type, bytes: self.bytes.clone() }
+    }
+}
+
+impl EncodedEvent {
+    pub fn decode(&self) -> Event {
+        Event::of_bytes(self.bytes.clone()).expect("it was made from a decoded event")
+    }
 }
 
 /// A history event with its protobuf bytes: encoded once, then hashed, logged, stored and served as such.
@@ -45,6 +87,10 @@ impl Event {
     pub fn new(event: impl Into<Box<HistoryEvent>>) -> Event {
         let event = event.into();
         Event { bytes: event.encode_to_vec().into(), event }
+    }
+
+    pub fn encoded(&self) -> EncodedEvent<&Bytes> {
+        EncodedEvent { id: self.event.event_id, event_type: self.event.event_type, bytes: &self.bytes }
     }
 
     /// Decodes a stored event.
@@ -246,6 +292,12 @@ pub enum InternalRecord {
     TaskProblems(Problems),
     /// The start attributes of the cron run that this run continues.
     CronRun(CronRun),
+    /// The scheduled time of an activity's attempt has come, so it joins the backlog of its queue.
+    ActivityBackoffEnded {
+        scheduled_event_id: i64,
+    },
+    /// Activities leave their queues until a workflow task completes, and so moves the run to another version.
+    AwaitsTransition,
     #[cfg(feature = "next-release")]
     SignalBytes(u64),
 }

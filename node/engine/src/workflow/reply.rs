@@ -36,7 +36,8 @@ pub enum Reply {
     Started(Started),
     /// Boxed, because it is the largest reply, and the most frequent.
     WorkflowTask(Box<WorkflowTaskReply>),
-    ActivityTask(Box<PollActivityTaskQueueResponse>),
+    /// With an event id, the task lacks its input: see [`attach_input`](super::decide::activity::attach_input).
+    ActivityTask(Box<PollActivityTaskQueueResponse>, Option<i64>),
     /// The offered task is no longer pending; the poller keeps waiting.
     TaskGone,
     Completed(Box<CompletedReply>),

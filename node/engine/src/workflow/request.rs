@@ -189,7 +189,7 @@ pub struct HistoryPrefix {
     /// The hash of the run's history up to `to`.
     pub hash: u64,
     /// The encoded events. For a run after the base of a reset, only those that may be reapplied.
-    pub events: Vec<bytes::Bytes>,
+    pub events: Vec<super::record::EncodedEvent>,
     /// Whether `events` has all of them.
     pub is_whole: bool,
 }

@@ -17,12 +17,13 @@ use crate::{
             history_key, history_start, run_row, wake_key,
         },
     },
+    task::{self, Offer},
     visibility::{Row as ListRow, index},
     workflow::{
         apply::apply_change,
         execution::Execution,
-        pending::{self, PendingRow},
-        record::{Change, Event, InternalRecord, Record},
+        pending,
+        record::{Change, EncodedEvent, Event, InternalRecord, Record},
     },
 };
 
@@ -43,12 +44,21 @@ pub fn apply(rows: &mut impl Rows, change: &Change) -> Result<Arc<Execution>, Ap
             Arc::new(execution)
         }
     };
+    replace_tasks(rows, before.as_deref(), &after);
     if after.deleted {
         delete(rows, before.as_deref(), &after)?;
     } else {
         write(rows, key, before.as_deref(), &after, change)?;
     }
     Ok(after)
+}
+
+fn replace_tasks(rows: &mut impl Rows, before: Option<&Execution>, after: &Execution) {
+    let mut replace = |task: &dyn Fn(&Execution) -> Option<Offer>| {
+        task::rows::replace(rows, before.and_then(task).as_ref(), task(after).as_ref());
+    };
+    replace(&pending::stored_workflow_task);
+    pending::changed_activities(before, after, |id| replace(&|run| pending::stored_activity_task(run, id)));
 }
 
 fn write(
@@ -64,19 +74,13 @@ fn write(
     {
         rows.upsert(current_key(&run.workflow), run.run_id.as_bytes().to_vec());
     }
-    let events: Vec<&Event> = change.records.iter().filter_map(event_of).collect();
+    let events: Vec<_> = change.records.iter().flat_map(Record::events).collect();
     for events in in_rows(&events) {
-        rows.put_new(history_key(run, events[0].event.event_id), history_bytes(events));
+        rows.put_new(history_key(run, events[0].id), history_bytes(events));
     }
-    let row = (before.and_then(PendingRow::of), PendingRow::of(after));
-    match row {
-        (None, Some(row)) if !mutant::is(Mutant::PendingRowMissing) => {
-            rows.put_new(run_row(Kind::PendingTasks, run), row.encode());
-        }
-        (Some(_), None) => rows.delete(run_row(Kind::PendingTasks, run)),
-        (Some(before), Some(row)) if before != row => {
-            rows.put(run_row(Kind::PendingTasks, run), row.encode())
-        }
+    match (before.is_some_and(pending::has_work), pending::has_work(after)) {
+        (false, true) => rows.put_new(run_row(Kind::PendingWork, run), Vec::new()),
+        (true, false) => rows.delete(run_row(Kind::PendingWork, run)),
         _ => {}
     }
     let wakes = (before.and_then(pending::wake_at), pending::wake_at(after));
@@ -114,8 +118,8 @@ pub(crate) fn output_bytes(before: &Execution, after: &Execution) -> usize {
         fields.iter().map(|(name, value)| name.len() + value.encoded_len()).sum::<usize>()
     };
     let index = (index_rows(before) + index_rows(after)) * ROW_BYTES;
-    // The payloads in a state are copies from its history, or are counted by `state_bytes`.
-    let state = after.approximate_bytes() + after.history_bytes as usize + after.state_bytes();
+    // Any activity may get a new task row.
+    let state = after.heap_bytes() + after.activities.len() * (2 * ROW_BYTES + after.workflow_id().len());
     // The event log has a copy of the visibility row, without the memo.
     let listed = bytes(&after.visible.memo) + 2 * bytes(&after.visible.search_attributes);
     let deleted_rows = if after.deleted { after.history_length() as usize } else { 0 };
@@ -124,11 +128,11 @@ pub(crate) fn output_bytes(before: &Execution, after: &Execution) -> usize {
 
 /// The keys of the pending and wake-up rows, by which a leader finds a run that has work.
 pub(crate) fn waking(run: &Execution) -> impl Iterator<Item = Vec<u8>> {
-    let row = pending::has_work(run).then(|| run_row(Kind::PendingTasks, run.key()));
+    let row = pending::has_work(run).then(|| run_row(Kind::PendingWork, run.key()));
     row.into_iter().chain(pending::wake_at(run).map(|at| wake_key(at, run.key())))
 }
 
-/// Removes all rows of a run.
+/// Removes all rows of a run, except those of its tasks.
 pub(crate) fn delete(
     rows: &mut impl Rows,
     before: Option<&Execution>,
@@ -142,7 +146,7 @@ pub(crate) fn delete(
     rows.delete_numbered(history_start(run));
     // Deleting a missing row would leave a tombstone, which every new leader has to scan.
     if before.is_none_or(pending::has_work) {
-        rows.delete(run_row(Kind::PendingTasks, run));
+        rows.delete(run_row(Kind::PendingWork, run));
     }
     if let Some(before) = before {
         if let Some(wake) = pending::wake_at(before) {
@@ -153,19 +157,13 @@ pub(crate) fn delete(
     Ok(())
 }
 
-pub(crate) fn event_of(record: &Record) -> Option<&Event> {
-    match record {
-        Record::Event(event) | Record::Flushed(event) => Some(event),
-        Record::Internal(_) => None,
-    }
-}
-
-/// A history row is read whole, so it ends with the event that exceeds this size. Only a reset writes this much at
-/// once.
-const HISTORY_ROW_BYTES_MAX: usize = 1 << 20;
+/// A history row is read whole, even for one event, so it ends with the event that exceeds this size.
+const HISTORY_ROW_BYTES_MAX: usize = 64 << 10;
 
 /// Splits the events of one change into rows.
-pub(crate) fn in_rows<'a>(events: &'a [&'a Event]) -> impl Iterator<Item = &'a [&'a Event]> {
+pub(crate) fn in_rows<'a>(
+    events: &'a [EncodedEvent<&'a Bytes>],
+) -> impl Iterator<Item = &'a [EncodedEvent<&'a Bytes>]> {
     let mut bytes = 0;
     events.chunk_by(move |before, _| {
         bytes += before.bytes.len();
@@ -176,13 +174,13 @@ pub(crate) fn in_rows<'a>(events: &'a [&'a Event]) -> impl Iterator<Item = &'a [
 }
 
 /// Encodes events as the API's `History` message. Concatenated rows are again a valid `History`.
-fn history_bytes(events: &[&Event]) -> Vec<u8> {
+fn history_bytes(events: &[EncodedEvent<&Bytes>]) -> Vec<u8> {
     const EVENTS_FIELD: u8 = 1 << 3 | 2;
     let mut bytes = Vec::with_capacity(events.iter().map(|event| event.bytes.len() + 6).sum());
     for event in events {
         bytes.push(EVENTS_FIELD);
         prost::encoding::encode_varint(event.bytes.len() as u64, &mut bytes);
-        bytes.extend_from_slice(&event.bytes);
+        bytes.extend_from_slice(event.bytes);
     }
     bytes
 }
@@ -251,6 +249,13 @@ impl EntityKey for WorkflowKey {
         rows.delete_range(from, to);
         rows.delete(current_key(self));
     }
+}
+
+/// The stored tasks of all runs of a workflow, or `None` if a state is unreadable.
+pub(crate) fn tasks(rows: &impl Rows, workflow: &WorkflowKey) -> Option<Vec<Offer>> {
+    let runs: Vec<Execution> =
+        executions(rows, workflow).into_iter().map(|(_, run)| run).collect::<Option<_>>()?;
+    Some(runs.iter().flat_map(pending::stored_tasks).collect())
 }
 
 /// The runs of a workflow: the row key of each, and its state if that can be decoded.

@@ -26,7 +26,7 @@ use crate::{
         decide::workflow_task,
         execution::Execution,
         leader_state::LeaderState,
-        record::{Event, InternalRecord, Record},
+        record::{EncodedEvent, Event, InternalRecord, Record},
         reply::Reply,
     },
 };
@@ -146,6 +146,11 @@ impl<'a> Transaction<'a> {
     /// Adds an event of another run, unchanged.
     pub fn copy(&mut self, event: Event) {
         self.push(Record::Event(event));
+    }
+
+    /// Adds the first events of another run, unchanged.
+    pub fn copy_all(&mut self, events: Vec<EncodedEvent>) {
+        self.push(Record::Copied(events));
     }
 
     /// Adds an event that another run had buffered, at the current time. It keeps its links and its principal.

@@ -1,10 +1,10 @@
 //! RPCs to the owner of a task queue.
 
 use everlog_engine::{
-    base::{fairness::Fairness, key::RunKey, reject::Reject, time::Time},
-    deployment::{Placement, WorkerVersion},
-    queue::{QueueKey, QueueKind, StickyWorkers, Task, TaskKey},
-    shard::OfferedTask,
+    base::reject::Reject,
+    deployment::WorkerVersion,
+    queue::{QueueKey, QueueKind, StickyWorkers},
+    task::{Notice, Offer},
 };
 use serde::{Deserialize, Serialize};
 
@@ -19,18 +19,13 @@ pub struct QueueName {
     kind: u8,
 }
 
-/// Adds a pending task to a queue. Fails with [`Reject::Overloaded`] if the owner's mailbox is full.
+/// Adds a pending task to its queue, or delivers a notice about it. Fails with [`Reject::Overloaded`] if the owner's
+/// mailbox is full.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct OfferTask {
-    queue: QueueName,
-    run: RunKey,
-    task: OfferedTask,
-    shard: u16,
-    queued_at: Time,
-    priority_key: i32,
-    placement: Placement,
-    fairness: Fairness,
-    deadline: Option<Time>,
+    pub shard: u16,
+    pub offer: Offer,
+    pub notice: Option<Notice>,
 }
 
 /// Asks what a node's sticky queues know about the workers of a normal queue.
@@ -48,43 +43,11 @@ rpcs! {
 pub(super) fn register(handlers: &mut Handlers, matching: &Matching) {
     let overloaded = || Reject::Overloaded("too many tasks wait for this node's queues".into());
     handlers.add(matching, move |matching, offer: OfferTask| {
-        let (key, task) = offer.into_parts();
-        std::future::ready(matching.try_offer(key, task).then_some(()).ok_or_else(overloaded))
+        std::future::ready(matching.try_offer(offer).then_some(()).ok_or_else(overloaded))
     });
     handlers.add(matching, move |matching, FindStickyWorkers { queue, version }| async move {
         matching.sticky_workers(queue.key().of_version(version)).await.ok_or_else(overloaded)
     });
-}
-
-impl OfferTask {
-    pub(super) fn new(queue: &QueueKey, task: Task) -> OfferTask {
-        let Task {
-            key: TaskKey { run, task },
-            shard,
-            queued_at,
-            priority_key,
-            placement,
-            fairness,
-            deadline,
-        } = task;
-        let queue = QueueName::new(queue);
-        OfferTask { queue, run, task, shard, queued_at, priority_key, placement, fairness, deadline }
-    }
-
-    fn into_parts(self) -> (QueueKey, Task) {
-        let OfferTask { queue, run, task, shard, queued_at, priority_key, placement, fairness, deadline } =
-            self;
-        let task = Task {
-            key: TaskKey { run, task },
-            shard,
-            queued_at,
-            priority_key,
-            placement,
-            fairness,
-            deadline,
-        };
-        (queue.key(), task)
-    }
 }
 
 impl QueueName {

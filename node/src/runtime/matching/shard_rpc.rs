@@ -11,7 +11,6 @@ use everlog_engine::{
     },
     entity::EntityRequest,
     queue,
-    shard::QueueFull,
     standalone::{
         StandaloneKey,
         request::{StandaloneRequest, StartStandaloneTask},
@@ -53,7 +52,8 @@ pub(super) enum StartedTask {
         to: i64,
         suffix: Vec<Proto<HistoryEvent>>,
     },
-    Activity(Proto<PollActivityTaskQueueResponse>),
+    /// With the id of the event from which a large input must be read.
+    Activity(Proto<PollActivityTaskQueueResponse>, Option<i64>),
 }
 
 /// Reports that no worker polls the queue of a sticky workflow task or of a query.
@@ -66,10 +66,6 @@ pub(super) struct ReportNoPoller {
     pub sticky: bool,
     pub silence: Option<Duration>,
 }
-
-/// Reports that a queue has no capacity for a task, which the shard must then hold back.
-#[derive(Debug, Serialize, Deserialize)]
-pub(super) struct ReportQueueFull(pub QueueFull);
 
 /// Asks for the pending tasks of a run to be offered again soon.
 #[derive(Debug, Serialize, Deserialize)]
@@ -86,7 +82,6 @@ pub(super) struct HasStartedTask(pub RunKey);
 rpcs! {
     StartTask => Option<StartedTask>, batched = true;
     ReportNoPoller => ();
-    ReportQueueFull => (), batched = true;
     RequestOffer => (), batched = true;
     ReturnTask => ();
     HasStartedTask => bool;
@@ -98,12 +93,6 @@ pub(super) fn register(handlers: &mut Handlers, context: &NodeContext) {
         let ReportNoPoller { workflow, run_id, scheduled_event_id, query, sticky, silence } = report;
         let request = Request::NoPoller { run_id, scheduled_event_id, query, sticky, silence };
         context.call((workflow, request)).await.map(drop)
-    });
-    handlers.add(context, async |context, ReportQueueFull(full)| {
-        if let Some(shard) = context.shard_of(full.run.workflow.slot()) {
-            shard.queue_full(full);
-        }
-        Ok(())
     });
     handlers.add(context, async |context, RequestOffer(run)| {
         context.offer_again(&run);
@@ -133,7 +122,9 @@ async fn start_task(context: NodeContext, start: StartTask) -> Result<Option<Sta
             let suffix = suffix.into_iter().map(Proto).collect();
             Some(StartedTask::Workflow { response: Proto(response), run, from, to, suffix })
         }
-        Reply::ActivityTask(task) => Some(StartedTask::Activity(Proto(*task))),
+        Reply::ActivityTask(task, input_event_id) => {
+            Some(StartedTask::Activity(Proto(*task), input_event_id))
+        }
         _ => None,
     })
 }
@@ -178,7 +169,7 @@ impl From<StartedTask> for DispatchedTask {
                 let history = HistorySpan { run, from, to, suffix };
                 DispatchedTask::Workflow(Box::new(WorkflowTaskReply { response: response.0, history }))
             }
-            StartedTask::Activity(task) => DispatchedTask::Activity(Box::new(task.0)),
+            StartedTask::Activity(task, _) => DispatchedTask::Activity(Box::new(task.0)),
         }
     }
 }

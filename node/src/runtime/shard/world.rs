@@ -8,18 +8,24 @@ use everlog_engine::{
         limits::Limits,
         rows::{self, Row},
     },
+    queue,
     shard::StateReader,
     standalone::{self, Standalone, StandaloneRun},
+    task::Offer,
     workflow::execution::Execution,
 };
 use everlog_raft_store::Tables;
 
-use crate::runtime::{limits::NamespaceLimits, state_machine};
+use crate::runtime::{
+    limits::NamespaceLimits,
+    state_machine::{self, StateMachine},
+};
 
 #[derive(Clone)]
 pub struct NodeWorld {
     pub tables: Tables,
     pub limits: Arc<NamespaceLimits>,
+    pub machine: Arc<StateMachine>,
 }
 
 impl StateReader for NodeWorld {
@@ -47,6 +53,10 @@ impl StateReader for NodeWorld {
     fn standalone(&self, run: &StandaloneRun) -> Option<Arc<Standalone>> {
         let state = state_machine::state_of(self.tables.get(&standalone::rows::state_key(run))?);
         state.inspect_err(|error| self.unreadable(run, error)).ok()
+    }
+
+    fn ramp(&self, task: &Offer) -> f32 {
+        queue::ramp(&self.machine.deployments().read(), task)
     }
 
     fn unreadable(&self, what: &dyn Debug, error: &dyn Debug) {

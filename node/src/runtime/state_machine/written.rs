@@ -6,14 +6,12 @@ use prometheus_client::metrics::{counter::Counter, family::Family};
 use everlog_common::metrics::{KindLabel, Metrics};
 
 /// The last label counts all other rows.
-const KINDS: [(&str, &[Kind]); 6] = [
+const KINDS: [(&str, &[Kind]); 7] = [
     ("state", &[Kind::Execution, Kind::Standalone, Kind::Schedule, Kind::Deployment, Kind::Semaphore]),
     ("history", &[Kind::History]),
     ("list", &[Kind::Visibility, Kind::Index, Kind::Tally, Kind::ScheduleList, Kind::StandaloneList]),
-    (
-        "wake",
-        &[Kind::Wake, Kind::PendingTasks, Kind::ScheduleWake, Kind::StandaloneWake, Kind::SemaphoreWake],
-    ),
+    ("wake", &[Kind::Wake, Kind::PendingWork, Kind::ScheduleWake, Kind::StandaloneWake, Kind::SemaphoreWake]),
+    ("task", &[Kind::Task, Kind::TaskCount]),
     ("event_log", &[Kind::EventLog, Kind::EventLogHead]),
     ("other", &[]),
 ];
@@ -38,7 +36,7 @@ impl Written {
             registry.register("everlog_rows_written", "Rows written by applied entries", rows);
             registry.register(
                 "everlog_row_bytes_written",
-                "Bytes of rows written by applied entries; estimated for states",
+                "Bytes of rows written by applied entries; for states, their memory",
                 bytes,
             );
         });

@@ -16,6 +16,7 @@ use everlog_engine::{
     },
     visibility::{Part, Purpose, Row},
 };
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use crate::services::visibility::ListQuery;
 
@@ -84,7 +85,8 @@ pub(super) struct Job {
     batch: Option<Arc<Batch>>,
     /// The number of targets, from counting until it is committed with the first page.
     total: Option<i64>,
-    seen: HashSet<(String, String)>,
+    /// Hashes of the workflow id and run id.
+    seen: HashSet<u64>,
     backoff: Duration,
 }
 
@@ -158,8 +160,10 @@ impl Job {
 
     fn commit_results(&mut self, batch: &Batch, results: &[bool]) -> Action {
         let (mut completed, mut failed) = (0, 0);
-        for (target, has_succeeded) in batch.page.iter().flat_map(|page| &page.targets).zip(results) {
-            if self.seen.len() >= SEEN_MAX || self.seen.insert(target.clone()) {
+        for ((id, run_id), has_succeeded) in batch.page.iter().flat_map(|page| &page.targets).zip(results) {
+            if self.seen.len() >= SEEN_MAX
+                || self.seen.insert(xxh3_64_with_seed(id.as_bytes(), xxh3_64(run_id.as_bytes())))
+            {
                 *(if *has_succeeded { &mut completed } else { &mut failed }) += 1;
             }
         }

@@ -80,6 +80,8 @@ pub struct Measurement {
     pub errors: u64,
     /// Calls that the server rejected to shed load, and that were retried.
     pub rejections: u64,
+    /// The largest relative deviation of a fairness key from its share.
+    pub share_deviation: f64,
     pub idle_bytes: Option<f64>,
     /// Cores that the server uses while all workflows sleep.
     pub idle_cores: Option<f64>,
@@ -144,7 +146,6 @@ impl Load {
         let hello = if is_restate { "hello-call" } else { "hello" };
         match work {
             Work::Start if is_restate => command.args(["--scenario", "start", "--concurrency", "64"]),
-            // One queue for all runs: each new one would keep another 50,000 tasks in memory and offer them repeatedly.
             Work::Start => command.args(["--scenario", "start", "--queue", "waiting", "--concurrency", "64"]),
             Work::OneActivity => command.args(["--scenario", hello, "--concurrency", "16"]),
             Work::Turnover { retention_seconds } => command
@@ -244,6 +245,7 @@ fn parse(json: &Value) -> Measurement {
         cpu_s_per_1000: number(&format!("server_cpu_s_per_1000_{unit}")),
         rss_mb: number("server_rss_peak_mb"),
         errors: json["errors"].as_u64().unwrap_or_default(),
+        share_deviation: number("share_deviation"),
         idle_bytes: json["idle_bytes_per_workflow"].as_f64(),
         idle_cores: json["idle_cpu_cores"].as_f64(),
     }

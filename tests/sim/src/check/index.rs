@@ -1,11 +1,12 @@
 //! Invariant (I8, I17): the index rows are exactly those derived from the state. A pending timer has a wake-up row, a
-//! run with pending tasks has a marker row, visibility rows are current, and no other row exists.
+//! waiting task has its row, visibility rows are current, and no other row exists.
 
 use everlog_engine::{
     base::rows::{self, Kind},
     deployment, schedule,
     shard::StateReader,
     standalone,
+    task::rows::Position,
     visibility::{
         Row,
         index::{self, Tally},
@@ -23,6 +24,7 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Checked {
     for (shard, log) in evidence.sim.logs.iter().enumerate() {
         let mut expected: BTreeMap<Vec<u8>, Option<Vec<u8>>> = BTreeMap::new();
         let mut tallies: BTreeMap<Vec<u8>, Tally> = BTreeMap::new();
+        let mut tasks = Vec::new();
         for run in evidence.runs.iter().filter(|run| run.shard == shard) {
             let (key, execution) = (run.execution.key(), &run.execution);
             expected.insert(rows::execution_key(key), Some(execution.encode()));
@@ -33,6 +35,7 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Checked {
             if pending::has_work(execution) {
                 expected.insert(pending_key(key), Some(Vec::new()));
             }
+            tasks.extend(pending::stored_tasks(execution));
             let row = Row::of(execution);
             let slot = key.workflow.slot();
             let (listed, encoded) = index::listed(slot, &row);
@@ -56,6 +59,7 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Checked {
             if let Some(state) =
                 evidence.sim.activity_state(wanted).filter(|_| is_here(evidence, wanted, shard))
             {
+                tasks.extend(standalone::activity::stored_task(&state));
                 let run_id = state.run_id().as_bytes().to_vec();
                 expected.insert(standalone::rows::current_key(&wanted.key), Some(run_id));
                 expected.insert(standalone::rows::state_key(&state.run), Some(state.encode()));
@@ -75,6 +79,12 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Checked {
                 expected.extend(standalone::rows::list_row(&state).map(|(key, row)| (key, Some(row))));
             }
         }
+        let mut counts = BTreeMap::<_, u64>::new();
+        for task in tasks {
+            expected.insert(Position::of(&task).key(), Some(task.encode()));
+            *counts.entry(Position::of(&task).backlog.count_key()).or_default() += 1;
+        }
+        expected.extend(counts.into_iter().map(|(key, count)| (key, Some(count.to_be_bytes().to_vec()))));
         for (key, value) in log.reference.rows() {
             // A slot whose release was lost stays held until there is contention for it.
             if is_history_or_current(key) || key[2] == Kind::Semaphore as u8 {
@@ -99,7 +109,7 @@ fn is_here(evidence: &Evidence<'_>, wanted: &SimActivity, shard: usize) -> bool 
 
 fn pending_key(run: &everlog_engine::base::key::RunKey) -> Vec<u8> {
     let mut key = rows::execution_key(run);
-    key[2] = Kind::PendingTasks as u8;
+    key[2] = Kind::PendingWork as u8;
     key
 }
 

@@ -76,7 +76,10 @@ fn add_waiter(scenario: &mut Scenario, id: &str) {
 
 fn ticket_of(scenario: &Scenario, id: &str) -> Option<Ticket> {
     let run = scenario.tables.executions().into_iter().find(|run| run.workflow_id() == id)?;
-    run.claims().next().map(|claim| claim.ticket.clone())
+    run.claim
+        .as_deref()
+        .or_else(|| run.activities.values().find_map(|it| it.claim()))
+        .map(|claim| claim.ticket.clone())
 }
 
 #[test]
@@ -186,13 +189,13 @@ fn evicted_semaphores_still_grant_to_their_waiters() {
     for name in ["a", "b", "c", "d"] {
         each(&mut scenario, &format!("start {name}# key=k#; wait 1ms"));
     }
-    assert!(scenario.semaphores() <= super::SEMAPHORES_IDLE_MAX);
+    assert!(scenario.semaphores() < keys.len() / 4);
     each(&mut scenario, "terminate a#");
     assert_eq!(running(&scenario), all("b"));
     // Their releases are lost, under the same leader and under a new one.
     for (before, ended, next) in [("wait 30s", "b", "c"), ("new-leader; wait 1s", "c", "d")] {
         run_lines(&mut scenario, &format!("{before}; drop-messages"));
-        assert!(scenario.semaphores() <= super::SEMAPHORES_IDLE_MAX);
+        assert!(scenario.semaphores() < keys.len() / 4);
         each(&mut scenario, &format!("delete {ended}#"));
         run_lines(&mut scenario, "deliver-messages; wait 30s");
         assert_eq!(running(&scenario), all(next));

@@ -78,7 +78,7 @@ static PLACEHOLDER: LazyLock<Shared<Execution>> = LazyLock::new(|| Execution::de
 
 /// Whether a reply needs no read index. A dispatched task is fenced by its token, so a stale leader does no harm.
 fn needs_no_read_index(reply: &Reply) -> bool {
-    matches!(reply, Reply::WorkflowTask(_) | Reply::ActivityTask(_) | Reply::TaskGone)
+    matches!(reply, Reply::WorkflowTask(_) | Reply::ActivityTask(..) | Reply::TaskGone)
 }
 
 /// Converts rejections that wrote records, which are replies inside the engine, into errors for the caller.
@@ -210,7 +210,7 @@ impl Batch<RunChanges> {
                 }
                 let soft = tx.best_effort
                     || (may_be_soft
-                        && matches!(reply, Some(Reply::ActivityTask(_) | Reply::OutcomeRecorded(_))));
+                        && matches!(reply, Some(Reply::ActivityTask(..) | Reply::OutcomeRecorded(_))));
                 self.accept(workflow, tx, soft);
                 debug_assert!(
                     self.is_replayed(workflow, run_id),

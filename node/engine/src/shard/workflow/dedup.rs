@@ -47,7 +47,7 @@ pub(super) fn is_duplicate(
         return false;
     }
     earlier_runs(workflow, run_id, since, reader)
-        .any(|run| run.requests.signal_ids.contains(request_id) || run.requests.cancel_id == *request_id)
+        .any(|run| run.requests.signal_ids.contains_key(request_id) || run.requests.cancel_id == *request_id)
 }
 
 /// The reply to a client request that an earlier run has already accepted.
@@ -71,13 +71,13 @@ pub(super) fn answer(
     match request {
         Request::Start(request) => earlier.find_map(|run| start::repeated_of(&run, &request.request_id)),
         Request::SignalWithStart(request) if !request.request_id.is_empty() => {
-            let run = earlier.find(|run| run.requests.signal_ids.contains(&request.request_id))?;
+            let run = earlier.find(|run| run.requests.signal_ids.contains_key(&request.request_id))?;
             Some(start::signaled_already(&run))
         }
         Request::Signal(request)
             if !request.request_id.is_empty() && means_current(&request.workflow_execution) =>
         {
-            let run = earlier.find(|run| run.requests.signal_ids.contains(&request.request_id))?;
+            let run = earlier.find(|run| run.requests.signal_ids.contains_key(&request.request_id))?;
             Some(Reply::Signaled { run_id: run.run_id().to_owned() })
         }
         Request::Cancel(request)
@@ -97,8 +97,8 @@ fn knows(run: &Execution, request: &Request) -> bool {
             run.origin.request_id == request.request_id
                 || run.requests.attached.contains_key(&request.request_id)
         }
-        Request::SignalWithStart(request) => run.requests.signal_ids.contains(&request.request_id),
-        Request::Signal(request) => run.requests.signal_ids.contains(&request.request_id),
+        Request::SignalWithStart(request) => run.requests.signal_ids.contains_key(&request.request_id),
+        Request::Signal(request) => run.requests.signal_ids.contains_key(&request.request_id),
         Request::Cancel(request) => run.requests.cancel_id == request.request_id,
         _ => true,
     }

@@ -10,7 +10,6 @@ mod tests;
 
 use std::{iter::successors, sync::Arc};
 
-use bytes::Bytes;
 use everlog_proto::api::{
     enums::v1::{ResetReapplyExcludeType, WorkflowExecutionStatus as Status},
     workflowservice::v1::ResetWorkflowExecutionRequest,
@@ -28,7 +27,7 @@ use crate::{
         decide::reset,
         execution::Execution,
         message::Body,
-        record::Event,
+        record::{EncodedEvent, Event},
         request::{HistoryPrefix, Request, ResetTo},
         run_rows,
     },
@@ -93,7 +92,7 @@ fn read(
         // The rows are read after the state, so they may be ahead of it.
         stored.retain(|event| event.event.event_id <= to);
         found += stored.len();
-        events.extend(stored.into_iter().filter(&is_wanted).map(|event| event.bytes));
+        events.extend(stored.into_iter().filter(&is_wanted).map(|event| event.encoded().into_owned()));
     }
     let is_whole = events.len() == found;
     let prefix = HistoryPrefix { run: run.key().clone(), from, to, hash: run.history_hash, events, is_whole };
@@ -122,7 +121,7 @@ fn histories_of_reset(
     for later in successors(next(&base), |last| next(last)).take(hops) {
         let history = read(&later, 1, |event| reset::is_reappliable(event, &excluded), reader)?;
         events += later.history_length() as usize;
-        bytes += history.events.iter().map(Bytes::len).sum::<usize>();
+        bytes += history.events.iter().map(|event| event.bytes.len()).sum::<usize>();
         histories.push(history);
         if events > LATER_EVENTS_MAX || bytes > LATER_BYTES_MAX {
             break;
@@ -142,7 +141,7 @@ pub(super) fn history(
     run: &RunKey,
     from: i64,
     reader: &dyn StateReader,
-) -> Vec<Event> {
+) -> Vec<EncodedEvent> {
     let prefix =
         prefetched.iter().find(|prefix| prefix.run == *run && prefix.from == from && prefix.is_whole);
     prefix.and_then(|prefix| complete(prefix, reader)).unwrap_or_else(|| reader.history(run, from))
@@ -154,23 +153,22 @@ pub(super) fn reappliable(
     run: &RunKey,
     excluded: &[ResetReapplyExcludeType],
     reader: &dyn StateReader,
-) -> Vec<Event> {
+) -> Vec<EncodedEvent> {
     let prefix = prefetched.iter().find(|prefix| prefix.run == *run);
     let mut events =
         prefix.and_then(|prefix| complete(prefix, reader)).unwrap_or_else(|| reader.history(run, 1));
-    events.retain(|event| reset::is_reappliable(event, excluded));
+    events.retain(|event| reset::is_reappliable(&event.decode(), excluded));
     events
 }
 
 /// Appends the events that were committed after a prefix was read. `None` if the run has been replaced since.
-fn complete(prefix: &HistoryPrefix, reader: &dyn StateReader) -> Option<Vec<Event>> {
+fn complete(prefix: &HistoryPrefix, reader: &dyn StateReader) -> Option<Vec<EncodedEvent>> {
     let HistoryPrefix { run, to, hash, events, .. } = prefix;
     let stored = reader.execution(run)?;
     let newer = if stored.history_length() > *to { reader.history(run, to + 1) } else { Vec::new() };
-    let mut events = events.iter().cloned().map(Event::of_bytes).collect::<Result<Vec<_>, _>>().ok()?;
-    let is_same_run = newer.iter().fold(*hash, hash_event) == stored.history_hash;
-    events.extend(newer);
-    is_same_run.then_some(events)
+    let is_same_run =
+        newer.iter().fold(*hash, |hash, event| hash_event(hash, &event.decode())) == stored.history_hash;
+    is_same_run.then(|| events.iter().cloned().chain(newer).collect())
 }
 
 /// The latest run of a chain. It is searched from both ends, because earlier and later runs may have been deleted.

@@ -18,7 +18,7 @@ use crate::{
             reset::{self, Base, Reapplied},
         },
         message::{self, Outcome},
-        record::{Event, Record},
+        record::{EncodedEvent, Record},
         reply::Reply,
         request::{HistoryPrefix, ResetTo},
         transaction::Transaction,
@@ -65,8 +65,9 @@ impl Batch<RunChanges> {
             next_event_id: base_state.next_event_id + i64::from(is_due),
             events: self.events(base_state.key(), reader),
         };
+        let before_termination = base.events.len();
         if is_current {
-            base.events.extend(events_of(&current.records).cloned());
+            base.events.extend(events_of(&current.records));
         }
         reset::check(&base, request)?;
         if current.execution.origin.request_id == request.request_id {
@@ -75,13 +76,13 @@ impl Batch<RunChanges> {
         let excluded = reset::exclusions(request);
         let chain = self.later_events(workflow, &base, &current, &excluded, reader)?;
         let point = request.workflow_task_finish_event_id;
-        let mut later_events: Vec<&Event> = Vec::new();
+        let mut later_events: Vec<&EncodedEvent> = Vec::new();
         if !reset::excludes_all(&excluded) {
-            later_events.extend(base.events.iter().filter(|event| event.event.event_id >= point));
+            later_events.extend(base.events.iter().filter(|event| event.id >= point));
             later_events.extend(&chain);
         } else if is_current {
             // Events that were buffered when the run was terminated are always considered.
-            later_events.extend(events_of(&current.records));
+            later_events.extend(&base.events[before_termination..]);
         }
         let new_run_id = ctx.run_id();
         let later_events = Reapplied { events: later_events, excluded: &excluded };
@@ -139,8 +140,8 @@ impl Batch<RunChanges> {
         current: &Transaction<'_>,
         excluded: &[everlog_proto::api::enums::v1::ResetReapplyExcludeType],
         reader: &dyn StateReader,
-    ) -> Result<Vec<Event>, Reject> {
-        let mut later_events: Vec<Event> = Vec::new();
+    ) -> Result<Vec<EncodedEvent>, Reject> {
+        let mut later_events: Vec<EncodedEvent> = Vec::new();
         if reset::excludes_all(excluded) {
             return Ok(later_events);
         }
@@ -150,9 +151,9 @@ impl Batch<RunChanges> {
             let run_id = find_run(workflow, &run_id, reader)?;
             let run = &workflow.runs.get(&run_id).ok_or_else(Reject::execution_not_found)?.execution;
             let mut events = prefetch::reappliable(&self.changes.prefetched, run.key(), excluded, reader);
-            events.extend(self.added_events(run.key()).cloned());
+            events.extend(self.added_events(run.key()));
             if *current.execution.key().run_id == *run_id {
-                events.extend(events_of(&current.records).cloned());
+                events.extend(events_of(&current.records));
             }
             examined += run.history_length() as usize;
             bytes += events.iter().map(|event| event.bytes.len()).sum::<usize>();
@@ -169,13 +170,13 @@ impl Batch<RunChanges> {
     }
 
     /// The events of a run, with those that this batch has added.
-    pub(super) fn events(&self, run: &RunKey, reader: &dyn StateReader) -> Vec<Event> {
+    pub(super) fn events(&self, run: &RunKey, reader: &dyn StateReader) -> Vec<EncodedEvent> {
         let mut events = prefetch::history(&self.changes.prefetched, run, 1, reader);
-        events.extend(self.added_events(run).cloned());
+        events.extend(self.added_events(run));
         events
     }
 
-    fn added_events(&self, run: &RunKey) -> impl Iterator<Item = &Event> {
+    fn added_events(&self, run: &RunKey) -> impl Iterator<Item = EncodedEvent> {
         events_of(self.changes.get(&run.run_id).map(|change| &change.records[..]).unwrap_or_default())
     }
 }
@@ -194,17 +195,14 @@ pub(super) fn end_of_chain(
     }
     let event = last.parent.report.as_ref().map(|report| report.0.clone()).or_else(|| {
         let mut events = prefetch::history(prefetched, last.key(), last.close_event_id, reader);
-        events.pop().map(|event| *event.event)
+        events.pop().map(|event| *event.decode().event)
     });
     let child = Proto(message::execution_of(&last));
     event.map_or(Outcome::Unknown, |event| Outcome::Closed { child, event: Box::new(Proto(event)) })
 }
 
-fn events_of(records: &[Record]) -> impl Iterator<Item = &Event> {
-    records.iter().filter_map(|record| match record {
-        Record::Event(event) | Record::Flushed(event) => Some(event),
-        Record::Internal(_) => None,
-    })
+fn events_of(records: &[Record]) -> impl Iterator<Item = EncodedEvent> {
+    records.iter().flat_map(Record::events).map(EncodedEvent::into_owned)
 }
 
 /// Follows resets from a closed run to the run that now receives its children's messages.

@@ -6,41 +6,40 @@ use super::record;
 use crate::{
     base::{
         fairness::Fairness,
-        time::Time,
         token::{TaskToken, TokenTask},
     },
+    deployment::Placement,
     semaphore::{Holder, Ticket, TicketMessage},
     standalone::{
         record::ActivityRecord, request::StartStandaloneTask, state::Standalone, transaction::Transaction,
     },
+    task::{Offer, OfferedTask},
     workflow::{execution::ActivityStart, message::Outcome, reply::Reply},
 };
 
-/// An attempt that waits for a worker.
-#[derive(Clone, Debug, PartialEq)]
-pub struct PendingAttempt<'a> {
-    pub queue: &'a str,
-    pub attempt: i32,
-    pub stamp: u32,
-    pub scheduled_time: Time,
-    pub priority: i32,
-    pub fairness: Fairness,
-}
-
-/// The task to offer to the task queue at `now`, if any.
-pub fn pending_task(state: &Standalone, now: Time) -> Option<PendingAttempt<'_>> {
-    let body = state.activity().filter(|_| state.is_running())?;
-    let scheduled_time =
-        super::dispatch_time(body).filter(|at| *at <= now && !body.activity.waits_for_slot())?;
-    let activity = &body.activity;
-    Some(PendingAttempt {
-        queue: activity.queue(),
-        attempt: activity.attempt,
-        stamp: activity.stamp,
-        scheduled_time,
+/// The activity's task, if it waits for a worker.
+pub fn stored_task(state: &Standalone) -> Option<Offer> {
+    let activity =
+        &state.activity().filter(|body| state.is_running() && body.activity.is_in_backlog())?.activity;
+    Some(Offer {
+        run: state.run.run.clone(),
+        queue: activity.queue().to_owned(),
+        task: OfferedTask::StandaloneActivity { attempt: activity.attempt, stamp: activity.stamp },
+        scheduled_time: activity.scheduled_time,
         priority: activity.scheduled.priority.as_ref().map_or(0, |priority| priority.priority_key),
         fairness: Fairness::of(activity.scheduled.priority.as_ref()),
+        // Routed by the queue's routing config alone.
+        placement: Placement::default(),
+        deadline: None,
     })
+}
+
+/// Adds the attempt to the backlog if its backoff or start delay has expired.
+pub(in crate::standalone) fn end_backoff(tx: &mut Transaction<'_>) {
+    let activity = tx.state.activity().filter(|_| tx.state.is_running()).map(|body| &body.activity);
+    if activity.is_some_and(|activity| activity.is_backing_off() && activity.scheduled_time <= tx.ctx.now) {
+        record(tx, ActivityRecord::BackoffEnded);
+    }
 }
 
 /// Records an offered attempt as started by a poller. Idempotent by the poll's request id.
@@ -80,7 +79,7 @@ pub fn start_task(tx: &mut Transaction<'_>, request: &StartStandaloneTask) -> Re
             record(tx, ActivityRecord::Started { attempt, start, sdk_name, sdk_version });
         }
     }
-    task(&tx.state).map_or(Reply::TaskGone, |task| Reply::ActivityTask(Box::new(task)))
+    task(&tx.state).map_or(Reply::TaskGone, |task| Reply::ActivityTask(Box::new(task), None))
 }
 
 /// Undoes the start of an attempt that never reached a worker, so that it is dispatched again. A cancellation or reset

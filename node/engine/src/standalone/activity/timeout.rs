@@ -16,7 +16,7 @@ use crate::{
     workflow::decide::activity::{no_time_to_retry, timed_out, timeout_rank},
 };
 
-/// Fires the earliest expired timeout. An expired backoff needs no record: it just makes the attempt pending.
+/// Fires the earliest expired timeout.
 pub(in crate::standalone) fn time_out(tx: &mut Transaction<'_>) {
     let now = tx.ctx.now;
     let Some(body) = tx.state.activity() else { return };

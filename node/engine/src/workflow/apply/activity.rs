@@ -11,9 +11,12 @@ use everlog_proto::api::{
 
 use super::pause;
 use crate::{
-    base::{codec::Proto, time::Time},
+    base::{codec::Proto, heap, time::Time},
     workflow::execution::{Activity, ActivityStart, Execution, Pause},
 };
+
+/// The memory up to which an input stays in the state, which saves a read at each dispatch. Part of the stored format.
+const INLINE_INPUT_BYTES_MAX: usize = 2 << 10;
 
 pub(super) fn scheduled(
     execution: &mut Execution,
@@ -21,8 +24,16 @@ pub(super) fn scheduled(
     event_id: i64,
     at: Time,
 ) {
+    let mut scheduled = attributes.clone();
+    let is_input_in_history =
+        heap::input_bytes(scheduled.input.as_ref(), scheduled.header.as_ref()) > INLINE_INPUT_BYTES_MAX;
+    if is_input_in_history {
+        (scheduled.input, scheduled.header) = (None, None);
+    }
     let activity = Activity {
-        scheduled: Proto(attributes.clone()).into(),
+        scheduled: Proto(scheduled).into(),
+        is_input_in_history,
+        reached_time: at,
         first_scheduled_time: at,
         scheduled_time: at,
         attempt: 1,

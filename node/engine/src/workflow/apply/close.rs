@@ -36,9 +36,7 @@ pub(super) fn closed(execution: &mut Execution, event: &HistoryEvent, at: Time) 
     if execution.start.input.is_some() {
         execution.start.0.input = None;
     }
-    if !execution.activities.is_empty() {
-        execution.activities.values_mut().for_each(|activity| activity.scheduled.0.input = None);
-    }
+    execution.activities.update_all(|activity| activity.scheduled.0.input = None);
     execution.timers.clear();
     execution.tasks.buffered.clear();
     if execution.is_ended_by_reset() {

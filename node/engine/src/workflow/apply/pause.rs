@@ -6,7 +6,7 @@ use everlog_proto::api::{
 
 use crate::{
     base::time::Time,
-    workflow::execution::{Execution, Pause},
+    workflow::execution::{Activity, Execution, Pause},
 };
 
 pub(super) fn paused(
@@ -38,7 +38,7 @@ pub(super) fn update_info(execution: &mut Execution) {
         entries.push(format!("Workflow:{}", execution.workflow_id()));
         entries.extend((!pause.reason.is_empty()).then(|| format!("Reason:{}", pause.reason)));
     }
-    for activity in execution.activities.values().filter(|activity| activity.is_paused()) {
+    for (_, activity) in execution.activities.flagged(Activity::PAUSED) {
         let entry = format!("property:activityType={}", activity.kind());
         if !entries.contains(&entry) {
             entries.push(entry);

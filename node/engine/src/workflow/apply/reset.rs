@@ -29,12 +29,10 @@ pub(super) fn made(execution: &mut Execution, copied: &[Copied], request_id: &st
     let run = set_duration(execution.start.workflow_run_timeout.as_ref()).map(|timeout| now + timeout);
     execution.start.0.workflow_execution_expiration_time = all.map(Time::proto);
     execution.run_expiration = run.map(|run| all.map_or(run, |all| run.min(all)));
-    for child in execution.children.values_mut() {
-        child.may_have_closed = true;
-    }
-    for activity in execution.activities.values_mut() {
-        (activity.scheduled_time, activity.first_scheduled_time) = (now, now);
-    }
+    execution.children.update_all(|child| child.may_have_closed = true);
+    execution.activities.update_all(|activity| {
+        (activity.scheduled_time, activity.first_scheduled_time, activity.reached_time) = (now, now, now);
+    });
 }
 
 pub(super) fn has_made(execution: &mut Execution, made: &MadeByReset) {

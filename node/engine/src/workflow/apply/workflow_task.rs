@@ -85,6 +85,7 @@ pub(super) fn completed(
     tasks.last_completed_started_event_id = attributes.started_event_id;
     tasks.last_completed_event_id = event_id;
     tasks.close_attempted = false;
+    tasks.awaits_transition = false;
     tasks.problems = Problems::default();
     build::completed_task(execution, attributes, event_id, at);
     versioning::task_completed(&mut execution.versioning, attributes);

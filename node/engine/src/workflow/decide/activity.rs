@@ -24,7 +24,7 @@ mod tests;
 
 pub use command::{check_options, normalise_start, request_cancel, schedule};
 pub use describe::pending_info;
-pub use dispatch::{priority, start_eagerly, start_task, undo_start};
+pub use dispatch::{attach_input, priority, start_eagerly, start_task, undo_start};
 pub use failure::oversize;
 pub use options::update as update_options;
 pub use pause::{pause, unpause};

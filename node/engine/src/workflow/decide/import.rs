@@ -33,7 +33,7 @@ use crate::{
             Resolution,
             callback::{self, DeliveryResult},
         },
-        record::{Event, InternalRecord},
+        record::{EncodedEvent, Event, InternalRecord},
         transaction::{NewRun, Transaction},
     },
 };
@@ -85,10 +85,11 @@ pub fn begin(ctx: &DecisionContext<'_>, key: RunKey, import: &Import) -> Result<
 }
 
 /// Checks a repeated import. Fails with `AlreadyExists` if the source has new events that the imported run lacks.
-pub fn check_repeated(here: &[Event], import: &Import) -> Result<(), Reject> {
+pub fn check_repeated(here: &[EncodedEvent], import: &Import) -> Result<(), Reject> {
     use EventType::*;
     let is_missing = |(at, event): &(usize, &Event)| {
-        let is_same = |known: &Event| {
+        let is_same = |known: &EncodedEvent| {
+            let known = known.decode();
             (known.event.event_type, known.event.event_time)
                 == (event.event.event_type, event.event.event_time)
         };
@@ -335,7 +336,7 @@ fn resume(tx: &mut Transaction<'_>, task: Task, import: &Import) -> Result<(), R
 /// Restores an activity's attempt. A started attempt stays started until it times out, because it may be the only one
 /// allowed.
 fn restore_activity(tx: &mut Transaction<'_>, info: &PendingActivityInfo) -> Result<(), String> {
-    let found = tx.execution.activities.iter().find(|(_, activity)| activity.id() == info.activity_id);
+    let found = tx.execution.activity_by_id(&info.activity_id);
     let (scheduled_event_id, activity) =
         found.map(|(id, it)| (*id, it.clone())).ok_or("it is not pending")?;
     require(ATTEMPTS.contains(&info.attempt) && info.encoded_len() <= EVENT_BYTES_MAX, "it is out of range")?;

@@ -8,11 +8,12 @@ mod point;
 mod reapply;
 
 use everlog_proto::api::{
-    enums::v1::{ResetReapplyExcludeType as Exclude, ResetReapplyType, RetryState, WorkflowTaskFailedCause},
+    enums::v1::{
+        EventType, ResetReapplyExcludeType as Exclude, ResetReapplyType, RetryState, WorkflowTaskFailedCause,
+    },
     failure::v1::{Failure, ResetWorkflowFailureInfo, failure::FailureInfo},
     history::v1::{
-        ActivityTaskFailedEventAttributes, ActivityTaskStartedEventAttributes, HistoryEvent,
-        WorkflowTaskFailedEventAttributes, history_event::Attributes,
+        ActivityTaskFailedEventAttributes, WorkflowTaskFailedEventAttributes, history_event::Attributes,
     },
     workflowservice::v1::ResetWorkflowExecutionRequest,
 };
@@ -34,7 +35,7 @@ use crate::{
         },
         execution::{Copied, Execution, MadeByReset},
         leader_state::LeaderState,
-        record::{Event, InternalRecord},
+        record::{EncodedEvent, InternalRecord},
         transaction::{NewRun, Transaction},
     },
 };
@@ -48,7 +49,7 @@ pub struct Base<'a> {
     /// Its next event id when the reset was requested.
     pub next_event_id: i64,
     /// All its events, including those added if the reset terminated it.
-    pub events: Vec<Event>,
+    pub events: Vec<EncodedEvent>,
 }
 
 /// Deduplicates a reset by request id: returns the id of the run that an earlier attempt created.
@@ -103,11 +104,10 @@ pub fn begin(
     let key = base.execution.key().workflow.run(new_run_id);
     let mut tx = Transaction::new(ctx, Execution::fresh(key), LeaderState::default());
     let last_event_id = request.workflow_task_finish_event_id - 1;
-    let copied = base.events.iter().take_while(|event| event.event.event_id <= last_event_id);
-    copied.for_each(|event| tx.copy(event.clone()));
+    tx.copy_all(base.events.iter().take_while(|event| event.id <= last_event_id).cloned().collect());
     tx.record(InternalRecord::Created {
         request_id: base.execution.origin.request_id.clone(),
-        user_metadata: base.events.first().and_then(|event| event.event.user_metadata.clone()).map(Proto),
+        user_metadata: base.events.first().and_then(|event| event.decode().event.user_metadata).map(Proto),
     });
     tx.record(InternalRecord::MadeByReset {
         copied: copied_from(base.execution, last_event_id),
@@ -118,7 +118,7 @@ pub fn begin(
     fail_task(&mut tx, base, request);
     fail_started_activities(&mut tx, base, request);
     // Keep deduplicating the signals that the base run acknowledged.
-    for id in base.execution.requests.signal_ids.iter() {
+    for id in base.execution.requests.signal_ids.keys() {
         tx.record(InternalRecord::SignalRequest(id.clone()));
     }
     reapply::reapply(&mut tx, later);
@@ -164,16 +164,12 @@ fn fail_started_activities(
     base: &Base<'_>,
     request: &ResetWorkflowExecutionRequest,
 ) {
-    let copied = base.events.iter().map(|event| &*event.event);
-    let copied = copied.take_while(|event| event.event_id < request.workflow_task_finish_event_id);
-    let started: Vec<(i64, ActivityTaskStartedEventAttributes)> = copied
-        .filter_map(|event: &HistoryEvent| match &event.attributes {
-            Some(Attributes::ActivityTaskStartedEventAttributes(a)) => Some((event.event_id, a.clone())),
-            _ => None,
-        })
-        .collect();
-    for (started_event_id, start) in started {
-        if tx.execution.activities.contains_key(&start.scheduled_event_id) {
+    let copied = base.events.iter().take_while(|event| event.id < request.workflow_task_finish_event_id);
+    for event in copied.filter(|event| event.event_type() == EventType::ActivityTaskStarted) {
+        let started_event_id = event.id;
+        if let Some(Attributes::ActivityTaskStartedEventAttributes(start)) = event.decode().event.attributes
+            && tx.execution.activities.contains_key(&start.scheduled_event_id)
+        {
             tx.event(Attributes::ActivityTaskFailedEventAttributes(ActivityTaskFailedEventAttributes {
                 failure: Some(failure(&request.reason)),
                 scheduled_event_id: start.scheduled_event_id,

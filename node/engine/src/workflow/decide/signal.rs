@@ -49,7 +49,7 @@ fn signaled(tx: &Transaction<'_>) -> Reply {
 pub fn is_repeated(tx: &Transaction<'_>, request_id: &str) -> bool {
     !request_id.is_empty()
         && !mutant::is(Mutant::SignalDedupeLost)
-        && tx.execution.requests.signal_ids.contains(request_id)
+        && tx.execution.requests.signal_ids.contains_key(request_id)
 }
 
 /// Checks that the run can accept another signal now.

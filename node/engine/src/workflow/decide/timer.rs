@@ -109,8 +109,7 @@ pub fn wake(tx: &mut Transaction<'_>) -> bool {
     let mut due: Vec<_> = tx
         .execution
         .timers
-        .iter()
-        .filter(|(_, timer)| timer.fire_at <= now)
+        .due(now)
         .map(|(id, timer)| (timer.fire_at, timer.started_event_id, id.clone()))
         .collect();
     due.sort();

@@ -14,23 +14,28 @@ use super::Pause;
 use crate::{
     base::{
         codec::Proto,
+        heap,
         key::RunKey,
         limits::Limits,
         shared::Shared,
         time::{Time, set_duration},
+        trie::{Item, Names, Summary},
     },
     deployment::WorkerVersion,
-    semaphore::{Claim, Holder},
+    semaphore::{Claim, Holder, Stage},
 };
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Activity {
-    /// Shared, so that a start or a heartbeat does not copy the input.
     pub scheduled: Shared<Proto<ActivityTaskScheduledEventAttributes>>,
+    /// Input and header are large, so `scheduled` omits them. They are read from the Scheduled event.
+    pub is_input_in_history: bool,
     pub first_scheduled_time: Time,
     pub attempt: i32,
     /// The earliest dispatch time of the current attempt.
     pub scheduled_time: Time,
+    /// The latest `scheduled_time` that the log shows to have passed.
+    pub reached_time: Time,
     pub started: Option<ActivityStart>,
     pub heartbeat_time: Option<Time>,
     pub heartbeat_details: Option<Proto<Payloads>>,
@@ -72,7 +77,34 @@ pub struct ActivityStart {
     pub version: Option<WorkerVersion>,
 }
 
+impl Item for Activity {
+    fn summary(&self) -> Summary {
+        let (scheduled, details) = (&self.scheduled, self.heartbeat_details.as_ref());
+        let payload_bytes = heap::encoded_bytes(details) + heap::encoded_bytes(self.last_failure.as_ref());
+        let heap_bytes = heap::boxed_bytes(scheduled)
+            + heap::input_overhead(scheduled.input.as_ref(), scheduled.header.as_ref())
+            + heap::input_overhead(details.map(|details| &details.0), None)
+            + payload_bytes
+            + 2 * self.last_identity.len()
+            + self.claim.as_ref().map_or(0, |claim| size_of_val(&**claim) + self.queue().len());
+        let backoff = self.is_backing_off().then_some(self.scheduled_time);
+        let requests_slot = self.claim().is_some_and(|claim| claim.stage == Stage::Requested);
+        Summary {
+            heap_bytes,
+            payload_bytes,
+            due: self.deadline().into_iter().chain(backoff).min().filter(|_| !self.is_paused()),
+            flags: u8::from(self.is_paused()) * Activity::PAUSED
+                + u8::from(requests_slot) * Activity::REQUESTS_SLOT,
+            names: Names::of(self.id()),
+        }
+    }
+}
+
 impl Activity {
+    /// Flags of the [`Summary`].
+    pub(crate) const PAUSED: u8 = 1;
+    pub(crate) const REQUESTS_SLOT: u8 = 2;
+
     pub fn id(&self) -> &str {
         &self.scheduled.activity_id
     }
@@ -104,6 +136,37 @@ impl Activity {
     /// Whether the current attempt is to be offered to its task queue once `scheduled_time` is reached.
     pub fn wants_worker(&self) -> bool {
         self.started.is_none() && !self.is_paused() && !self.waits_for_slot()
+    }
+
+    /// Whether the current attempt waits for its `scheduled_time`. A record ends that, and adds it to the backlog.
+    pub fn is_backing_off(&self) -> bool {
+        self.wants_worker() && self.reached_time != self.scheduled_time
+    }
+
+    /// Whether the current attempt is in the backlog of its task queue.
+    pub fn is_in_backlog(&self) -> bool {
+        self.wants_worker() && !self.is_backing_off()
+    }
+
+    pub(crate) fn end_backoff(&mut self) {
+        self.reached_time = self.scheduled_time;
+    }
+
+    /// The earliest timeout in the current state.
+    pub fn deadline(&self) -> Option<Time> {
+        let after =
+            |from: Time, timeout: &Option<_>| set_duration(timeout.as_ref()).map(|timeout| from + timeout);
+        let of_attempt = match &self.started {
+            None => [after(self.scheduled_time, &self.scheduled.schedule_to_start_timeout), None],
+            Some(start) => [
+                after(start.time, &self.scheduled.start_to_close_timeout),
+                after(
+                    start.time.max(self.heartbeat_time.unwrap_or(start.time)),
+                    &self.scheduled.heartbeat_timeout,
+                ),
+            ],
+        };
+        of_attempt.into_iter().flatten().chain(self.expiration()).min()
     }
 
     pub fn waits_for_slot(&self) -> bool {

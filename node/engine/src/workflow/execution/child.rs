@@ -1,12 +1,20 @@
 //! A run's child workflows, and its relation to its own parent.
 
 use everlog_proto::api::{
+    enums::v1::ParentClosePolicy,
     history::v1::{HistoryEvent, StartChildWorkflowExecutionInitiatedEventAttributes},
     sdk::v1::UserMetadata,
 };
+use prost::Message;
 use serde::{Deserialize, Serialize};
 
-use crate::base::{codec::Proto, shared::Shared, time::Time};
+use crate::base::{
+    codec::Proto,
+    heap,
+    shared::Shared,
+    time::Time,
+    trie::{Item, Names, Summary},
+};
 
 /// A child workflow. Its input is dropped from the state once it has started.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -25,6 +33,32 @@ pub struct Child {
     pub is_outside_version: bool,
     /// A reset created the parent, which has yet to check whether the child reported its close to an earlier run.
     pub may_have_closed: bool,
+}
+
+impl Child {
+    /// Flags of the [`Summary`]: the child needs a message from its parent while that is open, or once it is closed.
+    pub(crate) const AWAITS_OPEN_PARENT: u8 = 1;
+    pub(crate) const AWAITS_CLOSED_PARENT: u8 = 2;
+}
+
+impl Item for Child {
+    fn summary(&self) -> Summary {
+        let initiated = &self.initiated;
+        let if_open = self.run_id.is_empty() || self.may_have_closed;
+        // A child that started after the close must be released before its parent can be deleted.
+        let is_left_alone =
+            initiated.parent_close_policy() == ParentClosePolicy::Abandon && self.started_event_id != 0;
+        let if_closed = !self.close_policy_applied && !is_left_alone;
+        Summary {
+            heap_bytes: initiated.encoded_len()
+                + heap::input_overhead(initiated.input.as_ref(), initiated.header.as_ref())
+                + heap::encoded_bytes(self.user_metadata.as_ref()),
+            flags: u8::from(if_open) * Child::AWAITS_OPEN_PARENT
+                + u8::from(if_closed) * Child::AWAITS_CLOSED_PARENT,
+            names: Names::of(&initiated.workflow_id),
+            ..Summary::default()
+        }
+    }
 }
 
 /// The state of a child run with respect to its parent.

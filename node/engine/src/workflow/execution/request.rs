@@ -1,17 +1,15 @@
 //! The request ids that a run has seen, for deduplication.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use serde::{Deserialize, Serialize};
 
-use crate::base::shared::Shared;
+use crate::base::trie::{Item, Trie};
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Requests {
     pub signal_count: i64,
-    pub signal_ids: Shared<BTreeSet<String>>,
+    pub signal_ids: Trie<String, ()>,
     /// Request ids attached to this run, each with its event.
-    pub attached: Shared<BTreeMap<String, AttachedRequest>>,
+    pub attached: Trie<String, AttachedRequest>,
     pub cancel_requested: bool,
     pub cancel_id: String,
 }
@@ -22,3 +20,5 @@ pub struct AttachedRequest {
     /// 0 while the event is buffered.
     pub event_id: i64,
 }
+
+impl Item for AttachedRequest {}

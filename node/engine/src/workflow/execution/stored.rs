@@ -3,15 +3,23 @@
 //! Each part has a one-letter tag and a format version. To change a part, give it a new version and keep a match arm
 //! that decodes the old one. A new part needs only a new tag: older states get its default, which is never written.
 
-use super::Execution;
+use std::mem::take;
+
+use prost::Message;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use super::{Execution, ExternalCancel};
 use crate::base::{
     codec::{self, CodecError},
+    heap,
     rows::StoredState,
 };
 
 const KIND: u8 = b'X';
 /// The format version of the core.
 const VERSION: u8 = 1;
+/// The memory of the parts of a state while they are empty.
+const EMPTY_PARTS_BYTES: usize = 1_500;
 
 impl StoredState for Execution {
     fn encode(&self) -> Vec<u8> {
@@ -22,15 +30,67 @@ impl StoredState for Execution {
         Execution::decode(bytes)
     }
 
-    fn approximate_bytes(&self) -> usize {
-        // Dominated by the first event's attributes, a large struct even when it is mostly empty.
-        const EXECUTION_BYTES: usize = 3 << 10;
-        const ACTIVITY_BYTES: usize = 1 << 10;
-        EXECUTION_BYTES + self.activities.len() * ACTIVITY_BYTES + self.buffered_bytes()
+    fn heap_bytes(&self) -> usize {
+        let maps = [
+            self.activities.summary(),
+            self.timers.summary(),
+            self.children.summary(),
+            self.requests.signal_ids.summary(),
+            self.requests.attached.summary(),
+            self.updates.completed.summary(),
+        ];
+        let visible = self.visible.memo.iter().chain(&self.visible.search_attributes);
+        let visible =
+            visible.map(|(name, value)| name.len() + value.encoded_len() + heap::overhead([&value.0]));
+        let parts = maps.iter().map(|map| map.heap_bytes).chain(visible).sum::<usize>();
+        size_of::<Execution>() + EMPTY_PARTS_BYTES + self.start_bytes() + parts + self.undelivered_bytes()
+    }
+
+    /// The maps cache their hashes. The first event and the memo are left out: they may be large, and `history_hash`
+    /// covers the events from which they are copied.
+    fn digest(&self) -> u64 {
+        let mut rest = self.clone();
+        (rest.start, rest.origin, rest.visible) = Default::default();
+        let maps = [
+            take(&mut rest.activities).digest(),
+            take(&mut rest.timers).digest(),
+            take(&mut rest.children).digest(),
+            take(&mut rest.requests.signal_ids).digest(),
+            take(&mut rest.requests.attached).digest(),
+            take(&mut rest.updates.completed).digest(),
+        ];
+        xxh3_64_with_seed(&rest.encode(), maps.into_iter().fold(0, |all: u64, map| all.rotate_left(1) ^ map))
     }
 }
 
 impl Execution {
+    /// The memory of the attributes that the run was started with.
+    fn start_bytes(&self) -> usize {
+        let starts = self.origin.cron_run.iter().chain([&self.start]);
+        let starts = starts
+            .map(|it| heap::boxed_bytes(it) + heap::input_overhead(it.input.as_ref(), it.header.as_ref()));
+        starts.sum::<usize>() + heap::encoded_bytes(self.origin.user_metadata.as_ref())
+    }
+
+    /// The memory of the events, requests and messages that wait for their delivery.
+    fn undelivered_bytes(&self) -> usize {
+        let events = self.tasks.buffered.iter().chain(&self.parent.report).chain(&self.nexus.end);
+        let updates = self.updates.admitted.values().flat_map(|update| &update.request);
+        let signals = self.externals.signals.values().map(|signal| heap::boxed_bytes(&signal.initiated));
+        let operations =
+            self.nexus.operations.values().map(|it| size_of_val(&**it) + it.scheduled.encoded_len());
+        let all = events.map(|it| heap::boxed_bytes(it)).chain(updates.map(|it| heap::boxed_bytes(it)));
+        all.chain(signals).chain(operations).sum::<usize>()
+            + self.externals.cancels.len() * size_of::<ExternalCancel>()
+            + size_of_val(&self.nexus.callbacks[..])
+            + self.nexus.callback_bytes()
+    }
+
+    /// Decodes only the fields that are in no part, such as the length of the history.
+    pub fn decode_core(bytes: &[u8]) -> Result<Execution, CodecError> {
+        codec::decode_body(codec::take_framed(&mut codec::body(KIND, VERSION, bytes)?)?)
+    }
+
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(1024);
         bytes.extend([KIND, VERSION]);
@@ -38,9 +98,9 @@ impl Execution {
         codec::append_part(&mut bytes, b'S', 1, &*self.start);
         codec::append_part(&mut bytes, b'O', 1, &*self.origin);
         codec::append_part(&mut bytes, b'W', 1, &self.tasks);
-        codec::append_part(&mut bytes, b'A', 1, &*self.activities);
-        codec::append_part(&mut bytes, b'T', 1, &*self.timers);
-        codec::append_part(&mut bytes, b'C', 1, &*self.children);
+        codec::append_part(&mut bytes, b'A', 1, &self.activities);
+        codec::append_part(&mut bytes, b'T', 1, &self.timers);
+        codec::append_part(&mut bytes, b'C', 1, &self.children);
         codec::append_part(&mut bytes, b'E', 1, &*self.externals);
         codec::append_part(&mut bytes, b'P', 1, &self.parent);
         codec::append_part(&mut bytes, b'R', 1, &self.requests);

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use everlog_proto::api::update::v1::Request as UpdateRequest;
 use serde::{Deserialize, Serialize};
 
-use crate::base::{codec::Proto, shared::Shared, time::Time};
+use crate::base::{codec::Proto, shared::Shared, time::Time, trie::Trie};
 
 /// The updates of a run, by update id. Rejected updates are not stored.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -15,7 +15,7 @@ pub struct Updates {
     /// The id of each Accepted event.
     pub accepted: BTreeMap<String, i64>,
     /// The id of each Completed event, which has the outcome.
-    pub completed: BTreeMap<String, i64>,
+    pub completed: Trie<String, i64>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]

@@ -21,6 +21,8 @@ pub struct Tasks {
     pub sticky: Option<Sticky>,
     /// A close command failed because of buffered events; the next task will try again.
     pub close_attempted: bool,
+    /// Activities wait until the pending task has moved the run to another deployment version.
+    pub awaits_transition: bool,
     pub cause_of_last_failure: i32,
     pub problems: Problems,
     /// Events that arrived while a workflow task was started. They have no ids yet.

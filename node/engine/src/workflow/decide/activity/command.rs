@@ -63,7 +63,7 @@ pub fn schedule(
         );
         return Err(BadCommand::new(Cause::PendingActivitiesLimitExceeded, message));
     }
-    if tx.execution.activities.values().any(|activity| activity.id() == attributes.activity_id) {
+    if tx.execution.activity_by_id(&attributes.activity_id).is_some() {
         let message = format!(
             "invalid history builder state for action: add-activitytask-scheduled-event, ActivityID: {}",
             attributes.activity_id

@@ -2,6 +2,7 @@
 
 use everlog_proto::api::{
     common::v1::{Priority, WorkflowExecution},
+    history::v1::history_event::Attributes,
     workflowservice::v1::PollActivityTaskQueueResponse,
 };
 
@@ -12,7 +13,7 @@ use crate::{
     workflow::{
         decide::{Decided, workflow_task},
         execution::{Activity, ActivityStart, Execution},
-        record::InternalRecord,
+        record::{Event, InternalRecord, Record},
         reply::Reply,
         request::{StartActivityTask, TaskRouting},
         transaction::Transaction,
@@ -28,6 +29,7 @@ pub fn start_task(tx: &mut Transaction<'_>, request: &StartActivityTask) -> Deci
         return gone;
     }
     let priority = priority(&tx.execution, activity);
+    let input_event_id = activity.is_input_in_history.then_some(request.scheduled_event_id);
     match &activity.started {
         Some(start) if start.request_id != request.request_id => return gone,
         Some(_) => {}
@@ -38,6 +40,10 @@ pub fn start_task(tx: &mut Transaction<'_>, request: &StartActivityTask) -> Deci
         None if must_transition(tx, &request.routing) => {
             // A workflow task must first move the run to the worker's deployment version.
             workflow_task::schedule_if_needed(tx);
+            // That task may keep failing. Meanwhile the activities would block the backlog.
+            if tx.execution.tasks.pending.is_some() && !tx.execution.tasks.awaits_transition {
+                tx.record(InternalRecord::AwaitsTransition);
+            }
             return gone;
         }
         None => {
@@ -61,7 +67,7 @@ pub fn start_task(tx: &mut Transaction<'_>, request: &StartActivityTask) -> Deci
     }
     let Some(task) = task(&tx.execution, request.scheduled_event_id) else { return gone };
     let task = PollActivityTaskQueueResponse { priority, ..task };
-    Ok(Some(Reply::ActivityTask(Box::new(task))))
+    Ok(Some(Reply::ActivityTask(Box::new(task), input_event_id)))
 }
 
 /// Undoes the start of an attempt that never reached a worker, so that it is dispatched again.
@@ -104,8 +110,22 @@ pub fn start_eagerly(
         build_id: build_id.to_owned(),
         version: version.cloned(),
     };
+    let lacks_input = activity.is_input_in_history;
     begin(tx, scheduled_event_id, start);
-    task(&tx.execution, scheduled_event_id)
+    let mut task = task(&tx.execution, scheduled_event_id)?;
+    if lacks_input {
+        let event =
+            tx.records.iter().flat_map(Record::events).find(|event| event.id == scheduled_event_id)?;
+        attach_input(&mut task, event.into_owned().decode());
+    }
+    Some(task)
+}
+
+/// Completes a task with the input and header of its Scheduled event, because the state has no copy of large ones.
+pub fn attach_input(task: &mut PollActivityTaskQueueResponse, scheduled: Event) {
+    if let Some(Attributes::ActivityTaskScheduledEventAttributes(attributes)) = scheduled.event.attributes {
+        (task.input, task.header) = (attributes.input, attributes.header);
+    }
 }
 
 fn begin(tx: &mut Transaction<'_>, scheduled_event_id: i64, start: ActivityStart) {

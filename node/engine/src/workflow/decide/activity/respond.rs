@@ -209,15 +209,12 @@ fn find_by_id(tx: &Transaction<'_>, activity_id: &str) -> Result<Found, Reject> 
     if activity_id.is_empty() {
         return Err(Reject::InvalidArgument("ActivityId is not set on request.".into()));
     }
-    let (scheduled_event_id, activity) =
-        tx.execution.activities.iter().find(|(_, activity)| activity.id() == activity_id).ok_or_else(
-            || {
-                Reject::NotFound(format!(
-                    "cannot find pending activity with ActivityID {activity_id}, \
+    let (scheduled_event_id, activity) = tx.execution.activity_by_id(activity_id).ok_or_else(|| {
+        Reject::NotFound(format!(
+            "cannot find pending activity with ActivityID {activity_id}, \
                      check workflow execution history for more details"
-                ))
-            },
-        )?;
+        ))
+    })?;
     Ok(Found { scheduled_event_id: *scheduled_event_id, start: activity.started.clone() })
 }
 

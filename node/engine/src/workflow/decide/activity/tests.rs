@@ -48,7 +48,7 @@ use crate::{
         decide,
         execution::{Activity, Execution},
         leader_state::LeaderState,
-        pending::{self, PendingTask},
+        pending,
         record::{InternalRecord, Record},
         reply::{CompletedReply, Reply},
         request::{ActivityRef, Namespaces, Request, StartActivityTask, StartWorkflowTask, TaskRouting},
@@ -183,18 +183,21 @@ impl Scenario {
         }
     }
 
+    /// The scheduled event id, attempt and stamp of the first task that is offered once expired backoffs have ended.
+    fn due_attempt(&self) -> Option<(i64, i32, u32)> {
+        let is_due = |it: &Activity| {
+            self.execution.can_dispatch() && it.wants_worker() && it.scheduled_time <= self.now
+        };
+        self.execution
+            .activities
+            .iter()
+            .find(|(_, it)| is_due(it))
+            .map(|(id, it)| (*id, it.attempt, it.stamp))
+    }
+
     /// Starts the first pending activity task.
     fn poll(&mut self) -> PollActivityTaskQueueResponse {
-        let pending = pending::tasks(&self.execution, &self.leader_state, self.now);
-        let (scheduled_event_id, attempt, stamp) = pending
-            .iter()
-            .find_map(|task| match task {
-                PendingTask::ActivityTask { scheduled_event_id, attempt, stamp, .. } => {
-                    Some((*scheduled_event_id, *attempt, *stamp))
-                }
-                _ => None,
-            })
-            .expect("a pending activity task");
+        let (scheduled_event_id, attempt, stamp) = self.due_attempt().expect("a pending activity task");
         self.start_offered(scheduled_event_id, attempt, stamp, "poll-a")
             .expect("the offered attempt is there")
     }
@@ -227,7 +230,7 @@ impl Scenario {
             routing: TaskRouting::default(),
         };
         match self.request(Request::StartActivityTask(start)).expect("a poller is never rejected") {
-            Reply::ActivityTask(task) => Some(*task),
+            Reply::ActivityTask(task, _) => Some(*task),
             Reply::TaskGone => None,
             other => panic!("{other:?} does not answer a poller"),
         }
@@ -414,7 +417,7 @@ fn line(record: &Record) -> Option<String> {
             let details = details.as_ref().map_or("none".into(), |details| text(Some(details)));
             format!("* heartbeat {scheduled_event_id} at={} {details}", since(*time))
         }
-        Record::Internal(_) => return None,
+        Record::Internal(_) | Record::Copied(_) => return None,
     })
 }
 

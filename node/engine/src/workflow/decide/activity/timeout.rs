@@ -12,7 +12,7 @@ use everlog_proto::api::{
 use super::failure;
 use crate::{
     base::time::{Time, set_duration},
-    workflow::{execution::Activity, transaction::Transaction},
+    workflow::{execution::Activity, record::InternalRecord, transaction::Transaction},
 };
 
 /// An expired timeout of one attempt. Timeouts fire ordered by time, then activity, then type
@@ -25,14 +25,14 @@ struct Due {
     attempt: i32,
 }
 
-/// Fires expired timeouts. Returns whether an activity closed, in which case the workflow needs a task. An expired
-/// backoff needs no record: it just makes the attempt pending.
+/// Fires expired timeouts and ends expired backoffs. Returns whether an activity closed, in which case the workflow
+/// needs a task.
 pub fn wake(tx: &mut Transaction<'_>) -> bool {
     let now = tx.now();
     let mut due: Vec<Due> = tx
         .execution
         .activities
-        .iter()
+        .due(now)
         .flat_map(|(id, activity)| {
             deadlines(activity).map(|(kind, at)| Due {
                 at,
@@ -52,6 +52,11 @@ pub fn wake(tx: &mut Transaction<'_>) -> bool {
         if attempt == Some(due.attempt) {
             closed |= time_out(tx, due.scheduled_event_id, due.kind);
         }
+    }
+    let ready =
+        tx.execution.activities.due(now).filter(|(_, it)| it.is_backing_off() && it.scheduled_time <= now);
+    for scheduled_event_id in ready.map(|(id, _)| *id).collect::<Vec<_>>() {
+        tx.record(InternalRecord::ActivityBackoffEnded { scheduled_event_id });
     }
     closed
 }

@@ -13,15 +13,14 @@ use crate::{
         event::{event_type, finished_activity, finished_child, is_close, started_of},
         reject::Reject,
     },
-    workflow::{execution::Execution, record::Event},
+    workflow::{execution::Execution, record::EncodedEvent},
 };
 
 /// The reset point of the first or last workflow task: its Completed event or, if no task was completed, the event
 /// after its Scheduled event.
-pub fn of_task(events: &[Event], last: bool) -> Result<i64, Reject> {
+pub fn of_task(events: &[EncodedEvent], last: bool) -> Result<i64, Reject> {
     let points = |kind: EventType, offset: i64| {
-        let events = events.iter().map(|event| &*event.event);
-        events.filter(move |event| event_type(event) == kind).map(move |event| event.event_id + offset)
+        events.iter().filter(move |event| event.event_type() == kind).map(move |event| event.id + offset)
     };
     let (mut completed, mut scheduled) =
         (points(EventType::WorkflowTaskCompleted, 0), points(EventType::WorkflowTaskScheduled, 1));
@@ -46,16 +45,16 @@ pub fn of_build(
 }
 
 /// Checks that a run can be reset to just before the event `point`.
-pub(super) fn check(events: &[Event], point: i64) -> Result<(), Reject> {
+pub(super) fn check(events: &[EncodedEvent], point: i64) -> Result<(), Reject> {
     let at = |id: i64| {
         let index = usize::try_from(id - 1).ok()?;
-        events.get(index).map(|event| &*event.event)
+        events.get(index).map(|event| event.decode().event)
     };
     let (Some(last), Some(next)) = (at(point - 1), at(point)) else {
         return Err(Reject::Internal("the history of the run to be reset is not complete".into()));
     };
     let pending = pending_task(events, point);
-    if is_one_transaction(events, last, next, pending.is_some()) {
+    if is_one_transaction(events, &last, &next, pending.is_some()) {
         return Err(Reject::InvalidArgument(format!(
             "StateRebuilder unable to Rebuild mutable state to event ID: {}, version: 0, this event must be at \
              the boundary",
@@ -72,17 +71,17 @@ pub(super) fn check(events: &[Event], point: i64) -> Result<(), Reject> {
 }
 
 /// The id of the Started event of the task that contains the point, if that event precedes the point.
-pub(super) fn started_event_id(events: &[Event], point: i64) -> Option<i64> {
+pub(super) fn started_event_id(events: &[EncodedEvent], point: i64) -> Option<i64> {
     pending_task(events, point).flatten()
 }
 
 /// The workflow task pending just before the point, with the id of its Started event if it was started.
-fn pending_task(events: &[Event], point: i64) -> Option<Option<i64>> {
+fn pending_task(events: &[EncodedEvent], point: i64) -> Option<Option<i64>> {
     let mut pending = None;
-    for event in events.iter().map(|event| &*event.event).take_while(|event| event.event_id < point) {
-        pending = match event_type(event) {
+    for event in events.iter().take_while(|event| event.id < point) {
+        pending = match event.event_type() {
             EventType::WorkflowTaskScheduled => Some(None),
-            EventType::WorkflowTaskStarted => Some(Some(event.event_id)),
+            EventType::WorkflowTaskStarted => Some(Some(event.id)),
             EventType::WorkflowTaskCompleted
             | EventType::WorkflowTaskFailed
             | EventType::WorkflowTaskTimedOut => None,
@@ -93,7 +92,12 @@ fn pending_task(events: &[Event], point: i64) -> Option<Option<i64>> {
 }
 
 /// Whether Temporal would have written these adjacent events in one transaction.
-fn is_one_transaction(events: &[Event], last: &HistoryEvent, next: &HistoryEvent, in_task: bool) -> bool {
+fn is_one_transaction(
+    events: &[EncodedEvent],
+    last: &HistoryEvent,
+    next: &HistoryEvent,
+    in_task: bool,
+) -> bool {
     let (last_type, next_type) = (event_type(last), event_type(next));
     if last_type == EventType::WorkflowTaskStarted {
         return false;
@@ -113,15 +117,15 @@ fn is_one_transaction(events: &[Event], last: &HistoryEvent, next: &HistoryEvent
         return next_type == EventType::WorkflowExecutionSignaled && last.event_time == next.event_time;
     }
     let completed = completed_before(events, next.event_id);
-    is_command_of(next, completed.map_or(0, |event| event.event_id))
+    is_command_of(next, completed.map_or(0, |event| event.id))
         || is_close(next_type) && last_type == EventType::WorkflowTaskFailed
         // Events buffered during the task have times before its completion.
-        || completed.is_some_and(|completed| time_of(next) <= time_of(completed))
+        || completed.is_some_and(|completed| time_of(next) <= time_of(&completed.decode().event))
 }
 
-fn is_started_eagerly(events: &[Event]) -> bool {
+fn is_started_eagerly(events: &[EncodedEvent]) -> bool {
     matches!(
-        events.first().and_then(|event| event.event.attributes.as_ref()),
+        events.first().and_then(|event| event.decode().event.attributes),
         Some(Attributes::WorkflowExecutionStartedEventAttributes(a)) if a.eager_execution_accepted
     )
 }
@@ -139,9 +143,8 @@ fn time_of(event: &HistoryEvent) -> (i64, i32) {
 }
 
 /// The last WorkflowTaskCompleted event before `event_id`.
-fn completed_before(events: &[Event], event_id: i64) -> Option<&HistoryEvent> {
-    let before = events.iter().map(|event| &*event.event).take_while(|event| event.event_id < event_id);
-    before.filter(|event| event_type(event) == EventType::WorkflowTaskCompleted).last()
+fn completed_before(events: &[EncodedEvent], event_id: i64) -> Option<&EncodedEvent> {
+    events.iter().rfind(|event| event.id < event_id && event.event_type() == EventType::WorkflowTaskCompleted)
 }
 
 /// Whether a command of the given completed workflow task produced this event.

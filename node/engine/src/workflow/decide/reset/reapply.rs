@@ -19,14 +19,14 @@ use crate::{
     workflow::{
         decide::{options, signal},
         execution::Execution,
-        record::Event,
+        record::{EncodedEvent, Event},
         transaction::Transaction,
     },
 };
 
 /// The events after the reset point, in order, and the types to exclude.
 pub struct Reapplied<'a> {
-    pub events: Vec<&'a Event>,
+    pub events: Vec<&'a EncodedEvent>,
     pub excluded: &'a [Exclude],
 }
 
@@ -55,7 +55,9 @@ pub fn is_reappliable(event: &Event, excluded: &[Exclude]) -> bool {
 }
 
 pub(super) fn reapply(tx: &mut Transaction<'_>, later: Reapplied<'_>) {
-    for event in later.events.iter().filter(|event| is_reappliable(event, later.excluded)) {
+    for event in
+        later.events.iter().map(|event| event.decode()).filter(|event| is_reappliable(event, later.excluded))
+    {
         reapply_event(tx, &event.event);
     }
 }

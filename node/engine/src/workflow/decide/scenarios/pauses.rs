@@ -209,7 +209,6 @@ fn activities_are_not_dispatched_but_their_timeouts_run() {
             10 WorkflowTaskScheduled on q
             pending: workflow task on q
             pending: activity 6 attempt 2 on q
-            pending: wake in 0ns
         "#]],
     );
 }

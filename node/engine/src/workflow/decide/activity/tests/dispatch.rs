@@ -220,6 +220,15 @@ fn eager(id: &str) -> ScheduleActivityTaskCommandAttributes {
 }
 
 #[test]
+fn eager_activity_gets_a_large_input_that_the_state_does_not_keep() {
+    let (mut scenario, input) = (Scenario::begin(), Some(crate::base::payload::text(&"x".repeat(3_000))));
+    let large = ScheduleActivityTaskCommandAttributes { input: input.clone(), ..eager("a2") };
+    let completed = scenario.complete_task(vec![schedule(plain("a1")), schedule(large)]).unwrap();
+    assert_eq!(completed.response.activity_tasks[0].input, input);
+    assert_eq!(scenario.activity(6).scheduled.input, None);
+}
+
+#[test]
 fn eager_activity_is_returned_with_the_task_completion() {
     let mut scenario = Scenario::begin();
     let completed =
@@ -234,8 +243,8 @@ fn eager_activity_is_returned_with_the_task_completion() {
         * started 5 attempt=1 workflow-worker at=10ms
     "#]]);
     // It is a normal attempt: its timeouts run, and its token completes it.
-    assert_eq!(pending::activity_deadline(scenario.activity(5)), Some(BEGIN + MILLISECOND * 10_010));
-    let pending = pending::tasks(&scenario.execution, &scenario.leader_state, scenario.now);
+    assert_eq!(scenario.activity(5).deadline(), Some(BEGIN + MILLISECOND * 10_010));
+    let pending = Vec::from_iter(pending::stored_tasks(&scenario.execution));
     assert_eq!(pending.len(), 1, "only the other one is pending: {pending:?}");
     scenario.at(20).complete(task, "paid").unwrap();
     scenario.prints(expect![[r#"

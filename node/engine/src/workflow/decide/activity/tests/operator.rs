@@ -52,8 +52,7 @@ fn update(paths: &[&str], options: ActivityOptions) -> Request {
 
 impl Scenario {
     fn is_pending(&self) -> bool {
-        let pending = pending::tasks(&self.execution, &self.leader_state, self.now);
-        pending.iter().any(|task| matches!(task, PendingTask::ActivityTask { .. }))
+        self.due_attempt().is_some()
     }
 
     fn the_activity(&self) -> &Activity {

@@ -94,11 +94,7 @@ fn a_heartbeat_restores_a_start_that_was_lost() {
         * started 5 attempt=1 worker at=20ms
         * heartbeat 5 at=35ms half
     "#]]);
-    assert_eq!(
-        pending::tasks(&scenario.execution, &scenario.leader_state, scenario.now),
-        Vec::new(),
-        "nothing is pending"
-    );
+    assert_eq!(Vec::from_iter(pending::stored_tasks(&scenario.execution)), Vec::new(), "nothing is pending");
 }
 
 #[test]

@@ -61,7 +61,7 @@ fn attempt_is_pending_after_its_backoff_without_another_record() {
     scenario.fail(&task, broken("no")).unwrap();
     for (at, pending) in [(999, 0), (1000, 1), (1001, 1)] {
         scenario.at(at).clear().wake().prints(expect![[r#""#]]);
-        let tasks = pending::tasks(&scenario.execution, &scenario.leader_state, scenario.now);
+        let tasks = Vec::from_iter(pending::stored_tasks(&scenario.execution));
         assert_eq!(tasks.len(), pending, "at {at} ms");
     }
 }

@@ -12,7 +12,7 @@ fn once() -> Option<RetryPolicy> {
 fn wake_at(scenario: &mut Scenario, early: u64, due: u64) {
     scenario.at(early).wake();
     assert_eq!(scenario.output, "", "nothing is due at {early} ms");
-    assert_eq!(pending::activity_deadline(scenario.activity(5)), Some(BEGIN + MILLISECOND * due as u32));
+    assert_eq!(scenario.activity(5).deadline(), Some(BEGIN + MILLISECOND * due as u32));
     scenario.at(due).wake();
 }
 
@@ -99,7 +99,7 @@ fn heartbeat_timeout_counts_from_the_last_heartbeat() {
     let mut scenario = Scenario::scheduled(attributes);
     let task = scenario.at(100).poll();
     // The heartbeat timeout first counts from the start of the attempt.
-    assert_eq!(pending::activity_deadline(scenario.activity(5)), Some(BEGIN + MILLISECOND * 2100));
+    assert_eq!(scenario.activity(5).deadline(), Some(BEGIN + MILLISECOND * 2100));
     scenario.at(2000).heartbeat(&task, "half").unwrap();
     scenario.clear();
     wake_at(&mut scenario, 3999, 4000);

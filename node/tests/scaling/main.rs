@@ -1,0 +1,170 @@
+//! The cost of a call does not grow with what else is there.
+//!
+//! For each dimension, two nodes in this process serve the calls of `calls.txt` at the sizes N and 4N. The test counts
+//! the rows and bytes that a node reads and writes, and the allocations of the whole process. A call may cost more at
+//! 4N only if `docs/scaling.md` says so.
+//!
+//! Background work adds to the counts at random, so a cost has grown only if it has in each of several rounds.
+
+mod node;
+mod script;
+
+use std::{
+    alloc::System,
+    collections::{BTreeMap, BTreeSet},
+    fs,
+    sync::LazyLock,
+};
+
+use stats_alloc::{INSTRUMENTED_SYSTEM, StatsAlloc};
+use tokio::sync::Mutex;
+
+use self::{node::Node, script::Line};
+
+#[global_allocator]
+static ALLOCATOR: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
+/// The allocator counts for the whole process.
+static ALONE: Mutex<()> = Mutex::const_new(());
+static DOCUMENT: LazyLock<String> =
+    LazyLock::new(|| fs::read_to_string("../docs/scaling.md").expect("the document"));
+
+const N: u64 = 60;
+const ROUNDS_MAX: usize = 8;
+/// The counters, each with the growth from N to 4N that is still constant. A tenth of the cost at N is added.
+const COUNTERS: [(&str, u64); 6] = [
+    ("rows read", N),
+    ("bytes read", 100 * N),
+    ("rows written", N),
+    ("bytes written", 100 * N),
+    ("allocations", 2 * N),
+    ("bytes allocated", 400 * N),
+];
+
+type Cost = [u64; COUNTERS.len()];
+
+/// The way in which a dimension grows by one unit. Each text is in the language of the script.
+#[derive(Clone, Copy)]
+enum Unit {
+    /// Calls that add to the node.
+    Stored(&'static str),
+    /// Calls that add to the workflow which the script uses.
+    Sent(&'static str),
+    /// A command of that workflow.
+    Command(&'static str),
+    /// A kilobyte in the inputs of one of its pending activities, and of a standalone activity.
+    Kilobyte,
+}
+
+macro_rules! dimensions {
+    ($($name:ident: $unit:expr;)*) => {$(
+        #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+        #[ignore = "slow: run by `cargo x ci`"]
+        async fn $name() {
+            check(&stringify!($name).replace('_', " "), $unit).await;
+        }
+    )*};
+}
+
+dimensions! {
+    stored_workflows: Unit::Stored("StartWorkflowExecution workflow_id: $new $on_idle ; TerminateWorkflowExecution workflow_execution { workflow_id: $last }");
+    backlog: Unit::Stored("StartWorkflowExecution workflow_id: $new $on_idle priority { fairness_key: $last } ; StartActivityExecution activity_id: $new $activity task_queue { name: 'idle' }");
+    runs_of_one_id: Unit::Stored("StartWorkflowExecution workflow_id: $w $on_idle ; TerminateWorkflowExecution workflow_$execution");
+    queues: Unit::Stored("StartWorkflowExecution workflow_id: $new workflow_type { name: 'T' } task_queue { name: $last }");
+    namespaces: Unit::Stored("RegisterNamespace namespace: $new workflow_execution_retention_period $day");
+    schedules: Unit::Stored("CreateSchedule schedule_id: $new $schedule");
+    history_length: Unit::Sent("SignalWorkflowExecution workflow_$execution signal_name: 's'");
+    pending_activities: Unit::Command("$schedule_activity activity_id: $new task_queue { name: 'wide' } } }");
+    pending_children: Unit::Command("$start_child workflow_id: $new } }");
+    pending_timers: Unit::Command("$start_timer timer_id: $new start_to_fire_timeout $day } }");
+    payload_size: Unit::Kilobyte;
+}
+
+async fn check(dimension: &str, unit: Unit) {
+    let _alone = ALONE.lock().await;
+    let (small, large) = (filled(unit, N).await, filled(unit, 4 * N).await);
+    let compare = async || -> BTreeMap<_, _> {
+        let (small, large) = (round(&small, unit, N).await, round(&large, unit, 4 * N).await);
+        small.iter().filter_map(|(name, cost)| Some((*name, growth(cost, &large[name])?))).collect()
+    };
+    let (mut grown, declared) = (compare().await, declared_linear(dimension));
+    let controls = [
+        "Backup",
+        "ResetWorkflowExecution",
+        "a list without an index",
+        "CountSchedules",
+        "RegisterNamespace",
+    ];
+    assert!(controls.iter().any(|name| grown.contains_key(name)), "the counters show no growth");
+    for _ in 1..ROUNDS_MAX {
+        if grown.keys().any(|name| !declared.contains(name)) {
+            grown = compare().await.into_iter().filter(|(name, _)| grown.contains_key(name)).collect();
+        }
+    }
+    tokio::join!(small.stop(), large.stop());
+    grown.retain(|name, _| !declared.contains(name));
+    assert!(grown.is_empty(), "docs/scaling.md does not declare these linear in {dimension}: {grown:#?}");
+}
+
+async fn filled(unit: Unit, size: u64) -> Node {
+    let node = Node::start().await;
+    if let Unit::Stored(calls) = unit {
+        for _ in 0..size {
+            node.run(calls).await;
+        }
+    }
+    node
+}
+
+/// Runs the script, and returns the cost of each line.
+async fn round(node: &Node, unit: Unit, size: u64) -> BTreeMap<&'static str, Cost> {
+    let mut costs = BTreeMap::new();
+    let repeated = |text, separator| vec![text; size as usize].join(separator);
+    node.set(
+        "commands",
+        if let Unit::Command(command) = unit { repeated(command, " ") } else { String::new() },
+    );
+    node.set("data", "x".repeat(if let Unit::Kilobyte = unit { 1_000 * size as usize } else { 1 }));
+    for line in script::lines() {
+        match (line, unit) {
+            (Line::Grow, Unit::Sent(calls)) => drop(node.run(&repeated(calls, " ; ")).await),
+            (Line::Setup(calls), _) => drop(node.run(calls).await),
+            (Line::Measured { name, calls }, _) => drop(costs.insert(name, node.run(calls).await)),
+            _ => {}
+        }
+    }
+    costs
+}
+
+/// Describes the counters that have grown, if any.
+fn growth(small: &Cost, large: &Cost) -> Option<String> {
+    let counters = COUNTERS.iter().zip(small.iter().zip(large));
+    let grown =
+        counters.filter(|((_, tolerance), (small, large))| **large > *small + *small / 10 + tolerance);
+    let grown: Vec<_> =
+        grown.map(|((name, _), (small, large))| format!("{small} to {large} {name}")).collect();
+    (!grown.is_empty()).then(|| grown.join(", "))
+}
+
+/// The names in those rows of the document's table that list a dimension.
+fn declared_linear(dimension: &str) -> BTreeSet<&'static str> {
+    let rows = DOCUMENT.lines().filter(|line| line.starts_with("| `"));
+    let cells = rows.map(|row| row.split('|').collect::<Vec<_>>());
+    let matching = cells.filter(|cells| cells[2].contains(dimension) || cells[2].trim() == "all");
+    matching.flat_map(|cells| cells[1].split('`').skip(1).step_by(2)).collect()
+}
+
+#[test]
+fn every_method_is_measured_or_exempt_and_every_declaration_names_a_line() {
+    let (mut names, mut words) = (BTreeSet::new(), BTreeSet::new());
+    for line in script::lines() {
+        if let Line::Measured { name, .. } = line {
+            assert!(names.insert(name), "{name} needs a label");
+        }
+        if let Line::Measured { calls, .. } | Line::Exempt(calls) = line {
+            words.extend(calls.split(' '));
+        }
+    }
+    let missing: Vec<_> = node::methods().into_keys().filter(|method| !words.contains(&**method)).collect();
+    assert!(missing.is_empty(), "calls.txt lacks {missing:?}");
+    assert_eq!(&declared_linear("") - &names, BTreeSet::new());
+}
