@@ -264,11 +264,6 @@ impl Shard {
         self.kinds.workflows.len()
     }
 
-    /// The number of workflows of which only the offers are in memory.
-    pub fn parked(&self) -> usize {
-        self.kinds.workflows.parked()
-    }
-
     /// The memory in use.
     pub fn memory(&self) -> ShardMemory {
         ShardMemory { offered_bytes: self.backlogs.bytes(), cached_bytes: self.kinds.workflows.idle_bytes() }
@@ -334,6 +329,8 @@ impl Shard {
             }
             Input::ReadReady { read } => proposer.read_ended(read, true),
             Input::ReadFailed { read } => proposer.read_ended(read, false),
+            // A follower has no tick in which it would drop them.
+            Input::OfferRejected { .. } if !proposer.is_leader() => {}
             Input::OfferRejected { run } => {
                 self.backlogs.rejected(now, run.clone());
                 self.kinds.workflows.rejected(now, &run.workflow, &run.run_id, proposer);

@@ -668,7 +668,9 @@ async fn start_task(context: &NodeContext, matched: &Match) -> Result<Option<Dis
             Ok(event) => attach_input(&mut task.0, event),
             // If the task cannot be returned either, it times out.
             Err(reject) => {
-                return return_task(context, TaskToken::decode(&task.task_token)?).await.and(Err(reject));
+                let token = TaskToken::decode(&task.task_token)?;
+                Retry::LEADER_CHANGE.run(|| return_task(context, token.clone())).await?;
+                return Err(reject);
             }
         }
     }

@@ -165,7 +165,7 @@ impl Purge {
             attempt_all(entities.map(|entity| delete(context, entity)).collect()).await
         };
         if let Err(reject) = deleted {
-            tracing::debug!(
+            tracing::warn!(
                 namespace_id,
                 ?reject,
                 "cannot delete an entity of a deleted namespace; will retry"

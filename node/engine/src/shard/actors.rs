@@ -323,11 +323,6 @@ impl<A: Actor> Actors<A> {
         self.idle_bytes
     }
 
-    /// The number of parked actors.
-    pub(super) fn parked(&self) -> usize {
-        self.parked.len()
-    }
-
     pub(super) fn get(&self, key: &A::Key) -> Option<&A> {
         self.active.get(key).map(|active| &active.actor)
     }

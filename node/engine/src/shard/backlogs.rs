@@ -56,6 +56,7 @@ const REPEATED_MAX: usize = 256;
 const REPEAT_PAUSE: Duration = Duration::from_millis(20);
 /// Finding the offers to repeat visits all of them, so it is followed by this pause for each.
 const VISIT_PAUSE: Duration = Duration::from_micros(100);
+const VISIT_PAUSE_MAX: Duration = Duration::from_secs(2);
 /// How often a queue is sent the number of unoffered tasks if it changes, and if it does not.
 const COUNT_EVERY: Duration = Duration::from_secs(1);
 const COUNT_REPEATED_EVERY: Duration = Duration::from_secs(10);
@@ -259,6 +260,9 @@ impl Backlogs {
         if self.totals.repeat_at.max(self.repeat_after) <= now {
             self.repeat(now, proposer);
         }
+        // This also ends the pauses that began before the clock was set back.
+        self.repeat_after = self.repeat_after.min(now + VISIT_PAUSE_MAX);
+        self.page_at = self.page_at.min(now + PAGE_PAUSE);
     }
 
     fn change(&mut self, now: Time, change: TaskChange, proposer: &mut Proposer) {

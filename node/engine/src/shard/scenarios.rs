@@ -380,6 +380,24 @@ fn run_each(scenario: &mut Scenario, count: usize, lines: &[&str]) {
 }
 
 #[test]
+fn timers_fire_while_a_retry_waits_for_a_worker() {
+    const WORKFLOWS: usize = 100;
+    let mut scenario = Scenario::new(Limits::default());
+    let lines = [
+        "start ID",
+        "take ID",
+        "finish ID timer=nap,60s activity=a",
+        "take-activity ID a",
+        "fail-activity ID a",
+    ];
+    run_each(&mut scenario, WORKFLOWS, &lines);
+    for line in ["wait 2s", "new-leader", "wait 59s"] {
+        scenario.step(line);
+    }
+    assert_eq!(scenario.end().matches("TimerFired").count(), WORKFLOWS);
+}
+
+#[test]
 fn a_retry_that_is_due_after_many_timers_is_offered() {
     let mut scenario = Scenario::new(Limits::default());
     run_each(&mut scenario, 100, &["start ID", "take ID", "finish ID timer=nap,990ms"]);
@@ -395,7 +413,8 @@ fn a_retry_that_is_due_after_many_timers_is_offered() {
         scenario.step(line);
     }
     // Activate so many other actors that this one is evicted before it is woken.
-    (0..2 * CACHED_MAX).for_each(|number| scenario.step(&format!("signal nobody-{number} hello")));
+    (0..4_000).for_each(|number| scenario.step(&format!("signal nobody-{number} hello")));
+    assert!(scenario.actors() < 4_000, "the cache has overflowed");
     let before = scenario.offers_of(Some("x"));
     scenario.step("commit");
     scenario.step("wait 500ms");
