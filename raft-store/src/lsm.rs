@@ -207,6 +207,8 @@ impl Version {
 pub(crate) struct Layers {
     active: Memtable,
     active_bytes: usize,
+    /// The size of the memtables that views have frozen since the last flush began.
+    pinned_bytes: usize,
     /// Oldest first.
     frozen: Vec<Arc<FrozenMemtable>>,
     version: Arc<Version>,
@@ -390,6 +392,7 @@ impl Tables {
     fn freeze(&self) -> (Vec<Arc<FrozenMemtable>>, Watermarks) {
         let mut layers = self.layers_mut();
         layers.freeze();
+        layers.pinned_bytes = 0;
         self.shared.checkpoints.frozen();
         (layers.frozen.clone(), layers.watermarks.clone())
     }
@@ -447,7 +450,7 @@ impl Tables {
             layers.watermarks.insert(group, watermark);
             // Must happen under the lock: a stale size from before a freeze would stall all writers with nothing to
             // flush.
-            self.shared.checkpoints.grown(layers.active_bytes);
+            self.shared.checkpoints.grown(layers.active_bytes + layers.pinned_bytes);
         }
         // Values may be large, so free them outside the lock.
         drop(replaced);

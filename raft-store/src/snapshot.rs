@@ -140,9 +140,10 @@ impl SnapshotData {
             offsets.push((range.start, offset));
             offset += range.end - range.start;
         }
-        view.values().read_ahead(addresses, |values| {
-            values.chunks(CHUNK_BYTES).try_for_each(|piece| put(VALUES, &[piece]))
-        })?;
+        let mut values = view.values(addresses);
+        while let Some(piece) = values.next(CHUNK_BYTES)? {
+            put(VALUES, &[&piece])?;
+        }
         let (mut stored, mut rows) = (view.stored(ranges.clone()), 0_u64);
         while let Some((key, value)) = stored.next()? {
             rows += 1;

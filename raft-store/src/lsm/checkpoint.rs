@@ -78,6 +78,7 @@ pub(super) struct Checkpoints {
     progress: Mutex<Progress>,
     wanted: Condvar,
     done: Condvar,
+    /// The size of the active memtable, and of those that views have frozen since the last flush began.
     active_bytes: AtomicUsize,
     active_bytes_max: usize,
     shrunk: Notify,
@@ -138,7 +139,7 @@ impl Checkpoints {
         self.lock().is_closing
     }
 
-    /// Ends a write stall after the active memtable was frozen.
+    /// Ends a write stall, because a flush has begun.
     pub(super) fn frozen(&self) {
         self.active_bytes.store(0, Ordering::Relaxed);
         self.shrunk.notify_waiters();

@@ -4,8 +4,9 @@
 //! point-in-time read. No lock is held during I/O or while the caller processes rows.
 
 use std::{
-    collections::{BTreeMap, VecDeque},
-    ops::Range,
+    cmp::Ordering,
+    collections::VecDeque,
+    ops::{Bound, Range},
     sync::Arc,
 };
 
@@ -109,7 +110,8 @@ impl Scan {
     fn fetch(&mut self) -> Result<(), Error> {
         let (active, frozen, version) = {
             let layers = self.tables.layers();
-            (self.cursor.of(&layers.active), layers.frozen.clone(), layers.version.clone())
+            let active = self.cursor.batch_of(&layers.active).map(copy).collect();
+            (active, layers.frozen.clone(), layers.version.clone())
         };
         let disk = match self.disk.take() {
             Some(disk) if Arc::ptr_eq(disk.1.version(), &version) => disk,
@@ -146,7 +148,12 @@ impl Iterator for Scan {
     }
 }
 
+type MemtableRow<'a> = (&'a Vec<u8>, &'a Write<Value>);
 pub(super) type MemtableRows = Vec<(Vec<u8>, Option<Stored>)>;
+
+fn copy((key, write): MemtableRow<'_>) -> (Vec<u8>, Option<Stored>) {
+    (key.clone(), write.value.clone().map(Stored::Inline))
+}
 
 impl Cursor {
     pub(super) fn all(selection: Selection) -> Cursor {
@@ -157,21 +164,17 @@ impl Cursor {
         self.selection.range.from >= self.selection.range.to
     }
 
-    pub(super) fn of(&self, memtable: &Memtable) -> MemtableRows {
-        if self.is_empty() {
-            return Vec::new();
-        }
-        let range = memtable.range::<[u8], _>((
-            std::ops::Bound::Included(&self.selection.range.from[..]),
-            std::ops::Bound::Excluded(&self.selection.range.to[..]),
-        ));
-        let copy =
-            |(key, write): (&Vec<u8>, &Write<Value>)| (key.clone(), write.value.clone().map(Stored::Inline));
-        if self.backward {
-            range.rev().take(self.batch_rows).map(copy).collect()
-        } else {
-            range.take(self.batch_rows).map(copy).collect()
-        }
+    /// Compares two keys in the direction of the scan.
+    fn order(&self, one: &[u8], other: &[u8]) -> Ordering {
+        if self.backward { other.cmp(one) } else { one.cmp(other) }
+    }
+
+    /// The next batch of a memtable. The cursor must not be empty.
+    fn batch_of<'a>(&self, memtable: &'a Memtable) -> impl Iterator<Item = MemtableRow<'a>> + use<'a> {
+        let (KeyRange { from, to }, backward) = (&self.selection.range, self.backward);
+        let mut rows = memtable.range::<[u8], _>((Bound::Included(&from[..]), Bound::Excluded(&to[..])));
+        std::iter::from_fn(move || if backward { rows.next_back() } else { rows.next() })
+            .take(self.batch_rows)
     }
 
     /// Reads a batch from each layer and merges them up to the *horizon*: the last key that all batches cover. Returns
@@ -182,44 +185,38 @@ impl Cursor {
         frozen: &[Arc<FrozenMemtable>],
         active: MemtableRows,
     ) -> Result<VecDeque<(Vec<u8>, Stored)>, Error> {
-        let frozen = frozen.iter().map(|frozen| self.of(&frozen.rows));
-        let memtables: Vec<MemtableRows> = frozen.chain([active]).collect();
-
-        // A memtable that returned a full batch may have more rows after its last key.
-        let full = memtables.iter().filter(|rows| rows.len() == self.batch_rows);
-        let ends = full.filter_map(|rows| rows.last()).map(|(key, _)| key.clone());
-        let mut horizon = if self.backward { ends.max() } else { ends.min() };
-
-        let mut merged: BTreeMap<Vec<u8>, Option<Stored>> = BTreeMap::new();
-        for memtable in memtables {
-            merged.extend(memtable);
-        }
-        let (mut read, mut bytes) = (0, 0);
-        let is_within = |key: &[u8]| match &horizon {
-            Some(horizon) if self.backward => key >= &horizon[..],
-            Some(horizon) => key <= &horizon[..],
-            None => true,
+        // A memtable that has a full batch may have more rows after its last key.
+        let last_row = self.batch_rows - 1;
+        let ends = frozen.iter().filter_map(|frozen| Some(self.batch_of(&frozen.rows).nth(last_row)?.0));
+        let ends = ends.chain(active.get(last_row).map(|(key, _)| key));
+        let mut horizon = ends.min_by(|one, other| self.order(one, other)).cloned();
+        let is_within = |key: &[u8], horizon: &Option<Vec<u8>>| {
+            horizon.as_ref().is_none_or(|horizon| self.order(key, horizon).is_le())
         };
-        let mut last = None;
-        while last.is_none()
-            && let Some(row) = disk_rows.next_if(is_within)?
-        {
-            (read, bytes) = (read + 1, bytes + row.bytes());
-            last = (read == self.batch_rows || bytes >= BATCH_BYTES).then(|| row.key.to_vec());
-            merged.entry(row.key.to_vec()).or_insert(row.write.value);
-        }
-        horizon = last.or(horizon);
-        if let Some(horizon) = &horizon {
-            if self.backward {
-                merged = merged.split_off(horizon);
-            } else {
-                let mut beyond = merged.split_off(horizon);
-                merged.extend(beyond.remove_entry(horizon));
+
+        let (mut on_disk, mut bytes) = (Vec::new(), 0);
+        while let Some(row) = disk_rows.next_if(|key| is_within(key, &horizon))? {
+            bytes += row.bytes();
+            on_disk.push((row.key.to_vec(), row.write.value));
+            if on_disk.len() == self.batch_rows || bytes >= BATCH_BYTES {
+                horizon = Some(row.key.to_vec());
+                break;
             }
         }
-        let live = merged.into_iter().filter_map(|(key, value)| Some((key, value?)));
+
+        // The newest layer comes first, and the stable sort keeps its row first among those with the same key.
+        let mut rows = active;
+        rows.retain(|(key, _)| is_within(key, &horizon));
+        for frozen in frozen.iter().rev() {
+            rows.extend(
+                self.batch_of(&frozen.rows).take_while(|(key, _)| is_within(key, &horizon)).map(copy),
+            );
+        }
+        rows.extend(on_disk);
+        rows.sort_by(|(one, _), (other, _)| self.order(one, other));
+        rows.dedup_by(|(later, _), (earlier, _)| later == earlier);
         self.advance(horizon);
-        Ok(if self.backward { live.rev().collect() } else { live.collect() })
+        Ok(rows.into_iter().filter_map(|(key, value)| Some((key, value?))).collect())
     }
 
     /// Advances past the horizon, or to the end of the range if there is none.

@@ -39,6 +39,7 @@ use std::{
 use bytes::Bytes;
 use rangemap::RangeSet;
 
+pub(crate) use read_ahead::ReadAhead;
 pub(crate) use writer::{Appended, Appender};
 
 use super::{Version, block, cache::CacheId, sstable::SsTable};
@@ -430,6 +431,10 @@ impl Reader {
     pub(crate) fn value(&mut self, pointer: Pointer) -> Result<Bytes, Error> {
         let mut value = Vec::with_capacity(pointer.bytes as usize);
         self.append_to(&mut value, pointer.addresses())?;
+        self.verified(pointer, value)
+    }
+
+    fn verified(&self, pointer: Pointer, value: Vec<u8>) -> Result<Bytes, Error> {
         if crc32c::crc32c(&value) != pointer.crc {
             let generation = self.version.generation_of(pointer.address)?;
             return Err(self.log.damaged(generation, "checksum mismatch in a value"));

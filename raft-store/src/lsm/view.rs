@@ -11,7 +11,7 @@ use super::{
     FrozenMemtable, KeyRange, Stored, Tables, Version, Watermark, Watermarks,
     merge::Merge,
     scan::{Cursor, DiskRows},
-    value_log::{Pointer, Reader, ValueLog},
+    value_log::{Addresses, Pointer, ReadAhead, Reader, ValueLog},
 };
 use crate::Error;
 
@@ -19,8 +19,8 @@ impl Tables {
     /// Pins a point-in-time view of all rows.
     pub fn pin(&self) -> View {
         let mut layers = self.layers_mut();
+        layers.pinned_bytes += layers.active_bytes;
         layers.freeze();
-        self.shared.checkpoints.frozen();
         let (frozen, version, watermarks) =
             (layers.frozen.clone(), layers.version.clone(), layers.watermarks.clone());
         View { tables: self.clone(), frozen, version, watermarks }
@@ -56,13 +56,7 @@ impl View {
     /// It sorts the keys of separated rows by address in windows of `window_bytes`, and opens each generation once for
     /// each window.
     pub fn rows(&self, ranges: Vec<KeyRange>, window_bytes: usize) -> ViewRows {
-        ViewRows {
-            stored: self.stored(ranges),
-            values: self.values(),
-            window: Vec::new(),
-            window_bytes,
-            is_draining: false,
-        }
+        ViewRows { stored: self.stored(ranges), window: Vec::new(), window_bytes, values: None }
     }
 
     /// Iterates over the rows of some ranges in key order, without reading the value log.
@@ -74,8 +68,9 @@ impl View {
         self.tables.value_log()
     }
 
-    pub(crate) fn values(&self) -> Reader {
-        Reader::new(self.value_log().clone(), self.version.clone())
+    /// Reads the value log at these addresses.
+    pub(crate) fn values(&self, addresses: Addresses) -> ReadAhead {
+        ReadAhead::new(Reader::new(self.value_log().clone(), self.version.clone()), addresses)
     }
 
     /// Fails if the store is closing, so that a long read ends.
@@ -113,34 +108,39 @@ impl StoredRows {
 /// The iterator of [`View::rows`]. It yields inline rows at once, and collects a window of separated ones.
 pub struct ViewRows {
     stored: StoredRows,
-    values: Reader,
     window: Vec<(Vec<u8>, Pointer)>,
     window_bytes: usize,
-    /// The window is sorted by descending address, and is read before further rows.
-    is_draining: bool,
+    /// The values of a complete window, which is then sorted by descending address, and is read before further rows.
+    values: Option<ReadAhead>,
 }
 
 impl ViewRows {
     fn try_next(&mut self) -> Result<Option<(Vec<u8>, Bytes)>, Error> {
-        while !self.is_draining {
-            match self.stored.next()? {
+        let values = loop {
+            if let Some(values) = &mut self.values {
+                break values;
+            }
+            let is_complete = match self.stored.next()? {
                 Some((key, Stored::Inline(value))) => return Ok(Some((key, value.to_bytes()))),
                 Some((key, Stored::Separated(pointer))) => {
                     // Keys of separated rows have about the same length.
                     let row_bytes = size_of::<(Vec<u8>, Pointer)>() + key.len();
                     self.window.push((key, pointer));
-                    self.is_draining = self.window.len() * row_bytes >= self.window_bytes;
+                    self.window.len() * row_bytes >= self.window_bytes
                 }
-                None => self.is_draining = true,
-            }
-            if self.is_draining {
+                None => true,
+            };
+            if is_complete {
                 self.window.sort_unstable_by_key(|(_, pointer)| std::cmp::Reverse(pointer.address));
+                let addresses = self.window.iter().map(|(_, pointer)| pointer.addresses()).collect();
+                self.values = Some(self.stored.view.values(addresses));
             }
-        }
+        };
         let Some((key, pointer)) = self.window.pop() else { return Ok(None) };
-        self.is_draining = !self.window.is_empty();
         self.stored.view.check_open()?;
-        Ok(Some((key, self.values.value(pointer)?)))
+        let value = values.value(pointer)?;
+        self.values.take_if(|_| self.window.is_empty());
+        Ok(Some((key, value)))
     }
 }
 

@@ -307,6 +307,23 @@ fn a_large_memtable_is_flushed_automatically() {
 }
 
 #[test]
+fn memtables_that_views_have_frozen_count_towards_the_limit() {
+    run(async {
+        let world = World::new(1);
+        let mut options = options();
+        options.checkpoint.memtable_bytes_max = 100_000;
+        let store = world.open_with(options).expect("it opens");
+        let mut driver = Driver::open(&store);
+        for number in 0..500u32 {
+            let (key, value) = (number.to_be_bytes().to_vec(), Value::Bytes(vec![7; 2000].into()));
+            driver.apply(move |batch| batch.put(key.clone(), value.clone())).await;
+            drop(store.tables().pin());
+            assert!(store.metrics().memtable_bytes < 500_000, "{:?}", store.metrics());
+        }
+    });
+}
+
+#[test]
 fn replayed_entries_are_flushed_after_startup() {
     run(async {
         let world = World::new(1);

@@ -204,8 +204,11 @@ fn values_that_are_read_ahead_arrive_in_order() {
             expected.extend(model(first..first + 200).into_values().flatten());
         }
         let (addresses, mut found) = (std::iter::once(0..expected.len() as u64).collect(), Vec::new());
-        let read = store.tables().pin().values().read_ahead(addresses, |bytes| found.write_all(bytes));
-        assert!(read.is_ok() && found == expected, "{read:?}");
+        let mut values = store.tables().pin().values(addresses);
+        while let Some(piece) = values.next(100_000).expect("it is readable") {
+            found.write_all(&piece).expect("a vector grows");
+        }
+        assert!(found == expected);
     });
 }
 

@@ -1,45 +1,84 @@
-//! Read-ahead for the values of a snapshot.
+//! Read-ahead for the values of a snapshot or a backup.
 //!
-//! A group has a small part of every generation, and opening one takes a dozen dependent reads and syncs. So a single
+//! Opening a generation takes a dozen dependent reads and syncs, and sled then reads one leaf at a time. So a single
 //! reader would mostly wait for the disk. Here, several threads read the next batches, which are consumed in order.
 
-use std::{collections::VecDeque, ops::Range, panic::resume_unwind, thread};
+use std::{
+    collections::VecDeque,
+    ops::Range,
+    panic::resume_unwind,
+    thread::{self, JoinHandle},
+};
 
-use super::{Addresses, DIR, Reader};
+use bytes::Bytes;
+
+use super::{Addresses, DIR, Pointer, Reader};
 use crate::Error;
 
 const BATCH_BYTES: u64 = 1 << 20;
 /// The batches in flight. Each keeps a generation open, and the smallest default cache holds this many.
 const BATCHES_AHEAD: usize = 4;
 
-impl Reader {
-    /// Passes the bytes at these addresses to `consume`, in ascending order.
-    pub(crate) fn read_ahead<E: From<Error>>(
-        &self,
-        addresses: Addresses,
-        mut consume: impl FnMut(&[u8]) -> Result<(), E>,
-    ) -> Result<(), E> {
-        thread::scope(|scope| {
-            let spawn = |batch| {
-                let thread = thread::Builder::new().name("read-ahead".to_owned());
-                thread.spawn_scoped(scope, || self.read_batch(batch)).map_err(Error::io(DIR))
-            };
-            let mut readers = batches(addresses).map(spawn);
-            let mut in_flight: VecDeque<_> = readers.by_ref().take(BATCHES_AHEAD).collect();
-            while let Some(reader) = in_flight.pop_front() {
-                let bytes = reader?.join().unwrap_or_else(|panic| resume_unwind(panic))?;
-                in_flight.extend(readers.next());
-                consume(&bytes)?;
-            }
-            Ok(())
-        })
+/// The bytes at a set of addresses, in ascending order. After an error, it must not be used again.
+pub(crate) struct ReadAhead {
+    reader: Reader,
+    batches: Box<dyn Iterator<Item = Vec<Range<u64>>> + Send>,
+    in_flight: VecDeque<JoinHandle<Result<Vec<u8>, Error>>>,
+    /// The unconsumed part of the current batch.
+    batch: Bytes,
+}
+
+impl ReadAhead {
+    pub(crate) fn new(reader: Reader, addresses: Addresses) -> ReadAhead {
+        let batches = Box::new(batches(addresses));
+        ReadAhead { reader, batches, in_flight: VecDeque::new(), batch: Bytes::new() }
     }
 
-    fn read_batch(&self, batch: Vec<Range<u64>>) -> Result<Vec<u8>, Error> {
-        let mut reader = Reader::new(self.log.clone(), self.version.clone());
-        let mut bytes = Vec::with_capacity(BATCH_BYTES as usize);
-        batch.into_iter().try_for_each(|range| reader.append_to(&mut bytes, range))?;
-        Ok(bytes)
+    /// Returns the next bytes, at most `limit` of them, or `None` at the end.
+    pub(crate) fn next(&mut self, limit: usize) -> Result<Option<Bytes>, Error> {
+        if self.batch.is_empty() {
+            self.spawn_readers()?;
+            let Some(reader) = self.in_flight.pop_front() else { return Ok(None) };
+            self.batch = reader.join().unwrap_or_else(|panic| resume_unwind(panic))?.into();
+            self.spawn_readers()?;
+        }
+        Ok(Some(self.batch.split_to(limit.min(self.batch.len()))))
+    }
+
+    /// Reads and verifies the value of a pointer, which must point to the next bytes.
+    pub(crate) fn value(&mut self, pointer: Pointer) -> Result<Bytes, Error> {
+        let bytes = pointer.bytes as usize;
+        let mut value = Vec::with_capacity(bytes);
+        while value.len() < bytes
+            && let Some(piece) = self.next(bytes - value.len())?
+        {
+            value.extend_from_slice(&piece);
+        }
+        self.reader.verified(pointer, value)
+    }
+
+    fn spawn_readers(&mut self) -> Result<(), Error> {
+        while self.in_flight.len() < BATCHES_AHEAD
+            && let Some(batch) = self.batches.next()
+        {
+            let mut reader = Reader::new(self.reader.log.clone(), self.reader.version.clone());
+            let read = move || {
+                let mut bytes = Vec::with_capacity(BATCH_BYTES as usize);
+                batch.into_iter().try_for_each(|range| reader.append_to(&mut bytes, range)).map(|()| bytes)
+            };
+            let thread = thread::Builder::new().name("read-ahead".to_owned());
+            self.in_flight.push_back(thread.spawn(read).map_err(Error::io(DIR))?);
+        }
+        Ok(())
+    }
+}
+
+impl Drop for ReadAhead {
+    /// Waits for the readers, because they keep generations open.
+    fn drop(&mut self) {
+        if !self.in_flight.is_empty() {
+            crate::blocking(|| self.in_flight.drain(..).for_each(|reader| drop(reader.join())));
+        }
     }
 }
 
