@@ -37,9 +37,10 @@ use everlog_engine::{
 };
 use everlog_proto::api::{
     command::v1::{
-        Command, ScheduleActivityTaskCommandAttributes, StartTimerCommandAttributes, command::Attributes,
+        Command, ScheduleActivityTaskCommandAttributes, SignalExternalWorkflowExecutionCommandAttributes,
+        StartTimerCommandAttributes, command::Attributes,
     },
-    common::v1::{ActivityType, Payload, Payloads, WorkflowType},
+    common::v1::{ActivityType, Payload, Payloads, WorkflowExecution, WorkflowType},
     enums::v1::{CommandType, QueryRejectCondition, QueryResultType},
     query::v1::WorkflowQuery,
     taskqueue::v1::{StickyExecutionAttributes, TaskQueue},
@@ -112,6 +113,34 @@ fn a_step_and_its_digest_cost_little_more_beside_many_large_activities() {
         })
     });
     assert!(wide.0 < narrow.0 * 5 / 4 && wide.1 < narrow.1 * 5 / 4, "{narrow:?} grows to {wide:?}");
+}
+
+#[test]
+fn a_step_and_its_digest_cost_no_more_beside_large_undelivered_signals() {
+    let [small, large] = [SMALL_PAYLOAD_BYTES, LARGE_PAYLOAD_BYTES].map(|payload_bytes| {
+        let mut leader = Leader::with_workflow(SMALL_PAYLOAD_BYTES);
+        let payload = Payload { data: vec![7; payload_bytes], ..Default::default() };
+        let signal = SignalExternalWorkflowExecutionCommandAttributes {
+            execution: Some(WorkflowExecution { workflow_id: "other".into(), run_id: String::new() }),
+            signal_name: "signal".into(),
+            input: Some(Payloads { payloads: vec![payload] }),
+            ..Default::default()
+        };
+        let command = Command {
+            command_type: CommandType::SignalExternalWorkflowExecution as i32,
+            attributes: Some(Attributes::SignalExternalWorkflowExecutionCommandAttributes(signal)),
+            ..Default::default()
+        };
+        leader.complete_workflow_task(vec![command; 100]);
+        leader.call(Request::Signal(Box::default()));
+        assert_eq!(leader.state().externals.signals.len(), 100);
+        let before = leader.state().digest();
+        count(|| {
+            leader.step();
+            assert_ne!(leader.state().digest(), before);
+        })
+    });
+    assert!(large.1 < small.1 * 5 / 4, "{small:?} grows to {large:?}");
 }
 
 #[test]
@@ -263,7 +292,7 @@ impl Leader {
                         }
                     }
                     Output::Offer(offer) => self.offer = Some(offer),
-                    Output::Notify(..) => {}
+                    Output::Notify(..) | Output::Send(_) => {}
                     other => panic!("unexpected output: {other:?}"),
                 }
             }

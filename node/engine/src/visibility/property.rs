@@ -1,7 +1,7 @@
 //! Property tests: random queries against an oracle that uses neither the parser nor stored rows, and random pages
 //! against a sorted list.
 
-use std::{cmp::Ordering, collections::BTreeMap};
+use std::{cell::Cell, cmp::Ordering, collections::BTreeMap};
 
 use everlog_proto::{
     api::{
@@ -617,4 +617,42 @@ fn runs_are_found_by_workflow_id() {
         runs(&["order-299-0", "or299-0"])
     );
     assert_eq!(found("WorkflowId STARTS_WITH 'y'", 50).len(), 0);
+}
+
+/// Counts the rows that are read.
+struct Counting<'a>(&'a MemoryTables, Cell<usize>);
+
+impl Stored for Counting<'_> {
+    fn get(&self, key: &[u8]) -> Option<Vec<u8>> {
+        self.1.update(|rows| rows + 1);
+        Stored::get(self.0, key)
+    }
+
+    fn scan(&self, from: Vec<u8>, to: Vec<u8>) -> Rows<'_> {
+        Box::new(Stored::scan(self.0, from, to).inspect(|_| self.1.update(|rows| rows + 1)))
+    }
+}
+
+/// The newest 100 runs have one prefix, and the 300 before them another.
+#[test]
+fn a_page_by_a_common_prefix_does_not_read_all_its_matches() {
+    const PAGE_RUNS: usize = 5;
+    let mut tables = MemoryTables::default();
+    let id = |number: i64| format!("{}-{number}", if number < 300 { "old" } else { "new" });
+    for number in 0..400 {
+        let key = Some(WorkflowKey::new(NAMESPACE, &id(number)).run("run"));
+        let execution = Execution { key, start_time: Time(number), ..Execution::default() };
+        index::replace(&mut tables, 0, None, Some(&Row::of(&execution))).unwrap();
+    }
+    for (prefix, numbers) in [("old", 0..300), ("new", 300..400)] {
+        let filter = Filter::parse(&format!("WorkflowId STARTS_WITH '{prefix}'"), &attributes()).unwrap();
+        let (counting, mut next, mut found) = (Counting(&tables, Cell::new(0)), Some(Vec::new()), Vec::new());
+        while let Some(after) = next {
+            let part = search(&filter, &[0], &after, 1_000).list(&counting, PAGE_RUNS).unwrap();
+            found.extend(part.rows.iter().map(|found| Row::decode(&found.row).unwrap().workflow_id));
+            next = part.read_to;
+        }
+        assert_eq!(found, Vec::from_iter(numbers.rev().map(id)));
+        assert!(counting.1.get() < 5 * found.len(), "{prefix}: {} rows were read", counting.1.get());
+    }
 }

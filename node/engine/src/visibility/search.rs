@@ -23,7 +23,7 @@ use crate::base::{codec::CodecError, key, reject::Reject, rows::end_of};
 
 /// Maximum number of workflow types in a block for which the type index is used. With more, all rows are scanned.
 const TYPES_MERGED_MAX: usize = 256;
-/// The type index is used if it selects at most one in this many rows.
+/// The type index and the index of ids are used if they select at most one in this many rows.
 const INDEX_SELECTIVITY_MIN: i64 = 4;
 /// If the type index selects at most this many runs of a block, no other index is considered.
 const FEW_RUNS: i64 = 64;
@@ -78,7 +78,35 @@ pub struct Search<'a> {
 impl Search<'_> {
     /// Returns the first `limit` matching runs.
     pub fn list(&self, stored: &dyn Stored, limit: usize) -> Result<Part, SearchError> {
-        self.page(self.streams(stored, &Plan::of(self.filter))?, limit)
+        let plan = Plan::of(self.filter);
+        if let AccessPath::IdPrefix(prefix) = &plan.path
+            && let Some(part) = self.page_of_common_prefix(stored, prefix, limit)?
+        {
+            return Ok(part);
+        }
+        self.page(self.streams(stored, &plan)?, limit)
+    }
+
+    /// Tries to fill the page with a short scan in list order, if many workflow ids have the prefix. The index of ids is
+    /// in another order, so each page would read all of its matches.
+    fn page_of_common_prefix(
+        &self,
+        stored: &dyn Stored,
+        prefix: &str,
+        limit: usize,
+    ) -> Result<Option<Part>, SearchError> {
+        // Ids are hashed, so one block is a sample of all.
+        let is_common = self.blocks.first().is_some_and(|block| {
+            let start = ids_start(*block, self.namespace_id, prefix);
+            stored.scan(start.clone(), end_of(&start)).nth(limit.min(RUNS_BY_PREFIX_MAX)).is_some()
+        });
+        if !is_common || self.filter.is_sorted() {
+            return Ok(None);
+        }
+        let reads_max = self.reads_max.min(limit.saturating_mul(INDEX_SELECTIVITY_MIN as usize));
+        let starts = self.blocks.iter().map(|block| listed_prefix(*block, self.namespace_id)).collect();
+        let part = Search { reads_max, ..*self }.list_at(stored, starts, limit)?;
+        Ok((part.rows.len() == limit || part.read_to.is_none()).then_some(part))
     }
 
     /// Like [`list`](Self::list), for rows that are stored in list order under the key prefixes `starts`.

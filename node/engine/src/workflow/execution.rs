@@ -104,7 +104,7 @@ pub struct Execution {
     #[serde(skip)]
     pub children: Trie<i64, Shared<Child>>,
     #[serde(skip)]
-    pub externals: Shared<Externals>,
+    pub externals: Externals,
     #[serde(skip)]
     pub parent: Parent,
     #[serde(skip)]

@@ -179,7 +179,7 @@ pub fn due_messages(execution: &Execution, now: Time) -> Vec<MessageKey> {
         };
         attempts.is_none_or(|attempts| attempts.next_time <= now)
     });
-    if !execution.children.is_empty() && *execution.externals != Externals::default() {
+    if !execution.children.is_empty() && !execution.externals.is_empty() {
         keep_order(execution, &mut keys);
     }
     keys
@@ -188,7 +188,7 @@ pub fn due_messages(execution: &Execution, now: Time) -> Vec<MessageKey> {
 /// Holds back messages so that a child receives its start, then signals and cancel requests, then its parent's close.
 /// The transport itself may reorder them.
 fn keep_order(execution: &Execution, keys: &mut Vec<MessageKey>) {
-    let Externals { signals, cancels } = &*execution.externals;
+    let Externals { signals, cancels } = &execution.externals;
     let rank = |key: &MessageKey| match key {
         MessageKey::Child(id) => Some((&execution.children.get(id)?.initiated.workflow_id, 0_u8)),
         MessageKey::Signal(id) => {

@@ -6,8 +6,11 @@ use everlog_proto::api::{
 };
 
 use crate::{
-    base::{codec::Proto, shared::Shared, time::Time},
-    workflow::{execution::Execution, nexus::callback::Callback},
+    base::{codec::Proto, time::Time},
+    workflow::{
+        execution::{Execution, Externals},
+        nexus::callback::Callback,
+    },
 };
 
 pub(super) fn closed(execution: &mut Execution, event: &HistoryEvent, at: Time) {
@@ -41,7 +44,7 @@ pub(super) fn closed(execution: &mut Execution, event: &HistoryEvent, at: Time) 
     execution.tasks.buffered.clear();
     if execution.is_ended_by_reset() {
         // The new run sends the signals and cancel requests that it still needs.
-        execution.externals = Shared::default();
+        execution.externals = Externals::default();
     }
     execution.parent.awaits_release = false;
     execution.tasks.sticky = None;

@@ -17,7 +17,7 @@ pub(super) fn signal_initiated(
     at: Time,
 ) {
     let signal = ExternalSignal { initiated: Proto(attributes.clone()), since: at };
-    execution.externals.signals.insert(event_id, signal);
+    execution.externals.signals.insert(event_id, signal.into());
 }
 
 pub(super) fn cancel_initiated(
@@ -27,5 +27,5 @@ pub(super) fn cancel_initiated(
     at: Time,
 ) {
     let cancel = ExternalCancel { initiated: Proto(attributes.clone()), since: at };
-    execution.externals.cancels.insert(event_id, cancel);
+    execution.externals.cancels.insert(event_id, cancel.into());
 }

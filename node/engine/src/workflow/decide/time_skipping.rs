@@ -74,8 +74,7 @@ fn is_idle(tx: &Transaction<'_>) -> bool {
         && leader_state.speculative.is_none()
         && leader_state.updates.is_empty()
         && execution.children.is_empty()
-        && execution.externals.signals.is_empty()
-        && execution.externals.cancels.is_empty()
+        && execution.externals.is_empty()
         && execution.nexus.operations.is_empty()
         && execution.activities.values().all(|a| a.started.is_none() && a.scheduled_time > now)
 }

@@ -8,7 +8,7 @@ use std::mem::take;
 use prost::Message;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::{Execution, ExternalCancel};
+use super::Execution;
 use crate::base::{
     codec::{self, CodecError},
     heap,
@@ -35,6 +35,8 @@ impl StoredState for Execution {
             self.activities.summary(),
             self.timers.summary(),
             self.children.summary(),
+            self.externals.signals.summary(),
+            self.externals.cancels.summary(),
             self.requests.signal_ids.summary(),
             self.requests.attached.summary(),
             self.updates.completed.summary(),
@@ -55,6 +57,8 @@ impl StoredState for Execution {
             take(&mut rest.activities).digest(),
             take(&mut rest.timers).digest(),
             take(&mut rest.children).digest(),
+            take(&mut rest.externals.signals).digest(),
+            take(&mut rest.externals.cancels).digest(),
             take(&mut rest.requests.signal_ids).digest(),
             take(&mut rest.requests.attached).digest(),
             take(&mut rest.updates.completed).digest(),
@@ -72,16 +76,14 @@ impl Execution {
         starts.sum::<usize>() + heap::encoded_bytes(self.origin.user_metadata.as_ref())
     }
 
-    /// The memory of the events, requests and messages that wait for their delivery.
+    /// The memory of the events, updates and Nexus calls that wait for their delivery.
     fn undelivered_bytes(&self) -> usize {
         let events = self.tasks.buffered.iter().chain(&self.parent.report).chain(&self.nexus.end);
         let updates = self.updates.admitted.values().flat_map(|update| &update.request);
-        let signals = self.externals.signals.values().map(|signal| heap::boxed_bytes(&signal.initiated));
         let operations =
             self.nexus.operations.values().map(|it| size_of_val(&**it) + it.scheduled.encoded_len());
         let all = events.map(|it| heap::boxed_bytes(it)).chain(updates.map(|it| heap::boxed_bytes(it)));
-        all.chain(signals).chain(operations).sum::<usize>()
-            + self.externals.cancels.len() * size_of::<ExternalCancel>()
+        all.chain(operations).sum::<usize>()
             + size_of_val(&self.nexus.callbacks[..])
             + self.nexus.callback_bytes()
     }
@@ -101,7 +103,7 @@ impl Execution {
         codec::append_part(&mut bytes, b'A', 1, &self.activities);
         codec::append_part(&mut bytes, b'T', 1, &self.timers);
         codec::append_part(&mut bytes, b'C', 1, &self.children);
-        codec::append_part(&mut bytes, b'E', 1, &*self.externals);
+        codec::append_part(&mut bytes, b'E', 1, &self.externals);
         codec::append_part(&mut bytes, b'P', 1, &self.parent);
         codec::append_part(&mut bytes, b'R', 1, &self.requests);
         codec::append_part(&mut bytes, b'M', 1, &*self.visible);
