@@ -333,7 +333,7 @@ impl Config {
         require(
             self.memory_limit == 0 || self.memory_limit >= MEMORY_LIMIT_MIN,
             "memory_limit",
-            "must be 0, or at least 256 MiB",
+            "must be 0, or at least 268435456 bytes (256 MiB)",
         )?;
         require(raft.heartbeat_ms >= 20, "raft.heartbeat_ms", "must be at least 20")?;
         require(

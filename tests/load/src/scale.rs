@@ -107,11 +107,12 @@ pub(crate) async fn drain(client: &Client, plan: Plan) -> Result<Outcome> {
         let (mut service, namespace, counts) =
             (client.service(), client.namespace().to_owned(), counts.clone());
         async move {
-            let poll = PollActivityTaskQueueRequest {
+            let mut poll = tonic::Request::new(PollActivityTaskQueueRequest {
                 namespace: namespace.clone(),
                 task_queue: queue(BACKLOG),
                 ..Default::default()
-            };
+            });
+            poll.set_timeout(STALL_TIMEOUT);
             let PollActivityTaskQueueResponse { task_token, priority, .. } =
                 service.poll_activity_task_queue(poll).await?.into_inner();
             let tenant: usize = priority.context("the poll got no task")?.fairness_key.parse()?;
@@ -173,7 +174,10 @@ pub(crate) async fn terminate(client: &Client) -> Result<Outcome> {
         ..Default::default()
     };
     client.service().start_batch_operation(request).await?;
-    count_down(async || Ok(client.count(&running).await?)).await
+    let outcome = count_down(async || Ok(client.count(&running).await?)).await;
+    // A run that has not expired when the retention is shortened waits for the next periodic sweep.
+    sleep(2 * POLL_EVERY).await;
+    outcome
 }
 
 /// Waits until retention has removed them.

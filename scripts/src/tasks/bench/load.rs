@@ -215,6 +215,8 @@ fn measurement(command: &mut Command, seconds: f64, warmup: f64) -> Result<Measu
         match serde_json::from_str::<Value>(line).ok().filter(Value::is_object) {
             Some(json) => result = Some(json),
             None if line.starts_with("progress: ") => println!("    {line}"),
+            // A backtrace may follow the error.
+            None if last.starts_with("Error: ") => {}
             None => line.clone_into(&mut last),
         }
     })?;
