@@ -363,6 +363,7 @@ impl Interceptor for Headers {
         let metadata = request.metadata_mut();
         metadata.insert("client-name", MetadataValue::from_static(SDK_NAME));
         metadata.insert("client-version", MetadataValue::from_static(SDK_VERSION));
+        metadata.insert("supported-features", MetadataValue::from_static("follows-next-run-id"));
         metadata.insert("temporal-namespace", self.namespace.clone());
         for (key, value) in self.more.iter() {
             metadata.insert(key.clone(), value.clone());

@@ -57,16 +57,12 @@ pub struct Scope {
 const CLIENT_NAME: HeaderName = HeaderName::from_static("client-name");
 const CLIENT_VERSION: HeaderName = HeaderName::from_static("client-version");
 const SUPPORTED_SERVERS: HeaderName = HeaderName::from_static("supported-server-versions");
+const SUPPORTED_FEATURES: HeaderName = HeaderName::from_static("supported-features");
 const GRPC_TIMEOUT: HeaderName = HeaderName::from_static("grpc-timeout");
 
 /// Headers that handlers read, and that must therefore accompany a forwarded call.
-const FORWARDED_HEADERS: [HeaderName; 5] = [
-    CLIENT_NAME,
-    CLIENT_VERSION,
-    SUPPORTED_SERVERS,
-    HeaderName::from_static("supported-features"),
-    HeaderName::from_static(POLL_ID),
-];
+const FORWARDED_HEADERS: [HeaderName; 5] =
+    [CLIENT_NAME, CLIENT_VERSION, SUPPORTED_SERVERS, SUPPORTED_FEATURES, HeaderName::from_static(POLL_ID)];
 
 impl Call {
     pub fn remaining(&self) -> Option<Duration> {
@@ -104,6 +100,9 @@ pub(super) fn client(headers: &HeaderMap) -> Client {
         name: text(CLIENT_NAME),
         version: text(CLIENT_VERSION),
         supported_servers: text(SUPPORTED_SERVERS),
+        follows_next_run_id: (headers.get_all(SUPPORTED_FEATURES).iter())
+            .flat_map(|features| features.as_bytes().split(|byte| *byte == b','))
+            .any(|feature| feature == b"follows-next-run-id"),
     }
 }
 

@@ -166,8 +166,12 @@ impl Http {
             };
             anyhow::Ok(line + "\n")
         });
-        let headers =
-            [(header::CONTENT_TYPE, "application/x-ndjson"), (header::X_CONTENT_TYPE_OPTIONS, "nosniff")];
+        let headers = [
+            (header::CONTENT_TYPE, "application/x-ndjson"),
+            (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
+            // Otherwise nginx holds the lines back until its buffer is full.
+            (header::HeaderName::from_static("x-accel-buffering"), "no"),
+        ];
         Ok((headers, Body::from_stream(lines)).into_response())
     }
 

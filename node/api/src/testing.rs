@@ -83,6 +83,8 @@ pub(super) struct Fake {
     pub(super) forwarded: Mutex<Vec<(u64, &'static str, Bytes, MetadataMap)>>,
     /// Whether forwarded calls hang forever.
     pub(super) hangs: bool,
+    /// Whether local calls run into their deadlines.
+    pub(super) is_slow: bool,
     pub(super) is_low_on_disk: bool,
     pub(super) is_low_on_memory: bool,
     /// The history of every run: one list of event ids per row.
@@ -110,6 +112,7 @@ impl Default for Fake {
             forwards: Mutex::default(),
             forwarded: Mutex::default(),
             hangs: false,
+            is_slow: false,
             is_low_on_disk: false,
             is_low_on_memory: false,
             rows: Vec::new(),
@@ -314,12 +317,11 @@ impl Shards for Fake {
         response.unwrap_or_else(|| Err(Status::unavailable("no response was scripted")))
     }
 
-    async fn call(
-        &self,
-        _shard: u64,
-        request: EntityRequest,
-        _deadline: Instant,
-    ) -> Result<Reply, CallError> {
+    async fn call(&self, _shard: u64, request: EntityRequest, deadline: Instant) -> Result<Reply, CallError> {
+        if self.is_slow {
+            tokio::time::sleep_until(deadline).await;
+            return Err(CallError::Lost);
+        }
         match request {
             EntityRequest::Workflow(_, request) => {
                 self.requests.lock().unwrap().push(request.clone());

@@ -9,7 +9,6 @@
 //! task is no longer pending, the driver calls [`Queues::match_failed`] and resubmits the poll, which keeps its
 //! position.
 
-mod absence;
 mod backlog;
 mod config;
 mod fairness;
@@ -41,7 +40,6 @@ use self::{
 use crate::{
     base::{
         fairness::{PRIORITY_DEFAULT, PRIORITY_MAX, PRIORITY_MIN},
-        key::RunKey,
         time::{Time, proto_duration},
     },
     deployment::WorkerVersion,
@@ -49,7 +47,6 @@ use crate::{
 };
 
 pub use self::{
-    absence::StickyWorkers,
     config::Config,
     map::{BacklogStats, Description, Queues},
     poller::{PollId, Poller, RATE_PER_SECOND_DEFAULT},
@@ -136,12 +133,6 @@ pub enum Output {
         queue: QueueKey,
         poller: Poller,
     },
-    /// Queries are waiting and there is no poller. The workers may still be busy with tasks of `runs`, or at their
-    /// sticky queues on any node ([`Queues::sticky_workers`]). If none is, the driver calls [`Queues::workers_absent`].
-    NoPollers {
-        queue: QueueKey,
-        runs: Vec<RunKey>,
-    },
     TaskRejected {
         queue: QueueKey,
         task: Task,
@@ -170,8 +161,6 @@ pub enum Rejection {
     NoPoller,
     /// A Nexus request reached its deadline without a poller.
     Expired,
-    /// A query was not dispatched, and the queue has had no poller for this long.
-    WorkersAbsent(Duration),
 }
 
 /// One versioned queue. Invariant after every call: no task waits, no poll waits, or a rate limit prevents a match.
@@ -194,9 +183,6 @@ pub(crate) struct Queue {
     scaling: Scaling,
     /// The last time a poll was waiting here.
     polled_at: Option<Time>,
-    /// The time at which the workers are presumed absent, unless one polls before.
-    absent_at: Time,
-    created_at: Time,
     used_at: Time,
 }
 
@@ -224,8 +210,6 @@ impl Queue {
             meters: Meters::default(),
             scaling: Scaling::default(),
             polled_at: None,
-            absent_at: now + absence::ABSENCE_GRACE,
-            created_at: now,
             used_at: now,
         };
         queue.limit(now);
@@ -262,8 +246,10 @@ impl Queue {
             out.push_back(Output::PollerRejected { queue: self.key.clone(), poller });
             return;
         }
-        let is_valid = |rate: &f64| self.key.kind == QueueKind::Activity && rate.is_finite() && *rate >= 0.0;
-        poller.max_tasks_per_second = poller.max_tasks_per_second.filter(is_valid);
+        // The Go SDK sends the default if its worker has no limit.
+        let is_limit = |rate: &f64| rate.is_finite() && *rate >= 0.0 && *rate != RATE_PER_SECOND_DEFAULT;
+        poller.max_tasks_per_second =
+            poller.max_tasks_per_second.filter(|rate| self.key.kind == QueueKind::Activity && is_limit(rate));
         match poller.max_tasks_per_second {
             Some(per_second) => {
                 self.worker_rate =
@@ -301,8 +287,13 @@ impl Queue {
         (offered + self.unoffered.count(priority), oldest)
     }
 
-    pub(crate) fn match_failed(&mut self, key: &TaskKey) {
-        self.matched.remove(key);
+    /// Only a task that reaches a worker counts against a rate limit, so the match's tokens are returned.
+    pub(crate) fn match_failed(&mut self, now: Time, task: &Task, out: &mut VecDeque<Output>) {
+        if self.matched.remove(&task.key) {
+            self.limit.iter_mut().for_each(RateLimit::refund);
+            self.backlog.refund(task);
+            self.dispatch(now, out);
+        }
     }
 
     /// Returns the polls of a worker that is shutting down. If this is its sticky queue, also rejects all tasks.
@@ -348,7 +339,6 @@ impl Queue {
         self.dispatch(now, out);
         self.backlog.sweep(now);
         self.unoffered.sweep(now);
-        self.check_absence(now, out);
         if self.worker_is_away(now) {
             self.reject_all(Rejection::NoPoller, out);
         }
@@ -370,7 +360,6 @@ impl Queue {
             return wake;
         }
         wake = wake.min(self.backlog.sweep_at());
-        wake = wake.min(self.queries_end_at());
         if !self.waiting.is_empty() {
             // Both polls and tasks are waiting, so a rate limit is preventing a match.
             let by_rate = if self.is_throttled { self.limit.as_ref().map(RateLimit::next) } else { None };
@@ -438,9 +427,6 @@ impl Queue {
             };
             self.seen(now, &poller);
             self.matched.insert(now, task.key.clone());
-            if matches!(self.key.kind, QueueKind::Workflow | QueueKind::Sticky) {
-                self.received(now, &poller, &task);
-            }
             self.meters.dispatched(now, task.priority());
             let backlog_count_hint = (self.backlog.count() + self.unoffered.count(None)) as i64;
             let poll_delta = self.poll_delta(now, since);
@@ -519,7 +505,6 @@ impl Queue {
     fn seen(&mut self, now: Time, poller: &Poller) {
         self.used_at = now;
         self.polled_at = Some(now);
-        self.absent_at = now + absence::ABSENCE_GRACE;
         self.history.seen(now, poller);
         if let Some(rate) = self.worker_rate.as_mut().filter(|_| poller.max_tasks_per_second.is_some()) {
             rate.until = now + WORKER_RATE_KEPT;

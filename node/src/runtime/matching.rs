@@ -8,7 +8,6 @@
 //! worker receives the task after the task's shard has recorded it as started. Queues are not durable. If one is lost
 //! or moves to another node, the shards offer their pending tasks again.
 
-mod liveness;
 mod nexus;
 mod partitions;
 mod queue_rpc;
@@ -36,7 +35,7 @@ use everlog_engine::{
     deployment::WorkerVersion,
     queue::{
         BacklogStats, Config, Description, Match, Output, PollId, Poller, QueueKey, QueueKind, Queues,
-        Rejection, StickyWorkers, Task, TaskKey, place, routed,
+        Rejection, Task, TaskKey, place, routed,
     },
     task::{Notice, Offer, OfferedTask},
     workflow::{decide::activity::attach_input, reply::WorkflowTaskReply, request::Request},
@@ -125,13 +124,6 @@ enum Message {
     /// The matched task could not be started; the poller keeps waiting.
     NotStarted {
         matched: Box<Match>,
-    },
-    WorkersAbsent {
-        key: QueueKey,
-    },
-    StickyWorkers {
-        normal: QueueKey,
-        reply: oneshot::Sender<StickyWorkers>,
     },
     ShutDownWorker(Arc<WorkerShutdown>),
     Describe {
@@ -266,20 +258,6 @@ impl Matching {
     pub async fn shut_down_worker(&self, worker: WorkerShutdown) {
         let worker = self.partitions.announce(worker);
         self.broadcast(|| Message::ShutDownWorker(worker.clone())).await;
-    }
-
-    /// The workers of a normal queue, as this node's sticky queues see them. `None` if a mailbox is full.
-    async fn sticky_workers(&self, normal: QueueKey) -> Option<StickyWorkers> {
-        let mut runs = Vec::new();
-        for inbox in self.inboxes.iter() {
-            let (reply, response) = oneshot::channel();
-            inbox.try_send(Message::StickyWorkers { normal: normal.clone(), reply }).ok()?;
-            match response.await.ok()? {
-                StickyWorkers::Present => return Some(StickyWorkers::Present),
-                StickyWorkers::NotPolling(more) => runs.extend(more),
-            }
-        }
-        Some(StickyWorkers::NotPolling(runs))
     }
 
     /// Describes all versions of a queue together, or only the key's version.
@@ -463,21 +441,17 @@ impl Driver {
             }
             Message::Returned { matched } => {
                 let Match { queue, task, .. } = *matched;
-                self.queues.match_failed(now, &queue, &task.key);
+                self.queues.match_failed(now, &queue, &task);
                 match task.key.task {
                     OfferedTask::Nexus { .. } => self.queues.offer(now, &queue, task),
                     _ => self.handle(Message::Offer { key: queue, task }),
                 }
             }
             Message::NotStarted { matched } => {
-                self.queues.match_failed(now, &matched.queue, &matched.task.key);
+                self.queues.match_failed(now, &matched.queue, &matched.task);
                 if self.polls.contains_key(&matched.poller.id) {
                     self.poll(now, &matched.queue, matched.poller);
                 }
-            }
-            Message::WorkersAbsent { key } => self.queues.workers_absent(now, &key),
-            Message::StickyWorkers { normal, reply } => {
-                let _ = reply.send(self.queues.sticky_workers(now, &normal));
             }
             Message::ShutDownWorker(worker) => {
                 let WorkerShutdown { namespace_id, sticky_queue, worker_instance_key } = &*worker;
@@ -537,19 +511,8 @@ impl Driver {
             Output::Match(matched) => self.dispatch(matched),
             Output::PollerTimedOut { poller, .. } => self.respond(poller.id, Polled::Empty),
             Output::PollerRejected { poller, .. } => self.respond(poller.id, Polled::Rejected),
-            Output::NoPollers { queue, runs } => self.check_workers(queue, runs),
             Output::TaskRejected { task, reason, .. } => self.reject(task, reason),
         }
-    }
-
-    /// Checks in the background whether a queue without pollers has lost its workers.
-    fn check_workers(&self, key: QueueKey, runs: Vec<RunKey>) {
-        let (context, mailbox) = (self.context.clone(), self.mailbox.clone());
-        tokio::spawn(async move {
-            if liveness::are_workers_absent(&context, &key, runs).await {
-                let _ = mailbox.send(Message::WorkersAbsent { key }).await;
-            }
-        });
     }
 
     fn respond(&mut self, id: PollId, polled: Polled) {
@@ -683,13 +646,12 @@ async fn report_rejected(context: &NodeContext, key: &TaskKey, reason: Rejection
     if matches!(reason, Rejection::Expired | Rejection::Full) {
         return;
     }
-    let Some(Request::NoPoller { run_id, scheduled_event_id, query, sticky, silence }) = key.rejected(reason)
-    else {
+    let Some(Request::NoPoller { run_id, scheduled_event_id, query, sticky }) = key.rejected(reason) else {
         return request_offer(context, &key.run).await;
     };
     let workflow = key.run.workflow.clone();
     let shard = context.router.shard_of_slot(workflow.slot());
-    let report = ReportNoPoller { workflow, run_id, scheduled_event_id, query, sticky, silence };
+    let report = ReportNoPoller { workflow, run_id, scheduled_event_id, query, sticky };
     // If the report is lost, the task times out on the sticky queue instead.
     let _ = context.rpc.call_leader(shard, report).await;
 }

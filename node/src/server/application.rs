@@ -83,7 +83,7 @@ impl Everlog {
         context: &NodeContext,
         matching: &Matching,
         backups: &Arc<Backups>,
-        dynamic: &DynamicConfig,
+        dynamic: &Arc<DynamicConfig>,
     ) -> anyhow::Result<Vec<Task>> {
         let (config, context) = (&node.config, || context.clone());
         let reconciler = Reconciler {
@@ -119,7 +119,7 @@ impl Everlog {
                         time_skipping::skip(clock.clone(), node.groups.clone(), context().shards.clone());
                     ("time skipping", skip.boxed())
                 }
-                None => ("retention", retention::enforce(context()).boxed()),
+                None => ("retention", retention::enforce(context(), dynamic.clone()).boxed()),
             },
         ];
         for group in node.groups.iter() {

@@ -7,7 +7,11 @@ mod job;
 
 use std::{collections::BTreeMap, time::Duration};
 
-use everlog_engine::{base::reject::Reject, cluster::work::Work, workflow::reply::Reply};
+use everlog_engine::{
+    base::{key::RunKey, reject::Reject},
+    cluster::work::Work,
+    workflow::{reply::Reply, request::Request as RunRequest, versioning},
+};
 use futures::{StreamExt as _, stream};
 use serde::{Deserialize, Serialize};
 use tokio::{
@@ -42,14 +46,27 @@ rpcs! { ApplyBatchOperation => (); }
 pub fn register(handlers: &mut Handlers, context: &NodeContext) {
     handlers.add(context, async |context, ApplyBatchOperation(work)| {
         let unsupported = || Reject::InvalidArgument("the operation is not one on workflows".into());
-        match context
-            .call((work.target.workflow.clone(), work.workflow_request().ok_or_else(unsupported)?))
-            .await?
-        {
+        let request = work.workflow_request().ok_or_else(unsupported)?;
+        check_overrides(&context, &work.target, &request).await?;
+        match context.call((work.target.workflow.clone(), request)).await? {
             Reply::Rejected(reject) => Err(reject),
             _ => Ok(()),
         }
     });
+}
+
+/// Checks, as the single call does, that a request pins a run only to a version that polls its task queue.
+async fn check_overrides(context: &NodeContext, run: &RunKey, request: &RunRequest) -> Result<(), Reject> {
+    for given in request.versioning_overrides() {
+        let read = RunRequest::Read { run_id: run.run_id.to_string() };
+        let Reply::State(state) = context.call((run.workflow.clone(), read)).await? else { continue };
+        if state.execution.is_running() || matches!(request, RunRequest::Reset { .. }) {
+            versioning::check_queue(Some(given), state.execution.task_queue(), |version, queue| {
+                context.machine.deployments().read().has_queue(&run.workflow.namespace_id, version, queue)
+            })?;
+        }
+    }
+    Ok(())
 }
 
 /// Keeps one task per running batch while this node is the leader of shard 0, and none otherwise.

@@ -203,14 +203,20 @@ pub async fn list(context: &NodeContext, namespace_id: &str) -> Result<Vec<Arc<D
     Ok(states)
 }
 
-/// Periodically checks draining versions, while this node is the leader of shard 0. A version is drained when no
-/// running workflow is pinned to it.
+/// Periodically checks the versions that get no new workflows, while this node is the leader of shard 0. A version is
+/// drained when no running workflow is pinned to it. It drains again if an override or a reset pins one.
 pub async fn watch_drainage(context: NodeContext, times: DrainageTimes) {
+    let mut checked_all = context.clock.time();
     loop {
         tokio::time::sleep(DRAINAGE_CHECK_EVERY).await;
-        for (key, build_id) in due(&context, times) {
+        let checks_all = checked_all + times.refresh <= context.clock.time();
+        if checks_all {
+            checked_all = context.clock.time();
+        }
+        for (key, build_id, is_draining) in due(&context, times, checks_all) {
             let version = WorkerVersion::new(key.name(), &build_id);
             match has_pinned_workflows(&context, key.namespace_id(), &version).await {
+                Ok(false) if !is_draining => {}
                 Ok(open) => {
                     let request = DeploymentRequest::Counted { build_id, are_open: open };
                     if let Err(reject) = change(&context, key, request).await {
@@ -223,7 +229,8 @@ pub async fn watch_drainage(context: NodeContext, times: DrainageTimes) {
     }
 }
 
-fn due(context: &NodeContext, times: DrainageTimes) -> Vec<(DeploymentKey, String)> {
+/// The versions to check, and whether each is draining. `checks_all` includes the drained and inactive ones.
+fn due(context: &NodeContext, times: DrainageTimes, checks_all: bool) -> Vec<(DeploymentKey, String, bool)> {
     let now = context.clock.time();
     let draining = VersionDrainageStatus::Draining as i32;
     let directory = context.machine.deployments().read();
@@ -231,8 +238,12 @@ fn due(context: &NodeContext, times: DrainageTimes) -> Vec<(DeploymentKey, Strin
     for state in directory.all().filter(|_| context.router.is_leader(CLUSTER_SHARD)) {
         for (build_id, version) in &state.versions {
             let drainage = version.drainage.as_ref().filter(|drainage| drainage.status == draining);
-            if drainage.is_some_and(|drainage| times.is_due(drainage.changed, drainage.checked, now)) {
-                due.push((state.key.clone(), build_id.clone()));
+            let is_due = match drainage {
+                Some(drainage) => times.is_due(drainage.changed, drainage.checked, now),
+                None => checks_all && !state.is_current(build_id) && !state.is_ramping(build_id),
+            };
+            if is_due {
+                due.push((state.key.clone(), build_id.clone(), drainage.is_some()));
             }
         }
     }

@@ -1,7 +1,11 @@
-//! Applies a shortened retention period to runs that have already closed: the driver of the [`Sweeper`].
+//! Applies a shortened retention period to runs that have already closed, in the namespaces that opt in with
+//! `retention.applyToClosedWorkflows`: the driver of the [`Sweeper`].
 
 mod sweeper;
 
+use std::sync::Arc;
+
+use everlog_api::checks::dynamic_config::DynamicConfig;
 use tokio::time::{Instant, sleep};
 
 use self::sweeper::{Action, Input, Observed, Sweeper};
@@ -12,12 +16,13 @@ use crate::runtime::{
 };
 
 /// Runs forever, on every node.
-pub async fn enforce(context: NodeContext) {
+pub async fn enforce(context: NodeContext, dynamic: Arc<DynamicConfig>) {
     let (started, mut sweeper, mut input) = (Instant::now(), Sweeper::default(), Input::Done);
     loop {
         let cluster = context.cluster.borrow().clone();
         let observed = Observed {
             cluster: &cluster,
+            dynamic: &dynamic,
             now: context.clock.time(),
             uptime: started.elapsed(),
             may_delete: context.router.is_leader(CLUSTER_SHARD) && context.clock.is_certain(),

@@ -51,6 +51,7 @@ const CONFIG: &str = r#"
     "history.workflowIdReuseMinimalInterval" = "0s"
     "nexusoperation.enableStandalone" = true
     "system.namespaceMinRetentionLocal" = "1ms"
+    "retention.applyToClosedWorkflows" = true
 "#;
 
 /// The methods for clients and for operators, by name.

@@ -403,11 +403,6 @@ impl Sim {
                         self.poll_ends(by, None);
                     }
                 }
-                // The harder case: busy workers are treated as absent.
-                queue::Output::NoPollers { queue, .. } => {
-                    let clock = self.nodes[node].clock(self.now);
-                    self.nodes[node].queues.workers_absent(clock, &queue);
-                }
                 queue::Output::TaskRejected { task, reason, .. } => {
                     if let Some(request) = task.key.rejected(reason) {
                         self.coverage.hit("a sticky queue had lost its worker");
@@ -484,7 +479,7 @@ impl Sim {
             Ok(Reply::ActivityTask(task, _)) => PolledTask::Activity(*task),
             _ => {
                 let clock = self.nodes[node].clock(self.now);
-                self.nodes[node].queues.match_failed(clock, &matched.queue, &matched.task.key);
+                self.nodes[node].queues.match_failed(clock, &matched.queue, &matched.task);
                 if self.nodes[node].polls.contains_key(&matched.poller.id) {
                     self.nodes[node].queues.poll(clock, &matched.queue, matched.poller);
                 }
@@ -497,7 +492,7 @@ impl Sim {
             None => {
                 self.coverage.hit("a task was dispatched to a cancelled poll");
                 let clock = self.nodes[node].clock(self.now);
-                self.nodes[node].queues.match_failed(clock, &matched.queue, &matched.task.key);
+                self.nodes[node].queues.match_failed(clock, &matched.queue, &matched.task);
                 let token = match &task {
                     PolledTask::Workflow(task, _) => &task.task_token,
                     PolledTask::Activity(task) => &task.task_token,

@@ -84,6 +84,10 @@ pub struct ApiLimits {
     pub batches_max: usize,
     /// `system.namespaceMinRetentionLocal`: the minimum retention of a namespace.
     pub retention_min: Duration,
+    /// `retention.applyToClosedWorkflows`: a shorter retention period also applies to runs that have closed before.
+    pub retention_applies_to_closed: bool,
+    /// `worker.protectedNamespaces`: the names of the namespaces that cannot be deleted.
+    pub protected_namespaces: Vec<String>,
     /// `matching.wv.VersionDrainageStatusVisibilityGracePeriod`: the delay before the first drainage check of a version
     /// that no longer gets new workflows. Only the global value is used.
     pub drainage_grace: Duration,
@@ -124,7 +128,7 @@ impl Default for ApiLimits {
             link_bytes_max: 4000,
             build_id_bytes_max: 255,
             poll_timeout: Duration::from_secs(60),
-            cancel_polls_on_shutdown: true,
+            cancel_polls_on_shutdown: false,
             history_poll_timeout: Duration::from_secs(20),
             activity_poll_timeout: Duration::from_secs(20),
             standalone_activities: true,
@@ -138,6 +142,8 @@ impl Default for ApiLimits {
             list_by_filter_disabled: false,
             batches_max: 1,
             retention_min: Duration::from_secs(60 * 60),
+            retention_applies_to_closed: false,
+            protected_namespaces: Vec::new(),
             drainage_grace: Duration::from_secs(3 * 60),
             drainage_refresh: Duration::from_secs(3 * 60),
             standalone_nexus_operations: false,
@@ -170,6 +176,8 @@ pub enum Error {
     AlwaysOn { key: String },
     #[error("`{key}` cannot be {value}: {expected} is expected")]
     Value { key: String, value: String, expected: &'static str },
+    #[error("`{key}` cannot have the constraints {constraints}: only `namespace` is supported")]
+    Constraints { key: String, constraints: String },
 }
 
 /// The parsed configuration. It does not change while the node runs.
@@ -207,7 +215,7 @@ impl DynamicConfig {
             match value {
                 Value::Array(list) if list.iter().all(|item| item.get("value").is_some()) => {
                     for constrained in list {
-                        let namespace = constrained["constraints"]["namespace"].as_str().map(str::to_owned);
+                        let namespace = constrained_namespace(key, &constrained["constraints"])?;
                         values.push((setting, namespace, constrained["value"].clone()));
                     }
                 }
@@ -435,6 +443,8 @@ settings! {
     "system.enableTokenNamespaceEnforcement" => api.token_namespace_enforced: boolean,
     "frontend.MaxConcurrentBatchOperationPerNamespace" => api.batches_max: count,
     "system.namespaceMinRetentionLocal" => api.retention_min: duration,
+    "retention.applyToClosedWorkflows" => api.retention_applies_to_closed: boolean,
+    "worker.protectedNamespaces" => api.protected_namespaces: names,
     "matching.maxDeployments" => limits.deployments_max: count,
     "matching.maxVersionsInDeployment" => limits.versions_in_deployment_max: count,
     "matching.maxTaskQueuesInDeploymentVersion" => limits.queues_in_version_max: count,
@@ -475,6 +485,26 @@ fn url_template(value: &Value) -> Result<String, &'static str> {
         .filter(is_known)
         .map(str::to_owned)
         .ok_or("a URL whose only placeholders are {{.NamespaceName}} and {{.NamespaceID}}")
+}
+
+fn names(value: &Value) -> Result<Vec<String>, &'static str> {
+    serde_json::from_value(value.clone()).map_err(|_| "a list of names")
+}
+
+/// Returns the namespace to which a value is constrained. Other constraints are errors: if they were ignored, the value
+/// would apply more widely than it was meant to.
+fn constrained_namespace(key: &str, constraints: &Value) -> Result<Option<String>, Error> {
+    let unsupported = || Error::Constraints { key: key.to_owned(), constraints: constraints.to_string() };
+    if constraints.is_null() {
+        return Ok(None);
+    }
+    match Vec::from_iter(constraints.as_object().ok_or_else(unsupported)?)[..] {
+        [] => Ok(None),
+        [(name, Value::String(namespace))] if name.eq_ignore_ascii_case("namespace") => {
+            Ok(Some(namespace.clone()))
+        }
+        _ => Err(unsupported()),
+    }
 }
 
 fn boolean(value: &Value) -> Result<bool, &'static str> {
@@ -592,6 +622,20 @@ mod tests {
         assert_eq!(config.settings("other").limits.id_bytes_max, 5);
         assert_eq!(config.settings("big").limits.id_bytes_max, 7);
         assert_eq!(config.api("big").waiting_calls_max, 3);
+    }
+
+    #[test]
+    fn a_constraint_that_is_not_understood_is_an_error() {
+        let with = |constraints: &str| {
+            read(&[("limit.maxIDLength", &format!(r#"[{{"value": 7, "constraints": {constraints}}}]"#))])
+        };
+        for constraints in
+            [r#"{"taskQueueName": "q"}"#, r#"{"namespace": "n", "shardId": 1}"#, r#"{"namespace": 1}"#, "1"]
+        {
+            assert!(matches!(with(constraints), Err(Error::Constraints { .. })), "{constraints}");
+        }
+        assert_eq!(with("{}").unwrap().0.settings("any").limits.id_bytes_max, 7);
+        assert_eq!(with(r#"{"Namespace": "n"}"#).unwrap().0.settings("any").limits.id_bytes_max, 1000);
     }
 
     #[test]

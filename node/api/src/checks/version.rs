@@ -5,7 +5,7 @@
 
 use tonic::Status;
 
-use crate::status;
+use crate::{checks::dynamic_config::ApiLimits, status};
 
 /// The Temporal server version reported to clients, which use it for feature detection.
 pub const SERVER_VERSION: &str = "1.32.0";
@@ -22,7 +22,10 @@ const SUPPORTED: [(&str, u64); 8] = [
     ("temporal-ui", 3),
 ];
 
-/// Clients that read histories for display. All other named clients read them for replay.
+/// The name that Everlog's Rust crate sends.
+const OWN_SDK: &str = "everlog-rust";
+
+/// Clients that read histories for display. All others may read them for replay.
 const READERS: [&str; 2] = ["temporal-cli", "temporal-ui"];
 
 /// The identity that a client reports in its headers.
@@ -32,6 +35,8 @@ pub struct Client {
     pub version: String,
     /// The server versions that the client supports, such as `>=1.0.0 <2.0.0`. Empty means all.
     pub supported_servers: String,
+    /// The client moves to the next run after any close event that names one, and not only after a continue-as-new.
+    pub follows_next_run_id: bool,
 }
 
 impl Client {
@@ -66,9 +71,15 @@ impl Client {
         Err(status::client_version(&self.name, &self.version, &range(*end)))
     }
 
-    /// Returns whether this is an SDK, which replays the histories that it reads.
+    /// Returns whether the client may replay the histories that it reads.
     pub fn replays(&self) -> bool {
-        !self.name.is_empty() && !READERS.contains(&self.name.as_str())
+        !READERS.contains(&self.name.as_str())
+    }
+
+    /// Returns whether the shutdown of this client's worker completes its polls. The official SDKs need the setting,
+    /// because some of their releases take a minute to stop with it.
+    pub fn has_polls_completed_on_shutdown(&self, api: &ApiLimits) -> bool {
+        api.cancel_polls_on_shutdown || self.name == OWN_SDK
     }
 }
 
@@ -195,8 +206,8 @@ mod tests {
     #[test]
     fn the_cli_and_the_ui_do_not_replay() {
         let replays = |name: &str| Client { name: name.into(), ..Client::default() }.replays();
-        assert!(replays("temporal-python") && replays("temporal-go"));
-        assert!(!replays("temporal-cli") && !replays("temporal-ui") && !replays(""));
+        assert!(replays("temporal-python") && replays("temporal-go") && replays(""));
+        assert!(!replays("temporal-cli") && !replays("temporal-ui"));
     }
 
     #[test]

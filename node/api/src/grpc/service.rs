@@ -210,7 +210,13 @@ async fn dispatch(
     let run = async { (method.run)(call)?.await };
     let response = traces::call(method.path, headers, shared.large_requests.handle(bytes, run));
     match deadline {
-        Some(deadline) => timeout_at(deadline, response).await.unwrap_or_else(|_| Err(deadline_exceeded())),
+        Some(deadline) => match timeout_at(deadline, response).await {
+            // A wait within the handler has ended at the same deadline, which says nothing about the cluster.
+            Ok(Err(status)) if status.code() == Code::Unavailable && Instant::now() >= deadline => {
+                Err(deadline_exceeded())
+            }
+            response => response.unwrap_or_else(|_| Err(deadline_exceeded())),
+        },
         None => response.await,
     }
 }

@@ -261,6 +261,7 @@ impl NexusCall<'_> {
         let names = headers.keys().map(|name| name.as_str()).filter(is_shown);
         let mut shown: HashMap<_, _> =
             names.map(|name| (name.to_owned(), header(headers, name).to_owned())).collect();
+        let within = within.saturating_sub(RESPONSE_MARGIN).max(within / 2);
         shown.insert(nexus::REQUEST_TIMEOUT.to_owned(), format!("{}ms", within.as_millis()));
         let has_causes = header(headers, nexus::FAILURE_SUPPORT) == "true";
         let request = api::Request {
@@ -272,7 +273,6 @@ impl NexusCall<'_> {
         };
         reservation.add(request.encoded_len())?;
         drop(body);
-        let within = within.saturating_sub(RESPONSE_MARGIN).max(within / 2);
         Ok(task_response(
             shared.backend.matching.dispatch_nexus_task(&namespace.id, queue, request, within).await,
             is_start,

@@ -199,6 +199,9 @@ fn check_operation(request: &StartBatchOperationRequest) -> Result<(), Status> {
             _ => Err(invalid("must provide ActivityType or MatchAll")),
         },
         Some(Operation::UpdateActivityOptionsOperation(operation)) => match &operation.activity {
+            _ if operation.restore_original && operation.activity_options.is_some() => {
+                Err(invalid("cannot set both activity options and restore original"))
+            }
             Some(Update::Type(kind)) if !kind.is_empty() => Ok(()),
             Some(Update::MatchAll(true)) => Ok(()),
             _ if operation.restore_original => Ok(()),

@@ -23,10 +23,25 @@ const HEADER_BYTES_MAX: usize = 8 << 10;
 
 /// Validates and authorizes callbacks, and converts their header names to lower case.
 pub(crate) fn prepare(scope: &Scope, callbacks: &mut [Callback], is_enabled: bool) -> Result<(), Status> {
+    let allowed = &scope.call.shared.api(&scope.namespace.name).callback_addresses;
+    prepare_with(scope, callbacks, is_enabled, Some(allowed))
+}
+
+/// Like [`prepare`], but accepts any URL, as Temporal does for updates. The delivery checks it in any case.
+pub(crate) fn prepare_for_update(scope: &Scope, callbacks: &mut [Callback]) -> Result<(), Status> {
+    prepare_with(scope, callbacks, scope.call.shared.api(&scope.namespace.name).update_callbacks, None)
+}
+
+fn prepare_with(
+    scope: &Scope,
+    callbacks: &mut [Callback],
+    is_enabled: bool,
+    allowed: Option<&[AllowedAddress]>,
+) -> Result<(), Status> {
     if !is_enabled && !callbacks.is_empty() {
         return rejected("completion callbacks are not enabled for this namespace");
     }
-    check(callbacks, &scope.limits, &scope.call.shared.api(&scope.namespace.name).callback_addresses)?;
+    check(callbacks, &scope.limits, allowed)?;
     authorize(scope, callbacks)
 }
 
@@ -55,8 +70,12 @@ fn authorize(scope: &Scope, callbacks: &[Callback]) -> Result<(), Status> {
     Ok(())
 }
 
-/// Checks the number and size of callbacks, and that each targets this cluster or an allowed address.
-fn check(callbacks: &mut [Callback], limits: &Limits, allowed: &[AllowedAddress]) -> Result<(), Status> {
+/// Checks the number and size of callbacks, and that each targets this cluster or an `allowed` address, if given.
+fn check(
+    callbacks: &mut [Callback],
+    limits: &Limits,
+    allowed: Option<&[AllowedAddress]>,
+) -> Result<(), Status> {
     let limit = limits.callbacks_max;
     if callbacks.len() > limit {
         return rejected(format!("cannot attach more than {limit} callbacks to an execution"));
@@ -77,7 +96,7 @@ fn check(callbacks: &mut [Callback], limits: &Limits, allowed: &[AllowedAddress]
                 format!("invalid url: url length longer than max length allowed of {URL_BYTES_MAX}");
             return rejected(message);
         }
-        if nexus.url != SYSTEM_URL {
+        if let Some(allowed) = allowed.filter(|_| nexus.url != SYSTEM_URL) {
             match url::scheme(&nexus.url) {
                 Err(fault) => return rejected(format!("invalid callback url: {fault}")),
                 Ok(scheme) if scheme != "http" && scheme != "https" => {

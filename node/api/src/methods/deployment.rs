@@ -20,7 +20,6 @@ use everlog_proto::{
     api::{
         common::v1::Payload,
         deployment::v1::{VersionMetadata, WorkerDeploymentVersion},
-        enums::v1::TaskQueueType,
         workflowservice::v1::{
             describe_worker_deployment_version_response::VersionTaskQueue,
             set_worker_deployment_manager_request::NewManagerIdentity, *,
@@ -580,9 +579,4 @@ fn check_reserved(field: &str, name: &str) -> Result<(), Status> {
         return Err(Status::invalid_argument(format!("{field} cannot start with '__'")));
     }
     Ok(())
-}
-
-/// Returns the name of a task queue type in error messages.
-pub(crate) fn type_name(kind: i32) -> &'static str {
-    if kind == TaskQueueType::Activity as i32 { "Activity" } else { "Workflow" }
 }

@@ -14,20 +14,23 @@ use bytes::Bytes;
 use everlog_engine::{
     base::{codec, key::WorkflowKey},
     workflow::{
-        decide::workflow_task::unwritten_events,
+        decide::{retry::run_timeout_failure, workflow_task::unwritten_events},
         execution::Execution,
         reply::{Reply, StateReply},
         request::{Request, Until},
     },
 };
 use everlog_proto::api::{
-    enums::v1::HistoryEventFilterType,
-    history::v1::{HistoryEvent, history_event::Attributes},
+    enums::v1::{EventType, HistoryEventFilterType},
+    history::v1::{
+        History, HistoryEvent, WorkflowExecutionContinuedAsNewEventAttributes, history_event::Attributes,
+    },
     workflowservice::v1::{
         GetWorkflowExecutionHistoryRequest, GetWorkflowExecutionHistoryResponse,
         GetWorkflowExecutionHistoryReverseRequest, GetWorkflowExecutionHistoryReverseResponse,
     },
 };
+use prost::Message;
 use serde::{Deserialize, Serialize};
 use tonic::Status;
 
@@ -169,7 +172,15 @@ impl Read<'_> {
             return Ok(response(None, page));
         }
         let last = execution.history_length();
-        Ok(response(None, self.page(&state, last, last, Order::Forward).await?))
+        let mut page = self.page(&state, last, last, Order::Forward).await?;
+        if !execution.new_run_id.is_empty() && !self.scope.call.client.follows_next_run_id {
+            let events = History::decode(page.history.as_slice()).unwrap_or_default().events;
+            if let Some(event) = events.into_iter().next().and_then(as_continued) {
+                page = Page::default();
+                page.push(&event);
+            }
+        }
+        Ok(response(None, page))
     }
 
     /// Returns a page of events from the token's position. At the end of an active run, a long poll waits for new
@@ -255,7 +266,9 @@ impl Read<'_> {
     async fn watch(&self, shard: u64, until: Until) -> Result<StateReply, RouteError> {
         let timeout_max = self.scope.call.shared.api(&self.scope.namespace.name).history_poll_timeout;
         let remaining = self.scope.call.remaining().unwrap_or(timeout_max + LONG_POLL_MARGIN);
-        let timeout = remaining.saturating_sub(LONG_POLL_MARGIN).min(timeout_max);
+        // SDKs poll again with the time that is left, so even the last second must be spent waiting.
+        let margin = if remaining > LONG_POLL_MARGIN { LONG_POLL_MARGIN } else { remaining / 10 };
+        let timeout = (remaining - margin).min(timeout_max);
         let watch = Request::Watch {
             run_id: self.run_id.clone(),
             until,
@@ -271,6 +284,31 @@ impl Read<'_> {
 /// Returns whether a long poll should wait for more events. Temporal treats a paused run as closed here.
 fn is_active(execution: &Execution) -> bool {
     execution.is_running() && !execution.is_paused()
+}
+
+/// Presents the close event of a run that a retry or a cron run follows as a continue-as-new. Clients that do not
+/// declare `follows-next-run-id`, among them the Java and Go SDKs, move to the next run only after such an event.
+#[expect(deprecated, reason = "Temporal still sets the failure")]
+fn as_continued(event: HistoryEvent) -> Option<HistoryEvent> {
+    let (new_execution_run_id, last_completion_result, failure) = match event.attributes? {
+        Attributes::WorkflowExecutionCompletedEventAttributes(a) => (a.new_execution_run_id, a.result, None),
+        Attributes::WorkflowExecutionFailedEventAttributes(a) => (a.new_execution_run_id, None, a.failure),
+        Attributes::WorkflowExecutionTimedOutEventAttributes(a) => {
+            (a.new_execution_run_id, None, Some(run_timeout_failure()))
+        }
+        _ => return None,
+    };
+    let attributes = WorkflowExecutionContinuedAsNewEventAttributes {
+        new_execution_run_id,
+        last_completion_result,
+        failure,
+        ..Default::default()
+    };
+    Some(HistoryEvent {
+        event_type: EventType::WorkflowExecutionContinuedAsNew as i32,
+        attributes: Some(Attributes::WorkflowExecutionContinuedAsNewEventAttributes(attributes)),
+        ..event
+    })
 }
 
 fn response(token: Option<Token>, page: Page) -> Bytes {

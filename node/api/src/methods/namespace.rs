@@ -87,7 +87,7 @@ pub(crate) async fn describe(call: Call, request: DescribeNamespaceRequest) -> C
         }
         (true, false) => shared.namespace_by_id(&request.id).await?,
     };
-    Ok(encode(&description(shared, &namespace)))
+    Ok(encode(&description(&call, &namespace)))
 }
 
 pub(crate) async fn list(call: Call, request: ListNamespacesRequest) -> CallResult {
@@ -112,7 +112,7 @@ pub(crate) async fn list(call: Call, request: ListNamespacesRequest) -> CallResu
         .collect();
     let last = shown.last().filter(|_| shown.len() == page);
     let next_page_token = last.map(|last| last.name.clone().into_bytes()).unwrap_or_default();
-    let namespaces = shown.iter().map(|namespace| description(shared, namespace)).collect();
+    let namespaces = shown.iter().map(|namespace| description(&call, namespace)).collect();
     Ok(encode(&ListNamespacesResponse { namespaces, next_page_token }))
 }
 
@@ -134,10 +134,13 @@ pub(crate) async fn update(call: Call, request: UpdateNamespaceRequest) -> CallR
         // States only advance: registered, deprecated, deleted.
         return Err(Status::invalid_argument("Invalid namespace state update."));
     }
+    if info.state() == NamespaceState::Deleted {
+        check_unprotected(shared, &namespace.name)?;
+    }
     let ttl = request.config.and_then(|config| config.workflow_execution_retention_ttl);
     let retention = ttl.map(|ttl| retention(shared, Some(&ttl))).transpose()?;
     let updated = change_namespace(shared, &namespace, info, retention).await?;
-    let description = description(shared, &updated);
+    let description = description(&call, &updated);
     Ok(encode(&UpdateNamespaceResponse {
         namespace_info: description.namespace_info,
         config: description.config,
@@ -163,6 +166,11 @@ pub(crate) async fn deprecate(call: Call, request: DeprecateNamespaceRequest) ->
 /// Deletes a namespace. Its name becomes available immediately; its contents are deleted in the background.
 pub(crate) async fn delete(call: Call, request: DeleteNamespaceRequest) -> CallResult {
     let shared = &call.shared;
+    let name = match request.namespace.is_empty() && !request.namespace_id.is_empty() {
+        true => shared.namespace_by_id(&request.namespace_id).await?.name.clone(),
+        false => request.namespace.clone(),
+    };
+    check_unprotected(shared, &name)?;
     let delay = set_duration(request.namespace_delete_delay.as_ref());
     let deletion =
         cluster::Request::DeleteNamespace { name: request.namespace, id: request.namespace_id, delay };
@@ -172,6 +180,13 @@ pub(crate) async fn delete(call: Call, request: DeleteNamespaceRequest) -> CallR
         }
         _ => Err(Status::internal("unexpected reply to a namespace deletion request")),
     }
+}
+
+fn check_unprotected(shared: &Shared, name: &str) -> Result<(), Status> {
+    if shared.api(name).protected_namespaces.iter().any(|protected| protected == name) {
+        return Err(Status::failed_precondition(format!("namespace {name} is protected from deletion")));
+    }
+    Ok(())
 }
 
 /// Commits an update and returns the updated namespace. Empty fields of `info` are left unchanged; its data is merged.
@@ -212,7 +227,8 @@ fn retention(shared: &Shared, given: Option<&prost_types::Duration>) -> Result<D
     }
 }
 
-fn description(shared: &Shared, namespace: &Namespace) -> DescribeNamespaceResponse {
+fn description(call: &Call, namespace: &Namespace) -> DescribeNamespaceResponse {
+    let shared = &call.shared;
     let settings = shared.dynamic.settings(&namespace.name);
     let shown = |bytes: usize| i64::try_from(bytes).unwrap_or(i64::MAX);
     let cluster_name = shared.backend.metadata.info().cluster_name;
@@ -232,7 +248,7 @@ fn description(shared: &Shared, namespace: &Namespace) -> DescribeNamespaceRespo
                 worker_heartbeats: settings.api.worker_heartbeats,
                 reported_problems_search_attribute: settings.limits.task_problems_before_report > 0,
                 poller_autoscaling: true,
-                worker_poll_complete_on_shutdown: settings.api.cancel_polls_on_shutdown,
+                worker_poll_complete_on_shutdown: call.client.has_polls_completed_on_shutdown(&settings.api),
                 poller_autoscaling_auto_enroll: settings.api.pollers_scale_by_default,
                 standalone_activities: settings.api.standalone_activities,
                 standalone_activity_start_delay: settings.api.standalone_activities,

@@ -77,6 +77,16 @@ pub(crate) fn annotate_types(scope: &Scope, attributes: Option<&mut SearchAttrib
     }
 }
 
+/// Replaces the type that a client has put into each value with the registered one, as lists show it.
+pub(crate) fn set_registered_types<'a>(scope: &Scope, all: impl Iterator<Item = &'a mut SearchAttributes>) {
+    let custom = scope.namespace.custom_attributes();
+    for (name, payload) in all.flat_map(|attributes| &mut attributes.indexed_fields) {
+        if let Some(kind) = kind_of(name, &custom) {
+            payload.metadata.insert(TYPE_METADATA.to_owned(), kind.to_string().into_bytes());
+        }
+    }
+}
+
 fn check_fields(scope: &Scope, attributes: Option<&SearchAttributes>) -> Result<(), Status> {
     let Some(attributes) = attributes.filter(|attributes| !attributes.indexed_fields.is_empty()) else {
         return Ok(());

@@ -139,7 +139,7 @@ pub(crate) async fn shutdown_worker(scope: Scope, request: ShutdownWorkerRequest
     if let Some(last) = &request.worker_heartbeat {
         super::worker::record_heartbeats(&scope, std::slice::from_ref(last));
     }
-    let cancels_polls = shared.api(&scope.namespace.name).cancel_polls_on_shutdown;
+    let cancels_polls = scope.call.client.has_polls_completed_on_shutdown(shared.api(&scope.namespace.name));
     let worker = WorkerShutdown {
         namespace_id: scope.namespace.id.clone(),
         sticky_queue: request.sticky_task_queue,

@@ -116,7 +116,7 @@ pub(crate) fn prepare(scope: &Scope, request: &mut UpdateWorkflowExecutionReques
     if body.request_id.is_empty() && !body.completion_callbacks.is_empty() {
         return invalid("invalid *update.Request: request_id is required when completion_callbacks are set");
     }
-    callbacks::prepare(scope, &mut body.completion_callbacks, api.update_callbacks)?;
+    callbacks::prepare_for_update(scope, &mut body.completion_callbacks)?;
     let policy = request.wait_policy.get_or_insert_default();
     match policy.lifecycle_stage() {
         Stage::Admitted => Err(status::permission_denied(

@@ -1,11 +1,11 @@
 //! Validation of versioning overrides.
 
 use everlog_engine::{
-    deployment::{DeploymentKey, WorkerVersion, state::PolledQueue},
-    workflow::versioning::Override,
+    deployment::{DeploymentKey, WorkerVersion},
+    workflow::versioning,
 };
 use everlog_proto::api::{
-    enums::v1::{TaskQueueType, VersioningBehavior},
+    enums::v1::VersioningBehavior,
     workflow::v1::{
         VersioningOverride,
         versioning_override::{Override as ApiOverride, PinnedOverrideBehavior},
@@ -13,10 +13,7 @@ use everlog_proto::api::{
 };
 use tonic::Status;
 
-use crate::{
-    call::Scope,
-    methods::deployment::{bad_version, type_name},
-};
+use crate::{call::Scope, methods::deployment::bad_version, status};
 
 /// Validates an override, and checks that its version polls the workflow's queue.
 pub(crate) fn check_override(
@@ -28,32 +25,18 @@ pub(crate) fn check_override(
     check_queue(scope, given, queue)
 }
 
-/// Checks that an override's version polls the workflow's queue. The oldest override format is not checked.
-#[allow(deprecated, reason = "older clients send the older form")]
+/// Checks that an override's version polls the workflow's queue.
 pub(crate) fn check_queue(
     scope: &Scope,
     given: Option<&VersioningOverride>,
     queue: &str,
 ) -> Result<(), Status> {
-    let Some(given) = given else { return Ok(()) };
-    if given.r#override.is_none() && given.deployment.is_some() {
-        return Ok(());
-    }
-    let Some(Override::Pinned(version) | Override::Once(version)) = Override::from_api(Some(given)) else {
-        return Ok(());
-    };
-    let key = DeploymentKey::new(scope.namespace_id(), &version.deployment);
-    let kind = TaskQueueType::Workflow as i32;
-    let polled = PolledQueue { name: queue.to_owned(), kind };
-    let known = scope.call.shared.backend.versioning.deployment(&key);
-    if known.is_none_or(|state| !state.has_queue(&version.build_id, &polled)) {
-        return Err(Status::failed_precondition(format!(
-            "Pinned version '{}' is not present in task queue '{queue}' of type '{}'",
-            version.colon(),
-            type_name(kind)
-        )));
-    }
-    Ok(())
+    let checked = versioning::check_queue(given, queue, |version, polled| {
+        let key = DeploymentKey::new(scope.namespace_id(), &version.deployment);
+        let known = scope.call.shared.backend.versioning.deployment(&key);
+        known.is_some_and(|state| state.has_queue(&version.build_id, polled))
+    });
+    checked.map_err(status::of_reject)
 }
 
 /// Returns whether an override pins a run to the version that it is currently on.

@@ -21,6 +21,7 @@ use tonic::Status;
 use crate::{
     backend::{ListKind, ListPage},
     call::{CallResult, Scope, encode},
+    methods::search_attributes::set_registered_types,
     status,
 };
 
@@ -113,7 +114,9 @@ async fn workflows(
     token: &[u8],
 ) -> Result<(Vec<WorkflowExecutionInfo>, Vec<u8>), Status> {
     let page = list_rows(scope, ListKind::Workflows, query, page_size, token).await?;
-    Ok((page.rows.iter().map(Row::info).collect(), page.next_page_token))
+    let mut infos: Vec<WorkflowExecutionInfo> = page.rows.iter().map(Row::info).collect();
+    set_registered_types(scope, infos.iter_mut().filter_map(|info| info.search_attributes.as_mut()));
+    Ok((infos, page.next_page_token))
 }
 
 pub(crate) fn check_filter_allowed(scope: &Scope) -> Result<(), Status> {

@@ -53,6 +53,9 @@ pub(crate) async fn completed(scope: Scope, mut request: RespondWorkflowTaskComp
             "versioning behavior cannot be specified without deployment options being set with versioned mode",
         ));
     }
+    if request.intermediate_page || request.page_number != 0 {
+        return Err(Status::failed_precondition("workflow task completions in pages are not supported"));
+    }
     let token = workflow_token(&scope)?;
     let mut namespaces = namespaces(&scope, &request)?;
     for (index, command) in request.commands.iter_mut().enumerate() {

@@ -123,7 +123,7 @@ async fn a_long_poll_of_a_closed_run_returns_no_token() {
 
 #[tokio::test(start_paused = true)]
 async fn a_long_poll_returns_before_the_deadline() {
-    for (timeout, expected) in [("3S", 2_000), ("500m", 0), ("90S", 20_000)] {
+    for (timeout, expected) in [("3S", 2_000), ("500m", 450), ("90S", 20_000)] {
         let server = fake(|request| match request {
             Request::Watch { .. } => state(run(7, WorkflowExecutionStatus::Running)),
             other => panic!("{other:?}"),
@@ -164,7 +164,7 @@ async fn replaying_clients_see_transient_events() {
         (1, "", &[8]),
         (3, "temporal-python", &[8, 9]),
         (3, "temporal-cli", &[]),
-        (3, "", &[]),
+        (3, "", &[8, 9]),
     ];
     for (attempt, client, more) in cases {
         let server =

@@ -49,10 +49,12 @@ async fn a_namespace_is_registered_once() {
     // Implemented features are advertised.
     let capabilities = info.capabilities.unwrap();
     assert!(capabilities.eager_workflow_start && capabilities.worker_heartbeats);
-    assert!(capabilities.poller_autoscaling && capabilities.worker_poll_complete_on_shutdown);
+    assert!(capabilities.poller_autoscaling && !capabilities.worker_poll_complete_on_shutdown);
     assert!(info.supports_schedules);
     let by_id = DescribeNamespaceRequest { id: info.id, ..Default::default() };
-    assert_eq!(server.rejection("DescribeNamespace", &by_id).await, "");
+    let server = server.with("client-name", "everlog-rust");
+    let described: DescribeNamespaceResponse = server.call("DescribeNamespace", &by_id).await.unwrap();
+    assert!(described.namespace_info.unwrap().capabilities.unwrap().worker_poll_complete_on_shutdown);
 }
 
 #[tokio::test]

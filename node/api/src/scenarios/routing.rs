@@ -146,6 +146,15 @@ async fn the_search_for_a_leader_times_out() {
     assert!(began.elapsed().as_millis() < 1500, "{:?}", began.elapsed());
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_deadline_that_passes_at_the_leader_is_not_reported_as_a_lost_leader() {
+    for request_id in ["", "named"] {
+        let server = Fake { is_slow: true, ..Fake::default() }.serve().with("grpc-timeout", "2S");
+        let rejected = server.call_raw("SignalWorkflowExecution", signal(request_id).encode_to_vec().into());
+        assert_eq!(rejected.await.unwrap_err().code, Code::DeadlineExceeded);
+    }
+}
+
 #[tokio::test]
 async fn a_forwarded_call_is_not_forwarded_again() {
     for (place, leader) in [(Place::There(7), Some("7")), (Place::Unknown, None)] {

@@ -1,5 +1,6 @@
 //! Task priorities and fairness keys.
 
+use everlog_proto::api::common::v1::Priority;
 use serde::{Deserialize, Serialize};
 
 pub const PRIORITY_MIN: i32 = 1;
@@ -15,6 +16,16 @@ pub fn priority(key: i32) -> i32 {
     }
 }
 
+/// The priority of an activity or a child: the fields that it leaves unset are those of its workflow.
+pub fn inherit(workflow: Option<&Priority>, own: Option<&Priority>) -> Option<Priority> {
+    let (Some(workflow), Some(own)) = (workflow, own) else { return own.or(workflow).cloned() };
+    Some(Priority {
+        priority_key: if own.priority_key != 0 { own } else { workflow }.priority_key,
+        fairness_key: if own.fairness_key.is_empty() { workflow } else { own }.fairness_key.clone(),
+        fairness_weight: if own.fairness_weight != 0.0 { own } else { workflow }.fairness_weight,
+    })
+}
+
 /// The fairness key and weight of a task. Keys share a queue in proportion to their weights.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Fairness {
@@ -24,7 +35,7 @@ pub struct Fairness {
 }
 
 impl Fairness {
-    pub fn of(priority: Option<&everlog_proto::api::common::v1::Priority>) -> Fairness {
+    pub fn of(priority: Option<&Priority>) -> Fairness {
         priority.map_or_else(Fairness::default, |priority| Fairness {
             key: priority.fairness_key.clone(),
             // An offer must equal itself.

@@ -8,12 +8,16 @@ use super::{
 };
 use crate::{
     base::reject::Reject,
+    semaphore::{KEY_ATTRIBUTE, LIMIT_ATTRIBUTE},
     visibility::{ValueType, predefined_attributes, system_attributes},
 };
 
 /// Maximum custom search attributes per type and namespace. Field names end in two digits.
 const PER_TYPE_MAX: usize = 99;
 const NAME_BYTES_MAX: usize = 1_000;
+/// The attributes of a concurrency limit.
+const LIMIT_TYPES: [(&str, ValueType); 2] =
+    [(KEY_ATTRIBUTE, ValueType::Keyword), (LIMIT_ATTRIBUTE, ValueType::Int)];
 /// Prefix of names that are reserved for the system.
 const RESERVED_PREFIX: &str = "Temporal";
 /// Names of Temporal's visibility columns that cannot be used as search attributes.
@@ -46,6 +50,12 @@ pub(super) fn add(
         let Some(value_type) = ValueType::from_api(*value_type) else {
             return Err(invalid(format!("Unknown search attribute type: {value_type}.")));
         };
+        // With another type, the attribute would be accepted and limit nothing.
+        if let Some((_, needed)) =
+            LIMIT_TYPES.iter().find(|(known, kind)| known == name && *kind != value_type)
+        {
+            return Err(invalid(format!("Search attribute {name} must have the type {needed}.")));
+        }
         // As in Temporal, an existing attribute is left unchanged, whatever its type.
         if !namespace.search_attributes.contains_key(name) {
             let field = free_field(&namespace.search_attributes, value_type)?;

@@ -518,10 +518,13 @@ fn counted(tx: &mut DeploymentTransaction<'_>, build_id: &str, are_open: bool) {
     let Some(mut version) = tx.state.versions.get(build_id).cloned() else { return };
     let now = tx.ctx.now;
     let drained = VersionDrainageStatus::Drained as i32;
-    let Some(drainage) = &mut version.drainage else { return };
-    if drainage.status == 0 {
+    let has_drainage = version.drainage.as_ref().is_some_and(|drainage| drainage.status != 0);
+    let is_active = tx.state.is_current(build_id) || tx.state.is_ramping(build_id);
+    // An override can pin a workflow to a version that was never active.
+    if !has_drainage && (is_active || !are_open) {
         return;
     }
+    let drainage = version.drainage.get_or_insert(Drainage { status: 0, changed: now, checked: now });
     drainage.checked = now;
     let status = if are_open { VersionDrainageStatus::Draining as i32 } else { drained };
     if drainage.status != status {

@@ -29,7 +29,7 @@ pub struct Placement {
 }
 
 /// The version that unpinned tasks are routed to.
-#[derive(Clone, Debug, Default, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Target {
     /// `None` means unversioned workers.
     pub version: Option<WorkerVersion>,

@@ -84,15 +84,17 @@ impl Backlog {
         self.take(&position)
     }
 
-    /// The time at which the oldest query was queued.
-    pub(super) fn oldest_query(&self) -> Option<Time> {
-        self.ages.first().filter(|(rank, ..)| *rank == RANK_QUERY).map(|(_, queued_at, _)| *queued_at)
-    }
-
-    /// Removes a task regardless of fairness and rate limits: the oldest query, if there is one.
+    /// Removes a task regardless of fairness and rate limits.
     pub(super) fn pop_any(&mut self) -> Option<Task> {
         let position = self.tasks.first_key_value()?.0.clone();
         self.take(&position)
+    }
+
+    /// Returns the token that a task has taken from its fairness key.
+    pub(super) fn refund(&mut self, task: &Task) {
+        if !task.is_query() {
+            self.scheduler.refund(task.priority(), &task.fairness.key);
+        }
     }
 
     /// Re-evaluates throttled keys after a change of the rate limits.
@@ -210,8 +212,9 @@ impl Matched {
         self.until.get(key).is_some_and(|until| *until > now)
     }
 
-    pub(super) fn remove(&mut self, key: &TaskKey) {
-        self.until.remove(key);
+    /// Forgets a match. Returns whether it was known.
+    pub(super) fn remove(&mut self, key: &TaskKey) -> bool {
+        self.until.remove(key).is_some()
     }
 
     pub(super) fn expire(&mut self, now: Time) {

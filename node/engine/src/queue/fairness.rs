@@ -133,6 +133,16 @@ impl StrideScheduler {
         }
     }
 
+    /// Returns a token to a key, and unthrottles its tasks of this rank.
+    pub(super) fn refund(&mut self, rank: i32, key: &str) {
+        let Some(rate) = self.rates.get_mut(key) else { return };
+        rate.refund();
+        let until = self.groups.get(&(rank, key.to_owned())).and_then(|state| state.throttled_until);
+        if let Some(throttled) = until.and_then(|until| self.throttled.take(&(until, rank, key.to_owned()))) {
+            self.put_back(throttled);
+        }
+    }
+
     /// Resets all token buckets and unthrottles all keys, after a change of the rate limits.
     pub(super) fn reset_rate_limits(&mut self) {
         self.rates.clear();

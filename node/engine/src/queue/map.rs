@@ -9,7 +9,7 @@ use everlog_proto::api::taskqueue::v1::{PollerInfo, TaskQueueStats};
 
 use super::{
     Config, Output, PRIORITY_DEFAULT, PollId, Poller, QUEUES_MAX, Queue, QueueKey, QueueKind, Rejection,
-    SHUTDOWN_REMEMBERED, SHUTDOWNS_REMEMBERED_MAX, StickyWorkers, Task, TaskKey, place,
+    SHUTDOWN_REMEMBERED, SHUTDOWNS_REMEMBERED_MAX, Task, place,
 };
 use crate::{
     base::{outputs::take_next, time::Time},
@@ -25,13 +25,9 @@ pub struct Queues {
     wakes: BTreeSet<(Time, QueueKey)>,
     /// The queue at which each poll is waiting.
     polls: BTreeMap<PollId, QueueKey>,
-    /// Pairs of a normal queue and a sticky queue of one of its workers.
-    sticky: BTreeSet<(QueueKey, QueueKey)>,
     outputs: VecDeque<Output>,
     /// Operator settings, including those of queues that are not in memory.
     configs: BTreeMap<QueueKey, Arc<Config>>,
-    /// When queues last moved between nodes.
-    moved_at: Option<Time>,
     /// Workers that shut down recently, by [`worker_hash`], and when each entry expires.
     shut_down: BTreeSet<u128>,
     shutdowns: VecDeque<(Time, u128)>,
@@ -43,8 +39,6 @@ pub struct Queues {
 struct Entry {
     queue: Queue,
     wake: Time,
-    /// For a sticky queue, the normal queue that its polls name.
-    normal: Option<QueueKey>,
 }
 
 /// Backlog statistics of one queue.
@@ -147,21 +141,8 @@ impl Queues {
             self.outputs.push_back(Output::PollerRejected { queue: key.clone(), poller });
             return;
         }
-        let id = poller.id;
-        self.polls.insert(id, key.clone());
-        let names_normal = key.kind == QueueKind::Sticky && !poller.normal_queue.is_empty();
-        let normal = names_normal.then(|| QueueKey {
-            name: poller.normal_queue.as_str().into(),
-            kind: QueueKind::Workflow,
-            ..key.clone()
-        });
+        self.polls.insert(poller.id, key.clone());
         self.with(now, key, |queue, out| queue.poll(now, poller, out));
-        if let Some(normal) = normal
-            && let Some(entry) = self.queues.get_mut(key).filter(|entry| entry.normal.is_none())
-        {
-            entry.normal = Some(normal.clone());
-            self.sticky.insert((normal, key.clone()));
-        }
     }
 
     /// Removes a poll whose caller has disconnected. Produces no output.
@@ -179,24 +160,9 @@ impl Queues {
     }
 
     /// Reports that a match was not confirmed, so that a new offer of the task is accepted immediately.
-    pub fn match_failed(&mut self, now: Time, key: &QueueKey, task: &TaskKey) {
+    pub fn match_failed(&mut self, now: Time, key: &QueueKey, task: &Task) {
         if self.queues.contains_key(key) {
-            self.with(now, key, |queue, _| queue.match_failed(task));
-        }
-    }
-
-    /// The state of a normal queue's workers according to this node's sticky queues. Another node may own the normal
-    /// queue.
-    pub fn sticky_workers(&self, now: Time, normal: &QueueKey) -> StickyWorkers {
-        let first = (normal.clone(), QueueKey::unversioned("", "", QueueKind::Workflow));
-        let pairs = self.sticky.range(first..).take_while(|(other, _)| other == normal);
-        StickyWorkers::among(now, pairs.filter_map(|(_, key)| self.queues.get(key)).map(|entry| &entry.queue))
-    }
-
-    /// Responds to [`Output::NoPollers`]: no worker is busy, so overdue queries are rejected.
-    pub fn workers_absent(&mut self, now: Time, key: &QueueKey) {
-        if self.queues.contains_key(key) {
-            self.with(now, key, |queue, out| queue.reject_queries(now, out));
+            self.with(now, key, |queue, out| queue.match_failed(now, task, out));
         }
     }
 
@@ -352,9 +318,6 @@ impl Queues {
     /// Closes the queues that this node no longer owns. Polls return empty and are retried at the new owner. Tasks are
     /// dropped, since their shards will offer them there.
     pub fn close_where(&mut self, now: Time, mut moved: impl FnMut(&QueueKey) -> bool) {
-        self.moved_at = Some(now);
-        // This makes their wake-ups fire early, which is harmless.
-        self.queues.values_mut().for_each(|entry| entry.queue.await_workers(now));
         let keys: Vec<QueueKey> = self.queues.keys().filter(|key| moved(key)).cloned().collect();
         for key in keys {
             self.with(now, &key, |queue, out| queue.close(out));
@@ -377,20 +340,14 @@ impl Queues {
     fn remove(&mut self, key: &QueueKey) {
         let Some(entry) = self.queues.remove(key) else { return };
         self.wakes.remove(&(entry.wake, key.clone()));
-        if let Some(normal) = entry.normal {
-            self.sticky.remove(&(normal, key.clone()));
-        }
     }
 
     /// Runs `operation` on a queue, creating it if needed, then updates the indexes of wake-ups and polls.
     fn with(&mut self, now: Time, key: &QueueKey, operation: impl FnOnce(&mut Queue, &mut VecDeque<Output>)) {
         let first_output = self.outputs.len();
-        let (configs, moved_at) = (&self.configs, self.moved_at);
         let entry = self.queues.entry(key.clone()).or_insert_with(|| {
-            let config = configs.get(&key.of_version(None)).cloned().unwrap_or_default();
-            let mut queue = Queue::new(key.clone(), now, config);
-            moved_at.into_iter().for_each(|at| queue.await_workers(at));
-            Entry { queue, wake: Time::NEVER, normal: None }
+            let config = self.configs.get(&key.of_version(None)).cloned().unwrap_or_default();
+            Entry { queue: Queue::new(key.clone(), now, config), wake: Time::NEVER }
         });
         operation(&mut entry.queue, &mut self.outputs);
         for output in self.outputs.range(first_output..) {

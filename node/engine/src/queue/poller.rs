@@ -10,7 +10,7 @@ use everlog_proto::api::{
 };
 
 use super::{LONG_POLL, LONG_POLL_MARGIN};
-use crate::base::{key::RunKey, time::Time};
+use crate::base::time::Time;
 
 /// For how long a poller is listed after its last poll.
 const POLLER_LISTED: Duration = Duration::from_secs(5 * 60);
@@ -29,8 +29,6 @@ pub struct Poller {
     pub identity: String,
     /// Empty for workers that don't send it.
     pub worker_instance_key: String,
-    /// For a poll of a sticky queue, the worker's normal queue. Older workers leave it empty.
-    pub normal_queue: String,
     /// Identifies this poll, which makes starting a task for it idempotent.
     pub request_id: String,
     /// The caller's deadline.
@@ -136,8 +134,6 @@ pub(super) struct PollerHistory {
 #[derive(Debug)]
 struct Seen {
     at: Time,
-    /// The run of the task that its last poll received.
-    received: Option<RunKey>,
     version_capabilities: Option<WorkerVersionCapabilities>,
     deployment_options: Option<WorkerDeploymentOptions>,
 }
@@ -145,7 +141,7 @@ struct Seen {
 impl PollerHistory {
     pub(super) fn seen(&mut self, now: Time, poller: &Poller) {
         if let Some(seen) = self.pollers.get_mut(&poller.identity) {
-            (seen.at, seen.received) = (now, None);
+            seen.at = now;
             return;
         }
         if self.pollers.len() >= POLLERS_LISTED_MAX {
@@ -156,7 +152,6 @@ impl PollerHistory {
         }
         let seen = Seen {
             at: now,
-            received: None,
             version_capabilities: poller.version_capabilities.clone(),
             deployment_options: poller.deployment_options.clone(),
         };
@@ -165,20 +160,6 @@ impl PollerHistory {
 
     pub(super) fn len(&self) -> usize {
         self.pollers.len()
-    }
-
-    pub(super) fn received(&mut self, identity: &str, run: &RunKey) {
-        if let Some(seen) = self.pollers.get_mut(identity) {
-            seen.received = Some(run.clone());
-        }
-    }
-
-    /// The runs of the tasks after which workers have not polled again, most recent first.
-    pub(super) fn last_received(&self, most: usize) -> Vec<RunKey> {
-        let taken = self.pollers.values().filter_map(|seen| Some((seen.at, seen.received.as_ref()?)));
-        let mut taken: Vec<_> = taken.collect();
-        taken.sort_unstable();
-        taken.into_iter().rev().take(most).map(|(_, run)| run.clone()).collect()
     }
 
     pub(super) fn remove(&mut self, identity: &str) {

@@ -68,8 +68,8 @@ fn run(seed: u64) -> usize {
                     queues.notify(now, &key, &gone, Notice::Withdrawn);
                 }
                 _ => {
-                    let failed = task(below(40), now, 0).key;
-                    model.matched.remove(&failed);
+                    let failed = task(below(40), now, 0);
+                    model.matched.remove(&failed.key);
                     queues.match_failed(now, &key, &failed);
                 }
             },

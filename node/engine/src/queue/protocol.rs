@@ -115,15 +115,12 @@ impl TaskKey {
     /// The request to the shard when the queue rejects this task, if the shard has to act on that.
     pub fn rejected(&self, reason: Rejection) -> Option<Request> {
         let run_id = self.run.run_id.to_string();
-        let silence = if let Rejection::WorkersAbsent(silence) = reason { Some(silence) } else { None };
         match (&self.task, reason) {
-            (OfferedTask::Workflow { scheduled_event_id, sticky: true, .. }, Rejection::NoPoller) => {
-                let scheduled_event_id = *scheduled_event_id;
-                Some(Request::NoPoller { run_id, scheduled_event_id, query: None, sticky: true, silence })
+            (&OfferedTask::Workflow { scheduled_event_id, sticky: true, .. }, Rejection::NoPoller) => {
+                Some(Request::NoPoller { run_id, scheduled_event_id, query: None, sticky: true })
             }
-            (OfferedTask::Query { id, sticky }, Rejection::NoPoller | Rejection::WorkersAbsent(_)) => {
-                let (query, sticky) = (Some(*id), *sticky);
-                Some(Request::NoPoller { run_id, scheduled_event_id: 0, query, sticky, silence })
+            (&OfferedTask::Query { id, sticky }, Rejection::NoPoller) => {
+                Some(Request::NoPoller { run_id, scheduled_event_id: 0, query: Some(id), sticky })
             }
             _ => None,
         }

@@ -48,6 +48,13 @@ impl RateLimit {
         true
     }
 
+    /// Returns a token that was taken in vain.
+    pub(super) fn refund(&mut self) {
+        if self.per_second > 0.0 {
+            self.full_at = self.full_at - self.interval();
+        }
+    }
+
     /// When the next token can be taken.
     pub(super) fn next(&self) -> Time {
         if self.per_second == 0.0 { Time::NEVER } else { self.full_at - self.burst() }

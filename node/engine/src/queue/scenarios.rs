@@ -54,7 +54,6 @@ impl Runner {
                     id: words[2].parse().unwrap(),
                     identity: option("identity").unwrap_or("worker").to_owned(),
                     worker_instance_key: option("instance").unwrap_or_default().to_owned(),
-                    normal_queue: option("normal").unwrap_or_default().to_owned(),
                     deadline: number("deadline").map(seconds),
                     max_tasks_per_second: number("rate"),
                     ..Poller::default()
@@ -65,7 +64,7 @@ impl Runner {
             "withdraw" => {
                 self.queues.notify(self.now, &queue(), &task(words[1], words[2]), Notice::Withdrawn)
             }
-            "fail" => self.queues.match_failed(self.now, &queue(), &task(words[1], words[2]).key),
+            "fail" => self.queues.match_failed(self.now, &queue(), &task(words[1], words[2])),
             "shutdown" => {
                 let sticky_queue = if words[1] == "sticky" { "q" } else { "" };
                 self.queues.shut_down_worker(self.now, "n", words[2], sticky_queue);
@@ -82,7 +81,6 @@ impl Runner {
                 }
                 self.queues.configure(self.now, [(queue(), config)].into());
             }
-            "absent" => self.queues.workers_absent(self.now, &queue()),
             "describe" => self.describe(&queue()),
             "move-away" => self.queues.close_where(self.now, |_| true),
             other => panic!("unknown word {other}"),
@@ -108,17 +106,6 @@ impl Runner {
                     format!("{} to {}, backlog {}", name(&m.task), m.poller.id, m.backlog_count_hint)
                 }
                 Output::PollerTimedOut { poller, .. } => format!("nothing for {}", poller.id),
-                Output::NoPollers { queue, mut runs } => {
-                    match self.queues.sticky_workers(self.now, &queue) {
-                        StickyWorkers::Present => continue,
-                        StickyWorkers::NotPolling(more) => runs.extend(more),
-                    }
-                    if runs.is_empty() {
-                        self.queues.workers_absent(self.now, &queue);
-                        continue;
-                    }
-                    format!("is a worker busy with {runs:?}?")
-                }
                 Output::PollerRejected { poller, .. } => format!("{} rejected", poller.id),
                 Output::TaskRejected { task, reason, .. } => format!("{} rejected: {reason:?}", name(&task)),
             };
@@ -437,7 +424,7 @@ fn a_query_keeps_waiting_after_a_recent_poll() {
               19s query to 2, backlog 0
             offer normal query-2 deadline=46
             at 50
-              39s query-2 rejected: WorkersAbsent(20s)
+              46s query-2 rejected: NoPoller
         "#]],
     );
 }

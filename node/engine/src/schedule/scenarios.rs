@@ -306,6 +306,23 @@ fn actions_are_limited() {
 }
 
 #[test]
+fn a_workflow_that_was_reset_still_counts_as_running() {
+    check_output(
+        "schedule job every=60s pause-on-failure
+         wait     30s
+         take     job-2001-09-09T01:47:00Z
+         finish   job-2001-09-09T01:47:00Z
+         wait     45s
+         reset    job-2001-09-09T01:47:00Z 4
+         wait     200s
+         describe-schedule job",
+        expect![[r#"
+            job: 1 actions, 4 skipped, 1 running, token 1, next +320s
+        "#]],
+    );
+}
+
+#[test]
 fn a_failure_pauses() {
     check_output(
         "schedule job every=60s pause-on-failure

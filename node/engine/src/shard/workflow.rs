@@ -32,7 +32,7 @@ use crate::{
         clock_rollback,
         decide::time_skipping,
         execution::Execution,
-        leader_state::{LeaderState, QUERY_TIMEOUT, QueryState},
+        leader_state::{LeaderState, QueryState},
         message, pending,
         record::Record,
         reply::{Reply, StateReply},
@@ -147,15 +147,9 @@ impl Run {
         let has_task = task.is_some() || execution.tasks.pending.is_some() && execution.can_dispatch();
         let task_waits = has_task && leader_state.started.is_none();
         // Whether a query is offered to the sticky queue, if at all.
-        let stickiness = |id: &u64| {
-            let query = leader_state.queries.get(id)?;
-            let is_overdue = execution.wall_time(query.offered) + QUERY_TIMEOUT <= now;
-            match query.state {
-                QueryState::Direct { sticky } => Some(sticky),
-                // No worker will get a buffered query from the queue, but the queue reports if there are no workers.
-                QueryState::Buffered if task_waits && is_overdue => Some(false),
-                QueryState::Buffered | QueryState::Attached => None,
-            }
+        let stickiness = |id: &u64| match leader_state.queries.get(id)?.state {
+            QueryState::Direct { sticky } => Some(sticky),
+            QueryState::Buffered | QueryState::Attached => None,
         };
         // After a change of the version, all tasks are offered again to its workers.
         let is_same_version =
@@ -177,7 +171,7 @@ impl Run {
                 let queue = execution.tasks.sticky.as_ref().filter(|_| sticky);
                 let queue = queue.map_or(execution.task_queue(), |sticky| &sticky.queue);
                 let reject_at = execution.wall_time(query.deadline) - NO_POLLER_MARGIN;
-                let deadline = (query.state == QueryState::Direct { sticky: false }).then_some(reject_at);
+                let deadline = (!sticky).then_some(reject_at);
                 Offer { deadline, ..pending::offer(execution, queue, task, query.offered, None) }
             })
         });

@@ -75,7 +75,8 @@ impl OutboundRequest {
                 if execution.start.first_execution_run_id != *first_run_id {
                     return unknown_end();
                 }
-                if execution.is_running() || !execution.new_run_id.is_empty() {
+                if execution.is_running() || !execution.new_run_id.is_empty() || execution.is_ended_by_reset()
+                {
                     return OutboundReply::Running;
                 }
                 OutboundReply::Closed(Box::new(closed(execution, last_event(execution))))

@@ -12,6 +12,8 @@ mod respond;
 mod start;
 mod timeout;
 
+use std::time::Duration;
+
 pub(super) use describe::status;
 pub use describe::{Shown, info, outcome};
 pub(super) use dispatch::end_backoff;
@@ -33,7 +35,10 @@ use super::{
     transaction::Transaction,
 };
 use crate::{
-    base::{codec::Proto, time::Time},
+    base::{
+        codec::Proto,
+        time::{Time, set_duration},
+    },
     workflow::decide::{
         activity::{all_deadlines, is_schedule_timeout, kept},
         retry::{self, Next},
@@ -155,7 +160,16 @@ fn next(state: &Standalone, body: &ActivityBody, failure: Option<&Failure>, now:
     if failure.is_some_and(is_schedule_timeout) {
         return Next::Stop(RetryState::Timeout);
     }
-    // A pending reset restarts the attempt count.
-    let attempt = if body.reset.is_some() { 0 } else { activity.attempt };
-    retry::next_of_activity(policy, attempt, activity.expiration(), failure, now)
+    if body.reset.is_some() {
+        return Next::Retry { after: Duration::ZERO };
+    }
+    // Unlike in a workflow, the policy applies if the worker asks for a delay of zero.
+    let non_retryable = policy.map_or(&[][..], |policy| &policy.non_retryable_error_types);
+    let failure = failure.filter(|it| requests_delay(it) || !retry::is_retryable(it, non_retryable));
+    retry::next_of_activity(policy, activity.attempt, activity.expiration(), failure, now)
+}
+
+/// Whether the worker has chosen the backoff after this failure.
+fn requests_delay(failure: &Failure) -> bool {
+    set_duration(retry::requested_delay(failure)).is_some()
 }

@@ -135,7 +135,12 @@ pub enum ActivityRecord {
     Claim(Box<Claim>),
     /// The scheduled time of the attempt has come, so it joins the backlog of its queue.
     BackoffEnded,
+    /// The hash of the request id of a pause, unpause or reset.
+    Command(u64),
 }
+
+/// Maximum number of commands that an activity keeps for deduplication; the oldest are dropped.
+const COMMANDS_REMEMBERED_MAX: usize = 64;
 
 /// A state change of a Nexus operation.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -196,9 +201,11 @@ pub fn apply_change(state: &mut Standalone, change: &StandaloneChange) {
 
 /// Applies one record. Infallible, because a committed record cannot be rejected.
 pub fn apply(state: &mut Standalone, record: &StandaloneRecord) {
-    // Clients cannot see the end of a backoff.
-    state.transitions +=
-        i64::from(!matches!(record, StandaloneRecord::Activity(ActivityRecord::BackoffEnded)));
+    let is_invisible = matches!(
+        record,
+        StandaloneRecord::Activity(ActivityRecord::BackoffEnded | ActivityRecord::Command(_))
+    );
+    state.transitions += i64::from(!is_invisible);
     match record {
         StandaloneRecord::Created(creation) => create(state, creation),
         StandaloneRecord::LinksAttached { request_id, links } => {
@@ -336,6 +343,12 @@ fn apply_to_activity(body: &mut ActivityBody, start_time: Time, record: &Activit
         }
         ActivityRecord::Claim(claim) => activity.set_claim(Some(claim)),
         ActivityRecord::BackoffEnded => activity.end_backoff(),
+        ActivityRecord::Command(hash) => {
+            if body.commands.len() == COMMANDS_REMEMBERED_MAX {
+                body.commands.remove(0);
+            }
+            body.commands.push(*hash);
+        }
         ActivityRecord::Returned => activity.undo_start(),
         ActivityRecord::Heartbeat { time, details } => {
             activity.heartbeat_time = Some(*time);

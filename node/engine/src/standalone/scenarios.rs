@@ -1,5 +1,6 @@
 //! Scenario tests of standalone activities: the real shard on in-memory tables, with a log that commits at once.
 
+mod commands;
 mod operations;
 
 use std::{sync::Arc, time::Duration};
@@ -172,7 +173,14 @@ impl World {
     }
 
     fn fail(&mut self, task: &PollActivityTaskQueueResponse) -> Result<Reply, Reject> {
-        let info = ApplicationFailureInfo::default();
+        self.fail_with(task, ApplicationFailureInfo::default())
+    }
+
+    fn fail_with(
+        &mut self,
+        task: &PollActivityTaskQueueResponse,
+        info: ApplicationFailureInfo,
+    ) -> Result<Reply, Reject> {
         let failure = Failure {
             message: "broken".into(),
             failure_info: Some(FailureInfo::ApplicationFailureInfo(info)),

@@ -180,7 +180,7 @@ impl Scenario {
             "take" => self.take(id, &words),
             "finish" => self.finish(id, &words),
             "fail-task" => self.fail_task(id, &words),
-            "no-poller" => self.no_poller(id, &words),
+            "no-poller" => self.no_poller(id),
             // The task of a workflow, or of `workflow/activity`, has reached no worker.
             "return" => self.token(id).and_then(|token| {
                 self.request(id.split('/').next().unwrap_or(id), Request::ReturnTask(token))
@@ -601,7 +601,7 @@ impl Scenario {
         self.request(id, Request::FailWorkflowTask { token, request: Box::new(request) })
     }
 
-    fn no_poller(&mut self, id: &str, words: &[&str]) -> Result<Reply, Reject> {
+    fn no_poller(&mut self, id: &str) -> Result<Reply, Reject> {
         let Some(offer) = self.offered(id, |task| {
             matches!(task, OfferedTask::Workflow { sticky: true, .. } | OfferedTask::Query { .. })
         }) else {
@@ -615,8 +615,7 @@ impl Scenario {
             | OfferedTask::Nexus { .. } => unreachable!(),
         };
         let run_id = offer.run.run_id.to_string();
-        let silence = word(words, "for").map(duration);
-        self.request(id, Request::NoPoller { run_id, scheduled_event_id, query, sticky, silence })
+        self.request(id, Request::NoPoller { run_id, scheduled_event_id, query, sticky })
     }
 
     fn take_activity(&mut self, id: &str, words: &[&str]) -> Result<Reply, Reject> {

@@ -167,13 +167,10 @@ pub(super) fn is_indexed(attribute: &str) -> bool {
         || !predefined_attributes().iter().any(|(predefined, _)| *predefined == attribute)
 }
 
-/// The string values of an attribute that should be indexed. A superset is harmless, since results are rechecked.
+/// The string values of an attribute. Queries use its registered type, which may differ from the one that the client
+/// put into the payload. So all strings are indexed; a superset is harmless, since results are rechecked.
 fn texts(row: &Row, attribute: &str) -> Vec<String> {
     let Some(payload) = row.search_attribute(attribute) else { return Vec::new() };
-    let value_type = payload.metadata.get("type").map_or(&b""[..], |value_type| &value_type[..]);
-    if [&b"Text"[..], b"Datetime"].contains(&value_type) {
-        return Vec::new();
-    }
     let values = match json::parse(&payload.data) {
         Some(Json::List(values)) => values,
         Some(value) => vec![value],

@@ -619,6 +619,21 @@ fn runs_are_found_by_workflow_id() {
     assert_eq!(found("WorkflowId STARTS_WITH 'y'", 50).len(), 0);
 }
 
+#[test]
+fn a_keyword_is_found_whatever_type_its_payload_claims() {
+    let mut tables = MemoryTables::default();
+    let claims = ["Keyword", "Text", "Datetime", "KeywordList", ""];
+    for claim in claims {
+        let key = Some(WorkflowKey::new(NAMESPACE, &format!("id-{claim}")).run("run"));
+        let mut execution = Execution { key, ..Execution::default() };
+        let value = crate::base::codec::Proto(crate::base::payload::attribute(claim, "\"nightly\""));
+        execution.visible.search_attributes.insert("TemporalScheduledById".into(), value);
+        index::replace(&mut tables, 0, None, Some(&Row::of(&execution))).unwrap();
+    }
+    let filter = Filter::parse("TemporalScheduledById = 'nightly'", &attributes()).unwrap();
+    assert_eq!(search(&filter, &[0], &[], 1_000).list(&tables, 10).unwrap().rows.len(), claims.len());
+}
+
 /// Counts the rows that are read.
 struct Counting<'a>(&'a MemoryTables, Cell<usize>);
 

@@ -87,7 +87,7 @@ impl Search<'_> {
         self.page(self.streams(stored, &plan)?, limit)
     }
 
-    /// Tries to fill the page with a short scan in list order, if many workflow ids have the prefix. The index of ids is
+    /// Tries to fill the page with a short scan in list order, if many ids have the prefix. The index of ids is
     /// in another order, so each page would read all of its matches.
     fn page_of_common_prefix(
         &self,

@@ -185,13 +185,16 @@ fn apply_internal(execution: &mut Execution, record: &InternalRecord) {
             start::created(execution, request_id, user_metadata.as_ref())
         }
         R::Follows(run_id) => execution.origin.previous_run_id = run_id.clone(),
-        R::CronRun(run) => execution.origin.cron_run = Some(run.clone()),
         R::RetainUntil(time) => execution.retain_until = Some(*time),
         R::ClockRolledBack(now) => execution.roll_back_clock(*now),
         #[cfg(feature = "next-release")]
         R::SignalBytes(bytes) => execution.signal_bytes += bytes,
         R::Superseded => {}
         R::Deleted => execution.deleted = true,
+        R::TargetNotified(target) => {
+            let versioning = &mut *execution.versioning;
+            (versioning.notified, versioning.declined) = (target.clone(), None);
+        }
         R::RoutedBy(revision) => execution.versioning.revision = *revision,
 
         R::Buffered(event) => {
@@ -208,7 +211,6 @@ fn apply_internal(execution: &mut Execution, record: &InternalRecord) {
         R::Sticky(sticky) => execution.tasks.sticky = sticky.clone(),
         R::TaskMoved { queue } => workflow_task::moved(execution, queue),
         R::CloseAttempted(attempted) => execution.tasks.close_attempted = *attempted,
-        R::TaskFailure { cause } => execution.tasks.cause_of_last_failure = *cause,
         R::TaskProblems(problems) => execution.tasks.problems = problems.clone(),
         R::AwaitsTransition => execution.tasks.awaits_transition = true,
         R::TaskEnded => execution.tasks.pending = None,

@@ -107,9 +107,7 @@ pub fn decide(tx: &mut Transaction<'_>, call: u64, request: &Request) -> Decided
             }
             Ok(Some(Reply::Done))
         }
-        Request::NoPoller { query: Some(id), sticky, silence, .. } => {
-            query::no_poller(tx, *id, *sticky, *silence)
-        }
+        Request::NoPoller { query: Some(id), sticky, .. } => query::no_poller(tx, *id, *sticky),
         Request::NoPoller { scheduled_event_id, .. } => workflow_task::no_poller(tx, *scheduled_event_id),
 
         Request::StartActivityTask(request) => activity::start_task(tx, request),

@@ -39,7 +39,7 @@ pub use self::{
     pause::{Pause, Pauses},
     request::{AttachedRequest, Requests},
     reset::{Copied, MadeByReset, Resets},
-    start::{CronRun, Origin},
+    start::Origin,
     time_skipping::{Skipping, begins_ahead, skipped_before},
     timer::Timer,
     update::{AdmittedUpdate, Updates},
@@ -239,8 +239,9 @@ impl Execution {
         let (of_versions, pinned) = versioning::search_attributes(&self.versioning);
         shown.extend(of_versions.into_iter().map(|(name, payload)| (name.to_owned(), Proto(payload))));
         // Builds of unversioned workers are listed only while the run is unversioned.
-        let unversioned = self.builds.all.iter().filter(|_| !self.versioning.is_versioned());
-        let builds: Vec<&String> = pinned.iter().chain(unversioned).collect();
+        let is_listed =
+            |build: &&String| !(self.versioning.is_versioned() && build.starts_with("unversioned"));
+        let builds: Vec<&String> = pinned.iter().chain(self.builds.all.iter().filter(is_listed)).collect();
         if !builds.is_empty() {
             shown.insert("BuildIds".into(), Proto(keywords(builds)));
         }

@@ -3,7 +3,7 @@
 //! It includes the started workflow task, waiting queries and admitted updates. After a leader change, the task is
 //! offered again and the old task token is rejected; the callers of queries retry.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, sync::Arc};
 
 use everlog_proto::api::{
     enums::v1::UpdateWorkflowExecutionLifecycleStage as Stage,
@@ -13,15 +13,12 @@ use everlog_proto::api::{
 
 use crate::{
     base::{codec::Proto, reject::Reject, shared::Shared, time::Time},
-    deployment::WorkerVersion,
+    deployment::{WorkerVersion, directory::Target},
     workflow::{
         execution::{AdmittedUpdate, Updates, WorkflowTask},
         reply::Started,
     },
 };
-
-/// The minimum time that a query waits before it fails because no worker will answer it.
-pub const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Debug, Default)]
 pub struct LeaderState {
@@ -32,8 +29,6 @@ pub struct LeaderState {
     /// Queries waiting for a workflow task to carry them, or for a direct answer. By query id.
     pub queries: BTreeMap<u64, WaitingQuery>,
     pub next_query_id: u64,
-    /// The message of the last workflow task failure, until a task completes.
-    pub task_failure: Option<Arc<str>>,
     /// The speculative workflow task. It has event ids, but is not written until another event is.
     pub speculative: Option<WorkflowTask>,
     /// Admitted updates that are not yet accepted, in order of arrival.
@@ -57,7 +52,9 @@ pub struct StartedTask {
     /// The worker's deployment version. `revision` is that of the routing that selected it.
     pub version: Option<WorkerVersion>,
     pub revision: i64,
-    /// The task queue now routes unpinned tasks to another version than the run's pinned one.
+    /// For a run that its own behavior pins, the version to which the task queue routes unpinned tasks.
+    pub target: Option<Target>,
+    /// The worker was told that `target` is another version than the pinned one.
     pub target_changed: bool,
     /// Values sent to the worker, which the Started event must repeat exactly.
     pub history_bytes: i64,
@@ -141,14 +138,6 @@ impl WaitingUpdate {
 }
 
 impl LeaderState {
-    /// The time at which queries stop waiting for a started task whose previous attempt failed. Most SDKs do not report
-    /// a repeated failure, and let the task time out.
-    pub fn task_stuck_at(&self) -> Option<Time> {
-        let task = self.started.as_ref().filter(|task| task.attempt > 1 && self.task_failure.is_some())?;
-        let requested = self.queries.values().map(|query| query.offered).min()?;
-        Some(requested.max(task.time) + QUERY_TIMEOUT)
-    }
-
     /// Whether a persisted admitted update is missing here, which happens after a leader change.
     pub fn lacks_persisted(&self, updates: &Updates) -> bool {
         updates.admitted.keys().any(|id| self.updates.iter().all(|update| update.id != *id))

@@ -22,6 +22,7 @@ use crate::{
     base::{
         codec::Proto,
         context::{uuid_of, uuid_v7},
+        fairness,
         key::{RunKey, WorkflowKey},
         shared::Shared,
         time::{Time, duration},
@@ -35,7 +36,7 @@ use crate::{
             self, PendingCall,
             callback::{self, Callback, Completion, Delivery, HttpCompletion},
         },
-        versioning::Inherited,
+        versioning::{Inherited, Override},
     },
 };
 
@@ -393,11 +394,18 @@ fn start_child(execution: &Execution, id: i64, child: &Child) -> StartChild {
         memo: a.memo.clone(),
         search_attributes: a.search_attributes.clone(),
         user_metadata: child.user_metadata.as_ref().map(|metadata| metadata.0.clone()),
-        priority: a.priority.clone(),
+        priority: fairness::inherit(execution.start.priority.as_ref(), a.priority.as_ref()),
         time_skipping_config: a.time_skipping_config.clone(),
         ..Default::default()
     };
     let skipped = a.time_skipping_state_propagation.as_ref();
+    let mut inherited = if child.is_outside_version {
+        Inherited::default()
+    } else {
+        execution.versioning.inherited_by_child()
+    };
+    inherited.manual_override =
+        Override::from_api(a.versioning_override.as_ref()).or(inherited.manual_override);
     StartChild {
         skipped: duration(skipped.and_then(|state| state.initial_skipped_duration.as_ref())),
         run_id: child_run_id(execution, id, child),
@@ -406,11 +414,7 @@ fn start_child(execution: &Execution, id: i64, child: &Child) -> StartChild {
             execution.start.root_workflow_execution.clone().unwrap_or_else(|| execution_of(execution)),
         ),
         request: Proto(request),
-        inherited: if child.is_outside_version {
-            Inherited::default()
-        } else {
-            execution.versioning.inherited()
-        },
+        inherited,
     }
 }
 

@@ -18,7 +18,7 @@ use crate::{
     workflow::{
         decide::{activity, update, workflow_task},
         execution::{Activity, Child, Execution, Externals, WorkflowTask},
-        leader_state::{LeaderState, QUERY_TIMEOUT, QueryState},
+        leader_state::{LeaderState, QueryState},
         message::MessageKey,
         nexus::{Attempts, PendingCall, callback},
     },
@@ -252,17 +252,21 @@ pub fn wake_at_of_leader(execution: &Execution, leader_state: &LeaderState, now:
     let now = execution.run_time(now);
     let started = leader_state.started.as_ref().map(|task| task.deadline);
     let started = started.filter(|_| !mutant::is(Mutant::StartedTaskNeverTimesOut));
-    // After `QUERY_TIMEOUT`, a buffered query checks whether the task queue has pollers.
-    let buffered = leader_state.queries.values().filter(|query| query.state == QueryState::Buffered);
-    let poller_checks = buffered.map(|query| query.offered + QUERY_TIMEOUT).filter(|at| *at > now);
     let queries = leader_state.queries.values().map(|query| query.deadline);
-    let queries = queries.chain(poller_checks).chain(leader_state.task_stuck_at()).min();
+    let queries = queries.chain(sticky_query_deadline(execution, leader_state)).min();
     let updates = updates_wake_at(execution, leader_state, now);
     let own = [started, queries, updates, earliest(execution, Some((leader_state, now)))]
         .into_iter()
         .flatten()
         .min();
     own.map(|own| execution.wall_time(own))
+}
+
+/// The time by which the sticky worker must have answered its oldest query.
+pub fn sticky_query_deadline(execution: &Execution, leader_state: &LeaderState) -> Option<Time> {
+    let timeout = execution.tasks.sticky.as_ref()?.schedule_to_start_timeout;
+    let sticky = leader_state.queries.values().filter(|it| it.state == QueryState::Direct { sticky: true });
+    sticky.map(|query| query.offered + timeout).min()
 }
 
 /// The earliest deadline of the admitted updates: a waiter's timeout, persisting an update, or the speculative task's

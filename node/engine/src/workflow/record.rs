@@ -18,7 +18,7 @@ use crate::{
     base::{codec::Proto, key::RunKey, shared::Shared, time::Time},
     semaphore::{Claim, Holder},
     workflow::{
-        execution::{ActivityStart, Copied, CronRun, Execution, MadeByReset, Pause, Problems, Sticky},
+        execution::{ActivityStart, Copied, Execution, MadeByReset, Pause, Problems, Sticky},
         nexus::callback::DeliveryResult,
     },
 };
@@ -143,9 +143,6 @@ pub enum InternalRecord {
         queue: String,
     },
     CloseAttempted(bool),
-    TaskFailure {
-        cause: i32,
-    },
     ActivityStarted {
         scheduled_event_id: i64,
         attempt: i32,
@@ -290,14 +287,14 @@ pub enum InternalRecord {
     },
     /// One more workflow task has failed or timed out.
     TaskProblems(Problems),
-    /// The start attributes of the cron run that this run continues.
-    CronRun(CronRun),
     /// The scheduled time of an activity's attempt has come, so it joins the backlog of its queue.
     ActivityBackoffEnded {
         scheduled_event_id: i64,
     },
     /// Activities leave their queues until a workflow task completes, and so moves the run to another version.
     AwaitsTransition,
+    /// The pinned run was told of this target version. `None` if the target is its own version again.
+    TargetNotified(Option<crate::deployment::directory::Target>),
     #[cfg(feature = "next-release")]
     SignalBytes(u64),
 }

@@ -1,9 +1,6 @@
 //! Requests to a workflow. Client requests wrap the API's messages; the others are internal.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    time::Duration,
-};
+use std::collections::{BTreeMap, BTreeSet};
 
 use everlog_proto::api::{
     enums::v1::{
@@ -11,6 +8,7 @@ use everlog_proto::api::{
         WorkflowTaskFailedCause,
     },
     query::v1::WorkflowQuery,
+    workflow::v1::{VersioningOverride, post_reset_operation::Variant},
     workflowservice::v1::{
         PauseActivityRequest, PauseWorkflowExecutionRequest, RequestCancelWorkflowExecutionRequest,
         ResetActivityRequest, ResetWorkflowExecutionRequest, RespondActivityTaskCanceledRequest,
@@ -123,8 +121,6 @@ pub enum Request {
         scheduled_event_id: i64,
         query: Option<u64>,
         sticky: bool,
-        /// The time since the last poll, if the query is to fail before its deadline.
-        silence: Option<Duration>,
     },
 
     // From workers.
@@ -283,6 +279,21 @@ pub enum TaskEnd {
 }
 
 impl Request {
+    /// The versioning overrides that this request sets on an existing run, or on the run that its reset creates.
+    pub fn versioning_overrides(&self) -> Vec<&VersioningOverride> {
+        let options = match self {
+            Request::UpdateOptions(request) => vec![&request.workflow_execution_options],
+            Request::Reset { request, .. } => (request.post_reset_operations.iter())
+                .filter_map(|operation| match &operation.variant {
+                    Some(Variant::UpdateWorkflowOptions(update)) => Some(&update.workflow_execution_options),
+                    _ => None,
+                })
+                .collect(),
+            _ => Vec::new(),
+        };
+        options.into_iter().flatten().filter_map(|options| options.versioning_override.as_ref()).collect()
+    }
+
     /// Whether a client or a worker waits for the reply.
     pub fn is_waited_for(&self) -> bool {
         !matches!(

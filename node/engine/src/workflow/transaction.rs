@@ -50,6 +50,8 @@ pub struct Transaction<'a> {
     pub unseen: usize,
     /// Whether the records may be lost in a leader change without harm.
     pub best_effort: bool,
+    /// The markers of the command that is being executed. Its first event takes them.
+    pub group_markers: Vec<everlog_proto::api::sdk::v1::EventGroupMarker>,
     worker_may_ignore: bool,
 }
 
@@ -81,6 +83,7 @@ impl<'a> Transaction<'a> {
         Transaction {
             unseen,
             best_effort: false,
+            group_markers: Vec::new(),
             worker_may_ignore: false,
             ctx,
             execution,
@@ -130,6 +133,7 @@ impl<'a> Transaction<'a> {
             links,
             attributes: Some(attributes),
             worker_may_ignore,
+            event_group_markers: std::mem::take(&mut self.group_markers),
             principal: self.principal_of(kind),
             ..HistoryEvent::default()
         });
@@ -151,13 +155,6 @@ impl<'a> Transaction<'a> {
     /// Adds the first events of another run, unchanged.
     pub fn copy_all(&mut self, events: Vec<EncodedEvent>) {
         self.push(Record::Copied(events));
-    }
-
-    /// Adds an event that another run had buffered, at the current time. It keeps its links and its principal.
-    pub fn adopt(&mut self, mut event: HistoryEvent) {
-        event.event_time = Some(self.now().proto());
-        self.number(&mut event);
-        self.push(Record::Event(Event::new(event)));
     }
 
     /// Adds an event that older workers may ignore.

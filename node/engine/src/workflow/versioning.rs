@@ -7,10 +7,10 @@
 use everlog_proto::api::{
     common::v1::Payload,
     deployment::v1::InheritedAutoUpgradeInfo,
-    enums::v1::{ContinueAsNewVersioningBehavior, VersioningBehavior},
+    enums::v1::{ContinueAsNewVersioningBehavior, TaskQueueType, VersioningBehavior},
     history::v1::{
-        WorkflowExecutionOptionsUpdatedEventAttributes, WorkflowExecutionStartedEventAttributes,
-        WorkflowTaskCompletedEventAttributes,
+        DeclinedTargetVersionUpgrade, WorkflowExecutionOptionsUpdatedEventAttributes,
+        WorkflowExecutionStartedEventAttributes, WorkflowTaskCompletedEventAttributes,
     },
     workflow::v1::{
         DeploymentVersionTransition, VersioningOverride, WorkflowExecutionVersioningInfo,
@@ -24,9 +24,12 @@ use serde::{Deserialize, Serialize};
 use crate::{
     base::{
         payload::{keyword, keywords},
+        reject::Reject,
         shared::Shared,
     },
-    deployment::{Placement, WorkerVersion, name::dotted_or_unversioned},
+    deployment::{
+        Placement, WorkerVersion, directory::Target, name::dotted_or_unversioned, state::PolledQueue,
+    },
     workflow::{execution::Execution, leader_state::StartedTask},
 };
 
@@ -48,6 +51,10 @@ pub struct Versioning {
     pub used: Vec<WorkerVersion>,
     /// The API's `ContinueAsNewVersioningBehavior` with which the run was started.
     pub began_as: i32,
+    /// The target version of which this run was last told.
+    pub notified: Option<Target>,
+    /// The target version of which an earlier run was told, and which is therefore not announced again.
+    pub declined: Option<Target>,
 }
 
 /// A versioning override, which takes precedence over the behavior that workers report.
@@ -62,6 +69,26 @@ pub enum Override {
 /// Converts an override in any of the API's forms to the newest one, which events use.
 pub fn normalized_override(given: Option<&VersioningOverride>) -> Option<VersioningOverride> {
     Override::from_api(given).as_ref().map(Override::api)
+}
+
+/// Checks that the version of an override polls the workflow's task queue. The oldest form is not checked.
+#[allow(deprecated, reason = "older clients send the older form")]
+pub fn check_queue(
+    given: Option<&VersioningOverride>,
+    queue: &str,
+    polls: impl FnOnce(&WorkerVersion, &PolledQueue) -> bool,
+) -> Result<(), Reject> {
+    let given = given.filter(|given| given.r#override.is_some() || given.deployment.is_none());
+    let Some(Override::Pinned(version) | Override::Once(version)) = Override::from_api(given) else {
+        return Ok(());
+    };
+    if polls(&version, &PolledQueue { name: queue.to_owned(), kind: TaskQueueType::Workflow as i32 }) {
+        return Ok(());
+    }
+    Err(Reject::FailedPrecondition(format!(
+        "Pinned version '{}' is not present in task queue '{queue}' of type 'Workflow'",
+        version.colon()
+    )))
 }
 
 impl Override {
@@ -168,6 +195,26 @@ impl Versioning {
         }
     }
 
+    /// Like [`Self::inherited`], except that a pending one-time override is passed on as such.
+    pub fn inherited_by_child(&self) -> Inherited {
+        let Some(once @ Override::Once(_)) = &self.manual_override else { return self.inherited() };
+        let without = Versioning { manual_override: None, ..self.clone() };
+        Inherited { manual_override: Some(once.clone()), ..without.inherited() }
+    }
+
+    /// Whether a pinned run is to be told that its task queue now has this target.
+    pub fn is_news(&self, target: &Target) -> bool {
+        target.version != self.version && self.declined.as_ref().is_none_or(|it| it.version != target.version)
+    }
+
+    /// The target that the run declines by continuing as new on its pinned version.
+    pub fn declined_by_successor(&self) -> Option<DeclinedTargetVersionUpgrade> {
+        self.notified.as_ref().or(self.declined.as_ref()).map(|target| DeclinedTargetVersionUpgrade {
+            deployment_version: target.version.as_ref().map(WorkerVersion::api),
+            revision_number: target.revision,
+        })
+    }
+
     /// Sets the state that a retry inherits. It stays pinned only if this run inherited its pin, and its first task is
     /// routed like this run's first task.
     pub fn put_for_retry(
@@ -179,6 +226,9 @@ impl Versioning {
         let pinned = inherited.pinned.filter(|_| start.inherited_pinned_version.is_some());
         let auto_upgrade = inherited.auto_upgrade.filter(|(_, revision)| *revision != 0);
         Inherited { pinned, manual_override: inherited.manual_override, auto_upgrade }.put(retry);
+        if retry.inherited_pinned_version.is_some() {
+            retry.declined_target_version_upgrade.clone_from(&start.declined_target_version_upgrade);
+        }
         if let Some(info) = &mut retry.inherited_auto_upgrade_info {
             info.continue_as_new_initial_versioning_behavior = self.began_as;
         }
@@ -251,6 +301,10 @@ pub fn started(shared: &mut Shared<Versioning>, attributes: &WorkflowExecutionSt
     }
     let versioning = &mut **shared;
     versioning.manual_override = Override::from_api(attributes.versioning_override.as_ref());
+    versioning.declined = attributes.declined_target_version_upgrade.as_ref().map(|declined| Target {
+        version: declined.deployment_version.as_ref().map(WorkerVersion::from_api),
+        revision: declined.revision_number,
+    });
     let inherited = attributes.inherited_auto_upgrade_info.as_ref();
     let (behavior, version) = match &attributes.inherited_pinned_version {
         Some(version) => (VersioningBehavior::Pinned, Some(version)),

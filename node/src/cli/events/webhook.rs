@@ -48,6 +48,27 @@ impl Sink for Webhook {
     }
 
     async fn deliver(&mut self, events: &[Event], _: &mut Checkpoint) -> Result<()> {
+        let mut batches = vec![events];
+        while let Some(batch) = batches.pop() {
+            if self.post(batch).await? == Posted::TooLarge {
+                let (first, second) = batch.split_at(batch.len() / 2);
+                batches.extend([second, first]);
+            }
+        }
+        Ok(())
+    }
+}
+
+#[derive(PartialEq)]
+enum Posted {
+    Delivered,
+    /// The receiver rejects the size of a batch that can be split.
+    TooLarge,
+}
+
+impl Webhook {
+    /// Posts a batch, and retries any other failure forever.
+    async fn post(&self, events: &[Event]) -> Result<Posted> {
         let body = events.iter().map(|event| json_of_event(event, true)).collect::<Result<Vec<_>>>()?;
         let body = format!(r#"{{"events":[{}]}}"#, body.join(","));
         // The idempotency key: a hash of the event ids.
@@ -64,7 +85,12 @@ impl Sink for Webhook {
                 .header("webhook-timestamp", seconds)
                 .header("webhook-signature", format!("v1,{}", STANDARD.encode(signature)));
             let why = match post.send().await {
-                Ok(answer) if answer.status().is_success() => return Ok(()),
+                Ok(answer) if answer.status().is_success() => return Ok(Posted::Delivered),
+                Ok(answer)
+                    if answer.status() == reqwest::StatusCode::PAYLOAD_TOO_LARGE && events.len() > 1 =>
+                {
+                    return Ok(Posted::TooLarge);
+                }
                 Ok(answer) => answer.status().to_string(),
                 Err(error) => anyhow::Error::new(error).root_cause().to_string(),
             };

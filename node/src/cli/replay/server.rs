@@ -130,6 +130,8 @@ impl ReplayServer {
             wire::read(tonic::body::Body::new(body), encoding, REQUEST_BYTES_MAX, &mut held).await?;
         match head.uri.path().rsplit('/').next().unwrap_or_default() {
             "GetSystemInfo" => return Ok(encode(&system::info())),
+            // `grpc.health.v1.Health`, without which many Java workers do not start. Field 1, the status, is SERVING.
+            "Check" => return Ok(Bytes::from_static(&[1 << 3, 1])),
             "DescribeNamespace" => {
                 let DescribeNamespaceRequest { namespace: name, .. } = decode(message)?;
                 let info =

@@ -122,7 +122,7 @@ impl NexusRequests {
     pub(super) fn reject(&mut self, id: u64, reason: Rejection) {
         let outcome = match reason {
             Rejection::Expired => NexusTaskOutcome::TimedOut,
-            Rejection::Full | Rejection::NoPoller | Rejection::WorkersAbsent(_) => NexusTaskOutcome::Moved,
+            Rejection::Full | Rejection::NoPoller => NexusTaskOutcome::Moved,
         };
         self.complete(id, outcome);
     }

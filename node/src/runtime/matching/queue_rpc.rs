@@ -2,8 +2,7 @@
 
 use everlog_engine::{
     base::reject::Reject,
-    deployment::WorkerVersion,
-    queue::{QueueKey, QueueKind, StickyWorkers},
+    queue::{QueueKey, QueueKind},
     task::{Notice, Offer},
 };
 use serde::{Deserialize, Serialize};
@@ -28,25 +27,14 @@ pub(super) struct OfferTask {
     pub notice: Option<Notice>,
 }
 
-/// Asks what a node's sticky queues know about the workers of a normal queue.
-#[derive(Debug, Serialize, Deserialize)]
-pub(super) struct FindStickyWorkers {
-    pub queue: QueueName,
-    pub version: Option<WorkerVersion>,
-}
-
 rpcs! {
     OfferTask => (), batched = true;
-    FindStickyWorkers => StickyWorkers;
 }
 
 pub(super) fn register(handlers: &mut Handlers, matching: &Matching) {
     let overloaded = || Reject::Overloaded("too many tasks wait for this node's queues".into());
     handlers.add(matching, move |matching, offer: OfferTask| {
         std::future::ready(matching.try_offer(offer).then_some(()).ok_or_else(overloaded))
-    });
-    handlers.add(matching, move |matching, FindStickyWorkers { queue, version }| async move {
-        matching.sticky_workers(queue.key().of_version(version)).await.ok_or_else(overloaded)
     });
 }
 

@@ -1,7 +1,5 @@
 //! RPCs from the owner of a task queue to the leader of a task's shard.
 
-use std::time::Duration;
-
 use everlog_engine::{
     base::{
         codec::Proto,
@@ -64,7 +62,6 @@ pub(super) struct ReportNoPoller {
     pub scheduled_event_id: i64,
     pub query: Option<u64>,
     pub sticky: bool,
-    pub silence: Option<Duration>,
 }
 
 /// Asks for the pending tasks of a run to be offered again soon.
@@ -75,23 +72,18 @@ pub(super) struct RequestOffer(pub RunKey);
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct ReturnTask(pub TaskToken);
 
-/// Asks whether a worker is processing a workflow task of the run.
-#[derive(Debug, Serialize, Deserialize)]
-pub(super) struct HasStartedTask(pub RunKey);
-
 rpcs! {
     StartTask => Option<StartedTask>, batched = true;
     ReportNoPoller => ();
     RequestOffer => (), batched = true;
     ReturnTask => ();
-    HasStartedTask => bool;
 }
 
 pub(super) fn register(handlers: &mut Handlers, context: &NodeContext) {
     handlers.add(context, start_task);
     handlers.add(context, async |context, report| {
-        let ReportNoPoller { workflow, run_id, scheduled_event_id, query, sticky, silence } = report;
-        let request = Request::NoPoller { run_id, scheduled_event_id, query, sticky, silence };
+        let ReportNoPoller { workflow, run_id, scheduled_event_id, query, sticky } = report;
+        let request = Request::NoPoller { run_id, scheduled_event_id, query, sticky };
         context.call((workflow, request)).await.map(drop)
     });
     handlers.add(context, async |context, RequestOffer(run)| {
@@ -101,13 +93,6 @@ pub(super) fn register(handlers: &mut Handlers, context: &NodeContext) {
     handlers.add(context, async |context, ReturnTask(token)| match queue::returned(token) {
         Some(request) => context.call(request).await.map(drop),
         None => Ok(()),
-    });
-    handlers.add(context, async |context, HasStartedTask(run)| {
-        match context.call((run.workflow, Request::Read { run_id: run.run_id.to_string() })).await {
-            Ok(Reply::State(state)) => Ok(state.started.is_some()),
-            Ok(_) | Err(Reject::NotFound(_)) => Ok(false),
-            Err(reject) => Err(reject),
-        }
     });
 }
 

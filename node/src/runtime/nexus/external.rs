@@ -193,7 +193,7 @@ impl External {
     /// Delivers a completion callback for an execution in `namespace`.
     pub async fn post(&self, namespace: &str, posted: &HttpCompletion) -> Outcome {
         let sent = async {
-            // The setting may have changed since the callback was attached.
+            // The callback of an update has not been checked, and the setting may have changed.
             let url = addresses::check(&self.dynamic.api(namespace).callback_addresses, &posted.url)
                 .map_err(permanent)?;
             let (headers, body) = completion(namespace, posted)?;

@@ -12,7 +12,7 @@ use std::{
     time::Duration,
 };
 
-use everlog_api::backend::ListKind;
+use everlog_api::{backend::ListKind, checks::dynamic_config::DynamicConfig};
 use everlog_engine::{
     base::{reject::Reject, time::Time},
     cluster::Cluster,
@@ -28,6 +28,7 @@ const PAGE_RUNS: usize = 100;
 /// The state of the node at one step.
 pub(super) struct Observed<'a> {
     pub cluster: &'a Cluster,
+    pub dynamic: &'a DynamicConfig,
     pub now: Time,
     /// Monotonic.
     pub uptime: Duration,
@@ -134,6 +135,7 @@ impl Sweeper {
             .cluster
             .namespaces
             .iter()
+            .filter(|(_, namespace)| observed.dynamic.api(&namespace.name).retention_applies_to_closed)
             .map(|(id, namespace)| (id.clone(), namespace.retention))
             .collect();
         for (id, period) in &periods {
@@ -194,6 +196,7 @@ mod tests {
     struct Node {
         sweeper: Sweeper,
         cluster: Cluster,
+        dynamic: DynamicConfig,
         uptime: Duration,
         may_delete: bool,
     }
@@ -215,8 +218,14 @@ mod tests {
                 );
                 decided.unwrap().0.iter().for_each(|record| drop(cluster::rows::apply(&mut cluster, record)));
             }
-            let mut node =
-                Node { sweeper: Sweeper::default(), cluster, uptime: Duration::ZERO, may_delete: true };
+            let (dynamic, _) = DynamicConfig::read([("retention.applyToClosedWorkflows", "true")]).unwrap();
+            let mut node = Node {
+                sweeper: Sweeper::default(),
+                cluster,
+                dynamic,
+                uptime: Duration::ZERO,
+                may_delete: true,
+            };
             assert_eq!(node.step(Input::Done), "sleep");
             node
         }
@@ -226,9 +235,14 @@ mod tests {
         }
 
         fn step(&mut self, input: Input) -> String {
-            let Node { cluster, uptime, may_delete, .. } = self;
-            let observed =
-                Observed { cluster, now: Time(0) + 10 * DAY, uptime: *uptime, may_delete: *may_delete };
+            let Node { cluster, dynamic, uptime, may_delete, .. } = self;
+            let observed = Observed {
+                cluster,
+                dynamic,
+                now: Time(0) + 10 * DAY,
+                uptime: *uptime,
+                may_delete: *may_delete,
+            };
             match self.sweeper.step(&observed, input) {
                 Action::Sleep(_) => "sleep".into(),
                 Action::Refresh => "refresh".into(),
@@ -256,6 +270,15 @@ mod tests {
         assert_eq!(node.step(Input::Done), "list 1970-01-06 after [7]");
         assert_eq!(node.step(page(None)), "delete");
         assert_eq!([node.step(Input::Done), node.step(Input::Done)], ["sleep"; 2]);
+    }
+
+    #[test]
+    fn nothing_is_swept_by_default() {
+        let mut node = Node { dynamic: DynamicConfig::default(), ..Node::new(1) };
+        node.set_retention(1);
+        assert_eq!(node.step(Input::Done), "sleep");
+        node.uptime = FULL_SWEEP_EVERY + CHECK_EVERY;
+        assert_eq!(node.step(Input::Done), "sleep");
     }
 
     #[test]

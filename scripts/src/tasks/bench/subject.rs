@@ -131,6 +131,7 @@ pub fn start_everlog(program: &Path, nodes: u16, settings: &[String], data: &Pat
         .filter(|(key, _)| LIFTED_OURS.contains(key))
         .map(|(key, value)| format!("--dynamic-config-value={key}={value}"))
         .chain(["--dynamic-config-value=system.namespaceMinRetentionLocal=1s".to_owned()])
+        .chain(["--dynamic-config-value=retention.applyToClosedWorkflows=true".to_owned()])
         .chain(settings.iter().map(|setting| format!("--set={setting}")))
         .collect();
     let server = server::start(program, nodes, free_ports()?, data, &lifted)?;

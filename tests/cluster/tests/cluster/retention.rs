@@ -32,6 +32,7 @@ async fn a_shorter_retention_reaches_closed_runs() -> Result<()> {
         "raft.balance_ms=0",
         "store.checkpoint_seconds=2",
         "dynamic.\"system.namespaceMinRetentionLocal\"='1s'",
+        "dynamic.\"retention.applyToClosedWorkflows\"=true",
     ];
     let mut cluster = Cluster::start_with(&settings).await?;
     let (api, client) = (cluster.api()?, Client::new(cluster.api()?, "kept", 0));

@@ -311,7 +311,11 @@ impl Batch<RunChanges> {
         let current = workflow.current.as_ref().and_then(|current| workflow.runs.get(current));
         let is_for_current = current.is_some_and(|run| has_taken_over(&run.execution, message));
         let run_id = match find_run(workflow, if is_for_current { "" } else { &message.to_run }, reader) {
-            Ok(run_id) if message.sending_child().is_some() => reset::successor(workflow, run_id, reader),
+            Ok(run_id)
+                if message.sending_child().is_some() || matches!(message.body, Body::NexusCompletion(_)) =>
+            {
+                reset::successor(workflow, run_id, reader)
+            }
             Ok(run_id) => run_id,
             Err(Reject::NotFound(_)) => return outcome(deliver::unreachable(message)),
             Err(reject) => return Err(reject),

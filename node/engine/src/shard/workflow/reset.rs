@@ -52,13 +52,12 @@ impl Batch<RunChanges> {
         if let Some(run_id) = reset::repeated(&base_state, request) {
             return Ok(Some(Reply::Reset { run_id }));
         }
-        let Some(mut current) = current_transaction(workflow, ctx) else {
-            return Err(Reject::workflow_not_found(&workflow.key.workflow_id));
-        };
-        let is_current = *current.execution.key() == *base_state.key();
-        let was_running = current.execution.is_running();
-        if was_running {
-            reset::end_current(&mut current, &request.reason);
+        // There is none if the latest run was deleted.
+        let mut current = current_transaction(workflow, ctx);
+        let is_current = current.as_ref().is_some_and(|current| current.execution.key() == base_state.key());
+        let was_running = current.as_ref().is_some_and(|current| current.execution.is_running());
+        if let Some(current) = current.as_mut().filter(|_| was_running) {
+            reset::end_current(current, &request.reason);
         }
         let mut base = Base {
             execution: &base_state,
@@ -66,15 +65,17 @@ impl Batch<RunChanges> {
             events: self.events(base_state.key(), reader),
         };
         let before_termination = base.events.len();
-        if is_current {
+        if let Some(current) = current.as_ref().filter(|_| is_current) {
             base.events.extend(events_of(&current.records));
         }
         reset::check(&base, request)?;
-        if current.execution.origin.request_id == request.request_id {
+        if let Some(current) =
+            current.as_ref().filter(|it| it.execution.origin.request_id == request.request_id)
+        {
             return Ok(Some(Reply::Reset { run_id: current.execution.run_id().to_owned() }));
         }
         let excluded = reset::exclusions(request);
-        let chain = self.later_events(workflow, &base, &current, &excluded, reader)?;
+        let chain = self.later_events(workflow, &base, current.as_ref(), &excluded, reader)?;
         let point = request.workflow_task_finish_event_id;
         let mut later_events: Vec<&EncodedEvent> = Vec::new();
         if !reset::excludes_all(&excluded) {
@@ -88,13 +89,13 @@ impl Batch<RunChanges> {
         let later_events = Reapplied { events: later_events, excluded: &excluded };
         let new = reset::begin(ctx, &base, request, &new_run_id, later_events)?;
         validate(&new.records)?;
-        if was_running {
-            decide::update::fail_not_reapplied(&mut current, &new.execution);
-        }
-        if is_current {
-            reset::record_in_base(&mut current, &request.request_id, &new_run_id);
-        }
-        if was_running || is_current {
+        if let Some(mut current) = current.filter(|_| was_running || is_current) {
+            if was_running {
+                decide::update::fail_not_reapplied(&mut current, &new.execution);
+            }
+            if is_current {
+                reset::record_in_base(&mut current, &request.request_id, &new_run_id);
+            }
             decide::finish_transaction(&mut current);
             self.accept(workflow, current, false);
         }
@@ -137,7 +138,7 @@ impl Batch<RunChanges> {
         &self,
         workflow: &mut Workflow,
         base: &Base<'_>,
-        current: &Transaction<'_>,
+        current: Option<&Transaction<'_>>,
         excluded: &[everlog_proto::api::enums::v1::ResetReapplyExcludeType],
         reader: &dyn StateReader,
     ) -> Result<Vec<EncodedEvent>, Reject> {
@@ -147,12 +148,12 @@ impl Batch<RunChanges> {
         }
         let (mut next, mut examined, mut bytes) = (continued_by(base.execution).map(str::to_owned), 0, 0);
         for _ in 0..HOPS_MAX {
-            let Some(run_id) = next else { break };
-            let run_id = find_run(workflow, &run_id, reader)?;
+            // The chain ends at a run that was deleted.
+            let Some(run_id) = next.and_then(|next| find_run(workflow, &next, reader).ok()) else { break };
             let run = &workflow.runs.get(&run_id).ok_or_else(Reject::execution_not_found)?.execution;
             let mut events = prefetch::reappliable(&self.changes.prefetched, run.key(), excluded, reader);
             events.extend(self.added_events(run.key()));
-            if *current.execution.key().run_id == *run_id {
+            if let Some(current) = current.filter(|current| current.execution.key().run_id == run_id) {
                 events.extend(events_of(&current.records));
             }
             examined += run.history_length() as usize;
@@ -205,7 +206,7 @@ fn events_of(records: &[Record]) -> impl Iterator<Item = EncodedEvent> {
     records.iter().flat_map(Record::events).map(EncodedEvent::into_owned)
 }
 
-/// Follows resets from a closed run to the run that now receives its children's messages.
+/// Follows resets from a closed run to the run that now receives the outcomes of its children and Nexus operations.
 pub(super) fn successor(workflow: &mut Workflow, run_id: Arc<str>, reader: &dyn StateReader) -> Arc<str> {
     let mut found = run_id;
     for _ in 0..HOPS_MAX {

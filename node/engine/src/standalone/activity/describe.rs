@@ -36,7 +36,7 @@ pub fn info(state: &Standalone, shown: Shown, now: Time) -> ActivityExecutionInf
         run_id: state.run_id().to_owned(),
         activity_type: scheduled.activity_type.clone(),
         status: status(state) as i32,
-        run_state: run_state(stage) as i32,
+        run_state: run_state(state) as i32,
         task_queue: activity.queue().to_owned(),
         schedule_to_close_timeout: scheduled.schedule_to_close_timeout,
         schedule_to_start_timeout: scheduled.schedule_to_start_timeout,
@@ -98,8 +98,10 @@ pub(in crate::standalone) fn status(state: &Standalone) -> ActivityExecutionStat
     }
 }
 
-fn run_state(stage: Stage) -> PendingActivityState {
-    match stage {
+fn run_state(state: &Standalone) -> PendingActivityState {
+    let keeps_pause = state.activity().and_then(|body| body.reset).is_some_and(|reset| reset.keeps_pause);
+    match Stage::of(state) {
+        Stage::ResetRequested if keeps_pause => PendingActivityState::PauseRequested,
         Stage::Scheduled => PendingActivityState::Scheduled,
         Stage::Started | Stage::ResetRequested => PendingActivityState::Started,
         Stage::CancelRequested => PendingActivityState::CancelRequested,

@@ -7,7 +7,7 @@ use everlog_proto::api::{
     activity::v1::ActivityOptions, workflowservice::v1::UpdateActivityExecutionOptionsRequest,
 };
 
-use super::{Stage, record};
+use super::{Stage, record, requests_delay};
 use crate::{
     base::{
         codec::Proto,
@@ -64,7 +64,7 @@ fn merged(
     let mut start_delay = body.start_delay;
     if fields.contains("startDelay") {
         let waits = activity.last_started_time.is_none() && activity.first_scheduled_time > now;
-        if stage != Stage::Scheduled || !waits {
+        if !matches!(stage, Stage::Scheduled | Stage::Paused) || !waits {
             return Err(Reject::FailedPrecondition(
                 "cannot update start_delay: the first activity attempt has already been dispatched".into(),
             ));
@@ -73,6 +73,9 @@ fn merged(
     }
     let mut options = merge_options(options_of(body), &from, &fields)?;
     normalise_timeouts(activity.id(), activity.kind(), &mut options).map_err(Reject::InvalidArgument)?;
+    if let Some(policy) = &options.retry_policy {
+        retry::validate(policy).map_err(Reject::InvalidArgument)?;
+    }
     Ok((options, start_delay))
 }
 
@@ -90,8 +93,9 @@ fn change(tx: &mut Transaction<'_>, options: ActivityOptions, start_delay: Optio
     let activity = &body.activity;
     let first = tx.state.start_time + start_delay.unwrap_or_default();
     let waits = activity.started.is_none();
+    let follows_policy = !activity.last_failure.as_deref().is_some_and(requests_delay);
     let (scheduled_time, interval) = match (activity.retry_interval, activity.last_attempt_complete_time) {
-        (Some(_), Some(ended)) if waits => {
+        (Some(_), Some(ended)) if waits && follows_policy => {
             let policy = options.retry_policy.clone().unwrap_or_default();
             let interval = retry::interval(&policy, activity.attempt - 1);
             (ended + interval, Some(interval))

@@ -49,6 +49,7 @@ pub(super) fn completed_task(
 }
 
 /// Records the build id. It is usually unchanged, and then this copy-on-write part of the state is not copied.
+#[allow(deprecated, reason = "workers still send a stamp")]
 fn record_build(
     execution: &mut Execution,
     attributes: &WorkflowTaskCompletedEventAttributes,
@@ -58,11 +59,15 @@ fn record_build(
     if has_no_version && execution.builds.latest != build_id {
         execution.builds.latest = build_id.to_owned();
     }
-    if attributes.versioning_behavior != VersioningBehavior::Unspecified as i32 {
-        return;
-    }
-    let of_build = has_no_version.then(|| format!("unversioned:{build_id}"));
-    for build in ["unversioned"].into_iter().chain(of_build.as_deref()) {
+    let is_unversioned = attributes.versioning_behavior == VersioningBehavior::Unspecified as i32;
+    let of_build = match &attributes.worker_version {
+        // The Go SDK sends a stamp beside its deployment options.
+        Some(stamp) if !is_unversioned && stamp.use_versioning => {
+            Some(format!("versioned:{}", stamp.build_id))
+        }
+        _ => (is_unversioned && has_no_version).then(|| format!("unversioned:{build_id}")),
+    };
+    for build in is_unversioned.then_some("unversioned").into_iter().chain(of_build.as_deref()) {
         if !execution.builds.all.iter().any(|known| known == build) {
             execution.builds.all.push(build.to_owned());
         }

@@ -13,6 +13,26 @@ use crate::{
     },
 };
 
+/// Drops the closing task's requests to cancel children. SDKs send them while a workflow unwinds, for example for Go's
+/// `defer cancel()`, and rely on Temporal to ignore them: the parent close policy decides what happens to a child.
+fn drop_last_child_cancels(execution: &mut Execution, close: &HistoryEvent) {
+    let last_task = match &close.attributes {
+        Some(Attributes::WorkflowExecutionCompletedEventAttributes(a)) => a.workflow_task_completed_event_id,
+        Some(Attributes::WorkflowExecutionFailedEventAttributes(a)) => a.workflow_task_completed_event_id,
+        Some(Attributes::WorkflowExecutionCanceledEventAttributes(a)) => a.workflow_task_completed_event_id,
+        Some(Attributes::WorkflowExecutionContinuedAsNewEventAttributes(a)) => {
+            a.workflow_task_completed_event_id
+        }
+        _ => return,
+    };
+    let cancels = &mut execution.externals.cancels;
+    let dropped =
+        cancels.iter().filter(|(id, cancel)| **id > last_task && cancel.initiated.child_workflow_only);
+    for id in Vec::from_iter(dropped.map(|(id, _)| *id)) {
+        cancels.remove(&id);
+    }
+}
+
 pub(super) fn closed(execution: &mut Execution, event: &HistoryEvent, at: Time) {
     let (status, new_run_id) = match &event.attributes {
         Some(Attributes::WorkflowExecutionCompletedEventAttributes(a)) => {
@@ -46,6 +66,7 @@ pub(super) fn closed(execution: &mut Execution, event: &HistoryEvent, at: Time) 
         // The new run sends the signals and cancel requests that it still needs.
         execution.externals = Externals::default();
     }
+    drop_last_child_cancels(execution, event);
     execution.parent.awaits_release = false;
     execution.tasks.sticky = None;
     if !execution.updates.admitted.is_empty() {
@@ -56,7 +77,7 @@ pub(super) fn closed(execution: &mut Execution, event: &HistoryEvent, at: Time) 
         execution.parent.report = Some(Proto(event.clone()).into());
     }
     let is_of_workflow = |callback: &Callback| callback.update.is_none();
-    if execution.new_run_id.is_empty() && execution.nexus.callbacks.iter().any(is_of_workflow) {
+    if !has_successor && execution.nexus.callbacks.iter().any(is_of_workflow) {
         execution.nexus.end = Some(Proto(event.clone()).into());
         for callback in execution.nexus.callbacks.iter_mut().filter(|callback| is_of_workflow(callback)) {
             callback.attempts.next_time = at;

@@ -37,6 +37,7 @@ use crate::{
         message::{self, Message, Outcome},
         record::InternalRecord,
         transaction::Transaction,
+        versioning::normalized_override,
     },
 };
 
@@ -100,7 +101,7 @@ pub fn start(
         search_attributes: a.search_attributes.clone(),
         inherit_build_id: a.inherit_build_id,
         priority: a.priority.clone(),
-        ..Default::default()
+        versioning_override: normalized_override(a.versioning_override.as_ref()),
     };
     let queue = initiated.task_queue.as_ref().map_or_else(String::new, |queue| queue.name.clone());
     let initiated_event_id = tx.full_event(

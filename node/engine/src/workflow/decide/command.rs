@@ -152,17 +152,11 @@ pub fn run(
         let Some(attributes) = command.attributes.as_ref().filter(|attributes| fits(kind, attributes)) else {
             return Err(missing_attributes(kind));
         };
-        let is_unhandled = match attributes {
-            _ if tx.unseen == 0 => false,
-            Attrs::ContinueAsNewWorkflowExecutionCommandAttributes(a) => {
-                !continue_as_new::can_carry_over(tx, a)
-            }
-            _ => is_close(kind),
-        };
-        if is_unhandled && !mutant::is(Mutant::UnseenEventsDroppedAtClose) {
+        if tx.unseen > 0 && is_close(kind) && !mutant::is(Mutant::UnseenEventsDroppedAtClose) {
             return Err(BadCommand::new(Cause::UnhandledCommand, ""));
         }
         let rejected = task.namespaces.rejected_attributes.get(&place).map(String::as_str);
+        tx.group_markers.clone_from(&command.event_group_markers);
         match attributes {
             Attrs::ScheduleActivityTaskCommandAttributes(a) => {
                 let scheduled_event_id = activity::schedule(tx, command, a, completed_event_id)?;

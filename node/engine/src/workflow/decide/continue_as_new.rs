@@ -7,7 +7,7 @@ use std::time::Duration;
 use everlog_proto::api::{
     command::v1::{Command, ContinueAsNewWorkflowExecutionCommandAttributes},
     common::v1::{Memo, Payloads, SearchAttributes, WorkflowType},
-    enums::v1::{ContinueAsNewInitiator, EventType, TaskQueueKind, WorkflowTaskFailedCause as Cause},
+    enums::v1::{ContinueAsNewInitiator, TaskQueueKind, WorkflowTaskFailedCause as Cause},
     failure::v1::Failure,
     history::v1::{
         WorkflowExecutionContinuedAsNewEventAttributes, WorkflowExecutionStartedEventAttributes,
@@ -19,17 +19,11 @@ use everlog_proto::api::{
 use prost::Message;
 
 use crate::{
-    base::{
-        codec::Proto,
-        event::event_type,
-        time::{self, Time, duration, proto_duration, set_duration},
-    },
+    base::time::{self, Time, duration, proto_duration, set_duration},
     schedule::cron,
     workflow::{
-        decide::{BadCommand, attributes, claim, command, retry, signal, start, terminate, time_skipping},
-        execution::{CronRun, Execution},
-        leader_state::QueryState,
-        record::InternalRecord,
+        decide::{BadCommand, attributes, claim, command, retry, start, terminate, time_skipping},
+        execution::Execution,
         transaction::Transaction,
     },
 };
@@ -65,7 +59,7 @@ pub fn by_command(
     };
     let retry_policy =
         a.retry_policy.as_ref().map(|policy| retry::with_defaults(Some(policy), tx.ctx.limits));
-    let mut started = WorkflowExecutionStartedEventAttributes {
+    let started = WorkflowExecutionStartedEventAttributes {
         workflow_type: Some(next.workflow_type),
         task_queue: Some(next.task_queue),
         input: a.input.clone(),
@@ -83,39 +77,18 @@ pub fn by_command(
         cron_schedule: a.cron_schedule.clone(),
         ..Default::default()
     };
-    let mut cron_run = None;
-    if a.cron_schedule.is_empty() && !cron_schedule(&tx.execution).is_empty() {
-        started.cron_schedule = tx.execution.start.cron_schedule.clone();
-        cron_run = Some(next_cron_run(&tx.execution).into());
-    }
     let mut started = inherited(tx, started);
     put_versions(tx, a, has_queue, &mut started);
-    let unseen = tx.execution.tasks.buffered.clone();
     tx.full_event(
         tx.now(),
         Attributes::WorkflowExecutionContinuedAsNewEventAttributes(attributes),
         command.user_metadata.clone(),
         Vec::new(),
     );
-    begin(tx, new_run_id, started, backoff, |next| {
-        keep_cron_run(next, cron_run);
-        unseen.iter().for_each(|event| signal::carry_over(next, event));
-    });
+    begin(tx, new_run_id, started, backoff);
     claim::transfer(tx);
     terminate::closed(tx);
     Ok(())
-}
-
-/// Whether the successor can take over the buffered events, so that the task need not fail with `UnhandledCommand`. It
-/// can if they are all signals and it has the same workflow type, and thus the same handlers.
-pub fn can_carry_over(tx: &Transaction<'_>, a: &ContinueAsNewWorkflowExecutionCommandAttributes) -> bool {
-    let old = &tx.execution;
-    let requested = a.workflow_type.as_ref().map_or("", |kind| &kind.name);
-    let mut unseen = old.tasks.buffered.iter().take(tx.unseen);
-    (requested.is_empty() || requested == old.workflow_type())
-        && unseen.all(|event| event_type(event) == EventType::WorkflowExecutionSignaled)
-        // A buffered query must see the signals that were acknowledged before it.
-        && tx.leader_state.queries.values().all(|query| query.state != QueryState::Buffered)
 }
 
 /// Lets the successor inherit this run's deployment version, if that version has the successor's task queue.
@@ -134,6 +107,9 @@ fn put_versions(
     let inherited = versioning.inherited();
     let inherited = if upgrades { inherited.upgrading(versioning.revision) } else { inherited };
     inherited.put(started);
+    if inherited.pinned.is_some() {
+        started.declined_target_version_upgrade = versioning.declined_by_successor();
+    }
     if let Some(info) = started.inherited_auto_upgrade_info.as_mut().filter(|_| upgrades) {
         info.continue_as_new_initial_versioning_behavior = a.initial_versioning_behavior;
     }
@@ -150,9 +126,8 @@ pub fn retry(tx: &mut Transaction<'_>, after: Duration, failure: Failure) -> Str
         attempt: old.start.attempt + 1,
         ..inherited(tx, repeated_start(old))
     };
-    let cron_run = old.origin.cron_run.clone();
     old.versioning.put_for_retry(&old.start, &mut started);
-    begin(tx, new_run_id.clone(), started, after, |next| keep_cron_run(next, cron_run));
+    begin(tx, new_run_id.clone(), started, after);
     new_run_id
 }
 
@@ -160,7 +135,7 @@ pub fn retry(tx: &mut Transaction<'_>, after: Duration, failure: Failure) -> Str
 /// old run's close event.
 pub fn cron(tx: &mut Transaction<'_>, result: Option<Payloads>, failure: Option<Failure>) -> String {
     let old = &tx.execution;
-    let Some(backoff) = cron::backoff(cron_schedule(old), old.execution_time, tx.now()) else {
+    let Some(backoff) = cron::backoff(&old.start.cron_schedule, old.execution_time, tx.now()) else {
         return String::new();
     };
     let new_run_id = tx.ctx.run_id();
@@ -170,26 +145,10 @@ pub fn cron(tx: &mut Transaction<'_>, result: Option<Payloads>, failure: Option<
         continued_failure: failure,
         last_completion_result: if failed { old.start.last_completion_result.clone() } else { result },
         attempt: 1,
-        ..inherited(tx, next_cron_run(old).0)
+        ..inherited(tx, repeated_start(old))
     };
-    begin(tx, new_run_id.clone(), started, backoff, |_| {});
+    begin(tx, new_run_id.clone(), started, backoff);
     new_run_id
-}
-
-/// The cron schedule for the next run. A cancel request ends the schedule, however the workflow handles it.
-fn cron_schedule(execution: &Execution) -> &str {
-    if execution.requests.cancel_requested { "" } else { &execution.start.cron_schedule }
-}
-
-/// The start attributes of the next cron run: those of the last cron run, not of a run that continued it as new.
-fn next_cron_run(execution: &Execution) -> Proto<WorkflowExecutionStartedEventAttributes> {
-    execution.origin.cron_run.as_deref().cloned().unwrap_or_else(|| Proto(repeated_start(execution)))
-}
-
-pub(super) fn keep_cron_run(next: &mut Transaction<'_>, cron_run: Option<CronRun>) {
-    if let Some(cron_run) = cron_run {
-        next.record(InternalRecord::CronRun(cron_run));
-    }
 }
 
 /// The start attributes of a run that repeats `old`.
@@ -204,7 +163,7 @@ fn repeated_start(old: &Execution) -> WorkflowExecutionStartedEventAttributes {
         header: old.start.header.clone(),
         memo: memo(old),
         search_attributes: search_attributes(old),
-        cron_schedule: cron_schedule(old).to_owned(),
+        cron_schedule: old.start.cron_schedule.clone(),
         ..Default::default()
     }
 }
@@ -262,7 +221,6 @@ fn begin(
     new_run_id: String,
     mut started: WorkflowExecutionStartedEventAttributes,
     backoff: Duration,
-    prepare: impl FnOnce(&mut Transaction<'_>),
 ) {
     // Enforce a minimum interval between runs, so that a tight loop cannot flood the log.
     let lifetime = tx.now().since(tx.execution.execution_time);
@@ -274,7 +232,7 @@ fn begin(
     let create_request_id = tx.ctx.uuid();
     let metadata = tx.execution.origin.user_metadata.as_ref().map(|metadata| metadata.0.clone());
     let key = tx.execution.key().workflow.run(&new_run_id);
-    let run = start::begin(tx.ctx, key, started, create_request_id, metadata, prepare);
+    let run = start::begin(tx.ctx, key, started, create_request_id, metadata);
     tx.successor = Some(Box::new(run));
 }
 
@@ -335,11 +293,6 @@ fn validated(
         let policy = retry::with_defaults(Some(policy), limits);
         retry::validate(&policy)
             .map_err(|why| bad(format!("invalid WorkflowRetryPolicy on {ON}: {why}. {of}")))?;
-    }
-    if !a.cron_schedule.is_empty() {
-        cron::check(&a.cron_schedule).map_err(|error| {
-            bad(format!("invalid CronSchedule on {ON}: {}. {of}", cron::rejection(&error)))
-        })?;
     }
     let execution_timeout = set_duration(old.start.workflow_execution_timeout.as_ref());
     let run_timeout = set_duration(a.workflow_run_timeout.as_ref())

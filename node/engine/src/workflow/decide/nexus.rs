@@ -299,7 +299,9 @@ pub fn completed(tx: &mut Transaction<'_>, completion: &Completion, from_namespa
     }
     match &completion.end {
         End::Succeeded(payload) => {
-            succeeded(tx, id, payload.clone().map(|payload| payload.0), Vec::new());
+            // SDKs cannot decode an absent result.
+            let result = payload.clone().map_or_else(crate::workflow::nexus::null, |payload| payload.0);
+            succeeded(tx, id, Some(result), Vec::new());
         }
         End::Failed { failure, canceled } => unsuccessful(tx, id, &failure.0, *canceled),
     }

@@ -9,10 +9,7 @@ use std::{sync::Arc, time::Duration};
 
 use everlog_proto::api::{
     common::v1::{WorkflowExecution, WorkflowType},
-    enums::v1::{
-        QueryRejectCondition, QueryResultType, TaskQueueKind, WorkflowExecutionStatus,
-        WorkflowTaskFailedCause,
-    },
+    enums::v1::{QueryRejectCondition, QueryResultType, TaskQueueKind, WorkflowExecutionStatus},
     query::v1::{QueryRejected, WorkflowQuery, WorkflowQueryResult},
     taskqueue::v1::TaskQueue,
     workflowservice::v1::{PollWorkflowTaskQueueResponse, RespondQueryTaskCompletedRequest},
@@ -27,9 +24,10 @@ use crate::{
     },
     semaphore::{Holder, Stage},
     workflow::{
-        decide::{Decided, cause_name, workflow_task},
+        decide::{Decided, workflow_task},
         leader_state::{QueryState, WaitingQuery},
         pending,
+        record::InternalRecord,
         reply::{HistorySpan, Reply, WorkflowTaskReply},
         request::StartQueryTask,
         transaction::Transaction,
@@ -39,10 +37,8 @@ use crate::{
 const NO_POLLER: &str = "no poller seen for task queue recently, worker may be down";
 pub const TIMED_OUT: &str = "query timed out before a worker could process it";
 
-/// From this workflow task attempt on, queries are rejected at once.
+/// From this workflow task attempt on, new queries are rejected. Those that wait already keep waiting.
 const TASK_ATTEMPTS_BEFORE_REJECTION: i32 = 3;
-/// Maximum number of characters of a task's failure message that a query error includes.
-const FAILURE_CHARS_MAX: usize = 500;
 
 pub fn query(
     tx: &mut Transaction<'_>,
@@ -90,8 +86,7 @@ fn check_ready(tx: &Transaction<'_>, deadline: Time) -> Result<(), Reject> {
         )));
     }
     if tx.execution.has_completed_task() {
-        let attempt = tx.execution.tasks.pending.as_ref().map_or(1, |task| task.attempt);
-        return if attempt >= TASK_ATTEMPTS_BEFORE_REJECTION { Err(task_failing(tx)) } else { Ok(()) };
+        return check_attempt(tx);
     }
     if !tx.execution.is_running() {
         return Err(Reject::WorkflowNotReady(
@@ -104,31 +99,16 @@ fn check_ready(tx: &Transaction<'_>, deadline: Time) -> Result<(), Reject> {
     if !is_woken && tx.execution.is_backing_off() && tx.execution.execution_time > deadline {
         return Err(Reject::WorkflowNotReady("Workflow task is not scheduled yet.".into()));
     }
-    let attempt = tx.execution.tasks.pending.as_ref().map_or(1, |task| task.attempt);
-    if attempt >= TASK_ATTEMPTS_BEFORE_REJECTION { Err(task_failing(tx)) } else { Ok(()) }
+    check_attempt(tx)
 }
 
-fn task_failing(tx: &Transaction<'_>) -> Reject {
-    const FAILING: &str = "Unable to query workflow due to Workflow Task in failed state.";
-    let cause =
-        WorkflowTaskFailedCause::try_from(tx.execution.tasks.cause_of_last_failure).unwrap_or_default();
-    Reject::WorkflowNotReady(match &tx.leader_state.task_failure {
-        Some(message) => format!("{FAILING} Last failure: {message}"),
-        None if cause == WorkflowTaskFailedCause::Unspecified => FAILING.to_owned(),
-        None => format!("{FAILING} Last failure: {}", cause_name(cause)),
-    })
-}
-
-pub fn record_failure(tx: &mut Transaction<'_>, message: &str) {
-    tx.leader_state.task_failure = Some(message.chars().take(FAILURE_CHARS_MAX).collect::<String>().into());
-}
-
-/// Rejects the waiting queries if, after a failed attempt, new ones would be rejected.
-pub fn reject_if_failing(tx: &mut Transaction<'_>) {
-    if tx.execution.tasks.next_attempt >= TASK_ATTEMPTS_BEFORE_REJECTION {
-        let reason = task_failing(tx);
-        fail_all(tx, &reason);
+fn check_attempt(tx: &Transaction<'_>) -> Result<(), Reject> {
+    if tx.execution.tasks.pending.as_ref().is_some_and(|task| task.attempt >= TASK_ATTEMPTS_BEFORE_REJECTION)
+    {
+        let reason = "Unable to query workflow due to Workflow Task in failed state.";
+        return Err(Reject::WorkflowNotReady(reason.into()));
     }
+    Ok(())
 }
 
 /// The state of a direct query. A paused run does not use the sticky queue, because no workflow task brings that
@@ -172,7 +152,6 @@ pub fn release(tx: &mut Transaction<'_>) {
 /// direct dispatch if there is none.
 #[allow(clippy::disallowed_types, reason = "the API's message has this map; it is only looked up")]
 pub fn task_completed(tx: &mut Transaction<'_>, results: &ApiMap<String, WorkflowQueryResult>) {
-    tx.leader_state.task_failure = None;
     let attached: Vec<u64> = tx
         .leader_state
         .queries
@@ -326,22 +305,14 @@ pub fn to_normal_queue(tx: &mut Transaction<'_>, id: u64) {
 }
 
 /// Handles a task queue without pollers. A sticky query moves to the normal queue; on the normal queue it fails.
-pub fn no_poller(tx: &mut Transaction<'_>, id: u64, sticky: bool, silence: Option<Duration>) -> Decided {
-    let waits = |query: &WaitingQuery| match query.state {
-        QueryState::Direct { sticky } => !sticky,
-        QueryState::Buffered => silence.is_some() && tx.leader_state.started.is_none(),
-        QueryState::Attached => false,
-    };
+pub fn no_poller(tx: &mut Transaction<'_>, id: u64, sticky: bool) -> Decided {
+    let waits = |query: &WaitingQuery| query.state == QueryState::Direct { sticky: false };
     if sticky {
         to_normal_queue(tx, id);
     } else if tx.leader_state.queries.get(&id).is_some_and(waits)
         && let Some(query) = tx.leader_state.queries.remove(&id)
     {
-        let queue = tx.execution.task_queue();
-        let since =
-            silence.map(|silence| format!(": no poll of {queue:?} for at least {} s", silence.as_secs()));
-        let reason = format!("{NO_POLLER}{}", since.unwrap_or_default());
-        tx.answers.push((query.call, Err(Reject::FailedPrecondition(reason))));
+        tx.answers.push((query.call, Err(Reject::FailedPrecondition(NO_POLLER.into()))));
     }
     Ok(Some(Reply::Done))
 }
@@ -352,7 +323,7 @@ pub fn fail_all(tx: &mut Transaction<'_>, reason: &Reject) {
     tx.answers.extend(queries.into_values().map(|query| (query.call, Err(reason.clone()))));
 }
 
-/// Fails expired queries, and moves those that the sticky worker did not start in time to the normal queue.
+/// Fails expired queries. If the sticky worker has not answered one in time, the run leaves that worker.
 pub fn wake(tx: &mut Transaction<'_>) {
     let now = tx.now();
     let expired: Vec<u64> =
@@ -362,21 +333,13 @@ pub fn wake(tx: &mut Transaction<'_>) {
             tx.answers.push((query.call, Err(Reject::DeadlineExceeded(TIMED_OUT.into()))));
         }
     }
-    if tx.leader_state.task_stuck_at().is_some_and(|at| at <= now) {
-        let reason = task_failing(tx);
-        fail_all(tx, &reason);
-    }
-    if let Some(sticky) = tx.execution.tasks.sticky.clone() {
-        let late: Vec<u64> = tx
-            .leader_state
-            .queries
-            .iter()
-            .filter(|(_, q)| q.state == QueryState::Direct { sticky: true })
-            .filter(|(_, q)| q.offered + sticky.schedule_to_start_timeout <= now)
-            .map(|(id, _)| *id)
-            .collect();
-        for id in late {
+    if pending::sticky_query_deadline(&tx.execution, &tx.leader_state).is_some_and(|at| at <= now) {
+        for id in Vec::from_iter(tx.leader_state.queries.keys().copied()) {
             to_normal_queue(tx, id);
+        }
+        // A workflow task has a sticky timeout of its own.
+        if workflow_task::pending(tx).is_none() {
+            tx.record(InternalRecord::Sticky(None));
         }
     }
 }

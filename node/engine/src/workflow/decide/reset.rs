@@ -29,7 +29,6 @@ use crate::{
     },
     workflow::{
         decide::{
-            continue_as_new,
             terminate::{self, SERVER_IDENTITY},
             workflow_task,
         },
@@ -114,7 +113,6 @@ pub fn begin(
         request_id: request.request_id.clone(),
         time: ctx.now,
     });
-    continue_as_new::keep_cron_run(&mut tx, base.execution.origin.cron_run.clone());
     fail_task(&mut tx, base, request);
     fail_started_activities(&mut tx, base, request);
     // Keep deduplicating the signals that the base run acknowledged.

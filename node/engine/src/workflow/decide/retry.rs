@@ -8,7 +8,7 @@ use std::time::Duration;
 use everlog_proto::api::{
     common::v1::RetryPolicy,
     enums::v1::{RetryState, TimeoutType},
-    failure::v1::{Failure, failure::FailureInfo},
+    failure::v1::{Failure, TimeoutFailureInfo, failure::FailureInfo},
 };
 
 use crate::base::{
@@ -106,6 +106,19 @@ pub fn timeout_name(kind: TimeoutType) -> &'static str {
     }
 }
 
+/// The failure that a run which timed out passes to its successor.
+pub fn run_timeout_failure() -> Failure {
+    Failure {
+        message: "workflow timeout".into(),
+        source: "Server".into(),
+        failure_info: Some(FailureInfo::TimeoutFailureInfo(TimeoutFailureInfo {
+            timeout_type: TimeoutType::StartToClose as i32,
+            ..Default::default()
+        })),
+        ..Failure::default()
+    }
+}
+
 /// The next attempt, or why there is none.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Next {
@@ -189,7 +202,7 @@ pub fn interval(policy: &RetryPolicy, attempt: i32) -> Duration {
 }
 
 /// The failure's `next_retry_delay`. Zero counts as set.
-fn requested_delay(failure: &Failure) -> Option<&prost_types::Duration> {
+pub fn requested_delay(failure: &Failure) -> Option<&prost_types::Duration> {
     match &failure.failure_info {
         Some(FailureInfo::ApplicationFailureInfo(info)) => info.next_retry_delay.as_ref(),
         _ => None,

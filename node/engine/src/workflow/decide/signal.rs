@@ -2,7 +2,7 @@
 
 use everlog_proto::api::{
     common::v1::WorkflowExecution,
-    history::v1::{HistoryEvent, WorkflowExecutionSignaledEventAttributes, history_event::Attributes},
+    history::v1::{WorkflowExecutionSignaledEventAttributes, history_event::Attributes},
     workflowservice::v1::SignalWorkflowExecutionRequest,
 };
 
@@ -87,14 +87,4 @@ pub fn add(
             ..Default::default()
         });
     tx.full_event(tx.now(), attributes, None, request.links.clone());
-}
-
-/// Carries over a signal that the previous run acknowledged but never delivered to its worker. Other events are
-/// ignored.
-pub fn carry_over(tx: &mut Transaction<'_>, event: &HistoryEvent) {
-    let Some(Attributes::WorkflowExecutionSignaledEventAttributes(a)) = &event.attributes else { return };
-    if !a.request_id.is_empty() {
-        tx.record(InternalRecord::SignalRequest(a.request_id.clone()));
-    }
-    tx.adopt(event.clone());
 }

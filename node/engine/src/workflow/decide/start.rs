@@ -136,12 +136,8 @@ pub fn signal_with_start<'a>(
         }
         signal::check_capacity(&current)?;
         signal::add(&mut current, &signal, None);
-        // The signal cuts a start delay, but not the backoff between runs or before the first cron run.
-        let start = &current.execution.start;
-        match start.continued_execution_run_id.is_empty() && start.cron_schedule.is_empty() {
-            true => workflow_task::schedule_even_backing_off(&mut current),
-            false => workflow_task::schedule_if_needed(&mut current),
-        }
+        // Unlike a plain signal, it ends any backoff before the first task.
+        workflow_task::schedule_even_backing_off(&mut current);
         return Ok(StartDecided { current: Some(current), new: None, reply });
     }
     // A duplicate request must not start a second run after the first has closed.
@@ -398,18 +394,15 @@ fn end_replaced(old: &mut Transaction<'_>, new_run_id: &str) {
     terminate::end(old, reason, Some(details), SERVER_IDENTITY, Vec::new());
 }
 
-/// Creates a run: its first event, the records that `prepare` adds, and its first workflow task unless that has a
-/// backoff.
+/// Creates a run: its first event, and its first workflow task unless that has a backoff.
 pub fn begin(
     ctx: &DecisionContext<'_>,
     key: RunKey,
     attributes: WorkflowExecutionStartedEventAttributes,
     create_request_id: String,
     user_metadata: Option<UserMetadata>,
-    prepare: impl FnOnce(&mut Transaction<'_>),
 ) -> NewRun {
     let mut tx = open(ctx, key, attributes, create_request_id, user_metadata, Vec::new());
-    prepare(&mut tx);
     workflow_task::schedule_if_needed(&mut tx);
     close(tx)
 }

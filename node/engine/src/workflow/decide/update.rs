@@ -40,7 +40,7 @@ use crate::{
     },
 };
 
-/// From this workflow task attempt on, updates are rejected.
+/// From this workflow task attempt on, new updates are rejected. Admitted ones are sent with each further attempt.
 const TASK_ATTEMPTS_BEFORE_REJECTION: i32 = 3;
 /// The delay after which an admitted update is persisted.
 const PERSIST_AFTER: Duration = Duration::from_millis(100);
@@ -82,7 +82,8 @@ fn admit(tx: &mut Transaction<'_>, request: &UpdateRequest) -> Result<(), Reject
     }
     let attempt = tx.execution.tasks.pending.as_ref().map_or(0, |task| task.attempt);
     if attempt.max(tx.execution.tasks.next_attempt) >= TASK_ATTEMPTS_BEFORE_REJECTION {
-        return Err(task_failing());
+        let reason = "Unable to perform workflow execution update due to Workflow Task in failed state.";
+        return Err(Reject::WorkflowNotReady(reason.into()));
     }
     if tx.execution.tasks.close_attempted && tx.leader_state.started.is_some() {
         return Err(Reject::closing());
@@ -222,26 +223,19 @@ pub fn attach(tx: &mut Transaction<'_>, after_heartbeat: bool) -> Vec<String> {
     attached
 }
 
-/// Requeues the updates of a failed workflow task, or fails them if the task has failed too often.
+/// Requeues the updates of a failed workflow task.
 pub fn release(tx: &mut Transaction<'_>) {
     tx.leader_state.updates.iter_mut().for_each(|update| update.sent = false);
-    if tx.execution.tasks.next_attempt >= TASK_ATTEMPTS_BEFORE_REJECTION {
-        fail_updates(tx, |_| true, &task_failing());
-    }
 }
 
 /// Fails the updates sent to a worker whose response was invalid, because their outcome is unknown.
 pub fn fail_sent(tx: &mut Transaction<'_>) {
     let reason = "Unable to perform workflow execution update due to unexpected workflow task failure.";
-    fail_updates(tx, |update| update.sent, &Reject::WorkflowNotReady(reason.into()));
-}
-
-fn fail_updates(tx: &mut Transaction<'_>, which: impl Fn(&WaitingUpdate) -> bool, why: &Reject) {
     let updates = std::mem::take(&mut tx.leader_state.updates);
-    let (failed, kept): (Vec<_>, Vec<_>) = updates.into_iter().partition(which);
+    let (failed, kept): (Vec<_>, Vec<_>) = updates.into_iter().partition(|update| update.sent);
     tx.leader_state.updates = kept;
     for update in failed {
-        wait::answer_with(tx, &update.id, &Err(why.clone()));
+        wait::answer_with(tx, &update.id, &Err(Reject::WorkflowNotReady(reason.into())));
         if update.request.is_some() {
             remove_persisted(tx, &update);
         } else {
@@ -256,11 +250,6 @@ fn remove_persisted(tx: &mut Transaction<'_>, update: &WaitingUpdate) {
     if tx.execution.updates.admitted.contains_key(&update.id) {
         tx.record(InternalRecord::UpdateRemoved { update_id: update.id.clone() });
     }
-}
-
-fn task_failing() -> Reject {
-    let reason = "Unable to perform workflow execution update due to Workflow Task in failed state.";
-    Reject::WorkflowNotReady(reason.into())
 }
 
 /// The failure of an accepted update whose run closed before completing it.

@@ -3,8 +3,7 @@
 use std::time::Duration;
 
 use everlog_proto::api::{
-    enums::v1::{RetryState, TimeoutType, WorkflowTaskFailedCause},
-    failure::v1::{Failure, TimeoutFailureInfo, failure::FailureInfo},
+    enums::v1::{RetryState, WorkflowTaskFailedCause},
     history::v1::{WorkflowExecutionTimedOutEventAttributes, history_event::Attributes},
 };
 
@@ -69,15 +68,7 @@ fn time_out_run(tx: &mut Transaction<'_>) -> bool {
     if !chain_ends && !due(tx.execution.run_expiration) {
         return false;
     }
-    let failure = Failure {
-        message: "workflow timeout".into(),
-        source: "Server".into(),
-        failure_info: Some(FailureInfo::TimeoutFailureInfo(TimeoutFailureInfo {
-            timeout_type: TimeoutType::StartToClose as i32,
-            ..Default::default()
-        })),
-        ..Failure::default()
-    };
+    let failure = retry::run_timeout_failure();
     let next = if chain_ends {
         Next::Stop(RetryState::Timeout)
     } else {

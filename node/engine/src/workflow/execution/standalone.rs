@@ -105,6 +105,8 @@ pub struct ActivityBody {
     pub reset: Option<ResetRequest>,
     /// The delay from the start request, which `activity.original_options` does not include.
     pub original_start_delay: Option<Duration>,
+    /// Hashes of the request ids of the latest pauses, unpauses and resets, oldest first.
+    pub commands: Vec<u64>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]

@@ -70,10 +70,9 @@ impl StoredState for Execution {
 impl Execution {
     /// The memory of the attributes that the run was started with.
     fn start_bytes(&self) -> usize {
-        let starts = self.origin.cron_run.iter().chain([&self.start]);
-        let starts = starts
-            .map(|it| heap::boxed_bytes(it) + heap::input_overhead(it.input.as_ref(), it.header.as_ref()));
-        starts.sum::<usize>() + heap::encoded_bytes(self.origin.user_metadata.as_ref())
+        heap::boxed_bytes(&self.start)
+            + heap::input_overhead(self.start.input.as_ref(), self.start.header.as_ref())
+            + heap::encoded_bytes(self.origin.user_metadata.as_ref())
     }
 
     /// The memory of the events, updates and Nexus calls that wait for their delivery.

@@ -23,7 +23,6 @@ pub struct Tasks {
     pub close_attempted: bool,
     /// Activities wait until the pending task has moved the run to another deployment version.
     pub awaits_transition: bool,
-    pub cause_of_last_failure: i32,
     pub problems: Problems,
     /// Events that arrived while a workflow task was started. They have no ids yet.
     pub buffered: Vec<Shared<Proto<HistoryEvent>>>,

@@ -179,19 +179,5 @@ fn task(execution: &Execution, scheduled_event_id: i64) -> Option<PollActivityTa
 
 /// The activity's effective priority: unset fields are inherited from the workflow.
 pub fn priority(execution: &Execution, activity: &Activity) -> Option<Priority> {
-    let (workflow, own) = match (&execution.start.priority, &activity.scheduled.priority) {
-        (None, own) => return own.clone(),
-        (workflow, None) => return workflow.clone(),
-        (Some(workflow), Some(own)) => (workflow, own),
-    };
-    Some(Priority {
-        priority_key: if own.priority_key != 0 { own.priority_key } else { workflow.priority_key },
-        fairness_key: if own.fairness_key.is_empty() { &workflow.fairness_key } else { &own.fairness_key }
-            .clone(),
-        fairness_weight: if own.fairness_weight != 0.0 {
-            own.fairness_weight
-        } else {
-            workflow.fairness_weight
-        },
-    })
+    crate::base::fairness::inherit(execution.start.priority.as_ref(), activity.scheduled.priority.as_ref())
 }

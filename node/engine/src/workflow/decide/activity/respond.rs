@@ -72,7 +72,8 @@ pub fn fail(
 ) -> Decided {
     let is_application_failure =
         |failure: &Failure| matches!(failure.failure_info, Some(FailureInfo::ApplicationFailureInfo(_)));
-    if request.failure.as_ref().is_some_and(|failure| !is_application_failure(failure)) {
+    let is_from_worker = matches!(reference, ActivityRef::Token(_));
+    if is_from_worker && request.failure.as_ref().is_some_and(|failure| !is_application_failure(failure)) {
         return Err(Reject::InvalidArgument("Failure must have ApplicationFailureInfo.".into()));
     }
     let attempt = find(tx, reference, &request.identity)?.started()?;

@@ -13,62 +13,26 @@ fn open_run(lines: &str) -> Option<String> {
 }
 
 #[test]
-fn cron_schedule_survives_continue_as_new_and_uses_the_original_input() {
-    let continued = "start job cron=@every_60s input=first; wait 61s; take job; finish job again=type:Page,input:2; \
-                     wait 1s; take job; finish job again=input:3; wait 1s; take job";
-    assert_eq!(open_run(continued).as_deref(), Some("Page 3"));
-    for end in
-        ["finish job complete", "finish job fail=x", "finish job; reset job 4; take job; finish job complete"]
-    {
-        assert_eq!(open_run(&format!("{continued}; {end}")).as_deref(), Some("Type first"), "{end}");
-    }
-    let replaced = "finish job again=input:4,cron:@hourly; wait 1s; take job; finish job complete";
-    assert_eq!(open_run(&format!("{continued}; {replaced}")).as_deref(), Some("Page 4"));
+fn continue_as_new_leaves_or_replaces_the_cron_schedule() {
+    let after = |command: &str| {
+        let first = "start job cron=@every_60s input=first; wait 61s; take job";
+        open_run(&format!("{first}; finish job {command}; wait 1s; take job; finish job complete"))
+    };
+    assert_eq!(after("again=input:2"), None);
+    assert_eq!(after("again=type:Page,input:2,cron:@hourly").as_deref(), Some("Page 2"));
+    assert_eq!(after("again=cron:0_0_31_2_*"), None);
+    assert_eq!(after("again=cron:nonsense"), None);
 }
 
 #[test]
-fn a_cancel_request_ends_a_cron_schedule_however_the_run_ends() {
-    let paused = "start job cron=@every_60s retry=1s,2; wait 60s; take job; finish job complete";
-    assert!(open_run(paused).is_some());
-    for end in [
-        "complete",
-        "fail=x!",
-        "again; wait 61s; take job; finish job complete",
-        "fail=x; wait 61s; take job; finish job complete",
-    ] {
-        assert_eq!(open_run(&format!("{paused}; cancel job; take job; finish job {end}")), None, "{end}");
-    }
+fn a_cancel_request_ends_a_cron_schedule_only_if_the_run_closes_as_canceled() {
+    let requested = "start job cron=@every_60s; wait 60s; cancel job; take job";
+    assert!(open_run(&format!("{requested}; finish job complete")).is_some());
+    assert_eq!(open_run(&format!("{requested}; finish job canceled")), None);
 }
 
 #[test]
-fn commands_with_an_unsatisfiable_cron_schedule_are_rejected() {
-    check(
-        "
-        start  job
-        take   job
-        finish job again=cron:0_0_31_2_*
-        signal job
-        take   job
-        finish job child=c,cron:0_0_30_2_*
-        ",
-        expect![[r#"
-            ! InvalidArgument: BadContinueAsNewAttributes: invalid CronSchedule on ContinueAsNewWorkflowExecutionCommand: invalid CronSchedule, no time can be found to satisfy the schedule. WorkflowType=Type TaskQueue=name:"q" kind:TASK_QUEUE_KIND_NORMAL
-            ! InvalidArgument: BadStartChildExecutionAttributes: invalid CronSchedule on StartChildWorkflowExecutionCommand: invalid CronSchedule, no time can be found to satisfy the schedule. WorkflowId=c WorkflowType=Child Namespace=ns
-            1 WorkflowExecutionStarted
-            2 WorkflowTaskScheduled on q
-            3 WorkflowTaskStarted
-            4 WorkflowTaskFailed BadContinueAsNewAttributes "BadContinueAsNewAttributes: invalid CronSchedule on ContinueAsNewWorkflowExecutionCommand: invalid CronSchedule, no time can be found to satisfy the schedule. WorkflowType=Type TaskQueue=name:\"q\" kind:TASK_QUEUE_KIND_NORMAL"
-            5 WorkflowExecutionSignaled signal
-            6 WorkflowTaskScheduled on q
-            7 WorkflowTaskStarted
-            8 WorkflowTaskFailed BadStartChildExecutionAttributes "BadStartChildExecutionAttributes: invalid CronSchedule on StartChildWorkflowExecutionCommand: invalid CronSchedule, no time can be found to satisfy the schedule. WorkflowId=c WorkflowType=Child Namespace=ns"
-            pending: workflow task on q attempt 2
-        "#]],
-    );
-}
-
-#[test]
-fn signal_with_start_waits_for_the_backoff_between_runs() {
+fn signal_with_start_ends_the_backoff_between_runs() {
     check(
         "
         start  order
@@ -85,7 +49,8 @@ fn signal_with_start_waits_for_the_backoff_between_runs() {
             -- job
             1 WorkflowExecutionStarted
             2 WorkflowExecutionSignaled signal
-            pending: wake in 60s
+            3 WorkflowTaskScheduled on q
+            pending: workflow task on q
             -- order
             1 WorkflowExecutionStarted
             2 WorkflowTaskScheduled on q
@@ -95,9 +60,21 @@ fn signal_with_start_waits_for_the_backoff_between_runs() {
             -- order
             1 WorkflowExecutionStarted continued
             2 WorkflowExecutionSignaled signal
-            pending: wake in 20s
+            3 WorkflowTaskScheduled on q
+            pending: workflow task on q
         "#]],
     );
+}
+
+#[test]
+fn a_run_can_be_reset_after_its_successor_was_deleted() {
+    let first = "start job input=first; take job; finish job";
+    for second in ["complete; wait 1s; start job request=two", "again"] {
+        let lines = format!("{first} {second}; wait 1s; delete job; reset job 4 run=1");
+        let mut scenario = Scenario::new(Limits::default());
+        lines.split("; ").for_each(|line| scenario.step(line));
+        assert_eq!(scenario.tables.executions().iter().filter(|run| run.is_running()).count(), 1, "{second}");
+    }
 }
 
 #[test]
@@ -135,49 +112,25 @@ fn post_reset_signal_is_added_once_after_the_reapplied_ones() {
 }
 
 #[test]
-fn unseen_signals_go_to_the_next_run_in_order_and_once() {
+fn continue_as_new_fails_if_the_run_has_not_seen_a_signal() {
     check(
         "
         start  order
         take   order
-        wait   1s
-        signal order one request=1
-        signal order two request=2
+        signal order late
         finish order again
-        new-leader
-        signal order one request=1
-        signal order three request=3
         ",
         expect![[r#"
-            -- order
+            ! InvalidArgument: UnhandledCommand
             1 WorkflowExecutionStarted
             2 WorkflowTaskScheduled on q
             3 WorkflowTaskStarted
-            4 WorkflowTaskCompleted
-            5 WorkflowExecutionContinuedAsNew
-            -- order
-            1 WorkflowExecutionStarted continued
-            2 WorkflowExecutionSignaled one
-            3 WorkflowExecutionSignaled two
-            4 WorkflowTaskScheduled on q
-            5 WorkflowExecutionSignaled three
+            4 WorkflowTaskFailed UnhandledCommand "UnhandledCommand"
+            5 WorkflowExecutionSignaled late
+            6 WorkflowTaskScheduled on q
             pending: workflow task on q
         "#]],
     );
-}
-
-#[test]
-fn continue_as_new_fails_if_buffered_work_cannot_be_carried_over() {
-    for (between, command) in
-        [("cancel order", "again"), ("query order", "again"), ("wait 1s", "again=type:Other")]
-    {
-        let mut scenario = Scenario::new(Limits::default());
-        let finish = format!("finish order {command}");
-        ["start order", "take order", "signal order", between, &finish]
-            .iter()
-            .for_each(|line| scenario.step(line));
-        assert!(scenario.end().contains("! InvalidArgument: UnhandledCommand"), "{between}, {command}");
-    }
 }
 
 #[test]

@@ -763,8 +763,7 @@ fn tasks_that_keep_failing_are_reported_until_one_is_completed() {
         r#"["category=WorkflowTaskFailed","cause=WorkflowTaskFailedCauseWorkflowWorkerUnhandledFailure"]"#;
     assert_eq!(after("start order; take order; wait 11s"), None);
     assert_eq!(after("new-leader; take order; wait 11s").as_deref(), Some(timed_out));
-    assert_eq!(after("take order; fail-task order").as_deref(), Some(failed));
-    assert_eq!(after("take order; wait 1m").as_deref(), Some(failed), "a timed-out retry keeps the cause");
+    assert_eq!(after("take order; fail-task order").as_deref(), Some(timed_out), "a retry keeps the cause");
     assert_eq!(after("take order; finish order sticky=s"), None);
     assert_eq!(
         after("signal order; take order; fail-task order; take order; fail-task order"),

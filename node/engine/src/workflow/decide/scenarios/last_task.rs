@@ -69,6 +69,23 @@ fn new_leader_sends_the_pending_messages_of_a_continued_run() {
     );
 }
 
+#[test]
+fn a_cancel_request_for_a_child_is_dropped_only_if_the_closing_task_makes_it() {
+    let is_canceled = |last: &str| {
+        let lines = format!(
+            "start order; take order; finish order child=pay,policy:abandon; take order; {last}; wait 1m"
+        );
+        let mut scenario = crate::testing::Scenario::new(Default::default());
+        lines.split("; ").for_each(|line| scenario.step(line));
+        scenario.end().contains("WorkflowExecutionCancelRequested")
+    };
+    for end in ["complete", "fail=x", "canceled", "again"] {
+        assert!(!is_canceled(&format!("finish order cancel-child=pay {end}")), "{end}");
+        let earlier = "drop-messages; finish order cancel-child=pay; signal order; take order";
+        assert!(is_canceled(&format!("{earlier}; finish order {end}; deliver-messages")), "{end}");
+    }
+}
+
 /// The workflow id of the second child is already in use.
 #[test]
 fn a_run_is_deleted_only_when_its_messages_have_arrived() {

@@ -444,6 +444,35 @@ fn outcomes_with(scenario: &str, limits: Limits) -> String {
     kept.map(|line| format!("{line}\n")).collect()
 }
 
+/// A scenario prefix in which the workflow `pack` handles the operation, and both have completed a task since.
+const HANDLED: &str = "
+    handle order pack
+    answer order started=token
+    take   order
+    finish order
+    take   pack
+    finish pack
+    wait   1s
+";
+
+#[test]
+fn the_result_of_an_operation_follows_its_caller_through_a_reset() {
+    let rest = "reset order 9 \n new-leader \n signal pack \n take pack \n finish pack complete=packed";
+    expect![[r#"
+        11 NexusOperationCompleted 5 "packed"
+    "#]]
+    .assert_eq(&outcomes(&format!("{HANDLED}{rest}")));
+}
+
+#[test]
+fn a_reset_of_the_handler_does_not_fail_its_operation() {
+    let rest = "reset pack 4 \n wait 5s \n take pack \n finish pack complete=packed";
+    expect![[r#"
+        10 NexusOperationCompleted 5 "packed"
+    "#]]
+    .assert_eq(&outcomes(&format!("{HANDLED}{rest}")));
+}
+
 #[test]
 fn update_completes_its_operation_once_despite_lost_messages() {
     let lost = "signal pack go \n take pack \n drop-messages \n finish pack respond=change,packed \n deliver-messages \n new-leader";

@@ -96,46 +96,55 @@ fn query_without_pollers_moves_to_the_normal_queue_and_fails_there() {
 }
 
 #[test]
-fn buffered_query_fails_if_the_queue_has_no_pollers() {
+fn a_query_that_the_sticky_worker_does_not_answer_in_time_ends_the_stickiness() {
     check(
         "
-        start order
-        query order
-        wait 2s
-        no-poller order for=8s
+        start  order
+        take   order
+        finish order sticky=mine
+        query  order
+        wait   5s
+        signal order
         ",
         expect![[r#"
-            query order state: ! FailedPrecondition("no poller seen for task queue recently, worker may be down: no poll of \"q\" for at least 8 s")
             1 WorkflowExecutionStarted
             2 WorkflowTaskScheduled on q
+            3 WorkflowTaskStarted
+            4 WorkflowTaskCompleted
+            5 WorkflowExecutionSignaled signal
+            6 WorkflowTaskScheduled on q
             pending: workflow task on q
         "#]],
     );
 }
 
 #[test]
-fn query_error_includes_the_task_failure() {
+fn after_two_task_failures_a_waiting_query_is_answered_and_a_new_one_is_rejected() {
     check(
         "
         start order
         take order
-        fail-task order division-by-zero
+        query order first
+        fail-task order
         take order
-        query order
-        wait 2s
-        query order
-        fail-task order still-broken
-        query order
+        wait 5s
+        fail-task order
+        query order second
+        take order
+        finish order answer=fine
         ",
         expect![[r#"
-            query order state: ! WorkflowNotReady: Unable to query workflow due to Workflow Task in failed state. Last failure: division-by-zero
-            query order state: ! WorkflowNotReady: Unable to query workflow due to Workflow Task in failed state. Last failure: still-broken
-            ! WorkflowNotReady: Unable to query workflow due to Workflow Task in failed state. Last failure: still-broken
+            order: task carries 1 queries
+            ! WorkflowNotReady: Unable to query workflow due to Workflow Task in failed state.
+            order: task carries 1 queries
+            query order first: fine
             1 WorkflowExecutionStarted
             2 WorkflowTaskScheduled on q
             3 WorkflowTaskStarted
-            4 WorkflowTaskFailed WorkflowWorkerUnhandledFailure "division-by-zero"
-            pending: workflow task on q attempt 3
+            4 WorkflowTaskFailed WorkflowWorkerUnhandledFailure "broken"
+            5 WorkflowTaskScheduled on q attempt 3
+            6 WorkflowTaskStarted
+            7 WorkflowTaskCompleted
         "#]],
     );
 }

@@ -1,6 +1,56 @@
 //! Worker Versioning: a run's version, the workers that it rejects, and what successors inherit.
 
+use everlog_proto::api::history::v1::history_event::Attributes;
+
 use super::{check, expect};
+
+#[test]
+fn a_declined_target_version_is_announced_again_only_after_the_target_has_changed() {
+    let mut scenario = crate::testing::Scenario::new(Default::default());
+    let mut is_told = |target: &str, command: &str| {
+        let lines = format!(
+            "wait 2s; signal order; take order on=1 target={target}; finish order pinned=1 {command}"
+        );
+        let before = scenario.tables.executions().into_iter().find(|run| run.is_running());
+        if before.is_none() {
+            scenario.step("start order");
+        }
+        let run = scenario.tables.executions().into_iter().find(|run| run.is_running()).unwrap();
+        lines.split("; ").chain(["new-leader"]).for_each(|line| scenario.step(line));
+        let told =
+            scenario.tables.history(run.key()).into_iter().rev().find_map(|event| match event.attributes {
+                Some(Attributes::WorkflowTaskStartedEventAttributes(a)) => {
+                    Some(a.target_worker_deployment_version_changed)
+                }
+                _ => None,
+            });
+        told.unwrap()
+    };
+    let steps = [
+        ("1", ""),
+        ("2", ""),
+        ("2", "again"),
+        ("2", "again"),
+        ("2", ""),
+        ("3", "again"),
+        ("1", ""),
+        ("3", ""),
+    ];
+    assert_eq!(
+        steps.map(|(target, command)| is_told(target, command)),
+        [false, true, true, false, false, true, false, true]
+    );
+}
+
+#[test]
+fn a_child_inherits_the_priority_of_its_parent() {
+    let mut scenario = crate::testing::Scenario::new(Default::default());
+    "start order; set-priority order 1; take order; finish order child=pay"
+        .split("; ")
+        .for_each(|it| scenario.step(it));
+    let child = scenario.tables.executions().into_iter().find(|run| run.workflow_id() == "pay").unwrap();
+    assert_eq!(child.start.priority.as_ref().map(|priority| priority.priority_key), Some(1));
+}
 
 #[test]
 fn pinned_run_is_processed_only_by_its_version() {

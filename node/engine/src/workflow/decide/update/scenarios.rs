@@ -307,7 +307,7 @@ fn speculative_task_is_written_when_it_times_out() {
 }
 
 #[test]
-fn update_is_redelivered_until_its_task_has_failed_twice() {
+fn after_two_task_failures_an_admitted_update_is_redelivered_and_a_new_one_is_rejected() {
     check(
         "
         start     order
@@ -325,8 +325,9 @@ fn update_is_redelivered_until_its_task_has_failed_twice() {
         expect![[r#"
             order: task delivers change
             order: task delivers change
-            query order change (send-update 4): ! WorkflowNotReady: Unable to perform workflow execution update due to Workflow Task in failed state.
             ! WorkflowNotReady: Unable to perform workflow execution update due to Workflow Task in failed state.
+            order: task delivers change
+            update order change (send-update 4): Completed failed: Workflow Update is rejected because it wasn't processed by worker. Probably, Workflow Update is not supported by the worker.
             1 WorkflowExecutionStarted
             2 WorkflowTaskScheduled on q
             3 WorkflowTaskStarted

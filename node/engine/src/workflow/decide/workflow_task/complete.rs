@@ -31,6 +31,7 @@ use crate::{
             update::{self, Messages},
         },
         execution::Sticky,
+        leader_state::StartedTask,
         record::InternalRecord,
         reply::{CompletedReply, Reply},
         request::{Namespaces, TaskEnd},
@@ -68,6 +69,7 @@ pub fn complete(
         true => discard(tx, request),
         false => execute(tx, request, namespaces),
     };
+    tx.group_markers.clear();
     match executed {
         Ok(ended) => Ok(Some(finish(tx, request, ended, heartbeat, first_scheduled))),
         Err(bad) => {
@@ -119,6 +121,7 @@ fn execute(
     if tx.execution.versioning.revision != started.revision {
         tx.record(InternalRecord::RoutedBy(started.revision));
     }
+    record_target(tx, &started);
     set_sticky(tx, request);
     let task = command::Task {
         completed_event_id,
@@ -133,6 +136,19 @@ fn execute(
         update::reject_unanswered(tx);
     }
     Ok(outcome)
+}
+
+/// Remembers the target version of which the worker was told, until the target is the run's own version again.
+fn record_target(tx: &mut Transaction<'_>, started: &StartedTask) {
+    let versioning = &tx.execution.versioning;
+    let notified = match &started.target {
+        Some(target) if started.target_changed => Some(target.clone()),
+        Some(target) if target.version == versioning.version => None,
+        _ => return,
+    };
+    if versioning.notified != notified || versioning.declined.is_some() {
+        tx.record(InternalRecord::TargetNotified(notified));
+    }
 }
 
 /// Discards a speculative task whose updates were all rejected.

@@ -114,9 +114,6 @@ pub fn end_attempt(
     speculative::write(tx, failed.as_ref().map_or("", |failed| &failed.identity));
     let Some(task) = tx.execution.tasks.pending.clone() else { return };
     query::release(tx);
-    if let Some(failure) = failed.as_ref().and_then(|failed| failed.failure.as_ref()) {
-        query::record_failure(tx, &failure.message);
-    }
     let started = tx.leader_state.started.clone();
     if task.written {
         let started_event_id = started.as_ref().map_or(0, |started| started.started_event_id);
@@ -144,9 +141,6 @@ pub fn end_attempt(
         tx.leader_state.started = None;
         tx.record(InternalRecord::TaskEnded);
     }
-    if let TaskEnd::Failed { cause } = end {
-        tx.record(InternalRecord::TaskFailure { cause: cause as i32 });
-    }
     let on_normal_queue = started.is_some_and(|started| !started.sticky);
     if on_normal_queue || tx.execution.tasks.sticky.is_none() {
         count_problem(tx, &end, task.written);
@@ -157,7 +151,6 @@ pub fn end_attempt(
         _ => count_attempt(tx, task.attempt, on_normal_queue),
     }
     update::release(tx);
-    query::reject_if_failing(tx);
 }
 
 /// Counts consecutive task failures, for the `TemporalReportedProblems` search attribute.
@@ -170,9 +163,9 @@ fn count_problem(tx: &mut Transaction<'_>, end: &TaskEnd, is_written: bool) {
         // No worker is to blame.
         TaskEnd::TimedOut(TimeoutType::ScheduleToStart)
         | TaskEnd::Failed { cause: WorkflowTaskFailedCause::ForceCloseCommand } => return,
+        // The cause is that of the last failure in the history.
+        _ if !is_written && before.count > 0 => before.keywords.clone(),
         TaskEnd::Failed { cause } => of("WorkflowTaskFailed", &cause_name(*cause)),
-        // SDKs report the failure of a first attempt, and let later attempts time out.
-        TaskEnd::TimedOut(_) if !is_written && before.count > 0 => before.keywords.clone(),
         TaskEnd::TimedOut(_) => of("WorkflowTaskTimedOut", "StartToClose"),
     };
     let count = before.count + 1;

@@ -11,7 +11,7 @@ use everlog_proto::api::{
 use super::speculative::{pending, scheduled};
 use crate::{
     base::token::{TaskToken, TokenTask},
-    deployment::WorkerVersion,
+    deployment::{WorkerVersion, directory::Target},
     workflow::{
         decide::{Decided, query, update},
         execution::{Execution, WorkflowTask},
@@ -133,6 +133,8 @@ fn record_started(tx: &mut Transaction<'_>, worker: Worker<'_>, sticky: bool, af
     if update::are_too_many(tx) {
         reasons.push(SuggestContinueAsNewReason::TooManyUpdates as i32);
     }
+    let target = (worker.routing.filter(|_| versioning.manual_override.is_none() && versioning.is_pinned()))
+        .map(|routing| Target { version: routing.target.clone(), revision: routing.revision });
     tx.leader_state.started = Some(StartedTask {
         scheduled_event_id: if written { scheduled_event_id } else { tx.execution.next_event_id },
         started_event_id,
@@ -147,9 +149,8 @@ fn record_started(tx: &mut Transaction<'_>, worker: Worker<'_>, sticky: bool, af
             Some(routing) if !versioning.is_pinned() => routing.revision,
             _ => versioning.revision,
         },
-        target_changed: versioning.manual_override.is_none()
-            && versioning.is_pinned()
-            && worker.routing.is_some_and(|routing| routing.target != versioning.version),
+        target_changed: target.as_ref().is_some_and(|target| versioning.is_news(target)),
+        target,
         history_bytes: tx.execution.history_bytes,
         suggest_continue_as_new: !reasons.is_empty(),
         suggest_reasons: reasons,
