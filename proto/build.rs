@@ -17,8 +17,9 @@ use std::{
 };
 
 use flate2::{Compression, write::GzEncoder};
+use heck::{ToSnakeCase, ToUpperCamelCase};
 use prost::Message;
-use prost_types::{DescriptorProto, FileDescriptorSet};
+use prost_types::{DescriptorProto, FieldDescriptorProto, FileDescriptorSet, field_descriptor_proto::Type};
 use tonic_prost_build::Config;
 
 /// The crate that carries the sources of the public API.
@@ -39,6 +40,34 @@ const GENERATED: [&str; 4] = ["temporal.api.", "everlog.events.", "google.rpc", 
 const VALUES: [&str; 3] =
     [".temporal.api.common.v1.Payload", ".temporal.api.failure.v1.Failure", ".google.protobuf.Any"];
 const SEARCH_ATTRIBUTES: &str = ".temporal.api.common.v1.SearchAttributes";
+/// Name prefixes, after `temporal.api.`, of the messages that one SDK writes for another. They keep unknown fields.
+const PASSED_THROUGH: [&str; 21] = [
+    "common.v1.Callback",
+    "common.v1.Header",
+    "common.v1.Link",
+    "common.v1.MeteringMetadata",
+    "common.v1.Payload",
+    "common.v1.Priority",
+    "common.v1.RetryPolicy",
+    "failure.",
+    "nexus.v1.PropagatedSerializationContext",
+    "query.v1.WorkflowQuery",
+    "schedule.v1.SchedulePolicies",
+    "sdk.v1.EventGroupMarker",
+    "sdk.v1.UserMetadata",
+    "sdk.v1.WorkflowTaskCompletedMetadata",
+    "update.v1.Input",
+    "update.v1.Meta",
+    "update.v1.Outcome",
+    "update.v1.Request",
+    "worker.v1.WorkerHeartbeat",
+    "worker.v1.WorkerHostInfo",
+    "workflow.v1.NewWorkflowExecutionInfo",
+];
+/// The attribute of those messages.
+const KEEPS_UNKNOWN_FIELDS: &str = r#"#[prost(prost_path = "crate::unknown")]"#;
+/// The field number of `unknown_fields`. Protobuf reserves it, and it is never encoded.
+const UNKNOWN_FIELDS_NUMBER: i32 = 19_000;
 /// The OpenAPI documents published with the API.
 const OPENAPI: [&str; 2] = ["openapiv2.json", "openapiv3.yaml"];
 
@@ -74,6 +103,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     descriptors.file.retain(|file| GENERATED.iter().any(|package| file.package().starts_with(package)));
     let mut config = Config::new();
     config.enable_type_names();
+    fs::write(out.join("unknown.rs"), add_unknown_fields(&mut descriptors, &mut config))?;
     // `src/payload.rs` has a shorter one.
     config.skip_debug([".temporal.api.common.v1.Payload"]);
     tonic_prost_build::configure()
@@ -82,6 +112,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         .build_transport(false)
         .include_file("public.rs")
         .compile_fds_with_config(descriptors, config)?;
+    move_attributes_after_derives(&out)?;
 
     let cluster = protox::compile(["cluster.proto"], ["."])?;
     tonic_prost_build::configure().build_transport(false).bytes(".").compile_fds(cluster)?;
@@ -161,6 +192,64 @@ fn values(messages: &Messages<'_>) -> String {
         table.push_str("] },\n");
     }
     table + "];\n"
+}
+
+/// Adds `unknown_fields` to the messages of `PASSED_THROUGH`, and generates their part of `src/unknown.rs`.
+fn add_unknown_fields(descriptors: &mut FileDescriptorSet, config: &mut Config) -> String {
+    let mut code = format!("const UNKNOWN_FIELDS_NUMBER: u32 = {UNKNOWN_FIELDS_NUMBER};\n");
+    for file in &mut descriptors.file {
+        let Some(package) = file.package().strip_prefix("temporal.api.").map(str::to_owned) else { continue };
+        for message in &mut file.message_type {
+            let name = format!("{package}.{}", message.name());
+            if PASSED_THROUGH.iter().any(|prefix| name.starts_with(prefix)) {
+                // The attribute also applies to nested messages.
+                config.message_attribute(format!(".temporal.api.{name}"), KEEPS_UNKNOWN_FIELDS);
+                extend(message, &format!("crate::api::{}", package.replace('.', "::")), &mut code);
+            }
+        }
+    }
+    code
+}
+
+/// Adds `unknown_fields` to a message of the Rust module `module`, and to its nested messages.
+fn extend(message: &mut DescriptorProto, module: &str, code: &mut String) {
+    if message.options.as_ref().is_some_and(|options| options.map_entry()) {
+        return;
+    }
+    let known: Vec<i32> = message.field.iter().map(FieldDescriptorProto::number).collect();
+    let _ = writeln!(
+        code,
+        "keep_unknown_fields!({module}::{}, {known:?});",
+        message.name().to_upper_camel_case()
+    );
+    message.field.push(FieldDescriptorProto {
+        name: Some("unknown_fields".to_owned()),
+        number: Some(UNKNOWN_FIELDS_NUMBER),
+        r#type: Some(Type::Bytes.into()),
+        ..FieldDescriptorProto::default()
+    });
+    let module = format!("{module}::{}", message.name().to_snake_case());
+    for nested in &mut message.nested_type {
+        extend(nested, &module, code);
+    }
+}
+
+/// prost writes added attributes on the line before `#[derive]`, but Rust accepts a derive's helper only after it.
+fn move_attributes_after_derives(out: &Path) -> Result<(), Box<dyn Error>> {
+    for entry in fs::read_dir(out)? {
+        let path = entry?.path();
+        if path.extension().is_some_and(|extension| extension == "rs") {
+            let code = fs::read_to_string(&path)?;
+            let mut lines: Vec<&str> = code.lines().collect();
+            for at in 1..lines.len() {
+                if lines[at - 1].trim() == KEEPS_UNKNOWN_FIELDS && lines[at].trim().starts_with("#[derive") {
+                    lines.swap(at - 1, at);
+                }
+            }
+            fs::write(&path, lines.join("\n"))?;
+        }
+    }
+    Ok(())
 }
 
 fn collect<'a>(scope: &str, message: &'a DescriptorProto, into: &mut BTreeMap<String, &'a DescriptorProto>) {

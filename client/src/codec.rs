@@ -128,7 +128,7 @@ pub fn encode<T: Serialize + ?Sized>(value: &T) -> Result<Payload, CodecError> {
 pub(crate) fn encode_clear(value: &impl Serialize) -> Result<Payloads, CodecError> {
     let mut payload = encode(value)?;
     payload.metadata.insert(CLEAR.to_owned(), b"true".to_vec());
-    Ok(Payloads { payloads: vec![payload] })
+    Ok(Payloads { payloads: vec![payload], ..Default::default() })
 }
 
 /// Whether a payload is `()` or `None`.
@@ -168,7 +168,7 @@ pub fn decode<T: DeserializeOwned>(payload: &Payload) -> Result<T, CodecError> {
 /// Encodes one value as a list of one.
 #[doc = example!(r#"assert_eq!(codec::encode_one("tea")?.payloads.len(), 1);"#)]
 pub fn encode_one<T: Serialize + ?Sized>(value: &T) -> Result<Payloads, CodecError> {
-    Ok(Payloads { payloads: vec![encode(value)?] })
+    Ok(Payloads { payloads: vec![encode(value)?], ..Default::default() })
 }
 
 /// Decodes the value at `index` of a list. A missing value decodes as `null`, so that an optional argument can be added

@@ -18,7 +18,7 @@ pub(crate) const PANIC: &str = "Panic";
 
 /// Converts an error into an application failure.
 pub(crate) fn of_error<E: AppError>(error: &E) -> Failure {
-    let details = error.details().map(|payload| Payloads { payloads: vec![payload] });
+    let details = error.details().map(|payload| Payloads { payloads: vec![payload], ..Default::default() });
     let cause = error.caused_by().and_then(|cause| of_cause(cause, CAUSES_MAX));
     Failure { cause, ..application(error.to_string(), error.kind(), !error.retryable(), details) }
 }

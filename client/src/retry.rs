@@ -77,6 +77,7 @@ impl Retry {
             maximum_interval: self.max_interval.map(to_wire),
             maximum_attempts: i32::try_from(self.max_attempts).unwrap_or(i32::MAX),
             non_retryable_error_types: self.never.clone(),
+            ..Default::default()
         }
     }
 

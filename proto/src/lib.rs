@@ -3,10 +3,13 @@
 //! `api` has the messages of Temporal's API, and with the `clients` feature its gRPC clients. `cluster`, with the
 //! feature of that name, is the protocol between nodes. `events` is Everlog's addition to the API: the event log.
 
+#[cfg(feature = "json")]
+pub mod json;
 mod maps;
 mod payload;
 #[cfg(feature = "cluster")]
 mod raw;
+mod unknown;
 mod values;
 
 pub use maps::encode_ordered;

@@ -107,7 +107,7 @@ mod tests {
             data: data.into(),
             ..Payload::default()
         };
-        let details = Payloads { payloads: vec![payload("z"), payload("a")] };
+        let details = Payloads { payloads: vec![payload("z"), payload("a")], ..Default::default() };
         let info = ApplicationFailureInfo { details: Some(details), ..Default::default() };
         let cause =
             Failure { failure_info: Some(FailureInfo::ApplicationFailureInfo(info)), ..Failure::default() };

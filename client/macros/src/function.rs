@@ -224,6 +224,7 @@ impl<'a> Parts<'a> {
                     let #pattern = __input;
                     ::core::result::Result::Ok(::everlog_client::codec::Payloads {
                         payloads: ::std::vec![#(#encoded),*],
+                        ..::core::default::Default::default()
                     })
                 }
 

@@ -209,7 +209,8 @@ impl<Out, E> Start<Out, E> {
     #[doc = example!(r#"client.start(order, 500).summary("Tea for Ada").await?;"#)]
     pub fn summary(self, text: &str) -> Self {
         self.with_payload(codec::encode(text), |request, payload| {
-            request.user_metadata = Some(UserMetadata { summary: Some(payload), details: None });
+            request.user_metadata =
+                Some(UserMetadata { summary: Some(payload), details: None, ..Default::default() });
         })
     }
 
@@ -249,7 +250,7 @@ impl<Out, E> Start<Out, E> {
         self.with(|request| {
             let mut header = operation.callback_header;
             header.insert(OPERATION_TOKEN.to_owned(), token);
-            let nexus = callback::Nexus { url: operation.callback, header };
+            let nexus = callback::Nexus { url: operation.callback, header, ..Default::default() };
             let variant = Some(callback::Variant::Nexus(nexus));
             request.completion_callbacks = vec![Callback { variant, ..Default::default() }];
             request.request_id = operation.request_id;

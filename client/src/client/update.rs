@@ -53,6 +53,7 @@ impl<T> Update<T> {
                 meta: Some(Meta {
                     update_id: uuid::Uuid::new_v4().to_string(),
                     identity: client.pool.identity.clone(),
+                    ..Default::default()
                 }),
                 input: Some(Input { name: name.to_owned(), args: Some(args), ..Input::default() }),
                 ..Request::default()

@@ -79,7 +79,10 @@ pub(super) fn to_payload(json: &[u8]) -> Option<Payload> {
 /// Builds a `json/protobuf` payload from a message in Protobuf's JSON mapping.
 pub(crate) fn of_json(message_type: &str, json: &Value) -> Result<Payloads, CodecError> {
     let metadata = [(ENCODING.into(), JSON_PROTOBUF.to_vec()), (MESSAGE_TYPE.into(), message_type.into())];
-    Ok(Payloads { payloads: vec![Payload { metadata: metadata.into(), ..super::encode(json)? }] })
+    Ok(Payloads {
+        payloads: vec![Payload { metadata: metadata.into(), ..super::encode(json)? }],
+        ..Default::default()
+    })
 }
 
 /// The envelope of a binary payload.

@@ -108,7 +108,10 @@ pub(super) fn patch(id: String, deprecated: bool) -> Written {
 
 pub(super) fn value(seq: Seq, name: String, value: Payload) -> Written {
     let data = codec::encode_clear(&ValueData { seq: seq.number, name })?;
-    Ok(write(VALUE, [(DATA_DETAIL, data), (RESULT_DETAIL, Payloads { payloads: vec![value] })]))
+    Ok(write(
+        VALUE,
+        [(DATA_DETAIL, data), (RESULT_DETAIL, Payloads { payloads: vec![value], ..Default::default() })],
+    ))
 }
 
 pub(super) fn local(

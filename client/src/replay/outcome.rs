@@ -70,7 +70,8 @@ pub(super) fn outcome(attributes: &Attributes) -> Option<(i64, Resolution)> {
             (a.initiated_event_id, resolution)
         }
         Attributes::NexusOperationCompletedEventAttributes(a) => {
-            let result = a.result.clone().map(|result| Payloads { payloads: vec![result] });
+            let result =
+                a.result.clone().map(|result| Payloads { payloads: vec![result], ..Default::default() });
             (a.scheduled_event_id, Resolution::Completed(result))
         }
         Attributes::NexusOperationFailedEventAttributes(a) => (a.scheduled_event_id, failed(&a.failure)),

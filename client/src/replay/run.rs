@@ -278,7 +278,7 @@ impl Run {
         }
         if name == STATE_QUERY {
             return match published {
-                Some(payload) => Ok(Payloads { payloads: vec![payload] }),
+                Some(payload) => Ok(Payloads { payloads: vec![payload], ..Default::default() }),
                 None => Err("the workflow has not published its state (yet)".into()),
             };
         }

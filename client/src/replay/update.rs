@@ -94,7 +94,7 @@ pub(super) fn answered(id: String, outcome: Result<Payloads, Box<Failure>>) -> M
     };
     let response = Response {
         meta: Some(Meta { update_id: id.clone(), ..Meta::default() }),
-        outcome: Some(Outcome { value: Some(value) }),
+        outcome: Some(Outcome { value: Some(value), ..Default::default() }),
     };
     message(id, "complete", &response)
 }

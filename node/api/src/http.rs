@@ -33,7 +33,6 @@ use crate::{
     call,
     checks::version::SERVER_VERSION,
     grpc::service,
-    proto::POOL,
     shared::Shared,
 };
 
@@ -333,9 +332,7 @@ fn document(packed: &[u8], content_type: &'static str) -> Response<Body> {
 
 /// Writes an API message as one line of JSON. With `shorthand`, JSON payloads are inlined.
 pub fn json_line<M: prost::Name>(message: &M, shorthand: bool) -> anyhow::Result<String> {
-    let kind =
-        POOL.get_message_by_name(&M::full_name()).ok_or(anyhow::anyhow!("not a message of the API"))?;
-    let json = json::write(&DynamicMessage::decode(kind, &*message.encode_to_vec())?, shorthand);
+    let json = everlog_proto::json::reflect(message).and_then(|message| json::write(&message, shorthand));
     // Raw line breaks can only be whitespace within an inlined payload.
     Ok(json.map_err(anyhow::Error::msg)?.replace(['\n', '\r'], " "))
 }

@@ -129,7 +129,7 @@ pub fn operations(operations: [Operation; 2]) -> Status {
             operation_status(&status)
         }
         Operation::Aborted => {
-            let detail = MultiOperationExecutionAborted {};
+            let detail = MultiOperationExecutionAborted::default();
             operation_status(&detailed(Code::Aborted, "Operation was aborted.", &detail))
         }
     });
@@ -182,6 +182,7 @@ fn state_name(state: NamespaceState) -> &'static str {
         NamespaceState::Registered => "Registered",
         NamespaceState::Deprecated => "Deprecated",
         NamespaceState::Deleted => "Deleted",
+        NamespaceState::SoftDeleted => "SoftDeleted",
     }
 }
 

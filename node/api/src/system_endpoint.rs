@@ -96,7 +96,10 @@ fn failed(status: &Status) -> Outcome {
     };
     let failure = Failure {
         message: format!("{kind}: {}", status.message()),
-        failure_info: Some(FailureInfo::ServerFailureInfo(ServerFailureInfo { non_retryable })),
+        failure_info: Some(FailureInfo::ServerFailureInfo(ServerFailureInfo {
+            non_retryable,
+            ..Default::default()
+        })),
         ..Failure::default()
     };
     Outcome::Error { failure: Box::new(Proto(failure)), retryable: !non_retryable }

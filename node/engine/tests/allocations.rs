@@ -123,7 +123,7 @@ fn a_step_and_its_digest_cost_no_more_beside_large_undelivered_signals() {
         let signal = SignalExternalWorkflowExecutionCommandAttributes {
             execution: Some(WorkflowExecution { workflow_id: "other".into(), run_id: String::new() }),
             signal_name: "signal".into(),
-            input: Some(Payloads { payloads: vec![payload] }),
+            input: Some(Payloads { payloads: vec![payload], ..Default::default() }),
             ..Default::default()
         };
         let command = Command {
@@ -392,7 +392,12 @@ impl Leader {
     }
 
     fn query(&mut self) {
-        let query = WorkflowQuery { query_type: "status".into(), query_args: self.payloads(), header: None };
+        let query = WorkflowQuery {
+            query_type: "status".into(),
+            query_args: self.payloads(),
+            header: None,
+            ..Default::default()
+        };
         self.call(Request::Query {
             run_id: String::new(),
             query: Box::new(query),
@@ -412,7 +417,7 @@ impl Leader {
     fn payloads(&self) -> Option<Payloads> {
         let metadata = [("encoding".to_owned(), b"json/plain".to_vec())].into();
         let payload = Payload { metadata, data: vec![b'x'; self.payload_bytes], ..Payload::default() };
-        Some(Payloads { payloads: vec![payload] })
+        Some(Payloads { payloads: vec![payload], ..Default::default() })
     }
 }
 

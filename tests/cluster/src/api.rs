@@ -229,7 +229,10 @@ pub fn duration(length: Duration) -> prost_types::Duration {
 /// One payload of JSON.
 pub fn payloads(json: &str) -> Payloads {
     let metadata = [("encoding".to_owned(), b"json/plain".to_vec())].into();
-    Payloads { payloads: vec![Payload { metadata, data: json.as_bytes().to_vec(), ..Default::default() }] }
+    Payloads {
+        payloads: vec![Payload { metadata, data: json.as_bytes().to_vec(), ..Default::default() }],
+        ..Default::default()
+    }
 }
 
 /// A payload with a number and a unique mark.

@@ -23,8 +23,11 @@ pub fn acceptance(id: &str) -> Message {
 
 pub fn response(id: &str, answer: u64) -> Message {
     let response = Response {
-        meta: Some(Meta { update_id: id.into(), identity: "worker".into() }),
-        outcome: Some(Outcome { value: Some(Value::Success(payloads(&answer.to_string()))) }),
+        meta: Some(Meta { update_id: id.into(), identity: "worker".into(), ..Default::default() }),
+        outcome: Some(Outcome {
+            value: Some(Value::Success(payloads(&answer.to_string()))),
+            ..Default::default()
+        }),
     };
     message(id, "complete", &response)
 }

@@ -64,7 +64,7 @@ pub(crate) fn fresh_input(bytes: usize) -> Payloads {
         data: [b"\"", fresh_payload(bytes).as_bytes(), b"\""].concat(),
         ..Payload::default()
     };
-    Payloads { payloads: vec![payload] }
+    Payloads { payloads: vec![payload], ..Default::default() }
 }
 
 /// Starts [`accept`] on the client's task queue, and does not wait for a worker.

@@ -91,6 +91,7 @@ impl Sim {
         let nexus = callback::Nexus {
             url: SYSTEM_URL.into(),
             header: [(TOKEN_HEADER.to_owned(), callback.encode())].into(),
+            ..Default::default()
         };
         let request = StartWorkflowExecutionRequest {
             workflow_id: workflow_of(request_id),

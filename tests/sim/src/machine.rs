@@ -65,7 +65,10 @@ impl Input {
 }
 
 pub fn payloads(text: &str) -> Payloads {
-    Payloads { payloads: vec![Payload { data: text.as_bytes().to_vec(), ..Default::default() }] }
+    Payloads {
+        payloads: vec![Payload { data: text.as_bytes().to_vec(), ..Default::default() }],
+        ..Default::default()
+    }
 }
 
 pub fn text_of(payloads: &Payloads) -> String {

@@ -38,7 +38,7 @@ pub fn answer(update_id: &str) -> String {
 
 pub fn update_body(update_id: &str) -> Request {
     Request {
-        meta: Some(Meta { update_id: update_id.to_owned(), identity: "client".into() }),
+        meta: Some(Meta { update_id: update_id.to_owned(), identity: "client".into(), ..Default::default() }),
         input: Some(Input { name: "change".into(), args: Some(payloads(update_id)), ..Default::default() }),
         ..Default::default()
     }
@@ -135,8 +135,11 @@ fn acceptance(id: &str) -> Acceptance {
 
 fn response(id: &str) -> Response {
     Response {
-        meta: Some(Meta { update_id: id.to_owned(), identity: "client".into() }),
-        outcome: Some(Outcome { value: Some(outcome::Value::Success(payloads(&answer(id)))) }),
+        meta: Some(Meta { update_id: id.to_owned(), identity: "client".into(), ..Default::default() }),
+        outcome: Some(Outcome {
+            value: Some(outcome::Value::Success(payloads(&answer(id)))),
+            ..Default::default()
+        }),
     }
 }
 

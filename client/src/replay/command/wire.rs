@@ -185,7 +185,7 @@ impl ContinueAsNew {
                 workflow_type: Some(WorkflowType { name: self.workflow }),
                 task_queue: Some(to_queue(self.queue)),
                 input: Some(self.input),
-                header: Some(Header { fields: self.header.into_iter().collect() }),
+                header: Some(Header { fields: self.header.into_iter().collect(), ..Default::default() }),
                 memo: Some(Memo { fields: self.memo.into_iter().collect() }),
                 search_attributes: Some(SearchAttributes {
                     indexed_fields: self.search_attributes.into_iter().collect(),
@@ -207,7 +207,7 @@ fn record(marker: RecordMarkerCommandAttributes) -> (CommandType, Attributes) {
 
 fn to_metadata(summary: Option<String>) -> Result<Option<UserMetadata>, codec::CodecError> {
     let Some(summary) = summary else { return Ok(None) };
-    Ok(Some(UserMetadata { summary: Some(codec::encode(&summary)?), details: None }))
+    Ok(Some(UserMetadata { summary: Some(codec::encode(&summary)?), details: None, ..Default::default() }))
 }
 
 impl SignalExternal {

@@ -212,7 +212,8 @@ impl RunState {
     /// The header to propagate to activities and children.
     pub(crate) fn header_to_wire(&self) -> Option<Header> {
         let fields = &self.inner.borrow().inherited.header;
-        (!fields.is_empty()).then(|| Header { fields: fields.clone().into_iter().collect() })
+        (!fields.is_empty())
+            .then(|| Header { fields: fields.clone().into_iter().collect(), ..Default::default() })
     }
 
     /// A field of the memo.

@@ -114,8 +114,8 @@ impl Sim {
                 break;
             }
             for task in tasks {
-                let result =
-                    answer(&task.call.name).map(|payload| Some(Payloads { payloads: vec![payload] }));
+                let result = answer(&task.call.name)
+                    .map(|payload| Some(Payloads { payloads: vec![payload], ..Default::default() }));
                 run.resolve_local(task.seq, 1, result).unwrap();
             }
         }
@@ -411,6 +411,7 @@ impl Sim {
                         input: Some(next.input),
                         header: Some(everlog_proto::api::common::v1::Header {
                             fields: next.header.into_iter().collect(),
+                            ..Default::default()
                         }),
                         memo: Some(everlog_proto::api::common::v1::Memo {
                             fields: next.memo.into_iter().collect(),

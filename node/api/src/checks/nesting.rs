@@ -100,7 +100,8 @@ mod tests {
     }
 
     fn updated(type_url: &str, levels: usize) -> RespondWorkflowTaskCompletedRequest {
-        let outcome = Outcome { value: Some(outcome::Value::Failure(failure(levels - 4))) };
+        let outcome =
+            Outcome { value: Some(outcome::Value::Failure(failure(levels - 4))), ..Default::default() };
         let response = Response { outcome: Some(outcome), ..Default::default() };
         let body = prost_types::Any { type_url: type_url.into(), value: response.encode_to_vec() };
         let messages = vec![Message { body: Some(body), ..Default::default() }];
@@ -148,7 +149,8 @@ mod tests {
     #[test]
     fn bytes_that_look_nested_are_accepted() {
         let data = failure(5 * LEVELS_MAX).encode_to_vec();
-        let input = Some(Payloads { payloads: vec![Payload { data, ..Default::default() }] });
+        let input =
+            Some(Payloads { payloads: vec![Payload { data, ..Default::default() }], ..Default::default() });
         let signal = SignalWorkflowExecutionRequest { input, ..Default::default() };
         assert!(is_deeper(&signal.encode_to_vec(), LEVELS_MAX, &Unknown), "it looks nested");
         assert!(is_accepted("SignalWorkflowExecution", &signal));

@@ -531,9 +531,12 @@ mod tests {
             workflow_id: "w".into(),
             run_id: "r".into(),
             reference: None,
+            ..Default::default()
         };
-        let link =
-            |event: &link::WorkflowEvent| Link { variant: Some(link::Variant::WorkflowEvent(event.clone())) };
+        let link = |event: &link::WorkflowEvent| Link {
+            variant: Some(link::Variant::WorkflowEvent(event.clone())),
+            ..Default::default()
+        };
         assert_eq!(text(links(&vec![link(&event); 10], &api)), "");
         assert_eq!(
             text(links(&vec![link(&event); 11], &api)),
@@ -546,14 +549,19 @@ mod tests {
         );
         let long = link::WorkflowEvent { namespace: "n".repeat(5000), ..event };
         assert_eq!(text(links(&[link(&long)], &api)), "link exceeds allowed size of 4000, got 5012");
-        assert_eq!(text(links(&[Link { variant: None }], &api)), "unsupported link variant");
+        assert_eq!(
+            text(links(&[Link { variant: None, ..Default::default() }], &api)),
+            "unsupported link variant"
+        );
     }
 
     #[test]
     fn a_payload_may_be_as_large_as_the_limit() {
         let limits = Limits { blob_bytes_max: 100, memo_bytes_max: 100, ..Limits::default() };
-        let payloads =
-            |data: usize| Payloads { payloads: vec![Payload { data: vec![1; data], ..Payload::default() }] };
+        let payloads = |data: usize| Payloads {
+            payloads: vec![Payload { data: vec![1; data], ..Payload::default() }],
+            ..Default::default()
+        };
         assert_eq!(payloads(96).encoded_len(), 100);
         assert_eq!(text(blob(Some(&payloads(96)), &limits)), "");
         assert_eq!(text(blob(Some(&payloads(97)), &limits)), "Blob data size exceeds limit.");

@@ -40,7 +40,7 @@ mod tests {
             let metadata = [("encoding".into(), "json/plain".into())].into();
             let payload = Payload { metadata, data: "[1,\n2]".into(), ..Payload::default() };
             let started = WorkflowExecutionStartedEventAttributes {
-                input: Some(Payloads { payloads: vec![payload] }),
+                input: Some(Payloads { payloads: vec![payload], ..Default::default() }),
                 workflow_run_timeout: Some(prost_types::Duration { seconds, nanos: 0 }),
                 ..Default::default()
             };

@@ -63,9 +63,10 @@ pub(crate) async fn start(mut scope: Scope, mut request: StartActivityExecutionR
                 namespace: namespace.clone(),
                 activity_id: activity_id.clone(),
                 run_id: run_id.clone(),
+                ..Default::default()
             };
-            let link = Some(Link { variant: Some(link::Variant::Activity(activity)) });
-            Some(encode(&StartActivityExecutionResponse { run_id, started, link }))
+            let link = Some(Link { variant: Some(link::Variant::Activity(activity)), ..Default::default() });
+            Some(encode(&StartActivityExecutionResponse { run_id, started, link, ..Default::default() }))
         }
         _ => None,
     })
@@ -173,6 +174,7 @@ pub(crate) async fn poll(scope: Scope, request: PollActivityExecutionRequest) ->
         Reply::Standalone(Some(state)) => Some(encode(&PollActivityExecutionResponse {
             run_id: state.run_id().to_owned(),
             outcome: activity::outcome(&state),
+            ..Default::default()
         })),
         Reply::Standalone(None) => Some(encode(&PollActivityExecutionResponse::default())),
         _ => None,

@@ -206,6 +206,7 @@ fn extended(execution: &Execution, now: Time) -> WorkflowExecutionExtendedInfo {
         request_id_infos: attached.chain([(execution.origin.request_id.clone(), started)]).collect(),
         pause_info: execution.pauses.workflow.as_ref().map(pause_info),
         time_skipping_info: time_skipping_info(execution, now),
+        ..Default::default()
     }
 }
 

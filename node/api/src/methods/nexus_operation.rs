@@ -259,6 +259,7 @@ fn stage(state: &Standalone) -> PollNexusOperationExecutionResponse {
             Ended::Result(result) => Polled::Result(result),
             Ended::Failure(failure) => Polled::Failure(failure),
         }),
+        ..Default::default()
     }
 }
 

@@ -213,6 +213,7 @@ pub(crate) fn start_link(scope: &Scope, workflow_id: &str, started: &Started) ->
             link::workflow_event::Reference::EventRef(link::workflow_event::EventReference {
                 event_id: 1,
                 event_type: EventType::WorkflowExecutionStarted as i32,
+                ..Default::default()
             }),
         ),
     }
@@ -229,6 +230,7 @@ pub(crate) fn request_link(
     let reference = link::workflow_event::RequestIdReference {
         request_id: request_id.to_owned(),
         event_type: event_type as i32,
+        ..Default::default()
     };
     event_link(scope, workflow_id, run_id, link::workflow_event::Reference::RequestIdRef(reference))
 }
@@ -245,6 +247,8 @@ fn event_link(
             workflow_id: workflow_id.to_owned(),
             run_id: run_id.to_owned(),
             reference: Some(reference),
+            ..Default::default()
         })),
+        ..Default::default()
     }
 }

@@ -88,6 +88,7 @@ pub(crate) async fn poll(scope: Scope, request: PollWorkflowExecutionUpdateReque
             outcome,
             stage: reply.stage as i32,
             update_ref: Some(reference_to(key, &reply.run_id, update_id)),
+            ..Default::default()
         }))
     })
     .await
@@ -193,6 +194,7 @@ pub(crate) async fn response(
         outcome,
         stage: reply.stage as i32,
         link,
+        ..Default::default()
     })
 }
 
@@ -212,7 +214,9 @@ fn link(scope: &Scope, key: &WorkflowKey, run_id: &str, request_id: &str, outcom
             workflow_id: key.workflow_id.to_string(),
             run_id: run_id.to_owned(),
             reason: REJECTED.to_owned(),
+            ..Default::default()
         })),
+        ..Default::default()
     }
 }
 

@@ -196,7 +196,10 @@ const FAILURE_KEPT_BYTES_MAX: usize = 512 << 10;
 fn oversized_failure(failure: Option<Failure>) -> Failure {
     Failure {
         message: "Failure exceeds size limit.".to_owned(),
-        failure_info: Some(FailureInfo::ServerFailureInfo(ServerFailureInfo { non_retryable: true })),
+        failure_info: Some(FailureInfo::ServerFailureInfo(ServerFailureInfo {
+            non_retryable: true,
+            ..Default::default()
+        })),
         cause: failure.map(|failure| Box::new(truncated(failure))),
         ..Failure::default()
     }

@@ -189,7 +189,11 @@ fn of_known_type(failure: &NexusFailure) -> Option<Failure> {
             let details: Value = serde_json::from_slice(&failure.details).ok()?;
             let retry_behavior = retry(details["retryableOverride"].as_bool()) as i32;
             let r#type = details["type"].as_str()?.to_owned();
-            FailureInfo::NexusHandlerFailureInfo(NexusHandlerFailureInfo { r#type, retry_behavior })
+            FailureInfo::NexusHandlerFailureInfo(NexusHandlerFailureInfo {
+                r#type,
+                retry_behavior,
+                ..Default::default()
+            })
         }
         _ => return None,
     };
@@ -247,7 +251,7 @@ fn details(failure: &NexusFailure, budget: &mut usize) -> Option<Payloads> {
     let left = budget.checked_sub(data.len());
     *budget = left.unwrap_or_default();
     left?;
-    Some(Payloads { payloads: vec![payload::json(data)] })
+    Some(Payloads { payloads: vec![payload::json(data)], ..Default::default() })
 }
 
 #[cfg(test)]

@@ -195,7 +195,7 @@ async fn the_first_validation_error_is_reported() {
     let both = StartWorkflowExecutionRequest { retry_policy, workflow_type: None, ..start() };
     assert_eq!(rejection(both).await, "MaximumAttempts cannot be negative on retry policy.");
     let payload = Payload { data: vec![0; 97], ..Payload::default() };
-    let input = Some(Payloads { payloads: vec![payload] });
+    let input = Some(Payloads { payloads: vec![payload], ..Default::default() });
     assert_eq!(
         rejection(StartWorkflowExecutionRequest { input: input.clone(), ..start() }).await,
         "Blob data size exceeds limit."

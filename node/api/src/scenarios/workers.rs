@@ -224,7 +224,7 @@ async fn an_oversized_query_result_fails_the_query() {
     let request = RespondQueryTaskCompletedRequest {
         task_token: signed(&token),
         completed_type: QueryResultType::Answered as i32,
-        query_result: Some(Payloads { payloads: vec![large] }),
+        query_result: Some(Payloads { payloads: vec![large], ..Default::default() }),
         ..Default::default()
     };
     let server = Fake::default().serve();

@@ -23,6 +23,7 @@ pub fn inherit(workflow: Option<&Priority>, own: Option<&Priority>) -> Option<Pr
         priority_key: if own.priority_key != 0 { own } else { workflow }.priority_key,
         fairness_key: if own.fairness_key.is_empty() { workflow } else { own }.fairness_key.clone(),
         fairness_weight: if own.fairness_weight != 0.0 { own } else { workflow }.fairness_weight,
+        ..Default::default()
     })
 }
 

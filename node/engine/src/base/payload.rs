@@ -25,7 +25,7 @@ pub(crate) fn keywords<T: AsRef<str>>(texts: impl IntoIterator<Item = T>) -> Pay
 }
 
 pub(crate) fn text(text: &str) -> Payloads {
-    Payloads { payloads: vec![json(quoted(text))] }
+    Payloads { payloads: vec![json(quoted(text))], ..Default::default() }
 }
 
 /// Encodes a JSON string byte for byte as Go does, so that our payloads equal Temporal's.

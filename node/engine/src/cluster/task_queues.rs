@@ -67,6 +67,7 @@ impl TaskQueueSettings {
             queue_rate_limit: self.queue_rate.as_ref().map(RateSetting::config),
             fairness_keys_rate_limit_default: self.key_rate.as_ref().map(RateSetting::config),
             fairness_weight_overrides: self.weights.clone().into_iter().collect(),
+            ..Default::default()
         }
     }
 }

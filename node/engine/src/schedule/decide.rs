@@ -277,7 +277,7 @@ pub(crate) fn closed(tx: &mut ScheduleTransaction<'_>, run_id: &str, closed: &Cl
     let result = closed.result.as_ref().map(|result| Encoded::from(result.encode_to_vec()));
     let failure = closed.failure.as_ref().map(|failure| Encoded::from(failure.encode_to_vec()));
     tx.record(ScheduleRecord::Closed { run_id: run_id.to_owned(), status: closed.status, result, failure });
-    let policies = tx.compiled.schedule.policies.unwrap_or_default();
+    let policies = tx.compiled.schedule.policies.clone().unwrap_or_default();
     if !policies.pause_on_failure || tx.state.flags.paused {
         return;
     }

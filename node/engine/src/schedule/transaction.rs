@@ -70,7 +70,7 @@ impl Compiled {
     }
 
     fn policies(&self) -> SchedulePolicies {
-        self.schedule.policies.unwrap_or_default()
+        self.schedule.policies.clone().unwrap_or_default()
     }
 
     /// The effective overlap policy: that of the start, else that of the schedule, else `Skip`.

@@ -50,7 +50,7 @@ fn signal(bytes: usize) -> Request {
     Request::Signal(Box::new(SignalWorkflowExecutionRequest {
         workflow_execution: Some(WorkflowExecution { workflow_id: "order".into(), ..Default::default() }),
         signal_name: "signal".into(),
-        input: Some(Payloads { payloads: vec![payload] }),
+        input: Some(Payloads { payloads: vec![payload], ..Default::default() }),
         ..Default::default()
     }))
 }
@@ -152,7 +152,7 @@ fn the_entry_size_limit_applies_to_all_entity_kinds() {
     const REQUESTS: u64 = 40;
     const BYTES: usize = SIGNAL_BYTES;
     let payload = || Payload { data: vec![b'x'; BYTES], ..Payload::default() };
-    let input = || Some(Payloads { payloads: vec![payload()] });
+    let input = || Some(Payloads { payloads: vec![payload()], ..Default::default() });
 
     let key = DeploymentKey::new("n", "shop");
     let deployment = |call, request| Input::request(call, (key.clone(), request));

@@ -66,6 +66,7 @@ pub fn compose(state: &Standalone, key: MessageKey) -> Option<Message> {
         namespace: String::new(),
         activity_id: state.id().to_owned(),
         run_id: state.run_id().to_owned(),
+        ..Default::default()
     });
     let completion = callback.completion(state.start_time, state.close_time?, link, end);
     Some(message::completion(state.run.run.clone(), key, callback, completion))

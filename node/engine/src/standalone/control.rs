@@ -59,7 +59,7 @@ pub(super) fn in_terminal_state(kind: Kind, status: Status) -> Reject {
 
 /// Closes an activity as canceled.
 pub(super) fn cancel(tx: &mut Transaction<'_>, details: Option<Payloads>, identity: &str) {
-    let info = CanceledFailureInfo { details, identity: identity.to_owned() };
+    let info = CanceledFailureInfo { details, identity: identity.to_owned(), ..Default::default() };
     let failure = Failure {
         message: "Activity canceled".into(),
         failure_info: Some(FailureInfo::CanceledFailureInfo(info)),
@@ -86,7 +86,7 @@ pub fn terminate(tx: &mut Transaction<'_>, request: &StopRequest) -> Result<Repl
         }
         status => return Err(invalid_transition(status)),
     }
-    let info = TerminatedFailureInfo { identity: request.identity.clone() };
+    let info = TerminatedFailureInfo { identity: request.identity.clone(), ..Default::default() };
     let failure = Failure {
         message: request.reason.clone(),
         failure_info: Some(FailureInfo::TerminatedFailureInfo(info)),

@@ -225,7 +225,7 @@ fn token(task: &PollActivityTaskQueueResponse) -> AttemptRef {
 
 fn completion(reference: AttemptRef) -> StandaloneRequest {
     let payload = Payload { data: b"result".to_vec(), ..Payload::default() };
-    let result = Some(Payloads { payloads: vec![payload] });
+    let result = Some(Payloads { payloads: vec![payload], ..Default::default() });
     let request = RespondActivityTaskCompletedRequest { result, ..Default::default() };
     StandaloneRequest::CompleteActivity { reference, request: Box::new(request) }
 }

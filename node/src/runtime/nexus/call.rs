@@ -163,6 +163,7 @@ fn outcome(what: &CallOf, task_outcome: NexusTaskOutcome, blob_bytes_max: usize)
             let info = NexusHandlerFailureInfo {
                 r#type: error.error_type.clone(),
                 retry_behavior: error.retry_behavior,
+                ..Default::default()
             };
             let failure = Failure {
                 cause: Some(Box::new(failure::of_nexus(error.failure.unwrap_or_default()))),
@@ -250,7 +251,7 @@ fn too_large(caller: &OperationRef) -> Outcome {
 pub(super) fn call_error(is_standalone: bool, message: String, retryable: bool) -> Outcome {
     let non_retryable = !retryable;
     let info = match is_standalone {
-        true => FailureInfo::ServerFailureInfo(ServerFailureInfo { non_retryable }),
+        true => FailureInfo::ServerFailureInfo(ServerFailureInfo { non_retryable, ..Default::default() }),
         false => FailureInfo::ApplicationFailureInfo(ApplicationFailureInfo {
             r#type: "CallError".into(),
             non_retryable,

@@ -370,7 +370,11 @@ impl HttpResponse {
                     nexus::kind_of(self.status.as_u16()).ok_or_else(|| self.unexpected(cause.as_ref()))?;
                 let retry: Retry =
                     failure::retry(header(&self.headers, nexus::RETRYABLE).to_ascii_lowercase().parse().ok());
-                let info = NexusHandlerFailureInfo { r#type: kind.into(), retry_behavior: retry as i32 };
+                let info = NexusHandlerFailureInfo {
+                    r#type: kind.into(),
+                    retry_behavior: retry as i32,
+                    ..Default::default()
+                };
                 let failure_info = Some(FailureInfo::NexusHandlerFailureInfo(info.clone()));
                 (info, Failure { cause: cause.map(Box::new), failure_info, ..Failure::default() })
             }

@@ -56,7 +56,10 @@ impl Feature for Nexus {
             match &event.attributes {
                 Some(Attributes::NexusOperationScheduledEventAttributes(_)) => scheduled += 1,
                 Some(Attributes::NexusOperationCompletedEventAttributes(it)) => {
-                    let result = it.result.clone().map(|payload| Payloads { payloads: vec![payload] });
+                    let result = it
+                        .result
+                        .clone()
+                        .map(|payload| Payloads { payloads: vec![payload], ..Default::default() });
                     results.insert(it.scheduled_event_id, number(result.as_ref()));
                 }
                 _ => {}
@@ -83,7 +86,7 @@ impl Feature for Nexus {
 
 /// Handles the start of an operation. Idempotent: the workflow id is derived from the request id.
 pub(super) async fn handle(handler: NexusHandler, start: StartOperationRequest) -> Option<Response> {
-    let input = Payloads { payloads: start.payload.into_iter().collect() };
+    let input = Payloads { payloads: start.payload.into_iter().collect(), ..Default::default() };
     let program: Program = text(Some(&input))?.parse().ok()?;
     let variant = if start.operation == AT_ONCE {
         let payload = payloads(&program.result().to_string()).payloads.pop();
@@ -106,6 +109,7 @@ pub(super) async fn handle(handler: NexusHandler, start: StartOperationRequest) 
                     variant: Some(callback::Variant::Nexus(callback::Nexus {
                         url: start.callback,
                         header: start.callback_header,
+                        ..Default::default()
                     })),
                     ..Default::default()
                 }],

@@ -167,7 +167,7 @@ fn request(workflow_id: &str, name: &str, value: u64) -> UpdateWorkflowExecution
         workflow_execution: Some(execution(workflow_id, "")),
         wait_policy: Some(WaitPolicy { lifecycle_stage: Stage::Completed as i32 }),
         request: Some(Request {
-            meta: Some(Meta { update_id: unique("update"), identity: "client".into() }),
+            meta: Some(Meta { update_id: unique("update"), identity: "client".into(), ..Default::default() }),
             input: Some(Input {
                 name: name.into(),
                 args: Some(payloads(&value.to_string())),

@@ -48,7 +48,7 @@ async fn an_update_waits_for_one_round_and_a_rejection_for_none() -> Result<()> 
     for number in 0..UPDATES {
         let id = format!("rejected-{number}");
         let (answer, ()) = tokio::try_join!(workflow.update(&id), workflow.answer_task(rejected))?;
-        ensure!(matches!(answer.outcome, Some(Outcome { value: Some(Value::Failure(_)) })), "{answer:?}");
+        ensure!(matches!(answer.outcome, Some(Outcome { value: Some(Value::Failure(_)), .. })), "{answer:?}");
     }
     // The first of them follows the events of the last update, so its task is written.
     let rounds = cluster.total(ROUNDS, "").await? - before;
@@ -91,7 +91,11 @@ impl Workflow {
             workflow_execution: Some(execution(&self.id, "")),
             wait_policy: Some(WaitPolicy { lifecycle_stage: Stage::Completed as i32 }),
             request: Some(Request {
-                meta: Some(Meta { update_id: update_id.into(), identity: "client".into() }),
+                meta: Some(Meta {
+                    update_id: update_id.into(),
+                    identity: "client".into(),
+                    ..Default::default()
+                }),
                 input: Some(Input { name: "change".into(), ..Default::default() }),
                 ..Default::default()
             }),

@@ -101,7 +101,7 @@ fn activities() -> QueueKey {
 }
 
 fn tenant(key: &str, fairness_weight: f32) -> Priority {
-    Priority { fairness_key: key.into(), fairness_weight, priority_key: 0 }
+    Priority { fairness_key: key.into(), fairness_weight, priority_key: 0, ..Default::default() }
 }
 
 fn stored_activities(tables: &MemoryTables) -> usize {

@@ -183,7 +183,7 @@ pub(in crate::standalone) fn time_out(tx: &mut Transaction<'_>) {
 /// Completes the operation. A missing result is stored as a null payload.
 fn succeed(tx: &mut Transaction<'_>, payload: Option<Proto<Payload>>) {
     let payload = payload.map_or_else(null, |payload| payload.0);
-    let result = Some(Proto(Payloads { payloads: vec![payload] }));
+    let result = Some(Proto(Payloads { payloads: vec![payload], ..Default::default() }));
     tx.close(Status::Completed, Outcome { result, failure: None, retry_state: 0 }, "");
 }
 

@@ -90,6 +90,7 @@ impl Scenario {
         let nexus = callback::Nexus {
             url: SYSTEM_URL.into(),
             header: [(TOKEN_HEADER.to_owned(), callback.encode())].into(),
+            ..Default::default()
         };
         let callback = Callback { variant: Some(callback::Variant::Nexus(nexus)), ..Callback::default() };
         Ok((request_id.clone(), vec![callback]))

@@ -318,7 +318,10 @@ pub(super) fn cancel_child(id: &str, run_id: String) -> Command {
 }
 
 pub(super) fn payloads(text: &str) -> Payloads {
-    Payloads { payloads: vec![Payload { data: text.as_bytes().to_vec(), ..Default::default() }] }
+    Payloads {
+        payloads: vec![Payload { data: text.as_bytes().to_vec(), ..Default::default() }],
+        ..Default::default()
+    }
 }
 
 pub(super) fn text_of(payloads: &Payloads) -> String {

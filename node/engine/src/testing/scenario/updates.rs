@@ -102,7 +102,7 @@ pub(super) fn shown(reply: &UpdateReply) -> String {
 fn body(name: &str, size: Option<&str>) -> UpdateRequest {
     let args = size.map(|size| payloads(&"x".repeat(size.parse().unwrap_or_default())));
     UpdateRequest {
-        meta: Some(Meta { update_id: name.to_owned(), identity: "client".into() }),
+        meta: Some(Meta { update_id: name.to_owned(), identity: "client".into(), ..Default::default() }),
         input: Some(Input { name: "change".into(), args, ..Default::default() }),
         ..Default::default()
     }
@@ -126,8 +126,11 @@ pub(super) fn answer(request: &mut RespondWorkflowTaskCompletedRequest, word: &s
         }),
         "reject" => packed(&Rejection { failure: Some(failure(text)), ..Default::default() }),
         "respond" => packed(&Response {
-            meta: Some(Meta { update_id: name.to_owned(), identity: "client".into() }),
-            outcome: Some(Outcome { value: Some(outcome::Value::Success(payloads(text))) }),
+            meta: Some(Meta { update_id: name.to_owned(), identity: "client".into(), ..Default::default() }),
+            outcome: Some(Outcome {
+                value: Some(outcome::Value::Success(payloads(text))),
+                ..Default::default()
+            }),
         }),
         "command-only" => None,
         _ => return false,

@@ -399,6 +399,7 @@ fn failure(tx: &Transaction<'_>, id: i64, cause: Failure) -> Option<(Failure, St
         operation: a.operation.clone(),
         operation_id: operation.operation_token.clone(),
         operation_token: operation.operation_token.clone(),
+        ..Default::default()
     };
     let failure = Failure {
         message: "nexus operation completed unsuccessfully".into(),

@@ -218,7 +218,7 @@ impl Callback {
             operation_token: self.header(OPERATION_TOKEN_HEADER).to_owned(),
             started,
             closed,
-            links: vec![Proto(Link { variant: Some(link) })],
+            links: vec![Proto(Link { variant: Some(link), ..Default::default() })],
             end,
         }
     }
@@ -329,10 +329,15 @@ pub fn completion(execution: &Execution, callback: &Callback) -> Option<Completi
             workflow_id: execution.workflow_id().to_owned(),
             run_id: execution.run_id().to_owned(),
             reference: Some(reference),
+            ..Default::default()
         })
     };
     let Some(update) = &callback.update else {
-        let first = EventReference { event_id: 1, event_type: EventType::WorkflowExecutionStarted as i32 };
+        let first = EventReference {
+            event_id: 1,
+            event_type: EventType::WorkflowExecutionStarted as i32,
+            ..Default::default()
+        };
         let (closed, end) = (execution.close_time?, end(execution.nexus.end.as_ref()?)?);
         return Some(callback.completion(
             execution.start_time,
@@ -348,6 +353,7 @@ pub fn completion(execution: &Execution, callback: &Callback) -> Option<Completi
     let accepted = RequestIdReference {
         request_id: callback.request_id.clone(),
         event_type: EventType::WorkflowExecutionUpdateAccepted as i32,
+        ..Default::default()
     };
     Some(callback.completion(callback.registered, closed, link(Reference::RequestIdRef(accepted)), end))
 }

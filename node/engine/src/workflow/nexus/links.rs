@@ -79,7 +79,13 @@ pub fn from_nexus(link: &NexusLink) -> Option<Link> {
     {
         let (namespace, activity_id, run_id) = (unescaped(namespace)?, unescaped(id)?, unescaped(run_id)?);
         return Some(Link {
-            variant: Some(link::Variant::Activity(link::Activity { namespace, activity_id, run_id })),
+            variant: Some(link::Variant::Activity(link::Activity {
+                namespace,
+                activity_id,
+                run_id,
+                ..Default::default()
+            })),
+            ..Default::default()
         });
     }
     let (WORKFLOW_EVENT, ["", "namespaces", namespace, "workflows", workflow_id, run_id, "history"]) =
@@ -100,11 +106,16 @@ pub fn from_nexus(link: &NexusLink) -> Option<Link> {
         "EventReference" => {
             let id = value("eventID");
             let event_id = if id.is_empty() { 0 } else { id.parse().ok()? };
-            Reference::EventRef(link::workflow_event::EventReference { event_id, event_type })
+            Reference::EventRef(link::workflow_event::EventReference {
+                event_id,
+                event_type,
+                ..Default::default()
+            })
         }
         "RequestIdReference" => Reference::RequestIdRef(link::workflow_event::RequestIdReference {
             request_id: value("requestID"),
             event_type,
+            ..Default::default()
         }),
         _ => return None,
     };
@@ -114,7 +125,9 @@ pub fn from_nexus(link: &NexusLink) -> Option<Link> {
             workflow_id: unescaped(workflow_id)?,
             run_id: unescaped(run_id)?,
             reference: Some(reference),
+            ..Default::default()
         })),
+        ..Default::default()
     })
 }
 
@@ -190,6 +203,7 @@ mod tests {
         let expected = link::workflow_event::EventReference {
             event_id: 5,
             event_type: EventType::NexusOperationScheduled as i32,
+            ..Default::default()
         };
         assert_eq!(event.reference, Some(Reference::EventRef(expected)));
     }
@@ -197,14 +211,23 @@ mod tests {
     #[test]
     fn completion_links_round_trip() {
         let id = String::from("a/b&c+d =%");
-        let request = link::workflow_event::RequestIdReference { request_id: id.clone(), event_type: 41 };
+        let request = link::workflow_event::RequestIdReference {
+            request_id: id.clone(),
+            event_type: 41,
+            ..Default::default()
+        };
         let (namespace, run_id) = (String::from("n"), String::from("r"));
-        let activity =
-            link::Activity { namespace: namespace.clone(), activity_id: id.clone(), run_id: run_id.clone() };
+        let activity = link::Activity {
+            namespace: namespace.clone(),
+            activity_id: id.clone(),
+            run_id: run_id.clone(),
+            ..Default::default()
+        };
         let reference = Some(Reference::RequestIdRef(request));
-        let event = link::WorkflowEvent { namespace, workflow_id: id, run_id, reference };
+        let event =
+            link::WorkflowEvent { namespace, workflow_id: id, run_id, reference, ..Default::default() };
         for variant in [link::Variant::Activity(activity), link::Variant::WorkflowEvent(event)] {
-            let link = Link { variant: Some(variant) };
+            let link = Link { variant: Some(variant), ..Default::default() };
             assert_eq!(from_nexus(&to_nexus(&link).unwrap()), Some(link));
         }
     }

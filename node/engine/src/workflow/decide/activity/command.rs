@@ -368,5 +368,5 @@ pub fn request_cancel(
 }
 
 fn not_started_details() -> Payloads {
-    Payloads { payloads: vec![payload::json(NOT_STARTED_DETAILS)] }
+    Payloads { payloads: vec![payload::json(NOT_STARTED_DETAILS)], ..Default::default() }
 }

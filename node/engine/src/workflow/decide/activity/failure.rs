@@ -39,7 +39,10 @@ fn wrapped(message: &str, non_retryable: bool, cause: Option<Failure>) -> Failur
     Failure {
         message: message.to_owned(),
         cause: cause.map(Box::new),
-        failure_info: Some(FailureInfo::ServerFailureInfo(ServerFailureInfo { non_retryable })),
+        failure_info: Some(FailureInfo::ServerFailureInfo(ServerFailureInfo {
+            non_retryable,
+            ..Default::default()
+        })),
         ..Failure::default()
     }
 }
@@ -107,7 +110,7 @@ fn truncate(failure: &Failure, bytes: usize, causes: usize) -> Failure {
         }
         Some(FailureInfo::ServerFailureInfo(info)) => {
             budget.spend(FRAME_BYTES);
-            Some(FailureInfo::ServerFailureInfo(*info))
+            Some(FailureInfo::ServerFailureInfo(info.clone()))
         }
         _ => None,
     };

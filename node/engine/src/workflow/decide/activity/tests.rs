@@ -345,7 +345,10 @@ fn milliseconds(milliseconds: u64) -> Option<prost_types::Duration> {
 }
 
 fn payloads(text: &str) -> Payloads {
-    Payloads { payloads: vec![Payload { data: text.as_bytes().to_vec(), ..Default::default() }] }
+    Payloads {
+        payloads: vec![Payload { data: text.as_bytes().to_vec(), ..Default::default() }],
+        ..Default::default()
+    }
 }
 
 /// An activity with a start-to-close timeout of ten seconds.

@@ -321,7 +321,11 @@ fn reject(tx: &mut Transaction<'_>, id: &str, failure: Failure) {
         remove_persisted(tx, &update);
     }
     callbacks::rejected(tx, id, &failure);
-    wait::answer_with(tx, id, &Ok(Outcome { value: Some(outcome::Value::Failure(failure)) }));
+    wait::answer_with(
+        tx,
+        id,
+        &Ok(Outcome { value: Some(outcome::Value::Failure(failure)), ..Default::default() }),
+    );
 }
 
 /// Rejects the updates that the worker received but ignored: it does not support updates.

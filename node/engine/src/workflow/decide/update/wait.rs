@@ -60,7 +60,7 @@ fn reached(tx: &Transaction<'_>, id: &str) -> Option<(Stage, Option<UpdateOutcom
 }
 
 fn failed() -> (Stage, Option<UpdateOutcome>) {
-    let outcome = Outcome { value: Some(outcome::Value::Failure(abandoned())) };
+    let outcome = Outcome { value: Some(outcome::Value::Failure(abandoned())), ..Default::default() };
     (Stage::Completed, Some(UpdateOutcome::Value(Box::new(outcome))))
 }
 

@@ -111,7 +111,7 @@ fn execute(
         binary_checksum: request.binary_checksum.clone(),
         worker_version: request.worker_version_stamp.clone(),
         sdk_metadata: request.sdk_metadata.clone(),
-        metering_metadata: request.metering_metadata,
+        metering_metadata: request.metering_metadata.clone(),
         versioning_behavior: request.versioning_behavior,
         worker_deployment_name: deployment.map(|options| options.deployment_name.clone()).unwrap_or_default(),
         deployment_version: version.as_ref().map(WorkerVersion::api),

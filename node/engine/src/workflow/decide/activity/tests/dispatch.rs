@@ -24,7 +24,7 @@ fn poll_response_has_all_fields() {
     let mut scenario = Scenario::begin();
     let header = [("trace".to_owned(), Payload { data: b"7".to_vec(), ..Default::default() })];
     let attributes = ScheduleActivityTaskCommandAttributes {
-        header: Some(Header { fields: header.into_iter().collect() }),
+        header: Some(Header { fields: header.into_iter().collect(), ..Default::default() }),
         input: Some(payloads("amount")),
         schedule_to_close_timeout: seconds(60),
         heartbeat_timeout: seconds(3),
@@ -183,6 +183,7 @@ fn an_activity_has_its_workflows_priority_where_it_has_none() {
         priority_key,
         fairness_key: fairness_key.into(),
         fairness_weight,
+        ..Default::default()
     };
     let workflow = of(2, "tenant", 1.5);
     for (own, expected) in [

@@ -127,7 +127,10 @@ fn truncation_keeps_the_most_important_fields() {
         stack_trace: "main.rs:1\nlib.rs:2".into(),
         cause: Some(Box::new(Failure {
             message: "inner".into(),
-            failure_info: Some(FailureInfo::ServerFailureInfo(ServerFailureInfo { non_retryable: true })),
+            failure_info: Some(FailureInfo::ServerFailureInfo(ServerFailureInfo {
+                non_retryable: true,
+                ..Default::default()
+            })),
             ..Default::default()
         })),
         ..failure("größer", ApplicationFailureInfo { r#type: "Fraud".into(), ..Default::default() })

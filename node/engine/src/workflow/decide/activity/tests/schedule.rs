@@ -20,7 +20,8 @@ fn policy(policy: RetryPolicy) -> Schedule {
 }
 
 fn priority(priority_key: i32, fairness_key: &str, fairness_weight: f32) -> Schedule {
-    let priority = Priority { priority_key, fairness_key: fairness_key.into(), fairness_weight };
+    let priority =
+        Priority { priority_key, fairness_key: fairness_key.into(), fairness_weight, ..Default::default() };
     Schedule { priority: Some(priority), ..plain("a1") }
 }
 
@@ -220,7 +221,7 @@ fn timeouts_get_defaults_and_are_capped_at_the_enclosing_one() {
 fn event_has_the_fields_of_the_command() {
     let mut scenario = Scenario::begin();
     let summary = Payload { data: b"charge".to_vec(), ..Default::default() };
-    let metadata = UserMetadata { summary: Some(summary), details: None };
+    let metadata = UserMetadata { summary: Some(summary), details: None, ..Default::default() };
     let command = Command { user_metadata: Some(metadata.clone()), ..schedule(plain("a1")) };
     let ctx = DecisionContext::new(scenario.now, 0, &scenario.limits);
     let mut tx = Transaction::new(&ctx, scenario.execution.clone(), LeaderState::default());
