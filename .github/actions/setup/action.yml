@@ -13,6 +13,14 @@ runs:
     - uses: actions/setup-node@v4
       with:
         node-version: 22
+    - uses: actions/setup-go@v5
+      with:
+        go-version: "1.26"
+        cache-dependency-path: tests/conformance/sdk/go/*.sum
+    - uses: actions/setup-java@v4
+      with:
+        distribution: temurin
+        java-version: 17
     # With micromamba, `cargo x` installs prebuilt cargo-nextest and actionlint.
     - uses: mamba-org/setup-micromamba@v2
     - uses: actions/cache@v4

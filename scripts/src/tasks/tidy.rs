@@ -75,7 +75,9 @@ fn read(workspace: &Workspace, path: &str) -> Option<Vec<u8>> {
 
 impl Text {
     fn is_source(&self) -> bool {
-        [".rs", ".py", ".js", ".sh", ".proto"].iter().any(|ending| self.path.ends_with(ending))
+        [".rs", ".py", ".js", ".go", ".java", ".sh", ".proto"]
+            .iter()
+            .any(|ending| self.path.ends_with(ending))
             || self.path.starts_with(".ci/")
     }
 
@@ -86,6 +88,7 @@ impl Text {
             || self.path.contains("/testdata/")
             || self.path.contains("/transcripts/")
             || self.path.ends_with("package-lock.json")
+            || self.path.ends_with(".sum")
     }
 
     /// A compile-fail test case.

@@ -13,8 +13,8 @@ from .case import WAIT_SECONDS_MAX
 
 # Headers of the transport or of the HTTP client.
 UNCOMPARED = {"accept", "accept-encoding", "content-length", "date", "host", "user-agent", "transfer-encoding"}
-# Tokens, times and what is left of a timeout.
-OPAQUE = re.compile(".*(callback-token|-timeout|-time)")
+# Tokens, times, what is left of a timeout, and a URL with an escaped address in it.
+OPAQUE = re.compile(".*(callback-token|-timeout|-time|referer)")
 
 
 class Peer(http.server.ThreadingHTTPServer):
@@ -54,6 +54,9 @@ class Handler(http.server.BaseHTTPRequestHandler):
             self.send_header(name, value)
         self.end_headers()
         self.wfile.write(body)
+
+    # After a redirect.
+    do_GET = do_POST
 
     def log_message(self, *_):
         pass

@@ -69,6 +69,35 @@ def build(home: pathlib.Path, requirements: tuple[pathlib.Path, ...]) -> None:
         shutil.rmtree(aside, ignore_errors=True)
 
 
+def cached(name: str, files, build_into) -> pathlib.Path:
+    """A directory of the cache that `build_into` fills once for each content of `files`."""
+    content = b"".join(file.read_bytes() for file in files)
+    home = cache_dir() / f"conformance-{name}-{hashlib.sha256(content).hexdigest()[:12]}"
+    if home.exists():
+        return home
+    print(f"making {home} (once)", file=sys.stderr)
+    home.parent.mkdir(parents=True, exist_ok=True)
+    aside = tempfile.mkdtemp(prefix=home.name + ".", dir=home.parent)
+    try:
+        build_into(aside)
+        os.rename(aside, home)
+    except OSError:
+        # A concurrent run finished first; its result is equivalent.
+        if not home.exists():
+            raise
+    finally:
+        shutil.rmtree(aside, ignore_errors=True)
+    return home
+
+
+def version_of(command, pattern: str) -> int:
+    """The number that `pattern` captures in a tool's output, or 0 if the tool is missing or does not work."""
+    if not shutil.which(command[0]):
+        return 0
+    found = re.search(pattern, subprocess.run(command, capture_output=True, text=True).stdout)
+    return int(found[1]) if found else 0
+
+
 def run(*command: str) -> str:
     done = subprocess.run(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
     if done.returncode != 0:

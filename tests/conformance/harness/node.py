@@ -4,15 +4,13 @@ They live in the user's cache, outside the checkout, under a name that contains 
 their lock file. Node.js itself is expected on the machine: without it the cases that need it are skipped.
 """
 
-import hashlib
 import os
 import pathlib
 import re
 import shutil
 import sys
-import tempfile
 
-from .environment import NEWEST, cache_dir, run
+from .environment import NEWEST, cache_dir, cached, run
 
 NODE_MAJOR_MIN = 20
 
@@ -22,10 +20,7 @@ def ensure(directory: pathlib.Path) -> dict:
     if NEWEST in sys.argv:
         directory = with_newest_sdk(directory)
     files = [directory / name for name in ("package.json", "package-lock.json")]
-    digest = hashlib.sha256(b"".join(file.read_bytes() for file in files)).hexdigest()[:12]
-    home = cache_dir() / f"conformance-node-{digest}"
-    if not home.exists():
-        build(home, files)
+    home = cached("node", files, lambda into: install(files, into))
     return dict(os.environ, NODE_PATH=str(home / "node_modules"))
 
 
@@ -51,19 +46,8 @@ def missing() -> str | None:
     return None if major and int(major[1]) >= NODE_MAJOR_MIN else f"{needed}; found {version}"
 
 
-def build(home: pathlib.Path, files) -> None:
-    print(f"installing the packages for Node.js into {home} (once)", file=sys.stderr)
-    home.parent.mkdir(parents=True, exist_ok=True)
-    aside = tempfile.mkdtemp(prefix=home.name + ".", dir=home.parent)
-    try:
-        for file in files:
-            shutil.copy(file, aside)
-        # The packages ship prebuilt binaries, so install scripts are not needed.
-        run("npm", "ci", "--prefix", aside, "--ignore-scripts", "--no-audit", "--no-fund")
-        os.rename(aside, home)
-    except OSError:
-        # A concurrent run finished first; its result is equivalent.
-        if not home.exists():
-            raise
-    finally:
-        shutil.rmtree(aside, ignore_errors=True)
+def install(files, directory: str) -> None:
+    for file in files:
+        shutil.copy(file, directory)
+    # The packages ship prebuilt binaries, so install scripts are not needed.
+    run("npm", "ci", "--prefix", directory, "--ignore-scripts", "--no-audit", "--no-fund")

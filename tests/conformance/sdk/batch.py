@@ -2,6 +2,9 @@
 
 import dataclasses
 
+# The suffix of a case that runs without the SDK's workflow cache.
+WITHOUT_CACHE = " without cache"
+
 
 @dataclasses.dataclass
 class Batch:

@@ -14,12 +14,14 @@ import time
 from harness import node, servers, stalls
 from harness.report import Result, selected
 
-from . import python, rust, topics, typescript
+from . import go, java, python, rust, topics, typescript
+from .batch import WITHOUT_CACHE
 
 # Each batch is a process that loads an SDK: more at a time only slows all of them down.
-JOBS_MAX = {python: 6, typescript: 3, rust: 4}
+JOBS_MAX = {python: 6, typescript: 3, rust: 4, go: 4, java: 2}
+# The SDKs that are skipped on a machine without their toolchain.
+MISSING = {typescript: node.missing, go: go.missing, java: java.missing}
 LINES_SHOWN_MAX = 20
-WITHOUT_CACHE = " without cache"
 # The topics that `--short` also runs without the SDK's workflow cache.
 SHORT_WITHOUT_CACHE = ("messages", "updates")
 # `--short` runs these SDKs against three nodes, and the others against `--nodes`.
@@ -37,8 +39,8 @@ def run(options, report):
     if not options.starts_everlog:
         report.skip("sdk/testing", "the SDKs' test environments need an Everlog binary: use --everlog")
     for language in JOBS_MAX:
-        if language is typescript and (reason := node.missing()):
-            report.skip("typescript/*", reason)
+        if language in MISSING and (reason := MISSING[language]()):
+            report.skip(f"{language.DIRECTORY.name}/*", reason)
         # Collecting the batches installs, bundles and compiles, so it is done before the server starts.
         elif batches := list(language.batches(is_chosen)):
             nodes = 3 if options.short and language in SHORT_ON_A_CLUSTER else options.nodes

@@ -1,6 +1,7 @@
 """The list of topics that the programs of every SDK cover, and the check that they do."""
 
 import pathlib
+import re
 
 from harness.report import Result
 
@@ -10,6 +11,8 @@ PROGRAMS = {
     "python": ("programs", ".py"),
     "typescript": ("typescript/programs", ".js"),
     "rust": ("rust/src/programs", ".rs"),
+    "go": ("go/programs", ".go"),
+    "java": ("java/programs", ".java"),
 }
 
 
@@ -17,12 +20,16 @@ def check():
     """A case for each language: it must have a program for each topic, and none for an unlisted topic."""
     topics, exceptions = read()
     for language, (directory, suffix) in PROGRAMS.items():
-        there = {file.stem for file in (DIRECTORY / directory).glob(f"*{suffix}")} - {"__init__"}
+        there = {snake_case(file.stem) for file in (DIRECTORY / directory).glob(f"*{suffix}")} - {"__init__"}
         excused = exceptions.get(language, set())
         complaints = [f"no program: {name}" for name in sorted(topics - there - excused)]
         complaints += [f"has a program now, remove its exception: {name}" for name in sorted(there & excused)]
         complaints += [f"not in the list: {name}" for name in sorted((there | excused) - topics)]
         yield Result(f"sdk/topics.{language}", 0.0, "\n".join(complaints))
+
+
+def snake_case(name: str) -> str:
+    return re.sub(r"\B(?=[A-Z])", "_", name).lower()
 
 
 def of(case: str) -> str:

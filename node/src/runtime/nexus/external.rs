@@ -1,7 +1,7 @@
 //! Outgoing HTTP requests: calls to external Nexus endpoints, and completion callbacks.
 //!
-//! Every address has been configured or allowed by an administrator. Redirects are not followed, and each request has a
-//! timeout and a limit on its response size.
+//! Every address has been configured or allowed by an administrator. Redirects cannot leave its origin, and each
+//! request has a timeout and a limit on its response size.
 
 use std::{
     net::ToSocketAddrs as _,
@@ -49,6 +49,7 @@ use everlog_common::tls;
 const CALLBACK_RESPONSE_BYTES_MAX: usize = 64 << 10;
 /// Maximum length of that reason, which the state of a run stores for each of its callbacks.
 const REASON_CHARS_MAX: usize = 500;
+const REDIRECTS_MAX: usize = 10;
 /// Idle connections that are pooled for each endpoint host.
 const IDLE_CONNECTIONS_MAX: usize = 8;
 /// Maximum concurrent DNS lookups. Each occupies one of the blocking threads, which also read the tables.
@@ -251,7 +252,7 @@ impl External {
             return Ok(client);
         }
         tls::prepare();
-        let builder = Client::builder().user_agent(USER_AGENT).redirect(Policy::none());
+        let builder = Client::builder().user_agent(USER_AGENT).redirect(same_origin_redirects());
         let idle_max = if receiver == Receiver::Endpoint { IDLE_CONNECTIONS_MAX } else { 0 };
         let builder = builder
             .pool_max_idle_per_host(idle_max)
@@ -260,6 +261,16 @@ impl External {
         let client = if has_tls { builder } else { builder.no_proxy().tls_certs_only([]) }.build()?;
         Ok(cell.get_or_init(|| client))
     }
+}
+
+/// Follows redirects within the origin. Any other would let the receiver send the node to an address that no
+/// administrator has allowed.
+fn same_origin_redirects() -> Policy {
+    Policy::custom(|attempt| {
+        let visited = attempt.previous();
+        let stays = visited.first().is_some_and(|first| first.origin() == attempt.url().origin());
+        if stays && visited.len() <= REDIRECTS_MAX { attempt.follow() } else { attempt.stop() }
+    })
 }
 
 fn shortened(text: &str) -> String {
@@ -398,14 +409,15 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn redirects_are_not_followed_and_responses_are_limited() {
+    async fn redirects_and_responses_are_limited() {
         let endless = || async {
             Body::from_stream(futures::stream::repeat(Ok::<_, std::convert::Infallible>(Bytes::from_static(
                 &[0; 4096],
             ))))
         };
         let routes = axum::Router::new()
-            .route("/moved", post(|| async { Redirect::temporary("/endless") }))
+            .route("/moved", post(|| async { Redirect::temporary("http://127.0.0.1:1/") }))
+            .route("/circle", post(|| async { Redirect::temporary("/circle") }))
             .route("/endless", post(endless))
             .route("/silent", post(std::future::pending::<()>));
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -423,9 +435,11 @@ mod tests {
                 10_000,
             )
         };
-        assert!(
-            send("moved", 60_000).await.is_ok_and(|reply| reply.status == StatusCode::TEMPORARY_REDIRECT)
-        );
+        for path in ["moved", "circle"] {
+            assert!(
+                send(path, 60_000).await.is_ok_and(|reply| reply.status == StatusCode::TEMPORARY_REDIRECT)
+            );
+        }
         assert!(
             send("endless", 60_000).await.is_ok_and(|reply| reply.is_truncated && reply.body.len() <= 10_000)
         );

@@ -101,6 +101,21 @@ def complete(t, called, state, body=b"", **headers):
 
 
 @script
+def redirects(t):
+    """A receiver of a callback and an endpoint handle the POST, and redirect to their response."""
+    with Peer(t, (302, {"location": "/thanks"}, b""), OK) as peer:
+        start_handler(t, [callback_to(peer)])
+        handler_step(t, complete_workflow("out"))
+        peer.called()
+        peer.called()
+        t.until(lambda: callbacks(t)[0].state == SUCCEEDED, "the callback")
+    with Peer(t, (303, {"location": "/result"}, b""), (200, {}, "out")) as peer:
+        operation_at(t, peer)
+        peer.called()
+        t.quiet_step(complete_workflow())
+
+
+@script
 def answers_of_an_endpoint(t):
     """Each response of an external endpoint that closes an operation synchronously."""
     answers = [
