@@ -15,6 +15,7 @@ pub mod matching;
 pub mod messenger;
 pub mod metrics;
 pub mod nexus;
+pub mod overrides;
 pub mod retry;
 pub mod router;
 pub mod rpc;

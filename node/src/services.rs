@@ -7,6 +7,7 @@ pub mod audit;
 pub mod batches;
 pub mod deletion;
 pub mod deployments;
+pub mod drainage;
 pub mod event_log;
 pub mod retention;
 pub mod usage;

@@ -33,7 +33,6 @@ pub(crate) mod test_service;
 pub(crate) mod time_skipping;
 pub(crate) mod update;
 pub(crate) mod update_with_start;
-pub(crate) mod versioning;
 pub(crate) mod visibility;
 pub(crate) mod worker;
 pub(crate) mod workflow;

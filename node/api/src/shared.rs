@@ -84,9 +84,12 @@ impl Shared {
         self.backend.metadata.refresh().await.map_err(Status::from)
     }
 
-    /// Looks up a namespace by name. On a miss it refreshes the cluster state first, because the namespace may be new.
+    /// Looks up a namespace by name. If it is missing or soft-deleted, the cluster state is refreshed first, because
+    /// it may just have been registered or restored.
     pub async fn namespace(&self, name: &str) -> Result<Arc<Namespace>, Status> {
-        if let Ok(namespace) = self.cluster().namespace(name) {
+        if let Ok(namespace) = self.cluster().namespace(name)
+            && !namespace.is_soft_deleted()
+        {
             return Ok(namespace.clone());
         }
         self.refresh().await?;
@@ -94,7 +97,9 @@ impl Shared {
     }
 
     pub async fn namespace_by_id(&self, id: &str) -> Result<Arc<Namespace>, Status> {
-        if let Ok(namespace) = self.cluster().namespace_by_id(id) {
+        if let Ok(namespace) = self.cluster().namespace_by_id(id)
+            && !namespace.is_soft_deleted()
+        {
             return Ok(namespace.clone());
         }
         self.refresh().await?;

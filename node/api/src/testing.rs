@@ -1,7 +1,7 @@
 //! A scripted fake of the backend, and an in-process gRPC client for it.
 
 use std::{
-    collections::{HashMap, VecDeque},
+    collections::{BTreeMap, HashMap, VecDeque},
     future::pending,
     sync::{Arc, Mutex},
     time::Duration,
@@ -23,6 +23,7 @@ use everlog_engine::{
         EntityRequest,
         event_log::read::{Page, Query},
     },
+    queue::{Description, QueueKey},
     standalone::request::StandaloneRequest,
     visibility::Counts,
     workflow::{
@@ -136,6 +137,7 @@ pub(super) fn namespace(name: &str, id: &str) -> Namespace {
         bad_binaries: Default::default(),
         search_attributes: Default::default(),
         created: Time(0),
+        restore: None,
         retention: Duration::from_secs(24 * 60 * 60),
     }
 }
@@ -426,6 +428,10 @@ impl Matching for Fake {
         _request: DescribeTaskQueueRequest,
     ) -> Result<DescribeTaskQueueResponse, CallError> {
         Ok(DescribeTaskQueueResponse::default())
+    }
+
+    async fn describe_versions(&self, _: QueueKey) -> BTreeMap<Option<WorkerVersion>, Description> {
+        BTreeMap::new()
     }
 }
 

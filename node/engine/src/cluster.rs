@@ -25,7 +25,11 @@ pub mod work;
 #[cfg(test)]
 mod tests;
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use everlog_proto::api::workflowservice::v1::{
     RegisterNamespaceRequest, StartBatchOperationRequest, UpdateNamespaceRequest,
@@ -46,7 +50,7 @@ pub use self::{
     describe::Features,
     endpoints::{ENDPOINTS_MAX, Endpoint, EndpointSpec, EndpointTarget},
     members::{Member, MemberState, NodeId, NodeInfo, force_new_cluster},
-    namespace::{BadBinary, Namespace, SYSTEM_NAMESPACE, SYSTEM_NAMESPACE_ID, SearchAttribute},
+    namespace::{BadBinary, Namespace, Restore, SYSTEM_NAMESPACE, SYSTEM_NAMESPACE_ID, SearchAttribute},
     placement::{REPLICAS_DEFAULT, ShardPlacement},
     signing_key::SigningKey,
     slots::{SHARDS_MAX, SlotMap},
@@ -93,6 +97,8 @@ pub struct Cluster {
     /// By name.
     pub api_keys: Arc<BTreeMap<String, Arc<ApiKey>>>,
     pub signing_key: SigningKey,
+    /// The ids of the soft-deleted namespaces. Not stored; replaced only when it changes.
+    pub soft_deleted: Arc<BTreeSet<String>>,
     /// Indexes from name to id. Not stored.
     names: Shared<BTreeMap<String, String>>,
     endpoint_names: BTreeMap<String, String>,
@@ -172,6 +178,8 @@ pub enum Request {
     ConfigureTaskQueue {
         namespace_id: String,
         request: Proto<UpdateTaskQueueConfigRequest>,
+        /// Limit on fairness weight overrides, in the request and in the queue.
+        weights_max: usize,
     },
     StartBatch {
         namespace_id: String,
@@ -201,6 +209,13 @@ pub enum Request {
     },
     /// Ignored if the cluster already has a key.
     SetSigningKey(SigningKey),
+    /// Suspends a namespace, and keeps its name and its data.
+    SoftDeleteNamespace {
+        id: String,
+    },
+    RestoreNamespace {
+        id: String,
+    },
 }
 
 impl Request {
@@ -326,6 +341,8 @@ fn decide_unchecked(
         Request::UpdateNamespace(request) => namespace::update(cluster, request, ctx),
         Request::DeprecateNamespace { name } => namespace::deprecate(cluster, name),
         Request::DeleteNamespace { name, id, delay } => namespace::delete(cluster, name, id, *delay, ctx),
+        Request::SoftDeleteNamespace { id } => namespace::soft_delete(cluster, id),
+        Request::RestoreNamespace { id } => namespace::restore(cluster, id, ctx),
         Request::PurgeNamespace { id } => namespace::purge(cluster, id),
         Request::AddSearchAttributes { namespace, attributes } => {
             attributes::add(cluster, namespace, attributes)
@@ -333,8 +350,8 @@ fn decide_unchecked(
         Request::RemoveSearchAttributes { namespace, attributes } => {
             attributes::remove(cluster, namespace, attributes)
         }
-        Request::ConfigureTaskQueue { namespace_id, request } => {
-            task_queues::configure(cluster, namespace_id, request, ctx)
+        Request::ConfigureTaskQueue { namespace_id, request, weights_max } => {
+            task_queues::configure(cluster, namespace_id, request, *weights_max, ctx)
         }
         Request::StartBatch { namespace_id, request, running_max } => {
             batches::start(cluster, namespace_id, request, *running_max, ctx)
@@ -423,6 +440,12 @@ impl Cluster {
     fn put_namespace(&mut self, namespace: Namespace) {
         if let Some(before) = self.namespaces.get(&namespace.id) {
             self.names.remove(&before.name);
+        }
+        if namespace.is_soft_deleted() != self.soft_deleted.contains(&namespace.id) {
+            let ids = Arc::make_mut(&mut self.soft_deleted);
+            if !ids.remove(&namespace.id) {
+                ids.insert(namespace.id.clone());
+            }
         }
         self.names.insert(namespace.name.clone(), namespace.id.clone());
         self.namespaces.insert(namespace.id.clone(), Arc::new(namespace));

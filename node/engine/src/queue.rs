@@ -28,7 +28,7 @@ mod scenarios;
 
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 
-use everlog_proto::api::taskqueue::v1::TaskQueueStats;
+use everlog_proto::api::{enums::v1::TaskQueueType, taskqueue::v1::TaskQueueStats};
 
 use self::{
     backlog::{Backlog, Matched},
@@ -118,6 +118,16 @@ pub enum QueueKind {
     Activity,
     /// Nexus requests. They are dispatched while their callers wait, and never stored.
     Nexus,
+}
+
+impl From<TaskQueueType> for QueueKind {
+    fn from(kind: TaskQueueType) -> QueueKind {
+        match kind {
+            TaskQueueType::Activity => QueueKind::Activity,
+            TaskQueueType::Nexus => QueueKind::Nexus,
+            _ => QueueKind::Workflow,
+        }
+    }
 }
 
 #[derive(Clone, Debug, PartialEq)]

@@ -49,7 +49,7 @@ use self::{
 use crate::{
     base::{
         audit::AuditedCall,
-        key::{RunKey, WorkflowKey},
+        key::{RunKey, SLOTS, WorkflowKey},
         reject::Reject,
         time::Time,
     },
@@ -115,6 +115,10 @@ pub enum Input {
     /// The queues of these slots may have moved to another node: their pending tasks are offered again.
     QueuesMoved {
         slots: Arc<BTreeSet<u16>>,
+    },
+    /// Replaces the ids of the namespaces whose entities make no progress, because they are soft-deleted.
+    Suspend {
+        namespaces: Arc<BTreeSet<String>>,
     },
 }
 
@@ -189,6 +193,11 @@ macro_rules! kinds {
 
             fn become_leader(&mut self, slots: &[u16], reader: &dyn StateReader) {
                 $(self.$actors.become_leader(slots, reader);)*
+            }
+
+            /// Returns whether a namespace has resumed.
+            fn suspend(&mut self, now: Time, namespaces: &Arc<BTreeSet<String>>, proposer: &mut Proposer) -> bool {
+                [$(self.$actors.suspend(now, namespaces.clone(), proposer)),*].contains(&true)
             }
 
             fn step_down(&mut self) -> Vec<Call> {
@@ -337,6 +346,11 @@ impl Shard {
                 let activity = StandaloneKey { kind: Kind::Activity, named: run.workflow };
                 self.kinds.standalones.rejected(now, &activity, &run.run_id, proposer);
             }
+            Input::Suspend { namespaces } => {
+                if self.kinds.suspend(now, &namespaces, proposer) && self.is_leader() {
+                    self.resume(now, reader);
+                }
+            }
             Input::QueuesMoved { slots } => {
                 self.backlogs.queues_moved(now, &slots);
                 self.kinds.workflows.repeat_offers(now, &slots, proposer);
@@ -380,6 +394,17 @@ impl Shard {
     fn become_leader(&mut self, now: Time, term: u64, seed: u64, reader: &dyn StateReader) {
         self.step_down();
         self.proposer.become_leader(term, seed);
+        self.find_pending_work(now, reader);
+    }
+
+    /// Finds the work that was skipped while a namespace was suspended, and refills its queues, which were closed.
+    fn resume(&mut self, now: Time, reader: &dyn StateReader) {
+        self.find_pending_work(now, reader);
+        self.handle(now, Input::QueuesMoved { slots: Arc::new((0..SLOTS).collect()) }, reader);
+    }
+
+    /// Starts the scans for timers and undelivered messages.
+    fn find_pending_work(&mut self, now: Time, reader: &dyn StateReader) {
         self.kinds.become_leader(&self.slots, reader);
         self.unseen = self.kinds.workflows.sleeping_slots().map(|slot| (slot, now)).collect();
         self.takeover = PendingScan::of(&self.slots);

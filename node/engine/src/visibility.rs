@@ -56,3 +56,8 @@ pub const QUERY_TERMS_MAX: usize = 64;
 pub const QUERY_ORDER_FIELDS_MAX: usize = 4;
 /// Maximum number of values in one `IN (...)`.
 pub const QUERY_IN_VALUES_MAX: usize = 1_000;
+
+/// Formats a text as a string literal of the filter language.
+pub fn quoted(text: &str) -> String {
+    format!("'{}'", text.replace('\\', "\\\\").replace('\'', "''"))
+}

@@ -102,6 +102,12 @@ fn decode(cluster: &Cluster, run: ImportRun) -> Result<(WorkflowKey, Import), Re
     if own.is_deleted() {
         return Err(Reject::NamespaceNotFound { namespace: run.namespace });
     }
+    if own.is_soft_deleted() {
+        return Err(Reject::FailedPrecondition(format!(
+            "namespace {} is soft-deleted; restore it first",
+            own.name
+        )));
+    }
     uuid::Uuid::try_parse(&run.run_id).map_err(|_| invalid("its run id is not a UUID".into()))?;
     let sizes = || run.events.iter().map(Bytes::len);
     if run.events.len().max(run.activities.len()) > EVENTS_MAX

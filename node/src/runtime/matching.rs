@@ -131,6 +131,10 @@ enum Message {
         all_versions: bool,
         reply: oneshot::Sender<Option<Description>>,
     },
+    DescribeVersions {
+        key: QueueKey,
+        reply: oneshot::Sender<BTreeMap<Option<WorkerVersion>, Description>>,
+    },
     Backlogs {
         reply: oneshot::Sender<Vec<BacklogStats>>,
     },
@@ -267,6 +271,13 @@ impl Matching {
         response.await.ok().flatten()
     }
 
+    /// Describes each version of a queue that has been used recently.
+    pub async fn describe_versions(&self, key: QueueKey) -> BTreeMap<Option<WorkerVersion>, Description> {
+        let (reply, response) = oneshot::channel();
+        let _ = self.inbox(&key).send(Message::DescribeVersions { key, reply }).await;
+        response.await.unwrap_or_default()
+    }
+
     /// Waits for a worker's response to a Nexus request; see [`super::nexus::dispatch`].
     async fn dispatch_nexus(&self, dispatch: NexusDispatch) -> NexusTaskOutcome {
         let (within, inbox) = (dispatch.within, self.inbox(&dispatch.key()));
@@ -360,7 +371,7 @@ impl Driver {
         tokio::pin!(timer);
         let mut deployments = self.context.machine.deployments().changes();
         let mut cluster = self.context.cluster.clone();
-        let mut settings = Arc::default();
+        let (mut settings, mut soft_deleted) = (Arc::default(), Arc::default());
         let (mut is_watching, mut time_slice) = (true, TimeSlice::default());
         loop {
             let wake = match self.queues.wake_at() {
@@ -381,9 +392,13 @@ impl Driver {
                 changed = cluster.changed(), if is_watching => is_watching = changed.is_ok(),
             }
             let began = Instant::now();
-            let latest = cluster.borrow_and_update().task_queues.clone();
-            if !Arc::ptr_eq(&settings, &latest) {
-                settings = latest;
+            let latest = cluster.borrow_and_update().clone();
+            if !Arc::ptr_eq(&soft_deleted, &latest.soft_deleted) {
+                soft_deleted = latest.soft_deleted.clone();
+                self.close_where(|key| soft_deleted.contains(&*key.namespace_id));
+            }
+            if !Arc::ptr_eq(&settings, &latest.task_queues) {
+                settings = latest.task_queues.clone();
                 self.queues.configure(self.context.clock.time(), configs(&settings, self.partition));
             }
             for message in std::iter::from_fn(|| inbox.try_recv().ok()).take(BATCH_MESSAGES_MAX) {
@@ -460,6 +475,9 @@ impl Driver {
             Message::Describe { key, all_versions, reply } => {
                 let _ = reply.send(self.queues.describe(now, &key, all_versions));
             }
+            Message::DescribeVersions { key, reply } => {
+                let _ = reply.send(self.queues.describe_versions(now, &key));
+            }
             Message::Backlogs { reply } => {
                 let _ = reply.send(self.queues.backlogs(now).collect());
             }
@@ -473,15 +491,16 @@ impl Driver {
             }
             Message::Moved => {
                 let context = self.context.clone();
-                let moved = |key: &QueueKey| context.router.queue_owner(key) != Some(context.me());
-                self.queues.close_where(now, moved);
-                self.nexus.drop_where(moved);
+                self.close_where(|key| context.router.queue_owner(key) != Some(context.me()));
             }
-            Message::Drain => {
-                self.queues.close_where(now, |_| true);
-                self.nexus.drop_where(|_| true);
-            }
+            Message::Drain => self.close_where(|_| true),
         }
+    }
+
+    /// Completes the polls of some queues with empty responses, and drops their tasks.
+    fn close_where(&mut self, closes: impl Fn(&QueueKey) -> bool) {
+        self.queues.close_where(self.context.clock.time(), &closes);
+        self.nexus.drop_where(&closes);
     }
 
     /// Enqueues a poll. If the queue has moved meanwhile, no task would ever arrive here, so the poll completes empty.

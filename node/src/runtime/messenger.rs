@@ -33,6 +33,7 @@ use super::{
     context::NodeContext,
     limits::NamespaceLimits,
     nexus::{self, external::External},
+    overrides,
     rpc::{Handlers, rpcs},
 };
 use everlog_api::{SystemEndpoint, checks::dynamic_config::DynamicConfig};
@@ -243,7 +244,7 @@ async fn receive(context: &NodeContext, message: Message) -> Result<Outcome, Rej
             Err(reject) => Err(reject),
         };
     }
-    match context.call(message).await? {
+    match overrides::call(context, message.into()).await? {
         Reply::Message(outcome) => Ok(outcome),
         _ => Err(Reject::Internal("unexpected reply to a message".into())),
     }

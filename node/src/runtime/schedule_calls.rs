@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     context::NodeContext,
-    history,
+    history, overrides,
     rpc::{Handlers, rpcs},
     state_machine,
 };
@@ -53,7 +53,8 @@ pub async fn send(context: &NodeContext, workflow: WorkflowKey, call: OutboundRe
 }
 
 async fn handle(context: &NodeContext, workflow: &WorkflowKey, call: &OutboundRequest) -> OutboundReply {
-    let reply = context.call((workflow.clone(), call.request(&workflow.workflow_id))).await;
+    let reply =
+        overrides::call(context, (workflow.clone(), call.request(&workflow.workflow_id)).into()).await;
     let event = match &reply {
         Ok(Reply::State(state)) if !state.execution.is_running() => {
             match last_event(context, &state.execution).await {

@@ -111,6 +111,8 @@ impl Driver {
         let quarantine = self.environment.context.machine.quarantine().clone();
         let Some(mut quarantine_changes) = quarantine.changes(self.environment.id) else { return };
         let mut messages = Vec::with_capacity(BATCH_MESSAGES_MAX);
+        let mut cluster = self.environment.context.cluster.clone();
+        cluster.mark_changed();
         self.follow_leadership(*leadership.borrow_and_update());
         // A spurious wakeup is cheaper than resetting the timer in every iteration.
         let timer = tokio::time::sleep(IDLE_WAKE);
@@ -123,6 +125,10 @@ impl Driver {
             }
             tokio::select! {
                 biased;
+                Ok(()) = cluster.changed() => {
+                    let namespaces = cluster.borrow_and_update().soft_deleted.clone();
+                    self.input(Input::Suspend { namespaces });
+                }
                 changed = leadership.changed() => {
                     if changed.is_err() {
                         return;
@@ -340,6 +346,7 @@ impl Driver {
             self.environment.metrics.round_waited(kind);
         }
         self.environment.metrics.log_entries(1);
+        self.environment.context.machine.deployments().note_pinned(&entry);
         entry.at = self.environment.context.clock.time();
         let (context, tally, began) = (self.environment.context.clone(), Tally::of(&entry), Instant::now());
         let (mut bytes, events) = (entry.encode(), std::mem::take(&mut entry.audit_events));

@@ -46,7 +46,9 @@ use crate::{
         state_machine::{ClusterView, StateMachine},
         time_skipping::{self, TestClock},
     },
-    services::{audit, batches, deletion, deployments, event_log, retention, usage, visibility, workers},
+    services::{
+        audit, batches, deletion, deployments, drainage, event_log, retention, usage, visibility, workers,
+    },
     storage::data_key,
 };
 
@@ -102,7 +104,8 @@ impl Everlog {
             ),
             ("lost task", matching::return_lost_tasks(context()).boxed()),
             ("backlog metrics", matching.clone().report_backlogs().boxed()),
-            ("drainage", deployments::watch_drainage(context(), dynamic.drainage()).boxed()),
+            ("drainage", drainage::watch(context(), dynamic.drainage()).boxed()),
+            ("drainage report", drainage::report_used_again(context()).boxed()),
             ("workflow metrics", visibility::report_open_workflows(context(), node.metrics.clone()).boxed()),
             ("key rotation", data_key::keep_wrapped(Config::clone(config)).boxed()),
             ("audit writer", audit::write_buffered(context()).boxed()),
@@ -187,6 +190,7 @@ impl Application for Everlog {
             batches::register,
             cluster::register,
             deletion::register,
+            drainage::register,
             event_log::register,
             history::register,
             import::register,

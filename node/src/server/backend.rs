@@ -1,6 +1,6 @@
 //! Implements the roles of [`everlog_api::backend`] on top of the node's runtime and services.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use everlog_api::backend::{
@@ -24,7 +24,7 @@ use everlog_engine::{
 };
 use everlog_proto::api::{
     common::v1::WorkerVersionCapabilities,
-    enums::v1::{RateLimitSource, TaskQueueKind, TaskQueueType},
+    enums::v1::{RateLimitSource, TaskQueueKind},
     nexus::v1::Request as NexusRequest,
     taskqueue::v1::{PollerScalingDecision, TaskQueueStatus},
     worker::v1::WorkerHeartbeat,
@@ -45,9 +45,10 @@ use crate::{
         matching::{self, DispatchedTask, Polled},
         messenger,
         nexus::{self, NexusDispatch},
+        overrides,
     },
     services::{
-        deployments,
+        deployments, drainage,
         visibility::{self, ListQuery},
         workers::{self, WorkerRegistry},
     },
@@ -84,6 +85,7 @@ impl NodeBackend {
             request_id: poll.request_id,
             deadline: Some(self.node.clock.time() + timeout),
             max_tasks_per_second: poll.tasks_per_second_max,
+            listed_for: poll.listed_for,
             sdk_name: poll.sdk_name,
             sdk_version: poll.sdk_version,
             version_capabilities: (!poll.build_id.is_empty()).then(|| WorkerVersionCapabilities {
@@ -203,10 +205,15 @@ impl Shards for NodeBackend {
         // A leader that is stepping down, or not ready yet, applies nothing, so any call is safe to retry.
         let serves = self.context.router.is_leader(shard as u16)
             && self.node.groups.get(shard).is_ok_and(|group| !group.is_closed());
-        let Some(shard) = self.context.shard(shard as u16).filter(|_| serves) else {
+        if !serves {
             return Err(CallError::NotHere);
-        };
-        match tokio::time::timeout_at(deadline, shard.call(request)).await {
+        }
+        if let EntityRequest::Deployment(key, request) = &request {
+            Box::pin(drainage::check_before(&self.context, key, request))
+                .await
+                .map_err(|_| CallError::NotHere)?;
+        }
+        match tokio::time::timeout_at(deadline, overrides::call(&self.context, request)).await {
             Ok(response) => response.map_err(CallError::from),
             Err(_) => Err(CallError::Lost),
         }
@@ -302,16 +309,16 @@ impl Matching for NodeBackend {
         nexus::dispatch(&self.context, NexusDispatch { namespace_id, queue, request, within }).await
     }
 
+    async fn describe_versions(&self, queue: QueueKey) -> BTreeMap<Option<WorkerVersion>, Description> {
+        self.queues.describe_versions(queue).await
+    }
+
     async fn describe_task_queue(
         &self,
         namespace_id: &str,
         request: DescribeTaskQueueRequest,
     ) -> Result<DescribeTaskQueueResponse, CallError> {
-        let kind = match request.task_queue_type() {
-            TaskQueueType::Activity => QueueKind::Activity,
-            TaskQueueType::Nexus => QueueKind::Nexus,
-            _ => QueueKind::Workflow,
-        };
+        let kind = QueueKind::from(request.task_queue_type());
         let name = request.task_queue.as_ref().map_or("", |queue| &queue.name);
         let is_sticky =
             request.task_queue.as_ref().is_some_and(|queue| queue.kind == TaskQueueKind::Sticky as i32);

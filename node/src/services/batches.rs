@@ -7,11 +7,7 @@ mod job;
 
 use std::{collections::BTreeMap, time::Duration};
 
-use everlog_engine::{
-    base::{key::RunKey, reject::Reject},
-    cluster::work::Work,
-    workflow::{reply::Reply, request::Request as RunRequest, versioning},
-};
+use everlog_engine::{base::reject::Reject, cluster::work::Work, workflow::reply::Reply};
 use futures::{StreamExt as _, stream};
 use serde::{Deserialize, Serialize};
 use tokio::{
@@ -24,6 +20,7 @@ use super::visibility;
 use crate::runtime::{
     cluster::{self, CLUSTER_SHARD},
     context::NodeContext,
+    overrides,
     retry::Retry,
     rpc::{Handlers, rpcs},
 };
@@ -37,7 +34,7 @@ const OPERATION_RETRY: Retry =
 /// Interval at which stopped jobs are restarted, if nothing else changes.
 const RECONCILE_EVERY: Duration = Duration::from_secs(5);
 
-/// Applies a batch's operation to one workflow. Idempotent: the request id is derived from the batch and the target.
+/// Applies a batch's operation to one target. Idempotent: the request id is derived from the batch and the target.
 #[derive(Debug, Serialize, Deserialize)]
 struct ApplyBatchOperation(Box<Work>);
 
@@ -45,28 +42,14 @@ rpcs! { ApplyBatchOperation => (); }
 
 pub fn register(handlers: &mut Handlers, context: &NodeContext) {
     handlers.add(context, async |context, ApplyBatchOperation(work)| {
-        let unsupported = || Reject::InvalidArgument("the operation is not one on workflows".into());
-        let request = work.workflow_request().ok_or_else(unsupported)?;
-        check_overrides(&context, &work.target, &request).await?;
-        match context.call((work.target.workflow.clone(), request)).await? {
+        let request = work
+            .entity_request()
+            .ok_or_else(|| Reject::InvalidArgument("the batch has no operation".into()))?;
+        match overrides::call(&context, request).await? {
             Reply::Rejected(reject) => Err(reject),
             _ => Ok(()),
         }
     });
-}
-
-/// Checks, as the single call does, that a request pins a run only to a version that polls its task queue.
-async fn check_overrides(context: &NodeContext, run: &RunKey, request: &RunRequest) -> Result<(), Reject> {
-    for given in request.versioning_overrides() {
-        let read = RunRequest::Read { run_id: run.run_id.to_string() };
-        let Reply::State(state) = context.call((run.workflow.clone(), read)).await? else { continue };
-        if state.execution.is_running() || matches!(request, RunRequest::Reset { .. }) {
-            versioning::check_queue(Some(given), state.execution.task_queue(), |version, queue| {
-                context.machine.deployments().read().has_queue(&run.workflow.namespace_id, version, queue)
-            })?;
-        }
-    }
-    Ok(())
 }
 
 /// Keeps one task per running batch while this node is the leader of shard 0, and none otherwise.

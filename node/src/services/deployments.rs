@@ -1,30 +1,24 @@
-//! Worker deployments: registering versions, propagating routing changes, and tracking drainage.
+//! Worker deployments: registering versions, and propagating routing changes.
 //!
 //! Every node has all deployments in memory, so only changes go to the leader of shard 0. They come from the API, from
 //! a worker whose version polls a task queue for the first time, and from the drainage check.
 
 use std::{sync::Arc, time::Duration};
 
-use everlog_api::backend::ListKind;
 use everlog_api::backend::VersionedQueueStats;
 use everlog_common::audit;
 use everlog_engine::{
-    base::{audit::AuditedCall, codec::Proto, fairness::PRIORITY_DEFAULT, reject::Reject, time::Time},
+    base::{audit::AuditedCall, codec::Proto, reject::Reject, time::Time},
     deployment::{
-        DeploymentKey, DeploymentState, WorkerVersion,
-        name::dotted_or_unversioned,
-        request::{DeploymentRequest, DrainageTimes},
-        state::PolledQueue,
+        DeploymentKey, DeploymentState, WorkerVersion, name::dotted_or_unversioned,
+        request::DeploymentRequest, state::PolledQueue,
     },
-    queue::{QueueKey, QueueKind, polled_queue},
+    queue::{Description, QueueKey, QueueKind, polled_queue},
 };
-use everlog_proto::api::{
-    enums::v1::{TaskQueueType, VersionDrainageStatus},
-    taskqueue::v1::{TaskQueueStats, TaskQueueVersioningInfo},
-};
+use everlog_proto::api::{enums::v1::TaskQueueType, taskqueue::v1::TaskQueueVersioningInfo};
 use serde::{Deserialize, Serialize};
 
-use super::visibility::{self, ListQuery};
+use super::drainage;
 use crate::runtime::{
     cluster::{self, CLUSTER_SHARD},
     context::NodeContext,
@@ -36,7 +30,6 @@ use crate::runtime::{
 const GO_ZERO_TIME: prost_types::Timestamp = prost_types::Timestamp { seconds: -62_135_596_800, nanos: 0 };
 /// Time that a routing change waits for each node to apply it. A healthy node needs milliseconds.
 const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(1);
-const DRAINAGE_CHECK_EVERY: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Serialize, Deserialize)]
 struct ChangeDeployment {
@@ -67,6 +60,7 @@ rpcs! {
 
 pub fn register(handlers: &mut Handlers, context: &NodeContext, matching: &Matching) {
     handlers.add(context, async |context, ChangeDeployment { key, request, audited }| {
+        drainage::check_before(&context, &key, &request).await?;
         audit::on_behalf(audited, context.call((key, request))).await.map(drop)
     });
     handlers.add(context, async |context, AwaitRouting { key, revision }| {
@@ -95,10 +89,6 @@ pub async fn register_poller(
     };
     let key = DeploymentKey::new(namespace_id, &version.deployment);
     let request = DeploymentRequest::Polled { build_id: version.build_id.clone(), queue, others };
-    change(context, key, request).await
-}
-
-async fn change(context: &NodeContext, key: DeploymentKey, request: DeploymentRequest) -> Result<(), Reject> {
     context
         .rpc
         .call_leader(CLUSTER_SHARD, ChangeDeployment { key, request, audited: audit::current_call() })
@@ -130,10 +120,7 @@ pub async fn describe_queue(
     version: &WorkerVersion,
     queue: &PolledQueue,
 ) -> Result<VersionedQueueStats, Reject> {
-    let kind = match queue.kind == TaskQueueType::Activity as i32 {
-        true => QueueKind::Activity,
-        false => QueueKind::Workflow,
-    };
+    let kind = TaskQueueType::try_from(queue.kind).unwrap_or_default().into();
     let key = QueueKey::unversioned(namespace_id, &queue.name, kind);
     let shard = context.router.shard_of(namespace_id, &queue.name);
     let request = DescribeVersionedQueue { queue: QueueName::new(&key), version: version.clone() };
@@ -141,17 +128,15 @@ pub async fn describe_queue(
 }
 
 async fn describe_local(matching: &Matching, key: QueueKey) -> VersionedQueueStats {
-    let described = matching.describe(key, false).await.unwrap_or_default();
-    let mut stats_by_priority = described.stats_by_priority;
-    if stats_by_priority.is_empty() {
-        // Temporal always reports the default priority.
-        let idle = TaskQueueStats { approximate_backlog_age: Some(Default::default()), ..Default::default() };
-        stats_by_priority.insert(PRIORITY_DEFAULT, idle);
-    }
+    let described = matching.describe(key, false).await.unwrap_or_else(Description::empty);
     VersionedQueueStats {
         is_polled: !described.pollers.is_empty(),
         is_busy: described.stats.approximate_backlog_count > 0 || described.stats.tasks_add_rate > 0.0,
-        stats_by_priority: stats_by_priority.into_iter().map(|(p, stats)| (p, Proto(stats))).collect(),
+        stats_by_priority: described
+            .stats_by_priority
+            .into_iter()
+            .map(|(p, stats)| (p, Proto(stats)))
+            .collect(),
         stats: Proto(described.stats),
     }
 }
@@ -201,66 +186,4 @@ pub async fn list(context: &NodeContext, namespace_id: &str) -> Result<Vec<Arc<D
         order(one).cmp(&order(other))
     });
     Ok(states)
-}
-
-/// Periodically checks the versions that get no new workflows, while this node is the leader of shard 0. A version is
-/// drained when no running workflow is pinned to it. It drains again if an override or a reset pins one.
-pub async fn watch_drainage(context: NodeContext, times: DrainageTimes) {
-    let mut checked_all = context.clock.time();
-    loop {
-        tokio::time::sleep(DRAINAGE_CHECK_EVERY).await;
-        let checks_all = checked_all + times.refresh <= context.clock.time();
-        if checks_all {
-            checked_all = context.clock.time();
-        }
-        for (key, build_id, is_draining) in due(&context, times, checks_all) {
-            let version = WorkerVersion::new(key.name(), &build_id);
-            match has_pinned_workflows(&context, key.namespace_id(), &version).await {
-                Ok(false) if !is_draining => {}
-                Ok(open) => {
-                    let request = DeploymentRequest::Counted { build_id, are_open: open };
-                    if let Err(reject) = change(&context, key, request).await {
-                        tracing::debug!(?reject, "cannot record the drainage of a version");
-                    }
-                }
-                Err(reject) => tracing::debug!(?reject, "pinned workflows could not be counted"),
-            }
-        }
-    }
-}
-
-/// The versions to check, and whether each is draining. `checks_all` includes the drained and inactive ones.
-fn due(context: &NodeContext, times: DrainageTimes, checks_all: bool) -> Vec<(DeploymentKey, String, bool)> {
-    let now = context.clock.time();
-    let draining = VersionDrainageStatus::Draining as i32;
-    let directory = context.machine.deployments().read();
-    let mut due = Vec::new();
-    for state in directory.all().filter(|_| context.router.is_leader(CLUSTER_SHARD)) {
-        for (build_id, version) in &state.versions {
-            let drainage = version.drainage.as_ref().filter(|drainage| drainage.status == draining);
-            let is_due = match drainage {
-                Some(drainage) => times.is_due(drainage.changed, drainage.checked, now),
-                None => checks_all && !state.is_current(build_id) && !state.is_ramping(build_id),
-            };
-            if is_due {
-                due.push((state.key.clone(), build_id.clone(), drainage.is_some()));
-            }
-        }
-    }
-    due
-}
-
-/// Whether any running workflow is pinned to a version.
-async fn has_pinned_workflows(
-    context: &NodeContext,
-    namespace_id: &str,
-    version: &WorkerVersion,
-) -> Result<bool, Reject> {
-    let name = version.colon().replace('\'', "''");
-    let query = format!(
-        "TemporalWorkerDeploymentVersion = '{name}' AND TemporalWorkflowVersioningBehavior = 'Pinned' AND \
-         ExecutionStatus = 'Running'"
-    );
-    let query = ListQuery::new(ListKind::Workflows, namespace_id, &query);
-    Ok(visibility::count(context, &query).await?.total > 0)
 }

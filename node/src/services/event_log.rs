@@ -114,6 +114,9 @@ async fn expire_in(context: &NodeContext, shard: u16, block: u16) -> Result<(), 
     let mut has_more = true;
     while std::mem::take(&mut has_more) && context.router.is_leader(shard) && context.clock.is_certain() {
         for head in in_tables(context, move |tables| heads(tables, block)).await?.map_err(internal)? {
+            if context.cluster.borrow().soft_deleted.contains(&head.namespace_id) {
+                continue;
+            }
             let now = context.clock.time();
             let command = if head.is_on() && is_deleted(context, &head.namespace_id).await? {
                 Some(EventLogCommand::Retain { namespace_id: head.namespace_id, retention: Duration::ZERO })

@@ -22,6 +22,8 @@ PAGE_ROWS = 3
 HISTORY_EVENTS = 60
 DEPLOYMENTS = 2
 VERSIONS = 2
+FAIRNESS_OVERRIDES = 2
+PROTECTED_NAMESPACE = "protected"
 
 SETTINGS = {
     "limit.numPendingActivities.error": PENDING,
@@ -39,6 +41,9 @@ SETTINGS = {
     "frontend.visibilityMaxPageSize": PAGE_ROWS,
     "matching.maxDeployments": DEPLOYMENTS,
     "matching.maxVersionsInDeployment": VERSIONS,
+    "matching.maxFairnessKeyWeightOverrides": FAIRNESS_OVERRIDES,
+    "matching.PollerHistoryTTL": '"5s"',
+    "worker.protectedNamespaces": f'["{PROTECTED_NAMESPACE}"]',
     "limit.historyCount.error": HISTORY_EVENTS,
     "limit.blobSize.error": BLOB_BYTES,
     "limit.blobSize.warn": BLOB_BYTES,

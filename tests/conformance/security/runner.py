@@ -6,7 +6,8 @@ import traceback
 from harness.report import Result, Skipped, selected
 
 from . import ON_A_CLUSTER, ON_ONE_NODE
-from . import advice, at_rest, audit, callbacks, clients, credentials, events, quotas, roles, switch  # noqa
+from . import advice, at_rest, audit, callbacks, clients, credentials, events, quotas, roles  # noqa
+from . import soft_delete, switch  # noqa
 from .site import Site
 
 

@@ -1,8 +1,13 @@
 //! Task queues: long polls, Nexus dispatch and queue descriptions.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
-use everlog_engine::{base::codec::Proto, workflow::reply::WorkflowTaskReply};
+use everlog_engine::{
+    base::codec::Proto,
+    deployment::WorkerVersion,
+    queue::{Description, QueueKey},
+    workflow::reply::WorkflowTaskReply,
+};
 use everlog_proto::api::{
     deployment::v1::WorkerDeploymentOptions,
     failure::v1::Failure,
@@ -56,6 +61,9 @@ pub trait Matching: Send + Sync {
         namespace_id: &str,
         request: DescribeTaskQueueRequest,
     ) -> Result<DescribeTaskQueueResponse, CallError>;
+
+    /// Describes each version of a queue that has recently had tasks or polls.
+    async fn describe_versions(&self, queue: QueueKey) -> BTreeMap<Option<WorkerVersion>, Description>;
 }
 
 /// A worker's long poll for a task.
@@ -81,6 +89,8 @@ pub struct Poll {
     pub sdk_version: String,
     /// The rate limit that the worker requests for an activity queue.
     pub tasks_per_second_max: Option<f64>,
+    /// How long the worker is listed as a poller after this poll.
+    pub listed_for: Duration,
     /// The caller's deadline. The queue responds shortly before it, because a task in a response that races the
     /// deadline would be started without reaching a worker.
     pub deadline: Instant,

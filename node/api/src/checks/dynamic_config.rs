@@ -56,6 +56,10 @@ pub struct ApiLimits {
     pub build_id_bytes_max: usize,
     /// `matching.longPollExpirationInterval`
     pub poll_timeout: Duration,
+    /// `matching.PollerHistoryTTL`: how long a poller is listed after its last poll.
+    pub poller_listed: Duration,
+    /// `matching.maxFairnessKeyWeightOverrides`, per request and per task queue.
+    pub fairness_weights_max: usize,
     /// `frontend.enableCancelWorkerPollsOnShutdown`
     pub cancel_polls_on_shutdown: bool,
     /// `history.longPollExpirationInterval`
@@ -68,6 +72,8 @@ pub struct ApiLimits {
     pub schedules: bool,
     /// `frontend.enableBatcher`
     pub batches: bool,
+    /// `frontend.enableBatchOperationsForStandaloneActivities`
+    pub activity_batches: bool,
     /// `frontend.enableUpdateWorkflowExecution`
     pub updates: bool,
     /// `system.enableDeploymentVersions`
@@ -128,12 +134,15 @@ impl Default for ApiLimits {
             link_bytes_max: 4000,
             build_id_bytes_max: 255,
             poll_timeout: Duration::from_secs(60),
+            poller_listed: Duration::from_secs(5 * 60),
+            fairness_weights_max: 1000,
             cancel_polls_on_shutdown: false,
             history_poll_timeout: Duration::from_secs(20),
             activity_poll_timeout: Duration::from_secs(20),
             standalone_activities: true,
             schedules: true,
             batches: true,
+            activity_batches: true,
             updates: true,
             deployments: true,
             worker_heartbeats: true,
@@ -159,6 +168,11 @@ impl Default for ApiLimits {
 }
 
 impl ApiLimits {
+    /// Whether batches may operate on standalone activities.
+    pub fn has_activity_batches(&self) -> bool {
+        self.standalone_activities && self.activity_batches
+    }
+
     pub fn rate(&self) -> Rate {
         Rate { calls_per_second: self.calls_per_second_max, burst_seconds: self.burst_seconds }
     }
@@ -331,7 +345,6 @@ const IGNORED: &[&str] = &[
     "frontend.forceSearchAttributesCacheRefreshOnRead",
     // Unimplemented features. Their calls are rejected, and no capability advertises them.
     "frontend.WorkerCommandsEnabled",
-    "frontend.enableBatchOperationsForStandaloneActivities",
     "frontend.workerVersioningDataAPIs",
     "frontend.workerVersioningRuleAPIs",
     "frontend.workerVersioningWorkflowAPIs",
@@ -430,12 +443,15 @@ settings! {
     "frontend.disableListVisibilityByFilter" => api.list_by_filter_disabled: boolean,
     "limit.workerBuildIdSize" => api.build_id_bytes_max: count,
     "matching.longPollExpirationInterval" => api.poll_timeout: duration,
+    "matching.PollerHistoryTTL" => api.poller_listed: duration,
+    "matching.maxFairnessKeyWeightOverrides" => api.fairness_weights_max: count,
     "frontend.enableCancelWorkerPollsOnShutdown" => api.cancel_polls_on_shutdown: boolean,
     "history.longPollExpirationInterval" => api.history_poll_timeout: duration,
     "activity.longPollTimeout" => api.activity_poll_timeout: duration,
     "activity.enableStandalone" => api.standalone_activities: boolean,
     "frontend.enableSchedules" => api.schedules: boolean,
     "frontend.enableBatcher" => api.batches: boolean,
+    "frontend.enableBatchOperationsForStandaloneActivities" => api.activity_batches: boolean,
     "frontend.enableUpdateWorkflowExecution" => api.updates: boolean,
     "system.enableDeploymentVersions" => api.deployments: boolean,
     "frontend.WorkerHeartbeatsEnabled" => api.worker_heartbeats: boolean,

@@ -22,7 +22,7 @@ use tonic::Status;
 use crate::{
     call::{CallResult, Scope, encode},
     checks::validate,
-    methods::{reset, time_skipping},
+    methods::{nexus_operation, reset, standalone, time_skipping},
     status,
 };
 
@@ -30,6 +30,7 @@ pub(crate) async fn start(scope: Scope, mut request: StartBatchOperationRequest)
     check(&request)?;
     check_targets(&request)?;
     check_operation(&request)?;
+    check_standalone(&scope, &request)?;
     match &request.operation {
         Some(Operation::ResetOperation(operation)) => {
             reset::check_signals(&scope, &operation.post_reset_operations)?
@@ -135,22 +136,36 @@ fn check(request: &StartBatchOperationRequest) -> Result<(), Status> {
     Ok(())
 }
 
-/// Checks that all targets are workflows.
+/// Checks that all targets have the type that the operation needs.
 fn check_targets(request: &StartBatchOperationRequest) -> Result<(), Status> {
-    let kind = kind_of(request.operation.as_ref());
+    let (kind, required) = (kind_of(request.operation.as_ref()), batches::target_type(request));
     for (index, target) in request.target_executions.iter().enumerate() {
-        if target.r#type() != ExecutionType::Workflow {
-            let found = match target.r#type() {
-                ExecutionType::Activity => "Activity",
-                _ => "Unspecified",
-            };
+        let found = target.r#type();
+        if found != required {
             return Err(invalid(format!(
-                "target_executions[{index}] has type {found}, but operation \
-                 *workflowservice.StartBatchOperationRequest_{kind} requires Workflow"
+                "target_executions[{index}] has type {found:?}, but operation \
+                 *workflowservice.StartBatchOperationRequest_{kind} requires {required:?}"
             )));
         }
     }
     Ok(())
+}
+
+/// Applies the settings and limits of standalone executions, if the batch operates on them.
+fn check_standalone(scope: &Scope, request: &StartBatchOperationRequest) -> Result<(), Status> {
+    match batches::target_type(request) {
+        ExecutionType::Activity if !scope.call.shared.api(&scope.namespace.name).has_activity_batches() => {
+            return Err(invalid(format!(
+                "The operation type *workflowservice.StartBatchOperationRequest_{} is not supported for this namespace",
+                kind_of(request.operation.as_ref())
+            )));
+        }
+        ExecutionType::NexusOperation => nexus_operation::check_enabled(scope)?,
+        _ => {}
+    }
+    let Some((identity, reason)) = batches::standalone_stop(request) else { return Ok(()) };
+    standalone::check_length(scope, "identity", identity)?;
+    standalone::check_reason(scope, reason)
 }
 
 fn kind_of(operation: Option<&Operation>) -> &'static str {
@@ -164,7 +179,13 @@ fn kind_of(operation: Option<&Operation>) -> &'static str {
         Some(Operation::UnpauseActivitiesOperation(_)) => "UnpauseActivitiesOperation",
         Some(Operation::ResetActivitiesOperation(_)) => "ResetActivitiesOperation",
         Some(Operation::UpdateActivityOptionsOperation(_)) => "UpdateActivityOptionsOperation",
-        _ => "",
+        Some(Operation::CancelActivitiesOperation(_)) => "CancelActivitiesOperation",
+        Some(Operation::TerminateActivitiesOperation(_)) => "TerminateActivitiesOperation",
+        Some(Operation::DeleteActivitiesOperation(_)) => "DeleteActivitiesOperation",
+        Some(Operation::CancelNexusOperationsOperation(_)) => "CancelNexusOperationsOperation",
+        Some(Operation::TerminateNexusOperationsOperation(_)) => "TerminateNexusOperationsOperation",
+        Some(Operation::DeleteNexusOperationsOperation(_)) => "DeleteNexusOperationsOperation",
+        None => "",
     }
 }
 
@@ -207,11 +228,6 @@ fn check_operation(request: &StartBatchOperationRequest) -> Result<(), Status> {
             _ if operation.restore_original => Ok(()),
             _ => Err(invalid("Either activity type must be set, or restore original should be set to true")),
         },
-        Some(
-            Operation::CancelActivitiesOperation(_)
-            | Operation::TerminateActivitiesOperation(_)
-            | Operation::DeleteActivitiesOperation(_),
-        ) => Err(Status::unimplemented("batch operations on standalone activities are not supported")),
         _ => Ok(()),
     }
 }

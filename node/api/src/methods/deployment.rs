@@ -11,6 +11,7 @@ use everlog_engine::{
         DeploymentKey, DeploymentState, UNVERSIONED, WorkerVersion,
         decide::no_version,
         describe,
+        name::invalid_dotted,
         request::{DeploymentReply, DeploymentRequest, SetCurrent, SetRamping, token_bytes},
         state::{PolledQueue, Ramp},
     },
@@ -495,13 +496,7 @@ fn named(
     {
         return Ok(WorkerVersion::from_api(version));
     }
-    WorkerVersion::from_dotted(&text).ok_or_else(|| bad_version(&text))
-}
-
-pub(crate) fn bad_version(text: &str) -> Status {
-    Status::invalid_argument(format!(
-        "invalid version string {text:?}, expected format is \"<deployment_name>.<build_id>\""
-    ))
+    WorkerVersion::from_dotted(&text).ok_or_else(|| Status::invalid_argument(invalid_dotted(&text)))
 }
 
 /// Returns the build id that a routing change targets, or `None` for unversioned workers.

@@ -1,6 +1,6 @@
 //! Namespace management. Namespaces are part of the cluster state, which every node replicates.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use everlog_engine::{
     base::{
@@ -11,12 +11,16 @@ use everlog_engine::{
     cluster::{self, Namespace},
 };
 use everlog_proto::api::{
-    enums::v1::{ArchivalState, NamespaceState, ReplicationState},
+    enums::v1::{ArchivalState, NamespaceRestoreState, NamespaceState, ReplicationState},
     namespace::v1::{
         BadBinaries, NamespaceConfig, NamespaceInfo, UpdateNamespaceInfo,
         namespace_info::{Capabilities, Limits as ShownLimits},
     },
-    operatorservice::v1::{DeleteNamespaceRequest, DeleteNamespaceResponse},
+    operatorservice::v1::{
+        DeleteNamespaceRequest, DeleteNamespaceResponse, DescribeNamespaceRestoreRequest,
+        DescribeNamespaceRestoreResponse, RestoreNamespaceRequest, RestoreNamespaceResponse,
+        SoftDeleteNamespaceRequest, SoftDeleteNamespaceResponse,
+    },
     replication::v1::{ClusterReplicationConfig, NamespaceReplicationConfig},
     workflowservice::v1::{
         DeprecateNamespaceRequest, DeprecateNamespaceResponse, DescribeNamespaceRequest,
@@ -182,6 +186,55 @@ pub(crate) async fn delete(call: Call, request: DeleteNamespaceRequest) -> CallR
     }
 }
 
+/// Suspends a namespace: its calls are rejected and its executions make no progress, but nothing is removed.
+pub(crate) async fn soft_delete(call: Call, request: SoftDeleteNamespaceRequest) -> CallResult {
+    let namespace = find(&call.shared, &request.namespace, &request.namespace_id).await?;
+    check_unprotected(&call.shared, &namespace.name)?;
+    call.shared
+        .backend
+        .metadata
+        .change(cluster::Request::SoftDeleteNamespace { id: namespace.id.clone() })
+        .await?;
+    Ok(encode(&SoftDeleteNamespaceResponse {}))
+}
+
+pub(crate) async fn restore(call: Call, request: RestoreNamespaceRequest) -> CallResult {
+    let namespace = find(&call.shared, &request.namespace, &request.namespace_id).await?;
+    call.shared
+        .backend
+        .metadata
+        .change(cluster::Request::RestoreNamespace { id: namespace.id.clone() })
+        .await?;
+    Ok(encode(&RestoreNamespaceResponse {}))
+}
+
+/// Describes the latest restore. No execution needs to be refreshed, so it is always complete and its counts are zero.
+pub(crate) async fn describe_restore(call: Call, request: DescribeNamespaceRestoreRequest) -> CallResult {
+    let namespace = find(&call.shared, &request.namespace, &request.namespace_id).await?;
+    let Some(restore) = &namespace.restore else {
+        return Err(status::of_reject(Reject::NotFound(format!(
+            "namespace {} has never been restored",
+            namespace.name
+        ))));
+    };
+    let at = Some(restore.at.proto());
+    Ok(encode(&DescribeNamespaceRestoreResponse {
+        state: NamespaceRestoreState::Completed as i32,
+        host_cluster: call.shared.backend.metadata.info().cluster_name,
+        start_time: at,
+        close_time: at,
+        estimated_completion_time: at,
+        run_id: restore.run_id.clone(),
+        ..Default::default()
+    }))
+}
+
+/// Looks up a namespace by either its name or its id. Linearizable.
+async fn find(shared: &Shared, name: &str, id: &str) -> Result<Arc<Namespace>, Status> {
+    shared.refresh().await?;
+    shared.cluster().namespace_by(name, id).cloned().map_err(status::of_reject)
+}
+
 fn check_unprotected(shared: &Shared, name: &str) -> Result<(), Status> {
     if shared.api(name).protected_namespaces.iter().any(|protected| protected == name) {
         return Err(Status::failed_precondition(format!("namespace {name} is protected from deletion")));
@@ -195,7 +248,7 @@ async fn change_namespace(
     namespace: &Namespace,
     info: UpdateNamespaceInfo,
     retention: Option<Duration>,
-) -> Result<std::sync::Arc<Namespace>, Status> {
+) -> Result<Arc<Namespace>, Status> {
     let request = UpdateNamespaceRequest {
         namespace: namespace.name.clone(),
         update_info: Some(info),
@@ -253,6 +306,8 @@ fn description(call: &Call, namespace: &Namespace) -> DescribeNamespaceResponse 
                 standalone_activities: settings.api.standalone_activities,
                 standalone_activity_start_delay: settings.api.standalone_activities,
                 standalone_activity_operator_commands: settings.api.standalone_activities,
+                standalone_activity_batch_operations: settings.api.has_activity_batches(),
+                standalone_nexus_operation_batch_operations: settings.api.standalone_nexus_operations,
                 standalone_nexus_operation: settings.api.standalone_nexus_operations,
                 workflow_update_callbacks: settings.api.update_callbacks,
                 workflow_pause: settings.api.workflow_pause,

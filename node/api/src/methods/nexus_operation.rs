@@ -55,7 +55,7 @@ fn key(scope: &Scope, operation_id: &str) -> StandaloneKey {
     StandaloneKey::new(Kind::Operation, scope.namespace_id(), operation_id)
 }
 
-fn check_enabled(scope: &Scope) -> Result<(), Status> {
+pub(crate) fn check_enabled(scope: &Scope) -> Result<(), Status> {
     if scope.call.shared.api(&scope.namespace.name).standalone_nexus_operations {
         return Ok(());
     }

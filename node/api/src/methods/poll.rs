@@ -139,6 +139,7 @@ fn poll(scope: &Scope, queue: &TaskQueue, identity: &str, worker_instance_key: &
         sdk_name: scope.call.client.name.clone(),
         sdk_version: scope.call.client.version.clone(),
         tasks_per_second_max: None,
+        listed_for: scope.call.shared.api(&scope.namespace.name).poller_listed,
         deadline,
     }
 }

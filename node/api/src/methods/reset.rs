@@ -5,7 +5,7 @@ use everlog_engine::{
     workflow::{reply::Reply, request::Request, versioning::normalized_override},
 };
 use everlog_proto::api::{
-    workflow::v1::{PostResetOperation, VersioningOverride, post_reset_operation::Variant},
+    workflow::v1::{PostResetOperation, post_reset_operation::Variant},
     workflowservice::v1::{
         ResetWorkflowExecutionRequest, ResetWorkflowExecutionResponse, UpdateWorkflowExecutionOptionsRequest,
         UpdateWorkflowExecutionOptionsResponse,
@@ -14,12 +14,12 @@ use everlog_proto::api::{
 use tonic::Status;
 use uuid::Uuid;
 
-use crate::route::{Retry, RouteError, to_leader};
+use crate::route::{Retry, to_leader};
 use crate::{
     call::{CallResult, Scope, encode},
     checks::validate,
     methods::{
-        time_skipping, versioning,
+        time_skipping,
         workflow::{call_local, unexpected},
     },
 };
@@ -39,17 +39,9 @@ pub(crate) async fn reset(scope: Scope, mut request: ResetWorkflowExecutionReque
         }
     }
     check_signals(&scope, &request.post_reset_operations)?;
-    let given = post_reset_overrides(&request);
     let entity_request = Request::Reset { request: Box::new(request), to: None };
-    let (scope, key, entity_request, given, run_id) =
-        (&scope, &key, &entity_request, &given, &execution.run_id);
+    let (scope, key, entity_request) = (&scope, &key, &entity_request);
     to_leader(&scope.call, scope.namespace_id(), &execution.workflow_id, Retry::Safe, |shard| async move {
-        if !given.is_empty() {
-            let queue = run_of(scope, shard, key, run_id).await?.queue;
-            for given in given {
-                versioning::check_override(scope, Some(given), &queue)?;
-            }
-        }
         match call_local(scope, shard, key, entity_request.clone()).await? {
             Reply::Reset { run_id } => Ok(encode(&ResetWorkflowExecutionResponse { run_id })),
             _ => Err(unexpected("reset").into()),
@@ -68,31 +60,6 @@ pub(crate) fn check_signals(scope: &Scope, operations: &[PostResetOperation]) ->
         }
     }
     Ok(())
-}
-
-/// Returns the versioning overrides in a reset's post-reset operations.
-fn post_reset_overrides(request: &ResetWorkflowExecutionRequest) -> Vec<VersioningOverride> {
-    let updates = request.post_reset_operations.iter().filter_map(|operation| match &operation.variant {
-        Some(Variant::UpdateWorkflowOptions(update)) => update.workflow_execution_options.as_ref(),
-        _ => None,
-    });
-    updates.filter_map(|options| options.versioning_override.clone()).collect()
-}
-
-struct Found {
-    queue: String,
-    is_running: bool,
-}
-
-/// Reads the properties of a run that a versioning override is validated against.
-async fn run_of(scope: &Scope, shard: u64, key: &WorkflowKey, run_id: &str) -> Result<Found, RouteError> {
-    match call_local(scope, shard, key, Request::Read { run_id: run_id.to_owned() }).await? {
-        Reply::State(state) => Ok(Found {
-            queue: state.execution.task_queue().to_owned(),
-            is_running: state.execution.is_running(),
-        }),
-        _ => Err(unexpected("read").into()),
-    }
 }
 
 pub(crate) async fn update_options(
@@ -115,9 +82,6 @@ pub(crate) async fn update_options(
     check_mask(&mask.paths)?;
     time_skipping::check(&scope, &mut options.time_skipping_config)?;
     let given = options.versioning_override.clone();
-    if !versioning::pins_current_version(given.as_ref()) {
-        versioning::check_override_fields(given.as_ref())?;
-    }
     validate::priority(options.priority.as_ref())?;
     // A retry sets the same options and writes nothing, except for an override in the deprecated format, and for a
     // fast-forward, which would restart.
@@ -125,15 +89,8 @@ pub(crate) async fn update_options(
     let retry = if is_same { Retry::Safe } else { Retry::Unsafe };
     let key = WorkflowKey::new(scope.namespace_id(), &execution.workflow_id);
     let entity_request = Request::UpdateOptions(Box::new(request));
-    let (scope, key, entity_request, given, run_id) =
-        (&scope, &key, &entity_request, &given, &execution.run_id);
+    let (scope, key, entity_request) = (&scope, &key, &entity_request);
     to_leader(&scope.call, scope.namespace_id(), &execution.workflow_id, retry, |shard| async move {
-        if given.is_some() {
-            let run = run_of(scope, shard, key, run_id).await?;
-            if run.is_running {
-                versioning::check_queue(scope, given.as_ref(), &run.queue)?;
-            }
-        }
         match call_local(scope, shard, key, entity_request.clone()).await? {
             Reply::WorkflowOptions(options) => Ok(encode(&UpdateWorkflowExecutionOptionsResponse {
                 workflow_execution_options: Some(*options),

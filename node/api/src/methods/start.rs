@@ -21,7 +21,7 @@ use tonic::Status;
 use crate::{
     call::{CallResult, Scope, encode},
     checks::validate,
-    methods::{callbacks, events, search_attributes, time_skipping, versioning, workflow},
+    methods::{callbacks, events, search_attributes, time_skipping, workflow},
     route::{Retry, to_leader},
 };
 
@@ -133,8 +133,6 @@ pub(crate) fn prepare_start(
     request.links.retain(|link| !callback_links.contains(link));
     validate::blob(request.input.as_ref(), limits)?;
     validate::memo(&mut request.memo, limits)?;
-    let queue = request.task_queue.as_ref().map_or("", |queue| &queue.name);
-    versioning::check_override(scope, request.versioning_override.as_ref(), queue)?;
     time_skipping::check(scope, &mut request.time_skipping_config)
 }
 
@@ -182,8 +180,6 @@ pub(crate) fn prepare_signal_with_start(
     validate::blob(request.signal_input.as_ref(), limits)?;
     validate::blob(request.input.as_ref(), limits)?;
     validate::memo(&mut request.memo, limits)?;
-    let queue = request.task_queue.as_ref().map_or("", |queue| &queue.name);
-    versioning::check_override(scope, request.versioning_override.as_ref(), queue)?;
     time_skipping::check(scope, &mut request.time_skipping_config)
 }
 

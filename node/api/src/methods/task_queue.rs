@@ -1,8 +1,7 @@
 //! Task queue descriptions and configuration, and worker shutdown.
 
 mod concurrency;
-
-use std::collections::HashMap;
+mod enhanced;
 
 use everlog_engine::{
     base::{codec::Proto, key::slot},
@@ -10,11 +9,11 @@ use everlog_engine::{
 };
 use everlog_proto::api::{
     enums::v1::{DescribeTaskQueueMode, TaskQueueKind, TaskQueueType},
-    taskqueue::v1::{TaskQueuePartitionMetadata, TaskQueueTypeInfo, TaskQueueVersionInfo},
+    taskqueue::v1::TaskQueuePartitionMetadata,
     workflowservice::v1::{
-        DescribeTaskQueueRequest, DescribeTaskQueueResponse, ListTaskQueuePartitionsRequest,
-        ListTaskQueuePartitionsResponse, ShutdownWorkerRequest, ShutdownWorkerResponse,
-        UpdateTaskQueueConfigRequest, UpdateTaskQueueConfigResponse,
+        DescribeTaskQueueRequest, ListTaskQueuePartitionsRequest, ListTaskQueuePartitionsResponse,
+        ShutdownWorkerRequest, ShutdownWorkerResponse, UpdateTaskQueueConfigRequest,
+        UpdateTaskQueueConfigResponse,
     },
 };
 use tonic::Status;
@@ -23,7 +22,7 @@ use crate::{
     backend::{Place, WorkerShutdown},
     call::{CallResult, Scope, encode},
     checks::validate,
-    route::{Retry, RouteError, to_leader},
+    route::{Retry, to_leader},
 };
 
 /// The prefix of Temporal's partition names. Everlog's queues have a single partition.
@@ -59,7 +58,7 @@ pub(crate) async fn describe(scope: Scope, mut request: DescribeTaskQueueRequest
     let (scope, request) = (&scope, &request);
     to_leader(&scope.call, scope.namespace_id(), &queue.name, Retry::Safe, |_| async move {
         let described = if enhanced {
-            describe_types(scope, request).await?
+            enhanced::describe(scope, request).await?
         } else {
             let backend = &scope.call.shared.backend;
             backend.matching.describe_task_queue(scope.namespace_id(), request.clone()).await?
@@ -67,31 +66,6 @@ pub(crate) async fn describe(scope: Scope, mut request: DescribeTaskQueueRequest
         Ok(concurrency::encode_response(&described, concurrency::IN_DESCRIPTION, described.config.as_ref()))
     })
     .await
-}
-
-/// Describes a queue in enhanced mode, which reports several task types per build id. Build id versioning is not
-/// supported, so everything is reported under the empty build id.
-#[allow(deprecated)]
-async fn describe_types(
-    scope: &Scope,
-    request: &DescribeTaskQueueRequest,
-) -> Result<DescribeTaskQueueResponse, RouteError> {
-    let mut types = HashMap::new();
-    for kind in &request.task_queue_types {
-        let one = DescribeTaskQueueRequest { task_queue_type: *kind, report_stats: true, ..request.clone() };
-        let described =
-            scope.call.shared.backend.matching.describe_task_queue(scope.namespace_id(), one).await?;
-        let info = TaskQueueTypeInfo {
-            pollers: if request.report_pollers { described.pollers } else { Vec::new() },
-            stats: described.stats.filter(|_| request.report_stats),
-        };
-        types.insert(*kind, info);
-    }
-    let unversioned = TaskQueueVersionInfo { types_info: types, ..TaskQueueVersionInfo::default() };
-    Ok(DescribeTaskQueueResponse {
-        versions_info: HashMap::from([(String::new(), unversioned)]),
-        ..DescribeTaskQueueResponse::default()
-    })
 }
 
 /// Updates a queue's configuration, which is part of the cluster state and so is replicated to every node.
@@ -102,7 +76,8 @@ pub(crate) async fn configure(scope: Scope, mut request: UpdateTaskQueueConfigRe
     }
     concurrency::read(&scope.call.message, &mut request)?;
     let (namespace_id, request) = (scope.namespace.id.clone(), Proto(request));
-    let change = cluster::Request::ConfigureTaskQueue { namespace_id, request };
+    let weights_max = scope.call.shared.api(&scope.namespace.name).fairness_weights_max;
+    let change = cluster::Request::ConfigureTaskQueue { namespace_id, request, weights_max };
     let cluster::Reply::TaskQueue(settings) = scope.call.shared.backend.metadata.change(change).await? else {
         return Err(Status::internal("unexpected reply to a task queue configuration request"));
     };

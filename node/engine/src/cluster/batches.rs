@@ -1,4 +1,4 @@
-//! Batch operations: one operation on many workflows, executed by the leader of shard 0.
+//! Batch operations: one operation on many executions, executed by the leader of shard 0.
 //!
 //! Progress is checkpointed in the cluster state, so a new leader resumes where the old one stopped. A page of targets
 //! is committed before any of them is processed, because processing changes the result of the query: terminated
@@ -57,7 +57,7 @@ pub struct Batch {
 /// Targets that are processed together and counted when all are done.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Page {
-    /// Workflow ids and run ids.
+    /// Execution ids and run ids.
     pub targets: Vec<(String, String)>,
     /// The cursor after these targets.
     pub to: Vec<u8>,
@@ -302,15 +302,43 @@ pub fn listed(cluster: &Cluster, namespace_id: &str) -> Vec<Arc<Batch>> {
     batches
 }
 
+/// The type of the executions on which a request operates.
+pub fn target_type(request: &StartBatchOperationRequest) -> ExecutionType {
+    match request.operation {
+        Some(
+            Operation::CancelActivitiesOperation(_)
+            | Operation::TerminateActivitiesOperation(_)
+            | Operation::DeleteActivitiesOperation(_),
+        ) => ExecutionType::Activity,
+        Some(
+            Operation::CancelNexusOperationsOperation(_)
+            | Operation::TerminateNexusOperationsOperation(_)
+            | Operation::DeleteNexusOperationsOperation(_),
+        ) => ExecutionType::NexusOperation,
+        _ => ExecutionType::Workflow,
+    }
+}
+
+/// The identity and the reason with which a request cancels or terminates standalone executions.
+pub fn standalone_stop(request: &StartBatchOperationRequest) -> Option<(&str, &str)> {
+    match request.operation.as_ref()? {
+        Operation::CancelActivitiesOperation(it) => Some((&it.identity, &it.reason)),
+        Operation::TerminateActivitiesOperation(it) => Some((&it.identity, &it.reason)),
+        Operation::CancelNexusOperationsOperation(it) => Some((&it.identity, &it.reason)),
+        Operation::TerminateNexusOperationsOperation(it) => Some((&it.identity, &it.reason)),
+        _ => None,
+    }
+}
+
 /// The targets that a request lists explicitly, in either of its two fields.
 pub fn targets_of(request: &StartBatchOperationRequest) -> Vec<Execution> {
     #[allow(deprecated, reason = "clients name workflows so")]
-    let workflows = request.executions.iter().map(|execution| Execution {
-        r#type: ExecutionType::Workflow as i32,
+    let older = request.executions.iter().map(|execution| Execution {
+        r#type: target_type(request) as i32,
         business_id: execution.workflow_id.clone(),
         run_id: execution.run_id.clone(),
     });
-    workflows.chain(request.target_executions.iter().cloned()).collect()
+    older.chain(request.target_executions.iter().cloned()).collect()
 }
 
 impl Batch {
@@ -329,7 +357,28 @@ impl Batch {
             Some(Operation::UnpauseActivitiesOperation(_)) => Kind::UnpauseActivity,
             Some(Operation::ResetActivitiesOperation(_)) => Kind::ResetActivity,
             Some(Operation::UpdateActivityOptionsOperation(_)) => Kind::UpdateActivityOptions,
-            _ => Kind::Unspecified,
+            Some(Operation::CancelActivitiesOperation(_)) => Kind::CancelActivity,
+            Some(Operation::TerminateActivitiesOperation(_)) => Kind::TerminateActivity,
+            Some(Operation::DeleteActivitiesOperation(_)) => Kind::DeleteActivity,
+            Some(Operation::CancelNexusOperationsOperation(_)) => Kind::CancelNexusOperation,
+            Some(Operation::TerminateNexusOperationsOperation(_)) => Kind::TerminateNexusOperation,
+            Some(Operation::DeleteNexusOperationsOperation(_)) => Kind::DeleteNexusOperation,
+            None => Kind::Unspecified,
+        }
+    }
+
+    /// The filter that selects the targets. Only resets and deletions apply to closed executions.
+    pub fn filter(&self) -> String {
+        let query = &self.request.visibility_query;
+        match self.kind() {
+            Kind::ResetWorkflow
+            | Kind::DeleteWorkflow
+            | Kind::DeleteActivity
+            | Kind::DeleteNexusOperation => query.clone(),
+            Kind::CancelNexusOperation | Kind::TerminateNexusOperation => {
+                format!("({query}) AND ExecutionStatus = 'Running'")
+            }
+            _ => format!("({query}) AND ExecutionStatus IN ('Running', 'Paused')"),
         }
     }
 
@@ -344,7 +393,7 @@ impl Batch {
             Some(Operation::UnpauseActivitiesOperation(operation)) => &operation.identity,
             Some(Operation::ResetActivitiesOperation(operation)) => &operation.identity,
             Some(Operation::UpdateActivityOptionsOperation(operation)) => &operation.identity,
-            _ => "",
+            _ => standalone_stop(&self.request).map_or("", |(identity, _)| identity),
         }
     }
 

@@ -1,4 +1,4 @@
-//! Registering, updating, deprecating and deleting namespaces. The error messages are Temporal's.
+//! Registering, updating, deprecating, deleting and restoring namespaces. The error messages are Temporal's.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -50,6 +50,15 @@ pub struct Namespace {
     /// The custom search attributes, by their user-facing name.
     pub search_attributes: BTreeMap<String, SearchAttribute>,
     pub created: Time,
+    /// The most recent restore after a soft deletion.
+    pub restore: Option<Restore>,
+}
+
+/// The restore of a namespace. It is complete once committed, because pending work is computed from the state.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Restore {
+    pub run_id: String,
+    pub at: Time,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -80,7 +89,12 @@ impl Namespace {
             bad_binaries: BTreeMap::new(),
             search_attributes: BTreeMap::new(),
             created,
+            restore: None,
         }
+    }
+
+    pub fn is_soft_deleted(&self) -> bool {
+        self.state == NamespaceState::SoftDeleted as i32
     }
 
     pub fn is_deleted(&self) -> bool {
@@ -119,6 +133,7 @@ pub(super) fn register(
         bad_binaries: BTreeMap::new(),
         search_attributes: BTreeMap::new(),
         created: ctx.now,
+        restore: None,
     };
     check_size(&namespace)?;
     Ok(put(namespace))
@@ -220,6 +235,39 @@ pub(super) fn delete(
     let (mut records, reply) = put(namespace);
     records.push(due);
     Ok((records, reply))
+}
+
+pub(super) fn soft_delete(cluster: &Cluster, id: &str) -> Result<(Vec<Record>, Reply), Reject> {
+    let namespace = cluster.namespace_by_id(id)?;
+    if id == SYSTEM_NAMESPACE_ID {
+        return Err(Reject::FailedPrecondition("unable to delete system namespace".into()));
+    }
+    if namespace.is_deleted() {
+        return Err(Reject::FailedPrecondition(format!("namespace {} is already deleted", namespace.name)));
+    }
+    if namespace.is_soft_deleted() {
+        return Ok((Vec::new(), Reply::Done));
+    }
+    Ok(put(Namespace { state: NamespaceState::SoftDeleted as i32, ..(**namespace).clone() }))
+}
+
+pub(super) fn restore(
+    cluster: &Cluster,
+    id: &str,
+    ctx: &DecisionContext<'_>,
+) -> Result<(Vec<Record>, Reply), Reject> {
+    let (namespace, state) = (cluster.namespace_by_id(id)?, NamespaceState::Registered as i32);
+    if namespace.state == state {
+        return Ok((Vec::new(), Reply::Done));
+    }
+    if !namespace.is_soft_deleted() {
+        return Err(Reject::FailedPrecondition(format!(
+            "cannot restore namespace {}: it is not soft-deleted",
+            namespace.name
+        )));
+    }
+    let restore = Some(Restore { run_id: ctx.uuid(), at: ctx.now });
+    Ok(put(Namespace { state, restore, ..(**namespace).clone() }))
 }
 
 pub(super) fn purge(cluster: &Cluster, id: &str) -> Result<(Vec<Record>, Reply), Reject> {

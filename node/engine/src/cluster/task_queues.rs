@@ -17,8 +17,6 @@ use crate::{
 
 /// Maximum task queues with custom settings per namespace.
 pub const TASK_QUEUES_SET_MAX: usize = 10_000;
-/// `matching.maxFairnessKeyWeightOverrides`: maximum weight overrides per request and per queue.
-const WEIGHTS_MAX: usize = 1_000;
 /// Maximum length of a reason or an identity.
 const TEXT_BYTES_MAX: usize = 1_000;
 /// Maximum length of a fairness key, as in a task's priority.
@@ -89,9 +87,10 @@ pub(super) fn configure(
     cluster: &Cluster,
     namespace_id: &str,
     request: &UpdateTaskQueueConfigRequest,
+    weights_max: usize,
     ctx: &DecisionContext,
 ) -> Result<(Vec<Record>, Reply), Reject> {
-    check(request)?;
+    check(request, weights_max)?;
     let id = (namespace_id.to_owned(), request.task_queue.clone(), request.task_queue_type);
     let before = cluster.task_queues.get(&id);
     if before.is_none()
@@ -117,7 +116,7 @@ pub(super) fn configure(
     }
     settings.weights.retain(|key, _| !request.unset_fairness_weight_overrides.contains(key));
     settings.weights.extend(request.set_fairness_weight_overrides.iter().map(|(k, w)| (k.clone(), *w)));
-    if settings.weights.len() > WEIGHTS_MAX {
+    if settings.weights.len() > weights_max {
         return Err(invalid("fairness weight overrides update rejected: exceeding maximum key size".into()));
     }
     let reply = Reply::TaskQueue(Box::new(settings.clone()));
@@ -125,7 +124,7 @@ pub(super) fn configure(
 }
 
 /// Validates the request alone, in the same order as Temporal.
-fn check(request: &UpdateTaskQueueConfigRequest) -> Result<(), Reject> {
+fn check(request: &UpdateTaskQueueConfigRequest, weights_max: usize) -> Result<(), Reject> {
     let rates = [
         ("UpdateQueueRateLimit", "rate limit", &request.update_queue_rate_limit),
         (
@@ -147,7 +146,7 @@ fn check(request: &UpdateTaskQueueConfigRequest) -> Result<(), Reject> {
         check_text(&format!("{field}.Reason"), &update.reason)?;
     }
     check_text("Identity", &request.identity)?;
-    check_weights(request)?;
+    check_weights(request, weights_max)?;
     if let Some(limit) = request.set_fairness_weight_overrides.get(QUEUE_LIMIT_KEY) {
         if request.task_queue_type != TaskQueueType::Activity as i32 {
             return Err(invalid(format!("{QUEUE_LIMIT_KEY} can be set on activity task queues only.")));
@@ -170,12 +169,12 @@ fn check_text(field: &str, text: &str) -> Result<(), Reject> {
     Ok(())
 }
 
-fn check_weights(request: &UpdateTaskQueueConfigRequest) -> Result<(), Reject> {
+fn check_weights(request: &UpdateTaskQueueConfigRequest, weights_max: usize) -> Result<(), Reject> {
     let (set, unset) = (&request.set_fairness_weight_overrides, &request.unset_fairness_weight_overrides);
     let count = set.len() + unset.len();
-    if count > WEIGHTS_MAX {
+    if count > weights_max {
         return Err(invalid(format!(
-            "too many fairness weight overrides in request: got {count}, maximum {WEIGHTS_MAX}"
+            "too many fairness weight overrides in request: got {count}, maximum {weights_max}"
         )));
     }
     let mut weights: Vec<_> = set.iter().collect();

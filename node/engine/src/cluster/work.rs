@@ -6,7 +6,7 @@ use everlog_proto::api::{
         BatchOperationUnpauseActivities, BatchOperationUpdateActivityOptions,
     },
     common::v1::{ResetOptions, WorkflowExecution, reset_options::Target},
-    enums::v1::ResetType,
+    enums::v1::{ExecutionType, ResetType},
     workflowservice::v1::{
         RequestCancelWorkflowExecutionRequest, ResetActivityRequest, ResetWorkflowExecutionRequest,
         SignalWorkflowExecutionRequest, StartBatchOperationRequest, TerminateWorkflowExecutionRequest,
@@ -17,13 +17,18 @@ use everlog_proto::api::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::batches::Batch;
+use super::batches::{self, Batch};
 use crate::{
     base::{codec::Proto, key::RunKey},
+    entity::EntityRequest,
+    standalone::{
+        Kind, StandaloneKey,
+        request::{StandaloneRequest, StopRequest},
+    },
     workflow::{
         message::derived_id,
         request::{Request, ResetTo},
-        versioning::normalized_override,
+        versioning::{normalized_override, validate::check_fields},
     },
 };
 
@@ -55,8 +60,40 @@ impl Work {
         Work { target, request: Proto(request), request_id: String::new() }
     }
 
-    /// The request to the workflow, or `None` if the operation does not apply to workflows.
-    pub fn workflow_request(&self) -> Option<Request> {
+    /// The request to the target, or `None` if the batch has no operation.
+    pub fn entity_request(&self) -> Option<EntityRequest> {
+        let named = self.target.workflow.clone();
+        let kind = match batches::target_type(&self.request) {
+            ExecutionType::Activity => Kind::Activity,
+            ExecutionType::NexusOperation => Kind::Operation,
+            _ => return Some((named, self.workflow_request()?).into()),
+        };
+        Some((StandaloneKey { kind, named }, self.standalone_request()?).into())
+    }
+
+    fn standalone_request(&self) -> Option<StandaloneRequest> {
+        let (identity, reason) = batches::standalone_stop(&self.request).unwrap_or_default();
+        let stop = StopRequest {
+            run_id: self.target.run_id.to_string(),
+            request_id: self.request_id.clone(),
+            identity: identity.to_owned(),
+            reason: reason.to_owned(),
+        };
+        Some(match self.request.operation.as_ref()? {
+            Operation::CancelActivitiesOperation(_) | Operation::CancelNexusOperationsOperation(_) => {
+                StandaloneRequest::Cancel(stop)
+            }
+            Operation::TerminateActivitiesOperation(_) | Operation::TerminateNexusOperationsOperation(_) => {
+                StandaloneRequest::Terminate(stop)
+            }
+            Operation::DeleteActivitiesOperation(_) | Operation::DeleteNexusOperationsOperation(_) => {
+                StandaloneRequest::Delete { run_id: stop.run_id }
+            }
+            _ => return None,
+        })
+    }
+
+    fn workflow_request(&self) -> Option<Request> {
         let execution = WorkflowExecution {
             workflow_id: self.target.workflow.workflow_id.to_string(),
             run_id: self.target.run_id.to_string(),
@@ -95,7 +132,9 @@ impl Work {
             Operation::ResetOperation(operation) => self.reset(execution, operation),
             Operation::UpdateWorkflowOptionsOperation(operation) => {
                 let mut options = operation.workflow_execution_options.clone();
-                if let Some(options) = &mut options {
+                if let Some(options) = &mut options
+                    && options.versioning_override.as_ref().is_some_and(|given| check_fields(given).is_ok())
+                {
                     // In the deprecated representation, every retry would count as a change and be written again.
                     options.versioning_override = normalized_override(options.versioning_override.as_ref());
                 }
@@ -210,4 +249,37 @@ fn activity_options(
         restore_original: operation.restore_original,
         ..Default::default()
     }))
+}
+
+#[cfg(test)]
+mod tests {
+    use everlog_proto::api::batch::v1::BatchOperationTerminateNexusOperations;
+
+    use super::*;
+    use crate::base::key::WorkflowKey;
+
+    /// Temporal has no such batches to compare with.
+    #[test]
+    fn a_batch_of_nexus_operations_addresses_standalone_operations() {
+        let request = |operation| {
+            let request =
+                Proto(StartBatchOperationRequest { operation: Some(operation), ..Default::default() });
+            let work =
+                Work { target: WorkflowKey::new("n", "id").run("run"), request, request_id: "r".into() };
+            match work.entity_request() {
+                Some(EntityRequest::Standalone(key, request)) if key.kind == Kind::Operation => request,
+                other => panic!("{other:?}"),
+            }
+        };
+        let terminate =
+            BatchOperationTerminateNexusOperations { identity: "me".into(), reason: "why".into() };
+        let terminate = request(Operation::TerminateNexusOperationsOperation(terminate));
+        assert!(
+            matches!(terminate, StandaloneRequest::Terminate(it) if it.identity == "me" && it.reason == "why")
+        );
+        let cancel = request(Operation::CancelNexusOperationsOperation(Default::default()));
+        assert!(matches!(cancel, StandaloneRequest::Cancel(it) if it.request_id == "r"));
+        let delete = request(Operation::DeleteNexusOperationsOperation(Default::default()));
+        assert!(matches!(delete, StandaloneRequest::Delete { run_id } if run_id == "run"));
+    }
 }

@@ -186,19 +186,13 @@ fn create_version(
     Ok(DeploymentReply::Done)
 }
 
-/// At the version limit, deletes the oldest version that is drained or was never polled. Fails if there is none.
+/// At the version limit, deletes a version that is no longer needed. Fails if there is none.
 fn ensure_version_capacity(tx: &mut DeploymentTransaction<'_>, build_id: &str) -> Result<(), Reject> {
     let limit = tx.ctx.limits.versions_in_deployment_max;
     if tx.state.versions.len() < limit {
         return Ok(());
     }
-    let unneeded = tx.state.versions.iter().filter(|(build_id, version)| {
-        let was_never_polled = version.queues.is_empty();
-        (was_never_polled || version.drainage_status() == VersionDrainageStatus::Drained)
-            && !tx.state.is_current(build_id)
-            && !tx.state.is_ramping(build_id)
-    });
-    match unneeded.min_by_key(|(_, version)| version.create_time).map(|(build_id, _)| build_id.clone()) {
+    match tx.state.evictable().map(str::to_owned) {
         Some(build_id) => {
             tx.record(DeploymentRecord::VersionDeleted { build_id });
             Ok(())

@@ -56,3 +56,8 @@ impl WorkerVersion {
 pub fn dotted_or_unversioned(version: Option<&WorkerVersion>) -> String {
     version.map_or_else(|| UNVERSIONED.to_owned(), WorkerVersion::dotted)
 }
+
+/// Temporal's error message for a text that [`WorkerVersion::from_dotted`] cannot parse.
+pub fn invalid_dotted(text: &str) -> String {
+    format!("invalid version string {text:?}, expected format is \"<deployment_name>.<build_id>\"")
+}

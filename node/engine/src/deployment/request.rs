@@ -52,7 +52,7 @@ pub enum DeploymentRequest {
     },
     Delete,
     Describe,
-    /// Reports whether open workflows are still pinned to a draining version.
+    /// Reports whether open workflows are pinned to a version that is neither current nor ramping.
     Counted {
         build_id: String,
         are_open: bool,
@@ -96,6 +96,21 @@ pub enum DeploymentReply {
 }
 
 impl DeploymentRequest {
+    /// The version that this request may delete or evict because no workflow is thought to be pinned to it.
+    pub fn may_remove<'a>(&'a self, state: &'a DeploymentState) -> Option<&'a str> {
+        let added = match self {
+            DeploymentRequest::DeleteVersion { build_id, skip_drainage: false, .. } => {
+                return state.is_unused(build_id).then_some(build_id.as_str());
+            }
+            DeploymentRequest::CreateVersion { build_id, .. }
+            | DeploymentRequest::Polled { build_id, .. } => build_id,
+            DeploymentRequest::SetCurrent(request) => request.build_id.as_ref()?,
+            DeploymentRequest::SetRamping(request) => request.ramp.as_ref()?.build_id.as_ref()?,
+            _ => return None,
+        };
+        state.evictable().filter(|_| !state.versions.contains_key(added))
+    }
+
     /// A short name for metrics.
     pub fn kind(&self) -> &'static str {
         match self {

@@ -535,3 +535,17 @@ fn metadata_is_limited_per_version_and_in_total() {
         scenario.output
     );
 }
+
+#[test]
+fn a_version_with_pinned_workflows_is_neither_evicted_nor_deleted() {
+    let mut runner = Runner::default();
+    let mut removable_after = |steps: &[&str]| {
+        steps.iter().for_each(|step| runner.step(step));
+        let state = runner.state.as_ref().unwrap();
+        let lines = [&["current", "3"][..], &["delete-version", "1"], &["current", "2"]];
+        lines.map(|words| runner.request(words).may_remove(state) == Some("1"))
+    };
+    assert_eq!(removable_after(&["polled 1", "polled 2"]), [false, true, false], "inactive");
+    assert_eq!(removable_after(&["current 1", "current 2", "counted 1"]), [true, true, false], "drained");
+    assert_eq!(removable_after(&["counted 1 open"]), [false; 3], "draining again");
+}

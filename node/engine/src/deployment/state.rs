@@ -154,6 +154,20 @@ impl DeploymentState {
         self.head.routing.ramp.as_ref().is_some_and(|ramp| ramp.build_id.as_deref() == Some(build_id))
     }
 
+    /// Whether a version is drained or inactive, so that no workflow is expected to be pinned to it.
+    pub fn is_unused(&self, build_id: &str) -> bool {
+        matches!(self.status(build_id), Status::Drained | Status::Inactive | Status::Created)
+    }
+
+    /// The version that a new one replaces at the limit: the oldest that is drained, or unused and never polled.
+    pub fn evictable(&self) -> Option<&str> {
+        let unneeded = self.versions.iter().filter(|(build_id, version)| {
+            self.is_unused(build_id)
+                && (version.queues.is_empty() || version.drainage_status() == VersionDrainageStatus::Drained)
+        });
+        unneeded.min_by_key(|(_, version)| version.create_time).map(|(build_id, _)| build_id.as_str())
+    }
+
     pub fn status(&self, build_id: &str) -> Status {
         let Some(version) = self.versions.get(build_id) else { return Status::Unspecified };
         if self.is_current(build_id) {

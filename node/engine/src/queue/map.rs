@@ -13,7 +13,7 @@ use super::{
 };
 use crate::{
     base::{outputs::take_next, time::Time},
-    deployment::Directory,
+    deployment::{Directory, WorkerVersion},
     task::Notice,
 };
 
@@ -252,9 +252,18 @@ impl Queues {
         if !all_versions {
             return self.queues.get(key).map(|entry| entry.queue.describe(now));
         }
+        self.describe_versions(now, key).into_values().reduce(Description::merge)
+    }
+
+    /// Describes each version of the key's task queue that has been used recently.
+    pub fn describe_versions(
+        &self,
+        now: Time,
+        key: &QueueKey,
+    ) -> BTreeMap<Option<WorkerVersion>, Description> {
         let first = key.of_version(None);
         let versions = self.queues.range(first..).take_while(|(other, _)| other.is_same_task_queue(key));
-        versions.map(|(_, entry)| entry.queue.describe(now)).reduce(Description::merge)
+        versions.map(|(key, entry)| (key.version.as_deref().cloned(), entry.queue.describe(now))).collect()
     }
 
     /// Statistics of the non-sticky queues that have a backlog.

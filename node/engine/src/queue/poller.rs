@@ -12,8 +12,6 @@ use everlog_proto::api::{
 use super::{LONG_POLL, LONG_POLL_MARGIN};
 use crate::base::time::Time;
 
-/// For how long a poller is listed after its last poll.
-const POLLER_LISTED: Duration = Duration::from_secs(5 * 60);
 /// Maximum pollers listed per queue.
 const POLLERS_LISTED_MAX: usize = 1_000;
 /// The rate shown for a poller that has set none: Temporal's default.
@@ -33,6 +31,8 @@ pub struct Poller {
     pub request_id: String,
     /// The caller's deadline.
     pub deadline: Option<Time>,
+    /// How long the worker is listed after this poll.
+    pub listed_for: Duration,
     /// The worker's rate limit for the whole queue. Only activity queues use it.
     pub max_tasks_per_second: Option<f64>,
     pub version_capabilities: Option<WorkerVersionCapabilities>,
@@ -134,6 +134,7 @@ pub(super) struct PollerHistory {
 #[derive(Debug)]
 struct Seen {
     at: Time,
+    until: Time,
     version_capabilities: Option<WorkerVersionCapabilities>,
     deployment_options: Option<WorkerDeploymentOptions>,
 }
@@ -141,17 +142,18 @@ struct Seen {
 impl PollerHistory {
     pub(super) fn seen(&mut self, now: Time, poller: &Poller) {
         if let Some(seen) = self.pollers.get_mut(&poller.identity) {
-            seen.at = now;
+            (seen.at, seen.until) = (now, now + poller.listed_for);
             return;
         }
         if self.pollers.len() >= POLLERS_LISTED_MAX {
-            self.pollers.retain(|_, seen| now < seen.at + POLLER_LISTED);
+            self.pollers.retain(|_, seen| now < seen.until);
         }
         if self.pollers.len() >= POLLERS_LISTED_MAX {
             return;
         }
         let seen = Seen {
             at: now,
+            until: now + poller.listed_for,
             version_capabilities: poller.version_capabilities.clone(),
             deployment_options: poller.deployment_options.clone(),
         };
@@ -168,8 +170,7 @@ impl PollerHistory {
 
     /// The pollers for DescribeTaskQueue, most recent first.
     pub(super) fn list(&self, now: Time, rate: Option<f64>) -> Vec<PollerInfo> {
-        let mut seen: Vec<_> =
-            self.pollers.iter().filter(|(_, seen)| now < seen.at + POLLER_LISTED).collect();
+        let mut seen: Vec<_> = self.pollers.iter().filter(|(_, seen)| now < seen.until).collect();
         seen.sort_by_key(|(_, seen)| std::cmp::Reverse(seen.at));
         seen.into_iter().map(|(identity, seen)| info(identity, seen, rate)).collect()
     }

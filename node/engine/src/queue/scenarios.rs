@@ -56,6 +56,7 @@ impl Runner {
                     worker_instance_key: option("instance").unwrap_or_default().to_owned(),
                     deadline: number("deadline").map(seconds),
                     max_tasks_per_second: number("rate"),
+                    listed_for: std::time::Duration::from_secs(5 * 60),
                     ..Poller::default()
                 };
                 self.queues.poll(self.now, &queue(), poller);

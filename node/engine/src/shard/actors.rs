@@ -4,6 +4,9 @@
 //! that arrive meanwhile are decided together after the commit. An idle actor is evicted, and its rows wake it again.
 //! If it has outstanding offers or messages it is *parked* instead: only their retry state is kept. Stored tasks need
 //! no actor: see [`super::backlogs`].
+//!
+//! The actors of a *suspended* namespace finish the requests that they have, and then accept no more, are not woken and
+//! send nothing. They keep their state, so a worker can still complete its task when the namespace resumes.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -289,6 +292,8 @@ pub(super) struct Actors<A: Actor> {
     are_rows_first: bool,
     /// When the sweep continues. It commits nothing, so it is paced by time instead of by the log.
     sweep_at: Time,
+    /// The ids of the suspended namespaces.
+    suspended: Arc<BTreeSet<String>>,
 }
 
 impl<A: Actor> Default for Actors<A> {
@@ -308,6 +313,7 @@ impl<A: Actor> Default for Actors<A> {
             throttled_until: Time(0),
             are_rows_first: false,
             sweep_at: Time(0),
+            suspended: Arc::default(),
         }
     }
 }
@@ -335,9 +341,37 @@ impl<A: Actor> Actors<A> {
         }
     }
 
+    /// Replaces the suspended namespaces. Returns whether any has resumed; its rows must then be scanned again.
+    pub(super) fn suspend(
+        &mut self,
+        now: Time,
+        namespaces: Arc<BTreeSet<String>>,
+        proposer: &mut Proposer,
+    ) -> bool {
+        let before = std::mem::replace(&mut self.suspended, namespaces);
+        if Arc::ptr_eq(&before, &self.suspended) || before.is_subset(&self.suspended) {
+            return false;
+        }
+        let keys = self.active.keys().chain(self.parked.keys());
+        let keys: Vec<_> = keys.filter(|key| before.contains(key.named().1)).cloned().collect();
+        for key in keys {
+            self.touch(now, &key, proposer);
+            self.reschedule(key, now);
+        }
+        true
+    }
+
+    fn is_suspended(&self, key: &A::Key) -> bool {
+        self.suspended.contains(key.named().1)
+    }
+
     /// Drops all leader-only state. Returns the waiting calls.
     pub(super) fn step_down(&mut self) -> Vec<Call> {
-        let empty = Actors { idle_bytes_max: self.idle_bytes_max, ..Actors::default() };
+        let empty = Actors {
+            idle_bytes_max: self.idle_bytes_max,
+            suspended: self.suspended.clone(),
+            ..Actors::default()
+        };
         let active = std::mem::replace(self, empty).active.into_values();
         let calls = active.flat_map(|active| {
             let waiting = active.waiting.into_iter().filter_map(|waiting| match waiting {
@@ -361,6 +395,10 @@ impl<A: Actor> Actors<A> {
     ) {
         if !proposer.is_leader() {
             return proposer.reply(call, Err(not_leader()));
+        }
+        if self.is_suspended(key) {
+            // Retryable, so that a message from another namespace waits for the restore.
+            return proposer.reply(call, Err(Reject::Unavailable("the namespace is soft-deleted".into())));
         }
         let active = self.activate(key, reader);
         if active.waiting.len() + active.actor.watchers() >= ACTOR_WAITING_MAX {
@@ -395,6 +433,9 @@ impl<A: Actor> Actors<A> {
         reader: &dyn StateReader,
         proposer: &mut Proposer,
     ) {
+        if self.is_suspended(key) {
+            return;
+        }
         self.activate(key, reader).actor.load_run(run_id, reader);
         self.push_wake(key);
         self.touch(now, key, proposer);
@@ -415,6 +456,9 @@ impl<A: Actor> Actors<A> {
         reader: &dyn StateReader,
         proposer: &mut Proposer,
     ) {
+        if self.is_suspended(key) {
+            return;
+        }
         self.activate(key, reader).actor.load_run(run_id, reader);
         self.touch(now, key, proposer);
     }
@@ -457,7 +501,7 @@ impl<A: Actor> Actors<A> {
         {
             budget -= 1;
             self.wakes.pop_first();
-            if self.repeat(now, &key, proposer) {
+            if self.is_suspended(&key) || self.repeat(now, &key, proposer) {
                 continue;
             }
             let active = self.activate(&key, reader);
@@ -676,6 +720,7 @@ impl<A: Actor> Actors<A> {
 
     /// Updates the actor's entries in the ready, wake-up and idle sets, and sends its due offers and messages.
     fn touch(&mut self, now: Time, key: &A::Key, proposer: &mut Proposer) {
+        let is_suspended = self.is_suspended(key);
         let Some(active) = self.active.get_mut(key) else { return };
         if let Some(old) = active.wake.take() {
             self.wakes.remove(&(old, key.clone()));
@@ -689,7 +734,7 @@ impl<A: Actor> Actors<A> {
         if !active.waiting.is_empty() {
             self.ready.insert(key.clone());
             // Under steady load the mailbox is never empty at a commit.
-            if *active.busy_since.get_or_insert(now) + BUSY_MAX <= now {
+            if !is_suspended && *active.busy_since.get_or_insert(now) + BUSY_MAX <= now {
                 active.busy_since = Some(now);
                 active.actor.send_pending(key, now, proposer);
                 if active.actor.wake_at(now).is_some_and(|at| at <= now) {
@@ -700,7 +745,9 @@ impl<A: Actor> Actors<A> {
         }
         active.busy_since = None;
         self.woken -= usize::from(std::mem::take(&mut active.woken));
-        active.actor.send_pending(key, now, proposer);
+        if !is_suspended {
+            active.actor.send_pending(key, now, proposer);
+        }
         let repeated = active.actor.outgoing().filter_map(|(_, outgoing)| outgoing.again_at()).min();
         active.wake = active.actor.wake_at(now).into_iter().chain(repeated).min();
         if let Some(wake) = active.wake {

@@ -9,7 +9,7 @@ use crate::{
         limits::Limits,
         rows::{self, Row},
     },
-    deployment::{self, DeploymentKey, DeploymentState},
+    deployment::{self, DeploymentKey, DeploymentState, WorkerVersion, state::PolledQueue},
     schedule::{self, ScheduleKey, state::ScheduleState},
     standalone::{self, Standalone, StandaloneKey, StandaloneRun},
     task::Offer,
@@ -30,6 +30,11 @@ pub trait StateReader {
     /// The percentage of workflows for which a ramp routes the queue of this task to another version.
     fn ramp(&self, _task: &Offer) -> f32 {
         0.0
+    }
+
+    /// Whether workers of a version have polled a queue. Deployments are in shard 0, so the answer may be stale.
+    fn has_queue(&self, _namespace_id: &str, _version: &WorkerVersion, _queue: &PolledQueue) -> bool {
+        true
     }
 
     /// Reports a row that cannot be decoded. It is then treated as absent.

@@ -205,6 +205,12 @@ impl Scenario {
                 self.new_leader();
                 Ok(Reply::Done)
             }
+            "soft-delete" | "restore" => {
+                let namespaces =
+                    Arc::new(BTreeSet::from_iter((verb == "soft-delete").then(|| NAMESPACE.to_owned())));
+                self.input(Input::Suspend { namespaces });
+                Ok(Reply::Done)
+            }
             // The clock jumps backward with a leader change.
             "clock-back" => {
                 self.now = self.now - duration(id);

@@ -27,7 +27,7 @@ use crate::{
     deployment::WorkerVersion,
     workflow::{
         decide::import::Import,
-        message::{Message, MessageKey, Outcome},
+        message::{Body, Message, MessageKey, Outcome},
     },
 };
 
@@ -279,9 +279,16 @@ pub enum TaskEnd {
 }
 
 impl Request {
-    /// The versioning overrides that this request sets on an existing run, or on the run that its reset creates.
+    /// The versioning overrides that this request sets.
     pub fn versioning_overrides(&self) -> Vec<&VersioningOverride> {
         let options = match self {
+            Request::Start(start) | Request::UpdateWithStart { start, .. } => {
+                return Vec::from_iter(&start.versioning_override);
+            }
+            Request::SignalWithStart(start) => return Vec::from_iter(&start.versioning_override),
+            Request::Message(message) if let Body::StartChild(child) = &message.body => {
+                return Vec::from_iter(&child.request.versioning_override);
+            }
             Request::UpdateOptions(request) => vec![&request.workflow_execution_options],
             Request::Reset { request, .. } => (request.post_reset_operations.iter())
                 .filter_map(|operation| match &operation.variant {

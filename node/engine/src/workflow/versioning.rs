@@ -4,10 +4,12 @@
 //! version, or auto-upgrading to the deployment's current one. An operator can override this. Only history events
 //! change this part of the mutable state, except for the routing revision.
 
+pub mod validate;
+
 use everlog_proto::api::{
     common::v1::Payload,
     deployment::v1::InheritedAutoUpgradeInfo,
-    enums::v1::{ContinueAsNewVersioningBehavior, TaskQueueType, VersioningBehavior},
+    enums::v1::{ContinueAsNewVersioningBehavior, VersioningBehavior},
     history::v1::{
         DeclinedTargetVersionUpgrade, WorkflowExecutionOptionsUpdatedEventAttributes,
         WorkflowExecutionStartedEventAttributes, WorkflowTaskCompletedEventAttributes,
@@ -24,12 +26,9 @@ use serde::{Deserialize, Serialize};
 use crate::{
     base::{
         payload::{keyword, keywords},
-        reject::Reject,
         shared::Shared,
     },
-    deployment::{
-        Placement, WorkerVersion, directory::Target, name::dotted_or_unversioned, state::PolledQueue,
-    },
+    deployment::{Placement, WorkerVersion, directory::Target, name::dotted_or_unversioned},
     workflow::{execution::Execution, leader_state::StartedTask},
 };
 
@@ -69,26 +68,6 @@ pub enum Override {
 /// Converts an override in any of the API's forms to the newest one, which events use.
 pub fn normalized_override(given: Option<&VersioningOverride>) -> Option<VersioningOverride> {
     Override::from_api(given).as_ref().map(Override::api)
-}
-
-/// Checks that the version of an override polls the workflow's task queue. The oldest form is not checked.
-#[allow(deprecated, reason = "older clients send the older form")]
-pub fn check_queue(
-    given: Option<&VersioningOverride>,
-    queue: &str,
-    polls: impl FnOnce(&WorkerVersion, &PolledQueue) -> bool,
-) -> Result<(), Reject> {
-    let given = given.filter(|given| given.r#override.is_some() || given.deployment.is_none());
-    let Some(Override::Pinned(version) | Override::Once(version)) = Override::from_api(given) else {
-        return Ok(());
-    };
-    if polls(&version, &PolledQueue { name: queue.to_owned(), kind: TaskQueueType::Workflow as i32 }) {
-        return Ok(());
-    }
-    Err(Reject::FailedPrecondition(format!(
-        "Pinned version '{}' is not present in task queue '{queue}' of type 'Workflow'",
-        version.colon()
-    )))
 }
 
 impl Override {
@@ -195,11 +174,10 @@ impl Versioning {
         }
     }
 
-    /// Like [`Self::inherited`], except that a pending one-time override is passed on as such.
+    /// Like [`Self::inherited`], except that a pending one-time override is passed on too.
     pub fn inherited_by_child(&self) -> Inherited {
         let Some(once @ Override::Once(_)) = &self.manual_override else { return self.inherited() };
-        let without = Versioning { manual_override: None, ..self.clone() };
-        Inherited { manual_override: Some(once.clone()), ..without.inherited() }
+        Inherited { manual_override: Some(once.clone()), ..self.inherited() }
     }
 
     /// Whether a pinned run is to be told that its task queue now has this target.

@@ -8,6 +8,7 @@ use everlog_engine::{
         limits::Limits,
         rows::{self, Row},
     },
+    deployment::{WorkerVersion, state::PolledQueue},
     queue,
     shard::StateReader,
     standalone::{self, Standalone, StandaloneRun},
@@ -57,6 +58,10 @@ impl StateReader for NodeWorld {
 
     fn ramp(&self, task: &Offer) -> f32 {
         queue::ramp(&self.machine.deployments().read(), task)
+    }
+
+    fn has_queue(&self, namespace_id: &str, version: &WorkerVersion, queue: &PolledQueue) -> bool {
+        self.machine.deployments().read().has_queue(namespace_id, version, queue)
     }
 
     fn unreadable(&self, what: &dyn Debug, error: &dyn Debug) {

@@ -1,6 +1,9 @@
 //! An in-memory copy of all worker deployments, which shard 0 replicates to every node. Routing a task needs no RPC.
 
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
+use std::{
+    collections::BTreeSet,
+    sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard},
+};
 
 use everlog_engine::{
     base::{
@@ -8,6 +11,7 @@ use everlog_engine::{
         rows::{self, Kind},
     },
     deployment::{self, DeploymentKey, DeploymentState, Directory},
+    entity::entry::Entry,
 };
 use everlog_raft_store::Tables;
 use tokio::sync::watch;
@@ -16,6 +20,8 @@ use tokio::sync::watch;
 pub struct Deployments {
     directory: RwLock<Directory>,
     changes: watch::Sender<()>,
+    /// Drained or inactive versions to which runs of this node's shards are pinned. A subset of the directory's.
+    used_again: Mutex<BTreeSet<(DeploymentKey, String)>>,
 }
 
 impl Deployments {
@@ -26,6 +32,26 @@ impl Deployments {
     /// Signals each applied change.
     pub fn changes(&self) -> watch::Receiver<()> {
         self.changes.subscribe()
+    }
+
+    /// Notes the unused versions to which an entry leaves open runs pinned, whichever request has pinned them.
+    pub fn note_pinned(&self, entry: &Entry) {
+        let runs = entry.of_runs().filter_map(|change| change.prepared.as_ref());
+        for run in runs.filter(|run| run.versioning.is_pinned() && run.is_running()) {
+            let Some(version) = run.versioning.version() else { continue };
+            let key = DeploymentKey::new(&run.key().workflow.namespace_id, &version.deployment);
+            if self.read().get(&key).is_some_and(|state| state.is_unused(&version.build_id)) {
+                self.used_again
+                    .lock()
+                    .unwrap_or_else(PoisonError::into_inner)
+                    .insert((key, version.build_id.clone()));
+            }
+        }
+    }
+
+    /// Takes the versions that [`Self::note_pinned`] has noted, by deployment and build id.
+    pub fn take_used_again(&self) -> BTreeSet<(DeploymentKey, String)> {
+        std::mem::take(&mut self.used_again.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     pub(super) fn put(&self, state: &Arc<DeploymentState>) {

@@ -16,6 +16,7 @@ use everlog_engine::{
     },
     visibility::{Part, Purpose, Row},
 };
+use everlog_proto::api::enums::v1::ExecutionType;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use crate::services::visibility::ListQuery;
@@ -39,13 +40,15 @@ pub(super) struct JobId {
     run_id: String,
 }
 
+/// The batches to drive. Those of a soft-deleted namespace wait for its restore.
 pub(super) fn running(cluster: &Cluster) -> Vec<JobId> {
     let id = |batch: &Arc<Batch>| JobId {
         namespace_id: batch.namespace_id.clone(),
         job_id: batch.job_id.clone(),
         run_id: batch.run_id.clone(),
     };
-    cluster.batches.values().filter(|batch| batch.is_running()).map(id).collect()
+    let running = cluster.batches.values().filter(|batch| batch.is_running());
+    running.filter(|batch| !cluster.soft_deleted.contains(&batch.namespace_id)).map(id).collect()
 }
 
 /// The result of the previous [`Action`].
@@ -184,8 +187,12 @@ impl Job {
 
 /// `LIMIT` and `ORDER BY` are rejected, which fails the batch before it has touched anything.
 fn query(batch: &Batch) -> ListQuery {
-    ListQuery::new(ListKind::Workflows, &batch.namespace_id, &batch.request.visibility_query)
-        .with(Purpose::Match, batch.start_time)
+    let kind = match batches::target_type(&batch.request) {
+        ExecutionType::Activity => ListKind::Activities,
+        ExecutionType::NexusOperation => ListKind::Operations,
+        _ => ListKind::Workflows,
+    };
+    ListQuery::new(kind, &batch.namespace_id, &batch.filter()).with(Purpose::Match, batch.start_time)
 }
 
 fn listed_page(batch: &Batch, part: Part) -> Page {
@@ -284,6 +291,14 @@ mod tests {
                 "after {steps}"
             );
         }
+    }
+
+    #[test]
+    fn a_batch_waits_while_its_namespace_is_soft_deleted() {
+        let mut cluster = cluster_with_batch(0..1);
+        assert_eq!(running(&cluster).len(), 1);
+        Arc::make_mut(&mut cluster.soft_deleted).insert("namespace".into());
+        assert!(running(&cluster).is_empty());
     }
 
     #[test]

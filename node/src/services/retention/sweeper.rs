@@ -157,7 +157,8 @@ impl Sweeper {
     }
 
     fn list(&mut self, observed: &Observed<'_>, namespace_id: String, after: Vec<u8>) -> Action {
-        let namespace = observed.cluster.namespace_by_id(&namespace_id).ok();
+        let namespace =
+            observed.cluster.namespace_by_id(&namespace_id).ok().filter(|it| !it.is_soft_deleted());
         let Some(cutoff) = namespace.and_then(|it| observed.now.since(Time(0)).checked_sub(it.retention))
         else {
             return self.finish(observed, &namespace_id);

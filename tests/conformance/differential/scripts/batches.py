@@ -294,3 +294,32 @@ def one_at_a_time(t):
     start_batch(t, "c", executions=executions(t), cancellation_operation={})
     t.until(lambda: t.quiet("DescribeBatchOperation", job_id="c").state != 1, "the end of the batch")
     t.runs = {}
+
+
+@script(seconds=3)
+def query_matches_closed_workflows(t):
+    """An operation that needs a running workflow skips the closed matches, and does not count them."""
+    running = several(t)
+    t.terminate(t.other("1"))
+    t.until(lambda: t.quiet("CountWorkflowExecutions", query=running).count == 2, "the list")
+    start_batch(t, visibility_query="WorkflowType = 'probe' OR WorkflowId = 'x'", signal_operation={"signal": "go"})
+    done(t)
+
+
+@script(seconds=3)
+def query_matches_a_paused_workflow(t):
+    """A paused workflow is open too."""
+    running = several(t, 2)
+    t.call("PauseWorkflowExecution", workflow_id=t.other("1"), request_id="p")
+    t.until(lambda: t.quiet("CountWorkflowExecutions", query=running).count == 1, "the list")
+    start_batch(t, visibility_query="WorkflowType = 'probe'", termination_operation={})
+    done(t)
+    endings(t)
+
+
+@script(seconds=3)
+def activity_options_restored(t):
+    """A batch that restores the options may have no options message, not even the empty one that the CLI sends."""
+    own_namespace(t)
+    both = {"type": "work", "restore_original": True, "activity_options": {}, "update_mask": {}}
+    start_batch(t, "b", executions=executions(t, 1), update_activity_options_operation=both)

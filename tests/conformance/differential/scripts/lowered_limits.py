@@ -19,8 +19,9 @@ from ..commands import (
     upsert_search_attributes,
 )
 from ..lowered import (
-    ATTRIBUTE_BYTES,
     ATTRIBUTES_BYTES,
+    ATTRIBUTE_BYTES,
+    FAIRNESS_OVERRIDES,
     MEMO_BYTES,
     NEXUS_HEADER_BYTES,
     PENDING,
@@ -286,3 +287,24 @@ def search_attributes(t):
         t.until_event("CHILD_WORKFLOW_EXECUTION_STARTED", workflow_id=t.other(f"parent-{size}"))
         # The new run has a short first workflow task backoff.
         t.until_event("WORKFLOW_TASK_SCHEDULED", workflow_id=t.other(f"continued-{size}"))
+
+
+@script(lowered=True)
+def fairness_overrides(t):
+    """The limit applies to a request and to a queue."""
+    for keys in (range(FAIRNESS_OVERRIDES + 1), range(FAIRNESS_OVERRIDES), [FAIRNESS_OVERRIDES]):
+        weights = {str(key): 2 for key in keys}
+        t.call("UpdateTaskQueueConfig", task_queue=t.queue, task_queue_type=2, set_fairness_weight_overrides=weights)
+
+
+@script(seconds=6, lowered=True)
+def poller_history(t):
+    """A poller is listed for `matching.PollerHistoryTTL` after its last poll."""
+    t.start()
+    t.step(complete_workflow())
+
+    def pollers():
+        return len(t.quiet("DescribeTaskQueue", task_queue={"name": t.queue}).pollers)
+
+    t.note("pollers", pollers())
+    t.until(lambda: pollers() == 0, "an empty list")

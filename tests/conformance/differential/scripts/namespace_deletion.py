@@ -1,7 +1,12 @@
 """Namespace deletion."""
 
+import contextlib
+
+from harness import wire
+
 from ..case import script
 from ..commands import seconds
+from ..lowered import PROTECTED_NAMESPACE
 from .namespaces import DAY, until_usable
 
 
@@ -52,3 +57,15 @@ def by_id(t):
     ).deleted_namespace
     t.note("its new name", deleted[:-5])
     t.note("its state", t.quiet("DescribeNamespace", namespace=deleted).namespace_info.state)
+
+
+@script(seconds=3, lowered=True)
+def protected(t):
+    """A namespace in `worker.protectedNamespaces` is deleted neither by name nor by id."""
+    t.namespace = PROTECTED_NAMESPACE
+    # It exists if this script is repeated.
+    with contextlib.suppress(wire.Failure):
+        t.quiet("RegisterNamespace", workflow_execution_retention_period=seconds(DAY))
+    t.call("DeleteNamespace")
+    t.call("DeleteNamespace", namespace=None, namespace_id=t.quiet("DescribeNamespace").namespace_info.id)
+    t.note("its state", t.quiet("DescribeNamespace").namespace_info.state)

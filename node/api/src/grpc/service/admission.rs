@@ -79,6 +79,9 @@ namespace_requests! {
     UpdateNamespaceRequest,
     DeprecateNamespaceRequest,
     operator::DeleteNamespaceRequest: namespace_id,
+    operator::SoftDeleteNamespaceRequest: namespace_id,
+    operator::RestoreNamespaceRequest: namespace_id,
+    operator::DescribeNamespaceRestoreRequest: namespace_id,
     operator::ListSearchAttributesRequest,
     operator::AddSearchAttributesRequest,
     operator::RemoveSearchAttributesRequest,
@@ -238,6 +241,9 @@ fn is_cleanup(operation: &start_batch_operation_request::Operation) -> bool {
             | CancelActivitiesOperation(_)
             | TerminateActivitiesOperation(_)
             | DeleteActivitiesOperation(_)
+            | CancelNexusOperationsOperation(_)
+            | TerminateNexusOperationsOperation(_)
+            | DeleteNexusOperationsOperation(_)
     )
 }
 

@@ -362,6 +362,8 @@ fn a_namespace_is_described_as_the_api_shows_it() {
                             standalone_activity_start_delay: false,
                             standalone_activity_batch_operations: false,
                             standalone_activity_operator_commands: false,
+                            standalone_nexus_operation_batch_operations: false,
+                            standalone_nexus_operation_nexus_handler_callbacks: false,
                         },
                     ),
                     limits: Some(

@@ -17,7 +17,7 @@ fn configure(request: UpdateTaskQueueConfigRequest) -> Request {
         identity: "me".into(),
         ..request
     };
-    Request::ConfigureTaskQueue { namespace_id: "n".into(), request: Proto(request) }
+    Request::ConfigureTaskQueue { namespace_id: "n".into(), request: Proto(request), weights_max: 1_000 }
 }
 
 fn rate(requests_per_second: Option<f32>) -> Option<RateLimitUpdate> {

@@ -5,6 +5,8 @@ use std::{
     sync::{Arc, LazyLock},
 };
 
+use everlog_proto::api::{taskqueue::v1::TaskQueue, workflow::v1::VersioningOverride};
+
 use super::{
     super::{Call, CallReply, StateReader, actors::Batch, proposer::validate},
     Run, Watcher, Workflow, dedup, reset,
@@ -23,7 +25,7 @@ use crate::{
         apply::apply,
         clock_rollback,
         decide::{
-            self, Before, deliver,
+            self, Before, child, deliver,
             start::{self, StartDecided},
             update::{self, WithStart},
         },
@@ -35,6 +37,7 @@ use crate::{
         request::{ActivityRef, HistoryPrefix, Request},
         run_rows,
         transaction::{NewRun, Transaction},
+        versioning::validate::{check_fields, check_queue, pins_current_version},
     },
 };
 
@@ -122,6 +125,7 @@ impl Batch<RunChanges> {
         if let Some(reply) = dedup::answer(workflow, request, ctx.now, reader) {
             return Ok(Some(reply));
         }
+        check_overrides(workflow, request, reader)?;
         match request {
             Request::Start(start) => {
                 let current = current_transaction(workflow, ctx);
@@ -295,6 +299,11 @@ impl Batch<RunChanges> {
             if is_there && !mutant::is(Mutant::ChildStartedTwice) {
                 return outcome(Outcome::Started { run_id: start.run_id.clone() });
             }
+            if let Some(given) = &start.request.versioning_override
+                && check_new_override(workflow, given, start.request.task_queue.as_ref(), reader).is_err()
+            {
+                return outcome(Outcome::Failed { cause: child::INVALID_OVERRIDE });
+            }
             let current = current_transaction(workflow, ctx);
             return match start::start_child(ctx, &workflow.key, current, message, start) {
                 Ok(decided) => self.take_start(workflow, decided).map(Some),
@@ -443,6 +452,51 @@ fn has_taken_over(execution: &Execution, message: &Message) -> bool {
         child.is_some_and(|child| message::first_run_id(execution, id, child) == first_run_id)
     };
     message.is_for_chain_of(execution) || message.sending_child().is_some_and(is_parent)
+}
+
+/// Validates the versioning overrides of a request, whether it comes from a client, a batch or a schedule.
+fn check_overrides(
+    workflow: &mut Workflow,
+    request: &Request,
+    reader: &dyn StateReader,
+) -> Result<(), Reject> {
+    for given in request.versioning_overrides() {
+        let of_new_run = |queue: Option<&TaskQueue>| check_new_override(workflow, given, queue, reader);
+        let (execution, is_reset) = match request {
+            Request::Start(start) => return of_new_run(start.task_queue.as_ref()),
+            Request::SignalWithStart(start) => return of_new_run(start.task_queue.as_ref()),
+            Request::UpdateWithStart { start, .. } => {
+                return of_new_run(start.task_queue.as_ref())
+                    .map_err(|reject| Reject::StartRejected(Box::new(reject)));
+            }
+            Request::UpdateOptions(update) if !pins_current_version(given) => {
+                (&update.workflow_execution, false)
+            }
+            Request::Reset { request, .. } => (&request.workflow_execution, true),
+            // A child's override is checked once its start is known not to be a duplicate.
+            _ => return Ok(()),
+        };
+        check_fields(given).map_err(Reject::InvalidArgument)?;
+        let run_id = find_run(workflow, execution.as_ref().map_or("", |it| &it.run_id), reader)?;
+        if let Some(run) = workflow.runs.get(&run_id).filter(|run| is_reset || run.execution.is_running()) {
+            check_queue(given, run.execution.task_queue(), |version, queue| {
+                reader.has_queue(&workflow.key.namespace_id, version, queue)
+            })?;
+        }
+    }
+    Ok(())
+}
+
+/// Validates the override with which a run is to start on a task queue.
+fn check_new_override(
+    workflow: &Workflow,
+    given: &VersioningOverride,
+    queue: Option<&TaskQueue>,
+    reader: &dyn StateReader,
+) -> Result<(), Reject> {
+    check_fields(given).map_err(Reject::InvalidArgument)?;
+    let queue = queue.map_or("", |queue| &queue.name);
+    check_queue(given, queue, |version, queue| reader.has_queue(&workflow.key.namespace_id, version, queue))
 }
 
 /// Validates the records of a decision, including those of a successor run.

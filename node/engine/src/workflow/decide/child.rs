@@ -37,7 +37,7 @@ use crate::{
         message::{self, Message, Outcome},
         record::InternalRecord,
         transaction::Transaction,
-        versioning::normalized_override,
+        versioning::{normalized_override, validate::check_fields},
     },
 };
 
@@ -179,6 +179,9 @@ fn checked(
     if let Some(error) = activity::priority_error(a.priority.as_ref()) {
         return bad(error.to_owned());
     }
+    if let Some(Err(error)) = a.versioning_override.as_ref().map(check_fields) {
+        return bad(error);
+    }
     let queue = a.task_queue.as_ref().map_or("", |queue| &queue.name);
     if let Some(error) = command::queue_error(queue, limits) {
         return bad(format!(
@@ -285,6 +288,7 @@ pub fn not_started(tx: &mut Transaction<'_>, initiated_event_id: i64, cause: i32
     workflow_task::schedule_if_needed(tx);
 }
 
+pub const INVALID_OVERRIDE: i32 = StartChildWorkflowExecutionFailedCause::InvalidVersioningOverride as i32;
 pub const ALREADY_EXISTS: i32 = StartChildWorkflowExecutionFailedCause::WorkflowAlreadyExists as i32;
 
 /// Whether this child run belongs to the parent and may proceed. Records its start if that is still missing.

@@ -15,6 +15,7 @@ mod last_task;
 mod nexus;
 mod pauses;
 mod resets;
+mod soft_delete;
 mod sticky;
 mod time_skipping;
 mod versions;

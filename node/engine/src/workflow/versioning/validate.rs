@@ -1,57 +1,51 @@
-//! Validation of versioning overrides.
+//! Validation of versioning overrides. The error messages are Temporal's.
 
-use everlog_engine::{
-    deployment::{DeploymentKey, WorkerVersion},
-    workflow::versioning,
-};
 use everlog_proto::api::{
-    enums::v1::VersioningBehavior,
+    enums::v1::{TaskQueueType, VersioningBehavior},
     workflow::v1::{
         VersioningOverride,
         versioning_override::{Override as ApiOverride, PinnedOverrideBehavior},
     },
 };
-use tonic::Status;
 
-use crate::{call::Scope, methods::deployment::bad_version, status};
+use super::Override;
+use crate::{
+    base::reject::Reject,
+    deployment::{WorkerVersion, name::invalid_dotted, state::PolledQueue},
+};
 
-/// Validates an override, and checks that its version polls the workflow's queue.
-pub(crate) fn check_override(
-    scope: &Scope,
-    given: Option<&VersioningOverride>,
+/// Checks that the version of an override polls the workflow's task queue. The oldest form is not checked.
+#[allow(deprecated, reason = "older clients send the older form")]
+pub fn check_queue(
+    given: &VersioningOverride,
     queue: &str,
-) -> Result<(), Status> {
-    check_override_fields(given)?;
-    check_queue(scope, given, queue)
-}
-
-/// Checks that an override's version polls the workflow's queue.
-pub(crate) fn check_queue(
-    scope: &Scope,
-    given: Option<&VersioningOverride>,
-    queue: &str,
-) -> Result<(), Status> {
-    let checked = versioning::check_queue(given, queue, |version, polled| {
-        let key = DeploymentKey::new(scope.namespace_id(), &version.deployment);
-        let known = scope.call.shared.backend.versioning.deployment(&key);
-        known.is_some_and(|state| state.has_queue(&version.build_id, polled))
-    });
-    checked.map_err(status::of_reject)
-}
-
-/// Returns whether an override pins a run to the version that it is currently on.
-pub(crate) fn pins_current_version(given: Option<&VersioningOverride>) -> bool {
-    let Some(ApiOverride::Pinned(pinned)) = given.and_then(|given| given.r#override.as_ref()) else {
-        return false;
+    polls: impl FnOnce(&WorkerVersion, &PolledQueue) -> bool,
+) -> Result<(), Reject> {
+    let is_checked = given.r#override.is_some() || given.deployment.is_none();
+    let Some(Override::Pinned(version) | Override::Once(version)) =
+        Override::from_api(is_checked.then_some(given))
+    else {
+        return Ok(());
     };
+    if polls(&version, &PolledQueue { name: queue.to_owned(), kind: TaskQueueType::Workflow as i32 }) {
+        return Ok(());
+    }
+    Err(Reject::FailedPrecondition(format!(
+        "Pinned version '{}' is not present in task queue '{queue}' of type 'Workflow'",
+        version.colon()
+    )))
+}
+
+/// Whether an override pins a run to the version that it is currently on.
+pub fn pins_current_version(given: &VersioningOverride) -> bool {
+    let Some(ApiOverride::Pinned(pinned)) = &given.r#override else { return false };
     pinned.version.is_none() && pinned.behavior != PinnedOverrideBehavior::Unspecified as i32
 }
 
 /// Validates the fields of an override, without looking up its deployment.
 #[allow(deprecated, reason = "older clients send the older form")]
-pub(crate) fn check_override_fields(given: Option<&VersioningOverride>) -> Result<(), Status> {
-    let Some(given) = given else { return Ok(()) };
-    let invalid = |why: &str| Err(Status::invalid_argument(why));
+pub fn check_fields(given: &VersioningOverride) -> Result<(), String> {
+    let invalid = |why: &str| Err(why.to_owned());
     match &given.r#override {
         Some(ApiOverride::Pinned(pinned)) => {
             if pinned.version.is_none() {
@@ -83,7 +77,7 @@ pub(crate) fn check_override_fields(given: Option<&VersioningOverride>) -> Resul
             invalid("must provide deployment (deprecated) or pinned version if behavior is 'PINNED'")
         }
         VersioningBehavior::Pinned if WorkerVersion::from_dotted(&given.pinned_version).is_none() => {
-            Err(bad_version(&given.pinned_version))
+            Err(invalid_dotted(&given.pinned_version))
         }
         VersioningBehavior::Pinned => Ok(()),
     }

@@ -1,0 +1,155 @@
+//! Drainage of the deployment versions that are neither current nor ramping.
+//!
+//! A version is drained when no open workflow is pinned to it, which the leader of shard 0 checks periodically. An
+//! override, a reset or an import can pin a workflow to it later. The node that leads the workflow's shard reports
+//! that, and the version drains again. A report can be late or lost, so a version is also checked before its removal.
+
+use std::time::Duration;
+
+use everlog_api::backend::ListKind;
+use everlog_engine::{
+    base::reject::Reject,
+    deployment::{
+        DeploymentKey, WorkerVersion,
+        request::{DeploymentRequest, DrainageTimes},
+    },
+    visibility::quoted,
+};
+use everlog_proto::api::enums::v1::VersionDrainageStatus;
+use serde::{Deserialize, Serialize};
+
+use super::visibility::{self, ListQuery};
+use crate::runtime::{
+    cluster::CLUSTER_SHARD,
+    context::NodeContext,
+    retry::Retry,
+    rpc::{Handlers, rpcs},
+};
+
+const CHECK_EVERY: Duration = Duration::from_secs(1);
+
+/// Reports that an open workflow is pinned to a version that counts as drained or inactive.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct ReportPinned {
+    key: DeploymentKey,
+    build_id: String,
+}
+
+rpcs! { ReportPinned => (); }
+
+pub fn register(handlers: &mut Handlers, context: &NodeContext) {
+    handlers.add(context, async |context, ReportPinned { key, build_id }| {
+        record(&context, &key, &build_id, true).await
+    });
+}
+
+/// Reports the unused versions to which this node's shards have pinned workflows. Runs forever.
+pub async fn report_used_again(context: NodeContext) {
+    loop {
+        tokio::time::sleep(CHECK_EVERY).await;
+        for (key, build_id) in context.machine.deployments().take_used_again() {
+            let report = ReportPinned { key, build_id };
+            let send = || context.rpc.call_leader(CLUSTER_SHARD, report.clone());
+            if let Err(reject) = Retry::LEADER_CHANGE.run(send).await {
+                tracing::debug!(?reject, "cannot report that a version has a pinned workflow");
+            }
+        }
+    }
+}
+
+/// Checks the versions that are due, while this node is the leader of shard 0. Runs forever.
+pub async fn watch(context: NodeContext, times: DrainageTimes) {
+    let mut checked_all = context.clock.time();
+    loop {
+        tokio::time::sleep(CHECK_EVERY).await;
+        if !context.router.is_leader(CLUSTER_SHARD) {
+            continue;
+        }
+        let checks_all = checked_all + times.refresh <= context.clock.time();
+        if checks_all {
+            checked_all = context.clock.time();
+        }
+        for (key, build_id) in due(&context, times, checks_all) {
+            if let Err(reject) = check(&context, &key, &build_id).await {
+                tracing::debug!(?reject, "cannot check the drainage of a version");
+            }
+        }
+    }
+}
+
+/// Makes the versions that a request could remove drain again if they have workflows. Call it on the leader of shard 0.
+pub async fn check_before(
+    context: &NodeContext,
+    key: &DeploymentKey,
+    request: &DeploymentRequest,
+) -> Result<(), Reject> {
+    let removable = || Some(request.may_remove(context.machine.deployments().read().get(key)?)?.to_owned());
+    while let Some(build_id) = removable()
+        && has_pinned_workflows(context, key, &build_id).await?
+    {
+        // In a task of its own, so that the audit log does not show this as the caller's change.
+        let (context, key) = (context.clone(), key.clone());
+        let recorded = tokio::spawn(async move { record(&context, &key, &build_id, true).await });
+        recorded.await.map_err(|error| Reject::Unavailable(error.to_string()))??;
+    }
+    Ok(())
+}
+
+/// The versions to check. `checks_all` includes the drained and inactive ones.
+fn due(context: &NodeContext, times: DrainageTimes, checks_all: bool) -> Vec<(DeploymentKey, String)> {
+    let now = context.clock.time();
+    let draining = VersionDrainageStatus::Draining as i32;
+    let soft_deleted = context.cluster.borrow().soft_deleted.clone();
+    let directory = context.machine.deployments().read();
+    let mut due = Vec::new();
+    for state in directory.all().filter(|state| !soft_deleted.contains(state.key.namespace_id())) {
+        for (build_id, version) in &state.versions {
+            let drainage = version.drainage.as_ref().filter(|drainage| drainage.status == draining);
+            let is_due = match drainage {
+                Some(drainage) => times.is_due(drainage.changed, drainage.checked, now),
+                None => checks_all && state.is_unused(build_id),
+            };
+            if is_due {
+                due.push((state.key.clone(), build_id.clone()));
+            }
+        }
+    }
+    due
+}
+
+async fn check(context: &NodeContext, key: &DeploymentKey, build_id: &str) -> Result<(), Reject> {
+    let mut are_open = has_pinned_workflows(context, key, build_id).await?;
+    let is_unused =
+        context.machine.deployments().read().get(key).is_none_or(|state| state.is_unused(build_id));
+    if !are_open && !is_unused {
+        record(context, key, build_id, false).await?;
+        // A workflow that was pinned since the count found the version draining, and was not reported.
+        are_open = has_pinned_workflows(context, key, build_id).await?;
+    }
+    if are_open { record(context, key, build_id, true).await } else { Ok(()) }
+}
+
+async fn record(
+    context: &NodeContext,
+    key: &DeploymentKey,
+    build_id: &str,
+    are_open: bool,
+) -> Result<(), Reject> {
+    let request = DeploymentRequest::Counted { build_id: build_id.to_owned(), are_open };
+    context.call((key.clone(), request)).await.map(drop)
+}
+
+/// Whether any open workflow is pinned to a version. Linearizable.
+async fn has_pinned_workflows(
+    context: &NodeContext,
+    key: &DeploymentKey,
+    build_id: &str,
+) -> Result<bool, Reject> {
+    let name = quoted(&WorkerVersion::new(key.name(), build_id).colon());
+    let query = format!(
+        "TemporalWorkerDeploymentVersion = {name} AND TemporalWorkflowVersioningBehavior = 'Pinned' AND \
+         ExecutionStatus IN ('Running', 'Paused')"
+    );
+    let query = ListQuery::new(ListKind::Workflows, key.namespace_id(), &query);
+    Ok(visibility::count(context, &query).await?.total > 0)
+}
