@@ -6,6 +6,7 @@ pub mod addresses;
 pub mod dynamic_config;
 pub mod in_flight;
 pub mod nesting;
+pub mod pages;
 pub mod quota;
 pub mod rate;
 pub mod search_attributes;

@@ -51,7 +51,7 @@ pub use self::system_endpoint::SystemEndpoint;
 use self::{
     auth::{Authenticator, Requirement},
     backend::Backend,
-    checks::{dynamic_config::DynamicConfig, in_flight::InFlightBytes},
+    checks::{dynamic_config::DynamicConfig, in_flight::InFlightBytes, pages::PageBuffers},
     grpc::service::{EventApi, OperatorApi, TestApi, WorkflowApi},
     http::Http,
     proto::{EVENT_SERVICE, OPERATOR_SERVICE, TEST_SERVICE, WORKFLOW_SERVICE},
@@ -77,6 +77,7 @@ impl Frontend {
         Frontend {
             shared: Arc::new(Shared {
                 in_flight: InFlightBytes::new(backend.node.request_bytes_max()),
+                pages: PageBuffers::new(backend.node.request_bytes_max()),
                 backend,
                 dynamic,
                 observer,

@@ -1,6 +1,7 @@
 //! Scenario tests of the gRPC API against the fake backend.
 
 mod admission;
+mod external_payloads;
 mod history;
 mod namespaces;
 mod routing;

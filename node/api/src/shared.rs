@@ -13,6 +13,7 @@ use crate::{
     checks::{
         dynamic_config::{ApiLimits, DynamicConfig},
         in_flight::{InFlightBytes, LargeRequestLimiter},
+        pages::PageBuffers,
         quota::Quotas,
         rate::RateLimits,
     },
@@ -44,6 +45,7 @@ pub struct Shared {
     pub authenticator: Option<Authenticator>,
     pub in_flight: InFlightBytes,
     pub large_requests: LargeRequestLimiter,
+    pub pages: PageBuffers,
 }
 
 impl Shared {

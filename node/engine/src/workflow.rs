@@ -20,3 +20,4 @@ pub mod request;
 pub mod run_rows;
 pub mod transaction;
 pub mod versioning;
+pub mod worker_command;

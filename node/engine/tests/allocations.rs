@@ -326,6 +326,7 @@ impl Leader {
                     identity,
                     request_id: UUID.into(),
                     build_id: String::new(),
+                    control_queue: String::new(),
                     routing: Default::default(),
                 })
             }

@@ -32,7 +32,7 @@ use tokio::sync::Semaphore;
 use super::{
     context::NodeContext,
     limits::NamespaceLimits,
-    nexus::{self, external::External},
+    nexus::{self, external::External, worker_commands::WorkerCommands},
     overrides,
     rpc::{Handlers, rpcs},
 };
@@ -65,6 +65,7 @@ pub struct Messenger {
     permits: Arc<Semaphore>,
     call_permits: Arc<Semaphore>,
     external: Arc<External>,
+    worker_commands: Arc<WorkerCommands>,
     /// Set later, because the API is created after the shards.
     system: Arc<OnceLock<SystemEndpoint>>,
 }
@@ -74,7 +75,15 @@ impl Messenger {
         let permits = Arc::new(Semaphore::new(IN_FLIGHT_MAX));
         let call_permits = Arc::new(Semaphore::new(CALLS_IN_FLIGHT_MAX));
         let external = Arc::new(External::new(dynamic));
-        Messenger { context, limits, permits, call_permits, external, system: Arc::default() }
+        Messenger {
+            context,
+            limits,
+            permits,
+            call_permits,
+            external,
+            worker_commands: Arc::default(),
+            system: Arc::default(),
+        }
     }
 
     pub fn install(&self, system: SystemEndpoint) {
@@ -96,10 +105,10 @@ impl Messenger {
         });
     }
 
-    /// `None` for a request to another server: [`External`] has permits per destination.
+    /// `None` for a request to another server or a control queue, which have permits per destination.
     fn permits_for(&self, body: &Body) -> Option<&Semaphore> {
         match body {
-            Body::Post(_) => None,
+            Body::Post(_) | Body::WorkerCommands(_) => None,
             Body::NexusCall(call) => {
                 let cluster = self.context.cluster.borrow().clone();
                 let is_external = cluster
@@ -129,6 +138,9 @@ impl Messenger {
         let to = known.namespace_by_id(&message.to.namespace_id).ok();
         let outcome = if let Some(outcome) = self.call_handler(&message).await {
             Ok(outcome)
+        } else if let Body::WorkerCommands(commands) = &message.body {
+            let is_sent = Box::pin(self.worker_commands.send(&self.context, &from.id, commands)).await;
+            Ok(is_sent.then_some(Outcome::Done)?)
         } else if to.is_some() {
             deliver(&self.context, &message).await
         } else {
@@ -207,6 +219,10 @@ pub async fn complete(context: &NodeContext, completion: Completion) -> Result<C
 
 /// The request that reports an outcome to a standalone sender. `None` if the sender is a workflow.
 fn for_standalone(message: &Message, outcome: &Outcome) -> Option<(Kind, StandaloneRequest)> {
+    if message.key == MessageKey::CancelStandaloneActivity {
+        let run_id = message.from.run_id.to_string();
+        return Some((Kind::Activity, StandaloneRequest::CancelCommandSent { run_id }));
+    }
     let Outcome::Nexus(outcome) = outcome else { return None };
     let run_id = message.from.run_id.to_string();
     match message.key {

@@ -6,6 +6,7 @@
 pub mod call;
 pub mod external;
 mod permits;
+pub mod worker_commands;
 
 use std::time::Duration;
 

@@ -337,7 +337,7 @@ async fn first_failure(shards: Vec<ShardHandle>, matching: Matching, tasks: Vec<
 /// Reads Temporal's dynamic configuration keys. Unknown keys yield warnings, since they may come from a Temporal setup.
 fn dynamic_config(config: &Config) -> anyhow::Result<(DynamicConfig, Vec<String>)> {
     let pairs = config.dynamic.iter().map(|(key, value)| {
-        let text = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
+        let text = value.as_str().map_or_else(|| serde_json::json!(value).to_string(), str::to_owned);
         (key.clone(), text)
     });
     Ok(DynamicConfig::read(pairs)?)

@@ -82,6 +82,7 @@ impl NodeBackend {
         let poller = Poller {
             identity: poll.identity,
             worker_instance_key: poll.worker_instance_key,
+            control_queue: poll.control_queue,
             request_id: poll.request_id,
             deadline: Some(self.node.clock.time() + timeout),
             max_tasks_per_second: poll.tasks_per_second_max,

@@ -39,13 +39,13 @@ class Script:
     heavy: bool  # Uses megabytes or thousands of items: it runs last, so that it does not stall other scripts.
 
 
-def script(function=None, *, seconds=1.0, by_default=False, lowered=False, heavy=False):
+def script(function=None, *, seconds=1.0, by_default=False, lowered=False, opted_in=False, heavy=False):
     """Registers a script. Its docstring says what it shows."""
 
     def register(function):
         area = function.__module__.rpartition(".")[2]
         name = f"differential/{area}.{function.__name__}"
-        settings = "default" if by_default else "lowered" if lowered else "usual"
+        settings = "default" if by_default else "lowered" if lowered else "opted in" if opted_in else "usual"
         SCRIPTS.append(Script(name, function.__doc__, function, seconds, settings, heavy))
         return function
 

@@ -49,6 +49,8 @@ UNORDERED = {
 HINTS = {"backlog_count_hint", "poller_scaling_decision", "routing_config_update_state"}
 # Optional capabilities: each server reports its own.
 OFFERS = {"capabilities"}
+# Fields that the pinned Temporal server does not have yet. The part `newer` checks them.
+NEWER = {"propagated_nexus_serialization_context"}
 # Internal ids of Temporal's storage.
 STORAGE = {"task_id_block"}
 # The API's RATE_LIMIT_SOURCE_SYSTEM.
@@ -89,7 +91,7 @@ class Renderer:
             return self.history(message, depth)
         lines = []
         for field, value in message.ListFields():
-            if field.name in HINTS | OFFERS | STORAGE:
+            if field.name in HINTS | OFFERS | NEWER | STORAGE:
                 continue
             if field.name == "requests_per_second" and is_the_systems(message):
                 # The system default rate limit is server-specific.
@@ -254,7 +256,7 @@ class Renderer:
         if name in TOKENS:
             return "<token>"
         if isinstance(value, dict):
-            kept = {k: v for k, v in value.items() if snake(k) not in HINTS | OFFERS | {"task_id"}}
+            kept = {k: v for k, v in value.items() if snake(k) not in HINTS | OFFERS | NEWER | {"task_id"}}
             return {self.text(k): self.plain(v, k) for k, v in kept.items()}
         if isinstance(value, list):
             return [self.plain(item, name) for item in value]

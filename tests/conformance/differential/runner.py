@@ -9,7 +9,7 @@ import traceback
 from harness import servers, wire
 from harness.comparison import ABORTED, Comparison, Side
 
-from . import lowered, scripts
+from . import lowered, opted_in, scripts
 from .case import SCRIPTS, Case
 
 # More heavy scripts at a time are no faster, and make each other's tasks time out.
@@ -18,6 +18,7 @@ SETTINGS = {
     "usual": servers.SWITCHED_ON,
     "default": {},
     "lowered": servers.SWITCHED_ON | lowered.SETTINGS,
+    "opted in": servers.SWITCHED_ON | opted_in.SETTINGS,
 }
 
 

@@ -78,6 +78,8 @@ pub struct Poll {
     pub identity: String,
     /// Identifies the worker process, so that its polls can be canceled when it shuts down.
     pub worker_instance_key: String,
+    /// The worker's queue for worker commands, or empty.
+    pub control_queue: String,
     /// Makes the poll idempotent: a retry with the same id gets the same task.
     pub request_id: String,
     /// Empty if the worker reports none.

@@ -11,7 +11,11 @@ use std::{
     time::Duration,
 };
 
-use everlog_engine::{base::limits::Limits, cluster::Namespace, deployment::request::DrainageTimes};
+use everlog_engine::{
+    base::limits::{Limits, RetryDefaults},
+    cluster::Namespace,
+    deployment::request::DrainageTimes,
+};
 use serde_json::Value;
 
 use crate::checks::{
@@ -80,6 +84,20 @@ pub struct ApiLimits {
     pub deployments: bool,
     /// `frontend.WorkerHeartbeatsEnabled`
     pub worker_heartbeats: bool,
+    /// `frontend.WorkerCommandsEnabled`: workers are told to poll a control queue.
+    pub worker_commands: bool,
+    /// `system.enableCancelActivityWorkerCommand`
+    pub cancel_by_worker_command: bool,
+    /// `history.enableCHASMSignalBacklinks`: descriptions have the request ids of signals.
+    pub signal_backlinks: bool,
+    /// `history.enableWorkflowTaskCompletionPagination`
+    pub paged_completions: bool,
+    /// `history.workflowTaskCompletionBufferSizeLimit`
+    pub completion_bytes_max: usize,
+    /// `history.workflowTaskCompletionBufferTotalSizeLimit`, per node.
+    pub all_completions_bytes_max: usize,
+    /// `history.workflowTaskCompletionBufferNamespaceRatio`
+    pub completions_namespace_ratio: f64,
     /// `frontend.pollerAutoscalingAutoEnroll`
     pub pollers_scale_by_default: bool,
     /// `system.enableTokenNamespaceEnforcement`
@@ -146,6 +164,13 @@ impl Default for ApiLimits {
             updates: true,
             deployments: true,
             worker_heartbeats: true,
+            worker_commands: false,
+            cancel_by_worker_command: false,
+            signal_backlinks: false,
+            paged_completions: false,
+            completion_bytes_max: 40 << 20,
+            all_completions_bytes_max: 1 << 30,
+            completions_namespace_ratio: 0.5,
             pollers_scale_by_default: false,
             token_namespace_enforced: true,
             list_by_filter_disabled: false,
@@ -311,9 +336,9 @@ const ALWAYS_ON: &[&str] = &[
     "frontend.activityAPIsEnabled",
     "frontend.enableExecuteMultiOperation",
     "frontend.enableUpdateWorkflowExecutionAsyncAccepted",
-    "history.enableCHASMSignalBacklinks",
     "history.enableRequestIdRefLinks",
     "history.enableStandaloneActivityOperatorCommands",
+    "history.externalPayloadsEnabled",
     "matching.enableFairness",
     "system.enableExecuteMultiOperation",
     "system.enableNexus",
@@ -344,12 +369,9 @@ const IGNORED: &[&str] = &[
     "frontend.enableEagerWorkflowStart",
     "frontend.forceSearchAttributesCacheRefreshOnRead",
     // Unimplemented features. Their calls are rejected, and no capability advertises them.
-    "frontend.WorkerCommandsEnabled",
     "frontend.workerVersioningDataAPIs",
     "frontend.workerVersioningRuleAPIs",
     "frontend.workerVersioningWorkflowAPIs",
-    "history.enableWorkflowTaskCompletionPagination",
-    "system.enableCancelActivityWorkerCommand",
     "system.enableDeployments",
     "worker.buildIdScavengerEnabled",
     "worker.removableBuildIdDurationSinceDefault",
@@ -405,6 +427,8 @@ settings! {
     "history.MaxBufferedQueryCount" => limits.buffered_queries_max: count,
     "history.workflowTaskHeartbeatTimeout" => limits.workflow_task_heartbeat_max: duration,
     "history.defaultWorkflowTaskTimeout" => limits.workflow_task_timeout: duration,
+    "history.defaultActivityRetryPolicy" => limits.activity_retry: retry_defaults,
+    "history.defaultWorkflowRetryPolicy" => limits.workflow_retry: retry_defaults,
     "history.maxWorkflowTaskTimeout" => limits.workflow_task_timeout_max: duration,
     "history.workflowTaskRetryMaxInterval" => limits.workflow_task_retry_interval_max: duration,
     "history.continueAsNewMinInterval" => limits.continue_as_new_interval_min: duration,
@@ -455,6 +479,13 @@ settings! {
     "frontend.enableUpdateWorkflowExecution" => api.updates: boolean,
     "system.enableDeploymentVersions" => api.deployments: boolean,
     "frontend.WorkerHeartbeatsEnabled" => api.worker_heartbeats: boolean,
+    "frontend.WorkerCommandsEnabled" => api.worker_commands: boolean,
+    "system.enableCancelActivityWorkerCommand" => api.cancel_by_worker_command: boolean,
+    "history.enableCHASMSignalBacklinks" => api.signal_backlinks: boolean,
+    "history.enableWorkflowTaskCompletionPagination" => api.paged_completions: boolean,
+    "history.workflowTaskCompletionBufferSizeLimit" => api.completion_bytes_max: count,
+    "history.workflowTaskCompletionBufferTotalSizeLimit" => api.all_completions_bytes_max: count,
+    "history.workflowTaskCompletionBufferNamespaceRatio" => api.completions_namespace_ratio: number,
     "frontend.pollerAutoscalingAutoEnroll" => api.pollers_scale_by_default: boolean,
     "system.enableTokenNamespaceEnforcement" => api.token_namespace_enforced: boolean,
     "frontend.MaxConcurrentBatchOperationPerNamespace" => api.batches_max: count,
@@ -491,6 +522,26 @@ fn signed_count(value: &Value) -> Result<i64, &'static str> {
 
 fn count(value: &Value) -> Result<usize, &'static str> {
     usize::try_from(signed_count(value)?).map_err(|_| "a smaller number")
+}
+
+/// Parses a map in which each key overrides one default. Values that no retry policy may have are errors.
+fn retry_defaults(value: &Value) -> Result<RetryDefaults, &'static str> {
+    const EXPECTED: &str = "a map with any of InitialIntervalInSeconds (above 0), BackoffCoefficient (at least 1), \
+                            MaximumIntervalCoefficient and MaximumAttempts";
+    let mut defaults = RetryDefaults::default();
+    for (key, value) in value.as_object().ok_or(EXPECTED)? {
+        match key.to_ascii_lowercase().as_str() {
+            "initialintervalinseconds" => defaults.initial_interval = duration(value)?,
+            "backoffcoefficient" => defaults.backoff_coefficient = number(value)?,
+            "maximumintervalcoefficient" => defaults.maximum_interval_coefficient = number(value)?,
+            "maximumattempts" => {
+                defaults.maximum_attempts = count(value)?.try_into().map_err(|_| EXPECTED)?
+            }
+            _ => return Err(EXPECTED),
+        }
+    }
+    let is_valid = !defaults.initial_interval.is_zero() && defaults.backoff_coefficient >= 1.0;
+    is_valid.then_some(defaults).ok_or(EXPECTED)
 }
 
 fn url_template(value: &Value) -> Result<String, &'static str> {

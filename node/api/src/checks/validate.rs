@@ -8,17 +8,17 @@ use std::time::Duration;
 use everlog_engine::{
     base::{
         limits::Limits,
-        time::{is_negative, proto_duration, set_duration},
+        time::{is_negative, proto_duration},
     },
     schedule::cron,
-    workflow::apply::is_null,
+    workflow::{apply::is_null, decide::retry},
 };
 use everlog_proto::api::{
     common::v1::{Link, Memo, Priority, RetryPolicy, WorkflowExecution, WorkflowType, link},
     enums::v1::{
-        EventType, TaskQueueKind, TimeoutType, WorkflowIdConflictPolicy as Conflict,
-        WorkflowIdReusePolicy as Reuse,
+        EventType, TaskQueueKind, WorkflowIdConflictPolicy as Conflict, WorkflowIdReusePolicy as Reuse,
     },
+    nexus::v1::PropagatedSerializationContext,
     taskqueue::v1::TaskQueue,
 };
 use everlog_proto::prost::Message;
@@ -35,7 +35,6 @@ const FAIRNESS_KEY_BYTES_MAX: usize = 64;
 const QUEUE_RESERVED_PREFIX: &str = "/_sys/";
 /// The task queue of Temporal's per-namespace system workflows.
 const QUEUE_INTERNAL: &str = "temporal-sys-per-ns-tq";
-const TIMEOUT_TYPE_PREFIX: &str = "TemporalTimeout:";
 
 fn invalid<T>(message: impl Into<String>) -> Check<T> {
     Err(Status::invalid_argument(message))
@@ -180,61 +179,33 @@ pub(crate) fn timeout(timeout: &mut Option<prost_types::Duration>, name: &str) -
 /// Fills in the defaults of a retry policy and validates it.
 pub(crate) fn retry_policy(policy: &mut Option<RetryPolicy>, limits: &Limits) -> Check {
     let Some(policy) = policy else { return Ok(()) };
-    let is_zero = |duration: &Option<prost_types::Duration>| {
-        duration.as_ref().is_none_or(|duration| duration.seconds == 0 && duration.nanos == 0)
-    };
-    if is_zero(&policy.initial_interval) {
-        policy.initial_interval = Some(proto_duration(limits.retry_initial_interval));
-    }
-    if is_zero(&policy.maximum_interval) {
-        let initial = set_duration(policy.initial_interval.as_ref()).unwrap_or_default();
-        // Temporal also truncates the coefficient to an integer.
-        let factor = limits.retry_maximum_interval_coefficient as u32;
-        policy.maximum_interval = Some(proto_duration(initial.saturating_mul(factor)));
-    }
-    if policy.backoff_coefficient == 0.0 {
-        policy.backoff_coefficient = limits.retry_backoff_coefficient;
-    }
-    check_retry_policy(policy)
+    *policy = retry::with_defaults(Some(policy), &limits.workflow_retry);
+    retry::validate(policy).map_err(Status::invalid_argument)
 }
 
-fn check_retry_policy(policy: &RetryPolicy) -> Check {
-    if policy.maximum_attempts == 1 {
-        // Without retries, the other fields are irrelevant.
-        return Ok(());
-    }
-    let error = |duration: &Option<prost_types::Duration>| duration.as_ref().and_then(duration_error);
-    if let Some(error) = error(&policy.initial_interval) {
-        return invalid(format!("invalid InitialInterval set on retry policy: {error}"));
-    }
-    if policy.backoff_coefficient < 1.0 || policy.backoff_coefficient.is_nan() {
-        return invalid("BackoffCoefficient cannot be less than 1 on retry policy.");
-    }
-    if let Some(error) = error(&policy.maximum_interval) {
-        return invalid(format!("invalid MaximumInterval set on retry policy: {error}"));
-    }
-    let maximum = set_duration(policy.maximum_interval.as_ref());
-    if maximum.is_some() && maximum < set_duration(policy.initial_interval.as_ref()) {
-        return invalid("MaximumInterval cannot be less than InitialInterval on retry policy.");
-    }
-    if policy.maximum_attempts < 0 {
-        return invalid("MaximumAttempts cannot be negative on retry policy.");
-    }
-    for kind in &policy.non_retryable_error_types {
-        if let Some(name) = kind.strip_prefix(TIMEOUT_TYPE_PREFIX)
-            && !is_timeout_type(name)
-        {
-            return invalid(format!("Invalid timeout type value: {name}."));
+/// The names in a Nexus serialization context, each with its label in error messages.
+pub(crate) fn context_names(
+    context: Option<&PropagatedSerializationContext>,
+) -> impl Iterator<Item = (&'static str, &String)> {
+    context.into_iter().flat_map(|context| {
+        [
+            ("Nexus serialization context endpoint", &context.endpoint),
+            ("Nexus serialization context service", &context.service),
+            ("Nexus serialization context operation", &context.operation),
+        ]
+    })
+}
+
+pub(crate) fn serialization_context(
+    context: Option<&PropagatedSerializationContext>,
+    limits: &Limits,
+) -> Check {
+    match context_names(context).find(|(_, name)| name.len() > limits.id_bytes_max) {
+        Some((label, _)) => {
+            invalid(format!("{label} field too long (max {} characters).", limits.id_bytes_max))
         }
+        None => Ok(()),
     }
-    Ok(())
-}
-
-/// Accepts both spellings: `StartToClose` and `TIMEOUT_TYPE_START_TO_CLOSE`.
-fn is_timeout_type(name: &str) -> bool {
-    const SHORT: [&str; 4] = ["StartToClose", "ScheduleToStart", "ScheduleToClose", "Heartbeat"];
-    SHORT.contains(&name)
-        || TimeoutType::from_str_name(name).is_some_and(|kind| kind != TimeoutType::Unspecified)
 }
 
 /// Validates a start delay, which cannot be combined with a cron schedule.

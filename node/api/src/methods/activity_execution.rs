@@ -77,6 +77,9 @@ pub(crate) async fn start(mut scope: Scope, mut request: StartActivityExecutionR
 fn prepare_start(scope: &Scope, request: &mut StartActivityExecutionRequest) -> Result<(), Status> {
     let invalid = |message: String| Status::invalid_argument(message);
     normalise_start(request, &scope.limits).map_err(invalid)?;
+    for (label, name) in validate::context_names(request.propagated_nexus_serialization_context.as_ref()) {
+        check_length(scope, label, name)?;
+    }
     check_length(scope, "request ID", &request.request_id)?;
     check_length(scope, "identity", &request.identity)?;
     if request.id_reuse_policy == ActivityIdReusePolicy::Unspecified as i32 {
@@ -174,7 +177,7 @@ pub(crate) async fn poll(scope: Scope, request: PollActivityExecutionRequest) ->
         Reply::Standalone(Some(state)) => Some(encode(&PollActivityExecutionResponse {
             run_id: state.run_id().to_owned(),
             outcome: activity::outcome(&state),
-            ..Default::default()
+            propagated_nexus_serialization_context: state.serialization_context(),
         })),
         Reply::Standalone(None) => Some(encode(&PollActivityExecutionResponse::default())),
         _ => None,

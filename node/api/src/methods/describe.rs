@@ -46,14 +46,18 @@ pub(crate) async fn describe(scope: Scope, request: DescribeWorkflowExecutionReq
     to_leader(&scope.call, scope.namespace_id(), &execution.workflow_id, Retry::Safe, |shard| async move {
         let read = Request::Read { run_id: execution.run_id.clone() };
         match call_local(scope, shard, key, read).await? {
-            Reply::State(state) => Ok(encode(&description(&state, scope.call.shared.backend.node.now()))),
+            Reply::State(state) => {
+                let shared = &scope.call.shared;
+                let with_signals = shared.api(&scope.namespace.name).signal_backlinks;
+                Ok(encode(&description(&state, shared.backend.node.now(), with_signals)))
+            }
             _ => Err(unexpected("read").into()),
         }
     })
     .await
 }
 
-fn description(state: &StateReply, now: Time) -> DescribeWorkflowExecutionResponse {
+fn description(state: &StateReply, now: Time, with_signals: bool) -> DescribeWorkflowExecutionResponse {
     let execution = &state.execution;
     let now = execution.run_time(now);
     let workflow_task = state.workflow_task();
@@ -79,7 +83,7 @@ fn description(state: &StateReply, now: Time) -> DescribeWorkflowExecutionRespon
             .collect(),
         pending_children: execution.children.iter().map(|(id, child)| pending_child(*id, child)).collect(),
         pending_workflow_task: workflow_task.map(|task| pending_task(state, task)),
-        workflow_extended_info: Some(extended(execution, now)),
+        workflow_extended_info: Some(extended(execution, now, with_signals)),
     }
 }
 
@@ -135,6 +139,8 @@ fn info(state: &StateReply) -> WorkflowExecutionInfo {
         status: execution.status,
         history_length: execution.history_length() + i64::from(is_started_event_due(state)),
         history_size_bytes: execution.history_bytes,
+        external_payload_count: execution.external_payloads.count,
+        external_payload_size_bytes: execution.external_payloads.bytes,
         state_transition_count: execution.state_transitions,
         parent_namespace_id: start.parent_workflow_namespace_id.clone(),
         parent_execution: start.parent_workflow_execution.clone(),
@@ -179,7 +185,7 @@ fn pending_task(state: &StateReply, task: &WorkflowTask) -> PendingWorkflowTaskI
     }
 }
 
-fn extended(execution: &Execution, now: Time) -> WorkflowExecutionExtendedInfo {
+fn extended(execution: &Execution, now: Time, with_signals: bool) -> WorkflowExecutionExtendedInfo {
     // A signal-with-start has one request id for both events, and it maps to the signal's event id.
     let with_signal = execution.requests.signal_ids.contains_key(&execution.origin.request_id);
     let started = RequestIdInfo {
@@ -195,6 +201,11 @@ fn extended(execution: &Execution, now: Time) -> WorkflowExecutionExtendedInfo {
         };
         (id.clone(), info)
     });
+    let signals =
+        execution.requests.signal_ids.iter().take_while(|_| with_signals).filter_map(|(id, event_id)| {
+            let (event_type, event_id) = (EventType::WorkflowExecutionSignaled as i32, (*event_id)?);
+            Some((id.clone(), RequestIdInfo { event_type, event_id, buffered: event_id == 0 }))
+        });
     let original_start_time = execution.resets.original_start_time;
     WorkflowExecutionExtendedInfo {
         execution_expiration_time: execution.expiration().map(Time::proto),
@@ -203,10 +214,16 @@ fn extended(execution: &Execution, now: Time) -> WorkflowExecutionExtendedInfo {
         last_reset_time: original_start_time.map(|_| execution.start_time.proto()),
         original_start_time: Some(original_start_time.unwrap_or(execution.start_time).proto()),
         reset_run_id: execution.reset_run_id().to_owned(),
-        request_id_infos: attached.chain([(execution.origin.request_id.clone(), started)]).collect(),
+        request_id_infos: attached
+            .chain([(execution.origin.request_id.clone(), started)])
+            .chain(signals)
+            .collect(),
         pause_info: execution.pauses.workflow.as_ref().map(pause_info),
         time_skipping_info: time_skipping_info(execution, now),
-        ..Default::default()
+        propagated_nexus_serialization_context: execution
+            .start
+            .propagated_nexus_serialization_context
+            .clone(),
     }
 }
 

@@ -164,12 +164,12 @@ impl Read<'_> {
         if is_active(execution) {
             let next = self.token.as_ref().map_or(1, |token| token.next);
             let token = self.waits.then(|| Token::forward(execution.run_id(), next));
-            return Ok(response(token, Page::default()));
+            return Ok(self.response(execution, token, Page::default()));
         }
         if let Some(event) = self.written_when_started(&state).last() {
             let mut page = Page::default();
             page.push(event);
-            return Ok(response(None, page));
+            return Ok(self.response(execution, None, page));
         }
         let last = execution.history_length();
         let mut page = self.page(&state, last, last, Order::Forward).await?;
@@ -180,7 +180,7 @@ impl Read<'_> {
                 page.push(&event);
             }
         }
-        Ok(response(None, page))
+        Ok(self.response(execution, None, page))
     }
 
     /// Returns a page of events from the token's position. At the end of an active run, a long poll waits for new
@@ -205,7 +205,7 @@ impl Read<'_> {
             self.unwritten(&state).iter().for_each(|event| page.push(event));
         }
         let token = (!complete || follows).then(|| Token::forward(execution.run_id(), next));
-        Ok(response(token, page))
+        Ok(self.response(execution, token, page))
     }
 
     async fn events_reversed(&self, shard: u64) -> Result<Bytes, RouteError> {
@@ -227,6 +227,18 @@ impl Read<'_> {
             if next > 0 { Token::backward(execution.run_id(), next).encode() } else { Vec::new() };
         let response = GetWorkflowExecutionHistoryReverseResponse { next_page_token, history: None };
         Ok(with_message(&response, HISTORY, Some(&history.history)))
+    }
+
+    fn response(&self, execution: &Execution, next: Option<Token>, page: Page) -> Bytes {
+        let response = GetWorkflowExecutionHistoryResponse {
+            next_page_token: next.map(|token| token.encode()).unwrap_or_default(),
+            propagated_nexus_serialization_context: execution
+                .start
+                .propagated_nexus_serialization_context
+                .clone(),
+            ..Default::default()
+        };
+        with_message(&response, HISTORY, Some(&page.history))
     }
 
     async fn page(&self, state: &StateReply, from: i64, to: i64, order: Order) -> Result<Page, RouteError> {
@@ -309,12 +321,6 @@ fn as_continued(event: HistoryEvent) -> Option<HistoryEvent> {
         attributes: Some(Attributes::WorkflowExecutionContinuedAsNewEventAttributes(attributes)),
         ..event
     })
-}
-
-fn response(token: Option<Token>, page: Page) -> Bytes {
-    let next_page_token = token.map(|token| token.encode()).unwrap_or_default();
-    let response = GetWorkflowExecutionHistoryResponse { next_page_token, ..Default::default() };
-    with_message(&response, HISTORY, Some(&page.history))
 }
 
 /// Returns the synthesized workflow task events. Those of a transient task omit the worker's identity, as in Temporal.

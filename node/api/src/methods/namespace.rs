@@ -40,9 +40,6 @@ use crate::{
 /// The default page size of `ListNamespaces`.
 const PAGE_NAMESPACES: usize = 100;
 
-/// The advertised size limit of a paginated workflow task completion: ten times the maximum message size.
-const COMPLETION_BYTES_MAX: i64 = 40 << 20;
-
 pub(crate) async fn register(call: Call, request: RegisterNamespaceRequest) -> CallResult {
     let shared = &call.shared;
     check_name(shared, &request.namespace)?;
@@ -299,6 +296,8 @@ fn description(call: &Call, namespace: &Namespace) -> DescribeNamespaceResponse 
                 sync_update: settings.api.updates,
                 async_update: true,
                 worker_heartbeats: settings.api.worker_heartbeats,
+                worker_commands: settings.api.worker_commands,
+                workflow_task_completion_pagination: settings.api.paged_completions,
                 reported_problems_search_attribute: settings.limits.task_problems_before_report > 0,
                 poller_autoscaling: true,
                 worker_poll_complete_on_shutdown: call.client.has_polls_completed_on_shutdown(&settings.api),
@@ -316,7 +315,9 @@ fn description(call: &Call, namespace: &Namespace) -> DescribeNamespaceResponse 
             limits: Some(ShownLimits {
                 blob_size_limit_error: shown(settings.limits.blob_bytes_max),
                 memo_size_limit_error: shown(settings.limits.memo_bytes_max),
-                workflow_task_completion_size_limit_error: COMPLETION_BYTES_MAX,
+                workflow_task_completion_size_limit_error: shown(crate::checks::pages::task_bytes_max(
+                    &settings.api,
+                )),
             }),
             supports_schedules: settings.api.schedules,
         }),

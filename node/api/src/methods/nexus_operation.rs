@@ -259,7 +259,7 @@ fn stage(state: &Standalone) -> PollNexusOperationExecutionResponse {
             Ended::Result(result) => Polled::Result(result),
             Ended::Failure(failure) => Polled::Failure(failure),
         }),
-        ..Default::default()
+        propagated_nexus_serialization_context: state.serialization_context(),
     }
 }
 

@@ -68,6 +68,7 @@ pub(crate) async fn activity_task(scope: Scope, mut request: PollActivityTaskQue
         build_id: stamp.map(|stamp| stamp.build_id).unwrap_or_default(),
         deployment: request.deployment_options.clone(),
         tasks_per_second_max: tasks_per_second,
+        control_queue: control_queue(&scope, &request.worker_control_task_queue),
         ..poll(&scope, &queue, &request.identity, &request.worker_instance_key)
     };
     let (scope, poll) = (&scope, &poll);
@@ -78,6 +79,12 @@ pub(crate) async fn activity_task(scope: Scope, mut request: PollActivityTaskQue
         Ok(encode(&*task))
     })
     .await
+}
+
+/// The control queue to store with a started activity. Empty if it is to get no commands, or cannot be polled.
+pub(super) fn control_queue(scope: &Scope, name: &str) -> String {
+    let is_enabled = scope.call.shared.api(&scope.namespace.name).cancel_by_worker_command;
+    if is_enabled && name.len() <= scope.limits.id_bytes_max { name.to_owned() } else { String::new() }
 }
 
 /// Adds the namespace name and the token signature, which the engine does not have, to an activity task.
@@ -133,6 +140,7 @@ fn poll(scope: &Scope, queue: &TaskQueue, identity: &str, worker_instance_key: &
         normal_queue: queue.normal_name.clone(),
         identity: identity.to_owned(),
         worker_instance_key: worker_instance_key.to_owned(),
+        control_queue: String::new(),
         request_id: named.map_or_else(|| random::uuid().to_string(), str::to_owned),
         build_id: String::new(),
         deployment: None,

@@ -102,6 +102,7 @@ pub(crate) fn prepare_start(
     validate::start_delay(&request.cron_schedule, &mut request.workflow_start_delay)?;
     validate::cron(&request.cron_schedule)?;
     validate::workflow_type(request.workflow_type.as_ref(), limits)?;
+    validate::serialization_context(request.propagated_nexus_serialization_context.as_ref(), limits)?;
     validate::start_queue(&mut request.task_queue, limits)?;
     validate::timeout(&mut request.workflow_execution_timeout, "WorkflowExecutionTimeoutSeconds")?;
     validate::timeout(&mut request.workflow_run_timeout, "WorkflowRunTimeoutSeconds")?;

@@ -88,7 +88,7 @@ pub(crate) async fn poll(scope: Scope, request: PollWorkflowExecutionUpdateReque
             outcome,
             stage: reply.stage as i32,
             update_ref: Some(reference_to(key, &reply.run_id, update_id)),
-            ..Default::default()
+            propagated_nexus_serialization_context: reply.context,
         }))
     })
     .await
@@ -111,6 +111,7 @@ pub(crate) fn prepare(scope: &Scope, request: &mut UpdateWorkflowExecutionReques
         Some(input) if input.name.is_empty() => return invalid("Update name is not set on request."),
         Some(_) => {}
     }
+    validate::serialization_context(body.propagated_nexus_serialization_context.as_ref(), &scope.limits)?;
     validate::request_id(&body.request_id, &scope.limits)?;
     let api = scope.call.shared.api(&scope.namespace.name);
     validate::links(&body.links, api)?;
@@ -194,7 +195,7 @@ pub(crate) async fn response(
         outcome,
         stage: reply.stage as i32,
         link,
-        ..Default::default()
+        propagated_nexus_serialization_context: reply.context,
     })
 }
 

@@ -1,7 +1,10 @@
 //! Workflow task completions and failures.
 
+mod paged;
+
 use std::collections::{BTreeMap, BTreeSet};
 
+use bytes::Bytes;
 use everlog_engine::{
     base::{
         access::Role,
@@ -53,46 +56,61 @@ pub(crate) async fn completed(scope: Scope, mut request: RespondWorkflowTaskComp
             "versioning behavior cannot be specified without deployment options being set with versioned mode",
         ));
     }
-    if request.intermediate_page || request.page_number != 0 {
-        return Err(Status::failed_precondition("workflow task completions in pages are not supported"));
+    request.worker_control_task_queue = poll::control_queue(&scope, &request.worker_control_task_queue);
+    let (scope, token) = (&scope, &workflow_token(&scope)?);
+    if request.intermediate_page || request.page_number > 0 {
+        return Box::pin(paged::completed(scope, token, &request)).await;
     }
-    let token = workflow_token(&scope)?;
-    let mut namespaces = namespaces(&scope, &request)?;
+    let namespaces = prepare_commands(scope, &mut request)?;
+    // Not idempotent: a retry finds the task gone and gets `NOT_FOUND`, after which the worker moves on.
+    to_leader(&scope.call, scope.namespace_id(), &token.workflow().workflow_id, Retry::Unsafe, |shard| {
+        complete(scope, shard, token, Box::new(request.clone()), namespaces.clone())
+    })
+    .await
+}
+
+/// Validates the commands against the cluster metadata, and collects the part of it that the engine needs.
+fn prepare_commands(
+    scope: &Scope,
+    request: &mut RespondWorkflowTaskCompletedRequest,
+) -> Result<Namespaces, Status> {
+    let mut namespaces = namespaces(scope, request)?;
     for (index, command) in request.commands.iter_mut().enumerate() {
-        if let Err(status) = check_attributes(&scope, command) {
+        if let Err(status) = check_attributes(scope, command) {
             if status.code() == tonic::Code::Unimplemented {
                 return Err(status);
             }
             namespaces.rejected_attributes.insert(index, status.message().to_owned());
         }
     }
-    let (scope, token, request, namespaces) = (&scope, &token, &request, &namespaces);
-    let key = token.workflow();
-    // Not idempotent: a retry finds the task gone and gets `NOT_FOUND`, after which the worker moves on.
-    to_leader(&scope.call, scope.namespace_id(), &key.workflow_id, Retry::Unsafe, |shard| async move {
-        let completion = Request::CompleteWorkflowTask {
-            token: token.clone(),
-            request: Box::new(request.clone()),
-            namespaces: namespaces.clone(),
-        };
-        let mut completed = match call_local(scope, shard, key, completion).await? {
-            Reply::Completed(completed) => completed,
-            Reply::HeartbeatTimedOut => {
-                return Err(RouteError::Status(status::not_found("workflow task heartbeat timeout")));
-            }
-            _ => return Err(unexpected("workflow task completion").into()),
-        };
-        for task in &mut completed.response.activity_tasks {
-            poll::finalize_activity_task(scope, task);
+    Ok(namespaces)
+}
+
+/// Completes a task in a shard that this node leads.
+async fn complete(
+    scope: &Scope,
+    shard: u64,
+    token: &TaskToken,
+    request: Box<RespondWorkflowTaskCompletedRequest>,
+    namespaces: Namespaces,
+) -> Result<Bytes, RouteError> {
+    let completion = Request::CompleteWorkflowTask { token: token.clone(), request, namespaces };
+    let mut completed = match call_local(scope, shard, token.workflow(), completion).await? {
+        Reply::Completed(completed) => completed,
+        Reply::HeartbeatTimedOut => {
+            return Err(RouteError::Status(status::not_found("workflow task heartbeat timeout")));
         }
-        let next = match completed.workflow_task.take() {
-            Some(task) => Some(events::workflow_task(&scope.call.shared, task).await?),
-            None => None,
-        };
-        const WORKFLOW_TASK: u32 = 1;
-        Ok(events::with_message(&completed.response, WORKFLOW_TASK, next.as_deref()))
-    })
-    .await
+        _ => return Err(unexpected("workflow task completion").into()),
+    };
+    for task in &mut completed.response.activity_tasks {
+        poll::finalize_activity_task(scope, task);
+    }
+    let next = match completed.workflow_task.take() {
+        Some(task) => Some(events::workflow_task(&scope.call.shared, task).await?),
+        None => None,
+    };
+    const WORKFLOW_TASK: u32 = 1;
+    Ok(events::with_message(&completed.response, WORKFLOW_TASK, next.as_deref()))
 }
 
 pub(crate) async fn failed(scope: Scope, mut request: RespondWorkflowTaskFailedRequest) -> CallResult {

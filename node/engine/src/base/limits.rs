@@ -57,12 +57,10 @@ pub struct Limits {
     /// `system.numConsecutiveWorkflowTaskProblemsToTriggerSearchAttribute`: consecutive workflow task failures after
     /// which `TemporalReportedProblems` is set. Zero disables it.
     pub task_problems_before_report: usize,
-    /// `history.defaultActivityRetryPolicy` and `history.defaultWorkflowRetryPolicy`, initial interval.
-    pub retry_initial_interval: Duration,
-    /// Backoff coefficient of the default retry policies.
-    pub retry_backoff_coefficient: f64,
-    /// Maximum interval of the default retry policies, as a multiple of the initial interval.
-    pub retry_maximum_interval_coefficient: f64,
+    /// `history.defaultActivityRetryPolicy`
+    pub activity_retry: RetryDefaults,
+    /// `history.defaultWorkflowRetryPolicy`. A workflow without a policy is not retried.
+    pub workflow_retry: RetryDefaults,
     /// `limit.userMetadataSummarySize`
     pub summary_bytes_max: usize,
     /// `limit.userMetadataDetailsSize`
@@ -117,6 +115,28 @@ pub struct Limits {
     pub queues_in_version_max: usize,
 }
 
+/// The values for the unset fields of a retry policy.
+#[derive(Clone, Debug, PartialEq)]
+pub struct RetryDefaults {
+    pub initial_interval: Duration,
+    pub backoff_coefficient: f64,
+    /// The maximum interval, as a multiple of the initial interval.
+    pub maximum_interval_coefficient: f64,
+    /// Zero is no limit.
+    pub maximum_attempts: i32,
+}
+
+impl Default for RetryDefaults {
+    fn default() -> RetryDefaults {
+        RetryDefaults {
+            initial_interval: Duration::from_secs(1),
+            backoff_coefficient: 2.0,
+            maximum_interval_coefficient: 100.0,
+            maximum_attempts: 0,
+        }
+    }
+}
+
 impl Default for Limits {
     fn default() -> Limits {
         const KIB: usize = 1 << 10;
@@ -146,9 +166,8 @@ impl Default for Limits {
             workflow_task_retry_interval_max: Duration::from_secs(10 * 60),
             workflow_task_attempts_before_backoff: 3,
             task_problems_before_report: 5,
-            retry_initial_interval: Duration::from_secs(1),
-            retry_backoff_coefficient: 2.0,
-            retry_maximum_interval_coefficient: 100.0,
+            activity_retry: RetryDefaults::default(),
+            workflow_retry: RetryDefaults::default(),
             summary_bytes_max: 400,
             details_bytes_max: 20_000,
             state_bytes_max: 8 * MIB,

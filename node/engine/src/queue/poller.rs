@@ -27,6 +27,8 @@ pub struct Poller {
     pub identity: String,
     /// Empty for workers that don't send it.
     pub worker_instance_key: String,
+    /// The worker's queue for worker commands, or empty.
+    pub control_queue: String,
     /// Identifies this poll, which makes starting a task for it idempotent.
     pub request_id: String,
     /// The caller's deadline.

@@ -72,6 +72,7 @@ impl Match {
                     identity,
                     request_id,
                     build_id,
+                    control_queue: poller.control_queue.clone(),
                     routing,
                 })
             }
@@ -87,6 +88,7 @@ impl Match {
                     identity,
                     request_id,
                     build_id,
+                    control_queue: poller.control_queue.clone(),
                     sdk_name: poller.sdk_name.clone(),
                     sdk_version: poller.sdk_version.clone(),
                 };

@@ -199,7 +199,9 @@ impl Actor for Standalone {
             let mut call = match run.state.run.kind {
                 Kind::Activity => {
                     let acquiring = run.state.claim().filter(|claim| claim.stage == Stage::Requested);
-                    acquiring.map(|claim| message::of_ticket(TicketMessage::Acquire, claim.ticket.clone()))
+                    acquiring
+                        .map(|claim| message::of_ticket(TicketMessage::Acquire, claim.ticket.clone()))
+                        .or_else(|| activity::cancel_command(&run.state))
                 }
                 Kind::Operation => operation::due_call(&run.state, now),
             };
@@ -395,6 +397,7 @@ fn decide(tx: &mut Transaction<'_>, request: &StandaloneRequest) -> Result<Reply
         StandaloneRequest::Ticket(kind, ticket) => {
             Ok(Reply::Message(activity::on_semaphore_message(tx, *kind, ticket)))
         }
+        StandaloneRequest::CancelCommandSent { .. } => Ok(activity::cancel_command_sent(tx)),
         StandaloneRequest::ReturnActivity(token) => Ok(activity::undo_start(tx, token)),
         StandaloneRequest::CompleteActivity { reference, request } => {
             activity::complete(tx, reference, request)

@@ -202,14 +202,10 @@ impl Workflow {
     fn is_seen(&self, watcher: &Watcher) -> bool {
         self.runs.get(&watcher.run_id).is_none_or(|run| {
             let execution = &run.execution;
-            let is_written = run.leader_state.speculative.is_none();
-            let unwritten = i64::from(run.leader_state.started.is_some() && is_written);
             let is_satisfied = match &watcher.until {
                 Until::Closed => false,
                 Until::ClosedOrPaused => execution.is_paused(),
-                Until::Events(seen) => {
-                    execution.is_paused() || execution.history_length() + unwritten > *seen
-                }
+                Until::Events(seen) => execution.is_paused() || execution.history_length() > *seen,
                 Until::Forwarded(id) => time_skipping::forwarded(execution, id).is_some(),
             };
             is_satisfied || !execution.is_running()

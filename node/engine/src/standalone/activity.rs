@@ -17,7 +17,9 @@ use std::time::Duration;
 pub(super) use describe::status;
 pub use describe::{Shown, info, outcome};
 pub(super) use dispatch::end_backoff;
-pub use dispatch::{on_semaphore_message, start_task, stored_task, undo_start};
+pub use dispatch::{
+    cancel_command, cancel_command_sent, on_semaphore_message, start_task, stored_task, undo_start,
+};
 pub use operations::{pause, reset, unpause};
 pub use options::update as update_options;
 pub use respond::{cancel, complete, fail, heartbeat};

@@ -48,7 +48,7 @@ pub fn request_cancel(tx: &mut Transaction<'_>, request: &StopRequest) -> Result
         Kind::Operation => false,
     };
     if cancels_at_once {
-        cancel(tx, Some(payload::text(&request.reason)), &request.identity);
+        cancel(tx, Some(payload::text(&request.reason)));
     }
     Ok(Reply::Done)
 }
@@ -57,9 +57,10 @@ pub(super) fn in_terminal_state(kind: Kind, status: Status) -> Reject {
     Reject::FailedPrecondition(format!("{} is in terminal state {}", kind.noun(), status.name()))
 }
 
-/// Closes an activity as canceled.
-pub(super) fn cancel(tx: &mut Transaction<'_>, details: Option<Payloads>, identity: &str) {
-    let info = CanceledFailureInfo { details, identity: identity.to_owned(), ..Default::default() };
+/// Closes an activity as canceled, in the name of the client that requested it.
+pub(super) fn cancel(tx: &mut Transaction<'_>, details: Option<Payloads>) {
+    let identity = tx.state.cancel.as_ref().map(|cancel| cancel.identity.clone()).unwrap_or_default();
+    let info = CanceledFailureInfo { details, identity, ..Default::default() };
     let failure = Failure {
         message: "Activity canceled".into(),
         failure_info: Some(FailureInfo::CanceledFailureInfo(info)),

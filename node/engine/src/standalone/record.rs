@@ -135,6 +135,8 @@ pub enum ActivityRecord {
     Claim(Box<Claim>),
     /// The scheduled time of the attempt has come, so it joins the backlog of its queue.
     BackoffEnded,
+    /// The command to cancel the started attempt was answered by its worker, or timed out.
+    CancelCommandSent,
     /// The hash of the request id of a pause, unpause or reset.
     Command(u64),
 }
@@ -203,7 +205,9 @@ pub fn apply_change(state: &mut Standalone, change: &StandaloneChange) {
 pub fn apply(state: &mut Standalone, record: &StandaloneRecord) {
     let is_invisible = matches!(
         record,
-        StandaloneRecord::Activity(ActivityRecord::BackoffEnded | ActivityRecord::Command(_))
+        StandaloneRecord::Activity(
+            ActivityRecord::BackoffEnded | ActivityRecord::CancelCommandSent | ActivityRecord::Command(_)
+        )
     );
     state.transitions += i64::from(!is_invisible);
     match record {
@@ -349,6 +353,7 @@ fn apply_to_activity(body: &mut ActivityBody, start_time: Time, record: &Activit
             }
             body.commands.push(*hash);
         }
+        ActivityRecord::CancelCommandSent => activity.clear_control_queue(),
         ActivityRecord::Returned => activity.undo_start(),
         ActivityRecord::Heartbeat { time, details } => {
             activity.heartbeat_time = Some(*time);

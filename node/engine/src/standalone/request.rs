@@ -86,6 +86,10 @@ pub enum StandaloneRequest {
         by_run: String,
         from_namespace: String,
     },
+    /// The command to cancel the activity was answered by its worker, or timed out.
+    CancelCommandSent {
+        run_id: String,
+    },
     /// The outcome of an attempt to deliver an activity's callback.
     CallbackDelivered {
         run_id: String,
@@ -131,6 +135,8 @@ pub struct StartStandaloneTask {
     pub request_id: String,
     /// The worker's build id, or empty.
     pub build_id: String,
+    /// The worker's queue for worker commands, or empty.
+    pub control_queue: String,
     /// The worker's SDK.
     pub sdk_name: String,
     pub sdk_version: String,
@@ -168,6 +174,7 @@ impl StandaloneRequest {
             | StandaloneRequest::Read { run_id }
             | StandaloneRequest::Watch { run_id, .. }
             | StandaloneRequest::CallbackDelivered { run_id, .. }
+            | StandaloneRequest::CancelCommandSent { run_id }
             | StandaloneRequest::OperationCalled { run_id, .. }
             | StandaloneRequest::CompleteOperation { run_id, .. } => run_id,
             StandaloneRequest::StartActivityTask(request) => &request.run_id,
@@ -207,6 +214,7 @@ impl StandaloneRequest {
             StandaloneRequest::StartOperation { .. } => "start_operation",
             StandaloneRequest::OperationCalled { .. } => "operation_called",
             StandaloneRequest::CompleteOperation { .. } => "complete_operation",
+            StandaloneRequest::CancelCommandSent { .. } => "cancel_command_sent",
             StandaloneRequest::CallbackDelivered { .. } => "callback_delivered",
         }
     }

@@ -239,6 +239,7 @@ fn start_request(offer: &Offer, poll: &str) -> StandaloneRequest {
         identity: "worker".into(),
         request_id: poll.into(),
         build_id: String::new(),
+        control_queue: String::new(),
         sdk_name: "sdk".into(),
         sdk_version: "1".into(),
     })

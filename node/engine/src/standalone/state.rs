@@ -1,5 +1,6 @@
 //! The mutable state of a standalone run: its accessors, deadlines and encoding.
 
+use everlog_proto::api::nexus::v1::PropagatedSerializationContext;
 use prost::Message;
 
 use super::{StandaloneRun, activity, callback, operation};
@@ -49,6 +50,7 @@ impl StoredState for Standalone {
         size_of::<(Standalone, StartArgs)>()
             + heap::input_bytes(args.input.as_deref(), args.header.as_deref())
             + heap::encoded_bytes(args.user_metadata.as_ref())
+            + heap::encoded_bytes(args.serialization_context.as_ref())
             + attributes.chain(links).chain(callbacks).chain(outcome).sum::<usize>()
             + body
     }
@@ -104,6 +106,23 @@ impl Standalone {
     /// The activity's live claim on a concurrency slot of its task queue.
     pub fn claim(&self) -> Option<&Claim> {
         self.activity().filter(|_| self.is_running())?.activity.claim()
+    }
+
+    /// The control queue of the activity's worker, while the command to cancel is pending.
+    pub(super) fn queue_to_cancel_on(&self) -> Option<&str> {
+        self.activity().filter(|_| self.is_running() && self.cancel.is_some())?.activity.control_queue()
+    }
+
+    /// The context in which SDKs convert the run's payloads: an operation's target, or an activity's Nexus caller.
+    pub fn serialization_context(&self) -> Option<PropagatedSerializationContext> {
+        let Some(body) = self.operation() else { return self.args.serialization_context.as_deref().cloned() };
+        let target = &body.operation.scheduled;
+        Some(PropagatedSerializationContext {
+            endpoint: target.endpoint.clone(),
+            service: target.service.clone(),
+            operation: target.operation.clone(),
+            ..Default::default()
+        })
     }
 
     pub(super) fn activity_mut(&mut self) -> Option<&mut ActivityBody> {
@@ -180,7 +199,8 @@ impl Standalone {
                 let requests_slot = self.claim().is_some_and(|claim| claim.stage == Stage::Requested);
                 let backoff = activity::dispatch_time(body).filter(|_| body.activity.is_backing_off());
                 let deadline = activity::deadlines(body).map(|(_, at)| at).chain(backoff).min();
-                (activity::dispatch_time(body).filter(|_| requests_slot), deadline)
+                let command = self.queue_to_cancel_on().and(self.cancel.as_ref()).map(|cancel| cancel.time);
+                (activity::dispatch_time(body).filter(|_| requests_slot).or(command), deadline)
             }
             Body::Operation(body) => {
                 let operation = &body.operation;

@@ -637,6 +637,7 @@ impl Scenario {
             identity: WORKER.into(),
             request_id: word(words, "request").unwrap_or("poll").into(),
             build_id: String::new(),
+            control_queue: String::new(),
             routing: routed(words),
         };
         let reply = self.request(id, Request::StartActivityTask(take))?;

@@ -78,6 +78,8 @@ fn append(execution: &mut Execution, event: &Event) {
     let at = event.event.event_time.as_ref().map(Time::from_proto).unwrap_or_default();
     execution.latest = execution.latest.max(at);
     execution.history_bytes += event.bytes.len() as i64;
+    execution.external_payloads.add(&event.event);
+    execution.follow_task_id(&event.event);
     execution.history_hash = hash_event(execution.history_hash, event);
 }
 
@@ -215,9 +217,7 @@ fn apply_internal(execution: &mut Execution, record: &InternalRecord) {
         R::AwaitsTransition => execution.tasks.awaits_transition = true,
         R::TaskEnded => execution.tasks.pending = None,
 
-        R::SignalRequest(id) => {
-            execution.requests.signal_ids.insert(id.clone(), ());
-        }
+        R::SignalRequest(id) => request::inherit_signal(execution, id),
         R::CancelRequest(id) => execution.requests.cancel_id = id.clone(),
         R::RequestAttached { request_id, event_type, event_id } => {
             request::attach(execution, request_id, *event_type, *event_id)
@@ -243,9 +243,7 @@ fn apply_internal(execution: &mut Execution, record: &InternalRecord) {
         }
 
         R::UpdateAdmitted { request, time } => update::persisted(execution, request, *time),
-        R::UpdateRemoved { update_id } => {
-            execution.updates.admitted.remove(update_id);
-        }
+        R::UpdateRemoved { update_id } => update::removed(execution, update_id),
 
         R::MadeByReset { copied, request_id, time } => reset::made(execution, copied, request_id, *time),
         R::Reset(made) => reset::has_made(execution, made),
@@ -271,6 +269,14 @@ fn apply_internal(execution: &mut Execution, record: &InternalRecord) {
         R::Claim { claim, .. } => execution.claim = claim.clone(),
         R::ActivityBackoffEnded { scheduled_event_id } => {
             activity::change(execution, *scheduled_event_id, Activity::end_backoff)
+        }
+        R::CancelCommandSent { scheduled_event_id } => {
+            activity::change(execution, *scheduled_event_id, Activity::clear_control_queue)
+        }
+        R::ActivityWorker { scheduled_event_id, identity } => {
+            activity::change(execution, *scheduled_event_id, |activity| {
+                activity.last_identity = identity.clone()
+            })
         }
         R::ActivityReturned { scheduled_event_id } => {
             activity::change(execution, *scheduled_event_id, Activity::undo_start)

@@ -99,6 +99,7 @@ pub fn decide(tx: &mut Transaction<'_>, call: u64, request: &Request) -> Decided
         Request::CompleteWorkflowTask { token, request, namespaces } => {
             workflow_task::complete(tx, token, request, namespaces)
         }
+        Request::CompletionTooLarge { token, request } => workflow_task::too_large(tx, token, request),
         Request::FailWorkflowTask { token, request } => workflow_task::fail(tx, token, request),
         Request::ReturnTask(token) => {
             match token.task {

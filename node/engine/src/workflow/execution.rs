@@ -9,6 +9,7 @@ mod attributes;
 mod build;
 mod child;
 mod external;
+mod external_payloads;
 mod nexus;
 mod pause;
 mod request;
@@ -24,8 +25,10 @@ mod workflow_task;
 use std::collections::BTreeMap;
 
 use everlog_proto::api::{
-    common::v1::Payload, enums::v1::WorkflowExecutionStatus,
-    history::v1::WorkflowExecutionStartedEventAttributes, workflow::v1::ResetPointInfo,
+    common::v1::Payload,
+    enums::v1::WorkflowExecutionStatus,
+    history::v1::{HistoryEvent, WorkflowExecutionStartedEventAttributes},
+    workflow::v1::ResetPointInfo,
 };
 use serde::{Deserialize, Serialize};
 
@@ -35,6 +38,7 @@ pub use self::{
     build::Builds,
     child::{Child, Parent},
     external::{ExternalCancel, ExternalSignal, Externals},
+    external_payloads::ExternalPayloads,
     nexus::Nexus,
     pause::{Pause, Pauses},
     request::{AttachedRequest, Requests},
@@ -58,6 +62,11 @@ use crate::{
     semaphore::{Claim, Holder, Stage},
     workflow::versioning::{self, Versioning},
 };
+
+/// Task ids only have to increase; Temporal's also start far from zero.
+const TASK_ID_BASE: i64 = 1 << 20;
+/// The task ids that are left for the events with which a run closes after its successor was created.
+const TASK_IDS_TO_CLOSE: i64 = 1024;
 
 /// The mutable state of a run. Serde covers only the core; [`Execution::encode`] adds the parts.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -85,6 +94,8 @@ pub struct Execution {
     /// Running hash over all event bytes: equal on every replica at the same version.
     pub history_hash: u64,
     pub state_transitions: i64,
+    /// Added to the task ids of events, so that they follow those of earlier runs.
+    pub task_id_offset: i64,
 
     // The parts, each stored with its own format version.
     /// Attributes of the first event. `input` is kept only while a retry or cron may need it again.
@@ -115,6 +126,8 @@ pub struct Execution {
     pub pauses: Shared<Pauses>,
     #[serde(skip)]
     pub builds: Shared<Builds>,
+    #[serde(skip)]
+    pub external_payloads: ExternalPayloads,
     /// The Worker Versioning state.
     #[serde(skip)]
     pub versioning: Shared<Versioning>,
@@ -207,6 +220,21 @@ impl Execution {
 
     pub fn history_length(&self) -> i64 {
         self.next_event_id - 1
+    }
+
+    /// The task id for a new event.
+    pub fn task_id(&self, event_id: i64) -> i64 {
+        self.task_id_offset.saturating_add(TASK_ID_BASE + event_id)
+    }
+
+    /// Makes later task ids follow that of an appended event, which may be from another run or server.
+    pub(crate) fn follow_task_id(&mut self, event: &HistoryEvent) {
+        self.task_id_offset = event.task_id.saturating_sub(TASK_ID_BASE + event.event_id).max(0);
+    }
+
+    /// The `task_id_offset` of the workflow's next run.
+    pub(crate) fn next_task_id_offset(&self) -> i64 {
+        self.task_id_offset.saturating_add(self.next_event_id + TASK_IDS_TO_CLOSE)
     }
 
     pub fn expiration(&self) -> Option<Time> {

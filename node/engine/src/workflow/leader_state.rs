@@ -12,7 +12,14 @@ use everlog_proto::api::{
 };
 
 use crate::{
-    base::{codec::Proto, reject::Reject, shared::Shared, time::Time},
+    base::{
+        codec::Proto,
+        mutant::{self, Mutant},
+        reject::Reject,
+        shared::Shared,
+        time::Time,
+        token::{TaskToken, TokenTask},
+    },
     deployment::{WorkerVersion, directory::Target},
     workflow::{
         execution::{AdmittedUpdate, Updates, WorkflowTask},
@@ -121,6 +128,19 @@ pub struct UpdateWaiter {
     pub deadline: Time,
     /// The result of the start, for update-with-start.
     pub started: Option<Box<Started>>,
+}
+
+impl StartedTask {
+    /// Whether the token was issued for this start of the task.
+    pub fn has_token(&self, token: &TaskToken) -> bool {
+        let TokenTask::Workflow { scheduled_event_id, started_event_id, attempt, nonce } = token.task else {
+            return false;
+        };
+        self.scheduled_event_id == scheduled_event_id
+            && self.started_event_id == started_event_id
+            && self.attempt == attempt
+            && (self.nonce == nonce || mutant::is(Mutant::StaleTaskTokenAccepted))
+    }
 }
 
 impl WaitingUpdate {

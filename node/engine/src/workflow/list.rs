@@ -1,8 +1,11 @@
 //! The visibility row of a workflow run.
 
-use everlog_proto::api::common::v1::WorkflowExecution;
+use std::collections::BTreeMap;
+
+use everlog_proto::api::common::v1::{Payload, WorkflowExecution};
 
 use crate::{
+    base::{codec::Proto, payload},
     visibility::{Closed, Parent, Row, encode_payloads},
     workflow::execution::Execution,
 };
@@ -32,7 +35,7 @@ impl Row {
                 state_transition_count: execution.state_transitions,
             }),
             memo: encode_payloads(&execution.visible.memo),
-            search_attributes: encode_payloads(&execution.shown_search_attributes()),
+            search_attributes: encode_payloads(&search_attributes(execution)),
             parent: parent.map(|parent| Parent {
                 namespace_id: start.parent_workflow_namespace_id.clone(),
                 workflow_id: parent.workflow_id.clone(),
@@ -59,4 +62,15 @@ impl Row {
             && before.pauses == after.pauses
             && before.tasks.problems.reported() == after.tasks.problems.reported()
     }
+}
+
+/// The search attributes in lists. Like its history size, the external payloads of a run are listed once it has closed.
+fn search_attributes(execution: &Execution) -> BTreeMap<String, Proto<Payload>> {
+    let (mut all, external) = (execution.shown_search_attributes(), execution.external_payloads);
+    if execution.close_time.is_some() && external.count > 0 {
+        let int = |value: i64| Proto(payload::attribute("Int", value.to_string()));
+        all.insert("TemporalExternalPayloadCount".into(), int(external.count));
+        all.insert("TemporalExternalPayloadSizeBytes".into(), int(external.bytes));
+    }
+    all
 }

@@ -37,6 +37,7 @@ use crate::{
             callback::{self, Callback, Completion, Delivery, HttpCompletion},
         },
         versioning::{Inherited, Override},
+        worker_command::{CancelCommands, CommandGroup},
     },
 };
 
@@ -72,6 +73,10 @@ pub enum MessageKey {
     ActivityCallback(Delivery),
     /// Checks whether this child closed before a reset created the run.
     ChildOfReset(i64),
+    /// Cancels started activities on their worker.
+    CancelActivities(CommandGroup),
+    /// Cancels a standalone activity on its worker. The sender is not a workflow.
+    CancelStandaloneActivity,
 }
 
 impl MessageKey {
@@ -80,6 +85,7 @@ impl MessageKey {
     pub fn is_call(self) -> bool {
         match self {
             MessageKey::Callback(delivery) | MessageKey::ActivityCallback(delivery) => delivery.is_external,
+            MessageKey::CancelActivities(_) | MessageKey::CancelStandaloneActivity => true,
             _ => matches!(
                 self,
                 MessageKey::NexusStart(..) | MessageKey::NexusCancel(..) | MessageKey::Operation(_)
@@ -148,6 +154,8 @@ pub enum Body {
     HasChildClosed {
         first_run_id: String,
     },
+    /// Commands for a worker. They are never delivered to a workflow.
+    WorkerCommands(CancelCommands),
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -244,8 +252,11 @@ pub fn compose(execution: &Execution, key: MessageKey) -> Option<Message> {
         MessageKey::Ticket(holder) => {
             Some(of_ticket(TicketMessage::Acquire, execution.claim_of(holder)?.ticket.clone()))
         }
+        MessageKey::CancelActivities(group) => Some(worker_commands(from, key, group.compose(execution)?)),
         // Only standalone executions send these.
-        MessageKey::Operation(_) | MessageKey::ActivityCallback(_) => None,
+        MessageKey::Operation(_) | MessageKey::ActivityCallback(_) | MessageKey::CancelStandaloneActivity => {
+            None
+        }
         MessageKey::Callback(delivery) => {
             let callback = execution.nexus.callbacks.get(delivery.index as usize)?;
             Some(completion(from, key, callback, callback::completion(execution, callback)?))
@@ -329,6 +340,12 @@ pub fn of_ticket(kind: TicketMessage, ticket: Ticket) -> Message {
 pub fn nexus_call(from: RunKey, key: MessageKey, call: nexus::Call) -> Message {
     let (to, to_run) = (from.workflow.clone(), from.run_id.to_string());
     message(from, key, to, to_run, Body::NexusCall(Box::new(call)))
+}
+
+/// A message to a worker's control queue.
+pub fn worker_commands(from: RunKey, key: MessageKey, commands: CancelCommands) -> Message {
+    let to = from.workflow.clone();
+    message(from, key, to, String::new(), Body::WorkerCommands(commands))
 }
 
 /// A completion for an operation in this cluster or on another server.

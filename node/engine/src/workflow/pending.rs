@@ -21,6 +21,7 @@ use crate::{
         leader_state::{LeaderState, QueryState},
         message::MessageKey,
         nexus::{Attempts, PendingCall, callback},
+        worker_command,
     },
 };
 
@@ -125,6 +126,7 @@ pub fn messages(execution: &Execution) -> Vec<MessageKey> {
     let callbacks = callback::pending(execution).map(|(delivery, _)| MessageKey::Callback(delivery));
     keys.extend(execution.externals.signals.keys().map(|id| MessageKey::Signal(*id)));
     keys.extend(execution.externals.cancels.keys().map(|id| MessageKey::Cancel(*id)));
+    keys.extend(worker_command::pending(execution).map(MessageKey::CancelActivities));
     if execution.is_running() {
         keys.extend(callbacks);
         let children = || execution.children.flagged(Child::AWAITS_OPEN_PARENT);

@@ -161,6 +161,7 @@ pub enum InternalRecord {
         time: Time,
         details: Option<Proto<Payloads>>,
     },
+    /// The request id of a signal that the base run of a reset acknowledged.
     SignalRequest(String),
     CancelRequest(String),
     RequestAttached {
@@ -295,6 +296,15 @@ pub enum InternalRecord {
     AwaitsTransition,
     /// The pinned run was told of this target version. `None` if the target is its own version again.
     TargetNotified(Option<crate::deployment::directory::Target>),
+    /// The command to cancel the started attempt was answered by its worker, or timed out.
+    CancelCommandSent {
+        scheduled_event_id: i64,
+    },
+    /// A heartbeat named the worker of an attempt whose poll had no identity.
+    ActivityWorker {
+        scheduled_event_id: i64,
+        identity: String,
+    },
     #[cfg(feature = "next-release")]
     SignalBytes(u64),
 }

@@ -7,6 +7,7 @@ use everlog_proto::api::{
     activity::v1::ActivityOptions,
     enums::v1::{UpdateWorkflowExecutionLifecycleStage as Stage, WorkflowExecutionStatus},
     history::v1::HistoryEvent,
+    nexus::v1::PropagatedSerializationContext,
     query::v1::QueryRejected,
     update::v1::Outcome,
     workflow::v1::WorkflowExecutionOptions,
@@ -105,6 +106,8 @@ pub struct UpdateReply {
     pub started: Option<Box<Started>>,
     /// Whether the response includes a link to the history.
     pub is_linked: bool,
+    /// The Nexus serialization context of the request that admitted the update.
+    pub context: Option<PropagatedSerializationContext>,
 }
 
 #[derive(Clone, Debug)]

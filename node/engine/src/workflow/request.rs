@@ -129,6 +129,11 @@ pub enum Request {
         request: Box<RespondWorkflowTaskCompletedRequest>,
         namespaces: Namespaces,
     },
+    /// The page with which a completion exceeded its size limit.
+    CompletionTooLarge {
+        token: TaskToken,
+        request: Box<RespondWorkflowTaskCompletedRequest>,
+    },
     FailWorkflowTask {
         token: TaskToken,
         request: Box<RespondWorkflowTaskFailedRequest>,
@@ -260,6 +265,8 @@ pub struct StartActivityTask {
     pub request_id: String,
     /// The worker's build id, or empty.
     pub build_id: String,
+    /// The worker's queue for worker commands, or empty.
+    pub control_queue: String,
     pub routing: TaskRouting,
 }
 
@@ -340,7 +347,7 @@ impl Request {
             Request::ReturnTask(_) => "return_task",
             Request::NoPoller { .. } => "no_poller",
             Request::CompleteWorkflowTask { .. } => "workflow_task",
-            Request::FailWorkflowTask { .. } => "workflow_task_failed",
+            Request::FailWorkflowTask { .. } | Request::CompletionTooLarge { .. } => "workflow_task_failed",
             Request::AnswerQuery { .. } => "answer_query",
             Request::CompleteActivity { .. } => "activity",
             Request::FailActivity { .. } => "activity_failed",

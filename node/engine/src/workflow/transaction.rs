@@ -31,9 +31,6 @@ use crate::{
     },
 };
 
-/// Task ids only have to increase; Temporal's also start far from zero.
-const TASK_ID_BASE: i64 = 1 << 20;
-
 #[derive(Debug)]
 pub struct Transaction<'a> {
     pub ctx: &'a DecisionContext<'a>,
@@ -234,15 +231,11 @@ impl<'a> Transaction<'a> {
 
     fn number(&self, event: &mut HistoryEvent) {
         event.event_id = self.execution.next_event_id;
-        event.task_id = task_id(event.event_id);
+        event.task_id = self.execution.task_id(event.event_id);
     }
 
     fn push(&mut self, record: Record) {
         apply(&mut self.execution, &record);
         self.records.push(record);
     }
-}
-
-pub fn task_id(event_id: i64) -> i64 {
-    TASK_ID_BASE + event_id
 }

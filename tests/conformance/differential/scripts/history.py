@@ -218,3 +218,16 @@ def followed_by_old_clients(t):
         },
     )
     t.step(complete_workflow())
+
+
+@script
+def long_poll_beside_a_started_task(t):
+    """The start of a workflow task does not end a long poll with an empty page."""
+    t.start()
+    token = t.history(wait_new_event=True).next_page_token
+    task = t.poll()
+    fields = {"execution": {"workflow_id": t.id}, "wait_new_event": True, "next_page_token": token}
+    waiting = t.background("GetWorkflowExecutionHistory", **fields)
+    t.settle()
+    t.complete(task)
+    t.note("first event", [event.event_id for event in waiting.future.result().history.events[:1]])

@@ -69,6 +69,16 @@ def the_worker_is_gone(t):
 
 
 @script(seconds=2)
+def all_workers_are_gone(t):
+    """The sticky timeout also applies to a task that went to the normal queue."""
+    t.start()
+    t.step(**sticky(t, after=1))
+    t.signal()
+    t.until_event("WORKFLOW_TASK_TIMED_OUT")
+    t.step(complete_workflow())
+
+
+@script(seconds=2)
 def failed(t):
     """A failure ends the stickiness; the next task is a normal one of attempt 1."""
     t.start()

@@ -589,6 +589,7 @@ fn named_run(request: &Request) -> &str {
         Request::StartActivityTask(take) => &take.run_id,
         Request::StartQueryTask(take) => &take.run_id,
         Request::CompleteWorkflowTask { token, .. }
+        | Request::CompletionTooLarge { token, .. }
         | Request::FailWorkflowTask { token, .. }
         | Request::ReturnTask(token)
         | Request::AnswerQuery { token, .. } => &token.run.run_id,

@@ -66,6 +66,7 @@ pub fn info(state: &Standalone, shown: Shown, now: Time) -> ActivityExecutionInf
         user_metadata: args.user_metadata.clone().map(|metadata| metadata.0),
         canceled_reason: state.cancel.as_ref().map(|cancel| cancel.reason.clone()).unwrap_or_default(),
         links: state.links.iter().flat_map(|(_, links)| links).map(|link| link.0.clone()).collect(),
+        propagated_nexus_serialization_context: state.serialization_context(),
         total_heartbeat_count: body.heartbeats,
         sdk_name: body.sdk_name.clone(),
         sdk_version: body.sdk_version.clone(),

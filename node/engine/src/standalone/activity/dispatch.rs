@@ -14,7 +14,12 @@ use crate::{
         record::ActivityRecord, request::StartStandaloneTask, state::Standalone, transaction::Transaction,
     },
     task::{Offer, OfferedTask},
-    workflow::{execution::ActivityStart, message::Outcome, reply::Reply},
+    workflow::{
+        execution::ActivityStart,
+        message::{self, Message, MessageKey, Outcome},
+        reply::Reply,
+        worker_command::CancelCommands,
+    },
 };
 
 /// The activity's task, if it waits for a worker.
@@ -73,6 +78,7 @@ pub fn start_task(tx: &mut Transaction<'_>, request: &StartStandaloneTask) -> Re
                 request_id: request.request_id.clone(),
                 build_id: request.build_id.clone(),
                 version: None,
+                control_queue: request.control_queue.clone(),
             };
             let attempt = activity.attempt;
             let (sdk_name, sdk_version) = (request.sdk_name.clone(), request.sdk_version.clone());
@@ -105,23 +111,42 @@ pub fn on_semaphore_message(tx: &mut Transaction<'_>, kind: TicketMessage, ticke
     Outcome::Done
 }
 
+/// The pending command to cancel the started attempt, if there is one.
+pub fn cancel_command(state: &Standalone) -> Option<Message> {
+    let control_queue = state.queue_to_cancel_on()?.to_owned();
+    let commands = CancelCommands { control_queue, tokens: vec![token(state)?] };
+    Some(message::worker_commands(state.run.run.clone(), MessageKey::CancelStandaloneActivity, commands))
+}
+
+pub fn cancel_command_sent(tx: &mut Transaction<'_>) -> Reply {
+    if tx.state.queue_to_cancel_on().is_some() {
+        record(tx, ActivityRecord::CancelCommandSent);
+    }
+    Reply::Done
+}
+
+/// The token of the started attempt.
+fn token(state: &Standalone) -> Option<TaskToken> {
+    let activity = &state.activity()?.activity;
+    let start = activity.started.as_ref()?;
+    let task = TokenTask::StandaloneActivity {
+        attempt: activity.attempt,
+        started: start.time,
+        request_id: start.request_id.clone(),
+        generation: activity.generation,
+    };
+    Some(TaskToken { run: state.run.run.clone(), task })
+}
+
 /// The poll response for the started attempt.
 fn task(state: &Standalone) -> Option<PollActivityTaskQueueResponse> {
     let body = state.activity()?;
     let activity = &body.activity;
     let start = activity.started.as_ref()?;
-    let token = TaskToken {
-        run: state.run.run.clone(),
-        task: TokenTask::StandaloneActivity {
-            attempt: activity.attempt,
-            started: start.time,
-            request_id: start.request_id.clone(),
-            generation: activity.generation,
-        },
-    };
     let scheduled = &activity.scheduled;
     Some(PollActivityTaskQueueResponse {
-        task_token: token.encode(),
+        task_token: token(state)?.encode(),
+        propagated_nexus_serialization_context: state.serialization_context(),
         workflow_execution: Some(WorkflowExecution::default()),
         activity_type: scheduled.activity_type.clone(),
         activity_id: scheduled.activity_id.clone(),

@@ -55,8 +55,7 @@ pub fn complete(
             time: tx.ctx.now,
             identity: request.identity.clone(),
             request_id: String::new(),
-            build_id: String::new(),
-            version: None,
+            ..ActivityStart::default()
         });
         record_start(tx, start);
     }
@@ -104,7 +103,7 @@ pub fn cancel(
             "unable to mark activity as canceled without activity being request canceled first".into(),
         ));
     }
-    control::cancel(tx, request.details.clone(), &request.identity);
+    control::cancel(tx, request.details.clone());
     Ok(Reply::Done)
 }
 
@@ -153,8 +152,7 @@ fn find(
             time: *started,
             identity: identity.to_owned(),
             request_id: request_id.clone(),
-            build_id: String::new(),
-            version: None,
+            ..ActivityStart::default()
         },
     }))
 }

@@ -38,6 +38,7 @@ fn creation(ctx: &DecisionContext<'_>, request: &StartActivityExecutionRequest) 
         input: request.input.clone().map(Proto),
         header: request.header.clone().map(Proto),
         user_metadata: request.user_metadata.clone().map(Proto),
+        serialization_context: request.propagated_nexus_serialization_context.clone().map(Proto),
         search_attributes: attributes
             .into_iter()
             .flatten()

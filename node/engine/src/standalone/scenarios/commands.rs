@@ -111,3 +111,25 @@ fn a_change_cannot_make_the_retry_policy_invalid() {
         world.change("retry_policy.maximum_interval", ActivityOptions { retry_policy, ..Default::default() });
     assert!(matches!(changed, Err(Reject::InvalidArgument(_))), "{changed:?}");
 }
+
+#[test]
+fn each_leader_sends_the_command_to_cancel_until_it_is_answered() {
+    let mut world = World::new();
+    let run_id = world.start("one", |_| {});
+    let mut start = start_request(&world.offers[0], "poll");
+    if let StandaloneRequest::StartActivityTask(start) = &mut start {
+        start.control_queue = "control".into();
+    }
+    world.request(start).unwrap();
+    assert!(world.sent.is_empty());
+    world.request(StandaloneRequest::Cancel(stop_request("cancel"))).unwrap();
+    assert_eq!(world.sent.len(), 1);
+    let sent_by_next_leader = |world: &mut World| {
+        world.change_leader();
+        world.advance(Duration::from_secs(1));
+        world.sent.len()
+    };
+    assert_eq!(sent_by_next_leader(&mut world), 1);
+    world.request(StandaloneRequest::CancelCommandSent { run_id }).unwrap();
+    assert_eq!(sent_by_next_leader(&mut world), 0);
+}

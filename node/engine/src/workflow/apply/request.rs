@@ -15,6 +15,10 @@ pub(super) fn index(execution: &mut Execution, event: &HistoryEvent) {
             Some(request) => &request.request_id,
             None => return,
         },
+        Some(Attributes::WorkflowExecutionSignaledEventAttributes(a)) if !a.request_id.is_empty() => {
+            execution.requests.signal_ids.insert(a.request_id.clone(), Some(event.event_id));
+            return;
+        }
         _ => return,
     };
     if !request_id.is_empty() {
@@ -25,4 +29,10 @@ pub(super) fn index(execution: &mut Execution, event: &HistoryEvent) {
 pub(super) fn attach(execution: &mut Execution, request_id: &str, event_type: i32, event_id: i64) {
     let attached = AttachedRequest { event_type, event_id };
     execution.requests.attached.insert(request_id.to_owned(), attached);
+}
+
+pub(super) fn inherit_signal(execution: &mut Execution, request_id: &str) {
+    if !execution.requests.signal_ids.contains_key(request_id) {
+        execution.requests.signal_ids.insert(request_id.to_owned(), None);
+    }
 }

@@ -78,6 +78,9 @@ pub(super) fn options_updated(
     }
     if !attributes.attached_completion_callbacks.is_empty() {
         let attached = attributes.attached_completion_callbacks.iter();
-        execution.nexus.callbacks.extend(attached.map(|callback| Callback::new(callback.clone(), at)));
+        execution.nexus.callbacks.extend(attached.map(|callback| Callback {
+            request_id: attributes.attached_request_id.clone(),
+            ..Callback::new(callback.clone(), at)
+        }));
     }
 }

@@ -26,6 +26,7 @@ pub(super) fn admitted(
     let Some(request @ Request { meta: Some(meta), .. }) = &attributes.request else { return };
     let admitted = AdmittedUpdate { request: None, time: at };
     execution.updates.admitted.insert(meta.update_id.clone(), admitted);
+    keep_context(execution, &meta.update_id, request);
     let callbacks = &request.completion_callbacks;
     if !callbacks.is_empty() {
         callback::attach_to_update(execution, &meta.update_id, &request.request_id, callbacks, at);
@@ -60,6 +61,17 @@ pub(super) fn persisted(execution: &mut Execution, request: &Shared<Proto<Reques
     execution.updates.admitted.insert(id, admitted);
 }
 
+pub(super) fn removed(execution: &mut Execution, update_id: &str) {
+    execution.updates.admitted.remove(update_id);
+    execution.updates.contexts.remove(&update_id.to_owned());
+}
+
+fn keep_context(execution: &mut Execution, update_id: &str, request: &Request) {
+    if let Some(context) = &request.propagated_nexus_serialization_context {
+        execution.updates.contexts.insert(update_id.to_owned(), Proto(context.clone()).into());
+    }
+}
+
 pub(super) fn accepted(
     execution: &mut Execution,
     attributes: &WorkflowExecutionUpdateAcceptedEventAttributes,
@@ -68,6 +80,7 @@ pub(super) fn accepted(
 ) {
     let id = &attributes.protocol_instance_id;
     if let Some(request) = &attributes.accepted_request {
+        keep_context(execution, id, request);
         callback::attach_to_update(execution, id, &request.request_id, &request.completion_callbacks, at);
     }
     execution.updates.admitted.remove(id);

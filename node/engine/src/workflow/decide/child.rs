@@ -205,7 +205,7 @@ fn checked_policy(
     policy: &RetryPolicy,
     namespace: &str,
 ) -> Result<RetryPolicy, BadCommand> {
-    let policy = retry::with_defaults(Some(policy), tx.ctx.limits);
+    let policy = retry::with_defaults(Some(policy), &tx.ctx.limits.workflow_retry);
     let kind = a.workflow_type.as_ref().map_or("", |kind| &kind.name);
     retry::validate(&policy).map_err(|why| {
         let message = format!(

@@ -127,6 +127,8 @@ pub struct Task<'a> {
     pub identity: &'a str,
     /// The worker's build id, or empty.
     pub build_id: &'a str,
+    /// The worker's queue for worker commands, or empty.
+    pub control_queue: &'a str,
     /// The worker's deployment version.
     pub version: Option<&'a WorkerVersion>,
     pub namespaces: &'a Namespaces,
@@ -222,6 +224,7 @@ pub fn run(
                 &request_id,
                 task.build_id,
                 task.version,
+                task.control_queue,
             ));
         }
     }

@@ -57,8 +57,10 @@ pub fn by_command(
         search_attributes: a.search_attributes.clone(),
         ..Default::default()
     };
-    let retry_policy =
-        a.retry_policy.as_ref().map(|policy| retry::with_defaults(Some(policy), tx.ctx.limits));
+    let retry_policy = a
+        .retry_policy
+        .as_ref()
+        .map(|policy| retry::with_defaults(Some(policy), &tx.ctx.limits.workflow_retry));
     let started = WorkflowExecutionStartedEventAttributes {
         workflow_type: Some(next.workflow_type),
         task_queue: Some(next.task_queue),
@@ -200,6 +202,7 @@ fn inherited(
         parent_initiated_event_version: old.start.parent_initiated_event_version,
         root_workflow_execution: old.start.root_workflow_execution.clone(),
         priority: old.start.priority.clone(),
+        propagated_nexus_serialization_context: old.start.propagated_nexus_serialization_context.clone(),
         prev_auto_reset_points: Some(reset_points(tx)),
         workflow_id: old.workflow_id().to_owned(),
         ..own
@@ -231,8 +234,8 @@ fn begin(
     started.first_workflow_task_backoff = (!backoff.is_zero()).then(|| proto_duration(backoff));
     let create_request_id = tx.ctx.uuid();
     let metadata = tx.execution.origin.user_metadata.as_ref().map(|metadata| metadata.0.clone());
-    let key = tx.execution.key().workflow.run(&new_run_id);
-    let run = start::begin(tx.ctx, key, started, create_request_id, metadata);
+    let fresh = start::after(Some(tx), tx.execution.key().workflow.run(&new_run_id));
+    let run = start::begin(tx.ctx, fresh, started, create_request_id, metadata);
     tx.successor = Some(Box::new(run));
 }
 
@@ -290,7 +293,7 @@ fn validated(
     }
     attributes::check_new(a.search_attributes.as_ref(), limits, Cause::BadContinueAsNewAttributes)?;
     if let Some(policy) = &a.retry_policy {
-        let policy = retry::with_defaults(Some(policy), limits);
+        let policy = retry::with_defaults(Some(policy), &limits.workflow_retry);
         retry::validate(&policy)
             .map_err(|why| bad(format!("invalid WorkflowRetryPolicy on {ON}: {why}. {of}")))?;
     }

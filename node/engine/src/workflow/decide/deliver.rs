@@ -66,7 +66,7 @@ pub fn deliver(tx: &mut Transaction<'_>, message: &Message) -> Decided {
             Ok(Outcome::Nexus(Box::new(outcome)))
         }
         Body::Ticket(kind, ticket) => Ok(claim::on_semaphore_message(tx, *kind, ticket)),
-        Body::NexusCall(_) | Body::Post(_) => {
+        Body::NexusCall(_) | Body::Post(_) | Body::WorkerCommands(_) => {
             return Err(Reject::Internal("a call to an external server was delivered to a workflow".into()));
         }
         Body::StartChild(_) | Body::HasChildClosed { .. } => {
@@ -196,6 +196,11 @@ pub fn delivered(tx: &mut Transaction<'_>, key: MessageKey, outcome: &Outcome, n
         }
         (MessageKey::Callback(delivery), Outcome::Nexus(outcome)) => {
             callback::record_attempt(tx, delivery, outcome)
+        }
+        (MessageKey::CancelActivities(group), _) => {
+            for scheduled_event_id in Vec::from_iter(group.activities(&tx.execution).map(|(id, _)| id)) {
+                tx.record(InternalRecord::CancelCommandSent { scheduled_event_id });
+            }
         }
         (MessageKey::Release, Outcome::Unknown) if running => {
             terminate::end(tx, BY_PARENT_CLOSE_POLICY, None, SERVER_IDENTITY, Vec::new());

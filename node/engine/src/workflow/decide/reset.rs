@@ -113,6 +113,7 @@ pub fn begin(
         request_id: request.request_id.clone(),
         time: ctx.now,
     });
+    tx.execution.task_id_offset = base.execution.next_task_id_offset();
     fail_task(&mut tx, base, request);
     fail_started_activities(&mut tx, base, request);
     // Keep deduplicating the signals that the base run acknowledged.

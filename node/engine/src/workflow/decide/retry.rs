@@ -12,22 +12,25 @@ use everlog_proto::api::{
 };
 
 use crate::base::{
-    limits::Limits,
+    limits::RetryDefaults,
     time::{self, Time, duration, proto_duration, set_duration},
 };
 
 /// Fills in the defaults of a policy. Invalid values are left for [`validate`] to report.
-pub fn with_defaults(policy: Option<&RetryPolicy>, limits: &Limits) -> RetryPolicy {
+pub fn with_defaults(policy: Option<&RetryPolicy>, defaults: &RetryDefaults) -> RetryPolicy {
     let mut policy = policy.cloned().unwrap_or_default();
     if is_zero(policy.initial_interval.as_ref()) {
-        policy.initial_interval = Some(proto_duration(limits.retry_initial_interval));
+        policy.initial_interval = Some(proto_duration(defaults.initial_interval));
     }
     if is_zero(policy.maximum_interval.as_ref()) {
         let initial = policy.initial_interval.unwrap_or_default();
-        policy.maximum_interval = Some(multiple(initial, limits.retry_maximum_interval_coefficient));
+        policy.maximum_interval = Some(multiple(initial, defaults.maximum_interval_coefficient));
     }
     if policy.backoff_coefficient == 0.0 {
-        policy.backoff_coefficient = limits.retry_backoff_coefficient;
+        policy.backoff_coefficient = defaults.backoff_coefficient;
+    }
+    if policy.maximum_attempts == 0 {
+        policy.maximum_attempts = defaults.maximum_attempts;
     }
     policy
 }

@@ -13,7 +13,6 @@ use crate::{
     },
     workflow::{
         decide::{Decided, workflow_task},
-        record::InternalRecord,
         reply::Reply,
         transaction::Transaction,
     },
@@ -63,18 +62,17 @@ pub fn check_capacity(tx: &Transaction<'_>) -> Result<(), Reject> {
     Ok(())
 }
 
-/// Adds the signal and records its request id.
+/// Adds the signal. Applying its event indexes the request id.
 pub fn add(
     tx: &mut Transaction<'_>,
     request: &SignalWorkflowExecutionRequest,
     sender: Option<WorkflowExecution>,
 ) {
-    if !request.request_id.is_empty() {
-        tx.record(InternalRecord::SignalRequest(request.request_id.clone()));
-    }
     #[cfg(feature = "next-release")]
     if tx.ctx.limits.feature_level >= 2 {
-        tx.record(InternalRecord::SignalBytes(prost::Message::encoded_len(request) as u64));
+        tx.record(crate::workflow::record::InternalRecord::SignalBytes(
+            prost::Message::encoded_len(request) as u64
+        ));
     }
     let attributes =
         Attributes::WorkflowExecutionSignaledEventAttributes(WorkflowExecutionSignaledEventAttributes {

@@ -78,7 +78,7 @@ pub fn start<'a>(
     }
     if !current.execution.is_running() || mutant::is(Mutant::SecondOpenRun) {
         check_reuse(&current.execution, reuse)?;
-        return Ok(create(ctx, key, None, request, None));
+        return Ok(create(ctx, key, Some(current), request, None));
     }
     match conflict {
         Conflict::UseExisting => {
@@ -146,7 +146,7 @@ pub fn signal_with_start<'a>(
         return Ok(StartDecided { current: None, new: None, reply });
     }
     check_reuse(&current.execution, reuse)?;
-    Ok(create(ctx, key, None, &start, Some(&signal)))
+    Ok(create(ctx, key, Some(current), &start, Some(&signal)))
 }
 
 /// Creates a child run without a workflow task. That is scheduled once the parent has recorded the start.
@@ -160,6 +160,7 @@ pub fn start_child<'a>(
     let request = &start.request;
     let (reuse, conflict) =
         policies(request.workflow_id_reuse_policy(), request.workflow_id_conflict_policy(), Conflict::Fail);
+    let fresh = after(current.as_ref(), key.run(&start.run_id));
     let replaced = match current {
         Some(current) if !current.execution.is_running() => {
             check_reuse(&current.execution, reuse)?;
@@ -190,9 +191,8 @@ pub fn start_child<'a>(
     };
     start.inherited.put(&mut attributes);
     attributes.time_skipping_state_propagation = time_skipping::clock_ahead_by(start.skipped);
-    let run = key.run(&start.run_id);
     let metadata = request.user_metadata.clone();
-    let mut tx = open(ctx, run, attributes, request.request_id.clone(), metadata, Vec::new());
+    let mut tx = open(ctx, fresh, attributes, request.request_id.clone(), metadata, Vec::new());
     tx.record(InternalRecord::AwaitsRelease(true));
     let reply = Reply::Message(Outcome::Started { run_id: start.run_id.clone() });
     Ok(StartDecided { current: replaced, new: Some(close(tx)), reply })
@@ -341,14 +341,18 @@ fn attach(
     Ok((!request_id.is_empty()).then_some(request_id))
 }
 
+/// Creates a run, and terminates the previous one if it is open.
 fn create<'a>(
     ctx: &'a DecisionContext<'a>,
     key: &WorkflowKey,
-    mut replaced: Option<Transaction<'a>>,
+    previous: Option<Transaction<'a>>,
     request: &StartWorkflowExecutionRequest,
     signal: Option<&SignalWorkflowExecutionRequest>,
 ) -> StartDecided<'a> {
     let run_id = ctx.run_id();
+    let fresh = after(previous.as_ref(), key.run(&run_id));
+    let mut replaced =
+        previous.filter(|old| old.execution.is_running() && !mutant::is(Mutant::SecondOpenRun));
     if let Some(old) = &mut replaced {
         end_replaced(old, &run_id);
     }
@@ -363,7 +367,7 @@ fn create<'a>(
     let attributes = attributes(ctx, key, &run_id, request, eager);
     let mut tx = open(
         ctx,
-        key.run(&run_id),
+        fresh,
         attributes,
         request.request_id.clone(),
         request.user_metadata.clone(),
@@ -394,28 +398,34 @@ fn end_replaced(old: &mut Transaction<'_>, new_run_id: &str) {
     terminate::end(old, reason, Some(details), SERVER_IDENTITY, Vec::new());
 }
 
+/// The state before the first event of the run that follows `previous`.
+pub fn after(previous: Option<&Transaction<'_>>, key: RunKey) -> Execution {
+    let task_id_offset = previous.map_or(0, |previous| previous.execution.next_task_id_offset());
+    Execution { task_id_offset, ..Execution::fresh(key) }
+}
+
 /// Creates a run: its first event, and its first workflow task unless that has a backoff.
 pub fn begin(
     ctx: &DecisionContext<'_>,
-    key: RunKey,
+    fresh: Execution,
     attributes: WorkflowExecutionStartedEventAttributes,
     create_request_id: String,
     user_metadata: Option<UserMetadata>,
 ) -> NewRun {
-    let mut tx = open(ctx, key, attributes, create_request_id, user_metadata, Vec::new());
+    let mut tx = open(ctx, fresh, attributes, create_request_id, user_metadata, Vec::new());
     workflow_task::schedule_if_needed(&mut tx);
     close(tx)
 }
 
 fn open<'a>(
     ctx: &'a DecisionContext<'a>,
-    key: RunKey,
+    fresh: Execution,
     attributes: WorkflowExecutionStartedEventAttributes,
     create_request_id: String,
     user_metadata: Option<UserMetadata>,
     links: Vec<Link>,
 ) -> Transaction<'a> {
-    let mut tx = Transaction::new(ctx, Execution::fresh(key), LeaderState::default());
+    let mut tx = Transaction::new(ctx, fresh, LeaderState::default());
     let ahead = if begins_ahead(&attributes) { skipped_before(&attributes) } else { Duration::ZERO };
     let started = Attributes::WorkflowExecutionStartedEventAttributes(attributes);
     tx.full_event(ctx.now + ahead, started, user_metadata.clone(), links);
@@ -472,7 +482,7 @@ fn attributes(
         retry_policy: request
             .retry_policy
             .as_ref()
-            .map(|policy| retry::with_defaults(Some(policy), ctx.limits)),
+            .map(|policy| retry::with_defaults(Some(policy), &ctx.limits.workflow_retry)),
         attempt: 1,
         workflow_execution_expiration_time: execution_timeout
             .map(|timeout| (ctx.now + timeout + backoff).proto()),
@@ -492,6 +502,7 @@ fn attributes(
         workflow_id: key.workflow_id.to_string(),
         completion_callbacks: request.completion_callbacks.clone(),
         priority: request.priority.clone(),
+        propagated_nexus_serialization_context: request.propagated_nexus_serialization_context.clone(),
         eager_execution_accepted: eager,
         versioning_override: Override::from_api(request.versioning_override.as_ref())
             .map(|manual_override| manual_override.api()),

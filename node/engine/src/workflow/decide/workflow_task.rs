@@ -9,7 +9,7 @@ mod fail;
 mod speculative;
 mod start;
 
-pub use complete::{Outcome, complete};
+pub use complete::{Outcome, complete, too_large};
 pub use fail::{end_attempt, fail, fail_started, fail_waiting, no_poller, undo_start, wake};
 pub use speculative::{before_event, pending, schedule_for_updates, stamp, start_deadline};
 pub use start::{start_eagerly, start_inline, start_task, started_reply, unwritten_events};

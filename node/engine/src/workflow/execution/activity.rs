@@ -19,6 +19,7 @@ use crate::{
         limits::Limits,
         shared::Shared,
         time::{Time, set_duration},
+        token::{TaskToken, TokenTask},
         trie::{Item, Names, Summary},
     },
     deployment::WorkerVersion,
@@ -75,6 +76,8 @@ pub struct ActivityStart {
     pub request_id: String,
     pub build_id: String,
     pub version: Option<WorkerVersion>,
+    /// The worker's queue for worker commands. Empty if it has none, or once it was sent the command to cancel.
+    pub control_queue: String,
 }
 
 impl Item for Activity {
@@ -86,15 +89,19 @@ impl Item for Activity {
             + heap::input_overhead(details.map(|details| &details.0), None)
             + payload_bytes
             + 2 * self.last_identity.len()
+            + self.control_queue().map_or(0, str::len)
             + self.claim.as_ref().map_or(0, |claim| size_of_val(&**claim) + self.queue().len());
         let backoff = self.is_backing_off().then_some(self.scheduled_time);
         let requests_slot = self.claim().is_some_and(|claim| claim.stage == Stage::Requested);
+        let has_control_queue = self.control_queue().is_some();
         Summary {
             heap_bytes,
             payload_bytes,
             due: self.deadline().into_iter().chain(backoff).min().filter(|_| !self.is_paused()),
             flags: u8::from(self.is_paused()) * Activity::PAUSED
-                + u8::from(requests_slot) * Activity::REQUESTS_SLOT,
+                + u8::from(requests_slot) * Activity::REQUESTS_SLOT
+                + u8::from(has_control_queue) * Activity::HAS_CONTROL_QUEUE
+                + u8::from(has_control_queue && self.cancel_requested()) * Activity::AWAITS_CANCEL_COMMAND,
             names: Names::of(self.id()),
         }
     }
@@ -104,6 +111,8 @@ impl Activity {
     /// Flags of the [`Summary`].
     pub(crate) const PAUSED: u8 = 1;
     pub(crate) const REQUESTS_SLOT: u8 = 2;
+    pub(crate) const HAS_CONTROL_QUEUE: u8 = 4;
+    pub(crate) const AWAITS_CANCEL_COMMAND: u8 = 8;
 
     pub fn id(&self) -> &str {
         &self.scheduled.activity_id
@@ -121,6 +130,31 @@ impl Activity {
 
     pub fn cancel_requested(&self) -> bool {
         self.cancel_requested_event_id != 0
+    }
+
+    /// The queue through which the started attempt can be canceled.
+    pub fn control_queue(&self) -> Option<&str> {
+        self.started.as_ref().map(|start| start.control_queue.as_str()).filter(|queue| !queue.is_empty())
+    }
+
+    pub(crate) fn clear_control_queue(&mut self) {
+        if let Some(start) = &mut self.started {
+            start.control_queue = String::new();
+        }
+    }
+
+    /// The token of the started attempt of a workflow's activity.
+    pub(crate) fn token(&self, run: &RunKey, scheduled_event_id: i64) -> Option<TaskToken> {
+        let start = self.started.as_ref()?;
+        let task = TokenTask::Activity {
+            scheduled_event_id,
+            attempt: self.attempt,
+            activity_id: self.id().to_owned(),
+            started: start.time,
+            request_id: start.request_id.clone(),
+            generation: self.generation,
+        };
+        Some(TaskToken { run: run.clone(), task })
     }
 
     pub fn is_paused(&self) -> bool {

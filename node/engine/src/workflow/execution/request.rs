@@ -7,7 +7,8 @@ use crate::base::trie::{Item, Trie};
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Requests {
     pub signal_count: i64,
-    pub signal_ids: Trie<String, ()>,
+    /// The request ids of signals, each with its event id: 0 while the event is buffered, `None` if a reset dropped it.
+    pub signal_ids: Trie<String, Option<i64>>,
     /// Request ids attached to this run, each with its event.
     pub attached: Trie<String, AttachedRequest>,
     pub cancel_requested: bool,

@@ -8,6 +8,7 @@ use std::{collections::BTreeMap, time::Duration};
 use everlog_proto::api::{
     common::v1::{Header, Link, Payload, Payloads},
     failure::v1::Failure,
+    nexus::v1::PropagatedSerializationContext,
     sdk::v1::UserMetadata,
 };
 use serde::{Deserialize, Serialize};
@@ -50,6 +51,8 @@ pub struct StartArgs {
     pub input: Option<Proto<Payloads>>,
     pub header: Option<Proto<Header>>,
     pub user_metadata: Option<Proto<UserMetadata>>,
+    /// The context of the Nexus caller that started an activity.
+    pub serialization_context: Option<Proto<PropagatedSerializationContext>>,
     pub search_attributes: BTreeMap<String, Proto<Payload>>,
 }
 

@@ -40,6 +40,7 @@ impl StoredState for Execution {
             self.requests.signal_ids.summary(),
             self.requests.attached.summary(),
             self.updates.completed.summary(),
+            self.updates.contexts.summary(),
         ];
         let visible = self.visible.memo.iter().chain(&self.visible.search_attributes);
         let visible =
@@ -62,6 +63,7 @@ impl StoredState for Execution {
             take(&mut rest.requests.signal_ids).digest(),
             take(&mut rest.requests.attached).digest(),
             take(&mut rest.updates.completed).digest(),
+            take(&mut rest.updates.contexts).digest(),
         ];
         xxh3_64_with_seed(&rest.encode(), maps.into_iter().fold(0, |all: u64, map| all.rotate_left(1) ^ map))
     }
@@ -114,6 +116,7 @@ impl Execution {
         codec::append_part(&mut bytes, b'N', 1, &*self.nexus);
         codec::append_part(&mut bytes, b'K', 1, &*self.skipping);
         codec::append_part(&mut bytes, b'L', 1, &self.claim);
+        codec::append_part(&mut bytes, b'Y', 1, &self.external_payloads);
         #[cfg(feature = "next-release")]
         codec::append_part(&mut bytes, b'+', 1, &self.signal_bytes);
         bytes
@@ -143,6 +146,7 @@ impl Execution {
                 (b'N', 1) => execution.nexus = codec::decode_body(body)?,
                 (b'K', 1) => execution.skipping = codec::decode_body(body)?,
                 (b'L', 1) => execution.claim = codec::decode_body(body)?,
+                (b'Y', 1) => execution.external_payloads = codec::decode_body(body)?,
                 #[cfg(feature = "next-release")]
                 (b'+', 1) => execution.signal_bytes = codec::decode_body(body)?,
                 (kind, version) => return Err(CodecError::Version { kind, version }),

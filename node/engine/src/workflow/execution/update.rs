@@ -2,10 +2,16 @@
 
 use std::collections::BTreeMap;
 
-use everlog_proto::api::update::v1::Request as UpdateRequest;
+use everlog_proto::api::{nexus::v1::PropagatedSerializationContext, update::v1::Request as UpdateRequest};
+use prost::Message;
 use serde::{Deserialize, Serialize};
 
-use crate::base::{codec::Proto, shared::Shared, time::Time, trie::Trie};
+use crate::base::{
+    codec::Proto,
+    shared::Shared,
+    time::Time,
+    trie::{Item, Summary, Trie},
+};
 
 /// The updates of a run, by update id. Rejected updates are not stored.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -16,6 +22,20 @@ pub struct Updates {
     pub accepted: BTreeMap<String, i64>,
     /// The id of each Completed event, which has the outcome.
     pub completed: Trie<String, i64>,
+    /// The Nexus serialization contexts of the updates in the history that have one.
+    pub contexts: Trie<String, Shared<Proto<PropagatedSerializationContext>>>,
+}
+
+impl Item for Proto<PropagatedSerializationContext> {
+    fn summary(&self) -> Summary {
+        Summary { heap_bytes: self.encoded_len(), ..Summary::default() }
+    }
+}
+
+impl Updates {
+    pub fn context(&self, update_id: &str) -> Option<PropagatedSerializationContext> {
+        self.contexts.get(update_id).map(|context| context.0.clone())
+    }
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]

@@ -46,7 +46,7 @@ pub struct Callback {
     pub registered: Time,
     pub attempts: Attempts,
     pub resolution: Option<Resolution>,
-    /// The id of the request that attached the callback to an update or an activity, for deduplication.
+    /// The id of the request that attached the callback to an update, an activity or a running workflow.
     pub request_id: String,
     /// `None` if the callback waits for the workflow or activity to close.
     pub update: Option<OfUpdate>,
@@ -333,18 +333,20 @@ pub fn completion(execution: &Execution, callback: &Callback) -> Option<Completi
         })
     };
     let Some(update) = &callback.update else {
-        let first = EventReference {
-            event_id: 1,
-            event_type: EventType::WorkflowExecutionStarted as i32,
-            ..Default::default()
+        let reference = match callback.request_id.is_empty() {
+            true => Reference::EventRef(EventReference {
+                event_id: 1,
+                event_type: EventType::WorkflowExecutionStarted as i32,
+                ..Default::default()
+            }),
+            false => Reference::RequestIdRef(RequestIdReference {
+                request_id: callback.request_id.clone(),
+                event_type: EventType::WorkflowExecutionOptionsUpdated as i32,
+                ..Default::default()
+            }),
         };
         let (closed, end) = (execution.close_time?, end(execution.nexus.end.as_ref()?)?);
-        return Some(callback.completion(
-            execution.start_time,
-            closed,
-            link(Reference::EventRef(first)),
-            end,
-        ));
+        return Some(callback.completion(execution.start_time, closed, link(reference), end));
     };
     let (closed, end) = match update.end {
         Some(key) => (**execution.nexus.update_ends.get(&key)?).clone(),

@@ -93,7 +93,7 @@ pub(crate) fn normalised(
     if kind.is_empty() {
         return Err("activityType is not set".into());
     }
-    let retry_policy = retry::with_defaults(attributes.retry_policy.as_ref(), limits);
+    let retry_policy = retry::with_defaults(attributes.retry_policy.as_ref(), &limits.activity_retry);
     retry::validate(&retry_policy)?;
     check_length("activityId", &attributes.activity_id, limits)?;
     check_length("activityType", kind, limits)?;
@@ -269,7 +269,7 @@ pub fn check_options(
         priority_error(options.priority.as_ref()).map_or(Ok(()), |error| Err(error.to_owned()))?;
     }
     if named("retryPolicy") {
-        let policy = retry::with_defaults(options.retry_policy.as_ref(), limits);
+        let policy = retry::with_defaults(options.retry_policy.as_ref(), &limits.activity_retry);
         retry::validate(&policy)?;
         options.retry_policy = Some(policy);
     }

@@ -61,6 +61,7 @@ pub fn start_task(tx: &mut Transaction<'_>, request: &StartActivityTask) -> Deci
                 request_id: request.request_id.clone(),
                 build_id: request.build_id.clone(),
                 version: request.routing.version.clone(),
+                control_queue: request.control_queue.clone(),
             };
             begin(tx, request.scheduled_event_id, start);
         }
@@ -98,6 +99,7 @@ pub fn start_eagerly(
     request_id: &str,
     build_id: &str,
     version: Option<&WorkerVersion>,
+    control_queue: &str,
 ) -> Option<PollActivityTaskQueueResponse> {
     let activity = tx.execution.activities.get(&scheduled_event_id)?;
     if activity.started.is_some() || tx.ctx.limits.queue_concurrency.contains_key(activity.queue()) {
@@ -109,6 +111,7 @@ pub fn start_eagerly(
         request_id: request_id.to_owned(),
         build_id: build_id.to_owned(),
         version: version.cloned(),
+        control_queue: control_queue.to_owned(),
     };
     let lacks_input = activity.is_input_in_history;
     begin(tx, scheduled_event_id, start);
@@ -138,17 +141,7 @@ fn begin(tx: &mut Transaction<'_>, scheduled_event_id: i64, start: ActivityStart
 fn task(execution: &Execution, scheduled_event_id: i64) -> Option<PollActivityTaskQueueResponse> {
     let activity = execution.activities.get(&scheduled_event_id)?;
     let start = activity.started.as_ref()?;
-    let token = TaskToken {
-        run: execution.key().clone(),
-        task: TokenTask::Activity {
-            scheduled_event_id,
-            attempt: activity.attempt,
-            activity_id: activity.id().to_owned(),
-            started: start.time,
-            request_id: start.request_id.clone(),
-            generation: activity.generation,
-        },
-    };
+    let token = activity.token(execution.key(), scheduled_event_id)?;
     let scheduled = &activity.scheduled;
     // Temporal sends workers the original timeouts, even if updated ones apply.
     let original = activity.original_options();

@@ -48,8 +48,7 @@ pub fn complete(
         time: tx.now(),
         identity: request.identity.clone(),
         request_id: String::new(),
-        build_id: String::new(),
-        version: None,
+        ..ActivityStart::default()
     });
     let scheduled_event_id = found.scheduled_event_id;
     super::close(tx, scheduled_event_id, Some(&start), |started_event_id| {
@@ -140,6 +139,10 @@ pub fn heartbeat(
     }
     restore_start(tx, &attempt);
     record_progress(tx, attempt.scheduled_event_id, details.cloned());
+    if attempt.start.identity.is_empty() && !identity.is_empty() {
+        let (scheduled_event_id, identity) = (attempt.scheduled_event_id, identity.to_owned());
+        tx.record(InternalRecord::ActivityWorker { scheduled_event_id, identity });
+    }
     let Some(activity) = tx.execution.activities.get(&attempt.scheduled_event_id) else {
         return Err(Reject::activity_not_found());
     };
@@ -199,8 +202,7 @@ fn find_by_token(tx: &Transaction<'_>, token: &TaskToken, identity: &str) -> Res
             time: *started,
             identity: identity.to_owned(),
             request_id: request_id.clone(),
-            build_id: String::new(),
-            version: None,
+            ..ActivityStart::default()
         },
     };
     Ok(Found { scheduled_event_id: *scheduled_event_id, start: Some(start) })

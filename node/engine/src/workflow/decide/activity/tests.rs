@@ -227,6 +227,7 @@ impl Scenario {
             identity: "worker".into(),
             request_id: request_id.into(),
             build_id: String::new(),
+            control_queue: String::new(),
             routing: TaskRouting::default(),
         };
         match self.request(Request::StartActivityTask(start)).expect("a poller is never rejected") {

@@ -68,8 +68,10 @@ fn a_workflow_whose_task_has_left_its_sticky_queue_does_not_stay_in_memory() {
         4 WorkflowTaskCompleted
         5 WorkflowExecutionSignaled signal
         6 WorkflowTaskScheduled on mine
-        7 WorkflowTaskStarted
-        8 WorkflowTaskCompleted
+        7 WorkflowTaskTimedOut ScheduleToStart
+        8 WorkflowTaskScheduled on q
+        9 WorkflowTaskStarted
+        10 WorkflowTaskCompleted
     "#]];
     history.assert_eq(&scenario.end());
 }

@@ -315,17 +315,17 @@ fn resurrect(tx: &mut Transaction<'_>, id: &str, parsed: &Body) -> Result<bool, 
 }
 
 fn reject(tx: &mut Transaction<'_>, id: &str, failure: Failure) {
-    let update = waiting(tx, id).cloned();
-    tx.leader_state.updates.retain(|update| update.id != id);
-    if let Some(update) = update {
-        remove_persisted(tx, &update);
-    }
     callbacks::rejected(tx, id, &failure);
     wait::answer_with(
         tx,
         id,
         &Ok(Outcome { value: Some(outcome::Value::Failure(failure)), ..Default::default() }),
     );
+    let update = waiting(tx, id).cloned();
+    tx.leader_state.updates.retain(|update| update.id != id);
+    if let Some(update) = update {
+        remove_persisted(tx, &update);
+    }
 }
 
 /// Rejects the updates that the worker received but ignored: it does not support updates.

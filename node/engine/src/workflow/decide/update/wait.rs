@@ -109,11 +109,22 @@ pub(super) fn answer_with(tx: &mut Transaction<'_>, id: &str, outcome: &Result<O
 type WaitResult = Result<(Stage, Option<UpdateOutcome>), Reject>;
 
 fn reply_to(tx: &mut Transaction<'_>, waiter: UpdateWaiter, result: WaitResult) {
-    let UpdateWaiter { call, started, .. } = waiter;
+    let UpdateWaiter { call, update_id, started, .. } = waiter;
     let reply = match (result, started) {
         (Ok((stage, outcome)), started) => {
             let run_id = tx.execution.run_id().to_owned();
-            Ok(Reply::Update(Box::new(UpdateReply { run_id, stage, outcome, started, is_linked: true })))
+            let context = match waiting(tx, &update_id).and_then(|update| update.request.as_ref()) {
+                Some(request) => request.propagated_nexus_serialization_context.clone(),
+                None => tx.execution.updates.context(&update_id),
+            };
+            Ok(Reply::Update(Box::new(UpdateReply {
+                run_id,
+                stage,
+                outcome,
+                started,
+                is_linked: true,
+                context,
+            })))
         }
         (Err(reject), None) => Err(reject),
         (Err(reject), Some(started)) => {

@@ -53,6 +53,7 @@ pub fn with_start<'a>(
             outcome: Some(UpdateOutcome::Event(*event_id)),
             started: Some(Box::new(existing(current, current.execution.status()))),
             is_linked: false,
+            context: current.execution.updates.context(id),
         }));
     }
     let current = match current {

@@ -84,6 +84,20 @@ pub fn complete(
     }
 }
 
+/// Fails the task and terminates the run, because the pages of its completion exceed their limit.
+pub fn too_large(
+    tx: &mut Transaction<'_>,
+    token: &TaskToken,
+    page: &RespondWorkflowTaskCompletedRequest,
+) -> Decided {
+    if !tx.execution.is_running() {
+        return Err(Reject::workflow_task_not_found());
+    }
+    check_token(tx, token)?;
+    let message = "workflow task completion buffer size exceeds the per-workflow limit";
+    reject(tx, page, &BadCommand::too_large(WorkflowTaskFailedCause::RequestTooLarge, message))
+}
+
 /// The results of the commands that affect the response and the next task.
 #[derive(Debug, Default)]
 pub struct Outcome {
@@ -127,6 +141,7 @@ fn execute(
         completed_event_id,
         identity: &request.identity,
         build_id: build_of(request),
+        control_queue: &request.worker_control_task_queue,
         version: version.as_ref(),
         namespaces,
     };

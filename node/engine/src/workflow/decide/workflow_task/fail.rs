@@ -15,7 +15,6 @@ use everlog_proto::api::{
 use super::speculative::{self, pending, start_deadline};
 use crate::{
     base::{
-        mutant::{self, Mutant},
         reject::Reject,
         token::{TaskToken, TokenTask},
     },
@@ -61,15 +60,10 @@ pub fn fail(
 
 /// Checks that the token belongs to the currently started task.
 pub(super) fn check_token(tx: &Transaction<'_>, token: &TaskToken) -> Result<(), Reject> {
-    let TokenTask::Workflow { scheduled_event_id, started_event_id, attempt, nonce } = &token.task else {
+    if !matches!(token.task, TokenTask::Workflow { .. }) {
         return Err(Reject::InvalidArgument("Error deserializing task token.".into()));
-    };
-    let holds = tx.leader_state.started.as_ref().is_some_and(|started| {
-        started.scheduled_event_id == *scheduled_event_id
-            && started.started_event_id == *started_event_id
-            && started.attempt == *attempt
-            && (started.nonce == *nonce || mutant::is(Mutant::StaleTaskTokenAccepted))
-    });
+    }
+    let holds = tx.leader_state.started.as_ref().is_some_and(|started| started.has_token(token));
     if holds { Ok(()) } else { Err(Reject::workflow_task_not_found()) }
 }
 
@@ -215,8 +209,8 @@ fn count_attempt(tx: &mut Transaction<'_>, attempt: i32, on_normal_queue: bool) 
     tx.record(InternalRecord::NextAttempt(next));
 }
 
-/// Moves the task from a sticky queue without pollers to the normal queue. Nothing is written unless the task
-/// still waits when its sticky timeout expires.
+/// Moves the task from a sticky queue without pollers to the normal queue. Nothing is written, and the sticky timeout
+/// still applies.
 pub fn no_poller(tx: &mut Transaction<'_>, scheduled_event_id: i64) -> Decided {
     let task = pending(tx);
     if tx.leader_state.started.is_none()
@@ -243,11 +237,6 @@ pub fn wake(tx: &mut Transaction<'_>) -> bool {
         (None, None) => false,
     };
     if !waited_too_long {
-        return false;
-    }
-    if tx.execution.tasks.pending.is_some() && std::mem::take(&mut tx.leader_state.moved_to_normal) {
-        // The task may wait for hours. Once the move is persisted, the workflow need not stay in memory.
-        tx.record(InternalRecord::TaskMoved { queue: tx.execution.task_queue().to_owned() });
         return false;
     }
     end_attempt(tx, TaskEnd::TimedOut(TimeoutType::ScheduleToStart), None);

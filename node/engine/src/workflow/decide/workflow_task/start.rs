@@ -239,11 +239,7 @@ pub fn unwritten_events(
         event_id: started.started_event_id,
         event_time: Some(started.time.proto()),
         event_type: EventType::WorkflowTaskStarted as i32,
-        task_id: if task.written {
-            crate::workflow::transaction::task_id(started.started_event_id)
-        } else {
-            0
-        },
+        task_id: if task.written { execution.task_id(started.started_event_id) } else { 0 },
         attributes: Some(super::started_attributes(started)),
         ..Default::default()
     });

@@ -126,6 +126,7 @@ fn description_has_the_options_with_defaults() {
                     ),
                     maximum_attempts: 0,
                     non_retryable_error_types: [],
+                    unknown_fields: [],
                 },
             ),
             priority: Some(
@@ -133,6 +134,7 @@ fn description_has_the_options_with_defaults() {
                     priority_key: 3,
                     fairness_key: "",
                     fairness_weight: 0.0,
+                    unknown_fields: [],
                 },
             ),
             start_delay: None,

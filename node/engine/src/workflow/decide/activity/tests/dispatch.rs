@@ -63,6 +63,7 @@ fn poll_response_has_all_fields() {
                     fields: {
                         "trace": [Nw==],
                     },
+                    unknown_fields: [],
                 },
             ),
             input: Some(
@@ -70,6 +71,7 @@ fn poll_response_has_all_fields() {
                     payloads: [
                         [YW1vdW50],
                     ],
+                    unknown_fields: [],
                 },
             ),
             heartbeat_details: Some(
@@ -77,6 +79,7 @@ fn poll_response_has_all_fields() {
                     payloads: [
                         [aGFsZg==],
                     ],
+                    unknown_fields: [],
                 },
             ),
             scheduled_time: Some(
@@ -133,6 +136,7 @@ fn poll_response_has_all_fields() {
                     ),
                     maximum_attempts: 0,
                     non_retryable_error_types: [],
+                    unknown_fields: [],
                 },
             ),
             poller_scaling_decision: None,
@@ -141,11 +145,14 @@ fn poll_response_has_all_fields() {
                     priority_key: 3,
                     fairness_key: "",
                     fairness_weight: 0.0,
+                    unknown_fields: [],
                 },
             ),
             activity_run_id: "",
             poller_group_infos: [],
             poller_groups_info: None,
+            propagated_nexus_serialization_context: None,
+            scheduled_event_id: 0,
         }
     "#]]
     .assert_eq(&output(&second));

@@ -127,7 +127,7 @@ fn failure_may_set_the_next_retry_delay() {
 fn next_retry_delay_of_a_workflow_is_capped() {
     let policy = retry::with_defaults(
         Some(&RetryPolicy { maximum_interval: seconds(7), ..Default::default() }),
-        &Limits::default(),
+        &Limits::default().workflow_retry,
     );
     let after = |delay| {
         let info = ApplicationFailureInfo { next_retry_delay: seconds(delay), ..Default::default() };

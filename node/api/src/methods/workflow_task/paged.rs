@@ -1,0 +1,112 @@
+//! Workflow task completions in pages, for commands that exceed the maximum message size.
+//!
+//! Every page goes to the leader of the workflow's shard. The final page is completed with the buffered commands, and
+//! is then decided and committed like any other completion: atomically.
+
+use bytes::Bytes;
+use everlog_common::status::detailed;
+use everlog_engine::{
+    base::{reject::Reject, token::TaskToken},
+    workflow::{leader_state::StartedTask, reply::Reply, request::Request},
+};
+use everlog_proto::api::{
+    errordetails::v1::WorkflowTaskCompletionBufferLostFailure,
+    workflowservice::v1::{
+        RespondWorkflowTaskCompletedRequest as Page, RespondWorkflowTaskCompletedResponse,
+    },
+};
+use tonic::{Code, Status};
+
+use crate::{
+    call::{CallResult, Scope, encode},
+    checks::pages::{Overflow, PAGES_MAX},
+    methods::workflow::{call_local, unexpected},
+    route::{Retry, RouteError, to_leader},
+};
+
+pub(super) async fn completed(scope: &Scope, token: &TaskToken, page: &Page) -> CallResult {
+    // The node that the worker called authorizes the commands.
+    super::namespaces(scope, page)?;
+    let retry = if page.intermediate_page { Retry::Safe } else { Retry::Unsafe };
+    to_leader(&scope.call, scope.namespace_id(), &token.workflow().workflow_id, retry, |shard| async move {
+        let task = started_task(scope, shard, token).await?;
+        check(scope, page)?;
+        match page.intermediate_page {
+            true => buffer(scope, shard, token, &task, page).await,
+            false => finish(scope, shard, token, &task, page).await,
+        }
+    })
+    .await
+}
+
+async fn started_task(scope: &Scope, shard: u64, token: &TaskToken) -> Result<StartedTask, RouteError> {
+    let read = Request::Read { run_id: token.run.run_id.to_string() };
+    let Reply::State(state) = call_local(scope, shard, token.workflow(), read).await? else {
+        return Err(unexpected("read").into());
+    };
+    let task = state.started.filter(|task| state.execution.is_running() && task.has_token(token));
+    Ok(task.ok_or_else(Reject::workflow_task_not_found)?)
+}
+
+fn check(scope: &Scope, page: &Page) -> Result<(), Status> {
+    const WHAT: &str = "workflow task completion pagination";
+    let namespace = &scope.namespace.name;
+    if !scope.call.shared.api(namespace).paged_completions {
+        Err(Status::failed_precondition(format!("{WHAT} is disabled for this namespace {namespace}")))
+    } else if page.page_number < 0 {
+        Err(Status::invalid_argument(format!("{WHAT} page number must be non-negative")))
+    } else if page.page_number >= PAGES_MAX {
+        Err(Status::invalid_argument(format!("{WHAT} supports at most {PAGES_MAX} pages")))
+    } else if page.intermediate_page && page.commands.is_empty() {
+        Err(Status::invalid_argument("intermediate workflow task page must carry at least one command"))
+    } else {
+        Ok(())
+    }
+}
+
+async fn buffer(
+    scope: &Scope,
+    shard: u64,
+    token: &TaskToken,
+    task: &StartedTask,
+    page: &Page,
+) -> Result<Bytes, RouteError> {
+    let (shared, number) = (&scope.call.shared, page.page_number);
+    let timeout = task.deadline.since(task.time);
+    match shared.pages.add(token, timeout, number, &page.commands, shared.api(&scope.namespace.name)) {
+        Ok(()) => Ok(encode(&RespondWorkflowTaskCompletedResponse::default())),
+        Err(Overflow::Budget) => Err(lost(&format!("memory limit reached while buffering page {number}"))),
+        Err(Overflow::Task) => {
+            let request =
+                Request::CompletionTooLarge { token: token.clone(), request: Box::new(page.clone()) };
+            call_local(scope, shard, token.workflow(), request).await?;
+            Err(unexpected("workflow task completion").into())
+        }
+    }
+}
+
+async fn finish(
+    scope: &Scope,
+    shard: u64,
+    token: &TaskToken,
+    task: &StartedTask,
+    page: &Page,
+) -> Result<Bytes, RouteError> {
+    let (count, event_id, attempt) = (page.page_number, task.scheduled_event_id, task.attempt);
+    // Held until the response, so that the budget also limits the completions in flight.
+    let Some(mut buffer) = scope.call.shared.pages.take(token) else {
+        return Err(lost(&format!("lost for scheduled event {event_id} attempt {attempt}")));
+    };
+    let earlier =
+        buffer.take_commands(count).map_err(|gap| lost(&format!("missing page {gap} of {count}")))?;
+    let mut request = page.clone();
+    request.commands.splice(..0, earlier);
+    let namespaces = super::prepare_commands(scope, &mut request)?;
+    super::complete(scope, shard, token, Box::new(request), namespaces).await
+}
+
+/// The error after which a worker sends all pages again.
+fn lost(reason: &str) -> RouteError {
+    let message = format!("workflow task completion buffer {reason}");
+    detailed(Code::Aborted, message, &WorkflowTaskCompletionBufferLostFailure {}).into()
+}

@@ -1,0 +1,1 @@
+"""The newest API, where a comparison with the pinned Temporal server is impossible."""

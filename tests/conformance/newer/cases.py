@@ -1,0 +1,131 @@
+"""The cases. They make their calls as differential scripts do: one that fails returns None."""
+
+from differential import commands, nexus, operations, standalone
+from differential.case import LONG_TASK_TIMEOUT
+from differential.commands import accept, payloads, record_marker, reject, respond, seconds
+from differential.scripts.external_payloads import external
+from differential.scripts.resets import reset
+from differential.scripts.worker_commands import control_queue, receive, running
+from temporalio.api.nexus.v1 import PropagatedSerializationContext
+from temporalio.api.update.v1 import Request
+
+CASES = {}
+CONTEXT = PropagatedSerializationContext(endpoint="the-endpoint", service="the-service", operation="the-operation")
+ENCODED = CONTEXT.SerializeToString()
+WITH_CONTEXT = {"propagated_nexus_serialization_context": CONTEXT}
+TOO_LONG = {"propagated_nexus_serialization_context": {"service": "s" * 1001}}
+LONG = {"start_to_close_timeout": seconds(600)}
+
+
+def case(function):
+    CASES[f"newer/{function.__name__}"] = function
+
+
+def has_context(message):
+    """Searches the encoded message, because the pinned SDK does not know the field in all messages."""
+    return ENCODED in message.SerializeToString()
+
+
+def update_with_context(t, update_id):
+    request = Request(**commands.update_body(update_id))
+    request.MergeFromString(bytes([6 << 3 | 2, len(ENCODED)]) + ENCODED)
+    t.signal()
+    pending = t.update(request=request)
+    assert has_context(t.until_admitted(update_id))
+    return pending
+
+
+@case
+def context_of_a_workflow(t):
+    """A retry, a successor and a reset keep the context. A child and a new chain do not get it."""
+    assert not t.start(**TOO_LONG)
+    t.start(retry_policy={"maximum_attempts": 2}, **WITH_CONTEXT)
+    t.step(commands.fail_workflow())
+    t.step(commands.continue_as_new(t))
+    t.step(commands.start_child(t))
+    assert not has_context(t.poll(t.queue_of("child")))
+    assert reset(t, 4)
+    assert has_context(t.step(commands.complete_workflow()))
+    assert has_context(t.describe().workflow_extended_info)
+    assert has_context(t.history(history_event_filter_type="HISTORY_EVENT_FILTER_TYPE_CLOSE_EVENT"))
+    t.start()
+    assert not has_context(t.history())
+
+
+@case
+def context_of_an_update(t):
+    """Every response about an update has the context of its first request."""
+    t.start()
+    t.step()
+    for update_id, messages in ("no", [reject("no")]), ("u", [accept(), respond()]):
+        pending = update_with_context(t, update_id)
+        assert has_context(t.step(messages=messages).messages[0])
+        assert has_context(pending.join())
+    assert has_context(t.update().join())
+    assert has_context(t.update_with_start(workflow_id_conflict_policy="WORKFLOW_ID_CONFLICT_POLICY_FAIL").join())
+    assert reset(t, 4)
+    t.step(messages=[accept(), respond()])
+    assert has_context(t.poll_update().join())
+
+
+@case
+def context_of_standalone_executions(t):
+    """An activity has the context of its start, and an operation that of its target."""
+    assert not standalone.start(t, **TOO_LONG)
+    standalone.start(t, **LONG, **WITH_CONTEXT)
+    task = t.poll_activity()
+    t.complete_activity(task)
+    assert all(map(has_context, [task, standalone.describe(t), standalone.outcome(t)]))
+    operations.begin(t)
+    operations.terminate(t)
+    context = operations.outcome(t).propagated_nexus_serialization_context
+    assert (context.endpoint, context.service, context.operation) == (nexus.endpoint_name(t), "service", "work")
+
+
+@case
+def imported(t):
+    """An imported run has its context and the totals of its external payloads."""
+    t.start(input=external(1, 2), **WITH_CONTEXT)
+    t.cluster.everlog("export", "files", "--address", t.cluster.nodes[0].api, "--workflow-id", t.id)
+    t.namespace = "imported"
+    t.quiet("RegisterNamespace", workflow_execution_retention_period=seconds(86400))
+    t.cluster.everlog("import", "files", "--namespace", t.namespace)
+    described = t.describe()
+    info = described.workflow_execution_info
+    assert has_context(described) and (info.external_payload_count, info.external_payload_size_bytes) == (2, 3)
+
+
+@case
+def worker_commands_survive_a_restart(t):
+    """The next leader sends the pending commands of a closed run and of a standalone activity."""
+    tasks = running(t, a="one")
+    standalone.start(t, **LONG)
+    tasks.append(t.poll_activity(worker_control_task_queue=control_queue(t, "two")))
+    t.terminate()
+    standalone.cancel(t)
+    t.restart()
+    assert [receive(t, worker, tasks) for worker in ("one", "two")] == [["a"], [t.id]]
+
+
+@case
+def deleted_after_its_worker_commands(t):
+    """A deleted workflow cancels its activities, and is removed once the worker has responded."""
+    tasks = running(t, a="one")
+    t.call("DeleteWorkflowExecution", workflow_execution={"workflow_id": t.id})
+    assert receive(t, "one", tasks) == ["a"]
+    t.until(lambda: not t.describe(), "the deletion")
+
+
+@case
+def pages_across_a_restart(t):
+    """Pages are lost with their task. The largest completion is then committed, through all nodes, and only once."""
+    marker, pages = record_marker(details={"large": payloads("x" * 2_000_000)}), 10
+    t.start(workflow_task_timeout=LONG_TASK_TIMEOUT)
+    task = t.poll()
+    assert t.complete(task, marker, intermediate_page=True)
+    t.restart()
+    assert not t.complete(task, page_number=1) and "NotFound" in t.lines[-2]
+    task = t.poll()
+    for number in range(pages + 1):
+        assert t.complete(task, marker, marker, page_number=number, intermediate_page=number < pages, timeout=60)
+    assert len(t.events()) == 4 + 2 * (pages + 1)
