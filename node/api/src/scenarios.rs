@@ -2,6 +2,7 @@
 
 mod admission;
 mod external_payloads;
+mod fields;
 mod history;
 mod namespaces;
 mod routing;

@@ -4,6 +4,7 @@ pub mod access;
 pub mod audit;
 pub mod codec;
 pub mod context;
+pub mod dedup;
 pub mod entity;
 pub mod event;
 pub mod fairness;

@@ -10,6 +10,7 @@
 pub mod activity;
 pub mod callback;
 pub mod control;
+pub mod dedup;
 pub mod list;
 pub mod operation;
 pub mod record;

@@ -483,7 +483,8 @@ impl Driver {
             }
             Message::Nexus { dispatch, reply } => {
                 if let Some((key, task)) = self.nexus.wait(now, *dispatch, reply) {
-                    self.queues.offer(now, &key, task);
+                    let version = self.place(&key, &task).flatten();
+                    self.queues.offer(now, &QueueKey { version, ..key }, task);
                 }
             }
             Message::CompleteNexus { namespace_id, id, outcome, reply } => {
@@ -619,6 +620,7 @@ fn configs(
         let kind = match TaskQueueType::try_from(settings.kind).ok()? {
             TaskQueueType::Workflow => QueueKind::Workflow,
             TaskQueueType::Activity => QueueKind::Activity,
+            TaskQueueType::Nexus => QueueKind::Nexus,
             _ => return None,
         };
         Some((QueueKey::unversioned(&settings.namespace_id, &settings.name, kind), Config::of(settings)))

@@ -64,6 +64,9 @@ pub struct NodeBackend {
     pub check_initialized: Box<dyn Fn() -> Result<(), String> + Send + Sync>,
 }
 
+/// Maximum size of the deployment name and build id that are shown for an unversioned poller, which are not validated.
+const UNVERSIONED_NAMES_BYTES_MAX: usize = 1_000;
+
 impl NodeBackend {
     async fn poll(
         &self,
@@ -93,7 +96,10 @@ impl NodeBackend {
                 build_id: poll.build_id,
                 ..WorkerVersionCapabilities::default()
             }),
-            deployment_options: poll.deployment.filter(|_| key.version.is_some()),
+            deployment_options: poll.deployment.filter(|options| {
+                key.version.is_some()
+                    || options.deployment_name.len() + options.build_id.len() <= UNVERSIONED_NAMES_BYTES_MAX
+            }),
             ..Poller::default()
         };
         match self.queues.poll(key, poller).await {

@@ -3,6 +3,8 @@
 COMPLETION_BYTES = 10_000
 
 SETTINGS = {
+    "frontend.enableCancelWorkerPollsOnShutdown": "true",
+    "frontend.pollerAutoscalingAutoEnroll": "true",
     "frontend.WorkerCommandsEnabled": "true",
     "system.enableCancelActivityWorkerCommand": "true",
     "history.enableCHASMSignalBacklinks": "true",

@@ -6,6 +6,7 @@ import importlib
 import pkgutil
 import traceback
 
+from fields import table
 from harness import servers, wire
 from harness.comparison import ABORTED, Comparison, Side
 
@@ -22,16 +23,19 @@ SETTINGS = {
 }
 
 
-def run(options, report):
+def all_scripts():
     for module in pkgutil.iter_modules(scripts.__path__):
         importlib.import_module(f"{scripts.__name__}.{module.name}")
+    return SCRIPTS
 
+
+def run(options, report):
     def skip_reason(script):
         if script.settings != "usual" and options.server:
             return "it needs other settings than those of a running server"
 
     servers_of, waves_of = functools.partial(serve, options), functools.partial(waves, options)
-    Comparison("differential", servers_of, waves_of, options, report).run(SCRIPTS, skip_reason)
+    Comparison("differential", servers_of, waves_of, options, report).run(all_scripts(), skip_reason)
 
 
 def waves(options, chosen):
@@ -51,12 +55,25 @@ def serve(options, chosen, is_temporal):
             server = stack.enter_context(start(options, SETTINGS[name]))
             connections[name] = stack.enter_context(contextlib.closing(wire.Connection(server.addresses, server.http)))
         address = next(iter(connections.values())).addresses[0]
-        yield Side(address, lambda script, nonce: transcript(script, connections[script.settings], nonce, options))
+        run_one = transcript if is_temporal else checked_transcript
+        yield Side(address, lambda script, nonce: run_one(script, connections[script.settings], nonce, options))
+
+
+def checked_transcript(script, connection, nonce, options) -> list[str]:
+    """The transcript, and a line for each field for which the field tables wrongly name this script."""
+    if not table.is_named(script.name) or options.against_itself:
+        return transcript(script, connection, nonce, options)
+    watched = table.Watched(connection)
+    lines = transcript(script, watched, nonce, options)
+    return lines + [f"{ABORTED}fields/ names this script for {field}" for field in watched.unproven(script.name)]
 
 
 def transcript(script, connection, nonce, options) -> list[str]:
+    return play(script, Case(script, connection, nonce, options.timeout_scale))
+
+
+def play(script, case) -> list[str]:
     """The answers of one server, as lines. Never raises: an exception becomes the last line."""
-    case = Case(script, connection, nonce, options.timeout_scale)
     try:
         script.function(case)
         case.conclude()

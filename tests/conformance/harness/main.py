@@ -11,9 +11,9 @@ import time
 from harness import cargo, environment
 from harness.report import Report, known_differences
 
-PARTS = ("differential", "sdk", "cli", "replay", "examples", "security", "newer", "migration")
+PARTS = ("differential", "idempotency", "sdk", "cli", "replay", "examples", "security", "newer", "migration")
 # Run only on request: they need a browser, Prometheus, or a quiet machine.
-MORE_PARTS = ("ui", "operations", "flood")
+MORE_PARTS = ("ui", "operations", "flood", "fields")
 
 
 def main() -> int:

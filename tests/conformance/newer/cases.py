@@ -3,9 +3,12 @@
 from differential import commands, nexus, operations, standalone
 from differential.case import LONG_TASK_TIMEOUT
 from differential.commands import accept, payloads, record_marker, reject, respond, seconds
+from differential.scripts import schedules
 from differential.scripts.external_payloads import external
+from differential.scripts.fields_of_services import add_attribute, colour
 from differential.scripts.resets import reset
 from differential.scripts.worker_commands import control_queue, receive, running
+from google.protobuf.unknown_fields import UnknownFieldSet
 from temporalio.api.nexus.v1 import PropagatedSerializationContext
 from temporalio.api.update.v1 import Request
 
@@ -129,3 +132,19 @@ def pages_across_a_restart(t):
     for number in range(pages + 1):
         assert t.complete(task, marker, marker, page_number=number, intermediate_page=number < pages, timeout=60)
     assert len(t.events()) == 4 + 2 * (pages + 1)
+
+
+@case
+def schedules_counted_in_groups(t):
+    """Schedules are grouped by a search attribute, which Temporal rejects."""
+    add_attribute(t)
+    schedules.create(t, search_attributes=colour("red"))
+    groups = t.quiet("CountSchedules", query="GROUP BY Colour").groups
+    assert [(it.group_values[0].data, it.count) for it in groups] == [(b'"red"', 1)], groups
+
+
+@case
+def nexus_batches_are_advertised(t):
+    """The pinned SDK does not know the capability, so it is found by its field number."""
+    capabilities = t.quiet("DescribeNamespace").namespace_info.capabilities
+    assert 18 in [field.field_number for field in UnknownFieldSet(capabilities)]

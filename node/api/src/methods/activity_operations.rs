@@ -38,14 +38,21 @@ use crate::{
     methods::{
         activity_execution::key,
         standalone::{self, check_length, check_named, check_reason, check_run_id, ensure_request_id},
-        workflow::{call_local, unexpected},
+        workflow::{call_local, retry_of_command, unexpected},
     },
 };
 
 pub(crate) async fn pause(scope: Scope, request: PauseActivityRequest) -> CallResult {
     let workflow_id = named(request.execution.as_ref(), request.activity.is_some())?;
-    submit(&scope, workflow_id, Request::PauseActivity(Box::new(request)), encode(&PauseActivityResponse {}))
-        .await
+    let target = match &request.activity {
+        Some(pause_activity_request::Activity::Id(name) | pause_activity_request::Activity::Type(name)) => {
+            name.clone()
+        }
+        None => String::new(),
+    };
+    let request_id = request.request_id.clone();
+    let command = Request::PauseActivity(Box::new(request)).once(&target, &request_id);
+    submit(&scope, workflow_id, command, encode(&PauseActivityResponse {})).await
 }
 
 pub(crate) async fn unpause(scope: Scope, request: UnpauseActivityRequest) -> CallResult {
@@ -62,7 +69,7 @@ pub(crate) async fn reset(scope: Scope, request: ResetActivityRequest) -> CallRe
 
 pub(crate) async fn update_options(scope: Scope, request: UpdateActivityOptionsRequest) -> CallResult {
     let workflow_id = named(request.execution.as_ref(), request.activity.is_some())?;
-    change(&scope, workflow_id, request, |activity_options| {
+    change(&scope, workflow_id, Request::UpdateActivityOptions(Box::new(request)), |activity_options| {
         encode(&UpdateActivityOptionsResponse { activity_options: Some(activity_options) })
     })
     .await
@@ -91,11 +98,12 @@ pub(crate) async fn pause_execution(
         identity: request.identity,
         reason: request.reason,
         // Without a request id, a retried pause cannot be deduplicated and would be rejected.
-        request_id: or_generated(request.request_id),
-        activity: Some(pause_activity_request::Activity::Id(request.activity_id)),
+        request_id: or_generated(request.request_id.clone()),
+        activity: Some(pause_activity_request::Activity::Id(request.activity_id.clone())),
     };
     let response = encode(&PauseActivityExecutionResponse {});
-    submit(&scope, request.workflow_id, Request::PauseActivity(Box::new(pause)), response).await
+    let command = Request::PauseActivity(Box::new(pause)).once(&request.activity_id, &request.request_id);
+    submit(&scope, request.workflow_id, command, response).await
 }
 
 pub(crate) async fn unpause_execution(scope: Scope, request: UnpauseActivityExecutionRequest) -> CallResult {
@@ -114,11 +122,12 @@ pub(crate) async fn unpause_execution(scope: Scope, request: UnpauseActivityExec
         execution: Some(execution),
         identity: request.identity,
         jitter: request.jitter,
-        activity: Some(unpause_activity_request::Activity::Id(request.activity_id)),
+        activity: Some(unpause_activity_request::Activity::Id(request.activity_id.clone())),
         ..Default::default()
     };
     let response = encode(&UnpauseActivityExecutionResponse {});
-    submit(&scope, request.workflow_id, Request::UnpauseActivity(Box::new(unpause)), response).await
+    let command = Request::UnpauseActivity(Box::new(unpause)).once(&request.activity_id, &request.request_id);
+    submit(&scope, request.workflow_id, command, response).await
 }
 
 pub(crate) async fn reset_execution(scope: Scope, request: ResetActivityExecutionRequest) -> CallResult {
@@ -140,10 +149,11 @@ pub(crate) async fn reset_execution(scope: Scope, request: ResetActivityExecutio
         keep_paused: request.keep_paused,
         jitter: request.jitter,
         restore_original_options: request.restore_original_options,
-        activity: Some(reset_activity_request::Activity::Id(request.activity_id)),
+        activity: Some(reset_activity_request::Activity::Id(request.activity_id.clone())),
     };
     let response = encode(&ResetActivityExecutionResponse {});
-    submit(&scope, request.workflow_id, Request::ResetActivity(Box::new(reset)), response).await
+    let command = Request::ResetActivity(Box::new(reset)).once(&request.activity_id, &request.request_id);
+    submit(&scope, request.workflow_id, command, response).await
 }
 
 pub(crate) async fn update_execution_options(
@@ -172,9 +182,11 @@ pub(crate) async fn update_execution_options(
         activity_options: request.activity_options,
         update_mask: request.update_mask,
         restore_original: request.restore_original,
-        activity: Some(update_activity_options_request::Activity::Id(request.activity_id)),
+        activity: Some(update_activity_options_request::Activity::Id(request.activity_id.clone())),
     };
-    change(&scope, request.workflow_id, update, |activity_options| {
+    let command =
+        Request::UpdateActivityOptions(Box::new(update)).once(&request.activity_id, &request.request_id);
+    change(&scope, request.workflow_id, command, |activity_options| {
         encode(&UpdateActivityExecutionOptionsResponse { activity_options: Some(activity_options) })
     })
     .await
@@ -281,25 +293,31 @@ fn of_workflow(workflow_id: &str, run_id: &str, activity_id: &str) -> Result<Wor
     Ok(WorkflowExecution { workflow_id: workflow_id.to_owned(), run_id: run_id.to_owned() })
 }
 
-/// Sends a command whose reply carries no data. Not idempotent: a retry is rejected, or is applied twice.
+/// Sends a command whose reply carries no data.
 async fn submit(scope: &Scope, workflow_id: String, request: Request, response: bytes::Bytes) -> CallResult {
     let (key, request, response) =
         (&WorkflowKey::new(scope.namespace_id(), &workflow_id), &request, &response);
-    to_leader(&scope.call, scope.namespace_id(), &workflow_id, Retry::Unsafe, |shard| async move {
-        call_local(scope, shard, key, request.clone()).await?;
-        Ok(response.clone())
-    })
+    to_leader(
+        &scope.call,
+        scope.namespace_id(),
+        &workflow_id,
+        retry_of_command(request),
+        |shard| async move {
+            call_local(scope, shard, key, request.clone()).await?;
+            Ok(response.clone())
+        },
+    )
     .await
 }
 
 async fn change(
     scope: &Scope,
     workflow_id: String,
-    request: UpdateActivityOptionsRequest,
+    request: Request,
     respond: impl Fn(ActivityOptions) -> bytes::Bytes + Sync,
 ) -> CallResult {
     let key = &WorkflowKey::new(scope.namespace_id(), &workflow_id);
-    let (request, respond) = (&Request::UpdateActivityOptions(Box::new(request)), &respond);
+    let (request, respond) = (&request, &respond);
     to_leader(&scope.call, scope.namespace_id(), &workflow_id, Retry::Safe, |shard| async move {
         match call_local(scope, shard, key, request.clone()).await? {
             Reply::ActivityOptions(options) => Ok(respond(*options)),

@@ -11,9 +11,9 @@ use everlog_engine::{
     cluster::{self, Namespace},
 };
 use everlog_proto::api::{
-    enums::v1::{ArchivalState, NamespaceRestoreState, NamespaceState, ReplicationState},
+    enums::v1::{NamespaceRestoreState, NamespaceState, ReplicationState},
     namespace::v1::{
-        BadBinaries, NamespaceConfig, NamespaceInfo, UpdateNamespaceInfo,
+        NamespaceInfo, UpdateNamespaceInfo,
         namespace_info::{Capabilities, Limits as ShownLimits},
     },
     operatorservice::v1::{
@@ -47,17 +47,14 @@ pub(crate) async fn register(call: Call, request: RegisterNamespaceRequest) -> C
         return Err(Status::invalid_argument("Cannot register global namespace when not enabled"));
     }
     let retention = retention(shared, request.workflow_execution_retention_period.as_ref())?;
-    let cluster = shared.backend.metadata.info().cluster_name;
-    if !request.active_cluster_name.is_empty() && request.active_cluster_name != cluster {
-        let name = &request.active_cluster_name;
-        return Err(Status::invalid_argument(format!("Invalid cluster name: {name}")));
-    }
     let name = request.namespace;
     let supported = RegisterNamespaceRequest {
         namespace: name.clone(),
         description: request.description,
         owner_email: request.owner_email,
         data: request.data,
+        active_cluster_name: request.active_cluster_name,
+        clusters: request.clusters,
         workflow_execution_retention_period: Some(proto_duration(retention)),
         ..Default::default()
     };
@@ -117,7 +114,7 @@ pub(crate) async fn list(call: Call, request: ListNamespacesRequest) -> CallResu
     Ok(encode(&ListNamespacesResponse { namespaces, next_page_token }))
 }
 
-pub(crate) async fn update(call: Call, request: UpdateNamespaceRequest) -> CallResult {
+pub(crate) async fn update(call: Call, mut request: UpdateNamespaceRequest) -> CallResult {
     let shared = &call.shared;
     check_name(shared, &request.namespace)?;
     let namespace = shared.namespace(&request.namespace).await?;
@@ -128,7 +125,7 @@ pub(crate) async fn update(call: Call, request: UpdateNamespaceRequest) -> CallR
             namespace.name
         )));
     }
-    let mut info = request.update_info.unwrap_or_default();
+    let info = request.update_info.get_or_insert_default();
     if info.state() == NamespaceState::Unspecified || info.state == namespace.state {
         info.set_state(NamespaceState::Unspecified);
     } else if info.state < namespace.state {
@@ -138,9 +135,10 @@ pub(crate) async fn update(call: Call, request: UpdateNamespaceRequest) -> CallR
     if info.state() == NamespaceState::Deleted {
         check_unprotected(shared, &namespace.name)?;
     }
-    let ttl = request.config.and_then(|config| config.workflow_execution_retention_ttl);
-    let retention = ttl.map(|ttl| retention(shared, Some(&ttl))).transpose()?;
-    let updated = change_namespace(shared, &namespace, info, retention).await?;
+    if let Some(ttl) = request.config.as_ref().and_then(|config| config.workflow_execution_retention_ttl) {
+        retention(shared, Some(&ttl))?;
+    }
+    let updated = change_namespace(shared, &namespace, request).await?;
     let description = description(&call, &updated);
     Ok(encode(&UpdateNamespaceResponse {
         namespace_info: description.namespace_info,
@@ -160,7 +158,12 @@ pub(crate) async fn deprecate(call: Call, request: DeprecateNamespaceRequest) ->
         return Err(status::namespace_state(&namespace.name, namespace_state(&namespace), &allowed));
     }
     let info = UpdateNamespaceInfo { state: NamespaceState::Deprecated as i32, ..Default::default() };
-    change_namespace(shared, &namespace, info, None).await?;
+    let update = UpdateNamespaceRequest {
+        namespace: request.namespace,
+        update_info: Some(info),
+        ..Default::default()
+    };
+    change_namespace(shared, &namespace, update).await?;
     Ok(encode(&DeprecateNamespaceResponse {}))
 }
 
@@ -239,22 +242,12 @@ fn check_unprotected(shared: &Shared, name: &str) -> Result<(), Status> {
     Ok(())
 }
 
-/// Commits an update and returns the updated namespace. Empty fields of `info` are left unchanged; its data is merged.
+/// Commits an update and returns the updated namespace.
 async fn change_namespace(
     shared: &Shared,
     namespace: &Namespace,
-    info: UpdateNamespaceInfo,
-    retention: Option<Duration>,
+    request: UpdateNamespaceRequest,
 ) -> Result<Arc<Namespace>, Status> {
-    let request = UpdateNamespaceRequest {
-        namespace: namespace.name.clone(),
-        update_info: Some(info),
-        config: retention.map(|retention| NamespaceConfig {
-            workflow_execution_retention_ttl: Some(proto_duration(retention)),
-            ..Default::default()
-        }),
-        ..Default::default()
-    };
     shared.backend.metadata.change(cluster::Request::UpdateNamespace(Proto(request))).await?;
     shared.cluster().namespace_by_id(&namespace.id).cloned().map_err(status::of_reject)
 }
@@ -321,13 +314,7 @@ fn description(call: &Call, namespace: &Namespace) -> DescribeNamespaceResponse 
             }),
             supports_schedules: settings.api.schedules,
         }),
-        config: Some(NamespaceConfig {
-            workflow_execution_retention_ttl: Some(proto_duration(namespace.retention)),
-            bad_binaries: Some(BadBinaries::default()),
-            history_archival_state: ArchivalState::Disabled as i32,
-            visibility_archival_state: ArchivalState::Disabled as i32,
-            ..NamespaceConfig::default()
-        }),
+        config: Some(namespace.config()),
         replication_config: Some(NamespaceReplicationConfig {
             active_cluster_name: cluster_name.clone(),
             clusters: vec![ClusterReplicationConfig { cluster_name, ..Default::default() }],

@@ -7,11 +7,10 @@ use everlog_proto::api::workflowservice::v1::{
 };
 use tonic::Status;
 
-use crate::route::Retry;
 use crate::{
     call::{CallResult, Scope, encode},
     checks::validate,
-    methods::workflow::submit,
+    methods::workflow::{retry_of_command, submit},
 };
 
 pub(crate) async fn pause(scope: Scope, request: PauseWorkflowExecutionRequest) -> CallResult {
@@ -21,9 +20,9 @@ pub(crate) async fn pause(scope: Scope, request: PauseWorkflowExecutionRequest) 
     }
     check_lengths(&request.reason, &request.request_id, &request.identity, &scope.limits)?;
     validate::loaded(&request.workflow_id, &request.run_id)?;
-    let workflow_id = request.workflow_id.clone();
-    // Not safe to retry: someone may unpause the workflow between two attempts.
-    submit(&scope, &workflow_id, Retry::Unsafe, Request::PauseWorkflow(Box::new(request))).await?;
+    let (workflow_id, request_id) = (request.workflow_id.clone(), request.request_id.clone());
+    let command = Request::PauseWorkflow(Box::new(request)).once("", &request_id);
+    submit(&scope, &workflow_id, retry_of_command(&command), command).await?;
     Ok(encode(&PauseWorkflowExecutionResponse {}))
 }
 
@@ -31,8 +30,9 @@ pub(crate) async fn pause(scope: Scope, request: PauseWorkflowExecutionRequest) 
 pub(crate) async fn unpause(scope: Scope, request: UnpauseWorkflowExecutionRequest) -> CallResult {
     check_lengths(&request.reason, &request.request_id, &request.identity, &scope.limits)?;
     validate::loaded(&request.workflow_id, &request.run_id)?;
-    let workflow_id = request.workflow_id.clone();
-    submit(&scope, &workflow_id, Retry::Unsafe, Request::UnpauseWorkflow(Box::new(request))).await?;
+    let (workflow_id, request_id) = (request.workflow_id.clone(), request.request_id.clone());
+    let command = Request::UnpauseWorkflow(Box::new(request)).once("", &request_id);
+    submit(&scope, &workflow_id, retry_of_command(&command), command).await?;
     Ok(encode(&UnpauseWorkflowExecutionResponse {}))
 }
 

@@ -35,6 +35,11 @@ pub(crate) async fn workflow_task(scope: Scope, mut request: PollWorkflowTaskQue
     let stamp = request.worker_version_capabilities.as_ref().map(version_stamp);
     worker_version(&scope, stamp.as_ref(), request.deployment_options.as_ref(), request.task_queue.as_ref())?;
     let queue = validate::task_queue(&mut request.task_queue, &scope.limits)?;
+    #[allow(deprecated)]
+    let binary = &request.binary_checksum;
+    if scope.namespace.bad_binaries.contains_key(binary) {
+        return Err(Status::invalid_argument(format!("Binary {binary} already marked as bad deployment.")));
+    }
     let build_id = stamp.map(|stamp| stamp.build_id).unwrap_or_default();
     let deployment = request.deployment_options;
     let poll =
@@ -104,7 +109,12 @@ pub(crate) async fn nexus_task(scope: Scope, mut request: PollNexusTaskQueueRequ
         super::worker::record_heartbeats(&scope, &request.worker_heartbeat);
     }
     let build_id = stamp.map(|stamp| stamp.build_id).unwrap_or_default();
-    let poll = Poll { build_id, ..poll(&scope, &queue, &request.identity, &request.worker_instance_key) };
+    let deployment = request.deployment_options.clone();
+    let poll = Poll {
+        build_id,
+        deployment,
+        ..poll(&scope, &queue, &request.identity, &request.worker_instance_key)
+    };
     let (scope, poll) = (&scope, &poll);
     to_leader(&scope.call, scope.namespace_id(), &poll.queue, Retry::Safe, |_| async move {
         let task = scope.call.shared.backend.matching.poll_nexus_task(poll.clone()).await?;

@@ -1,6 +1,5 @@
 //! Task queue descriptions and configuration, and worker shutdown.
 
-mod concurrency;
 mod enhanced;
 
 use everlog_engine::{
@@ -63,18 +62,17 @@ pub(crate) async fn describe(scope: Scope, mut request: DescribeTaskQueueRequest
             let backend = &scope.call.shared.backend;
             backend.matching.describe_task_queue(scope.namespace_id(), request.clone()).await?
         };
-        Ok(concurrency::encode_response(&described, concurrency::IN_DESCRIPTION, described.config.as_ref()))
+        Ok(encode(&described))
     })
     .await
 }
 
 /// Updates a queue's configuration, which is part of the cluster state and so is replicated to every node.
-pub(crate) async fn configure(scope: Scope, mut request: UpdateTaskQueueConfigRequest) -> CallResult {
+pub(crate) async fn configure(scope: Scope, request: UpdateTaskQueueConfigRequest) -> CallResult {
     // The name becomes a key on every node. Temporal accepts any length, so a moderate excess is tolerated.
     if request.task_queue.len() > scope.limits.id_bytes_max.saturating_mul(2) {
         return Err(Status::invalid_argument("taskQueue length exceeds limit"));
     }
-    concurrency::read(&scope.call.message, &mut request)?;
     let (namespace_id, request) = (scope.namespace.id.clone(), Proto(request));
     let weights_max = scope.call.shared.api(&scope.namespace.name).fairness_weights_max;
     let change = cluster::Request::ConfigureTaskQueue { namespace_id, request, weights_max };
@@ -82,7 +80,7 @@ pub(crate) async fn configure(scope: Scope, mut request: UpdateTaskQueueConfigRe
         return Err(Status::internal("unexpected reply to a task queue configuration request"));
     };
     let response = UpdateTaskQueueConfigResponse { config: Some(settings.config()) };
-    Ok(concurrency::encode_response(&response, concurrency::IN_UPDATE, response.config.as_ref()))
+    Ok(encode(&response))
 }
 
 /// Lists the queue's single partition, with its owner.

@@ -132,3 +132,8 @@ pub(crate) async fn call_local_within(
 pub(crate) fn unexpected(kind: &str) -> Reject {
     Reject::Internal(format!("unexpected reply to a {kind} request"))
 }
+
+/// Without a request id, the retry of an operator command could undo another command that came in between.
+pub(crate) fn retry_of_command(command: &Request) -> Retry {
+    if matches!(command, Request::Once { .. }) { Retry::Safe } else { Retry::Unsafe }
+}

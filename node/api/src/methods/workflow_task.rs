@@ -45,6 +45,14 @@ use crate::{
 
 pub(crate) async fn completed(scope: Scope, mut request: RespondWorkflowTaskCompletedRequest) -> CallResult {
     validate::identity(&request.identity, &scope.limits)?;
+    #[allow(deprecated, reason = "older workers name their version only here")]
+    if let Some(older) = request.deployment.take().filter(|it| !it.series_name.is_empty()) {
+        request.deployment_options.get_or_insert(WorkerDeploymentOptions {
+            deployment_name: older.series_name,
+            build_id: older.build_id,
+            worker_versioning_mode: WorkerVersioningMode::Versioned as i32,
+        });
+    }
     let sticky_queue =
         request.sticky_attributes.as_ref().and_then(|sticky| sticky.worker_task_queue.as_ref());
     #[allow(deprecated)]
@@ -149,7 +157,17 @@ fn namespaces(scope: &Scope, request: &RespondWorkflowTaskCompletedRequest) -> R
     }
     let endpoints = endpoints(scope, request);
     let queues = queues_of_worker(scope, request.deployment_options.as_ref());
-    Ok(Namespaces { own: scope.namespace.name.clone(), ids, endpoints, queues, ..Namespaces::default() })
+    #[allow(deprecated, reason = "older workers set this field")]
+    let binary = &request.binary_checksum;
+    let bad_binary = scope.namespace.bad_binaries.contains_key(binary).then(|| binary.clone());
+    Ok(Namespaces {
+        own: scope.namespace.name.clone(),
+        ids,
+        endpoints,
+        queues,
+        bad_binary,
+        ..Namespaces::default()
+    })
 }
 
 /// Resolves the Nexus endpoints that commands refer to, omitting those that this node does not know.

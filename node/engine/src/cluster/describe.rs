@@ -86,7 +86,7 @@ impl Namespace {
         }
     }
 
-    fn config(&self) -> NamespaceConfig {
+    pub fn config(&self) -> NamespaceConfig {
         let binaries = self.bad_binaries.iter().map(|(checksum, bad)| {
             let info = BadBinaryInfo {
                 reason: bad.reason.clone(),

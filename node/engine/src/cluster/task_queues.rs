@@ -4,14 +4,16 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use everlog_proto::api::{
     enums::v1::TaskQueueType,
-    taskqueue::v1::{ConfigMetadata, RateLimit, RateLimitConfig, TaskQueueConfig},
+    taskqueue::v1::{
+        ConcurrencyLimit, ConcurrencyLimitConfig, ConfigMetadata, RateLimit, RateLimitConfig, TaskQueueConfig,
+    },
     workflowservice::v1::{UpdateTaskQueueConfigRequest, update_task_queue_config_request::RateLimitUpdate},
 };
 use serde::{Deserialize, Serialize};
 
 use super::{Cluster, Record, Reply};
 use crate::{
-    base::{context::DecisionContext, reject::Reject, time::Time},
+    base::{codec::Proto, context::DecisionContext, reject::Reject, time::Time},
     semaphore::{QUEUE_LIMIT_KEY, SLOTS_MAX},
 };
 
@@ -36,7 +38,10 @@ pub struct TaskQueueSettings {
     pub kind: i32,
     pub queue_rate: Option<RateSetting>,
     pub key_rate: Option<RateSetting>,
+    /// Includes the concurrency limit, under a reserved key, where older clients set and read it.
     pub weights: BTreeMap<String, f32>,
+    /// The last change to the concurrency limit.
+    pub concurrency_change: Option<Proto<ConfigMetadata>>,
 }
 
 /// The last change to a rate limit, with its author.
@@ -65,7 +70,12 @@ impl TaskQueueSettings {
             queue_rate_limit: self.queue_rate.as_ref().map(RateSetting::config),
             fairness_keys_rate_limit_default: self.key_rate.as_ref().map(RateSetting::config),
             fairness_weight_overrides: self.weights.clone().into_iter().collect(),
-            ..Default::default()
+            queue_concurrency_limit: self.concurrency_change.as_ref().map(|change| ConcurrencyLimitConfig {
+                concurrency_limit: self
+                    .concurrency()
+                    .map(|limit| ConcurrencyLimit { concurrent_tasks: limit as i32 }),
+                metadata: Some(change.0.clone()),
+            }),
         }
     }
 }
@@ -90,6 +100,7 @@ pub(super) fn configure(
     weights_max: usize,
     ctx: &DecisionContext,
 ) -> Result<(Vec<Record>, Reply), Reject> {
+    let request = &with_limit_as_weight(request)?;
     check(request, weights_max)?;
     let id = (namespace_id.to_owned(), request.task_queue.clone(), request.task_queue_type);
     let before = cluster.task_queues.get(&id);
@@ -114,6 +125,16 @@ pub(super) fn configure(
     if let Some(update) = &request.update_fairness_key_rate_limit_default {
         settings.key_rate = Some(setting(update));
     }
+    if request.set_fairness_weight_overrides.contains_key(QUEUE_LIMIT_KEY)
+        || request.unset_fairness_weight_overrides.iter().any(|key| key == QUEUE_LIMIT_KEY)
+    {
+        let update = request.update_queue_concurrency_limit.as_ref();
+        settings.concurrency_change = Some(Proto(ConfigMetadata {
+            reason: update.map(|update| update.reason.clone()).unwrap_or_default(),
+            update_identity: request.identity.clone(),
+            update_time: Some(ctx.now.proto()),
+        }));
+    }
     settings.weights.retain(|key, _| !request.unset_fairness_weight_overrides.contains(key));
     settings.weights.extend(request.set_fairness_weight_overrides.iter().map(|(k, w)| (k.clone(), *w)));
     if settings.weights.len() > weights_max {
@@ -121,6 +142,23 @@ pub(super) fn configure(
     }
     let reply = Reply::TaskQueue(Box::new(settings.clone()));
     Ok((vec![Record::TaskQueue(settings)], reply))
+}
+
+/// Copies an update of the concurrency limit into the weight overrides, so that both forms follow the same rules.
+fn with_limit_as_weight(
+    request: &UpdateTaskQueueConfigRequest,
+) -> Result<UpdateTaskQueueConfigRequest, Reject> {
+    let mut copy = request.clone();
+    let Some(update) = &request.update_queue_concurrency_limit else { return Ok(copy) };
+    check_text("UpdateQueueConcurrencyLimit.Reason", &update.reason)?;
+    match update.concurrency_limit.as_ref().map(|limit| limit.concurrent_tasks) {
+        None => copy.unset_fairness_weight_overrides.push(QUEUE_LIMIT_KEY.to_owned()),
+        Some(tasks) if (1..=SLOTS_MAX as i32).contains(&tasks) => {
+            copy.set_fairness_weight_overrides.insert(QUEUE_LIMIT_KEY.to_owned(), tasks as f32);
+        }
+        Some(_) => return Err(invalid(format!("concurrent_tasks must be from 1 to {SLOTS_MAX}."))),
+    }
+    Ok(copy)
 }
 
 /// Validates the request alone, in the same order as Temporal.

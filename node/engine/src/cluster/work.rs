@@ -146,9 +146,15 @@ impl Work {
                     ..Default::default()
                 }))
             }
-            Operation::UnpauseActivitiesOperation(operation) => unpause(execution, operation),
-            Operation::ResetActivitiesOperation(operation) => reset_activities(execution, operation),
-            Operation::UpdateActivityOptionsOperation(operation) => activity_options(execution, operation),
+            Operation::UnpauseActivitiesOperation(operation) => {
+                unpause(execution, operation).once("", &self.request_id)
+            }
+            Operation::ResetActivitiesOperation(operation) => {
+                reset_activities(execution, operation).once("", &self.request_id)
+            }
+            Operation::UpdateActivityOptionsOperation(operation) => {
+                activity_options(execution, operation).once("", &self.request_id)
+            }
             _ => return None,
         })
     }

@@ -145,6 +145,12 @@ impl PollerHistory {
     pub(super) fn seen(&mut self, now: Time, poller: &Poller) {
         if let Some(seen) = self.pollers.get_mut(&poller.identity) {
             (seen.at, seen.until) = (now, now + poller.listed_for);
+            if seen.version_capabilities != poller.version_capabilities
+                || seen.deployment_options != poller.deployment_options
+            {
+                seen.version_capabilities.clone_from(&poller.version_capabilities);
+                seen.deployment_options.clone_from(&poller.deployment_options);
+            }
             return;
         }
         if self.pollers.len() >= POLLERS_LISTED_MAX {

@@ -35,9 +35,12 @@ pub struct Task {
 }
 
 impl TaskKey {
-    /// The key of a Nexus request, which is identified by its id alone.
+    /// The key of a Nexus request, which is identified by its id alone. A ramp divides requests by that id.
     pub fn nexus(namespace_id: &str, id: u64) -> TaskKey {
-        TaskKey { run: WorkflowKey::new(namespace_id, "").run(""), task: OfferedTask::Nexus { id } }
+        TaskKey {
+            run: WorkflowKey::new(namespace_id, &id.to_string()).run(""),
+            task: OfferedTask::Nexus { id },
+        }
     }
 }
 

@@ -13,6 +13,7 @@ use super::{
 use crate::{
     base::{
         context::DecisionContext,
+        dedup::{CLIENT_RETRY_MAX, CLOCK_SKEW_MAX, RUNS_CHECKED_MAX},
         mutant::{self, Mutant},
         reject::Reject,
         rows::{self, StoredState},
@@ -21,7 +22,7 @@ use crate::{
     entity::entry::Part,
     semaphore::{Stage, Ticket, TicketMessage},
     standalone::{
-        self, Kind, StandaloneKey, activity, callback, control, operation,
+        self, Kind, StandaloneKey, activity, callback, control, dedup, operation,
         record::{StandaloneChange, StandaloneRecord},
         request::{StandaloneRequest, Until},
         transaction::Transaction,
@@ -268,6 +269,9 @@ impl Standalone {
         reader: &dyn StateReader,
         batch: &mut Batch<Changes>,
     ) -> Result<Option<Reply>, Reject> {
+        if let Some(reply) = self.repeated(request, ctx.now, reader) {
+            return Ok(Some(reply));
+        }
         let current = self.current.as_ref().and_then(|current| self.runs.get(current));
         let current = current.map(|run| &*run.state);
         let started = match request {
@@ -305,6 +309,7 @@ impl Standalone {
         }
         let mut tx = Transaction::new(ctx, (*run.state).clone());
         let reply = decide(&mut tx, request)?;
+        dedup::remember(&mut tx, request);
         validate(&tx.records)?;
         // The start of an attempt may be lost with the leader, unless the attempt must run at most once.
         let is_soft = matches!(request, StandaloneRequest::StartActivityTask(_))
@@ -318,6 +323,23 @@ impl Standalone {
             self.keep(tx, batch);
         }
         Ok(Some(reply))
+    }
+
+    /// The reply to a retry. A request that names no run may have been accepted by an earlier one.
+    fn repeated(&self, request: &StandaloneRequest, now: Time, reader: &dyn StateReader) -> Option<Reply> {
+        dedup::request_id(request)?;
+        let load = |run_id: &str| {
+            let in_memory = self.runs.get(run_id).map(|run| run.state.clone());
+            in_memory.or_else(|| reader.standalone(&self.key.run(run_id))).filter(|run| !run.deleted)
+        };
+        if !request.run_id().is_empty() {
+            return load(request.run_id()).and_then(|run| dedup::answer(&run, request));
+        }
+        let runs = std::iter::successors(load(self.current.as_deref()?), |run| {
+            let is_recent = now <= run.start_time + CLIENT_RETRY_MAX + CLOCK_SKEW_MAX;
+            if is_recent && !run.previous_run_id.is_empty() { load(&run.previous_run_id) } else { None }
+        });
+        runs.take(1 + RUNS_CHECKED_MAX).find_map(|run| dedup::answer(&run, request))
     }
 
     /// Loads the run that a request names. An empty id means the latest run.

@@ -21,7 +21,7 @@ pub use dispatch::{
     cancel_command, cancel_command_sent, on_semaphore_message, start_task, stored_task, undo_start,
 };
 pub use operations::{pause, reset, unpause};
-pub use options::update as update_options;
+pub use options::{current as current_options, update as update_options};
 pub use respond::{cancel, complete, fail, heartbeat};
 pub use start::start;
 pub(super) use timeout::time_out;

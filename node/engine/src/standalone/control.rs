@@ -18,14 +18,10 @@ use crate::{
     workflow::reply::Reply,
 };
 
-/// Requests cancellation. Idempotent by request id.
 pub fn request_cancel(tx: &mut Transaction<'_>, request: &StopRequest) -> Result<Reply, Reject> {
     let state = &tx.state;
     if state.run.kind == Kind::Operation && !state.is_running() {
         return Err(Reject::FailedPrecondition("operation already completed".into()));
-    }
-    if state.cancel.as_ref().is_some_and(|cancel| cancel.request_id == request.request_id) {
-        return Ok(Reply::Done);
     }
     if !state.is_running() {
         return Err(in_terminal_state(state.run.kind, state.status));
@@ -75,7 +71,6 @@ pub fn terminate(tx: &mut Transaction<'_>, request: &StopRequest) -> Result<Repl
         Status::Running => {}
         // Temporal allows terminating a canceled operation.
         Status::Canceled if state.run.kind == Kind::Operation => {}
-        Status::Terminated if state.terminate_request_id == request.request_id => return Ok(Reply::Done),
         Status::Terminated => {
             return Err(Reject::FailedPrecondition(format!(
                 "already terminated with request ID {}",

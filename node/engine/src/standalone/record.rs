@@ -20,7 +20,7 @@ use super::{
     },
 };
 use crate::{
-    base::{codec::Proto, shared::Shared, time::Time},
+    base::{codec::Proto, dedup::CommandId, shared::Shared, time::Time},
     semaphore::Claim,
     workflow::{
         execution::{Activity, ActivityStart, Pause},
@@ -50,6 +50,8 @@ pub enum StandaloneRecord {
         callbacks: Vec<Proto<ApiCallback>>,
     },
     CallbackAttempted(Box<DeliveryResult>),
+    /// The run that was the latest of this id before this one.
+    Follows(String),
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -137,12 +139,9 @@ pub enum ActivityRecord {
     BackoffEnded,
     /// The command to cancel the started attempt was answered by its worker, or timed out.
     CancelCommandSent,
-    /// The hash of the request id of a pause, unpause or reset.
-    Command(u64),
+    /// An operator command has succeeded.
+    Command(CommandId),
 }
-
-/// Maximum number of commands that an activity keeps for deduplication; the oldest are dropped.
-const COMMANDS_REMEMBERED_MAX: usize = 64;
 
 /// A state change of a Nexus operation.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -207,7 +206,7 @@ pub fn apply(state: &mut Standalone, record: &StandaloneRecord) {
         record,
         StandaloneRecord::Activity(
             ActivityRecord::BackoffEnded | ActivityRecord::CancelCommandSent | ActivityRecord::Command(_)
-        )
+        ) | StandaloneRecord::Follows(_)
     );
     state.transitions += i64::from(!is_invisible);
     match record {
@@ -242,6 +241,7 @@ pub fn apply(state: &mut Standalone, record: &StandaloneRecord) {
                 callback.apply_result(result);
             }
         }
+        StandaloneRecord::Follows(run_id) => state.previous_run_id = run_id.clone(),
         StandaloneRecord::Deleted => state.deleted = true,
         StandaloneRecord::Activity(record) => {
             let start_time = state.start_time;
@@ -347,12 +347,7 @@ fn apply_to_activity(body: &mut ActivityBody, start_time: Time, record: &Activit
         }
         ActivityRecord::Claim(claim) => activity.set_claim(Some(claim)),
         ActivityRecord::BackoffEnded => activity.end_backoff(),
-        ActivityRecord::Command(hash) => {
-            if body.commands.len() == COMMANDS_REMEMBERED_MAX {
-                body.commands.remove(0);
-            }
-            body.commands.push(*hash);
-        }
+        ActivityRecord::Command(id) => body.commands.push(*id),
         ActivityRecord::CancelCommandSent => activity.clear_control_queue(),
         ActivityRecord::Returned => activity.undo_start(),
         ActivityRecord::Heartbeat { time, details } => {

@@ -442,7 +442,7 @@ fn cancel_is_immediate_unless_an_attempt_is_started() {
     world.shows(&expect!["Canceled attempt 1 after 0ns, failure: Activity canceled, retry state 0"]);
     world.start("two", |_| {});
     let task = world.poll();
-    world.request(StandaloneRequest::Cancel(stop_request("cancel"))).unwrap();
+    world.request(StandaloneRequest::Cancel(stop_request("another"))).unwrap();
     world.shows(&expect!["CancelRequested attempt 1 after 0ns"]);
     world.fail(&task).unwrap();
     world.shows(&expect!["Failed attempt 1 after 0ns, failure: broken, retry state 7"]);

@@ -99,10 +99,6 @@ pub fn start<'a>(
             tx,
             reply: Reply::StandaloneStarted { run_id: current.run_id().to_owned(), started: false },
         };
-        let has_attached = current.callbacks.iter().any(|callback| callback.request_id == start.request_id);
-        if current.create_request_id == start.request_id || has_attached {
-            return Ok(existing(None));
-        }
         if current.is_running() && start.policies.uses_existing {
             let known = current.links.iter().any(|(request_id, _)| request_id == start.request_id);
             let mut tx = Transaction::new(ctx, current.clone());
@@ -134,6 +130,9 @@ pub fn start<'a>(
     let run_id = ctx.run_id();
     let mut tx = Transaction::new(ctx, Standalone::fresh(key.run(&run_id)));
     tx.record(StandaloneRecord::Created(Box::new(create())));
+    if let Some(previous) = current {
+        tx.record(StandaloneRecord::Follows(previous.run_id().to_owned()));
+    }
     callback::attach(&mut tx, start.request_id, start.callbacks)?;
     Ok(Started { tx: Some(tx), reply: Reply::StandaloneStarted { run_id, started: true } })
 }

@@ -69,6 +69,7 @@ impl Standalone {
             version: 0,
             transitions: 0,
             create_request_id: String::new(),
+            previous_run_id: String::new(),
             start_time: Time::default(),
             status: Status::Running,
             close_time: None,

@@ -218,6 +218,7 @@ fn apply_internal(execution: &mut Execution, record: &InternalRecord) {
         R::TaskEnded => execution.tasks.pending = None,
 
         R::SignalRequest(id) => request::inherit_signal(execution, id),
+        R::Command(id) => execution.requests.commands.push(*id),
         R::CancelRequest(id) => execution.requests.cancel_id = id.clone(),
         R::RequestAttached { request_id, event_type, event_id } => {
             request::attach(execution, request_id, *event_type, *event_id)

@@ -126,6 +126,14 @@ pub fn decide(tx: &mut Transaction<'_>, call: u64, request: &Request) -> Decided
         Request::UpdateOptions(request) => options::update(tx, request),
         Request::PauseWorkflow(request) => pause::pause(tx, request),
         Request::UnpauseWorkflow(request) => pause::unpause(tx, request),
+        Request::Once { id, request } => {
+            if tx.execution.requests.commands.contains(*id) {
+                return Ok(Some(repeated_command(&tx.execution, request)));
+            }
+            let reply = decide(tx, call, request)?;
+            tx.record(InternalRecord::Command(*id));
+            Ok(reply)
+        }
 
         Request::Query { query, reject, timeout_ms, .. } => {
             query::query(tx, call, query, *reject, *timeout_ms)
@@ -155,6 +163,14 @@ pub fn decide(tx: &mut Transaction<'_>, call: u64, request: &Request) -> Decided
         | Request::Watch { .. } => {
             Err(Reject::Internal(format!("{} is not decided by a run", request.kind())))
         }
+    }
+}
+
+/// The reply to an operator command that has already succeeded on this run.
+pub fn repeated_command(execution: &Execution, request: &Request) -> Reply {
+    match request {
+        Request::UpdateActivityOptions(request) => activity::current_options(execution, request),
+        _ => Reply::Done,
     }
 }
 

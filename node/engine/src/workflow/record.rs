@@ -305,6 +305,8 @@ pub enum InternalRecord {
         scheduled_event_id: i64,
         identity: String,
     },
+    /// An operator command has succeeded.
+    Command(crate::base::dedup::CommandId),
     #[cfg(feature = "next-release")]
     SignalBytes(u64),
 }

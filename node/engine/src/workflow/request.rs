@@ -23,7 +23,7 @@ use everlog_proto::api::{
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    base::{codec::Proto, key::RunKey, token::TaskToken},
+    base::{codec::Proto, dedup::CommandId, key::RunKey, token::TaskToken},
     deployment::WorkerVersion,
     workflow::{
         decide::import::Import,
@@ -89,6 +89,11 @@ pub enum Request {
     UpdateOptions(Box<UpdateWorkflowExecutionOptionsRequest>),
     PauseWorkflow(Box<PauseWorkflowExecutionRequest>),
     UnpauseWorkflow(Box<UnpauseWorkflowExecutionRequest>),
+    /// An operator command that takes effect once, however often it is sent. See [`Request::once`].
+    Once {
+        id: CommandId,
+        request: Box<Request>,
+    },
 
     /// Sends an update, and waits for the requested stage or for `timeout_ms`.
     Update {
@@ -200,6 +205,8 @@ pub struct HistoryPrefix {
 pub struct Namespaces {
     /// The name of the workflow's own namespace.
     pub own: String,
+    /// The worker's checksum, if that namespace has marked it as a bad binary.
+    pub bad_binary: Option<String>,
     /// Namespace ids, by name.
     pub ids: BTreeMap<String, String>,
     /// Validation errors for search attributes or for a request to the system endpoint, by command index.
@@ -308,6 +315,14 @@ impl Request {
         options.into_iter().flatten().filter_map(|options| options.versioning_override.as_ref()).collect()
     }
 
+    /// Makes an operator command idempotent, unless `request_id` is empty. `target` names its activity, if it has one.
+    pub fn once(self, target: &str, request_id: &str) -> Request {
+        match CommandId::new(self.kind(), target, request_id) {
+            Some(id) => Request::Once { id, request: Box::new(self) },
+            None => self,
+        }
+    }
+
     /// Whether a client or a worker waits for the reply.
     pub fn is_waited_for(&self) -> bool {
         !matches!(
@@ -356,7 +371,7 @@ impl Request {
             Request::Message(_) => "message",
             Request::Delivered { .. } => "delivered",
             Request::Wake => "wake",
-            Request::Prefetched { request, .. } => request.kind(),
+            Request::Once { request, .. } | Request::Prefetched { request, .. } => request.kind(),
         }
     }
 }

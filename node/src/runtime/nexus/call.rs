@@ -195,7 +195,10 @@ fn started(start: StartOperationResponse, caller: &OperationRef, blob_bytes_max:
             if bytes > blob_bytes_max {
                 return too_large(caller);
             }
-            Outcome::Succeeded { payload: success.payload.map(Proto), links: known_links(&success.links) }
+            Outcome::Succeeded {
+                payload: Some(Proto(success.payload.unwrap_or_else(null))),
+                links: known_links(&success.links),
+            }
         }
         Some(Variant::AsyncSuccess(started)) => {
             #[allow(deprecated, reason = "older workers call it an id")]

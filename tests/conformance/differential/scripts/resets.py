@@ -343,7 +343,8 @@ def with_a_signal(t):
     t.start()
     t.step(start_timer())
     reset(t, 4, request_id="nameless", post_reset_operations=[{"signal_workflow": {}}])
-    reset(t, 4, post_reset_operations=[{"signal_workflow": {"signal_name": "x", "input": payloads(1)}}])
+    more = {"header": {"fields": {"h": {"data": b"1"}}}, "links": [{"batch_job": {"job_id": "job"}}]}
+    reset(t, 4, post_reset_operations=[{"signal_workflow": {"signal_name": "x", "input": payloads(1), **more}}])
 
 
 @script

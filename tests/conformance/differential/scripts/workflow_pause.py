@@ -26,7 +26,9 @@ FAST = {"initial_interval": seconds(0.2), "backoff_coefficient": 1}
 
 
 def pause(t, method="PauseWorkflowExecution", workflow_id=None, run_id="", **fields):
-    fields = {"reason": "because", "request_id": "p", **fields}
+    """Each call of a method has a request id of its own, unless it is given one."""
+    earlier = sum(call.method == method and call.request.workflow_id == t.named(workflow_id) for call in t.begun)
+    fields = {"reason": "because", "request_id": f"p{earlier or ''}", **fields}
     return t.call(method, workflow_id=t.named(workflow_id), run_id=run_id, **fields)
 
 
@@ -113,14 +115,14 @@ def repeated(t):
     unpause(t)
     unpause(t, reason="", request_id="", identity="")
     t.step()
-    # The request id of an earlier pause can be reused.
+    # The request id of a rejected pause can be reused.
     pause(t, request_id="q")
     pause(t, request_id="q")
     unpause(t, request_id="q")
-    pause(t, request_id="q", run_id=t.runs_of_id()[0])
+    pause(t, request_id="r", run_id=t.runs_of_id()[0])
     t.terminate()
     t.describe()
-    pause(t, request_id="q")
+    pause(t, request_id="s")
 
 
 @script(seconds=5)

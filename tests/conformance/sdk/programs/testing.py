@@ -5,6 +5,7 @@ import os
 from datetime import timedelta
 
 from temporalio import activity, workflow
+from temporalio.api.testservice.v1 import SleepUntilRequest, UnlockTimeSkippingRequest
 from temporalio.common import SearchAttributeKey, SearchAttributePair, TypedSearchAttributes
 from temporalio.testing import WorkflowEnvironment
 from temporalio.worker import Worker
@@ -51,6 +52,9 @@ async def time_skipping(env):
         assert 12 * MONTH <= passed < 13 * MONTH, passed
         await environment.sleep(MONTH)
         assert await environment.get_current_time() - begun >= 13 * MONTH
+        await environment.client.test_service.unlock_time_skipping(UnlockTimeSkippingRequest())
+        await environment.client.test_service.sleep_until(SleepUntilRequest(timestamp=begun + 15 * MONTH))
+        assert await environment.get_current_time() - begun >= 15 * MONTH
 
 
 async def time_of_each_workflow(env):

@@ -4,8 +4,11 @@ use std::collections::BTreeMap;
 
 use everlog_proto::api::{
     enums::v1::TaskQueueType,
-    taskqueue::v1::RateLimit,
-    workflowservice::v1::{UpdateTaskQueueConfigRequest, update_task_queue_config_request::RateLimitUpdate},
+    taskqueue::v1::{ConcurrencyLimit, RateLimit},
+    workflowservice::v1::{
+        UpdateTaskQueueConfigRequest,
+        update_task_queue_config_request::{ConcurrencyLimitUpdate, RateLimitUpdate},
+    },
 };
 
 use super::*;
@@ -87,4 +90,30 @@ fn the_number_of_weights_is_bounded() {
     let text = |request| format!("{:?}", decide(&cluster, &configure(request), &ctx).unwrap_err());
     assert!(text(many(1_000, 1_001)).contains("exceeding maximum key size"));
     assert!(text(many(0, 1_001)).contains("got 1001, maximum 1000"));
+}
+
+#[test]
+fn a_concurrency_limit_is_set_shown_and_removed() {
+    let limits = Limits::default();
+    let ctx = DecisionContext::new(Time(0), 0, &limits);
+    let mut cluster = Cluster::initial(1);
+    let request = |tasks: Option<i32>| {
+        let concurrency_limit = tasks.map(|concurrent_tasks| ConcurrencyLimit { concurrent_tasks });
+        let update = ConcurrencyLimitUpdate { concurrency_limit, reason: "why not".into() };
+        configure(UpdateTaskQueueConfigRequest {
+            update_queue_concurrency_limit: Some(update),
+            ..Default::default()
+        })
+    };
+    assert!(decide(&cluster, &request(Some(0)), &ctx).is_err());
+    for tasks in [Some(7), None] {
+        let (records, _) = decide(&cluster, &request(tasks), &ctx).unwrap();
+        records.iter().for_each(|record| apply(&mut cluster, record));
+        let settings = cluster.task_queue("n", "q", TaskQueueType::Activity).unwrap();
+        assert_eq!(settings.concurrency(), tasks.map(|tasks| tasks as u32));
+        let shown = settings.config().queue_concurrency_limit.unwrap();
+        assert_eq!(shown.concurrency_limit.map(|limit| limit.concurrent_tasks), tasks);
+        let metadata = shown.metadata.unwrap();
+        assert_eq!((&*metadata.reason, &*metadata.update_identity), ("why not", "me"));
+    }
 }

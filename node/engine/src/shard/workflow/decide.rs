@@ -122,7 +122,7 @@ impl Batch<RunChanges> {
         reader: &dyn StateReader,
     ) -> Result<Option<Reply>, Reject> {
         self.recover(workflow, ctx);
-        if let Some(reply) = dedup::answer(workflow, request, ctx.now, reader) {
+        if let Some(reply) = dedup::answer(workflow, request, named_run(request), ctx.now, reader) {
             return Ok(Some(reply));
         }
         check_overrides(workflow, request, reader)?;
@@ -583,6 +583,8 @@ fn named_run(request: &Request) -> &str {
         Request::ResetActivity(request) => run_of(&request.execution),
         Request::UpdateActivityOptions(request) => run_of(&request.execution),
         Request::UpdateOptions(request) => run_of(&request.workflow_execution),
+        Request::Once { request, .. } => named_run(request),
+        Request::Reset { request, .. } => run_of(&request.workflow_execution),
         Request::PauseWorkflow(request) => &request.run_id,
         Request::UnpauseWorkflow(request) => &request.run_id,
         Request::StartWorkflowTask(take) => &take.run_id,

@@ -6,29 +6,23 @@
 //! well, as far back as a retry can reach. Their number is capped, so that requests to a heavily reused workflow id
 //! stay cheap.
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
 use super::{super::StateReader, Workflow};
 use crate::{
     base::{
+        dedup::{CLIENT_RETRY_MAX, CLOCK_SKEW_MAX, RUNS_CHECKED_MAX},
         mutant::{self, Mutant},
         time::Time,
     },
     workflow::{
-        decide::start,
+        decide::{repeated_command, reset, start, update},
         execution::Execution,
         message::{Body, Message},
-        reply::Reply,
+        reply::{Reply, UpdateReply},
         request::Request,
     },
 };
-
-/// The longest time for which clients are assumed to retry a request. The official SDKs give up sooner.
-const CLIENT_RETRY_MAX: Duration = Duration::from_secs(5 * 60);
-/// Maximum earlier runs that are checked for a client request.
-const RUNS_CHECKED_MAX: usize = 16;
-/// The clock skew between nodes that deduplication tolerates.
-const CLOCK_SKEW_MAX: Duration = Duration::from_secs(60);
 
 /// Whether an earlier run has already received this message. Only runs that were open after it was first sent are
 /// checked.
@@ -54,6 +48,7 @@ pub(super) fn is_duplicate(
 pub(super) fn answer(
     workflow: &Workflow,
     request: &Request,
+    named_run: &str,
     now: Time,
     reader: &dyn StateReader,
 ) -> Option<Reply> {
@@ -86,6 +81,24 @@ pub(super) fn answer(
             earlier.find(|run| run.requests.cancel_id == request.request_id)?;
             Some(Reply::Done)
         }
+        Request::Once { id, request } if named_run.is_empty() => {
+            let run = earlier.find(|run| run.requests.commands.contains(*id))?;
+            Some(repeated_command(&run, request))
+        }
+        Request::Reset { request, .. } if named_run.is_empty() && !request.request_id.is_empty() => {
+            earlier.find_map(|run| reset::repeated(&run, request)).map(|run_id| Reply::Reset { run_id })
+        }
+        // An update that an earlier run did not complete was aborted, and its retry belongs to the current run.
+        Request::UpdateWithStart { start, update, .. } if !start.request_id.is_empty() => {
+            let run = earlier.find(|run| run.origin.request_id == start.request_id)?;
+            Some(Reply::Update(Box::new(update::completed(&run, update)?)))
+        }
+        Request::Update { request, .. } if named_run.is_empty() => {
+            let request_id = &request.request.as_ref().filter(|body| !body.request_id.is_empty())?.request_id;
+            let run = earlier.find(|run| run.requests.attached.contains_key(request_id))?;
+            let reply = UpdateReply { started: None, is_linked: true, ..update::completed(&run, request)? };
+            Some(Reply::Update(Box::new(reply)))
+        }
         _ => None,
     }
 }
@@ -100,6 +113,12 @@ fn knows(run: &Execution, request: &Request) -> bool {
         Request::SignalWithStart(request) => run.requests.signal_ids.contains_key(&request.request_id),
         Request::Signal(request) => run.requests.signal_ids.contains_key(&request.request_id),
         Request::Cancel(request) => run.requests.cancel_id == request.request_id,
+        Request::Once { id, .. } => run.requests.commands.contains(*id),
+        Request::Reset { request, .. } => reset::repeated(run, request).is_some(),
+        Request::UpdateWithStart { start, .. } => run.origin.request_id == start.request_id,
+        Request::Update { request, .. } => request.request.as_ref().is_none_or(|body| {
+            body.request_id.is_empty() || run.requests.attached.contains_key(&body.request_id)
+        }),
         _ => true,
     }
 }

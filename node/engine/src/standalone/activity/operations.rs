@@ -22,50 +22,12 @@ use crate::{
 };
 
 pub fn pause(tx: &mut Transaction<'_>, request: &PauseActivityExecutionRequest) -> Result<Reply, Reject> {
-    once(tx, "pause", &request.request_id, |tx| decide_pause(tx, request))
-}
-
-/// Unpauses the activity. An unexpired backoff continues.
-pub fn unpause(tx: &mut Transaction<'_>, request: &UnpauseActivityExecutionRequest) -> Result<Reply, Reject> {
-    once(tx, "unpause", &request.request_id, |tx| decide_unpause(tx, request))
-}
-
-pub fn reset(tx: &mut Transaction<'_>, request: &ResetActivityExecutionRequest) -> Result<Reply, Reject> {
-    once(tx, "reset", &request.request_id, |tx| decide_reset(tx, request))
-}
-
-/// Decides a command, unless one of its kind has succeeded with this request id.
-fn once(
-    tx: &mut Transaction<'_>,
-    kind: &str,
-    request_id: &str,
-    decide: impl FnOnce(&mut Transaction<'_>) -> Result<Reply, Reject>,
-) -> Result<Reply, Reject> {
-    let hash = xxhash_rust::xxh3::xxh3_64(format!("{kind}\0{request_id}").as_bytes());
-    if tx.state.activity().is_some_and(|body| body.commands.contains(&hash)) {
-        return Ok(Reply::Done);
-    }
-    let reply = decide(tx)?;
-    if !request_id.is_empty() {
-        record(tx, ActivityRecord::Command(hash));
-    }
-    Ok(reply)
-}
-
-fn decide_pause(tx: &mut Transaction<'_>, request: &PauseActivityExecutionRequest) -> Result<Reply, Reject> {
     let stage = Stage::of(&tx.state);
-    let pause = tx.state.activity().and_then(|body| body.activity.pause.as_ref());
-    match stage {
-        Stage::Scheduled | Stage::Started => {}
-        Stage::Paused | Stage::PauseRequested
-            if pause.is_some_and(|pause| pause.request_id == request.request_id) =>
-        {
-            return Ok(Reply::Done);
-        }
-        _ => {
-            let message = format!("activity is in non-pausable state {}", stage.name());
-            return Err(Reject::FailedPrecondition(message));
-        }
+    if !matches!(stage, Stage::Scheduled | Stage::Started) {
+        return Err(Reject::FailedPrecondition(format!(
+            "activity is in non-pausable state {}",
+            stage.name()
+        )));
     }
     let pause = Pause {
         time: tx.ctx.now,
@@ -77,10 +39,8 @@ fn decide_pause(tx: &mut Transaction<'_>, request: &PauseActivityExecutionReques
     Ok(Reply::Done)
 }
 
-fn decide_unpause(
-    tx: &mut Transaction<'_>,
-    request: &UnpauseActivityExecutionRequest,
-) -> Result<Reply, Reject> {
+/// Unpauses the activity. An unexpired backoff continues.
+pub fn unpause(tx: &mut Transaction<'_>, request: &UnpauseActivityExecutionRequest) -> Result<Reply, Reject> {
     let now = tx.ctx.now;
     let scheduled_time = match Stage::of(&tx.state) {
         Stage::PauseRequested => None,
@@ -98,7 +58,7 @@ fn decide_unpause(
     Ok(Reply::Done)
 }
 
-fn decide_reset(tx: &mut Transaction<'_>, request: &ResetActivityExecutionRequest) -> Result<Reply, Reject> {
+pub fn reset(tx: &mut Transaction<'_>, request: &ResetActivityExecutionRequest) -> Result<Reply, Reject> {
     let reject = |message: &str| Err(Reject::FailedPrecondition(message.into()));
     let stage = Stage::of(&tx.state);
     match stage {

@@ -16,7 +16,7 @@ use crate::{
     },
     standalone::{
         record::{ActivityRecord, options_of},
-        state::ActivityBody,
+        state::{ActivityBody, Standalone},
         transaction::Transaction,
     },
     workflow::{
@@ -44,11 +44,16 @@ pub fn update(
         let (options, start_delay) = merged(body, stage, request, tx.ctx.now)?;
         change(tx, options, start_delay);
     }
-    let shown = tx.state.activity().map(|body| ActivityOptions {
+    Ok(current(&tx.state))
+}
+
+/// The reply to an update: the options that the activity has now.
+pub fn current(state: &Standalone) -> Reply {
+    let shown = state.activity().map(|body| ActivityOptions {
         start_delay: body.start_delay.map(proto_duration),
         ..options_of(body)
     });
-    Ok(Reply::ActivityOptions(Box::new(shown.unwrap_or_default())))
+    Reply::ActivityOptions(Box::new(shown.unwrap_or_default()))
 }
 
 fn merged(

@@ -290,7 +290,7 @@ fn a_cancel_request_waits_for_the_start_and_is_repeated() {
     world.handled(&cancel, error("never", false));
     world.operation_shows(&expect![[r#"Running Started attempt 1 token "token" cancel Failed 2"#]]);
     assert_eq!(world.complete_operation(&start, "run", None), Outcome::Accepted);
-    let late = world.request_operation(StandaloneRequest::Cancel(stop_request("stop"))).unwrap_err();
+    let late = world.request_operation(StandaloneRequest::Cancel(stop_request("late"))).unwrap_err();
     expect!["operation already completed"].assert_eq(&text(&late));
 }
 

@@ -26,7 +26,7 @@ pub use command::{check_options, normalise_start, request_cancel, schedule};
 pub use describe::pending_info;
 pub use dispatch::{attach_input, priority, start_eagerly, start_task, undo_start};
 pub use failure::oversize;
-pub use options::update as update_options;
+pub use options::{current as current_options, update as update_options};
 pub use pause::{pause, unpause};
 pub use reset::reset;
 pub use respond::{cancel, complete, fail, heartbeat};

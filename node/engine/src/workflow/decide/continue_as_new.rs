@@ -50,6 +50,8 @@ pub fn by_command(
         backoff_start_interval: a.backoff_start_interval,
         initiator: a.initiator,
         #[allow(deprecated, reason = "Temporal still writes it")]
+        inherit_build_id: a.inherit_build_id,
+        #[allow(deprecated, reason = "Temporal still writes it")]
         failure: a.failure.clone(),
         last_completion_result: a.last_completion_result.clone(),
         header: a.header.clone(),

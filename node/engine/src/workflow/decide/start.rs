@@ -35,7 +35,6 @@ use crate::{
         reject::Reject,
         time::{duration, proto_duration, set_duration},
     },
-    deployment::WorkerVersion,
     schedule::cron,
     semaphore::{KEY_ATTRIBUTE, LIMIT_ATTRIBUTE},
     workflow::{
@@ -379,15 +378,10 @@ fn create<'a>(
     if signal.is_none() || backoff.is_zero() {
         workflow_task::schedule_if_needed(&mut tx);
     }
-    let version = WorkerVersion::of_worker(request.eager_worker_deployment_options.as_ref());
     let mut reply = Started { status: WorkflowExecutionStatus::Running, ..started(&tx.execution) };
     if eager {
-        reply.eager_task = Some(workflow_task::start_eagerly(
-            &mut tx,
-            &request.identity,
-            &request.request_id,
-            version.as_ref(),
-        ));
+        reply.eager_task =
+            Some(workflow_task::start_eagerly(&mut tx, &request.identity, &request.request_id));
     }
     StartDecided { current: replaced, new: Some(close(tx)), reply: Reply::Started(reply) }
 }

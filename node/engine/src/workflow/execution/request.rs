@@ -2,7 +2,10 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::base::trie::{Item, Trie};
+use crate::base::{
+    dedup::RecentCommands,
+    trie::{Item, Trie},
+};
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Requests {
@@ -13,6 +16,7 @@ pub struct Requests {
     pub attached: Trie<String, AttachedRequest>,
     pub cancel_requested: bool,
     pub cancel_id: String,
+    pub commands: RecentCommands,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]

@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Activity;
 use crate::{
-    base::{codec::Proto, shared::Shared, standalone_key::StandaloneRun, time::Time},
+    base::{codec::Proto, dedup::RecentCommands, shared::Shared, standalone_key::StandaloneRun, time::Time},
     workflow::nexus::{NexusOperation, callback::Callback},
 };
 
@@ -28,6 +28,8 @@ pub struct Standalone {
     /// The number of records applied. Long polls compare it.
     pub transitions: i64,
     pub create_request_id: String,
+    /// The run that was the latest of this id before this one, or empty.
+    pub previous_run_id: String,
     pub start_time: Time,
     pub status: Status,
     pub close_time: Option<Time>,
@@ -108,8 +110,7 @@ pub struct ActivityBody {
     pub reset: Option<ResetRequest>,
     /// The delay from the start request, which `activity.original_options` does not include.
     pub original_start_delay: Option<Duration>,
-    /// Hashes of the request ids of the latest pauses, unpauses and resets, oldest first.
-    pub commands: Vec<u64>,
+    pub commands: RecentCommands,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]

@@ -21,7 +21,7 @@ use crate::{
     base::{codec::Proto, limits::Limits, reject::Reject, time::Time},
     workflow::{
         decide::{Decided, retry},
-        execution::Activity,
+        execution::{Activity, Execution},
         record::InternalRecord,
         reply::Reply,
         transaction::Transaction,
@@ -69,6 +69,15 @@ pub fn update(tx: &mut Transaction<'_>, request: &UpdateActivityOptionsRequest) 
         *queue = TaskQueue { name: queue.name.clone(), ..TaskQueue::default() };
     }
     Ok(Some(Reply::ActivityOptions(Box::new(shown))))
+}
+
+/// The reply to a repeated update: the current options of its activity, or none if that has closed.
+pub fn current(execution: &Execution, request: &UpdateActivityOptionsRequest) -> Reply {
+    let activity = match &request.activity {
+        Some(update_activity_options_request::Activity::Id(id)) => execution.activity_by_id(id),
+        _ => None,
+    };
+    Reply::ActivityOptions(Box::new(activity.map(|(_, activity)| activity.options()).unwrap_or_default()))
 }
 
 /// The dispatch time of a waiting activity under its current options. Like Temporal, this computes the backoff from the

@@ -44,12 +44,16 @@ pub fn complete(
         return Ok(Some(Reply::Done));
     }
     // Completion by id is allowed without a started attempt; the caller is then recorded as the worker.
-    let start = found.start.unwrap_or_else(|| ActivityStart {
+    let mut start = found.start.unwrap_or_else(|| ActivityStart {
         time: tx.now(),
         identity: request.identity.clone(),
         request_id: String::new(),
         ..ActivityStart::default()
     });
+    #[allow(deprecated, reason = "workers without deployments send only this")]
+    if let Some(stamp) = &request.worker_version {
+        start.build_id.clone_from(&stamp.build_id);
+    }
     let scheduled_event_id = found.scheduled_event_id;
     super::close(tx, scheduled_event_id, Some(&start), |started_event_id| {
         Attributes::ActivityTaskCompletedEventAttributes(ActivityTaskCompletedEventAttributes {
@@ -75,7 +79,11 @@ pub fn fail(
     if is_from_worker && request.failure.as_ref().is_some_and(|failure| !is_application_failure(failure)) {
         return Err(Reject::InvalidArgument("Failure must have ApplicationFailureInfo.".into()));
     }
-    let attempt = find(tx, reference, &request.identity)?.started()?;
+    let mut attempt = find(tx, reference, &request.identity)?.started()?;
+    #[allow(deprecated, reason = "workers without deployments send only this")]
+    if let Some(stamp) = &request.worker_version {
+        attempt.start.build_id.clone_from(&stamp.build_id);
+    }
     if let Some(details) = &request.last_heartbeat_details
         && !is_too_large(tx, Some(details))
     {

@@ -40,7 +40,7 @@ pub fn of_build(
         Some(point) if !current_run_only || point.run_id == execution.run_id() => {
             Ok((point.run_id.clone(), point.first_workflow_task_completed_id))
         }
-        _ => Err(Reject::NotFound(format!("no point was found to reset to for build {build_id:?}"))),
+        _ => Err(Reject::InvalidArgument(format!("no point was found to reset to for build {build_id:?}"))),
     }
 }
 

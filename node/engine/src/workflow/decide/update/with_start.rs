@@ -15,6 +15,7 @@ use crate::{
     base::{context::DecisionContext, key::WorkflowKey, reject::Reject},
     workflow::{
         decide::start::{self, StartDecided},
+        execution::Execution,
         reply::{Reply, Started, UpdateOutcome, UpdateReply},
         transaction::{NewRun, Transaction},
     },
@@ -44,23 +45,14 @@ pub fn with_start<'a>(
     let of_update = |reject| Reject::UpdateRejected { reject: Box::new(reject), started: false };
     let body = body_of(update).map_err(of_update)?;
     let id = id_of(body);
-    if let Some(current) = &current
-        && let Some(event_id) = current.execution.updates.completed.get(id)
-    {
-        return Ok(WithStart::Done(UpdateReply {
-            run_id: current.execution.run_id().to_owned(),
-            stage: Stage::Completed,
-            outcome: Some(UpdateOutcome::Event(*event_id)),
-            started: Some(Box::new(existing(current, current.execution.status()))),
-            is_linked: false,
-            context: current.execution.updates.context(id),
-        }));
+    if let Some(reply) = current.as_ref().and_then(|current| completed(&current.execution, update)) {
+        return Ok(WithStart::Done(reply));
     }
     let current = match current {
         Some(mut current) => {
             if uses_existing(&mut current, start, id) {
                 admit(&mut current, body).map_err(of_update)?;
-                let started = existing(&current, WorkflowExecutionStatus::Running);
+                let started = existing(&current.execution, WorkflowExecutionStatus::Running);
                 wait::wait(&mut current, call, id, stage_of(update), timeout_ms, Some(Box::new(started)));
                 finish_transaction(&mut current);
                 return Ok(WithStart::Existing(Box::new(current)));
@@ -99,9 +91,23 @@ fn uses_existing(
             || start.workflow_id_conflict_policy() == WorkflowIdConflictPolicy::UseExisting)
 }
 
-fn existing(current: &Transaction<'_>, status: WorkflowExecutionStatus) -> Started {
+/// The reply to an update-with-start whose update this run has completed.
+pub fn completed(execution: &Execution, update: &UpdateWorkflowExecutionRequest) -> Option<UpdateReply> {
+    let id = id_of(update.request.as_ref()?);
+    let event_id = execution.updates.completed.get(id)?;
+    Some(UpdateReply {
+        run_id: execution.run_id().to_owned(),
+        stage: Stage::Completed,
+        outcome: Some(UpdateOutcome::Event(*event_id)),
+        started: Some(Box::new(existing(execution, execution.status()))),
+        is_linked: false,
+        context: execution.updates.context(id),
+    })
+}
+
+fn existing(execution: &Execution, status: WorkflowExecutionStatus) -> Started {
     Started {
-        run_id: current.execution.run_id().to_owned(),
+        run_id: execution.run_id().to_owned(),
         // Only the caller that started the run gets the first run id.
         first_run_id: String::new(),
         started: false,

@@ -63,6 +63,11 @@ pub fn complete(
         return Ok(Some(Reply::HeartbeatTimedOut));
     }
 
+    if let Some(binary) = &namespaces.bad_binary {
+        let message = format!("binary {binary} is marked as bad deployment");
+        return reject(tx, request, &BadCommand::new(WorkflowTaskFailedCause::BadBinary, message));
+    }
+
     let before = tx.checkpoint();
     let is_discardable = is_discardable(tx, request);
     let executed = match is_discardable {

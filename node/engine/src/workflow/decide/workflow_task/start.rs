@@ -89,13 +89,13 @@ pub fn start_inline(
 }
 
 /// Starts the first task for the client that requested an eager workflow start.
-pub fn start_eagerly(
-    tx: &mut Transaction<'_>,
-    identity: &str,
-    request_id: &str,
-    version: Option<&WorkerVersion>,
-) -> Box<WorkflowTaskReply> {
-    record_started(tx, Worker { identity, request_id, build_id: "", version, routing: None }, false, false);
+pub fn start_eagerly(tx: &mut Transaction<'_>, identity: &str, request_id: &str) -> Box<WorkflowTaskReply> {
+    record_started(
+        tx,
+        Worker { identity, request_id, build_id: "", version: None, routing: None },
+        false,
+        false,
+    );
     if let Some(started) = &mut tx.leader_state.started {
         // Nothing of this run is persisted yet.
         started.history_bytes = 0;

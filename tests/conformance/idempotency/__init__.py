@@ -1,0 +1,1 @@
+"""Every mutating call with a request id takes effect once."""
