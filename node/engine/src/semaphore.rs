@@ -57,7 +57,7 @@ pub struct Ticket {
     /// The run that created the ticket. It is kept across continue-as-new.
     pub run: RunKey,
     pub holder: Holder,
-    /// Distinguishes successive tickets of one activity.
+    /// Distinguishes successive tickets of one holder.
     pub number: u32,
     /// The ticket is granted when fewer slots than this are held. A queue's current limit overrides it.
     pub limit: u32,

@@ -9,12 +9,16 @@ import traceback
 from fields import table
 from harness import servers, wire
 from harness.comparison import ABORTED, Comparison, Side
+from harness.report import Result, selected
 
-from . import lowered, opted_in, scripts
+from . import lowered, matrix, opted_in, scripts
 from .case import SCRIPTS, Case
+from .matrix import coverage
 
 # More heavy scripts at a time are no faster, and make each other's tasks time out.
 HEAVY_JOBS_MAX = 4
+# The directories of the lines that an aborted transcript names.
+SOURCES = (*scripts.__path__, *matrix.__path__)
 SETTINGS = {
     "usual": servers.SWITCHED_ON,
     "default": {},
@@ -33,9 +37,13 @@ def run(options, report):
     def skip_reason(script):
         if script.settings != "usual" and options.server:
             return "it needs other settings than those of a running server"
+        if script.name.endswith("-import") and options.server:
+            return "it needs the peer port of the server"
 
     servers_of, waves_of = functools.partial(serve, options), functools.partial(waves, options)
     Comparison("differential", servers_of, waves_of, options, report).run(all_scripts(), skip_reason)
+    if selected(name := "differential/matrix.has_no_empty_cell", options):
+        report.add(Result(name, 0.0, "\n".join(coverage.gaps())))
 
 
 def waves(options, chosen):
@@ -53,7 +61,8 @@ def serve(options, chosen, is_temporal):
     with contextlib.ExitStack() as stack:
         for name in (name for name in SETTINGS if any(script.settings == name for script in chosen)):
             server = stack.enter_context(start(options, SETTINGS[name]))
-            connections[name] = stack.enter_context(contextlib.closing(wire.Connection(server.addresses, server.http)))
+            connection = wire.Connection(server.addresses, server.http, server.import_command())
+            connections[name] = stack.enter_context(contextlib.closing(connection))
         address = next(iter(connections.values())).addresses[0]
         run_one = transcript if is_temporal else checked_transcript
         yield Side(address, lambda script, nonce: run_one(script, connections[script.settings], nonce, options))
@@ -78,7 +87,7 @@ def play(script, case) -> list[str]:
         script.function(case)
         case.conclude()
     except Exception as error:
-        frames = (it for it in traceback.extract_tb(error.__traceback__) if it.filename.startswith(scripts.__path__[0]))
+        frames = (it for it in traceback.extract_tb(error.__traceback__) if it.filename.startswith(SOURCES))
         line = " > ".join(f"{it.filename}:{it.lineno}" for it in frames)
         case.lines.append(f"{ABORTED}{type(error).__name__}: {case.renderer.text(str(error))} ({line})")
     finally:

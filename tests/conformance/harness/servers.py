@@ -61,12 +61,13 @@ STABLE_LEADERS = ("raft.balance_ms=0", "raft.election_min_ms=3000", "raft.electi
 class Server:
     """A server that this suite starts and stops, or (without `command`) one that is already running."""
 
-    def __init__(self, name, addresses, command=None, http=None, ui=None):
+    def __init__(self, name, addresses, command=None, http=None, ui=None, peer=None):
         self.name = name
         self.addresses = addresses
         # The HTTP API of each node; for a server that is already running, the default port.
         self.http = http or [default_http_address(address) for address in addresses]
         self.ui = ui
+        self.peer = peer  # The peer port of an Everlog node.
         self.command = command
         self.process = None
         self.directory = None
@@ -120,6 +121,10 @@ class Server:
                 self.process.wait()
         if self.directory:
             shutil.rmtree(self.directory, ignore_errors=True)
+
+    def import_command(self):
+        """The command that imports this server's workflows into itself, or None if it is not Everlog."""
+        return self.peer and [self.command[0], "import", "--address", self.addresses[0], "--peer", self.peer]
 
     def tail(self) -> str:
         if not self.process:
@@ -207,7 +212,8 @@ def everlog(binary, nodes, with_ui=False, switched_on=SWITCHED_ON):
     ui = f"127.0.0.1:{ui_port}"
     if nodes > 1:
         return StableCluster(addresses, command, over_http, ui)
-    return Server("everlog", addresses, command, over_http, ui)
+    peer_port = free_ports(1)
+    return Server("everlog", addresses, [*command, f"--peer-port={peer_port}"], over_http, ui, f"127.0.0.1:{peer_port}")
 
 
 def callback_url(http_port):

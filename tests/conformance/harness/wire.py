@@ -69,7 +69,8 @@ METHODS = Methods()
 class Connection:
     """Channels to all nodes of one server; calls go to the nodes round-robin."""
 
-    def __init__(self, addresses, http=()):
+    def __init__(self, addresses, http=(), import_command=None):
+        self.import_command = import_command
         self.addresses = addresses
         self.http = itertools.cycle(http)
         options = [

@@ -72,6 +72,12 @@ impl Reject {
         Reject::NotFound(format!("workflow not found for ID: {workflow_id}"))
     }
 
+    pub fn run_not_found(workflow_id: &str, run_id: &str) -> Reject {
+        Reject::NotFound(format!(
+            "workflow execution not found for workflow ID {workflow_id:?} and run ID {run_id:?}"
+        ))
+    }
+
     pub fn execution_not_found() -> Reject {
         Reject::NotFound("workflow execution not found".into())
     }

@@ -19,7 +19,7 @@ use super::{
 use crate::base::{go_duration, time::Time};
 
 /// Maximum length of a cron schedule. Listing every value of every field takes about 400 bytes.
-const CRON_BYTES_MAX: usize = 4096;
+pub(crate) const CRON_BYTES_MAX: usize = 4096;
 
 /// The reason why a cron schedule is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

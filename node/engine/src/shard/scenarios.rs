@@ -609,14 +609,14 @@ fn rows_written_by_a_workflow() {
         before = now;
     }
     expect![[r#"
-        start order-1                     9 rows, 1622 bytes,  0 removed
-        signal order-1 name=paid          2 rows,  709 bytes,  0 removed
+        start order-1                     9 rows, 1631 bytes,  0 removed
+        signal order-1 name=paid          2 rows,  718 bytes,  0 removed
         take order-1                      0 rows,    0 bytes,  0 removed
-        finish order-1 activity=charge    5 rows, 1647 bytes,  2 removed
+        finish order-1 activity=charge    5 rows, 1656 bytes,  2 removed
         take-activity order-1             0 rows,    0 bytes,  0 removed
-        complete-activity order-1 charge ok  4 rows, 1124 bytes,  2 removed
+        complete-activity order-1 charge ok  4 rows, 1133 bytes,  2 removed
         take order-1                      0 rows,    0 bytes,  0 removed
-        finish order-1 complete=done      7 rows, 1532 bytes,  6 removed
+        finish order-1 complete=done      7 rows, 1541 bytes,  6 removed
         delete order-1                    0 rows,    0 bytes, 12 removed
     "#]]
     .assert_eq(&table);

@@ -98,7 +98,7 @@ fn apply_event(execution: &mut Execution, event: &HistoryEvent) {
         A::WorkflowExecutionStartedEventAttributes(a) => {
             time_skipping::started(execution, a, at);
             let at = if begins_ahead(a) { at } else { execution.run_time(at) };
-            start::started(execution, a, at);
+            start::started(execution, a, &event.links, at);
         }
         A::WorkflowTaskScheduledEventAttributes(a) => workflow_task::scheduled(execution, a, id, at),
         A::WorkflowTaskCompletedEventAttributes(a) => workflow_task::completed(execution, a, id, at),

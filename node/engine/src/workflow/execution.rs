@@ -98,7 +98,8 @@ pub struct Execution {
     pub task_id_offset: i64,
 
     // The parts, each stored with its own format version.
-    /// Attributes of the first event. `input` is kept only while a retry or cron may need it again.
+    /// Attributes of the first event. The input, memo and search attributes are kept only while a retry or cron run may
+    /// need them.
     #[serde(skip)]
     pub start: Shared<Proto<WorkflowExecutionStartedEventAttributes>>,
     #[serde(skip)]
@@ -190,9 +191,10 @@ impl Execution {
         self.claim.as_ref().is_some_and(|claim| claim.waits())
     }
 
-    /// The claims of the run and of its activities that their semaphores have yet to acknowledge.
+    /// The claims of the run and of its activities that their semaphores have yet to acknowledge. A paused run does not
+    /// request its own slot.
     pub fn requested_claims(&self) -> impl Iterator<Item = &Claim> {
-        let own = self.claim.as_deref().filter(|claim| claim.stage == Stage::Requested);
+        let own = self.claim.as_deref().filter(|claim| claim.stage == Stage::Requested && !self.is_paused());
         let of_activities = self.activities.flagged(Activity::REQUESTS_SLOT).filter_map(|(_, it)| it.claim());
         own.into_iter().chain(of_activities)
     }

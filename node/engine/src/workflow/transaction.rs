@@ -47,6 +47,8 @@ pub struct Transaction<'a> {
     pub unseen: usize,
     /// Whether the records may be lost in a leader change without harm.
     pub best_effort: bool,
+    /// Whether long polls wait for the run.
+    pub is_watched: bool,
     /// The markers of the command that is being executed. Its first event takes them.
     pub group_markers: Vec<everlog_proto::api::sdk::v1::EventGroupMarker>,
     worker_may_ignore: bool,
@@ -80,6 +82,7 @@ impl<'a> Transaction<'a> {
         Transaction {
             unseen,
             best_effort: false,
+            is_watched: false,
             group_markers: Vec::new(),
             worker_may_ignore: false,
             ctx,

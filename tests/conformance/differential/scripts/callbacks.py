@@ -1,4 +1,4 @@
-"""Completion callbacks: the outcome of a workflow is delivered when the last run of its chain closes."""
+"""Completion callbacks: the outcome of a workflow is delivered unless its run continues as new or is retried."""
 
 from ..case import AMPLE, script
 from ..commands import (

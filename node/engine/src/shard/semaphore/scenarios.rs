@@ -149,6 +149,24 @@ fn a_run_that_a_reset_makes_needs_a_slot() {
 }
 
 #[test]
+fn a_paused_waiter_lets_others_pass_and_keeps_its_position() {
+    let mut scenario = Scenario::new(Limits::default());
+    for id in ["a", "b", "c", "d"] {
+        run_lines(&mut scenario, &format!("start {id} key=k; wait 1s"));
+    }
+    run_lines(&mut scenario, "pause-workflow b; terminate a");
+    assert_eq!(running(&scenario), "c");
+    run_lines(&mut scenario, "new-leader; wait 30s; unpause-workflow b; wait 30s");
+    assert_eq!(running(&scenario), "c");
+    run_lines(&mut scenario, "terminate c");
+    assert_eq!(running(&scenario), "b");
+    run_lines(&mut scenario, "pause-workflow d; terminate b; wait 30s");
+    assert!(!has_rows(&scenario));
+    run_lines(&mut scenario, "unpause-workflow d");
+    assert_eq!(running(&scenario), "d");
+}
+
+#[test]
 fn lost_messages_only_delay_a_slot() {
     let mut scenario = Scenario::new(Limits::default());
     run_lines(

@@ -198,6 +198,7 @@ impl Batch<RunChanges> {
         let may_be_soft = is_soft(request, &run.execution);
         let before = Before::capture(&run.execution, &run.leader_state);
         let mut tx = self.transaction(run_id, run, ctx);
+        tx.is_watched = tx.execution.is_running() && !workflow.watchers.is_empty();
         match decide::decide(&mut tx, call, request) {
             Ok(_) if let Some(reason) = decide::exceeded_limit(&tx, &before) => {
                 run.execution = if tx.records.is_empty() { tx.execution } else { self.replay(run_id, run) };
@@ -445,8 +446,16 @@ impl Batch<RunChanges> {
     }
 }
 
-/// Whether a message between parent and child belongs to this run, whichever run id the sender used.
+/// Whether a message between parent and child, or the completion of a Nexus operation, belongs to this run, whichever
+/// run id the sender used.
 fn has_taken_over(execution: &Execution, message: &Message) -> bool {
+    if let Body::NexusCompletion(completion) = &message.body {
+        let has = |id, request_id| execution.nexus.operation(id, request_id).is_some();
+        return completion
+            .operation
+            .as_ref()
+            .is_some_and(|of| has(of.scheduled_event_id, of.request_id.as_str()));
+    }
     let is_parent = |(id, first_run_id): (i64, &str)| {
         let child = execution.children.get(&id).filter(|_| execution.is_running());
         child.is_some_and(|child| message::first_run_id(execution, id, child) == first_run_id)
@@ -546,9 +555,7 @@ pub(super) fn find_run(
     match workflow.load(&wanted, reader) {
         Some(run) if !run.execution.deleted => Ok(wanted),
         _ if run_id.is_empty() => Err(Reject::workflow_not_found(&workflow_id)),
-        _ => Err(Reject::NotFound(format!(
-            "workflow execution not found for workflow ID {workflow_id:?} and run ID {run_id:?}"
-        ))),
+        _ => Err(Reject::run_not_found(&workflow_id, run_id)),
     }
 }
 

@@ -56,6 +56,11 @@ impl Batch<RunChanges> {
         let mut current = current_transaction(workflow, ctx);
         let is_current = current.as_ref().is_some_and(|current| current.execution.key() == base_state.key());
         let was_running = current.as_ref().is_some_and(|current| current.execution.is_running());
+        let new_run_id = ctx.run_id();
+        // This precedes the termination, which triggers the callbacks of any run but the base.
+        if let Some(current) = current.as_mut().filter(|_| is_current) {
+            reset::record_in_base(current, &request.request_id, &new_run_id);
+        }
         if let Some(current) = current.as_mut().filter(|_| was_running) {
             reset::end_current(current, &request.reason);
         }
@@ -85,16 +90,12 @@ impl Batch<RunChanges> {
             // Events that were buffered when the run was terminated are always considered.
             later_events.extend(&base.events[before_termination..]);
         }
-        let new_run_id = ctx.run_id();
         let later_events = Reapplied { events: later_events, excluded: &excluded };
         let new = reset::begin(ctx, &base, request, &new_run_id, later_events)?;
         validate(&new.records)?;
         if let Some(mut current) = current.filter(|_| was_running || is_current) {
             if was_running {
                 decide::update::fail_not_reapplied(&mut current, &new.execution);
-            }
-            if is_current {
-                reset::record_in_base(&mut current, &request.request_id, &new_run_id);
             }
             decide::finish_transaction(&mut current);
             self.accept(workflow, current, false);
@@ -148,7 +149,7 @@ impl Batch<RunChanges> {
         }
         let (mut next, mut examined, mut bytes) = (continued_by(base.execution).map(str::to_owned), 0, 0);
         for _ in 0..HOPS_MAX {
-            // The chain ends at a run that was deleted.
+            // As in Temporal, the chain ends at a run that was deleted.
             let Some(run_id) = next.and_then(|next| find_run(workflow, &next, reader).ok()) else { break };
             let run = &workflow.runs.get(&run_id).ok_or_else(Reject::execution_not_found)?.execution;
             let mut events = prefetch::reappliable(&self.changes.prefetched, run.key(), excluded, reader);

@@ -1,7 +1,7 @@
 //! Applies the event that closes a run.
 
 use everlog_proto::api::{
-    enums::v1::WorkflowExecutionStatus as Status,
+    enums::v1::{RetryState, WorkflowExecutionStatus as Status},
     history::v1::{HistoryEvent, history_event::Attributes},
 };
 
@@ -33,6 +33,21 @@ fn drop_last_child_cancels(execution: &mut Execution, close: &HistoryEvent) {
     }
 }
 
+/// Whether another run takes over the workflow's callbacks. The next cron run does not, and the run that a reset makes
+/// has only those of its base.
+fn passes_callbacks_on(execution: &Execution, close: &HistoryEvent) -> bool {
+    match &close.attributes {
+        Some(Attributes::WorkflowExecutionContinuedAsNewEventAttributes(_)) => true,
+        Some(Attributes::WorkflowExecutionFailedEventAttributes(a)) => {
+            a.retry_state() == RetryState::InProgress
+        }
+        Some(Attributes::WorkflowExecutionTimedOutEventAttributes(a)) => {
+            a.retry_state() == RetryState::InProgress
+        }
+        _ => execution.is_ended_by_reset() && !execution.reset_run_id().is_empty(),
+    }
+}
+
 pub(super) fn closed(execution: &mut Execution, event: &HistoryEvent, at: Time) {
     let (status, new_run_id) = match &event.attributes {
         Some(Attributes::WorkflowExecutionCompletedEventAttributes(a)) => {
@@ -56,8 +71,9 @@ pub(super) fn closed(execution: &mut Execution, event: &HistoryEvent, at: Time) 
     execution.new_run_id = new_run_id;
     // Pending activities and children are kept, because descriptions of closed runs include them. Inputs are in the
     // history, and no decision needs them any more: a retry or cron run was started before this event.
-    if execution.start.input.is_some() {
-        execution.start.0.input = None;
+    let start = &mut execution.start;
+    if start.input.is_some() || start.memo.is_some() || start.search_attributes.is_some() {
+        (start.0.input, start.0.memo, start.0.search_attributes) = (None, None, None);
     }
     execution.activities.update_all(|activity| activity.scheduled.0.input = None);
     execution.timers.clear();
@@ -77,7 +93,7 @@ pub(super) fn closed(execution: &mut Execution, event: &HistoryEvent, at: Time) 
         execution.parent.report = Some(Proto(event.clone()).into());
     }
     let is_of_workflow = |callback: &Callback| callback.update.is_none();
-    if !has_successor && execution.nexus.callbacks.iter().any(is_of_workflow) {
+    if !passes_callbacks_on(execution, event) && execution.nexus.callbacks.iter().any(is_of_workflow) {
         execution.nexus.end = Some(Proto(event.clone()).into());
         for callback in execution.nexus.callbacks.iter_mut().filter(|callback| is_of_workflow(callback)) {
             callback.attempts.next_time = at;

@@ -1,6 +1,7 @@
 //! The first event of a run, and later option updates.
 
 use everlog_proto::api::{
+    common::v1::Link,
     enums::v1::{EventType, WorkflowExecutionStatus},
     history::v1::{WorkflowExecutionOptionsUpdatedEventAttributes, WorkflowExecutionStartedEventAttributes},
     sdk::v1::UserMetadata,
@@ -34,19 +35,25 @@ pub(super) fn created(
 pub(super) fn started(
     execution: &mut Execution,
     attributes: &WorkflowExecutionStartedEventAttributes,
+    links: &[Link],
     at: Time,
 ) {
     let mut kept = attributes.clone();
     let runs_again = kept.retry_policy.is_some() || !kept.cron_schedule.is_empty();
-    if !runs_again {
-        kept.input = None;
-    }
     let memo = kept.memo.take().into_iter().flat_map(|memo| memo.fields);
     let search_attributes = kept.search_attributes.take().into_iter().flat_map(|all| all.indexed_fields);
     execution.visible = Shared::from(Visible {
         memo: memo.map(|(name, payload)| (name, Proto(payload))).collect(),
         search_attributes: search_attributes.map(|(name, payload)| (name, Proto(payload))).collect(),
     });
+    if runs_again {
+        kept.memo.clone_from(&attributes.memo);
+        kept.search_attributes.clone_from(&attributes.search_attributes);
+        execution.origin.priority = kept.priority.clone().map(Proto);
+    } else {
+        kept.input = None;
+    }
+    execution.origin.links = links.iter().cloned().map(Proto).collect();
     let points = kept.prev_auto_reset_points.take().into_iter().flat_map(|points| points.points);
     execution.builds.reset_points = points.map(Proto).collect();
     let callbacks = std::mem::take(&mut kept.completion_callbacks).into_iter();

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::{
-    semaphore::{Holder, Ticket, TicketMessage},
+    semaphore::{Claim, Holder, Stage, Ticket, TicketMessage},
     workflow::{
         apply::apply,
         execution::{Activity, Execution},
@@ -30,6 +30,13 @@ pub fn on_semaphore_message(tx: &mut Transaction<'_>, kind: TicketMessage, ticke
     {
         // The activity gets a new ticket when a poller next tries to start it.
         tx.record(InternalRecord::Claim { holder, claim: None });
+        return Outcome::Unknown;
+    }
+    if holder == Holder::Workflow && execution.is_paused() && claim.waits() && kind != TicketMessage::Queued {
+        // The run requests the new ticket when it is unpaused, and keeps its position among the waiters.
+        let ticket = Ticket { number: ticket.number + 1, ..ticket.clone() };
+        let claim = Some(Box::new(Claim { ticket, stage: Stage::Requested }));
+        tx.record(InternalRecord::Claim { holder, claim });
         return Outcome::Unknown;
     }
     if let Some(claim) = claim.after(kind) {

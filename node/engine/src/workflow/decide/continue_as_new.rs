@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use everlog_proto::api::{
     command::v1::{Command, ContinueAsNewWorkflowExecutionCommandAttributes},
-    common::v1::{Memo, Payloads, SearchAttributes, WorkflowType},
+    common::v1::{Payloads, WorkflowType},
     enums::v1::{ContinueAsNewInitiator, TaskQueueKind, WorkflowTaskFailedCause as Cause},
     failure::v1::Failure,
     history::v1::{
@@ -79,6 +79,7 @@ pub fn by_command(
         memo: a.memo.clone(),
         search_attributes: a.search_attributes.clone(),
         cron_schedule: a.cron_schedule.clone(),
+        priority: tx.execution.start.priority.clone(),
         ..Default::default()
     };
     let mut started = inherited(tx, started);
@@ -149,13 +150,15 @@ pub fn cron(tx: &mut Transaction<'_>, result: Option<Payloads>, failure: Option<
         continued_failure: failure,
         last_completion_result: if failed { old.start.last_completion_result.clone() } else { result },
         attempt: 1,
+        completion_callbacks: Vec::new(),
+        versioning_override: old.versioning.inherited().manual_override.map(|pinned| pinned.api()),
         ..inherited(tx, repeated_start(old))
     };
     begin(tx, new_run_id.clone(), started, backoff);
     new_run_id
 }
 
-/// The start attributes of a run that repeats `old`.
+/// The start attributes of a run that repeats `old`: those with which `old` began, without its later changes.
 fn repeated_start(old: &Execution) -> WorkflowExecutionStartedEventAttributes {
     WorkflowExecutionStartedEventAttributes {
         workflow_type: old.start.workflow_type.clone(),
@@ -165,8 +168,9 @@ fn repeated_start(old: &Execution) -> WorkflowExecutionStartedEventAttributes {
         workflow_task_timeout: old.start.workflow_task_timeout,
         retry_policy: old.start.retry_policy.clone(),
         header: old.start.header.clone(),
-        memo: memo(old),
-        search_attributes: search_attributes(old),
+        memo: old.start.memo.clone(),
+        search_attributes: old.start.search_attributes.clone(),
+        priority: old.origin.priority.as_ref().map(|priority| priority.0.clone()),
         cron_schedule: old.start.cron_schedule.clone(),
         ..Default::default()
     }
@@ -203,7 +207,6 @@ fn inherited(
         parent_initiated_event_id: old.start.parent_initiated_event_id,
         parent_initiated_event_version: old.start.parent_initiated_event_version,
         root_workflow_execution: old.start.root_workflow_execution.clone(),
-        priority: old.start.priority.clone(),
         propagated_nexus_serialization_context: old.start.propagated_nexus_serialization_context.clone(),
         prev_auto_reset_points: Some(reset_points(tx)),
         workflow_id: old.workflow_id().to_owned(),
@@ -235,9 +238,9 @@ fn begin(
     time_skipping::propagate(&tx.execution, &mut started);
     started.first_workflow_task_backoff = (!backoff.is_zero()).then(|| proto_duration(backoff));
     let create_request_id = tx.ctx.uuid();
-    let metadata = tx.execution.origin.user_metadata.as_ref().map(|metadata| metadata.0.clone());
+    let links = tx.execution.origin.links.iter().map(|link| link.0.clone()).collect();
     let fresh = start::after(Some(tx), tx.execution.key().workflow.run(&new_run_id));
-    let run = start::begin(tx.ctx, fresh, started, create_request_id, metadata);
+    let run = start::begin(tx.ctx, fresh, started, create_request_id, links);
     tx.successor = Some(Box::new(run));
 }
 
@@ -281,6 +284,10 @@ fn validated(
             return Err(bad(format!("Invalid {field} on {ON}: {error}. {of}")));
         }
     }
+    // Temporal does not validate the schedule: an invalid one has no next run.
+    if a.cron_schedule.len() > cron::CRON_BYTES_MAX {
+        return Err(bad(format!("invalid CronSchedule on {ON}: {}. {of}", cron::CronError::TooLong)));
+    }
     if a.input.as_ref().map_or(0, Message::encoded_len) > limits.blob_bytes_max {
         return Err(BadCommand::too_large(
             Cause::BadContinueAsNewAttributes,
@@ -317,16 +324,4 @@ fn validated(
         task_timeout: start::task_timeout(task_timeout, run_timeout, limits),
         backoff: duration(a.backoff_start_interval.as_ref()),
     })
-}
-
-pub fn memo(execution: &Execution) -> Option<Memo> {
-    let fields = execution.visible.memo.iter().map(|(name, payload)| (name.clone(), payload.0.clone()));
-    (!execution.visible.memo.is_empty()).then(|| Memo { fields: fields.collect() })
-}
-
-pub fn search_attributes(execution: &Execution) -> Option<SearchAttributes> {
-    let fields =
-        execution.visible.search_attributes.iter().map(|(name, payload)| (name.clone(), payload.0.clone()));
-    (!execution.visible.search_attributes.is_empty())
-        .then(|| SearchAttributes { indexed_fields: fields.collect() })
 }

@@ -1,7 +1,9 @@
 //! Deletion of a run, by request or after its retention period.
 
+use std::time::Duration;
+
 use crate::{
-    base::reject::Reject,
+    base::{reject::Reject, time::Time},
     workflow::{
         decide::{
             Decided, query,
@@ -14,13 +16,19 @@ use crate::{
     },
 };
 
+/// The time for which a deleted run is kept if calls are waiting for it, because they need its history.
+const AWAITED_RUN_KEPT: Duration = Duration::from_secs(5);
+
 /// Deletes a run, terminating it in the same entry if it is open. If it has pending messages, for example to its parent
 /// or children, it is deleted as soon as they are delivered.
 pub fn delete(tx: &mut Transaction<'_>) -> Decided {
     if tx.execution.is_running() {
         terminate::end(tx, "Delete workflow execution", None, SERVER_IDENTITY, Vec::new());
     }
-    if pending::messages(&tx.execution).is_empty() {
+    if tx.is_watched || !tx.leader_state.queries.is_empty() {
+        let until = tx.execution.retain_until.unwrap_or(Time::NEVER).min(tx.now() + AWAITED_RUN_KEPT);
+        tx.record(InternalRecord::RetainUntil(until));
+    } else if pending::messages(&tx.execution).is_empty() {
         erase(tx);
     } else {
         tx.record(InternalRecord::RetainUntil(tx.now()));
@@ -30,7 +38,7 @@ pub fn delete(tx: &mut Transaction<'_>) -> Decided {
 
 /// Deletes the run now and fails its waiting queries.
 pub(super) fn erase(tx: &mut Transaction<'_>) {
-    let gone = Reject::workflow_not_found(tx.execution.workflow_id());
+    let gone = Reject::run_not_found(tx.execution.workflow_id(), tx.execution.run_id());
     tx.record(InternalRecord::Deleted);
     query::fail_all(tx, &gone);
 }

@@ -288,8 +288,7 @@ pub fn completed(tx: &mut Transaction<'_>, completion: &Completion, from_namespa
     if !tx.execution.is_running() {
         return no("NOT_FOUND", "workflow execution already completed");
     }
-    let known = tx.execution.nexus.operations.get(&id);
-    let Some(operation) = known.filter(|operation| operation.scheduled.request_id == of.request_id) else {
+    let Some(operation) = tx.execution.nexus.operation(id, &of.request_id) else {
         return no("NOT_FOUND", "operation not found");
     };
     if !operation.is_started() {

@@ -12,6 +12,7 @@ mod closed;
 mod core;
 mod imports;
 mod last_task;
+mod matrix;
 mod nexus;
 mod pauses;
 mod resets;

@@ -404,9 +404,9 @@ pub fn begin(
     fresh: Execution,
     attributes: WorkflowExecutionStartedEventAttributes,
     create_request_id: String,
-    user_metadata: Option<UserMetadata>,
+    links: Vec<Link>,
 ) -> NewRun {
-    let mut tx = open(ctx, fresh, attributes, create_request_id, user_metadata, Vec::new());
+    let mut tx = open(ctx, fresh, attributes, create_request_id, None, links);
     workflow_task::schedule_if_needed(&mut tx);
     close(tx)
 }

@@ -22,13 +22,20 @@ pub struct Nexus {
     pub ended: BTreeSet<i64>,
     /// The completion callbacks of the workflow and of its updates.
     pub callbacks: Vec<Callback>,
-    /// The close event of the chain's last run, kept until all its callbacks are resolved.
+    /// The close event, if it has triggered callbacks. It is kept until they are all resolved.
     pub end: Option<Shared<Proto<HistoryEvent>>>,
     /// The times and outcomes of updates, kept until all their callbacks are resolved.
     pub update_ends: BTreeMap<u32, Shared<(Time, End)>>,
 }
 
 impl Nexus {
+    /// A pending operation. Event ids recur in other runs, so the request id must match too.
+    pub fn operation(&self, scheduled_event_id: i64, request_id: &str) -> Option<&Shared<NexusOperation>> {
+        self.operations
+            .get(&scheduled_event_id)
+            .filter(|operation| operation.scheduled.request_id == request_id)
+    }
+
     /// The size in bytes of the callbacks and of the update outcomes kept for them.
     pub fn callback_bytes(&self) -> usize {
         let callbacks = self.callbacks.iter().map(|it| it.callback.0.encoded_len());

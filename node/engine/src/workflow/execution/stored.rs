@@ -75,6 +75,7 @@ impl Execution {
         heap::boxed_bytes(&self.start)
             + heap::input_overhead(self.start.input.as_ref(), self.start.header.as_ref())
             + heap::encoded_bytes(self.origin.user_metadata.as_ref())
+            + self.origin.links.iter().map(|link| size_of_val(link) + link.encoded_len()).sum::<usize>()
     }
 
     /// The memory of the events, updates and Nexus calls that wait for their delivery.

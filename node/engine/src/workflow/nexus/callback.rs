@@ -323,41 +323,38 @@ pub fn due<'a>(pending: impl Iterator<Item = (Delivery, &'a Callback)>, now: Tim
 /// The completion that a triggered callback delivers. The runtime fills in the namespace name in its link.
 pub fn completion(execution: &Execution, callback: &Callback) -> Option<Completion> {
     use link::workflow_event::{EventReference, Reference, RequestIdReference};
-    let link = |reference| {
-        link::Variant::WorkflowEvent(link::WorkflowEvent {
-            namespace: String::new(),
-            workflow_id: execution.workflow_id().to_owned(),
-            run_id: execution.run_id().to_owned(),
-            reference: Some(reference),
+    let by_request = |event_type: i32| {
+        Reference::RequestIdRef(RequestIdReference {
+            request_id: callback.request_id.clone(),
+            event_type,
             ..Default::default()
         })
     };
+    let reference = match execution.requests.attached.get(&callback.request_id) {
+        Some(attached) if attached.event_id != 1 => by_request(attached.event_type),
+        _ if callback.update.is_some() => by_request(EventType::WorkflowExecutionUpdateAccepted as i32),
+        _ => Reference::EventRef(EventReference {
+            event_id: 1,
+            event_type: EventType::WorkflowExecutionStarted as i32,
+            ..Default::default()
+        }),
+    };
+    let link = link::Variant::WorkflowEvent(link::WorkflowEvent {
+        namespace: String::new(),
+        workflow_id: execution.workflow_id().to_owned(),
+        run_id: execution.run_id().to_owned(),
+        reference: Some(reference),
+        ..Default::default()
+    });
     let Some(update) = &callback.update else {
-        let reference = match callback.request_id.is_empty() {
-            true => Reference::EventRef(EventReference {
-                event_id: 1,
-                event_type: EventType::WorkflowExecutionStarted as i32,
-                ..Default::default()
-            }),
-            false => Reference::RequestIdRef(RequestIdReference {
-                request_id: callback.request_id.clone(),
-                event_type: EventType::WorkflowExecutionOptionsUpdated as i32,
-                ..Default::default()
-            }),
-        };
         let (closed, end) = (execution.close_time?, end(execution.nexus.end.as_ref()?)?);
-        return Some(callback.completion(execution.start_time, closed, link(reference), end));
+        return Some(callback.completion(execution.start_time, closed, link, end));
     };
     let (closed, end) = match update.end {
         Some(key) => (**execution.nexus.update_ends.get(&key)?).clone(),
         None => (execution.close_time?, End::with_failure(abandoned())),
     };
-    let accepted = RequestIdReference {
-        request_id: callback.request_id.clone(),
-        event_type: EventType::WorkflowExecutionUpdateAccepted as i32,
-        ..Default::default()
-    };
-    Some(callback.completion(callback.registered, closed, link(Reference::RequestIdRef(accepted)), end))
+    Some(callback.completion(callback.registered, closed, link, end))
 }
 
 /// Converts a workflow's close event to the outcome of an operation.

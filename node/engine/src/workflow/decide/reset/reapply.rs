@@ -50,7 +50,21 @@ pub fn is_reappliable(event: &Event, excluded: &[Exclude]) -> bool {
             A::WorkflowExecutionOptionsUpdatedEventAttributes(_)
             | A::ChildWorkflowExecutionStartedEventAttributes(_),
         ) => true,
+        Some(attributes) if operation_of(attributes).is_some() => !excluded.contains(&Exclude::Nexus),
         _ => finished_child(&event.event).is_some(),
+    }
+}
+
+/// The scheduled event id and request id of the Nexus operation that an event starts or closes.
+fn operation_of(attributes: &Attributes) -> Option<(i64, &String)> {
+    use Attributes as A;
+    match attributes {
+        A::NexusOperationStartedEventAttributes(a) => Some((a.scheduled_event_id, &a.request_id)),
+        A::NexusOperationCompletedEventAttributes(a) => Some((a.scheduled_event_id, &a.request_id)),
+        A::NexusOperationFailedEventAttributes(a) => Some((a.scheduled_event_id, &a.request_id)),
+        A::NexusOperationCanceledEventAttributes(a) => Some((a.scheduled_event_id, &a.request_id)),
+        A::NexusOperationTimedOutEventAttributes(a) => Some((a.scheduled_event_id, &a.request_id)),
+        _ => None,
     }
 }
 
@@ -65,6 +79,12 @@ pub(super) fn reapply(tx: &mut Transaction<'_>, later: Reapplied<'_>) {
 fn reapply_event(tx: &mut Transaction<'_>, event: &HistoryEvent) {
     use Attributes as A;
     let Some(attributes) = &event.attributes else { return };
+    if let Some((scheduled_event_id, request_id)) = operation_of(attributes) {
+        if tx.execution.nexus.operation(scheduled_event_id, request_id).is_some() {
+            tx.event(attributes.clone());
+        }
+        return;
+    }
     match attributes {
         A::WorkflowExecutionSignaledEventAttributes(a) => {
             let attributes = WorkflowExecutionSignaledEventAttributes {

@@ -150,3 +150,14 @@ fn reset_points_expire_with_the_run_that_created_them() {
     let last = scenario.tables.executions().into_iter().find(|run| run.is_running()).unwrap();
     assert!(last.shown_reset_points().is_empty());
 }
+
+#[test]
+fn continue_as_new_limits_the_length_of_its_cron_schedule() {
+    use crate::schedule::cron::CRON_BYTES_MAX;
+    for (bytes, runs) in [(CRON_BYTES_MAX, 2), (CRON_BYTES_MAX + 1, 1)] {
+        let mut scenario = crate::testing::Scenario::new(Default::default());
+        let lines = format!("start w; take w; finish w again=cron:{}", "x".repeat(bytes));
+        super::imports::run_lines(&mut scenario, &lines);
+        assert_eq!(scenario.tables.executions().len(), runs);
+    }
+}

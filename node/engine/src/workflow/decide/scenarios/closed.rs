@@ -57,37 +57,23 @@ fn an_old_run_is_deleted_although_its_workflow_is_busy() {
     );
 }
 
+/// Asserts that no run is left, and that the only output is the failure of the query.
+fn assert_query_finds_no_run(lines: &str) {
+    let mut scenario = crate::testing::Scenario::new(kept_for(60));
+    super::imports::run_lines(&mut scenario, lines);
+    let output = scenario.end();
+    assert!(output.contains("query w state: ! NotFound") && output.lines().count() == 1, "{output}");
+}
+
 #[test]
 fn a_run_is_deleted_once() {
     // The query keeps the deleted run in memory, and its deadline wakes the workflow again.
-    check_with(
-        "
-        start  order
-        take   order
-        finish order complete
-        wait   55s
-        query  order state
-        wait   1m
-        ",
-        kept_for(60),
-        expect![[r#"
-              query order state: ! NotFound: workflow not found for ID: order
-        "#]],
-    );
+    assert_query_finds_no_run("start w; take w; finish w complete; wait 55s; query w state; wait 1m");
 }
 
 #[test]
 fn deleting_a_run_answers_its_queries() {
-    check(
-        "
-        start  order
-        query  order state
-        delete order
-        ",
-        expect![[r#"
-              query order state: ! NotFound: workflow not found for ID: order
-        "#]],
-    );
+    assert_query_finds_no_run("start w; take w; finish w; query w state; delete w; wait 5s");
 }
 
 #[test]

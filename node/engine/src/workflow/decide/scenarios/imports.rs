@@ -26,12 +26,12 @@ fn scenario(lines: &str) -> Scenario {
     scenario
 }
 
-fn run_lines(scenario: &mut Scenario, lines: &str) {
+pub(super) fn run_lines(scenario: &mut Scenario, lines: &str) {
     lines.split(';').filter(|line| !line.trim().is_empty()).for_each(|line| scenario.step(line));
 }
 
 /// Exports all runs with their workflow ids: parents first, and closed runs before open ones.
-fn export(scenario: &Scenario) -> Vec<(String, Import)> {
+pub(super) fn export(scenario: &Scenario) -> Vec<(String, Import)> {
     let mut runs = scenario.tables.executions();
     runs.sort_by_key(|run| (run.start.parent_workflow_execution.is_some(), run.is_running()));
     let imports = runs.iter().map(|run| {
@@ -39,14 +39,14 @@ fn export(scenario: &Scenario) -> Vec<(String, Import)> {
             run_id: run.run_id().to_owned(),
             events: scenario.tables.history(run.key()).into_iter().map(Event::new).collect(),
             activities: run.activities.values().map(|it| pending_info(it, Time(0))).collect(),
-            attributes: Default::default(),
+            attributes: run.visible.search_attributes.keys().cloned().collect(),
         };
         (run.workflow_id().to_owned(), import)
     });
     imports.collect()
 }
 
-fn import(scenario: &mut Scenario, (id, import): (String, Import)) -> Result<bool, Reject> {
+pub(super) fn import(scenario: &mut Scenario, (id, import): (String, Import)) -> Result<bool, Reject> {
     let reply = scenario.request(&id, Request::Import(Box::new(import)))?;
     Ok(matches!(reply, Reply::Imported { is_new: true }))
 }

@@ -1,0 +1,1 @@
+"""The feature matrix: everything that can be pending in a run (`rows`), against every operation (`columns`)."""
