@@ -16,6 +16,7 @@ pub mod messenger;
 pub mod metrics;
 pub mod nexus;
 pub mod overrides;
+pub mod pacer;
 pub mod retry;
 pub mod router;
 pub mod rpc;

@@ -154,8 +154,7 @@ impl Env {
     /// Skips time. Timers fire in order, and the clock waits for the resulting tasks to finish.
     pub async fn skip(&self, time: Duration) {
         let clock = &self.server.time;
-        let skipped = clock.sleep_unlocked_until(clock.now() + time).await;
-        skipped.expect("only the test unlocks its clock");
+        clock.sleep_unlocked_until(clock.now() + time).await;
     }
 
     /// The server's current time.

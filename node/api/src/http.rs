@@ -31,7 +31,7 @@ use tonic::Status;
 use crate::{
     auth::{Caller, Requirement},
     call,
-    checks::version::SERVER_VERSION,
+    checks::{addresses, version::SERVER_VERSION},
     grpc::service,
     shared::Shared,
 };
@@ -88,6 +88,10 @@ impl Http {
 
     /// Serves a request to the HTTP port.
     pub async fn serve(self, request: Request<Body>) -> Response<Body> {
+        let host = request.headers().get(header::HOST).and_then(|host| host.to_str().ok());
+        let host = request.uri().authority().map(|it| it.as_str()).or(host).unwrap_or_default();
+        let is_allowed =
+            self.shared.api("").http_hosts.iter().any(|pattern| addresses::matches(pattern, host));
         let site = request.headers().get("sec-fetch-site").map(HeaderValue::as_bytes);
         if request.method() != Method::GET && matches!(site, Some(b"cross-site" | b"same-site")) {
             // CSRF protection: a page on another site must not act for its visitor. Only browsers send this header.
@@ -98,6 +102,10 @@ impl Http {
             return nexus::serve(&self.shared, route, request).await;
         }
         match (request.method(), request.uri().path()) {
+            // As in Temporal, the allowed hosts do not apply to the Nexus routes.
+            _ if !is_allowed => {
+                response::rejection(&Status::permission_denied("Host not allowed"), Style::PLAIN)
+            }
             (&Method::GET, "/swagger.json" | "/api/v1/swagger.json") => {
                 document(OPENAPI_V2_JSON_GZ, "application/vnd.oai.openapi+json;version=2.0")
             }

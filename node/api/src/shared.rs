@@ -3,19 +3,23 @@
 use std::{sync::Arc, time::Duration};
 
 use everlog_common::tls::Remote;
-use everlog_engine::cluster::{Cluster, Namespace};
+use everlog_engine::{
+    base::{codec::Proto, reject::Reject, time::proto_duration},
+    cluster::{Cluster, Namespace, Request},
+};
+use everlog_proto::api::workflowservice::v1::RegisterNamespaceRequest;
 use http::HeaderMap;
 use tonic::Status;
 
 use crate::{
     auth::{Authenticator, Caller, Requirement, signature::Signer},
-    backend::Backend,
+    backend::{Backend, CallError, DEFAULT_NAMESPACE},
     checks::{
         dynamic_config::{ApiLimits, DynamicConfig},
         in_flight::{InFlightBytes, LargeRequestLimiter},
         pages::PageBuffers,
         quota::Quotas,
-        rate::RateLimits,
+        rate::{Class, RateLimit, RateLimits},
     },
     status,
 };
@@ -95,7 +99,57 @@ impl Shared {
             return Ok(namespace.clone());
         }
         self.refresh().await?;
+        if self.is_test_server() && name != DEFAULT_NAMESPACE && self.cluster().namespace(name).is_err() {
+            Box::pin(self.register_like_default(name)).await?;
+        }
         self.cluster().namespace(name).cloned().map_err(status::of_reject)
+    }
+
+    /// Whether this node stands in for Temporal's test server, on which every namespace exists, and all have the same
+    /// search attributes.
+    pub(crate) fn is_test_server(&self) -> bool {
+        self.backend.node.time_skipping().is_some_and(|time| time.replaces_test_server())
+    }
+
+    /// Registers a namespace with the retention period and the search attributes of the default one.
+    async fn register_like_default(&self, name: &str) -> Result<(), Status> {
+        let default = self.cluster().namespace(DEFAULT_NAMESPACE).cloned().map_err(status::of_reject)?;
+        let register = RegisterNamespaceRequest {
+            namespace: name.to_owned(),
+            workflow_execution_retention_period: Some(proto_duration(default.retention)),
+            ..Default::default()
+        };
+        match self.backend.metadata.change(Request::RegisterNamespace(Proto(register))).await {
+            Ok(_) | Err(CallError::Reject(Reject::NamespaceAlreadyExists(_))) => {}
+            Err(error) => return Err(error.into()),
+        }
+        let attributes =
+            default.custom_attributes().into_iter().map(|(name, kind)| (name, kind.api())).collect();
+        self.backend
+            .metadata
+            .change(Request::AddSearchAttributes { namespace: name.to_owned(), attributes })
+            .await?;
+        Ok(())
+    }
+
+    /// Counts a call against the rate limits of its namespace and of the node.
+    pub(crate) fn check_rates(&self, namespace: &Namespace, class: Class) -> Result<(), Status> {
+        let (api, now) = (self.api(&namespace.name), self.backend.node.now());
+        let admits = |id: &str, class, limit: &RateLimit| {
+            self.rates.admit(id, class, limit.of_node(|| self.cluster().members.len()), now)
+        };
+        let limit = match class {
+            Class::Execution => &api.rate,
+            Class::Visibility => &api.visibility_rate,
+        };
+        if !admits(&namespace.id, class, limit) {
+            return Err(status::rate_limited());
+        }
+        if admits("", Class::Execution, &self.api("").total_rate) {
+            Ok(())
+        } else {
+            Err(status::node_rate_limited())
+        }
     }
 
     pub async fn namespace_by_id(&self, id: &str) -> Result<Arc<Namespace>, Status> {

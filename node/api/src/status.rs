@@ -211,6 +211,10 @@ pub fn rate_limited() -> Status {
     )
 }
 
+pub fn node_rate_limited() -> Status {
+    exhausted("service rate limit exceeded", ResourceExhaustedCause::RpsLimit, ResourceExhaustedScope::System)
+}
+
 pub fn low_disk_space() -> Status {
     exhausted(
         "the disks of the cluster are nearly full; new work is rejected until disk space is freed",

@@ -1,7 +1,8 @@
 //! Time skipping for test servers: while no worker is busy, the clock jumps to the next timer.
 //!
 //! Clients lock and unlock it as with Temporal's test server: time is skipped while no lock is held. By default one
-//! lock is held from the start, so time passes normally until a client unlocks it.
+//! lock is held from the start, so time passes normally until a client unlocks it. A running activity holds a lock too,
+//! and an unlocked sleep borrows one lock of either kind.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -9,7 +10,7 @@ use std::{
     time::Duration,
 };
 
-use everlog_engine::base::time::Time;
+use everlog_engine::base::{key::WorkflowKey, time::Time};
 use tokio::sync::watch;
 
 use crate::clock::Clock;
@@ -40,8 +41,10 @@ pub struct TimeSkipping {
 #[derive(Debug, Default)]
 struct SkippingState {
     locks: u32,
-    /// Number of clients that wait for the result of a workflow.
-    waiting: u32,
+    /// Number of locks that sleepers have borrowed.
+    borrowed: u32,
+    /// The workflows for whose results clients wait, once for each client.
+    awaited: Vec<WorkflowKey>,
     /// The wake-up times of the callers that sleep.
     sleepers: BTreeMap<u64, Time>,
     next_sleeper: u64,
@@ -67,19 +70,22 @@ impl Drop for Sleeper<'_> {
 }
 
 /// A guard that counts a client as waiting for a result.
-pub struct Awaited<'a>(&'a TimeSkipping);
+pub struct Awaited<'a>(&'a TimeSkipping, WorkflowKey);
 
 impl Drop for Awaited<'_> {
     fn drop(&mut self) {
-        self.0.state().waiting -= 1;
+        let awaited = &mut self.0.state().awaited;
+        if let Some(at) = awaited.iter().position(|workflow| *workflow == self.1) {
+            awaited.swap_remove(at);
+        }
     }
 }
 
-struct LockAgain<'a>(&'a TimeSkipping);
+struct BorrowedLock<'a>(&'a TimeSkipping);
 
-impl Drop for LockAgain<'_> {
+impl Drop for BorrowedLock<'_> {
     fn drop(&mut self) {
-        self.0.lock();
+        self.0.state().borrowed -= 1;
     }
 }
 
@@ -126,13 +132,24 @@ impl TimeSkipping {
         self.reached(at).await;
     }
 
-    /// Like [`Self::sleep_until`], but releases one lock meanwhile.
-    pub async fn sleep_unlocked_until(&self, at: Time) -> Result<(), NotLocked> {
+    /// Like [`Self::sleep_until`], but borrows one lock meanwhile.
+    pub async fn sleep_unlocked_until(&self, at: Time) {
         let _sleeper = self.sleeper(at);
-        self.unlock()?;
-        let _lock_again = LockAgain(self);
+        self.state().borrowed += 1;
+        let _borrowed = BorrowedLock(self);
+        self.changes.send_replace(());
         self.reached(at).await;
-        Ok(())
+    }
+
+    /// The number of running activities whose locks are borrowed, so that they do not hold the clock.
+    pub fn sleeping_activities(&self) -> u32 {
+        let state = self.state();
+        state.borrowed.saturating_sub(state.locks)
+    }
+
+    /// Whether the server stands in for Temporal's test server, on which every namespace exists.
+    pub fn replaces_test_server(&self) -> bool {
+        self.skips != Skips::ForResults
     }
 
     fn sleeper(&self, at: Time) -> Sleeper<'_> {
@@ -167,7 +184,7 @@ impl TimeSkipping {
     }
 
     fn is_held(&self, state: &SkippingState) -> bool {
-        state.locks > 0 && (state.waiting == 0 || self.skips != Skips::ForResults)
+        state.locks > state.borrowed && (state.awaited.is_empty() || self.skips != Skips::ForResults)
     }
 
     /// Sets whether time is passing with no timer that will ever fire.
@@ -181,7 +198,9 @@ impl TimeSkipping {
         loop {
             // The sender lives in `self`.
             let _ = stalls.wait_for(|stalls| *stalls).await;
-            if tokio::time::timeout(timeout, stalls.changed()).await.is_err() && self.state().waiting > 0 {
+            if tokio::time::timeout(timeout, stalls.changed()).await.is_err()
+                && !self.state().awaited.is_empty()
+            {
                 return;
             }
         }
@@ -199,10 +218,15 @@ impl TimeSkipping {
     }
 
     /// Counts a client as waiting for a result, until the guard is dropped.
-    pub fn await_result(&self) -> Awaited<'_> {
-        self.state().waiting += 1;
+    pub fn await_result(&self, workflow: &WorkflowKey) -> Awaited<'_> {
+        self.state().awaited.push(workflow.clone());
         self.changes.send_replace(());
-        Awaited(self)
+        Awaited(self, workflow.clone())
+    }
+
+    /// The workflows for whose results clients wait.
+    pub fn awaited(&self) -> Vec<WorkflowKey> {
+        self.state().awaited.clone()
     }
 
     /// Returns the earliest wake-up time of a sleeper.
@@ -273,12 +297,12 @@ mod tests {
     fn a_client_that_waits_for_a_result_skips_time() {
         let time = TimeSkipping::new(Clock::default(), Skips::ForResults);
         let tomorrow = time.now() + DAY;
-        let awaited = time.await_result();
+        let awaited = time.await_result(&WorkflowKey::new("n", "w"));
         assert!(!time.is_locked() && time.skip_to(tomorrow));
         drop(awaited);
         assert!(time.is_locked());
         let manual = TimeSkipping::new(Clock::default(), Skips::Unlocked);
-        let _awaited = manual.await_result();
+        let _awaited = manual.await_result(&WorkflowKey::new("n", "w"));
         assert!(manual.is_locked(), "the official clients unlock it themselves");
     }
 
@@ -291,7 +315,7 @@ mod tests {
         assert_eq!((time.is_locked(), time.next_sleeper()), (false, Some(tomorrow)));
         assert!(time.skip_to(tomorrow));
         assert_eq!(time.next_sleeper(), Some(tomorrow), "jumps wait for the woken sleeper");
-        assert_eq!(sleep.await, Ok(()));
+        sleep.await;
         assert_eq!((time.is_locked(), time.next_sleeper()), (true, None));
     }
 
@@ -301,7 +325,15 @@ mod tests {
         let tomorrow = time.now() + DAY;
         assert_eq!(time.sleep_unlocked_until(tomorrow).now_or_never(), None);
         assert!(time.is_locked());
-        assert_eq!(time.unlock(), Ok(()));
-        assert_eq!(time.sleep_unlocked_until(tomorrow).await, Err(NotLocked));
+    }
+
+    #[tokio::test]
+    async fn a_sleep_borrows_the_lock_of_an_activity_if_no_client_holds_one() {
+        let time = TimeSkipping::new(Clock::default(), Skips::Unlocked);
+        let mut sleep = Box::pin(time.sleep_unlocked_until(time.now() + DAY));
+        assert_eq!((sleep.as_mut().now_or_never(), time.sleeping_activities()), (None, 0));
+        assert_eq!((time.unlock(), time.sleeping_activities()), (Ok(()), 1));
+        drop(sleep);
+        assert_eq!((time.is_locked(), time.sleeping_activities()), (false, 0));
     }
 }

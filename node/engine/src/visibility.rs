@@ -7,9 +7,10 @@
 //! as in Temporal, history length and size appear when the run closes.
 //!
 //! The query language and its error messages are Temporal's, as recorded from version 1.32 with an SQL store. `LIKE`,
-//! `CONTAINS`, `ORDER BY`, `LIMIT`, grouping by any keyword, and relative times such as `now-1h` are extensions.
+//! `CONTAINS`, `ORDER BY`, `LIMIT`, grouping by any keyword, and relative times such as `NOW() - '1h'` are extensions.
 
 mod attributes;
+mod condition;
 mod datetime;
 mod fields;
 mod filter;
@@ -33,7 +34,7 @@ mod property;
 mod scenarios;
 
 pub use self::{
-    attributes::{ValueType, predefined_attributes, system_attributes},
+    attributes::{ValueType, is_read_only, predefined_attributes, system_attributes},
     datetime::parse as parse_datetime,
     fields::OperationField,
     filter::{ExecutionKind, Filter, FilterError, Purpose},
@@ -42,20 +43,21 @@ pub use self::{
     search::{Rows, Search, SearchError, Stored},
     syntax::check_batch,
 };
-pub(crate) use self::{fields::NAMESPACE_DIVISION, row::encode_payloads};
+pub(crate) use self::{
+    fields::{NAMESPACE_DIVISION, SCHEDULE_ATTRIBUTES},
+    row::encode_payloads,
+};
 
 /// A condition that matches every run, including those that lists hide by default.
 pub const ALL_DIVISIONS: &str = "TemporalNamespaceDivision IS NULL OR TemporalNamespaceDivision IS NOT NULL";
-/// Maximum length of a query.
-pub const QUERY_BYTES_MAX: usize = 64 << 10;
-/// Maximum nesting depth of parentheses and negations.
-pub const QUERY_DEPTH_MAX: usize = 32;
-/// Maximum number of comparisons in a query.
-pub const QUERY_TERMS_MAX: usize = 64;
+/// Maximum number of tokens in a query, which limits the memory for parsing it.
+pub const QUERY_TOKENS_MAX: usize = 1 << 18;
+/// Maximum nesting depth of parentheses and signs. Temporal accepts 199 levels.
+pub const QUERY_DEPTH_MAX: usize = 200;
+/// Maximum number of comparisons in a query. Temporal accepts a chain of about 1,000.
+pub const QUERY_TERMS_MAX: usize = 1 << 14;
 /// Maximum number of fields in `ORDER BY`.
 pub const QUERY_ORDER_FIELDS_MAX: usize = 4;
-/// Maximum number of values in one `IN (...)`.
-pub const QUERY_IN_VALUES_MAX: usize = 1_000;
 
 /// Formats a text as a string literal of the filter language.
 pub fn quoted(text: &str) -> String {

@@ -30,6 +30,16 @@ pub(crate) use data_dir::DataDir;
 const PORT_STEP: u16 = 100;
 /// Offset from the API port to the HTTP port, as in Temporal.
 const HTTP_PORT_STEP: u16 = 10;
+/// The search attributes that Temporal's test server has from the start.
+const TEST_SERVER_ATTRIBUTES: [(&str, IndexedValueType); 7] = [
+    ("CustomBoolField", IndexedValueType::Bool),
+    ("CustomDatetimeField", IndexedValueType::Datetime),
+    ("CustomDoubleField", IndexedValueType::Double),
+    ("CustomIntField", IndexedValueType::Int),
+    ("CustomKeywordField", IndexedValueType::Keyword),
+    ("CustomStringField", IndexedValueType::Text),
+    ("CustomTextField", IndexedValueType::Text),
+];
 
 #[derive(Debug, Args)]
 pub(super) struct Options {
@@ -95,6 +105,11 @@ pub(super) struct Options {
 impl Options {
     fn bootstrap(&self) -> Bootstrap {
         let mut bootstrap = Bootstrap::default();
+        if self.time_skipping {
+            bootstrap
+                .search_attributes
+                .extend(TEST_SERVER_ATTRIBUTES.map(|(name, kind)| (name.to_owned(), kind as i32)));
+        }
         bootstrap.search_attributes.extend(self.search_attribute.iter().cloned());
         let others = self.namespace.iter().filter(|name| *name != DEFAULT_NAMESPACE);
         bootstrap.namespaces.extend(others.cloned());

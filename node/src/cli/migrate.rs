@@ -34,7 +34,7 @@ const DEPTH_MAX: usize = 100;
 #[derive(Debug, Args)]
 pub(super) struct Import {
     /// Files written by `everlog export` or `temporal workflow show --output json`, or directories of such files.
-    #[arg(value_name = "HISTORY", conflicts_with_all = ["workflow_id", "query"])]
+    #[arg(value_name = "HISTORY", conflicts_with = "query")]
     files: Vec<PathBuf>,
     #[command(flatten, next_help_heading = "Source server (if no files are given)")]
     source: Server,
@@ -63,7 +63,7 @@ pub(super) fn import(options: Import) -> Result<()> {
     runtime()?.block_on(async {
         let source = match options.files.is_empty() {
             true => Source::Server(options.source.client()?, options.selection),
-            false => Source::Files(options.files),
+            false => Source::Files(options.files, options.selection.workflow_id),
         };
         let node = crate::cli::operator::dialer().operator_client(&address).await.map_err(to_anyhow)?;
         for_each_run(&source, async |run: Run| {

@@ -49,6 +49,14 @@ struct StartDev {
     #[arg(long)]
     ui_ip: Option<String>,
     #[arg(long)]
+    ui_public_path: Option<String>,
+    #[arg(long)]
+    ui_asset_path: Option<String>,
+    #[arg(long)]
+    ui_codec_endpoint: Option<String>,
+    #[arg(long)]
+    ui_disable_news_fetch: bool,
+    #[arg(long)]
     sqlite_pragma: Vec<String>,
 }
 

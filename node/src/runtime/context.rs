@@ -21,6 +21,7 @@ use super::{
     audit_buffer::AuditBuffer,
     mailbox::ShardHandle,
     metrics::WorkMetrics,
+    pacer::Pacer,
     router::Router,
     rpc,
     slots::ShardSlots,
@@ -43,6 +44,8 @@ pub struct Shared {
     pub clock: Clock,
     pub metrics: Arc<WorkMetrics>,
     pub audit: AuditBuffer,
+    /// Limits the rate at which schedules start workflows.
+    pub schedule_starts: Pacer,
     /// By shard.
     pub shards: Vec<ShardHandle>,
     /// Set once [`cluster`](Self::cluster) has caught up with the leader of shard 0 for the first time.
@@ -81,6 +84,7 @@ impl NodeContext {
             clock,
             metrics,
             audit: AuditBuffer::default(),
+            schedule_starts: Pacer::default(),
             shards,
             has_caught_up: AtomicBool::new(false),
         }))

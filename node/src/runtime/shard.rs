@@ -333,7 +333,10 @@ impl Driver {
                 }
                 Output::CallWorkflow { id, workflow, request } => {
                     let context = self.environment.context.clone();
-                    let reply = async move { (id, schedule_calls::send(&context, workflow, request).await) };
+                    let dynamic = self.environment.world.limits.dynamic.clone();
+                    let reply = async move {
+                        (id, schedule_calls::send(&context, &dynamic, workflow, request).await)
+                    };
                     self.schedule_calls.push(Box::pin(reply));
                 }
                 Output::Send(message) => self.environment.messenger.send(*message),

@@ -1,6 +1,7 @@
 //! Time skipping for the test server: whenever no work is in flight, the clock jumps to the next timer.
 
 use std::{
+    cell::Cell,
     collections::BTreeMap,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
@@ -11,7 +12,7 @@ use everlog_engine::{
     entity::{entry::Entry, open::OpenEntities},
     workflow::execution::Activity,
 };
-use tokio::sync::Notify;
+use tokio::{sync::Notify, time::Instant};
 
 use super::mailbox::ShardHandle;
 use everlog_common::{
@@ -24,6 +25,8 @@ use everlog_raft::groups::Groups;
 /// exponential backoff between these two intervals.
 const POLL_MIN: Duration = Duration::from_micros(250);
 const POLL_MAX: Duration = Duration::from_millis(20);
+/// How long the clock is held after a workflow has finished, for its client to get the result and lock the clock again.
+const RESULT_GRACE: Duration = Duration::from_secs(2);
 
 /// The clock of a test server, and the open entities whose timers drive it. All nodes of one process share it.
 #[derive(Clone)]
@@ -38,6 +41,8 @@ struct Inner {
 #[derive(Default)]
 struct Applied {
     pending: OpenEntities,
+    /// The last time at which a run finished.
+    finished_at: Option<Instant>,
     /// The last entry of each group that any node has applied.
     indexes: BTreeMap<u64, u64>,
 }
@@ -61,7 +66,9 @@ impl TestClock {
         let mut state = self.state();
         if state.indexes.get(&group).is_none_or(|last| *last < index) {
             state.indexes.insert(group, index);
-            state.pending.apply(entry, rows);
+            if state.pending.apply(entry, rows) {
+                state.finished_at = Some(Instant::now());
+            }
             self.0.has_changed.notify_one();
         }
     }
@@ -116,11 +123,19 @@ async fn outlook(clock: &TestClock, shards: &[ShardHandle]) -> Outlook {
             return Outlook::Work;
         }
     }
-    let completes_async = |run: &RunKey, activity: &Activity| {
+    // In this order, the time of a sleeper that ends meanwhile still limits the jump.
+    let (sleeper, sleeping) = (time.next_sleeper(), Cell::new(time.sleeping_activities()));
+    let is_idle = |run: &RunKey, activity: &Activity| {
         time.completes_async((&run.run_id, &activity.scheduled.activity_id, activity.attempt))
+            || sleeping.replace(sleeping.get().saturating_sub(1)) > 0
     };
-    let due = clock.state().pending.next_due(time.now(), &completes_async);
-    match due.into_iter().chain(time.next_sleeper()).min() {
+    let state = clock.state();
+    let is_wanted =
+        sleeper.is_some() || time.awaited().into_iter().any(|workflow| state.pending.is_open(workflow));
+    match state.pending.next_due(time.now(), &is_idle).into_iter().chain(sleeper).min() {
+        Some(_) if !is_wanted && state.finished_at.is_some_and(|at| at.elapsed() < RESULT_GRACE) => {
+            Outlook::Work
+        }
         Some(at) => Outlook::Due(at),
         None => Outlook::Nothing,
     }

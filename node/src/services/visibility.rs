@@ -306,7 +306,7 @@ fn search<'a>(
     after: &'a [u8],
 ) -> Result<Search<'a>, Reject> {
     let (namespace_id, filter) = (&query.namespace_id, query.filter(context)?);
-    Ok(Search { namespace_id, filter, blocks, after, reads_max: READS_MAX })
+    Ok(Search { namespace_id, filter, blocks, after, reads_max: filter.scale_reads(READS_MAX) })
 }
 
 /// Periodically updates `everlog_open_workflows` for the shards led by this node. Reads counters, not workflows.

@@ -16,6 +16,7 @@ ATTRIBUTE_BYTES = 60
 ATTRIBUTES_BYTES = 280
 NEXUS_HEADER_BYTES = 40
 CALLBACKS = 3
+CALLBACK_BYTES = 900
 BUFFERED_EVENTS = 3
 UPDATES_IN_FLIGHT_BYTES = 3000
 PAGE_ROWS = 3
@@ -38,6 +39,8 @@ SETTINGS = {
     "history.maxInFlightUpdatePayloads": UPDATES_IN_FLIGHT_BYTES,
     "history.maximumBufferedEventsBatch": BUFFERED_EVENTS,
     "callback.maxPerExecution": CALLBACKS,
+    "frontend.callbackURLMaxLength": CALLBACK_BYTES,
+    "frontend.callbackHeaderMaxLength": CALLBACK_BYTES,
     "frontend.visibilityMaxPageSize": PAGE_ROWS,
     "matching.maxDeployments": DEPLOYMENTS,
     "matching.maxVersionsInDeployment": VERSIONS,

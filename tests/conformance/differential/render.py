@@ -51,6 +51,8 @@ HINTS = {"backlog_count_hint", "poller_scaling_decision", "routing_config_update
 OFFERS = {"capabilities"}
 # Fields that the pinned Temporal server does not have yet. The part `newer` checks them.
 NEWER = {"propagated_nexus_serialization_context"}
+# Predefined search attributes that are newer than the reference server.
+NEWER_ATTRIBUTES = {"TemporalPriorityKey", "TemporalFairnessKey"}
 # Internal ids of Temporal's storage.
 STORAGE = {"task_id_block"}
 # The API's RATE_LIMIT_SOURCE_SYSTEM.
@@ -115,6 +117,7 @@ class Renderer:
             return [
                 line
                 for shown, key in sorted((self.key(name, key), key) for key in sorted(value))
+                if key not in NEWER_ATTRIBUTES
                 for line in self.one(of, f"{name}[{shown}]", self.value(key, value[key]), depth)
             ]
         if is_repeated(field):
@@ -257,7 +260,7 @@ class Renderer:
             return "<token>"
         if isinstance(value, dict):
             kept = {k: v for k, v in value.items() if snake(k) not in HINTS | OFFERS | NEWER | {"task_id"}}
-            return {self.text(k): self.plain(v, k) for k, v in kept.items()}
+            return {self.text(k): self.plain(v, k) for k, v in kept.items() if k not in NEWER_ATTRIBUTES}
         if isinstance(value, list):
             return [self.plain(item, name) for item in value]
         if not isinstance(value, str):

@@ -279,6 +279,8 @@ async def work(queue, mode):
         deployment = WorkerDeploymentConfig(version, True, common.VersioningBehavior.PINNED)
         data, options = SEALED, {"deployment_config": deployment}
     client = await Client.connect(os.environ["TEMPORAL_ADDRESS"], data_converter=data)
+    # Many Java workers start with this call, so `everlog replay` must serve it.
+    assert await client.service_client.check_health()
     activities = [add_one, stumble, reject, leave, beat, lengthen]
     await Worker(client, task_queue=queue, activities=activities, **WORKFLOWS, **options).run()
 

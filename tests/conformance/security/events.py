@@ -73,7 +73,9 @@ def event_stream_ends_with_its_key(site):
     connection = http.client.HTTPSConnection(site.nodes[0].http, timeout=WAIT_SECONDS_MAX, context=reader.context)
     with contextlib.closing(connection):
         connection.request("GET", "/api/v1/namespaces/streamed/events/stream?cursor=latest", None, reader.headers)
-        pages = map(json.loads, connection.getresponse())
+        response = connection.getresponse()
+        equal(response.headers["x-accel-buffering"], "no")
+        pages = map(json.loads, response)
         equal(next(pages)["events"], [])
         log.start("a")
         equal(names(next(it["events"] for it in pages if it["events"])), ["a"])
@@ -82,14 +84,15 @@ def event_stream_ends_with_its_key(site):
         equal(list(pages)[-1]["error"]["code"], 7)
 
 
-@case
-def event_webhook(site):
-    log, posts = Log(site, "hooked"), []
+@contextlib.contextmanager
+def webhook(log, status_of):
+    """Yields a function that delivers the new events of a log, and the posts. `status_of(posts)` answers the last."""
+    posts = []
 
     class Receiver(http.server.BaseHTTPRequestHandler):
         def do_POST(self):
             posts.append((self.headers, self.rfile.read(int(self.headers["content-length"]))))
-            self.send_response({1: 500, 2: 302}.get(len(posts), 204))
+            self.send_response(status_of(posts))
             self.send_header("location", "/elsewhere")
             self.end_headers()
 
@@ -99,11 +102,29 @@ def event_webhook(site):
     log.run("enable", role="admin")
     with http.server.HTTPServer(("127.0.0.1", 0), Receiver) as server:
         threading.Thread(target=server.serve_forever, daemon=True).start()
-        hook = ("--webhook", f"http://127.0.0.1:{server.server_port}", "--cursor", "hook.cursor")
+        hook = ("--webhook", f"http://127.0.0.1:{server.server_port}", "--cursor", f"{log.namespace}.cursor")
+        yield lambda: log.run(*hook, "--webhook-secret", "whsec_" + base64.b64encode(KEY).decode()), posts
+        server.shutdown()
+
+
+@case
+def event_webhook_that_takes_small_bodies(site):
+    log = Log(site, "halved")
+    with webhook(log, lambda posts: 413 if len(json.loads(posts[-1][1])["events"]) > 1 else 204) as (deliver, posts):
+        for name in "abc":
+            log.start(name)
+        deliver()
+    batches = [names(json.loads(body)["events"]) for _, body in posts]
+    equal((batches[0], sorted(batch for batch in batches if len(batch) == 1)), (list("abc"), [["a"], ["b"], ["c"]]))
+
+
+@case
+def event_webhook(site):
+    log = Log(site, "hooked")
+    with webhook(log, lambda posts: {1: 500, 2: 302}.get(len(posts), 204)) as (deliver, posts):
         for name in "ab":
             log.start(name)
-            log.run(*hook, "--webhook-secret", "whsec_" + base64.b64encode(KEY).decode())
-        server.shutdown()
+            deliver()
     equal([names(json.loads(body)["events"]) for _, body in posts], [["a"], ["a"], ["a"], ["b"]])
     equal(len({headers["webhook-id"] for headers, _ in posts}), 2)
     for headers, body in posts:

@@ -69,7 +69,7 @@ impl SimSchedule {
         };
         let every = IntervalSpec { interval: Some(proto_duration(interval)), phase: None };
         let mut policies = SchedulePolicies { overlap_policy: overlap as i32, ..SchedulePolicies::default() };
-        fill_in_policies(&mut policies);
+        fill_in_policies(&mut policies, &Default::default());
         let schedule = Schedule {
             spec: Some(ScheduleSpec { interval: vec![every], ..ScheduleSpec::default() }),
             action: Some(ScheduleAction { action: Some(Action::StartWorkflow(action)) }),

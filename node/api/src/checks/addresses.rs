@@ -44,7 +44,8 @@ pub fn check(rules: &[AllowedAddress], written: &str) -> Result<Url, String> {
     Ok(url)
 }
 
-fn matches(pattern: &str, text: &str) -> bool {
+/// Whether a text matches a pattern in which `*` stands for any text.
+pub(crate) fn matches(pattern: &str, text: &str) -> bool {
     let Some((first, rest)) = pattern.split_once('*') else { return pattern == text };
     let (middle, last) = rest.rsplit_once('*').unwrap_or(("", rest));
     let between = text.strip_prefix(first).and_then(|text| text.strip_suffix(last));

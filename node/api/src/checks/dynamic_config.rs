@@ -2,8 +2,8 @@
 //!
 //! A key has a global value and optional per-namespace overrides. Keys are case-insensitive, as in Temporal. An unknown
 //! key is only a warning, because users bring their existing files; known keys that have no effect here are ignored
-//! silently. An invalid value is an error, because a limit that is silently not enforced is worse than a node that does
-//! not start.
+//! silently. An invalid value is an error, and so is a limit that Everlog does not enforce, because a limit that
+//! silently does nothing is worse than a node that does not start.
 
 use std::{
     collections::HashMap,
@@ -12,7 +12,7 @@ use std::{
 };
 
 use everlog_engine::{
-    base::limits::{Limits, RetryDefaults},
+    base::limits::{Limits, RetryDefaults, ScheduleLimits},
     cluster::Namespace,
     deployment::request::DrainageTimes,
 };
@@ -20,7 +20,7 @@ use serde_json::Value;
 
 use crate::checks::{
     addresses::{AllowedAddress, allowed},
-    rate::Rate,
+    rate::RateLimit,
 };
 
 /// The effective settings of one namespace.
@@ -33,13 +33,23 @@ pub struct Settings {
 /// Limits and feature flags that the API enforces, as opposed to the engine's [`Limits`].
 #[derive(Clone, Debug, PartialEq)]
 pub struct ApiLimits {
-    /// `frontend.namespaceRPS`, per node. The default, zero, means unlimited: Temporal's default is a fraction of what
-    /// one Everlog node can serve.
-    pub calls_per_second_max: f64,
-    /// `frontend.namespaceBurstRatio`
-    pub burst_seconds: f64,
-    /// `frontend.namespaceRPS.visibility`. Zero means unlimited.
-    pub visibility_calls_per_second_max: f64,
+    /// `frontend.namespaceRPS` and its relatives. Unlimited by default: Temporal's default is a fraction of what one
+    /// Everlog node can serve.
+    pub rate: RateLimit,
+    /// `frontend.namespaceRPS.visibility` and its relatives.
+    pub visibility_rate: RateLimit,
+    /// `frontend.rps` and `frontend.globalRPS`, for all namespaces together. Only the global value is used.
+    pub total_rate: RateLimit,
+    /// `worker.schedulerNamespaceStartWorkflowRPS`
+    pub schedule_start_rate: RateLimit,
+    /// `frontend.httpAllowedHosts`: patterns in which `*` matches any text. Only the global value is used.
+    pub http_hosts: Vec<String>,
+    /// `frontend.callbackURLMaxLength`
+    pub callback_url_bytes_max: usize,
+    /// `frontend.callbackHeaderMaxLength`
+    pub callback_header_bytes_max: usize,
+    /// `frontend.sendRawWorkflowHistory`
+    pub raw_histories: bool,
     /// `frontend.namespaceCount`: concurrent long polls per method.
     pub waiting_calls_max: usize,
     /// `quota.openWorkflows`. Zero means unlimited, as for the other quotas.
@@ -139,9 +149,14 @@ pub struct ApiLimits {
 impl Default for ApiLimits {
     fn default() -> ApiLimits {
         ApiLimits {
-            calls_per_second_max: 0.0,
-            burst_seconds: 2.0,
-            visibility_calls_per_second_max: 0.0,
+            rate: RateLimit::unlimited(2.0),
+            visibility_rate: RateLimit::unlimited(1.0),
+            total_rate: RateLimit::unlimited(2.0),
+            schedule_start_rate: RateLimit::unlimited(0.0),
+            http_hosts: vec!["*".to_owned()],
+            callback_url_bytes_max: 1000,
+            callback_header_bytes_max: 8 << 10,
+            raw_histories: false,
             waiting_calls_max: 10_000,
             open_workflows_max: 0,
             stored_bytes_max: 0,
@@ -197,14 +212,6 @@ impl ApiLimits {
     pub fn has_activity_batches(&self) -> bool {
         self.standalone_activities && self.activity_batches
     }
-
-    pub fn rate(&self) -> Rate {
-        Rate { calls_per_second: self.calls_per_second_max, burst_seconds: self.burst_seconds }
-    }
-
-    pub fn visibility_rate(&self) -> Rate {
-        Rate { calls_per_second: self.visibility_calls_per_second_max, burst_seconds: 1.0 }
-    }
 }
 
 #[derive(Debug, thiserror::Error, PartialEq)]
@@ -213,6 +220,8 @@ pub enum Error {
     UnknownKey { key: String },
     #[error("`{key}` is always true in this server")]
     AlwaysOn { key: String },
+    #[error("`{key}` is a limit that this server does not enforce: remove it, or see docs/configuration.md")]
+    NotEnforced { key: String },
     #[error("`{key}` cannot be {value}: {expected} is expected")]
     Value { key: String, value: String, expected: &'static str },
     #[error("`{key}` cannot have the constraints {constraints}: only `namespace` is supported")]
@@ -248,6 +257,9 @@ impl DynamicConfig {
             let (key, text) = (key.as_ref(), value.as_ref());
             let value = serde_json::from_str(text).unwrap_or_else(|_| Value::String(text.to_owned()));
             let Some(setting) = find(key) else {
+                if is_unenforced_limit(key) && restricts(&value) {
+                    return Err(Error::NotEnforced { key: key.to_owned() });
+                }
                 unknown.extend(warning(key, &value).map(|warning| warning.to_string()));
                 continue;
             };
@@ -377,6 +389,39 @@ const IGNORED: &[&str] = &[
     "worker.removableBuildIdDurationSinceDefault",
 ];
 
+/// Prefixes of the keys that restrict what users may do. Those that are not in `SETTINGS` stop the start.
+const NOT_ENFORCED: &[&str] = &[
+    "admin.matchingNamespace",
+    "component.nexusoperations.disallowedHeaders",
+    "component.nexusoperations.limit.",
+    "frontend.MaxExecutionCountBatchOperationPerNamespace",
+    "frontend.globalNamespaceCount",
+    "frontend.maxBadBinaries",
+    "frontend.nexusRequestHeadersBlacklist",
+    "limit.endpoint",
+    "nexusoperation.disallowedHeaders",
+    "nexusoperation.limit.",
+    "quota.",
+    "system.disallowQuery",
+    "system.maxCallbacksPerUpdateID",
+    "system.visibilityDisableOrderByClause",
+    "worker.batcherRPS",
+];
+
+fn is_unenforced_limit(key: &str) -> bool {
+    let key = key.to_ascii_lowercase();
+    key.starts_with("limit.") && key.ends_with(".error")
+        || NOT_ENFORCED.iter().any(|prefix| key.starts_with(&prefix.to_ascii_lowercase()))
+}
+
+/// Whether the value of a limit is anything but `false` or an empty list.
+fn restricts(value: &Value) -> bool {
+    match value {
+        Value::Array(list) => list.iter().any(|item| item.get("value").is_none_or(restricts)),
+        value => boolean(value) != Ok(false),
+    }
+}
+
 /// Returns the warning for a key that is not in `SETTINGS`, if it needs one.
 fn warning(key: &str, value: &Value) -> Option<Error> {
     let is_among = |keys: &[&str]| keys.iter().any(|known| known.eq_ignore_ascii_case(key));
@@ -392,11 +437,11 @@ fn warning(key: &str, value: &Value) -> Option<Error> {
 
 /// Defines `SETTINGS`. Each line maps a key to a field and a parser.
 macro_rules! settings {
-    ($($key:literal => $part:ident.$field:ident: $read:ident,)*) => {
+    ($($key:literal => $($field:ident).+: $read:ident,)*) => {
         const SETTINGS: &[Setting] = &[$(Setting {
             key: $key,
             set: |settings, value| {
-                settings.$part.$field = $read(value)?;
+                settings.$($field).+ = $read(value)?;
                 Ok(())
             },
         }),*];
@@ -453,9 +498,22 @@ settings! {
     "frontend.searchAttributesNumberOfKeysLimit" => limits.search_attribute_keys_max: count,
     "frontend.searchAttributesSizeOfValueLimit" => limits.search_attribute_value_bytes_max: count,
     "frontend.searchAttributesTotalSizeLimit" => limits.search_attributes_bytes_max: count,
-    "frontend.namespaceRPS" => api.calls_per_second_max: number,
-    "frontend.namespaceBurstRatio" => api.burst_seconds: number,
-    "frontend.namespaceRPS.visibility" => api.visibility_calls_per_second_max: number,
+    "frontend.rps" => api.total_rate.per_node: number,
+    "frontend.globalRPS" => api.total_rate.per_cluster: number,
+    "frontend.namespaceRPS" => api.rate.per_node: number,
+    "frontend.globalNamespaceRPS" => api.rate.per_cluster: number,
+    "frontend.namespaceBurstRatio" => api.rate.burst_seconds: number,
+    "frontend.namespaceRPS.visibility" => api.visibility_rate.per_node: number,
+    "frontend.globalNamespaceRPS.visibility" => api.visibility_rate.per_cluster: number,
+    "frontend.namespaceBurstRatio.visibility" => api.visibility_rate.burst_seconds: number,
+    "worker.schedulerNamespaceStartWorkflowRPS" => api.schedule_start_rate.per_cluster: number,
+    "scheduler.tweakables" => limits.schedules: schedule_limits,
+    "frontend.httpAllowedHosts" => api.http_hosts: names,
+    "frontend.callbackURLMaxLength" => api.callback_url_bytes_max: count,
+    "frontend.callbackHeaderMaxLength" => api.callback_header_bytes_max: count,
+    "system.maxCallbacksPerWorkflow" => limits.callbacks_max: count,
+    "frontend.sendRawWorkflowHistory" => api.raw_histories: boolean,
+    "limit.historyMaxPageSize" => api.history_page_rows_max: count,
     "frontend.namespaceCount" => api.waiting_calls_max: count,
     "quota.openWorkflows" => api.open_workflows_max: count,
     "quota.storedBytes" => api.stored_bytes_max: count,
@@ -554,6 +612,25 @@ fn url_template(value: &Value) -> Result<String, &'static str> {
         .ok_or("a URL whose only placeholders are {{.NamespaceName}} and {{.NamespaceID}}")
 }
 
+/// Parses `scheduler.tweakables`. Its other fields tune the internals of Temporal's scheduler.
+fn schedule_limits(value: &Value) -> Result<ScheduleLimits, &'static str> {
+    let mut limits = ScheduleLimits::default();
+    for (name, value) in value.as_object().ok_or(r#"an object such as {"IdleTime": "24h"}"#)? {
+        match name.to_ascii_lowercase().as_str() {
+            "maxbuffersize" => {
+                limits.buffered_max =
+                    count(value).ok().filter(|size| *size > 0).ok_or("a positive MaxBufferSize")?;
+            }
+            "idletime" => limits.idle_ttl = duration(value)?,
+            "defaultcatchupwindow" => limits.catchup_window = duration(value)?,
+            "mincatchupwindow" => limits.catchup_window_min = duration(value)?,
+            "canceledterminatedcountasfailures" => limits.stops_are_failures = boolean(value)?,
+            _ => {}
+        }
+    }
+    Ok(limits)
+}
+
 fn names(value: &Value) -> Result<Vec<String>, &'static str> {
     serde_json::from_value(value.clone()).map_err(|_| "a list of names")
 }
@@ -641,7 +718,7 @@ mod tests {
         assert_eq!(settings.limits.workflow_task_heartbeat_max, Duration::from_secs(90));
         assert_eq!(settings.api.poll_timeout, Duration::from_secs(2));
         assert!(!settings.limits.eager_workflow_start);
-        assert_eq!(settings.api.rate().calls_per_second, 12.5);
+        assert_eq!(settings.api.rate.per_node, 12.5);
         assert_eq!(unknown, ["`frontend.unheardOf` is not a setting of this server"]);
     }
 
@@ -680,6 +757,26 @@ mod tests {
             let (_, warnings) = read(&[("system.enableNexus", off), ("history.enableChasm", off)]).unwrap();
             assert_eq!(warnings, ["`system.enableNexus` is always true in this server"]);
         }
+    }
+
+    #[test]
+    fn a_limit_takes_effect_or_stops_the_start() {
+        let document = include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/configuration.md"));
+        assert!(NOT_ENFORCED.iter().all(|prefix| document.contains(&format!("`{prefix}"))));
+        for pair in [
+            (
+                "system.disallowQuery",
+                r#"[{"value": false}, {"value": true, "constraints": {"namespace": "n"}}]"#,
+            ),
+            ("frontend.nexusRequestHeadersBlacklist", r#"["secret"]"#),
+            ("limit.blobSise.error", "1"),
+            ("Quota.bytes", "1"),
+        ] {
+            assert!(matches!(read(&[pair]), Err(Error::NotEnforced { .. })), "{pair:?}");
+        }
+        assert!(
+            read(&[("system.disallowQuery", "false"), ("nexusoperation.disallowedHeaders", "[]")]).is_ok()
+        );
     }
 
     #[test]

@@ -4,7 +4,9 @@
 
 use std::collections::BTreeMap;
 
-use everlog_engine::visibility::{ValueType, parse_datetime, predefined_attributes, system_attributes};
+use everlog_engine::visibility::{
+    ValueType, is_read_only, parse_datetime, predefined_attributes, system_attributes,
+};
 use everlog_proto::api::common::v1::Payload;
 use serde_json::Value;
 use tonic::Status;
@@ -17,7 +19,7 @@ pub(crate) fn invalid<T>(message: String) -> Result<T, Status> {
     Err(Status::invalid_argument(message))
 }
 
-/// Rejects unknown names first, then system attributes, which cannot be set.
+/// Rejects unknown names first, then attributes that only the server sets.
 pub(crate) fn check_names(
     namespace: &str,
     fields: &BTreeMap<&String, &Payload>,
@@ -33,7 +35,7 @@ pub(crate) fn check_names(
             ));
         }
     }
-    match fields.keys().find(|name| find(system_attributes(), name).is_some()) {
+    match fields.keys().find(|name| is_read_only(name)) {
         Some(name) => invalid(format!("{name} attribute can't be set in SearchAttributes")),
         None => Ok(()),
     }

@@ -177,14 +177,7 @@ impl NexusCall<'_> {
         if !allowed.contains(&namespace_state(&namespace)) {
             return Err(status::namespace_state(name, namespace_state(&namespace), &allowed).into());
         }
-        if !shared.rates.admit(
-            &namespace.id,
-            Class::Execution,
-            shared.api(name).rate(),
-            shared.backend.node.now(),
-        ) {
-            return Err(status::rate_limited().into());
-        }
+        shared.check_rates(&namespace, Class::Execution)?;
         let headers = self.head.headers.iter().map(|(name, value)| name.as_str().len() + value.len());
         if headers.sum::<usize>() + self.head.uri.query().map_or(0, str::len) > HEAD_BYTES_MAX {
             return Err(bad("headers exceed size limit"));
@@ -362,6 +355,7 @@ impl NexusCall<'_> {
         if !nexus::is_json(headers) {
             return Err(bad(format!("invalid request content type: {:?}", header(headers, "content-type"))));
         }
+        let body = &content::decompress(headers, body, bytes_max).ok_or_else(|| bad("invalid failure"))?;
         if body.len() > bytes_max {
             return Err(bad("failure exceeds size limit"));
         }
@@ -370,8 +364,9 @@ impl NexusCall<'_> {
     }
 
     fn payload(&self, body: &[u8], name: &str, bytes_max: usize) -> Result<Payload, Rejection> {
-        let payload =
-            content::read(&self.head.headers, body).ok_or_else(|| bad(format!("invalid {name}")))?;
+        let invalid = || bad(format!("invalid {name}"));
+        let body = content::decompress(&self.head.headers, body, bytes_max).ok_or_else(invalid)?;
+        let payload = content::read(&self.head.headers, &body).ok_or_else(invalid)?;
         if payload.encoded_len() > bytes_max {
             return Err(bad(format!("{name} exceeds size limit")));
         }

@@ -1,7 +1,7 @@
 //! Validation and authorization of completion callbacks for workflows, updates and activities.
 
 use everlog_engine::{
-    base::{access::Role, limits::Limits},
+    base::access::Role,
     workflow::nexus::callback::{OperationRef, SYSTEM_URL, TOKEN_HEADER},
 };
 use everlog_proto::api::common::v1::{Callback, callback};
@@ -15,11 +15,6 @@ use crate::{
         url,
     },
 };
-
-/// `frontend.callbackURLMaxLength`
-const URL_BYTES_MAX: usize = 1000;
-/// `frontend.callbackHeaderMaxLength`
-const HEADER_BYTES_MAX: usize = 8 << 10;
 
 /// Validates and authorizes callbacks, and converts their header names to lower case.
 pub(crate) fn prepare(scope: &Scope, callbacks: &mut [Callback], is_enabled: bool) -> Result<(), Status> {
@@ -41,7 +36,7 @@ fn prepare_with(
     if !is_enabled && !callbacks.is_empty() {
         return rejected("completion callbacks are not enabled for this namespace");
     }
-    check(callbacks, &scope.limits, allowed)?;
+    check(scope, callbacks, allowed)?;
     authorize(scope, callbacks)
 }
 
@@ -72,11 +67,13 @@ fn authorize(scope: &Scope, callbacks: &[Callback]) -> Result<(), Status> {
 
 /// Checks the number and size of callbacks, and that each targets this cluster or an `allowed` address, if given.
 fn check(
+    scope: &Scope,
     callbacks: &mut [Callback],
-    limits: &Limits,
     allowed: Option<&[AllowedAddress]>,
 ) -> Result<(), Status> {
-    let limit = limits.callbacks_max;
+    let api = scope.call.shared.api(&scope.namespace.name);
+    let (url_bytes_max, header_bytes_max) = (api.callback_url_bytes_max, api.callback_header_bytes_max);
+    let limit = scope.limits.callbacks_max;
     if callbacks.len() > limit {
         return rejected(format!("cannot attach more than {limit} callbacks to an execution"));
     }
@@ -91,9 +88,9 @@ fn check(
             }
             None => return Err(Status::unimplemented("unknown callback variant: <nil>")),
         };
-        if nexus.url.len() > URL_BYTES_MAX {
+        if nexus.url.len() > url_bytes_max {
             let message =
-                format!("invalid url: url length longer than max length allowed of {URL_BYTES_MAX}");
+                format!("invalid url: url length longer than max length allowed of {url_bytes_max}");
             return rejected(message);
         }
         if let Some(allowed) = allowed.filter(|_| nexus.url != SYSTEM_URL) {
@@ -109,9 +106,9 @@ fn check(
             };
         }
         let bytes: usize = nexus.header.iter().map(|(name, value)| name.len() + value.len()).sum();
-        if bytes > HEADER_BYTES_MAX {
+        if bytes > header_bytes_max {
             return rejected(format!(
-                "invalid header: header size longer than max allowed size of {HEADER_BYTES_MAX}"
+                "invalid header: header size longer than max allowed size of {header_bytes_max}"
             ));
         }
         let header = std::mem::take(&mut nexus.header);

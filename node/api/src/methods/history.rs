@@ -21,7 +21,8 @@ use everlog_engine::{
     },
 };
 use everlog_proto::api::{
-    enums::v1::{EventType, HistoryEventFilterType},
+    common::v1::DataBlob,
+    enums::v1::{EncodingType, EventType, HistoryEventFilterType},
     history::v1::{
         History, HistoryEvent, WorkflowExecutionContinuedAsNewEventAttributes, history_event::Attributes,
     },
@@ -108,11 +109,25 @@ pub(crate) async fn forward(scope: Scope, request: GetWorkflowExecutionHistoryRe
     let close_only = request.history_event_filter_type() == HistoryEventFilterType::CloseEvent;
     // A test server may skip time while a client awaits a result.
     let time = scope.call.shared.backend.node.time_skipping().filter(|_| close_only && read.waits);
-    let _awaited = time.map(|time| time.await_result());
+    let _awaited = time.map(|time| time.await_result(&key));
+    let is_raw = scope.call.shared.api(&scope.namespace.name).raw_histories;
     to_leader(&scope.call, scope.namespace_id(), &execution.workflow_id, Retry::Safe, |shard| async move {
-        if close_only { read.close_event(shard).await } else { read.events(shard).await }
+        let page = if close_only { read.close_event(shard).await } else { read.events(shard).await }?;
+        Ok(if is_raw { with_raw_history(page)? } else { page })
     })
     .await
+}
+
+/// Moves the events of a response to its `raw_history`.
+fn with_raw_history(response: Bytes) -> Result<Bytes, Status> {
+    let mut response = GetWorkflowExecutionHistoryResponse::decode(response)
+        .map_err(|error| Status::data_loss(format!("cannot decode the history: {error}")))?;
+    if let Some(history) = response.history.replace(History::default()).filter(|it| !it.events.is_empty()) {
+        response
+            .raw_history
+            .push(DataBlob { encoding_type: EncodingType::Proto3.into(), data: history.encode_to_vec() });
+    }
+    Ok(response.encode_to_vec().into())
 }
 
 pub(crate) async fn reverse(scope: Scope, request: GetWorkflowExecutionHistoryReverseRequest) -> CallResult {

@@ -1,9 +1,9 @@
 //! Operator methods for search attributes and cluster listing.
 
-use std::collections::HashMap;
+use std::{collections::HashMap, sync::Arc};
 
 use everlog_engine::{
-    cluster::Request,
+    cluster::{Namespace, Request},
     visibility::{predefined_attributes, system_attributes},
 };
 use everlog_proto::api::{
@@ -16,7 +16,10 @@ use everlog_proto::api::{
 };
 use tonic::Status;
 
-use crate::call::{Call, CallResult, encode};
+use crate::{
+    backend::DEFAULT_NAMESPACE,
+    call::{Call, CallResult, encode},
+};
 
 /// Returns the system and predefined search attributes, without any namespace's custom ones.
 pub(crate) async fn get_search_attributes(_: Call, _: GetSearchAttributesRequest) -> CallResult {
@@ -24,10 +27,7 @@ pub(crate) async fn get_search_attributes(_: Call, _: GetSearchAttributesRequest
 }
 
 pub(crate) async fn list_search_attributes(call: Call, request: ListSearchAttributesRequest) -> CallResult {
-    if request.namespace.is_empty() {
-        return Err(Status::invalid_argument("Namespace is not set on request."));
-    }
-    let namespace = call.shared.namespace(&request.namespace).await?;
+    let namespace = namespace(&call, &request.namespace).await?;
     let custom = namespace.custom_attributes();
     Ok(encode(&ListSearchAttributesResponse {
         custom_attributes: custom.into_iter().map(|(name, kind)| (name, kind.api())).collect(),
@@ -38,10 +38,12 @@ pub(crate) async fn list_search_attributes(call: Call, request: ListSearchAttrib
 
 /// Adds custom search attributes. Adding an existing attribute with the same type is a no-op.
 pub(crate) async fn add_search_attributes(call: Call, request: AddSearchAttributesRequest) -> CallResult {
-    check(&request.namespace, request.search_attributes.is_empty())?;
-    let namespace = call.shared.namespace(&request.namespace).await?;
-    let (namespace, attributes) = (namespace.name.clone(), request.search_attributes.into_iter().collect());
-    call.shared.backend.metadata.change(Request::AddSearchAttributes { namespace, attributes }).await?;
+    for namespace in
+        changed_namespaces(&call, &request.namespace, request.search_attributes.is_empty()).await?
+    {
+        let attributes = request.search_attributes.clone().into_iter().collect();
+        call.shared.backend.metadata.change(Request::AddSearchAttributes { namespace, attributes }).await?;
+    }
     Ok(encode(&AddSearchAttributesResponse {}))
 }
 
@@ -49,21 +51,44 @@ pub(crate) async fn remove_search_attributes(
     call: Call,
     request: RemoveSearchAttributesRequest,
 ) -> CallResult {
-    check(&request.namespace, request.search_attributes.is_empty())?;
-    let namespace = call.shared.namespace(&request.namespace).await?;
-    let (namespace, attributes) = (namespace.name.clone(), request.search_attributes);
-    call.shared.backend.metadata.change(Request::RemoveSearchAttributes { namespace, attributes }).await?;
+    for namespace in
+        changed_namespaces(&call, &request.namespace, request.search_attributes.is_empty()).await?
+    {
+        let attributes = request.search_attributes.clone();
+        call.shared
+            .backend
+            .metadata
+            .change(Request::RemoveSearchAttributes { namespace, attributes })
+            .await?;
+    }
     Ok(encode(&RemoveSearchAttributesResponse {}))
 }
 
-fn check(namespace: &str, is_empty: bool) -> Result<(), Status> {
+async fn namespace(call: &Call, name: &str) -> Result<Arc<Namespace>, Status> {
+    match name {
+        "" if call.shared.is_test_server() => call.shared.namespace(DEFAULT_NAMESPACE).await,
+        "" => Err(Status::invalid_argument("Namespace is not set on request.")),
+        name => call.shared.namespace(name).await,
+    }
+}
+
+/// The namespaces whose search attributes a request changes: the named one, or on a test server all, if it names none.
+async fn changed_namespaces(call: &Call, name: &str, is_empty: bool) -> Result<Vec<String>, Status> {
     if is_empty {
         return Err(Status::invalid_argument("SearchAttributes are not set on request."));
     }
-    if namespace.is_empty() {
-        return Err(Status::invalid_argument("Namespace is not set on request."));
+    let named = namespace(call, name).await?;
+    if !name.is_empty() {
+        return Ok(vec![named.name.clone()]);
     }
-    Ok(())
+    Ok(call
+        .shared
+        .cluster()
+        .namespaces
+        .values()
+        .filter(|it| !it.is_deleted())
+        .map(|it| it.name.clone())
+        .collect())
 }
 
 /// Returns only this cluster, since there is no multi-cluster replication.

@@ -60,7 +60,7 @@ pub(crate) async fn create(mut scope: Scope, mut request: CreateScheduleRequest)
     let mut schedule = request.schedule.take().unwrap_or_default();
     check_action(&scope, &mut schedule)?;
     validate::new_workflow_id(&format!("{ID_PREFIX}{}", request.schedule_id), &scope.limits)?;
-    let bytes = canonicalize(&mut schedule)?;
+    let bytes = canonicalize(&scope, &mut schedule)?;
     search_attributes::check_new(&scope, &mut request.search_attributes)?;
     validate::memo(&mut request.memo, &scope.limits)?;
     request.schedule = Some(schedule);
@@ -84,7 +84,7 @@ pub(crate) async fn update(mut scope: Scope, mut request: UpdateScheduleRequest)
         return Err(Status::invalid_argument("Only StartWorkflow action is supported for schedules"));
     }
     check_action(&scope, &mut schedule)?;
-    let bytes = canonicalize(&mut schedule)?;
+    let bytes = canonicalize(&scope, &mut schedule)?;
     search_attributes::check(&scope, request.search_attributes.as_mut())?;
     if request.memo.is_some() {
         validate::memo(&mut request.memo, &scope.limits)?;
@@ -263,14 +263,14 @@ fn check_action(scope: &Scope, schedule: &mut Schedule) -> Result<(), Status> {
 
 /// Converts a schedule to the canonical form in which it is stored and returned. Returns its encoded size before
 /// defaults are filled in.
-fn canonicalize(schedule: &mut Schedule) -> Result<usize, Status> {
+fn canonicalize(scope: &Scope, schedule: &mut Schedule) -> Result<usize, Status> {
     let canonical = spec::canonical(schedule.spec.get_or_insert_default());
     let spec =
         canonical.map_err(|error| Status::invalid_argument(format!("Invalid schedule spec: {error}")))?;
     schedule.spec = Some(spec);
     let bytes = schedule.encoded_len();
     schedule.action.get_or_insert_default();
-    fill_in_policies(schedule.policies.get_or_insert_default());
+    fill_in_policies(schedule.policies.get_or_insert_default(), &scope.limits.schedules);
     schedule.state.get_or_insert_default();
     Ok(bytes)
 }

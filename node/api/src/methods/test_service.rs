@@ -36,7 +36,7 @@ pub(crate) async fn sleep_until(call: Call, request: SleepUntilRequest) -> CallR
 
 pub(crate) async fn sleep_unlocked(call: Call, request: SleepRequest) -> CallResult {
     let time = time(&call)?;
-    time.sleep_unlocked_until(time.now() + duration(&request)?).await.map_err(unbalanced)?;
+    time.sleep_unlocked_until(time.now() + duration(&request)?).await;
     Ok(encode(&SleepResponse {}))
 }
 

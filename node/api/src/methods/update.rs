@@ -73,7 +73,7 @@ pub(crate) async fn poll(scope: Scope, request: PollWorkflowExecutionUpdateReque
     let (scope, key, run_id, update_id) = (&scope, &key, &execution.run_id, &reference.update_id);
     // A test server may skip time while a client awaits a result.
     let time = scope.call.shared.backend.node.time_skipping().filter(|_| stage == Stage::Completed);
-    let _awaited = time.map(|time| time.await_result());
+    let _awaited = time.map(|time| time.await_result(key));
     to_leader(&scope.call, scope.namespace_id(), &execution.workflow_id, Retry::Safe, |shard| async move {
         let timeout = Timeout::of(scope);
         let entity_request = Request::PollUpdate {

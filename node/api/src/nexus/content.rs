@@ -3,9 +3,10 @@
 //! Common encodings map to standard content types, so that any program can read them. Every other payload is sent as an
 //! encoded `Payload` message.
 
-use std::collections::HashMap;
+use std::{borrow::Cow, collections::HashMap, io::Read as _};
 
 use everlog_proto::{api::common::v1::Payload, prost::Message as _};
+use flate2::read::MultiGzDecoder;
 use http::HeaderMap;
 
 use super::{JSON, set};
@@ -48,7 +49,19 @@ fn headers_of(payload: &Payload) -> Option<HeaderMap> {
         set(&mut headers, "content-type", &format!("{kind}{message}"));
     }
     let is_kept = metadata(&headers, payload.data.is_empty()).is_some_and(|read| read == payload.metadata);
-    (is_kept && payload.external_payloads.is_empty()).then_some(headers)
+    (is_kept && payload.external_payloads.is_empty() && payload.unknown_fields.is_empty()).then_some(headers)
+}
+
+/// Undoes a `Content-Encoding` of gzip. Returns `None` if the body is corrupt. A result of more than `bytes_max` is
+/// truncated, and only shows that the content is too large.
+pub fn decompress<'a>(headers: &HeaderMap, body: &'a [u8], bytes_max: usize) -> Option<Cow<'a, [u8]>> {
+    let encoding = super::header(headers, "content-encoding");
+    if body.is_empty() || !["gzip", "x-gzip"].iter().any(|name| encoding.eq_ignore_ascii_case(name)) {
+        return Some(body.into());
+    }
+    let mut content = Vec::new();
+    MultiGzDecoder::new(body).take((bytes_max as u64).saturating_add(1)).read_to_end(&mut content).ok()?;
+    Some(content.into())
 }
 
 /// Converts a body to a payload. Returns `None` if it claims to be an encoded `Payload` but cannot be decoded.
@@ -71,12 +84,15 @@ fn metadata(headers: &HeaderMap, is_empty: bool) -> Option<HashMap<String, Vec<u
     }
     let (messages, others): (Vec<_>, Vec<_>) =
         written.split(';').map(str::trim).partition(|part| part.starts_with("message-type="));
-    let kind = others.join("; ").to_ascii_lowercase();
+    // Web frameworks add the default character set, and headers such as `Content-Security-Policy`.
+    let others = others.iter().map(|part| part.to_ascii_lowercase().replace('"', ""));
+    let kind = others
+        .filter(|part| !["", "charset=utf-8", "charset=utf8"].contains(&part.as_str()))
+        .collect::<Vec<_>>()
+        .join("; ");
     let encoding = TYPES.iter().find(|(_, known)| *known == kind).map(|(encoding, _)| *encoding);
     let encoding = encoding.filter(|encoding| {
-        metadata.keys().all(|name| name == "type")
-            && (is_empty || !kind.is_empty())
-            && messages.len() <= usize::from(encoding.ends_with("protobuf"))
+        (is_empty || !kind.is_empty()) && messages.len() <= usize::from(encoding.ends_with("protobuf"))
     });
     if encoding.is_some() {
         let names = messages.iter().filter_map(|part| part.split_once('='));
@@ -89,6 +105,30 @@ fn metadata(headers: &HeaderMap, is_empty: bool) -> Option<HashMap<String, Vec<u
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_responses_of_web_frameworks_are_read() {
+        for (kind, encoding) in [
+            ("application/json;charset=UTF-8", "json/plain"),
+            ("application/json; format=\"protobuf\"; charset=\"utf-8\"; message-type=a.B", "json/protobuf"),
+            ("application/json; charset=utf-16", FOREIGN),
+        ] {
+            let mut headers = HeaderMap::new();
+            set(&mut headers, "content-type", kind);
+            set(&mut headers, "content-security-policy", "default-src 'none'");
+            assert_eq!(read(&headers, b"1").unwrap().metadata["encoding"], encoding.as_bytes(), "{kind}");
+        }
+    }
+
+    #[test]
+    fn gzip_is_decompressed_up_to_the_limit() {
+        let (mut headers, mut body) = (HeaderMap::new(), Vec::new());
+        set(&mut headers, "content-encoding", "GZIP");
+        crate::grpc::gzip::compress(&[7; 1000], &mut body);
+        assert_eq!(*decompress(&headers, &body, 1000).unwrap(), [7; 1000]);
+        assert_eq!(decompress(&headers, &body, 10).unwrap().len(), 11);
+        assert_eq!(decompress(&headers, &body[..body.len() - 1], 1000), None);
+    }
 
     #[test]
     fn every_payload_round_trips() {

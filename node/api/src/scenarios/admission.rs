@@ -282,3 +282,31 @@ async fn a_full_disk_admits_only_batches_that_close_or_delete_runs() {
         assert_eq!(started.err().map(|status| status.code), expected, "{request:?}");
     }
 }
+
+#[tokio::test]
+async fn the_rate_limits_of_the_node_and_of_the_cluster_apply() {
+    for (key, of_other) in
+        [("frontend.rps", true), ("frontend.globalRPS", true), ("frontend.globalNamespaceRPS", false)]
+    {
+        let server = Fake::default().serve_with(DynamicConfig::read([(key, "0.001")]).unwrap().0);
+        let mut limited = Vec::new();
+        for namespace in [NAMESPACE, NAMESPACE, OTHER] {
+            let request = StartWorkflowExecutionRequest { namespace: namespace.into(), ..Default::default() };
+            limited.push(
+                server.rejection("StartWorkflowExecution", &request).await.ends_with("rate limit exceeded"),
+            );
+        }
+        assert_eq!(limited, [false, true, of_other], "{key}");
+    }
+}
+
+#[tokio::test]
+async fn http_is_served_only_for_the_allowed_hosts() {
+    let (dynamic, _) = DynamicConfig::read([("frontend.httpAllowedHosts", r#"["*.shop:7243"]"#)]).unwrap();
+    let api = Http::new(Fake::default().serve_with(dynamic).shared);
+    for (host, expected) in [("eu.shop:7243", 200), ("eu.shop", 403), ("", 403)] {
+        let request = http::Request::get("/api/v1/system-info").header("host", host);
+        let response = api.clone().serve(request.body(axum::body::Body::empty()).unwrap()).await;
+        assert_eq!(response.status().as_u16(), expected, "{host}");
+    }
+}

@@ -7,10 +7,15 @@ use everlog_engine::workflow::{
 use everlog_proto::api::{
     common::v1::WorkflowExecution,
     enums::v1::{HistoryEventFilterType, WorkflowExecutionStatus},
+    history::v1::History,
     workflowservice::v1::*,
 };
+use prost::Message as _;
 
-use crate::testing::{Fake, NAMESPACE, RUN_ID, Server, run, state, with_started_task};
+use crate::{
+    checks::dynamic_config::DynamicConfig,
+    testing::{Fake, NAMESPACE, RUN_ID, Server, run, state, with_started_task},
+};
 
 const ROWS: [&[i64]; 4] = [&[1, 2], &[3], &[4, 5, 6], &[7]];
 
@@ -61,6 +66,17 @@ async fn a_history_is_read_page_by_page() {
         let request = GetWorkflowExecutionHistoryRequest { maximum_page_size, ..self::request() };
         assert_eq!(read(&server, &request).await.0.len(), 7);
     }
+}
+
+#[tokio::test]
+async fn a_setting_selects_raw_histories() {
+    let server =
+        open().serve_with(DynamicConfig::read([("frontend.sendRawWorkflowHistory", "true")]).unwrap().0);
+    let page: GetWorkflowExecutionHistoryResponse =
+        server.call("GetWorkflowExecutionHistory", &request()).await.unwrap();
+    assert_eq!(page.history, Some(History::default()));
+    assert_eq!(page.raw_history[0].encoding_type().as_str_name(), "ENCODING_TYPE_PROTO3");
+    assert_eq!(History::decode(&*page.raw_history[0].data).unwrap().events.len(), 7);
 }
 
 #[tokio::test]

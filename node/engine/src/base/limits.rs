@@ -5,6 +5,33 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
+/// The limits of each schedule.
+#[derive(Clone, Debug, PartialEq)]
+pub struct ScheduleLimits {
+    /// `MaxBufferSize`: buffered starts, and pending backfills.
+    pub buffered_max: usize,
+    /// `IdleTime`: how long a schedule is kept when it has no action left. Zero is forever.
+    pub idle_ttl: Duration,
+    /// `DefaultCatchupWindow`: how late a start may be before it counts as missed.
+    pub catchup_window: Duration,
+    /// `MinCatchupWindow`
+    pub catchup_window_min: Duration,
+    /// `CanceledTerminatedCountAsFailures`, for `pause_on_failure`.
+    pub stops_are_failures: bool,
+}
+
+impl Default for ScheduleLimits {
+    fn default() -> ScheduleLimits {
+        ScheduleLimits {
+            buffered_max: 1000,
+            idle_ttl: Duration::from_hours(7 * 24),
+            catchup_window: Duration::from_hours(365 * 24),
+            catchup_window_min: Duration::from_secs(10),
+            stops_are_failures: false,
+        }
+    }
+}
+
 /// The effective limits of one namespace.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Limits {
@@ -107,6 +134,8 @@ pub struct Limits {
     pub nexus_header_bytes_max: usize,
     /// `callback.maxPerExecution`
     pub callbacks_max: usize,
+    /// `scheduler.tweakables`
+    pub schedules: ScheduleLimits,
     /// `matching.maxDeployments`, of one namespace
     pub deployments_max: usize,
     /// `matching.maxVersionsInDeployment`
@@ -190,6 +219,7 @@ impl Default for Limits {
             pending_nexus_operations_max: 30,
             nexus_header_bytes_max: 8 * KIB,
             callbacks_max: 2000,
+            schedules: ScheduleLimits::default(),
             deployments_max: 100,
             versions_in_deployment_max: 100,
             queues_in_version_max: 100,

@@ -29,14 +29,17 @@ pub struct OpenEntities {
 }
 
 impl OpenEntities {
-    /// Updates the states from an entry that was just applied to `rows`.
-    pub fn apply(&mut self, entry: &Entry, rows: &impl Rows) {
+    /// Updates the states from an entry that was just applied to `rows`. Returns whether a run has finished.
+    pub fn apply(&mut self, entry: &Entry, rows: &impl Rows) -> bool {
+        let mut has_finished = false;
         for part in &entry.parts {
             match part {
                 Part::Workflow(changes) => {
                     for change in changes {
                         let execution = state::<Execution>(rows, &execution_key(&change.run));
-                        put(&mut self.runs, &change.run, execution.filter(|it| !pending::is_finished(it)));
+                        let unfinished = execution.filter(|it| !pending::is_finished(it));
+                        has_finished |= unfinished.is_none() && self.runs.contains_key(&change.run);
+                        put(&mut self.runs, &change.run, unfinished);
                     }
                 }
                 Part::Standalone(changes) => {
@@ -53,6 +56,7 @@ impl OpenEntities {
                 _ => {}
             }
         }
+        has_finished
     }
 
     /// The next time at which something is due: `now` while any task is running or ready, `None` if everything waits
@@ -85,7 +89,7 @@ impl OpenEntities {
             })
     }
 
-    fn is_open(&self, workflow: WorkflowKey) -> bool {
+    pub fn is_open(&self, workflow: WorkflowKey) -> bool {
         let first = workflow.run("");
         self.runs.range(first..).next().is_some_and(|(run, _)| run.workflow == workflow)
     }

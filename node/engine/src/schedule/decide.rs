@@ -287,6 +287,11 @@ pub(crate) fn closed(tx: &mut ScheduleTransaction<'_>, run_id: &str, closed: &Cl
             format!("paused due to workflow failure: {workflow_id}: {message}")
         }
         Ok(WorkflowExecutionStatus::TimedOut) => format!("paused due to workflow timeout: {workflow_id}"),
+        Ok(WorkflowExecutionStatus::Canceled | WorkflowExecutionStatus::Terminated)
+            if tx.ctx.limits.schedules.stops_are_failures =>
+        {
+            format!("paused due to workflow cancellation or termination: {workflow_id}")
+        }
         _ => return,
     };
     tx.change_flags(|flags| {

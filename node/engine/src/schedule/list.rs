@@ -17,12 +17,11 @@ use super::{
 };
 use crate::{
     base::{payload, time::Time},
-    visibility::Row,
+    visibility::{Row, SCHEDULE_ATTRIBUTES},
 };
 
 /// The memo key under which the row stores the `ScheduleListInfo`.
 const INFO: &str = "ScheduleInfo";
-const PAUSED: &str = "TemporalSchedulePaused";
 /// Maximum numbers of recent actions, and of calendars of each kind, in a list entry.
 const LISTED_ACTIONS_MAX: usize = 5;
 const LISTED_CALENDARS_MAX: usize = 10;
@@ -31,7 +30,16 @@ pub(super) fn row(state: &ScheduleState) -> Row {
     let mut memo = state.memo.clone();
     memo.insert(INFO.to_owned(), Encoded::from(encode_ordered(&info(state))));
     let mut search_attributes = state.search_attributes.clone();
-    search_attributes.insert(PAUSED.to_owned(), flag(state.flags.paused));
+    let [paused, next_time, running, buffered] = SCHEDULE_ATTRIBUTES;
+    for ((name, kind), json) in [
+        (paused, Some(state.flags.paused.to_string())),
+        (next_time, state.future.first().map(|time| payload::quoted(&time.proto().to_string()))),
+        (running, Some(state.running.len().to_string())),
+        (buffered, Some((state.buffered.len() + state.launching.len()).to_string())),
+    ] {
+        let encoded = json.map(|json| Encoded::from(encode_ordered(&payload::attribute(kind.name(), json))));
+        search_attributes.extend(encoded.map(|encoded| (name.to_owned(), encoded)));
+    }
     Row {
         namespace_id: state.key.namespace_id().to_owned(),
         workflow_id: state.key.schedule_id().to_owned(),
@@ -53,7 +61,7 @@ pub fn entry(row: &Row) -> ScheduleListEntry {
         memo.fields.remove(INFO);
     }
     if let Some(attributes) = &mut shown.search_attributes {
-        attributes.indexed_fields.remove(PAUSED);
+        attributes.indexed_fields.retain(|name, _| SCHEDULE_ATTRIBUTES.iter().all(|(own, _)| own != name));
     }
     ScheduleListEntry {
         schedule_id: row.workflow_id.clone(),
@@ -83,9 +91,4 @@ fn info(state: &ScheduleState) -> ScheduleListInfo {
         future_action_times: state.future.iter().copied().map(Time::proto).collect(),
         ..ScheduleListInfo::default()
     }
-}
-
-/// A `Bool` search attribute in its deterministic encoding.
-fn flag(value: bool) -> Encoded {
-    Encoded::from(encode_ordered(&payload::attribute("Bool", value.to_string())))
 }

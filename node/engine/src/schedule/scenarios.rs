@@ -1,10 +1,13 @@
 //! Scenario tests of schedules. The clock starts at 01:46:40.
 
+use std::{collections::BTreeMap, time::Duration};
+
 use expect_test::{Expect, expect};
 
 use crate::{
-    base::limits::Limits,
+    base::limits::{Limits, ScheduleLimits},
     testing::{Scenario, check},
+    visibility::{Filter, Purpose, Row},
 };
 
 /// Checks only the output of the scenario's commands, without the final histories.
@@ -489,4 +492,40 @@ fn a_schedule_with_a_fruitless_search_is_paused() {
             job: 0 actions, 1 dropped, not paused: "unpaused", token 3
         "#]],
     );
+}
+
+#[test]
+fn the_list_entry_follows_the_running_workflow() {
+    let mut scenario = Scenario::new(Limits::default());
+    let mut is_listed_after = |steps: &[&str], query: &str| {
+        steps.iter().for_each(|step| scenario.step(step));
+        let filter = Filter::parse_for_schedules(Purpose::List, query, &BTreeMap::new(), None).unwrap();
+        let mut rows = scenario.tables.rows().values().filter_map(|value| Row::decode(value).ok());
+        assert!(rows.any(|row| filter.matches(&row)), "{steps:?}: {query}");
+    };
+    is_listed_after(&["schedule job every=86400s"], "ScheduleNextActionTime = '2001-09-10T00:00:00Z'");
+    is_listed_after(&["trigger job"], "ScheduleRunningWorkflowCount = 1 AND ScheduleBufferedStartsCount = 0");
+    is_listed_after(&["terminate job-2001-09-09T01:46:40Z"], "ScheduleRunningWorkflowCount = 0");
+    // A longer one is no longer watched, but checked.
+    is_listed_after(&["wait 20s", "trigger job", "wait 600s"], "ScheduleRunningWorkflowCount = 1");
+    is_listed_after(&["terminate job-2001-09-09T01:47:00Z", "wait 600s"], "ScheduleRunningWorkflowCount = 0");
+}
+
+#[test]
+fn the_buffer_and_the_idle_time_are_settings() {
+    let schedules =
+        ScheduleLimits { buffered_max: 2, idle_ttl: Duration::from_secs(100), ..Default::default() };
+    let mut scenario = Scenario::new(Limits { schedules, ..Limits::default() });
+    for step in [
+        "schedule job every=60s overlap=buffer-all",
+        "schedule once every=60s limit=1",
+        "wait 100s",
+        "describe-schedule once",
+        "wait 200s",
+        "describe-schedule job",
+        "describe-schedule once",
+    ] {
+        scenario.step(step);
+    }
+    expect![[""]].assert_eq(&scenario.output());
 }

@@ -4,7 +4,7 @@
 //! protobuf maps have no canonical encoding and replicas must write identical bytes. The values that the engine changes
 //! (paused, notes, remaining actions) are kept separately.
 
-use std::{collections::BTreeMap, fmt, time::Duration};
+use std::{collections::BTreeMap, fmt};
 
 use everlog_proto::api::schedule::v1::Schedule;
 use prost::Message;
@@ -251,7 +251,7 @@ impl ScheduleState {
         self.schedule().policies.is_some_and(|policies| policies.pause_on_failure)
     }
 
-    /// The time from which [`IDLE_TTL`] is counted.
+    /// The time of the latest creation, update or action.
     pub fn last_event(&self) -> Time {
         let acted = self.recent.last().map(|action| action.taken);
         [Some(self.create_time), self.update_time, acted].into_iter().flatten().max().unwrap_or_default()
@@ -270,6 +270,3 @@ impl ScheduleState {
         codec::decode(SCHEDULE_KIND, SCHEDULE_VERSION, bytes)
     }
 }
-
-/// An idle schedule expires after this time.
-pub const IDLE_TTL: Duration = Duration::from_secs(7 * 24 * 60 * 60);

@@ -15,18 +15,17 @@ use super::{
     Spec, SpecError, Steps, overlap,
     record::{ScheduleRecord, apply},
     spec::Times,
-    state::{Backfill, BufferedStart, Flags, IDLE_TTL, Launch, ScheduleState},
+    state::{Backfill, BufferedStart, Flags, Launch, ScheduleState},
 };
 use crate::base::{
     context::DecisionContext,
+    limits::ScheduleLimits,
     time::{Time, proto_duration, set_duration},
 };
 
-/// Maximum number of buffered starts, and of pending backfills.
-pub const BUFFERED_STARTS_MAX: usize = 1000;
-/// The default catch-up window: how late a start may be before it counts as missed.
-pub const CATCHUP_WINDOW_DEFAULT: Duration = Duration::from_secs(365 * 24 * 60 * 60);
-pub const CATCHUP_WINDOW_MIN: Duration = Duration::from_secs(10);
+/// A running workflow is checked each time its age doubles, at intervals between these two.
+const CHECK_INTERVAL_MIN: Duration = Duration::from_mins(1);
+const CHECK_INTERVAL_MAX: Duration = Duration::from_hours(1);
 /// Maximum number of action times per transaction. The next transaction handles the rest.
 const TIMES_PER_TXN_MAX: usize = 10_000;
 /// The search budget of a transaction, about a millisecond. The next transaction continues the search.
@@ -83,18 +82,19 @@ impl Compiled {
     }
 
     fn catchup_window(&self) -> Duration {
-        set_duration(self.policies().catchup_window.as_ref()).unwrap_or(CATCHUP_WINDOW_DEFAULT)
+        set_duration(self.policies().catchup_window.as_ref())
+            .unwrap_or(ScheduleLimits::default().catchup_window)
     }
 }
 
 /// Fills in the default policies, so that `DescribeSchedule` shows them.
-pub fn fill_in_policies(policies: &mut SchedulePolicies) {
+pub fn fill_in_policies(policies: &mut SchedulePolicies, limits: &ScheduleLimits) {
     if policies.overlap_policy == Policy::Unspecified as i32 {
         policies.overlap_policy = Policy::Skip as i32;
     }
     let window = match &policies.catchup_window {
-        None => CATCHUP_WINDOW_DEFAULT,
-        given => set_duration(given.as_ref()).unwrap_or_default().max(CATCHUP_WINDOW_MIN),
+        None => limits.catchup_window,
+        given => set_duration(given.as_ref()).unwrap_or_default().max(limits.catchup_window_min),
     };
     policies.catchup_window = Some(proto_duration(window));
 }
@@ -205,7 +205,7 @@ impl<'a> ScheduleTransaction<'a> {
 
     /// Adds a start to the buffer. Returns false if the buffer is full.
     pub fn buffer(&mut self, nominal: Time, at: Time, overlap: i32, cause: Cause) -> bool {
-        if self.state.buffered.len() >= BUFFERED_STARTS_MAX {
+        if self.state.buffered.len() >= self.ctx.limits.schedules.buffered_max {
             return false;
         }
         let number = self.state.next_start;
@@ -224,24 +224,29 @@ impl<'a> ScheduleTransaction<'a> {
     }
 
     pub fn add_backfill(&mut self, backfill: Backfill) {
-        if self.state.backfills.len() >= BUFFERED_STARTS_MAX {
+        if self.state.backfills.len() >= self.ctx.limits.schedules.buffered_max {
             self.record(ScheduleRecord::Dropped(1));
         } else {
             self.record(ScheduleRecord::BackfillAdded(backfill));
         }
     }
 
-    /// Buffers a few starts of the first backfills, while the buffer is less than half full.
+    /// The number of starts that backfills may add. They leave half of the buffer to the others.
+    fn backfill_capacity(&self) -> usize {
+        self.ctx.limits.schedules.buffered_max.div_ceil(2).saturating_sub(self.state.buffered.len())
+    }
+
+    /// Buffers a few starts of the first backfills.
     fn process_backfills(&mut self) {
         let mut budget = BACKFILLED_PER_TXN_MAX;
         // Wait for in-flight launches, so that a long backfill does not flood other shards.
         while budget > 0
             && !self.steps.is_exhausted()
             && self.state.launching.is_empty()
-            && self.state.buffered.len() < BUFFERED_STARTS_MAX / 2
+            && self.backfill_capacity() > 0
         {
             let Some(backfill) = self.state.backfills.first().cloned() else { return };
-            let times = self.search(backfill.after, backfill.until, budget);
+            let times = self.search(backfill.after, backfill.until, budget.min(self.backfill_capacity()));
             for due in &times.due {
                 self.buffer(due.nominal, due.at, backfill.overlap, Cause::Backfill);
             }
@@ -361,7 +366,7 @@ impl<'a> ScheduleTransaction<'a> {
             None => (!ahead.complete).then(|| ahead.searched.max(self.ctx.now + SEARCH_PAUSE)),
         };
         let future = self.within_action_limit(ahead);
-        let more = !self.state.backfills.is_empty() && self.state.buffered.len() < BUFFERED_STARTS_MAX / 2;
+        let more = !self.state.backfills.is_empty() && self.backfill_capacity() > 0;
         let expiry = self.idle_expiry(next);
         if expiry.is_some_and(|end| end <= self.ctx.now) {
             let keep_until = self.ctx.now + self.ctx.limits.retention;
@@ -369,10 +374,19 @@ impl<'a> ScheduleTransaction<'a> {
             return;
         }
         let backfill = more.then(|| self.ctx.now + BACKFILL_PAUSE);
-        let wake = [next, backfill, expiry].into_iter().flatten().min();
+        let wake = [next, backfill, expiry, self.next_check()].into_iter().flatten().min();
         if (wake, &future) != (self.state.wake, &self.state.future) {
             self.record(ScheduleRecord::WakeUpPlanned { wake, future });
         }
+    }
+
+    /// The next time at which the running workflows are checked, so that the list entry does not stay stale.
+    fn next_check(&self) -> Option<Time> {
+        let interval =
+            self.ctx.now.since(self.state.last_event()).clamp(CHECK_INTERVAL_MIN, CHECK_INTERVAL_MAX);
+        // A wake-up that is already planned is kept, which saves a log entry.
+        let planned = self.state.wake.filter(|wake| *wake > self.ctx.now).unwrap_or(Time::NEVER);
+        (!self.state.running.is_empty()).then(|| planned.min(self.ctx.now + interval))
     }
 
     /// Pauses a schedule whose searches keep exhausting their budget. The search of any reasonable schedule gets far
@@ -407,7 +421,8 @@ impl<'a> ScheduleTransaction<'a> {
             || !self.state.backfills.is_empty()
             || !self.state.buffered.is_empty()
             || !self.state.launching.is_empty();
-        (!busy).then(|| self.state.last_event() + IDLE_TTL)
+        let ttl = self.ctx.limits.schedules.idle_ttl;
+        (!busy && !ttl.is_zero()).then(|| self.state.last_event() + ttl)
     }
 
     /// The future action times for `DescribeSchedule`.

@@ -1,7 +1,7 @@
 //! The actor of a schedule. It calls workflows that may be in other shards.
 //!
 //! A schedule is in memory while it has work: requests are waiting, a start is in flight, or it watches a running
-//! workflow because actions are buffered. Otherwise its wake-up row activates it. A call to a workflow is sent only
+//! workflow that is new or delays others. Otherwise its wake-up row activates it. A call to a workflow is sent only
 //! after its intent is committed (the outbox pattern), so a new leader repeats the same call. The calls are idempotent.
 
 use std::{
@@ -32,8 +32,10 @@ use crate::{
 
 /// The timeout of a long poll on a running workflow.
 const WATCH_TIMEOUT: Duration = Duration::from_secs(20);
-/// How long a describe request waits for the status of the running workflows.
-const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a describe request waits for starts in flight, and for the status of the running workflows.
+const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(3);
+/// A workflow is watched for this long after its start, so that the list entry shows the end of a short one at once.
+const WATCHED_AFTER_START: Duration = Duration::from_mins(1);
 /// The backoff between retries of a failed call.
 const RETRY_PAUSE_MIN: Duration = Duration::from_millis(200);
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(30);
@@ -48,12 +50,24 @@ pub(super) struct Schedule {
     /// Includes all decisions so far, committed or in flight.
     state: Option<Arc<ScheduleState>>,
     compiled: Option<Arc<Compiled>>,
-    /// Describe requests that wait for the status of the running workflows, with their deadlines.
-    describing: Vec<(Call, Time)>,
+    describing: Vec<Describe>,
+    /// The running workflows are watched until this time, even if no start waits for them.
+    watch_until: Time,
+    /// The running workflows are to be checked, even if no start or request waits for them.
+    checks_running: bool,
     seen_running: BTreeSet<String>,
     fruitless: u32,
     attempts: BTreeMap<WorkflowCall, Attempt>,
     not_before: Time,
+}
+
+/// A describe request that waits for the effects of the writes before it.
+#[derive(Debug)]
+struct Describe {
+    call: Call,
+    deadline: Time,
+    /// The number of the first start that is later than the request.
+    next_start: u64,
 }
 
 #[derive(Debug)]
@@ -105,6 +119,8 @@ impl Actor for Schedule {
             state: reader.schedule(key),
             compiled: None,
             describing: Vec::new(),
+            watch_until: Time::default(),
+            checks_running: false,
             seen_running: BTreeSet::new(),
             fruitless: 0,
             attempts: BTreeMap::new(),
@@ -132,10 +148,14 @@ impl Actor for Schedule {
                 self.finish(tx, batch, None);
             }
             (Inbound::Request(ScheduleRequest::Describe), Some(call))
-                if tx.state.is_open() && !tx.state.running.is_empty() =>
+                if tx.state.is_open() && !(tx.state.running.is_empty() && tx.state.launching.is_empty()) =>
             {
                 tx.seen_running.clear();
-                self.describing.push((call, ctx.now + DESCRIBE_TIMEOUT));
+                self.describing.push(Describe {
+                    call,
+                    deadline: ctx.now + DESCRIBE_TIMEOUT,
+                    next_start: tx.state.next_start,
+                });
                 self.accept(tx, batch);
             }
             (Inbound::Request(request), call) => match decide::decide(&mut tx, exists, &request) {
@@ -161,6 +181,7 @@ impl Actor for Schedule {
     fn wake(&mut self, ctx: &DecisionContext<'_>, batch: &mut Batch<Records>, _: &dyn StateReader) {
         let mut tx = self.transaction(ctx);
         if self.state.is_some() && tx.state.is_open() {
+            self.checks_running |= tx.state.wake.is_some_and(|wake| wake <= ctx.now);
             tx.process_times();
         }
         if !self.finish(tx, batch, None) {
@@ -196,11 +217,11 @@ impl Actor for Schedule {
     }
 
     fn cancel_call(&mut self, call: Call) {
-        self.describing.retain(|(known, _)| *known != call);
+        self.describing.retain(|describe| describe.call != call);
     }
 
     fn into_calls(self) -> Vec<Call> {
-        self.describing.into_iter().map(|(call, _)| call).collect()
+        self.describing.into_iter().map(|describe| describe.call).collect()
     }
 
     fn send_pending(&mut self, key: &ScheduleKey, now: Time, proposer: &mut Proposer) {
@@ -216,7 +237,7 @@ impl Actor for Schedule {
             .and_then(|state| if state.closed_until.is_some() { state.closed_until } else { state.wake });
         let again =
             self.attempts.values().filter(|attempt| !attempt.in_flight).map(|attempt| attempt.again_at);
-        let described = self.describing.iter().map(|(_, until)| *until);
+        let described = self.describing.iter().map(|describe| describe.deadline);
         let earliest = planned.into_iter().chain(again).chain(described).min();
         earliest.map(|earliest| earliest.max(self.not_before))
     }
@@ -286,7 +307,10 @@ impl Schedule {
         reply: &OutboundReply,
     ) {
         let again = match (&workflow_call, reply) {
-            (WorkflowCall::Launch(number), reply) => decide::on_launch_reply(tx, *number, reply),
+            (WorkflowCall::Launch(number), reply) => {
+                self.watch_until = tx.ctx.now + WATCHED_AFTER_START;
+                decide::on_launch_reply(tx, *number, reply)
+            }
             (WorkflowCall::Stop { .. }, OutboundReply::Rejected(reject)) if is_retryable(reject) => true,
             (WorkflowCall::Stop { run_id, terminate }, _) => {
                 let stop = tx.state.running.iter().find(|running| running.run_id == *run_id);
@@ -319,12 +343,9 @@ impl Schedule {
         if self.describing.is_empty() {
             return;
         }
-        let seen = self.state.as_ref().is_none_or(|state| {
-            state.running.iter().all(|running| self.seen_running.contains(&running.run_id))
-        });
         let (ready, waiting): (Vec<_>, Vec<_>) = std::mem::take(&mut self.describing)
             .into_iter()
-            .partition(|(_, until)| seen || *until <= ctx.now);
+            .partition(|describe| self.is_current_for(describe) || describe.deadline <= ctx.now);
         self.describing = waiting;
         if ready.is_empty() {
             return;
@@ -333,7 +354,16 @@ impl Schedule {
         let mut tx = self.transaction(ctx);
         let reply = decide::decide(&mut tx, exists, &ScheduleRequest::Describe).map(Reply::Schedule);
         batch.steps += tx.steps.taken();
-        batch.replies.extend(ready.into_iter().map(|(call, _)| (call, reply.clone())));
+        batch.replies.extend(ready.into_iter().map(|describe| (describe.call, reply.clone())));
+    }
+
+    /// Whether every start before the request has been made or is held back by a workflow that is known to run.
+    fn is_current_for(&self, describe: &Describe) -> bool {
+        let Some(state) = self.state.as_ref().filter(|state| state.is_open()) else { return true };
+        state.launching.iter().all(|launch| launch.start.number >= describe.next_start)
+            && state.running.iter().all(|running| {
+                self.seen_running.contains(&running.run_id) && running.stop.is_none_or(|stop| !stop.terminate)
+            })
     }
 
     /// The calls that are due now. Marks them as in flight.
@@ -364,14 +394,16 @@ impl Schedule {
             }
         }
         let waits = !state.buffered.is_empty();
-        let watches = waits || (!state.running.is_empty() && state.pauses_on_failure());
+        let checks = std::mem::take(&mut self.checks_running);
+        let watches =
+            waits || now < self.watch_until || (!state.running.is_empty() && state.pauses_on_failure());
         for running in &state.running {
             let (run_id, workflow) = (&running.run_id, workflow(&running.workflow_id));
             if let (Some(request), Some(stop)) = (start::stop(&state, running), running.stop) {
                 let workflow_call = WorkflowCall::Stop { run_id: run_id.clone(), terminate: stop.terminate };
                 calls.push((workflow_call, workflow.clone(), request));
             }
-            if (waits || !self.describing.is_empty()) && !self.seen_running.contains(run_id) {
+            if checks || (waits || !self.describing.is_empty()) && !self.seen_running.contains(run_id) {
                 calls.push((
                     WorkflowCall::Check(run_id.clone()),
                     workflow.clone(),

@@ -2,8 +2,10 @@
 
 use everlog_proto::{
     api::{
-        activity::v1::ActivityExecutionListInfo, common::v1::ActivityType,
-        enums::v1::ActivityExecutionStatus, nexus::v1::NexusOperationExecutionListInfo,
+        activity::v1::ActivityExecutionListInfo,
+        common::v1::{ActivityType, Priority},
+        enums::v1::ActivityExecutionStatus,
+        nexus::v1::NexusOperationExecutionListInfo,
     },
     encode_ordered,
 };
@@ -64,7 +66,11 @@ pub(super) fn row(state: &Standalone) -> Row {
         .map(|(name, text)| (name.key().to_owned(), encoded(text)))
         .into();
     }
-    row
+    row.with_priority(priority(state))
+}
+
+fn priority(state: &Standalone) -> Option<&Priority> {
+    state.activity()?.activity.scheduled.priority.as_ref()
 }
 
 /// Whether two states of a run have the same visibility row. Most changes do not affect it.
@@ -76,7 +82,7 @@ pub(super) fn is_same(before: &Standalone, after: &Standalone) -> bool {
         (state.deleted, state.close_time, state.status, is_paused, first)
     };
     let queue = |state: &Standalone| state.activity().map(|body| body.activity.queue().to_owned());
-    shown(before) == shown(after) && queue(before) == queue(after)
+    shown(before) == shown(after) && queue(before) == queue(after) && priority(before) == priority(after)
 }
 
 /// Converts a row to an entry of `ListActivityExecutions`.

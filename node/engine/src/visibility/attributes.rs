@@ -37,7 +37,7 @@ const SYSTEM: [(&str, ValueType); 16] = [
 ];
 
 /// Predefined attributes, which are set by the system but stored like custom ones.
-const PREDEFINED: [(&str, ValueType); 17] = [
+const PREDEFINED: [(&str, ValueType); 19] = [
     ("TemporalChangeVersion", ValueType::KeywordList),
     ("BinaryChecksums", ValueType::KeywordList),
     ("BuildIds", ValueType::KeywordList),
@@ -55,7 +55,27 @@ const PREDEFINED: [(&str, ValueType); 17] = [
     ("TemporalUsedWorkerDeploymentVersions", ValueType::KeywordList),
     ("TemporalExternalPayloadCount", ValueType::Int),
     ("TemporalExternalPayloadSizeBytes", ValueType::Int),
+    (PRIORITY_KEY, ValueType::Int),
+    (FAIRNESS_KEY, ValueType::Keyword),
 ];
+
+pub(super) const PRIORITY_KEY: &str = "TemporalPriorityKey";
+pub(super) const FAIRNESS_KEY: &str = "TemporalFairnessKey";
+
+/// The predefined attributes that Temporal does not let clients set.
+const READ_ONLY: [&str; 6] = [
+    "TemporalWorkerDeploymentVersion",
+    "TemporalWorkflowVersioningBehavior",
+    "TemporalWorkerDeployment",
+    "TemporalUsedWorkerDeploymentVersions",
+    "TemporalExternalPayloadCount",
+    "TemporalExternalPayloadSizeBytes",
+];
+
+/// Whether only the server may set this attribute.
+pub fn is_read_only(name: &str) -> bool {
+    READ_ONLY.contains(&name) || SYSTEM.iter().any(|(system, _)| *system == name)
+}
 
 pub fn system_attributes() -> &'static [(&'static str, ValueType)] {
     &SYSTEM

@@ -12,7 +12,14 @@ pub(crate) const NAMESPACE_DIVISION: &str = "TemporalNamespaceDivision";
 
 const RESERVED_PREFIX: &str = "Temporal";
 const SCHEDULE_ID: &str = "ScheduleId";
-const SCHEDULE_PAUSED: &str = "TemporalSchedulePaused";
+/// The attributes that the row of every schedule has. They are stored with `RESERVED_PREFIX`, so that they differ from
+/// all custom attributes.
+pub(crate) const SCHEDULE_ATTRIBUTES: [(&str, ValueType); 4] = [
+    ("TemporalSchedulePaused", ValueType::Bool),
+    ("TemporalScheduleNextActionTime", ValueType::Datetime),
+    ("TemporalScheduleRunningWorkflowCount", ValueType::Int),
+    ("TemporalScheduleBufferedStartsCount", ValueType::Int),
+];
 
 /// A resolved field name.
 #[derive(Clone, Debug, PartialEq)]
@@ -91,6 +98,17 @@ impl Field {
         Some(Field { alias: name.to_owned(), value_type: ValueType::Keyword, source })
     }
 
+    /// Resolves a name in a query over schedules.
+    pub(super) fn resolve_of_schedule(name: &str, custom: &BTreeMap<String, ValueType>) -> Option<Field> {
+        Field::resolve(name, custom).or_else(|| {
+            let is_named =
+                |stored: &str| stored == name || stored.strip_prefix(RESERVED_PREFIX) == Some(name);
+            let (stored, value_type) =
+                SCHEDULE_ATTRIBUTES.into_iter().find(|(stored, _)| is_named(stored))?;
+            Some(Field { alias: name.to_owned(), value_type, source: Source::Attribute(stored.to_owned()) })
+        })
+    }
+
     /// Resolves a name in a query over workflows. Tries system, custom and predefined attributes in this order, and
     /// then adds or removes the prefix `Temporal`.
     pub(super) fn resolve(name: &str, custom: &BTreeMap<String, ValueType>) -> Option<Field> {
@@ -118,12 +136,14 @@ impl Field {
         matches!(&self.source, Source::Attribute(name) if name == NAMESPACE_DIVISION)
     }
 
-    /// Whether schedules have this field: their id, their paused flag, or a custom attribute.
+    /// Whether schedules have this field: their id, one of their own attributes, or a custom attribute.
     pub(super) fn is_of_schedules(&self, custom: &BTreeMap<String, ValueType>) -> bool {
         match &self.source {
             Source::System(_) => self.alias == SCHEDULE_ID,
             Source::StatusName | Source::OperationField(_) | Source::Nothing => false,
-            Source::Attribute(name) => name == SCHEDULE_PAUSED || custom.contains_key(name),
+            Source::Attribute(name) => {
+                SCHEDULE_ATTRIBUTES.iter().any(|(own, _)| own == name) || custom.contains_key(name)
+            }
         }
     }
 

@@ -1,22 +1,21 @@
-//! Type checking and evaluation of queries.
-//!
-//! Evaluation uses SQL's three-valued logic: a comparison with a missing attribute is unknown, and so is its negation.
-//! As in Temporal, `KeywordList` and `Text` are exceptions: a missing one is treated as empty.
+//! Type checking of queries.
 
-use std::{cmp::Ordering, collections::BTreeMap};
+use std::collections::BTreeMap;
 
 use everlog_proto::api::enums::v1::WorkflowExecutionStatus;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    QUERY_ORDER_FIELDS_MAX, datetime,
+    QUERY_ORDER_FIELDS_MAX,
+    condition::{Comparison, Condition, Test},
+    datetime,
     fields::Field,
     order::Order,
     pattern::{PATTERN_CHARS_MAX, Pattern},
     plan,
     row::Row,
     syntax::{self, Expr},
-    value::{Value, text_contains},
+    value::Value,
 };
 use crate::{
     base::{go_duration, reject::Reject, time::Time},
@@ -52,7 +51,11 @@ pub enum ExecutionKind {
     Workflows,
     Activities,
     Operations,
+    Schedules,
 }
+
+/// The cost for one row, in comparisons, up to which reading the row takes most of the time.
+const USUAL_COST: usize = 1024;
 
 /// The prefix of syntax errors.
 const MALFORMED: &str = "malformed SQL query: ";
@@ -87,32 +90,6 @@ impl FilterError {
     }
 }
 
-#[derive(Clone, Debug)]
-pub(super) enum Condition {
-    And(Box<Condition>, Box<Condition>),
-    Or(Box<Condition>, Box<Condition>),
-    Not(Box<Condition>),
-    Compare { field: Field, comparison: Comparison, value: Value },
-    In { field: Field, not: bool, values: Vec<Value> },
-    Between { field: Field, not: bool, from: Value, to: Value },
-    StartsWith { field: Field, not: bool, prefix: String },
-    Like { field: Field, not: bool, pattern: Pattern },
-    Contains { field: Field, not: bool, part: String },
-    IsNull { field: Field, not: bool },
-    ListHas { field: Field, not: bool, values: Vec<String> },
-    TextHas { field: Field, not: bool, words: String },
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Comparison {
-    Equal,
-    NotEqual,
-    Less,
-    LessOrEqual,
-    Greater,
-    GreaterOrEqual,
-}
-
 impl Filter {
     /// Whether it has an `ORDER BY` other than the order of the list.
     pub fn is_sorted(&self) -> bool {
@@ -145,7 +122,7 @@ impl Filter {
     ) -> Result<Filter, FilterError> {
         let statement = syntax::parse(query)?;
         let limit = statement.limit.as_deref().map(|limit| limit_of(limit, purpose)).transpose()?;
-        let all_divisions = kind != ExecutionKind::Workflows;
+        let all_divisions = matches!(kind, ExecutionKind::Activities | ExecutionKind::Operations);
         let mut resolver = Resolver { purpose, kind, custom, now, all_divisions, fields: Vec::new() };
         let condition = statement.condition.as_ref().map(|expr| resolver.condition(expr)).transpose()?;
         let group_by = resolver.group_by(&statement.group_by)?;
@@ -166,7 +143,7 @@ impl Filter {
         now: Option<Time>,
     ) -> Result<Filter, Reject> {
         let statement = syntax::parse(query)?;
-        let kind = ExecutionKind::Workflows;
+        let kind = ExecutionKind::Schedules;
         let mut resolver = Resolver { purpose, kind, custom, now, all_divisions: false, fields: Vec::new() };
         statement.condition.as_ref().map(|expr| resolver.condition(expr)).transpose()?;
         for expr in statement.group_by.iter().chain(statement.order_by.iter().map(|(expr, _)| expr)) {
@@ -186,97 +163,14 @@ impl Filter {
             && self.condition.as_ref().is_none_or(|condition| condition.holds(row) == Some(true))
     }
 
+    /// Scales down the number of rows that are read at once, so that a long query takes no longer than a usual one.
+    pub fn scale_reads(&self, usual_reads: usize) -> usize {
+        usual_reads.div_ceil(self.condition.as_ref().map_or(1, |it| it.cost().div_ceil(USUAL_COST)))
+    }
+
     /// The name of the `GROUP BY` field.
     pub fn group_by(&self) -> Option<&str> {
         self.group_by.as_ref().map(|field| field.alias.as_str())
-    }
-}
-
-impl Condition {
-    /// Evaluates the condition. `None` is SQL's unknown.
-    pub(super) fn holds(&self, row: &Row) -> Option<bool> {
-        match self {
-            Condition::And(left, right) => match (left.holds(row), right.holds(row)) {
-                (Some(false), _) | (_, Some(false)) => Some(false),
-                (left, right) => Some(left? && right?),
-            },
-            Condition::Or(left, right) => match (left.holds(row), right.holds(row)) {
-                (Some(true), _) | (_, Some(true)) => Some(true),
-                (left, right) => Some(left? || right?),
-            },
-            Condition::Not(inner) => inner.holds(row).map(|holds| !holds),
-            Condition::Compare { field, comparison, value } => {
-                Some(comparison.holds(field.value(row)?.compare(value)?))
-            }
-            Condition::In { field, not, values } => {
-                let found = field.value(row)?;
-                Some(values.iter().any(|value| found.compare(value) == Some(Ordering::Equal)) != *not)
-            }
-            Condition::Between { field, not, from, to } => {
-                let found = field.value(row)?;
-                let is_between = found.compare(from)?.is_ge() && found.compare(to)?.is_le();
-                Some(is_between != *not)
-            }
-            Condition::StartsWith { field, not, prefix } => match field.value(row)? {
-                Value::Text(text) => Some(text.starts_with(prefix.as_str()) != *not),
-                _ => None,
-            },
-            Condition::Like { field, not, pattern } => {
-                Some(any_text(field, row, |text| pattern.matches(text))? != *not)
-            }
-            Condition::Contains { field, not, part } => {
-                Some(any_text(field, row, |text| text.contains(part.as_str()))? != *not)
-            }
-            Condition::IsNull { field, not } => Some(field.value(row).is_none() != *not),
-            Condition::ListHas { field, not, values } => {
-                let has = match field.value(row) {
-                    Some(Value::List(list)) => list.iter().any(|item| values.contains(item)),
-                    _ => false,
-                };
-                Some(has != *not)
-            }
-            Condition::TextHas { field, not, words } => {
-                let has = match field.value(row) {
-                    Some(Value::Text(text)) => text_contains(&text, words),
-                    _ => false,
-                };
-                Some(has != *not)
-            }
-        }
-    }
-}
-
-/// Whether a field's string, or any string in its list, satisfies a predicate.
-fn any_text(field: &Field, row: &Row, passes: impl Fn(&str) -> bool) -> Option<bool> {
-    match field.value(row) {
-        Some(Value::Text(text)) => Some(passes(&text)),
-        Some(Value::List(list)) => Some(list.iter().any(|text| passes(text))),
-        _ => (field.value_type != ValueType::Keyword).then_some(false),
-    }
-}
-
-impl Comparison {
-    fn parse(operator: &str) -> Option<Comparison> {
-        Some(match operator {
-            "=" => Comparison::Equal,
-            "!=" => Comparison::NotEqual,
-            "<" => Comparison::Less,
-            "<=" => Comparison::LessOrEqual,
-            ">" => Comparison::Greater,
-            ">=" => Comparison::GreaterOrEqual,
-            _ => return None,
-        })
-    }
-
-    fn holds(self, ordering: Ordering) -> bool {
-        match self {
-            Comparison::Equal => ordering.is_eq(),
-            Comparison::NotEqual => ordering.is_ne(),
-            Comparison::Less => ordering.is_lt(),
-            Comparison::LessOrEqual => ordering.is_le(),
-            Comparison::Greater => ordering.is_gt(),
-            Comparison::GreaterOrEqual => ordering.is_ge(),
-        }
     }
 }
 
@@ -293,15 +187,26 @@ struct Resolver<'a> {
 
 impl Resolver<'_> {
     fn condition(&mut self, expr: &Expr) -> Result<Condition, FilterError> {
+        match expr {
+            Expr::Paren(inner) => self.condition(inner),
+            Expr::Not(inner) => self.condition(inner).map(Box::new).map(Condition::Not),
+            Expr::And(operands) => self.conditions(operands).map(Condition::And),
+            Expr::Or(operands) => self.conditions(operands).map(Condition::Or),
+            _ => self.test(expr),
+        }
+    }
+
+    fn conditions(&mut self, exprs: &[Expr]) -> Result<Vec<Condition>, FilterError> {
+        // A loop takes less stack than `collect`, and this recurses for each level of nesting.
+        let mut conditions = Vec::with_capacity(exprs.len());
+        for expr in exprs {
+            conditions.push(self.condition(expr)?);
+        }
+        Ok(conditions)
+    }
+
+    fn test(&mut self, expr: &Expr) -> Result<Condition, FilterError> {
         Ok(match expr {
-            Expr::Paren(inner) => self.condition(inner)?,
-            Expr::Not(inner) => Condition::Not(Box::new(self.condition(inner)?)),
-            Expr::And(left, right) => {
-                Condition::And(Box::new(self.condition(left)?), Box::new(self.condition(right)?))
-            }
-            Expr::Or(left, right) => {
-                Condition::Or(Box::new(self.condition(left)?), Box::new(self.condition(right)?))
-            }
             Expr::Compare { operator, left, right } => self.comparison(operator, left, right)?,
             Expr::Between { not, left, from, to } => self.between(*not, left, from, to)?,
             Expr::Is { left, not, is_null } => {
@@ -311,9 +216,11 @@ impl Resolver<'_> {
                         "'IS' operator can only be used as 'IS NULL' or 'IS NOT NULL'".to_owned(),
                     ));
                 }
-                Condition::IsNull { field, not: *not }
+                Condition::Test(field, Test::IsNull { not: *not })
             }
-            Expr::Function => return Err(FilterError::unsupported("function expression".to_owned())),
+            Expr::Now(_) | Expr::Function => {
+                return Err(FilterError::unsupported("function expression".to_owned()));
+            }
             Expr::Column(_) => return Err(FilterError::invalid("incomplete expression".to_owned())),
             other => {
                 return Err(FilterError::unsupported(format!("expression of type {}", other.type_name())));
@@ -350,18 +257,19 @@ impl Resolver<'_> {
         if !is_in && matches!(right, Expr::Tuple(_)) {
             return Err(FilterError::invalid(format!("unexpected value type {}", right.type_name())));
         }
-        Ok(match (field.value_type, values.first()) {
-            (_, Some(Value::Text(text))) if is_like => {
-                Condition::Like { field, not, pattern: pattern_of(text)? }
+        let test = match (field.value_type, values.first(), Comparison::parse(operator)) {
+            (_, Some(Value::Text(text)), _) if is_like => Test::Like { not, pattern: pattern_of(text)? },
+            (ValueType::KeywordList, ..) => {
+                Test::ListHas { not, values: texts(values).into_iter().collect() }
             }
-            (ValueType::KeywordList, _) => Condition::ListHas { field, not, values: texts(values) },
-            (_, Some(Value::Text(part))) if is_contains => {
-                Condition::Contains { field, not, part: part.clone() }
-            }
-            (ValueType::Text, _) => Condition::TextHas { field, not, words: texts(values).join(" ") },
-            _ if is_in => Condition::In { field, not, values },
-            _ => Condition::single(field, operator, not, values.into_iter().next()),
-        })
+            (_, Some(Value::Text(part)), _) if is_contains => Test::Contains { not, part: part.clone() },
+            (ValueType::Text, ..) => Test::TextHas { not, words: texts(values).join(" ") },
+            (_, Some(value), Some(comparison)) => Test::Compare { comparison, value: value.clone() },
+            (_, Some(Value::Text(prefix)), _) if !is_in => Test::StartsWith { not, prefix: prefix.clone() },
+            // A status is stored as a number, so `STARTS_WITH` and a full status name means equality.
+            _ => Test::is_in(not, values),
+        };
+        Ok(Condition::Test(field, test))
     }
 
     fn between(&mut self, not: bool, left: &Expr, from: &Expr, to: &Expr) -> Result<Condition, FilterError> {
@@ -373,16 +281,16 @@ impl Resolver<'_> {
             )));
         }
         let (from, to) = (self.value(&field, from)?, self.value(&field, to)?);
-        Ok(Condition::Between { field, not, from, to })
+        Ok(Condition::Test(field, Test::Between { not, from, to }))
     }
 
     fn value(&self, field: &Field, expr: &Expr) -> Result<Value, FilterError> {
-        if let (ValueType::Datetime, Expr::Text(text), Some(now)) = (field.value_type, expr, self.now)
-            && let Some(nanos) = datetime::parse_relative(text, now)
-        {
-            return Ok(Value::Int(nanos));
-        }
-        value_of(field, expr)
+        let relative = match (field.value_type, expr, self.now) {
+            (ValueType::Datetime, Expr::Text(text), Some(now)) => datetime::parse_relative(text, now),
+            (ValueType::Datetime, Expr::Now(shift), Some(now)) => Some(now.0.saturating_add(*shift)),
+            _ => None,
+        };
+        relative.map_or_else(|| value_of(field, expr), |nanos| Ok(Value::Int(nanos)))
     }
 
     fn group_by(&mut self, exprs: &[Expr]) -> Result<Option<Field>, FilterError> {
@@ -440,6 +348,7 @@ impl Resolver<'_> {
             ExecutionKind::Workflows => Field::resolve,
             ExecutionKind::Activities => Field::resolve_of_activity,
             ExecutionKind::Operations => Field::resolve_of_operation,
+            ExecutionKind::Schedules => Field::resolve_of_schedule,
         };
         // Temporal's SQL parser folds this keyword to lower case.
         let folded = if name.eq_ignore_ascii_case("status") { "status" } else { name.as_str() };
@@ -448,17 +357,6 @@ impl Resolver<'_> {
         self.all_divisions |= field.is_namespace_division();
         self.fields.push(field.clone());
         Ok(field)
-    }
-}
-
-impl Condition {
-    fn single(field: Field, operator: &str, not: bool, value: Option<Value>) -> Condition {
-        match (Comparison::parse(operator), value) {
-            (Some(comparison), Some(value)) => Condition::Compare { field, comparison, value },
-            (None, Some(Value::Text(prefix))) => Condition::StartsWith { field, not, prefix },
-            // A status is stored as a number, so `STARTS_WITH` and a full status name means equality.
-            (_, value) => Condition::In { field, not, values: value.into_iter().collect() },
-        }
     }
 }
 
@@ -501,7 +399,7 @@ fn value_of(field: &Field, expr: &Expr) -> Result<Value, FilterError> {
             };
             Err(FilterError::invalid(format!("unary operator not supported in \"{operator}{operand}\"")))
         }
-        Expr::Function => Err(FilterError::unsupported("nested func".to_owned())),
+        Expr::Now(_) | Expr::Function => Err(FilterError::unsupported("nested func".to_owned())),
         Expr::Column(name) => Err(FilterError::unsupported(format!(
             "column name on the right side of comparison expression (did you forget to quote {name:?}?)"
         ))),

@@ -3,7 +3,7 @@
 //! Temporal parses a query as the tail of an SQL statement, and its errors give positions in that statement. Ours do
 //! the same: a position is the offset of the token's end plus one.
 
-use super::filter::FilterError;
+use super::{QUERY_TOKENS_MAX, filter::FilterError};
 
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Token {
@@ -75,6 +75,9 @@ pub(super) fn tokens(query: &str, before: usize) -> Result<Vec<Located>, FilterE
         tokens.push(next);
         if is_end {
             return Ok(tokens);
+        }
+        if tokens.len() > QUERY_TOKENS_MAX {
+            return Err(FilterError::invalid(format!("query has more than {QUERY_TOKENS_MAX} tokens")));
         }
     }
 }

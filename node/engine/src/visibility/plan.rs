@@ -6,8 +6,9 @@
 use everlog_proto::api::enums::v1::WorkflowExecutionStatus;
 
 use super::{
+    condition::{Comparison, Condition, Test},
     fields::{Field, Source},
-    filter::{Comparison, Condition, Filter},
+    filter::Filter,
     index::is_indexed,
     page::{SortKeys, after_close, after_start, is_closed},
     row::Row,
@@ -107,10 +108,7 @@ pub(super) fn row_of_class(workflow_type: &str, status: i32) -> Row {
 
 fn flatten<'a>(condition: &'a Condition, into: &mut Vec<&'a Condition>) {
     match condition {
-        Condition::And(left, right) => {
-            flatten(left, into);
-            flatten(right, into);
-        }
+        Condition::And(operands) => operands.iter().for_each(|operand| flatten(operand, into)),
         conjunct => into.push(conjunct),
     }
 }
@@ -127,26 +125,26 @@ fn rank(path: &AccessPath) -> u8 {
 }
 
 fn path(conjunct: &Condition) -> Option<AccessPath> {
-    let (field, texts) = match conjunct {
-        Condition::StartsWith { field, not: false, prefix } => {
+    let Condition::Test(field, test) = conjunct else { return None };
+    let texts = match test {
+        Test::StartsWith { not: false, prefix } => {
             return field.is_system("WorkflowId").then(|| AccessPath::IdPrefix(prefix.clone()));
         }
-        Condition::Like { field, not: false, pattern } if !pattern.prefix.is_empty() => {
+        Test::Like { not: false, pattern } if !pattern.prefix.is_empty() => {
             return field.is_system("WorkflowId").then(|| AccessPath::IdPrefix(pattern.prefix.clone()));
         }
-        Condition::Compare { field, comparison: Comparison::Equal, value: Value::Text(text) } => {
-            (field, vec![text.clone()])
+        Test::Compare { comparison: Comparison::Equal, value: Value::Text(text) } => {
+            vec![text.clone()]
         }
-        Condition::In { field, not: false, values } => {
+        Test::In { not: false, values } if values.len() <= VALUES_MAX => {
             let text = |value: &Value| if let Value::Text(text) = value { Some(text.clone()) } else { None };
-            (field, values.iter().map(text).collect::<Option<Vec<_>>>()?)
+            values.iter().map(text).collect::<Option<Vec<_>>>()?
         }
-        Condition::ListHas { field, not: false, values } => (field, values.clone()),
+        Test::ListHas { not: false, values } if values.len() <= VALUES_MAX => {
+            values.iter().cloned().collect()
+        }
         _ => return None,
     };
-    if texts.len() > VALUES_MAX {
-        return None;
-    }
     match &field.source {
         Source::System("WorkflowId") => Some(AccessPath::Ids(texts)),
         Source::System("ParentWorkflowId") => Some(AccessPath::Parents(texts)),
@@ -160,19 +158,11 @@ fn path(conjunct: &Condition) -> Option<AccessPath> {
 /// Whether a condition depends only on these fields.
 fn depends_only_on(condition: &Condition, fields: &[&str]) -> bool {
     match condition {
-        Condition::And(left, right) | Condition::Or(left, right) => {
-            depends_only_on(left, fields) && depends_only_on(right, fields)
+        Condition::And(operands) | Condition::Or(operands) => {
+            operands.iter().all(|it| depends_only_on(it, fields))
         }
         Condition::Not(inner) => depends_only_on(inner, fields),
-        Condition::Compare { field, .. }
-        | Condition::In { field, .. }
-        | Condition::Between { field, .. }
-        | Condition::StartsWith { field, .. }
-        | Condition::Like { field, .. }
-        | Condition::Contains { field, .. }
-        | Condition::IsNull { field, .. }
-        | Condition::ListHas { field, .. }
-        | Condition::TextHas { field, .. } => fields.iter().any(|name| field.is_system(name)),
+        Condition::Test(field, _) => fields.iter().any(|name| field.is_system(name)),
     }
 }
 
@@ -193,7 +183,9 @@ impl Span {
     /// Intersects the span with the bounds that a conjunct sets for a field.
     fn narrow(&mut self, conjunct: &Condition, name: &str) {
         let (from, to) = match conjunct {
-            Condition::Compare { field, comparison, value: Value::Int(value) } if field.is_system(name) => {
+            Condition::Test(field, Test::Compare { comparison, value: Value::Int(value) })
+                if field.is_system(name) =>
+            {
                 match comparison {
                     Comparison::Equal => (*value, *value),
                     Comparison::Less | Comparison::LessOrEqual => (i64::MIN, *value),
@@ -201,11 +193,10 @@ impl Span {
                     Comparison::NotEqual => return,
                 }
             }
-            Condition::Between { field, not: false, from: Value::Int(from), to: Value::Int(to) }
-                if field.is_system(name) =>
-            {
-                (*from, *to)
-            }
+            Condition::Test(
+                field,
+                Test::Between { not: false, from: Value::Int(from), to: Value::Int(to) },
+            ) if field.is_system(name) => (*from, *to),
             _ => return,
         };
         self.from = self.from.max(from);
@@ -220,7 +211,7 @@ fn within(conjuncts: &[&Condition]) -> Vec<SortKeys> {
     for conjunct in conjuncts {
         start.narrow(conjunct, "StartTime");
         close.narrow(conjunct, "CloseTime");
-        if let Condition::IsNull { field, not } = conjunct
+        if let Condition::Test(field, Test::IsNull { not }) = conjunct
             && field.is_system("CloseTime")
         {
             open &= !not;

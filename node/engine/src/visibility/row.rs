@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use everlog_proto::{
     api::{
-        common::v1::{Memo, Payload, SearchAttributes, WorkflowExecution, WorkflowType},
+        common::v1::{Memo, Payload, Priority, SearchAttributes, WorkflowExecution, WorkflowType},
         workflow::v1::WorkflowExecutionInfo,
     },
     encode_ordered,
@@ -13,11 +13,13 @@ use prost::Message;
 use serde::{Deserialize, Serialize};
 
 use super::{
+    attributes::{FAIRNESS_KEY, PRIORITY_KEY},
     fields::OperationField,
     json::{self, Json},
 };
 use crate::base::{
     codec::{self, CodecError, Proto},
+    payload,
     time::{Time, proto_duration},
 };
 
@@ -92,6 +94,21 @@ impl Row {
             task_queue: self.task_queue.clone(),
             ..WorkflowExecutionInfo::default()
         }
+    }
+
+    /// Sets the attributes of a priority. Each is absent if the priority leaves it at its default.
+    pub(crate) fn with_priority(mut self, priority: Option<&Priority>) -> Row {
+        let (key, fairness_key) = priority.map_or((0, ""), |it| (it.priority_key, it.fairness_key.as_str()));
+        for (name, value) in [
+            (PRIORITY_KEY, (key != 0).then(|| payload::attribute("Int", key.to_string()))),
+            (FAIRNESS_KEY, (!fairness_key.is_empty()).then(|| payload::keyword(fairness_key))),
+        ] {
+            match value {
+                Some(value) => self.search_attributes.insert(name.to_owned(), encode_ordered(&value).into()),
+                None => self.search_attributes.remove(name),
+            };
+        }
+        self
     }
 
     /// The search attribute of this name, as it was set.

@@ -170,6 +170,11 @@ fn extensions_of_the_query_language() {
         (Match, long.as_str()),
         (Match, "StartTime BETWEEN 'now-7ns' AND 'now'"),
         (Match, "Moment < 'now-900d'"),
+        (Match, "StartTime BETWEEN NOW() - '9ns' + '2ns' AND now()"),
+        (Match, "Moment < NOW() - '900d'"),
+        (Match, "Moment < NOW() - 'long'"),
+        (Match, "Moment < NOW() * '2s'"),
+        (Match, "Num < NOW()"),
         (Match, "WorkflowId = 'now'"),
         (Match, "Num > 0 LIMIT 1"),
         (Match, "Num > 0 ORDER BY Num"),
@@ -254,21 +259,28 @@ fn queries_are_limited() {
     let nested = |levels: usize| format!("{}WorkflowId = 'a'{}", "(".repeat(levels), ")".repeat(levels));
     let negated = |levels: usize| format!("{}WorkflowId = 'a'", "NOT ".repeat(levels));
     let signs = |count: usize| format!("Num = {}5", "- ".repeat(count));
+    // Each way to recurse, on a stack of the size that the server's threads have.
+    let deepest =
+        |open: &str| format!("{}Num = 5{}", open.repeat(QUERY_DEPTH_MAX), ")".repeat(QUERY_DEPTH_MAX));
     let terms = |count: usize| vec!["WorkflowId = 'a'"; count].join(" OR ");
     let values = |count: usize| format!("WorkflowId IN ({})", vec!["'a'"; count].join(","));
     let cases = [
         nested(QUERY_DEPTH_MAX),
         nested(QUERY_DEPTH_MAX + 1),
         nested(1_000_000 / 64),
-        negated(QUERY_DEPTH_MAX),
-        negated(QUERY_DEPTH_MAX + 1),
+        negated(100_000),
+        negated(100_001),
+        deepest("Num = 0 OR Num > 0 AND NOT ("),
+        deepest("Num = -("),
+        deepest("Num IN (f("),
+        deepest("Num BETWEEN 1 AND 1 + f("),
         signs(QUERY_DEPTH_MAX),
         signs(QUERY_DEPTH_MAX + 1),
         terms(QUERY_TERMS_MAX),
         terms(QUERY_TERMS_MAX + 1),
-        values(QUERY_IN_VALUES_MAX),
-        values(QUERY_IN_VALUES_MAX + 1),
-        format!("WorkflowId = '{}'", "x".repeat(QUERY_BYTES_MAX)),
+        values(100_000),
+        values(QUERY_TOKENS_MAX / 2),
+        format!("WorkflowId = '{}'", "x".repeat(1 << 20)),
     ];
     let answers: Vec<String> =
         cases.iter().map(|query| format!("{:.30}: {}\n", query, found(query))).collect();
@@ -426,4 +438,15 @@ fn counts_are_answered_in_groups() {
     let expected = [("Running", 6), ("Failed", 1), ("Terminated", 2)];
     assert_eq!(groups, expected.map(|(name, count)| (format!("{name:?}"), count)));
     assert_eq!(response.groups[0].group_values[0].metadata["type"], b"Keyword");
+}
+
+#[test]
+fn a_long_query_reads_fewer_rows_at_once() {
+    let reads = |term: &str, count| {
+        Filter::parse(&vec![term; count].join(" OR "), &attributes()).unwrap().scale_reads(1000)
+    };
+    assert_eq!(
+        [reads("Num = 1", 1000), reads("Num = 1", 10_000), reads("Kw LIKE '%a'", 10_000)],
+        [1000, 100, 7]
+    );
 }

@@ -4,10 +4,11 @@
 //! then reports exactly what is unsupported.
 
 use super::{
-    QUERY_BYTES_MAX, QUERY_DEPTH_MAX, QUERY_IN_VALUES_MAX, QUERY_TERMS_MAX,
+    QUERY_DEPTH_MAX, QUERY_TERMS_MAX,
     filter::FilterError,
     lexer::{Located, Token, is_reserved, tokens},
 };
+use crate::base::go_duration;
 
 /// The SQL text that Temporal prepends to a query, which shifts error positions.
 const STATEMENT: &str = "select * from table1 ";
@@ -15,6 +16,8 @@ const BATCH_STATEMENT: &str = "select * from dummy ";
 const WHERE: &str = "where ";
 /// A column, its table, and its database.
 const NAME_PARTS_MAX: usize = 3;
+/// Maximum number of comparisons in a query over workers, which is evaluated for all of them at once.
+const WORKER_TERMS_MAX: usize = 1024;
 
 #[derive(Debug, Default, PartialEq)]
 pub(crate) struct Statement {
@@ -27,8 +30,8 @@ pub(crate) struct Statement {
 
 #[derive(Debug, PartialEq)]
 pub(crate) enum Expr {
-    Or(Box<Expr>, Box<Expr>),
-    And(Box<Expr>, Box<Expr>),
+    Or(Vec<Expr>),
+    And(Vec<Expr>),
     Not(Box<Expr>),
     Paren(Box<Expr>),
     Compare {
@@ -54,6 +57,8 @@ pub(crate) enum Expr {
     Bool(bool),
     Null,
     Tuple(Vec<Expr>),
+    /// `NOW()`, shifted by this many nanoseconds.
+    Now(i64),
     Function,
     Unary(&'static str, Box<Expr>),
     Binary,
@@ -75,7 +80,7 @@ impl Expr {
             Expr::Bool(_) => "sqlparser.BoolVal",
             Expr::Null => "*sqlparser.NullVal",
             Expr::Tuple(_) => "sqlparser.ValTuple",
-            Expr::Function => "*sqlparser.FuncExpr",
+            Expr::Now(_) | Expr::Function => "*sqlparser.FuncExpr",
             Expr::Unary(..) => "*sqlparser.UnaryExpr",
             Expr::Binary => "*sqlparser.BinaryExpr",
         }
@@ -83,9 +88,6 @@ impl Expr {
 }
 
 pub(super) fn parse(query: &str) -> Result<Statement, FilterError> {
-    if query.len() > QUERY_BYTES_MAX {
-        return Err(FilterError::invalid(format!("query is longer than {QUERY_BYTES_MAX} bytes")));
-    }
     let query = query.trim();
     if query.is_empty() {
         return Ok(Statement::default());
@@ -94,14 +96,11 @@ pub(super) fn parse(query: &str) -> Result<Statement, FilterError> {
     let is_limit = query.split_whitespace().next().is_some_and(|word| word.eq_ignore_ascii_case("limit"));
     let has_condition = !begins("order by") && !begins("group by") && !is_limit;
     let before = STATEMENT.len() + if has_condition { WHERE.len() } else { 0 };
-    parsed(tokens(query, before)?, before, has_condition)
+    parsed(tokens(query, before)?, before, has_condition, QUERY_TERMS_MAX)
 }
 
 /// Parses a query over workers, which must have a condition. `status` is case-insensitive there.
 pub(crate) fn parse_condition(query: &str) -> Result<Statement, FilterError> {
-    if query.len() > QUERY_BYTES_MAX {
-        return Err(FilterError::invalid(format!("query is longer than {QUERY_BYTES_MAX} bytes")));
-    }
     match query.trim() {
         // Temporal prepends nothing to an empty query.
         "" => Err(FilterError::malformed("syntax error at position 1".to_owned())),
@@ -111,7 +110,7 @@ pub(crate) fn parse_condition(query: &str) -> Result<Statement, FilterError> {
             for located in tokens.iter_mut().filter(|located| located.token.is_keyword("status")) {
                 located.token = Token::Word("status".to_owned());
             }
-            parsed(tokens, before, true)
+            parsed(tokens, before, true, WORKER_TERMS_MAX)
         }
     }
 }
@@ -119,16 +118,18 @@ pub(crate) fn parse_condition(query: &str) -> Result<Statement, FilterError> {
 /// Checks the syntax of a batch operation's query. Error positions differ from those of a list, because Temporal uses
 /// another statement prefix and does not trim the query.
 pub fn check_batch(query: &str) -> Result<(), FilterError> {
-    if query.len() > QUERY_BYTES_MAX {
-        return Err(FilterError::invalid(format!("query is longer than {QUERY_BYTES_MAX} bytes")));
-    }
     let before = BATCH_STATEMENT.len() + WHERE.len();
-    parsed(tokens(query, before)?, before, true).map(|_| ())
+    parsed(tokens(query, before)?, before, true, QUERY_TERMS_MAX).map(|_| ())
 }
 
 /// Parses tokens. `before` is the length of the statement before the query.
-fn parsed(tokens: Vec<Located>, before: usize, has_condition: bool) -> Result<Statement, FilterError> {
-    let mut parser = Parser { tokens, at: 0, before, depth: 0, terms: 0 };
+fn parsed(
+    tokens: Vec<Located>,
+    before: usize,
+    has_condition: bool,
+    terms_max: usize,
+) -> Result<Statement, FilterError> {
+    let mut parser = Parser { tokens, at: 0, before, depth: 0, terms: 0, terms_max };
     parser.statement(has_condition)
 }
 
@@ -138,6 +139,7 @@ struct Parser {
     before: usize,
     depth: usize,
     terms: usize,
+    terms_max: usize,
 }
 
 impl Parser {
@@ -167,34 +169,44 @@ impl Parser {
     }
 
     fn or(&mut self) -> Result<Expr, FilterError> {
-        let mut left = self.and()?;
-        while self.eat("or") || self.eat_symbol("||") {
-            left = Expr::Or(Box::new(left), Box::new(self.and()?));
-        }
-        Ok(left)
+        self.chain("or", "||", Parser::and, Expr::Or)
     }
 
     fn and(&mut self) -> Result<Expr, FilterError> {
-        let mut left = self.not()?;
-        while self.eat("and") || self.eat_symbol("&&") {
-            left = Expr::And(Box::new(left), Box::new(self.not()?));
+        self.chain("and", "&&", Parser::not, Expr::And)
+    }
+
+    /// Operands that one operator joins. They become one node, so that a long chain is not a deep tree.
+    fn chain(
+        &mut self,
+        keyword: &str,
+        symbol: &str,
+        operand: fn(&mut Parser) -> Result<Expr, FilterError>,
+        join: fn(Vec<Expr>) -> Expr,
+    ) -> Result<Expr, FilterError> {
+        let mut operands = Vec::new();
+        while operands.is_empty() || self.eat(keyword) || self.eat_symbol(symbol) {
+            operands.push(operand(self)?);
         }
-        Ok(left)
+        Ok(if operands.len() == 1 { operands.remove(0) } else { join(operands) })
     }
 
     fn not(&mut self) -> Result<Expr, FilterError> {
-        if !self.eat("not") {
-            return self.predicate();
+        let mut is_negated = false;
+        while self.eat("not") {
+            is_negated = !is_negated;
         }
-        self.nested(|parser| Ok(Expr::Not(Box::new(parser.not()?))))
+        let left = self.operand()?;
+        self.predicate(Box::new(left))
+            .map(|inner| if is_negated { Expr::Not(Box::new(inner)) } else { inner })
     }
 
-    fn predicate(&mut self) -> Result<Expr, FilterError> {
-        self.terms += 1;
-        if self.terms > QUERY_TERMS_MAX {
-            return Err(FilterError::invalid(format!("query has more than {QUERY_TERMS_MAX} terms")));
+    /// The rest of a predicate after its first operand.
+    fn predicate(&mut self, left: Box<Expr>) -> Result<Expr, FilterError> {
+        self.terms += usize::from(!matches!(*left, Expr::Paren(_)));
+        if self.terms > self.terms_max {
+            return Err(FilterError::invalid(format!("query has more than {} terms", self.terms_max)));
         }
-        let left = Box::new(self.operand()?);
         for (symbol, operator) in [
             ("=", "="),
             ("!=", "!="),
@@ -248,9 +260,10 @@ impl Parser {
     /// A value, a name, or an arithmetic expression.
     fn operand(&mut self) -> Result<Expr, FilterError> {
         let mut operand = self.primary()?;
-        while ["+", "-", "*", "/", "%", "^", "&", "|"].iter().any(|symbol| self.eat_symbol(symbol)) {
-            self.primary()?;
-            operand = Expr::Binary;
+        while let Some(operator) =
+            ["+", "-", "*", "/", "%", "^", "&", "|"].iter().find(|symbol| self.eat_symbol(symbol))
+        {
+            operand = binary(&operand, operator, &self.primary()?)?;
         }
         Ok(operand)
     }
@@ -295,6 +308,8 @@ impl Parser {
             if !self.eat_symbol(")") {
                 self.nested(|parser| parser.list())?;
                 self.symbol(")")?;
+            } else if matches!(&parts[..], [name] if name.eq_ignore_ascii_case("now")) {
+                return Ok(Expr::Now(0));
             }
             return Ok(Expr::Function);
         }
@@ -312,9 +327,6 @@ impl Parser {
         self.symbol("(")?;
         let mut values = Vec::new();
         loop {
-            if values.len() == QUERY_IN_VALUES_MAX {
-                return Err(FilterError::invalid(format!("IN has more than {QUERY_IN_VALUES_MAX} values")));
-            }
             values.push(self.operand()?);
             if !self.eat_symbol(",") {
                 break;
@@ -375,6 +387,16 @@ impl Parser {
     fn unexpected(&self) -> FilterError {
         self.tokens[self.at].unexpected(self.before)
     }
+}
+
+/// Builds a binary expression, folding a duration into `NOW()`.
+fn binary(left: &Expr, operator: &str, right: &Expr) -> Result<Expr, FilterError> {
+    let (Expr::Now(shift), "+" | "-", Expr::Text(text)) = (left, operator, right) else {
+        return Ok(Expr::Binary);
+    };
+    let nanos = go_duration::parse(text).or_else(|| go_duration::parse_clock(text));
+    let nanos = nanos.ok_or_else(|| FilterError::invalid(format!("unable to parse duration '{text}'")))?;
+    Ok(Expr::Now(if operator == "+" { shift.saturating_add(nanos) } else { shift.saturating_sub(nanos) }))
 }
 
 /// Builds a unary expression, folding a sign into a number.

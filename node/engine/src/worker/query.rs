@@ -45,8 +45,12 @@ impl WorkerQuery {
 /// Evaluates a condition. Returns `None` on a semantic error.
 fn holds(expr: &Expr, worker: &WorkerHeartbeat) -> Option<bool> {
     match expr {
-        Expr::And(left, right) => Some(holds(left, worker)? && holds(right, worker)?),
-        Expr::Or(left, right) => Some(holds(left, worker)? || holds(right, worker)?),
+        Expr::And(all) => {
+            all.iter().map(|it| holds(it, worker)).find(|it| *it != Some(true)).unwrap_or(Some(true))
+        }
+        Expr::Or(any) => {
+            any.iter().map(|it| holds(it, worker)).find(|it| *it != Some(false)).unwrap_or(Some(false))
+        }
         Expr::Paren(inner) => holds(inner, worker),
         Expr::Compare { operator, left, right } => match Field::of(left)?.value(worker) {
             Value::Text(found) => compare_texts(operator, &found, text(right)?),

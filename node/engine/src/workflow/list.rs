@@ -45,10 +45,11 @@ impl Row {
             root_run_id,
             first_run_id: start.first_execution_run_id.clone(),
         }
+        .with_priority(start.priority.as_ref())
     }
 
-    /// Whether two states of a run have the same visibility row. Most changes do not affect it, and the fields from the
-    /// first event never change.
+    /// Whether two states of a run have the same visibility row. Most changes do not affect it, and of the fields from
+    /// the first event only the priority changes.
     pub fn is_same(before: &Execution, after: &Execution) -> bool {
         before.status == after.status
             && before.close_time == after.close_time
@@ -57,6 +58,7 @@ impl Row {
             // Only the row of a closed run has the history length and size.
             && (after.close_time.is_none() || before.version == after.version)
             && before.visible == after.visible
+            && before.start.priority == after.start.priority
             && before.builds == after.builds
             && before.versioning == after.versioning
             && before.pauses == after.pauses

@@ -6,7 +6,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use anyhow::{Context, Result, anyhow, bail, ensure};
+use anyhow::{Context, Result, anyhow, ensure};
 use clap::Args;
 use everlog_engine::base::{
     event::{event_type, is_close},
@@ -38,9 +38,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Args)]
 pub(super) struct Selection {
-    /// Select only the runs of this workflow ID.
+    /// Select only the runs of this workflow ID. With files: the ID of the histories that contain none.
     #[arg(long, value_name = "ID", conflicts_with = "query")]
-    workflow_id: Option<String>,
+    pub workflow_id: Option<String>,
     /// Select only the runs that match this query, as in `temporal workflow list --query`.
     #[arg(long)]
     query: Option<String>,
@@ -48,7 +48,8 @@ pub(super) struct Selection {
 
 pub(super) enum Source {
     Server(Client, Selection),
-    Files(Vec<PathBuf>),
+    /// With the workflow id for histories that lack one, as those of older servers do.
+    Files(Vec<PathBuf>, Option<String>),
 }
 
 /// The attributes of a run that determine the processing order.
@@ -80,14 +81,17 @@ impl fmt::Display for Listed {
 
 impl Source {
     pub(super) async fn list(&self) -> Result<Vec<Listed>> {
-        let paths = match self {
+        let (paths, id) = match self {
             Source::Server(client, selection) => return list(client, selection).await,
-            Source::Files(paths) => paths,
+            Source::Files(paths, id) => (paths, id.as_deref()),
         };
         let mut listed = Vec::new();
         for path in paths {
             listed.extend(
-                files_in(path).with_context(|| path.display().to_string())?.into_iter().map(list_file),
+                files_in(path)
+                    .with_context(|| path.display().to_string())?
+                    .into_iter()
+                    .map(|file| list_file(file, id)),
             );
         }
         Ok(listed)
@@ -96,7 +100,7 @@ impl Source {
     pub(super) async fn read(&self, listed: &Listed) -> Result<Run> {
         match self {
             Source::Server(client, _) => read(client, &listed.execution).await,
-            Source::Files(_) => read_file(&listed.file),
+            Source::Files(_, id) => read_file(&listed.file, id.as_deref()),
         }
     }
 }
@@ -175,8 +179,8 @@ async fn call<Response: prost::Message + Default + 'static>(
 }
 
 /// Lists an unreadable file too; the error is reported when the run is read.
-fn list_file(file: PathBuf) -> Listed {
-    let Ok(Run { execution, history, .. }) = read_file(&file) else {
+fn list_file(file: PathBuf, workflow_id: Option<&str>) -> Listed {
+    let Ok(Run { execution, history, .. }) = read_file(&file, workflow_id) else {
         return Listed { file, ..Listed::default() };
     };
     let parent = match history.events.first().and_then(|event| event.attributes.as_ref()) {
@@ -189,7 +193,7 @@ fn list_file(file: PathBuf) -> Listed {
     Listed { execution, parent: parent.map(|parent| parent.workflow_id), end, file }
 }
 
-fn read_file(file: &Path) -> Result<Run> {
+fn read_file(file: &Path, workflow_id: Option<&str>) -> Result<Run> {
     let history: History =
         message_of_json(&fs::read_to_string(file)?).map_err(|why| anyhow!("not a history: {why}"))?;
     let beside = file.with_extension(DESCRIPTION_EXTENSION);
@@ -199,12 +203,27 @@ fn read_file(file: &Path) -> Result<Run> {
         false => Default::default(),
     };
     let described = description.workflow_execution_info.as_ref().and_then(|info| info.execution.clone());
-    let execution = described.map_or_else(|| execution_of(&history), Ok)?;
+    let mut execution = described.unwrap_or_else(|| execution_of(&history));
+    if execution.workflow_id.is_empty() {
+        let name = file.file_stem().unwrap_or_default().to_string_lossy();
+        execution.workflow_id = workflow_id.unwrap_or(&name).to_owned();
+    }
+    ensure!(
+        workflow_id.is_none_or(|id| id == execution.workflow_id),
+        "it is a run of {:?}, not of --workflow-id",
+        execution.workflow_id
+    );
+    if uuid::Uuid::try_parse(&execution.run_id).is_err() {
+        // Derived from the first event, so that a repeated import finds the run.
+        let first = history.events.first().map(everlog_proto::encode_ordered).unwrap_or_default();
+        let hash = ring::digest::digest(&ring::digest::SHA256, &first);
+        execution.run_id = uuid::Uuid::from_slice(&hash.as_ref()[..16])?.to_string();
+    }
     Ok(Run { execution, history, description })
 }
 
 /// Derives the execution from a history: the original run, or the run that the last reset created.
-fn execution_of(history: &History) -> Result<WorkflowExecution> {
+fn execution_of(history: &History) -> WorkflowExecution {
     let mut named = WorkflowExecution::default();
     for event in &history.events {
         match &event.attributes {
@@ -218,8 +237,22 @@ fn execution_of(history: &History) -> Result<WorkflowExecution> {
             _ => {}
         }
     }
-    if named.workflow_id.is_empty() || named.run_id.is_empty() {
-        bail!("the history contains no workflow id or run id");
+    named
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_history_of_an_older_server_gets_its_ids() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("order-7.json");
+        let event =
+            r#"{"eventType": "WorkflowExecutionStarted", "workflowExecutionStartedEventAttributes": {}}"#;
+        fs::write(&file, format!(r#"{{"events": [{event}]}}"#)).unwrap();
+        let [by_file, by_flag] = [None, Some("given")].map(|id| read_file(&file, id).unwrap().execution);
+        assert_eq!([&by_file.workflow_id, &by_flag.workflow_id], ["order-7", "given"]);
+        assert!(by_file.run_id == by_flag.run_id && uuid::Uuid::try_parse(&by_file.run_id).is_ok());
     }
-    Ok(named)
 }

@@ -243,6 +243,11 @@ impl External {
             reply.is_truncated = reply.body.len() + chunk.len() > bytes_max;
             reply.body.extend_from_slice(if reply.is_truncated { &[] } else { &chunk });
         }
+        if !reply.is_truncated {
+            let content = content::decompress(&reply.headers, &reply.body, bytes_max);
+            reply.body = content.ok_or_else(|| transient("invalid gzip in the response"))?.into_owned();
+            reply.is_truncated = reply.body.len() > bytes_max;
+        }
         Ok(reply)
     }
 

@@ -21,6 +21,7 @@ from ..commands import (
 from ..lowered import (
     ATTRIBUTES_BYTES,
     ATTRIBUTE_BYTES,
+    CALLBACK_BYTES,
     FAIRNESS_OVERRIDES,
     MEMO_BYTES,
     NEXUS_HEADER_BYTES,
@@ -308,3 +309,11 @@ def poller_history(t):
 
     t.note("pollers", pollers())
     t.until(lambda: pollers() == 0, "an empty list")
+
+
+@script(lowered=True)
+def size_of_a_callback(t):
+    """The URL and the header of a callback."""
+    long = "x" * CALLBACK_BYTES
+    for nexus in ({"url": f"http://{long}"}, {"url": "temporal://system", "header": {"k": long}}):
+        t.start(completion_callbacks=[{"nexus": nexus}])

@@ -112,6 +112,15 @@ def created_paused_with_a_patch(t):
     delete(t)
 
 
+@script
+def described_after_a_trigger(t):
+    """The description has the action of a trigger that was just acknowledged."""
+    for name in map(t.other, "abc"):
+        create(t, schedule_id=name, action_fields={"workflow_id": name}, initial_patch={"trigger_immediately": {}})
+        t.note("actions", len(t.quiet("DescribeSchedule", schedule_id=name).info.recent_actions))
+        delete(t, name)
+
+
 @script(heavy=True)
 def rejected_requests(t):
     """Missing names, too long ones, too much data."""

@@ -166,6 +166,26 @@ def more_words(t):
     t.call("CountWorkflowExecutions", query=mine(t) + " GROUP BY WorkflowType")
 
 
+@script(seconds=2, heavy=True)
+def generated_filters(t):
+    """Filters as programs write them: long chains, long lists and deep nesting."""
+    several(t)
+    ids = [f"'{t.other(name)}'" for name in (*range(300), "b", "d")]
+    for label, query in (
+        ("chain", " OR ".join(f"WorkflowId STARTS_WITH {each}" for each in ids)),
+        ("list", f"WorkflowId IN ({', '.join(ids * 5)})"),
+        ("nested", "(" * 199 + f"WorkflowId = {ids[-1]}" + ")" * 199),
+    ):
+        t.note(label, t.quiet("CountWorkflowExecutions", query=query).count)
+
+
+@script
+def attributes_of_the_server(t):
+    """A start cannot claim a version."""
+    for name, value in (("TemporalWorkerDeploymentVersion", "shop:7"), ("TemporalExternalPayloadCount", 1)):
+        t.start(search_attributes={"indexed_fields": {name: payload(value)}})
+
+
 @script
 def rejected_requests(t):
     """Unknown and empty namespaces."""

@@ -5,8 +5,10 @@ import os
 from datetime import timedelta
 
 from temporalio import activity, workflow
+from temporalio.api.operatorservice.v1 import AddSearchAttributesRequest
 from temporalio.api.testservice.v1 import SleepUntilRequest, UnlockTimeSkippingRequest
-from temporalio.common import SearchAttributeKey, SearchAttributePair, TypedSearchAttributes
+from temporalio.client import Client
+from temporalio.common import Priority, SearchAttributeKey, SearchAttributePair, TypedSearchAttributes
 from temporalio.testing import WorkflowEnvironment
 from temporalio.worker import Worker
 
@@ -35,6 +37,17 @@ class Subscription:
         return charged
 
 
+@workflow.defn
+class Race:
+    @workflow.run
+    async def run(self) -> str:
+        timer = asyncio.create_task(asyncio.sleep(MONTH.total_seconds()))
+        slow = workflow.start_activity("slow", start_to_close_timeout=12 * MONTH)
+        done, _ = await workflow.wait([timer, slow], return_when=asyncio.FIRST_COMPLETED)
+        await slow
+        return "timer" if timer in done else "activity"
+
+
 def worker(environment, env):
     return Worker(environment.client, task_queue=env.queue, workflows=[Subscription], activities=[charge])
 
@@ -55,6 +68,49 @@ async def time_skipping(env):
         await environment.client.test_service.unlock_time_skipping(UnlockTimeSkippingRequest())
         await environment.client.test_service.sleep_until(SleepUntilRequest(timestamp=begun + 15 * MONTH))
         assert await environment.get_current_time() - begun >= 15 * MONTH
+
+
+async def sleep_in_an_activity(env):
+    """A mock activity lets time pass. The clock stops with the result, although another workflow waits for it."""
+    environment = await WorkflowEnvironment.start_time_skipping(test_server_existing_path=BINARY)
+
+    @activity.defn
+    async def slow() -> None:
+        await environment.sleep(2 * MONTH)
+
+    client = environment.client
+    async with environment, Worker(client, task_queue=env.queue, workflows=[Race], activities=[slow]):
+        await client.start_workflow("Later", id=env.id("later"), task_queue="other", start_delay=24 * MONTH)
+        begun = await environment.get_current_time()
+        equal(await client.execute_workflow(Race.run, id=env.id(), task_queue=env.queue), "timer")
+        equal((await environment.get_current_time() - begun) // MONTH, 2)
+
+
+async def any_namespace(env):
+    """Every namespace exists, with the test server's search attributes and those added without a namespace."""
+    async with await WorkflowEnvironment.start_time_skipping(test_server_existing_path=BINARY) as environment:
+        added = AddSearchAttributesRequest(search_attributes={CUSTOMER.name: "INDEXED_VALUE_TYPE_KEYWORD"})
+        await environment.client.operator_service.add_search_attributes(added)
+        client = Client(environment.client.service_client, namespace="UnitTest")
+        keys = (CUSTOMER, SearchAttributeKey.for_keyword("CustomKeywordField"))
+        attributes = TypedSearchAttributes([SearchAttributePair(key, "Ada") for key in keys])
+        await client.start_workflow("Any", id=env.id(), task_queue=env.queue, search_attributes=attributes)
+        equal((await client.count_workflows("Customer = 'Ada' AND CustomKeywordField = 'Ada'")).count, 1)
+
+
+async def newer_filters(env):
+    """Filters by priority and by `NOW()`, which the reference server does not have yet."""
+    async with await WorkflowEnvironment.start_time_skipping(test_server_existing_path=BINARY) as environment:
+        client, options = environment.client, {"task_queue": env.queue, "start_delay": 12 * MONTH}
+        await client.start_workflow("Any", id="old", priority=Priority(1, fairness_key="ada"), **options)
+        await environment.sleep(MONTH)
+        await client.start_workflow("Any", id="new", **options)
+        for query, found in (
+            ("TemporalPriorityKey < 3 AND TemporalFairnessKey = 'ada'", "old"),
+            ("TemporalPriorityKey IS NULL", "new"),
+            ("StartTime > NOW() - '1d'", "new"),
+        ):
+            equal([run.id async for run in client.list_workflows(query)], [found])
 
 
 async def time_of_each_workflow(env):
@@ -96,5 +152,8 @@ async def development_server(env):
 
 if BINARY:
     case(time_skipping, worker=False)
+    case(sleep_in_an_activity, worker=False)
+    case(any_namespace, worker=False)
+    case(newer_filters, worker=False)
     case(time_of_each_workflow, worker=False)
     case(development_server, worker=False)

@@ -147,14 +147,7 @@ pub(super) async fn admit(call: Call, request: &dyn ApiRequest) -> Result<(Scope
             let counted = shared.rates.wait(&namespace.id, call.operation, api.waiting_calls_max);
             waiting = Some(counted.ok_or_else(status::too_many_polls)?);
         }
-        let class = request.class();
-        let rate = match class {
-            Class::Execution => api.rate(),
-            Class::Visibility => api.visibility_rate(),
-        };
-        if !shared.rates.admit(&namespace.id, class, rate, shared.backend.node.now()) {
-            return Err(status::rate_limited());
-        }
+        shared.check_rates(&namespace, request.class())?;
         call.client.check()?;
         if request.is_new_work() && shared.backend.node.is_low_on_disk() {
             return Err(status::low_disk_space());

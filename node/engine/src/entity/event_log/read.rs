@@ -148,7 +148,8 @@ impl Query {
         let is_full = |page: &Page, bytes| {
             page.events.len() >= self.events_max.div_ceil(shards) || bytes >= PAGE_BYTES_MAX / shards
         };
-        while read_bytes < READ_BYTES_MAX && !is_full(&page, found_bytes) {
+        let read_bytes_max = filter.scale_reads(READ_BYTES_MAX);
+        while read_bytes < read_bytes_max && !is_full(&page, found_bytes) {
             let times = sources.iter_mut().enumerate().filter_map(|(index, (_, records))| {
                 Some((records.peek()?.as_ref().map_or(Time(i64::MIN), |row| row.at), index))
             });

@@ -159,7 +159,7 @@ fn schedule(id: &str, words: &[&str]) -> Schedule {
         pause_on_failure: words.contains(&"pause-on-failure"),
         ..SchedulePolicies::default()
     };
-    fill_in_policies(&mut policies);
+    fill_in_policies(&mut policies, &Default::default());
     let action = NewWorkflowExecutionInfo {
         workflow_id: word(words, "workflow").unwrap_or(id).into(),
         workflow_type: Some(WorkflowType { name: "Type".into() }),
