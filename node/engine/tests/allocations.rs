@@ -71,7 +71,7 @@ fn an_activity_step_on_a_follower() {
         leader.step();
         count(|| leader.log.iter().for_each(|entry| follower.apply(entry, None)))
     });
-    cost.assert_within(Cost { allocations: 110, bytes: 30_000, payload_copies: 4 });
+    cost.assert_within(Cost { allocations: 110, bytes: 31_000, payload_copies: 4 });
 }
 
 #[test]

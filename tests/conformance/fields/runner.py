@@ -12,7 +12,7 @@ from harness.report import Result, selected
 
 from .table import Watched, claims
 
-# Without its page token, a script would read the first page for ever.
+# Without its page token, a script would read the first page forever.
 CALLS_MAX = 500
 
 

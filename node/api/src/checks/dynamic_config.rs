@@ -220,6 +220,8 @@ pub enum Error {
     UnknownKey { key: String },
     #[error("`{key}` is always true in this server")]
     AlwaysOn { key: String },
+    #[error("`{key}` is a table, not a setting: put the whole key in quotes, as in \"{key}.name\" = 1")]
+    Unquoted { key: String },
     #[error("`{key}` is a limit that this server does not enforce: remove it, or see docs/configuration.md")]
     NotEnforced { key: String },
     #[error("`{key}` cannot be {value}: {expected} is expected")]
@@ -257,6 +259,10 @@ impl DynamicConfig {
             let (key, text) = (key.as_ref(), value.as_ref());
             let value = serde_json::from_str(text).unwrap_or_else(|_| Value::String(text.to_owned()));
             let Some(setting) = find(key) else {
+                // TOML reads a dotted key without quotes as a table.
+                if value.is_object() && !key.contains('.') {
+                    return Err(Error::Unquoted { key: key.to_owned() });
+                }
                 if is_unenforced_limit(key) && restricts(&value) {
                     return Err(Error::NotEnforced { key: key.to_owned() });
                 }
@@ -762,6 +768,7 @@ mod tests {
     #[test]
     fn a_limit_takes_effect_or_stops_the_start() {
         let document = include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/configuration.md"));
+        assert!(matches!(read(&[("limit", r#"{"maxIDLength": 5}"#)]), Err(Error::Unquoted { .. })));
         assert!(NOT_ENFORCED.iter().all(|prefix| document.contains(&format!("`{prefix}"))));
         for pair in [
             (

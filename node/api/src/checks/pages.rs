@@ -13,10 +13,17 @@ use everlog_engine::{
     base::{key::RunKey, token::TaskToken},
     shard::REQUEST_RECORDS_BYTES_MAX,
 };
-use everlog_proto::{api::command::v1::Command, prost::Message};
+use everlog_proto::{
+    api::command::v1::Command,
+    prost::{
+        Message, Name as _,
+        encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field},
+    },
+};
+use prost_reflect::{Kind, MessageDescriptor};
 use tokio::task::AbortHandle;
 
-use crate::checks::dynamic_config::ApiLimits;
+use crate::{checks::dynamic_config::ApiLimits, proto::POOL};
 
 /// Maximum number of pages of a completion, as in Temporal.
 pub(crate) const PAGES_MAX: i32 = 1024;
@@ -24,6 +31,9 @@ pub(crate) const PAGES_MAX: i32 = 1024;
 const TASK_BYTES_MAX: usize = REQUEST_RECORDS_BYTES_MAX - (8 << 20);
 /// Maximum number of the buffered commands of a task. A decoded command takes a kilobyte, however short it is.
 const TASK_COMMANDS_MAX: usize = 1 << 16;
+/// Maximum number of fields in those commands, at any depth: as many as fit into one request. An empty payload takes
+/// two bytes, but 120 when it is decoded.
+const TASK_FIELDS_MAX: usize = everlog_common::limits::REQUEST_BYTES_MAX / 2;
 /// The smallest budget of a node. Half of it, the default share of a namespace, holds the largest completion.
 const NODE_BYTES_MIN: usize = 128 << 20;
 /// The memory that is charged in addition to the encoded commands.
@@ -38,6 +48,28 @@ pub(crate) fn task_bytes_max(limits: &ApiLimits) -> usize {
 /// Applies a maximum to a limit for which zero means unlimited.
 fn capped(limit: usize, maximum: usize) -> usize {
     if limit == 0 { maximum } else { limit.min(maximum) }
+}
+
+/// Counts the fields of a well-formed message and of the messages in it.
+fn count_fields(mut encoded: &[u8], kind: &MessageDescriptor) -> usize {
+    let mut count = 0;
+    while !encoded.is_empty()
+        && let Ok((number, wire_type)) = decode_key(&mut encoded)
+    {
+        let field = encoded;
+        if skip_field(wire_type, number, &mut encoded, DecodeContext::default()).is_err() {
+            break;
+        }
+        count += 1;
+        let mut body = &field[..field.len() - encoded.len()];
+        if wire_type == WireType::LengthDelimited
+            && let Some(Kind::Message(inner)) = kind.get_field(number).map(|field| field.kind())
+            && decode_varint(&mut body).is_ok()
+        {
+            count += count_fields(body, &inner);
+        }
+    }
+    count
 }
 
 /// The buffers of one node, at most one for each run.
@@ -60,6 +92,7 @@ pub(crate) struct Buffer {
     /// The encoded commands, by page number.
     pages: BTreeMap<i32, Vec<Vec<u8>>>,
     command_count: usize,
+    field_count: usize,
     command_bytes: usize,
     charged_bytes: usize,
     usage: Arc<Mutex<Usage>>,
@@ -97,11 +130,14 @@ impl PageBuffers {
         commands: &[Command],
         limits: &ApiLimits,
     ) -> Result<(), Overflow> {
-        let page = commands.iter().map(Message::encode_to_vec).collect();
+        let page: Vec<Vec<u8>> = commands.iter().map(Message::encode_to_vec).collect();
+        let kind = POOL.get_message_by_name(&Command::full_name()).expect("a message of the API");
+        let field_count: usize = page.iter().map(|command| count_fields(command, &kind)).sum();
         let mut buffers = lock(&self.buffers);
         let existing = buffers.remove(&token.run).filter(|buffer| buffer.token == *token);
         let mut buffer = existing.unwrap_or_else(|| self.create(token, timeout));
         if !buffer.pages.contains_key(&number) {
+            buffer.field_count += field_count;
             buffer.insert(number, page, limits, capped(limits.all_completions_bytes_max, self.bytes_max))?;
         }
         buffers.insert(token.run.clone(), buffer);
@@ -123,6 +159,7 @@ impl PageBuffers {
             token: token.clone(),
             pages: BTreeMap::new(),
             command_count: 0,
+            field_count: 0,
             command_bytes: 0,
             charged_bytes: 0,
             usage: self.usage.clone(),
@@ -142,7 +179,10 @@ impl Buffer {
         let bytes: usize = page.iter().map(Vec::len).sum();
         self.command_count += page.len();
         self.command_bytes += bytes;
-        if self.command_bytes > task_bytes_max(limits) || self.command_count > TASK_COMMANDS_MAX {
+        if self.command_bytes > task_bytes_max(limits)
+            || self.command_count > TASK_COMMANDS_MAX
+            || self.field_count > TASK_FIELDS_MAX
+        {
             return Err(Overflow::Task);
         }
         let charge = bytes + PAGE_OVERHEAD_BYTES + page.len() * COMMAND_OVERHEAD_BYTES;
@@ -213,6 +253,20 @@ mod tests {
         tokio::time::sleep(2 * TIMEOUT).await;
         let usage = lock(&buffers.usage);
         assert_eq!((usage.bytes, usage.namespaces.len()), (0, 0));
+    }
+
+    #[tokio::test]
+    async fn empty_payloads_are_limited_by_their_number() {
+        use everlog_proto::api::{
+            command::v1::{CompleteWorkflowExecutionCommandAttributes as Complete, command::Attributes},
+            common::v1::{Payload, Payloads},
+        };
+        let result =
+            Some(Payloads { payloads: vec![Payload::default(); TASK_FIELDS_MAX / 8], ..Payloads::default() });
+        let attributes = Some(Attributes::CompleteWorkflowExecutionCommandAttributes(Complete { result }));
+        let (buffers, page) = (PageBuffers::new(0), [Command { attributes, ..Command::default() }]);
+        let add = |number| buffers.add(&token("a", "1"), TIMEOUT, number, &page, &ApiLimits::default());
+        assert_eq!(((0..7).try_for_each(add), add(7)), (Ok(()), Err(Overflow::Task)));
     }
 
     #[tokio::test]

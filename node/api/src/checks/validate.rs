@@ -31,7 +31,6 @@ type Check<T = ()> = Result<T, Status>;
 
 /// Longer timeouts are clamped to this.
 const TIMEOUT_MAX: Duration = Duration::from_secs(100 * 365 * 24 * 60 * 60);
-const FAIRNESS_KEY_BYTES_MAX: usize = 64;
 const QUEUE_RESERVED_PREFIX: &str = "/_sys/";
 /// The task queue of Temporal's per-namespace system workflows.
 const QUEUE_INTERNAL: &str = "temporal-sys-per-ns-tq";
@@ -251,17 +250,7 @@ pub(crate) fn policies(reuse: Reuse, conflict: Conflict) -> Check {
 }
 
 pub(crate) fn priority(priority: Option<&Priority>) -> Check {
-    let Some(priority) = priority else { return Ok(()) };
-    if priority.priority_key < 0 {
-        return invalid("priority key can't be negative");
-    }
-    if priority.fairness_key.len() > FAIRNESS_KEY_BYTES_MAX {
-        return invalid("fairness key length exceeds limit");
-    }
-    if priority.fairness_weight < 0.0 {
-        return invalid("must be greater than zero");
-    }
-    Ok(())
+    everlog_engine::workflow::decide::activity::priority_error(priority).map_or(Ok(()), invalid)
 }
 
 pub(crate) fn links(links: &[Link], api: &ApiLimits) -> Check {

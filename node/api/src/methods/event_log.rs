@@ -31,6 +31,8 @@ use tonic::Status;
 use crate::call::{CallResult, Scope, encode};
 
 const WAIT_MAX: Duration = Duration::from_secs(20);
+/// Maximum length of a filter. Every shard parses it for each read.
+const FILTER_BYTES_MAX: usize = 64 << 10;
 /// A long poll returns this long before its deadline.
 const DEADLINE_MARGIN: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -55,6 +57,9 @@ pub(crate) async fn read(scope: Scope, request: ReadEventsRequest) -> CallResult
     if let Some(other) = event_types.iter().find(|kind| !EventType::try_from(**kind).is_ok_and(is_logged)) {
         let name = EventType::try_from(*other).unwrap_or_default().as_str_name();
         return Err(Status::invalid_argument(format!("the event log has no events of the type {name}")));
+    }
+    if request.filter.len() > FILTER_BYTES_MAX {
+        return Err(Status::invalid_argument(format!("the filter is longer than {FILTER_BYTES_MAX} bytes")));
     }
     if !request.filter.is_empty() {
         super::visibility::check_filter_allowed(&scope)?;

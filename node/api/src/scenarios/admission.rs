@@ -310,3 +310,17 @@ async fn http_is_served_only_for_the_allowed_hosts() {
         assert_eq!(response.status().as_u16(), expected, "{host}");
     }
 }
+
+#[tokio::test]
+async fn the_unknown_fields_of_a_priority_are_limited() {
+    let mut request = start();
+    prost::encoding::bytes::encode(
+        200,
+        &vec![0; 1000],
+        &mut request.priority.get_or_insert_default().unknown_fields,
+    );
+    assert_eq!(
+        Fake::default().serve().rejection("StartWorkflowExecution", &request).await,
+        "priority size exceeds limit"
+    );
+}

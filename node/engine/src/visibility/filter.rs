@@ -56,6 +56,8 @@ pub enum ExecutionKind {
 
 /// The cost for one row, in comparisons, up to which reading the row takes most of the time.
 const USUAL_COST: usize = 1024;
+/// The maximum cost for one row. Only the words that a query seeks in `Text` attributes can exceed it.
+const COST_MAX: usize = 1 << 18;
 
 /// The prefix of syntax errors.
 const MALFORMED: &str = "malformed SQL query: ";
@@ -125,6 +127,11 @@ impl Filter {
         let all_divisions = matches!(kind, ExecutionKind::Activities | ExecutionKind::Operations);
         let mut resolver = Resolver { purpose, kind, custom, now, all_divisions, fields: Vec::new() };
         let condition = statement.condition.as_ref().map(|expr| resolver.condition(expr)).transpose()?;
+        if condition.as_ref().is_some_and(|condition| condition.cost() > COST_MAX) {
+            return Err(FilterError::invalid(format!(
+                "query seeks more than about {COST_MAX} bytes of words"
+            )));
+        }
         let group_by = resolver.group_by(&statement.group_by)?;
         let order_by = resolver.order_by(&statement.order_by)?;
         let mut filter =

@@ -215,6 +215,11 @@ fn extensions_of_the_query_language() {
         Kw LIKE '%%%%%%%%%%%%%%%%%%%%%%%%%%%%%%%: invalid expression: LIKE pattern has more than 127 characters
         StartTime BETWEEN 'now-7ns' AND 'now': full other
         Moment < 'now-900d': full
+        StartTime BETWEEN NOW() - '9ns' + '2ns' : full other
+        Moment < NOW() - '900d': full
+        Moment < NOW() - 'long': invalid expression: unable to parse duration 'long'
+        Moment < NOW() * '2s': invalid expression: unexpected value type *sqlparser.BinaryExpr
+        Num < NOW(): operation is not supported: nested func
         WorkflowId = 'now': 
         Num > 0 LIMIT 1: operation is not supported: 'LIMIT' clause
         Num > 0 ORDER BY Num: operation is not supported: 'ORDER BY' clause
@@ -286,17 +291,21 @@ fn queries_are_limited() {
         cases.iter().map(|query| format!("{:.30}: {}\n", query, found(query))).collect();
     expect![[r#"
         ((((((((((((((((((((((((((((((: 
-        ((((((((((((((((((((((((((((((: invalid query: invalid expression: query is nested deeper than 32 levels
-        ((((((((((((((((((((((((((((((: invalid query: invalid expression: query is nested deeper than 32 levels
+        ((((((((((((((((((((((((((((((: invalid query: invalid expression: query is nested deeper than 200 levels
+        ((((((((((((((((((((((((((((((: invalid query: invalid expression: query is nested deeper than 200 levels
         NOT NOT NOT NOT NOT NOT NOT NO: 
-        NOT NOT NOT NOT NOT NOT NOT NO: invalid query: invalid expression: query is nested deeper than 32 levels
+        NOT NOT NOT NOT NOT NOT NOT NO: bare done full other
+        Num = 0 OR Num > 0 AND NOT (Nu: full
+        Num = -(Num = -(Num = -(Num = : invalid query: invalid expression: query is nested deeper than 200 levels
+        Num IN (f(Num IN (f(Num IN (f(: invalid query: malformed SQL query: syntax error at position 2235
+        Num BETWEEN 1 AND 1 + f(Num BE: invalid query: invalid expression: unexpected value type *sqlparser.BinaryExpr
         Num = - - - - - - - - - - - - : full
-        Num = - - - - - - - - - - - - : invalid query: invalid expression: query is nested deeper than 32 levels
+        Num = - - - - - - - - - - - - : invalid query: invalid expression: query is nested deeper than 200 levels
         WorkflowId = 'a' OR WorkflowId: 
-        WorkflowId = 'a' OR WorkflowId: invalid query: invalid expression: query has more than 64 terms
+        WorkflowId = 'a' OR WorkflowId: invalid query: invalid expression: query has more than 16384 terms
         WorkflowId IN ('a','a','a','a': 
-        WorkflowId IN ('a','a','a','a': invalid query: invalid expression: IN has more than 1000 values
-        WorkflowId = 'xxxxxxxxxxxxxxxx: invalid query: invalid expression: query is longer than 65536 bytes
+        WorkflowId IN ('a','a','a','a': invalid query: invalid expression: query has more than 262144 tokens
+        WorkflowId = 'xxxxxxxxxxxxxxxx: 
     "#]].assert_eq(&answers.concat());
 }
 
@@ -449,4 +458,11 @@ fn a_long_query_reads_fewer_rows_at_once() {
         [reads("Num = 1", 1000), reads("Num = 1", 10_000), reads("Kw LIKE '%a'", 10_000)],
         [1000, 100, 7]
     );
+}
+
+#[test]
+fn the_words_of_a_query_are_limited() {
+    let custom = [("Notes".to_owned(), ValueType::Text)].into();
+    let is_valid = |words| Filter::parse(&format!("Notes = '{}'", "a ".repeat(words)), &custom).is_ok();
+    assert_eq!([100_000, 200_000].map(is_valid), [true, false]);
 }

@@ -1,6 +1,6 @@
 //! Typed values of fields, their comparison, and full-text matching.
 
-use std::cmp::Ordering;
+use std::{cmp::Ordering, collections::BTreeSet};
 
 /// A value of a field. Datetimes, durations and statuses are integers.
 #[derive(Clone, Debug, PartialEq)]
@@ -47,9 +47,12 @@ fn compare_int_double(int: i64, double: f64) -> Option<Ordering> {
 /// such as `hello-there`, must occur with its parts next to each other.
 pub(super) fn text_contains(text: &str, query: &str) -> bool {
     let words = words(text);
+    let distinct: BTreeSet<&String> = words.iter().collect();
     query.split_whitespace().any(|phrase| {
         let phrase = self::words(phrase);
-        !phrase.is_empty() && words.windows(phrase.len()).any(|window| window == phrase)
+        !phrase.is_empty()
+            && phrase.iter().all(|word| distinct.contains(word))
+            && words.windows(phrase.len()).any(|window| window == phrase)
     })
 }
 

@@ -33,7 +33,8 @@ pub use respond::{cancel, complete, fail, heartbeat};
 pub use timeout::wake;
 
 // Shared with standalone activities.
-pub(crate) use command::{normalise_timeouts, priority_error};
+pub(crate) use command::normalise_timeouts;
+pub use command::priority_error;
 pub(crate) use failure::{
     CANCEL_DETAILS_TOO_LARGE, HEARTBEAT_TOO_LARGE, RESULT_TOO_LARGE, kept, no_time_to_retry, reported,
     server_failure, timeout as timed_out,

@@ -34,6 +34,8 @@ use crate::{
 const RESERVED_QUEUE_PREFIX: &str = "/_sys/";
 
 const FAIRNESS_KEY_BYTES_MAX: usize = 64;
+/// Maximum size of the unknown fields of a priority, which every activity and child inherits.
+const PRIORITY_UNKNOWN_BYTES_MAX: usize = 256;
 
 /// The details of an activity that is canceled before it starts.
 const NOT_STARTED_DETAILS: &[u8] = b"\"ACTIVITY_ID_NOT_STARTED\"";
@@ -148,7 +150,7 @@ fn check_priority(priority: Option<&Priority>) -> Result<(), String> {
 }
 
 /// Temporal's error text for an invalid priority.
-pub(crate) fn priority_error(priority: Option<&Priority>) -> Option<&'static str> {
+pub fn priority_error(priority: Option<&Priority>) -> Option<&'static str> {
     let priority = priority?;
     if priority.priority_key < 0 {
         Some("priority key can't be negative")
@@ -156,6 +158,8 @@ pub(crate) fn priority_error(priority: Option<&Priority>) -> Option<&'static str
         Some("fairness key length exceeds limit")
     } else if priority.fairness_weight < 0.0 {
         Some("must be greater than zero")
+    } else if priority.unknown_fields.len() > PRIORITY_UNKNOWN_BYTES_MAX {
+        Some("priority size exceeds limit")
     } else {
         None
     }
