@@ -148,3 +148,12 @@ def nexus_batches_are_advertised(t):
     """The pinned SDK does not know the capability, so it is found by its field number."""
     capabilities = t.quiet("DescribeNamespace").namespace_info.capabilities
     assert 18 in [field.field_number for field in UnknownFieldSet(capabilities)]
+
+
+@case
+def deadline_of_a_delayed_activity(t):
+    """SDKs compute it from the task, and must get the server's."""
+    standalone.start(t, start_delay=seconds(0.2), schedule_to_close_timeout=seconds(600))
+    task = t.poll_activity()
+    deadline = task.scheduled_time.ToDatetime() + task.schedule_to_close_timeout.ToTimedelta()
+    assert deadline == standalone.describe(t).info.expiration_time.ToDatetime()

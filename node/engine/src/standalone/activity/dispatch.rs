@@ -153,7 +153,8 @@ fn task(state: &Standalone) -> Option<PollActivityTaskQueueResponse> {
         header: state.args.header.clone().map(|header| header.0),
         input: state.args.input.clone().map(|input| input.0),
         heartbeat_details: activity.heartbeat_details.clone().map(|details| details.0),
-        scheduled_time: Some(state.start_time.proto()),
+        // SDKs add the schedule-to-close timeout to this, which counts from the end of the start delay.
+        scheduled_time: Some(activity.first_scheduled_time.proto()),
         current_attempt_scheduled_time: Some(activity.scheduled_time.proto()),
         started_time: Some(start.time.proto()),
         attempt: activity.attempt,
