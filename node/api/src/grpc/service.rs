@@ -40,6 +40,9 @@ use crate::{
 
 /// The timeout for receiving a request message.
 const MESSAGE_WAIT_MAX: Duration = Duration::from_secs(60);
+/// How long after its deadline a call's message is still awaited. At the deadline, grpc-java resets the stream and only
+/// then sends the message. If a response is queued at that moment, h2 closes the connection with all its other calls.
+const LATE_MESSAGE_WAIT: Duration = Duration::from_secs(5);
 
 /// An entry of the method table.
 struct Method {
@@ -121,11 +124,15 @@ impl Api {
             Origin::Client => REQUEST_BYTES_MAX,
             Origin::Node => FORWARDED_BYTES_MAX,
         };
-        let read_until = deadline.unwrap_or(arrived + MESSAGE_WAIT_MAX).min(arrived + MESSAGE_WAIT_MAX);
+        let read_until =
+            arrived + (timeout.unwrap_or(MESSAGE_WAIT_MAX) + LATE_MESSAGE_WAIT).min(MESSAGE_WAIT_MAX);
         let mut reservation = self.shared.in_flight.begin();
         let message = timeout_at(read_until, wire::read(body, encoding, bytes_max, &mut reservation))
             .await
             .map_err(|_| deadline_exceeded())??;
+        if deadline.is_some_and(|deadline| deadline <= Instant::now()) {
+            return Err(deadline_exceeded());
+        }
         dispatch(self.shared, method, caller, &head.headers, message, deadline, remote).await
     }
 }
@@ -301,3 +308,25 @@ named_service!(WorkflowApi, WORKFLOW_SERVICE);
 named_service!(OperatorApi, OPERATOR_SERVICE);
 named_service!(EventApi, EVENT_SERVICE);
 named_service!(TestApi, TEST_SERVICE);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{proto::WORKFLOW_SERVICE, testing::Fake};
+
+    #[tokio::test(start_paused = true)]
+    async fn an_expired_call_is_answered_only_after_its_message() {
+        let (began, delay) = (Instant::now(), Duration::from_secs(2));
+        let message = futures::stream::once(async move {
+            tokio::time::sleep(delay).await;
+            Ok::<_, Status>(Bytes::from_static(&[0; 5]))
+        });
+        let request = Request::post(format!("/{WORKFLOW_SERVICE}/GetSystemInfo"))
+            .header("content-type", "application/grpc")
+            .header("grpc-timeout", "5m")
+            .body(Body::new(axum::body::Body::from_stream(message)));
+        let api = Api { shared: Fake::default().serve().shared, origin: Origin::Client };
+        let status = Status::from_header_map(api.serve(request.unwrap()).await.headers()).unwrap();
+        assert_eq!((status.code(), began.elapsed()), (Code::DeadlineExceeded, delay));
+    }
+}
