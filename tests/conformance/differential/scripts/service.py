@@ -127,6 +127,8 @@ def health(t):
     """The standard health service, as a whole and by service."""
     channel = t.connection.channels[0]
     check = channel.unary_unary("/grpc.health.v1.Health/Check")
+    # The status of a server that has just started follows its readiness a moment later.
+    t.until(lambda: check(b"", timeout=5) == b"\x08\x01", "SERVING")
     for service in (b"", b"temporal.api.workflowservice.v1.WorkflowService", b"no.such.Service"):
         request = bytes([0x0A, len(service)]) + service if service else b""
         try:
