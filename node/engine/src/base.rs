@@ -2,6 +2,7 @@
 
 pub mod access;
 pub mod audit;
+pub mod budget;
 pub mod codec;
 pub mod context;
 pub mod dedup;
