@@ -51,7 +51,7 @@ pub use self::system_endpoint::SystemEndpoint;
 use self::{
     auth::{Authenticator, Requirement},
     backend::Backend,
-    checks::{dynamic_config::DynamicConfig, in_flight::InFlightBytes, pages::PageBuffers},
+    checks::{dynamic_config::DynamicConfig, in_flight::InFlightBytes, pages::PageBuffers, quota::Quotas},
     grpc::service::{EventApi, OperatorApi, TestApi, WorkflowApi},
     http::Http,
     proto::{EVENT_SERVICE, OPERATOR_SERVICE, TEST_SERVICE, WORKFLOW_SERVICE},
@@ -72,6 +72,7 @@ impl Frontend {
         backend: Backend,
         authenticator: Option<Authenticator>,
         dynamic: Arc<DynamicConfig>,
+        quotas: Arc<Quotas>,
         observer: Arc<dyn Observer>,
     ) -> Frontend {
         Frontend {
@@ -82,7 +83,7 @@ impl Frontend {
                 dynamic,
                 observer,
                 rates: Default::default(),
-                quotas: Default::default(),
+                quotas,
                 large_requests: Default::default(),
                 authenticator,
             }),

@@ -12,3 +12,10 @@ pub const TEST_SERVICE: &str = "temporal.api.testservice.v1.TestService";
 pub fn json_of_message<M: prost::Message + prost::Name>(message: &M) -> serde_json::Value {
     serde_json::to_value(everlog_proto::json::reflect(message).ok()).unwrap_or_default()
 }
+
+/// Returns the request type of the method at `path`.
+pub(crate) fn request_type(path: &str) -> Option<prost_reflect::MessageDescriptor> {
+    let (service, name) = path.strip_prefix('/')?.split_once('/')?;
+    let service = POOL.get_service_by_name(service)?;
+    service.methods().find(|method| method.name() == name).map(|method| method.input())
+}

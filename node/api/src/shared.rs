@@ -45,7 +45,7 @@ pub struct Shared {
     pub dynamic: Arc<DynamicConfig>,
     pub observer: Arc<dyn Observer>,
     pub rates: RateLimits,
-    pub quotas: Quotas,
+    pub quotas: Arc<Quotas>,
     pub authenticator: Option<Authenticator>,
     pub in_flight: InFlightBytes,
     pub large_requests: LargeRequestLimiter,

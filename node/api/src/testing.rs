@@ -57,7 +57,7 @@ use crate::{
     Frontend,
     auth::signature::Signer,
     backend::*,
-    checks::dynamic_config::DynamicConfig,
+    checks::{dynamic_config::DynamicConfig, quota::Quotas},
     grpc::service::WorkflowApi,
     proto::WORKFLOW_SERVICE,
     shared::{NoObserver, Shared},
@@ -198,8 +198,9 @@ impl Fake {
 
     pub(super) fn serve_with(self, dynamic: DynamicConfig) -> Server {
         let fake = Arc::new(self);
-        let frontend =
-            Frontend::new(Backend::new(fake.clone()), None, Arc::new(dynamic), Arc::new(NoObserver));
+        let dynamic = Arc::new(dynamic);
+        let quotas = Arc::new(Quotas::new(dynamic.clone()));
+        let frontend = Frontend::new(Backend::new(fake.clone()), None, dynamic, quotas, Arc::new(NoObserver));
         Server { fake, shared: frontend.shared, headers: HashMap::new(), node: false }
     }
 }

@@ -15,11 +15,13 @@ mod describe;
 mod endpoints;
 mod members;
 mod namespace;
+mod objects;
 mod placement;
 pub mod rows;
 mod signing_key;
 mod slots;
 mod task_queues;
+mod usage;
 pub mod work;
 
 #[cfg(test)]
@@ -51,10 +53,12 @@ pub use self::{
     endpoints::{ENDPOINTS_MAX, Endpoint, EndpointSpec, EndpointTarget},
     members::{Member, MemberState, NodeId, NodeInfo, force_new_cluster},
     namespace::{BadBinary, Namespace, Restore, SYSTEM_NAMESPACE, SYSTEM_NAMESPACE_ID, SearchAttribute},
+    objects::ObjectName,
     placement::{REPLICAS_DEFAULT, ShardPlacement},
     signing_key::SigningKey,
     slots::{SHARDS_MAX, SlotMap},
     task_queues::{RateSetting, TASK_QUEUES_SET_MAX, TaskQueueId, TaskQueueSettings},
+    usage::NAMESPACE_BYTES_MAX,
 };
 
 /// Maximum number of namespaces. Each costs memory on every node.
@@ -67,7 +71,7 @@ pub const NAMESPACE_INFO_BYTES_MAX: usize = 64 << 10;
 pub const MEMBERS_MAX: usize = 1_000;
 /// Maximum number of current members. They form a full mesh.
 pub const NODES_MAX: usize = 128;
-/// Maximum combined size of namespaces, endpoints and settings. Every node holds them in memory.
+/// Maximum combined size of namespaces, endpoints, settings and batches. Every node holds them in memory.
 pub const CLUSTER_BYTES_MAX: usize = 64 << 20;
 
 /// The newest feature level that this build can read and write.
@@ -102,6 +106,7 @@ pub struct Cluster {
     /// Indexes from name to id. Not stored.
     names: Shared<BTreeMap<String, String>>,
     endpoint_names: BTreeMap<String, String>,
+    usage: usage::Usage,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -184,6 +189,8 @@ pub enum Request {
     StartBatch {
         namespace_id: String,
         request: Proto<StartBatchOperationRequest>,
+        /// The memory of the decoded request.
+        request_bytes: u32,
         /// Limit on concurrent batch operations in the namespace.
         running_max: usize,
     },
@@ -216,9 +223,31 @@ pub enum Request {
     RestoreNamespace {
         id: String,
     },
+    /// Deletes a batch or the settings of a task queue, for an operator.
+    DeleteObject {
+        namespace: String,
+        object: ObjectName,
+    },
 }
 
 impl Request {
+    /// The name or id of the namespace whose roles allow this request, or `None` if it needs a cluster-wide role.
+    pub fn tenant(&self) -> Option<&str> {
+        Some(match self {
+            Request::UpdateNamespace(request) => &request.namespace,
+            Request::StepBatch(step) => &step.namespace_id,
+            Request::DeleteNamespace { name, id, .. } if name.is_empty() => id,
+            Request::DeprecateNamespace { name } | Request::DeleteNamespace { name, .. } => name,
+            Request::SoftDeleteNamespace { id } | Request::RestoreNamespace { id } => id,
+            Request::AddSearchAttributes { namespace, .. }
+            | Request::RemoveSearchAttributes { namespace, .. } => namespace,
+            Request::ConfigureTaskQueue { namespace_id, .. }
+            | Request::StartBatch { namespace_id, .. }
+            | Request::StopBatch { namespace_id, .. } => namespace_id,
+            _ => return None,
+        })
+    }
+
     /// The object of the request, for the audit log. Empty for namespace requests.
     pub fn entity(&self) -> String {
         match self {
@@ -235,6 +264,7 @@ impl Request {
             Request::DeleteEndpoint { id } => format!("endpoint {id}"),
             Request::CreateApiKey(key) => format!("key {} for {}", key.name, key.permissions.join(" ")),
             Request::RevokeApiKey { name } => format!("key {name}"),
+            Request::DeleteObject { namespace, object } => format!("{object} of {namespace}"),
             _ => String::new(),
         }
     }
@@ -279,6 +309,7 @@ pub enum Record {
         name: String,
     },
     SigningKey(SigningKey),
+    TaskQueueDeleted(TaskQueueId),
 }
 
 /// The reply to a request, sent once its records are committed.
@@ -303,12 +334,7 @@ pub fn decide(
     if records.iter().any(|record| matches!(record, Record::Member(_))) {
         records.extend(placement::rebalance(&after, after.placement.replicas));
     }
-    let bytes = after.bytes();
-    if bytes > CLUSTER_BYTES_MAX && bytes > cluster.bytes() {
-        return Err(Reject::FailedPrecondition(format!(
-            "the namespaces, endpoints and settings of this cluster would exceed {CLUSTER_BYTES_MAX} bytes"
-        )));
-    }
+    usage::check(cluster, &after, request)?;
     Ok((records, reply))
 }
 
@@ -353,11 +379,12 @@ fn decide_unchecked(
         Request::ConfigureTaskQueue { namespace_id, request, weights_max } => {
             task_queues::configure(cluster, namespace_id, request, *weights_max, ctx)
         }
-        Request::StartBatch { namespace_id, request, running_max } => {
-            batches::start(cluster, namespace_id, request, *running_max, ctx)
+        Request::StartBatch { namespace_id, request, request_bytes, running_max } => {
+            batches::start(cluster, namespace_id, request, *request_bytes, *running_max, ctx)
         }
         Request::StopBatch { namespace_id, job_id } => batches::stop(cluster, namespace_id, job_id, ctx),
         Request::StepBatch(step) => batches::step(cluster, step, ctx),
+        Request::DeleteObject { namespace, object } => objects::delete(cluster, namespace, object),
         Request::CreateEndpoint(spec) => endpoints::create(cluster, spec, ctx),
         Request::UpdateEndpoint { id, version, spec } => endpoints::update(cluster, id, *version, spec, ctx),
         Request::DeleteEndpoint { id } => endpoints::delete(cluster, id),
@@ -385,6 +412,7 @@ pub fn apply(cluster: &mut Cluster, record: &Record) {
         Record::Namespace(namespace) => cluster.put_namespace(namespace.clone()),
         Record::NamespacePurged { id } => cluster.drop_namespace(id),
         Record::TaskQueue(settings) => cluster.put_task_queue(settings.clone()),
+        Record::TaskQueueDeleted(id) => cluster.drop_task_queue(id),
         Record::Batch(batch) => batches::put(cluster, (**batch).clone()),
         Record::BatchUpdated(update) => batches::apply_update(cluster, update),
         Record::BatchDeleted { namespace_id, job_id } => batches::delete(cluster, namespace_id, job_id),
@@ -448,21 +476,28 @@ impl Cluster {
             }
         }
         self.names.insert(namespace.name.clone(), namespace.id.clone());
-        self.namespaces.insert(namespace.id.clone(), Arc::new(namespace));
+        self.usage.add(&namespace);
+        self.usage.remove(self.namespaces.insert(namespace.id.clone(), Arc::new(namespace)).as_deref());
     }
 
     fn drop_namespace(&mut self, id: &str) {
         if let Some(namespace) = self.namespaces.remove(id) {
             self.names.remove(&namespace.name);
+            self.usage.remove(Some(&*namespace));
         }
         self.purges.remove(id);
-        if self.task_queues.keys().any(|(namespace, ..)| namespace == id) {
-            Arc::make_mut(&mut self.task_queues).retain(|(namespace, ..), _| namespace != id);
-        }
+        let queues: Vec<TaskQueueId> = self.task_queues_of(id).map(TaskQueueSettings::id).collect();
+        queues.iter().for_each(|queue| self.drop_task_queue(queue));
     }
 
     fn put_task_queue(&mut self, settings: TaskQueueSettings) {
-        Arc::make_mut(&mut self.task_queues).insert(settings.id(), Arc::new(settings));
+        self.usage.add(&settings);
+        let replaced = Arc::make_mut(&mut self.task_queues).insert(settings.id(), Arc::new(settings));
+        self.usage.remove(replaced.as_deref());
+    }
+
+    fn drop_task_queue(&mut self, id: &TaskQueueId) {
+        self.usage.remove(Arc::make_mut(&mut self.task_queues).remove(id).as_deref());
     }
 }
 

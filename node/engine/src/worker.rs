@@ -26,10 +26,14 @@ use crate::base::time::Time;
 
 pub use self::query::WorkerQuery;
 
-/// Maximum workers per node. Those with the oldest heartbeat are evicted first.
-pub const WORKERS_MAX: usize = 100_000;
-/// Maximum combined size of their heartbeats.
-pub const WORKERS_BYTES_MAX: usize = 256 << 20;
+/// Maximum memory of the registry. Beyond it, the namespace that holds the most loses its oldest heartbeat.
+pub const WORKERS_BYTES_MAX: usize = 64 << 20;
+/// Maximum memory of one namespace's workers.
+pub const NAMESPACE_BYTES_MAX: usize = WORKERS_BYTES_MAX / 2;
+/// A larger heartbeat is not kept. Those of the SDKs have about 1 KB.
+pub const HEARTBEAT_BYTES_MAX: usize = 64 << 10;
+/// The memory of a worker, in addition to its key and its heartbeat.
+const ENTRY_BYTES: usize = 256;
 /// A worker without a heartbeat for this long is removed.
 pub const WORKER_TTL: Duration = Duration::from_secs(24 * 60 * 60);
 /// Maximum workers in one [`Part`] sent between nodes.
@@ -47,9 +51,18 @@ pub fn is_system(heartbeat: &WorkerHeartbeat) -> bool {
 /// The heartbeats that one node has received.
 #[derive(Debug, Default)]
 pub struct Workers {
-    namespaces: BTreeMap<Arc<str>, BTreeMap<Arc<str>, Entry>>,
-    /// All workers, ordered by the time of their last heartbeat.
-    order: BTreeSet<(Time, Arc<str>, Arc<str>)>,
+    namespaces: BTreeMap<Arc<str>, NamespaceWorkers>,
+    /// The namespaces by the time of their oldest heartbeat, and by their size.
+    by_age: BTreeSet<(Time, Arc<str>)>,
+    by_size: BTreeSet<(usize, Arc<str>)>,
+    bytes: usize,
+}
+
+#[derive(Debug, Default)]
+struct NamespaceWorkers {
+    entries: BTreeMap<Arc<str>, Entry>,
+    /// The keys, by the time of their last heartbeat.
+    order: BTreeSet<(Time, Arc<str>)>,
     bytes: usize,
 }
 
@@ -97,18 +110,13 @@ impl Workers {
     /// Stores a heartbeat, which may report a shutdown.
     pub fn record(&mut self, now: Time, namespace_id: &str, heartbeat: &WorkerHeartbeat) {
         self.expire(now);
-        let key: Arc<str> = heartbeat.worker_instance_key.as_str().into();
-        let before = self.remove(namespace_id, &key);
-        // Keep times strictly increasing per worker, even if the clock stalled or jumped backward.
-        let received_at = before.map_or(now, |before| now.max(before + Duration::from_nanos(1)));
-        let is_gone = heartbeat.status == WorkerStatus::Shutdown as i32;
-        let heartbeat: Option<Arc<[u8]>> = (!is_gone).then(|| heartbeat.encode_to_vec().into());
-        let namespace_id: Arc<str> = namespace_id.into();
-        self.bytes += heartbeat.as_ref().map_or(0, |bytes| bytes.len());
-        self.order.insert((received_at, namespace_id.clone(), key.clone()));
-        self.namespaces.entry(namespace_id).or_default().insert(key, Entry { received_at, heartbeat });
-        while self.order.len() > WORKERS_MAX || self.bytes > WORKERS_BYTES_MAX {
-            self.evict_oldest();
+        if heartbeat.encoded_len() <= HEARTBEAT_BYTES_MAX {
+            self.change(namespace_id.into(), |workers| workers.record(now, heartbeat));
+        }
+        while self.bytes > WORKERS_BYTES_MAX
+            && let Some((_, largest)) = self.by_size.last()
+        {
+            self.change(largest.clone(), NamespaceWorkers::evict_oldest);
         }
     }
 
@@ -122,14 +130,14 @@ impl Workers {
             Selection::After(Some(key)) => (Bound::Excluded(key.as_str()), Bound::Unbounded),
             Selection::Only(key) => (Bound::Included(key.as_str()), Bound::Included(key.as_str())),
         };
-        let mut rest = workers.range::<str, _>((from, to)).peekable();
+        let mut rest = workers.entries.range::<str, _>((from, to)).peekable();
         let mut part = Part { is_known: true, ..Part::default() };
         let mut bytes = 0;
         while part.reports.len() < PART_WORKERS_MAX
             && bytes < PART_BYTES_MAX
             && let Some((key, entry)) = rest.next()
         {
-            bytes += key.len() + entry.heartbeat.as_ref().map_or(0, |bytes| bytes.len());
+            bytes += entry.bytes(key);
             part.reports.push(WorkerReport {
                 worker_instance_key: key.to_string(),
                 received_at: entry.received_at,
@@ -141,35 +149,70 @@ impl Workers {
     }
 
     pub fn len(&self) -> usize {
-        self.order.len()
+        self.namespaces.values().map(|workers| workers.entries.len()).sum()
     }
 
     pub fn is_empty(&self) -> bool {
-        self.order.is_empty()
+        self.namespaces.is_empty()
     }
 
     fn expire(&mut self, now: Time) {
-        while self.order.first().is_some_and(|(received_at, ..)| *received_at + WORKER_TTL <= now) {
+        while let Some((_, namespace_id)) = self.by_age.first().filter(|(at, _)| *at + WORKER_TTL <= now) {
+            self.change(namespace_id.clone(), NamespaceWorkers::evict_oldest);
+        }
+    }
+
+    /// Changes the workers of a namespace, and updates the indexes.
+    fn change(&mut self, namespace_id: Arc<str>, change: impl FnOnce(&mut NamespaceWorkers)) {
+        let mut workers = self.namespaces.remove(&namespace_id).unwrap_or_default();
+        if let Some((oldest, _)) = workers.order.first() {
+            self.by_age.remove(&(*oldest, namespace_id.clone()));
+            self.by_size.remove(&(workers.bytes, namespace_id.clone()));
+            self.bytes -= workers.bytes;
+        }
+        change(&mut workers);
+        if let Some((oldest, _)) = workers.order.first() {
+            self.by_age.insert((*oldest, namespace_id.clone()));
+            self.by_size.insert((workers.bytes, namespace_id.clone()));
+            self.bytes += workers.bytes;
+            self.namespaces.insert(namespace_id, workers);
+        }
+    }
+}
+
+impl NamespaceWorkers {
+    fn record(&mut self, now: Time, heartbeat: &WorkerHeartbeat) {
+        let key: Arc<str> = heartbeat.worker_instance_key.as_str().into();
+        // Keep times strictly increasing per worker, even if the clock stalled or jumped backward.
+        let received_at = self.remove(&key).map_or(now, |before| now.max(before + Duration::from_nanos(1)));
+        let is_gone = heartbeat.status == WorkerStatus::Shutdown as i32;
+        let entry = Entry { received_at, heartbeat: (!is_gone).then(|| heartbeat.encode_to_vec().into()) };
+        self.bytes += entry.bytes(&key);
+        self.order.insert((received_at, key.clone()));
+        self.entries.insert(key, entry);
+        while self.bytes > NAMESPACE_BYTES_MAX {
             self.evict_oldest();
         }
     }
 
     fn evict_oldest(&mut self) {
-        if let Some((_, namespace_id, key)) = self.order.first().cloned() {
-            self.remove(&namespace_id, &key);
+        if let Some((_, key)) = self.order.first().cloned() {
+            self.remove(&key);
         }
     }
 
     /// Removes a worker and returns the time of its last heartbeat.
-    fn remove(&mut self, namespace_id: &str, key: &Arc<str>) -> Option<Time> {
-        let workers = self.namespaces.get_mut(namespace_id)?;
-        let entry = workers.remove(key)?;
-        if workers.is_empty() {
-            self.namespaces.remove(namespace_id);
-        }
-        self.bytes -= entry.heartbeat.map_or(0, |bytes| bytes.len());
-        self.order.remove(&(entry.received_at, namespace_id.into(), key.clone()));
+    fn remove(&mut self, key: &Arc<str>) -> Option<Time> {
+        let entry = self.entries.remove(key)?;
+        self.bytes -= entry.bytes(key);
+        self.order.remove(&(entry.received_at, key.clone()));
         Some(entry.received_at)
+    }
+}
+
+impl Entry {
+    fn bytes(&self, key: &str) -> usize {
+        ENTRY_BYTES + key.len() + self.heartbeat.as_ref().map_or(0, |heartbeat| heartbeat.len())
     }
 }
 

@@ -14,9 +14,9 @@ use everlog_engine::{
         reject::Reject,
         time::Time,
     },
-    cluster::{ApiKey, Member, MemberState, NodeInfo, Reply, Request as Change},
+    cluster::{ApiKey, Member, MemberState, NodeInfo, ObjectName, Reply, Request as Change},
 };
-use everlog_proto::cluster::{self as proto, member::State, operator_server};
+use everlog_proto::cluster::{self as proto, member::State, metadata_object::Kind, operator_server};
 use futures::stream::{BoxStream, StreamExt as _, TryStreamExt as _};
 use tonic::{Request, Response, Status};
 
@@ -117,6 +117,45 @@ impl operator_server::Operator for Operator {
         let (action, entity) =
             (request.get_ref().action(), request.get_ref().entity.clone().unwrap_or_default());
         done(audited(&request, quarantine::change(&self.context, action, &entity)).await)
+    }
+
+    async fn list_metadata(
+        &self,
+        request: Request<proto::ListMetadataRequest>,
+    ) -> Replied<proto::ListMetadataReply> {
+        cluster::refresh(&self.context).await.map_err(of_reject)?;
+        let (cluster, namespace) = (self.context.cluster.borrow().clone(), &request.get_ref().namespace);
+        let object = |kind: Kind, name, bytes: usize| proto::MetadataObject {
+            kind: kind.into(),
+            name,
+            bytes: bytes as u64,
+        };
+        let mut objects: Vec<_> = if namespace.is_empty() {
+            let all = cluster.namespaces.values();
+            all.map(|it| object(Kind::Namespace, it.name.clone(), cluster.namespace_bytes(&it.id))).collect()
+        } else {
+            let own = cluster.objects(&cluster.namespace(namespace).map_err(of_reject)?.id).into_iter();
+            own.map(|(name, bytes)| match name {
+                ObjectName::Batch(job_id) => object(Kind::Batch, job_id, bytes),
+                ObjectName::TaskQueue(name) => object(Kind::TaskQueue, name, bytes),
+            })
+            .collect()
+        };
+        objects.sort_by_key(|object| std::cmp::Reverse(object.bytes));
+        Ok(Response::new(proto::ListMetadataReply { objects }))
+    }
+
+    async fn delete_metadata(&self, request: Request<proto::DeleteMetadataRequest>) -> Replied<proto::Done> {
+        let proto::DeleteMetadataRequest { namespace, name, .. } = request.get_ref().clone();
+        let object = match request.get_ref().kind() {
+            Kind::Batch => ObjectName::Batch(name),
+            Kind::TaskQueue => ObjectName::TaskQueue(name),
+            _ => return Err(Status::invalid_argument("the kind must be a task queue or a batch")),
+        };
+        done(
+            audited(&request, cluster::decide(&self.context, Change::DeleteObject { namespace, object }))
+                .await,
+        )
     }
 
     async fn list_api_keys(&self, _: Request<proto::ListApiKeysRequest>) -> Replied<proto::ListApiKeysReply> {

@@ -4,6 +4,7 @@
 //! node that does not respond is reported, and makes the exit code non-zero.
 
 mod members;
+mod metadata;
 mod quarantine;
 mod recover;
 mod vouch;
@@ -99,6 +100,8 @@ enum Command {
     Hashes,
     /// List, release or remove quarantined workflows and other entities.
     Quarantine(quarantine::Options),
+    /// List or delete the task queue settings and batch operations that namespaces keep on every node.
+    Metadata(metadata::Options),
 }
 
 /// A node's status, or the error from requesting it.
@@ -126,6 +129,7 @@ pub(super) fn run(options: Options) -> anyhow::Result<()> {
             Command::Resume(target) => members::resume(&address, &target).await,
             Command::TransferLeader { shard, to } => transfer(&address, shard, to).await,
             Command::Hashes => hashes(&address, options.json).await,
+            Command::Metadata(command) => metadata::run(&address, options.json, command).await,
             Command::Quarantine(command) => quarantine::run(&address, options.json, command).await,
         }
     })

@@ -4,8 +4,9 @@
 //! it to that shard's log. Other nodes read their own replica, and call [`refresh`] when they need a linearizable read.
 
 use std::{
-    collections::BTreeMap,
-    sync::{Arc, atomic::Ordering},
+    collections::{BTreeMap, HashMap},
+    mem::{Discriminant, discriminant},
+    sync::{Arc, PoisonError, Weak, atomic::Ordering},
     time::Duration,
 };
 
@@ -24,7 +25,10 @@ use everlog_engine::{
 use everlog_proto::api::workflowservice::v1::RegisterNamespaceRequest;
 use everlog_raft_store::Payload;
 use serde::{Deserialize, Serialize};
-use tokio::{sync::Mutex, time::timeout};
+use tokio::{
+    sync::{Mutex, OwnedMutexGuard},
+    time::timeout,
+};
 
 use super::{
     barrier,
@@ -49,10 +53,39 @@ struct ChangeCluster {
 
 rpcs! { ChangeCluster => Reply; }
 
+/// Serializes changes. Each tenant waits in a queue of its own for each kind of request, and only the head of that
+/// queue waits for the common lock. So the queues are served round-robin.
+#[derive(Default)]
+struct FairLock {
+    common: Arc<Mutex<()>>,
+    queues: std::sync::Mutex<HashMap<(Discriminant<Request>, Option<String>), Weak<Mutex<()>>>>,
+}
+
+impl FairLock {
+    async fn lock(&self, request: &Request) -> OwnedMutexGuard<()> {
+        let queue = {
+            let mut queues = self.queues.lock().unwrap_or_else(PoisonError::into_inner);
+            queues.retain(|_, queue| queue.strong_count() > 0);
+            let known =
+                queues.entry((discriminant(request), request.tenant().map(str::to_owned))).or_default();
+            let queue = known.upgrade().unwrap_or_default();
+            *known = Arc::downgrade(&queue);
+            queue
+        };
+        let _head = queue.lock().await;
+        self.common.clone().lock_owned().await
+    }
+}
+
 pub fn register(handlers: &mut Handlers, context: &NodeContext) {
-    handlers.add(&(context.clone(), Arc::default()), async |(context, lock), change: ChangeCluster| {
-        // Spawned, so that a cancelled caller does not release the lock while its proposal is in flight.
-        match timeout(DECIDE_TIMEOUT, tokio::spawn(commit(context, lock, change))).await {
+    let lock = Arc::new(FairLock::default());
+    handlers.add(&(context.clone(), lock), async |(context, lock), change: ChangeCluster| {
+        let decided = async move {
+            let guard = lock.lock(&change.request).await;
+            // Spawned, so that a cancelled caller does not release the lock while its proposal is in flight.
+            tokio::spawn(commit(context, guard, change)).await
+        };
+        match timeout(DECIDE_TIMEOUT, decided).await {
             Ok(Ok(decided)) => decided,
             Ok(Err(error)) => Err(Reject::Internal(error.to_string())),
             Err(_) => Err(unavailable()),
@@ -75,9 +108,12 @@ pub async fn decide_as_leader(context: &NodeContext, request: Request) -> Result
     context.rpc.call(context.me(), ChangeCluster { request, audited: audit::current_call() }).await
 }
 
-async fn commit(context: NodeContext, lock: Arc<Mutex<()>>, change: ChangeCluster) -> Result<Reply, Reject> {
+async fn commit(
+    context: NodeContext,
+    _guard: OwnedMutexGuard<()>,
+    change: ChangeCluster,
+) -> Result<Reply, Reject> {
     let ChangeCluster { request, audited } = change;
-    let _serialized = timeout(DECIDE_TIMEOUT, lock.lock()).await.map_err(|_| unavailable())?;
     let group = context.group(CLUSTER_SHARD)?;
     let known = *group.leadership().borrow();
     if !known.is_me {
@@ -212,4 +248,26 @@ pub async fn bootstrap(context: NodeContext, bootstrap: Bootstrap) {
 
 fn unavailable() -> Reject {
     Reject::Unavailable("the leader of shard 0 is changing, please retry".into())
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::{StreamExt as _, stream::FuturesUnordered};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_change_does_not_wait_for_all_changes_of_another_tenant() {
+        let lock = &FairLock::default();
+        let change = |name: &'static str| async move {
+            let _guard = lock.lock(&Request::DeprecateNamespace { name: name.into() }).await;
+            name
+        };
+        let held = lock.common.lock().await;
+        let mut changes: FuturesUnordered<_> =
+            ["greedy"; 50].into_iter().chain(["other"]).map(change).collect();
+        assert!(futures::poll!(changes.next()).is_pending());
+        drop(held);
+        assert_eq!(changes.take(3).collect::<Vec<_>>().await, ["greedy", "other", "greedy"]);
+    }
 }

@@ -5,6 +5,7 @@ use std::{
     sync::{Arc, atomic::AtomicBool},
 };
 
+use everlog_api::checks::quota::Quotas;
 use everlog_common::{clock::Clock, metrics::Metrics};
 use everlog_engine::{
     base::{key::RunKey, reject::Reject},
@@ -44,6 +45,7 @@ pub struct Shared {
     pub clock: Clock,
     pub metrics: Arc<WorkMetrics>,
     pub audit: AuditBuffer,
+    pub quotas: Arc<Quotas>,
     /// Limits the rate at which schedules start workflows.
     pub schedule_starts: Pacer,
     /// By shard.
@@ -68,6 +70,7 @@ impl NodeContext {
         machine: Arc<StateMachine>,
         shards: Vec<ShardHandle>,
         clock: Clock,
+        quotas: Arc<Quotas>,
         metrics: &Metrics,
     ) -> NodeContext {
         let cluster = machine.cluster();
@@ -84,6 +87,7 @@ impl NodeContext {
             clock,
             metrics,
             audit: AuditBuffer::default(),
+            quotas,
             schedule_starts: Pacer::default(),
             shards,
             has_caught_up: AtomicBool::new(false),
@@ -93,6 +97,15 @@ impl NodeContext {
     /// The id of this node.
     pub fn me(&self) -> u64 {
         self.router.me()
+    }
+
+    /// Returns whether a namespace has reached the hard limit of its storage quota.
+    pub fn is_storage_full(&self, namespace_id: &str) -> bool {
+        self.cluster
+            .borrow()
+            .namespaces
+            .get(namespace_id)
+            .is_some_and(|namespace| self.quotas.is_full(namespace))
     }
 
     pub fn slots(&self) -> &ShardSlots {

@@ -30,10 +30,11 @@ impl NamespaceLimits {
         // Read first, so that the metadata below is at least as new.
         let has_caught_up = self.context.has_caught_up.load(Ordering::Acquire);
         let cluster = self.context.cluster.borrow().clone();
-        let mut limits = match cluster.namespace_by_id(namespace_id) {
-            Ok(namespace) => self.dynamic.limits(namespace),
-            Err(_) => Arc::default(),
-        };
+        let namespace = cluster.namespaces.get(namespace_id);
+        let mut limits = namespace.map_or_else(Arc::default, |namespace| self.dynamic.limits(namespace));
+        if namespace.is_some_and(|namespace| self.context.quotas.is_full(namespace)) {
+            Arc::make_mut(&mut limits).is_storage_full = true;
+        }
         if limits.feature_level != cluster.feature_level {
             Arc::make_mut(&mut limits).feature_level = cluster.feature_level;
         }

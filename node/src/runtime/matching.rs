@@ -371,7 +371,7 @@ impl Driver {
         tokio::pin!(timer);
         let mut deployments = self.context.machine.deployments().changes();
         let mut cluster = self.context.cluster.clone();
-        let (mut settings, mut soft_deleted) = (Arc::default(), Arc::default());
+        let (mut settings, mut soft_deleted) = (Arc::new(BTreeMap::new()), Arc::default());
         let (mut is_watching, mut time_slice) = (true, TimeSlice::default());
         loop {
             let wake = match self.queues.wake_at() {
@@ -398,8 +398,9 @@ impl Driver {
                 self.close_where(|key| soft_deleted.contains(&*key.namespace_id));
             }
             if !Arc::ptr_eq(&settings, &latest.task_queues) {
+                let changed = changed_configs(&settings, &latest.task_queues, self.partition);
+                self.queues.configure(self.context.clock.time(), changed);
                 settings = latest.task_queues.clone();
-                self.queues.configure(self.context.clock.time(), configs(&settings, self.partition));
             }
             for message in std::iter::from_fn(|| inbox.try_recv().ok()).take(BATCH_MESSAGES_MAX) {
                 self.handle(message);
@@ -611,24 +612,26 @@ impl Driver {
     }
 }
 
-/// The configuration of each task queue of a partition that has settings in the cluster metadata.
-fn configs(
-    settings: &BTreeMap<TaskQueueId, Arc<TaskQueueSettings>>,
+/// The configuration of each task queue of a partition whose settings were added, changed or deleted.
+fn changed_configs(
+    before: &BTreeMap<TaskQueueId, Arc<TaskQueueSettings>>,
+    after: &BTreeMap<TaskQueueId, Arc<TaskQueueSettings>>,
     partition: usize,
 ) -> BTreeMap<QueueKey, Config> {
-    let of = |settings: &TaskQueueSettings| {
-        let kind = match TaskQueueType::try_from(settings.kind).ok()? {
+    let config = |id @ (namespace_id, name, kind): &TaskQueueId| {
+        let kind = match TaskQueueType::try_from(*kind).ok()? {
             TaskQueueType::Workflow => QueueKind::Workflow,
             TaskQueueType::Activity => QueueKind::Activity,
             TaskQueueType::Nexus => QueueKind::Nexus,
             _ => return None,
         };
-        Some((QueueKey::unversioned(&settings.namespace_id, &settings.name, kind), Config::of(settings)))
+        let config = after.get(id).map_or_else(Config::default, |settings| Config::of(settings));
+        Some((QueueKey::unversioned(namespace_id, name, kind), config))
     };
-    let own = settings
-        .values()
-        .filter(|settings| partition_of(&settings.namespace_id, &settings.name) == partition);
-    own.filter_map(|settings| of(settings)).collect()
+    let own = before.keys().chain(after.keys()).filter(|id| partition_of(&id.0, &id.1) == partition);
+    own.filter(|id| before.get(*id).map(Arc::as_ptr) != after.get(*id).map(Arc::as_ptr))
+        .filter_map(config)
+        .collect()
 }
 
 /// Asks the shard of a matched task to record it as started. Returns `None` if the task is no longer pending.

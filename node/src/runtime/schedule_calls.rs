@@ -48,6 +48,9 @@ pub async fn send(
     call: OutboundRequest,
 ) -> OutboundReply {
     if let OutboundRequest::Start(start) = &call {
+        if context.is_storage_full(&workflow.namespace_id) {
+            return OutboundReply::Rejected(Reject::Unavailable("namespace storage limit exceeded".into()));
+        }
         let rate = dynamic
             .api(&start.namespace)
             .schedule_start_rate

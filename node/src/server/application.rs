@@ -10,7 +10,11 @@ use std::{
 };
 
 use everlog_api::{
-    Frontend, auth::Authenticator, backend::Backend, checks::dynamic_config::DynamicConfig, ui,
+    Frontend,
+    auth::Authenticator,
+    backend::Backend,
+    checks::{dynamic_config::DynamicConfig, quota::Quotas},
+    ui,
 };
 use everlog_common::{clock::Clock, config::Config};
 use everlog_engine::shard::ShardMemory;
@@ -175,7 +179,17 @@ impl Application for Everlog {
         let (shards, inboxes): (Vec<_>, Vec<_>) =
             node.groups.iter().map(|it| mailbox::channel(it.id() as u16)).unzip();
         let (groups, peers, clock) = (node.groups.clone(), node.peers.clone(), node.clock.clone());
-        let context = NodeContext::new(groups, peers, tables.clone(), machine, shards, clock, &node.metrics);
+        let quotas = Arc::new(Quotas::new(dynamic.clone()));
+        let context = NodeContext::new(
+            groups,
+            peers,
+            tables.clone(),
+            machine,
+            shards,
+            clock,
+            quotas.clone(),
+            &node.metrics,
+        );
 
         let mut handlers = Handlers::default();
         let matching = matching::start(context.clone(), &mut handlers);
@@ -227,7 +241,7 @@ impl Application for Everlog {
             };
             shard::start(environment, inbox);
         }
-        let tasks = self.spawn_tasks(&node, &context, &matching, &backups, &dynamic)?;
+        let mut tasks = self.spawn_tasks(&node, &context, &matching, &backups, &dynamic)?;
 
         let mut assets = node.config.ui.assets.clone();
         if node.config.ui.listen.is_some() && assets.as_os_str().is_empty() {
@@ -244,9 +258,10 @@ impl Application for Everlog {
             stopping,
             check_initialized: Box::new(initialized),
         });
+        tasks.push(("quota usage", tokio::spawn(quotas.clone().measure(backend.clone()))));
         let authenticator = Authenticator::new(node.config.auth.as_ref())?;
         let frontend =
-            Frontend::new(Backend::new(backend), authenticator, dynamic, context.metrics.api.clone());
+            Frontend::new(Backend::new(backend), authenticator, dynamic, quotas, context.metrics.api.clone());
         messenger.install(frontend.system_endpoint());
         let console =
             Console { context: context.clone(), admin: node.admin.clone(), backups: backups.clone() };

@@ -7,7 +7,11 @@ mod job;
 
 use std::{collections::BTreeMap, time::Duration};
 
-use everlog_engine::{base::reject::Reject, cluster::work::Work, workflow::reply::Reply};
+use everlog_engine::{
+    base::reject::Reject,
+    cluster::{batches, work::Work},
+    workflow::reply::Reply,
+};
 use futures::{StreamExt as _, stream};
 use serde::{Deserialize, Serialize};
 use tokio::{
@@ -110,6 +114,11 @@ async fn operate_all(context: &NodeContext, operations: Vec<Work>, interval: Dur
     let started = Instant::now();
     let operations = operations.into_iter().enumerate().map(|(index, work)| async move {
         sleep_until(started + interval * index as u32).await;
+        while !batches::is_cleanup(&work.request)
+            && context.is_storage_full(&work.target.workflow.namespace_id)
+        {
+            sleep(RECONCILE_EVERY).await;
+        }
         let result = operate(context, &work).await;
         (index, result.inspect_err(|reject| tracing::debug!(?reject, "a batch operation failed")).is_ok())
     });

@@ -9,7 +9,7 @@ use everlog_proto::prost::{Message as _, Name};
 use prost_reflect::{Kind, MessageDescriptor};
 use tonic::Status;
 
-use crate::proto::POOL;
+use crate::proto::{POOL, request_type};
 
 /// The most levels that embedding can add. The worst case is the failure of a Nexus handler: each of its causes gets
 /// details, it becomes the cause of another failure, and that is stored in an event of a history.
@@ -19,7 +19,7 @@ const LEVELS_MAX: usize = nesting::LEVELS_MAX - ADDED_LEVELS_MAX;
 
 /// Rejects a request for the method at `path` if it is nested too deeply.
 pub(crate) fn check(path: &str, message: &[u8]) -> Result<(), Status> {
-    depth_error(message, || input(path))
+    depth_error(message, || request_type(path))
         .map_or(Ok(()), |error| Err(Status::invalid_argument(format!("the request {error}"))))
 }
 
@@ -33,13 +33,6 @@ fn depth_error(message: &[u8], kind: impl FnOnce() -> Option<MessageDescriptor>)
     let is_too_deep = is_deeper(message, LEVELS_MAX, &Unknown)
         && kind().is_none_or(|kind| is_deeper(message, LEVELS_MAX, &Known(kind)));
     is_too_deep.then(|| format!("has more than {LEVELS_MAX} messages nested inside each other"))
-}
-
-/// Returns the request type of the method at `path`.
-fn input(path: &str) -> Option<MessageDescriptor> {
-    let (service, name) = path.strip_prefix('/')?.split_once('/')?;
-    let service = POOL.get_service_by_name(service)?;
-    service.methods().find(|method| method.name() == name).map(|method| method.input())
 }
 
 /// The schema of a message type of the API.

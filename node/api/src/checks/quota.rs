@@ -1,7 +1,9 @@
 //! Per-namespace quotas for open workflows, stored bytes and connections. A limit of zero means unlimited.
 //!
-//! Usage is measured in the background. A call is checked against the last measurement and starts the next one if it is
-//! due, so no call waits, and usage can overshoot a quota in between.
+//! Usage is measured in the background, for as long as a namespace is active, so no call waits. Between measurements,
+//! the size of each admitted request is added to the stored bytes.
+//!
+//! `quota.storedBytes` is a soft limit, which rejects new work. Work in progress continues up to the hard limit.
 
 use std::{
     collections::HashMap,
@@ -9,13 +11,18 @@ use std::{
     time::Duration,
 };
 
-use everlog_engine::visibility::ALL_DIVISIONS;
+use everlog_engine::{cluster::Namespace, visibility::ALL_DIVISIONS};
 use everlog_proto::api::enums::v1::ResourceExhaustedCause as Cause;
-use tokio::time::{Instant, sleep};
+use tokio::{
+    sync::Notify,
+    task::JoinSet,
+    time::{Instant, sleep},
+};
 use tonic::Status;
 
 use crate::{
-    backend::{Backend, ListKind},
+    backend::{CallError, ListKind, Visibility},
+    checks::dynamic_config::DynamicConfig,
     status,
 };
 
@@ -23,74 +30,155 @@ use crate::{
 const INTERVAL_MIN: Duration = Duration::from_millis(500);
 const INTERVAL_MAX: Duration = Duration::from_secs(60);
 const INTERVAL_FACTOR: u32 = 20;
+/// The hard limit exceeds the quota by the quota, and at least by this.
+const HEADROOM_BYTES_MIN: usize = 1 << 20;
+/// The size up to which a request that finishes work is admitted beyond the hard limit.
+const FINISH_BYTES_MAX: usize = 16 << 10;
+
+/// The effect of a request on the stored bytes of its namespace.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Growth {
+    /// Stores nothing.
+    None,
+    /// Completes a task, or closes or deletes something. A small request is always admitted.
+    Finish,
+    /// Continues existing work. Rejected at the hard limit.
+    Continue,
+    /// Adds work. Rejected at the quota, and when the node is low on memory or disk space.
+    NewWork,
+}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Resource {
+enum Resource {
     OpenWorkflows,
     StoredBytes,
 }
 
-#[derive(Default)]
+/// A namespace id and a resource.
+type Key = (String, Resource);
+
 pub struct Quotas {
-    usage: Arc<Mutex<HashMap<(String, Resource), Usage>>>,
+    dynamic: Arc<DynamicConfig>,
+    usage: Mutex<HashMap<Key, Usage>>,
+    /// The usages whose measurement is to be started, and its signal.
+    due: Mutex<Vec<Key>>,
+    is_due: Notify,
     /// Open connections by namespace id, keyed by the address of each connection's liveness token.
     connections: Mutex<HashMap<String, HashMap<usize, Weak<()>>>>,
 }
 
 #[derive(Default)]
 struct Usage {
-    amount: u64,
-    /// Whether a measurement is running, or the interval after it has not elapsed yet.
-    is_fresh: bool,
+    measured: usize,
+    /// The bytes of the requests that were admitted since the last successful measurement began.
+    admitted: usize,
+    /// Whether it was checked since the last measurement began.
+    is_active: bool,
+    /// Whether a task is measuring it.
+    is_tracked: bool,
+}
+
+fn hard_limit(quota: usize) -> usize {
+    quota.saturating_add(quota.max(HEADROOM_BYTES_MIN))
 }
 
 impl Quotas {
-    pub fn check(
-        &self,
-        backend: &Backend,
-        namespace_id: &str,
-        resource: Resource,
-        max: usize,
-    ) -> Result<(), Status> {
-        if max == 0 || self.used(backend, (namespace_id.to_owned(), resource)) < max as u64 {
-            return Ok(());
-        }
-        Err(match resource {
-            Resource::OpenWorkflows => status::over_quota("open workflow", Cause::ConcurrentLimit),
-            Resource::StoredBytes => status::over_quota("storage", Cause::PersistenceStorageLimit),
-        })
+    pub fn new(dynamic: Arc<DynamicConfig>) -> Quotas {
+        let (usage, due, is_due, connections) = Default::default();
+        Quotas { dynamic, usage, due, is_due, connections }
     }
 
-    fn used(&self, backend: &Backend, key: (String, Resource)) -> u64 {
-        let mut all = lock(&self.usage);
-        let usage = all.entry(key.clone()).or_default();
-        if !std::mem::replace(&mut usage.is_fresh, true) {
-            let (all, visibility) = (self.usage.clone(), backend.visibility.clone());
-            tokio::spawn(async move {
-                let began = Instant::now();
-                let measured = match key.1 {
-                    Resource::OpenWorkflows => {
-                        let open = format!("ExecutionStatus IN ('Running', 'Paused') AND ({ALL_DIVISIONS})");
-                        visibility
-                            .count(ListKind::Workflows, &key.0, &open)
-                            .await
-                            .map(|open| open.response().count.unsigned_abs())
-                    }
-                    Resource::StoredBytes => visibility.stored_bytes(&key.0).await,
-                };
-                match measured {
-                    Ok(amount) => lock(&all).entry(key.clone()).or_default().amount = amount,
-                    Err(error) => tracing::warn!(
-                        ?key,
-                        ?error,
-                        "cannot measure quota usage; using the previous measurement"
-                    ),
-                }
-                sleep((began.elapsed() * INTERVAL_FACTOR).clamp(INTERVAL_MIN, INTERVAL_MAX)).await;
-                lock(&all).entry(key).or_default().is_fresh = false;
-            });
+    /// Rejects a start if the namespace has reached `quota.openWorkflows`.
+    pub fn admit_start(&self, namespace: &Namespace) -> Result<(), Status> {
+        let quota = self.dynamic.api(&namespace.name).open_workflows_max;
+        if quota == 0 || self.check(namespace, Resource::OpenWorkflows, |usage| usage.measured < quota) {
+            return Ok(());
         }
-        usage.amount
+        Err(status::over_quota("open workflow", Cause::ConcurrentLimit))
+    }
+
+    /// Charges a request of this size to `quota.storedBytes`, or rejects it.
+    pub fn admit_bytes(&self, namespace: &Namespace, growth: Growth, bytes: usize) -> Result<(), Status> {
+        let quota = self.dynamic.api(&namespace.name).stored_bytes_max;
+        let charge = |usage: &mut Usage| {
+            let used = usage.measured + usage.admitted;
+            let fits = used + bytes <= hard_limit(quota);
+            let is_admitted = match growth {
+                Growth::None | Growth::Continue => fits,
+                Growth::Finish => fits || bytes <= FINISH_BYTES_MAX,
+                Growth::NewWork => fits && used < quota,
+            };
+            usage.admitted += if is_admitted { bytes } else { 0 };
+            is_admitted
+        };
+        if quota == 0 || growth == Growth::None || self.check(namespace, Resource::StoredBytes, charge) {
+            return Ok(());
+        }
+        Err(status::over_quota("storage", Cause::PersistenceStorageLimit))
+    }
+
+    /// Returns whether the namespace has reached its hard limit, for work that the server starts without a call.
+    pub fn is_full(&self, namespace: &Namespace) -> bool {
+        let quota = self.dynamic.api(&namespace.name).stored_bytes_max;
+        quota > 0 && self.check(namespace, Resource::StoredBytes, |usage| usage.measured >= hard_limit(quota))
+    }
+
+    fn check(
+        &self,
+        namespace: &Namespace,
+        resource: Resource,
+        test: impl FnOnce(&mut Usage) -> bool,
+    ) -> bool {
+        let mut all = lock(&self.usage);
+        let usage = all.entry((namespace.id.clone(), resource)).or_default();
+        usage.is_active = true;
+        if !std::mem::replace(&mut usage.is_tracked, true) {
+            lock(&self.due).push((namespace.id.clone(), resource));
+            self.is_due.notify_one();
+        }
+        test(usage)
+    }
+
+    /// Measures the usage of active namespaces. Never returns.
+    pub async fn measure(self: Arc<Self>, visibility: Arc<dyn Visibility>) {
+        let mut tasks = JoinSet::new();
+        loop {
+            self.is_due.notified().await;
+            while tasks.try_join_next().is_some() {}
+            for key in lock(&self.due).drain(..) {
+                tasks.spawn(self.clone().track(visibility.clone(), key));
+            }
+        }
+    }
+
+    /// Measures one usage until it is no longer checked.
+    async fn track(self: Arc<Self>, visibility: Arc<dyn Visibility>, key: Key) {
+        // A request may commit after the measurement that began next, so one more follows the last check.
+        let mut was_active = true;
+        loop {
+            let covered = {
+                let mut all = lock(&self.usage);
+                let usage = all.entry(key.clone()).or_default();
+                usage.is_tracked = usage.is_active || was_active;
+                if !usage.is_tracked {
+                    return;
+                }
+                was_active = std::mem::take(&mut usage.is_active);
+                usage.admitted
+            };
+            let began = Instant::now();
+            match amount(&*visibility, &key).await {
+                Ok(amount) => {
+                    let mut all = lock(&self.usage);
+                    let usage = all.entry(key.clone()).or_default();
+                    (usage.measured, usage.admitted) = (amount as usize, usage.admitted - covered);
+                }
+                Err(error) => {
+                    tracing::warn!(?key, ?error, "cannot measure quota usage; using the previous measurement")
+                }
+            }
+            sleep((began.elapsed() * INTERVAL_FACTOR).clamp(INTERVAL_MIN, INTERVAL_MAX)).await;
+        }
     }
 
     /// Counts a connection against a namespace's quota, from its first call there until it closes or is asked to close.
@@ -111,6 +199,21 @@ impl Quotas {
     }
 }
 
+async fn amount(visibility: &dyn Visibility, (namespace_id, resource): &Key) -> Result<u64, CallError> {
+    match resource {
+        Resource::OpenWorkflows => {
+            let open = format!("ExecutionStatus IN ('Running', 'Paused') AND ({ALL_DIVISIONS})");
+            Ok(visibility
+                .count(ListKind::Workflows, namespace_id, &open)
+                .await?
+                .response()
+                .count
+                .unsigned_abs())
+        }
+        Resource::StoredBytes => visibility.stored_bytes(namespace_id).await,
+    }
+}
+
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
@@ -121,7 +224,7 @@ mod tests {
 
     #[test]
     fn a_connection_counts_against_the_quota_until_it_closes() {
-        let (quotas, one, other) = (Quotas::default(), Arc::new(()), Arc::new(()));
+        let (quotas, one, other) = (Quotas::new(Arc::default()), Arc::new(()), Arc::new(()));
         let (first, second) = (Arc::downgrade(&one), Arc::downgrade(&other));
         assert!(quotas.connect("a", &first, 1).is_ok());
         assert!(quotas.connect("a", &second, 1).is_err());

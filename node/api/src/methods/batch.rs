@@ -57,6 +57,7 @@ pub(crate) async fn start(scope: Scope, mut request: StartBatchOperationRequest)
     let start = Request::StartBatch {
         namespace_id: scope.namespace_id().to_owned(),
         request: Proto(request),
+        request_bytes: scope.call.message.len().try_into().unwrap_or(u32::MAX),
         running_max: scope.call.shared.api(&scope.namespace.name).batches_max,
     };
     change(&scope, start).await?;

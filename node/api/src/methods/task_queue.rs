@@ -69,10 +69,6 @@ pub(crate) async fn describe(scope: Scope, mut request: DescribeTaskQueueRequest
 
 /// Updates a queue's configuration, which is part of the cluster state and so is replicated to every node.
 pub(crate) async fn configure(scope: Scope, request: UpdateTaskQueueConfigRequest) -> CallResult {
-    // The name becomes a key on every node. Temporal accepts any length, so a moderate excess is tolerated.
-    if request.task_queue.len() > scope.limits.id_bytes_max.saturating_mul(2) {
-        return Err(Status::invalid_argument("taskQueue length exceeds limit"));
-    }
     let (namespace_id, request) = (scope.namespace.id.clone(), Proto(request));
     let weights_max = scope.call.shared.api(&scope.namespace.name).fairness_weights_max;
     let change = cluster::Request::ConfigureTaskQueue { namespace_id, request, weights_max };

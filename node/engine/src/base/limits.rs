@@ -108,6 +108,8 @@ pub struct Limits {
     pub retention: Duration,
     /// Whether closed runs are deleted after their retention. False while the clock cannot be trusted.
     pub deletes_closed: bool,
+    /// Whether the namespace has reached the hard limit of `quota.storedBytes`.
+    pub is_storage_full: bool,
     /// The cluster's feature level. A decision must not yield records that a later level introduced.
     pub feature_level: u32,
     /// Limit on concurrent activity attempts, by task queue name.
@@ -207,6 +209,7 @@ impl Default for Limits {
             search_attributes_bytes_max: 40 * KIB,
             retention: Duration::from_secs(24 * 60 * 60),
             deletes_closed: true,
+            is_storage_full: false,
             feature_level: 1,
             queue_concurrency: Arc::default(),
             knows_queue_concurrency: true,

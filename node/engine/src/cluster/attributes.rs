@@ -93,6 +93,8 @@ pub(super) fn change_aliases(
             attributes.retain(|_, attribute| attribute.field != **field);
         } else if taken.contains(field) {
             return Err(invalid("Custom search attribute field name already allocated.".into()));
+        } else if alias.len() > NAME_BYTES_MAX {
+            return Err(invalid(format!("The alias of search attribute field {field} is too long.")));
         } else if is_reserved(alias) {
             return Err(invalid(format!("Search attribute {alias} is reserved by system.")));
         } else if attributes.contains_key(*alias) {

@@ -15,16 +15,21 @@ use everlog_proto::api::{
         DescribeBatchOperationResponse, StartBatchOperationRequest, start_batch_operation_request::Operation,
     },
 };
-use prost::Message;
 use serde::{Deserialize, Serialize};
 
-use super::{Cluster, Record, Reply};
-use crate::base::{codec::Proto, context::DecisionContext, reject::Reject, time::Time};
+use super::{
+    Cluster, Record, Reply,
+    usage::{Charged, ITEM_BYTES, OBJECT_BYTES},
+};
+use crate::base::{
+    codec::{self, Proto},
+    context::DecisionContext,
+    reject::Reject,
+    time::Time,
+};
 
 /// Maximum batch operations kept per namespace. The oldest closed ones are evicted.
 pub const BATCHES_MAX: usize = 100;
-/// Maximum combined size of a namespace's batch requests. Every node holds them in memory.
-pub const BATCHES_BYTES_MAX: usize = 16 << 20;
 
 /// By namespace id and job id.
 pub type Batches = BTreeMap<(String, String), Arc<Batch>>;
@@ -38,6 +43,8 @@ pub struct Batch {
     pub run_id: String,
     pub start_request_id: String,
     pub request: Proto<StartBatchOperationRequest>,
+    /// The memory of the decoded request.
+    pub request_bytes: u32,
     /// The API's `BatchOperationState`.
     pub state: i32,
     pub start_time: Time,
@@ -103,6 +110,7 @@ pub(super) fn start(
     cluster: &Cluster,
     namespace_id: &str,
     request: &StartBatchOperationRequest,
+    request_bytes: u32,
     running_max: usize,
     ctx: &DecisionContext<'_>,
 ) -> Result<(Vec<Record>, Reply), Reject> {
@@ -113,33 +121,13 @@ pub(super) fn start(
     if let Some(known) = cluster.batches.get(&key(namespace_id, &request.job_id)) {
         return Err(already_started(known));
     }
-    let mut closed: Vec<&Arc<Batch>> = own.iter().copied().filter(|batch| !batch.is_running()).collect();
-    closed.sort_by_key(|batch| batch.close_time);
-    let too_many = (own.len() + 1).saturating_sub(BATCHES_MAX);
-    let mut bytes =
-        request.encoded_len() + own.iter().map(|batch| batch.request.encoded_len()).sum::<usize>();
-    let mut records = Vec::new();
-    for (index, batch) in closed.iter().enumerate() {
-        if index < too_many
-            || bytes > BATCHES_BYTES_MAX
-            || batch.keep_until.is_some_and(|until| until <= ctx.now)
-        {
-            bytes -= batch.request.encoded_len();
-            records.push(deletion(batch));
-        }
-    }
-    if bytes > BATCHES_BYTES_MAX {
-        return Err(Reject::Overloaded(
-            "the batch operations of this namespace exceed their size limit; retry when some have closed"
-                .into(),
-        ));
-    }
     let batch = Batch {
         namespace_id: namespace_id.to_owned(),
         job_id: request.job_id.clone(),
         run_id: ctx.uuid(),
         start_request_id: ctx.uuid(),
         request: Proto(request.clone()),
+        request_bytes,
         state: State::Running as i32,
         start_time: ctx.now,
         close_time: None,
@@ -150,6 +138,20 @@ pub(super) fn start(
         page: None,
         keep_until: None,
     };
+    let mut closed: Vec<&Arc<Batch>> = own.iter().copied().filter(|batch| !batch.is_running()).collect();
+    closed.sort_by_key(|batch| batch.close_time);
+    let too_many = (own.len() + 1).saturating_sub(BATCHES_MAX);
+    let mut bytes = cluster.namespace_bytes(namespace_id) + batch.bytes();
+    let mut records = Vec::new();
+    for (index, old) in closed.iter().enumerate() {
+        if index < too_many
+            || !cluster.usage.allows(namespace_id, bytes)
+            || old.keep_until.is_some_and(|until| until <= ctx.now)
+        {
+            bytes -= old.bytes();
+            records.push(deletion(old));
+        }
+    }
     records.push(Record::Batch(Box::new(batch)));
     Ok((records, Reply::Done))
 }
@@ -227,25 +229,29 @@ impl BatchUpdate {
 }
 
 pub(super) fn put(cluster: &mut Cluster, batch: Batch) {
-    cluster.batches.insert(key(&batch.namespace_id, &batch.job_id), Arc::new(batch));
+    cluster.usage.add(&batch);
+    let replaced = cluster.batches.insert(key(&batch.namespace_id, &batch.job_id), Arc::new(batch));
+    cluster.usage.remove(replaced.as_deref());
 }
 
 pub(super) fn apply_update(cluster: &mut Cluster, update: &BatchUpdate) {
     if let Some(batch) = cluster.batches.get_mut(&key(&update.namespace_id, &update.job_id)) {
         let batch = Arc::make_mut(batch);
+        cluster.usage.remove(Some(&*batch));
         batch.cursor = update.cursor.clone();
         batch.page = update.page.clone();
         (batch.total, batch.completed, batch.failed) = (update.total, update.completed, update.failed);
         (batch.state, batch.close_time, batch.keep_until) =
             (update.state, update.close_time, update.keep_until);
+        cluster.usage.add(&*batch);
     }
 }
 
 pub(super) fn delete(cluster: &mut Cluster, namespace_id: &str, job_id: &str) {
-    cluster.batches.remove(&key(namespace_id, job_id));
+    cluster.usage.remove(cluster.batches.remove(&key(namespace_id, job_id)).as_deref());
 }
 
-fn deletion(batch: &Batch) -> Record {
+pub(super) fn deletion(batch: &Batch) -> Record {
     Record::BatchDeleted { namespace_id: batch.namespace_id.clone(), job_id: batch.job_id.clone() }
 }
 
@@ -319,6 +325,15 @@ pub fn target_type(request: &StartBatchOperationRequest) -> ExecutionType {
     }
 }
 
+/// Returns whether a batch closes or deletes its targets. That frees space, so a full disk or quota does not stop it.
+pub fn is_cleanup(request: &StartBatchOperationRequest) -> bool {
+    use Operation::{CancellationOperation, DeletionOperation, TerminationOperation};
+    matches!(
+        request.operation,
+        Some(CancellationOperation(_) | TerminationOperation(_) | DeletionOperation(_))
+    ) || target_type(request) != ExecutionType::Workflow
+}
+
 /// The identity and the reason with which a request cancels or terminates standalone executions.
 pub fn standalone_stop(request: &StartBatchOperationRequest) -> Option<(&str, &str)> {
     match request.operation.as_ref()? {
@@ -339,6 +354,18 @@ pub fn targets_of(request: &StartBatchOperationRequest) -> Vec<Execution> {
         run_id: execution.run_id.clone(),
     });
     older.chain(request.target_executions.iter().cloned()).collect()
+}
+
+impl Charged for Batch {
+    fn owner(&self) -> &str {
+        &self.namespace_id
+    }
+
+    fn bytes(&self) -> usize {
+        let targets = self.page.as_ref().map_or(0, |page| page.targets.len());
+        let progress = self.cursor.len() + codec::size(&self.page) + targets * ITEM_BYTES;
+        OBJECT_BYTES + 2 * self.job_id.len() + self.request_bytes as usize + progress
+    }
 }
 
 impl Batch {

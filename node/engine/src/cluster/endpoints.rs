@@ -117,12 +117,14 @@ impl Cluster {
     pub(super) fn put_endpoint(&mut self, endpoint: Endpoint) {
         self.drop_endpoint(&endpoint.id.clone());
         self.endpoint_names.insert(endpoint.spec.name.clone(), endpoint.id.clone());
+        self.usage.add(&endpoint);
         self.endpoints.insert(endpoint.id.clone(), Arc::new(endpoint));
     }
 
     pub(super) fn drop_endpoint(&mut self, id: &str) {
         if let Some(endpoint) = self.endpoints.remove(id) {
             self.endpoint_names.remove(&endpoint.spec.name);
+            self.usage.remove(Some(&*endpoint));
         }
     }
 

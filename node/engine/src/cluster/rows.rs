@@ -72,13 +72,13 @@ fn changed(cluster: &Cluster, record: &Record) -> Vec<Name> {
         Record::Member(member) => vec![Name::Member(member.info.id)],
         Record::Namespace(namespace) => vec![Name::Namespace(namespace.id.clone())],
         Record::NamespacePurged { id } => {
-            let queues = cluster.task_queues.keys().filter(|(namespace, ..)| namespace == id);
-            let queues = queues.cloned().map(Name::TaskQueue);
+            let queues = cluster.task_queues_of(id).map(|settings| Name::TaskQueue(settings.id()));
             queues.chain([Name::Namespace(id.clone()), Name::Purge(id.clone())]).collect()
         }
         Record::NamespacePurgeDue { id, .. } => vec![Name::Purge(id.clone())],
         Record::Placed(_) => vec![Name::Placement],
         Record::TaskQueue(settings) => vec![Name::TaskQueue(settings.id())],
+        Record::TaskQueueDeleted(id) => vec![Name::TaskQueue(id.clone())],
         Record::Batch(batch) => vec![Name::Batch(batch.namespace_id.clone(), batch.job_id.clone())],
         Record::BatchUpdated(update) => vec![Name::Batch(update.namespace_id.clone(), update.job_id.clone())],
         Record::BatchDeleted { namespace_id, job_id } => {
@@ -176,15 +176,6 @@ impl Cluster {
             }
         }
         Ok(cluster)
-    }
-
-    /// The size that counts against `CLUSTER_BYTES_MAX`. Batch operations have a separate maximum.
-    pub(super) fn bytes(&self) -> usize {
-        let namespaces = self.namespaces.values().map(|namespace| codec::size(&**namespace));
-        let queues = self.task_queues.values().map(|settings| codec::size(&**settings));
-        let endpoints = self.endpoints.values().map(|endpoint| codec::size(&**endpoint));
-
-        namespaces.chain(queues).chain(endpoints).sum()
     }
 }
 

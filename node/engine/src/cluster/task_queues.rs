@@ -104,9 +104,7 @@ pub(super) fn configure(
     check(request, weights_max)?;
     let id = (namespace_id.to_owned(), request.task_queue.clone(), request.task_queue_type);
     let before = cluster.task_queues.get(&id);
-    if before.is_none()
-        && cluster.task_queues.keys().filter(|id| id.0 == namespace_id).count() >= TASK_QUEUES_SET_MAX
-    {
+    if before.is_none() && cluster.task_queues_of(namespace_id).count() >= TASK_QUEUES_SET_MAX {
         return Err(Reject::FailedPrecondition(format!(
             "the namespace has reached its maximum of {TASK_QUEUES_SET_MAX} task queues with custom settings"
         )));
@@ -249,6 +247,13 @@ fn invalid(message: String) -> Reject {
 }
 
 impl Cluster {
+    /// The task queues of a namespace that have custom settings.
+    pub(super) fn task_queues_of(&self, namespace_id: &str) -> impl Iterator<Item = &TaskQueueSettings> {
+        let rest = self.task_queues.range((namespace_id.to_owned(), String::new(), i32::MIN)..);
+        rest.map(|(_, settings)| &**settings)
+            .take_while(move |settings| settings.namespace_id == namespace_id)
+    }
+
     /// The custom settings of a task queue, if any.
     pub fn task_queue(
         &self,

@@ -2,6 +2,7 @@
 
 mod batch_scenarios;
 mod namespaces;
+mod shares;
 mod task_queues;
 
 use std::fmt::Write;

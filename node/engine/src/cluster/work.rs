@@ -19,7 +19,11 @@ use serde::{Deserialize, Serialize};
 
 use super::batches::{self, Batch};
 use crate::{
-    base::{codec::Proto, key::RunKey},
+    base::{
+        codec::Proto,
+        key::{RunKey, WorkflowKey},
+        shared::Shared,
+    },
     entity::EntityRequest,
     standalone::{
         Kind, StandaloneKey,
@@ -37,27 +41,32 @@ use crate::{
 pub struct Work {
     pub target: RunKey,
     /// The batch's request without its targets.
-    pub request: Proto<StartBatchOperationRequest>,
+    pub request: Shared<Proto<StartBatchOperationRequest>>,
     /// Deterministic, so that retries are deduplicated.
     pub request_id: String,
 }
 
 impl Work {
-    pub fn new(batch: &Batch, workflow_id: &str, run_id: &str) -> Work {
-        let target = crate::base::key::WorkflowKey::new(&batch.namespace_id, workflow_id).run(run_id);
+    /// The work for these execution ids and run ids. They share one copy of the request.
+    pub fn of_targets(batch: &Batch, targets: &[(String, String)]) -> Vec<Work> {
         let mut request = batch.request.0.clone();
         #[allow(deprecated, reason = "clients name workflows so")]
         request.executions.clear();
         request.target_executions.clear();
-        let request_id = derived_id(&target, 0, &format!("batch\0{}", batch.run_id));
-        Work { target, request: Proto(request), request_id }
+        let request: Shared<Proto<_>> = Proto(request).into();
+        let work = |(id, run_id): &(String, String)| {
+            let target = WorkflowKey::new(&batch.namespace_id, id).run(run_id);
+            let request_id = derived_id(&target, 0, &format!("batch\0{}", batch.run_id));
+            Work { target, request: request.clone(), request_id }
+        };
+        targets.iter().map(work).collect()
     }
 
     /// The deletion of a run whose namespace was deleted.
     pub fn deletion(target: RunKey) -> Work {
         let operation = Operation::DeletionOperation(BatchOperationDeletion::default());
         let request = StartBatchOperationRequest { operation: Some(operation), ..Default::default() };
-        Work { target, request: Proto(request), request_id: String::new() }
+        Work { target, request: Proto(request).into(), request_id: String::new() }
     }
 
     /// The request to the target, or `None` if the batch has no operation.
@@ -270,8 +279,11 @@ mod tests {
         let request = |operation| {
             let request =
                 Proto(StartBatchOperationRequest { operation: Some(operation), ..Default::default() });
-            let work =
-                Work { target: WorkflowKey::new("n", "id").run("run"), request, request_id: "r".into() };
+            let work = Work {
+                target: WorkflowKey::new("n", "id").run("run"),
+                request: request.into(),
+                request_id: "r".into(),
+            };
             match work.entity_request() {
                 Some(EntityRequest::Standalone(key, request)) if key.kind == Kind::Operation => request,
                 other => panic!("{other:?}"),

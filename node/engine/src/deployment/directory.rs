@@ -11,7 +11,11 @@ use super::{
     name::WorkerVersion,
     state::{DeploymentKey, DeploymentState, PolledQueue},
 };
-use crate::base::time::Time;
+use crate::base::{budget::Budget, time::Time};
+
+/// Maximum memory of all deployments, which every node holds, and of those of one namespace.
+const DEPLOYMENTS_BYTES_MAX: usize = 128 << 20;
+const NAMESPACE_BYTES_MAX: usize = 32 << 20;
 
 /// The versioning state of a run, which constrains the workers that may get its tasks.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -37,11 +41,18 @@ pub struct Target {
 }
 
 /// A cache of all deployments. The rows are the source of truth.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 pub struct Directory {
     deployments: BTreeMap<DeploymentKey, Arc<DeploymentState>>,
     /// Names of the deployments that have a queue, by namespace and queue.
     by_queue: BTreeMap<(String, PolledQueue), BTreeSet<String>>,
+    bytes: Budget,
+}
+
+impl Default for Directory {
+    fn default() -> Directory {
+        Directory { deployments: BTreeMap::new(), by_queue: BTreeMap::new(), bytes: Budget::new(DEPLOYMENTS_BYTES_MAX) }
+    }
 }
 
 impl Directory {
@@ -62,10 +73,19 @@ impl Directory {
             let key = (state.key.namespace_id().to_owned(), queue.clone());
             self.by_queue.entry(key).or_default().insert(state.key.name().to_owned());
         }
+        self.bytes.acquire(state.key.namespace_id(), state.directory_bytes());
         self.deployments.insert(state.key.clone(), state.clone());
     }
 
+    /// Returns whether the share of its namespace allows this new state of a deployment.
+    pub fn allows(&self, state: &DeploymentState) -> bool {
+        let (namespace_id, before) = (state.key.namespace_id(), self.get(&state.key));
+        let added = state.directory_bytes().saturating_sub(before.map_or(0, |it| it.directory_bytes()));
+        added == 0 || self.bytes.held(namespace_id) + added <= NAMESPACE_BYTES_MAX && self.bytes.allows(namespace_id, added)
+    }
+
     fn unlist(&mut self, state: &DeploymentState) {
+        self.bytes.release(state.key.namespace_id(), state.directory_bytes());
         for queue in state.versions.values().flat_map(|version| &version.queues) {
             let key = (state.key.namespace_id().to_owned(), queue.clone());
             if let Some(names) = self.by_queue.get_mut(&key) {

@@ -184,6 +184,21 @@ impl DeploymentState {
         }
     }
 
+    /// The memory that the deployment takes in the directory. A change of its routing does not affect it, so that a
+    /// rollback is never rejected.
+    pub fn directory_bytes(&self) -> usize {
+        /// A deployment or a version with its ids and identities; an item of a collection; an entry of the queue index.
+        const OBJECT_BYTES: usize = 2 << 10;
+        const ITEM_BYTES: usize = 96;
+        const INDEX_BYTES: usize = 448;
+        let queues = || self.versions.values().flat_map(|version| &version.queues);
+        let indexed: BTreeSet<&PolledQueue> = queues().collect();
+        let versions = self.versions.values().map(|it| OBJECT_BYTES + it.metadata.len() * ITEM_BYTES);
+        let index = indexed.iter().map(|queue| INDEX_BYTES + queue.name.len() + self.key.name().len());
+        let items = queues().map(|queue| ITEM_BYTES + queue.name.len());
+        OBJECT_BYTES + self.metadata_bytes() + versions.chain(index).chain(items).sum::<usize>()
+    }
+
     /// The combined size in bytes of the metadata of all versions.
     pub fn metadata_bytes(&self) -> usize {
         self.versions.values().map(Version::metadata_bytes).sum()

@@ -209,16 +209,18 @@ impl Queues {
         }
     }
 
-    /// Replaces all operator settings.
+    /// Replaces the operator settings of these queues. The default removes them.
     pub fn configure(&mut self, now: Time, configs: BTreeMap<QueueKey, Config>) {
-        let before = std::mem::take(&mut self.configs);
-        self.configs = configs.into_iter().map(|(key, config)| (key, Arc::new(config))).collect();
-        let keys: BTreeSet<QueueKey> = before.keys().chain(self.configs.keys()).cloned().collect();
-        for key in keys {
-            if before.get(&key) == self.configs.get(&key) {
+        for (key, config) in configs {
+            let config = Arc::new(config);
+            let before = if *config == Config::default() {
+                self.configs.remove(&key)
+            } else {
+                self.configs.insert(key.clone(), config.clone())
+            };
+            if before.unwrap_or_default() == config {
                 continue;
             }
-            let config = self.configs.get(&key).cloned().unwrap_or_default();
             let versions = self.queues.range(key.clone()..).map(|(other, _)| other.clone());
             let versions: Vec<QueueKey> =
                 versions.take_while(|other| other.is_same_task_queue(&key)).collect();

@@ -11,6 +11,7 @@ use crate::{
     base::{
         context::DecisionContext,
         mutant::{self, Mutant},
+        reject::Reject,
         rows::Kind,
         time::Time,
     },
@@ -48,13 +49,17 @@ impl Actor for Deployment {
         request: DeploymentRequest,
         ctx: &DecisionContext<'_>,
         batch: &mut Batch<Vec<DeploymentRecord>>,
-        _: &dyn StateReader,
+        reader: &dyn StateReader,
     ) {
         let state = self.state.as_deref().cloned();
         let before = state.unwrap_or_else(|| DeploymentState::fresh(self.key.clone()));
         let mut tx = DeploymentTransaction::new(ctx, before);
         let outcome = decide(&mut tx, self.state.is_some(), &request);
-        let outcome = outcome.and_then(|reply| validate(&tx.records).map(|()| reply));
+        let mut outcome = outcome.and_then(|reply| validate(&tx.records).map(|()| reply));
+        if outcome.is_ok() && !tx.records.is_empty() && !reader.allows_deployment(&tx.state) {
+            let why = "the namespace's worker deployments would exceed their share of memory; delete versions or metadata";
+            outcome = Err(Reject::DeploymentsFull(why.into()));
+        }
         if outcome.is_ok() && !tx.records.is_empty() {
             batch.kinds.push(request.kind());
             batch.weight.add(&tx.records);

@@ -32,6 +32,11 @@ pub trait StateReader {
         0.0
     }
 
+    /// Whether the namespace's share of the deployments that every node holds allows this state.
+    fn allows_deployment(&self, _state: &DeploymentState) -> bool {
+        true
+    }
+
     /// Whether workers of a version have polled a queue. Deployments are in shard 0, so the answer may be stale.
     fn has_queue(&self, _namespace_id: &str, _version: &WorkerVersion, _queue: &PolledQueue) -> bool {
         true

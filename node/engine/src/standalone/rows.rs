@@ -108,10 +108,10 @@ pub fn list_start(slot: u16, kind: StandaloneKind, namespace_id: &str) -> Vec<u8
     bytes
 }
 
-/// The key prefixes of a namespace's states in a slot.
-pub fn namespace_starts(slot: u16, namespace_id: &str) -> [Vec<u8>; 2] {
+/// The key prefixes of a namespace's rows of one kind in a slot.
+pub fn namespace_starts(slot: u16, row: Kind, namespace_id: &str) -> [Vec<u8>; 2] {
     [StandaloneKind::Activity, StandaloneKind::Operation].map(|kind| {
-        let mut bytes = kind_start(slot, Kind::Standalone, kind);
+        let mut bytes = kind_start(slot, row, kind);
         rows::push_text(&mut bytes, namespace_id);
         bytes
     })

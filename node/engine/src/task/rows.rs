@@ -50,6 +50,15 @@ pub struct Position {
     pub rank: Rank,
 }
 
+/// The key prefix of a namespace's tasks in a block.
+pub fn namespace_start(block: u16, namespace_id: &str) -> Vec<u8> {
+    [rows::kind_start(block, Kind::Task), namespace_hash(namespace_id).to_be_bytes().to_vec()].concat()
+}
+
+fn namespace_hash(namespace_id: &str) -> u64 {
+    xxh3_64(namespace_id.as_bytes())
+}
+
 impl BacklogId {
     fn key(self, kind: Kind, flow: &[u8], rank: &[u8]) -> Vec<u8> {
         [&self.block.to_be_bytes()[..], &[kind as u8], &self.hash.to_be_bytes(), flow, rank].concat()
@@ -89,7 +98,7 @@ impl Position {
             queue = chain(chain(queue, &version.deployment), &version.build_id);
         }
         // The namespace has bits of its own, so that no name can collide with the queue of another tenant.
-        let hash = u128::from(chain(0, &run.workflow.namespace_id)) << u64::BITS | u128::from(queue);
+        let hash = u128::from(namespace_hash(&run.workflow.namespace_id)) << u64::BITS | u128::from(queue);
         let backlog = BacklogId { block: block(run.workflow.slot()), hash };
         let event_id =
             if let OfferedTask::Activity { scheduled_event_id, .. } = task { *scheduled_event_id } else { 0 };

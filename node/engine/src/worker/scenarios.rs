@@ -5,7 +5,8 @@ use std::time::Duration;
 use everlog_proto::api::{enums::v1::WorkerStatus, worker::v1::WorkerHeartbeat};
 
 use super::{
-    PART_WORKERS_MAX, Selection, WORKER_TTL, WORKERS_BYTES_MAX, WORKERS_MAX, WorkerQuery, Workers, merge,
+    HEARTBEAT_BYTES_MAX, NAMESPACE_BYTES_MAX, PART_WORKERS_MAX, Selection, WORKER_TTL, WORKERS_BYTES_MAX,
+    WorkerQuery, Workers, merge,
 };
 use crate::base::time::Time;
 
@@ -102,31 +103,23 @@ fn workers_without_heartbeats_expire() {
 }
 
 #[test]
-#[ignore = "slow: run by `cargo x ci`"]
-fn memory_is_bounded_by_number_and_by_size() {
+fn greedy_namespaces_evict_only_their_own_workers() {
+    const KEY_BYTES: usize = 60_000;
     let mut node = Workers::default();
-    for i in 0..=WORKERS_MAX {
-        let now = START + Duration::from_millis(i as u64);
-        node.record(now, &format!("space-{}", i % 10), &running(&i.to_string(), "1"));
+    node.record(START, "space", &running("oldest", "1"));
+    node.record(START, "space", &running("huge", &"x".repeat(HEARTBEAT_BYTES_MAX)));
+    let padding = "x".repeat(KEY_BYTES);
+    for (greedy, bytes_max) in
+        [("a", NAMESPACE_BYTES_MAX), ("b", WORKERS_BYTES_MAX), ("c", WORKERS_BYTES_MAX)]
+    {
+        for i in 0..1_000 {
+            node.record(at(1), greedy, &gone(&format!("{i}{padding}")));
+        }
+        assert!((bytes_max * 9 / 10..=bytes_max).contains(&(node.len() * KEY_BYTES)), "{greedy}");
     }
-    assert_eq!(node.len(), WORKERS_MAX);
-    let oldest = node.part(at(0), "space-0", &Selection::Only("0".to_owned()));
-    assert!(oldest.reports.is_empty(), "the worker with the oldest heartbeat was evicted");
-
-    let mut node = Workers::default();
-    let large = "x".repeat(WORKERS_BYTES_MAX / 8);
-    for i in 0..20 {
-        node.record(at(i), "space", &running(&i.to_string(), &large));
-    }
-    assert_eq!(node.len(), 7);
-    // Replaced heartbeats no longer count against the size limit.
-    for i in 13..20 {
-        node.record(at(30), "space", &running(&i.to_string(), "small"));
-    }
-    for i in 0..6 {
-        node.record(at(40), "space", &running(&i.to_string(), &large));
-    }
-    assert_eq!(node.len(), 13);
+    assert_eq!(listed(&mut [&mut node]), [("oldest".to_owned(), "1".to_owned())]);
+    node.expire(at(1) + WORKER_TTL);
+    assert_eq!((node.bytes, node.by_age.len(), node.by_size.len()), (0, 0, 0));
 }
 
 #[test]

@@ -8,7 +8,7 @@ use everlog_engine::{
         limits::Limits,
         rows::{self, Row},
     },
-    deployment::{WorkerVersion, state::PolledQueue},
+    deployment::{DeploymentState, WorkerVersion, state::PolledQueue},
     queue,
     shard::StateReader,
     standalone::{self, Standalone, StandaloneRun},
@@ -58,6 +58,10 @@ impl StateReader for NodeWorld {
 
     fn ramp(&self, task: &Offer) -> f32 {
         queue::ramp(&self.machine.deployments().read(), task)
+    }
+
+    fn allows_deployment(&self, state: &DeploymentState) -> bool {
+        self.machine.deployments().read().allows(state)
     }
 
     fn has_queue(&self, namespace_id: &str, version: &WorkerVersion, queue: &PolledQueue) -> bool {

@@ -132,8 +132,7 @@ impl Job {
         let Some(batch) = self.batch.clone() else { return Action::Stop };
         match &batch.page {
             Some(page) => {
-                let operations =
-                    page.targets.iter().map(|(id, run_id)| Work::new(&batch, id, run_id)).collect();
+                let operations = Work::of_targets(&batch, &page.targets);
                 Action::Operate { operations, interval: interval(&batch) }
             }
             None if batch.total.is_none() => Action::Count(query(&batch)),
@@ -225,6 +224,7 @@ mod tests {
         let target = |number| Execution { business_id: format!("w{number}"), ..Default::default() };
         let target_executions: Vec<_> = workflows.into_iter().map(target).collect();
         let batch = Batch {
+            request_bytes: 0,
             namespace_id: "namespace".into(),
             job_id: "job".into(),
             run_id: "run".into(),

@@ -6,8 +6,8 @@
 use std::sync::Arc;
 
 use everlog_engine::{
-    base::{audit::AuditedCall, token::TaskToken},
-    cluster::Namespace,
+    base::{access::Role, audit::AuditedCall, token::TaskToken},
+    cluster::{Namespace, batches},
 };
 use everlog_proto::{
     api::{enums::v1::NamespaceState, operatorservice::v1 as operator, workflowservice::v1::*},
@@ -17,11 +17,12 @@ use everlog_proto::{
 use tonic::Status;
 
 use crate::{
-    auth::Caller,
+    auth::{Caller, Requirement},
     backend::namespace_state,
     call::{Call, Scope},
     checks::{
-        quota::Resource,
+        ids,
+        quota::Growth,
         rate::{Class, Waiting},
     },
     shared::Shared,
@@ -46,9 +47,9 @@ pub(super) trait ApiRequest: Send + Sync + 'static {
         Class::Execution
     }
 
-    /// Returns whether the request adds new work, and is therefore subject to checks of memory, disk space and quotas.
-    fn is_new_work(&self) -> bool {
-        false
+    /// The effect on the namespace's storage. Ignored for methods that need only the role `read`.
+    fn growth(&self) -> Growth {
+        Growth::Continue
     }
 
     /// The namespace states in which the request is allowed.
@@ -136,8 +137,15 @@ pub(super) async fn admit(call: Call, request: &dyn ApiRequest) -> Result<(Scope
     if !allowed.contains(&namespace_state(&namespace)) {
         return Err(status::namespace_state(&namespace.name, namespace_state(&namespace), allowed));
     }
+    let limits = shared.dynamic.limits(&namespace);
+    let growth = if matches!(call.requirement, Requirement::Role(Role::Read)) {
+        Growth::None
+    } else {
+        request.growth()
+    };
+    let is_new_work = growth == Growth::NewWork;
     // Also for forwarded calls, since the work takes memory on the shard's leader.
-    if request.is_new_work() && shared.backend.node.is_low_on_memory() {
+    if is_new_work && shared.backend.node.is_low_on_memory() {
         return Err(status::low_memory());
     }
     let mut waiting = None;
@@ -149,31 +157,19 @@ pub(super) async fn admit(call: Call, request: &dyn ApiRequest) -> Result<(Scope
         }
         shared.check_rates(&namespace, request.class())?;
         call.client.check()?;
-        if request.is_new_work() && shared.backend.node.is_low_on_disk() {
+        ids::check(call.path, &call.message, limits.id_bytes_max)?;
+        if is_new_work && shared.backend.node.is_low_on_disk() {
             return Err(status::low_disk_space());
         }
         if let Some(connection) = &call.connection {
             shared.quotas.connect(&namespace.id, connection, api.connections_max)?;
         }
-        if request.is_new_work() {
-            shared.quotas.check(
-                &shared.backend,
-                &namespace.id,
-                Resource::StoredBytes,
-                api.stored_bytes_max,
-            )?;
-        }
         // Requests that start an execution are exactly those that a deprecated namespace rejects.
-        if request.is_new_work() && allowed == STARTABLE {
-            shared.quotas.check(
-                &shared.backend,
-                &namespace.id,
-                Resource::OpenWorkflows,
-                api.open_workflows_max,
-            )?;
+        if allowed == STARTABLE {
+            shared.quotas.admit_start(&namespace)?;
         }
+        shared.quotas.admit_bytes(&namespace, growth, call.message.len())?;
     }
-    let limits = shared.dynamic.limits(&namespace);
     Ok((Scope { call, namespace, limits, token }, waiting))
 }
 
@@ -223,41 +219,36 @@ macro_rules! requests {
 /// Starts are allowed only in namespaces that are neither deprecated nor deleted.
 const STARTABLE: &[NamespaceState] = &[NamespaceState::Registered];
 
-/// Returns whether a batch closes or deletes its targets. That frees space, so a full disk or quota does not reject it.
-fn is_cleanup(operation: &start_batch_operation_request::Operation) -> bool {
-    use start_batch_operation_request::Operation::*;
-    matches!(
-        operation,
-        CancellationOperation(_)
-            | TerminationOperation(_)
-            | DeletionOperation(_)
-            | CancelActivitiesOperation(_)
-            | TerminateActivitiesOperation(_)
-            | DeleteActivitiesOperation(_)
-            | CancelNexusOperationsOperation(_)
-            | TerminateNexusOperationsOperation(_)
-            | DeleteNexusOperationsOperation(_)
-    )
+fn new_work_if(adds: bool) -> Growth {
+    if adds { Growth::NewWork } else { Growth::Finish }
 }
 
 requests! {
     StartWorkflowExecutionRequest {
         fn allowed_states(&self) -> &'static [NamespaceState] { STARTABLE }
-        fn is_new_work(&self) -> bool { true }
+        fn growth(&self) -> Growth { Growth::NewWork }
     }
     SignalWithStartWorkflowExecutionRequest {
         fn allowed_states(&self) -> &'static [NamespaceState] { STARTABLE }
-        fn is_new_work(&self) -> bool { true }
+        fn growth(&self) -> Growth { Growth::NewWork }
     }
     SignalWorkflowExecutionRequest {
-        fn is_new_work(&self) -> bool { true }
+        fn growth(&self) -> Growth { Growth::NewWork }
     }
-    RequestCancelWorkflowExecutionRequest {}
-    TerminateWorkflowExecutionRequest {}
-    DeleteWorkflowExecutionRequest {}
-    ResetStickyTaskQueueRequest {}
+    RequestCancelWorkflowExecutionRequest {
+        fn growth(&self) -> Growth { Growth::Finish }
+    }
+    TerminateWorkflowExecutionRequest {
+        fn growth(&self) -> Growth { Growth::Finish }
+    }
+    DeleteWorkflowExecutionRequest {
+        fn growth(&self) -> Growth { Growth::Finish }
+    }
+    ResetStickyTaskQueueRequest {
+        fn growth(&self) -> Growth { Growth::Finish }
+    }
     ResetWorkflowExecutionRequest {
-        fn is_new_work(&self) -> bool { true }
+        fn growth(&self) -> Growth { Growth::NewWork }
     }
     UpdateWorkflowExecutionOptionsRequest {}
     QueryWorkflowRequest {
@@ -265,7 +256,7 @@ requests! {
     }
     UpdateWorkflowExecutionRequest {
         fn waits(&self) -> bool { true }
-        fn is_new_work(&self) -> bool { true }
+        fn growth(&self) -> Growth { Growth::NewWork }
     }
     PollWorkflowExecutionUpdateRequest {
         fn waits(&self) -> bool { true }
@@ -273,7 +264,7 @@ requests! {
     ExecuteMultiOperationRequest {
         fn waits(&self) -> bool { true }
         fn allowed_states(&self) -> &'static [NamespaceState] { STARTABLE }
-        fn is_new_work(&self) -> bool { true }
+        fn growth(&self) -> Growth { Growth::NewWork }
     }
     DescribeWorkflowExecutionRequest {}
     GetWorkflowExecutionHistoryRequest {
@@ -290,36 +281,55 @@ requests! {
         fn waits(&self) -> bool { true }
     }
     RespondNexusTaskCompletedRequest {
+        fn growth(&self) -> Growth { Growth::None }
         fn task_token(&self) -> Option<&[u8]> { Some(&self.task_token) }
     }
     RespondNexusTaskFailedRequest {
+        fn growth(&self) -> Growth { Growth::None }
         fn task_token(&self) -> Option<&[u8]> { Some(&self.task_token) }
     }
     RespondWorkflowTaskCompletedRequest {
+        fn growth(&self) -> Growth {
+            if self.force_create_new_workflow_task { Growth::Continue } else { Growth::Finish }
+        }
         fn task_token(&self) -> Option<&[u8]> { Some(&self.task_token) }
     }
     RespondWorkflowTaskFailedRequest {
+        fn growth(&self) -> Growth { Growth::Finish }
         fn task_token(&self) -> Option<&[u8]> { Some(&self.task_token) }
     }
     RespondQueryTaskCompletedRequest {
+        fn growth(&self) -> Growth { Growth::None }
         fn task_token(&self) -> Option<&[u8]> { Some(&self.task_token) }
     }
     RecordActivityTaskHeartbeatRequest {
+        fn growth(&self) -> Growth { Growth::Finish }
         fn task_token(&self) -> Option<&[u8]> { Some(&self.task_token) }
     }
     RespondActivityTaskCompletedRequest {
+        fn growth(&self) -> Growth { Growth::Finish }
         fn task_token(&self) -> Option<&[u8]> { Some(&self.task_token) }
     }
     RespondActivityTaskFailedRequest {
+        fn growth(&self) -> Growth { Growth::Finish }
         fn task_token(&self) -> Option<&[u8]> { Some(&self.task_token) }
     }
     RespondActivityTaskCanceledRequest {
+        fn growth(&self) -> Growth { Growth::Finish }
         fn task_token(&self) -> Option<&[u8]> { Some(&self.task_token) }
     }
-    RecordActivityTaskHeartbeatByIdRequest {}
-    RespondActivityTaskCompletedByIdRequest {}
-    RespondActivityTaskFailedByIdRequest {}
-    RespondActivityTaskCanceledByIdRequest {}
+    RecordActivityTaskHeartbeatByIdRequest {
+        fn growth(&self) -> Growth { Growth::Finish }
+    }
+    RespondActivityTaskCompletedByIdRequest {
+        fn growth(&self) -> Growth { Growth::Finish }
+    }
+    RespondActivityTaskFailedByIdRequest {
+        fn growth(&self) -> Growth { Growth::Finish }
+    }
+    RespondActivityTaskCanceledByIdRequest {
+        fn growth(&self) -> Growth { Growth::Finish }
+    }
     PauseActivityRequest {}
     UnpauseActivityRequest {}
     ResetActivityRequest {}
@@ -330,7 +340,7 @@ requests! {
     UpdateActivityExecutionOptionsRequest {}
     StartActivityExecutionRequest {
         fn allowed_states(&self) -> &'static [NamespaceState] { STARTABLE }
-        fn is_new_work(&self) -> bool { true }
+        fn growth(&self) -> Growth { Growth::NewWork }
     }
     DescribeActivityExecutionRequest {
         fn waits(&self) -> bool { !self.long_poll_token.is_empty() }
@@ -344,12 +354,18 @@ requests! {
     CountActivityExecutionsRequest {
         fn class(&self) -> Class { Class::Visibility }
     }
-    RequestCancelActivityExecutionRequest {}
-    TerminateActivityExecutionRequest {}
-    DeleteActivityExecutionRequest {}
+    RequestCancelActivityExecutionRequest {
+        fn growth(&self) -> Growth { Growth::Finish }
+    }
+    TerminateActivityExecutionRequest {
+        fn growth(&self) -> Growth { Growth::Finish }
+    }
+    DeleteActivityExecutionRequest {
+        fn growth(&self) -> Growth { Growth::Finish }
+    }
     StartNexusOperationExecutionRequest {
         fn allowed_states(&self) -> &'static [NamespaceState] { STARTABLE }
-        fn is_new_work(&self) -> bool { true }
+        fn growth(&self) -> Growth { Growth::NewWork }
     }
     DescribeNexusOperationExecutionRequest {
         fn waits(&self) -> bool { !self.long_poll_token.is_empty() }
@@ -363,25 +379,39 @@ requests! {
     CountNexusOperationExecutionsRequest {
         fn class(&self) -> Class { Class::Visibility }
     }
-    RequestCancelNexusOperationExecutionRequest {}
-    TerminateNexusOperationExecutionRequest {}
-    DeleteNexusOperationExecutionRequest {}
-    UpdateEventLogRequest {}
+    RequestCancelNexusOperationExecutionRequest {
+        fn growth(&self) -> Growth { Growth::Finish }
+    }
+    TerminateNexusOperationExecutionRequest {
+        fn growth(&self) -> Growth { Growth::Finish }
+    }
+    DeleteNexusOperationExecutionRequest {
+        fn growth(&self) -> Growth { Growth::Finish }
+    }
+    UpdateEventLogRequest {
+        fn growth(&self) -> Growth { Growth::Finish }
+    }
     ReadEventsRequest {
         fn waits(&self) -> bool { self.wait }
     }
     DescribeTaskQueueRequest {}
     ListTaskQueuePartitionsRequest {}
     UpdateTaskQueueConfigRequest {}
-    ShutdownWorkerRequest {}
-    RecordWorkerHeartbeatRequest {}
+    ShutdownWorkerRequest {
+        fn growth(&self) -> Growth { Growth::None }
+    }
+    RecordWorkerHeartbeatRequest {
+        fn growth(&self) -> Growth { Growth::None }
+    }
     ListWorkersRequest {}
     CountWorkersRequest {}
     DescribeWorkerRequest {}
     StartBatchOperationRequest {
-        fn is_new_work(&self) -> bool { !self.operation.as_ref().is_some_and(is_cleanup) }
+        fn growth(&self) -> Growth { new_work_if(!batches::is_cleanup(self)) }
     }
-    StopBatchOperationRequest {}
+    StopBatchOperationRequest {
+        fn growth(&self) -> Growth { Growth::Finish }
+    }
     DescribeBatchOperationRequest {}
     ListBatchOperationsRequest {}
     CreateWorkflowRuleRequest {}
@@ -411,14 +441,21 @@ requests! {
     }
     CreateScheduleRequest {
         fn allowed_states(&self) -> &'static [NamespaceState] { STARTABLE }
-        fn is_new_work(&self) -> bool { true }
+        fn growth(&self) -> Growth { Growth::NewWork }
     }
     DescribeScheduleRequest {}
     UpdateScheduleRequest {
-        fn is_new_work(&self) -> bool { true }
+        fn growth(&self) -> Growth { Growth::NewWork }
     }
-    PatchScheduleRequest {}
-    DeleteScheduleRequest {}
+    PatchScheduleRequest {
+        fn growth(&self) -> Growth {
+            let patch = self.patch.as_ref();
+            new_work_if(patch.is_some_and(|it| it.trigger_immediately.is_some() || !it.backfill_request.is_empty()))
+        }
+    }
+    DeleteScheduleRequest {
+        fn growth(&self) -> Growth { Growth::Finish }
+    }
     ListScheduleMatchingTimesRequest {}
     ListSchedulesRequest {
         fn class(&self) -> Class { Class::Visibility }
@@ -429,20 +466,32 @@ requests! {
     CountWorkflowExecutionsRequest {
         fn class(&self) -> Class { Class::Visibility }
     }
-    CreateWorkerDeploymentRequest {}
+    CreateWorkerDeploymentRequest {
+        fn growth(&self) -> Growth { Growth::NewWork }
+    }
     DescribeWorkerDeploymentRequest {}
     ListWorkerDeploymentsRequest {
         fn class(&self) -> Class { Class::Visibility }
     }
-    DeleteWorkerDeploymentRequest {}
+    DeleteWorkerDeploymentRequest {
+        fn growth(&self) -> Growth { Growth::Finish }
+    }
     SetWorkerDeploymentManagerRequest {}
     SetWorkerDeploymentCurrentVersionRequest {}
     SetWorkerDeploymentRampingVersionRequest {}
-    CreateWorkerDeploymentVersionRequest {}
+    CreateWorkerDeploymentVersionRequest {
+        fn growth(&self) -> Growth { Growth::NewWork }
+    }
     DescribeWorkerDeploymentVersionRequest {}
-    DeleteWorkerDeploymentVersionRequest {}
-    UpdateWorkerDeploymentVersionMetadataRequest {}
-    UpdateWorkerDeploymentVersionComputeConfigRequest {}
+    DeleteWorkerDeploymentVersionRequest {
+        fn growth(&self) -> Growth { Growth::Finish }
+    }
+    UpdateWorkerDeploymentVersionMetadataRequest {
+        fn growth(&self) -> Growth { new_work_if(!self.upsert_entries.is_empty()) }
+    }
+    UpdateWorkerDeploymentVersionComputeConfigRequest {
+        fn growth(&self) -> Growth { Growth::NewWork }
+    }
     ValidateWorkerDeploymentVersionComputeConfigRequest {}
     UpdateWorkerBuildIdCompatibilityRequest {}
     GetWorkerBuildIdCompatibilityRequest {}

@@ -19,6 +19,7 @@ use super::{
 use crate::{
     auth::Requirement,
     call::{Call, CallResult, Scope},
+    checks::ids,
     methods::{
         activity, activity_execution, activity_operations, batch, deployment, describe, disabled, event_log,
         history, legacy_versioning, namespace, nexus_endpoint, nexus_operation, nexus_task, operator, pause,
@@ -121,6 +122,7 @@ fn run_unscoped(
         let audited = authorize_in(&call, &name, &id).await?;
         if !call.forwarded {
             call.client.check()?;
+            ids::check(call.path, &call.message, call.shared.dynamic.settings(&name).limits.id_bytes_max)?;
         }
         on_behalf(audited, handler.run(call)).await
     })

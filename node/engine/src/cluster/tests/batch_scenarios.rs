@@ -20,7 +20,12 @@ fn start(job_id: &str, targets: usize) -> Request {
         operation: Some(Operation::SignalOperation(operation)),
         ..Default::default()
     };
-    Request::StartBatch { namespace_id: "ns".to_owned(), request: Proto(request), running_max: 1 }
+    Request::StartBatch {
+        namespace_id: "ns".to_owned(),
+        request: Proto(request),
+        request_bytes: 100,
+        running_max: 1,
+    }
 }
 
 fn step(run_id: &str, from: u8, what: Progress) -> Request {

@@ -224,12 +224,18 @@ fn reset_points(tx: &Transaction<'_>) -> ResetPoints {
     ResetPoints { points: points.collect() }
 }
 
+/// The minimum delay of a run that follows a failed one, while its namespace is at the hard limit of its quota.
+const STORAGE_FULL_BACKOFF: Duration = Duration::from_secs(60 * 60);
+
 fn begin(
     tx: &mut Transaction<'_>,
     new_run_id: String,
     mut started: WorkflowExecutionStartedEventAttributes,
     backoff: Duration,
 ) {
+    // Runs that time out need no worker to follow each other, and each stores its input again.
+    let is_throttled = tx.ctx.limits.is_storage_full && started.continued_failure.is_some();
+    let backoff = if is_throttled { backoff.max(STORAGE_FULL_BACKOFF) } else { backoff };
     // Enforce a minimum interval between runs, so that a tight loop cannot flood the log.
     let lifetime = tx.now().since(tx.execution.execution_time);
     let missing = tx.ctx.limits.continue_as_new_interval_min.saturating_sub(lifetime);
