@@ -18,7 +18,7 @@ use ring::{
 const SALT_BYTES: usize = 16;
 
 /// A 256-bit master key.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, zeroize::Zeroize)]
 pub struct Key(pub [u8; 32]);
 
 impl Key {

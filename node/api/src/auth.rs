@@ -5,7 +5,9 @@
 //! log.
 
 pub mod api_key;
+pub(crate) mod jws;
 mod jwt;
+pub(crate) mod key_set;
 pub mod signature;
 
 use std::collections::BTreeMap;
@@ -63,7 +65,7 @@ impl Authenticator {
     /// Returns `None` if authorization is off.
     pub fn new(config: Option<&config::Auth>) -> anyhow::Result<Option<Authenticator>> {
         let Some(config) = config.filter(|config| config.mode != Mode::Off).cloned() else { return Ok(None) };
-        Ok(Some(Authenticator { jwt: config.jwt.clone().map(jwt::Verifier::new).transpose()?, config }))
+        Ok(Some(Authenticator { jwt: jwt::Verifier::new(&config.jwt)?, config }))
     }
 
     /// Returns the caller's principal and permissions. A bearer token or API key takes precedence over a certificate.

@@ -36,6 +36,7 @@ pub use self::{
 use crate::status;
 
 /// Handles to the roles of the node behind the API.
+#[derive(Clone)]
 pub struct Backend {
     pub(crate) node: Arc<dyn LocalNode>,
     pub(crate) shards: Arc<dyn Shards>,

@@ -49,8 +49,8 @@ impl Ui {
     }
 
     /// Enables login if `TEMPORAL_AUTH_ENABLED` is set.
-    pub(super) fn with_login(self) -> anyhow::Result<Ui> {
-        let login = Login::new()?.map(Arc::new);
+    pub(super) fn with_login(self, backend: &crate::backend::Backend) -> anyhow::Result<Ui> {
+        let login = Login::new(backend)?.map(Arc::new);
         anyhow::ensure!(
             login.is_none() || self.http.has_roles(),
             "TEMPORAL_AUTH_ENABLED requires `[auth.jwt]`: without it, the API does not verify tokens"

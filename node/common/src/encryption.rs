@@ -13,6 +13,7 @@ use anyhow::{Context as _, Result, bail, ensure};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use everlog_raft_store::Key;
 use serde::{Deserialize, Serialize};
+use zeroize::Zeroizing;
 
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
 const COMMAND_POLL_EVERY: Duration = Duration::from_millis(10);
@@ -43,10 +44,10 @@ pub struct Encryption {
 }
 
 impl Encryption {
-    /// Reads the keys, uncached. Blocks. The result is empty only if encryption is off.
-    pub fn keys(&self) -> Result<Vec<Key>> {
+    /// Reads the keys, uncached. Blocks. The result is empty only if encryption is off, and is wiped when dropped.
+    pub fn keys(&self) -> Result<Zeroizing<Vec<Key>>> {
         let text = match (self.key_file.as_str(), self.key_command.as_str()) {
-            ("", "") => return Ok(Vec::new()),
+            ("", "") => return Ok(Zeroizing::default()),
             (file, "") => {
                 let text = fs::read(file).with_context(|| format!("the key file {file} cannot be read"))?;
                 // Sync the key file, so that it survives any power cut that its data survives. This may fail on a
@@ -61,11 +62,16 @@ impl Encryption {
                 output_of(command, COMMAND_TIMEOUT)?
             }
         };
+        let text = Zeroizing::new(text);
         let lines = text.split(u8::is_ascii_whitespace).filter(|line| !line.is_empty());
-        let keys: Option<Vec<Key>> =
-            lines.map(|line| Some(Key(STANDARD.decode(line).ok()?.try_into().ok()?))).collect();
-        keys.filter(|keys| !keys.is_empty())
-            .context("a master key is 32 bytes in Base64, as from `openssl rand -base64 32`")
+        let mut keys = Zeroizing::new(vec![Key([0; 32]); lines.clone().count()]);
+        let are_valid =
+            lines.zip(keys.iter_mut()).all(|(line, key)| STANDARD.decode_slice(line, &mut key.0) == Ok(32));
+        ensure!(
+            are_valid && !keys.is_empty(),
+            "a master key is 32 bytes in Base64, as from `openssl rand -base64 32`"
+        );
+        Ok(keys)
     }
 }
 
@@ -105,7 +111,9 @@ pub fn wrap(master: &Key, key: &Key) -> io::Result<Vec<u8>> {
 
 pub fn unwrap(masters: &[Key], wrapped: &[u8]) -> Result<Key> {
     ensure!(!masters.is_empty(), "it is encrypted, and neither a key file nor a key command is given");
-    let key = masters.iter().find_map(|master| master.open(WRAPPED, wrapped)?.try_into().ok());
+    let key = masters
+        .iter()
+        .find_map(|master| Zeroizing::new(master.open(WRAPPED, wrapped)?).as_slice().try_into().ok());
     key.map(Key).context("none of the master keys decrypts it")
 }
 

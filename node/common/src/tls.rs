@@ -1,11 +1,14 @@
 //! TLS for one endpoint, with certificate files that are reloaded when they change.
 
+mod ecdsa;
+mod names;
+
 use std::{
     io,
     net::SocketAddr,
     path::Path,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc, Mutex, MutexGuard, Once, PoisonError,
         atomic::{AtomicU64, Ordering},
     },
     time::Duration,
@@ -20,7 +23,6 @@ use rustls::{
 };
 use tokio::{sync::Notify, time::Instant};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
-use x509_parser::extensions::GeneralName;
 
 use crate::config::{self, Mode, PEER_NAME};
 use crate::net::{Socket, Stream};
@@ -65,8 +67,15 @@ pub struct Tls {
     loaded: Mutex<Loaded>,
 }
 
+struct Sides {
+    acceptor: TlsAcceptor,
+    connector: TlsConnector,
+    /// The trusted authorities that have name constraints.
+    constrained: Vec<CertificateDer<'static>>,
+}
+
 struct Loaded {
-    sides: (TlsAcceptor, TlsConnector),
+    sides: Arc<Sides>,
     expires: [Option<Time>; 2],
     /// Certificate, key and certificate authority as last read, and the time of that read.
     files: [Vec<u8>; 3],
@@ -81,8 +90,9 @@ pub fn reload() {
 
 /// Installs the cryptography provider. Must be called before any use of TLS; idempotent.
 pub fn prepare() {
-    // This fails if one is installed already.
-    let _ = rustls::crypto::ring::default_provider().install_default();
+    static ONCE: Once = Once::new();
+    // This fails if the program has installed its own.
+    ONCE.call_once(|| drop(ecdsa::provider().install_default()));
 }
 
 /// Returns an HTTP client for an identity provider. Fails unless the URL is HTTPS or on the loopback interface.
@@ -141,23 +151,25 @@ impl Tls {
 
     /// Performs the server's handshake. Also returns the names in the client's certificate.
     pub async fn accept(&self, socket: Box<dyn Socket>) -> io::Result<(impl Stream + use<>, Arc<[String]>)> {
-        let acceptor = self.loaded().sides.0.clone();
-        let stream = acceptor.accept(socket).await?;
-        let names = self.check(stream.get_ref().1)?;
+        let sides = self.loaded().sides.clone();
+        let stream = sides.acceptor.accept(socket).await?;
+        let names = self.check(&sides, stream.get_ref().1)?;
         Ok((stream, names))
     }
 
     pub async fn connect(&self, host: &str, socket: Box<dyn Socket>) -> io::Result<impl Stream + use<>> {
         let host = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
-        let connector = self.loaded().sides.1.clone();
-        let stream = connector.connect(host, socket).await?;
-        self.check(stream.get_ref().1)?;
+        let sides = self.loaded().sides.clone();
+        let stream = sides.connector.connect(host, socket).await?;
+        self.check(&sides, stream.get_ref().1)?;
         Ok(stream)
     }
 
-    fn check(&self, connection: &CommonState) -> io::Result<Arc<[String]>> {
-        let names =
-            connection.peer_certificates().and_then(|chain| names(chain.first()?)).unwrap_or_default();
+    fn check(&self, sides: &Sides, connection: &CommonState) -> io::Result<Arc<[String]>> {
+        let names = connection
+            .peer_certificates()
+            .and_then(|chain| names::of(chain, &sides.constrained))
+            .unwrap_or_default();
         let allowed = &self.config.names;
         if !allowed.is_empty() && !names.iter().any(|name| allowed.contains(name)) {
             return Err(io::Error::other(format!(
@@ -197,14 +209,19 @@ fn read(config: &config::Tls) -> Result<[Vec<u8>; 3]> {
     ])
 }
 
-fn load(config: &config::Tls, files: &[Vec<u8>; 3], protocol: &str) -> Result<(TlsAcceptor, TlsConnector)> {
+fn load(config: &config::Tls, files: &[Vec<u8>; 3], protocol: &str) -> Result<Arc<Sides>> {
     let [certificate, key, authority] = files;
     let chain: Vec<_> = CertificateDer::pem_slice_iter(certificate).collect::<Result<_, _>>()?;
     ensure!(!chain.is_empty(), "there is no certificate");
     let (key, mut roots) =
         (PrivateKeyDer::from_pem_slice(key).context("there is no key")?, RootCertStore::empty());
+    let mut constrained = Vec::new();
     for root in CertificateDer::pem_slice_iter(authority) {
-        roots.add(root?)?;
+        let root = root?;
+        roots.add(root.clone())?;
+        if roots.roots.last().is_some_and(|it| it.name_constraints.is_some()) {
+            constrained.push(root);
+        }
     }
     let clients = WebPkiClientVerifier::builder(roots.clone().into());
     let clients = match config.authority {
@@ -221,7 +238,7 @@ fn load(config: &config::Tls, files: &[Vec<u8>; 3], protocol: &str) -> Result<(T
     let mut client =
         ClientConfig::builder().with_root_certificates(roots).with_client_auth_cert(chain, key)?;
     (server.alpn_protocols, client.alpn_protocols) = (vec![protocol.into()], vec![protocol.into()]);
-    Ok((Arc::new(server).into(), Arc::new(client).into()))
+    Ok(Arc::new(Sides { acceptor: Arc::new(server).into(), connector: Arc::new(client).into(), constrained }))
 }
 
 fn expires([certificate, _, authority]: &[Vec<u8>; 3]) -> [Option<Time>; 2] {
@@ -231,17 +248,4 @@ fn expires([certificate, _, authority]: &[Vec<u8>; 3]) -> [Option<Time>; 2] {
     };
     [certificate, authority]
         .map(|file| CertificateDer::pem_slice_iter(file).flatten().filter_map(not_after).min())
-}
-
-/// Returns the common name, then the subject alternative names that are hosts, URIs or email addresses.
-fn names(certificate: &CertificateDer<'_>) -> Option<Vec<String>> {
-    let (_, certificate) = x509_parser::parse_x509_certificate(certificate).ok()?;
-    let common = certificate.subject().iter_common_name().filter_map(|name| name.as_str().ok());
-    let others =
-        certificate.subject_alternative_name().ok()?.into_iter().flat_map(|it| &it.value.general_names);
-    let others = others.filter_map(|name| match name {
-        GeneralName::DNSName(name) | GeneralName::URI(name) | GeneralName::RFC822Name(name) => Some(*name),
-        _ => None,
-    });
-    Some(common.chain(others).map(str::to_owned).collect())
 }

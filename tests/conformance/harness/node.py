@@ -38,7 +38,7 @@ def with_newest_sdk(directory: pathlib.Path) -> pathlib.Path:
 
 def missing() -> str | None:
     """The reason why Node.js cannot be used on this machine, if there is one."""
-    needed = f"Node.js {NODE_MAJOR_MIN} or newer, with npm, is needed for the TypeScript SDK"
+    needed = f"Node.js {NODE_MAJOR_MIN} or newer, with npm, is needed"
     if not (shutil.which("node") and shutil.which("npm")):
         return needed
     version = run("node", "--version").strip()

@@ -2,12 +2,15 @@
 
 import hmac
 import json
+import time
+from concurrent.futures import ThreadPoolExecutor
 
+import jwt
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 from harness.cluster import until
 from jwt.utils import base64url_encode
 
-from . import case, equal
+from . import case, cluster_case, equal
 from .issuer import NEW_KEY
 from .site import DENIED
 
@@ -26,12 +29,21 @@ def signatures(site):
             signed = header + b"." + site.token(READ).split(".")[1].encode()
             for signature in (b"", base64url_encode(hmac.digest(secret, signed, "sha256"))):
                 equal(site.caller((signed + b"." + signature).decode()).code(), DENIED.code, algorithm)
+    key = site.issuer.keys["RS256"][1]
+    claims = jwt.decode(site.token(READ), options={"verify_signature": False})
+    for algorithm in ("RS384", "RS512", "PS256", "PS384", "PS512"):
+        equal(site.caller(jwt.encode(claims, key, algorithm)).code(), "Ok", f"{algorithm} without a key id")
 
 
 @case
 def claims(site):
     for wrong in ({"exp": None}, {"aud": None}, {"iss": None}, {"iss": "x"}, {"nbf": 2**33}, {"sub": None}):
         equal(site.holder(READ, **wrong).code(), DENIED.code, wrong)
+    for wrong in ({"exp": 1}, {"exp": str(2**33)}, {"nbf": "1"}, {"header": {"crit": ["x"], "x": 1}}):
+        equal(site.holder(READ, **wrong).code(), DENIED.code, wrong)
+    for aud, code in ((None, "Ok"), ([], "Ok"), ("x", DENIED.code), (7, DENIED.code)):
+        equal(site.holder(READ, aud=aud, client_id="everlog").code(), code, aud)
+    equal(site.holder(READ, aud=None, client_id="x").code(), DENIED.code)
     equal(site.holder("unknown", READ, aud=["x", "everlog"]).code(), "Ok")
     member = site.holder(realm_access={"roles": ["staff", "support"]})
     equal((member.code(), member.code("SignalWorkflowExecution")), ("Ok", DENIED.code))
@@ -54,6 +66,23 @@ def issuer_changes_its_keys(site):
     until(caller.code, "Ok", "the new key")
     del site.issuer.keys["next"]
     until(caller.code, DENIED.code, "the end of the key")
+
+
+@cluster_case
+def keys_are_withdrawn_or_expire(site):
+    site.nodes[0].settings.append("auth.jwt.stale_seconds=1")
+    site.open(1)
+    caller, begun = site.holder(READ), time.monotonic()
+
+    def status(_=None):
+        return caller.https(site.nodes[0].http, "GET", "/api/v1/namespaces/default")[0]
+
+    for overrides, expected in (({}, 200), ({"keys": "malformed"}, 503), ({"keys": []}, 403)):
+        site.issuer.overrides = overrides
+        until(status, expected, overrides)
+    with ThreadPoolExecutor(8) as pool:
+        equal(set(pool.map(status, range(8))), {403})
+    assert site.issuer.requests["/keys"] <= 1 + (time.monotonic() - begun) / 2, "unknown keys share one fetch"
 
 
 @case

@@ -18,7 +18,7 @@ pub fn generate(name: &str) -> String {
 }
 
 /// Returns 256 random bits in URL-safe base64.
-pub fn secret() -> String {
+fn secret() -> String {
     URL_SAFE_NO_PAD.encode(rand::random::<[u8; 32]>())
 }
 

@@ -1,4 +1,4 @@
-//! Signatures of task tokens and Nexus callback tokens: HMAC-SHA256 under a cluster-wide key.
+//! Signatures of task tokens, Nexus callback tokens and session cookies: HMAC-SHA256 under a cluster-wide key.
 //!
 //! Every field of a token can be read from a history. Only the signature proves that the bearer was given the task.
 
@@ -11,6 +11,7 @@ use everlog_engine::{
 use ring::hmac;
 
 const SIGNATURE_BYTES: usize = 32;
+const SESSION_TAG: &[u8] = b"session:";
 
 /// Signs and verifies tokens. Each kind of token starts with a different tag, so one cannot be used as another.
 pub struct Signer(hmac::Key);
@@ -28,9 +29,24 @@ impl Signer {
 
     /// Verifies and decodes a task token. Returns `None` unless this cluster signed it.
     pub fn task_token(&self, signed: &[u8]) -> Option<TaskToken> {
+        TaskToken::decode(self.verified(signed)?).ok()
+    }
+
+    /// Returns the cookie in which a browser keeps its refresh token.
+    pub(crate) fn session_cookie(&self, refresh_token: &str) -> String {
+        let mut cookie = [SESSION_TAG, refresh_token.as_bytes()].concat();
+        self.sign(&mut cookie);
+        URL_SAFE_NO_PAD.encode(cookie)
+    }
+
+    pub(crate) fn refresh_token(&self, session_cookie: &str) -> Option<String> {
+        let signed = URL_SAFE_NO_PAD.decode(session_cookie).ok()?;
+        String::from_utf8(self.verified(&signed)?.strip_prefix(SESSION_TAG)?.to_vec()).ok()
+    }
+
+    fn verified<'a>(&self, signed: &'a [u8]) -> Option<&'a [u8]> {
         let (token, signature) = signed.split_last_chunk::<SIGNATURE_BYTES>()?;
-        hmac::verify(&self.0, token, signature).ok()?;
-        TaskToken::decode(token).ok()
+        hmac::verify(&self.0, token, signature).is_ok().then_some(token)
     }
 
     /// Returns the signed token with which a Nexus handler completes `operation`.

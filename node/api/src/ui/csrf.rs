@@ -39,10 +39,8 @@ pub(super) fn cookie(headers: &HeaderMap) -> Option<String> {
 
 pub(super) fn cookie_named(headers: &HeaderMap, wanted: &str) -> Option<String> {
     let pairs = headers.get_all(header::COOKIE).into_iter().filter_map(|value| value.to_str().ok());
-    pairs.flat_map(|value| value.split(';')).find_map(|pair| {
-        let (name, value) = pair.trim().split_once('=')?;
-        (name == wanted && !value.is_empty()).then(|| value.to_owned())
-    })
+    let mut cookies = pairs.flat_map(cookie::Cookie::split_parse).flatten();
+    cookies.find(|it| it.name() == wanted && !it.value().is_empty()).map(|it| it.value().to_owned())
 }
 
 /// Returns a `Set-Cookie` value with a new token.

@@ -1,6 +1,10 @@
 //! The configuration of TLS, authentication and roles. See `docs/security.md`.
 
-use std::{collections::BTreeMap, net::SocketAddr, path::PathBuf};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::SocketAddr,
+    path::PathBuf,
+};
 
 use everlog_engine::base::access::Permission;
 use serde::{Deserialize, Serialize};
@@ -41,7 +45,9 @@ pub struct Tls {
 #[serde(deny_unknown_fields, default)]
 pub struct Auth {
     pub mode: Mode,
-    pub jwt: Option<Jwt>,
+    /// One section for each issuer.
+    #[serde(with = "one_or_many", skip_serializing_if = "Vec::is_empty")]
+    pub jwt: Vec<Jwt>,
     /// Permissions by the groups in a token, and by the names in a client's certificate.
     pub groups: BTreeMap<String, Vec<String>>,
     pub certificates: BTreeMap<String, Vec<String>>,
@@ -53,8 +59,14 @@ pub struct Jwt {
     /// The file or URL of a JSON Web Key Set.
     pub keys: String,
     pub refresh_seconds: u64,
+    /// The time for which keys stay in use after their refresh is due, if it fails.
+    pub stale_seconds: u64,
     pub issuer: String,
-    pub audience: String,
+    #[serde(with = "one_or_many")]
+    pub audience: Vec<String>,
+    /// The first of these claims that a token has must contain an audience.
+    #[serde(with = "one_or_many")]
+    pub audience_claim: Vec<String>,
     /// Names of claims, or paths to them such as `realm_access.roles`.
     pub name_claim: String,
     pub permissions_claim: String,
@@ -63,9 +75,38 @@ pub struct Jwt {
 
 impl Default for Jwt {
     fn default() -> Jwt {
-        let [keys, issuer, audience, name_claim, permissions_claim, groups_claim] =
-            ["", "", "", "sub", "permissions", "groups"].map(str::to_owned);
-        Jwt { keys, refresh_seconds: 60, issuer, audience, name_claim, permissions_claim, groups_claim }
+        Jwt {
+            keys: String::new(),
+            refresh_seconds: 60,
+            stale_seconds: 3_600,
+            issuer: String::new(),
+            audience: Vec::new(),
+            audience_claim: vec!["aud".to_owned(), "client_id".to_owned()],
+            name_claim: "sub".to_owned(),
+            permissions_claim: "permissions".to_owned(),
+            groups_claim: "groups".to_owned(),
+        }
+    }
+}
+
+/// A list in which a single item needs no brackets.
+mod one_or_many {
+    use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error as _};
+    use toml::Value;
+
+    pub(super) fn serialize<T: Serialize, S: Serializer>(all: &[T], to: S) -> Result<S::Ok, S::Error> {
+        match all {
+            [one] => one.serialize(to),
+            _ => all.serialize(to),
+        }
+    }
+
+    pub(super) fn deserialize<'de, T: Deserialize<'de>, D: Deserializer<'de>>(
+        from: D,
+    ) -> Result<Vec<T>, D::Error> {
+        let value = Value::deserialize(from)?;
+        let all = if value.is_array() { value } else { Value::Array(vec![value]) };
+        Vec::deserialize(all).map_err(D::Error::custom)
     }
 }
 
@@ -103,12 +144,20 @@ impl Config {
                 "auth.certificates",
                 "needs `api.tls.authority`",
             )?;
+            let is_filled = |all: &[String]| !all.is_empty() && !all.iter().any(String::is_empty);
             let is_complete =
-                |jwt: &Jwt| ![&jwt.keys, &jwt.audience].contains(&&String::new()) && jwt.refresh_seconds > 0;
+                |jwt: &Jwt| !jwt.keys.is_empty() && is_filled(&jwt.audience) && jwt.refresh_seconds > 0;
             require(
                 auth.jwt.iter().all(is_complete),
                 "auth.jwt",
                 "needs `keys`, an `audience`, and `refresh_seconds` above 0",
+            )?;
+            let issuers: BTreeSet<_> =
+                auth.jwt.iter().map(|jwt| &jwt.issuer).filter(|it| !it.is_empty()).collect();
+            require(
+                auth.jwt.len() == 1 || issuers.len() == auth.jwt.len(),
+                "auth.jwt",
+                "needs a different `issuer` in each of its sections",
             )?;
         }
         let is_trusted = |listen: SocketAddr| self.insecure || listen.ip().is_loopback();

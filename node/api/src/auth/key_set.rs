@@ -1,0 +1,137 @@
+//! An issuer's JSON Web Key Set (JWKS), cached and refreshed on demand.
+//!
+//! A well-formed set replaces the cached one, even if it has no usable key. After any other response the cached keys
+//! stay in use until they expire.
+
+use std::{
+    sync::{Arc, PoisonError, RwLock},
+    time::Duration,
+};
+
+use anyhow::{Context, Result, ensure};
+use everlog_common::{config, tls};
+use serde_json::Value;
+use tokio::{
+    sync::{Mutex, OwnedMutexGuard},
+    time::Instant,
+};
+use tonic::Status;
+
+use super::jws::{Key, Token};
+
+/// The pause between two fetches, however many tokens name an unknown key.
+pub(crate) const FETCH_INTERVAL_MIN: Duration = Duration::from_secs(2);
+const FETCH_TIMEOUT: Duration = Duration::from_secs(5);
+const RESPONSE_BYTES_MAX: usize = 1 << 20;
+
+pub(crate) struct KeySet {
+    source: String,
+    /// `None` if the source is a file.
+    client: Option<reqwest::Client>,
+    refresh: Duration,
+    lifetime: Duration,
+    cache: RwLock<Cache>,
+    /// Held during a fetch.
+    fetching: Arc<Mutex<()>>,
+}
+
+#[derive(Clone, Default)]
+struct Cache {
+    keys: Arc<[Key]>,
+    /// The end of the last successful fetch, and of the last fetch.
+    loaded: Option<Instant>,
+    tried: Option<Instant>,
+}
+
+impl KeySet {
+    pub(crate) fn new(config: &config::Jwt) -> Result<Arc<KeySet>> {
+        let source = config.keys.clone();
+        let client = source.contains("://").then(|| tls::client_for(&source, FETCH_TIMEOUT)).transpose()?;
+        let mut cache = Cache::default();
+        if client.is_none() {
+            (cache.keys, cache.loaded) = (parse(&std::fs::read(&source)?)?, Some(Instant::now()));
+        }
+        Ok(Arc::new(KeySet {
+            source,
+            client,
+            refresh: Duration::from_secs(config.refresh_seconds),
+            lifetime: Duration::from_secs(config.refresh_seconds.saturating_add(config.stale_seconds)),
+            cache: RwLock::new(cache),
+            fetching: Arc::default(),
+        }))
+    }
+
+    /// Verifies a token's signature. Waits for the issuer only if the key is unknown, or after an idle period.
+    pub(crate) async fn verify(self: &Arc<Self>, token: &Token<'_>) -> Result<(), Status> {
+        let has_key = |cache: &Cache| {
+            age(cache.loaded) < self.lifetime && cache.keys.iter().any(|key| token.may_use(key))
+        };
+        let mut cache = self.cache();
+        if !has_key(&cache) || age(cache.tried) / 2 >= self.refresh {
+            let fetching = self.fetching.clone().lock_owned().await;
+            if self.cache().tried == cache.tried {
+                // Spawned, so that the fetch continues if the caller disconnects.
+                let _ = tokio::spawn(self.clone().fetch(fetching)).await;
+            }
+            cache = self.cache();
+        } else if age(cache.tried) >= self.refresh
+            && let Ok(fetching) = self.fetching.clone().try_lock_owned()
+        {
+            tokio::spawn(self.clone().fetch(fetching));
+        }
+        if !has_key(&cache) && cache.loaded != cache.tried {
+            return Err(Status::unavailable(
+                "cannot verify the token: the issuer's keys are unavailable; retry later",
+            ));
+        }
+        let is_signed = cache.keys.iter().any(|key| token.may_use(key) && token.is_signed_by(key));
+        is_signed.then_some(()).ok_or_else(|| Status::unauthenticated("token is not signed by its issuer"))
+    }
+
+    fn cache(&self) -> Cache {
+        self.cache.read().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    async fn fetch(self: Arc<Self>, _fetching: OwnedMutexGuard<()>) {
+        tokio::time::sleep(FETCH_INTERVAL_MIN.saturating_sub(age(self.cache().tried))).await;
+        let keys = self.read().await.and_then(|set| parse(&set));
+        let mut cache = self.cache.write().unwrap_or_else(PoisonError::into_inner);
+        let now = Some(Instant::now());
+        cache.tried = now;
+        match keys {
+            Ok(keys) => {
+                if keys.is_empty() {
+                    tracing::warn!(from = self.source, "the JWT key set has no usable signing key");
+                }
+                (cache.keys, cache.loaded) = (keys, now);
+            }
+            Err(error) => tracing::warn!(from = self.source, "cannot load the JWT key set: {error:#}"),
+        }
+    }
+
+    async fn read(&self) -> Result<Vec<u8>> {
+        match &self.client {
+            Some(client) => body_of(client.get(&self.source).send().await?.error_for_status()?).await,
+            None => Ok(tokio::fs::read(&self.source).await?),
+        }
+    }
+}
+
+/// Reads the response of an identity provider, up to a maximum size.
+pub(crate) async fn body_of(mut response: reqwest::Response) -> Result<Vec<u8>> {
+    let mut body = Vec::new();
+    while let Some(chunk) = response.chunk().await? {
+        body.extend_from_slice(&chunk);
+        ensure!(body.len() <= RESPONSE_BYTES_MAX, "the response is larger than {RESPONSE_BYTES_MAX} bytes");
+    }
+    Ok(body)
+}
+
+fn age(since: Option<Instant>) -> Duration {
+    since.map_or(Duration::MAX, |at| at.elapsed())
+}
+
+fn parse(set: &[u8]) -> Result<Arc<[Key]>> {
+    let set: Value = serde_json::from_slice(set).context("it is not JSON")?;
+    Ok(set["keys"].as_array().context("it has no array `keys`")?.iter().filter_map(Key::parse).collect())
+}
