@@ -37,6 +37,7 @@ mod reload;
 mod replay;
 mod server;
 mod temporal_compat;
+mod ui;
 
 pub(crate) use log::start_log;
 pub(crate) use server::{run_node, runtime, signalled, stdin_closed};
@@ -87,6 +88,11 @@ enum Command {
     Export(migrate::Export),
     /// Replay recorded histories against a worker to detect nondeterminism.
     Replay(replay::Options),
+    /// Install the Web UI.
+    Ui {
+        #[command(subcommand)]
+        command: ui::Command,
+    },
     /// Print or validate the configuration.
     Config {
         #[command(subcommand)]
@@ -140,6 +146,7 @@ pub(crate) fn main() -> ExitCode {
         Command::Import(options) => migrate::import(options),
         Command::Export(options) => migrate::export(options),
         Command::Replay(options) => replay::run(options),
+        Command::Ui { command } => ui::run(command),
         Command::Config { command } => show(command),
     };
     match outcome {

@@ -1,5 +1,6 @@
 //! Listeners and their connection limits.
 
+pub(crate) mod browser;
 pub(crate) mod connections;
 pub(crate) mod grpc;
 pub(crate) mod guard;

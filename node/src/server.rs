@@ -20,7 +20,7 @@ use tokio::time::Instant;
 use tonic::service::Routes;
 
 use crate::admin::service::Admin;
-use crate::net::{grpc, http, open_files};
+use crate::net::{browser::Protection, grpc, http, open_files};
 use crate::server::clocks::synchronize;
 use everlog_common::clock::Clock;
 use everlog_common::config::Config;
@@ -204,6 +204,9 @@ pub async fn run(
     for (port, tls) in [("api", &api_tls), ("metrics", &metrics_tls), ("peer", &peer_tls)] {
         expiry.add_certificates(port, tls.clone());
     }
+    let requires_tls = metrics_tls.as_ref().is_some_and(|tls| tls.is_required());
+    let is_local = !config.insecure && !requires_tls && addresses.metrics.ip().is_loopback();
+    let health_routes = Protection { is_local, requires_tls }.apply(health_routes);
     let connections = metrics_port.listen(shares.metrics, &connection_metrics)?.with_tls(metrics_tls);
     tokio::spawn(http::serve_unguarded(connections, health_routes, closed.clone()));
 
@@ -303,9 +306,11 @@ pub async fn run(
     {
         let Some(port) = port else { continue };
         let is_local = !config.insecure && !config.is_api_protected() && port.address().ip().is_loopback();
+        let requires_tls = web_tls.as_ref().is_some_and(|tls| tls.is_required());
+        let routes = Protection { is_local, requires_tls }.apply(routes);
         let connections = port.listen(share, &connection_metrics)?.with_age(age).with_tls(web_tls.clone());
         let (stopping, closed) = (stopping.clone(), api_closed.clone());
-        web_servers.push(tokio::spawn(http::serve(connections, routes, is_local, stopping, closed)));
+        web_servers.push(tokio::spawn(http::serve(connections, routes, stopping, closed)));
     }
     let coverage = health::Coverage::default();
     health::check_readiness(&node, coverage.clone(), draining.clone());

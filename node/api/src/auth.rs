@@ -8,9 +8,10 @@ pub mod api_key;
 pub(crate) mod jws;
 mod jwt;
 pub(crate) mod key_set;
+mod revocation;
 pub mod signature;
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::Arc};
 
 use everlog_common::{
     audit,
@@ -22,7 +23,9 @@ use everlog_engine::base::{
     audit::{AuditEvent, AuditedCall},
     codec,
 };
+use everlog_engine::cluster::ApiKey;
 use http::{HeaderMap, header};
+use tokio::sync::Notify;
 use tonic::{
     Status,
     metadata::{MetadataMap, MetadataValue},
@@ -46,11 +49,14 @@ pub enum Requirement {
 }
 
 pub struct Authenticator {
+    /// Notified when this node applies a change of the API keys.
+    keys_changed: Arc<Notify>,
     config: config::Auth,
     jwt: Option<jwt::Verifier>,
 }
 
 /// The identity and permissions of the client that makes a call.
+#[derive(Clone)]
 pub enum Caller {
     /// Authorization is off, or a peer has already authorized the call and may have attached its audit record.
     Trusted(Option<Box<AuditedCall>>),
@@ -58,6 +64,8 @@ pub enum Caller {
         event: Box<AuditEvent>,
         permissions: Vec<Permission>,
         is_enforced: bool,
+        /// The API key, as it was when the call began.
+        key: Option<Arc<ApiKey>>,
     },
 }
 
@@ -65,17 +73,21 @@ impl Authenticator {
     /// Returns `None` if authorization is off.
     pub fn new(config: Option<&config::Auth>) -> anyhow::Result<Option<Authenticator>> {
         let Some(config) = config.filter(|config| config.mode != Mode::Off).cloned() else { return Ok(None) };
-        Ok(Some(Authenticator { jwt: jwt::Verifier::new(&config.jwt)?, config }))
+        Ok(Some(Authenticator {
+            jwt: jwt::Verifier::new(&config.jwt)?,
+            config,
+            keys_changed: Arc::default(),
+        }))
     }
 
-    /// Returns the caller's principal and permissions. A bearer token or API key takes precedence over a certificate.
+    /// Returns the caller's principal, permissions and API key. A token or key takes precedence over a certificate.
     /// The message of an `UNAUTHENTICATED` error is meant for the audit log.
     async fn identify(
         &self,
         backend: &Backend,
         headers: &HeaderMap,
         remote: &Remote,
-    ) -> Result<(Principal, Vec<String>), Status> {
+    ) -> Result<(Principal, Vec<String>, Option<Arc<ApiKey>>), Status> {
         let principal = |kind: &str, name: &str| Principal { kind: kind.to_owned(), name: name.to_owned() };
         let granted = |table: &BTreeMap<String, Vec<String>>, names: &[String]| {
             names.iter().filter_map(|name| table.get(name)).flatten().cloned().collect::<Vec<_>>()
@@ -84,7 +96,11 @@ impl Authenticator {
             let listed = remote.names.iter().find(|name| self.config.certificates.contains_key(*name));
             let name =
                 listed.or(remote.names.first()).ok_or_else(|| Status::unauthenticated("no credential"))?;
-            return Ok((principal("certificate", name), granted(&self.config.certificates, &remote.names)));
+            return Ok((
+                principal("certificate", name),
+                granted(&self.config.certificates, &remote.names),
+                None,
+            ));
         };
         let bearer = header
             .to_str()
@@ -98,11 +114,12 @@ impl Authenticator {
                 Ok((
                     principal("jwt", &claims.name),
                     [claims.permissions, granted(&self.config.groups, &claims.groups)].concat(),
+                    None,
                 ))
             }
             _ => {
                 let key = api_key::verify(backend, token).await?;
-                Ok((principal("api-key", &key.name), key.permissions.clone()))
+                Ok((principal("api-key", &key.name), key.permissions.clone(), Some(key)))
             }
         }
     }
@@ -128,9 +145,10 @@ impl Caller {
             operation: operation.to_owned(),
             ..AuditEvent::default()
         });
-        let mut permissions = Vec::new();
+        let (mut permissions, mut key) = (Vec::new(), None);
         match Box::pin(authenticator.identify(backend, headers, remote)).await {
-            Ok((principal, granted)) => {
+            Ok((principal, granted, used)) => {
+                key = used;
                 (event.principal, event.outcome) = (principal, "no such role".to_owned());
                 permissions
                     .extend(granted.iter().filter_map(|permission| permission.parse::<Permission>().ok()));
@@ -139,7 +157,7 @@ impl Caller {
             Err(status) if is_enforced && status.code() == tonic::Code::Unavailable => return Err(status),
             Err(status) => event.outcome = status.message().to_owned(),
         }
-        let caller = Caller::Checked { event, permissions, is_enforced };
+        let caller = Caller::Checked { event, permissions, is_enforced, key };
         if caller.has(|_| true) {
             remote.accept();
         }
@@ -187,9 +205,16 @@ impl Caller {
         requirement: Requirement,
         namespace: Option<&str>,
     ) -> Result<Option<Box<AuditedCall>>, Status> {
-        let (event, permissions, is_enforced) = match self {
+        let (event, permissions, is_enforced, key) = match self {
             Caller::Trusted(audited) => return Ok(audited.clone()),
-            Caller::Checked { event, permissions, is_enforced } => (event, permissions, *is_enforced),
+            Caller::Checked { event, permissions, is_enforced, key } => {
+                (event, permissions, *is_enforced, key)
+            }
+        };
+        let changed = key.as_ref().and_then(|key| api_key::changed_permissions(backend, key));
+        let (permissions, reason) = match &changed {
+            Some((permissions, reason)) => (permissions, *reason),
+            None => (permissions, event.outcome.as_str()),
         };
         let namespaced_event = || {
             AuditEvent { namespace: namespace.unwrap_or_default().to_owned(), ..(**event).clone() }
@@ -204,9 +229,7 @@ impl Caller {
         };
         if !is_allowed {
             let verdict = if is_enforced { "denied" } else { "would be denied" };
-            backend
-                .node
-                .audit(AuditEvent { outcome: format!("{verdict}: {}", event.outcome), ..namespaced_event() });
+            backend.node.audit(AuditEvent { outcome: format!("{verdict}: {reason}"), ..namespaced_event() });
             if is_enforced {
                 return Err(status::unauthorized());
             }

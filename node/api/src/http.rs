@@ -50,6 +50,7 @@ mod scenarios;
 pub use events::json_of_event;
 pub(super) use request::{parameter, unescape};
 pub(super) use response::Style;
+pub(super) use routes::operation;
 
 /// The timeout for receiving a request body.
 const BODY_WAIT_MAX: Duration = Duration::from_secs(60);
@@ -92,12 +93,6 @@ impl Http {
         let host = request.uri().authority().map(|it| it.as_str()).or(host).unwrap_or_default();
         let is_allowed =
             self.shared.api("").http_hosts.iter().any(|pattern| addresses::matches(pattern, host));
-        let site = request.headers().get("sec-fetch-site").map(HeaderValue::as_bytes);
-        if request.method() != Method::GET && matches!(site, Some(b"cross-site" | b"same-site")) {
-            // CSRF protection: a page on another site must not act for its visitor. Only browsers send this header.
-            let rejection = Status::permission_denied("cross-site requests are not allowed");
-            return response::rejection(&rejection, Style::PLAIN);
-        }
         if let Some(route) = nexus::Route::parse(request.method(), request.uri().path()) {
             return nexus::serve(&self.shared, route, request).await;
         }

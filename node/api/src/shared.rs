@@ -81,6 +81,22 @@ impl Shared {
         .await
     }
 
+    /// Runs `wait`, unless the caller loses `requirement` in `namespace` first.
+    pub(crate) async fn until_revoked<T>(
+        &self,
+        caller: &Caller,
+        requirement: Requirement,
+        namespace: &str,
+        wait: impl Future<Output = T>,
+    ) -> Result<T, Status> {
+        let revoked = caller.revoked(self.authenticator.as_ref(), &self.backend, requirement, namespace);
+        tokio::select! {
+            biased;
+            denial = revoked => Err(denial),
+            done = wait => Ok(done),
+        }
+    }
+
     pub fn signer(&self) -> Signer {
         Signer::of(&self.cluster())
     }

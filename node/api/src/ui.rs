@@ -1,6 +1,6 @@
 //! Serves Temporal's Web UI on its own port: its static files, and the routes of Temporal's UI server.
 //!
-//! The files are not in this repository; they come from a directory, which `unpack` can fill. The UI's API calls go
+//! The files are not in this repository; they come from a `bundle`, which `install` writes. The UI's API calls go
 //! through the HTTP API, in the style that the UI expects: full payloads, pretty-printed.
 //!
 //! `csrf` blocks cross-site requests, `assets` serves files, `login` implements OpenID Connect, and `markdown` renders
@@ -15,17 +15,21 @@ use serde_json::json;
 use crate::http::{Http, Style};
 
 mod assets;
+mod bundle;
 mod csrf;
+mod install;
 mod login;
 mod markdown;
-mod unpack;
+mod variables;
 
 use assets::Assets;
+pub use assets::inline_source;
+use bundle::UI_VERSION;
+pub use install::install;
 use login::Login;
-pub use unpack::unpack;
+pub use variables::check_variables;
+use variables::{is_set, variable};
 
-/// The UI release that this was tested with. The UI displays it, and its calls carry it as `client-version`.
-const UI_VERSION: &str = "2.54.1";
 const CLIENT_NAME: &str = "temporal-ui";
 const API: &str = "/api/v1/";
 const STYLE: Style = Style {
@@ -39,13 +43,13 @@ const STYLE: Style = Style {
 #[derive(Clone)]
 pub(super) struct Ui {
     http: Http,
-    assets: Assets,
+    assets: Arc<Assets>,
     login: Option<Arc<Login>>,
 }
 
 impl Ui {
     pub(super) fn new(http: Http, assets: &Path) -> Ui {
-        Ui { http, assets: Assets::new(assets), login: None }
+        Ui { http, assets: Arc::new(Assets::load(assets)), login: None }
     }
 
     /// Enables login if `TEMPORAL_AUTH_ENABLED` is set.
@@ -95,11 +99,18 @@ impl Ui {
         match path {
             "/healthz" => json(StatusCode::OK, &json!({ "status": "OK" })),
             "/render" => markdown::page(request.uri().query().unwrap_or_default()),
-            path => self.assets.respond(path).await,
+            path => self.assets.respond(path),
         }
     }
 
     async fn call(self, request: Request<Body>) -> Response<Body> {
+        if request.method() != Method::GET
+            && let Some(operation) = crate::http::operation(request.method(), request.uri().path())
+            && let Some(switch) = variables::disabling(operation)
+        {
+            let message = format!("{operation} is disabled by TEMPORAL_{switch}");
+            return json(StatusCode::METHOD_NOT_ALLOWED, &json!({ "message": message }));
+        }
         let mut headers = HeaderMap::new();
         headers.insert("client-name", HeaderValue::from_static(CLIENT_NAME));
         headers.insert("client-version", HeaderValue::from_static(UI_VERSION));
@@ -122,13 +133,9 @@ impl Ui {
     }
 }
 
-/// Reads the environment variable `TEMPORAL_{name}`, as Temporal's UI server does.
-fn variable(name: &str) -> String {
-    std::env::var(format!("TEMPORAL_{name}")).unwrap_or_default()
-}
-
-fn is_set(name: &str) -> bool {
-    variable(name) == "true"
+/// Returns whether `TEMPORAL_DISABLE_WRITE_ACTIONS` makes the UI's port read-only.
+pub fn is_read_only() -> bool {
+    is_set(variables::READ_ONLY)
 }
 
 /// Maps the UI's history download, `/api/v1/namespaces/N/workflows/W/run/R/history.json`, to the API path of that
@@ -146,7 +153,7 @@ fn raw_history(path: &str) -> Option<String> {
 
 /// Returns the settings that the UI loads first, which determine the features that it shows.
 fn settings(has_login: bool, may_write: bool) -> serde_json::Value {
-    json!({
+    let mut settings = json!({
         "Auth": { "Enabled": has_login, "Options": null, "RedirectToProvider": is_set("AUTH_REDIRECT_TO_PROVIDER") },
         "DefaultNamespace": "",
         "ShowTemporalSystemNamespace": false,
@@ -162,19 +169,12 @@ fn settings(has_login: bool, may_write: bool) -> serde_json::Value {
             "DefaultErrorLink": "",
         },
         "Version": UI_VERSION,
-        "DisableWriteActions": !may_write,
-        "WorkflowTerminateDisabled": false,
-        "WorkflowCancelDisabled": false,
-        "WorkflowSignalDisabled": false,
-        "WorkflowUpdateDisabled": false,
-        "WorkflowResetDisabled": false,
-        "WorkflowPauseDisabled": false,
-        "BatchActionsDisabled": false,
-        "StartWorkflowDisabled": false,
-        "HideWorkflowQueryErrors": false,
-        "RefreshWorkflowCountsDisabled": false,
-        "ActivityCommandsDisabled": false,
-    })
+        "DisableWriteActions": !may_write || is_read_only(),
+    });
+    for (name, key, _) in variables::SWITCHES {
+        settings[key] = is_set(name).into();
+    }
+    settings
 }
 
 fn json(status: StatusCode, value: &serde_json::Value) -> Response<Body> {

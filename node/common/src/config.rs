@@ -119,7 +119,7 @@ pub struct Ui {
     /// Empty disables it.
     #[serde(with = "optional_address")]
     pub listen: Option<SocketAddr>,
-    /// The directory with the files of the Web UI. Empty means that they are extracted from the `temporal` program.
+    /// The directory to which `everlog ui install` has written. Empty means the default of that command.
     pub assets: PathBuf,
     pub connections_max: usize,
 }

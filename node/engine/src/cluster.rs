@@ -256,7 +256,7 @@ impl Request {
                 format!("node {node}")
             }
             Request::ConfigureTaskQueue { request, .. } => format!("queue {}", request.task_queue),
-            Request::StartBatch { request, .. } => format!("batch {}", request.job_id),
+            Request::StartBatch { request, .. } => batches::audit_entity(request),
             Request::StopBatch { job_id, .. } => format!("batch {job_id}"),
             Request::CreateEndpoint(spec) | Request::UpdateEndpoint { spec, .. } => {
                 format!("endpoint {}", spec.name)

@@ -8,7 +8,9 @@
 //! Every change replaces the identity file atomically, and is durable when the method returns.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
 use std::io;
+use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -147,6 +149,18 @@ pub enum Origin {
     },
 }
 
+/// Creates a directory that only its owner can access. An existing one is restricted only if it is empty, since the
+/// mode of one in use may be deliberate.
+pub fn create_private(path: &Path) -> io::Result<()> {
+    const MODE: u32 = 0o700;
+    fs::DirBuilder::new().recursive(true).mode(MODE).create(path)?;
+    if fs::read_dir(path)?.flatten().all(|entry| entry.file_name() == "lost+found") {
+        // This fails on a mount point that another user owns. The node then warns about the mode.
+        let _ = fs::set_permissions(path, fs::Permissions::from_mode(MODE));
+    }
+    Ok(())
+}
+
 /// A data directory that this process has locked.
 pub struct DataDir {
     path: PathBuf,
@@ -160,7 +174,9 @@ impl DataDir {
     /// Creates the directory if necessary, locks it, and checks that it belongs to node `me`. Records a loss if it is a
     /// copy. `shards` applies only to a new directory.
     pub fn open(path: &Path, me: u64, shards: u64) -> Result<Self, Error> {
-        let disk = OsDisk::open(path).map_err(|source| Error::Io { path: path.to_owned(), source })?;
+        let disk = create_private(path)
+            .and_then(|()| OsDisk::open(path))
+            .map_err(|source| Error::Io { path: path.to_owned(), source })?;
         Self::over(Arc::new(disk), path, me, shards)
     }
 
@@ -549,7 +565,6 @@ pub fn replace_file(disk: &dyn Disk, name: &str, content: &[u8]) -> io::Result<(
 #[cfg(test)]
 #[expect(clippy::disallowed_methods, reason = "these tests handle real directories, as an operator would")]
 mod tests {
-    use std::fs;
 
     use super::*;
 

@@ -22,10 +22,11 @@ use crate::runtime::{
     context::NodeContext,
     rpc::{Handlers, rpcs},
 };
-use everlog_api::{Frontend, status::of_reject};
+use everlog_api::{Frontend, status::of_reject, ui};
 
 /// CSRF protection: a browser does not send a custom header in a cross-site request.
 const ACTION_HEADER: &str = "x-everlog-action";
+const PAGE: &str = include_str!("console.html");
 const NODE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The part of a node's status that only the console shows.
@@ -61,7 +62,12 @@ pub fn register(handlers: &mut Handlers, context: &NodeContext, backups: &Arc<Ba
 }
 
 pub fn routes(console: Console, frontend: &Frontend) -> axum::Router {
-    let page = ([(header::X_FRAME_OPTIONS, "DENY")], Html(include_str!("console.html")));
+    let [script, style] = ["script", "style"].map(|tag| ui::inline_source(PAGE, tag));
+    let policy = format!(
+        "default-src 'none'; script-src {script}; style-src {style}; img-src data:; connect-src 'self'; \
+         base-uri 'none'; form-action 'none'; frame-ancestors 'none'"
+    );
+    let page = ([(header::CONTENT_SECURITY_POLICY, policy)], Html(PAGE));
     let api = axum::Router::new()
         .route("/everlog/cluster", get(cluster))
         .route("/everlog/{action}/{node}", post(run_action));
@@ -97,6 +103,10 @@ async fn run_action(
 ) -> Result<(), (StatusCode, String)> {
     if !headers.contains_key(ACTION_HEADER) {
         return Err((StatusCode::FORBIDDEN, format!("the header {ACTION_HEADER} is missing")));
+    }
+    if ui::is_read_only() {
+        let why = "actions are disabled by TEMPORAL_DISABLE_WRITE_ACTIONS";
+        return Err((StatusCode::METHOD_NOT_ALLOWED, why.to_owned()));
     }
     let changed = match &*action {
         "drain" => membership::change(&context, Change::Drain(node)).await,

@@ -38,7 +38,7 @@ pub(super) struct Options {
     /// Save the position in this file and resume from it. After a crash, the last records may be repeated.
     #[arg(long, value_name = "FILE")]
     cursor: Option<PathBuf>,
-    /// Send the records to this syslog server over TCP.
+    /// Send the records to this syslog server over TCP, without TLS.
     #[arg(long, value_name = "HOST:PORT")]
     syslog: Option<String>,
 }

@@ -61,7 +61,7 @@ pub(super) struct Options {
     /// Serve the Web UI on this port, with the cluster status page at `/everlog`.
     #[arg(long)]
     ui_port: Option<u16>,
-    /// Directory with the Web UI's static files. By default they are extracted from the `temporal` CLI.
+    /// Directory of the Web UI, if `everlog ui install` was given --dir.
     #[arg(long, value_name = "DIRECTORY", requires = "ui_port")]
     ui_assets: Option<PathBuf>,
     /// Data directory. Defaults to a temporary directory that is deleted on exit.
@@ -218,8 +218,9 @@ fn configs(options: &Options, data: &Path) -> anyhow::Result<Vec<Config>> {
         config.api.http_listen = Some(chosen(port(options.http_port, HTTP_PORT_STEP, node)?)?);
         if let Some(ui_port) = options.ui_port {
             config.ui.listen = Some(address(port(Some(ui_port), 0, node)?));
-            config.ui.assets =
-                options.ui_assets.as_ref().map(std::path::absolute).transpose()?.unwrap_or_default();
+        }
+        if let Some(assets) = &options.ui_assets {
+            config.ui.assets = std::path::absolute(assets)?;
         }
         config.peer.listen = chosen(port(options.peer_port, PORT_STEP, node)?)?;
         config.metrics.listen = chosen(port(options.metrics_port, 2 * PORT_STEP, node)?)?;

@@ -104,6 +104,9 @@ pub(super) fn run(options: Options) -> anyhow::Result<()> {
         };
         // A cluster must not admit a node that cannot start.
         config.encryption.keys()?;
+        if config.ui.listen.is_some() {
+            everlog_api::ui::check_variables()?;
+        }
         let mut stop = std::pin::pin!(stop);
         tokio::select! {
             biased;

@@ -1,11 +1,8 @@
 //! The HTTP/1 servers: the JSON API, the Web UI, and metrics.
 //!
 //! As on the gRPC port, every request gets a response, even during shutdown or after a panic in its handler.
-//!
-//! A loopback port accepts only local `Host` names. This prevents DNS rebinding, in which another site resolves its own
-//! name to this machine, so that browsers treat the responses as same-origin.
 
-use std::{net::IpAddr, panic::AssertUnwindSafe, time::Duration};
+use std::{panic::AssertUnwindSafe, time::Duration};
 
 use axum::{
     Router,
@@ -38,22 +35,18 @@ const HEADER_BYTES_MAX: usize = (1 << 20) + 4_096;
 #[derive(Clone, Debug)]
 struct Guard {
     stopping: watch::Receiver<bool>,
-    /// Accept only local `Host` names.
-    is_local: bool,
     headers: MetadataBudget,
 }
 
 /// Serves until `stop` becomes true. Requests in flight are cancelled a grace period after `stopping` becomes true.
-/// With `is_local`, only local `Host` names are accepted.
 pub(crate) async fn serve(
     connections: Connections,
     routes: Router,
-    is_local: bool,
     stopping: watch::Receiver<bool>,
     stop: watch::Receiver<bool>,
 ) {
     let routes = routes.layer(middleware::from_fn_with_state(
-        Guard { stopping, is_local, headers: MetadataBudget::default() },
+        Guard { stopping, headers: MetadataBudget::default() },
         guard_request,
     ));
     serve_unguarded(connections, routes, stop).await;
@@ -72,10 +65,6 @@ fn full() -> Response {
 }
 
 async fn guard_request(State(guard): State<Guard>, request: Request, next: Next) -> Response {
-    let host = request.headers().get(header::HOST).map(|host| host.to_str().unwrap_or_default());
-    if guard.is_local && host.is_some_and(|host| !is_local_host(host)) {
-        return rejected(StatusCode::FORBIDDEN, 7, "Host not allowed");
-    }
     let _permit = match guard.headers.admit(request.headers()) {
         Ok(permit) => permit,
         Err(why) => return rejected(StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE, 8, why.message()),
@@ -93,20 +82,8 @@ async fn guard_request(State(guard): State<Guard>, request: Request, next: Next)
     }
 }
 
-/// Whether a `Host` value, with or without a port, is safe from DNS rebinding: an IP address or a `localhost` name.
-fn is_local_host(host: &str) -> bool {
-    let is_port = |port: &str| port.bytes().all(|byte| byte.is_ascii_digit());
-    let name = match host.rsplit_once(':') {
-        Some((name, port)) if is_port(port) && !name.ends_with(':') => name,
-        _ => host,
-    };
-    let bare = name.trim_start_matches('[').trim_end_matches(']');
-    let name = name.to_ascii_lowercase();
-    bare.parse::<IpAddr>().is_ok() || name == "localhost" || name.ends_with(".localhost")
-}
-
 /// An error response in the API's JSON format.
-fn rejected(status: StatusCode, code: u32, why: &str) -> Response {
+pub(super) fn rejected(status: StatusCode, code: u32, why: &str) -> Response {
     let json = format!(r#"{{"code":{code},"message":"{why}"}}"#);
     (status, [(header::CONTENT_TYPE, "application/json")], Body::from(json)).into_response()
 }
@@ -119,7 +96,7 @@ mod tests {
     use super::*;
 
     async fn send(router: Router, stopping: watch::Receiver<bool>) -> (StatusCode, String) {
-        let guard = Guard { stopping, is_local: true, headers: MetadataBudget::default() };
+        let guard = Guard { stopping, headers: MetadataBudget::default() };
         let mut router = router.layer(middleware::from_fn_with_state(guard, guard_request));
         let response = router.call(Request::new(Body::empty())).await.expect("a response");
         let status = response.status();
@@ -145,30 +122,5 @@ mod tests {
         let panics = Router::new().fallback(panics);
         let (status, _) = send(panics, stopping).await;
         assert_eq!(status, StatusCode::INTERNAL_SERVER_ERROR);
-    }
-
-    #[test]
-    fn only_local_host_names_are_accepted() {
-        for host in [
-            "localhost",
-            "LOCALHOST:7243",
-            "a.localhost:1",
-            "127.0.0.1:7243",
-            "[::1]:7243",
-            "::1",
-            "10.0.0.1",
-        ] {
-            assert!(is_local_host(host), "{host}");
-        }
-        for host in [
-            "",
-            "example.org",
-            "example.org:7243",
-            "localhost.example.org",
-            "127.0.0.1.example.org",
-            "notlocalhost",
-        ] {
-            assert!(!is_local_host(host), "{host}");
-        }
     }
 }

@@ -1,7 +1,7 @@
 //! The buffer for audit records of calls that produced no log entry, such as rejected ones. They go to shard 0.
 //!
-//! A token bucket limits the buffer, so that unauthenticated callers cannot fill the disks. Dropped records are
-//! counted in a record of their own.
+//! A token bucket limits the buffer, so that callers cannot fill the disks. Each principal has a share of it, and all
+//! unauthenticated callers are one principal. Dropped records are counted in a record of their own.
 
 use std::{
     collections::VecDeque,
@@ -9,15 +9,17 @@ use std::{
     time::Duration,
 };
 
-use everlog_engine::base::audit::AuditEvent;
+use everlog_engine::base::{audit::AuditEvent, budget::Budget};
 use tokio::time::sleep;
 
 const FLUSH_RETRY_EVERY: Duration = Duration::from_millis(50);
 /// Maximum number of records in one write.
 const PAGE_RECORDS: usize = 1_000;
 /// Capacity and refill rate of the token bucket.
-const REJECTIONS_BURST: usize = 5_000;
+const REJECTIONS_BURST: usize = 10_000;
 const REJECTIONS_PER_SECOND: usize = 10;
+/// A principal with fewer tokens may use the reserve, so even many flooding principals do not hide it.
+const RESERVED_PER_PRINCIPAL: usize = 5;
 
 #[derive(Default)]
 pub struct AuditBuffer {
@@ -26,12 +28,24 @@ pub struct AuditBuffer {
     page: tokio::sync::Mutex<Vec<AuditEvent>>,
 }
 
-#[derive(Default)]
 struct Waiting {
     events: VecDeque<AuditEvent>,
-    /// Tokens taken from the bucket.
-    used: usize,
+    /// Tokens taken from the bucket, by principal.
+    used: Budget,
+    /// The principal of each of those tokens, oldest first.
+    holders: VecDeque<String>,
     dropped: u64,
+}
+
+impl Default for Waiting {
+    fn default() -> Waiting {
+        Waiting {
+            events: VecDeque::new(),
+            used: Budget::new(REJECTIONS_BURST),
+            holders: VecDeque::new(),
+            dropped: 0,
+        }
+    }
 }
 
 impl AuditBuffer {
@@ -40,12 +54,15 @@ impl AuditBuffer {
     }
 
     pub fn add(&self, event: AuditEvent) {
-        let mut waiting = self.lock();
-        // Authenticated callers have capacity left during a flood of unauthenticated ones.
-        let capacity = if event.principal.kind.is_empty() { REJECTIONS_BURST } else { 2 * REJECTIONS_BURST };
-        if waiting.used < capacity {
-            waiting.used += 1;
-            waiting.events.push_back(event.shortened());
+        let event = event.shortened();
+        let (principal, mut waiting) = (event.principal.to_string(), self.lock());
+        let is_admitted = match waiting.used.held(&principal) < RESERVED_PER_PRINCIPAL {
+            true => waiting.used.try_acquire_reserved(&principal, 1),
+            false => waiting.used.try_acquire(&principal, 1),
+        };
+        if is_admitted {
+            waiting.holders.push_back(principal);
+            waiting.events.push_back(event);
         } else {
             waiting.dropped += 1;
         }
@@ -53,7 +70,10 @@ impl AuditBuffer {
 
     fn next_page(&self) -> Vec<AuditEvent> {
         let mut waiting = self.lock();
-        waiting.used = waiting.used.saturating_sub(REJECTIONS_PER_SECOND);
+        for _ in 0..REJECTIONS_PER_SECOND {
+            let Some(principal) = waiting.holders.pop_front() else { break };
+            waiting.used.release(&principal, 1);
+        }
         let (dropped, count) = (std::mem::take(&mut waiting.dropped), waiting.events.len().min(PAGE_RECORDS));
         let rest = (dropped > 0).then(|| AuditEvent {
             outcome: format!("{dropped} more calls have no record"),
@@ -96,7 +116,24 @@ impl AuditBuffer {
 mod tests {
     use std::{cell::Cell, future::ready};
 
+    use everlog_engine::base::access::Principal;
+
     use super::*;
+
+    #[test]
+    fn flooding_principals_do_not_hide_another() {
+        let event = |name: u8| {
+            let principal = Principal { kind: "jwt".into(), name: name.to_string() };
+            AuditEvent { principal, ..AuditEvent::default() }
+        };
+        let buffer = AuditBuffer::default();
+        for name in 1..10 {
+            (0..REJECTIONS_BURST).for_each(|_| buffer.add(event(name)));
+        }
+        buffer.add(event(0));
+        assert_eq!(buffer.lock().events.back(), Some(&event(0)));
+        assert!(buffer.lock().events.len() <= REJECTIONS_BURST);
+    }
 
     #[tokio::test(start_paused = true)]
     async fn flush_writes_everything_including_a_failed_page() {

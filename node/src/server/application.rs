@@ -150,7 +150,10 @@ impl Application for Everlog {
         config.encryption.keys()?;
         super::load_tls(config)?;
         Authenticator::new(config.auth.as_ref())?;
-        Ok(dynamic_config(config)?.1)
+        if config.ui.listen.is_some() {
+            ui::check_variables()?;
+        }
+        Ok([dynamic_config(config)?.1, config.security_warnings()].concat())
     }
 
     fn clock(&self) -> Clock {
@@ -171,7 +174,7 @@ impl Application for Everlog {
         node.health.check("joined", membership::has_joined(view.clone(), node.config.node_id));
         watch_health(&node, &view);
         let (dynamic, warnings) = dynamic_config(&node.config)?;
-        for warning in warnings {
+        for warning in [warnings, node.config.security_warnings()].concat() {
             tracing::warn!("{warning}");
         }
         let dynamic = Arc::new(dynamic);
@@ -243,11 +246,6 @@ impl Application for Everlog {
         }
         let mut tasks = self.spawn_tasks(&node, &context, &matching, &backups, &dynamic)?;
 
-        let mut assets = node.config.ui.assets.clone();
-        if node.config.ui.listen.is_some() && assets.as_os_str().is_empty() {
-            assets = node.config.data_dir.join("web-ui");
-            tokio::spawn(ui::unpack(assets.clone()));
-        }
         let (stop, stopping) = watch::channel(false);
         let backend = Arc::new(NodeBackend {
             node: node.clone(),
@@ -260,6 +258,9 @@ impl Application for Everlog {
         });
         tasks.push(("quota usage", tokio::spawn(quotas.clone().measure(backend.clone()))));
         let authenticator = Authenticator::new(node.config.auth.as_ref())?;
+        if let Some(authenticator) = &authenticator {
+            tokio::spawn(authenticator.watch_keys(view));
+        }
         let frontend =
             Frontend::new(Backend::new(backend), authenticator, dynamic, quotas, context.metrics.api.clone());
         messenger.install(frontend.system_endpoint());
@@ -267,10 +268,14 @@ impl Application for Everlog {
             Console { context: context.clone(), admin: node.admin.clone(), backups: backups.clone() };
         let operator = Operator { context: context.clone(), backups, disk_space: node.disk_space.clone() };
         let operator = OperatorServer::new(operator).max_decoding_message_size(transport::MESSAGE_BYTES_MAX);
+        let ui = match node.config.ui.listen {
+            Some(_) => frontend.ui(&node.config.ui.assets)?.merge(console::routes(console, &frontend)),
+            None => axum::Router::new(),
+        };
         Ok(Services {
             api: frontend.routes()?,
             http: frontend.http(),
-            ui: frontend.ui(&assets)?.merge(console::routes(console, &frontend)),
+            ui,
             operator: Routes::new(operator),
             handlers: transport::Handlers {
                 internal: handlers,

@@ -77,8 +77,6 @@ class Server:
             self.directory = tempfile.mkdtemp(prefix=f"conformance-{self.name}-")
             self.log = pathlib.Path(self.directory) / "output.log"
             command = [part.replace("{directory}", self.directory) for part in self.command]
-            # Everlog unpacks the Web UI from the pinned `temporal` program.
-            path = os.path.dirname(temporal_cli()) + os.pathsep + os.environ["PATH"]
             with self.log.open("wb") as out:
                 self.process = subprocess.Popen(
                     command,
@@ -86,7 +84,6 @@ class Server:
                     stderr=subprocess.STDOUT,
                     stdin=subprocess.DEVNULL,
                     cwd=self.directory,
-                    env=dict(os.environ, PATH=path),
                     preexec_fn=die_with_parent,
                 )
         try:

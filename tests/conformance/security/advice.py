@@ -2,7 +2,7 @@
 
 from harness.cluster import until
 
-from . import case, cluster_case
+from . import case, cluster_case, equal
 
 CREATE_KEY = ("key", "create", "ci", "--role", "default:read")
 
@@ -24,3 +24,16 @@ def cluster_is_not_formed(site):
 def certificate_is_not_an_operators(site):
     certificate, key, _ = site.files("write")
     until_advised(site, "everlog cert operator", "--tls-cert", certificate, "--tls-key", key)
+
+
+@case
+def ways_around_authentication(site):
+    def validate(*options):
+        return site.run(site.binary, "config", "validate", *options)
+
+    node = site.nodes[0]
+    equal(validate("--config", node.config, f"--set=data_dir={node.data}"), "the configuration is valid\n")
+    assert "require `[peer.tls]`" in validate("--set=auth.mode=required")
+    (site.directory / "open").mkdir()
+    (site.directory / "open").chmod(0o750)
+    assert "chmod 700" in validate("--set=data_dir=open")

@@ -95,3 +95,11 @@ def audit_to_syslog(site):
     site.holder("default:write").start("followed")
     line = next(it for it in connection.makefile() if "workflow followed" in it)
     assert line.startswith("<110>1 ") and json.loads(line[line.index("{") :]) in site.audit(), line
+
+
+@case
+def record_of_a_batch(site):
+    query = "WorkflowType = 'None'"
+    batch = {"job_id": "j" * 1000, "visibility_query": query, "reason": "r", "termination_operation": {}}
+    site.holder("default:write").call("StartBatchOperation", **batch)
+    site.until_recorded(entity=f"batch {'j' * 100}: TerminateWorkflow where {query}", outcome="done")

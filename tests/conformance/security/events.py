@@ -81,7 +81,8 @@ def event_stream_ends_with_its_key(site):
         equal(names(next(it["events"] for it in pages if it["events"])), ["a"])
         site.everlog("key", "revoke", "streamer")
         log.start("b")
-        equal(list(pages)[-1]["error"]["code"], 7)
+        *rest, last = pages
+        equal(([it for it in rest if it["events"]], last["error"]["code"]), ([], 7))
 
 
 @contextlib.contextmanager

@@ -3,7 +3,6 @@
 import contextlib
 import http.client
 import json
-import os
 import re
 import ssl
 import subprocess
@@ -12,7 +11,6 @@ import uuid
 
 from harness import wire
 from harness.cluster import WAIT_SECONDS_MAX, Cluster, Node, free_address, until
-from harness.servers import temporal_cli
 from harness.wire import grpc
 from temporalio.api.errordetails.v1 import PermissionDeniedFailure
 
@@ -46,7 +44,6 @@ refresh_seconds = 1
 class Site(Cluster):
     def __init__(self, binary):
         super().__init__(binary)
-        self.env["PATH"] = os.path.dirname(temporal_cli()) + os.pathsep + self.env["PATH"]
         self.issuer = self.enter_context(Issuer())
         self.repeated = 0
         self.token = self.issuer.token

@@ -48,6 +48,11 @@ class Case:
         page.set_default_timeout(SEEN_SECONDS_MAX * 1000)
         page.on("response", self.answered)
         page.on("pageerror", lambda error: self.complaints.append(f"error of the page: {error}"))
+        page.on("console", self.logged)
+
+    def logged(self, message):
+        if "Content Security Policy" in message.text:
+            self.complaints.append(message.text)
 
     def answered(self, response):
         path = response.url.removeprefix(self.base)

@@ -56,6 +56,6 @@ def login(t):
     t.page.locator("button:enabled", has_text="Request Cancellation").locator("visible=true").first.wait_for()
     t.act("Terminate")
     t.confirm()
-    site.until_recorded(who="jwt:writer", operation="TerminateWorkflowExecution", outcome="done")
+    site.until_recorded(principal="jwt:writer", operation="TerminateWorkflowExecution", outcome="done")
     t.open("/everlog")
     t.see("1 of 1 nodes ready")

@@ -9,6 +9,7 @@ import subprocess
 import sys
 import tempfile
 import time
+from unittest import mock
 
 from harness import servers, wire
 from harness.cluster import until
@@ -37,8 +38,12 @@ def run(options, report):
     browser = os.environ.get("CHROMIUM") or next(filter(None, map(shutil.which, BROWSERS)), None)
     if not browser:
         return report.skip("ui/*", "no browser found: install Chromium, or set CHROMIUM to its path")
-    with servers.under_test(options, with_ui=True) as server:
-        browse(browser, server, options, report)
+    with tempfile.TemporaryDirectory() as home, mock.patch.dict(os.environ, XDG_DATA_HOME=home):
+        if options.starts_everlog:
+            install = [pathlib.Path(options.everlog).resolve(), "ui", "install", "--temporal", servers.temporal_cli()]
+            subprocess.run(install, check=True, stdout=subprocess.DEVNULL)
+        with servers.under_test(options, with_ui=True) as server:
+            browse(browser, server, options, report)
 
 
 def browse(browser, server, options, report):

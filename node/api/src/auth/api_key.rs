@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
-use everlog_engine::cluster::ApiKey;
+use everlog_engine::{base::access::Permission, cluster::ApiKey};
 use ring::digest::{SHA256, digest};
 use tonic::Status;
 
@@ -42,5 +42,21 @@ pub(super) async fn verify(backend: &Backend, key: &str) -> Result<Arc<ApiKey>, 
         Ok(known)
     } else {
         Err(Status::unauthenticated(format!("API key {name} has expired")))
+    }
+}
+
+/// If a verified key has changed or expired since, returns the permissions that it has left, and the reason.
+pub(super) fn changed_permissions(
+    backend: &Backend,
+    key: &Arc<ApiKey>,
+) -> Option<(Vec<Permission>, &'static str)> {
+    let cluster = backend.metadata.state();
+    match cluster.api_keys.get(&key.name).filter(|current| current.hash == key.hash) {
+        None => Some((Vec::new(), "the key was revoked")),
+        Some(current) if backend.node.now() >= current.expires => Some((Vec::new(), "the key has expired")),
+        Some(current) if current == key => None,
+        Some(current) => {
+            Some((current.permissions.iter().filter_map(|it| it.parse().ok()).collect(), "no such role"))
+        }
     }
 }

@@ -266,11 +266,9 @@ impl NexusCall<'_> {
         };
         reservation.add(request.encoded_len())?;
         drop(body);
-        Ok(task_response(
-            shared.backend.matching.dispatch_nexus_task(&namespace.id, queue, request, within).await,
-            is_start,
-            has_causes,
-        ))
+        let wait = shared.backend.matching.dispatch_nexus_task(&namespace.id, queue, request, within);
+        let outcome = shared.until_revoked(&self.caller, REQUIREMENT, &namespace.name, wait).await?;
+        Ok(task_response(outcome, is_start, has_causes))
     }
 
     fn start(

@@ -24,6 +24,12 @@ const VERBS: [(&str, Method); 5] = [
 pub(super) static ROUTES: LazyLock<Routes> =
     LazyLock::new(|| Routes::read(&POOL).expect("a test checks that all annotations are supported"));
 
+/// Returns the name of the method that a request is routed to.
+pub(crate) fn operation(verb: &Method, path: &str) -> Option<&'static str> {
+    let Found::Route(route, _) = ROUTES.find(verb, path) else { return None };
+    route.path.rsplit('/').next()
+}
+
 /// One HTTP binding of a method.
 #[derive(Clone, Debug)]
 pub(super) struct Route {

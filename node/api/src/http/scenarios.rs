@@ -148,19 +148,6 @@ async fn an_unknown_method_is_not_implemented() {
 }
 
 #[tokio::test]
-async fn cross_site_writes_are_rejected() {
-    for (verb, site, expected) in [
-        (Method::POST, "cross-site", StatusCode::FORBIDDEN),
-        (Method::POST, "same-site", StatusCode::FORBIDDEN),
-        (Method::POST, "same-origin", StatusCode::OK),
-        (Method::POST, "none", StatusCode::OK),
-    ] {
-        let request = Request::builder().method(verb).uri(SIGNAL).header("sec-fetch-site", site);
-        assert_eq!(Caller(Fake::default()).invoke(request, "{}").await.0, expected, "{site}");
-    }
-}
-
-#[tokio::test]
 async fn a_body_has_a_limit() {
     let body = format!("{{\"identity\":\"{}\"}}", "x".repeat(4 << 20));
     let (status, body, _) = Caller(Fake::default()).invoke(Request::post(SIGNAL), &body).await;

@@ -62,6 +62,8 @@ pub(crate) async fn register(call: Call, request: RegisterNamespaceRequest) -> C
     if shared.cluster().namespace(&name).is_ok() {
         return Err(status::of_reject(taken()));
     }
+    // A role in the namespace is not enough: its holder could undo a deletion.
+    call.caller.check(&shared.backend, call.requirement, None)?;
     match shared.backend.metadata.change(cluster::Request::RegisterNamespace(Proto(supported))).await {
         Ok(_) => Ok(encode(&RegisterNamespaceResponse {})),
         // Another node registered the name concurrently; report it with the same text.

@@ -1,11 +1,13 @@
-//! Serves the UI's static files from one directory, and never a file outside it.
+//! Serves the UI's static files from memory, so they cannot change after they were verified.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
-use axum::body::Body;
-use http::{HeaderValue, Response, StatusCode, header};
+use axum::{body::Body, response::IntoResponse as _};
+use base64::{Engine as _, engine::general_purpose::STANDARD};
+use http::{Response, StatusCode, header};
+use ring::digest::{SHA256, digest};
 
-use crate::http::unescape;
+use super::bundle::{self, Files};
 
 /// Served for every path that is not a file, because the UI does its own routing.
 pub(super) const INDEX: &str = "index.html";
@@ -15,71 +17,60 @@ const IMMUTABLE: &str = "_app/immutable/";
 const FILES_ONLY: &str = "_app/";
 pub(super) const UNKNOWN_TYPE: &str = "application/octet-stream";
 const FOREVER: &str = "public, max-age=31536000, immutable";
+const ADVICE: &str = "run `everlog ui install`, with `--dir` if `ui.assets` is set, and restart the node";
+/// The content security policy, except for scripts. Users choose their codec server in the browser, and their picture
+/// comes from the identity provider.
+const POLICY: &str = "default-src 'self'; style-src 'self' 'unsafe-inline'; font-src 'self' data:; \
+     img-src 'self' data: https:; connect-src *; object-src 'none'; base-uri 'none'; form-action 'self'; \
+     frame-ancestors 'self'";
 
-/// A directory of static files.
-#[derive(Clone)]
 pub(super) struct Assets {
-    dir: PathBuf,
+    files: Files,
+    policy: String,
 }
 
 impl Assets {
-    pub(super) fn new(dir: &Path) -> Assets {
-        Assets { dir: dir.to_owned() }
+    /// Loads the bundle in `dir`. If it is missing or altered, no file is served.
+    pub(super) fn load(dir: &Path) -> Assets {
+        Assets::new(bundle::path(dir).and_then(|path| bundle::read(&path)).unwrap_or_else(|error| {
+            tracing::warn!("the Web UI is not served: {error:#}; {ADVICE}");
+            Files::new()
+        }))
     }
 
-    pub(super) async fn respond(&self, path: &str) -> Response<Body> {
-        let name = unescape(path.trim_start_matches('/')).filter(|name| is_plain(name));
-        let bytes = match &name {
-            Some(name) => self.read(name).await,
-            None => None,
+    pub(super) fn new(files: Files) -> Assets {
+        let index = files.get(INDEX).and_then(|page| str::from_utf8(page).ok()).unwrap_or_default();
+        let policy = format!("script-src 'self' {}; {POLICY}", inline_source(index, "script"));
+        Assets { files, policy }
+    }
+
+    pub(super) fn respond(&self, path: &str) -> Response<Body> {
+        let name = match path.trim_start_matches('/') {
+            name if self.files.contains_key(name) => name,
+            name if name.starts_with(FILES_ONLY) => {
+                return (StatusCode::NOT_FOUND, "404 page not found\n").into_response();
+            }
+            _ => INDEX,
         };
-        if let (Some(name), Some(bytes)) = (&name, bytes) {
-            return file(name, bytes);
-        }
-        if name.is_none_or(|name| name.starts_with(FILES_ONLY)) {
-            return text(StatusCode::NOT_FOUND, "404 page not found\n");
-        }
-        match self.read(INDEX).await {
-            Some(bytes) => file(INDEX, bytes),
-            None => text(
-                StatusCode::NOT_FOUND,
-                "The Web UI's files are not available yet. The node gets them from the `temporal` CLI or from `ui.assets`; \
-                 see its log for details. The cluster status page is at /everlog.\n",
-            ),
-        }
-    }
-
-    /// Reads a file, following symbolic links only if they stay within the directory.
-    async fn read(&self, name: &str) -> Option<Vec<u8>> {
-        let dir = tokio::fs::canonicalize(&self.dir).await.ok()?;
-        let path = tokio::fs::canonicalize(dir.join(name)).await.ok()?;
-        let is_inside = path.starts_with(&dir) && tokio::fs::metadata(&path).await.ok()?.is_file();
-        if is_inside { tokio::fs::read(path).await.ok() } else { None }
+        let Some(content) = self.files.get(name) else {
+            let text =
+                format!("The Web UI is not installed: {ADVICE}.\nThe cluster status page is at /everlog.\n");
+            return (StatusCode::NOT_FOUND, text).into_response();
+        };
+        let headers = [
+            (header::CONTENT_TYPE, content_type(name)),
+            (header::CACHE_CONTROL, if name.starts_with(IMMUTABLE) { FOREVER } else { "no-cache" }),
+            (header::CONTENT_SECURITY_POLICY, self.policy.as_str()),
+        ];
+        (headers, content.clone()).into_response()
     }
 }
 
-/// Returns whether `name` is a relative path without hidden, parent or special components.
-fn is_plain(name: &str) -> bool {
-    let is_plain =
-        |part: &str| !part.is_empty() && !part.starts_with('.') && !part.contains(['\\', ':', '\0']);
-    name.is_empty() || name.trim_end_matches('/').split('/').all(is_plain)
-}
-
-fn file(name: &str, bytes: Vec<u8>) -> Response<Body> {
-    let mut response = Response::new(Body::from(bytes));
-    let headers = response.headers_mut();
-    headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(content_type(name)));
-    let cached = if name.starts_with(IMMUTABLE) { FOREVER } else { "no-cache" };
-    headers.insert(header::CACHE_CONTROL, HeaderValue::from_static(cached));
-    response
-}
-
-fn text(status: StatusCode, text: &'static str) -> Response<Body> {
-    let mut response = Response::new(Body::from(text));
-    *response.status_mut() = status;
-    let plain = HeaderValue::from_static("text/plain; charset=utf-8");
-    response.headers_mut().insert(header::CONTENT_TYPE, plain);
-    response
+/// Returns the source expression with which a content security policy allows the first `<tag>` element of `page`.
+pub fn inline_source(page: &str, tag: &str) -> String {
+    let (_, rest) = page.split_once(&format!("<{tag}>")).unwrap_or_default();
+    let (content, _) = rest.split_once(&format!("</{tag}>")).unwrap_or_default();
+    format!("'sha256-{}'", STANDARD.encode(digest(&SHA256, content.as_bytes())))
 }
 
 /// Returns the content type for a file extension. Unknown files are served as bytes, which browsers do not render.

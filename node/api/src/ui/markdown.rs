@@ -1,11 +1,12 @@
 //! Renders user-written Markdown as a page that the UI shows in a frame.
 //!
 //! Anyone who can start a workflow controls the content, so the page is sandboxed: no scripts, no forms, no external
-//! resources, and embedded HTML is escaped.
+//! resources, no links with other schemes than those of the web and mail, and embedded HTML is escaped.
 
 use axum::body::Body;
 use http::{HeaderValue, Response, header};
-use pulldown_cmark::{Event, Options, Parser, html};
+use pulldown_cmark::{Event, Options, Parser, Tag, html};
+use url::{ParseError, Url};
 use uuid::Uuid;
 
 use crate::http::parameter;
@@ -45,11 +46,27 @@ pub(super) fn rendered(content: &str) -> String {
     let options = Options::ENABLE_TABLES | Options::ENABLE_STRIKETHROUGH | Options::ENABLE_TASKLISTS;
     let events = Parser::new_ext(content, options).map(|event| match event {
         Event::Html(text) | Event::InlineHtml(text) => Event::Text(text),
+        Event::Start(mut tag) => {
+            if let Tag::Link { dest_url, .. } | Tag::Image { dest_url, .. } = &mut tag
+                && !is_safe(dest_url)
+            {
+                *dest_url = "".into();
+            }
+            Event::Start(tag)
+        }
         other => other,
     });
     let mut page = String::new();
     html::push_html(&mut page, events);
     page
+}
+
+/// Returns whether a URL, parsed as browsers do, is relative or has a harmless scheme.
+fn is_safe(url: &str) -> bool {
+    match Url::parse(url) {
+        Ok(url) => matches!(url.scheme(), "http" | "https" | "mailto"),
+        Err(error) => error == ParseError::RelativeUrlWithoutBase,
+    }
 }
 
 fn is_word(text: &str) -> bool {

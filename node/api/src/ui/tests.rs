@@ -1,31 +1,23 @@
 //! Tests of the Web UI port, without a browser.
 
-use std::fs;
-
 use axum::body::Body;
 use http::{Method, Request, Response, StatusCode};
 use http_body_util::BodyExt as _;
 
-use super::{Ui, markdown::rendered};
+use super::{Assets, Ui, markdown::rendered};
 use crate::{http::Http, testing::Fake};
 
 struct Port {
     ui: Ui,
-    _dir: tempfile::TempDir,
 }
 
 impl Port {
-    /// Creates a UI with a few files, and one file outside its directory.
+    /// Creates a UI with a few files.
     fn new() -> Port {
-        let dir = tempfile::tempdir().expect("a directory");
-        let assets = dir.path().join("assets");
-        fs::create_dir_all(assets.join("_app/immutable")).expect("a directory");
-        fs::write(assets.join("index.html"), "<html>").expect("a file");
-        fs::write(assets.join("_app/immutable/x.js"), "1").expect("a file");
-        fs::write(dir.path().join("secret"), "secret").expect("a file");
-        std::os::unix::fs::symlink(dir.path().join("secret"), assets.join("link")).expect("a link");
+        let files = [("index.html", "<html>"), ("_app/immutable/x.js", "1")];
+        let assets = Assets::new(files.into_iter().map(|(name, text)| (name.into(), text.into())).collect());
         let http = Http::new(Fake::default().serve().shared);
-        Port { ui: Ui::new(http, &assets), _dir: dir }
+        Port { ui: Ui { http, assets: assets.into(), login: None } }
     }
 
     async fn invoke(&self, request: http::request::Builder, body: &'static str) -> (Response<()>, String) {
@@ -54,27 +46,6 @@ async fn files_are_served_and_other_paths_get_the_index() {
     }
     let (head, _) = port.get("/_app/nothing.js").await;
     assert_eq!(head.status(), StatusCode::NOT_FOUND);
-}
-
-#[tokio::test]
-async fn nothing_outside_of_the_dir_is_served() {
-    let port = Port::new();
-    for path in [
-        "/../secret",
-        "/%2e%2e/secret",
-        "/..%2fsecret",
-        "/_app/../../secret",
-        "/_app/%2e%2e%2f%2e%2e%2fsecret",
-        "/link",
-        "/etc/passwd",
-        "//etc/passwd",
-        "/%2fetc%2fpasswd",
-        "/_app/immutable/x.js%00",
-        "/..\\secret",
-    ] {
-        let (_, body) = port.get(path).await;
-        assert!(body == "<html>" || body.starts_with("404"), "{path}: {body}");
-    }
 }
 
 #[tokio::test]

@@ -3,6 +3,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::SocketAddr,
+    os::unix::fs::MetadataExt as _,
     path::PathBuf,
 };
 
@@ -118,6 +119,28 @@ impl Config {
             .tls
             .as_ref()
             .is_some_and(|tls| tls.mode == Mode::Required && (has_roles || !tls.names.is_empty()))
+    }
+
+    /// Returns the ways around authentication that are legal, but probably not intended.
+    pub fn security_warnings(&self) -> Vec<String> {
+        let mut warnings = Vec::new();
+        let is_api_restricted =
+            self.is_api_protected() || self.auth.iter().any(|auth| auth.mode != Mode::Off);
+        if is_api_restricted && self.peer.tls.as_ref().is_none_or(|tls| tls.mode != Mode::Required) {
+            warnings.push(format!(
+                "the peer port {} does not require TLS, so any process that reaches it can create an \
+                 administrator's API key; require `[peer.tls]`",
+                self.peer.listen
+            ));
+        }
+        let (dir, mode) =
+            (self.data_dir.display(), self.data_dir.metadata().map_or(0, |it| it.mode() & 0o777));
+        if mode & 0o077 != 0 {
+            warnings.push(format!(
+                "the data directory is open to other users (mode {mode:o}); run `chmod 700 {dir}`"
+            ));
+        }
+        warnings
     }
 
     pub(super) fn validate_security(&self) -> Result<(), Error> {

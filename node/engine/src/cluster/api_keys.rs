@@ -50,6 +50,20 @@ pub(super) fn revoke(cluster: &Cluster, name: &str) -> Result<(Vec<Record>, Repl
     Ok((vec![Record::ApiKeyRevoked { name: key.name.clone() }], Reply::Done))
 }
 
+/// Removes the roles in a namespace from all keys, so that they do not open a later namespace of that name.
+pub(super) fn remove_roles_in(cluster: &Cluster, namespace: &str) -> Vec<Record> {
+    let is_kept = |role: &String| {
+        !role.parse::<Permission>().is_ok_and(|it| it.namespace.as_deref() == Some(namespace))
+    };
+    let mut records = Vec::new();
+    for key in cluster.api_keys.values().filter(|key| !key.permissions.iter().all(is_kept)) {
+        let mut key = ApiKey::clone(key);
+        key.permissions.retain(is_kept);
+        records.push(Record::ApiKey(key));
+    }
+    records
+}
+
 impl Cluster {
     pub(super) fn put_api_key(&mut self, key: ApiKey) {
         Arc::make_mut(&mut self.api_keys).insert(key.name.clone(), Arc::new(key));

@@ -368,30 +368,43 @@ impl Charged for Batch {
     }
 }
 
+fn kind(request: &StartBatchOperationRequest) -> Kind {
+    match &request.operation {
+        Some(Operation::TerminationOperation(_)) => Kind::TerminateWorkflow,
+        Some(Operation::SignalOperation(_)) => Kind::SignalWorkflow,
+        Some(Operation::CancellationOperation(_)) => Kind::CancelWorkflow,
+        Some(Operation::DeletionOperation(_)) => Kind::DeleteWorkflow,
+        Some(Operation::ResetOperation(_)) => Kind::ResetWorkflow,
+        Some(Operation::UpdateWorkflowOptionsOperation(_)) => Kind::UpdateWorkflowExecutionOptions,
+        Some(Operation::UnpauseActivitiesOperation(_)) => Kind::UnpauseActivity,
+        Some(Operation::ResetActivitiesOperation(_)) => Kind::ResetActivity,
+        Some(Operation::UpdateActivityOptionsOperation(_)) => Kind::UpdateActivityOptions,
+        Some(Operation::CancelActivitiesOperation(_)) => Kind::CancelActivity,
+        Some(Operation::TerminateActivitiesOperation(_)) => Kind::TerminateActivity,
+        Some(Operation::DeleteActivitiesOperation(_)) => Kind::DeleteActivity,
+        Some(Operation::CancelNexusOperationsOperation(_)) => Kind::CancelNexusOperation,
+        Some(Operation::TerminateNexusOperationsOperation(_)) => Kind::TerminateNexusOperation,
+        Some(Operation::DeleteNexusOperationsOperation(_)) => Kind::DeleteNexusOperation,
+        None => Kind::Unspecified,
+    }
+}
+
+/// Describes a batch for the audit log. The job id is cut, so that it cannot push the rest out of the record.
+pub(super) fn audit_entity(request: &StartBatchOperationRequest) -> String {
+    let batch = format!("batch {:.100}: {:?}", request.job_id, kind(request));
+    match request.visibility_query.trim() {
+        "" => format!("{batch} of listed executions"),
+        query => format!("{batch} where {query}"),
+    }
+}
+
 impl Batch {
     pub fn is_running(&self) -> bool {
         self.state == State::Running as i32
     }
 
     pub fn kind(&self) -> Kind {
-        match &self.request.operation {
-            Some(Operation::TerminationOperation(_)) => Kind::TerminateWorkflow,
-            Some(Operation::SignalOperation(_)) => Kind::SignalWorkflow,
-            Some(Operation::CancellationOperation(_)) => Kind::CancelWorkflow,
-            Some(Operation::DeletionOperation(_)) => Kind::DeleteWorkflow,
-            Some(Operation::ResetOperation(_)) => Kind::ResetWorkflow,
-            Some(Operation::UpdateWorkflowOptionsOperation(_)) => Kind::UpdateWorkflowExecutionOptions,
-            Some(Operation::UnpauseActivitiesOperation(_)) => Kind::UnpauseActivity,
-            Some(Operation::ResetActivitiesOperation(_)) => Kind::ResetActivity,
-            Some(Operation::UpdateActivityOptionsOperation(_)) => Kind::UpdateActivityOptions,
-            Some(Operation::CancelActivitiesOperation(_)) => Kind::CancelActivity,
-            Some(Operation::TerminateActivitiesOperation(_)) => Kind::TerminateActivity,
-            Some(Operation::DeleteActivitiesOperation(_)) => Kind::DeleteActivity,
-            Some(Operation::CancelNexusOperationsOperation(_)) => Kind::CancelNexusOperation,
-            Some(Operation::TerminateNexusOperationsOperation(_)) => Kind::TerminateNexusOperation,
-            Some(Operation::DeleteNexusOperationsOperation(_)) => Kind::DeleteNexusOperation,
-            None => Kind::Unspecified,
-        }
+        kind(&self.request)
     }
 
     /// The filter that selects the targets. Only resets and deletions apply to closed executions.

@@ -224,6 +224,7 @@ pub(super) fn delete(
     if namespace.is_deleted() && namespace.name.contains("-deleted-") {
         return Ok((Vec::new(), Reply::Namespace(Box::new(namespace))));
     }
+    let keys = super::api_keys::remove_roles_in(cluster, &namespace.name);
     let long_enough = (DELETED_SUFFIX_BYTES..=namespace.id.len()).find_map(|bytes| {
         let name = format!("{}-deleted-{}", namespace.name, namespace.id.get(..bytes)?);
         cluster.namespace(&name).is_err().then_some(name)
@@ -234,6 +235,7 @@ pub(super) fn delete(
     let due = Record::NamespacePurgeDue { id: namespace.id.clone(), at };
     let (mut records, reply) = put(namespace);
     records.push(due);
+    records.extend(keys);
     Ok((records, reply))
 }
 

@@ -51,7 +51,11 @@ pub struct Directory {
 
 impl Default for Directory {
     fn default() -> Directory {
-        Directory { deployments: BTreeMap::new(), by_queue: BTreeMap::new(), bytes: Budget::new(DEPLOYMENTS_BYTES_MAX) }
+        Directory {
+            deployments: BTreeMap::new(),
+            by_queue: BTreeMap::new(),
+            bytes: Budget::new(DEPLOYMENTS_BYTES_MAX),
+        }
     }
 }
 
@@ -81,7 +85,9 @@ impl Directory {
     pub fn allows(&self, state: &DeploymentState) -> bool {
         let (namespace_id, before) = (state.key.namespace_id(), self.get(&state.key));
         let added = state.directory_bytes().saturating_sub(before.map_or(0, |it| it.directory_bytes()));
-        added == 0 || self.bytes.held(namespace_id) + added <= NAMESPACE_BYTES_MAX && self.bytes.allows(namespace_id, added)
+        added == 0
+            || self.bytes.held(namespace_id) + added <= NAMESPACE_BYTES_MAX
+                && self.bytes.allows(namespace_id, added)
     }
 
     fn unlist(&mut self, state: &DeploymentState) {

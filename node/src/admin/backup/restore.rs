@@ -10,7 +10,7 @@ use std::{
 };
 
 use anyhow::{Context as _, Result, bail, ensure};
-use everlog_engine::cluster::{self, FEATURE_LEVEL};
+use everlog_engine::cluster::{self, ApiKey, FEATURE_LEVEL};
 use everlog_raft_store::{Batch, Machine as _, Payload, Salvaged, Store, Value};
 use tokio::runtime::Handle;
 
@@ -26,7 +26,7 @@ const MEGABYTE: u64 = 1_000_000;
 const REPORT_EVERY_BYTES: u64 = 500 * MEGABYTE;
 
 /// Restores a backup into an empty data directory. Rows are keyed by slot, so the shard count may differ from the
-/// backup's. `report` receives lines about the progress.
+/// backup's. `report` receives lines about the progress and the restored API keys.
 pub fn restore(
     config: &Config,
     target: &mut Target,
@@ -76,7 +76,15 @@ pub fn restore(
         }
         summaries.push(Summary { header, records });
     }
-    runtime.block_on(opened.force_new_cluster(config, &dir))?;
+    let keys = runtime.block_on(opened.force_new_cluster(config, &dir))?;
+    if !keys.is_empty() {
+        report(
+            "These API keys are valid again, even if they were revoked after the backup; see `everlog key revoke`:",
+        );
+    }
+    for key in keys {
+        report(&format!("  {}  {}", key.name, key.permissions.join(" ")));
+    }
     Ok(summaries)
 }
 
@@ -213,7 +221,8 @@ impl Opened {
         Ok(Opened { groups: groups.collect::<Result<_>>()?, store, machine, salvaged: Salvaged::default() })
     }
 
-    async fn force_new_cluster(mut self, config: &Config, dir: &DataDir) -> Result<()> {
+    /// Returns the API keys that the new cluster accepts.
+    async fn force_new_cluster(mut self, config: &Config, dir: &DataDir) -> Result<Vec<Arc<ApiKey>>> {
         self.machine.load(&self.store.tables())?;
         // The rows may have been written without passing through the state machine.
         self.machine.restored(0);
@@ -228,6 +237,7 @@ impl Opened {
         storage::close_store(&self.store, dir.path()).await?;
         dir.raise_feature_level(old.feature_level)?;
         let former = dir.others(config).into_keys().chain(old.members.keys().copied()).collect();
-        Ok(dir.finish_force_new_cluster(everlog_common::random::uuid().to_string(), former)?)
+        dir.finish_force_new_cluster(everlog_common::random::uuid().to_string(), former)?;
+        Ok(old.api_keys.values().filter(|key| clock.time() < key.expires).cloned().collect())
     }
 }

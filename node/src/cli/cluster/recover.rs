@@ -65,6 +65,7 @@ pub(super) async fn run(options: Options) -> Result<()> {
     outln!(
         "- The other nodes must never start with their old directories: they would form a second cluster (split brain)."
     );
+    outln!("- A recently revoked API key may be valid again: check `everlog key list`.");
     if let Some(why) = dir.recovering() {
         outln!("- This node may lack much more: {why}.");
     }

@@ -3,6 +3,7 @@
 use std::{
     fs::{self, File},
     io,
+    os::unix::fs::DirBuilderExt as _,
     path::{Path, PathBuf},
 };
 
@@ -32,7 +33,7 @@ impl DataDir {
             // Left by a process with the same pid that was killed before it took the lock.
             fs::remove_dir_all(&path)?;
         }
-        fs::create_dir(&path)?;
+        fs::DirBuilder::new().mode(0o700).create(&path)?;
         let lock = File::create(path.join(LOCK_FILE))?;
         lock.lock()?;
         Ok(Self { path, kept: false, lock: Some(lock) })

@@ -108,8 +108,19 @@ fn run_scoped(call: Call, handler: Box<dyn ScopedHandler>) -> BoxFuture<'static,
         // The guard counts this call as a waiting long poll until it returns.
         let (scope, _waiting) = admit(call, handler.request()).await?;
         disabled::check_enabled(&scope)?;
-        on_behalf(audited, handler.run(scope)).await
+        on_behalf(audited, run_until_revoked(scope, handler)).await
     })
+}
+
+/// Runs a handler. If the call waits, it ends when its credential is revoked.
+fn run_until_revoked(scope: Scope, handler: Box<dyn ScopedHandler>) -> BoxFuture<'static, CallResult> {
+    if !(scope.call.caller.is_revocable() && handler.request().waits()) {
+        return handler.run(scope);
+    }
+    let (shared, caller) = (scope.call.shared.clone(), scope.call.caller.clone());
+    let (requirement, namespace) = (scope.call.requirement, scope.namespace.clone());
+    let wait = handler.run(scope);
+    Box::pin(async move { shared.until_revoked(&caller, requirement, &namespace.name, wait).await? })
 }
 
 fn run_unscoped(

@@ -1,0 +1,61 @@
+//! Ends waiting calls whose API key is revoked, expires or loses its role.
+//!
+//! The node that the client called drops the call, as if the client had cancelled it. That cancels a forwarded call
+//! too, and a task that was matched with it returns to its queue.
+
+use std::{future::pending, sync::Arc, time::Duration};
+
+use everlog_engine::cluster::Cluster;
+use tokio::{sync::watch, time::timeout};
+use tonic::Status;
+
+use super::{Authenticator, Caller, Requirement};
+use crate::backend::Backend;
+
+/// The longest wait for an expiry, since the clock may jump.
+const RECHECK_INTERVAL: Duration = Duration::from_secs(60);
+
+impl Authenticator {
+    /// Returns a task that wakes the waiting calls when the keys change. Other changes of the cluster wake no call.
+    pub fn watch_keys(&self, mut cluster: watch::Receiver<Arc<Cluster>>) -> impl Future<Output = ()> + use<> {
+        let (keys_changed, mut seen) = (self.keys_changed.clone(), cluster.borrow().api_keys.clone());
+        async move {
+            while cluster.changed().await.is_ok() {
+                let keys = cluster.borrow_and_update().api_keys.clone();
+                if !Arc::ptr_eq(&seen, &keys) {
+                    seen = keys;
+                    keys_changed.notify_waiters();
+                }
+            }
+        }
+    }
+}
+
+impl Caller {
+    pub(crate) fn is_revocable(&self) -> bool {
+        matches!(self, Caller::Checked { key: Some(_), is_enforced: true, .. })
+    }
+
+    /// Resolves with the denial once the caller no longer meets `requirement` in `namespace`.
+    pub(crate) async fn revoked(
+        &self,
+        authenticator: Option<&Authenticator>,
+        backend: &Backend,
+        requirement: Requirement,
+        namespace: &str,
+    ) -> Status {
+        let (Some(authenticator), Caller::Checked { key: Some(key), is_enforced: true, .. }) =
+            (authenticator, self)
+        else {
+            return pending().await;
+        };
+        loop {
+            // Created before the check, so that no change is missed.
+            let changed = authenticator.keys_changed.notified();
+            if let Err(denial) = self.check(backend, requirement, Some(namespace)) {
+                return denial;
+            }
+            let _ = timeout(key.expires.since(backend.node.now()).min(RECHECK_INTERVAL), changed).await;
+        }
+    }
+}

@@ -1,0 +1,34 @@
+//! `everlog ui`: installs the files of the Web UI.
+
+use std::path::PathBuf;
+
+use anyhow::{Result, anyhow};
+use clap::Subcommand;
+
+use super::server::{runtime, signalled};
+
+#[derive(Debug, Subcommand)]
+pub(super) enum Command {
+    /// Extract the Web UI from the `temporal` CLI, and verify it against a pinned hash.
+    Install {
+        /// Path to the `temporal` CLI.
+        #[arg(long, value_name = "PROGRAM", default_value = "temporal")]
+        temporal: PathBuf,
+        /// Target directory, to be set as `ui.assets`. Both default to ~/.local/share/everlog.
+        #[arg(long, value_name = "DIRECTORY")]
+        dir: Option<PathBuf>,
+    },
+}
+
+pub(super) fn run(Command::Install { temporal, dir }: Command) -> Result<()> {
+    let dir = dir.unwrap_or_default();
+    let path = runtime()?.block_on(async {
+        tokio::select! {
+            path = everlog_api::ui::install(&temporal, &dir) => path,
+            // Dropping the installation kills its child process.
+            () = signalled() => Err(anyhow!("the installation was interrupted")),
+        }
+    })?;
+    outln!("the Web UI is installed as {}", path.display());
+    Ok(())
+}
