@@ -27,6 +27,21 @@ impl MemoryBudget {
         saturate((self.limit_bytes / 32).min(64 << 20))
     }
 
+    /// The limit of the states that one namespace pins in all shards, for workers and again for long polls.
+    pub fn pinned_bytes(self) -> usize {
+        saturate(self.limit_bytes / 4)
+    }
+
+    /// The limit of the task queues, without their stored tasks.
+    pub fn queue_bytes(self) -> usize {
+        saturate((self.limit_bytes / 2).min(1792 << 20))
+    }
+
+    /// The limit of each of these: outgoing messages, outgoing calls, and Nexus requests that wait for workers.
+    pub fn message_bytes(self) -> usize {
+        saturate((self.limit_bytes / 16).clamp(64 << 20, 1 << 30))
+    }
+
     /// The limit of the requests in flight, each of which is in memory in several forms.
     pub fn request_bytes(self) -> usize {
         saturate(self.limit_bytes / 8)

@@ -44,6 +44,10 @@ macro_rules! entities {
                 match self { $(Entity::$kind(key) => key.slot(),)* Entity::Entry { slot, .. } => *slot }
             }
 
+            pub fn namespace_id(&self) -> &str {
+                match self { $(Entity::$kind(key) => key.named().1,)* Entity::Entry { .. } => "" }
+            }
+
             /// The kind's name, the namespace id and the entity's id.
             pub fn named(&self) -> (&'static str, &str, String) {
                 let (kind, namespace_id, id) = match self {

@@ -57,8 +57,8 @@ pub use self::{
 
 /// Maximum waiting polls per queue.
 pub const POLLS_WAITING_MAX: usize = 20_000;
-/// Maximum queues per node.
-pub const QUEUES_MAX: usize = 100_000;
+/// The typical memory of a queue without its names, pollers and tasks. Most of it is the root nodes of its B-trees.
+const QUEUE_BYTES: usize = 12 << 10;
 /// `matching.longPollExpirationInterval`: how long a poll waits, unless its deadline is earlier.
 pub const LONG_POLL: Duration = Duration::from_secs(60);
 /// How long before its deadline a poll returns empty, so that the response arrives in time.
@@ -82,7 +82,7 @@ pub const QUEUE_IDLE: Duration = Duration::from_secs(5 * 60);
 /// How long after a worker's shutdown its polls return empty immediately.
 pub const SHUTDOWN_REMEMBERED: Duration = Duration::from_secs(30);
 /// Maximum worker shutdowns tracked per node.
-pub const SHUTDOWNS_REMEMBERED_MAX: usize = 100_000;
+pub const SHUTDOWNS_REMEMBERED_MAX: usize = 16 * 1024;
 
 /// Identifies a versioned queue. A user-visible task queue has a separate one for each task kind and worker version.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -102,6 +102,12 @@ impl QueueKey {
 
     pub fn of_version(&self, version: Option<WorkerVersion>) -> QueueKey {
         QueueKey { version: version.map(Arc::new), ..self.clone() }
+    }
+
+    /// The memory of an empty queue with this key. The index of wake-ups may have a second copy of the names.
+    fn queue_bytes(&self) -> usize {
+        let version = self.version.as_ref().map_or(0, |it| it.deployment.len() + it.build_id.len());
+        QUEUE_BYTES + 2 * (self.name.len() + version)
     }
 
     /// Whether both keys are versions of the same task queue.
@@ -164,7 +170,7 @@ pub struct Match {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Rejection {
-    /// The node has too many queues.
+    /// The namespace's queues have used up their share of the node's memory.
     Full,
     /// The worker of a sticky queue is gone, so the task belongs in the normal queue; or a query near its deadline has
     /// no poller.
@@ -224,6 +230,11 @@ impl Queue {
         };
         queue.limit(now);
         queue
+    }
+
+    /// The memory that is charged to the queue's namespace.
+    fn bytes(&self) -> usize {
+        self.key.queue_bytes() + self.history.bytes() + self.backlog.unstored_bytes()
     }
 
     /// Applies new rate limits and weights set by an operator.

@@ -14,6 +14,7 @@ mod backlogs;
 mod deployment;
 mod outgoing;
 mod pending_scan;
+mod pins;
 mod proposer;
 mod reader;
 #[cfg(test)]

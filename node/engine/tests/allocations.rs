@@ -23,7 +23,7 @@ use everlog_engine::{
         entry::Entry,
         quarantine::{self, LogPosition},
     },
-    queue::{Queues, Task},
+    queue::{Poller, QueueKey, Queues, Task},
     shard::{Input, Output, Shard, StateReader},
     standalone::{Standalone, StandaloneRun},
     task::{Offer, OfferedTask},
@@ -169,6 +169,33 @@ fn a_shard_reports_the_memory_of_its_offers() {
     });
     let (reported, real) = (shard.memory().offered_bytes, real.bytes_current as usize);
     assert!(reported.abs_diff(real) < real / 4, "{reported}, not {real}");
+}
+
+#[test]
+fn queues_report_their_memory() {
+    let Leader { offer, now, .. } = Leader::with_workflow(SMALL_PAYLOAD_BYTES);
+    let (key, task) = Task::offered(0, offer.expect("an offer"));
+    for (pollers, name_bytes) in [(1, 40), (1, 1_000), (100, 40), (100, 1_000)] {
+        let (mut queues, name) = (Queues::new(), |number: u64| format!("{number:name_bytes$}"));
+        let real = allocation_counter::measure(|| {
+            for number in 0..50 {
+                let key = QueueKey { name: name(number).into(), ..key.clone() };
+                for id in 0..pollers {
+                    let listed_for = Duration::from_mins(5);
+                    queues.poll(
+                        now,
+                        &key,
+                        Poller { id, identity: name(id), listed_for, ..Poller::default() },
+                    );
+                    queues.offer(now, &key, task.clone());
+                    queues.cancel_poll(now, id);
+                    while queues.poll_output().is_some() {}
+                }
+            }
+        });
+        let (reported, real) = (queues.bytes(), real.bytes_current as usize);
+        assert!(reported.abs_diff(real) < real / 4, "{pollers} of {name_bytes}: {reported}, not {real}");
+    }
 }
 
 /// The events that were read, the log entry and the new rows each take the size of the history.

@@ -23,11 +23,15 @@ use super::{
     mailbox::ShardHandle,
     metrics::WorkMetrics,
     pacer::Pacer,
+    permits::PermitPool,
     router::Router,
     rpc,
     slots::ShardSlots,
     state_machine::{ClusterView, StateMachine},
 };
+
+/// Maximum concurrent scans for callers: a quarter of the blocking threads, which Raft and the store also need.
+const SCANS_MAX: usize = 128;
 
 /// A cheap handle to the fields of [`Shared`].
 #[derive(Clone)]
@@ -48,6 +52,8 @@ pub struct Shared {
     pub quotas: Arc<Quotas>,
     /// Limits the rate at which schedules start workflows.
     pub schedule_starts: Pacer,
+    /// Limits the scans of lists, counts and event logs.
+    pub scans: PermitPool,
     /// By shard.
     pub shards: Vec<ShardHandle>,
     /// Set once [`cluster`](Self::cluster) has caught up with the leader of shard 0 for the first time.
@@ -89,6 +95,7 @@ impl NodeContext {
             audit: AuditBuffer::default(),
             quotas,
             schedule_starts: Pacer::default(),
+            scans: PermitPool::for_namespaces(SCANS_MAX),
             shards,
             has_caught_up: AtomicBool::new(false),
         }))

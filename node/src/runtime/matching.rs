@@ -16,14 +16,14 @@ mod shard_rpc;
 use std::{
     collections::BTreeMap,
     sync::{
-        Arc,
+        Arc, Weak,
         atomic::{AtomicU64, Ordering},
     },
     time::Duration,
 };
 
 use everlog_api::backend::{Delivery, NexusTaskOutcome, WorkerShutdown};
-use everlog_common::time_slice::TimeSlice;
+use everlog_common::{memory::MemoryBudget, time_slice::TimeSlice};
 use everlog_engine::{
     base::{
         key::{RunKey, slot},
@@ -44,10 +44,7 @@ use everlog_proto::api::{
     enums::v1::TaskQueueType,
     workflowservice::v1::{PollActivityTaskQueueResponse, PollNexusTaskQueueResponse},
 };
-use tokio::{
-    sync::{Semaphore, mpsc, oneshot},
-    time::Instant,
-};
+use tokio::{sync::oneshot, time::Instant};
 
 use self::partitions::Partitions;
 pub use self::queue_rpc::QueueName;
@@ -56,16 +53,23 @@ use self::{
     queue_rpc::OfferTask,
     shard_rpc::{ReportNoPoller, RequestOffer, ReturnTask, StartTask, StartedTask},
 };
-use super::{context::NodeContext, history, nexus::NexusDispatch, retry::Retry, rpc::Handlers};
+use super::{
+    context::NodeContext,
+    history,
+    nexus::NexusDispatch,
+    retry::Retry,
+    rpc::Handlers,
+    shares::{self, Receiver, Sender, SharedBudget},
+};
 
 /// The number of drivers on a node.
 const PARTITIONS: usize = 8;
 /// Capacity of a driver's mailbox, in messages.
-const MAILBOX_CAPACITY: usize = 64 * 1024;
+const MAILBOX_CAPACITY: usize = 80 * 1024;
 /// Maximum number of messages handled before outputs are performed.
 const BATCH_MESSAGES_MAX: usize = 1024;
 /// Maximum number of offers in flight to other nodes.
-const REMOTE_OFFERS_MAX: usize = 4096;
+const REMOTE_OFFERS_MAX: usize = 6144;
 /// Retries of an activity's start whose outcome is unknown. Its poller waits meanwhile.
 const START_RETRY: Retry = Retry::within(Duration::from_millis(1_500)).timed_from_first_failure();
 /// Interval at which the backlog metrics are updated.
@@ -91,7 +95,7 @@ pub enum Polled {
     },
     /// The poll timed out, the worker is shutting down, or the queue has moved. The worker polls again.
     Empty,
-    /// Too many polls are waiting.
+    /// The namespace has too many polls or queues.
     Rejected,
 }
 
@@ -139,7 +143,7 @@ enum Message {
         reply: oneshot::Sender<Vec<BacklogStats>>,
     },
     Nexus {
-        dispatch: Box<NexusDispatch>,
+        dispatch: Weak<NexusDispatch>,
         reply: oneshot::Sender<NexusTaskOutcome>,
     },
     /// A worker's response to a Nexus task.
@@ -160,10 +164,12 @@ enum Message {
 pub struct Matching {
     context: NodeContext,
     /// By partition.
-    inboxes: Arc<[mpsc::Sender<Message>; PARTITIONS]>,
+    inboxes: Arc<[Sender<Message>; PARTITIONS]>,
     partitions: Arc<Partitions>,
     next_poll: Arc<AtomicU64>,
-    remote_offers: Arc<Semaphore>,
+    remote_offers: SharedBudget,
+    /// The memory of the Nexus requests, by the namespace of their handler.
+    nexus_bytes: SharedBudget,
 }
 
 /// The partition of a task queue. A shard has adjacent slots, so the queues of any node spread over all partitions.
@@ -172,14 +178,14 @@ fn partition_of(namespace_id: &str, name: &str) -> usize {
 }
 
 /// Spawns the drivers, and registers the RPCs between queues and shards.
-pub fn start(context: NodeContext, handlers: &mut Handlers) -> Matching {
+pub fn start(context: NodeContext, memory: MemoryBudget, handlers: &mut Handlers) -> Matching {
     let partitions = Arc::new(Partitions::default());
     let inboxes = Arc::new(std::array::from_fn(|partition| {
-        let (inbox, receiver) = mpsc::channel(MAILBOX_CAPACITY);
+        let (inbox, receiver) = shares::channel(MAILBOX_CAPACITY);
         let driver = Driver {
             partition,
             partitions: partitions.clone(),
-            queues: Queues::partition_of(PARTITIONS),
+            queues: Queues::with_memory(memory.queue_bytes() / PARTITIONS),
             polls: BTreeMap::new(),
             nexus: NexusRequests::new(partition, PARTITIONS),
             context: context.clone(),
@@ -188,8 +194,10 @@ pub fn start(context: NodeContext, handlers: &mut Handlers) -> Matching {
         tokio::spawn(driver.run(receiver));
         inbox
     }));
-    let remote_offers = Arc::new(Semaphore::new(REMOTE_OFFERS_MAX));
-    let matching = Matching { context, inboxes, partitions, next_poll: Arc::default(), remote_offers };
+    let remote_offers = SharedBudget::new(REMOTE_OFFERS_MAX);
+    let nexus_bytes = SharedBudget::new(memory.message_bytes());
+    let matching =
+        Matching { context, inboxes, partitions, next_poll: Arc::default(), remote_offers, nexus_bytes };
     shard_rpc::register(handlers, &matching.context);
     queue_rpc::register(handlers, &matching);
     handlers.add(&matching, async |matching, dispatch| Ok(matching.dispatch_nexus(dispatch).await));
@@ -197,25 +205,25 @@ pub fn start(context: NodeContext, handlers: &mut Handlers) -> Matching {
 }
 
 impl Matching {
-    fn inbox(&self, key: &QueueKey) -> &mpsc::Sender<Message> {
+    fn inbox(&self, key: &QueueKey) -> &Sender<Message> {
         &self.inboxes[partition_of(&key.namespace_id, &key.name)]
     }
 
     async fn broadcast(&self, message: impl Fn() -> Message) {
         for inbox in self.inboxes.iter() {
-            let _ = inbox.send(message()).await;
+            inbox.send_reserved(message()).await;
         }
     }
 
     /// Passes an offer or a notice to a queue of this node. Returns false if the mailbox is full.
     fn try_offer(&self, OfferTask { shard, offer, notice }: OfferTask) -> bool {
         let (key, task) = Task::offered(shard, offer);
-        let inbox = self.inbox(&key);
+        let (inbox, namespace_id) = (self.inbox(&key), key.namespace_id.clone());
         let message = match notice {
             None => Message::Offer { key, task },
             Some(notice) => Message::Notify { key, task, notice },
         };
-        inbox.try_send(message).is_ok()
+        inbox.try_send(&namespace_id, message).is_ok()
     }
 
     /// Sends a pending task of a local shard, or a notice about it, to the owner of its queue.
@@ -224,6 +232,7 @@ impl Matching {
         // The effect of a lost notice ends with a lease.
         let run = notice.is_none().then(|| offer.run.clone());
         let failed = move |context: &NodeContext| run.iter().for_each(|run| context.offer_again(run));
+        let namespace_id = offer.run.workflow.namespace_id.clone();
         let offer = OfferTask { shard, offer, notice };
         match self.context.rpc.leader(owning_shard) {
             Ok(owner) if owner == self.context.me() => {
@@ -231,10 +240,10 @@ impl Matching {
                     failed(&self.context);
                 }
             }
-            Ok(owner) if let Ok(permit) = self.remote_offers.clone().try_acquire_owned() => {
+            Ok(owner) if let Some(charge) = self.remote_offers.try_charge(&namespace_id, 1) => {
                 let context = self.context.clone();
                 tokio::spawn(async move {
-                    let _permit = permit;
+                    let _charge = charge;
                     // An overloaded owner gets the task again with the shard's periodic offer.
                     if let Err(Reject::Unavailable(_)) = context.rpc.call(owner, offer).await {
                         failed(&context);
@@ -249,11 +258,11 @@ impl Matching {
     pub async fn poll(&self, key: QueueKey, mut poller: Poller) -> Polled {
         poller.id = self.next_poll.fetch_add(1, Ordering::Relaxed);
         let (reply, response) = oneshot::channel();
-        let inbox = self.inbox(&key);
-        let guard = CancelOnDrop { id: poller.id, inbox: inbox.clone(), armed: true };
-        if inbox.try_send(Message::Poll { key, poller, reply }).is_err() {
+        let (id, inbox, namespace_id) = (poller.id, self.inbox(&key), key.namespace_id.clone());
+        if inbox.try_send(&namespace_id, Message::Poll { key, poller, reply }).is_err() {
             return Polled::Rejected;
         }
+        let guard = CancelOnDrop { id, namespace_id, inbox: inbox.clone(), armed: true };
         let polled = response.await.unwrap_or(Polled::Empty);
         guard.disarm();
         polled
@@ -261,20 +270,24 @@ impl Matching {
 
     pub async fn shut_down_worker(&self, worker: WorkerShutdown) {
         let worker = self.partitions.announce(worker);
-        self.broadcast(|| Message::ShutDownWorker(worker.clone())).await;
+        for inbox in self.inboxes.iter() {
+            inbox.send(&worker.namespace_id, Message::ShutDownWorker(worker.clone())).await;
+        }
     }
 
     /// Describes all versions of a queue together, or only the key's version.
     pub async fn describe(&self, key: QueueKey, all_versions: bool) -> Option<Description> {
         let (reply, response) = oneshot::channel();
-        self.inbox(&key).send(Message::Describe { key, all_versions, reply }).await.ok()?;
+        self.inbox(&key)
+            .send(&key.namespace_id.clone(), Message::Describe { key, all_versions, reply })
+            .await;
         response.await.ok().flatten()
     }
 
     /// Describes each version of a queue that has been used recently.
     pub async fn describe_versions(&self, key: QueueKey) -> BTreeMap<Option<WorkerVersion>, Description> {
         let (reply, response) = oneshot::channel();
-        let _ = self.inbox(&key).send(Message::DescribeVersions { key, reply }).await;
+        self.inbox(&key).send(&key.namespace_id.clone(), Message::DescribeVersions { key, reply }).await;
         response.await.unwrap_or_default()
     }
 
@@ -282,7 +295,10 @@ impl Matching {
     async fn dispatch_nexus(&self, dispatch: NexusDispatch) -> NexusTaskOutcome {
         let (within, inbox) = (dispatch.within, self.inbox(&dispatch.key()));
         let (reply, response) = oneshot::channel();
-        if inbox.try_send(Message::Nexus { dispatch: Box::new(dispatch), reply }).is_err() {
+        let charge = self.nexus_bytes.try_charge(&dispatch.namespace_id, nexus::bytes_of(&dispatch));
+        let dispatch = Arc::new(dispatch);
+        let message = Message::Nexus { dispatch: Arc::downgrade(&dispatch), reply };
+        if charge.is_none() || inbox.try_send(&dispatch.namespace_id, message).is_err() {
             return NexusTaskOutcome::Moved;
         }
         match tokio::time::timeout(within, response).await {
@@ -301,7 +317,8 @@ impl Matching {
             reply,
         };
         let inbox = &self.inboxes[nexus::partition_of(id, PARTITIONS)];
-        inbox.send(message).await.is_ok() && response.await.unwrap_or(false)
+        inbox.send(namespace_id, message).await;
+        response.await.unwrap_or(false)
     }
 
     /// Signals that the owners of queues may have changed.
@@ -325,7 +342,7 @@ impl Matching {
             let mut backlogs = Vec::new();
             for inbox in self.inboxes.iter() {
                 let (reply, response) = oneshot::channel();
-                let _ = inbox.send(Message::Backlogs { reply }).await;
+                inbox.send_reserved(Message::Backlogs { reply }).await;
                 backlogs.extend(response.await.unwrap_or_default());
             }
             self.context.metrics.set_backlogs(backlogs);
@@ -336,7 +353,8 @@ impl Matching {
 
 struct CancelOnDrop {
     id: PollId,
-    inbox: mpsc::Sender<Message>,
+    namespace_id: Arc<str>,
+    inbox: Sender<Message>,
     armed: bool,
 }
 
@@ -349,7 +367,7 @@ impl CancelOnDrop {
 impl Drop for CancelOnDrop {
     fn drop(&mut self) {
         if self.armed {
-            let _ = self.inbox.try_send(Message::CancelPoll { id: self.id });
+            let _ = self.inbox.try_send(&self.namespace_id, Message::CancelPoll { id: self.id });
         }
     }
 }
@@ -361,11 +379,11 @@ struct Driver {
     polls: BTreeMap<PollId, oneshot::Sender<Polled>>,
     nexus: NexusRequests,
     context: NodeContext,
-    mailbox: mpsc::Sender<Message>,
+    mailbox: Sender<Message>,
 }
 
 impl Driver {
-    async fn run(mut self, mut inbox: mpsc::Receiver<Message>) {
+    async fn run(mut self, mut inbox: Receiver<Message>) {
         // A spurious wakeup is cheaper than resetting the timer for every message.
         let timer = tokio::time::sleep(IDLE_WAKE);
         tokio::pin!(timer);
@@ -384,7 +402,7 @@ impl Driver {
             }
             tokio::select! {
                 message = inbox.recv() => match message {
-                    Some(message) => self.handle(message),
+                    Some((message, _)) => self.handle(message),
                     None => return,
                 },
                 Ok(()) = deployments.changed() => self.reroute(),
@@ -402,7 +420,7 @@ impl Driver {
                 self.queues.configure(self.context.clock.time(), changed);
                 settings = latest.task_queues.clone();
             }
-            for message in std::iter::from_fn(|| inbox.try_recv().ok()).take(BATCH_MESSAGES_MAX) {
+            for (message, _) in std::iter::from_fn(|| inbox.try_recv().ok()).take(BATCH_MESSAGES_MAX) {
                 self.handle(message);
             }
             while let Some(output) = self.queues.poll_output() {
@@ -483,7 +501,7 @@ impl Driver {
                 let _ = reply.send(self.queues.backlogs(now).collect());
             }
             Message::Nexus { dispatch, reply } => {
-                if let Some((key, task)) = self.nexus.wait(now, *dispatch, reply) {
+                if let Some((key, task)) = self.nexus.wait(now, &dispatch, reply) {
                     let version = self.place(&key, &task).flatten();
                     self.queues.offer(now, &QueueKey { version, ..key }, task);
                 }
@@ -558,11 +576,12 @@ impl Driver {
             }
             // The task may still be pending, and its next periodic offer minutes away.
             let in_doubt = started.is_err().then(|| matched.task.key.run.clone());
+            let namespace_id = matched.queue.namespace_id.clone();
             let message = match started {
                 Ok(Some(task)) => Message::Started { matched: Box::new(matched), task: Box::new(task) },
                 Ok(None) | Err(_) => Message::NotStarted { matched: Box::new(matched) },
             };
-            let _ = mailbox.send(message).await;
+            mailbox.send(&namespace_id, message).await;
             if let Some(run) = in_doubt {
                 request_offer(&context, &run).await;
             }
@@ -585,7 +604,7 @@ impl Driver {
                     // If this fails, the task times out.
                     let _ = return_task(&context, token).await;
                 }
-                let _ = mailbox.send(Message::Returned { matched }).await;
+                mailbox.send(&matched.queue.namespace_id.clone(), Message::Returned { matched }).await;
             });
         })
     }
@@ -666,7 +685,7 @@ async fn start_task(context: &NodeContext, matched: &Match) -> Result<Option<Dis
 
 /// Reports to a task's shard that the queue has dropped the task.
 async fn report_rejected(context: &NodeContext, key: &TaskKey, reason: Rejection) {
-    // A node with too many queues gets the task again with the periodic offer.
+    // A task of a namespace with too many queues returns with the periodic offer.
     if matches!(reason, Rejection::Expired | Rejection::Full) {
         return;
     }

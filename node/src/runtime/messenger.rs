@@ -9,7 +9,11 @@ use std::{
 };
 
 use everlog_engine::{
-    base::{audit::AuditedCall, codec::Proto, reject::Reject},
+    base::{
+        audit::AuditedCall,
+        codec::{self, Proto},
+        reject::Reject,
+    },
     cluster::EndpointTarget,
     semaphore::TicketMessage,
     standalone::{Kind, StandaloneKey, request::StandaloneRequest},
@@ -27,23 +31,26 @@ use everlog_proto::api::enums::v1::{
     CancelExternalWorkflowExecutionFailedCause, SignalExternalWorkflowExecutionFailedCause,
     StartChildWorkflowExecutionFailedCause,
 };
-use tokio::sync::Semaphore;
 
 use super::{
     context::NodeContext,
     limits::NamespaceLimits,
     nexus::{self, external::External, worker_commands::WorkerCommands},
     overrides,
+    permits::PermitPool,
     rpc::{Handlers, rpcs},
+    shares::SharedBudget,
 };
 use everlog_api::{SystemEndpoint, checks::dynamic_config::DynamicConfig};
 use everlog_common::audit;
 use serde::{Deserialize, Serialize};
 
 /// Maximum number of messages in flight from one node. Others wait for a permit.
-const IN_FLIGHT_MAX: usize = 1024;
+const IN_FLIGHT_MAX: usize = 1536;
 /// The same for Nexus calls to workers, which may be slow and therefore have permits of their own.
-const CALLS_IN_FLIGHT_MAX: usize = 4096;
+const CALLS_IN_FLIGHT_MAX: usize = 6144;
+/// The memory of a message and of its waiting task, besides its encoded size.
+const MESSAGE_BYTES: usize = 2 << 10;
 /// Timeout for the reply of the receiver's shard.
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -62,8 +69,11 @@ pub fn register(handlers: &mut Handlers, context: &NodeContext) {
 pub struct Messenger {
     context: NodeContext,
     limits: Arc<NamespaceLimits>,
-    permits: Arc<Semaphore>,
-    call_permits: Arc<Semaphore>,
+    permits: Arc<PermitPool>,
+    call_permits: Arc<PermitPool>,
+    /// The memory of the messages that wait or are in flight, and apart from it that of calls.
+    bytes: SharedBudget,
+    call_bytes: SharedBudget,
     external: Arc<External>,
     worker_commands: Arc<WorkerCommands>,
     /// Set later, because the API is created after the shards.
@@ -71,15 +81,22 @@ pub struct Messenger {
 }
 
 impl Messenger {
-    pub fn new(context: NodeContext, limits: Arc<NamespaceLimits>, dynamic: Arc<DynamicConfig>) -> Messenger {
-        let permits = Arc::new(Semaphore::new(IN_FLIGHT_MAX));
-        let call_permits = Arc::new(Semaphore::new(CALLS_IN_FLIGHT_MAX));
+    pub fn new(
+        context: NodeContext,
+        limits: Arc<NamespaceLimits>,
+        dynamic: Arc<DynamicConfig>,
+        bytes_max: usize,
+    ) -> Messenger {
+        let permits = Arc::new(PermitPool::for_namespaces(IN_FLIGHT_MAX));
+        let call_permits = Arc::new(PermitPool::for_namespaces(CALLS_IN_FLIGHT_MAX));
         let external = Arc::new(External::new(dynamic));
         Messenger {
             context,
             limits,
             permits,
             call_permits,
+            bytes: SharedBudget::new(bytes_max),
+            call_bytes: SharedBudget::new(bytes_max),
             external,
             worker_commands: Arc::default(),
             system: Arc::default(),
@@ -91,22 +108,28 @@ impl Messenger {
     }
 
     /// Delivers a message in the background, reports the outcome to its sender, and continues with any follow-up.
+    /// Drops it if its namespace has too many.
     pub fn send(&self, message: Message) {
+        let budget = if message.key.is_call() { &self.call_bytes } else { &self.bytes };
+        let bytes = codec::size(&message).saturating_add(MESSAGE_BYTES);
+        let Some(charge) = budget.try_charge(&message.from.workflow.namespace_id, bytes) else { return };
         let messenger = self.clone();
         tokio::spawn(async move {
+            let _charge = charge;
             let permit = match messenger.permits_for(&message.body) {
-                Some(permits) => permits.acquire().await.ok(),
+                Some(permits) => Some(permits.acquire(&message.from.workflow.namespace_id).await),
                 None => None,
             };
             let mut next = Some(message);
             while let Some(message) = next {
-                next = messenger.relay(message, permit.is_some()).await;
+                // Boxed, so that a task is small while it waits for its permit.
+                next = Box::pin(messenger.relay(message, permit.is_some())).await;
             }
         });
     }
 
     /// `None` for a request to another server or a control queue, which have permits per destination.
-    fn permits_for(&self, body: &Body) -> Option<&Semaphore> {
+    fn permits_for(&self, body: &Body) -> Option<&PermitPool> {
         match body {
             Body::Post(_) | Body::WorkerCommands(_) => None,
             Body::NexusCall(call) => {
@@ -154,7 +177,7 @@ impl Messenger {
             return None;
         }
         // Reporting the response of another server needs a permit like any other message.
-        let _permit = if has_permit { None } else { self.permits.acquire().await.ok() };
+        let _permit = if has_permit { None } else { Some(self.permits.acquire(&from.id).await) };
         if let Some((kind, request)) = for_standalone(&message, &outcome) {
             // If this fails, the message stays pending and is repeated.
             let _ = self.context.call((StandaloneKey { kind, named: message.from.workflow }, request)).await;

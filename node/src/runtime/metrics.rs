@@ -8,6 +8,7 @@ use std::{
 };
 
 use everlog_engine::{
+    base::budget::interleave,
     cluster::Cluster,
     entity::entry::Entry,
     queue::{BacklogStats, QueueKind},
@@ -27,7 +28,7 @@ use everlog_common::metrics::{Durations, Metrics, durations};
 type Label = [(&'static str, &'static str); 1];
 type Named<const N: usize> = [(&'static str, String); N];
 
-/// Limits label cardinality: a node reports only the task queues with the oldest backlogs.
+/// Limits label cardinality: a node reports only the task queues with the oldest backlogs of each namespace.
 const QUEUES_MAX: usize = 500;
 const PERSISTENCE: Label = [("operation", "UpdateWorkflowExecution")];
 
@@ -266,6 +267,7 @@ impl WorkMetrics {
     /// Replaces all backlogs. The versions of a queue count together.
     pub fn set_backlogs(&self, mut backlogs: Vec<BacklogStats>) {
         backlogs.sort_unstable_by_key(|backlog| std::cmp::Reverse(backlog.age));
+        let backlogs = interleave(backlogs, |backlog| backlog.queue.namespace_id.clone());
         [&self.backlog, &self.backlog_age, &self.backlog_unpolled].into_iter().for_each(Family::clear);
         let mut without_workers = self.without_workers();
         without_workers.clear();

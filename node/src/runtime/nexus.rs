@@ -5,7 +5,6 @@
 
 pub mod call;
 pub mod external;
-mod permits;
 pub mod worker_commands;
 
 use std::time::Duration;

@@ -173,7 +173,7 @@ impl Driver {
                 }
             }
             let is_clean = quarantine.is_empty(self.environment.id);
-            for message in messages.drain(..) {
+            for (message, _) in messages.drain(..) {
                 let input = match message {
                     Message::Request { call, request, reply, span, audited } => {
                         let quarantined = match is_clean {

@@ -195,7 +195,7 @@ impl Application for Everlog {
         );
 
         let mut handlers = Handlers::default();
-        let matching = matching::start(context.clone(), &mut handlers);
+        let matching = matching::start(context.clone(), node.memory.budget, &mut handlers);
         let workers = workers::register(&mut handlers, &context, &matching);
         let backups = Arc::new(Backups::new(context.clone(), node.config.clone(), &mut handlers));
         console::register(&mut handlers, &context, &backups);
@@ -224,9 +224,11 @@ impl Application for Everlog {
 
         let limits =
             Arc::new(NamespaceLimits::new(context.clone(), dynamic.clone(), self.test_clock.is_some()));
-        let messenger = Messenger::new(context.clone(), limits.clone(), dynamic.clone());
-        let world = NodeWorld { tables, limits, machine: context.machine.clone() };
         let (budget, shards) = (node.memory.budget, context.shards.len());
+        let messenger =
+            Messenger::new(context.clone(), limits.clone(), dynamic.clone(), budget.message_bytes());
+        let (machine, router) = (context.machine.clone(), context.router.clone());
+        let world = NodeWorld { tables, limits, machine, router, pinned_bytes: budget.pinned_bytes() };
         let memory_limits = ShardMemory {
             offered_bytes: budget.offered_bytes() / shards,
             cached_bytes: budget.workflow_cache_bytes() / shards,

@@ -118,7 +118,8 @@ impl NodeBackend {
             }
             Polled::Empty => Ok(None),
             Polled::Rejected => {
-                Err(Reject::Overloaded("too many polls are waiting on this node".into()).into())
+                Err(Reject::Overloaded("the namespace has too many polls or task queues on this node".into())
+                    .into())
             }
         }
     }

@@ -81,7 +81,12 @@ async fn read_shard(
     let filter = Filter::parse(&query.filter, &attributes.unwrap_or_default())?;
     let (blocks, shards): (Vec<_>, _) =
         (context.slots().blocks(shard).collect(), context.router.shards().len());
-    let page = in_tables(&context, move |tables| query.read(tables, &blocks, shards, &filter)).await;
+    let permit = context.scans.acquire(&query.namespace_id).await;
+    let page = in_tables(&context, move |tables| {
+        let _permit = permit;
+        query.read(tables, &blocks, shards, &filter)
+    });
+    let page = page.await;
     if context.group(shard)?.is_observer() {
         return Err(Reject::Unavailable("the shard has moved to other nodes, please retry".into()));
     }

@@ -281,7 +281,9 @@ impl Scanner {
             async move {
                 let group = scanner.context.group(shard)?.clone();
                 group.read_index().await.map_err(|_| no_leader())?;
+                let permit = scanner.context.scans.acquire(&query.namespace_id).await;
                 let found = spawn_blocking(move || {
+                    let _permit = permit;
                     let Scanner { context, metrics } = &scanner;
                     let blocks: Vec<u16> = context.slots().blocks(shard).collect();
                     let tables = CountingReader::new(&context.tables);

@@ -140,3 +140,23 @@ def deployments_have_a_share_without_a_quota(site):
 
     equal([store("default", f"shop-{number}") for number in range(17)], ["Ok"] * 16 + ["ResourceExhausted"])
     equal(store("other", "shop"), "Ok")
+
+
+@cluster_case
+def started_tasks_pin_only_a_share_of_the_memory(site):
+    del site.nodes[1:]
+    site.bootstrap("bootstrap_expect=1", f"memory_limit={512 << 20}")
+    caller = site.caller(tls=False)
+    caller.call("RegisterNamespace", namespace="other", workflow_execution_retention_period={"seconds": 86_400})
+    eager = {"request_eager_execution": True, "workflow_task_timeout": {"seconds": 120}}
+    # When decoded, this memo fills a shard's part of the share. One of 16 shards gets two of them.
+    memo = {"fields": {str(key): {"data": b"1"} for key in range(22_000)}}
+    try:
+        for number in range(17):
+            caller.start(str(number), memo=memo, **eager)
+        raise AssertionError("no start was rejected")
+    except wire.Failure as failure:
+        assert "whole share" in failure.message, failure
+    caller.start(str(number))
+    for number in range(64):
+        caller.start(str(number), namespace="other", **eager)

@@ -17,6 +17,20 @@ pub fn is_within_share(held: usize, total: usize, capacity: usize) -> bool {
     held <= free.saturating_mul(SHARE_FACTOR)
 }
 
+/// Reorders items round-robin by namespace, so that cutting off the end takes from the namespaces that have most
+/// (max-min fairness). The items of one namespace keep their order.
+pub fn interleave<T, N: Ord>(items: Vec<T>, namespace_of: impl Fn(&T) -> N) -> Vec<T> {
+    let mut counts = BTreeMap::<N, usize>::new();
+    let rank = |item: T| {
+        let count = counts.entry(namespace_of(&item)).or_default();
+        *count += 1;
+        (*count, item)
+    };
+    let mut ranked: Vec<_> = items.into_iter().map(rank).collect();
+    ranked.sort_by_key(|(rank, _)| *rank);
+    ranked.into_iter().map(|(_, item)| item).collect()
+}
+
 /// The units of a resource, such as bytes or calls, that each namespace holds.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Budget {

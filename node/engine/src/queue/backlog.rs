@@ -26,6 +26,7 @@ pub(super) struct Backlog {
     scheduler: StrideScheduler,
     deadlines: BTreeSet<(Time, Position)>,
     counts: [usize; PRIORITY_MAX as usize + 1],
+    unstored_bytes: usize,
     arrivals: u64,
     swept_at: Time,
 }
@@ -58,6 +59,7 @@ impl Backlog {
             self.swept_at = now;
         }
         self.arrivals += 1;
+        self.unstored_bytes += task.unstored_bytes();
         self.counts[rank as usize] += 1;
         self.ages.insert(age(&position));
         self.scheduler.add(rank, &task.fairness, config);
@@ -156,6 +158,11 @@ impl Backlog {
         self.tasks.is_empty()
     }
 
+    /// The sum of [`Task::unstored_bytes`].
+    pub(super) fn unstored_bytes(&self) -> usize {
+        self.unstored_bytes
+    }
+
     /// The number of waiting tasks, excluding queries.
     pub(super) fn count(&self) -> usize {
         self.tasks.len() - self.counts[RANK_QUERY as usize]
@@ -175,6 +182,7 @@ impl Backlog {
 
     fn take(&mut self, position: &Position) -> Option<Task> {
         let Waiting { task, .. } = self.tasks.remove(position)?;
+        self.unstored_bytes -= task.unstored_bytes();
         self.positions.remove(&task.key);
         self.ages.remove(&age(position));
         self.scheduler.remove(position.0, &position.1);

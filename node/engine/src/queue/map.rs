@@ -1,4 +1,7 @@
 //! All queues that this node owns, with an index of their timers.
+//!
+//! Each namespace has a share of their memory. As it fills that, it first gets no more pollers listed, then no more
+//! queues, and last no more tasks that are only in memory.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -8,18 +11,23 @@ use std::{
 use everlog_proto::api::taskqueue::v1::{PollerInfo, TaskQueueStats};
 
 use super::{
-    Config, Output, PRIORITY_DEFAULT, PollId, Poller, QUEUES_MAX, Queue, QueueKey, QueueKind, Rejection,
+    Config, Output, PRIORITY_DEFAULT, PollId, Poller, Queue, QueueKey, QueueKind, Rejection,
     SHUTDOWN_REMEMBERED, SHUTDOWNS_REMEMBERED_MAX, Task, place,
 };
 use crate::{
-    base::{outputs::take_next, time::Time},
+    base::{budget::Budget, outputs::take_next, time::Time},
     deployment::{Directory, WorkerVersion},
     task::Notice,
 };
 
+/// A poller is listed only if the namespace could still grow by its memory divided by this.
+const POLLER_HEADROOM_DIVISOR: usize = 8;
+/// The same for a new queue.
+const QUEUE_HEADROOM_DIVISOR: usize = 16;
+
 /// The queues of a node, or of one of its partitions. A single driver calls in, drains [`Queues::poll_output`], and
 /// wakes up at [`Queues::wake_at`].
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct Queues {
     queues: BTreeMap<QueueKey, Entry>,
     wakes: BTreeSet<(Time, QueueKey)>,
@@ -30,15 +38,23 @@ pub struct Queues {
     configs: BTreeMap<QueueKey, Arc<Config>>,
     /// Workers that shut down recently, by [`worker_hash`], and when each entry expires.
     shut_down: BTreeSet<u128>,
-    shutdowns: VecDeque<(Time, u128)>,
-    /// The number of other partitions, with which the maximums of the node are shared.
-    other_partitions: usize,
+    shutdowns: VecDeque<(Time, u128, Box<str>)>,
+    shutdown_counts: Budget,
+    /// The sum of [`Entry::bytes`].
+    memory: Budget,
+}
+
+impl Default for Queues {
+    fn default() -> Queues {
+        Queues::with_memory(usize::MAX)
+    }
 }
 
 #[derive(Debug)]
 struct Entry {
     queue: Queue,
     wake: Time,
+    bytes: usize,
 }
 
 /// Backlog statistics of one queue.
@@ -107,19 +123,30 @@ impl Queues {
         Queues::default()
     }
 
-    /// One of a node's `partitions`, with an equal share of its maximums. All versions of a task queue must be in the
-    /// same partition.
-    pub fn partition_of(partitions: usize) -> Queues {
-        Queues { other_partitions: partitions.saturating_sub(1), ..Queues::default() }
+    /// Queues that may take `bytes_max` of memory, besides their stored tasks and waiting polls.
+    pub fn with_memory(bytes_max: usize) -> Queues {
+        Queues {
+            queues: BTreeMap::new(),
+            wakes: BTreeSet::new(),
+            polls: BTreeMap::new(),
+            outputs: VecDeque::new(),
+            configs: BTreeMap::new(),
+            shut_down: BTreeSet::new(),
+            shutdowns: VecDeque::new(),
+            shutdown_counts: Budget::new(SHUTDOWNS_REMEMBERED_MAX),
+            memory: Budget::new(bytes_max),
+        }
     }
 
-    fn share_of(&self, maximum: usize) -> usize {
-        maximum / (1 + self.other_partitions)
+    /// The memory that counts towards that limit.
+    pub fn bytes(&self) -> usize {
+        self.memory.total()
     }
 
     /// Offers a pending task. Offers are idempotent and must be repeated: see [`super::TASK_LEASE`].
     pub fn offer(&mut self, now: Time, key: &QueueKey, task: Task) {
-        if !self.has_capacity_for(key) {
+        let bytes = task.unstored_bytes();
+        if !self.has_capacity_for(key) || bytes > 0 && !self.memory.allows(&key.namespace_id, bytes) {
             self.outputs.push_back(Output::TaskRejected {
                 queue: key.clone(),
                 task,
@@ -176,10 +203,12 @@ impl Queues {
         sticky_queue: &str,
     ) {
         let hash = worker_hash(namespace_id, worker_instance_key);
-        if !worker_instance_key.is_empty() && self.shut_down.insert(hash) {
-            self.shutdowns.push_back((now + SHUTDOWN_REMEMBERED, hash));
-        }
         self.expire_shutdowns(now);
+        let is_new = !worker_instance_key.is_empty() && !self.shut_down.contains(&hash);
+        if is_new && self.shutdown_counts.try_acquire(namespace_id, 1) {
+            self.shut_down.insert(hash);
+            self.shutdowns.push_back((now + SHUTDOWN_REMEMBERED, hash, namespace_id.into()));
+        }
         let is_own = |key: &QueueKey| key.kind == QueueKind::Sticky && *key.name == *sticky_queue;
         let queues = self.queues.range(QueueKey::unversioned(namespace_id, "", QueueKind::Workflow)..);
         let keys: Vec<QueueKey> = queues
@@ -201,11 +230,12 @@ impl Queues {
     }
 
     fn expire_shutdowns(&mut self, now: Time) {
-        while let Some(&(until, hash)) = self.shutdowns.front()
-            && (until <= now || self.shutdowns.len() > self.share_of(SHUTDOWNS_REMEMBERED_MAX))
+        while let Some((until, hash, namespace_id)) = self.shutdowns.front()
+            && *until <= now
         {
+            self.shut_down.remove(hash);
+            self.shutdown_counts.release(namespace_id, 1);
             self.shutdowns.pop_front();
-            self.shut_down.remove(&hash);
         }
     }
 
@@ -345,22 +375,31 @@ impl Queues {
     }
 
     fn has_capacity_for(&self, key: &QueueKey) -> bool {
-        self.queues.len() < self.share_of(QUEUES_MAX) || self.queues.contains_key(key)
+        let headroom = self.memory.held(&key.namespace_id) / QUEUE_HEADROOM_DIVISOR;
+        self.memory.allows(&key.namespace_id, key.queue_bytes() + headroom) || self.queues.contains_key(key)
     }
 
     fn remove(&mut self, key: &QueueKey) {
         let Some(entry) = self.queues.remove(key) else { return };
+        self.memory.release(&key.namespace_id, entry.bytes);
         self.wakes.remove(&(entry.wake, key.clone()));
     }
 
-    /// Runs `operation` on a queue, creating it if needed, then updates the indexes of wake-ups and polls.
+    /// Runs `operation` on a queue, creating it if needed, then updates its memory, wake-up and polls.
     fn with(&mut self, now: Time, key: &QueueKey, operation: impl FnOnce(&mut Queue, &mut VecDeque<Output>)) {
         let first_output = self.outputs.len();
         let entry = self.queues.entry(key.clone()).or_insert_with(|| {
             let config = self.configs.get(&key.of_version(None)).cloned().unwrap_or_default();
-            Entry { queue: Queue::new(key.clone(), now, config), wake: Time::NEVER }
+            Entry { queue: Queue::new(key.clone(), now, config), wake: Time::NEVER, bytes: 0 }
         });
+        let headroom = self.memory.held(&key.namespace_id) / POLLER_HEADROOM_DIVISOR;
+        entry.queue.history.is_frozen = !self.memory.allows(&key.namespace_id, headroom);
         operation(&mut entry.queue, &mut self.outputs);
+        let bytes = entry.queue.bytes();
+        if bytes != entry.bytes {
+            self.memory.acquire(&key.namespace_id, bytes);
+            self.memory.release(&key.namespace_id, std::mem::replace(&mut entry.bytes, bytes));
+        }
         for output in self.outputs.range(first_output..) {
             if let Output::Match(super::Match { poller, .. })
             | Output::PollerTimedOut { poller, .. }

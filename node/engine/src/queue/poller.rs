@@ -8,6 +8,7 @@ use std::{
 use everlog_proto::api::{
     common::v1::WorkerVersionCapabilities, deployment::v1::WorkerDeploymentOptions, taskqueue::v1::PollerInfo,
 };
+use prost::Message;
 
 use super::{LONG_POLL, LONG_POLL_MARGIN};
 use crate::base::time::Time;
@@ -57,7 +58,8 @@ impl Poller {
 
 #[derive(Debug, Default)]
 pub(super) struct Waiting {
-    polls: BTreeMap<PollId, Place>,
+    /// Boxed, because a B-tree node allocates space for many values and most queues have few polls.
+    polls: BTreeMap<PollId, Box<Place>>,
     ends: BTreeSet<(Time, PollId)>,
     /// The number of polls that request a rate limit.
     with_rate: usize,
@@ -77,7 +79,7 @@ impl Waiting {
         self.remove(poller.id);
         self.ends.insert((end, poller.id));
         self.with_rate += usize::from(poller.max_tasks_per_second.is_some());
-        self.polls.insert(poller.id, Place { since: now, end, poller });
+        self.polls.insert(poller.id, Box::new(Place { since: now, end, poller }));
     }
 
     /// Removes the next poll to be served. Also returns when it started waiting.
@@ -130,7 +132,10 @@ impl Waiting {
 /// Recent pollers, by identity.
 #[derive(Debug, Default)]
 pub(super) struct PollerHistory {
-    pollers: BTreeMap<String, Seen>,
+    pollers: BTreeMap<String, Box<Seen>>,
+    bytes: usize,
+    /// Set while the namespace is short of memory. Known pollers stay listed, but nothing is added.
+    pub(super) is_frozen: bool,
 }
 
 #[derive(Debug)]
@@ -141,22 +146,30 @@ struct Seen {
     deployment_options: Option<WorkerDeploymentOptions>,
 }
 
+impl Seen {
+    fn bytes(&self, identity: &str) -> usize {
+        let capabilities = self.version_capabilities.as_ref().map_or(0, Message::encoded_len);
+        let options = self.deployment_options.as_ref().map_or(0, Message::encoded_len);
+        size_of::<Seen>() + 2 * size_of::<(String, Box<Seen>)>() + identity.len() + capabilities + options
+    }
+}
+
 impl PollerHistory {
     pub(super) fn seen(&mut self, now: Time, poller: &Poller) {
         if let Some(seen) = self.pollers.get_mut(&poller.identity) {
             (seen.at, seen.until) = (now, now + poller.listed_for);
-            if seen.version_capabilities != poller.version_capabilities
-                || seen.deployment_options != poller.deployment_options
-            {
-                seen.version_capabilities.clone_from(&poller.version_capabilities);
-                seen.deployment_options.clone_from(&poller.deployment_options);
+            let is_same = seen.version_capabilities == poller.version_capabilities
+                && seen.deployment_options == poller.deployment_options;
+            if is_same || self.is_frozen {
+                return;
             }
-            return;
+            self.remove(&poller.identity);
+        } else {
+            for (identity, seen) in self.pollers.extract_if(.., |_, seen| seen.until <= now) {
+                self.bytes -= seen.bytes(&identity);
+            }
         }
-        if self.pollers.len() >= POLLERS_LISTED_MAX {
-            self.pollers.retain(|_, seen| now < seen.until);
-        }
-        if self.pollers.len() >= POLLERS_LISTED_MAX {
+        if self.is_frozen || self.pollers.len() >= POLLERS_LISTED_MAX {
             return;
         }
         let seen = Seen {
@@ -165,7 +178,12 @@ impl PollerHistory {
             version_capabilities: poller.version_capabilities.clone(),
             deployment_options: poller.deployment_options.clone(),
         };
-        self.pollers.insert(poller.identity.clone(), seen);
+        self.bytes += seen.bytes(&poller.identity);
+        self.pollers.insert(poller.identity.clone(), Box::new(seen));
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes
     }
 
     pub(super) fn len(&self) -> usize {
@@ -173,7 +191,7 @@ impl PollerHistory {
     }
 
     pub(super) fn remove(&mut self, identity: &str) {
-        self.pollers.remove(identity);
+        self.bytes -= self.pollers.remove(identity).map_or(0, |seen| seen.bytes(identity));
     }
 
     /// The pollers for DescribeTaskQueue, most recent first.

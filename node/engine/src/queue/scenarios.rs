@@ -1,6 +1,7 @@
 //! Snapshot tests of queues: each line is a call, followed by its outputs.
 
 mod fairness;
+mod shares;
 mod workers;
 
 use std::fmt::Write;
@@ -712,15 +713,4 @@ fn a_late_withdrawal_does_not_remove_the_offer_that_replaced_its_task() {
         queues.backlogs(now).map(|backlog| backlog.tasks).sum::<usize>()
     };
     assert_eq!((left_after(&old), left_after(&raised)), (1, 0));
-}
-
-#[test]
-fn a_partition_has_a_share_of_the_queues() {
-    let (mut queues, now) = (Queues::partition_of(super::QUEUES_MAX / 2), Time(1_000_000_000_000));
-    for name in ["a", "b", "a", "c"] {
-        queues.offer(now, &QueueKey::unversioned("ns", name, QueueKind::Workflow), task("normal", name));
-    }
-    let rejected = queues.poll_output();
-    assert!(matches!(rejected, Some(Output::TaskRejected { queue, .. }) if &*queue.name == "c"));
-    assert_eq!((queues.len(), queues.poll_output()), (2, None));
 }

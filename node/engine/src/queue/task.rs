@@ -10,6 +10,9 @@ use crate::{
     task::OfferedTask,
 };
 
+/// The memory of a queued task, without its strings.
+const TASK_BYTES: usize = 1_000;
+
 /// Identifies one attempt of one task. Offers with equal keys are the same task.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct TaskKey {
@@ -48,6 +51,18 @@ impl Task {
     /// The effective priority.
     pub fn priority(&self) -> i32 {
         fairness::priority(self.priority_key)
+    }
+
+    /// The memory of a task that is never withdrawn, and so can outlive its caller. Zero for the others, which their
+    /// shards limit.
+    pub(super) fn unstored_bytes(&self) -> usize {
+        use OfferedTask::{Nexus, Query, Workflow};
+        if !matches!(self.key.task, Workflow { sticky: true, .. } | Query { .. } | Nexus { .. }) {
+            return 0;
+        }
+        let version = self.placement.version.as_ref().map_or(0, |it| it.deployment.len() + it.build_id.len());
+        let names = self.key.run.workflow.workflow_id.len() + self.placement.normal_queue.len() + version;
+        TASK_BYTES + names + 4 * self.fairness.key.len()
     }
 
     /// Whether two offers of a task are dispatched by the same rules.

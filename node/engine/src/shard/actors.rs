@@ -8,6 +8,8 @@
 //! The actors of a *suspended* namespace finish the requests that they have, and then accept no more, are not woken and
 //! send nothing. They keep their state, so a worker can still complete its task when the namespace resumes.
 
+mod batch;
+
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
     fmt::Debug,
@@ -15,22 +17,16 @@ use std::{
     time::Duration,
 };
 
+pub(super) use self::batch::Batch;
 use super::{
     Call, CallReply, Output, StateReader,
     outgoing::{Outgoing, Parked},
-    proposer::{Proposer, Weight, not_leader},
+    pins::{Pin, Wait},
+    proposer::{Proposer, not_leader},
 };
 use crate::{
-    base::{
-        audit::{AuditEvent, AuditedCall},
-        context::DecisionContext,
-        entity::EntityKey,
-        reject::Reject,
-        rows,
-        time::Time,
-    },
+    base::{context::DecisionContext, entity::EntityKey, reject::Reject, rows, time::Time},
     entity::entry::Part,
-    workflow::reply::Reply,
 };
 
 /// Maximum waiting requests and long polls per actor.
@@ -89,6 +85,11 @@ pub(super) trait Actor: Debug + Sized {
     ) {
     }
 
+    /// The event that a request may pin the actor for.
+    fn wait_of(_request: &Self::Request) -> Option<Wait> {
+        None
+    }
+
     /// Whether it awaits a response that the tables do not show.
     fn awaits_response(&self) -> bool {
         false
@@ -110,7 +111,7 @@ pub(super) trait Actor: Debug + Sized {
     /// Reports the stored tasks that have changed since the last call. Called when all decisions are committed.
     fn report_changes(&mut self, _proposer: &mut Proposer) {}
 
-    /// The memory of its states, if it is cached while idle.
+    /// The memory of its states, if it is cached while idle or can be pinned.
     fn heap_bytes(&self) -> usize {
         0
     }
@@ -177,53 +178,6 @@ pub(super) trait Actor: Debug + Sized {
     fn load_run(&mut self, _run_id: &str, _reader: &dyn StateReader) {}
 }
 
-/// The decisions of one actor in one tick.
-#[derive(Debug, Default)]
-pub(super) struct Batch<C> {
-    pub(super) changes: C,
-    /// Replies that are sent after the commit or, if there are no changes, after a read index.
-    pub(super) replies: Vec<CallReply>,
-    /// Replies that need neither.
-    pub(super) immediate: Vec<CallReply>,
-    /// The kinds of the requests that wait for the changes, for metrics.
-    pub(super) kinds: Vec<&'static str>,
-    pub(super) weight: Weight,
-    /// The output bytes in the weight, by run id.
-    outputs: BTreeMap<Arc<str>, usize>,
-    /// The search steps used by the decisions.
-    pub(super) steps: usize,
-}
-
-impl<C> Batch<C> {
-    /// The audit event for a call that was just decided. `had` is the batch's record count before the decision.
-    fn record(&mut self, call: Option<Call>, audited: AuditedCall, had: usize) -> Option<AuditEvent> {
-        let has_changed = self.weight.records() > had;
-        let answer = self.replies.iter().chain(&self.immediate).rfind(|(caller, _)| Some(*caller) == call);
-        let reject = match answer {
-            Some((_, Err(reject) | Ok(Reply::Rejected(reject)))) => Some(reject),
-            _ => None,
-        };
-        let event = (has_changed || !audited.is_routine).then(|| audited.event.decided(has_changed, reject));
-        self.weight.add(event.as_slice());
-        event
-    }
-
-    /// Counts the rows of a run. They are written once, however many requests in the batch change it.
-    pub(super) fn weigh_run(&mut self, run_id: &Arc<str>, output_bytes: usize) {
-        let weighed = self.outputs.entry(run_id.clone()).or_default();
-        self.weight.add_output(output_bytes.saturating_sub(*weighed));
-        *weighed = output_bytes.max(*weighed);
-    }
-
-    /// Whether further requests must wait until this batch is committed.
-    fn is_full(&self) -> bool {
-        // Splitting the requests to one large run would only write its state more often.
-        let is_heavy =
-            if self.outputs.len() > 1 { self.weight.is_full() } else { self.weight.is_full_of_records() };
-        is_heavy || self.steps >= STEPS_PER_TICK_MAX
-    }
-}
-
 #[derive(Debug)]
 struct Active<A: Actor> {
     actor: A,
@@ -239,6 +193,7 @@ struct Active<A: Actor> {
     busy_since: Option<Time>,
     /// Whether a timer woke it and the resulting decisions are not committed yet.
     woken: bool,
+    pin: Pin,
 }
 
 #[derive(Debug)]
@@ -400,12 +355,22 @@ impl<A: Actor> Actors<A> {
             // Retryable, so that a message from another namespace waits for the restore.
             return proposer.reply(call, Err(Reject::Unavailable("the namespace is soft-deleted".into())));
         }
+        let (request, namespace_id) = (request.into(), key.named().1);
+        let own = || self.active.get(key).map_or_else(Pin::default, |active| active.pin);
+        let wait = A::wait_of(&request);
+        if let Some(Err(reject)) = wait.map(|wait| proposer.pins.check(namespace_id, wait, own(), reader)) {
+            return proposer.reply(call, Err(reject));
+        }
         let active = self.activate(key, reader);
         if active.waiting.len() + active.actor.watchers() >= ACTOR_WAITING_MAX {
             let message = format!("too many requests wait for this {}", key.named().0);
             return proposer.reply(call, Err(Reject::BusyWorkflow(message)));
         }
-        active.waiting.push_back(Waiting::Request(Some(call), request.into()));
+        if let Some(wait) = wait.filter(|_| active.pin.bytes == 0) {
+            let pin = Pin { is_for_worker: wait != Wait::Poll, bytes: active.bytes() };
+            proposer.pins.set(namespace_id, &mut active.pin, pin);
+        }
+        active.waiting.push_back(Waiting::Request(Some(call), request));
         self.touch(now, key, proposer);
     }
 
@@ -713,8 +678,8 @@ impl<A: Actor> Actors<A> {
                 }
             }
             let (waiting, replies) = (VecDeque::new(), Vec::new());
-            let (idle_since, busy_since) = (None, None);
-            Active { actor, waiting, in_flight: false, replies, wake, idle_since, busy_since, woken: false }
+            let (in_flight, idle_since, busy_since, woken, pin) = Default::default();
+            Active { actor, waiting, in_flight, replies, wake, idle_since, busy_since, woken, pin }
         })
     }
 
@@ -753,9 +718,12 @@ impl<A: Actor> Actors<A> {
         if let Some(wake) = active.wake {
             self.wakes.insert((wake, key.clone()));
         }
-        if active.actor.is_idle(now) {
+        let (is_idle, bytes) = (active.actor.is_idle(now), active.bytes());
+        let pin =
+            Pin { is_for_worker: active.actor.awaits_response(), bytes: if is_idle { 0 } else { bytes } };
+        proposer.pins.set(key.named().1, &mut active.pin, pin);
+        if is_idle {
             active.idle_since = Some(now);
-            let bytes = size_of::<Active<A>>() + active.actor.heap_bytes();
             self.idle.insert((now, key.clone()), bytes);
             self.idle_bytes += bytes;
         }
@@ -813,6 +781,10 @@ impl<A: Actor> Actors<A> {
 }
 
 impl<A: Actor> Active<A> {
+    fn bytes(&self) -> usize {
+        size_of::<Self>() + self.actor.heap_bytes()
+    }
+
     /// Follows up on decisions that are committed, or needed no entry. Returns the result of [`Actor::trim`].
     fn finish_batch(&mut self, proposer: &mut Proposer) -> Option<Time> {
         self.actor.report_changes(proposer);

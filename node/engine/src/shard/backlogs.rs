@@ -5,7 +5,8 @@
 //! never has more offers outstanding than its memory limit allows.
 //!
 //! The windows shrink while they exceed that limit (weighted max-min fairness), first those that no worker drains. If
-//! even the smallest do not fit, the backlogs that have not moved for longest are evicted, and take turns.
+//! even the smallest do not fit, the backlogs that have not moved for longest are evicted, and take turns. Eviction
+//! begins with the namespace that has the most backlogs.
 
 mod rotation;
 #[cfg(test)]
@@ -13,7 +14,9 @@ mod scenarios;
 mod window;
 
 use std::{
+    cmp::Reverse,
     collections::{BTreeMap, BTreeSet, VecDeque},
+    sync::Arc,
     time::Duration,
 };
 
@@ -24,6 +27,7 @@ use self::{
 use super::{Output, StateReader, proposer::Proposer};
 use crate::{
     base::{
+        budget::interleave,
         key::{RunKey, block},
         rows::{self, Kind},
         time::Time,
@@ -129,6 +133,8 @@ impl Totals {
 
 #[derive(Debug, Default)]
 struct Backlog {
+    /// Set by its first change. Its id is only a hash.
+    namespace_id: Option<Arc<str>>,
     /// The percentage of workflows that a ramp routes to another version.
     ramp: f32,
     /// The tasks outside and inside the ramp, so that a version without workers does not block the other one.
@@ -151,6 +157,12 @@ fn side_of(offer: &Offer, ramp: f32) -> usize {
 impl Backlog {
     fn new(now: Time, window: Window) -> Backlog {
         Backlog { windows: [window, Window::default()], moved_at: now, ..Backlog::default() }
+    }
+
+    /// `None` if it was just loaded, and no task has been read yet.
+    fn namespace_id(&mut self) -> Option<Arc<str>> {
+        let first = self.windows.iter_mut().flat_map(Window::offered).next();
+        self.namespace_id.as_ref().or(first.map(|it| &it.offer.run.workflow.namespace_id)).cloned()
     }
 
     fn shrink(&mut self, capacity: usize, cx: &mut Context<'_>) {
@@ -272,6 +284,7 @@ impl Backlogs {
             let unread = self.rotation.next().map(|_| Window::unread(self.totals.capacity(false)));
             Backlog::new(now, unread.unwrap_or_default())
         });
+        backlog.namespace_id.get_or_insert_with(|| offer.run.workflow.namespace_id.clone());
         let window = &mut backlog.windows[side_of(offer, backlog.ramp)];
         if let TaskChange::Started(_) = change
             && std::mem::replace(&mut backlog.drains_until, now + STALLED_AFTER) <= now
@@ -339,11 +352,16 @@ impl Backlogs {
                 backlog.shrink(cx.capacity, &mut cx);
             }
         }
-        let mut by_age: BTreeSet<_> =
-            self.loaded.iter().map(|(id, backlog)| (backlog.moved_at, *id)).collect();
+        let mut by_age: Vec<_> = self
+            .loaded
+            .iter_mut()
+            .map(|(id, backlog)| (backlog.moved_at, *id, backlog.namespace_id()))
+            .collect();
+        by_age.sort_unstable_by_key(|(moved_at, id, _)| Reverse((*moved_at, *id)));
+        let mut kept = interleave(by_age, |(.., namespace_id)| namespace_id.clone());
         while self.bytes() > target
-            && by_age.len() > 1
-            && let Some((_, id)) = by_age.pop_first()
+            && kept.len() > 1
+            && let Some((_, id, _)) = kept.pop()
             && let Some(mut backlog) = self.loaded.remove(&id)
         {
             backlog.shrink(0, &mut self.totals.context(now, backlog.drains_until, proposer));

@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use serde::{Serialize, de::DeserializeOwned};
 
-use super::{Call, CallReply, Offer, Output, backlogs::TaskChange, schedule::WorkflowCall};
+use super::{Call, CallReply, Offer, Output, backlogs::TaskChange, pins::Pins, schedule::WorkflowCall};
 use crate::{
     base::{
         audit::{AuditEvent, AuditedCall},
@@ -144,6 +144,7 @@ pub(super) struct Proposer {
     /// Audit information of the calls that are not decided yet.
     audited: BTreeMap<Call, AuditedCall>,
     task_changes: VecDeque<TaskChange>,
+    pub(super) pins: Pins,
     outputs: VecDeque<Output>,
 }
 
@@ -173,6 +174,7 @@ impl Proposer {
         self.proposals.clear();
         self.workflow_calls.clear();
         self.audited.clear();
+        self.pins = Pins::default();
         self.task_changes.clear();
         let reads = std::mem::take(&mut self.reads).into_values().flatten();
         let waiting: Vec<CallReply> = reads.chain(std::mem::take(&mut self.reads_of_tick)).collect();

@@ -42,6 +42,11 @@ pub trait StateReader {
         true
     }
 
+    /// The memory of the states that a namespace may pin in this shard, for workers and again for long polls.
+    fn pinned_bytes_max(&self) -> usize {
+        usize::MAX
+    }
+
     /// Reports a row that cannot be decoded. It is then treated as absent.
     fn unreadable(&self, _object: &dyn Debug, _error: &dyn Debug) {}
 

@@ -6,6 +6,7 @@ use super::{
     Call, CallReply, Offer, Output, StateReader,
     actors::{Actor, Batch},
     outgoing::Outgoing,
+    pins::Wait,
     proposer::{Proposer, validate},
     semaphore::Tickets,
     workflow::SOFT_RECORDS_DELAY,
@@ -228,6 +229,14 @@ impl Actor for Standalone {
     fn is_due(&self, now: Time) -> bool {
         // The change count that a long poll watches can advance without a decision.
         !self.watchers.is_empty() || self.wake_at(now).is_some_and(|at| at <= now)
+    }
+
+    fn wait_of(request: &StandaloneRequest) -> Option<Wait> {
+        matches!(request, StandaloneRequest::Watch { .. }).then_some(Wait::Poll)
+    }
+
+    fn heap_bytes(&self) -> usize {
+        self.runs.values().map(|run| size_of::<Run>() + run.state.heap_bytes()).sum()
     }
 
     fn is_idle(&self, _: Time) -> bool {

@@ -14,6 +14,7 @@ use super::{
     Call, CallReply, Offer, OfferedTask, Output, StateReader,
     actors::{Actor, Actors, Batch, WAKES_PER_TICK_MAX},
     outgoing::Outgoing,
+    pins::Wait,
     proposer::Proposer,
     semaphore::{self, Tickets},
 };
@@ -283,6 +284,18 @@ impl Actor for Workflow {
         self.watchers = watchers;
         let answer = |watcher: Watcher| Some((watcher.call, Ok(Reply::State(self.state(&watcher.run_id)?))));
         done.into_iter().filter_map(answer).collect()
+    }
+
+    fn wait_of(request: &Request) -> Option<Wait> {
+        match request {
+            Request::Watch { .. } | Request::PollUpdate { .. } => Some(Wait::Poll),
+            Request::StartWorkflowTask(_) => Some(Wait::Task),
+            Request::Start(start) if start.request_eager_execution => Some(Wait::Task),
+            Request::Query { .. } | Request::Update { .. } | Request::UpdateWithStart { .. } => {
+                Some(Wait::Answer)
+            }
+            _ => None,
+        }
     }
 
     fn awaits_response(&self) -> bool {

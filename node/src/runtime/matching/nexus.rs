@@ -1,6 +1,10 @@
 //! The Nexus requests in flight in a partition: waiting for a poller, and then for that worker's response.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Weak},
+    time::Duration,
+};
 
 use everlog_common::random;
 use everlog_engine::{
@@ -14,13 +18,14 @@ use everlog_engine::{
     queue::{QueueKey, Rejection, Task, TaskKey},
 };
 use everlog_proto::api::workflowservice::v1::PollNexusTaskQueueResponse;
+use prost::Message as _;
 use tokio::sync::oneshot;
 
 use crate::runtime::nexus::{NexusDispatch, format_timeout};
 use everlog_api::backend::NexusTaskOutcome;
 
-/// Maximum number of requests in flight on one node, in equal shares for its partitions. Further callers retry.
-const REQUESTS_MAX: usize = 50_000;
+/// The memory of a request and of the task that waits for it, besides its encoded size.
+const REQUEST_BYTES: usize = 4 << 10;
 
 /// The header with the time that a worker has left. The caller sets the same header in lower case; SDKs read either.
 const TIMEOUT_HEADER: &str = "Request-Timeout";
@@ -37,9 +42,15 @@ pub(super) struct NexusRequests {
 }
 
 struct Waiting {
-    dispatch: NexusDispatch,
+    /// Owned by the caller, so that the payload is freed as soon as that leaves.
+    dispatch: Weak<NexusDispatch>,
     until: Time,
     reply: oneshot::Sender<NexusTaskOutcome>,
+}
+
+/// The memory of a waiting request.
+pub(super) fn bytes_of(dispatch: &NexusDispatch) -> usize {
+    REQUEST_BYTES + dispatch.queue.len() + dispatch.request.encoded_len()
 }
 
 /// The partition in which the request with this id waits.
@@ -58,21 +69,17 @@ impl NexusRequests {
         random::seed() % (u64::MAX / partitions) * partitions + self.partition as u64
     }
 
-    /// Adds a request, and returns the task to offer to its queue.
+    /// Adds a request, and returns the task to offer to its queue. `None` if its caller has given up.
     pub(super) fn wait(
         &mut self,
         now: Time,
-        dispatch: NexusDispatch,
+        dispatch: &Weak<NexusDispatch>,
         reply: oneshot::Sender<NexusTaskOutcome>,
     ) -> Option<(QueueKey, Task)> {
+        let dispatch = dispatch.upgrade()?;
         self.arrivals += 1;
-        let capacity = REQUESTS_MAX / self.partitions;
-        if self.arrivals.is_multiple_of(SWEEP_EVERY) || self.waiting.len() >= capacity {
+        if self.arrivals.is_multiple_of(SWEEP_EVERY) {
             self.waiting.retain(|_, waiting| !waiting.reply.is_closed());
-        }
-        if self.waiting.len() >= capacity {
-            let _ = reply.send(NexusTaskOutcome::Moved);
-            return None;
         }
         let id = self.new_id();
         let key = dispatch.key();
@@ -86,18 +93,17 @@ impl NexusRequests {
             deadline: Some(until),
             placement: Placement::default(),
         };
-        self.waiting.insert(id, Waiting { dispatch, until, reply });
+        self.waiting.insert(id, Waiting { dispatch: Arc::downgrade(&dispatch), until, reply });
         Some((key, task))
     }
 
     /// The poll response for a request. `None` if its caller has given up.
     pub(super) fn poll_response(&mut self, now: Time, id: u64) -> Option<PollNexusTaskQueueResponse> {
         let waiting = self.waiting.get(&id)?;
-        if waiting.reply.is_closed() {
+        let Some(dispatch) = waiting.dispatch.upgrade() else {
             self.waiting.remove(&id);
             return None;
-        }
-        let dispatch = &waiting.dispatch;
+        };
         let run = WorkflowKey::new(&dispatch.namespace_id, &dispatch.queue).run("");
         let mut request = dispatch.request.0.clone();
         let left = waiting.until.since(now).max(Duration::from_millis(1));
@@ -110,7 +116,8 @@ impl NexusRequests {
     }
 
     pub(super) fn is_for(&self, namespace_id: &str, id: u64) -> bool {
-        self.waiting.get(&id).is_some_and(|waiting| waiting.dispatch.namespace_id == namespace_id)
+        let dispatch = self.waiting.get(&id).and_then(|waiting| waiting.dispatch.upgrade());
+        dispatch.is_some_and(|dispatch| dispatch.namespace_id == namespace_id)
     }
 
     /// Completes a request. Returns whether its caller was still waiting.
@@ -129,6 +136,6 @@ impl NexusRequests {
 
     /// Drops the requests whose queues have moved. Their callers retry at the new owner.
     pub(super) fn drop_where(&mut self, mut moved: impl FnMut(&QueueKey) -> bool) {
-        self.waiting.retain(|_, waiting| !moved(&waiting.dispatch.key()));
+        self.waiting.retain(|_, waiting| waiting.dispatch.upgrade().is_some_and(|it| !moved(&it.key())));
     }
 }

@@ -34,11 +34,11 @@ use reqwest::{Client, Url, dns, redirect::Policy};
 use serde::Deserialize;
 use tokio::time::{Instant, timeout};
 
-use super::{
-    call::{USER_AGENT, call_error, failed, is_retryable, known_links},
-    permits::PermitPool,
+use super::call::{USER_AGENT, call_error, failed, is_retryable, known_links};
+use crate::{
+    net::open_files,
+    runtime::permits::{Permit, PermitPool, WeakMap},
 };
-use crate::net::open_files;
 use everlog_api::{
     checks::{addresses, dynamic_config::DynamicConfig},
     nexus::{self, content, failure, header},
@@ -54,7 +54,8 @@ const REDIRECTS_MAX: usize = 10;
 const IDLE_CONNECTIONS_MAX: usize = 8;
 /// Maximum concurrent DNS lookups. Each occupies one of the blocking threads, which also read the tables.
 const DNS_LOOKUPS_MAX: usize = 64;
-static DNS_LOOKUPS: LazyLock<PermitPool> = LazyLock::new(|| PermitPool::new(DNS_LOOKUPS_MAX));
+static DNS_LOOKUPS: LazyLock<PermitPool> =
+    LazyLock::new(|| PermitPool::new(DNS_LOOKUPS_MAX, DNS_LOOKUPS_MAX / 4));
 
 pub struct External {
     dynamic: Arc<DynamicConfig>,
@@ -62,6 +63,9 @@ pub struct External {
     clients: [[OnceLock<Client>; 2]; 2],
     /// Limits concurrent requests by origin, so that they cannot use up the file descriptors that the log needs.
     permits: PermitPool,
+    /// Each namespace's smaller pool, which its requests pass first.
+    namespaces: WeakMap<PermitPool>,
+    capacity: usize,
 }
 
 #[derive(Clone, Copy, PartialEq)]
@@ -76,7 +80,7 @@ struct Resolver;
 impl dns::Resolve for Resolver {
     fn resolve(&self, name: dns::Name) -> dns::Resolving {
         Box::pin(async move {
-            let permit = DNS_LOOKUPS.acquire(name.as_str().to_owned()).await;
+            let permit = DNS_LOOKUPS.acquire(name.as_str()).await;
             let found = tokio::task::spawn_blocking(move || {
                 let _permit = permit;
                 (name.as_str(), 0).to_socket_addrs()
@@ -110,11 +114,17 @@ fn permanent(message: impl Into<String>) -> Fault {
 
 impl External {
     pub fn new(dynamic: Arc<DynamicConfig>) -> External {
-        External {
-            dynamic,
-            clients: Default::default(),
-            permits: PermitPool::new(open_files::outgoing_max()),
-        }
+        let capacity = open_files::outgoing_max();
+        let permits = PermitPool::new(capacity, capacity.div_ceil(3));
+        External { dynamic, clients: Default::default(), permits, namespaces: WeakMap::default(), capacity }
+    }
+
+    /// Waits until a namespace may send a request to an origin. The result is to be held until the response.
+    async fn acquire(&self, namespace: &str, origin: &str) -> ([Permit; 2], Arc<PermitPool>) {
+        let create = || PermitPool::new(self.capacity - self.capacity / 4, self.capacity.div_ceil(4));
+        let own = self.namespaces.get_or_create(namespace, create);
+        let permits = [own.acquire(origin).await, self.permits.acquire(origin).await];
+        (permits, own)
     }
 
     /// Starts or cancels an operation at the endpoint with this URL.
@@ -129,7 +139,9 @@ impl External {
     ) -> Outcome {
         let called = async {
             let (url, headers, body) = self.request(url, message, request)?;
-            let reply = self.send(Receiver::Endpoint, url, headers, body, within, bytes_max).await?;
+            let reply = self
+                .send(&message.from_namespace, Receiver::Endpoint, url, headers, body, within, bytes_max)
+                .await?;
             match (what, reply.status.as_u16()) {
                 (CallOf::Cancel { .. }, 202) => Ok(Outcome::Accepted),
                 (CallOf::Start { .. }, 200 | 201 | nexus::UNSUCCESSFUL) => reply.started(bytes_max),
@@ -199,7 +211,15 @@ impl External {
                 .map_err(permanent)?;
             let (headers, body) = completion(namespace, posted)?;
             let reply = self
-                .send(Receiver::Callback, url, headers, body, REQUEST_TIMEOUT, CALLBACK_RESPONSE_BYTES_MAX)
+                .send(
+                    namespace,
+                    Receiver::Callback,
+                    url,
+                    headers,
+                    body,
+                    REQUEST_TIMEOUT,
+                    CALLBACK_RESPONSE_BYTES_MAX,
+                )
                 .await?;
             if reply.status.is_success() {
                 return Ok::<_, Fault>(Outcome::Accepted);
@@ -217,6 +237,7 @@ impl External {
 
     async fn send(
         &self,
+        namespace: &str,
         receiver: Receiver,
         url: Url,
         headers: HeaderMap,
@@ -229,7 +250,7 @@ impl External {
             |error: reqwest::Error| transient(format!("{:#}", anyhow::Error::from(error.without_url())));
         let client = self.client(receiver, url.scheme() == "https").map_err(fault)?;
         let until = Instant::now() + within;
-        let permit = timeout(within / 4, self.permits.acquire(url.origin().ascii_serialization())).await;
+        let permit = timeout(within / 4, self.acquire(namespace, &url.origin().ascii_serialization())).await;
         let _permit = permit.map_err(|_| transient("too many requests to external servers are in flight"))?;
         let within = until - Instant::now();
         let mut response =
@@ -432,6 +453,7 @@ mod tests {
         let send = |path: &str, millis| {
             let url = format!("http://localhost:{}/{path}", address.port()).parse().unwrap();
             external.send(
+                "orders",
                 Receiver::Callback,
                 url,
                 HeaderMap::new(),
@@ -451,6 +473,19 @@ mod tests {
         assert!(send("silent", 50).await.is_err_and(|fault| fault.retryable));
     }
 
+    #[test]
+    fn a_namespace_leaves_permits_for_others_however_many_servers_it_calls() {
+        use futures::FutureExt as _;
+        let external = External::new(Arc::default());
+        let acquire =
+            |namespace: &str, host: usize| external.acquire(namespace, &host.to_string()).now_or_never();
+        for hosts in [1, external.capacity] {
+            let held: Vec<_> =
+                (0..external.capacity).map(|number| acquire("greedy", number % hosts)).collect();
+            assert!(held.iter().any(Option::is_none) && acquire("modest", 0).is_some());
+        }
+    }
+
     #[tokio::test]
     async fn a_saturated_destination_does_not_block_others() {
         let routes = axum::Router::new().route("/", post(|| async { StatusCode::OK }));
@@ -461,7 +496,15 @@ mod tests {
         let url = |host: &str| Url::parse(&format!("http://{host}:{port}/")).unwrap();
         let send = |host: &str, millis| {
             let within = Duration::from_millis(millis);
-            external.send(Receiver::Callback, url(host), HeaderMap::new(), Vec::new(), within, 10_000)
+            external.send(
+                "orders",
+                Receiver::Callback,
+                url(host),
+                HeaderMap::new(),
+                Vec::new(),
+                within,
+                10_000,
+            )
         };
         let _all = external.permits.fill(&format!("http://localhost:{port}"));
         let rejected = send("localhost", 50).await;

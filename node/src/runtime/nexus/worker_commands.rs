@@ -10,8 +10,8 @@ use everlog_proto::api::{
     worker::v1::{CancelActivityCommand, WorkerCommand, worker_command::Type},
 };
 
-use super::{NexusDispatch, dispatch, permits::PermitPool};
-use crate::runtime::context::NodeContext;
+use super::{NexusDispatch, dispatch};
+use crate::runtime::{context::NodeContext, permits::PermitPool};
 
 const SERVICE: &str = "temporal.api.nexusservices.workerservice.v1.WorkerService";
 const OPERATION: &str = "ExecuteCommands";
@@ -27,14 +27,14 @@ pub struct WorkerCommands(PermitPool);
 
 impl Default for WorkerCommands {
     fn default() -> WorkerCommands {
-        WorkerCommands(PermitPool::new(IN_FLIGHT_MAX))
+        WorkerCommands(PermitPool::new(IN_FLIGHT_MAX, IN_FLIGHT_MAX / 4))
     }
 }
 
 impl WorkerCommands {
     /// Returns whether the commands were dispatched. Whatever the worker does with them, they are then not repeated.
     pub async fn send(&self, context: &NodeContext, namespace_id: &str, commands: &CancelCommands) -> bool {
-        let Ok(_permit) = tokio::time::timeout(TIMEOUT, self.0.acquire(namespace_id.to_owned())).await else {
+        let Ok(_permit) = tokio::time::timeout(TIMEOUT, self.0.acquire(namespace_id)).await else {
             return false;
         };
         let signer = Signer::of(&context.cluster.borrow());

@@ -19,6 +19,7 @@ use everlog_raft_store::Tables;
 
 use crate::runtime::{
     limits::NamespaceLimits,
+    router::Router,
     state_machine::{self, StateMachine},
 };
 
@@ -27,6 +28,9 @@ pub struct NodeWorld {
     pub tables: Tables,
     pub limits: Arc<NamespaceLimits>,
     pub machine: Arc<StateMachine>,
+    pub router: Router,
+    /// Divided among the shards of which this node is the leader.
+    pub pinned_bytes: usize,
 }
 
 impl StateReader for NodeWorld {
@@ -66,6 +70,10 @@ impl StateReader for NodeWorld {
 
     fn has_queue(&self, namespace_id: &str, version: &WorkerVersion, queue: &PolledQueue) -> bool {
         self.machine.deployments().read().has_queue(namespace_id, version, queue)
+    }
+
+    fn pinned_bytes_max(&self) -> usize {
+        self.pinned_bytes / self.router.shards().filter(|shard| self.router.is_leader(*shard)).count().max(1)
     }
 
     fn unreadable(&self, what: &dyn Debug, error: &dyn Debug) {

@@ -1,5 +1,7 @@
 //! Tests of a shard and its queues under backlogs that are many times their memory.
 
+mod pins;
+
 use std::{
     cell::Cell,
     collections::{BTreeMap, BTreeSet},
@@ -19,6 +21,7 @@ use crate::{
         fairness::Fairness,
         key::{RunKey, SLOTS, SLOTS_PER_BLOCK, WorkflowKey},
         limits::Limits,
+        reject::Reject,
         rows::{self, Kind, Row, Rows},
         time::{Time, proto_duration},
     },
@@ -76,6 +79,10 @@ impl StateReader for Counted {
         self.tables.standalone(run)
     }
 
+    fn pinned_bytes_max(&self) -> usize {
+        0
+    }
+
     fn ramp(&self, _: &Offer) -> f32 {
         self.ramp
     }
@@ -88,8 +95,12 @@ struct Node {
     reader: Counted,
     now: Time,
     next_id: u64,
+    /// The namespace of new ids.
+    namespace_id: &'static str,
     /// The number of tasks that the shard has started.
     started: usize,
+    /// The number of requests that it has rejected for lack of memory.
+    overloaded: usize,
 }
 
 fn workflows(queue: &str) -> QueueKey {
@@ -121,7 +132,16 @@ impl Node {
     fn on(tables: MemoryTables, now: Time, slots: u16) -> Node {
         let (shard, reader) =
             (Shard::with_memory((0..slots).collect(), MEMORY), Counted { tables, ..Counted::default() });
-        let mut node = Node { shard, queues: Queues::new(), reader, now, next_id: 0, started: 0 };
+        let mut node = Node {
+            shard,
+            queues: Queues::new(),
+            reader,
+            now,
+            next_id: 0,
+            namespace_id: NAMESPACE,
+            started: 0,
+            overloaded: 0,
+        };
         node.change_leader();
         node
     }
@@ -147,7 +167,7 @@ impl Node {
     fn new_id(&mut self) -> WorkflowKey {
         loop {
             self.next_id += 1;
-            let key = WorkflowKey::new(NAMESPACE, &self.next_id.to_string());
+            let key = WorkflowKey::new(self.namespace_id, &self.next_id.to_string());
             if key.slot() < SLOTS_PER_BLOCK {
                 return key;
             }
@@ -209,6 +229,7 @@ impl Node {
                 Output::Reply { reply: Ok(Reply::WorkflowTask(_) | Reply::ActivityTask(..)), .. } => {
                     self.started += 1
                 }
+                Output::Reply { reply: Err(Reject::Overloaded(_)), .. } => self.overloaded += 1,
                 _ => {}
             }
         }
@@ -333,6 +354,17 @@ fn more_queues_than_fit_into_memory_take_turns() {
     (0..30).for_each(|queue| drop(node.start(6, &queue.to_string(), Priority::default())));
     for queue in [0, 29, 13] {
         assert_eq!(node.take(&workflows(&queue.to_string()), 6).len(), 6);
+    }
+}
+
+#[test]
+fn the_many_queues_of_one_namespace_do_not_evict_the_backlog_of_another() {
+    let mut node = Node::new();
+    node.start(1, "q", Priority::default());
+    node.namespace_id = "greedy";
+    for queue in 0..60 {
+        node.start(1, &queue.to_string(), Priority::default());
+        assert_eq!(node.backlog(&workflows("q")), 1, "beside {queue} queues");
     }
 }
 
