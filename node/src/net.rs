@@ -1,6 +1,7 @@
 //! Listeners and their connection limits.
 
 pub(crate) mod browser;
+pub(crate) mod calls;
 pub(crate) mod connections;
 pub(crate) mod grpc;
 pub(crate) mod guard;

@@ -23,7 +23,7 @@ use crate::admin::service::Admin;
 use crate::net::{browser::Protection, grpc, http, open_files};
 use crate::server::clocks::synchronize;
 use everlog_common::clock::Clock;
-use everlog_common::config::Config;
+use everlog_common::config::{Config, Mode};
 use everlog_common::memory::MemoryBudget;
 use everlog_common::metrics::{self, HealthChecks, Metrics};
 use everlog_common::net::{Network, OsNetwork};
@@ -207,7 +207,11 @@ pub async fn run(
     let requires_tls = metrics_tls.as_ref().is_some_and(|tls| tls.is_required());
     let is_local = !config.insecure && !requires_tls && addresses.metrics.ip().is_loopback();
     let health_routes = Protection { is_local, requires_tls }.apply(health_routes);
-    let connections = metrics_port.listen(shares.metrics, &connection_metrics)?.with_tls(metrics_tls);
+    // Without authentication any caller can use the CPU, and a limit would only slow down monitoring.
+    let has_roles = config.auth.as_ref().is_some_and(|auth| auth.mode == Mode::Required);
+    let listen =
+        |port: Port, share| anyhow::Ok(port.listen(share, &connection_metrics)?.with_cpu_limit(has_roles));
+    let connections = listen(metrics_port, shares.metrics)?.with_tls(metrics_tls);
     tokio::spawn(http::serve_unguarded(connections, health_routes, closed.clone()));
 
     dir.begin_incarnation(everlog_common::random::uuid().to_string())?;
@@ -297,7 +301,7 @@ pub async fn run(
     let peer_connections = peer_port.listen(shares.peer, &connection_metrics)?.with_tls(peer_tls);
     let peer_server = tokio::spawn(grpc::serve_peers(peer_connections, peer_routes, closed.clone()));
     let age = Duration::from_secs(config.api.connection_age_seconds.into());
-    let connections = api_port.listen(shares.api, &connection_metrics)?.with_age(age).with_tls(api_tls);
+    let connections = listen(api_port, shares.api)?.with_age(age).with_tls(api_tls);
     let api_server =
         grpc::serve(connections, services.api, health.clone(), stopping.clone(), api_closed.clone());
     let api_server = tokio::spawn(api_server);
@@ -308,7 +312,7 @@ pub async fn run(
         let is_local = !config.insecure && !config.is_api_protected() && port.address().ip().is_loopback();
         let requires_tls = web_tls.as_ref().is_some_and(|tls| tls.is_required());
         let routes = Protection { is_local, requires_tls }.apply(routes);
-        let connections = port.listen(share, &connection_metrics)?.with_age(age).with_tls(web_tls.clone());
+        let connections = listen(port, share)?.with_age(age).with_tls(web_tls.clone());
         let (stopping, closed) = (stopping.clone(), api_closed.clone());
         web_servers.push(tokio::spawn(http::serve(connections, routes, stopping, closed)));
     }

@@ -16,6 +16,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use everlog_common::{
     audit,
     config::{self, Mode},
+    tenant::Tenant,
     tls::Remote,
 };
 use everlog_engine::base::{
@@ -136,7 +137,6 @@ impl Caller {
         remote: &Remote,
     ) -> Result<Caller, Status> {
         let Some(authenticator) = authenticator else {
-            remote.accept();
             return Ok(Caller::Trusted(None));
         };
         let is_enforced = authenticator.config.mode == Mode::Required;
@@ -158,9 +158,6 @@ impl Caller {
             Err(status) => event.outcome = status.message().to_owned(),
         }
         let caller = Caller::Checked { event, permissions, is_enforced, key };
-        if caller.has(|_| true) {
-            remote.accept();
-        }
         if is_enforced && requirement != Requirement::Nothing {
             caller.check(backend, Requirement::AnyRole, None)?;
         }
@@ -175,6 +172,24 @@ impl Caller {
             codec::decode(AUDIT_KIND, AUDIT_VERSION, &metadata.get_bin(AUDIT_HEADER)?.to_bytes().ok()?).ok()
         });
         Caller::Trusted(audited)
+    }
+
+    /// Returns the tenant that the caller's roles identify, or `None` if roles are not enforced.
+    pub(crate) fn tenant(&self) -> Option<Tenant> {
+        let Caller::Checked { permissions, is_enforced: true, .. } = self else { return None };
+        if permissions.iter().any(|permission| permission.allows(Role::Admin, None)) {
+            return Some(Tenant::Administrator);
+        }
+        let names: Option<Vec<&str>> = permissions.iter().map(|it| it.namespace.as_deref()).collect();
+        Some(match names {
+            None => Tenant::Unnamed,
+            Some(names) if names.is_empty() => Tenant::Unauthenticated,
+            Some(mut names) => {
+                names.sort_unstable();
+                names.dedup();
+                Tenant::Named(names.join("\0").into())
+            }
+        })
     }
 
     pub fn may_read(&self, namespace: &str) -> bool {

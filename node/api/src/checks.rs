@@ -4,6 +4,7 @@
 
 pub mod addresses;
 pub mod dynamic_config;
+pub(crate) mod footprint;
 pub(crate) mod ids;
 pub mod in_flight;
 pub mod nesting;

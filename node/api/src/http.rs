@@ -4,13 +4,19 @@
 //! response is converted back to JSON. `routes` maps paths to methods, `request` builds the message, `json` converts,
 //! and `response` writes the result. `nexus` serves the Nexus routes.
 
-use std::{convert::Infallible, sync::Arc, time::Duration};
+use std::{
+    convert::Infallible,
+    io::Read as _,
+    sync::{Arc, LazyLock},
+    time::Duration,
+};
 
 use axum::{body::Body, response::IntoResponse as _};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
 use everlog_common::{
-    limits::{FORWARDED_BYTES_MAX, REQUEST_BYTES_MAX},
+    limits::{FORWARDED_BYTES_MAX, OPEN_REQUEST_BYTES_MAX, REQUEST_BYTES_MAX},
+    tenant::Tenant,
     tls::Remote,
 };
 use everlog_proto::{
@@ -20,9 +26,9 @@ use everlog_proto::{
 };
 use flate2::read::GzDecoder;
 use futures::StreamExt as _;
-use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode, header};
+use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, header};
 use http_body_util::{BodyExt as _, LengthLimitError, Limited};
-use prost_reflect::{DynamicMessage, Value};
+use prost_reflect::{DynamicMessage, FieldDescriptor, Value};
 use routes::{Found, ROUTES, Route};
 use tokio::{sync::mpsc, time::timeout};
 use tokio_stream::wrappers::ReceiverStream;
@@ -31,7 +37,11 @@ use tonic::Status;
 use crate::{
     auth::{Caller, Requirement},
     call,
-    checks::{addresses, version::SERVER_VERSION},
+    checks::{
+        addresses,
+        in_flight::{Receiving, Reservation},
+        version::SERVER_VERSION,
+    },
     grpc::service,
     shared::Shared,
 };
@@ -60,6 +70,9 @@ const CLIENT_NAME: &str = "temporal-server-http";
 const CALL_HEADER_PREFIX: &str = "grpc-metadata-";
 /// Headers that become gRPC metadata without needing the prefix.
 const CALL_HEADERS: [&str; 3] = ["authorization", "client-name", "client-version"];
+
+static OPENAPI_V2: LazyLock<Vec<u8>> = LazyLock::new(|| unpack(OPENAPI_V2_JSON_GZ));
+static OPENAPI_V3: LazyLock<Vec<u8>> = LazyLock::new(|| unpack(OPENAPI_V3_YAML_GZ));
 
 /// The HTTP API of one node. Cheap to clone.
 #[derive(Clone)]
@@ -102,10 +115,10 @@ impl Http {
                 response::rejection(&Status::permission_denied("Host not allowed"), Style::PLAIN)
             }
             (&Method::GET, "/swagger.json" | "/api/v1/swagger.json") => {
-                document(OPENAPI_V2_JSON_GZ, "application/vnd.oai.openapi+json;version=2.0")
+                document(&OPENAPI_V2, "application/vnd.oai.openapi+json;version=2.0")
             }
             (&Method::GET, "/openapi.yaml" | "/api/v1/openapi.yaml") => {
-                document(OPENAPI_V3_YAML_GZ, "application/vnd.oai.openapi;version=3.0")
+                document(&OPENAPI_V3, "application/vnd.oai.openapi;version=3.0")
             }
             _ => {
                 let style = Style::negotiate(request.headers(), request.uri().query().unwrap_or_default());
@@ -155,6 +168,8 @@ impl Http {
         headers: &HeaderMap,
         style: Style,
     ) -> Result<Response<Body>, Status> {
+        // Authenticate before parsing the query.
+        service::caller(&self.shared, &route.path, headers, &self.remote).await?;
         let message = request::message(route, values, query, "", style.reads_shorthand)?.encode_to_vec();
         let pages = service::stream::pages(self.shared, self.remote, headers, message.into()).await?;
         let lines = pages.map(move |page| {
@@ -253,19 +268,28 @@ impl Http {
         }
         let (head, body) = request.into_parts();
         let caller = service::caller(&self.shared, &route.path, headers, &self.remote).await?;
+        let is_namespace =
+            |fields: &[FieldDescriptor]| matches!(fields, [field] if field.name() == "namespace");
+        let namespace = route.variables().zip(values).find(|(fields, _)| is_namespace(fields));
+        let namespace = namespace.and_then(|(_, value)| unescape(value)).unwrap_or_default();
+        let tenant = self.shared.tenant(&caller, Some(&self.remote), &namespace)?;
+        let query = head.uri.query().unwrap_or_default().to_owned();
+        if tenant == Tenant::Unauthenticated && query.len() > OPEN_REQUEST_BYTES_MAX {
+            return Err(Status::invalid_argument("the query is too long for a request without a credential"));
+        }
+        let mut reservation = self.shared.in_flight.begin(tenant.clone());
         let body = match route.body {
             routes::Body::None => Bytes::new(),
-            _ => read(body).await?,
+            _ => read(body, &mut reservation).await?,
         };
-        let mut reservation = self.shared.in_flight.begin();
-        reservation.add(body.len())?;
-        let (bytes, query) = (body.len(), head.uri.query().unwrap_or_default().to_owned());
+        let bytes = body.len() + query.len();
         let values: Vec<String> = values.iter().map(|&value| value.to_owned()).collect();
         let parse = move || {
             let values: Vec<&str> = values.iter().map(String::as_str).collect();
             encoded(route, &values, &query, &body, style)
         };
-        let message = self.shared.large_requests.parse(bytes, parse).await?;
+        let message = self.shared.large_requests.parse(&tenant, bytes, parse).await?;
+        drop(reservation);
         if message.len() > FORWARDED_BYTES_MAX {
             // The body was within its limit, but shorthand payloads grow when they are encoded.
             let size = message.len();
@@ -292,12 +316,19 @@ fn encoded(
     Ok(request::message(route, values, query, text, style.reads_shorthand)?.encode_to_vec())
 }
 
-/// Reads a whole request body, within the size limit and the timeout.
-async fn read(body: Body) -> Result<Bytes, Status> {
-    let collected = timeout(BODY_WAIT_MAX, Limited::new(body, REQUEST_BYTES_MAX).collect()).await;
+/// Reads a whole request body, within the size limit and the timeout, reserving the bytes that arrive.
+async fn read(body: Body, reservation: &mut Reservation) -> Result<Bytes, Status> {
+    let (mut body, mut receiving) = (Limited::new(body, REQUEST_BYTES_MAX), Receiving::new());
+    let collecting = async {
+        while let Some(frame) = body.frame().await {
+            receiving.push(&frame?.into_data().unwrap_or_default(), reservation);
+        }
+        Ok::<_, tower::BoxError>(())
+    };
+    let collected = timeout(BODY_WAIT_MAX, collecting).await;
     let collected = collected.map_err(|_| Status::deadline_exceeded("timed out reading the request body"))?;
     match collected {
-        Ok(body) => Ok(body.to_bytes()),
+        Ok(()) => receiving.finish(),
         Err(error) if error.is::<LengthLimitError>() => {
             Err(Status::invalid_argument("http: request body too large"))
         }
@@ -321,14 +352,15 @@ fn call_headers(headers: &HeaderMap) -> HeaderMap {
     translated
 }
 
-/// Serves a document that is embedded in compressed form.
-fn document(packed: &[u8], content_type: &'static str) -> Response<Body> {
+/// Decompresses a document that is embedded in the binary.
+fn unpack(packed: &[u8]) -> Vec<u8> {
     let mut text = Vec::new();
-    let read = std::io::Read::read_to_end(&mut GzDecoder::new(packed), &mut text);
+    GzDecoder::new(packed).read_to_end(&mut text).expect("the build script writes valid gzip");
+    text
+}
+
+fn document(text: &'static [u8], content_type: &'static str) -> Response<Body> {
     let mut response = Response::new(Body::from(text));
-    if read.is_err() {
-        *response.status_mut() = StatusCode::INTERNAL_SERVER_ERROR;
-    }
     response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(content_type));
     response
 }

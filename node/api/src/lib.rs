@@ -40,7 +40,7 @@ use axum::{
     middleware::{self, Next},
     response::{IntoResponse as _, Response},
 };
-use everlog_common::{audit, limits::OPEN_REQUEST_BYTES_MAX, tls::Remote};
+use everlog_common::{audit, limits::OPEN_REQUEST_BYTES_MAX, tenant::CallBudgets, tls::Remote};
 use everlog_engine::base::access::Role;
 use everlog_proto::PUBLIC_DESCRIPTORS;
 use tonic::{Status, codec::CompressionEncoding, server::NamedService, service::Routes};
@@ -77,6 +77,7 @@ impl Frontend {
     ) -> Frontend {
         Frontend {
             shared: Arc::new(Shared {
+                calls: CallBudgets::new(backend.node.request_bytes_max()),
                 in_flight: InFlightBytes::new(backend.node.request_bytes_max()),
                 pages: PageBuffers::new(backend.node.request_bytes_max()),
                 backend,

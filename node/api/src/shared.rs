@@ -2,9 +2,12 @@
 
 use std::{sync::Arc, time::Duration};
 
-use everlog_common::tls::Remote;
+use everlog_common::{
+    tenant::{CallBudgets, Tenant},
+    tls::Remote,
+};
 use everlog_engine::{
-    base::{codec::Proto, reject::Reject, time::proto_duration},
+    base::{access::Role, codec::Proto, reject::Reject, time::proto_duration},
     cluster::{Cluster, Namespace, Request},
 };
 use everlog_proto::api::workflowservice::v1::RegisterNamespaceRequest;
@@ -47,6 +50,7 @@ pub struct Shared {
     pub rates: RateLimits,
     pub quotas: Arc<Quotas>,
     pub authenticator: Option<Authenticator>,
+    pub calls: CallBudgets,
     pub in_flight: InFlightBytes,
     pub large_requests: LargeRequestLimiter,
     pub pages: PageBuffers,
@@ -62,7 +66,7 @@ impl Shared {
         self.backend.metadata.state()
     }
 
-    /// Identifies the caller of a request; see [`Caller::authenticate`].
+    /// Identifies the caller of a request (see [`Caller::authenticate`]), and charges the call and its connection.
     pub async fn authenticate(
         &self,
         operation: &str,
@@ -70,7 +74,7 @@ impl Shared {
         headers: &HeaderMap,
         remote: &Remote,
     ) -> Result<Caller, Status> {
-        Caller::authenticate(
+        let caller = Caller::authenticate(
             self.authenticator.as_ref(),
             &self.backend,
             operation,
@@ -78,7 +82,40 @@ impl Shared {
             headers,
             remote,
         )
-        .await
+        .await?;
+        // A stream is authenticated again for each page.
+        if remote.account.tenant().is_none() {
+            let tenant = caller.tenant();
+            if tenant != Some(Tenant::Unauthenticated) {
+                // Without roles, connections have no tenant, and the method identifies an administrator.
+                remote.slot.accept(tenant.as_ref().unwrap_or(&Tenant::Administrator))?;
+                let is_admin = requirement == Requirement::Role(Role::Admin);
+                let by_method = if is_admin { Tenant::Administrator } else { Tenant::Unnamed };
+                remote.account.charge(&tenant.unwrap_or(by_method), &self.calls)?;
+            }
+        }
+        Ok(caller)
+    }
+
+    /// Returns the tenant of a call, and moves its charges there. That is `namespace`, if the caller has a role in it.
+    /// `namespace` is empty while it is unknown, and `client` is `None` for a forwarded call.
+    pub(crate) fn tenant(
+        &self,
+        caller: &Caller,
+        client: Option<&Remote>,
+        namespace: &str,
+    ) -> Result<Tenant, Status> {
+        let charged = client.and_then(|client| client.account.tenant());
+        let tenant = charged.or_else(|| caller.tenant()).unwrap_or(Tenant::Unnamed);
+        let stays = tenant == Tenant::Administrator || namespace.is_empty() || !caller.may_read(namespace);
+        if stays || self.cluster().namespace(namespace).is_err() {
+            return Ok(tenant);
+        }
+        let tenant = Tenant::Named(namespace.into());
+        if let Some(client) = client {
+            client.account.charge(&tenant, &self.calls)?;
+        }
+        Ok(tenant)
     }
 
     /// Runs `wait`, unless the caller loses `requirement` in `namespace` first.

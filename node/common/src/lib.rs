@@ -13,6 +13,7 @@ pub mod metrics;
 pub mod net;
 pub mod random;
 pub mod status;
+pub mod tenant;
 pub mod time_skipping;
 pub mod time_slice;
 pub mod tls;

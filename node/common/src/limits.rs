@@ -7,7 +7,7 @@ pub use everlog_engine::shard::ENTRY_BYTES_MAX;
 use everlog_engine::shard::{ENTRY_BYTES_FULL, REQUEST_RECORDS_BYTES_MAX};
 use everlog_raft_store::RECORD_BYTES_MAX;
 
-/// Maximum size of a request to the health service, which needs no authentication, or to reflection.
+/// Maximum size of an unauthenticated request, and of any to the health service or to reflection.
 pub const OPEN_REQUEST_BYTES_MAX: usize = 4_096;
 /// Maximum size of a client's message, before and after decompression.
 pub const REQUEST_BYTES_MAX: usize = 4 << 20;

@@ -21,11 +21,12 @@ use rustls::{
     pki_types::{CertificateDer, PrivateKeyDer, ServerName, pem::PemObject as _},
     server::WebPkiClientVerifier,
 };
-use tokio::{sync::Notify, time::Instant};
+use tokio::time::Instant;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use crate::config::{self, Mode, PEER_NAME};
 use crate::net::{Socket, Stream};
+use crate::tenant::{Account, Slot};
 
 /// The first byte of a TLS connection (RFC 8446, 5.1).
 pub const HANDSHAKE: u8 = 22;
@@ -42,18 +43,14 @@ pub struct Remote {
     pub names: Arc<[String]>,
     /// Can be upgraded until the connection closes, or starts a graceful shutdown.
     pub connection: std::sync::Weak<()>,
-    /// Notified by [`Remote::accept`].
-    pub accepted: Arc<Notify>,
+    pub slot: Arc<Slot>,
+    /// The account of the request that carries this.
+    pub account: Arc<Account>,
 }
 
 impl Remote {
     pub fn of(extensions: &http::Extensions) -> Remote {
         extensions.get().cloned().unwrap_or_default()
-    }
-
-    /// Marks the connection as authenticated. Until then the port may evict it.
-    pub fn accept(&self) {
-        self.accepted.notify_one();
     }
 
     pub fn address_text(&self) -> String {

@@ -26,7 +26,7 @@ use std::{
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use http::{Request, Response, Version};
+use http::{Request, Response};
 use hyper::{
     body::{Body, Incoming},
     service::service_fn,
@@ -45,8 +45,8 @@ use tokio::{
     time::{Instant, sleep, timeout},
 };
 
-use super::guard::ConnectionPermits;
-use super::unauthenticated::{Metered, Unauthenticated};
+use super::guard::WatchPermits;
+use super::unauthenticated::{Metered, Unauthenticated, Usage};
 use everlog_common::metrics::Metrics;
 use everlog_common::net::{Listener, Socket, Stream};
 use everlog_common::tls::{self, Remote, Tls};
@@ -98,7 +98,7 @@ struct Slots {
     rejections: Arc<Semaphore>,
     /// Connections whose preamble has not arrived yet, in order of arrival.
     pending_connections: Mutex<BTreeMap<u64, Pending>>,
-    unauthenticated: Unauthenticated,
+    unauthenticated: Arc<Unauthenticated>,
     /// A single permit, held for one poll of one handshake.
     handshake_permit: Semaphore,
     rejected: Counter,
@@ -166,7 +166,7 @@ impl Connections {
             free: Arc::new(Semaphore::new(max)),
             rejections: Arc::new(Semaphore::new(REJECTIONS_MAX)),
             pending_connections: Mutex::default(),
-            unauthenticated: Unauthenticated::new(max),
+            unauthenticated: Arc::new(Unauthenticated::new(max)),
             handshake_permit: Semaphore::new(1),
             rejected: connection_metrics.rejected.get_or_create(&PortLabel { port }).clone(),
             full_log: LogLimiter::default(),
@@ -180,6 +180,12 @@ impl Connections {
 
     pub(crate) fn with_tls(self, tls: Option<Arc<Tls>>) -> Self {
         Self { tls, ..self }
+    }
+
+    /// Sets whether the CPU time of unauthenticated connections is limited.
+    pub(crate) fn with_cpu_limit(self, is_limited: bool) -> Self {
+        self.slots.unauthenticated.limit_cpu(is_limited);
+        self
     }
 
     /// Sets the approximate maximum age of a connection, after which it is closed gracefully. Zero means no limit.
@@ -233,7 +239,8 @@ impl Connections {
                     tokio::spawn(async move {
                         let reject = async {
                             if let Ok((stream, remote)) = rejecting.handshake(socket, from).await {
-                                rejecting.run(Metered::new(stream), remote, from).await;
+                                let (stream, usage) = rejecting.meter(stream);
+                                rejecting.run(stream, usage, remote, from).await;
                             }
                         };
                         let _ = timeout(REJECTION_TIMEOUT, reject).await;
@@ -272,15 +279,10 @@ where
         // `None` if the connection has just been evicted.
         let slot = self.slots.pending_connections().remove(&number);
         if let (Some((stream, remote)), Some(Pending { slot, .. })) = (established, slot) {
-            let (slots, accepted) = (self.slots.clone(), remote.accepted.clone());
-            let stream = Metered::new(stream);
-            let allowance = stream.allowance();
-            // Boxed, so that pending connections do not pay for this large future.
-            let running = Box::pin(self.run(stream, remote, from));
-            tokio::select! {
-                () = running => {}
-                () = slots.unauthenticated.evicted(&allowance, &accepted) => {}
-            }
+            let (stream, usage) = self.meter(stream);
+            // Boxed, so that pending connections do not pay for these large futures.
+            let running = Box::pin(self.run(stream, usage.clone(), remote, from));
+            Box::pin(usage.run(running)).await;
             drop(slot);
         }
     }
@@ -319,18 +321,19 @@ where
         ))
     }
 
-    async fn run(self, socket: Metered, remote: Remote, from: SocketAddr) {
+    fn meter(&self, stream: Box<dyn Stream>) -> (Metered, Arc<Usage>) {
+        self.slots.unauthenticated.meter(stream, !self.http.is_http1_available())
+    }
+
+    async fn run(self, socket: Metered, usage: Arc<Usage>, remote: Remote, from: SocketAddr) {
         let Self { http, handler, slots, mut stop, age, .. } = self;
         let alive = Arc::new(());
-        let remote = Remote { connection: Arc::downgrade(&alive), ..remote };
-        let (calls, allowance) = (ConnectionPermits::default(), socket.allowance());
+        let remote = Remote { connection: Arc::downgrade(&alive), slot: usage.slot.clone(), ..remote };
+        let watches = WatchPermits::default();
         let handler = move |mut request: Request<Incoming>| {
-            // HTTP/1 has one request in flight at a time, so the previous one no longer uses memory.
-            if request.version() < Version::HTTP_2 {
-                allowance.renew();
-            }
+            request.extensions_mut().insert(usage.clone());
             request.extensions_mut().insert(remote.clone());
-            request.extensions_mut().insert(calls.clone());
+            request.extensions_mut().insert(watches.clone());
             handler(request)
         };
         // Jitter, so that clients that connected together do not reconnect together.
@@ -483,6 +486,7 @@ mod tests {
     use tokio::net::{TcpListener, TcpStream};
 
     use super::*;
+    use crate::net::calls::{self, Charged};
 
     const REQUEST: &[u8] = b"GET / HTTP/1.1\r\nhost: x\r\n\r\n";
 
@@ -493,8 +497,11 @@ mod tests {
         let connections =
             Connections::new("test", Box::new(listener), max, &ConnectionMetrics::new(&Metrics::new()));
         let (stop, stopped) = watch::channel(false);
-        let handler = |_| ready(Ok(Response::new(Body::from("hello"))));
-        tokio::spawn(connections.serve(http, handler, || Response::new(Body::from("full")), stopped));
+        fn text(text: &str) -> Response<Body> {
+            Response::new(Body::from(text.to_owned()))
+        }
+        let handler = |request: Request<Incoming>| calls::serve(request, text, |_| ready(Ok(text("hello"))));
+        tokio::spawn(connections.serve(http, handler, || text("full").map(Charged::free), stopped));
         (address, stop)
     }
 

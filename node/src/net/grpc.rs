@@ -13,9 +13,10 @@ use tonic::service::Routes;
 use tonic_health::ServingStatus;
 use tower::{Layer as _, Service as _};
 
+use super::calls::{self, Charged};
 use super::connections::Connections;
 use super::guard::Guard;
-use everlog_common::{limits::OPEN_REQUEST_BYTES_MAX, metrics::HealthChecks, tls::Remote};
+use everlog_common::{limits::OPEN_REQUEST_BYTES_MAX, metrics::HealthChecks, tenant::Tenant, tls::Remote};
 use everlog_raft::transport::{
     CLUSTER_ID, CONNECTION_WINDOW_BYTES, FORWARDED, FROM, HEADERS_BYTES_MAX, STREAM_WINDOW_BYTES, TARGET,
 };
@@ -62,7 +63,11 @@ pub(crate) fn grpc(keepalive_interval: Duration, keepalive_timeout: Duration) ->
 
 /// The response to a client beyond the port's connection limit.
 pub(crate) fn full() -> http::Response<tonic::body::Body> {
-    Status::unavailable("this node is at its connection limit, try another one").into_http()
+    unavailable("this node is at its connection limit, try another one")
+}
+
+fn unavailable(why: &str) -> http::Response<tonic::body::Body> {
+    Status::unavailable(why).into_http()
 }
 
 /// Serves the public API and the health service until `stop` becomes true. Calls in flight are cancelled a grace period
@@ -80,22 +85,29 @@ pub(crate) async fn serve(
         service.accept_compressed(CompressionEncoding::Gzip).send_compressed(CompressionEncoding::Gzip);
     let routes = api.add_service(service.max_decoding_message_size(OPEN_REQUEST_BYTES_MAX));
     let reporting = tokio::spawn(async move {
+        let mut reported = None;
         loop {
             let status = if health.ready().0 { ServingStatus::Serving } else { ServingStatus::NotServing };
-            for name in HEALTH_SERVICES {
-                reporter.set_service_status(name, status).await;
+            // Each report is sent to every `Watch` stream.
+            if reported.replace(status) != Some(status) {
+                for name in HEALTH_SERVICES {
+                    reporter.set_service_status(name, status).await;
+                }
             }
             tokio::time::sleep(HEALTH_INTERVAL).await;
         }
     });
     let service = StripPeerHeaders.layer(Guard::new(stopping).layer(routes.prepare()));
-    let handler = move |request: http::Request<_>| service.clone().call(request.map(tonic::body::Body::new));
+    let handler = move |request: http::Request<_>| {
+        let mut service = service.clone();
+        calls::serve(request.map(tonic::body::Body::new), unavailable, move |request| service.call(request))
+    };
     let mut http = grpc(KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT);
     http.http2()
         .max_concurrent_streams(CONNECTION_CALLS_MAX)
         .max_pending_accept_reset_streams(PENDING_RESETS_MAX)
         .max_local_error_reset_streams(LATE_FRAMES_MAX);
-    connections.serve(http, handler, full, stop).await;
+    connections.serve(http, handler, || full().map(Charged::free), stop).await;
     reporting.abort();
 }
 
@@ -111,7 +123,10 @@ pub(crate) async fn serve_peers(connections: Connections, routes: Routes, stop: 
     let routes = routes.prepare();
     let handler = move |request: http::Request<_>| {
         // The TLS handshake has already authenticated the caller.
-        request.extensions().get().into_iter().for_each(Remote::accept);
+        if let Some(remote) = request.extensions().get::<Remote>() {
+            // If the port is full, the next call tries again.
+            let _ = remote.slot.accept(&Tenant::Administrator);
+        }
         routes.clone().call(request.map(tonic::body::Body::new))
     };
     connections.serve(http, handler, full, stop).await;

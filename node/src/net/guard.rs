@@ -1,4 +1,4 @@
-//! Middleware of the gRPC port: admission control, graceful shutdown, and panic isolation. Every call gets a response.
+//! Middleware of the gRPC port: maximums, graceful shutdown, and panic isolation. Every call gets a response.
 //!
 //! A long poll waits for up to a minute, here or on the node that owns its queue. On shutdown it gets an empty
 //! response, as if it had timed out, and the worker polls another node. Any other call that is still in flight after a
@@ -7,9 +7,6 @@
 //!
 //! A panic in a handler fails only that call, with INTERNAL. Shards and Raft groups run in other tasks, and a panic
 //! there stops the node.
-//!
-//! Metadata stays in memory while its call is in flight, so its total size is limited. So is the number of calls: each
-//! connection has reserved permits, and all connections share a pool for more.
 
 use std::{
     convert::Infallible,
@@ -21,14 +18,13 @@ use std::{
 };
 
 use bytes::Bytes;
-use everlog_proto::api::enums::v1::{ResourceExhaustedCause, ResourceExhaustedScope};
 use futures::{FutureExt as _, future::BoxFuture};
 use http::{HeaderMap, HeaderValue};
 use http_body_util::{BodyExt as _, Full};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tonic::{Status, body::Body};
 
-use everlog_common::{status::exhausted, wait_until_set};
+use everlog_common::{tenant::too_many, wait_until_set};
 
 /// Grace period for long polls. Local queues complete their own polls first, since they know which tasks were just
 /// dispatched.
@@ -39,16 +35,10 @@ const CALL_GRACE_PERIOD: Duration = Duration::from_secs(1);
 const METADATA_BYTES_MAX: usize = 4 << 20;
 /// Per-field overhead in addition to name and value (RFC 9113, 6.5.2), since empty fields use memory too.
 const FIELD_OVERHEAD_BYTES: usize = 32;
-/// Calls with more metadata than this count against [`METADATA_BYTES_TOTAL_MAX`].
-const METADATA_BYTES_SMALL: usize = 16 << 10;
-const METADATA_BYTES_TOTAL_MAX: usize = 256 << 20;
 
-/// Concurrent calls that are reserved for each connection.
-const RESERVED_CALLS_MAX: usize = 200;
-/// Additional concurrent calls, shared by all connections.
-const SHARED_CALLS_MAX: usize = 100_000;
-/// This service needs no authentication, so it cannot use the shared permits.
-const HEALTH_SERVICE: &str = "/grpc.health.";
+/// Maximum number of health watches on a connection. They need no credential and never end.
+const WATCHES_MAX: usize = 200;
+const WATCH: &str = "/grpc.health.v1.Health/Watch";
 
 /// Long-poll methods, for which an empty response means that there is no task.
 const POLLS: [&str; 3] = ["PollWorkflowTaskQueue", "PollActivityTaskQueue", "PollNexusTaskQueue"];
@@ -57,35 +47,21 @@ const POLLS: [&str; 3] = ["PollWorkflowTaskQueue", "PollActivityTaskQueue", "Pol
 #[derive(Clone, Debug)]
 pub(crate) struct Guard {
     stopping: watch::Receiver<bool>,
-    headers: MetadataBudget,
-    shared_calls: Arc<Semaphore>,
 }
 
-/// The reserved call permits of one connection, attached to each of its requests.
+/// The permits of one connection for health watches, attached to each of its requests.
 #[derive(Clone, Debug)]
-pub(crate) struct ConnectionPermits(Arc<Semaphore>);
+pub(crate) struct WatchPermits(Arc<Semaphore>);
 
-impl Default for ConnectionPermits {
+impl Default for WatchPermits {
     fn default() -> Self {
-        Self(Arc::new(Semaphore::new(RESERVED_CALLS_MAX)))
+        Self(Arc::new(Semaphore::new(WATCHES_MAX)))
     }
 }
 
 impl Guard {
     pub(crate) fn new(stopping: watch::Receiver<bool>) -> Self {
-        Self {
-            stopping,
-            headers: MetadataBudget::default(),
-            shared_calls: Arc::new(Semaphore::new(SHARED_CALLS_MAX)),
-        }
-    }
-
-    fn acquire_permit<B>(&self, request: &http::Request<B>) -> Result<OwnedSemaphorePermit, Status> {
-        let reserved = request.extensions().get::<ConnectionPermits>().map(|reserved| &reserved.0);
-        let shared = (!request.uri().path().starts_with(HEALTH_SERVICE)).then_some(&self.shared_calls);
-        let permit =
-            reserved.into_iter().chain(shared).find_map(|budget| budget.clone().try_acquire_owned().ok());
-        permit.ok_or_else(|| too_many("too many calls are in flight on this node"))
+        Self { stopping }
     }
 }
 
@@ -95,35 +71,17 @@ pub(crate) struct GuardedService<S> {
     guard: Guard,
 }
 
-/// The memory budget for the metadata of large calls.
-#[derive(Clone, Debug)]
-pub(crate) struct MetadataBudget(Arc<Semaphore>);
-
-impl Default for MetadataBudget {
-    fn default() -> Self {
-        Self(Arc::new(Semaphore::new(METADATA_BYTES_TOTAL_MAX)))
+/// Checks the size of a call's metadata. Returns the permit of a health watch.
+fn admit<B>(request: &http::Request<B>) -> Result<Option<OwnedSemaphorePermit>, Status> {
+    let fields = request.headers().iter().map(|(name, value)| name.as_str().len() + value.len());
+    let bytes = fields.sum::<usize>() + request.headers().len() * FIELD_OVERHEAD_BYTES;
+    if bytes > METADATA_BYTES_MAX {
+        return Err(Status::resource_exhausted(format!(
+            "the call has {bytes} bytes of metadata, more than the limit of {METADATA_BYTES_MAX}"
+        )));
     }
-}
-
-impl MetadataBudget {
-    /// Admits or rejects a call by its metadata size. The permit must be held while the call is in flight.
-    pub(crate) fn admit(&self, headers: &HeaderMap) -> Result<Option<OwnedSemaphorePermit>, Status> {
-        let fields = headers.iter().map(|(name, value)| name.as_str().len() + value.len());
-        let bytes = fields.sum::<usize>() + headers.len() * FIELD_OVERHEAD_BYTES;
-        if bytes <= METADATA_BYTES_SMALL {
-            return Ok(None);
-        }
-        let bytes = match u32::try_from(bytes) {
-            Ok(small) if bytes <= METADATA_BYTES_MAX => small,
-            _ => {
-                return Err(Status::resource_exhausted(format!(
-                    "the call has {bytes} bytes of metadata, more than the limit of {METADATA_BYTES_MAX}"
-                )));
-            }
-        };
-        let budget = self.0.clone().try_acquire_many_owned(bytes);
-        budget.map(Some).map_err(|_| too_many("too many calls with large metadata are in flight"))
-    }
+    let watches = request.extensions().get::<WatchPermits>().filter(|_| request.uri().path() == WATCH);
+    watches.map(|it| it.0.clone().try_acquire_owned().map_err(|_| too_many("health watches"))).transpose()
 }
 
 impl<S> tower::Layer<S> for Guard {
@@ -149,19 +107,15 @@ where
 
     fn call(&mut self, request: http::Request<B>) -> Self::Future {
         let is_poll = request.uri().path().rsplit('/').next().is_some_and(|method| POLLS.contains(&method));
-        let (budget, permit) =
-            match (self.guard.headers.admit(request.headers()), self.guard.acquire_permit(&request)) {
-                (Ok(budget), Ok(permit)) => (budget, permit),
-                (Err(why), _) | (_, Err(why)) => {
-                    return Box::pin(ready(Ok(why.into_http())));
-                }
-            };
+        let permit = match admit(&request) {
+            Ok(permit) => permit,
+            Err(why) => return Box::pin(ready(Ok(why.into_http()))),
+        };
         let mut stopping = self.guard.stopping.clone();
         // A poll that arrives during shutdown gets an error; after an empty response it would return immediately.
         let is_late = *stopping.borrow();
         let response = AssertUnwindSafe(self.inner.call(request)).catch_unwind();
         Box::pin(async move {
-            let _budget = budget;
             let grace_expired = async {
                 wait_until_set(&mut stopping).await;
                 tokio::time::sleep(if is_poll { POLL_GRACE_PERIOD } else { CALL_GRACE_PERIOD }).await;
@@ -178,16 +132,12 @@ where
 }
 
 /// Holds the permit until the response body, which may be a stream, is dropped.
-fn holding(body: Body, permit: OwnedSemaphorePermit) -> Body {
+fn holding(body: Body, permit: Option<OwnedSemaphorePermit>) -> Body {
+    let Some(permit) = permit else { return body };
     Body::new(body.map_err(move |status| {
         let _ = &permit;
         status
     }))
-}
-
-/// The error details let clients distinguish an overloaded node, which is retryable, from an oversized call.
-fn too_many(why: &str) -> Status {
-    exhausted(why, ResourceExhaustedCause::ConcurrentLimit, ResourceExhaustedScope::System)
 }
 
 fn stopped() -> http::Response<Body> {
@@ -211,14 +161,11 @@ fn empty() -> http::Response<Body> {
 
 #[cfg(test)]
 mod tests {
-    use everlog_proto::api::{
-        errordetails::v1::ResourceExhaustedFailure, workflowservice::v1::PollWorkflowTaskQueueResponse,
-    };
+    use everlog_proto::api::workflowservice::v1::PollWorkflowTaskQueueResponse;
     use prost::Message as _;
     use tower::{Layer as _, Service as _};
 
     use super::*;
-    use everlog_common::status::RpcStatus;
 
     /// Calls a service that never responds, and starts the shutdown before or during the call.
     async fn call(path: &str, stop_before: bool) -> http::Response<Body> {
@@ -255,71 +202,13 @@ mod tests {
     }
 
     #[test]
-    fn total_metadata_is_limited() {
-        let with = |bytes: usize| {
-            let mut headers = HeaderMap::new();
-            headers.insert("x", "x".repeat(bytes - 1 - FIELD_OVERHEAD_BYTES).parse().expect("a value"));
-            headers
-        };
-        let budget = MetadataBudget::default();
-        assert!(budget.admit(&with(METADATA_BYTES_MAX + 1)).is_err());
-        let largest = with(METADATA_BYTES_MAX);
-        let held: Vec<_> = std::iter::from_fn(|| budget.admit(&largest).ok()).collect();
-        assert_eq!(held.len(), METADATA_BYTES_TOTAL_MAX / METADATA_BYTES_MAX);
-        assert!(budget.admit(&with(METADATA_BYTES_SMALL)).is_ok(), "small calls are still admitted");
-        drop(held);
-        assert!(budget.admit(&largest).is_ok());
-    }
-
-    #[tokio::test]
-    async fn a_busy_connection_leaves_others_their_reserved_permits() {
-        let (_stop, stopping) = watch::channel(false);
-        let handler = tower::service_fn(|_: http::Request<Body>| ready(Ok(empty())));
-        let guard = Guard { shared_calls: Arc::new(Semaphore::new(10)), ..Guard::new(stopping) };
-        let mut service = guard.layer(handler);
-        let mut call = |reserved: &ConnectionPermits| {
-            let request = http::Request::builder().extension(reserved.clone()).body(Body::empty());
-            let response = service.call(request.expect("a request")).now_or_never()?.ok();
-            response.filter(|response| !response.headers().contains_key(Status::GRPC_STATUS))
-        };
-        let (greedy, other) = (ConnectionPermits::default(), ConnectionPermits::default());
-        let unread: Vec<_> = std::iter::from_fn(|| call(&greedy)).take(1_000).collect();
-        assert_eq!(unread.len(), RESERVED_CALLS_MAX + 10);
-        assert!(call(&other).is_some());
-        drop(unread);
-        assert!(call(&greedy).is_some());
-    }
-
-    #[test]
-    fn health_checks_cannot_use_shared_permits() {
-        let (guard, reserved) = (Guard::new(watch::channel(false).1), ConnectionPermits::default());
-        let request =
-            http::Request::builder().uri("/grpc.health.v1.Health/Watch").extension(reserved).body(());
-        let request = request.expect("a request");
-        let permits: Vec<_> = std::iter::from_fn(|| guard.acquire_permit(&request).ok()).collect();
-        assert_eq!(permits.len(), RESERVED_CALLS_MAX);
-    }
-
-    #[tokio::test]
-    async fn a_busy_node_names_cause_and_scope() {
-        let (_stop, stopping) = watch::channel(false);
-        let full = || Arc::new(Semaphore::new(0));
-        let guard = Guard::new(stopping);
-        for guard in [
-            Guard { shared_calls: full(), ..guard.clone() },
-            Guard { headers: MetadataBudget(full()), ..guard },
-        ] {
-            let handler = tower::service_fn(|_: http::Request<Body>| ready(Ok(empty())));
-            let request = http::Request::builder().header("x", "x".repeat(METADATA_BYTES_SMALL));
-            let request = request.body(Body::empty()).expect("a request");
-            let response = guard.layer(handler).call(request).await.expect("a response");
-            let status = Status::from_header_map(response.headers()).expect("a status");
-            assert_eq!(status.code(), tonic::Code::ResourceExhausted);
-            let details = RpcStatus::decode(status.details()).expect("a status").details;
-            let failure = ResourceExhaustedFailure::decode(details[0].value.as_slice()).expect("a detail");
-            assert_eq!(failure.cause(), ResourceExhaustedCause::ConcurrentLimit);
-            assert_eq!(failure.scope(), ResourceExhaustedScope::System);
-        }
+    fn health_watches_are_limited_without_blocking_checks() {
+        let permits = WatchPermits::default();
+        let call =
+            |path| admit(&http::Request::post(path).extension(permits.clone()).body(()).expect("a request"));
+        let watches: Vec<_> = std::iter::from_fn(|| call(WATCH).ok()).take(1_000).collect();
+        assert_eq!(watches.len(), WATCHES_MAX);
+        assert!(call("/grpc.health.v1.Health/Check").is_ok());
     }
 
     #[tokio::test]

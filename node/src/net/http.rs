@@ -20,7 +20,10 @@ use hyper_util::{
 use tokio::sync::watch;
 use tower::Service as _;
 
-use super::{connections::Connections, guard::MetadataBudget};
+use super::{
+    calls::{self, Charged},
+    connections::Connections,
+};
 use everlog_common::wait_until_set;
 
 /// Grace period on shutdown. A request that is still waiting then fails, so that the client retries elsewhere.
@@ -35,7 +38,6 @@ const HEADER_BYTES_MAX: usize = (1 << 20) + 4_096;
 #[derive(Clone, Debug)]
 struct Guard {
     stopping: watch::Receiver<bool>,
-    headers: MetadataBudget,
 }
 
 /// Serves until `stop` becomes true. Requests in flight are cancelled a grace period after `stopping` becomes true.
@@ -45,10 +47,7 @@ pub(crate) async fn serve(
     stopping: watch::Receiver<bool>,
     stop: watch::Receiver<bool>,
 ) {
-    let routes = routes.layer(middleware::from_fn_with_state(
-        Guard { stopping, headers: MetadataBudget::default() },
-        guard_request,
-    ));
+    let routes = routes.layer(middleware::from_fn_with_state(Guard { stopping }, guard_request));
     serve_unguarded(connections, routes, stop).await;
 }
 
@@ -56,19 +55,22 @@ pub(crate) async fn serve(
 pub(crate) async fn serve_unguarded(connections: Connections, routes: Router, stop: watch::Receiver<bool>) {
     let mut http = Builder::new(TokioExecutor::new()).http1_only();
     http.http1().timer(TokioTimer::new()).header_read_timeout(IDLE_MAX).max_buf_size(HEADER_BYTES_MAX);
-    let handler = move |request: http::Request<_>| routes.clone().call(request.map(Body::new));
+    let handler = move |request: http::Request<_>| {
+        let mut routes = routes.clone();
+        calls::serve(request.map(Body::new), unavailable, move |request| routes.call(request))
+    };
     connections.serve(http, handler, full, stop).await;
 }
 
-fn full() -> Response {
-    rejected(StatusCode::SERVICE_UNAVAILABLE, 14, "this node is at its connection limit, try another one")
+fn full() -> Response<Charged<Body>> {
+    unavailable("this node is at its connection limit, try another one").map(Charged::free)
+}
+
+fn unavailable(why: &str) -> Response {
+    rejected(StatusCode::SERVICE_UNAVAILABLE, 14, why)
 }
 
 async fn guard_request(State(guard): State<Guard>, request: Request, next: Next) -> Response {
-    let _permit = match guard.headers.admit(request.headers()) {
-        Ok(permit) => permit,
-        Err(why) => return rejected(StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE, 8, why.message()),
-    };
     let mut stopping = guard.stopping;
     let grace_expired = async {
         wait_until_set(&mut stopping).await;
@@ -96,7 +98,7 @@ mod tests {
     use super::*;
 
     async fn send(router: Router, stopping: watch::Receiver<bool>) -> (StatusCode, String) {
-        let guard = Guard { stopping, headers: MetadataBudget::default() };
+        let guard = Guard { stopping };
         let mut router = router.layer(middleware::from_fn_with_state(guard, guard_request));
         let response = router.call(Request::new(Body::empty())).await.expect("a response");
         let status = response.status();

@@ -1,215 +1,285 @@
-//! Limits on established connections that have not authenticated yet.
+//! The budget that the unauthenticated callers of a port share: connections, bytes and CPU time.
 //!
 //! Anyone can complete a handshake, so such connections may hold only a share of a port's slots, and the oldest is
-//! evicted for a new one. Each has a small read allowance, since an incomplete header can use a hundred times its size
-//! in memory. Reading more requires one of a few permits.
+//! evicted for a new one. Each has a small read allowance, and reading more requires one of a few permits.
 //!
-//! A connection counts as authenticated once one of its calls is authorized (`Remote::accept`).
+//! A connection counts as authenticated once a caller with a role has used it (`Slot::accept`). A call without a role
+//! is charged to the memory budget on any connection.
+
+mod cpu;
+mod memory;
+mod metered;
 
 use std::{
     collections::BTreeMap,
-    io::{self, IoSlice},
-    pin::Pin,
+    future::poll_fn,
+    pin::pin,
     sync::{
         Arc, Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
-    task::{Context, Poll, ready},
+    task::Poll,
     time::Duration,
 };
 
-use futures::task::AtomicWaker;
+use everlog_common::{
+    net::Stream,
+    tenant::{SharedBudget, Slot},
+};
 use tokio::{
-    io::{AsyncRead, AsyncWrite, ReadBuf},
-    sync::{Notify, Semaphore, oneshot},
-    time::sleep,
+    sync::{Notify, Semaphore},
+    time::{Instant, sleep, timeout_at},
 };
 
-use everlog_common::net::Stream;
+use self::{
+    cpu::CpuBudget,
+    memory::{MemoryBudget, Stage},
+    metered::Allowance,
+};
+pub(crate) use self::{memory::Lease, metered::Metered};
 
-/// Maximum number of unauthenticated connections per port. Also capped at half of the port's slots.
+/// Maximum number of unauthenticated connections per port. Also capped at half of the slots that the others leave.
 const CONNECTIONS_MAX: usize = 1_024;
-/// Bytes that are read without a permit: enough for a first call with a typical token.
-const ALLOWANCE_BYTES: usize = 8 << 10;
 const PERMITS_MAX: usize = 16;
 /// While others wait for a permit, a connection that has held one for this long is closed.
 const PERMIT_TIME: Duration = Duration::from_secs(2);
+/// The first calls of a connection do not wait for CPU time: an SDK's health check, `GetSystemInfo` and first request.
+const PROMPT_CALLS: usize = 3;
+/// The CPU time that is charged for each call's work in other tasks, such as the lookup of an unknown API key.
+const CALL_COST: Duration = Duration::from_micros(50);
 
 /// The unauthenticated connections of one port.
 pub(crate) struct Unauthenticated {
-    max: usize,
-    /// In order of arrival. Dropping a sender evicts its connection.
-    connections: Mutex<BTreeMap<u64, oneshot::Sender<()>>>,
+    slots: usize,
+    /// The slots of the other connections.
+    authenticated: SharedBudget,
+    /// The signals that close the connections, in order of arrival.
+    connections: Mutex<BTreeMap<u64, Arc<Notify>>>,
     next: AtomicU64,
     permits: Semaphore,
     /// Each waiter for a permit holds a clone, so the reference count gives their number.
     waiting: Arc<()>,
+    memory: MemoryBudget,
+    cpu: Mutex<CpuBudget>,
+    is_cpu_limited: AtomicBool,
+}
+
+/// One connection's use of the budget. Each request carries it as an extension.
+pub(crate) struct Usage {
+    port: Arc<Unauthenticated>,
+    number: u64,
+    pub(crate) slot: Arc<Slot>,
+    allowance: Arc<Allowance>,
+    close: Arc<Notify>,
+    /// The time until which the connection waits, to pay for its CPU time.
+    resumes_at: Mutex<Instant>,
+    /// The number of calls that have begun. It is locked while one begins, so that the next waits for its cost.
+    begun: tokio::sync::Mutex<usize>,
+    /// Each call without a response holds a clone.
+    in_flight: Arc<()>,
 }
 
 /// Deregisters a connection on drop.
-struct Registration<'a>(&'a Unauthenticated, u64);
-
-/// A stream whose reads are limited by an [`Allowance`].
-pub(crate) struct Metered {
-    stream: Box<dyn Stream>,
-    allowance: Arc<Allowance>,
-}
-
-#[derive(Default)]
-pub(crate) struct Allowance {
-    used_bytes: AtomicUsize,
-    used_up: Notify,
-    is_lifted: AtomicBool,
-    reader: AtomicWaker,
-}
+struct Registration<'a>(&'a Usage);
 
 impl Unauthenticated {
     pub(crate) fn new(slots: usize) -> Self {
-        let max = CONNECTIONS_MAX.min(slots.div_ceil(2));
         Self {
-            max,
+            slots,
+            authenticated: SharedBudget::new(slots),
             connections: Mutex::default(),
             next: AtomicU64::new(0),
             permits: Semaphore::new(PERMITS_MAX),
             waiting: Arc::default(),
+            memory: MemoryBudget::default(),
+            cpu: Mutex::default(),
+            is_cpu_limited: AtomicBool::new(false),
         }
     }
 
-    /// Resolves when the connection must be closed. Never resolves once `accepted` is notified.
-    pub(crate) async fn evicted(&self, allowance: &Allowance, accepted: &Notify) {
-        let (registration, evicted) = self.register();
+    pub(crate) fn limit_cpu(&self, is_limited: bool) {
+        self.is_cpu_limited.store(is_limited, Ordering::Relaxed);
+    }
+
+    /// Begins the accounting of a new connection.
+    pub(crate) fn meter(self: &Arc<Self>, stream: Box<dyn Stream>, is_http2: bool) -> (Metered, Arc<Usage>) {
+        let usage = Usage {
+            port: self.clone(),
+            number: self.next.fetch_add(1, Ordering::Relaxed),
+            slot: Arc::new(Slot::new(self.authenticated.clone())),
+            allowance: Arc::default(),
+            close: Arc::default(),
+            resumes_at: Mutex::new(Instant::now()),
+            begun: Default::default(),
+            in_flight: Arc::default(),
+        };
+        (Metered::new(stream, usage.allowance.clone(), is_http2), Arc::new(usage))
+    }
+}
+
+impl Usage {
+    /// Runs the connection until it ends or is evicted.
+    pub(crate) async fn run(&self, connection: impl Future<Output = ()>) {
+        tokio::select! {
+            biased;
+            () = self.limit_reads() => {}
+            () = self.close.notified() => {}
+            () = self.timed(connection) => {}
+        }
+    }
+
+    /// Resolves when the connection must give up its permit. Never resolves once it is authenticated.
+    async fn limit_reads(&self) {
+        let (registration, port) = (self.register(), &self.port);
         let permit_revoked = async {
-            allowance.used_up.notified().await;
-            let waits = self.waiting.clone();
-            let _permit = self.permits.acquire().await;
+            self.allowance.used_up.notified().await;
+            let waits = port.waiting.clone();
+            let _permit = port.permits.acquire().await;
             drop(waits);
-            allowance.lift();
-            sleep(PERMIT_TIME).await;
-            while Arc::strong_count(&self.waiting) == 1 {
+            let revoked = async {
                 sleep(PERMIT_TIME).await;
+                while Arc::strong_count(&port.waiting) == 1 {
+                    sleep(PERMIT_TIME).await;
+                }
+            };
+            tokio::select! {
+                () = revoked => {}
+                () = self.keep_renewing() => {}
             }
         };
         tokio::select! {
             biased;
-            () = accepted.notified() => {}
-            _ = evicted => return,
+            () = self.slot.accepted() => {}
             () = permit_revoked => return,
         }
         drop(registration);
-        allowance.lift();
+        self.allowance.lift();
         std::future::pending().await
     }
 
-    fn register(&self) -> (Registration<'_>, oneshot::Receiver<()>) {
-        let (mut connections, (evict, evicted)) = (self.connections(), oneshot::channel());
-        let number = self.next.fetch_add(1, Ordering::Relaxed);
-        connections.insert(number, evict);
-        if connections.len() > self.max {
-            connections.pop_first();
+    async fn keep_renewing(&self) {
+        loop {
+            self.pay().await;
+            self.allowance.renew();
+            self.allowance.used_up.notified().await;
         }
-        (Registration(self, number), evicted)
     }
 
-    fn connections(&self) -> MutexGuard<'_, BTreeMap<u64, oneshot::Sender<()>>> {
-        self.connections.lock().unwrap_or_else(PoisonError::into_inner)
+    fn register(&self) -> Registration<'_> {
+        let left = self.port.slots.saturating_sub(self.port.authenticated.total());
+        let mut connections = lock(&self.port.connections);
+        connections.insert(self.number, self.close.clone());
+        while connections.len() > left.div_ceil(2).clamp(1, CONNECTIONS_MAX)
+            && let Some((_, close)) = connections.pop_first()
+        {
+            close.notify_one();
+        }
+        Registration(self)
+    }
+
+    /// Notes the arrival of a call. Returns the token for [`Usage::throttle`], unless the connection is authenticated.
+    pub(crate) fn arrive(&self, is_http2: bool) -> Option<Arc<()>> {
+        // HTTP/1 has one request in flight at a time, so the previous one no longer uses memory.
+        if !is_http2 {
+            self.allowance.renew();
+        }
+        (!self.slot.is_accepted()).then(|| self.in_flight.clone())
+    }
+
+    /// Runs a call when its connection has paid for its earlier work.
+    pub(crate) async fn throttle<F: Future>(&self, in_flight: Arc<()>, call: F) -> F::Output {
+        let (mut call, mut first) = (pin!(self.timed(call)), Poll::Pending);
+        if self.is_throttled() {
+            let mut begun = self.begun.lock().await;
+            *begun += 1;
+            if *begun > PROMPT_CALLS {
+                self.pay().await;
+            }
+            first = futures::poll!(&mut call);
+            self.charge(CALL_COST);
+        }
+        let response = match first {
+            Poll::Ready(response) => response,
+            Poll::Pending => call.await,
+        };
+        drop(in_flight);
+        // No request is buffered any more. So a health checker can keep its connection, and never needs a permit.
+        if Arc::strong_count(&self.in_flight) == 1 {
+            self.allowance.renew_unless_used_up();
+        }
+        response
+    }
+
+    /// Charges the memory of a call. `evict` is notified if the call must end.
+    pub(crate) fn hold_request(&self, bytes: usize, evict: Arc<Notify>) -> Lease {
+        self.port.memory.acquire(self.number, Stage::Request, bytes, evict)
+    }
+
+    /// Charges the memory of a response. Eviction closes the connection, since nothing else frees that memory.
+    pub(crate) fn hold_response(&self, bytes: usize) -> Lease {
+        self.port.memory.acquire(self.number, Stage::Response, bytes, self.close.clone())
+    }
+
+    fn is_throttled(&self) -> bool {
+        !self.slot.is_accepted() && self.port.is_cpu_limited.load(Ordering::Relaxed)
+    }
+
+    /// Charges the duration of each poll of `work`.
+    async fn timed<F: Future>(&self, work: F) -> F::Output {
+        let mut work = pin!(work);
+        poll_fn(|context| {
+            let began = self.is_throttled().then(Instant::now);
+            let polled = work.as_mut().poll(context);
+            if let Some(began) = began {
+                self.charge(began.elapsed());
+            }
+            polled
+        })
+        .await
+    }
+
+    fn charge(&self, cost: Duration) {
+        if self.is_throttled() {
+            let mut resumes_at = lock(&self.resumes_at);
+            *resumes_at = lock(&self.port.cpu).charge(cost, *resumes_at, Instant::now());
+        }
+    }
+
+    /// Waits until the connection has paid for its CPU time, or is authenticated.
+    async fn pay(&self) {
+        let resumes_at = *lock(&self.resumes_at);
+        if resumes_at > Instant::now() {
+            let _ = timeout_at(resumes_at, self.slot.accepted()).await;
+        }
     }
 }
 
 impl Drop for Registration<'_> {
     fn drop(&mut self) {
-        self.0.connections().remove(&self.1);
+        lock(&self.0.port.connections).remove(&self.0.number);
     }
 }
 
-impl Allowance {
-    /// Resets the allowance. Call it when nothing that was read earlier is still buffered.
-    pub(crate) fn renew(&self) {
-        self.used_bytes.store(0, Ordering::Relaxed);
-        self.reader.wake();
-    }
-
-    fn lift(&self) {
-        self.is_lifted.store(true, Ordering::Release);
-        self.reader.wake();
-    }
-
-    fn is_lifted(&self) -> bool {
-        self.is_lifted.load(Ordering::Acquire)
-    }
-}
-
-impl Metered {
-    pub(crate) fn allowance(&self) -> Arc<Allowance> {
-        self.allowance.clone()
-    }
-
-    pub(crate) fn new(stream: Box<dyn Stream>) -> Self {
-        Self { stream, allowance: Arc::default() }
-    }
-}
-
-impl AsyncRead for Metered {
-    fn poll_read(self: Pin<&mut Self>, context: &mut Context, into: &mut ReadBuf) -> Poll<io::Result<()>> {
-        let Self { stream, allowance } = self.get_mut();
-        let left_bytes = ALLOWANCE_BYTES - allowance.used_bytes.load(Ordering::Relaxed);
-        if left_bytes == 0 && !allowance.is_lifted() {
-            allowance.reader.register(context.waker());
-            allowance.used_up.notify_one();
-        }
-        if allowance.is_lifted() {
-            return Pin::new(stream).poll_read(context, into);
-        }
-        if left_bytes == 0 {
-            return Poll::Pending;
-        }
-        let mut part = ReadBuf::new(into.initialize_unfilled_to(into.remaining().min(left_bytes)));
-        ready!(Pin::new(stream).poll_read(context, &mut part))?;
-        let bytes = part.filled().len();
-        into.advance(bytes);
-        allowance.used_bytes.fetch_add(bytes, Ordering::Relaxed);
-        Poll::Ready(Ok(()))
-    }
-}
-
-impl AsyncWrite for Metered {
-    fn poll_write(mut self: Pin<&mut Self>, context: &mut Context, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write(context, bytes)
-    }
-
-    fn poll_write_vectored(
-        mut self: Pin<&mut Self>,
-        context: &mut Context,
-        parts: &[IoSlice],
-    ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write_vectored(context, parts)
-    }
-
-    fn is_write_vectored(&self) -> bool {
-        self.stream.is_write_vectored()
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_flush(context)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_shutdown(context)
-    }
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]
 mod tests {
+    use std::sync::atomic::AtomicUsize;
+
+    use everlog_common::tenant::Tenant;
     use tokio::{
         io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream},
         task::JoinHandle,
     };
 
-    use super::*;
+    use super::{metered::ALLOWANCE_BYTES, *};
 
     const LARGE_BYTES: usize = 3 * ALLOWANCE_BYTES;
 
     struct Connection {
-        accepted: Arc<Notify>,
+        usage: Arc<Usage>,
         read_bytes: Arc<AtomicUsize>,
         served: JoinHandle<()>,
         _caller: DuplexStream,
@@ -219,28 +289,23 @@ mod tests {
         async fn sends(unauthenticated: &Arc<Unauthenticated>, bytes: usize) -> Connection {
             let (mut caller, stream) = tokio::io::duplex(LARGE_BYTES);
             caller.write_all(&vec![0; bytes]).await.expect("written");
-            let (accepted, read_bytes) = (Arc::new(Notify::new()), Arc::new(AtomicUsize::new(0)));
-            let (unauthenticated, signal, count) =
-                (unauthenticated.clone(), accepted.clone(), read_bytes.clone());
+            let (mut stream, usage) = unauthenticated.meter(Box::new(stream), false);
+            let read_bytes = Arc::new(AtomicUsize::new(0));
+            let (running, count) = (usage.clone(), read_bytes.clone());
             let served = tokio::spawn(async move {
-                let mut stream = Metered::new(Box::new(stream));
-                let allowance = stream.allowance();
                 let reading = async {
                     while let Ok(bytes @ 1..) = stream.read(&mut [0; 5_000]).await {
                         count.fetch_add(bytes, Ordering::Relaxed);
                     }
                 };
-                tokio::select! {
-                    () = reading => {}
-                    () = unauthenticated.evicted(&allowance, &signal) => {}
-                }
+                running.run(reading).await;
             });
             run_until_idle().await;
-            Connection { accepted, read_bytes, served, _caller: caller }
+            Connection { usage, read_bytes, served, _caller: caller }
         }
 
         async fn accept(&self) {
-            self.accepted.notify_one();
+            self.usage.slot.accept(&Tenant::Administrator).expect("a slot");
             run_until_idle().await;
         }
 
@@ -287,5 +352,21 @@ mod tests {
             [holders[0].read(), waits.read(), known.read()],
             [None, Some(LARGE_BYTES), Some(LARGE_BYTES)]
         );
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_connection_waits_for_its_cpu_time_until_it_is_authenticated() {
+        let port = Arc::new(Unauthenticated::new(10));
+        port.limit_cpu(true);
+        let connection = Connection::sends(&port, 1).await;
+        let usage = &connection.usage;
+        let waits = async || {
+            usage.charge(Duration::from_secs(2));
+            let began = Instant::now();
+            usage.throttle(Arc::default(), async { Instant::now() > began }).await
+        };
+        assert_eq!([waits().await, waits().await, waits().await, waits().await], [false, false, false, true]);
+        connection.accept().await;
+        assert!(!waits().await);
     }
 }

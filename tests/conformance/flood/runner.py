@@ -26,9 +26,9 @@ ATTACKS = {
     "peer": ON_EVERY_PORT,
     "metrics": ON_EVERY_PORT,
     "ui": ON_EVERY_PORT,
-    "http": (*ON_EVERY_PORT, "deep_json"),
+    "http": (*ON_EVERY_PORT, "unread_documents", "deep_json"),
     # The last one leaves its workflows in the node.
-    "api": (*ON_EVERY_PORT, "idle", "endless_header", "resets", "large_metadata", "large_calls"),
+    "api": (*ON_EVERY_PORT, "idle", "endless_header", "resets", "unfinished_calls", "large_metadata", "large_calls"),
 }
 
 

@@ -7,7 +7,7 @@ from harness.report import Result, Skipped, selected
 
 from . import ON_A_CLUSTER, ON_ONE_NODE
 from . import advice, at_rest, audit, callbacks, clients, credentials, events, quotas, roles  # noqa
-from . import soft_delete, switch  # noqa
+from . import in_flight, soft_delete, switch  # noqa
 from . import certificates, login  # noqa
 from . import browser, revocation  # noqa
 from .site import Site

@@ -2,33 +2,33 @@
 //!
 //! While a request waits for its shard, it is in memory in several forms. A limit on the number of calls is not enough:
 //! two hundred calls can be a few kilobytes or most of a gigabyte. So [`InFlightBytes`] limits the total size of all
-//! requests, from their first byte until their response, and rejects the excess with a retryable error. Part of that
-//! budget is reserved for small requests.
+//! requests, from their first byte until their response, and rejects the excess with a retryable error. Each tenant
+//! has a share, and small requests have an additional budget.
 //!
 //! [`LargeRequestLimiter`] prevents head-of-line blocking. Without it, a small request would wait for the log to write
 //! all large ones, and parsing large JSON bodies would occupy all runtime threads.
 
 use std::{
+    collections::HashMap,
     pin::pin,
-    sync::{
-        Arc,
-        atomic::{AtomicUsize, Ordering},
-    },
+    sync::{Arc, Mutex, PoisonError, Weak},
     time::Duration,
 };
 
-use everlog_engine::base::reject::Reject;
-use tokio::{sync::Semaphore, time::timeout};
+use bytes::{Bytes, BytesMut};
+use everlog_common::tenant::{INCLUDED_BYTES, Permit, SharedBudget, Tenant, bytes_capacity};
+use everlog_engine::base::{budget::is_within_share, reject::Reject};
+use tokio::{
+    sync::{OwnedSemaphorePermit, Semaphore},
+    time::timeout,
+};
 use tonic::Status;
 
 use crate::status;
 
-/// The range of the limit on the total size of the requests that are being read, handled or queued.
-const IN_FLIGHT_BYTES_MIN: usize = 32 << 20;
-const IN_FLIGHT_BYTES_MAX: usize = 256 << 20;
 /// Requests above this size count as large.
 const SMALL_BYTES_MAX: usize = 256 << 10;
-/// The limit divided by this is reserved for small requests.
+/// The capacity divided by this is the additional budget for small requests.
 const RESERVE_DIVISOR: usize = 8;
 /// The total size of the large requests that are handled concurrently. A larger request runs alone.
 const PERMIT_BYTES_MAX: usize = 2 << 20;
@@ -44,13 +44,14 @@ const PARSE_WAIT_MAX: Duration = Duration::from_secs(4);
 
 #[derive(Clone, Debug)]
 pub struct InFlightBytes {
-    used: Arc<AtomicUsize>,
-    limit: usize,
+    capacity: usize,
+    any: SharedBudget,
+    small: SharedBudget,
 }
 
 impl Default for InFlightBytes {
     fn default() -> InFlightBytes {
-        InFlightBytes::new(IN_FLIGHT_BYTES_MAX)
+        InFlightBytes::new(usize::MAX)
     }
 }
 
@@ -58,43 +59,101 @@ impl Default for InFlightBytes {
 #[derive(Debug)]
 pub struct Reservation {
     all: InFlightBytes,
+    tenant: Tenant,
     bytes: usize,
+    permit: Option<Permit>,
+}
+
+/// A request body that is being received. If it exceeds the budget, the rest is discarded, and the error is returned
+/// only at its end: a response that overtakes its request can make h2 or an HTTP/1 client drop the connection.
+pub(crate) struct Receiving(Result<BytesMut, Status>);
+
+impl Receiving {
+    pub(crate) fn new() -> Receiving {
+        Receiving(Ok(BytesMut::new()))
+    }
+
+    pub(crate) fn push(&mut self, data: &[u8], reservation: &mut Reservation) {
+        let Ok(received) = &mut self.0 else { return };
+        match reservation.add(data.len()) {
+            Ok(()) => received.extend_from_slice(data),
+            Err(status) => self.0 = Err(status),
+        }
+    }
+
+    pub(crate) fn finish(self) -> Result<Bytes, Status> {
+        self.0.map(BytesMut::freeze)
+    }
 }
 
 impl InFlightBytes {
-    pub fn new(limit: usize) -> InFlightBytes {
-        InFlightBytes { used: Arc::default(), limit: limit.clamp(IN_FLIGHT_BYTES_MIN, IN_FLIGHT_BYTES_MAX) }
+    /// `memory` is the part of the memory limit that is meant for requests.
+    pub fn new(memory: usize) -> InFlightBytes {
+        let capacity = bytes_capacity(memory);
+        InFlightBytes {
+            capacity,
+            any: SharedBudget::new(capacity),
+            small: SharedBudget::new(capacity / RESERVE_DIVISOR),
+        }
     }
 
-    pub fn begin(&self) -> Reservation {
-        Reservation { all: self.clone(), bytes: 0 }
+    pub fn capacity(&self) -> usize {
+        self.capacity
+    }
+
+    pub fn begin(&self, tenant: Tenant) -> Reservation {
+        Reservation { all: self.clone(), tenant, bytes: 0, permit: None }
+    }
+}
+
+/// A semaphore that serves tenants round-robin: only the head of each tenant's queue waits for the permits.
+#[derive(Debug)]
+struct RoundRobin {
+    permits: Arc<Semaphore>,
+    queues: Mutex<HashMap<Tenant, Weak<Semaphore>>>,
+}
+
+impl RoundRobin {
+    fn new(permits: usize) -> RoundRobin {
+        RoundRobin { permits: Arc::new(Semaphore::new(permits)), queues: Mutex::default() }
+    }
+
+    async fn acquire(&self, tenant: &Tenant, permits: usize) -> Option<OwnedSemaphorePermit> {
+        let _head = self.queue(tenant).acquire_owned().await;
+        self.permits.clone().acquire_many_owned(permits as u32).await.ok()
+    }
+
+    fn queue(&self, tenant: &Tenant) -> Arc<Semaphore> {
+        let mut queues = self.queues.lock().unwrap_or_else(PoisonError::into_inner);
+        queues.get(tenant).and_then(Weak::upgrade).unwrap_or_else(|| {
+            let queue = Arc::new(Semaphore::new(1));
+            queues.retain(|_, queue| queue.strong_count() > 0);
+            queues.insert(tenant.clone(), Arc::downgrade(&queue));
+            queue
+        })
     }
 }
 
 /// Limits how many large requests are parsed and handled concurrently.
 #[derive(Debug)]
 pub struct LargeRequestLimiter {
-    handling: Semaphore,
-    parsing: Arc<Semaphore>,
+    handling: RoundRobin,
+    parsing: RoundRobin,
 }
 
 impl Default for LargeRequestLimiter {
     fn default() -> LargeRequestLimiter {
-        LargeRequestLimiter {
-            handling: Semaphore::new(PERMIT_BYTES_MAX),
-            parsing: Arc::new(Semaphore::new(1)),
-        }
+        LargeRequestLimiter { handling: RoundRobin::new(PERMIT_BYTES_MAX), parsing: RoundRobin::new(1) }
     }
 }
 
 impl LargeRequestLimiter {
-    /// Runs `handling` for a request of `bytes` bytes: immediately if it is small, otherwise in FIFO order.
-    pub async fn handle<T>(&self, bytes: usize, handling: impl Future<Output = T>) -> T {
+    /// Runs `handling` for a request of `bytes` bytes: immediately if it is small, otherwise in the tenant's turn.
+    pub async fn handle<T>(&self, tenant: &Tenant, bytes: usize, handling: impl Future<Output = T>) -> T {
         let mut handling = pin!(handling);
         if bytes > SMALL_BYTES_MAX {
             let _permit =
-                timeout(PERMIT_WAIT_MAX, self.handling.acquire_many(bytes.min(PERMIT_BYTES_MAX) as u32))
-                    .await;
+                timeout(PERMIT_WAIT_MAX, self.handling.acquire(tenant, bytes.min(PERMIT_BYTES_MAX))).await;
             if let Ok(response) = timeout(PERMIT_TIME_MAX, &mut handling).await {
                 return response;
             }
@@ -106,13 +165,14 @@ impl LargeRequestLimiter {
     /// released before the request is handled.
     pub async fn parse<T: Send + 'static>(
         &self,
+        tenant: &Tenant,
         bytes: usize,
         parse: impl FnOnce() -> Result<T, Status> + Send + 'static,
     ) -> Result<T, Status> {
         if bytes <= SMALL_JSON_BYTES_MAX {
             return parse();
         }
-        let Ok(Ok(permit)) = timeout(PARSE_WAIT_MAX, self.parsing.clone().acquire_owned()).await else {
+        let Ok(Some(permit)) = timeout(PARSE_WAIT_MAX, self.parsing.acquire(tenant, 1)).await else {
             let text = "too many large JSON requests are queued on this node; retry later";
             return Err(status::of_reject(Reject::Overloaded(text.into())));
         };
@@ -126,22 +186,27 @@ impl LargeRequestLimiter {
 }
 
 impl Reservation {
-    /// Reserves more bytes. Fails with `RESOURCE_EXHAUSTED` if that exceeds the node's budget.
+    /// Reserves more bytes. If that exceeds the tenant's share, it releases all and fails with `RESOURCE_EXHAUSTED`.
     pub fn add(&mut self, bytes: usize) -> Result<(), Status> {
         self.bytes += bytes;
-        let before = self.all.used.fetch_add(bytes, Ordering::Relaxed);
-        let reserved = if self.bytes > SMALL_BYTES_MAX { self.all.limit / RESERVE_DIVISOR } else { 0 };
-        if before + bytes > self.all.limit - reserved {
+        let (InFlightBytes { capacity, any, small }, bytes) = (&self.all, self.bytes);
+        if bytes <= INCLUDED_BYTES {
+            return Ok(());
+        }
+        self.permit = None;
+        if !is_within_share(bytes, bytes, *capacity) {
+            // SDKs do not retry an error that begins like this.
+            return Err(Status::resource_exhausted(format!(
+                "grpc: received message larger than max: its elements take {bytes} bytes when decoded; send fewer"
+            )));
+        }
+        let mut budgets = std::iter::once(any).chain((bytes <= SMALL_BYTES_MAX).then_some(small));
+        self.permit = budgets.find_map(|budget| budget.try_acquire(&self.tenant, bytes));
+        if self.permit.is_none() {
             let text = "too many request bytes are in flight on this node; retry later";
             return Err(status::of_reject(Reject::Overloaded(text.into())));
         }
         Ok(())
-    }
-}
-
-impl Drop for Reservation {
-    fn drop(&mut self) {
-        self.all.used.fetch_sub(self.bytes, Ordering::Relaxed);
     }
 }
 
@@ -152,31 +217,44 @@ mod tests {
     use super::*;
 
     #[test]
-    fn requests_over_the_budget_are_rejected_until_others_finish() {
+    fn requests_over_a_share_are_rejected_until_others_finish() {
         let all = InFlightBytes::new(64 << 20);
-        let fill = |bytes| {
+        let fill = |tenant: Tenant, bytes| {
             let one = || {
-                Some(all.begin())
-                    .and_then(|mut reservation| reservation.add(bytes).ok().map(|()| reservation))
+                let mut reservation = all.begin(tenant.clone());
+                reservation.add(bytes).ok().map(|()| reservation)
             };
             std::iter::from_fn(one).collect::<Vec<_>>()
         };
-        let large = fill(1 << 20);
-        assert_eq!(large.len(), 56);
-        let small = fill(SMALL_BYTES_MAX);
-        assert_eq!(small.len(), (8 << 20) / SMALL_BYTES_MAX);
-        assert_eq!(all.begin().add(1).unwrap_err().code(), Code::ResourceExhausted);
-        drop(small);
-        all.begin().add(10).unwrap();
-        drop(large);
-        assert_eq!(all.used.load(Ordering::Relaxed), 0);
+        let held = [
+            fill(Tenant::Named("a".into()), 1 << 20),
+            fill(Tenant::Named("a".into()), SMALL_BYTES_MAX),
+            fill(Tenant::Named("b".into()), 1 << 20),
+            fill(Tenant::Administrator, 1 << 20),
+        ];
+        assert_eq!(held.map(|reservations| reservations.len()), [48, 24, 9, 7]);
+        assert_eq!([all.any.total(), all.small.total()], [0, 0]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn large_requests_of_tenants_take_turns() {
+        let (limiter, order) = (&LargeRequestLimiter::default(), &Mutex::new(String::new()));
+        let request = |name: &'static str| async move {
+            let handling = async {
+                order.lock().unwrap().push_str(name);
+                tokio::time::sleep(Duration::from_millis(10)).await;
+            };
+            limiter.handle(&Tenant::Named(name.into()), PERMIT_BYTES_MAX, handling).await;
+        };
+        futures::future::join_all(["a", "a", "a", "a", "a", "b", "b", "c"].map(request)).await;
+        assert_eq!(*order.lock().unwrap(), "aabcabaa");
     }
 
     #[tokio::test(start_paused = true)]
     async fn large_requests_queue_for_permits_that_expire() {
         let (limiter, start) = (&LargeRequestLimiter::default(), tokio::time::Instant::now());
         let begins_after = |bytes, takes| {
-            limiter.handle(bytes, async move {
+            limiter.handle(&Tenant::Unnamed, bytes, async move {
                 let waited = start.elapsed();
                 tokio::time::sleep(Duration::from_millis(takes)).await;
                 waited.as_millis()
@@ -195,12 +273,12 @@ mod tests {
     async fn large_json_is_parsed_on_another_thread_or_rejected_without_a_permit() {
         let (limiter, here) = (LargeRequestLimiter::default(), std::thread::current().id());
         let thread = || Ok::<_, Status>(std::thread::current().id());
-        let taken = limiter.parsing.try_acquire().unwrap();
-        assert_eq!(limiter.parse(SMALL_JSON_BYTES_MAX, thread).await.unwrap(), here);
-        let rejection = limiter.parse(SMALL_JSON_BYTES_MAX + 1, thread).await.unwrap_err();
+        let taken = limiter.parsing.permits.try_acquire().unwrap();
+        assert_eq!(limiter.parse(&Tenant::Unnamed, SMALL_JSON_BYTES_MAX, thread).await.unwrap(), here);
+        let rejection = limiter.parse(&Tenant::Unnamed, SMALL_JSON_BYTES_MAX + 1, thread).await.unwrap_err();
         assert_eq!(rejection.code(), Code::ResourceExhausted);
         drop(taken);
-        assert_ne!(limiter.parse(SMALL_JSON_BYTES_MAX + 1, thread).await.unwrap(), here);
-        assert_eq!(limiter.parsing.available_permits(), 1);
+        assert_ne!(limiter.parse(&Tenant::Unnamed, SMALL_JSON_BYTES_MAX + 1, thread).await.unwrap(), here);
+        assert_eq!(limiter.parsing.permits.available_permits(), 1);
     }
 }

@@ -10,20 +10,13 @@ use std::{
 };
 
 use everlog_engine::{
-    base::{key::RunKey, token::TaskToken},
+    base::{budget::Budget, key::RunKey, token::TaskToken},
     shard::REQUEST_RECORDS_BYTES_MAX,
 };
-use everlog_proto::{
-    api::command::v1::Command,
-    prost::{
-        Message, Name as _,
-        encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field},
-    },
-};
-use prost_reflect::{Kind, MessageDescriptor};
+use everlog_proto::{api::command::v1::Command, prost::Message};
 use tokio::task::AbortHandle;
 
-use crate::{checks::dynamic_config::ApiLimits, proto::POOL};
+use crate::checks::{dynamic_config::ApiLimits, footprint};
 
 /// Maximum number of pages of a completion, as in Temporal.
 pub(crate) const PAGES_MAX: i32 = 1024;
@@ -31,9 +24,8 @@ pub(crate) const PAGES_MAX: i32 = 1024;
 const TASK_BYTES_MAX: usize = REQUEST_RECORDS_BYTES_MAX - (8 << 20);
 /// Maximum number of the buffered commands of a task. A decoded command takes a kilobyte, however short it is.
 const TASK_COMMANDS_MAX: usize = 1 << 16;
-/// Maximum number of fields in those commands, at any depth: as many as fit into one request. An empty payload takes
-/// two bytes, but 120 when it is decoded.
-const TASK_FIELDS_MAX: usize = everlog_common::limits::REQUEST_BYTES_MAX / 2;
+/// Maximum memory that decoding those commands adds. An empty payload takes two bytes, but 120 when it is decoded.
+const TASK_DECODED_BYTES_MAX: usize = 192 << 20;
 /// The smallest budget of a node. Half of it, the default share of a namespace, holds the largest completion.
 const NODE_BYTES_MIN: usize = 128 << 20;
 /// The memory that is charged in addition to the encoded commands.
@@ -50,40 +42,11 @@ fn capped(limit: usize, maximum: usize) -> usize {
     if limit == 0 { maximum } else { limit.min(maximum) }
 }
 
-/// Counts the fields of a well-formed message and of the messages in it.
-fn count_fields(mut encoded: &[u8], kind: &MessageDescriptor) -> usize {
-    let mut count = 0;
-    while !encoded.is_empty()
-        && let Ok((number, wire_type)) = decode_key(&mut encoded)
-    {
-        let field = encoded;
-        if skip_field(wire_type, number, &mut encoded, DecodeContext::default()).is_err() {
-            break;
-        }
-        count += 1;
-        let mut body = &field[..field.len() - encoded.len()];
-        if wire_type == WireType::LengthDelimited
-            && let Some(Kind::Message(inner)) = kind.get_field(number).map(|field| field.kind())
-            && decode_varint(&mut body).is_ok()
-        {
-            count += count_fields(body, &inner);
-        }
-    }
-    count
-}
-
 /// The buffers of one node, at most one for each run.
 pub struct PageBuffers {
     bytes_max: usize,
     buffers: Arc<Mutex<HashMap<RunKey, Buffer>>>,
-    usage: Arc<Mutex<Usage>>,
-}
-
-#[derive(Default)]
-struct Usage {
-    bytes: usize,
-    /// By namespace id.
-    namespaces: HashMap<Arc<str>, usize>,
+    usage: Arc<Mutex<Budget>>,
 }
 
 /// The pages of one started task. Their memory is charged until the buffer is dropped.
@@ -92,10 +55,11 @@ pub(crate) struct Buffer {
     /// The encoded commands, by page number.
     pages: BTreeMap<i32, Vec<Vec<u8>>>,
     command_count: usize,
-    field_count: usize,
+    /// The memory that [`Buffer::take_commands`] adds.
+    pub(crate) decoded_bytes: usize,
     command_bytes: usize,
     charged_bytes: usize,
-    usage: Arc<Mutex<Usage>>,
+    usage: Arc<Mutex<Budget>>,
     expiry: AbortHandle,
 }
 
@@ -114,10 +78,11 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 impl PageBuffers {
     pub fn new(bytes_max: usize) -> PageBuffers {
+        let bytes_max = bytes_max.max(NODE_BYTES_MIN);
         PageBuffers {
-            bytes_max: bytes_max.max(NODE_BYTES_MIN),
+            bytes_max,
             buffers: Arc::default(),
-            usage: Arc::default(),
+            usage: Arc::new(Mutex::new(Budget::new(bytes_max))),
         }
     }
 
@@ -131,13 +96,12 @@ impl PageBuffers {
         limits: &ApiLimits,
     ) -> Result<(), Overflow> {
         let page: Vec<Vec<u8>> = commands.iter().map(Message::encode_to_vec).collect();
-        let kind = POOL.get_message_by_name(&Command::full_name()).expect("a message of the API");
-        let field_count: usize = page.iter().map(|command| count_fields(command, &kind)).sum();
+        let decoded_bytes: usize = page.iter().map(|command| footprint::of_encoded::<Command>(command)).sum();
         let mut buffers = lock(&self.buffers);
         let existing = buffers.remove(&token.run).filter(|buffer| buffer.token == *token);
         let mut buffer = existing.unwrap_or_else(|| self.create(token, timeout));
         if !buffer.pages.contains_key(&number) {
-            buffer.field_count += field_count;
+            buffer.decoded_bytes += decoded_bytes;
             buffer.insert(number, page, limits, capped(limits.all_completions_bytes_max, self.bytes_max))?;
         }
         buffers.insert(token.run.clone(), buffer);
@@ -159,7 +123,7 @@ impl PageBuffers {
             token: token.clone(),
             pages: BTreeMap::new(),
             command_count: 0,
-            field_count: 0,
+            decoded_bytes: 0,
             command_bytes: 0,
             charged_bytes: 0,
             usage: self.usage.clone(),
@@ -181,19 +145,17 @@ impl Buffer {
         self.command_bytes += bytes;
         if self.command_bytes > task_bytes_max(limits)
             || self.command_count > TASK_COMMANDS_MAX
-            || self.field_count > TASK_FIELDS_MAX
+            || self.decoded_bytes > TASK_DECODED_BYTES_MAX
         {
             return Err(Overflow::Task);
         }
         let charge = bytes + PAGE_OVERHEAD_BYTES + page.len() * COMMAND_OVERHEAD_BYTES;
         let share = capped((budget as f64 * limits.completions_namespace_ratio) as usize, budget);
-        let usage = &mut *lock(&self.usage);
-        let of_namespace = usage.namespaces.entry(self.token.workflow().namespace_id.clone()).or_default();
-        if usage.bytes + charge > budget || *of_namespace + charge > share {
+        let (mut usage, namespace) = (lock(&self.usage), &self.token.workflow().namespace_id);
+        let is_within_settings = usage.total() + charge <= budget && usage.held(namespace) + charge <= share;
+        if !(is_within_settings && usage.try_acquire(namespace, charge)) {
             return Err(Overflow::Budget);
         }
-        usage.bytes += charge;
-        *of_namespace += charge;
         self.charged_bytes += charge;
         self.pages.insert(number, page);
         Ok(())
@@ -214,12 +176,7 @@ impl Buffer {
 impl Drop for Buffer {
     fn drop(&mut self) {
         self.expiry.abort();
-        let (mut usage, namespace) = (lock(&self.usage), &self.token.workflow().namespace_id);
-        usage.bytes -= self.charged_bytes;
-        let left = usage.namespaces.remove(namespace).unwrap_or(0) - self.charged_bytes;
-        if left > 0 {
-            usage.namespaces.insert(namespace.clone(), left);
-        }
+        lock(&self.usage).release(&self.token.workflow().namespace_id, self.charged_bytes);
     }
 }
 
@@ -251,8 +208,7 @@ mod tests {
         drop(completing);
         assert!(add(("c", "1")));
         tokio::time::sleep(2 * TIMEOUT).await;
-        let usage = lock(&buffers.usage);
-        assert_eq!((usage.bytes, usage.namespaces.len()), (0, 0));
+        assert_eq!(lock(&buffers.usage).total(), 0);
     }
 
     #[tokio::test]
@@ -261,8 +217,10 @@ mod tests {
             command::v1::{CompleteWorkflowExecutionCommandAttributes as Complete, command::Attributes},
             common::v1::{Payload, Payloads},
         };
-        let result =
-            Some(Payloads { payloads: vec![Payload::default(); TASK_FIELDS_MAX / 8], ..Payloads::default() });
+        let result = Some(Payloads {
+            payloads: vec![Payload::default(); TASK_DECODED_BYTES_MAX / 8 / size_of::<Payload>()],
+            ..Payloads::default()
+        });
         let attributes = Some(Attributes::CompleteWorkflowExecutionCommandAttributes(Complete { result }));
         let (buffers, page) = (PageBuffers::new(0), [Command { attributes, ..Command::default() }]);
         let add = |number| buffers.add(&token("a", "1"), TIMEOUT, number, &page, &ApiLimits::default());

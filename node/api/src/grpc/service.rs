@@ -19,10 +19,12 @@ use std::{
 
 use bytes::Bytes;
 use everlog_common::{
-    limits::{FORWARDED_BYTES_MAX, REQUEST_BYTES_MAX},
+    limits::{FORWARDED_BYTES_MAX, OPEN_REQUEST_BYTES_MAX, REQUEST_BYTES_MAX},
+    tenant::{INCLUDED_BYTES, Tenant},
     tls::Remote,
     traces,
 };
+use everlog_engine::base::access::Role;
 use futures::{FutureExt, future::BoxFuture, stream::BoxStream};
 use http::{HeaderMap, Request, Response, StatusCode};
 use tokio::time::{Instant, timeout, timeout_at};
@@ -31,7 +33,7 @@ use tonic::{Code, Status, body::Body, server::NamedService};
 use crate::{
     auth::{Caller, Requirement},
     call::{self, Call, CallResult},
-    checks::nesting,
+    checks::{footprint, nesting},
     grpc::wire::{self, Encoding},
     proto::{EVENT_SERVICE, OPERATOR_SERVICE, TEST_SERVICE, WORKFLOW_SERVICE},
     shared::{NoObserver, Observer, Shared},
@@ -51,6 +53,16 @@ struct Method {
     operation: &'static str,
     requirement: Requirement,
     run: fn(Call) -> methods::Dispatched,
+}
+
+impl Method {
+    fn is_read(&self) -> bool {
+        matches!(self.requirement, Requirement::AnyRole | Requirement::Role(Role::Read))
+    }
+
+    fn is_task_poll(&self) -> bool {
+        self.requirement == Requirement::Role(Role::Worker) && self.operation.starts_with("Poll")
+    }
 }
 
 /// The sender of a call: a client, or a peer that forwards a client's call.
@@ -101,8 +113,8 @@ impl Api {
         let (head, body) = request.into_parts();
         let remote = Remote::of(&head.extensions);
         // Authenticate before reading the body.
-        caller(&self.shared, stream::PATH, &head.headers, &remote).await?;
-        let mut reservation = self.shared.in_flight.begin();
+        let caller = caller(&self.shared, stream::PATH, &head.headers, &remote).await?;
+        let mut reservation = self.shared.in_flight.begin(self.shared.tenant(&caller, Some(&remote), "")?);
         let message =
             timeout(MESSAGE_WAIT_MAX, wire::read(body, encoding, REQUEST_BYTES_MAX, &mut reservation)).await;
         stream::pages(self.shared, remote, &head.headers, message.map_err(|_| deadline_exceeded())??).await
@@ -120,19 +132,23 @@ impl Api {
             }
             None => Caller::forwarded(&head.headers),
         };
+        let tenant = self.shared.tenant(&caller, remote.as_ref(), "")?;
         let bytes_max = match self.origin {
+            Origin::Client if tenant == Tenant::Unauthenticated => OPEN_REQUEST_BYTES_MAX,
             Origin::Client => REQUEST_BYTES_MAX,
             Origin::Node => FORWARDED_BYTES_MAX,
         };
         let read_until =
             arrived + (timeout.unwrap_or(MESSAGE_WAIT_MAX) + LATE_MESSAGE_WAIT).min(MESSAGE_WAIT_MAX);
-        let mut reservation = self.shared.in_flight.begin();
+        let mut reservation = self.shared.in_flight.begin(tenant);
         let message = timeout_at(read_until, wire::read(body, encoding, bytes_max, &mut reservation))
             .await
             .map_err(|_| deadline_exceeded())??;
         if deadline.is_some_and(|deadline| deadline <= Instant::now()) {
             return Err(deadline_exceeded());
         }
+        // From here on, the message is charged to its namespace.
+        drop(reservation);
         dispatch(self.shared, method, caller, &head.headers, message, deadline, remote).await
     }
 }
@@ -161,8 +177,6 @@ pub(crate) async fn invoke(
     let arrived = Instant::now();
     observe(&*shared.observer.clone(), method, async move {
         let deadline = call::timeout(headers)?.map(|timeout| arrived + timeout);
-        let mut reservation = shared.in_flight.begin();
-        reservation.add(message.len())?;
         dispatch(shared, method, caller, headers, message, deadline, Some(remote)).await
     })
     .await
@@ -199,8 +213,17 @@ async fn dispatch(
     client: Option<Remote>,
 ) -> CallResult {
     nesting::check(method.path, &message)?;
-    // The forwarding node has already applied the limit on large requests.
-    let bytes = if client.is_some() { message.len() } else { 0 };
+    let (namespace, decoded_bytes) = footprint::of_request(method.path, &message);
+    let (tenant, bytes) =
+        (shared.tenant(&caller, client.as_ref(), namespace)?, message.len() + decoded_bytes);
+    let mut reservation = shared.in_flight.begin(tenant.clone());
+    reservation.add(bytes)?;
+    // The forwarding node applies the limits on large requests and on unread responses.
+    let bytes = if client.is_some() { bytes } else { 0 };
+    let is_read = client.is_some() && method.is_read();
+    if client.is_some() && method.is_task_poll() {
+        shared.calls.check_unread(&tenant)?;
+    }
     let call = Call {
         shared: shared.clone(),
         operation: method.operation,
@@ -214,8 +237,14 @@ async fn dispatch(
         forwarded: client.is_none(),
         connection: client.map(|client| client.connection),
     };
-    let run = async { (method.run)(call)?.await };
-    let response = traces::call(method.path, headers, shared.large_requests.handle(bytes, run));
+    let run = async {
+        let response = (method.run)(call)?.await?;
+        if is_read && response.len() > INCLUDED_BYTES {
+            shared.calls.check_unread(&tenant)?;
+        }
+        CallResult::Ok(response)
+    };
+    let response = traces::call(method.path, headers, shared.large_requests.handle(&tenant, bytes, run));
     match deadline {
         Some(deadline) => match timeout_at(deadline, response).await {
             // A wait within the handler has ended at the same deadline, which says nothing about the cluster.

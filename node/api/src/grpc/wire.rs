@@ -4,14 +4,18 @@
 //! and responses with history are assembled from stored bytes. Error texts are those of grpc-go, which Temporal uses,
 //! because clients match on some of them.
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use futures::{StreamExt as _, stream::BoxStream};
 use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, header::CONTENT_TYPE};
 use http_body_util::{BodyExt, Full, StreamBody};
 use hyper::body::Frame;
 use tonic::{Status, body::Body};
 
-use crate::{checks::in_flight::Reservation, grpc::gzip, status};
+use crate::{
+    checks::in_flight::{Receiving, Reservation},
+    grpc::gzip,
+    status,
+};
 
 /// Smaller responses, such as most tasks, are not worth compressing: they fit into about one initial TCP window, and
 /// the compressor clears its large tables for each message.
@@ -55,7 +59,7 @@ pub fn is_grpc<B>(request: &Request<B>) -> bool {
     content_type.is_some_and(|value| value.starts_with(GRPC_CONTENT_TYPE.as_bytes()))
 }
 
-/// Reads and decompresses the message of a unary request, reserving its bytes as they arrive.
+/// Reads and decompresses the message of a unary request, reserving the bytes that arrive.
 pub async fn read(
     body: Body,
     encoding: Encoding,
@@ -63,33 +67,30 @@ pub async fn read(
     reservation: &mut Reservation,
 ) -> Result<Bytes, Status> {
     let mut body = body;
-    let mut received = BytesMut::new();
-    let mut length = None;
+    let (mut receiving, mut received_bytes) = (Receiving::new(), 0);
+    let (mut prefix, mut length) = ([0; PREFIX_BYTES], None);
     while let Some(frame) = body.frame().await {
         let frame = frame.map_err(|status| Status::cancelled(status.to_string()))?;
         let Ok(data) = frame.into_data() else { continue };
-        reservation.add(data.len())?;
-        received.extend_from_slice(&data);
-        if length.is_none() && received.len() >= PREFIX_BYTES {
-            length = Some(announced_length(&received, bytes_max)?);
+        for (into, byte) in prefix.iter_mut().skip(received_bytes).zip(data.iter()) {
+            *into = *byte;
         }
-        if length.is_some_and(|length| received.len() > PREFIX_BYTES + length) {
+        received_bytes += data.len();
+        if length.is_none() && received_bytes >= PREFIX_BYTES {
+            length = Some(announced_length(&prefix, bytes_max)?);
+        }
+        if length.is_some_and(|length| received_bytes > PREFIX_BYTES + length) {
             return Err(Status::internal("grpc: a unary call carries one message"));
         }
+        receiving.push(&data, reservation);
     }
-    match length {
-        Some(length) if received.len() == PREFIX_BYTES + length => {}
-        _ => return Err(Status::internal("unexpected EOF")),
+    if length.is_none_or(|length| received_bytes != PREFIX_BYTES + length) {
+        return Err(Status::internal("unexpected EOF"));
     }
-    let mut message = received.freeze();
-    let prefix = message.split_to(PREFIX_BYTES);
+    let message = receiving.finish()?.slice(PREFIX_BYTES..);
     match (prefix[0], encoding) {
         (0, _) => Ok(message),
-        (1, Encoding::Gzip) => {
-            let message = decompress(&message, bytes_max)?;
-            reservation.add(message.len())?;
-            Ok(message)
-        }
+        (1, Encoding::Gzip) => decompress(&message, bytes_max),
         (1, Encoding::Identity) => {
             Err(Status::internal("grpc: compressed flag set with identity or empty encoding"))
         }
@@ -124,6 +125,8 @@ pub fn response(message: &Bytes, encoding: Encoding) -> Response<Body> {
     let compress = encoding == Encoding::Gzip && message.len() >= COMPRESSED_BYTES_MIN;
     if compress {
         gzip::compress(message, &mut framed);
+        // An unread response is charged by its length.
+        framed.shrink_to_fit();
     } else {
         framed.extend_from_slice(message);
     }
@@ -189,13 +192,14 @@ fn header_bytes(headers: &HeaderMap) -> usize {
 
 #[cfg(test)]
 mod tests {
+    use everlog_common::tenant::Tenant;
     use tonic::Code;
 
     use super::*;
     use crate::checks::in_flight::InFlightBytes;
 
     fn reservation() -> Reservation {
-        InFlightBytes::default().begin()
+        InFlightBytes::default().begin(Tenant::Unnamed)
     }
 
     fn framed(flag: u8, message: &[u8]) -> Body {
@@ -221,6 +225,20 @@ mod tests {
                 assert_eq!(status.message(), "grpc: received message larger than max (11 vs. 10)");
             }
         }
+    }
+
+    #[tokio::test]
+    async fn a_message_over_the_budget_is_rejected_only_at_its_end() {
+        let budget = InFlightBytes::new(0);
+        let (mut all, mut reservation) = (budget.begin(Tenant::Unnamed), budget.begin(Tenant::Unnamed));
+        all.add(budget.capacity() * 3 / 4).unwrap();
+        let (sender, frames) = futures::channel::mpsc::unbounded();
+        sender.unbounded_send(framed(0, &vec![0; 1 << 20]).frame().await.unwrap()).unwrap();
+        let body = Body::new(StreamBody::new(frames));
+        let mut reading = Box::pin(read(body, Encoding::Identity, 1 << 20, &mut reservation));
+        assert!(futures::poll!(&mut reading).is_pending());
+        drop(sender);
+        assert_eq!(reading.await.unwrap_err().code(), Code::ResourceExhausted);
     }
 
     #[tokio::test]

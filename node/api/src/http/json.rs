@@ -17,6 +17,17 @@ pub(super) use write::{indent, write};
 
 /// The maximum nesting depth, equal to the recursion limit of the binary encoding.
 const DEPTH_MAX: usize = 100;
+/// The maximum number of values in a request, not counting those within payloads. A value can take two bytes as text,
+/// and a kilobyte while it is parsed.
+const VALUES_MAX: usize = 100_000;
+
+fn check_values(count: usize) -> Result<(), String> {
+    if count > VALUES_MAX {
+        Err(format!("the request has more than {VALUES_MAX} JSON values"))
+    } else {
+        Ok(())
+    }
+}
 
 /// Returns whether `name` is a well-known type with a special JSON mapping.
 pub(super) fn is_well_known(name: &str) -> bool {

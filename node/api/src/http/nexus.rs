@@ -8,7 +8,7 @@ use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use axum::body::Body;
 use bytes::Bytes;
-use everlog_common::{audit::on_behalf, tls::Remote};
+use everlog_common::{audit::on_behalf, tenant::Tenant, tls::Remote};
 use everlog_engine::{
     base::{access::Role, audit::AuditedCall, codec::Proto, go_duration, time::Time},
     cluster::{EndpointTarget, Namespace},
@@ -38,7 +38,7 @@ use super::{parameter, unescape};
 use crate::{
     auth::{Caller, Requirement},
     backend::{NexusTaskOutcome, namespace_state},
-    checks::rate::Class,
+    checks::{footprint, rate::Class},
     nexus::{self, content, failure, header},
     shared::Shared,
     status,
@@ -185,6 +185,10 @@ impl NexusCall<'_> {
         Ok((namespace, audited))
     }
 
+    fn tenant(&self, namespace: &Namespace) -> Result<Tenant, Status> {
+        self.shared.tenant(&self.caller, self.head.extensions.get(), &namespace.name)
+    }
+
     /// Like `admit`, by namespace id. `missing` is returned only to callers who may learn that it does not exist.
     async fn admit_by_id(&self, id: &str, missing: Rejection) -> Admitted {
         match self.shared.namespace_by_id(id).await {
@@ -238,7 +242,8 @@ impl NexusCall<'_> {
         let within = within.ok_or_else(|| bad("invalid request timeout header"))?.min(WAIT_MAX);
         let waiting = shared.rates.wait(&namespace.id, self.operation, api.waiting_calls_max);
         let _waiting = waiting.ok_or_else(status::too_many_polls)?;
-        let (body, mut reservation) = (super::read(body).await?, shared.in_flight.begin());
+        let mut reservation = shared.in_flight.begin(self.tenant(namespace)?);
+        let body = super::read(body, &mut reservation).await?;
         let variant = match rest.iter().map(String::as_str).collect::<Vec<_>>()[..] {
             [service, operation] => self.start(service, operation, &body, limits.blob_bytes_max)?,
             [service, operation, "cancel"] => cancel(service, operation, self.token())?,
@@ -264,7 +269,7 @@ impl NexusCall<'_> {
             capabilities: Some(request::Capabilities { temporal_failure_responses: has_causes }),
             variant: Some(variant),
         };
-        reservation.add(request.encoded_len())?;
+        reservation.add(footprint::of_decoded(&request).saturating_sub(body.len()))?;
         drop(body);
         let wait = shared.backend.matching.dispatch_nexus_task(&namespace.id, queue, request, within);
         let outcome = shared.until_revoked(&self.caller, REQUIREMENT, &namespace.name, wait).await?;
@@ -315,9 +320,16 @@ impl NexusCall<'_> {
         };
         let operation =
             operation.filter(|it| *it.run.workflow.namespace_id == *namespace.id).ok_or_else(invalid)?;
-        let (body, mut reservation) = (super::read(body).await?, self.shared.in_flight.begin());
-        reservation.add(body.len())?;
+        let tenant = self.tenant(&namespace)?;
+        let mut reservation = self.shared.in_flight.begin(tenant.clone());
+        let body = super::read(body, &mut reservation).await?;
         let end = self.end(&body, self.shared.dynamic.limits(&namespace).blob_bytes_max)?;
+        let bytes = match &end {
+            End::Succeeded(result) => result.as_ref().map_or(0, |result| footprint::of_decoded(&result.0)),
+            End::Failed { failure, .. } => footprint::of_decoded(&failure.0),
+        };
+        reservation.add(bytes.saturating_sub(body.len()))?;
+        drop(body);
         let operation_token = header(headers, OPERATION_TOKEN_HEADER).to_owned();
         if operation_token.len() > nexus::OPERATION_TOKEN_BYTES_MAX {
             return Err(bad("operation token length exceeds allowed limit"));
@@ -332,7 +344,8 @@ impl NexusCall<'_> {
             links: self.links()?.iter().filter_map(links::from_nexus).map(Proto).collect(),
             end,
         };
-        match on_behalf(audited, self.shared.backend.shards.complete_nexus_operation(completion)).await {
+        let completing = on_behalf(audited, self.shared.backend.shards.complete_nexus_operation(completion));
+        match self.shared.large_requests.handle(&tenant, bytes, completing).await {
             Ok(Outcome::Error { failure, .. }) => {
                 let (kind, why) = callback::rejection_parts(&failure);
                 Err(rejection(nexus::kind_of(nexus::status_of(kind)).unwrap_or_default(), why))

@@ -1,5 +1,7 @@
 //! Builds a request message from the HTTP body, then the path variables, then the query parameters.
 
+use std::collections::HashMap;
+
 use percent_encoding::percent_decode_str;
 use prost_reflect::{Cardinality, DynamicMessage, FieldDescriptor, MapKey, Value};
 use tonic::Status;
@@ -102,11 +104,7 @@ fn value_of(field: &FieldDescriptor, key: Option<&str>, texts: &[String]) -> Res
 }
 
 /// Adds entries to the map at a field path.
-fn extend(
-    message: &mut DynamicMessage,
-    fields: &[FieldDescriptor],
-    more: std::collections::HashMap<MapKey, Value>,
-) {
+fn extend(message: &mut DynamicMessage, fields: &[FieldDescriptor], more: HashMap<MapKey, Value>) {
     let Some((field, inner)) = fields.split_first() else { return };
     match message.get_field_mut(field) {
         Value::Map(map) if inner.is_empty() => map.extend(more),
@@ -122,11 +120,13 @@ fn grouped(query: &str) -> Result<Vec<(String, Vec<String>)>, Status> {
         return Err(Status::invalid_argument("the query is not valid UTF-8"));
     }
     let mut all: Vec<(String, Vec<String>)> = Vec::new();
-    for (name, text) in form_urlencoded::parse(query.as_bytes()).into_owned() {
-        match all.iter_mut().find(|(known, _)| *known == name) {
-            Some((_, texts)) => texts.push(text),
-            None => all.push((name, vec![text])),
-        }
+    let mut positions = HashMap::new();
+    for (name, text) in form_urlencoded::parse(query.as_bytes()) {
+        let position = *positions.entry(name).or_insert_with_key(|name| {
+            all.push((name.to_string(), Vec::new()));
+            all.len() - 1
+        });
+        all[position].1.push(text.into_owned());
     }
     Ok(all)
 }

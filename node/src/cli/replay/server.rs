@@ -125,7 +125,8 @@ impl ReplayServer {
 
     async fn call(&self, request: axum::extract::Request) -> CallResult {
         let (head, body) = request.into_parts();
-        let (encoding, mut held) = (Encoding::of(&head.headers)?, InFlightBytes::default().begin());
+        let (encoding, budget) = (Encoding::of(&head.headers)?, InFlightBytes::default());
+        let mut held = budget.begin(everlog_common::tenant::Tenant::Unnamed);
         let message =
             wire::read(tonic::body::Body::new(body), encoding, REQUEST_BYTES_MAX, &mut held).await?;
         match head.uri.path().rsplit('/').next().unwrap_or_default() {

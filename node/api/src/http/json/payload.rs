@@ -92,6 +92,7 @@ fn message(text: &str, name: Option<String>) -> Result<Content, String> {
     let name = name.ok_or_else(|| {
         format!("unable to unmarshal payload: internal key \"{SHORT_MESSAGE_TYPE}\" should have type string")
     })?;
+    super::check_values(text.matches(['{', '[']).count())?;
     let mut fields: Map<String, Value> =
         serde_json::from_str(text).map_err(|error| format!("unable to unmarshal payload: {error}"))?;
     fields.remove(SHORT_MESSAGE_TYPE);

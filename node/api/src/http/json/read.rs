@@ -2,7 +2,10 @@
 //!
 //! Errors have Temporal's texts, including the line and column.
 
-use std::collections::{BTreeSet, HashMap};
+use std::{
+    cell::Cell,
+    collections::{BTreeSet, HashMap},
+};
 
 use bytes::Bytes;
 use prost_reflect::{
@@ -10,7 +13,7 @@ use prost_reflect::{
 };
 
 use super::{
-    DEPTH_MAX, is_well_known,
+    DEPTH_MAX, check_values, is_well_known,
     payload::{Content, bytes, may_be_full_form},
     text::{Part, array, object, position, string},
 };
@@ -22,12 +25,19 @@ pub(in crate::http) struct Reader<'a> {
     /// Whether to build error messages. Off for speculative parsing, because computing a position scans the text before
     /// it.
     reports_errors: bool,
+    /// The number of values so far.
+    values: Cell<usize>,
 }
 
 impl<'a> Reader<'a> {
     /// Creates a reader. With `shorthand`, it accepts shorthand payloads.
     pub(in crate::http) fn new(text: &'a str, shorthand: bool) -> Self {
-        Self { text, shorthand, reports_errors: true }
+        Self { text, shorthand, reports_errors: true, values: Cell::new(0) }
+    }
+
+    fn count(&self, values: usize) -> Result<(), String> {
+        self.values.set(self.values.get() + values);
+        check_values(self.values.get())
     }
 
     pub(in crate::http) fn message(
@@ -62,6 +72,7 @@ impl<'a> Reader<'a> {
                 Ok(DynamicMessage::new(kind.clone()))
             }
             name if is_well_known(name) => {
+                self.count(part.get().matches([',', '{', '[']).count())?;
                 let mut text = serde_json::Deserializer::from_str(part.get());
                 DynamicMessage::deserialize(kind.clone(), &mut text).map_err(|_| {
                     let is_text = part.get().starts_with('"');
@@ -83,6 +94,7 @@ impl<'a> Reader<'a> {
         let field = kind.get_field_by_name("payloads").ok_or("Payloads has no `payloads` field")?;
         let one = field.kind();
         let one = one.as_message().ok_or("`payloads` is not a message field")?;
+        self.count(list.len())?;
         let all: Result<_, _> =
             list.into_iter().map(|part| self.payload(one, part, depth + 1).map(Value::Message)).collect();
         put(&mut message, &field, Value::List(all?));
@@ -96,11 +108,13 @@ impl<'a> Reader<'a> {
         part: Part<'_>,
         depth: usize,
     ) -> Result<DynamicMessage, String> {
-        let attempt = Reader { reports_errors: false, ..*self };
-        if may_be_full_form(part)
-            && let Ok(message) = attempt.object(kind, part, depth)
-        {
-            return Ok(message);
+        if may_be_full_form(part) {
+            let attempt = Reader { reports_errors: false, values: Cell::new(0), ..*self };
+            let message = attempt.object(kind, part, depth);
+            self.count(attempt.values.get())?;
+            if message.is_ok() {
+                return message;
+            }
         }
         Ok(payload_message(kind, Content::read(part)?))
     }
@@ -169,6 +183,7 @@ impl<'a> Reader<'a> {
     }
 
     fn value(&self, kind: &Kind, part: Part<'_>, depth: usize) -> Result<Value, String> {
+        self.count(1)?;
         if let Kind::Message(kind) = kind {
             return self.nested(kind, part, depth + 1).map(Value::Message);
         }
@@ -215,10 +230,10 @@ impl<'a> Reader<'a> {
 /// Resolves a dotted field path.
 pub(in crate::http) fn field_of(kind: &MessageDescriptor, names: &str) -> Option<Vec<FieldDescriptor>> {
     let mut kind = kind.clone();
-    let mut fields = Vec::new();
+    let mut fields: Vec<FieldDescriptor> = Vec::new();
     let mut names = names.split('.').peekable();
     while let Some(name) = names.next() {
-        let found = field(&kind, name)?;
+        let found = field(&kind, name).filter(|_| fields.len() < DEPTH_MAX)?;
         if names.peek().is_some() {
             let is_one = found.cardinality() != Cardinality::Repeated;
             kind = found.kind().as_message().filter(|_| is_one)?.clone();

@@ -163,3 +163,17 @@ fn indenting_leaves_strings_unchanged() {
         }"#]]
     .assert_eq(&indent(json));
 }
+
+#[test]
+fn values_are_limited_except_within_a_payload() {
+    let (kind, list) = ("temporal.api.common.v1.Payloads", format!("[{}1]", "1,".repeat(VALUES_MAX)));
+    assert_eq!(read(kind, &list).err().as_deref(), Some("the request has more than 100000 JSON values"));
+    assert!(read(kind, &format!("[{list}]")).is_ok());
+}
+
+#[test]
+fn the_depth_of_a_field_path_is_limited() {
+    let kind = POOL.get_message_by_name("temporal.api.failure.v1.Failure").expect("a type of the API");
+    let resolves = |causes| field_of(&kind, &format!("{}message", "cause.".repeat(causes))).is_some();
+    assert_eq!([resolves(DEPTH_MAX - 1), resolves(DEPTH_MAX)], [true, false]);
+}

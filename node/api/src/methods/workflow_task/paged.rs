@@ -4,7 +4,7 @@
 //! is then decided and committed like any other completion: atomically.
 
 use bytes::Bytes;
-use everlog_common::status::detailed;
+use everlog_common::{status::detailed, tenant::Tenant};
 use everlog_engine::{
     base::{reject::Reject, token::TaskToken},
     workflow::{leader_state::StartedTask, reply::Reply, request::Request},
@@ -97,6 +97,12 @@ async fn finish(
     let Some(mut buffer) = scope.call.shared.pages.take(token) else {
         return Err(lost(&format!("lost for scheduled event {event_id} attempt {attempt}")));
     };
+    // Capped, so that the largest completion also fits on a small node, where it runs alone.
+    let in_flight = &scope.call.shared.in_flight;
+    let mut reservation = in_flight.begin(Tenant::Named(scope.namespace.name.as_str().into()));
+    reservation
+        .add(buffer.decoded_bytes.min(in_flight.capacity() / 2))
+        .map_err(|_| lost("memory limit reached while decoding its pages"))?;
     let earlier =
         buffer.take_commands(count).map_err(|gap| lost(&format!("missing page {gap} of {count}")))?;
     let mut request = page.clone();
