@@ -65,9 +65,23 @@ pub enum Caller {
         event: Box<AuditEvent>,
         permissions: Vec<Permission>,
         is_enforced: bool,
-        /// The API key, as it was when the call began.
-        key: Option<Arc<ApiKey>>,
+        credential: Option<Credential>,
     },
+}
+
+/// A credential that can be withdrawn during a call.
+#[derive(Clone)]
+pub enum Credential {
+    /// An API key, as it was when the call began.
+    Key(Arc<ApiKey>),
+    Token(SignedToken),
+}
+
+/// A verified token, and the key set of its issuer.
+#[derive(Clone)]
+pub struct SignedToken {
+    text: Arc<str>,
+    keys: Arc<key_set::KeySet>,
 }
 
 impl Authenticator {
@@ -81,14 +95,14 @@ impl Authenticator {
         }))
     }
 
-    /// Returns the caller's principal, permissions and API key. A token or key takes precedence over a certificate.
+    /// Returns the caller's principal, permissions and credential. A token or key takes precedence over a certificate.
     /// The message of an `UNAUTHENTICATED` error is meant for the audit log.
     async fn identify(
         &self,
         backend: &Backend,
         headers: &HeaderMap,
         remote: &Remote,
-    ) -> Result<(Principal, Vec<String>, Option<Arc<ApiKey>>), Status> {
+    ) -> Result<(Principal, Vec<String>, Option<Credential>), Status> {
         let principal = |kind: &str, name: &str| Principal { kind: kind.to_owned(), name: name.to_owned() };
         let granted = |table: &BTreeMap<String, Vec<String>>, names: &[String]| {
             names.iter().filter_map(|name| table.get(name)).flatten().cloned().collect::<Vec<_>>()
@@ -115,12 +129,12 @@ impl Authenticator {
                 Ok((
                     principal("jwt", &claims.name),
                     [claims.permissions, granted(&self.config.groups, &claims.groups)].concat(),
-                    None,
+                    Some(Credential::Token(SignedToken { text: token.into(), keys: claims.keys })),
                 ))
             }
             _ => {
                 let key = api_key::verify(backend, token).await?;
-                Ok((principal("api-key", &key.name), key.permissions.clone(), Some(key)))
+                Ok((principal("api-key", &key.name), key.permissions.clone(), Some(Credential::Key(key))))
             }
         }
     }
@@ -145,10 +159,10 @@ impl Caller {
             operation: operation.to_owned(),
             ..AuditEvent::default()
         });
-        let (mut permissions, mut key) = (Vec::new(), None);
+        let (mut permissions, mut credential) = (Vec::new(), None);
         match Box::pin(authenticator.identify(backend, headers, remote)).await {
             Ok((principal, granted, used)) => {
-                key = used;
+                credential = used;
                 (event.principal, event.outcome) = (principal, "no such role".to_owned());
                 permissions
                     .extend(granted.iter().filter_map(|permission| permission.parse::<Permission>().ok()));
@@ -157,7 +171,7 @@ impl Caller {
             Err(status) if is_enforced && status.code() == tonic::Code::Unavailable => return Err(status),
             Err(status) => event.outcome = status.message().to_owned(),
         }
-        let caller = Caller::Checked { event, permissions, is_enforced, key };
+        let caller = Caller::Checked { event, permissions, is_enforced, credential };
         if is_enforced && requirement != Requirement::Nothing {
             caller.check(backend, Requirement::AnyRole, None)?;
         }
@@ -220,13 +234,16 @@ impl Caller {
         requirement: Requirement,
         namespace: Option<&str>,
     ) -> Result<Option<Box<AuditedCall>>, Status> {
-        let (event, permissions, is_enforced, key) = match self {
+        let (event, permissions, is_enforced, credential) = match self {
             Caller::Trusted(audited) => return Ok(audited.clone()),
-            Caller::Checked { event, permissions, is_enforced, key } => {
-                (event, permissions, *is_enforced, key)
+            Caller::Checked { event, permissions, is_enforced, credential } => {
+                (event, permissions, *is_enforced, credential)
             }
         };
-        let changed = key.as_ref().and_then(|key| api_key::changed_permissions(backend, key));
+        let changed = match credential {
+            Some(Credential::Key(key)) => api_key::changed_permissions(backend, key),
+            _ => None,
+        };
         let (permissions, reason) = match &changed {
             Some((permissions, reason)) => (permissions, *reason),
             None => (permissions, event.outcome.as_str()),

@@ -1,10 +1,14 @@
 """The end of a key's access: in open calls, in a later namespace of the same name, and after a restore."""
 
+import hashlib
+import time
 from concurrent.futures import ThreadPoolExecutor
 
+from google.protobuf.wrappers_pb2 import Int64Value
 from harness.cluster import Node, until
 
 from . import case, cluster_case, equal
+from .issuer import NEW_KEY
 from .site import DENIED
 
 RETENTION = {"workflow_execution_retention_period": {"seconds": 86_400}}
@@ -28,6 +32,25 @@ def revocation_ends_polls(site):
         root.start("revoked")
         equal(task.result().workflow_execution.workflow_id, "revoked")
     site.until_recorded(principal="api-key:leaked", outcome="denied: the key was revoked")
+
+
+@case
+def expiry_and_withdrawal_end_polls(site):
+    def field(number, content):
+        return bytes([number << 3 | 2, len(content)]) + content
+
+    site.issuer.keys["stolen"] = ("ES256", NEW_KEY["ES256"]())
+    signed, queue = site.holder("default:worker", kid="stolen"), {"task_queue": {"name": "withdrawn"}}
+    with ThreadPoolExecutor(1) as pool:
+        poll = pool.submit(signed.code, "PollWorkflowTaskQueue", identity="signed", **queue)
+        until(lambda: len(signed.call("DescribeTaskQueue", **queue).pollers), 1, "the poll")
+        del site.issuer.keys["stolen"]
+        # The command counts in days, so this encodes a CreateApiKeyRequest.
+        secret, expires = "everlog.brief.secret", Int64Value(value=time.time_ns() + 10**9).SerializeToString()[1:]
+        key = field(1, b"brief") + field(2, b"default:worker") + bytes([3 << 3]) + expires
+        request = field(1, key) + field(2, hashlib.sha256(secret.encode()).digest())
+        site.caller(None, "olga", site.nodes[0].peer).send("/everlog.cluster.v1.Operator/CreateApiKey", request)
+        equal([site.caller(secret).code("PollActivityTaskQueue", **queue), poll.result()], [DENIED.code] * 2)
 
 
 @case

@@ -17,6 +17,8 @@ pub(super) struct Claims {
     pub(super) name: String,
     pub(super) permissions: Vec<String>,
     pub(super) groups: Vec<String>,
+    /// The key set that verified them.
+    pub(super) keys: Arc<KeySet>,
 }
 
 /// The only claims that are parsed before the signature is verified.
@@ -70,6 +72,7 @@ impl Verifier {
                 .ok_or_else(|| invalid("has no name claim"))?,
             permissions: strings(claim(&claims, &config.permissions_claim)),
             groups: strings(claim(&claims, &config.groups_claim)),
+            keys: keys.clone(),
         })
     }
 }

@@ -22,6 +22,7 @@ use super::jws::{Key, Token};
 /// The pause between two fetches, however many tokens name an unknown key.
 pub(crate) const FETCH_INTERVAL_MIN: Duration = Duration::from_secs(2);
 const FETCH_TIMEOUT: Duration = Duration::from_secs(5);
+const REVERIFY_INTERVAL_MAX: Duration = Duration::from_secs(15);
 const RESPONSE_BYTES_MAX: usize = 1 << 20;
 
 pub(crate) struct KeySet {
@@ -86,6 +87,17 @@ impl KeySet {
         }
         let is_signed = cache.keys.iter().any(|key| token.may_use(key) && token.is_signed_by(key));
         is_signed.then_some(()).ok_or_else(|| Status::unauthenticated("token is not signed by its issuer"))
+    }
+
+    /// Resolves once the signature of a verified token is no longer accepted.
+    pub(super) async fn withdrawn(self: &Arc<Self>, token: &str) {
+        loop {
+            tokio::time::sleep(self.refresh.min(REVERIFY_INTERVAL_MAX)).await;
+            let Some(token) = Token::parse(token) else { return };
+            if self.verify(&token).await.is_err() {
+                return;
+            }
+        }
     }
 
     fn cache(&self) -> Cache {

@@ -1,4 +1,4 @@
-//! Ends waiting calls whose API key is revoked, expires or loses its role.
+//! Ends waiting calls whose API key is revoked, expires or loses its role, or whose token's signing key is withdrawn.
 //!
 //! The node that the client called drops the call, as if the client had cancelled it. That cancels a forwarded call
 //! too, and a task that was matched with it returns to its queue.
@@ -9,7 +9,7 @@ use everlog_engine::cluster::Cluster;
 use tokio::{sync::watch, time::timeout};
 use tonic::Status;
 
-use super::{Authenticator, Caller, Requirement};
+use super::{Authenticator, Caller, Credential, Requirement};
 use crate::backend::Backend;
 
 /// The longest wait for an expiry, since the clock may jump.
@@ -33,10 +33,10 @@ impl Authenticator {
 
 impl Caller {
     pub(crate) fn is_revocable(&self) -> bool {
-        matches!(self, Caller::Checked { key: Some(_), is_enforced: true, .. })
+        matches!(self, Caller::Checked { credential: Some(_), is_enforced: true, .. })
     }
 
-    /// Resolves with the denial once the caller no longer meets `requirement` in `namespace`.
+    /// Resolves with an error once the caller no longer meets `requirement` in `namespace`.
     pub(crate) async fn revoked(
         &self,
         authenticator: Option<&Authenticator>,
@@ -44,10 +44,17 @@ impl Caller {
         requirement: Requirement,
         namespace: &str,
     ) -> Status {
-        let (Some(authenticator), Caller::Checked { key: Some(key), is_enforced: true, .. }) =
-            (authenticator, self)
-        else {
-            return pending().await;
+        let Caller::Checked { credential, is_enforced: true, .. } = self else { return pending().await };
+        let (authenticator, key) = match (authenticator, credential) {
+            (Some(authenticator), Some(Credential::Key(key))) => (authenticator, key),
+            (_, Some(Credential::Token(token))) => {
+                token.keys.withdrawn(&token.text).await;
+                // Workers exit when they are denied, and this one may have a newer token by now.
+                return Status::unavailable(
+                    "the token's signing key is no longer valid; retry with a new token",
+                );
+            }
+            _ => return pending().await,
         };
         loop {
             // Created before the check, so that no change is missed.

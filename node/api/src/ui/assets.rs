@@ -22,7 +22,7 @@ const ADVICE: &str = "run `everlog ui install`, with `--dir` if `ui.assets` is s
 /// comes from the identity provider.
 const POLICY: &str = "default-src 'self'; style-src 'self' 'unsafe-inline'; font-src 'self' data:; \
      img-src 'self' data: https:; connect-src *; object-src 'none'; base-uri 'none'; form-action 'self'; \
-     frame-ancestors 'self'";
+     manifest-src data:; frame-ancestors 'self'";
 
 pub(super) struct Assets {
     files: Files,
