@@ -16,6 +16,10 @@ use crate::proto::POOL;
 
 /// The smallest capacity of a vector or map that is not empty.
 const CAPACITY_MIN: usize = 4;
+/// The most memory that one encoded byte can become.
+const EXPANSION_MAX: usize = 4 << 10;
+/// More than any budget.
+const UNKNOWN_BYTES: usize = 1 << 30;
 const WORD_BYTES: usize = size_of::<u64>();
 const VECTOR_BYTES: usize = size_of::<Vec<u8>>();
 const MAP_BYTES: usize = size_of::<HashMap<String, String>>();
@@ -52,7 +56,7 @@ struct Field {
 pub(crate) fn of_request<'a>(path: &str, message: &'a [u8]) -> (&'a str, usize) {
     let Some(layout) = LAYOUTS.get(path) else { return ("", 0) };
     let namespace = layout.namespace.map_or("", |number| text(message, number));
-    (namespace, layout.measure(message, LEVELS_MAX))
+    (namespace, layout.measure(message, LEVELS_MAX).min(message.len() * EXPANSION_MAX))
 }
 
 /// Returns the memory that decoding an `M` adds.
@@ -74,8 +78,8 @@ impl Layout {
             let layout = text(message, ANY_TYPE_URL).rsplit('/').next().and_then(|name| LAYOUTS.get(name));
             return layout.map_or(0, |layout| layout.measure(last(message, ANY_VALUE), levels));
         }
-        let (mut bytes, mut previous) = (0, 0);
-        for (number, value) in fields(message) {
+        let (mut bytes, mut previous, mut rest) = (0, 0, message);
+        while let Some((number, value)) = next_field(&mut rest) {
             let Ok(at) = self.fields.binary_search_by_key(&number, |field| field.number) else { continue };
             let field = &self.fields[at];
             let elements = if field.is_repeated && number != previous { CAPACITY_MIN } else { 1 };
@@ -85,30 +89,31 @@ impl Layout {
             }
             previous = number;
         }
-        bytes
+        // The decoder reads all of a field before it notices that the field overruns the message around it.
+        if rest.is_empty() || levels + 1 == LEVELS_MAX { bytes } else { UNKNOWN_BYTES }
     }
 }
 
-/// Returns the fields of a message up to the first malformed one, with their values if those are length-delimited.
-fn fields(mut message: &[u8]) -> impl Iterator<Item = (u32, &[u8])> {
-    std::iter::from_fn(move || {
-        if message.is_empty() {
-            return None;
-        }
-        let (number, wire_type) = decode_key(&mut message).ok()?;
-        let length = match wire_type {
-            WireType::LengthDelimited => decode_varint(&mut message),
-            _ => skip_field(wire_type, number, &mut message, DecodeContext::default()).map(|()| 0),
-        };
-        let (value, rest) = message.split_at_checked(length.ok()?.try_into().ok()?)?;
-        message = rest;
-        Some((number, value))
-    })
+/// Takes the next field unless it is malformed, with its value if that is length-delimited.
+fn next_field<'a>(message: &mut &'a [u8]) -> Option<(u32, &'a [u8])> {
+    let mut field = Some(*message).filter(|rest| !rest.is_empty())?;
+    let (number, wire_type) = decode_key(&mut field).ok()?;
+    let length = match wire_type {
+        WireType::LengthDelimited => decode_varint(&mut field),
+        _ => skip_field(wire_type, number, &mut field, DecodeContext::default()).map(|()| 0),
+    };
+    let (value, rest) = field.split_at_checked(length.ok()?.try_into().ok()?)?;
+    *message = rest;
+    Some((number, value))
 }
 
 /// Returns the last value of a field, which is the one that the decoder keeps.
-fn last(message: &[u8], number: u32) -> &[u8] {
-    fields(message).filter(|field| field.0 == number).last().unwrap_or_default().1
+fn last(mut message: &[u8], number: u32) -> &[u8] {
+    std::iter::from_fn(|| next_field(&mut message))
+        .filter(|field| field.0 == number)
+        .last()
+        .unwrap_or_default()
+        .1
 }
 
 fn text(message: &[u8], number: u32) -> &str {
@@ -219,6 +224,16 @@ mod tests {
         ] {
             assert!((element..element * 3 / 2).contains(&(estimate / COUNT)), "{estimate} for {element}");
         }
+    }
+
+    #[test]
+    fn a_field_that_overruns_its_message_hides_nothing() {
+        // `operations` has three bytes: the key and the length of a start, whose links follow.
+        let links = Start { links: many(), ..Default::default() }.encode_to_vec();
+        let mut request = vec![0x12, 3];
+        prost::encoding::bytes::encode(1, &links, &mut request);
+        let path = format!("/{}/ExecuteMultiOperation", crate::proto::WORKFLOW_SERVICE);
+        assert!(of_request(&path, &request).1 >= COUNT * size_of::<Link>());
     }
 
     #[test]
