@@ -70,12 +70,35 @@ pub struct Quotas {
 #[derive(Default)]
 struct Usage {
     measured: usize,
-    /// The bytes of the requests that were admitted since the last successful measurement began.
+    /// The bytes of the requests that were admitted, and that the last successful measurement may have missed.
     admitted: usize,
+    /// The sizes of those among them that are large and may not have committed yet.
+    in_flight: Vec<Weak<usize>>,
     /// Whether it was checked since the last measurement began.
     is_active: bool,
     /// Whether a task is measuring it.
     is_tracked: bool,
+}
+
+/// Keeps a request charged across measurements, until it is dropped. Small requests, such as long polls, need none.
+#[derive(Default)]
+pub struct Charge {
+    _bytes: Option<Arc<usize>>,
+}
+
+impl Usage {
+    fn charge(&mut self, bytes: usize) -> Charge {
+        let held = (bytes > FINISH_BYTES_MAX).then(|| Arc::new(bytes));
+        self.admitted += bytes;
+        self.in_flight.extend(held.as_ref().map(Arc::downgrade));
+        Charge { _bytes: held }
+    }
+
+    /// Returns the admitted bytes that a measurement which begins now will see.
+    fn covered(&mut self) -> usize {
+        self.in_flight.retain(|bytes| bytes.strong_count() > 0);
+        self.admitted - self.in_flight.iter().filter_map(|bytes| Some(*bytes.upgrade()?)).sum::<usize>()
+    }
 }
 
 fn hard_limit(quota: usize) -> usize {
@@ -98,8 +121,9 @@ impl Quotas {
     }
 
     /// Charges a request of this size to `quota.storedBytes`, or rejects it.
-    pub fn admit_bytes(&self, namespace: &Namespace, growth: Growth, bytes: usize) -> Result<(), Status> {
+    pub fn admit_bytes(&self, namespace: &Namespace, growth: Growth, bytes: usize) -> Result<Charge, Status> {
         let quota = self.dynamic.api(&namespace.name).stored_bytes_max;
+        let mut charged = Charge::default();
         let charge = |usage: &mut Usage| {
             let used = usage.measured + usage.admitted;
             let fits = used + bytes <= hard_limit(quota);
@@ -108,11 +132,13 @@ impl Quotas {
                 Growth::Finish => fits || bytes <= FINISH_BYTES_MAX,
                 Growth::NewWork => fits && used < quota,
             };
-            usage.admitted += if is_admitted { bytes } else { 0 };
+            if is_admitted {
+                charged = usage.charge(bytes);
+            }
             is_admitted
         };
         if quota == 0 || growth == Growth::None || self.check(namespace, Resource::StoredBytes, charge) {
-            return Ok(());
+            return Ok(charged);
         }
         Err(status::over_quota("storage", Cause::PersistenceStorageLimit))
     }
@@ -159,12 +185,12 @@ impl Quotas {
             let covered = {
                 let mut all = lock(&self.usage);
                 let usage = all.entry(key.clone()).or_default();
-                usage.is_tracked = usage.is_active || was_active;
+                usage.is_tracked = usage.is_active || was_active || !usage.in_flight.is_empty();
                 if !usage.is_tracked {
                     return;
                 }
                 was_active = std::mem::take(&mut usage.is_active);
-                usage.admitted
+                usage.covered()
             };
             let began = Instant::now();
             match amount(&*visibility, &key).await {
@@ -221,6 +247,15 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_measurement_does_not_cover_a_large_request_in_flight() {
+        let mut usage = Usage::default();
+        let (_poll, start) = (usage.charge(100), usage.charge(1_000_000));
+        assert_eq!(usage.covered(), 100);
+        drop(start);
+        assert_eq!(usage.covered(), 1_000_100);
+    }
 
     #[test]
     fn a_connection_counts_against_the_quota_until_it_closes() {

@@ -22,7 +22,7 @@ use crate::{
     call::{Call, Scope},
     checks::{
         ids,
-        quota::Growth,
+        quota::{Charge, Growth},
         rate::{Class, Waiting},
     },
     shared::Shared,
@@ -126,8 +126,11 @@ pub(super) async fn authorize_in(
     check(&of_id)
 }
 
-/// Admits a call to its namespace. The returned guard, if any, counts the call as a long poll.
-pub(super) async fn admit(call: Call, request: &dyn ApiRequest) -> Result<(Scope, Option<Waiting>), Status> {
+/// Admits a call to its namespace. The returned guards count the call as a long poll, and against the storage quota.
+pub(super) async fn admit(
+    call: Call,
+    request: &dyn ApiRequest,
+) -> Result<(Scope, Option<Waiting>, Charge), Status> {
     let shared = call.shared.clone();
     let (namespace, token) = match request.task_token() {
         Some(bytes) => namespace_of_token(&shared, request.namespace(), bytes).await?,
@@ -148,7 +151,7 @@ pub(super) async fn admit(call: Call, request: &dyn ApiRequest) -> Result<(Scope
     if is_new_work && shared.backend.node.is_low_on_memory() {
         return Err(status::low_memory());
     }
-    let mut waiting = None;
+    let (mut waiting, mut charge) = (None, Charge::default());
     if !call.forwarded {
         let api = shared.api(&namespace.name);
         if request.waits() {
@@ -168,9 +171,9 @@ pub(super) async fn admit(call: Call, request: &dyn ApiRequest) -> Result<(Scope
         if allowed == STARTABLE {
             shared.quotas.admit_start(&namespace)?;
         }
-        shared.quotas.admit_bytes(&namespace, growth, call.message.len())?;
+        charge = shared.quotas.admit_bytes(&namespace, growth, call.message.len())?;
     }
-    Ok((Scope { call, namespace, limits, token }, waiting))
+    Ok((Scope { call, namespace, limits, token }, waiting, charge))
 }
 
 async fn namespace_of_name(shared: &Shared, name: &str) -> Result<Arc<Namespace>, Status> {

@@ -105,8 +105,8 @@ fn named<R: NamespaceRequest + 'static, F: Future<Output = CallResult> + Send + 
 fn run_scoped(call: Call, handler: Box<dyn ScopedHandler>) -> BoxFuture<'static, CallResult> {
     Box::pin(async move {
         let audited = authorize(&call, handler.request()).await?;
-        // The guard counts this call as a waiting long poll until it returns.
-        let (scope, _waiting) = admit(call, handler.request()).await?;
+        // The guards count this call until it returns.
+        let (scope, _waiting, _charge) = admit(call, handler.request()).await?;
         disabled::check_enabled(&scope)?;
         on_behalf(audited, run_until_revoked(scope, handler)).await
     })
