@@ -19,6 +19,9 @@ const STYLE: &str = "body { margin: 0; padding: 1rem; font-family: sans-serif; o
      body[data-theme^='dark'] { background: #141414; color: #f8fafc; } \
      body[data-theme^='dark'] a { color: #8098f9; }";
 
+/// Tables are shown as text if they could have more cells than this for each byte of the content.
+const CELLS_PER_BYTE_MAX: usize = 2;
+
 /// Renders the query parameter `content`.
 pub(super) fn page(query: &str) -> Response<Body> {
     let content = parameter(query, "content").unwrap_or_default();
@@ -43,7 +46,11 @@ pub(super) fn page(query: &str) -> Response<Body> {
 }
 
 pub(super) fn rendered(content: &str) -> String {
-    let options = Options::ENABLE_TABLES | Options::ENABLE_STRIKETHROUGH | Options::ENABLE_TASKLISTS;
+    let mut options = Options::ENABLE_STRIKETHROUGH | Options::ENABLE_TASKLISTS;
+    // Short rows are padded to the width of their table, which takes quadratic time and space.
+    let lines = || content.split(['\n', '\r']).filter(|line| !line.is_empty());
+    let columns = lines().map(|line| line.matches('|').count()).max().unwrap_or(0);
+    options.set(Options::ENABLE_TABLES, columns * lines().count() <= CELLS_PER_BYTE_MAX * content.len());
     let events = Parser::new_ext(content, options).map(|event| match event {
         Event::Html(text) | Event::InlineHtml(text) => Event::Text(text),
         Event::Start(mut tag) => {
