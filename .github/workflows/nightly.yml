@@ -20,6 +20,7 @@ jobs:
           - ci --full
           - sim --release --seeds 10000
           - chaos
+          - conformance largest
           - fuzz
           - fuzz-readers 300
           - upgrade

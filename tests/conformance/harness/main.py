@@ -11,7 +11,7 @@ import time
 from harness import cargo, environment
 from harness.report import Report, known_differences
 
-PARTS = ("differential", "idempotency", "sdk", "cli", "replay", "examples", "security", "newer", "migration")
+PARTS = ("differential", "idempotency", "sdk", "cli", "replay", "examples", "security", "largest", "newer", "migration")
 # Run only on request: they need a browser, Prometheus, or a quiet machine.
 MORE_PARTS = ("ui", "operations", "flood", "fields")
 
@@ -72,6 +72,7 @@ def parse(arguments):
         parser.error(f"no such part: {', '.join(sorted(unknown))}")
     if options.record and (options.server or options.temporal or options.ignore):
         parser.error("--record needs fresh servers and whole transcripts: omit --server, --temporal and --ignore")
+    options.named_parts = options.parts
     if not options.parts or "all" in options.parts:
         options.parts = ("differential", "cli") if options.record else PARTS
     options.live = bool(options.live or options.record or options.server or options.temporal or options.against_itself)
