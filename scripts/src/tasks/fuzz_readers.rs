@@ -46,6 +46,11 @@ pub fn run(workspace: &Workspace, arguments: &[String]) -> Result<Tally> {
         }
         let dir = workspace.path("target/fuzz").join(name);
         fs::create_dir_all(dir.join("corpus"))?;
+        let seeds =
+            fs::read_to_string(workspace.path(format!("tests/fuzz/seeds/{name}.txt"))).unwrap_or_default();
+        for (number, line) in seeds.lines().filter(|line| !line.starts_with('#')).enumerate() {
+            fs::write(dir.join(format!("corpus/seed-{number}")), line.split(" => ").next().unwrap_or(line))?;
+        }
         let mut fuzzer = Command::new(program);
         fuzzer.args([
             &format!("-max_total_time={seconds}"),

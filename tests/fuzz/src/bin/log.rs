@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use everlog_fuzz::{ENTRIES, Edit, GROUP, LOG_DIR, RUNTIME, RowPerEntry, open_corrupted, value};
+use everlog_fuzz::store::{ENTRIES, Edit, GROUP, LOG_DIR, RUNTIME, RowPerEntry, open_corrupted, value};
 
 libfuzzer_sys::fuzz_target!(|edits: Vec<Edit>| {
     let Some(store) = open_corrupted(LOG_DIR, &edits) else { return };

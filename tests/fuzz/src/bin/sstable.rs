@@ -3,7 +3,7 @@
 
 #![no_main]
 
-use everlog_fuzz::{APPLIED, Edit, SSTABLE_DIR, open_corrupted, value};
+use everlog_fuzz::store::{APPLIED, Edit, SSTABLE_DIR, open_corrupted, value};
 
 libfuzzer_sys::fuzz_target!(|edits: Vec<Edit>| {
     let Some(store) = open_corrupted(SSTABLE_DIR, &edits) else { return };
