@@ -28,6 +28,7 @@ use super::unauthenticated::{Lease, Usage};
 const CALL_BYTES: usize = 16 << 10;
 /// The memory of a header field in addition to its name and value.
 const FIELD_BYTES: usize = 100;
+const HEALTH_CHECKS: [&str; 4] = ["/grpc.health.v1.Health/Check", "/healthz", "/livez", "/readyz"];
 const EVICTED: &str = "too many unauthenticated calls are in flight on this node; retry later";
 const UNREAD: &str = "the response was dropped, because too many earlier ones are unread; retry later";
 
@@ -49,6 +50,7 @@ where
         + request.method().as_str().len()
         + uri.authority().map_or(0, |authority| authority.as_str().len())
         + uri.path_and_query().map_or(0, |path| path.as_str().len());
+    let is_health_check = HEALTH_CHECKS.contains(&uri.path());
     let account = Arc::new(Account::new(metadata_bytes));
     request.extensions_mut().get_or_insert_default::<Remote>().account = account.clone();
     let usage: Arc<Usage> = request.extensions_mut().remove().expect("the connection adds its usage");
@@ -56,7 +58,7 @@ where
     let (call, payer) = (handler(request), Payer { usage, account });
     async move {
         let call = match in_flight {
-            Some(in_flight) => Either::Left(Box::pin(payer.usage.throttle(in_flight, call))),
+            Some(in_flight) => Either::Left(Box::pin(payer.usage.throttle(in_flight, is_health_check, call))),
             None => Either::Right(call),
         };
         let response = payer.unless_evicted(CALL_BYTES + metadata_bytes, call).await;

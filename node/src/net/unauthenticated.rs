@@ -45,6 +45,8 @@ const PERMITS_MAX: usize = 16;
 const PERMIT_TIME: Duration = Duration::from_secs(2);
 /// The first calls of a connection do not wait for CPU time: an SDK's health check, `GetSystemInfo` and first request.
 const PROMPT_CALLS: usize = 3;
+/// Nor does a health check, if the previous call of its connection began this long ago.
+const HEALTH_INTERVAL_MIN: Duration = Duration::from_millis(500);
 /// The CPU time that is charged for each call's work in other tasks, such as the lookup of an unknown API key.
 const CALL_COST: Duration = Duration::from_micros(50);
 
@@ -73,8 +75,9 @@ pub(crate) struct Usage {
     close: Arc<Notify>,
     /// The time until which the connection waits, to pay for its CPU time.
     resumes_at: Mutex<Instant>,
-    /// The number of calls that have begun. It is locked while one begins, so that the next waits for its cost.
-    begun: tokio::sync::Mutex<usize>,
+    /// The number of calls that have begun, and the time of the last. It is locked while one begins, so that the next
+    /// waits for its cost.
+    begun: tokio::sync::Mutex<(usize, Instant)>,
     /// Each call without a response holds a clone.
     in_flight: Arc<()>,
 }
@@ -110,7 +113,7 @@ impl Unauthenticated {
             allowance: Arc::default(),
             close: Arc::default(),
             resumes_at: Mutex::new(Instant::now()),
-            begun: Default::default(),
+            begun: tokio::sync::Mutex::new((0, Instant::now())),
             in_flight: Arc::default(),
         };
         (Metered::new(stream, usage.allowance.clone(), is_http2), Arc::new(usage))
@@ -187,14 +190,22 @@ impl Usage {
     }
 
     /// Runs a call when its connection has paid for its earlier work.
-    pub(crate) async fn throttle<F: Future>(&self, in_flight: Arc<()>, call: F) -> F::Output {
+    pub(crate) async fn throttle<F: Future>(
+        &self,
+        in_flight: Arc<()>,
+        is_health_check: bool,
+        call: F,
+    ) -> F::Output {
         let (mut call, mut first) = (pin!(self.timed(call)), Poll::Pending);
         if self.is_throttled() {
             let mut begun = self.begun.lock().await;
-            *begun += 1;
-            if *begun > PROMPT_CALLS {
+            let (count, last) = *begun;
+            let is_prompt =
+                count < PROMPT_CALLS || (is_health_check && last.elapsed() >= HEALTH_INTERVAL_MIN);
+            if !is_prompt {
                 self.pay().await;
             }
+            *begun = (count + 1, Instant::now());
             first = futures::poll!(&mut call);
             self.charge(CALL_COST);
         }
@@ -240,8 +251,7 @@ impl Usage {
 
     fn charge(&self, cost: Duration) {
         if self.is_throttled() {
-            let mut resumes_at = lock(&self.resumes_at);
-            *resumes_at = lock(&self.port.cpu).charge(cost, *resumes_at, Instant::now());
+            *lock(&self.resumes_at) = lock(&self.port.cpu).charge(cost, Instant::now());
         }
     }
 
@@ -360,13 +370,19 @@ mod tests {
         port.limit_cpu(true);
         let connection = Connection::sends(&port, 1).await;
         let usage = &connection.usage;
-        let waits = async || {
+        let waits = async |is_health_check| {
             usage.charge(Duration::from_secs(2));
             let began = Instant::now();
-            usage.throttle(Arc::default(), async { Instant::now() > began }).await
+            usage.throttle(Arc::default(), is_health_check, async { Instant::now() > began }).await
         };
-        assert_eq!([waits().await, waits().await, waits().await, waits().await], [false, false, false, true]);
+        for _ in 0..PROMPT_CALLS {
+            assert!(!waits(false).await);
+        }
+        sleep(HEALTH_INTERVAL_MIN).await;
+        assert!(waits(false).await);
+        sleep(HEALTH_INTERVAL_MIN).await;
+        assert_eq!([waits(true).await, waits(true).await], [false, true]);
         connection.accept().await;
-        assert!(!waits().await);
+        assert!(!waits(false).await);
     }
 }

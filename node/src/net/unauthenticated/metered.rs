@@ -19,6 +19,8 @@ use tokio::{
 
 /// Bytes that are read without a permit: enough for a first call with a typical token.
 pub(super) const ALLOWANCE_BYTES: usize = 8 << 10;
+/// Each HTTP/2 call uses this much more of the allowance, which would otherwise suffice to start 600 tasks.
+const CALL_BYTES: usize = 512;
 /// HTTP/2 framing (RFC 9113, 3.4, 4.1 and 6.2).
 const PREFACE_BYTES: usize = 24;
 const FRAME_HEADER_BYTES: usize = 9;
@@ -44,8 +46,8 @@ pub(super) struct Allowance {
     reader: AtomicWaker,
 }
 
-/// Finds header blocks that span several frames. Such a block is decoded while it is incomplete, to a hundred times its
-/// size, so it uses up the allowance. Clients split only blocks that are larger than that anyway.
+/// Finds the header blocks of an HTTP/2 connection. One that spans several frames uses up the allowance, because it is
+/// decoded while it is incomplete, to a hundred times its size. Clients split only larger blocks anyway.
 struct Frames {
     /// The bytes before the next frame header.
     skipped_bytes: usize,
@@ -58,15 +60,19 @@ impl Frames {
         self.skipped_bytes + FRAME_HEADER_BYTES - self.header.len()
     }
 
-    /// Consumes at most [`Frames::next_bytes`]. Returns whether a split header block begins after them.
-    fn advance(&mut self, bytes: &[u8]) -> bool {
+    /// Consumes at most [`Frames::next_bytes`]. Returns the surcharge for a frame whose header they complete.
+    fn advance(&mut self, bytes: &[u8]) -> usize {
         let skipped = self.skipped_bytes.min(bytes.len());
         self.skipped_bytes -= skipped;
         self.header.extend(&bytes[skipped..]);
-        let [high, middle, low, kind, flags, _, _, _, _] = self.header[..] else { return false };
+        let [high, middle, low, kind, flags, _, _, _, _] = self.header[..] else { return 0 };
         self.header.clear();
         self.skipped_bytes = u32::from_be_bytes([0, high, middle, low]) as usize;
-        matches!(kind, HEADERS | PUSH_PROMISE) && flags & END_HEADERS == 0
+        match kind {
+            HEADERS | PUSH_PROMISE if flags & END_HEADERS == 0 => ALLOWANCE_BYTES,
+            HEADERS => CALL_BYTES,
+            _ => 0,
+        }
     }
 }
 
@@ -124,9 +130,9 @@ impl AsyncRead for Metered {
         let mut part = ReadBuf::new(into.initialize_unfilled_to(wanted));
         ready!(Pin::new(stream).poll_read(context, &mut part))?;
         let bytes = part.filled().len();
-        let is_split = frames.as_mut().is_some_and(|frames| frames.advance(part.filled()));
+        let surcharge = frames.as_mut().map_or(0, |frames| frames.advance(part.filled()));
         into.advance(bytes);
-        allowance.used_bytes.fetch_add(if is_split { ALLOWANCE_BYTES } else { bytes }, Ordering::Relaxed);
+        allowance.used_bytes.fetch_add(bytes + surcharge, Ordering::Relaxed);
         Poll::Ready(Ok(()))
     }
 }
@@ -182,6 +188,15 @@ mod tests {
         assert_eq!(read_all(&mut stream), 0);
         stream.allowance.renew();
         assert_eq!(read_all(&mut stream), 2);
+    }
+
+    #[tokio::test]
+    async fn the_allowance_starts_few_calls() {
+        let (mut client, stream) = tokio::io::duplex(1_000);
+        let mut stream = Metered::new(Box::new(stream), Arc::default(), true);
+        let calls = [0, 0, 0, HEADERS, END_HEADERS, 0, 0, 0, 1].repeat(100);
+        client.write_all(&[&[0; PREFACE_BYTES][..], &calls].concat()).await.unwrap();
+        assert_eq!(read_all(&mut stream), PREFACE_BYTES + 16 * FRAME_HEADER_BYTES);
     }
 
     #[tokio::test]
