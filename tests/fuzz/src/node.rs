@@ -96,10 +96,12 @@ pub fn grpc(request: &[u8]) -> String {
     respond(call(PORTS.api, request))
 }
 
-/// The headers with which a node introduces itself. The method is fixed, because others may stop the node.
+/// The headers with which a node introduces itself. The method and the incarnation of the target are fixed, because
+/// others may stop the node.
 pub fn peer(headers: &[u8]) -> String {
+    let first = b"POST /everlog.cluster.v1.Peer/Time|everlog-target-incarnation: none|";
     let rest = format!("|everlog-cluster-id: {}||\0\0\0\0\0", CLUSTER_ID.wait());
-    respond(call(PORTS.peer, &[b"POST /everlog.cluster.v1.Peer/Time|", headers, rest.as_bytes()].concat()))
+    respond(call(PORTS.peer, &[&first[..], headers, rest.as_bytes()].concat()))
 }
 
 /// A request to the HTTP API.
