@@ -27,6 +27,7 @@ SAMPLE = {
     "RespondWorkflowTaskCompleted-record_marker/commands.record_marker_command_attributes.header.fields.key",
     "RecordActivityTaskHeartbeat/details.payloads.data",
     "RespondActivityTaskCompleted-standalone/result.payloads.data",
+    "RespondNexusTaskCompleted/response.start_operation.failure.message",
     "PollWorkflowTaskQueue/identity",
     "UpdateTaskQueueConfig/task_queue",
     "RecordWorkerHeartbeat-shutdown/worker_heartbeat.worker_instance_key",

@@ -127,6 +127,7 @@ class Trial:
             self.check_others()
         if (stored := node.stored_bytes() - earlier) >= LARGE_BYTES:
             node.is_used = True
+            assert size <= values.BLOB_BYTES or stored < size, f"a call above the hard limit stores {stored} bytes"
             # Commands store much more than they are charged, and only the next measurement stops them.
             more = more if stored <= COPIES_MAX * size else []
             return rejection, self.check_stored(tenant, more, earlier, stored)

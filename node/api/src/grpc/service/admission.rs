@@ -284,11 +284,11 @@ requests! {
         fn waits(&self) -> bool { true }
     }
     RespondNexusTaskCompletedRequest {
-        fn growth(&self) -> Growth { Growth::None }
+        fn growth(&self) -> Growth { Growth::Finish }
         fn task_token(&self) -> Option<&[u8]> { Some(&self.task_token) }
     }
     RespondNexusTaskFailedRequest {
-        fn growth(&self) -> Growth { Growth::None }
+        fn growth(&self) -> Growth { Growth::Finish }
         fn task_token(&self) -> Option<&[u8]> { Some(&self.task_token) }
     }
     RespondWorkflowTaskCompletedRequest {
