@@ -4,13 +4,14 @@ use std::time::Duration;
 
 use everlog_engine::{
     base::{
+        key::SLOTS_PER_BLOCK,
         reject::Reject,
         rows::{self, Kind},
     },
     standalone, task,
     workflow::execution::Execution,
 };
-
+use everlog_raft_store::Tables;
 use serde::{Deserialize, Serialize};
 
 use crate::runtime::{
@@ -20,8 +21,15 @@ use crate::runtime::{
 };
 
 const SHARD_TIMEOUT: Duration = Duration::from_secs(120);
-/// The rows that have the key of an entity: its state, its wake-up time, and the pointer to the latest run.
-const KEY_COPIES: usize = 3;
+/// The most rows that have the key of an entity: its state, its wake-up time, the pointer to its latest run, and a
+/// ticket of a semaphore. Only the first is scanned.
+const KEY_COPIES: usize = 4;
+/// Each list of a block, with the rows that its entities have in the block's slots.
+const LISTED: [(Kind, &[Kind]); 3] = [
+    (Kind::Visibility, &[Kind::Execution, Kind::History]),
+    (Kind::ScheduleList, &[Kind::Schedule]),
+    (Kind::StandaloneList, &[Kind::Standalone]),
+];
 
 #[derive(Debug, Serialize, Deserialize)]
 struct MeasureUsage {
@@ -51,45 +59,53 @@ async fn measure(
 ) -> Result<u64, Reject> {
     barrier::read_index(&context, shard).await?;
     let sum = tokio::task::spawn_blocking(move || {
-        let slots = context.slots();
-        let of_slots = slots.of(shard).iter().map(|slot| slot_bytes(&context, *slot, &namespace_id));
-        of_slots.chain(slots.blocks(shard).map(|block| block_bytes(&context, block, &namespace_id))).sum()
+        let scanner = Scanner { tables: &context.tables, namespace_id: &namespace_id };
+        context.slots().blocks(shard).map(|block| scanner.block_bytes(block)).sum()
     });
     sum.await.map_err(|error| Reject::Internal(error.to_string()))
 }
 
-/// The size of the entities of a namespace in a slot.
-fn slot_bytes(context: &NodeContext, slot: u16, namespace_id: &str) -> u64 {
-    let start = |kind| rows::namespace_start(slot, kind, namespace_id);
-    let states = [Kind::Execution, Kind::Schedule, Kind::Deployment].map(start);
-    let standalone = standalone::rows::namespace_starts(slot, Kind::Standalone, namespace_id);
-    let (mut bytes, mut has_runs) = (bytes_of(context, [start(Kind::Semaphore)]), false);
-    for prefix in states.into_iter().chain(standalone) {
-        for (key, state) in context.tables.scan(prefix.clone(), rows::end_of(&prefix)) {
-            let state = state.to_bytes();
-            let run = rows::is_execution(&key).then(|| Execution::decode_core(&state).ok()).flatten();
-            has_runs |= run.is_some();
-            bytes += (KEY_COPIES * key.len() + state.len()) as u64;
-            bytes += run.map_or(0, |run| run.history_bytes.unsigned_abs());
+/// Sums the sizes of a namespace's rows.
+struct Scanner<'a> {
+    tables: &'a Tables,
+    namespace_id: &'a str,
+}
+
+impl Scanner<'_> {
+    fn block_bytes(&self, block: u16) -> u64 {
+        let shared = [Kind::Index, Kind::Tally, Kind::Task, Kind::EventLog, Kind::Deployment];
+        let mut bytes: u64 = shared.into_iter().map(|kind| self.bytes(block, kind)).sum();
+        for (list, kinds) in LISTED {
+            let listed = self.bytes(block, list);
+            // Most lists of most namespaces are empty, which spares a scan of each slot.
+            if listed > 0 {
+                let slots = block..block + SLOTS_PER_BLOCK;
+                let sizes = slots.flat_map(|slot| kinds.iter().map(move |kind| self.bytes(slot, *kind)));
+                bytes += listed + sizes.sum::<u64>();
+            }
         }
+        bytes
     }
-    if has_runs {
-        let history = start(Kind::History);
-        let keys = context.tables.scan(history.clone(), rows::end_of(&history)).keys();
-        bytes += keys.map(|key| key.len() as u64).sum::<u64>();
+
+    fn bytes(&self, slot: u16, kind: Kind) -> u64 {
+        let prefixes = match kind {
+            Kind::Standalone | Kind::StandaloneList => {
+                standalone::rows::namespace_starts(slot, kind, self.namespace_id).into()
+            }
+            Kind::Task => vec![task::rows::namespace_start(slot, self.namespace_id)],
+            _ => vec![rows::namespace_start(slot, kind, self.namespace_id)],
+        };
+        let scans = prefixes.into_iter().map(|it: Vec<u8>| self.tables.scan(it.clone(), rows::end_of(&it)));
+        if kind == Kind::History {
+            // The state of a run has the size of the values.
+            return scans.flat_map(|scan| scan.keys()).map(|key| key.len() as u64).sum();
+        }
+        let is_state = matches!(kind, Kind::Execution | Kind::Schedule | Kind::Standalone);
+        let size = |key: &[u8], value: &[u8]| {
+            let run = (kind == Kind::Execution).then(|| Execution::decode_core(value).ok()).flatten();
+            let keys = if is_state { KEY_COPIES } else { 1 };
+            (keys * key.len() + value.len()) as u64 + run.map_or(0, |run| run.history_bytes.unsigned_abs())
+        };
+        scans.flatten().map(|(key, value)| size(&key, &value.to_bytes())).sum()
     }
-    bytes
-}
-
-/// The size of the lists, indexes, tasks and event log of a namespace in a block.
-fn block_bytes(context: &NodeContext, block: u16, namespace_id: &str) -> u64 {
-    let kinds = [Kind::Visibility, Kind::Index, Kind::Tally, Kind::ScheduleList, Kind::EventLog];
-    bytes_of(context, kinds.map(|kind| rows::namespace_start(block, kind, namespace_id)))
-        + bytes_of(context, standalone::rows::namespace_starts(block, Kind::StandaloneList, namespace_id))
-        + bytes_of(context, [task::rows::namespace_start(block, namespace_id)])
-}
-
-fn bytes_of(context: &NodeContext, prefixes: impl IntoIterator<Item = Vec<u8>>) -> u64 {
-    let rows = prefixes.into_iter().flat_map(|it| context.tables.scan(it.clone(), rows::end_of(&it)));
-    rows.map(|(key, value)| (key.len() + value.to_bytes().len()) as u64).sum()
 }
