@@ -65,6 +65,8 @@ pub(crate) async fn completed(scope: Scope, mut request: RespondWorkflowTaskComp
         ));
     }
     request.worker_control_task_queue = poll::control_queue(&scope, &request.worker_control_task_queue);
+    // At the hard limit of the quota, a worker gets no further task.
+    request.return_new_workflow_task &= !scope.call.shared.quotas.is_full(&scope.namespace);
     let (scope, token) = (&scope, &workflow_token(&scope)?);
     if request.intermediate_page || request.page_number > 0 {
         return Box::pin(paged::completed(scope, token, &request)).await;
