@@ -146,6 +146,14 @@ impl CallBudgets {
         }
     }
 
+    /// Fails if another waiting call would leave a namespace too little of its share for the calls that end the wait.
+    /// Task polls may fill 94 % of the share, and other waiting calls 80 %.
+    pub fn check_waiting(&self, namespace: &str, is_task_poll: bool) -> Result<(), Status> {
+        let budget = lock(&self.calls.0);
+        let headroom = budget.held(namespace) / if is_task_poll { 16 } else { 4 };
+        if budget.allows(namespace, headroom) { Ok(()) } else { Err(too_many("waiting calls")) }
+    }
+
     /// Fails if the tenant's unread responses take half of its share. Reads and polls check this, which leaves the
     /// other half for responses that cannot be repeated.
     pub fn check_unread(&self, tenant: &Tenant) -> Result<(), Status> {
@@ -253,6 +261,22 @@ mod tests {
             drop(held);
             assert_eq!([budgets.calls.total(), budgets.metadata.total()], [0, 0]);
         }
+    }
+
+    #[test]
+    fn waiting_calls_leave_capacity_for_the_calls_that_end_them() {
+        let budgets = CallBudgets::new(0);
+        let fill = |is_task_poll| -> Vec<Account> {
+            let wait = || {
+                call(&budgets, &named("a"), 0)
+                    .ok()
+                    .filter(|_| budgets.check_waiting("a", is_task_poll).is_ok())
+            };
+            std::iter::from_fn(wait).collect()
+        };
+        let (results, polls) = (fill(false), fill(true));
+        assert!(results.len() > CALLS_MIN / 2 && polls.len() > CALLS_MIN / 10);
+        call(&budgets, &named("a"), 0).unwrap();
     }
 
     #[test]

@@ -32,7 +32,7 @@ const IDENTITY_FILE: &str = "identity.json";
 const LOCK_FILE: &str = "node.lock";
 /// The format version of everything in the directory. It must change with the format of any entry, row or file:
 /// otherwise a node would mistake the data of an earlier build for damage.
-pub const FORMAT_VERSION: u32 = 12;
+pub const FORMAT_VERSION: u32 = 13;
 /// The subdirectories of the store, which are quarantined when it is damaged.
 const STORE_DIRS: [&str; 3] = ["log", "sorted", "history"];
 /// The quarantine directory while it is incomplete.
@@ -648,7 +648,7 @@ mod tests {
     /// A change of this file, or of anything else that is stored, needs a new [`FORMAT_VERSION`].
     #[test]
     fn the_identity_file_matches_its_golden_file() {
-        const GOLDEN: &str = include_str!("../golden/identity-12.json");
+        const GOLDEN: &str = include_str!("../golden/identity-13.json");
         let incarnation = |number, token: &str, before: &str| Incarnation {
             number,
             token: token.to_owned(),

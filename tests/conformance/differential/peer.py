@@ -13,6 +13,7 @@ from .case import WAIT_SECONDS_MAX
 
 # Headers of the transport or of the HTTP client.
 UNCOMPARED = {"accept", "accept-encoding", "content-length", "date", "host", "user-agent", "transfer-encoding"}
+UNCOMPARED |= {"content-security-policy"}  # Only Everlog sends it, and only browsers read it.
 # Tokens, times, what is left of a timeout, and a URL with an escaped address in it.
 OPAQUE = re.compile(".*(callback-token|-timeout|-time|referer)")
 

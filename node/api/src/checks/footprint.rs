@@ -79,12 +79,17 @@ impl Layout {
             return layout.map_or(0, |layout| layout.measure(last(message, ANY_VALUE), levels));
         }
         let (mut bytes, mut previous, mut rest) = (0, 0, message);
+        let mut has_any = false;
         while let Some((number, value)) = next_field(&mut rest) {
             let Ok(at) = self.fields.binary_search_by_key(&number, |field| field.number) else { continue };
             let field = &self.fields[at];
             let elements = if field.is_repeated && number != previous { CAPACITY_MIN } else { 1 };
             bytes += field.bytes * (elements + if field.is_packed { value.len() } else { 0 });
             if let Some(inner) = field.message.filter(|_| !value.is_empty()) {
+                // The decoder merges repetitions, so the type of one could apply to the value of another.
+                if LAYOUTS.all[inner].is_any && !field.is_repeated && std::mem::replace(&mut has_any, true) {
+                    return UNKNOWN_BYTES;
+                }
                 bytes += LAYOUTS.all[inner].measure(value, levels);
             }
             previous = number;
@@ -224,6 +229,17 @@ mod tests {
         ] {
             assert!((element..element * 3 / 2).contains(&(estimate / COUNT)), "{estimate} for {element}");
         }
+    }
+
+    #[test]
+    fn an_any_in_two_parts_hides_nothing() {
+        let whole = prost_types::Any::from_msg(&Payloads { payloads: many(), ..Default::default() }).unwrap();
+        let part = |type_url, value| {
+            ProtocolMessage { body: Some(prost_types::Any { type_url, value }), ..Default::default() }
+                .encode_to_vec()
+        };
+        let parts = [part(whole.type_url, Vec::new()), part(String::new(), whole.value)].concat();
+        assert!(of_encoded::<ProtocolMessage>(&parts) >= COUNT * size_of::<Payload>());
     }
 
     #[test]

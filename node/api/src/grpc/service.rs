@@ -264,7 +264,7 @@ fn deadline_exceeded() -> Status {
 fn unknown_method(path: &str) -> Status {
     let path = path.strip_prefix('/').unwrap_or(path);
     let (service, method) = path.rsplit_once('/').unwrap_or((path, ""));
-    Status::unimplemented(format!("unknown method {method} for service {service}"))
+    Status::unimplemented(format!("unknown method {method:.64} for service {service:.64}"))
 }
 
 fn panic_text(panic: &(dyn std::any::Any + Send)) -> &str {

@@ -45,8 +45,9 @@ impl Encoding {
         match headers.get(GRPC_ENCODING).map(HeaderValue::as_bytes) {
             None | Some(b"" | b"identity") => Ok(Encoding::Identity),
             Some(b"gzip") => Ok(Encoding::Gzip),
+            // Truncated, because the caller is not authenticated yet, and may never read the error.
             Some(other) => Err(Status::unimplemented(format!(
-                "grpc: Decompressor is not installed for grpc-encoding \"{}\"",
+                "grpc: Decompressor is not installed for grpc-encoding \"{:.24}\"",
                 String::from_utf8_lossy(other)
             ))),
         }

@@ -38,7 +38,7 @@ use super::{parameter, unescape};
 use crate::{
     auth::{Caller, Requirement},
     backend::{NexusTaskOutcome, namespace_state},
-    checks::{footprint, rate::Class},
+    checks::{footprint, quota::Growth, rate::Class},
     nexus::{self, content, failure, header},
     shared::Shared,
     status,
@@ -329,6 +329,7 @@ impl NexusCall<'_> {
             End::Failed { failure, .. } => footprint::of_decoded(&failure.0),
         };
         reservation.add(bytes.saturating_sub(body.len()))?;
+        let _charge = self.shared.quotas.admit_bytes(&namespace, Growth::Finish, body.len())?;
         drop(body);
         let operation_token = header(headers, OPERATION_TOKEN_HEADER).to_owned();
         if operation_token.len() > nexus::OPERATION_TOKEN_BYTES_MAX {

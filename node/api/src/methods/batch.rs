@@ -21,7 +21,7 @@ use tonic::Status;
 
 use crate::{
     call::{CallResult, Scope, encode},
-    checks::validate,
+    checks::{footprint, validate},
     methods::{nexus_operation, reset, standalone, time_skipping},
     status,
 };
@@ -56,8 +56,8 @@ pub(crate) async fn start(scope: Scope, mut request: StartBatchOperationRequest)
     }
     let start = Request::StartBatch {
         namespace_id: scope.namespace_id().to_owned(),
+        request_bytes: footprint::of_decoded(&request).try_into().unwrap_or(u32::MAX),
         request: Proto(request),
-        request_bytes: scope.call.message.len().try_into().unwrap_or(u32::MAX),
         running_max: scope.call.shared.api(&scope.namespace.name).batches_max,
     };
     change(&scope, start).await?;

@@ -148,9 +148,13 @@ impl Login {
 
     /// Revokes the refresh token. The browser loses it even if the provider fails.
     async fn log_out(&self, request: &Parts) -> Result<Builder> {
-        if let Some(token) = self.session(request, "logouts")?
-            && let Err(error) = async { self.provider().await?.revoke(&token).await }.await
-        {
+        let revoked = async {
+            match self.session(request, "logouts")? {
+                Some(token) => self.provider().await?.revoke(&token).await,
+                None => Ok(()),
+            }
+        };
+        if let Err(error) = revoked.await {
             tracing::warn!("cannot revoke the refresh token of a user who logged out: {error:#}");
         }
         Ok(self.secret_cookie(redirect("/"), "refresh", "", 0))

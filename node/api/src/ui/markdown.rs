@@ -21,6 +21,8 @@ const STYLE: &str = "body { margin: 0; padding: 1rem; font-family: sans-serif; o
 
 /// Tables are shown as text if they could have more cells than this for each byte of the content.
 const CELLS_PER_BYTE_MAX: usize = 2;
+/// Content with more delimiters is shown as text, because matching them can take quadratic time.
+const DELIMITERS_MAX: usize = 2_000;
 
 /// Renders the query parameter `content`.
 pub(super) fn page(query: &str) -> Response<Body> {
@@ -46,6 +48,11 @@ pub(super) fn page(query: &str) -> Response<Body> {
 }
 
 pub(super) fn rendered(content: &str) -> String {
+    let mut page = String::new();
+    if content.matches(['*', '_', '~', '`', '[', '<']).count() > DELIMITERS_MAX {
+        html::push_html(&mut page, std::iter::once(Event::Text(content.into())));
+        return format!("<pre>{page}</pre>");
+    }
     let mut options = Options::ENABLE_STRIKETHROUGH | Options::ENABLE_TASKLISTS;
     // Short rows are padded to the width of their table, which takes quadratic time and space.
     let lines = || content.split(['\n', '\r']).filter(|line| !line.is_empty());
@@ -63,7 +70,6 @@ pub(super) fn rendered(content: &str) -> String {
         }
         other => other,
     });
-    let mut page = String::new();
     html::push_html(&mut page, events);
     page
 }

@@ -95,4 +95,5 @@ async fn api_responses_use_the_style_of_the_ui() {
 fn html_in_markdown_is_escaped() {
     assert_eq!(rendered("# a <b>c</b>"), "<h1>a &lt;b&gt;c&lt;/b&gt;</h1>\n");
     assert_eq!(rendered("<script>x</script>"), "&lt;script&gt;x&lt;/script&gt;");
+    assert_eq!(rendered(&"*<b>_".repeat(1_000)), format!("<pre>{}</pre>", "*&lt;b&gt;_".repeat(1_000)));
 }

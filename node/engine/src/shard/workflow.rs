@@ -313,7 +313,10 @@ impl Actor for Workflow {
     }
 
     fn heap_bytes(&self) -> usize {
-        self.runs.values().map(|run| size_of::<Run>() + run.execution.heap_bytes()).sum()
+        self.runs
+            .values()
+            .map(|run| size_of::<Run>() + run.execution.heap_bytes() + run.leader_state.heap_bytes())
+            .sum()
     }
 
     /// Evicts earlier runs of the chain. Their wake-up rows reload them.

@@ -14,6 +14,7 @@ use everlog_proto::api::{
 use crate::{
     base::{
         codec::Proto,
+        heap,
         mutant::{self, Mutant},
         reject::Reject,
         shared::Shared,
@@ -158,6 +159,17 @@ impl WaitingUpdate {
 }
 
 impl LeaderState {
+    /// The memory of the updates that are not yet in the state. Unlike queries, they outlast their callers.
+    pub fn heap_bytes(&self) -> usize {
+        let requests = self.updates.iter().filter(|it| !it.persisted).filter_map(|it| it.request.as_deref());
+        let bytes = |request: &Proto<UpdateRequest>| {
+            let input = request.input.as_ref();
+            heap::boxed_bytes(request)
+                + input.map_or(0, |it| heap::input_overhead(it.args.as_ref(), it.header.as_ref()))
+        };
+        requests.map(bytes).sum()
+    }
+
     /// Whether a persisted admitted update is missing here, which happens after a leader change.
     pub fn lacks_persisted(&self, updates: &Updates) -> bool {
         updates.admitted.keys().any(|id| self.updates.iter().all(|update| update.id != *id))

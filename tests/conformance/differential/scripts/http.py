@@ -318,8 +318,8 @@ def headers(t):
 def sizes(t):
     """The request body limit is 4 MiB."""
     for length in ((4 << 20) - 1, 4 << 20, (4 << 20) + 1):
-        frame = '{"identity":""}'
-        body = '{"identity":"' + "x" * (length - len(frame)) + '"}'
+        frame = '{"cronSchedule":""}'
+        body = '{"cronSchedule":"' + "x" * (length - len(frame)) + '"}'
         t.http("POST", f"NS/workflows/{t.id}", body)
 
 

@@ -10,7 +10,11 @@ use everlog_engine::{
     cluster::{Namespace, batches},
 };
 use everlog_proto::{
-    api::{enums::v1::NamespaceState, operatorservice::v1 as operator, workflowservice::v1::*},
+    api::{
+        enums::v1::{CommandType, NamespaceState},
+        operatorservice::v1 as operator,
+        workflowservice::v1::*,
+    },
     events::v1::{ReadEventsRequest, UpdateEventLogRequest},
     prost::Message,
 };
@@ -28,6 +32,9 @@ use crate::{
     shared::Shared,
     status,
 };
+
+/// The approximate stored size of a new run, without its payloads.
+const RUN_BYTES: usize = 2 << 10;
 
 /// The properties that admission needs of a request within a namespace.
 pub(super) trait ApiRequest: Send + Sync + 'static {
@@ -50,6 +57,11 @@ pub(super) trait ApiRequest: Send + Sync + 'static {
     /// The effect on the namespace's storage. Ignored for methods that need only the role `read`.
     fn growth(&self) -> Growth {
         Growth::Continue
+    }
+
+    /// The number of child workflows that the request starts.
+    fn children(&self) -> usize {
+        0
     }
 
     /// The namespace states in which the request is allowed.
@@ -155,6 +167,9 @@ pub(super) async fn admit(
     if !call.forwarded {
         let api = shared.api(&namespace.name);
         if request.waits() {
+            shared
+                .calls
+                .check_waiting(&namespace.name, call.requirement == Requirement::Role(Role::Worker))?;
             let counted = shared.rates.wait(&namespace.id, call.operation, api.waiting_calls_max);
             waiting = Some(counted.ok_or_else(status::too_many_polls)?);
         }
@@ -171,7 +186,11 @@ pub(super) async fn admit(
         if allowed == STARTABLE {
             shared.quotas.admit_start(&namespace)?;
         }
-        charge = shared.quotas.admit_bytes(&namespace, growth, call.message.len())?;
+        charge = shared.quotas.admit_bytes(
+            &namespace,
+            growth,
+            call.message.len() + request.children() * RUN_BYTES,
+        )?;
     }
     Ok((Scope { call, namespace, limits, token }, waiting, charge))
 }
@@ -292,6 +311,9 @@ requests! {
         fn task_token(&self) -> Option<&[u8]> { Some(&self.task_token) }
     }
     RespondWorkflowTaskCompletedRequest {
+        fn children(&self) -> usize {
+            self.commands.iter().filter(|it| it.command_type() == CommandType::StartChildWorkflowExecution).count()
+        }
         fn growth(&self) -> Growth {
             if self.force_create_new_workflow_task { Growth::Continue } else { Growth::Finish }
         }
