@@ -151,6 +151,7 @@ pub enum Origin {
 
 /// Creates a directory that only its owner can access. An existing one is restricted only if it is empty, since the
 /// mode of one in use may be deliberate.
+#[expect(clippy::disallowed_methods, reason = "permissions exist only on a real disk")]
 pub fn create_private(path: &Path) -> io::Result<()> {
     const MODE: u32 = 0o700;
     fs::DirBuilder::new().recursive(true).mode(MODE).create(path)?;

@@ -2,7 +2,7 @@
 
 use axum::body::Body as Bytes;
 use everlog_engine::{base::reject::Reject, workflow::request::Request as WorkflowRequest};
-use http::{HeaderMap, Method, Request, StatusCode};
+use http::{HeaderMap, Request, StatusCode};
 use http_body_util::BodyExt as _;
 use prost_reflect::{Cardinality, DynamicMessage, Kind, MessageDescriptor, Value};
 
