@@ -152,10 +152,10 @@ impl operator_server::Operator for Operator {
             Kind::TaskQueue => ObjectName::TaskQueue(name),
             _ => return Err(Status::invalid_argument("the kind must be a task queue or a batch")),
         };
-        done(
-            audited(&request, cluster::decide(&self.context, Change::DeleteObject { namespace, object }))
-                .await,
-        )
+        let mut caller = caller(&request);
+        caller.iter_mut().for_each(|call| call.event.namespace.clone_from(&namespace));
+        let deleted = cluster::decide(&self.context, Change::DeleteObject { namespace, object });
+        done(on_behalf(caller, deleted).await.map_err(of_reject))
     }
 
     async fn list_api_keys(&self, _: Request<proto::ListApiKeysRequest>) -> Replied<proto::ListApiKeysReply> {

@@ -121,6 +121,7 @@ def metadata_is_listed_and_deleted(site):
         for code in (0, 1):
             site.everlog("cluster", "metadata", "delete", "-n", "default", f"--{kind}", name, code=code)
     equal(listed("-n", "default"), [])
+    site.until_recorded(operation="DeleteObject", namespace="default")
     equal(tenant.call("PollActivityTaskQueue", **queue).activity_id, "a")
 
 

@@ -38,8 +38,8 @@ const TEXTS: &[&str] = &[
     "url",
     "visibility_query",
 ];
-/// Messages that hold the application's data, to which the limits on payloads apply.
-const DATA: &[&str] = &["Async", "CalendarSpec", "Failure", "Payload", "Payloads"];
+/// Messages that hold the application's data, or that have a size limit of their own.
+const DATA: &[&str] = &["Async", "CalendarSpec", "Failure", "Link", "Payload", "Payloads"];
 /// Fields that the engine checks inside a command, because Temporal fails the workflow task for them.
 const CHECKED_IN_COMMANDS: &[&str] =
     &["activity_id", "marker_name", "name", "operation", "service", "timer_id", "workflow_id"];

@@ -11,8 +11,9 @@ use std::{
     time::Duration,
 };
 
+use everlog_common::status::exhausted;
 use everlog_engine::{cluster::Namespace, visibility::ALL_DIVISIONS};
-use everlog_proto::api::enums::v1::ResourceExhaustedCause as Cause;
+use everlog_proto::api::enums::v1::{ResourceExhaustedCause as Cause, ResourceExhaustedScope as Scope};
 use tokio::{
     sync::Notify,
     task::JoinSet,
@@ -123,9 +124,9 @@ impl Quotas {
     /// Charges a request of this size to `quota.storedBytes`, or rejects it.
     pub fn admit_bytes(&self, namespace: &Namespace, growth: Growth, bytes: usize) -> Result<Charge, Status> {
         let quota = self.dynamic.api(&namespace.name).stored_bytes_max;
-        let mut charged = Charge::default();
+        let (mut charged, mut used) = (Charge::default(), 0);
         let charge = |usage: &mut Usage| {
-            let used = usage.measured + usage.admitted;
+            used = usage.measured + usage.admitted;
             let fits = used + bytes <= hard_limit(quota);
             let is_admitted = match growth {
                 Growth::None | Growth::Continue => fits,
@@ -140,7 +141,11 @@ impl Quotas {
         if quota == 0 || growth == Growth::None || self.check(namespace, Resource::StoredBytes, charge) {
             return Ok(charged);
         }
-        Err(status::over_quota("storage", Cause::PersistenceStorageLimit))
+        let text = format!(
+            "namespace storage limit exceeded: {used} bytes are used, the request has {bytes}, and quota.storedBytes \
+             is {quota}; delete workflows or raise the quota"
+        );
+        Err(exhausted(text, Cause::PersistenceStorageLimit, Scope::Namespace))
     }
 
     /// Returns whether the namespace has reached its hard limit, for work that the server starts without a call.

@@ -14,7 +14,7 @@ pub(super) struct Options {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// List the bytes of each namespace, largest first. This is the default.
+    /// List the size of each namespace's metadata, which excludes its workflows. This is the default.
     List {
         /// List the task queue settings and batch operations of this namespace instead.
         #[arg(long, short)]
