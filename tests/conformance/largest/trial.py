@@ -52,7 +52,9 @@ class Trial:
 
     def tenant(self, size):
         """A tenant whose quota has space for `size`. A node measures each new one, so tenants are used again."""
-        if "Namespace" in self.case.method or values.MEDIUM_BYTES < size <= values.BLOB_BYTES:
+        # A batch is charged for its decoded size, which for a list is far above `size`.
+        is_amplified = self.case.method == "StartBatchOperation" and str(self.path).endswith("[]")
+        if is_amplified or "Namespace" in self.case.method or values.MEDIUM_BYTES < size <= values.BLOB_BYTES:
             return self.node.tenant()
         tenant, used = self.node.reusable or (self.node.tenant(), 0)
         # A request above the hard limit is not charged.
