@@ -3,13 +3,10 @@
 //! A namespace is charged for itself, its task queue settings and its batches. Sizes depend only on the content, so
 //! they are equal on all replicas.
 
-use super::{CLUSTER_BYTES_MAX, Cluster, Endpoint, Namespace, Request, TaskQueueSettings};
-use crate::base::{
-    budget::{self, Budget},
-    codec,
-    reject::Reject,
-    shared::Shared,
+use super::{
+    CLUSTER_BYTES_MAX, Cluster, Endpoint, Namespace, Request, SYSTEM_NAMESPACE_ID, TaskQueueSettings,
 };
+use crate::base::{budget, codec, reject::Reject, trie::Trie};
 
 /// Maximum metadata of one namespace.
 pub const NAMESPACE_BYTES_MAX: usize = 16 << 20;
@@ -21,7 +18,7 @@ pub(super) const ITEM_BYTES: usize = 96;
 
 /// An object that counts towards [`CLUSTER_BYTES_MAX`].
 pub(super) trait Charged {
-    /// The id of the namespace that is charged. Empty for an object of the cluster's administrators.
+    /// The id of the namespace that is charged. Other objects are charged to the system namespace.
     fn owner(&self) -> &str;
     fn bytes(&self) -> usize;
 }
@@ -50,7 +47,7 @@ impl Charged for TaskQueueSettings {
 
 impl Charged for Endpoint {
     fn owner(&self) -> &str {
-        ""
+        SYSTEM_NAMESPACE_ID
     }
 
     fn bytes(&self) -> usize {
@@ -58,30 +55,42 @@ impl Charged for Endpoint {
     }
 }
 
-/// The bytes of metadata by namespace id. Not stored.
-#[derive(Clone, Debug, PartialEq)]
-pub(super) struct Usage(Shared<Budget>);
-
-impl Default for Usage {
-    fn default() -> Usage {
-        Usage(Budget::new(CLUSTER_BYTES_MAX).into())
-    }
+/// The bytes of metadata. Not stored.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(super) struct Usage {
+    total: usize,
+    /// By namespace id. A persistent map, because every change works on a copy of the cluster.
+    held: Trie<String, i64>,
 }
 
 impl Usage {
     pub(super) fn add(&mut self, object: &impl Charged) {
-        self.0.acquire(object.owner(), object.bytes());
+        self.set(object.owner(), self.held(object.owner()) + object.bytes());
     }
 
     pub(super) fn remove(&mut self, object: Option<&impl Charged>) {
         if let Some(object) = object {
-            self.0.release(object.owner(), object.bytes());
+            self.set(object.owner(), self.held(object.owner()).saturating_sub(object.bytes()));
+        }
+    }
+
+    fn held(&self, namespace_id: &str) -> usize {
+        self.held.get(namespace_id).map_or(0, |bytes| *bytes as usize)
+    }
+
+    fn set(&mut self, namespace_id: &str, bytes: usize) {
+        self.total = self.total - self.held(namespace_id) + bytes;
+        let key = namespace_id.to_owned();
+        if bytes == 0 {
+            self.held.remove(&key);
+        } else {
+            self.held.insert(key, bytes as i64);
         }
     }
 
     /// Returns whether a namespace may hold `bytes` in all, next to what the others hold.
     pub(super) fn allows(&self, namespace_id: &str, bytes: usize) -> bool {
-        let total = self.0.total() - self.0.held(namespace_id) + bytes;
+        let total = self.total - self.held(namespace_id) + bytes;
         if bytes <= SMALL_NAMESPACE_BYTES {
             return total <= CLUSTER_BYTES_MAX - CLUSTER_BYTES_MAX / budget::RESERVE_DIVISOR / 2;
         }
@@ -91,8 +100,8 @@ impl Usage {
 
 /// Rejects a request that grows the metadata beyond its namespace's share, or an administrator's beyond the maximum.
 pub(super) fn check(before: &Cluster, after: &Cluster, request: &Request) -> Result<(), Reject> {
-    let total = after.usage.0.total();
-    if total <= before.usage.0.total() {
+    let total = after.usage.total;
+    if total <= before.usage.total {
         return Ok(());
     }
     let id = match request {
@@ -123,6 +132,6 @@ pub(super) fn check(before: &Cluster, after: &Cluster, request: &Request) -> Res
 impl Cluster {
     /// The bytes of metadata for which a namespace is charged.
     pub fn namespace_bytes(&self, namespace_id: &str) -> usize {
-        self.usage.0.held(namespace_id)
+        self.usage.held(namespace_id)
     }
 }
