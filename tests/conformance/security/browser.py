@@ -45,8 +45,8 @@ def pages_of_other_sites(site):
         for headers, is_rejected in (
             ({}, False),
             ({"origin": f"https://{address}"}, False),
-            ({"origin": "http://proxy.test", "x-forwarded-host": "proxy.test"}, False),
-            ({"origin": "https://proxy.test", "sec-fetch-site": "same-origin"}, False),
+            ({"origin": "http://ui.example.com", "x-forwarded-host": "ui.example.com"}, False),
+            ({"origin": "https://ui.example.com", "sec-fetch-site": "same-origin"}, False),
             ({"origin": "http://other.test"}, True),
             ({"origin": "https://127.0.0.1:1"}, True),
             ({"origin": "null"}, True),
