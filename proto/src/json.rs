@@ -11,7 +11,7 @@ use crate::PUBLIC_DESCRIPTORS;
 
 /// The descriptors of all types and services of the API.
 pub static POOL: LazyLock<DescriptorPool> = LazyLock::new(|| {
-    DescriptorPool::decode(PUBLIC_DESCRIPTORS).expect("the build script generates valid descriptors")
+    DescriptorPool::decode(PUBLIC_DESCRIPTORS).expect("the generator writes valid descriptors")
 });
 
 /// Parses an API message. Unknown fields are ignored. An enum value may have the spelling of older tools, such as

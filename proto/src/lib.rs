@@ -2,6 +2,7 @@
 //!
 //! `api` has the messages of Temporal's API, and with the `clients` feature its gRPC clients. `cluster`, with the
 //! feature of that name, is the protocol between nodes. `events` is Everlog's addition to the API: the event log.
+//! The feature `json` adds protobuf JSON, the descriptors and the OpenAPI documents.
 
 #[cfg(feature = "json")]
 pub mod json;
@@ -23,21 +24,24 @@ pub use values::{Value, change_values};
 mod public {
     //! The generated public API, with one module per package segment.
     #![allow(clippy::all, unreachable_pub)]
-    include!(concat!(env!("OUT_DIR"), "/public.rs"));
+    include!("../generated/public.rs");
 }
 
 /// The descriptors of the public API with their annotations, for gRPC reflection and the HTTP API.
-pub const PUBLIC_DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/public.bin"));
+#[cfg(feature = "json")]
+pub const PUBLIC_DESCRIPTORS: &[u8] = include_bytes!("../generated/public.bin");
 
 /// The API's own OpenAPI 2 document, JSON, compressed with gzip.
-pub const OPENAPI_V2_JSON_GZ: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/openapiv2.json.gz"));
+#[cfg(feature = "json")]
+pub const OPENAPI_V2_JSON_GZ: &[u8] = include_bytes!("../generated/openapiv2.json.gz");
 
 /// The API's own OpenAPI 3 document, YAML, compressed with gzip.
-pub const OPENAPI_V3_YAML_GZ: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/openapiv3.yaml.gz"));
+#[cfg(feature = "json")]
+pub const OPENAPI_V3_YAML_GZ: &[u8] = include_bytes!("../generated/openapiv3.yaml.gz");
 
 #[cfg(feature = "cluster")]
 pub mod cluster {
     //! The protocol between the nodes of a cluster.
     #![allow(clippy::all, unreachable_pub)]
-    include!(concat!(env!("OUT_DIR"), "/everlog.cluster.v1.rs"));
+    include!("../generated/everlog.cluster.v1.rs");
 }

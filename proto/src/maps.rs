@@ -10,7 +10,7 @@ use prost::{
     encoding::{WireType, decode_key, decode_varint},
 };
 
-include!(concat!(env!("OUT_DIR"), "/maps.rs"));
+include!("../generated/maps.rs");
 
 /// A message that contains maps, at any depth. Other messages are not in the table.
 struct Message {

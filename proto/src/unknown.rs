@@ -1,7 +1,7 @@
 //! Preservation of unknown protobuf fields, which prost drops.
 //!
 //! SDKs add fields to the messages that they exchange through the server, without waiting for servers to be upgraded.
-//! The build script gives each such message a field `unknown_fields`, with the encoded fields that this version of the
+//! The generator gives each such message a field `unknown_fields`, with the encoded fields that this version of the
 //! API does not define, and makes its derive macro use this module in place of the crate `prost`. The derived code
 //! therefore implements the [`Message`] of this module, which `keep_unknown_fields!` completes to prost's.
 
@@ -114,7 +114,7 @@ macro_rules! keep_unknown_fields {
     };
 }
 
-include!(concat!(env!("OUT_DIR"), "/unknown.rs"));
+include!("../generated/unknown.rs");
 
 #[cfg(test)]
 mod tests {

@@ -14,7 +14,7 @@ use crate::{
     maps::next_field,
 };
 
-include!(concat!(env!("OUT_DIR"), "/values.rs"));
+include!("../generated/values.rs");
 
 /// A message that contains values, at any depth. Other messages are not in the table.
 struct Message {

@@ -355,7 +355,7 @@ fn call_headers(headers: &HeaderMap) -> HeaderMap {
 /// Decompresses a document that is embedded in the binary.
 fn unpack(packed: &[u8]) -> Vec<u8> {
     let mut text = Vec::new();
-    GzDecoder::new(packed).read_to_end(&mut text).expect("the build script writes valid gzip");
+    GzDecoder::new(packed).read_to_end(&mut text).expect("the generator writes valid gzip");
     text
 }
 

@@ -1,5 +1,5 @@
 //! Generates the messages of the public API, the code of our own cluster protocol, and the descriptors that
-//! reflection and the HTTP API read.
+//! reflection and the HTTP API read. The only argument is an empty directory for the files.
 //!
 //! The API's `.proto` files are not vendored, and `protoc` is not needed: they are read from the crate
 //! `temporalio-protos` in cargo's registry directory. That crate is never compiled. It includes other services and code
@@ -13,7 +13,7 @@ use std::{
     fs,
     io::Write,
     path::{Path, PathBuf},
-    process::{Command, Output},
+    process::Command,
 };
 
 use flate2::{Compression, write::GzEncoder};
@@ -74,16 +74,12 @@ const OPENAPI: [&str; 2] = ["openapiv2.json", "openapiv3.yaml"];
 type Messages<'a> = BTreeMap<String, &'a DescriptorProto>;
 
 fn main() -> Result<(), Box<dyn Error>> {
-    println!("cargo:rerun-if-changed=build.rs");
-    println!("cargo:rerun-if-changed=cluster.proto");
-    println!("cargo:rerun-if-changed=events.proto");
-    // The manifest pins the version of the sources.
-    println!("cargo:rerun-if-changed=Cargo.toml");
-    let out = PathBuf::from(env::var("OUT_DIR")?);
+    let out = PathBuf::from(env::args_os().nth(1).ok_or("usage: cargo x protos")?);
+    let generator = PathBuf::from(env::var("CARGO_MANIFEST_DIR")?);
+    let own = generator.parent().ok_or("the generator has no parent directory")?.to_owned();
 
-    let sources = sources()?.join("protos");
+    let sources = sources(&generator)?.join("protos");
     let upstream = sources.join("api_upstream");
-    let own = PathBuf::from(env::var("CARGO_MANIFEST_DIR")?);
     let public = protox::Compiler::new([&upstream, &sources.join("testsrv_upstream"), &sources, &own])?
         .include_imports(true)
         .include_source_info(false)
@@ -108,14 +104,15 @@ fn main() -> Result<(), Box<dyn Error>> {
     config.skip_debug([".temporal.api.common.v1.Payload"]);
     tonic_prost_build::configure()
         .build_server(false)
-        .build_client(env::var_os("CARGO_FEATURE_CLIENTS").is_some())
+        .client_mod_attribute(".", r#"#[cfg(feature = "clients")]"#)
         .build_transport(false)
+        .out_dir(&out)
         .include_file("public.rs")
         .compile_fds_with_config(descriptors, config)?;
     move_attributes_after_derives(&out)?;
 
-    let cluster = protox::compile(["cluster.proto"], ["."])?;
-    tonic_prost_build::configure().build_transport(false).bytes(".").compile_fds(cluster)?;
+    let cluster = protox::compile(["cluster.proto"], [own])?;
+    tonic_prost_build::configure().build_transport(false).bytes(".").out_dir(&out).compile_fds(cluster)?;
     Ok(())
 }
 
@@ -246,7 +243,7 @@ fn move_attributes_after_derives(out: &Path) -> Result<(), Box<dyn Error>> {
                     lines.swap(at - 1, at);
                 }
             }
-            fs::write(&path, lines.join("\n"))?;
+            fs::write(&path, lines.join("\n") + "\n")?;
         }
     }
     Ok(())
@@ -261,12 +258,9 @@ fn collect<'a>(scope: &str, message: &'a DescriptorProto, into: &mut BTreeMap<St
 }
 
 /// The directory of the crate that carries the sources.
-fn sources() -> Result<PathBuf, Box<dyn Error>> {
-    // The metadata covers the whole workspace, but a build fetches only the packages it needs, so offline may fail.
-    let mut output = metadata(true)?;
-    if !output.status.success() {
-        output = metadata(false)?;
-    }
+fn sources(generator: &Path) -> Result<PathBuf, Box<dyn Error>> {
+    let mut cargo = Command::new(env::var("CARGO")?);
+    let output = cargo.args(["metadata", "--format-version=1"]).current_dir(generator).output()?;
     if !output.status.success() {
         return Err(String::from_utf8_lossy(&output.stderr).into());
     }
@@ -275,12 +269,4 @@ fn sources() -> Result<PathBuf, Box<dyn Error>> {
     let found = packages.iter().find(|package| package["name"] == PROTOS).ok_or("no such package")?;
     let manifest = found["manifest_path"].as_str().ok_or("a package without a manifest")?;
     Ok(Path::new(manifest).parent().ok_or("a manifest without a directory")?.to_owned())
-}
-
-/// Runs `cargo metadata`.
-fn metadata(offline: bool) -> Result<Output, Box<dyn Error>> {
-    let manifest = Path::new(&env::var("CARGO_MANIFEST_DIR")?).join("Cargo.toml");
-    let mut command = Command::new(env::var("CARGO")?);
-    command.args(["metadata", "--format-version=1", "--manifest-path"]).arg(manifest);
-    Ok(command.args(offline.then_some("--offline")).output()?)
 }

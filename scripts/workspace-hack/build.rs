@@ -1,3 +1,0 @@
-//! Cargo resolves `[build-dependencies]` only for a package with a build script.
-
-fn main() {}
