@@ -8,7 +8,7 @@ use std::{
 };
 
 use everlog_engine::{
-    base::{key::RunKey, rows::Rows, time::Time},
+    base::{rows::Rows, time::Time},
     entity::{entry::Entry, open::OpenEntities},
     workflow::execution::Activity,
 };
@@ -125,8 +125,8 @@ async fn outlook(clock: &TestClock, shards: &[ShardHandle]) -> Outlook {
     }
     // In this order, the time of a sleeper that ends meanwhile still limits the jump.
     let (sleeper, sleeping) = (time.next_sleeper(), Cell::new(time.sleeping_activities()));
-    let is_idle = |run: &RunKey, activity: &Activity| {
-        time.completes_async((&run.run_id, &activity.scheduled.activity_id, activity.attempt))
+    let is_idle = |run_id: &str, activity: &Activity| {
+        time.completes_async((run_id, &activity.scheduled.activity_id, activity.attempt))
             || sleeping.replace(sleeping.get().saturating_sub(1)) > 0
     };
     let state = clock.state();

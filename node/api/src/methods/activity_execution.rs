@@ -4,7 +4,7 @@
 //! ([`crate::methods::activity`], [`crate::methods::activity_operations`]).
 
 use everlog_engine::{
-    base::time::Time,
+    base::{key::WorkflowKey, time::Time},
     standalone::{
         Kind, Standalone, StandaloneKey,
         activity::{self, Shown},
@@ -167,6 +167,10 @@ pub(crate) async fn poll(scope: Scope, request: PollActivityExecutionRequest) ->
     check_named(&scope, "activity", &request.activity_id)?;
     check_run_id(&request.run_id)?;
     let key = key(&scope, &request.activity_id);
+    // A test server may skip time while a client awaits a result.
+    let time = scope.call.shared.backend.node.time_skipping();
+    let _awaited =
+        time.map(|time| time.await_result(&WorkflowKey::new(scope.namespace_id(), &request.activity_id)));
     let run_id = request.run_id;
     let watch = StandaloneRequest::Watch {
         run_id,

@@ -60,18 +60,21 @@ impl OpenEntities {
     }
 
     /// The next time at which something is due: `now` while any task is running or ready, `None` if everything waits
-    /// for external input. Activity attempts for which `completes_async` is true do not count as running.
-    pub fn next_due(&self, now: Time, completes_async: &dyn Fn(&RunKey, &Activity) -> bool) -> Option<Time> {
+    /// for external input. Activity attempts for which `completes_async` (given the run id) is true do not count as
+    /// running.
+    pub fn next_due(&self, now: Time, completes_async: &dyn Fn(&str, &Activity) -> bool) -> Option<Time> {
         let runs = self.runs.iter().filter_map(|(run, execution)| {
-            match pending::has_active_work(execution, now, |activity| completes_async(run, activity)) {
+            match pending::has_active_work(execution, now, |activity| completes_async(&run.run_id, activity))
+            {
                 true => Some(now),
                 false => pending::wake_at(execution),
             }
         });
-        let standalones = self.standalones.values().filter_map(|state| match state.has_active_work(now) {
-            true => Some(now),
-            false => state.next_due(now),
-        });
+        let standalones =
+            self.standalones.values().filter_map(|state| match state.has_active_work(now, completes_async) {
+                true => Some(now),
+                false => state.next_due(now),
+            });
         let schedules = self.schedules.values().filter_map(|state| match self.has_pending_work(state) {
             true => Some(now),
             false => state.wake,

@@ -18,6 +18,7 @@ use crate::{
         trie::Item,
     },
     semaphore::{Claim, Stage},
+    workflow::execution::Activity,
 };
 
 pub const STANDALONE_KIND: u8 = b'x';
@@ -166,10 +167,12 @@ impl Standalone {
     }
 
     /// Whether the run has a task, call or callback that is in flight or due at `now`.
-    pub fn has_active_work(&self, now: Time) -> bool {
+    pub fn has_active_work(&self, now: Time, completes_async: &dyn Fn(&str, &Activity) -> bool) -> bool {
         let pending = match &self.body {
             Body::None => None,
-            Body::Activity(body) if body.activity.started.is_some() => Some(now),
+            Body::Activity(body) if body.activity.started.is_some() => {
+                (!completes_async(self.run_id(), &body.activity)).then_some(now)
+            }
             Body::Activity(body) => activity::dispatch_time(body).filter(|_| !self.is_queued()),
             Body::Operation(body) => body.operation.pending_call().map(|(_, at)| at),
         };
