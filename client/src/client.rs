@@ -4,6 +4,7 @@
 //! idempotent, so the client can retry after a lost response, on another node if necessary.
 
 mod activity;
+mod chain;
 mod connect;
 mod execution;
 mod handle;
@@ -31,6 +32,7 @@ use std::time::Duration;
 use everlog_proto::api::operatorservice::v1::AddSearchAttributesRequest;
 use everlog_proto::api::workflowservice::v1::CountWorkflowExecutionsRequest;
 
+use self::chain::Chain;
 use crate::codec::Argument;
 use crate::error::{ClientError, Error};
 use crate::workflow::Workflow;
@@ -79,22 +81,23 @@ impl Client {
         Start::new(self, name, input)
     }
 
-    /// Starts a workflow by type name, with one argument; for example one implemented in another language.
+    /// Starts a workflow by type name, for example one implemented in another language. `input` is `()`, one argument,
+    /// or a tuple of several.
     #[doc = example!(r#"let handle = client.start_named("Greeting", "Ada").queue("python").await?;"#)]
     pub fn start_named(&self, name: &str, input: impl serde::Serialize) -> Start<serde_json::Value, Error> {
-        self.start_encoded(name, crate::codec::encode_one(&input))
+        self.start_encoded(name, crate::codec::encode_args(&input))
     }
 
-    /// A typed handle to the current run of an existing workflow.
+    /// A typed handle to whichever workflow has this id at the time of each request.
     #[doc = example!(r#"let paid = client.handle::<order>("order-7").result().await?;"#)]
     pub fn handle<W: Workflow>(&self, id: impl Into<String>) -> Handle<W::Output, W::Error> {
-        Handle::new(self, id.into(), None)
+        Handle::new(Chain::unbound(self, id.into()))
     }
 
-    /// An untyped handle to the current run of an existing workflow.
+    /// An untyped handle to whichever workflow has this id at the time of each request.
     #[doc = example!(r#"client.handle_untyped("order-7").cancel().await?;"#)]
     pub fn handle_untyped(&self, id: impl Into<String>) -> Handle<serde_json::Value, Error> {
-        Handle::new(self, id.into(), None)
+        Handle::new(Chain::unbound(self, id.into()))
     }
 
     /// A handle for completing an activity asynchronously, given its [`Acx::token`](crate::Acx::token).

@@ -3,20 +3,27 @@
 //! Values are encoded as JSON with the metadata `encoding: json/plain`, the default of all official SDKs. A Rust
 //! workflow can therefore call a Python activity, and the Web UI can display both. `()` and `None` are encoded as
 //! `binary/null`, as in those SDKs. A value wrapped in [`Protobuf`] is encoded as `binary/protobuf`.
+//!
+//! A `Vec<u8>`, a `[u8]` and any type that serializes as bytes are encoded as `binary/plain`, which other languages
+//! read as their byte strings. Inside another value they are JSON arrays of numbers.
 
+mod arguments;
 mod chain;
 #[cfg(feature = "compression")]
 mod compression;
 #[cfg(feature = "encryption")]
 mod encryption;
 pub(crate) mod protobuf;
+mod shape;
 
+use std::borrow::Cow;
 use std::time::SystemTime;
 
 pub use everlog_proto::api::common::v1::{Payload, Payloads};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+pub use arguments::{Argument, decode_args, encode_args};
 pub(crate) use chain::Codecs;
 #[cfg(feature = "compression")]
 pub use compression::Compression;
@@ -27,6 +34,7 @@ pub use protobuf::Protobuf;
 const ENCODING: &str = "encoding";
 const JSON: &[u8] = b"json/plain";
 const JSON_PROTOBUF: &[u8] = b"json/protobuf";
+const BYTES: &[u8] = b"binary/plain";
 const NULL: &[u8] = b"binary/null";
 /// Metadata key that exempts a payload from codecs.
 const CLEAR: &str = "everlog-clear";
@@ -58,6 +66,12 @@ pub enum CodecError {
     Payload(String),
 }
 
+impl CodecError {
+    fn decoding<T>(reason: impl std::fmt::Display) -> Self {
+        Self::Decode { type_name: std::any::type_name::<T>(), reason: reason.to_string() }
+    }
+}
+
 /// Transforms payloads sent to the cluster and reverses that for payloads received, for example to encrypt or compress
 /// them. See [`Connect::codec`](crate::client::Connect::codec).
 ///
@@ -83,45 +97,23 @@ pub fn from_bytes<M: prost::Message + Default>(bytes: &[u8]) -> Result<M, CodecE
     Ok(M::decode(bytes)?)
 }
 
-/// A value accepted where a workflow or activity takes a `T`: a `T`, a `&T`, or a `&str` for a `String`.
-#[diagnostic::on_unimplemented(
-    message = "expected an argument of type `{T}`, found `{Self}`",
-    note = "the arguments of a workflow or an activity are one value, or a tuple if there are several"
-)]
-pub trait Argument<T> {
-    /// Calls `read` with the value.
-    fn with<R>(self, read: impl FnOnce(&T) -> R) -> R;
-}
-
-impl<T> Argument<T> for T {
-    fn with<R>(self, read: impl FnOnce(&T) -> R) -> R {
-        read(&self)
-    }
-}
-
-impl<T> Argument<T> for &T {
-    fn with<R>(self, read: impl FnOnce(&T) -> R) -> R {
-        read(self)
-    }
-}
-
-impl Argument<String> for &str {
-    fn with<R>(self, read: impl FnOnce(&String) -> R) -> R {
-        read(&self.to_owned())
-    }
-}
-
 /// Encodes one value.
 #[doc = example!(r#"assert_eq!(codec::encode(&[1, 2])?.data, b"[1,2]");"#)]
 pub fn encode<T: Serialize + ?Sized>(value: &T) -> Result<Payload, CodecError> {
+    if let Some(bytes) = shape::bytes(value) {
+        return Ok(payload(BYTES, bytes));
+    }
     let type_name = std::any::type_name::<T>();
     let data = serde_json::to_vec(value)
         .map_err(|error| CodecError::Encode { type_name, reason: error.to_string() })?;
     if let Some(payload) = protobuf::to_payload(&data) {
         return Ok(payload);
     }
-    let (encoding, data) = if data == b"null" { (NULL, Vec::new()) } else { (JSON, data) };
-    Ok(Payload { metadata: [(ENCODING.to_owned(), encoding.to_vec())].into(), data, ..Default::default() })
+    Ok(if data == b"null" { payload(NULL, Vec::new()) } else { payload(JSON, data) })
+}
+
+fn payload(encoding: &[u8], data: Vec<u8>) -> Payload {
+    Payload { metadata: [(ENCODING.to_owned(), encoding.to_vec())].into(), data, ..Default::default() }
 }
 
 /// Encodes marker metadata, exempt from codecs: the official SDKs read it before they apply any.
@@ -153,15 +145,17 @@ pub(crate) fn encode_attribute<T: Serialize + ?Sized>(value: &T) -> Result<Paylo
 /// Decodes one value.
 #[doc = example!("let number: u32 = codec::decode(&codec::encode(&7)?)?;")]
 pub fn decode<T: DeserializeOwned>(payload: &Payload) -> Result<T, CodecError> {
-    let data: &[u8] = match encoding(payload) {
-        JSON | JSON_PROTOBUF => &payload.data,
-        NULL => b"null",
-        protobuf::BINARY => &protobuf::to_json(payload),
+    serde_json::from_slice(&to_json(payload)?).map_err(CodecError::decoding::<T>)
+}
+
+/// The JSON that the value of a payload has inside another value.
+fn to_json(payload: &Payload) -> Result<Cow<'_, [u8]>, CodecError> {
+    Ok(match encoding(payload) {
+        JSON | JSON_PROTOBUF => Cow::Borrowed(&payload.data),
+        NULL => Cow::Borrowed(b"null"),
+        BYTES => serde_json::to_vec(&payload.data).unwrap_or_default().into(),
+        protobuf::BINARY => protobuf::to_json(payload).into(),
         other => return Err(CodecError::Encoding(String::from_utf8_lossy(other).into_owned())),
-    };
-    serde_json::from_slice(data).map_err(|error| CodecError::Decode {
-        type_name: std::any::type_name::<T>(),
-        reason: error.to_string(),
     })
 }
 
@@ -177,10 +171,8 @@ pub fn encode_one<T: Serialize + ?Sized>(value: &T) -> Result<Payloads, CodecErr
 pub fn decode_at<T: DeserializeOwned>(payloads: Option<&Payloads>, index: usize) -> Result<T, CodecError> {
     match payloads.and_then(|list| list.payloads.get(index)) {
         Some(payload) => decode(payload),
-        None => serde_json::from_value(serde_json::Value::Null).map_err(|_| CodecError::Decode {
-            type_name: std::any::type_name::<T>(),
-            reason: format!("there is no value at position {index}"),
-        }),
+        None => serde_json::from_value(serde_json::Value::Null)
+            .map_err(|_| CodecError::decoding::<T>(format!("there is no value at position {index}"))),
     }
 }
 
@@ -199,6 +191,24 @@ mod tests {
         let payload = encode(&vec![1, 2, 3]).unwrap();
         assert_eq!(payload.metadata[ENCODING], JSON);
         assert_eq!(decode::<Vec<u8>>(&payload).unwrap(), [1, 2, 3]);
+    }
+
+    #[test]
+    fn byte_strings_are_binary_even_when_empty() {
+        for bytes in [vec![], vec![1u8, 255], b"null".to_vec()] {
+            let binary = payload(BYTES, bytes.clone());
+            // A `CString` uses serde's own model of bytes.
+            let native = std::ffi::CString::new(bytes.clone()).unwrap();
+            for encoded in [encode(&bytes), encode(&bytes[..]), encode(&Some(&bytes)), encode(&native)] {
+                assert_eq!(encoded.unwrap(), binary);
+            }
+            assert_eq!(decode::<std::ffi::CString>(&binary).unwrap(), native);
+            assert_eq!(decode::<Option<Vec<u8>>>(&binary).unwrap(), Some(bytes));
+        }
+        let set = std::collections::BTreeSet::from([1u8]);
+        for other in [encode(&Vec::<u16>::new()), encode(&1u8), encode(&set), encode(&vec![vec![1u8]])] {
+            assert_eq!(encoding(&other.unwrap()), JSON);
+        }
     }
 
     #[test]

@@ -10,6 +10,7 @@
 mod app;
 mod call;
 mod client;
+mod convert;
 
 pub use app::{AppError, Error, Result};
 pub use call::{CallError, RemoteError, TimeoutKind};

@@ -6,22 +6,23 @@ use std::pin::Pin;
 use std::time::Duration;
 
 use everlog_proto::api::common::v1::{Payloads, WorkflowExecution};
-use everlog_proto::api::enums::v1::HistoryEventFilterType;
+use everlog_proto::api::enums::v1::{EventType, QueryRejectCondition};
 use everlog_proto::api::errordetails::v1::QueryFailedFailure;
 use everlog_proto::api::history::v1::history_event::Attributes;
 use everlog_proto::api::history::v1::{History, HistoryEvent};
 use everlog_proto::api::query::v1::WorkflowQuery;
 use everlog_proto::api::workflowservice::v1::{
-    DescribeWorkflowExecutionRequest, GetWorkflowExecutionHistoryRequest, QueryWorkflowRequest,
+    GetWorkflowExecutionHistoryRequest, QueryWorkflowRequest, QueryWorkflowResponse,
     RequestCancelWorkflowExecutionRequest, SignalWorkflowExecutionRequest, TerminateWorkflowExecutionRequest,
 };
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use super::chain::{Chain, next_run};
 use super::execution::ExecutionStatus;
 use super::pool::{Plan, rpc};
 use super::start::detail;
-use super::{Client, Description, Update};
+use super::{Description, Update};
 use crate::codec::{self, CodecError};
 use crate::error::{AppError, CallError, ClientError, ResultError};
 use crate::failure;
@@ -29,58 +30,56 @@ use crate::interceptor::Request;
 use crate::replay::run::STATE_QUERY;
 use crate::workflow::INBOX_SIGNAL;
 
-/// Timeout of one long poll. The server responds within 20 s.
-pub(super) const LONG_POLL_ATTEMPT: Duration = Duration::from_secs(35);
-/// Maximum time to retry a wait for a result while no node responds.
-pub(super) const RESULT_RETRY_MAX: Duration = Duration::from_secs(120);
 /// Timeout of one query attempt. The server's own limit is 10 s.
 const QUERY_ATTEMPT: Duration = Duration::from_secs(15);
 const QUERY_TOTAL: Duration = Duration::from_secs(20);
 
-/// A handle to a workflow, addressed by workflow id. `Out` and `E` are its result and error types.
+/// A handle to a workflow. `Out` and `E` are its result and error types.
+///
+/// A handle from a start or from [`Handle::run`] is bound to one workflow. It follows that workflow through
+/// continue-as-new, retries, cron runs and resets, and never reaches another workflow with the same id. Once the id is
+/// reused, reads still return the closed workflow, and all other requests fail with [`ClientError::NotFound`].
 pub struct Handle<Out, E> {
-    client: Client,
-    id: String,
-    run_id: Option<String>,
+    chain: Chain,
+    /// The run that the handle was created for; empty if it is unbound.
+    run_id: String,
+    /// Whether descriptions and histories are those of `run_id` instead of the latest run.
+    is_pinned: bool,
     types: PhantomData<fn() -> (Out, E)>,
 }
 
 impl<Out, E> Clone for Handle<Out, E> {
     fn clone(&self) -> Self {
-        Self {
-            client: self.client.clone(),
-            id: self.id.clone(),
-            run_id: self.run_id.clone(),
-            types: PhantomData,
-        }
+        Self { chain: self.chain.clone(), run_id: self.run_id.clone(), ..*self }
     }
 }
 
 impl<Out, E> Handle<Out, E> {
-    pub(super) fn new(client: &Client, id: String, run_id: Option<String>) -> Self {
-        Self { client: client.clone(), id, run_id, types: PhantomData }
+    pub(super) fn new(chain: Chain) -> Self {
+        Self { run_id: chain.known_run(), chain, is_pinned: false, types: PhantomData }
     }
 
     /// The workflow id.
     #[doc = example!(r#"println!("started {}", handle.id());"#)]
     pub fn id(&self) -> &str {
-        &self.id
+        &self.chain.id
     }
 
-    /// The run id, if this handle came from a start or from [`Handle::run`]. Only [`Handle::result`],
-    /// [`Handle::describe`] and [`Handle::history`] use it; all other requests go to the current run.
+    /// The run id, if this handle came from a start or from [`Handle::run`].
     #[doc = example!(r#"println!("started run {:?}", handle.run_id());"#)]
     pub fn run_id(&self) -> Option<&str> {
-        self.run_id.as_deref()
+        Some(self.run_id.as_str()).filter(|run_id| !run_id.is_empty())
     }
 
-    /// Selects the run that [`Handle::result`], [`Handle::describe`] and [`Handle::history`] use.
+    /// Binds the handle to the workflow that a run belongs to. [`Handle::describe`] and [`Handle::history`] then return
+    /// exactly that run.
     #[doc = example!(
         r#"let listed = client.list("").collect().await?.remove(0);"#,
         "let history = client.handle_untyped(listed.id).run(listed.run_id).history().await?;"
     )]
     pub fn run(self, run_id: impl Into<String>) -> Self {
-        Self { run_id: Some(run_id.into()), ..self }
+        let chain = Chain::new(&self.chain.client, self.chain.id, run_id.into(), None);
+        Self { is_pinned: true, ..Self::new(chain) }
     }
 
     /// Signals the workflow's default inbox; `.await` sends the signal.
@@ -93,13 +92,13 @@ impl<Out, E> Handle<Out, E> {
     #[doc = example!(r#"handle.signal("discount", 10).await?;"#)]
     pub fn signal(&self, name: &str, message: impl Serialize) -> Signal {
         Signal {
-            client: self.client.clone(),
+            chain: self.chain.clone(),
             request: codec::encode_one(&message).map(|input| SignalWorkflowExecutionRequest {
-                namespace: self.client.namespace().to_owned(),
+                namespace: self.chain.client.namespace().to_owned(),
                 workflow_execution: Some(self.current()),
                 signal_name: name.to_owned(),
                 input: Some(input),
-                identity: self.client.pool.identity.clone(),
+                identity: self.chain.client.pool.identity.clone(),
                 request_id: uuid::Uuid::new_v4().to_string(),
                 ..Default::default()
             }),
@@ -109,7 +108,7 @@ impl<Out, E> Handle<Out, E> {
     /// Sends an update; `.await` sends it and waits for its result.
     #[doc = example!(r#"let total: u64 = handle.update("add", 250).await?;"#)]
     pub fn update<T>(&self, name: &str, message: impl Serialize) -> Update<T> {
-        Update::new(&self.client, self.current(), name, codec::encode_one(&message))
+        Update::new(self.chain.clone(), name, codec::encode_one(&message))
     }
 
     /// Queries the state that the workflow last published with [`Cx::publish`](crate::Cx::publish).
@@ -134,13 +133,14 @@ impl<Out, E> Handle<Out, E> {
     #[doc = example!("handle.cancel().await?;")]
     pub async fn cancel(&self) -> Result<(), ClientError> {
         let request = RequestCancelWorkflowExecutionRequest {
-            namespace: self.client.namespace().to_owned(),
+            first_execution_run_id: self.chain.first_run().await?,
+            namespace: self.chain.client.namespace().to_owned(),
             workflow_execution: Some(self.current()),
-            identity: self.client.pool.identity.clone(),
+            identity: self.chain.client.pool.identity.clone(),
             request_id: uuid::Uuid::new_v4().to_string(),
             ..Default::default()
         };
-        rpc!(self.client.pool, Plan::quick(), request_cancel_workflow_execution, request)?;
+        rpc!(self.chain.client.pool, Plan::quick(), request_cancel_workflow_execution, request)?;
         Ok(())
     }
 
@@ -148,40 +148,39 @@ impl<Out, E> Handle<Out, E> {
     #[doc = example!(r#"handle.terminate("started by mistake").await?;"#)]
     pub async fn terminate(&self, reason: &str) -> Result<(), ClientError> {
         let request = TerminateWorkflowExecutionRequest {
-            namespace: self.client.namespace().to_owned(),
+            first_execution_run_id: self.chain.first_run().await?,
+            namespace: self.chain.client.namespace().to_owned(),
             workflow_execution: Some(self.current()),
             reason: reason.to_owned(),
-            identity: self.client.pool.identity.clone(),
+            identity: self.chain.client.pool.identity.clone(),
             ..Default::default()
         };
-        rpc!(self.client.pool, Plan::quick(), terminate_workflow_execution, request)?;
+        rpc!(self.chain.client.pool, Plan::quick(), terminate_workflow_execution, request)?;
         Ok(())
     }
 
-    /// Describes the run.
+    /// Describes the latest run, or the one given to [`Handle::run`].
     #[doc = example!("let pending = handle.describe().await?.pending_activities;")]
     pub async fn describe(&self) -> Result<Description, ClientError> {
-        let request = DescribeWorkflowExecutionRequest {
-            namespace: self.client.namespace().to_owned(),
-            execution: Some(self.execution(self.run_id.as_deref())),
-        };
-        let response = rpc!(self.client.pool, Plan::quick(), describe_workflow_execution, request)?;
-        Ok(Description::from_wire(response))
+        if self.is_pinned { self.chain.describe(&self.run_id).await } else { self.chain.latest().await }
     }
 
-    /// Fetches the full event history of the run.
+    /// Fetches the full event history of the latest run, or of the one given to [`Handle::run`].
     #[doc = example!("Replayer::new().workflow(order).check(&handle.history().await?)?;")]
     pub async fn history(&self) -> Result<History, ClientError> {
+        let run_id =
+            if self.is_pinned { self.run_id.clone() } else { self.chain.latest().await?.execution.run_id };
         let mut events = Vec::new();
         let mut next_page_token = Vec::new();
         loop {
             let request = GetWorkflowExecutionHistoryRequest {
-                namespace: self.client.namespace().to_owned(),
-                execution: Some(self.execution(self.run_id.as_deref())),
+                namespace: self.chain.client.namespace().to_owned(),
+                execution: Some(self.chain.execution(&run_id)),
                 next_page_token,
                 ..Default::default()
             };
-            let response = rpc!(self.client.pool, Plan::quick(), get_workflow_execution_history, request)?;
+            let response =
+                rpc!(self.chain.client.pool, Plan::quick(), get_workflow_execution_history, request)?;
             events.extend(response.history.unwrap_or_default().events);
             next_page_token = response.next_page_token;
             if next_page_token.is_empty() {
@@ -192,9 +191,9 @@ impl<Out, E> Handle<Out, E> {
 
     fn build_query<T>(&self, name: &str, args: Result<Payloads, CodecError>) -> Query<T> {
         Query {
-            client: self.client.clone(),
+            chain: self.chain.clone(),
             request: args.map(|args| QueryWorkflowRequest {
-                namespace: self.client.namespace().to_owned(),
+                namespace: self.chain.client.namespace().to_owned(),
                 execution: Some(self.current()),
                 query: Some(WorkflowQuery {
                     query_type: name.to_owned(),
@@ -208,39 +207,13 @@ impl<Out, E> Handle<Out, E> {
     }
 
     fn current(&self) -> WorkflowExecution {
-        self.execution(None)
-    }
-
-    fn execution(&self, run_id: Option<&str>) -> WorkflowExecution {
-        WorkflowExecution { workflow_id: self.id.clone(), run_id: run_id.unwrap_or_default().to_owned() }
-    }
-
-    /// Waits for the event that closes a run.
-    async fn close_event(&self, run_id: Option<&str>) -> Result<HistoryEvent, ClientError> {
-        let mut next_page_token = Vec::new();
-        loop {
-            let request = GetWorkflowExecutionHistoryRequest {
-                namespace: self.client.namespace().to_owned(),
-                execution: Some(self.execution(run_id)),
-                next_page_token,
-                wait_new_event: true,
-                history_event_filter_type: HistoryEventFilterType::CloseEvent as i32,
-                skip_archival: true,
-                ..Default::default()
-            };
-            let plan = Plan::slow(LONG_POLL_ATTEMPT, RESULT_RETRY_MAX);
-            let response = rpc!(self.client.pool, plan, get_workflow_execution_history, request)?;
-            let last = response.history.unwrap_or_default().events.into_iter().next_back();
-            if let Some(event) = last {
-                return Ok(event);
-            }
-            next_page_token = response.next_page_token;
-        }
+        self.chain.execution("")
     }
 }
 
 impl<Out: DeserializeOwned, E: AppError> Handle<Out, E> {
-    /// Waits for the workflow's result, following continue-as-new, retries and cron runs.
+    /// Waits for the workflow's result, following continue-as-new, retries and cron runs. A bound handle also follows
+    /// a reset, unless the workflow had already returned a value.
     #[doc = example!(
         "match handle.result().await {",
         r#"    Ok(paid) => println!("{paid} cents"),"#,
@@ -251,60 +224,53 @@ impl<Out: DeserializeOwned, E: AppError> Handle<Out, E> {
     pub async fn result(&self) -> Result<Out, ResultError<E>> {
         let mut run_id = self.run_id.clone();
         loop {
-            let event = self.close_event(run_id.as_deref()).await?;
-            match close::<Out, E>(event) {
-                Close::NextRun(next) => run_id = Some(next),
-                Close::Here(result) => return result,
+            let event = self.chain.close_event(&run_id).await?;
+            if let Some(next) = next_run(&event) {
+                run_id = next;
+                continue;
+            }
+            if run_id.is_empty() || event.event_type() == EventType::WorkflowExecutionCompleted {
+                return outcome(event);
+            }
+            // No event of a run names the run that a reset creates.
+            match self.chain.latest().await {
+                Ok(latest) if latest.execution.run_id != run_id => run_id = latest.execution.run_id,
+                Ok(_) | Err(ClientError::NotFound(_)) => return outcome(event),
+                Err(error) => return Err(error.into()),
             }
         }
     }
 }
 
-enum Close<Out, E> {
-    NextRun(String),
-    Here(Result<Out, ResultError<E>>),
-}
-
-fn close<Out: DeserializeOwned, E: AppError>(event: HistoryEvent) -> Close<Out, E> {
-    let (next, result) = match event.attributes {
+fn outcome<Out: DeserializeOwned, E: AppError>(close: HistoryEvent) -> Result<Out, ResultError<E>> {
+    match close.attributes {
         Some(Attributes::WorkflowExecutionCompletedEventAttributes(a)) => {
-            let value = codec::decode_one(a.result.as_ref()).map_err(ClientError::from).map_err(Into::into);
-            (a.new_execution_run_id, value)
+            Ok(codec::decode_one(a.result.as_ref()).map_err(ClientError::from)?)
         }
         Some(Attributes::WorkflowExecutionFailedEventAttributes(a)) => {
             let failure = a.failure.unwrap_or_default();
-            let error = match failure::to_call_error(Some(&failure)) {
+            Err(match failure::to_call_error(Some(&failure)) {
                 CallError::App(error) => ResultError::Failed(error),
                 _ => ResultError::Other(failure::remote(&failure)),
-            };
-            (a.new_execution_run_id, Err(error))
+            })
         }
-        Some(Attributes::WorkflowExecutionContinuedAsNewEventAttributes(a)) => {
-            return Close::NextRun(a.new_execution_run_id);
-        }
-        Some(Attributes::WorkflowExecutionTimedOutEventAttributes(a)) => {
-            (a.new_execution_run_id, Err(ResultError::TimedOut))
-        }
-        Some(Attributes::WorkflowExecutionCanceledEventAttributes(_)) => {
-            return Close::Here(Err(ResultError::Cancelled));
-        }
+        Some(Attributes::WorkflowExecutionTimedOutEventAttributes(_)) => Err(ResultError::TimedOut),
+        Some(Attributes::WorkflowExecutionCanceledEventAttributes(_)) => Err(ResultError::Cancelled),
         Some(Attributes::WorkflowExecutionTerminatedEventAttributes(a)) => {
-            return Close::Here(Err(ResultError::Terminated(a.reason)));
+            Err(ResultError::Terminated(a.reason))
         }
         _ => {
-            let message = format!("the run closed with an unexpected event of type {}", event.event_type);
-            let status = tonic::Status::internal(message);
-            return Close::Here(Err(ClientError::from(status).into()));
+            let message = format!("the run closed with an unexpected event of type {}", close.event_type);
+            Err(ClientError::from(tonic::Status::internal(message)).into())
         }
-    };
-    if next.is_empty() { Close::Here(result) } else { Close::NextRun(next) }
+    }
 }
 
 /// A signal request; `.await` sends it. The request id is generated with the builder, so retries are idempotent.
 #[derive(Clone)]
 #[must_use = "nothing is sent until it is awaited"]
 pub struct Signal {
-    client: Client,
+    chain: Chain,
     request: Result<SignalWorkflowExecutionRequest, CodecError>,
 }
 
@@ -320,9 +286,22 @@ impl Signal {
 
     async fn run(self) -> Result<(), ClientError> {
         let mut request = self.request?;
-        self.client.pool.interceptors.request(Request::Signal(&mut request));
-        rpc!(self.client.pool, Plan::quick(), signal_workflow_execution, request)?;
-        Ok(())
+        self.chain.client.pool.interceptors.request(Request::Signal(&mut request));
+        let mut run_id = self.chain.known_run();
+        loop {
+            request.workflow_execution.get_or_insert_default().run_id.clone_from(&run_id);
+            match rpc!(self.chain.client.pool, Plan::quick(), signal_workflow_execution, request.clone()) {
+                Err(closed @ ClientError::NotFound(_)) if !run_id.is_empty() => {
+                    match self.chain.current().await? {
+                        Some(current) if current.execution.run_id != run_id => {
+                            run_id = current.execution.run_id
+                        }
+                        _ => return Err(closed),
+                    }
+                }
+                sent => return sent.map(drop),
+            }
+        }
     }
 }
 
@@ -338,22 +317,21 @@ impl IntoFuture for Signal {
 /// A query request; `.await` sends it.
 #[must_use = "nothing is sent until it is awaited"]
 pub struct Query<T> {
-    client: Client,
+    chain: Chain,
     request: Result<QueryWorkflowRequest, CodecError>,
     types: PhantomData<fn() -> T>,
 }
 
 impl<T: DeserializeOwned> Query<T> {
     async fn run(self) -> Result<T, ClientError> {
-        let plan = Plan::slow(QUERY_ATTEMPT, QUERY_TOTAL);
         let mut request = self.request?;
-        self.client.pool.interceptors.request(Request::Query(&mut request));
-        let response = match rpc!(self.client.pool, plan, query_workflow, request) {
+        self.chain.client.pool.interceptors.request(Request::Query(&mut request));
+        let response = match query_latest(&self.chain, request).await {
             Ok(response) => response,
             Err(ClientError::Rejected(status))
                 if let Some(mut failed) = detail::<QueryFailedFailure>(&status) =>
             {
-                self.client.pool.codecs.decode(&mut failed)?;
+                self.chain.client.pool.codecs.decode(&mut failed)?;
                 let why =
                     failed.failure.map_or_else(|| status.message().to_owned(), |failure| failure.message);
                 return Err(ClientError::QueryFailed(why));
@@ -366,6 +344,26 @@ impl<T: DeserializeOwned> Query<T> {
         }
         Ok(codec::decode_one(response.query_result.as_ref())?)
     }
+}
+
+/// Queries the latest run of a chain. That takes one request while the known run is open.
+async fn query_latest(
+    chain: &Chain,
+    mut request: QueryWorkflowRequest,
+) -> Result<QueryWorkflowResponse, ClientError> {
+    let (pool, plan) = (&chain.client.pool, Plan::slow(QUERY_ATTEMPT, QUERY_TOTAL));
+    let known = chain.known_run();
+    if !known.is_empty() {
+        let mut if_open = request.clone();
+        if_open.execution.get_or_insert_default().run_id = known;
+        if_open.set_query_reject_condition(QueryRejectCondition::NotOpen);
+        match rpc!(pool, plan, query_workflow, if_open) {
+            Ok(QueryWorkflowResponse { query_rejected: Some(_), .. }) | Err(ClientError::NotFound(_)) => {}
+            answer => return answer,
+        }
+        request.execution.get_or_insert_default().run_id = chain.latest().await?.execution.run_id;
+    }
+    rpc!(pool, plan, query_workflow, request)
 }
 
 impl<T: DeserializeOwned + 'static> IntoFuture for Query<T> {

@@ -38,6 +38,10 @@ const FIRST_WAIT: Duration = Duration::from_millis(50);
 const WAIT_MAX: Duration = Duration::from_secs(2);
 /// Timeout of one attempt when there is another node to fail over to.
 const FAILOVER_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(4);
+/// Timeout of one long poll. The server responds within 20 s.
+const LONG_POLL_ATTEMPT: Duration = Duration::from_secs(35);
+/// Maximum time to retry a long poll while no node responds.
+const LONG_POLL_RETRY_MAX: Duration = Duration::from_secs(120);
 
 /// A raw client of the gRPC `WorkflowService`.
 pub type Service = WorkflowServiceClient<InterceptedService<Channel, Headers>>;
@@ -94,6 +98,11 @@ impl Plan {
     /// An ordinary call, within the client's own deadline.
     pub(crate) fn quick() -> Self {
         Self { attempt: None, total: None }
+    }
+
+    /// A long poll for a result.
+    pub(crate) fn long_poll() -> Self {
+        Self::slow(LONG_POLL_ATTEMPT, LONG_POLL_RETRY_MAX)
     }
 
     /// A long call, with a timeout per attempt, retried for up to `total`.

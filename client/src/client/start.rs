@@ -21,6 +21,7 @@ use prost::Message as _;
 use serde::Serialize;
 use tonic::{Code, Status};
 
+use super::chain::Chain;
 use super::pool::{Plan, rpc};
 use super::{Client, Handle, Update};
 use crate::codec::{self, CodecError};
@@ -282,18 +283,19 @@ impl<Out, E> Start<Out, E> {
         let mut request = self.request?;
         self.client.pool.interceptors.request(Request::Start(&mut request));
         let (pool, id) = (&self.client.pool, request.workflow_id.clone());
-        let run_id = match self.signal {
-            None => {
-                rpc!(pool, Plan::quick(), start_workflow_execution, request).map(|response| response.run_id)
-            }
+        let started = match self.signal {
+            None => rpc!(pool, Plan::quick(), start_workflow_execution, request)
+                .map(|response| (response.run_id, response.first_execution_run_id, response.started)),
             Some((signal_name, input)) => {
                 let request = with_signal(request, signal_name, input);
                 rpc!(pool, Plan::quick(), signal_with_start_workflow_execution, request)
-                    .map(|response| response.run_id)
+                    .map(|response| (response.run_id, response.first_execution_run_id, response.started))
             }
         };
-        match run_id {
-            Ok(run_id) => Ok(Handle::new(&self.client, id, Some(run_id))),
+        match started {
+            Ok((run_id, first, is_new)) => {
+                Ok(Handle::new(Chain::started(&self.client, id, run_id, first, is_new)))
+            }
             Err(error) => Err(name_conflict(error, id)),
         }
     }

@@ -4,7 +4,7 @@ use std::future::{Future, IntoFuture};
 use std::marker::PhantomData;
 use std::pin::Pin;
 
-use everlog_proto::api::common::v1::{Payloads, WorkflowExecution};
+use everlog_proto::api::common::v1::Payloads;
 use everlog_proto::api::enums::v1::UpdateWorkflowExecutionLifecycleStage as Stage;
 use everlog_proto::api::errordetails::v1::MultiOperationExecutionFailure;
 use everlog_proto::api::update::v1::{Input, Meta, Outcome, Request, UpdateRef, WaitPolicy, outcome};
@@ -12,13 +12,13 @@ use everlog_proto::api::workflowservice::v1::execute_multi_operation_request::{O
 use everlog_proto::api::workflowservice::v1::execute_multi_operation_response::response;
 use everlog_proto::api::workflowservice::v1::{
     ExecuteMultiOperationRequest, PollWorkflowExecutionUpdateRequest, StartWorkflowExecutionRequest,
-    UpdateWorkflowExecutionRequest,
+    UpdateWorkflowExecutionRequest, UpdateWorkflowExecutionResponse,
 };
 use serde::de::DeserializeOwned;
 use tonic::Code;
 
 use super::Client;
-use super::handle::{LONG_POLL_ATTEMPT, RESULT_RETRY_MAX};
+use super::chain::Chain;
 use super::pool::{Plan, rpc};
 use super::start::{detail, name_conflict};
 use crate::codec::{self, CodecError};
@@ -30,7 +30,7 @@ use crate::{failure, interceptor};
 #[derive(Clone)]
 #[must_use = "nothing is sent until it is awaited"]
 pub struct Update<T> {
-    client: Client,
+    chain: Chain,
     /// The start request, for update-with-start.
     start: Option<StartWorkflowExecutionRequest>,
     request: Result<UpdateWorkflowExecutionRequest, CodecError>,
@@ -38,15 +38,11 @@ pub struct Update<T> {
 }
 
 impl<T> Update<T> {
-    pub(super) fn new(
-        client: &Client,
-        workflow: WorkflowExecution,
-        name: &str,
-        args: Result<Payloads, CodecError>,
-    ) -> Self {
+    pub(super) fn new(chain: Chain, name: &str, args: Result<Payloads, CodecError>) -> Self {
+        let client = &chain.client;
         let request = args.map(|args| UpdateWorkflowExecutionRequest {
             namespace: client.namespace().to_owned(),
-            workflow_execution: Some(workflow),
+            workflow_execution: Some(chain.execution("")),
             // If the update completes in the accepting workflow task, the response includes its outcome.
             wait_policy: wait_for(Stage::Accepted),
             request: Some(Request {
@@ -60,7 +56,7 @@ impl<T> Update<T> {
             }),
             ..Default::default()
         });
-        Self { client: client.clone(), start: None, request, types: PhantomData }
+        Self { chain, start: None, request, types: PhantomData }
     }
 
     pub(super) fn with_start(
@@ -71,11 +67,10 @@ impl<T> Update<T> {
     ) -> Self {
         match start {
             Ok(start) => {
-                let workflow =
-                    WorkflowExecution { workflow_id: start.workflow_id.clone(), run_id: String::new() };
-                Self { start: Some(start), ..Self::new(client, workflow, name, args) }
+                let chain = Chain::unbound(client, start.workflow_id.clone());
+                Self { start: Some(start), ..Self::new(chain, name, args) }
             }
-            Err(error) => Self::new(client, WorkflowExecution::default(), name, Err(error)),
+            Err(error) => Self::new(Chain::unbound(client, String::new()), name, Err(error)),
         }
     }
 
@@ -92,15 +87,17 @@ impl<T> Update<T> {
     async fn run(self) -> Result<Outcome, ClientError> {
         let mut request = self.request?;
         let mut start = self.start;
-        let interceptors = &self.client.pool.interceptors;
+        let interceptors = &self.chain.client.pool.interceptors;
         start.iter_mut().for_each(|start| interceptors.request(interceptor::Request::Start(start)));
         interceptors.request(interceptor::Request::Update(&mut request));
-        let plan = Plan::slow(LONG_POLL_ATTEMPT, RESULT_RETRY_MAX);
-        let pool = &self.client.pool;
+        let plan = Plan::long_poll();
+        let pool = &self.chain.client.pool;
+        let mut chain = self.chain.clone();
         let update_ref = loop {
             let response = match start.take() {
-                Some(start) => start_and_update(&self.client, plan, start, request.clone()).await?,
+                Some(start) => start_and_update(&mut chain, plan, start, request.clone()).await?,
                 None => {
+                    request.first_execution_run_id = chain.first_run().await?;
                     let response = rpc!(pool, plan, update_workflow_execution, request.clone())?;
                     (response.outcome, response.stage, response.update_ref)
                 }
@@ -114,7 +111,7 @@ impl<T> Update<T> {
         };
         loop {
             let request = PollWorkflowExecutionUpdateRequest {
-                namespace: self.client.namespace().to_owned(),
+                namespace: self.chain.client.namespace().to_owned(),
                 update_ref: Some(update_ref.clone()),
                 identity: pool.identity.clone(),
                 wait_policy: wait_for(Stage::Completed),
@@ -153,13 +150,14 @@ fn wait_for(stage: Stage) -> Option<WaitPolicy> {
     Some(WaitPolicy { lifecycle_stage: stage as i32 })
 }
 
+/// Sends an update-with-start, and binds `chain` to the workflow that it reached.
 async fn start_and_update(
-    client: &Client,
+    chain: &mut Chain,
     plan: Plan,
     start: StartWorkflowExecutionRequest,
     update: UpdateWorkflowExecutionRequest,
 ) -> Result<(Option<Outcome>, i32, Option<UpdateRef>), ClientError> {
-    let id = start.workflow_id.clone();
+    let (client, id) = (chain.client.clone(), start.workflow_id.clone());
     let operations =
         [operation::Operation::StartWorkflow(start), operation::Operation::UpdateWorkflow(update)];
     let request = ExecuteMultiOperationRequest {
@@ -171,11 +169,16 @@ async fn start_and_update(
         Ok(response) => response.responses,
         Err(error) => return Err(name_conflict(first_rejection(error), id)),
     };
-    let updated = responses.into_iter().find_map(|response| match response.response {
-        Some(response::Response::UpdateWorkflow(updated)) => Some(updated),
-        _ => None,
-    });
-    let updated = updated.unwrap_or_default();
+    let mut updated = UpdateWorkflowExecutionResponse::default();
+    for response in responses.into_iter().filter_map(|response| response.response) {
+        match response {
+            response::Response::StartWorkflow(run) => {
+                *chain =
+                    Chain::started(&client, id.clone(), run.run_id, run.first_execution_run_id, run.started);
+            }
+            response::Response::UpdateWorkflow(response) => updated = response,
+        }
+    }
     Ok((updated.outcome, updated.stage, updated.update_ref))
 }
 

@@ -13,7 +13,7 @@ use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::Value;
 
-use super::{CodecError, ENCODING, JSON_PROTOBUF, Payload, Payloads, encoding};
+use super::{CodecError, ENCODING, JSON_PROTOBUF, Payload, Payloads};
 
 pub(super) const BINARY: &[u8] = b"binary/protobuf";
 const MESSAGE_TYPE: &str = "messageType";
@@ -96,8 +96,7 @@ pub(super) fn to_json(payload: &Payload) -> Vec<u8> {
 
 /// A payload as JSON, for comparison during replay. A protobuf message becomes an object keyed by field number.
 pub(crate) fn comparable(payload: &Payload) -> Option<Value> {
-    let json = if encoding(payload) == BINARY { &to_json(payload) } else { &payload.data };
-    let mut value = serde_json::from_slice(json).ok()?;
+    let mut value = super::decode(payload).ok()?;
     open_envelopes(&mut value);
     Some(value)
 }
@@ -145,7 +144,7 @@ mod tests {
     use everlog_proto::api::common::v1::{ActivityType, Memo, WorkflowExecution, WorkflowType};
 
     use super::*;
-    use crate::codec::{decode, encode};
+    use crate::codec::{decode, encode, encoding};
 
     fn order() -> Protobuf<WorkflowType> {
         Protobuf(WorkflowType { name: "order".into() })

@@ -6,7 +6,7 @@ use everlog_proto::api::common::v1::Payload;
 use serde::{Deserialize, Serialize};
 
 use super::call::failed_call;
-use super::{RemoteError, is_cancelled, short_type_name};
+use super::{RemoteError, is_cancelled};
 
 /// An error that a workflow or activity may return; it is transmitted as an application failure.
 ///
@@ -46,9 +46,14 @@ pub trait AppError: fmt::Debug + fmt::Display + Sized + 'static {
     fn restore(remote: &RemoteError, details: Option<&Payload>) -> Option<Self>;
 }
 
-/// A general-purpose application failure. `?` converts any [`std::error::Error`] or `anyhow::Error` into it. Converting
-/// a [`CallError`](super::CallError) preserves its kind, cause and retryability; a `CallError` further down the source
-/// chain becomes the cause.
+/// A general-purpose application failure.
+///
+/// `?` converts any [`std::error::Error`] into it. Converting a [`CallError`](super::CallError) preserves its kind,
+/// cause and retryability; a `CallError` further down the source chain becomes the cause.
+///
+/// `?` also converts it to and from `anyhow::Error`, `Box<dyn Error>` and `Box<dyn Error + Send + Sync>`. Kind,
+/// retryability and cancellation survive the round trip, also with added context. Like those types, it does not itself
+/// implement `std::error::Error`.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Error {
     kind: String,
@@ -80,16 +85,18 @@ impl Error {
     pub fn with_kind(self, kind: impl Into<String>) -> Self {
         Self { kind: kind.into(), ..self }
     }
-}
 
-impl<E: Into<anyhow::Error> + 'static> From<E> for Error {
-    fn from(error: E) -> Self {
-        let error: anyhow::Error = error.into();
-        let (kind, retryable, cause) = match failed_call(&*error) {
+    /// Converts a standard error. A type-erased one has no `type_name`, and takes after the failure that it wraps.
+    pub(super) fn of(error: &(dyn std::error::Error + 'static), type_name: Option<&str>) -> Self {
+        let wrapped = || std::iter::successors(error.source(), |&error| error.source()).find_map(failed_call);
+        let (kind, retryable, cause) = match failed_call(error) {
             Some(call) => (call.kind, call.retryable, call.cause),
-            None => (short_type_name::<E>().into(), true, error.chain().find_map(failed_call).map(Box::new)),
+            None => match (type_name, wrapped().map(Box::new)) {
+                (None, Some(call)) => (call.kind.clone(), call.retryable, Some(call)),
+                (_, cause) => (type_name.unwrap_or("Error").into(), true, cause),
+            },
         };
-        Self { kind, message: chain(&*error), retryable, cancelled: is_cancelled(&*error), cause }
+        Self { kind, message: chain(error), retryable, cancelled: is_cancelled(error), cause }
     }
 }
 

@@ -89,19 +89,24 @@ thread_local! {
     static REQUEST: Cell<Option<Option<RemoteError>>> = const { Cell::new(None) };
 }
 
-/// The failure of a call, if the error is a [`CallError`] or a transparent wrapper of one.
+/// The failure of a call, if the error is a [`CallError`], a type-erased `Error`, or a transparent wrapper of one.
 pub(super) fn failed_call(error: &(dyn std::error::Error + 'static)) -> Option<RemoteError> {
     REQUEST.set(Some(None));
     let _ = error.source();
     REQUEST.take().flatten()
 }
 
+/// Answers the probe of [`failed_call`], if there is one.
+pub(super) fn provide(error: &impl AppError) {
+    if REQUEST.take().is_some() {
+        let (kind, message, cause) = (error.kind(), error.to_string(), error.caused_by().map(Box::new));
+        REQUEST.set(Some(Some(RemoteError { kind, message, retryable: error.retryable(), cause })));
+    }
+}
+
 impl<E: AppError> std::error::Error for CallError<E> {
     fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
-        if REQUEST.take().is_some() {
-            let (kind, message, cause) = (self.kind(), self.to_string(), self.caused_by().map(Box::new));
-            REQUEST.set(Some(Some(RemoteError { kind, message, retryable: self.retryable(), cause })));
-        }
+        provide(self);
         match self {
             CallError::Cancelled => Some(&Cancelled),
             CallError::Other(error) | CallError::Timeout(_, Some(error)) => Some(error),

@@ -121,8 +121,8 @@ impl<Out, E> Child<Out, E> {
     }
 
     /// Sets the retry policy. By default, a failed child is not retried.
-    #[doc = example!("cx.child(order, 500).retry(&Retry::new().max(3)).await?;")]
-    pub fn retry(self, retry: &Retry) -> Self {
+    #[doc = example!("cx.child(order, 500).retry(Retry::new().max(3)).await?;")]
+    pub fn retry(self, retry: Retry) -> Self {
         self.with(|child| child.retry_policy = Some(retry.to_wire()))
     }
 

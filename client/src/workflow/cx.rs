@@ -64,14 +64,14 @@ impl Cx {
         Call::schedule(self, A::NAME, input.with(A::encode), activity().options(), Location::caller())
     }
 
-    /// Schedules an activity by type name, with one argument; for example one implemented in another language. Set a
-    /// start-to-close or schedule-to-close timeout.
+    /// Schedules an activity by type name, for example one implemented in another language. `input` is `()`, one
+    /// argument, or a tuple of several. Set a start-to-close or schedule-to-close timeout.
     #[doc = example!(
         r#"let text: String = cx.call_named("translate", "tea").start_to_close(MINUTE).await?;"#
     )]
     #[track_caller]
     pub fn call_named<Out: DeserializeOwned>(&self, name: &str, input: impl Serialize) -> Call<Out> {
-        Call::schedule(self, name, codec::encode_one(&input), ActivityOptions::default(), Location::caller())
+        Call::schedule(self, name, codec::encode_args(&input), ActivityOptions::default(), Location::caller())
     }
 
     /// Runs a local activity: on this worker, within the current workflow task. It bypasses the task queue and records
@@ -97,11 +97,12 @@ impl Cx {
         Child::start(self, W::NAME, input.with(W::encode), Location::caller())
     }
 
-    /// Starts a child workflow by type name, with one argument; for example one implemented in another language.
+    /// Starts a child workflow by type name, for example one implemented in another language. `input` is `()`, one
+    /// argument, or a tuple of several.
     #[doc = example!(r#"let text: String = cx.child_named("Greeting", "Ada").queue("python").await?;"#)]
     #[track_caller]
     pub fn child_named<Out: DeserializeOwned>(&self, name: &str, input: impl Serialize) -> Child<Out> {
-        Child::start(self, name, codec::encode_one(&input), Location::caller())
+        Child::start(self, name, codec::encode_args(&input), Location::caller())
     }
 
     /// A handle for signalling or cancelling an external workflow.

@@ -45,8 +45,8 @@ impl NextRun {
     }
 
     /// Sets the retry policy.
-    #[doc = example!("match cx.continue_as_new(order, 500).retry(&Retry::none()).await {}")]
-    pub fn retry(mut self, retry: &Retry) -> Self {
+    #[doc = example!("match cx.continue_as_new(order, 500).retry(Retry::none()).await {}")]
+    pub fn retry(mut self, retry: Retry) -> Self {
         self.next.retry = Some(retry.to_wire());
         self
     }

@@ -514,7 +514,7 @@ async fn hop(cx: &Cx, more: u32) -> Result<()> {
     cx.set_search_attribute("Step", more);
     match more {
         0 => Ok(()),
-        1 => match cx.continue_as_new(hop, 0).memo("note", "other").retry(&Retry::none()).await {},
+        1 => match cx.continue_as_new(hop, 0).memo("note", "other").retry(Retry::none()).await {},
         _ => match cx.continue_as_new(hop, more - 1).await {},
     }
 }

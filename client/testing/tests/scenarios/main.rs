@@ -5,6 +5,7 @@ mod cache;
 mod children;
 mod cluster;
 mod guide;
+mod handles;
 mod locals;
 mod operations;
 mod resets;
