@@ -36,7 +36,8 @@ async fn main() -> Result<()> {
     let client = Client::connect(address).queue("mistakes").await?;
     let (sender, mut errors) = tokio::sync::mpsc::unbounded_channel();
     // Without a cache every task is a replay, like the first task after a deployment.
-    let worker = Worker::new(&client, "mistakes").workflow(mistaken).activity(echo).cached_runs(0);
+    let worker =
+        Worker::new(&client, "mistakes").workflow(mistaken).activity(echo).cached_runs(0).strict_inputs();
     let scenario = async {
         for mistake in ["clock", "hash map", "runtime", "foreign future", "blocking"] {
             let handle = client.start(mistaken, mistake).await?;

@@ -60,6 +60,16 @@ pub(crate) fn timed_out(message: &str) -> Failure {
     }
 }
 
+/// The failure type, if the failure is retryable.
+pub(crate) fn retryable_kind(failure: &Failure) -> Option<&str> {
+    match &failure.failure_info {
+        Some(FailureInfo::ApplicationFailureInfo(info)) if info.non_retryable => None,
+        Some(FailureInfo::ApplicationFailureInfo(info)) => Some(&info.r#type),
+        Some(FailureInfo::CanceledFailureInfo(_)) => None,
+        _ => Some(""),
+    }
+}
+
 /// The message of a caught panic.
 pub(crate) fn panic_message(payload: &(dyn std::any::Any + Send)) -> String {
     if let Some(text) = payload.downcast_ref::<&str>() {

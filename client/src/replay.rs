@@ -28,6 +28,7 @@ pub(crate) mod seq;
 pub(crate) mod state;
 #[cfg(test)]
 mod tests;
+mod timers;
 pub(crate) mod update;
 mod waker;
 

@@ -81,6 +81,10 @@ impl Retry {
         }
     }
 
+    pub(crate) fn is_unlimited(&self) -> bool {
+        self.max_attempts == 0
+    }
+
     /// The delay before attempt `attempt + 1`, or `None` if there is none. Mirrors the server's rule, because the
     /// worker retries local activities itself.
     pub(crate) fn next_delay(&self, attempt: u32, kind: &str) -> Option<Duration> {

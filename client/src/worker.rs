@@ -8,10 +8,12 @@
 
 mod activities;
 mod cache;
+mod flow;
 mod heartbeat;
 mod locals;
 mod operations;
 mod poll;
+mod problems;
 mod registry;
 mod scaling;
 mod shared;
@@ -37,6 +39,10 @@ use crate::error::{ClientError, Error};
 use crate::retry::Backoff;
 use crate::workflow::Workflow;
 use cache::Capacity;
+use flow::Windows;
+use problems::Problems;
+#[doc(hidden)]
+pub use problems::{Severity, TestHooks};
 pub use registry::Registry;
 use scaling::Scaling;
 use shared::{AbortOnDrop, Phase, Shared, Slots};
@@ -79,7 +85,8 @@ pub struct Worker {
     workflow_pollers: Option<usize>,
     activity_pollers: Option<usize>,
     grace: Duration,
-    on_error: Option<OnError>,
+    strict_inputs: bool,
+    problems: Problems,
 }
 
 /// The worker deployment version.
@@ -104,9 +111,6 @@ impl Version {
         if self.is_pinned { VersioningBehavior::Pinned } else { VersioningBehavior::AutoUpgrade }
     }
 }
-
-/// The callback set by [`Worker::on_error`].
-type OnError = Arc<dyn Fn(&str) + Send + Sync>;
 
 /// The reason a worker failed to start or stopped unexpectedly.
 #[derive(Debug, thiserror::Error)]
@@ -149,7 +153,8 @@ impl Worker {
             workflow_pollers: None,
             activity_pollers: None,
             grace: GRACE_DEFAULT,
-            on_error: None,
+            strict_inputs: false,
+            problems: Problems::default(),
         }
     }
 
@@ -326,11 +331,37 @@ impl Worker {
         self
     }
 
-    /// Sets a callback that receives a readable message for each failed workflow task and each unregistered activity.
-    /// Both are retried indefinitely, so without monitoring their workflows appear to hang.
+    /// Fails a workflow task if a replayed call has another input than the history records, as a
+    /// [`Replayer`](crate::Replayer) does. By default the worker logs a warning and uses the recorded result, because
+    /// equal values may be encoded differently, for example a `HashSet`.
+    #[doc = example!("worker.strict_inputs().run().await?;")]
+    pub fn strict_inputs(mut self) -> Self {
+        self.strict_inputs = true;
+        self
+    }
+
+    /// Sets a callback that receives a readable message for each problem: a failed task, activity attempt or poll, a
+    /// response that the server rejects, an unregistered name, an undecodable payload. Most are retried indefinitely,
+    /// so without monitoring their workflows appear to hang. The callback must not block.
+    ///
+    /// Problems are also logged with `tracing`; with neither a subscriber nor a callback they go to stderr. Similar
+    /// ones are limited to five a minute, and the rest are only logged at the debug level.
     #[doc = example!(r#"worker.on_error(|error| eprintln!("alert: {error}")).run().await?;"#)]
     pub fn on_error(mut self, callback: impl Fn(&str) + Send + Sync + 'static) -> Self {
-        self.on_error = Some(Arc::new(callback));
+        self.problems.on_error = Some(Arc::new(callback));
+        self
+    }
+
+    #[doc(hidden)]
+    #[deprecated = "renamed to `on_error`"]
+    pub fn on_trouble(self, callback: impl Fn(&str) + Send + Sync + 'static) -> Self {
+        self.on_error(callback)
+    }
+
+    /// For `everlog-testing`: installs its hooks, and shortens the retry backoff of local activities.
+    #[doc(hidden)]
+    pub fn under_test(mut self, hooks: Arc<dyn TestHooks>) -> Self {
+        self.problems.test = Some(hooks);
         self
     }
 
@@ -433,14 +464,15 @@ impl Worker {
                 Some(
                     Code::NotFound | Code::PermissionDenied | Code::Unauthenticated | Code::InvalidArgument,
                 ) => return Err(WorkerError::Start(error)),
-                _ => tracing::warn!(%error, "cluster unavailable; the worker keeps retrying"),
+                _ => self.problems.request_failed("yet start the worker of task queue", &self.queue, &error),
             }
             tokio::time::sleep(backoff.wait()).await;
         }
     }
 
     fn into_shared(self, completes_polls: bool) -> Result<Arc<Shared>, WorkerError> {
-        let threads = ThreadPool::start(self.registry.clone(), self.threads, self.cache)?;
+        let input_warnings = (!self.strict_inputs).then(|| self.problems.clone());
+        let threads = ThreadPool::start(self.registry.clone(), input_warnings, self.threads, self.cache)?;
         let instance = uuid::Uuid::new_v4().simple().to_string();
         let sticky_queue = (self.cache.runs > 0).then(|| format!("{}-{instance}", self.queue));
         Ok(Arc::new(Shared {
@@ -457,7 +489,8 @@ impl Worker {
             activity_slots: Slots::new(self.activity_slots),
             operation_slots: Slots::new(self.operation_slots),
             phase: watch::Sender::new(Phase::Running),
-            on_error: self.on_error,
+            problems: self.problems,
+            windows: Windows::default(),
         }))
     }
 }

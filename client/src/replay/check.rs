@@ -1,11 +1,13 @@
 //! Non-determinism detection: compares the commands of a replay with the recorded events.
 
 use std::collections::{BTreeMap, HashMap};
+use std::time::Duration;
 
-use everlog_proto::api::common::v1::{Payload, WorkflowExecution};
+use everlog_proto::api::common::v1::{Payload, Payloads, WorkflowExecution};
 use everlog_proto::api::enums::v1::EventType;
 use everlog_proto::api::history::v1::HistoryEvent;
 use everlog_proto::api::history::v1::history_event::Attributes;
+use everlog_proto::api::update::v1::outcome;
 use serde_json::Value;
 
 use super::command::{Command, Target};
@@ -14,11 +16,26 @@ use super::marker::{self, Marker};
 use super::seq::Seq;
 use super::update::Update;
 use crate::codec::protobuf::comparable;
+use crate::time::from_wire;
 
 /// Maximum length of an input quoted in an error message.
 const SHOWN_CHARACTERS_MAX: usize = 200;
 /// The search attribute in which the official SDKs list the patches of a run.
 const PATCHES_ATTRIBUTE: &str = "TemporalChangeVersion";
+/// A server may shorten timers that are longer than a century.
+const TIMER_COMPARED_MAX: Duration = Duration::from_secs(100 * 365 * 24 * 60 * 60);
+const VALUE_ADVICE: &str = "Replace a `HashSet` or `HashMap` with a `BTreeSet` or `BTreeMap`, take time and \
+    randomness from `cx`, and guard a change of the code with `cx.patched`";
+
+/// The parts of a replay that must match the history.
+pub(crate) enum Strictness {
+    /// The order, types, names and ids of commands. The callback receives a description of each input that differs.
+    Commands(Box<dyn Fn(&str)>),
+    /// Also the inputs of calls.
+    Inputs,
+    /// Also timer durations and results, which a new version of the code may change.
+    Values,
+}
 
 /// A non-determinism error: the first point at which workflow code and its history differ.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -31,16 +48,19 @@ pub struct Divergence {
     pub produced: String,
     /// The last durable call before the mismatch.
     pub after: String,
+    /// The usual fixes for this kind of mismatch.
+    pub advice: Option<&'static str>,
 }
 
 impl std::fmt::Display for Divergence {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let Self { event_id, recorded, produced, after } = self;
+        let Self { event_id, recorded, produced, after, advice } = self;
         write!(
             f,
             "non-deterministic workflow: the history has {recorded} (event {event_id}), but the code now \
              produces {produced} (last durable call: {after})"
-        )
+        )?;
+        advice.map_or(Ok(()), |advice| write!(f, ". {advice}"))
     }
 }
 
@@ -50,10 +70,11 @@ impl std::error::Error for Divergence {}
 pub(crate) fn check(
     produced: &[Command],
     recorded: &Closing,
+    strictness: &Strictness,
     after: &str,
 ) -> Result<Vec<(Seq, i64)>, Box<Divergence>> {
     let diverge = |event_id, recorded: String, produced: String| {
-        Err(Box::new(Divergence { event_id, recorded, produced, after: after.to_owned() }))
+        Err(Box::new(Divergence { event_id, recorded, produced, after: after.to_owned(), advice: None }))
     };
     let mut begun = Vec::new();
     let mut commands = produced.iter().peekable();
@@ -68,9 +89,7 @@ pub(crate) fn check(
         }
         match commands.peek() {
             Some(command) if is_event_of(command, event) => {
-                if let Some((recorded, produced)) = other_input(command, event) {
-                    return diverge(event.event_id, recorded, produced);
-                }
+                check_values(command, event, strictness, after)?;
                 begun.extend(command.begins().map(|seq| (seq, event.event_id)));
                 commands.next();
             }
@@ -90,6 +109,26 @@ pub(crate) fn check(
         None => Ok(begun),
         Some(command) => diverge(recorded.last_event_id(), "no further command".into(), command.to_string()),
     }
+}
+
+/// Compares the values in a command with those in its event.
+fn check_values(
+    command: &Command,
+    event: &HistoryEvent,
+    strictness: &Strictness,
+    after: &str,
+) -> Result<(), Box<Divergence>> {
+    let difference = other_input(command, event).or_else(|| match strictness {
+        Strictness::Values => other_value(command, event),
+        _ => None,
+    });
+    let Some((recorded, produced)) = difference else { return Ok(()) };
+    if let Strictness::Commands(warn) = strictness {
+        warn(&format!("the history has {recorded} and the code now produces {produced}. {VALUE_ADVICE}"));
+        return Ok(());
+    }
+    let (event_id, after) = (event.event_id, after.to_owned());
+    Err(Box::new(Divergence { event_id, recorded, produced, after, advice: Some(VALUE_ADVICE) }))
 }
 
 /// A short description of an event, for error messages.
@@ -165,6 +204,42 @@ fn other_input(command: &Command, event: &HistoryEvent) -> Option<(String, Strin
             _ => return None,
         },
     };
+    let (recorded, produced) = other_payloads(recorded, produced)?;
+    Some((
+        format!("{} with the input {recorded}", describe(event)),
+        format!("{command} with the input {produced} at {}:{}", at.file(), at.line()),
+    ))
+}
+
+/// Describes the recorded and the produced timer duration, result or input of the next run if they differ.
+fn other_value(command: &Command, event: &HistoryEvent) -> Option<(String, String)> {
+    let (recorded, produced): (&Payloads, &Payloads) = match (command, event.attributes.as_ref()?) {
+        (Command::StartTimer { after, .. }, Attributes::TimerStartedEventAttributes(a)) => {
+            let recorded = from_wire(a.start_to_fire_timeout.as_ref())?;
+            return (recorded != *after && *after < TIMER_COMPARED_MAX)
+                .then(|| (format!("{} of {recorded:?}", describe(event)), command.to_string()));
+        }
+        (Command::Complete(result), Attributes::WorkflowExecutionCompletedEventAttributes(a)) => {
+            (a.result.as_ref()?, result)
+        }
+        (Command::ContinueAsNew(next), Attributes::WorkflowExecutionContinuedAsNewEventAttributes(a)) => {
+            (a.input.as_ref()?, &next.input)
+        }
+        (
+            Command::AnswerUpdate { outcome: Ok(result), .. },
+            Attributes::WorkflowExecutionUpdateCompletedEventAttributes(a),
+        ) => match a.outcome.as_ref()?.value.as_ref()? {
+            outcome::Value::Success(recorded) => (recorded, result),
+            outcome::Value::Failure(_) => return None,
+        },
+        _ => return None,
+    };
+    let (recorded, produced) = other_payloads(&recorded.payloads, &produced.payloads)?;
+    Some((format!("{} with {recorded}", describe(event)), format!("{command} with {produced}")))
+}
+
+/// Quotes the recorded and the produced payloads if they differ.
+fn other_payloads(recorded: &[Payload], produced: &[Payload]) -> Option<(String, String)> {
     let same = |(recorded, produced): (&Payload, &Payload)| {
         recorded.data == produced.data
             || matches!((comparable(recorded), comparable(produced)), (Some(r), Some(p)) if is_superset(&p, &r))
@@ -176,10 +251,7 @@ fn other_input(command: &Command, event: &HistoryEvent) -> Option<(String, Strin
         let texts = input.iter().map(|payload| String::from_utf8_lossy(&payload.data));
         texts.collect::<Vec<_>>().join(", ").chars().take(SHOWN_CHARACTERS_MAX).collect::<String>()
     };
-    Some((
-        format!("{} with the input {}", describe(event), shown(recorded)),
-        format!("{command} with the input {} at {}:{}", shown(produced), at.file(), at.line()),
-    ))
+    Some((shown(recorded), shown(produced)))
 }
 
 fn id_of(execution: Option<&WorkflowExecution>) -> &str {

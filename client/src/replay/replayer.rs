@@ -9,6 +9,7 @@ use std::sync::Arc;
 use everlog_proto::api::history::v1::History;
 use everlog_proto::api::history::v1::history_event::Attributes;
 
+use super::check::Strictness;
 use super::history::{HistoryError, Step, steps};
 use super::run::{Definition, Identity, Run, workflow_name};
 use super::{Divergence, TaskError};
@@ -34,6 +35,8 @@ const PREFIX_EVENTS_MAX: usize = 100_000;
 pub struct Replayer {
     workflows: HashMap<&'static str, Arc<Definition>>,
     codecs: Codecs,
+    /// The namespace in which this very code has produced the histories, if it has.
+    produced_in: Option<String>,
 }
 
 /// The summary of a successful replay.
@@ -119,6 +122,14 @@ impl Replayer {
         self
     }
 
+    /// For `everlog-testing`: the code has not changed since it ran in `namespace`, so timer durations and results
+    /// must match too.
+    #[doc(hidden)]
+    pub fn unchanged(mut self, namespace: &str) -> Self {
+        self.produced_in = Some(namespace.to_owned());
+        self
+    }
+
     /// Replays a history, for example the one that `handle.history()` returns.
     #[doc = example!("Replayer::new().workflow(order).check(&handle.history().await?)?;")]
     pub fn check(&self, history: &History) -> Result<Report, ReplayError> {
@@ -201,11 +212,15 @@ impl Replayer {
         let first = events.first().ok_or(HistoryError::Empty).map_err(TaskError::from)?.clone();
         let definition = self.workflows.get(name.as_str());
         let definition = definition.ok_or_else(|| TaskError::UnknownWorkflow(name.clone()))?;
-        let mut identity = Identity { namespace: "replay".into(), ..identity_of(&first) };
+        let (namespace, strictness) = match &self.produced_in {
+            Some(namespace) => (namespace.clone(), Strictness::Values),
+            None => ("replay".into(), Strictness::Inputs),
+        };
+        let mut identity = Identity { namespace, ..identity_of(&first) };
         if identity.workflow_id.is_empty() {
             identity.workflow_id.clone_from(&name);
         }
-        let mut run = Run::new(Arc::clone(definition), identity, &first)?;
+        let mut run = Run::new(Arc::clone(definition), identity, &first)?.strictness(strictness);
         let steps = steps(events, 0, 0).map_err(TaskError::from)?;
         let tasks = steps.iter().filter(|step| matches!(step, Step::Opening(_))).count();
         run.advance(steps)?;

@@ -1,5 +1,7 @@
 //! The state machine of one workflow run: applies history events, polls the workflow's future, collects its commands.
 
+mod rewind;
+
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::future::Future;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -18,13 +20,14 @@ use everlog_proto::api::update::v1::Request;
 use serde_json::json;
 
 use super::TaskError;
-use super::check::{Divergence, check, describe};
+use super::check::{Divergence, Strictness, check, describe};
 use super::command::{Command, ContinueAsNew};
 use super::history::{Closing, HistoryError, Opening, Step, unsupported};
 use super::marker::{self, Marker};
 use super::outcome::outcome;
 use super::seq::{Seq, Series};
 use super::state::{LocalTask, LookAhead, Resolution, RunState};
+use super::timers::Timers;
 use super::update::Update;
 use super::waker::WakeTracker;
 use crate::codec::{self, CodecError};
@@ -89,6 +92,9 @@ pub(crate) struct Run {
     rejections: Vec<Message>,
     /// Whether the last task delivered no events.
     had_no_events: bool,
+    rewind: rewind::Rewind,
+    timers: Timers,
+    strictness: Strictness,
     /// Whether the history already records this crate's SDK name.
     pub(crate) sdk_recorded: bool,
 }
@@ -155,8 +161,17 @@ impl Run {
             admitted: BTreeMap::new(),
             rejections: Vec::new(),
             had_no_events: false,
+            rewind: rewind::Rewind::Impossible,
+            timers: Timers::default(),
+            strictness: Strictness::Inputs,
             sdk_recorded: false,
         })
+    }
+
+    /// Sets how closely a replay must match the history.
+    pub(crate) fn strictness(mut self, strictness: Strictness) -> Self {
+        self.strictness = strictness;
+        self
     }
 
     /// Sets a hook that is called before each poll of the workflow.
@@ -219,6 +234,11 @@ impl Run {
     /// The workflow task timeout.
     pub(crate) fn task_timeout(&self) -> Duration {
         self.task_timeout
+    }
+
+    /// The time after the start of the live step at which a timer needs it to end.
+    pub(crate) fn next_timer(&self) -> Option<Duration> {
+        self.timers.next(self.state.now(), self.state.shortest_queued_timer())
     }
 
     /// The size of the history up to the last task, as the server counts it.
@@ -304,6 +324,8 @@ impl Run {
     }
 
     fn open(&mut self, opening: Opening, closing: Option<&Closing>) -> Result<(), TaskError> {
+        self.rewind = rewind::Rewind::Possible(self.position());
+        self.timers.track(&opening.events);
         let replaying = closing.is_some();
         self.state.open(&opening, replaying, closing.map(look_ahead).unwrap_or_default());
         self.inherited_cancel &= self.last_started_id == 0;
@@ -337,8 +359,10 @@ impl Run {
 
     fn close(&mut self, closing: &Closing) -> Result<(), TaskError> {
         let produced = std::mem::take(&mut self.issued);
-        let begun = check(&produced, closing, &self.state.last_call()).map_err(TaskError::Divergence)?;
+        let begun = check(&produced, closing, &self.strictness, &self.state.last_call())
+            .map_err(TaskError::Divergence)?;
         self.state.record_event_ids(begun);
+        self.timers.track(&closing.commands);
         self.last_event_id = closing.last_event_id();
         self.sdk_recorded |= closing.sdk_name == crate::SDK_NAME;
         Ok(())
@@ -408,6 +432,7 @@ impl Run {
             event_id: event.event_id,
             recorded: describe(event),
             produced: "no command that this event could resolve".into(),
+            advice: None,
             after: self.state.last_call(),
         })))
     }
@@ -475,6 +500,7 @@ impl Run {
     }
 
     fn poll(&mut self) -> Result<(), TaskError> {
+        self.rewind = rewind::Rewind::Impossible;
         let info = &self.state.info;
         let replaying = self.state.is_replaying();
         let span = tracing::info_span!("workflow", workflow = info.workflow_id, run = info.run_id, replaying)

@@ -1,17 +1,19 @@
 //! Activity task handling, from the poll response to the completion request.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use everlog_proto::api::common::v1::Payloads;
 use everlog_proto::api::workflowservice::v1::{
     PollActivityTaskQueueResponse, RespondActivityTaskCanceledRequest, RespondActivityTaskCompletedRequest,
     RespondActivityTaskFailedRequest,
 };
+use prost::Message as _;
 use tokio::sync::OwnedSemaphorePermit;
 use tracing::Instrument as _;
 
 use super::heartbeat;
+use super::problems::unknown_activity;
 use super::shared::Shared;
 use crate::activity::{Acx, HeartbeatState, Outcome, Task};
 use crate::client::{Plan, rpc};
@@ -21,40 +23,89 @@ use crate::time::{from_wire, timestamp_to_system};
 /// Total and per-attempt timeouts for reporting a result. Generous, because a lost result repeats the activity.
 const REPORT_TOTAL: Duration = Duration::from_secs(120);
 const REPORT_ATTEMPT: Duration = Duration::from_secs(5);
+/// Maximum time for which flow control delays a result.
+const DELAY_MAX: Duration = Duration::from_secs(5);
 
 pub(super) async fn handle(
     shared: Arc<Shared>,
     polled: PollActivityTaskQueueResponse,
     slot: OwnedSemaphorePermit,
 ) {
-    let heartbeats = HeartbeatState::new();
-    if let Some(outcome) = run(&shared, &polled, &heartbeats).await {
-        let details = heartbeats.details.borrow().clone();
-        report(&shared, &polled, outcome, details).await;
+    let (task, heartbeats, began) = (to_task(&polled), HeartbeatState::new(), Instant::now());
+    let window = shared.windows.of(&task.run_id);
+    if let Some(test) = &shared.problems.test
+        && polled.retry_policy.as_ref().is_some_and(|retry| retry.maximum_attempts == 0)
+        && time_to_close(&polled).is_none()
+    {
+        test.unlimited_attempt(&task.name, &task.run_id, &task.activity_id);
     }
-    drop(slot);
+    let Some(outcome) = run(&shared, &polled, &task, &heartbeats).await else { return };
+    if let Outcome::Failed(failed) = &outcome {
+        shared.problems.attempt_failed(&task, failed);
+    }
+    let credits = match event_bytes(&polled, &outcome).filter(|_| !task.workflow_id.is_empty()) {
+        Some(bytes) => window.acquire(bytes, delay_max(&polled, &task, began.elapsed())).await,
+        None => None,
+    };
+    let details = heartbeats.details.borrow().clone();
+    let is_recorded = report(&shared, &polled, outcome, details).await;
+    drop((slot, polled));
+    if is_recorded && credits.is_some() {
+        window.flushed().await;
+    }
+}
+
+/// The size of an outcome in the history. `None` for a failure that the server will retry, which adds no event.
+fn event_bytes(polled: &PollActivityTaskQueueResponse, outcome: &Outcome) -> Option<usize> {
+    match outcome {
+        Outcome::Completed(result) => Some(result.encoded_len()),
+        Outcome::Cancelled => Some(0),
+        Outcome::Failed(failed) => {
+            let retry = polled.retry_policy.as_ref().zip(failure::retryable_kind(failed));
+            let is_final = retry.is_none_or(|(retry, kind)| {
+                (1..=polled.attempt).contains(&retry.maximum_attempts)
+                    || retry.non_retryable_error_types.iter().any(|never| never == kind)
+            });
+            is_final.then(|| failed.encoded_len())
+        }
+    }
+}
+
+/// The part of the schedule-to-close timeout that was left when the attempt started.
+fn time_to_close(polled: &PollActivityTaskQueueResponse) -> Option<Duration> {
+    let timeout =
+        from_wire(polled.schedule_to_close_timeout.as_ref()).filter(|timeout| !timeout.is_zero())?;
+    let scheduled = timestamp_to_system(polled.scheduled_time.as_ref());
+    let waited = timestamp_to_system(polled.started_time.as_ref()).duration_since(scheduled);
+    Some(timeout.saturating_sub(waited.unwrap_or_default()))
+}
+
+/// The time for which a result may wait: well within the attempt's timeouts, which would repeat the activity.
+fn delay_max(polled: &PollActivityTaskQueueResponse, task: &Task, ran: Duration) -> Duration {
+    let timeouts = task.start_to_close.into_iter().chain(time_to_close(polled));
+    let left = timeouts.map(|timeout| timeout.saturating_sub(ran)).chain(task.heartbeat_timeout);
+    left.map(|left| left / 4).fold(DELAY_MAX, Duration::min)
 }
 
 /// Runs one attempt. `None` if there is nothing to report: it timed out or will be completed asynchronously.
 async fn run(
     shared: &Arc<Shared>,
     polled: &PollActivityTaskQueueResponse,
+    task: &Task,
     heartbeats: &Arc<HeartbeatState>,
 ) -> Option<Outcome> {
-    let task = to_task(polled);
     let Some(definition) = shared.registry.find_activity(&task.name) else {
-        let message = format!("no activity named {:?} is registered with this worker", task.name);
-        shared.report_error(&message);
-        return Some(Outcome::Failed(Box::new(failure::plain(message, "UnknownActivity", true))));
+        return Some(Outcome::Failed(unknown_activity(&task.name)));
     };
     let timeout = task.start_to_close;
     let reporter = heartbeat::Reporter {
         shared: Arc::clone(shared),
         heartbeats: Arc::clone(heartbeats),
+        name: task.name.clone(),
         task_token: polled.task_token.clone(),
         heartbeat_timeout: task.heartbeat_timeout,
     };
-    let acx = Acx::new(task, Arc::clone(heartbeats), shared.registry.deps());
+    let acx = Acx::new(task.clone(), Arc::clone(heartbeats), shared.registry.deps());
     let (client, input) = (shared.client.clone(), polled.input.clone());
     // Spawned as a separate task, so that a panic fails only the attempt.
     let span = tracing::info_span!(
@@ -87,7 +138,10 @@ async fn run(
             }
         }),
         // The server has timed out this attempt, or will have before a report could arrive.
-        () = expires(timeout) => None,
+        () = expires(timeout) => {
+            shared.problems.attempt_failed(task, &failure::timed_out("it exceeded its start-to-close timeout"));
+            None
+        }
         () = heartbeats.wait_for_async_completion() => None,
     };
     drop((aborts, reports));
@@ -102,12 +156,13 @@ async fn expires(timeout: Option<Duration>) {
 }
 
 /// Reports the outcome. A failure includes the last heartbeat `details`, which may not have been sent yet.
+/// Returns whether the server has recorded it.
 async fn report(
     shared: &Shared,
     polled: &PollActivityTaskQueueResponse,
     outcome: Outcome,
     details: Option<Payloads>,
-) {
+) -> bool {
     let namespace = shared.client.namespace().to_owned();
     let identity = shared.client.pool.identity.clone();
     let task_token = polled.task_token.clone();
@@ -141,15 +196,15 @@ async fn report(
             rpc!(pool, plan, respond_activity_task_canceled, request).map(drop)
         }
     };
-    if let Err(error) = reported {
-        if error.is_too_large() {
-            let message = format!("the outcome of the activity is too large to report: {error}");
-            let failure = Box::new(failure::plain(message, "TooLarge", false));
-            Box::pin(report(shared, polled, Outcome::Failed(failure), None)).await;
-            return;
-        }
-        tracing::debug!(activity = polled.activity_id, %error, "cannot report the outcome of an activity");
+    let Err(error) = reported else { return true };
+    let name = polled.activity_type.as_ref().map_or("", |kind| &kind.name);
+    shared.problems.request_failed("report the outcome of activity", name, &error);
+    if !error.is_too_large() {
+        return false;
     }
+    let message = format!("the outcome of the activity is too large to report: {error}");
+    let failure = Box::new(failure::plain(message, "TooLarge", false));
+    Box::pin(report(shared, polled, Outcome::Failed(failure), None)).await
 }
 
 fn to_task(polled: &PollActivityTaskQueueResponse) -> Task {

@@ -23,6 +23,7 @@ const INTERVAL_MIN: Duration = Duration::from_millis(50);
 pub(super) struct Reporter {
     pub(super) shared: Arc<Shared>,
     pub(super) heartbeats: Arc<HeartbeatState>,
+    pub(super) name: String,
     pub(super) task_token: Vec<u8>,
     pub(super) heartbeat_timeout: Option<Duration>,
 }
@@ -76,7 +77,9 @@ impl Reporter {
                 self.heartbeats.set_stop(Stop::Gone);
                 return ControlFlow::Break(());
             }
-            Err(error) => tracing::debug!(%error, "cannot record a heartbeat"),
+            Err(error) => {
+                self.shared.problems.request_failed("record a heartbeat of activity", &self.name, &error)
+            }
         }
         ControlFlow::Continue(())
     }

@@ -4,10 +4,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
 use everlog_proto::api::common::v1::WorkflowExecution;
-use everlog_proto::api::failure::v1::Failure;
-use everlog_proto::api::failure::v1::failure::FailureInfo;
 use tokio::task::JoinSet;
 
+use super::problems::unknown_activity;
 use super::shared::Shared;
 use super::threads::LocalDone;
 use crate::activity::{Acx, HeartbeatState, Outcome, Stop, Task};
@@ -15,6 +14,8 @@ use crate::failure;
 use crate::replay::state::LocalTask;
 
 const ATTEMPT_TIMEOUT_DEFAULT: Duration = Duration::from_secs(60);
+/// Maximum retry backoff in a test, whose server cannot skip time during a workflow task.
+const TEST_BACKOFF_MAX: Duration = Duration::from_millis(100);
 
 /// The local activities of one run.
 pub(super) struct Locals {
@@ -27,9 +28,9 @@ impl Locals {
         Self { shared: Arc::clone(shared), running: JoinSet::new() }
     }
 
-    pub(super) fn begin(&mut self, execution: &WorkflowExecution, tasks: Vec<LocalTask>) {
+    pub(super) fn begin(&mut self, execution: &WorkflowExecution, tasks: Vec<LocalTask>, has_timer: bool) {
         for task in tasks {
-            self.running.spawn(run(Arc::clone(&self.shared), execution.clone(), task));
+            self.running.spawn(run(Arc::clone(&self.shared), execution.clone(), task, has_timer));
         }
     }
 
@@ -56,45 +57,46 @@ impl Locals {
 }
 
 /// Runs a local activity, with all its attempts.
-async fn run(shared: Arc<Shared>, execution: WorkflowExecution, task: LocalTask) -> LocalDone {
+async fn run(
+    shared: Arc<Shared>,
+    execution: WorkflowExecution,
+    task: LocalTask,
+    has_timer: bool,
+) -> LocalDone {
     let retry = task.options.retry.clone().unwrap_or_default();
     let (began, mut attempt) = (Instant::now(), 1);
     let left = || task.options.schedule_to_close.map(|all| all.saturating_sub(began.elapsed()));
+    // A deadline may end the retries, and then their timing matters.
+    let test = shared.problems.test.as_ref().filter(|_| !has_timer && left().is_none());
     loop {
-        let failed = match attempt_once(&shared, &execution, &task, attempt, left()).await {
+        let context = to_task(&execution, &task, attempt, left());
+        if let Some(test) = test.filter(|_| retry.is_unlimited()) {
+            test.unlimited_attempt(&context.name, &context.run_id, &context.activity_id);
+        }
+        let failed = match attempt_once(&shared, &task, context.clone()).await {
             Outcome::Completed(result) => {
                 return LocalDone { seq: task.seq, attempt, result: Ok(Some(result)) };
             }
             Outcome::Failed(failed) => failed,
             Outcome::Cancelled => Box::new(failure::cancelled(None)),
         };
-        let delay = match retryable_kind(&failed) {
+        shared.problems.attempt_failed(&context, &failed);
+        let delay = match failure::retryable_kind(&failed) {
             Some(kind) => {
                 retry.next_delay(attempt, kind).filter(|delay| left().is_none_or(|left| *delay < left))
             }
             None => None,
         };
         let Some(delay) = delay else { return LocalDone { seq: task.seq, attempt, result: Err(failed) } };
-        tokio::time::sleep(delay).await;
+        tokio::time::sleep(if test.is_some() { delay.min(TEST_BACKOFF_MAX) } else { delay }).await;
         attempt += 1;
     }
 }
 
-async fn attempt_once(
-    shared: &Arc<Shared>,
-    execution: &WorkflowExecution,
-    task: &LocalTask,
-    attempt: u32,
-    left: Option<Duration>,
-) -> Outcome {
-    let Some(definition) = shared.registry.find_activity(&task.call.name) else {
-        let message = format!("no activity named {:?} is registered with this worker", task.call.name);
-        return Outcome::Failed(Box::new(failure::plain(message, "UnknownActivity", true)));
-    };
-    let timeout = task.options.start_to_close.into_iter().chain(left).min();
-    let timeout = timeout.unwrap_or(ATTEMPT_TIMEOUT_DEFAULT);
-    let heartbeats = HeartbeatState::new();
-    let context = Task {
+fn to_task(execution: &WorkflowExecution, task: &LocalTask, attempt: u32, left: Option<Duration>) -> Task {
+    let timeout =
+        task.options.start_to_close.into_iter().chain(left).min().unwrap_or(ATTEMPT_TIMEOUT_DEFAULT);
+    Task {
         name: task.call.name.clone(),
         activity_id: task.seq.to_string(),
         workflow_id: execution.workflow_id.clone(),
@@ -106,9 +108,17 @@ async fn attempt_once(
         last_details: None,
         header: task.call.header.clone().unwrap_or_default().fields,
         token: Vec::new(),
+    }
+}
+
+async fn attempt_once(shared: &Shared, task: &LocalTask, context: Task) -> Outcome {
+    let Some(definition) = shared.registry.find_activity(&context.name) else {
+        return Outcome::Failed(unknown_activity(&context.name));
     };
+    let timeout = context.start_to_close.unwrap_or(ATTEMPT_TIMEOUT_DEFAULT);
+    let heartbeats = HeartbeatState::new();
     let acx = Acx::new(context, Arc::clone(&heartbeats), shared.registry.deps());
-    let (definition, input) = (definition, task.call.input.clone());
+    let input = task.call.input.clone();
     let mut running = JoinSet::new();
     let async_completion = Arc::clone(&heartbeats);
     let client = shared.client.clone();
@@ -135,15 +145,5 @@ async fn attempt_once(
             heartbeats.set_stop(Stop::Gone);
             Outcome::Failed(Box::new(failure::timed_out("the local activity took too long")))
         }
-    }
-}
-
-/// The failure type, if the failure is retryable.
-fn retryable_kind(failure: &Failure) -> Option<&str> {
-    match &failure.failure_info {
-        Some(FailureInfo::ApplicationFailureInfo(info)) if info.non_retryable => None,
-        Some(FailureInfo::ApplicationFailureInfo(info)) => Some(&info.r#type),
-        Some(FailureInfo::CanceledFailureInfo(_)) => None,
-        _ => Some(""),
     }
 }

@@ -1,6 +1,7 @@
 //! Nexus task handling: starting and cancelling operations.
 
 use std::future::Future;
+use std::panic::AssertUnwindSafe;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,10 +16,12 @@ use everlog_proto::api::nexus::v1::{
 use everlog_proto::api::workflowservice::v1::{
     PollNexusTaskQueueResponse, RespondNexusTaskCompletedRequest, RespondNexusTaskFailedRequest,
 };
+use futures_util::FutureExt as _;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::sync::OwnedSemaphorePermit;
 
+use super::problems::Severity;
 use super::shared::Shared;
 use crate::client::{Client, Plan, rpc};
 use crate::codec::{self, Argument};
@@ -113,16 +116,28 @@ pub(super) async fn handle(
     let request = polled.request.unwrap_or_default();
     let takes_failures = request.capabilities.is_some_and(|can| can.temporal_failure_responses);
     let timeout = request.header.iter().find_map(|(name, value)| request_timeout(name, value));
+    let name = match &request.variant {
+        Some(request::Variant::StartOperation(start)) => format!("{}/{}", start.service, start.operation),
+        Some(request::Variant::CancelOperation(cancel)) => format!("{}/{}", cancel.service, cancel.operation),
+        None => String::new(),
+    };
     let handling = async {
         match request.variant {
-            Some(request::Variant::StartOperation(start)) => begin(&shared, start, takes_failures).await,
-            Some(request::Variant::CancelOperation(cancel)) => stop(&shared, &cancel.operation_token).await,
+            Some(request::Variant::StartOperation(start)) => {
+                begin(&shared, &name, start, takes_failures).await
+            }
+            Some(request::Variant::CancelOperation(cancel)) => {
+                stop(&shared, &cancel.operation_token).await.inspect_err(|error| {
+                    let reason = error.failure.as_ref().map_or("", |failure| &failure.message);
+                    report(&shared, Severity::Warning, &name, &format!("cannot be cancelled: {reason}"));
+                })
+            }
             None => Err(rejection("NOT_IMPLEMENTED", "this worker does not support this request type")),
         }
     };
     // After the timeout the caller no longer waits, and its next attempt needs the slot.
     let Ok(outcome) = tokio::time::timeout(timeout.unwrap_or(REQUEST_TIMEOUT_DEFAULT), handling).await else {
-        tracing::warn!("a Nexus operation handler timed out");
+        report(&shared, Severity::Warning, &name, "timed out");
         return;
     };
     let identity = shared.client.pool.identity.clone();
@@ -153,9 +168,17 @@ pub(super) async fn handle(
         }
     };
     if let Err(error) = reported {
-        tracing::debug!(%error, "cannot report the outcome of a Nexus task");
+        shared.problems.request_failed("report the outcome of Nexus operation", &name, &error);
     }
     drop(slot);
+}
+
+fn report(shared: &Shared, severity: Severity, name: &str, problem: &str) {
+    shared.problems.report(
+        severity,
+        &format!("Nexus {severity:?}"),
+        &format!("Nexus operation {name:?} {problem}"),
+    );
 }
 
 /// Parses a `request-timeout` header, such as `9500ms` or `9.5s`. `None` for other headers.
@@ -167,15 +190,24 @@ fn request_timeout(name: &str, value: &str) -> Option<Duration> {
 
 async fn begin(
     shared: &Shared,
+    name: &str,
     start: StartOperationRequest,
     takes_failures: bool,
 ) -> Result<response::Variant, HandlerError> {
     let Some(operation) = shared.registry.find_operation(&start.service, &start.operation) else {
         let what = format!("no operation {:?} of {:?} is registered", start.operation, start.service);
+        report(shared, Severity::Error, name, "is not registered with this worker");
         return Err(rejection("NOT_FOUND", &what));
     };
     let redact = |error: &Error| shared.client.pool.codecs.redact(&error.to_string());
-    let variant = match operation(shared.client.on_queue(&shared.queue), start).await {
+    let starting = AssertUnwindSafe(async { operation(shared.client.on_queue(&shared.queue), start).await });
+    let started = starting.catch_unwind().await.unwrap_or_else(|panic| {
+        Err(Error::new(format!("the handler panicked: {}", failure::panic_message(&*panic))))
+    });
+    if let Err(error) = &started {
+        report(shared, Severity::Warning, name, &format!("failed: {error}"));
+    }
+    let variant = match started {
         Ok(Started::Done(payload)) => {
             let done = start_operation_response::Sync { payload: Some(payload), ..Default::default() };
             start_operation_response::Variant::SyncSuccess(done)

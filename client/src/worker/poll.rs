@@ -17,6 +17,7 @@ use prost::Name;
 use tokio::sync::OwnedSemaphorePermit;
 use tonic::{Code, Request, Response, Status};
 
+use super::problems::Severity;
 use super::scaling::Scaling;
 use super::shared::{Phase, Shared, Slots};
 use super::{
@@ -162,11 +163,11 @@ async fn run<Task, Polled>(
                     Ok(()) => begin(task, slot),
                     // The server will redeliver the task, possibly to a worker that has the key.
                     Err(error) => {
-                        tracing::error!(queue = shared.queue, %error, "cannot read a task");
-                        shared.report_error(&format!(
-                            "a task of the queue {:?} cannot be read: {error}",
-                            shared.queue
-                        ));
+                        shared.problems.request_failed(
+                            "decode a task of task queue",
+                            &shared.queue,
+                            &error.into(),
+                        );
                     }
                 }
                 continue;
@@ -182,9 +183,10 @@ async fn run<Task, Polled>(
             scaling.halve();
         }
         route.advance();
+        let (queue, reason) = (&shared.queue, crate::client::explain(&status));
+        let message = format!("a poll of task queue {queue:?} failed and will be retried: {reason}");
+        shared.problems.report(Severity::Warning, &format!("poll {:?}", status.code()), &message);
         let backoff = retrying.get_or_insert_with(|| {
-            let reason = crate::client::explain(&status);
-            tracing::warn!(queue = shared.queue, code = ?status.code(), reason, "a poll failed; retrying");
             let max = if is_rejection(&status) { REJECTED_WAIT_MAX } else { WAIT_MAX };
             Backoff::new(FIRST_WAIT, max)
         });

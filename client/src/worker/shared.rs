@@ -6,9 +6,11 @@ use std::time::Duration;
 
 use tokio::sync::{Semaphore, watch};
 
+use super::Version;
+use super::flow::Windows;
+use super::problems::Problems;
 use super::registry::Registry;
 use super::threads::ThreadPool;
-use super::{OnError, Version};
 use crate::client::Client;
 
 /// The shutdown phase of a worker.
@@ -41,7 +43,8 @@ pub(super) struct Shared {
     pub(super) activity_slots: Slots,
     pub(super) operation_slots: Slots,
     pub(super) phase: watch::Sender<Phase>,
-    pub(super) on_error: Option<OnError>,
+    pub(super) problems: Problems,
+    pub(super) windows: Windows,
 }
 
 /// The concurrency limit for one kind of task.
@@ -72,14 +75,6 @@ impl Drop for AbortOnDrop {
 }
 
 impl Shared {
-    /// Reports a problem to the `on_error` callback, or else to stderr.
-    pub(super) fn report_error(&self, what: &str) {
-        match &self.on_error {
-            Some(callback) => callback(what),
-            None => crate::print_if_no_subscriber(what),
-        }
-    }
-
     pub(super) fn is_stopping(&self) -> bool {
         *self.phase.borrow() >= Phase::Stopping
     }

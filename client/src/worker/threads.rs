@@ -18,8 +18,10 @@ use tokio::sync::{Notify, oneshot};
 
 use super::Registry;
 use super::cache::{Cache, Capacity, Entry};
+use super::problems::{Problems, Severity};
 use crate::random::Random;
 use crate::replay::TaskError;
+use crate::replay::check::Strictness;
 use crate::replay::command::Command;
 use crate::replay::history::{HistoryError, Step, steps};
 use crate::replay::run::{Identity, Run, workflow_name};
@@ -69,6 +71,8 @@ pub(super) enum Reply {
     Working {
         locals: Vec<LocalTask>,
         task_timeout: Duration,
+        /// The time after the start of the task at which a timer needs it to be completed.
+        next_timer: Option<Duration>,
     },
     Done(Done),
     /// The replay exceeded the workflow task timeout. The run is cached for the next attempt.
@@ -90,6 +94,8 @@ pub(super) struct Done {
     pub(super) closed: bool,
     /// Local activities are still running, so a new task must be forced (workflow task heartbeat).
     pub(super) heartbeat: bool,
+    /// The task has left no trace in the cache, so the server may discard it.
+    pub(super) may_be_discarded: bool,
     /// The history does not record this crate's SDK name yet.
     pub(super) first_of_sdk: bool,
 }
@@ -121,6 +127,8 @@ impl Job {
 
 pub(super) struct ThreadPool {
     registry: Registry,
+    /// Receives inputs that differ in a replay. With `None` they fail the task.
+    input_warnings: Option<Problems>,
     threads: Vec<Mutex<Arc<ThreadHandle>>>,
     /// The cache capacity of each thread.
     capacity: Capacity,
@@ -195,9 +203,15 @@ impl WorkState {
 }
 
 impl ThreadPool {
-    pub(super) fn start(registry: Registry, threads: usize, cache: Capacity) -> std::io::Result<Self> {
+    pub(super) fn start(
+        registry: Registry,
+        input_warnings: Option<Problems>,
+        threads: usize,
+        cache: Capacity,
+    ) -> std::io::Result<Self> {
         let mut pool = Self {
             registry,
+            input_warnings,
             threads: Vec::new(),
             capacity: Capacity { runs: cache.runs.div_ceil(threads), bytes: cache.bytes / threads },
             blocked: Arc::default(),
@@ -218,9 +232,11 @@ impl ThreadPool {
         let thread = ThreadHandle { jobs, inbox, work: Arc::default() };
         let (registry, capacity, blocked) = (self.registry.clone(), self.capacity, Arc::clone(&self.blocked));
         let (inbox, work) = (Arc::clone(&thread.inbox), Arc::clone(&thread.work));
+        let input_warnings = self.input_warnings.clone();
         // Runs are not `Send`, so the cache is created on its thread.
         std::thread::Builder::new().name("everlog-workflows".into()).spawn(move || {
-            if let Some(run_id) = (Thread { registry, cache: Cache::new(capacity), work }).run(&inbox) {
+            let thread = Thread { registry, input_warnings, cache: Cache::new(capacity), work };
+            if let Some(run_id) = thread.run(&inbox) {
                 blocked.runs().remove(&run_id);
             }
         })?;
@@ -311,6 +327,7 @@ impl ThreadPool {
 
 struct Thread {
     registry: Registry,
+    input_warnings: Option<Problems>,
     cache: Cache,
     work: Arc<Work>,
 }
@@ -344,11 +361,13 @@ impl Thread {
         let is_held_by_other = self.is_held_by_other(&run_id, job.handler);
         let cached =
             if is_held_by_other && job.only_query.is_some() { None } else { self.cache.take(&run_id) };
-        let cached = cached.map(|entry| entry.run).filter(|run| !is_held_by_other && continues(run, &job));
-        let starts_over = job.events.first().is_some_and(|event| event.event_id == 1);
+        let first_event_id = job.events.first().map(|event| event.event_id);
+        let cached = cached
+            .filter(|_| !is_held_by_other)
+            .and_then(|entry| entry.run.resume(job.previous_started_id, first_event_id));
         let mut run = match cached {
             Some(run) => run,
-            None if starts_over => match self.new_run(&job) {
+            None if first_event_id == Some(1) => match self.new_run(&job) {
                 Ok(run) => run,
                 Err(error) => return Reply::Failed(error),
             },
@@ -410,9 +429,9 @@ impl Thread {
         if !run.has_locals() {
             return self.finish(run_id, run, queries, None);
         }
-        let task_timeout = run.task_timeout();
+        let (task_timeout, next_timer) = (run.task_timeout(), run.next_timer());
         self.cache.put(run_id, run, queries, Some(handler));
-        Reply::Working { locals, task_timeout }
+        Reply::Working { locals, task_timeout, next_timer }
     }
 
     fn finish(
@@ -432,10 +451,11 @@ impl Thread {
         let closed = run.is_closed();
         let (rejections, first_of_sdk) = (run.take_rejections(), !run.sdk_recorded);
         // If the server discards a speculative task, it reuses event ids that this run has already seen.
-        if !closed && (heartbeat || !run.may_be_discarded()) {
+        let may_be_discarded = !heartbeat && run.may_be_discarded();
+        if !closed && (!may_be_discarded || run.rewind()) {
             self.cache.put(run_id, run, Vec::new(), continuing);
         }
-        Reply::Done(Done { commands, rejections, answers, closed, heartbeat, first_of_sdk })
+        Reply::Done(Done { commands, rejections, answers, closed, heartbeat, may_be_discarded, first_of_sdk })
     }
 
     fn new_run(&self, job: &WorkflowJob) -> Result<Run, TaskError> {
@@ -443,14 +463,17 @@ impl Thread {
         let definition = self.registry.find_workflow(&name).ok_or(TaskError::UnknownWorkflow(name))?;
         let first = job.events.first().ok_or(HistoryError::Empty)?;
         let work = Arc::clone(&self.work);
-        Ok(Run::new(definition, job.identity.clone(), first)?.before_poll(move || work.reset_timer()))
+        let strictness = self.input_warnings.clone().map_or(Strictness::Inputs, |problems| {
+            let (topic, id) = (format!("input {}", definition.name), job.identity.workflow_id.clone());
+            Strictness::Commands(Box::new(move |difference| {
+                let message =
+                    format!("workflow {id:?} continues with the recorded call, although {difference}");
+                problems.report(Severity::Warning, &topic, &message);
+            }))
+        });
+        let run = Run::new(definition, job.identity.clone(), first)?;
+        Ok(run.strictness(strictness).before_poll(move || work.reset_timer()))
     }
-}
-
-/// Whether the events of a task continue the history that a cached run has applied.
-fn continues(run: &Run, job: &WorkflowJob) -> bool {
-    run.last_started_id() == job.previous_started_id
-        && job.events.first().is_none_or(|event| event.event_id <= run.last_event_id() + 1)
 }
 
 /// Applies the events of a task. Returns false if the replay exceeded the task timeout; the run then stops just before

@@ -12,6 +12,7 @@ use everlog_proto::api::protocol::v1::Message;
 use everlog_proto::api::query::v1::WorkflowQueryResult;
 use everlog_proto::api::sdk::v1::WorkflowTaskCompletedMetadata;
 use everlog_proto::api::taskqueue::v1::{StickyExecutionAttributes, TaskQueue};
+use everlog_proto::api::workflowservice::v1::respond_workflow_task_completed_request::Capabilities;
 use everlog_proto::api::workflowservice::v1::{
     GetWorkflowExecutionHistoryRequest, PollWorkflowTaskQueueResponse, RespondQueryTaskCompletedRequest,
     RespondWorkflowTaskCompletedRequest, RespondWorkflowTaskFailedRequest,
@@ -19,7 +20,9 @@ use everlog_proto::api::workflowservice::v1::{
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
 
+use super::flow::TaskInFlight;
 use super::locals::Locals;
+use super::problems::Severity;
 use super::shared::Shared;
 use super::threads::{Done, Handler, Reply, WorkflowJob};
 use super::{Version, activities};
@@ -51,9 +54,10 @@ pub(super) async fn handle(
     let mut locals = Locals::new(&shared);
     let handler = Handler::new();
     let run_id = task.workflow_execution.as_ref().map(|run| run.run_id.clone()).unwrap_or_default();
+    let in_flight = shared.windows.of(&run_id).begin_task();
     let mut next = Some(task);
     while let Some(task) = next.take() {
-        next = handle_one(&shared, handler, &mut locals, task).await;
+        next = handle_one(&shared, handler, &in_flight, &mut locals, task).await;
     }
     if !locals.is_empty() {
         // The local activities are aborted here, and a cached run would wait for them forever.
@@ -65,17 +69,22 @@ pub(super) async fn handle(
 async fn handle_one(
     shared: &Arc<Shared>,
     handler: Handler,
+    in_flight: &TaskInFlight,
     locals: &mut Locals,
     mut task: PollWorkflowTaskQueueResponse,
 ) -> Option<PollWorkflowTaskQueueResponse> {
     let received = Instant::now();
     let execution = task.workflow_execution.take().unwrap_or_default();
     let run_id = execution.run_id.clone();
+    let workflow = &execution.workflow_id;
+    if let Some(test) = shared.problems.test.as_ref().filter(|_| task.query.is_none()) {
+        test.workflow_task(workflow);
+    }
     let job = match to_job(shared, handler, &execution, &mut task, received.into_std()).await {
         Ok(job) => job,
         Err(error) => {
             // The server will redeliver the task.
-            tracing::warn!(workflow = execution.workflow_id, %error, "cannot read the history of a task");
+            shared.problems.request_failed("read the history of workflow", workflow, &error);
             return None;
         }
     };
@@ -84,17 +93,18 @@ async fn handle_one(
         reply = match reply {
             Reply::NeedHistory(mut job) => match read_history(shared, &execution, Vec::new()).await {
                 Ok(events) => {
-                    job.events = until(events, job.started_id);
+                    job.events = until(splice(events, std::mem::take(&mut job.events)), job.started_id);
                     shared.threads.advance(job).await
                 }
                 Err(error) => {
-                    tracing::warn!(workflow = execution.workflow_id, %error, "cannot read a history");
+                    shared.problems.request_failed("read the history of workflow", workflow, &error);
                     return None;
                 }
             },
-            Reply::Working { locals: tasks, task_timeout } => {
-                locals.begin(&execution, tasks);
-                let heartbeat = received + task_timeout.mul_f64(HEARTBEAT_FRACTION);
+            Reply::Working { locals: tasks, task_timeout, next_timer } => {
+                locals.begin(&execution, tasks, next_timer.is_some());
+                let heartbeat = received
+                    + task_timeout.mul_f64(HEARTBEAT_FRACTION).min(next_timer.unwrap_or(Duration::MAX));
                 tokio::select! {
                     done = locals.next() => shared.threads.local_done(&run_id, handler, done).await,
                     () = tokio::time::sleep_until(heartbeat) => shared.threads.flush(&run_id, handler).await,
@@ -105,13 +115,12 @@ async fn handle_one(
                     locals.clear();
                 }
                 notify_interceptors(shared, &task, &execution, received, None);
-                return complete(shared, handler, &task, &execution, done).await;
+                return in_flight.complete(complete(shared, handler, &task, &execution, done)).await;
             }
             Reply::Late => {
-                tracing::warn!(
-                    workflow = execution.workflow_id,
-                    "a replay exceeded the workflow task timeout"
-                );
+                let message =
+                    format!("the replay of workflow {workflow:?} exceeded the workflow task timeout");
+                shared.problems.report(Severity::Warning, "slow replay", &message);
                 return None;
             }
             // The server will redeliver the task.
@@ -124,10 +133,8 @@ async fn handle_one(
                 locals.clear();
                 shared.threads.evict(&run_id, handler);
                 if task.query.is_some() {
-                    shared.report_error(&format!(
-                        "workflow {:?} cannot be queried: {error}",
-                        execution.workflow_id
-                    ));
+                    let message = format!("workflow {workflow:?} cannot be queried: {error}");
+                    shared.problems.report(Severity::Error, &topic(&task, &error), &message);
                     answer_query(shared, &task, Err(error.to_string())).await;
                 } else {
                     notify_interceptors(shared, &task, &execution, received, Some(&error));
@@ -185,6 +192,16 @@ async fn to_job(
         updates: std::mem::take(&mut task.messages).into_iter().map(Update::from_message).collect(),
         only_query,
     })
+}
+
+/// Prepends the earlier part of `history` to a task's own events. A server need not return the events of a speculative
+/// or transient task with the history.
+fn splice(mut history: Vec<HistoryEvent>, own: Vec<HistoryEvent>) -> Vec<HistoryEvent> {
+    if let Some(first) = own.first() {
+        history.retain(|event| event.event_id < first.event_id);
+    }
+    history.extend(own);
+    history
 }
 
 /// Drops the events after the task's started event, which belong to the next task.
@@ -250,6 +267,9 @@ async fn complete(
             sdk_version: SDK_VERSION.into(),
             ..Default::default()
         }),
+        capabilities: Some(Capabilities {
+            discard_speculative_workflow_task_with_events: done.may_be_discarded,
+        }),
         worker_instance_key: shared.instance.clone(),
         deployment_options: shared.version.as_ref().map(Version::to_wire),
         versioning_behavior: shared.version.as_ref().map_or(0, |version| version.behavior() as i32),
@@ -270,8 +290,12 @@ async fn complete(
             shared.threads.evict(&execution.run_id, handler);
             if error.is_too_large() {
                 fail(shared, task, execution, &TaskError::TooLarge(error.to_string())).await;
+            } else if error.to_string().contains("UnhandledCommand") {
+                // An event arrived while the workflow was closing. The next task delivers it.
+                tracing::debug!(workflow = execution.workflow_id, %error, "a workflow task is repeated");
+            } else {
+                shared.problems.request_failed("complete a task of workflow", &execution.workflow_id, &error);
             }
-            tracing::debug!(workflow = execution.workflow_id, %error, "cannot complete a workflow task");
             None
         }
     }
@@ -355,8 +379,14 @@ async fn answer_query(
         }
     }
     if let Err(error) = rpc!(shared.client.pool, Plan::quick(), respond_query_task_completed, request) {
-        tracing::debug!(%error, "cannot report a query result");
+        let name = task.query.as_ref().map_or("", |query| &query.query_type);
+        shared.problems.request_failed("answer query", name, &error);
     }
+}
+
+/// The topic under which a task error is rate-limited: its kind and the workflow type.
+fn topic(task: &PollWorkflowTaskQueueResponse, error: &TaskError) -> String {
+    format!("{:?} {:?}", task.workflow_type, std::mem::discriminant(error))
 }
 
 /// Reports a task as failed. Only the first attempt is reported; later ones are left to time out, which spaces out the
@@ -369,12 +399,10 @@ async fn fail(
 ) {
     let workflow = &execution.workflow_id;
     let what = format!("a task of workflow {workflow:?} failed and will be retried: {error}");
-    shared.report_error(&what);
+    shared.problems.report(Severity::Error, &topic(task, error), &what);
     if task.attempt > 1 {
-        tracing::warn!(workflow, attempt = task.attempt, %error, "a workflow task failed again");
         return;
     }
-    tracing::warn!(workflow, run = execution.run_id, %error, "a workflow task failed");
     let (cause, kind) = match error {
         TaskError::Divergence(_) => (WorkflowTaskFailedCause::NonDeterministicError, "NonDeterminism"),
         TaskError::Panicked(_) => (WorkflowTaskFailedCause::WorkflowWorkerUnhandledFailure, failure::PANIC),
@@ -391,6 +419,20 @@ async fn fail(
         ..Default::default()
     };
     if let Err(error) = rpc!(shared.client.pool, Plan::quick(), respond_workflow_task_failed, request) {
-        tracing::debug!(workflow, %error, "cannot report a workflow task failure");
+        shared.problems.request_failed("report a failed task of workflow", workflow, &error);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_cache_miss_keeps_the_events_of_the_task() {
+        let events = |ids: std::ops::Range<i64>| -> Vec<_> {
+            ids.map(|event_id| HistoryEvent { event_id, ..Default::default() }).collect()
+        };
+        assert_eq!(splice(events(1..5), events(4..7)), events(1..7));
+        assert_eq!(splice(events(1..5), Vec::new()), events(1..5));
     }
 }

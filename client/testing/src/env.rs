@@ -1,34 +1,28 @@
 //! The test environment.
 
 use std::{
-    collections::HashMap,
+    any::type_name,
+    collections::{HashMap, HashSet},
     convert::Infallible,
-    fmt::Write as _,
     future::ready,
     sync::{Arc, Mutex, MutexGuard, PoisonError, atomic::Ordering},
     time::{Duration, SystemTime},
 };
 
 use everlog_client::{
-    Acx, Client, ClientError, Replayer, Worker,
+    Acx, Client, Replayer, Worker,
     activity::Activity,
-    client::{Connect, Execution, ExecutionStatus, Start},
+    client::{Connect, Start},
     codec::{Argument, Payloads},
     worker::Registry,
     workflow::Workflow,
 };
-use futures_util::TryStreamExt as _;
-use tokio::sync::{oneshot, watch};
+use tokio::sync::oneshot;
 
-use crate::server::Server;
+use crate::{diagnosis, server::Server, watchdog::Watchdog};
 
 /// One workflow thread, so that thread scheduling cannot affect a test.
 const WORKFLOW_THREADS: usize = 1;
-/// Real time that a test may wait while no timer or task is pending. It allows the test itself to act, for example to
-/// send a signal after a pause.
-const STALL_MAX: Duration = Duration::from_secs(3);
-/// Number of trailing events shown per workflow when a test stalls.
-const EVENTS_SHOWN_MAX: usize = 5;
 
 /// A test environment: an embedded server with time skipping, and a worker.
 ///
@@ -38,8 +32,9 @@ pub struct Env {
     registry: Registry,
     calls: Arc<Calls>,
     worker: Mutex<Option<oneshot::Sender<()>>>,
-    /// The problem that fails the test, as reported by the worker.
-    failure: watch::Sender<Option<String>>,
+    watchdog: Arc<Watchdog>,
+    /// The functions that have been registered under each workflow type name.
+    versions: Mutex<HashMap<&'static str, HashSet<&'static str>>>,
 }
 
 /// The arguments of each attempt, by activity type.
@@ -60,12 +55,14 @@ impl Calls {
 
 impl Env {
     pub(crate) async fn new(nodes: usize) -> Env {
+        let server = Server::start(nodes).await;
         Env {
-            server: Server::start(nodes).await,
+            watchdog: Arc::new(Watchdog::new(Arc::clone(&server.time))),
+            server,
             registry: Registry::new(),
             calls: Arc::default(),
             worker: Mutex::default(),
-            failure: watch::Sender::new(None),
+            versions: Mutex::default(),
         }
     }
 
@@ -93,6 +90,8 @@ impl Env {
 
     /// Registers a workflow, such as a child or one that a schedule starts.
     pub fn workflow<W: Workflow>(&self, workflow: impl FnOnce() -> W) {
+        let mut versions = self.versions.lock().unwrap_or_else(PoisonError::into_inner);
+        versions.entry(W::NAME).or_default().insert(type_name::<W>());
         self.registry.workflow(workflow);
         self.run_worker();
     }
@@ -173,72 +172,71 @@ impl Env {
         self.server.leaders_killed.load(Ordering::Relaxed)
     }
 
+    /// Sets the number of attempts that an activity may make while the test waits for a result, if no retry limit,
+    /// timeout or timer can end them. One more fails the test. Defaults to 100.
+    pub fn max_attempts(&self, count: u32) {
+        self.watchdog.limits.send_modify(|limits| limits.attempts = count);
+    }
+
+    /// Sets the number of workflow tasks that a workflow may run, over all its runs, while the test waits for a result.
+    /// One more fails the test as an endless loop. Tasks during [`Env::skip`] do not count. Defaults to 2,000.
+    pub fn max_workflow_tasks(&self, count: u32) {
+        self.watchdog.limits.send_modify(|limits| limits.workflow_tasks = count);
+    }
+
+    /// Sets the real time, from this call, after which the test fails. Defaults to two minutes from its start.
+    pub fn max_real_time(&self, time: Duration) {
+        self.watchdog.real_time.send_replace(time);
+    }
+
     fn run_worker(&self) {
         let mut running = self.worker.lock().unwrap_or_else(PoisonError::into_inner);
         if running.is_some() {
             return;
         }
         let (stop, stopped) = oneshot::channel();
-        let (failure, report) = (self.failure.clone(), self.failure.clone());
+        let watchdog = Arc::clone(&self.watchdog);
         let worker = Worker::new(self.client(), self.client().queue())
             .registry(&self.registry)
             .threads(WORKFLOW_THREADS)
-            .on_error(move |what| drop(report.send_replace(Some(what.to_owned()))));
+            .strict_inputs()
+            // The test harness captures this macro, and shows its output if the test fails.
+            .on_error(|problem| eprintln!("{problem}"))
+            .under_test(watchdog.clone());
         tokio::spawn(async move {
             if let Err(error) = worker.run_until(async { drop(stopped.await) }).await {
-                failure.send_replace(Some(error.to_string()));
+                watchdog.fail(&error.to_string());
             }
         });
         *running = Some(stop);
     }
 
-    /// Resolves with the reason when the worker reports a problem or the test stalls.
+    /// Resolves with the reason when the worker reports an error or the test cannot end.
     pub(crate) async fn fails(&self) -> String {
-        let mut failure = self.failure.subscribe();
-        tokio::select! {
-            what = failure.wait_for(Option::is_some) => {
-                what.ok().and_then(|what| what.clone()).unwrap_or_default()
-            }
-            () = self.server.time.stalled(STALL_MAX) => self.describe_stall().await,
-        }
-    }
-
-    async fn describe_stall(&self) -> String {
-        let mut report =
-            "the test is stalled: it waits for a result, but no timer or task is pending:".to_owned();
-        for run in self.runs().await.unwrap_or_default() {
-            if run.status != ExecutionStatus::Running {
-                continue;
-            }
-            let _ = write!(report, "\n  {} {:?} is open", run.workflow_type, run.id);
-            let history = self.client().handle_untyped(&run.id).run(&run.run_id).history().await;
-            let events = history.map(|history| history.events).unwrap_or_default();
-            for event in events.iter().rev().take(EVENTS_SHOWN_MAX).rev() {
-                let name = event.event_type().as_str_name().trim_start_matches("EVENT_TYPE_");
-                let _ = write!(report, "\n    {} {name}", event.event_id);
-            }
-        }
-        report
-    }
-
-    async fn runs(&self) -> Result<Vec<Execution>, ClientError> {
-        self.client().list("").stream().try_collect().await
+        self.watchdog.fails(self.client()).await
     }
 
     /// Replays every workflow of the test, and stops the server.
     ///
     /// # Panics
-    /// If a replay detects non-determinism.
+    /// If a replay detects non-determinism, or the worker has reported an error.
     pub(crate) async fn end(self) {
-        let replayer = Replayer::new().registry(&self.registry);
-        let mut runs = self.runs().await.expect("the list of the test's workflows");
+        let versions = self.versions.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let mut runs = diagnosis::runs(self.client(), "").await.expect("the list of the test's workflows");
         runs.retain(|run| run.queue == self.client().queue());
         for run in runs {
             let history = self.client().handle_untyped(&run.id).run(&run.run_id).history().await;
             let history = history.expect("the history of a workflow");
+            let mut replayer = Replayer::new().registry(&self.registry);
+            if versions.get(run.workflow_type.as_str()).is_some_and(|versions| versions.len() == 1) {
+                replayer = replayer.unchanged(self.client().namespace());
+            }
             if let Err(error) = replayer.check_prefixes(&history) {
                 panic!("{} {:?} is not deterministic: {error}", run.workflow_type, run.id);
             }
+        }
+        if let Some(error) = self.watchdog.error() {
+            panic!("{error}");
         }
     }
 }

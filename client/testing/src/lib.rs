@@ -7,15 +7,17 @@
 //!
 #![doc = concat!("```no_run\n", include_str!("../tests/scenarios/guide/subscription.rs"), "```")]
 //!
-//! At its end, a test replays the history of every workflow up to each of its tasks. A workflow that depends on the
-//! system clock, randomness or hash map order therefore fails its first test, with the source line. A test that waits
-//! for something that can never happen fails too, and lists the open workflows.
+//! At its end, a test replays the history of every workflow up to each of its tasks. It fails if an input, a timer
+//! duration or a result differs, as those from the system clock, randomness or hash map order do. A panic in a mock, a
+//! failed workflow task and a wait that cannot end fail it too, with the cause.
 //!
 //! `#[everlog_testing::test(nodes = 3, seed = 7)]` runs the same test on a cluster whose leader is killed up to three
 //! times. The seed selects the clock jumps before which that happens.
 
+mod diagnosis;
 mod env;
 mod server;
+mod watchdog;
 
 use std::{fmt, time::Duration};
 
@@ -56,12 +58,15 @@ impl<T, E: fmt::Debug> Outcome for Result<T, E> {
 pub mod __private {
     //! For the expansion of `#[test]` only.
 
+    use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+
     use super::{Env, Outcome};
 
     /// Runs a test with its own server.
     pub fn run<T: Outcome>(nodes: usize, seed: u64, test: impl AsyncFnOnce(&Env) -> T) {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
-        runtime.expect("threads for a test").block_on(async {
+        let runtime = runtime.expect("threads for a test");
+        let supervised = async {
             let env = Env::new(nodes).await;
             let faults = async {
                 if nodes > 1 {
@@ -73,10 +78,15 @@ pub mod __private {
                 // Schedule the faults before the test starts.
                 biased;
                 () = faults => {}
-                outcome = test(&env) => outcome.check(),
                 why = env.fails() => panic!("{why}"),
+                outcome = test(&env) => outcome.check(),
             }
             env.end().await;
-        });
+        };
+        if let Err(panic) = catch_unwind(AssertUnwindSafe(|| runtime.block_on(supervised))) {
+            // Dropping the runtime would wait for an activity that blocks its thread.
+            runtime.shutdown_background();
+            resume_unwind(panic);
+        }
     }
 }

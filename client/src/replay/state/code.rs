@@ -283,6 +283,7 @@ impl RunState {
                     recorded,
                     produced: format!("RecordMarker(value {name:?}, id {seq})"),
                     after: inner.last_call.to_string(),
+                    advice: None,
                 }));
                 (seq, None)
             }

@@ -2,6 +2,7 @@
 
 use std::rc::Rc;
 use std::task::Waker;
+use std::time::Duration;
 
 use everlog_proto::api::common::v1::{Payload, Payloads};
 use everlog_proto::api::history::v1::history_event::Attributes;
@@ -216,6 +217,15 @@ impl RunState {
     pub(in crate::replay) fn has_locals(&self) -> bool {
         let running = |slot: &Slot| matches!(slot.phase, Phase::LocalRunning(_) | Phase::LocalWaiting(_));
         self.inner.borrow().slots.values().any(running)
+    }
+
+    /// The shortest timer that the current step starts.
+    pub(in crate::replay) fn shortest_queued_timer(&self) -> Option<Duration> {
+        let duration = |command: &Command| match command {
+            Command::StartTimer { after, .. } => Some(*after),
+            _ => None,
+        };
+        self.inner.borrow().commands.iter().filter_map(duration).min()
     }
 
     /// The invocation of an unresolved local activity.

@@ -224,7 +224,7 @@ fn another_input() {
     check(
         other_input,
         expect![
-            "non-deterministic workflow: the history has ActivityTaskScheduled(charge, id 1) with the input 5 (event 11), but the code now produces ScheduleActivity(charge, id 1) with the input 6 (last durable call: call(charge))"
+            "non-deterministic workflow: the history has ActivityTaskScheduled(charge, id 1) with the input 5 (event 11), but the code now produces ScheduleActivity(charge, id 1) with the input 6 (last durable call: call(charge)). Replace a `HashSet` or `HashMap` with a `BTreeSet` or `BTreeMap`, take time and randomness from `cx`, and guard a change of the code with `cx.patched`"
         ],
     );
 }

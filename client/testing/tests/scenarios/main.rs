@@ -10,4 +10,6 @@ mod locals;
 mod operations;
 mod resets;
 mod updates;
+mod watchdog;
+mod worker;
 mod workflows;

@@ -72,7 +72,7 @@ async fn a_result_is_not_waited_for(env: &Env) {
 }
 
 /// Runs a test that must fail, and returns its panic message.
-fn mistake<T: everlog_testing::Outcome>(test: impl AsyncFnOnce(&Env) -> T) -> String {
+pub(crate) fn mistake<T: everlog_testing::Outcome>(test: impl AsyncFnOnce(&Env) -> T) -> String {
     let failed = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
         everlog_testing::__private::run(1, 0, test)
     }));

@@ -1,0 +1,214 @@
+//! The watchdog, which fails a test that has met an error or would never end.
+
+use std::{
+    collections::HashMap,
+    sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc},
+    time::{Duration, SystemTime},
+};
+
+use everlog_client::{
+    Client,
+    worker::{Severity, TestHooks},
+};
+use everlog_common::time_skipping::TimeSkipping;
+use tokio::sync::{oneshot, watch};
+
+use crate::diagnosis;
+
+const LIMITS_DEFAULT: Limits = Limits { attempts: 100, workflow_tasks: 2_000 };
+const REAL_TIME_DEFAULT: Duration = Duration::from_secs(120);
+/// Real time that a test may wait while nothing can make progress. It allows the test itself to act, for example to
+/// send a signal or start a worker after a pause.
+const STALL_MAX: Duration = Duration::from_secs(3);
+/// A task without a worker holds the clock. A timeout that is due within this time is awaited in real time.
+const TIMEOUT_AWAITED_MAX: Duration = Duration::from_secs(30);
+const DIAGNOSIS_MAX: Duration = Duration::from_secs(10);
+
+pub(crate) struct Limits {
+    pub(crate) attempts: u32,
+    pub(crate) workflow_tasks: u32,
+}
+
+pub(crate) struct Watchdog {
+    pub(crate) limits: watch::Sender<Limits>,
+    pub(crate) real_time: watch::Sender<Duration>,
+    time: Arc<TimeSkipping>,
+    seen: Mutex<Seen>,
+    /// The first error of the worker.
+    error: watch::Sender<Option<String>>,
+    /// The id of a workflow that has exceeded its limit.
+    looping: watch::Sender<Option<String>>,
+    /// The name of an activity that has exceeded its limit.
+    retrying: watch::Sender<Option<String>>,
+}
+
+#[derive(Default)]
+struct Seen {
+    /// By workflow id.
+    workflow_tasks: HashMap<String, u32>,
+    /// By run id and activity id.
+    attempts: HashMap<(String, String), u32>,
+    last_warning: Option<String>,
+}
+
+impl Watchdog {
+    pub(crate) fn new(time: Arc<TimeSkipping>) -> Self {
+        Self {
+            limits: watch::Sender::new(LIMITS_DEFAULT),
+            real_time: watch::Sender::new(REAL_TIME_DEFAULT),
+            time,
+            seen: Mutex::default(),
+            error: watch::Sender::default(),
+            looping: watch::Sender::default(),
+            retrying: watch::Sender::default(),
+        }
+    }
+
+    pub(crate) fn fail(&self, error: &str) {
+        self.error.send_modify(|first| {
+            first.get_or_insert_with(|| error.to_owned());
+        });
+    }
+
+    pub(crate) fn error(&self) -> Option<String> {
+        self.error.borrow().clone()
+    }
+
+    /// Resolves with the reason when the test must fail.
+    pub(crate) async fn fails(&self, client: &Client) -> String {
+        let mut report = tokio::select! {
+            error = first(&self.error) => return error,
+            why = self.endless_loop() => why,
+            why = self.endless_retries(client) => why,
+            why = self.missing_worker(client) => why,
+            why = self.out_of_time() => why,
+            () = self.time.stalled(STALL_MAX) => {
+                "the test is stalled: it waits for a result, but no timer or task is pending".to_owned()
+            }
+        };
+        self.time.halt_after(Some(0));
+        if let Some(warning) = &self.seen().last_warning {
+            report.extend(["\n  last warning: ", warning.as_str()]);
+        }
+        tokio::select! {
+            _ = diagnosis::describe(client, &mut report) => {}
+            () = sleep_on_thread(DIAGNOSIS_MAX) => {}
+        }
+        report
+    }
+
+    async fn endless_loop(&self) -> String {
+        let id = first(&self.looping).await;
+        format!(
+            "workflow {id:?} seems to loop forever: it ran more than {} workflow tasks while the test waited for a \
+             result. Use `env.skip` to run it for a limited time, or raise `env.max_workflow_tasks`",
+            self.limits.borrow().workflow_tasks
+        )
+    }
+
+    async fn endless_retries(&self, client: &Client) -> String {
+        loop {
+            let name = first(&self.retrying).await;
+            self.retrying.send_replace(None);
+            let runs = diagnosis::open_runs(client).await.unwrap_or_default();
+            if !runs.is_empty() && runs.iter().all(|run| run.next_deadline().is_none()) {
+                return format!(
+                    "activity {name:?} seems to be retried forever: {} attempts did not succeed. Limit its retry \
+                     policy, return `Error::permanent`, or raise `env.max_attempts`",
+                    self.limits.borrow().attempts
+                );
+            }
+        }
+    }
+
+    async fn missing_worker(&self, client: &Client) -> String {
+        let mut before = None;
+        loop {
+            tokio::time::sleep(STALL_MAX).await;
+            let soon = self.time.now() + TIMEOUT_AWAITED_MAX;
+            if self.time.is_locked() || self.time.next_sleeper().is_some_and(|wakes| wakes < soon) {
+                before = None;
+                continue;
+            }
+            let soon = SystemTime::UNIX_EPOCH + soon.since(Default::default());
+            match diagnosis::unpolled_task(client, soon).await.unwrap_or_default() {
+                Some(task) if before.as_ref() == Some(&task) => {
+                    return format!("the test is stalled: {task}");
+                }
+                task => before = task,
+            }
+        }
+    }
+
+    async fn out_of_time(&self) -> String {
+        let mut limits = self.real_time.subscribe();
+        loop {
+            let limit = *limits.borrow_and_update();
+            tokio::select! {
+                _ = limits.changed() => {}
+                () = sleep_on_thread(limit) => {
+                    return format!("the test has not ended after {limit:?} of real time; see `env.max_real_time`");
+                }
+            }
+        }
+    }
+
+    /// Whether time is being skipped without a limit: for a result, and not for `Env::skip`.
+    fn awaits_result(&self) -> bool {
+        !self.time.is_locked() && self.time.next_sleeper().is_none()
+    }
+
+    fn seen(&self) -> MutexGuard<'_, Seen> {
+        self.seen.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl TestHooks for Watchdog {
+    fn problem(&self, severity: Severity, message: &str) {
+        match severity {
+            Severity::Warning => self.seen().last_warning = Some(message.to_owned()),
+            Severity::Error => self.fail(message),
+        }
+    }
+
+    fn workflow_task(&self, workflow_id: &str) {
+        let limit = self.limits.borrow().workflow_tasks;
+        if self.awaits_result()
+            && exceeds(self.seen().workflow_tasks.entry(workflow_id.to_owned()).or_default(), limit)
+        {
+            self.looping.send_replace(Some(workflow_id.to_owned()));
+        }
+    }
+
+    fn unlimited_attempt(&self, name: &str, run_id: &str, activity_id: &str) {
+        let (key, limit) = ((run_id.to_owned(), activity_id.to_owned()), self.limits.borrow().attempts);
+        if self.awaits_result() && exceeds(self.seen().attempts.entry(key).or_default(), limit) {
+            self.retrying.send_replace(Some(name.to_owned()));
+        }
+    }
+}
+
+/// Increments `count`. Returns true, and starts over, when it would exceed `limit`.
+fn exceeds(count: &mut u32, limit: u32) -> bool {
+    *count = if *count < limit { *count + 1 } else { 0 };
+    *count == 0
+}
+
+/// Waits until the channel has a value.
+async fn first(channel: &watch::Sender<Option<String>>) -> String {
+    channel
+        .subscribe()
+        .wait_for(Option::is_some)
+        .await
+        .ok()
+        .and_then(|value| value.clone())
+        .unwrap_or_default()
+}
+
+/// A sleep that ends even if activities block all threads of the runtime.
+async fn sleep_on_thread(time: Duration) {
+    let (_cancel_on_drop, cancelled) = mpsc::channel::<()>();
+    let (wake, woken) = oneshot::channel();
+    std::thread::spawn(move || wake.send(cancelled.recv_timeout(time)));
+    let _ = woken.await;
+}
