@@ -13,17 +13,17 @@ async fn remind(signer: String) -> Result<()> {
 }
 
 #[workflow]
-async fn contract(cx: &Cx, signer: String, limit: Duration) -> Result<bool> {
-    let expected = signer.clone();
-    let signatures = cx.updates("sign").validate(move |by: &String| match *by == expected {
+async fn contract(cx: &Cx, signer: String, limit: Duration, sign: Updates<String, String>) -> Result<bool> {
+    let signer = cx.state(signer);
+    let sign = sign.validate_with(&signer, |signer, by| match by == signer {
         true => Ok(()),
         false => Err(format!("{by} may not sign")),
     });
     let signed = async {
         loop {
-            match cx.timeout(limit / 3, signatures.recv()).await {
+            match cx.timeout(limit / 3, sign.recv()).await {
                 Ok(signature) => break signature?.1.send("thank you"),
-                Err(_) => cx.call(remind, &signer).await?,
+                Err(_) => cx.call(remind, signer.get()).await?,
             }
         }
         Ok(true)
@@ -40,7 +40,7 @@ async fn main() -> Result<()> {
         let urgent = client.start(contract, ("bob".to_owned(), Duration::from_secs(2))).await?;
         let patient = client.start(contract, ("ada".to_owned(), Duration::from_secs(3600))).await?;
         for by in ["mallory", "ada"] {
-            println!("{:?}", patient.update::<String>("sign", by).await);
+            println!("{:?}", patient.update(contract::sign, by).await);
         }
         for handle in [patient, urgent] {
             println!("signed: {}", handle.result().await?);

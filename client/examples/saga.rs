@@ -35,7 +35,7 @@ async fn order(cx: &Cx, town: String) -> Result<usize, CallError<NoCourier>> {
             Err(error) => {
                 // Shielded, so that a cancelled order is compensated too.
                 for step in done.iter().rev() {
-                    cx.shielded(async { cx.call(undo, step).await }).await?;
+                    cx.shielded(cx.call(undo, step)).await?;
                 }
                 return Err(error);
             }

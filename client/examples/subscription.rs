@@ -6,8 +6,8 @@
 
 use everlog_client::prelude::*;
 
-#[derive(Debug, Clone, Serialize, Deserialize)]
-struct Subscription {
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+struct Plan {
     customer: String,
     cents: u64,
     trial: Duration,
@@ -62,22 +62,20 @@ async fn mail(customer: String, text: String) -> Result<()> {
 }
 
 #[workflow]
-async fn subscription(cx: &Cx, mut sub: Subscription) -> Result<u64, SubscriptionError> {
-    let inbox = cx.inbox::<Change>();
-    cx.on_query("period", |sub: &Subscription| sub.period);
-    cx.publish(&sub);
+async fn subscription(cx: &Cx, mut sub: Plan, state: State<Plan>) -> Result<u64, SubscriptionError> {
+    state.set(sub.clone());
     cx.sleep(sub.trial).await?;
     'paying: loop {
-        match cx.call(charge, (sub.customer.clone(), sub.cents)).await {
+        match cx.call(charge, (&sub.customer, sub.cents)).await {
             Ok(()) => sub.charges += 1,
             Err(CallError::App(PayError::Declined)) => notify(cx, &sub, "Please renew your card.").await?,
             Err(error) => return Err(error.into()),
         }
         let mut due = cx.sleep(sub.period);
         loop {
-            cx.publish(&sub);
-            select! { cx;
-                message = inbox.recv() => match message? {
+            state.set(sub.clone());
+            select! {
+                message = cx.inbox::<Change>().recv() => match message? {
                     Change::Amount(cents) => sub.cents = cents,
                     Change::Cancel => break 'paying,
                 },
@@ -90,28 +88,28 @@ async fn subscription(cx: &Cx, mut sub: Subscription) -> Result<u64, Subscriptio
     Ok(sub.charges)
 }
 
-async fn notify(cx: &Cx, sub: &Subscription, text: &str) -> Result<(), SubscriptionError> {
-    let sent = cx.call(mail, (sub.customer.clone(), text.to_owned())).await;
+async fn notify(cx: &Cx, sub: &Plan, text: &str) -> Result<(), SubscriptionError> {
+    let sent = cx.call(mail, (&sub.customer, text)).await;
     sent.map_err(|error| SubscriptionError::Mail(error.to_string()))
 }
 
 #[tokio::main]
-async fn main() -> Result<(), Box<dyn std::error::Error>> {
+async fn main() -> Result<()> {
     let address = std::env::args().nth(1).unwrap_or("http://127.0.0.1:7233".into());
     let client = Client::connect(address).queue("billing").await?;
     let worker = Worker::new(&client, "billing").workflow(subscription).activity(charge).activity(mail);
     let scenario = async {
         let second = Duration::from_secs(1);
-        let sub =
-            Subscription { customer: "Ada".into(), cents: 900, trial: second, period: second, charges: 0 };
+        let sub = Plan { customer: "Ada".into(), cents: 900, trial: second, period: second, charges: 0 };
         let handle = client.start(subscription, sub).await?;
         tokio::time::sleep(3 * second).await;
         handle.send(Change::Amount(1_200)).await?;
-        println!("the period is {:?}", handle.query::<Duration>("period").await?);
+        let period = handle.query(subscription::state).await?.period;
+        println!("the period is {period:?}");
         tokio::time::sleep(2 * second).await;
         handle.send(Change::Cancel).await?;
         println!("charges: {}", handle.result().await?);
-        Ok::<_, Box<dyn std::error::Error>>(())
+        Ok(())
     };
     worker.dep(Bank).run_during(scenario).await?
 }

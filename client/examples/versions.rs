@@ -11,27 +11,27 @@ async fn note(text: String) -> Result<String> {
     Ok(text)
 }
 
-async fn send(cx: &Cx, before: &str) -> Result<String> {
+async fn send(cx: &Cx, inbox: Signals<()>, before: &str) -> Result<String> {
     cx.publish("waiting");
-    cx.inbox::<()>().recv().await?;
+    inbox.recv().await?;
     Ok(cx.call(note, format!("{before}sent")).await?)
 }
 
 #[workflow(name = "letter")]
-async fn first(cx: &Cx) -> Result<String> {
-    send(cx, "").await
+async fn first(cx: &Cx, inbox: Signals<()>) -> Result<String> {
+    send(cx, inbox, "").await
 }
 
 #[workflow(name = "letter")]
-async fn careless(cx: &Cx) -> Result<String> {
-    send(cx, &cx.call(note, "weighed and ").await?).await
+async fn careless(cx: &Cx, inbox: Signals<()>) -> Result<String> {
+    send(cx, inbox, &cx.call(note, "weighed and ").await?).await
 }
 
 #[workflow(name = "letter")]
-async fn patched(cx: &Cx) -> Result<String> {
+async fn patched(cx: &Cx, inbox: Signals<()>) -> Result<String> {
     match cx.patched("weigh") {
-        true => send(cx, &cx.call(note, "weighed and ").await?).await,
-        false => send(cx, "").await,
+        true => send(cx, inbox, &cx.call(note, "weighed and ").await?).await,
+        false => send(cx, inbox, "").await,
     }
 }
 
@@ -51,7 +51,7 @@ async fn main() -> Result<()> {
 
     let scenario = async {
         old.send(()).await?;
-        let new = client.start(patched, ()).signal_with(()).await?;
+        let new = client.start(patched, ()).signal_with(patched::inbox, ()).await?;
         println!("old run: {}; new run: {}", old.result().await?, new.result().await?);
         Ok(())
     };

@@ -13,6 +13,7 @@ mod pool;
 mod schedule;
 mod start;
 mod update;
+mod watch;
 
 pub use activity::OpenActivity;
 pub use connect::{Addresses, Connect};
@@ -24,7 +25,8 @@ pub use pool::{Headers, OperatorService, Service};
 pub(crate) use pool::{Plan, Pool, Route, explain, is_too_large, rpc};
 pub use schedule::{OverlapPolicy, Schedule, ScheduleDescription, ScheduleHandle};
 pub use start::{ReusePolicy, Start};
-pub use update::Update;
+pub use update::{Update, UpdateHandle};
+pub use watch::Watch;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -34,8 +36,8 @@ use everlog_proto::api::workflowservice::v1::CountWorkflowExecutionsRequest;
 
 use self::chain::Chain;
 use crate::codec::Argument;
-use crate::error::{ClientError, Error};
-use crate::workflow::Workflow;
+use crate::error::ClientError;
+use crate::workflow::{Untyped, Workflow};
 
 /// The default task queue of clients.
 pub const DEFAULT_QUEUE: &str = "default";
@@ -59,11 +61,7 @@ impl Client {
 
     /// Starts a workflow. See [`Start`] for the options; `.await` sends the request.
     #[doc = example!("let paid = client.start(order, 500).await?.result().await?;")]
-    pub fn start<W: Workflow>(
-        &self,
-        _: impl FnOnce() -> W,
-        input: impl Argument<W::Input>,
-    ) -> Start<W::Output, W::Error> {
+    pub fn start<W: Workflow>(&self, _: impl FnOnce() -> W, input: impl Argument<W::Input>) -> Start<W> {
         Start::new(self, W::NAME, input.with(W::encode))
     }
 
@@ -77,26 +75,26 @@ impl Client {
         &self,
         name: &str,
         input: Result<crate::codec::Payloads, crate::codec::CodecError>,
-    ) -> Start<serde_json::Value, Error> {
+    ) -> Start<Untyped> {
         Start::new(self, name, input)
     }
 
     /// Starts a workflow by type name, for example one implemented in another language. `input` is `()`, one argument,
     /// or a tuple of several.
     #[doc = example!(r#"let handle = client.start_named("Greeting", "Ada").queue("python").await?;"#)]
-    pub fn start_named(&self, name: &str, input: impl serde::Serialize) -> Start<serde_json::Value, Error> {
+    pub fn start_named(&self, name: &str, input: impl serde::Serialize) -> Start<Untyped> {
         self.start_encoded(name, crate::codec::encode_args(&input))
     }
 
     /// A typed handle to whichever workflow has this id at the time of each request.
     #[doc = example!(r#"let paid = client.handle::<order>("order-7").result().await?;"#)]
-    pub fn handle<W: Workflow>(&self, id: impl Into<String>) -> Handle<W::Output, W::Error> {
+    pub fn handle<W: Workflow>(&self, id: impl Into<String>) -> Handle<W> {
         Handle::new(Chain::unbound(self, id.into()))
     }
 
     /// An untyped handle to whichever workflow has this id at the time of each request.
     #[doc = example!(r#"client.handle_untyped("order-7").cancel().await?;"#)]
-    pub fn handle_untyped(&self, id: impl Into<String>) -> Handle<serde_json::Value, Error> {
+    pub fn handle_untyped(&self, id: impl Into<String>) -> Handle<Untyped> {
         Handle::new(Chain::unbound(self, id.into()))
     }
 

@@ -15,6 +15,8 @@ const SOURCE: &str = "everlog-rust";
 const CAUSES_MAX: usize = 20;
 /// The failure type of a panic.
 pub(crate) const PANIC: &str = "Panic";
+/// The failure type of an update that must be sent again, because its run is about to continue as new.
+pub(crate) const DEFERRED: &str = "EverlogUpdateDeferred";
 
 /// Converts an error into an application failure.
 pub(crate) fn of_error<E: AppError>(error: &E) -> Failure {
@@ -32,6 +34,16 @@ fn of_cause(error: RemoteError, levels: usize) -> Option<Box<Failure>> {
 /// An application failure without details.
 pub(crate) fn plain(message: impl Into<String>, kind: &str, retryable: bool) -> Failure {
     application(message.into(), kind.to_owned(), !retryable, None)
+}
+
+/// The failure of an update that had no effect.
+pub(crate) fn rejected(reason: String) -> Failure {
+    plain(reason, "Rejected", false)
+}
+
+/// The failure that defers an update.
+pub(crate) fn deferred() -> Failure {
+    plain("the workflow is about to continue as new; send the update again", DEFERRED, true)
 }
 
 /// A cancellation failure.

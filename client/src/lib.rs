@@ -47,7 +47,7 @@
 //! | | |
 //! | --- | --- |
 //! | a durable future starts | when it is created, not when it is first awaited |
-//! | a durable future that is dropped unfinished | is cancelled; `.detach()` keeps a call running |
+//! | a durable future that is dropped unfinished | is cancelled; `.detach()` runs a call to its end |
 //! | `select!`, `join!`, `cx.join_all` | poll in source order, after each history event |
 //! | cancellation of the workflow | `Err(Cancelled)` from the next await; `cx.shielded(..)` for cleanup |
 //! | .. while it awaits an activity that heartbeats | the same, when the activity has stopped |
@@ -56,9 +56,12 @@
 //! | a panic in an activity | fails the attempt, which is retried |
 //! | an activity | runs at least once; `acx.idempotency_key()` is the same for every attempt |
 //! | a signal | is received once, in order; unread signals carry over `continue_as_new` |
+//! | an accepted update | is answered before the run continues as new; later ones wait for the next run |
 //! | a client request | is retried on another node when that is safe, and is idempotent |
 //!
-//! The examples share an activity `charge` and a workflow `order`; each takes and returns an amount in cents.
+//! The examples share an activity `charge` and a workflow `order`; each takes and returns an amount in cents. The
+//! [messages](workflow::message) of `order` are the signals `inbox` and `discount`, the update `add`, and the queries
+//! `total` and `share`.
 //!
 //! The protocol is Temporal's gRPC API, so workers built with other SDKs can take part in the same workflows.
 
@@ -125,7 +128,7 @@ pub mod prelude {
     pub use crate::AppError;
     pub use crate::activity::TestActivity as _;
     pub use crate::error::{CallError, Cancelled, ClientError, Error, Result, ResultError, UpdateError};
-    pub use crate::workflow::ParentClosePolicy;
+    pub use crate::workflow::{ParentClosePolicy, Queries, Signals, State, Updates};
     pub use crate::{Acx, Client, Cx, Retry, Worker, activity, join, select, workflow};
 }
 

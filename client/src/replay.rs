@@ -58,6 +58,12 @@ pub enum TaskError {
         /// The last durable call.
         after: String,
     },
+    /// The workflow waits for the answer to an update that only the waiting code could give.
+    #[error(
+        "the workflow cannot proceed: the update {0:?} is unanswered, and no code is running that could answer it. \
+         Call `reply.send` or `reply.fail` before the workflow continues as new or waits for its handlers"
+    )]
+    Unanswered(String),
     /// A waker of the workflow was called by something other than the engine.
     #[error(
         "the workflow was woken from outside the engine (after {after}). Something other than a future from `cx` \

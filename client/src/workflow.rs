@@ -7,31 +7,36 @@
 mod awaited;
 mod call;
 mod child;
+mod condition;
 mod cx;
 mod each;
 mod external;
-mod inbox;
 mod info;
 mod join;
 mod local;
+pub mod message;
 mod next_run;
 mod operation;
 mod shield;
+mod signal;
+mod state;
 mod timer;
 mod update;
 
 pub use call::Call;
 pub use child::{Child, ParentClosePolicy};
+pub use condition::WaitUntil;
 pub use cx::{Cx, Never, Recordable};
 pub use each::Each;
 pub use external::{External, Sent};
-pub use inbox::{INBOX_SIGNAL, Inbox, Receive};
 pub use info::Info;
 pub use join::{JoinAll, MaybeDone, SelectAll};
 pub use local::Local;
 pub use next_run::NextRun;
 pub use operation::Operation;
 pub use shield::Shielded;
+pub use signal::{INBOX_SIGNAL, Receive, Signals};
+pub use state::{Queries, State};
 pub use timer::{Sleep, Timeout, WaitCancelled};
 pub use update::{ReceiveUpdate, Reply, Updates};
 
@@ -42,13 +47,13 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::codec::{self, CodecError};
-use crate::error::AppError;
+use crate::error::{AppError, Error};
 use crate::failure;
 use crate::replay::run::{Definition, RunFailure};
 
 /// A workflow definition. `#[workflow]` implements it for a unit type with the function's name.
 pub trait Workflow: Copy + 'static {
-    /// The function's arguments after the context: `()`, the only one, or a tuple.
+    /// The function's arguments other than the context and the messages: `()`, the only one, or a tuple.
     type Input: 'static;
     /// The result type.
     type Output: Serialize + DeserializeOwned + 'static;
@@ -63,6 +68,28 @@ pub trait Workflow: Copy + 'static {
     fn decode(payloads: Option<&Payloads>) -> Result<Self::Input, CodecError>;
     /// Runs the workflow function.
     fn run(cx: Cx, input: Self::Input) -> impl Future<Output = Result<Self::Output, Self::Error>> + 'static;
+}
+
+/// Stands for a workflow, or the result of an update, whose type is not known at compile time.
+#[derive(Debug, Clone, Copy)]
+pub enum Untyped {}
+
+/// The result of a workflow as a client sees it. Implemented for each [`Workflow`], and for [`Untyped`].
+pub trait Returns: 'static {
+    /// The result type.
+    type Ok: DeserializeOwned;
+    /// The error type.
+    type Err: AppError;
+}
+
+impl<W: Workflow> Returns for W {
+    type Ok = W::Output;
+    type Err = W::Error;
+}
+
+impl Returns for Untyped {
+    type Ok = serde_json::Value;
+    type Err = Error;
 }
 
 /// Erases the types of a workflow.

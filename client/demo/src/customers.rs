@@ -15,7 +15,7 @@ use tokio::time::Instant;
 
 use super::check::Customer;
 use super::history;
-use super::subscription::{Change, PERIOD_QUERY, Subscription, Summary, WORKFLOW, subscription};
+use super::subscription::{Change, Subscription, Summary, WORKFLOW, subscription};
 
 const FIRST_CENTS: u64 = 900;
 /// Increment of each amount change, so that no two amounts of a subscription are equal.
@@ -84,7 +84,7 @@ pub(super) struct Parameters {
 
 /// A cancelled subscription and its result.
 pub(super) struct Ended {
-    handle: Handle<Summary, Error>,
+    handle: Handle<subscription>,
     sent: Vec<Change>,
     result: Result<Summary, String>,
 }
@@ -214,7 +214,9 @@ async fn query(client: &Client, parameters: Parameters, observations: &Observati
         let number = 1 + random.below(parameters.count as u64) as usize;
         let began = Instant::now();
         // The query may fail, for example if the subscription has not published its state yet.
-        if let Ok(period) = client.handle::<subscription>(id(number)).query::<u32>(PERIOD_QUERY).await {
+        if let Ok(Summary { charges: period, .. }) =
+            client.handle::<subscription>(id(number)).query(subscription::totals).await
+        {
             let before = newest.insert(number, period).unwrap_or_default();
             let mut seen = observations.seen();
             seen.queries += 1;

@@ -12,7 +12,6 @@ pub(super) const WORKFLOW: &str = "subscription";
 /// The activity type name.
 pub(super) const CHARGE: &str = "charge";
 /// The query that returns the number of charged periods.
-pub(super) const PERIOD_QUERY: &str = "period";
 
 /// The workflow continues as new after this many charges, which keeps its history short.
 const CHARGES_PER_RUN: u32 = 8;
@@ -43,13 +42,12 @@ pub(super) enum Change {
 }
 
 #[workflow]
-pub(super) async fn subscription(cx: &Cx, mut sub: Subscription) -> Result<Summary> {
+pub(super) async fn subscription(cx: &Cx, mut sub: Subscription, totals: State<Summary>) -> Result<Summary> {
     let inbox = cx.inbox::<Change>();
-    cx.on_query(PERIOD_QUERY, |so_far: &Summary| so_far.charges);
     let first_wait = if sub.so_far.charges == 0 { sub.trial } else { sub.period };
     let mut due = cx.sleep(first_wait);
     loop {
-        cx.publish(&sub.so_far);
+        totals.set(sub.so_far);
         select! { cx;
             message = inbox.recv() => match message? {
                 Change::Amount(cents) => sub.cents = cents,

@@ -12,7 +12,8 @@ use syn::parse::Parser;
 use syn::spanned::Spanned;
 use syn::{Attribute, FnArg, ItemFn, LitFloat, LitInt, LitStr, ReturnType, Type};
 
-use crate::{deny, duration, tail};
+use crate::message::{self, Message};
+use crate::{deny, discard, duration, tail};
 
 pub(crate) fn workflow(options: TokenStream, item: TokenStream) -> syn::Result<TokenStream> {
     let mut function: ItemFn = syn::parse2(item)?;
@@ -33,8 +34,14 @@ pub(crate) fn workflow(options: TokenStream, item: TokenStream) -> syn::Result<T
     if !unchecked {
         deny::check(function.block.to_token_stream())?;
     }
+    if let Some(FnArg::Typed(context)) = function.sig.inputs.first_mut() {
+        discard::check(&context.pat.to_token_stream().to_string(), function.block.to_token_stream())?;
+        // A workflow that only receives messages does not use its context.
+        context.attrs.push(syn::parse_quote!(#[allow(unused_variables)]));
+    }
+    let messages = message::declared(&mut function)?;
     tail::convert(&mut function.block);
-    let parts = Parts::new(&function, "Cx")?;
+    let parts = Parts::new(&function, "Cx", &messages)?;
     if parts.context.is_none() {
         return Err(syn::Error::new(
             function.sig.paren_token.span.join(),
@@ -86,7 +93,7 @@ pub(crate) fn activity(options: TokenStream, item: TokenStream) -> syn::Result<T
              `schedule_to_close` for all of them",
         ));
     }
-    let parts = Parts::new(&function, "Acx")?;
+    let parts = Parts::new(&function, "Acx", &[])?;
     let name =
         name.unwrap_or_else(|| LitStr::new(&function.sig.ident.to_string(), function.sig.ident.span()));
     let options = quote! {
@@ -112,11 +119,12 @@ struct Parts<'a> {
     /// The type of the context argument, if there is one.
     context: Option<&'a Type>,
     arguments: Vec<&'a Type>,
+    messages: &'a [Message],
     output: &'a Type,
 }
 
 impl<'a> Parts<'a> {
-    fn new(function: &'a ItemFn, context_name: &str) -> syn::Result<Self> {
+    fn new(function: &'a ItemFn, context_name: &str, messages: &'a [Message]) -> syn::Result<Self> {
         let signature = &function.sig;
         if signature.asyncness.is_none() {
             return Err(syn::Error::new(signature.fn_token.span, "the function must be `async`"));
@@ -130,8 +138,9 @@ impl<'a> Parts<'a> {
             return Err(syn::Error::new(signature.ident.span(), message));
         };
         let mut types = Vec::new();
-        for argument in &signature.inputs {
+        for (position, argument) in signature.inputs.iter().enumerate() {
             match argument {
+                _ if position > 0 && messages.iter().any(|message| message.position == Some(position)) => {}
                 FnArg::Typed(argument) => types.push(&*argument.ty),
                 FnArg::Receiver(receiver) => {
                     return Err(syn::Error::new(receiver.span(), "the function cannot have `self`"));
@@ -146,7 +155,7 @@ impl<'a> Parts<'a> {
                 return Err(syn::Error::new(reference.span(), message));
             }
         }
-        Ok(Self { function, context, arguments, output })
+        Ok(Self { function, context, arguments, messages, output })
     }
 
     fn expand(
@@ -195,7 +204,15 @@ impl<'a> Parts<'a> {
         body.ident = format_ident!("__body", span = Span::mixed_site());
         let inputs = &body.inputs;
         let body_name = &body.ident;
-        let context = self.context.is_some().then(|| quote!(&__context,));
+        let mut values: Vec<_> = self.context.map(|_| quote!(&__context)).into_iter().collect();
+        values.extend(names.iter().map(ToTokens::to_token_stream));
+        for Message { position, wire_name, parameter, .. } in self.messages {
+            if let Some(position) = position {
+                let open = quote!(<#parameter as ::everlog_client::workflow::message::Parameter>::open);
+                values.insert(*position, quote!(#open(&__context, #wire_name)));
+            }
+        }
+        let messages = self.messages.iter().map(|message| message.expand(self.function));
         quote! {
             #(#conditions)*
             #(#docs)*
@@ -208,6 +225,8 @@ impl<'a> Parts<'a> {
             #vis const fn #name() -> #name {
                 #name {}
             }
+
+            #(#messages)*
 
             #(#conditions)*
             #(#lints)*
@@ -243,7 +262,7 @@ impl<'a> Parts<'a> {
                     async fn #body_name(#inputs) -> #output #block
                     async move {
                         let #pattern = __input;
-                        #body_name(#context #(#names),*).await
+                        #body_name(#(#values),*).await
                     }
                 }
 

@@ -3,8 +3,10 @@
 mod app_error;
 mod combine;
 mod deny;
+mod discard;
 mod duration;
 mod function;
+mod message;
 mod tail;
 mod test;
 
@@ -15,6 +17,9 @@ use proc_macro::TokenStream;
 /// The function's name becomes a value and a type that identify the workflow: `worker.workflow(name)`,
 /// `client.start(name, input)`, `client.handle::<name>(id)`. Options: `name = "..."` sets the workflow type name;
 /// `unchecked` disables the compile-time determinism lint.
+///
+/// Parameters of the types `Signals<_>`, `Updates<_, _>`, `Queries<_, _>` and `State<_>` declare messages, as the module
+/// `workflow::message` describes. The other parameters are the input.
 ///
 /// A call, or `results.into_iter().collect()`, may be the last expression: its error is converted as by `?`.
 #[proc_macro_attribute]

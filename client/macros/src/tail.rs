@@ -36,7 +36,7 @@ fn convert_value(value: &mut Expr) {
 }
 
 /// Whether `future` is `cx.call(..)` or similar, optionally followed by builder methods.
-fn is_call(future: &Expr) -> bool {
+pub(crate) fn is_call(future: &Expr) -> bool {
     match future {
         Expr::MethodCall(call) if matches!(*call.receiver, Expr::Path(_)) => {
             CALLS.iter().any(|name| call.method == name)

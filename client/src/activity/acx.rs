@@ -224,7 +224,7 @@ impl Acx {
     }
 
     /// The id of the calling workflow.
-    #[doc = example!(r#"client.handle_untyped(acx.workflow_id()).send("half done").await?;"#)]
+    #[doc = example!(r#"client.handle::<order>(acx.workflow_id()).send("half done").await?;"#)]
     pub fn workflow_id(&self) -> &str {
         &self.task.workflow_id
     }

@@ -22,39 +22,40 @@ use super::chain::{Chain, next_run};
 use super::execution::ExecutionStatus;
 use super::pool::{Plan, rpc};
 use super::start::detail;
-use super::{Description, Update};
-use crate::codec::{self, CodecError};
+use super::{Description, Update, UpdateHandle, Watch};
+use crate::codec::{self, Argument, CodecError};
 use crate::error::{AppError, CallError, ClientError, ResultError};
 use crate::failure;
 use crate::interceptor::Request;
 use crate::replay::run::STATE_QUERY;
-use crate::workflow::INBOX_SIGNAL;
+use crate::workflow::message::{HasInbox, QueryOf, SignalOf, UpdateOf};
+use crate::workflow::{INBOX_SIGNAL, Returns};
 
 /// Timeout of one query attempt. The server's own limit is 10 s.
 const QUERY_ATTEMPT: Duration = Duration::from_secs(15);
 const QUERY_TOTAL: Duration = Duration::from_secs(20);
 
-/// A handle to a workflow. `Out` and `E` are its result and error types.
+/// A handle to a workflow of the type `W`, which determines its [messages](crate::workflow::message) and its result.
 ///
 /// A handle from a start or from [`Handle::run`] is bound to one workflow. It follows that workflow through
 /// continue-as-new, retries, cron runs and resets, and never reaches another workflow with the same id. Once the id is
 /// reused, reads still return the closed workflow, and all other requests fail with [`ClientError::NotFound`].
-pub struct Handle<Out, E> {
+pub struct Handle<W> {
     chain: Chain,
     /// The run that the handle was created for; empty if it is unbound.
     run_id: String,
     /// Whether descriptions and histories are those of `run_id` instead of the latest run.
     is_pinned: bool,
-    types: PhantomData<fn() -> (Out, E)>,
+    types: PhantomData<fn() -> W>,
 }
 
-impl<Out, E> Clone for Handle<Out, E> {
+impl<W> Clone for Handle<W> {
     fn clone(&self) -> Self {
         Self { chain: self.chain.clone(), run_id: self.run_id.clone(), ..*self }
     }
 }
 
-impl<Out, E> Handle<Out, E> {
+impl<W> Handle<W> {
     pub(super) fn new(chain: Chain) -> Self {
         Self { run_id: chain.known_run(), chain, is_pinned: false, types: PhantomData }
     }
@@ -82,18 +83,31 @@ impl<Out, E> Handle<Out, E> {
         Self { is_pinned: true, ..Self::new(chain) }
     }
 
-    /// Signals the workflow's default inbox; `.await` sends the signal.
+    /// Sends the signal `inbox`; see [`Cx::inbox`](crate::Cx::inbox).
     #[doc = example!(r#"handle.send("stop").await?;"#)]
-    pub fn send(&self, message: impl Serialize) -> Signal {
-        self.signal(INBOX_SIGNAL, message)
+    pub fn send<M: Serialize>(&self, message: impl Argument<M>) -> Signal
+    where
+        W: HasInbox<M>,
+    {
+        self.build_signal(INBOX_SIGNAL, message.with(codec::encode_args))
     }
 
-    /// Sends a named signal; `.await` sends it.
-    #[doc = example!(r#"handle.signal("discount", 10).await?;"#)]
-    pub fn signal(&self, name: &str, message: impl Serialize) -> Signal {
+    /// Sends a signal; `.await` returns once the server has stored it.
+    #[doc = example!("handle.signal(order::discount, 10).await?;")]
+    pub fn signal<S: SignalOf<W>>(&self, signal: S, input: impl Argument<S::Input>) -> Signal {
+        self.build_signal(signal.name(), input.with(codec::encode_args))
+    }
+
+    /// Sends a signal by its name, without checks at compile time. `()` is no argument, and a tuple is several.
+    #[doc = example!(r#"handle.signal_named("discount", 10).await?;"#)]
+    pub fn signal_named(&self, name: &str, input: impl Serialize) -> Signal {
+        self.build_signal(name, codec::encode_args(&input))
+    }
+
+    fn build_signal(&self, name: &str, input: Result<Payloads, CodecError>) -> Signal {
         Signal {
             chain: self.chain.clone(),
-            request: codec::encode_one(&message).map(|input| SignalWorkflowExecutionRequest {
+            request: input.map(|input| SignalWorkflowExecutionRequest {
                 namespace: self.chain.client.namespace().to_owned(),
                 workflow_execution: Some(self.current()),
                 signal_name: name.to_owned(),
@@ -105,28 +119,58 @@ impl<Out, E> Handle<Out, E> {
         }
     }
 
-    /// Sends an update; `.await` sends it and waits for its result.
-    #[doc = example!(r#"let total: u64 = handle.update("add", 250).await?;"#)]
-    pub fn update<T>(&self, name: &str, message: impl Serialize) -> Update<T> {
-        Update::new(self.chain.clone(), name, codec::encode_one(&message))
+    /// Sends an update; `.await` waits for its result, and [`Update::start`] only for its acceptance.
+    #[doc = example!("let total = handle.update(order::add, 250).await?;")]
+    pub fn update<U: UpdateOf<W>>(&self, update: U, input: impl Argument<U::Input>) -> Update<U::Output> {
+        Update::new(self.chain.clone(), update.name(), input.with(codec::encode_args))
     }
 
-    /// Queries the state that the workflow last published with [`Cx::publish`](crate::Cx::publish).
+    /// Sends an update by its name, without checks at compile time. `()` is no argument, and a tuple is several.
+    #[doc = example!(r#"let total: u64 = handle.update_named("add", 250).await?;"#)]
+    pub fn update_named<T>(&self, name: &str, input: impl Serialize) -> Update<T> {
+        Update::new(self.chain.clone(), name, codec::encode_args(&input))
+    }
+
+    /// A handle to an update that was accepted earlier, for example from another process. It refers to the run of
+    /// [`Handle::run_id`], or else to the current run.
+    #[doc = example!(r#"let total = handle.update_handle(order::add, "click-31").result().await?;"#)]
+    pub fn update_handle<U: UpdateOf<W>>(&self, _: U, id: impl Into<String>) -> UpdateHandle<U::Output> {
+        UpdateHandle::new(&self.chain.client, self.chain.execution(&self.run_id), id.into(), None)
+    }
+
+    /// Sends a query that has no arguments.
+    #[doc = example!("let total = handle.query(order::total).await?;")]
+    pub fn query<Q: QueryOf<W, Input = ()>>(&self, query: Q) -> Query<Q::Output> {
+        self.query_named(query.name(), ())
+    }
+
+    /// Sends a query that has arguments.
+    #[doc = example!("let each = handle.query_with(order::share, 4).await?;")]
+    pub fn query_with<Q: QueryOf<W>>(&self, query: Q, input: impl Argument<Q::Input>) -> Query<Q::Output> {
+        self.build_query(query.name(), input.with(codec::encode_args))
+    }
+
+    /// Sends a query by its name, without checks at compile time. `()` is no argument, and a tuple is several.
+    #[doc = example!(r#"let total: u64 = handle.query_named("total", ()).await?;"#)]
+    pub fn query_named<T>(&self, name: &str, input: impl Serialize) -> Query<T> {
+        self.build_query(name, codec::encode_args(&input))
+    }
+
+    /// Queries the value of [`Cx::publish`](crate::Cx::publish), without checks at compile time.
     #[doc = example!("let steps: Vec<String> = handle.state().await?;")]
-    pub fn state<S: DeserializeOwned>(&self) -> Query<S> {
-        self.query(STATE_QUERY)
+    pub fn state<S>(&self) -> Query<S> {
+        self.query_named(STATE_QUERY, ())
     }
 
-    /// Queries the workflow; `.await` sends the query.
-    #[doc = example!(r#"let total: u64 = handle.query("total").await?;"#)]
-    pub fn query<T: DeserializeOwned>(&self, name: &str) -> Query<T> {
-        self.build_query(name, Ok(Payloads::default()))
-    }
-
-    /// Queries the workflow with an argument; `.await` sends the query.
-    #[doc = example!(r#"let price: u64 = handle.query_with("price", "tea").await?;"#)]
-    pub fn query_with<T: DeserializeOwned>(&self, name: &str, argument: impl Serialize) -> Query<T> {
-        self.build_query(name, codec::encode_one(&argument))
+    /// Follows the result of a query as it changes, also across continue-as-new, without polling.
+    #[doc = example!(
+        "let mut totals = handle.watch(order::total);",
+        "while let Some(total) = totals.next().await? {",
+        r#"    println!("{total} cents");"#,
+        "}"
+    )]
+    pub fn watch<Q: QueryOf<W, Input = ()>>(&self, query: Q) -> Watch<Q::Output> {
+        Watch::new(self.chain.clone(), self.query(query))
     }
 
     /// Requests cancellation. The workflow can clean up, or ignore the request.
@@ -211,7 +255,7 @@ impl<Out, E> Handle<Out, E> {
     }
 }
 
-impl<Out: DeserializeOwned, E: AppError> Handle<Out, E> {
+impl<W: Returns> Handle<W> {
     /// Waits for the workflow's result, following continue-as-new, retries and cron runs. A bound handle also follows
     /// a reset, unless the workflow had already returned a value.
     #[doc = example!(
@@ -221,7 +265,7 @@ impl<Out: DeserializeOwned, E: AppError> Handle<Out, E> {
         "    Err(error) => return Err(error.into()),",
         "}"
     )]
-    pub async fn result(&self) -> Result<Out, ResultError<E>> {
+    pub async fn result(&self) -> Result<W::Ok, ResultError<W::Err>> {
         let mut run_id = self.run_id.clone();
         loop {
             let event = self.chain.close_event(&run_id).await?;
@@ -322,9 +366,9 @@ pub struct Query<T> {
     types: PhantomData<fn() -> T>,
 }
 
-impl<T: DeserializeOwned> Query<T> {
-    async fn run(self) -> Result<T, ClientError> {
-        let mut request = self.request?;
+impl<T> Query<T> {
+    pub(super) async fn send(&self) -> Result<Payloads, ClientError> {
+        let mut request = self.request.clone()?;
         self.chain.client.pool.interceptors.request(Request::Query(&mut request));
         let response = match query_latest(&self.chain, request).await {
             Ok(response) => response,
@@ -342,7 +386,7 @@ impl<T: DeserializeOwned> Query<T> {
             let status = ExecutionStatus::from_wire(rejected.status);
             return Err(ClientError::QueryFailed(format!("the workflow is {status:?}")));
         }
-        Ok(codec::decode_one(response.query_result.as_ref())?)
+        Ok(response.query_result.unwrap_or_default())
     }
 }
 
@@ -371,6 +415,6 @@ impl<T: DeserializeOwned + 'static> IntoFuture for Query<T> {
     type IntoFuture = Pin<Box<dyn Future<Output = Self::Output> + Send>>;
 
     fn into_future(self) -> Self::IntoFuture {
-        Box::pin(self.run())
+        Box::pin(async move { Ok(codec::decode_one(Some(&self.send().await?))?) })
     }
 }

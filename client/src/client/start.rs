@@ -24,14 +24,14 @@ use tonic::{Code, Status};
 use super::chain::Chain;
 use super::pool::{Plan, rpc};
 use super::{Client, Handle, Update};
-use crate::codec::{self, CodecError};
+use crate::codec::{self, Argument, CodecError};
 use crate::error::ClientError;
 use crate::interceptor::Request;
 use crate::priority::{set_fairness, set_priority};
 use crate::replay::command::to_queue;
 use crate::retry::Retry;
 use crate::time::to_wire;
-use crate::workflow::INBOX_SIGNAL;
+use crate::workflow::message::{SignalOf, UpdateOf};
 
 /// Callback header that identifies the Nexus operation if its completion arrives before the start response.
 const OPERATION_TOKEN: &str = "nexus-operation-token";
@@ -62,14 +62,14 @@ impl ReusePolicy {
 /// a lost response (automatically, or with a clone of the builder) starts only one run.
 #[derive(Clone)]
 #[must_use = "nothing is started until it is awaited"]
-pub struct Start<Out, E> {
+pub struct Start<W> {
     client: Client,
     request: Result<StartWorkflowExecutionRequest, CodecError>,
     signal: Option<(String, Payloads)>,
-    types: PhantomData<fn() -> (Out, E)>,
+    types: PhantomData<fn() -> W>,
 }
 
-impl<Out, E> Start<Out, E> {
+impl<W> Start<W> {
     pub(super) fn new(client: &Client, name: &str, input: Result<Payloads, CodecError>) -> Self {
         let request = input.map(|input| StartWorkflowExecutionRequest {
             namespace: client.namespace().to_owned(),
@@ -215,16 +215,16 @@ impl<Out, E> Start<Out, E> {
         })
     }
 
-    /// Signal-with-start to the default inbox: starts the workflow unless it is running, and signals it atomically.
-    #[doc = example!(r#"client.start(order, 500).signal_with("hurry").id("order-7").await?;"#)]
-    pub fn signal_with(self, message: impl Serialize) -> Self {
-        self.signal_with_named(INBOX_SIGNAL, message)
+    /// Signal-with-start: starts the workflow unless it is running, and signals it atomically.
+    #[doc = example!(r#"client.start(order, 500).signal_with(order::discount, 10).id("order-7").await?;"#)]
+    pub fn signal_with<S: SignalOf<W>>(self, signal: S, input: impl Argument<S::Input>) -> Self {
+        input.with(|input| self.signal_with_named(signal.name(), input))
     }
 
-    /// Signal-with-start: starts the workflow unless it is running, and signals it atomically.
+    /// [`Start::signal_with`] by name, without checks at compile time.
     #[doc = example!(r#"client.start(order, 500).signal_with_named("discount", 10).id("order-7").await?;"#)]
     pub fn signal_with_named(mut self, name: &str, message: impl Serialize) -> Self {
-        match codec::encode_one(&message) {
+        match codec::encode_args(&message) {
             Ok(input) => self.signal = Some((name.to_owned(), input)),
             Err(error) => self.request = Err(error),
         }
@@ -235,15 +235,21 @@ impl<Out, E> Start<Out, E> {
     /// result.
     #[doc = example!(
         r#"let start = client.start(order, 0).id("order-7").or_attach();"#,
-        r#"let total: u64 = start.update_with("add", 250).await?;"#
+        "let total = start.update_with(order::add, 250).await?;"
     )]
-    pub fn update_with<T>(self, name: &str, message: impl Serialize) -> Update<T> {
+    pub fn update_with<U: UpdateOf<W>>(self, update: U, input: impl Argument<U::Input>) -> Update<U::Output> {
+        input.with(|input| self.update_with_named(update.name(), input))
+    }
+
+    /// [`Start::update_with`] by name, without checks at compile time.
+    #[doc = example!(r#"let total: u64 = client.start_named("Cart", ()).update_with_named("add", 250).await?;"#)]
+    pub fn update_with_named<T>(self, name: &str, message: impl Serialize) -> Update<T> {
         let start = self.with(|request| {
             if request.workflow_id_conflict_policy == WorkflowIdConflictPolicy::Unspecified as i32 {
                 request.workflow_id_conflict_policy = WorkflowIdConflictPolicy::UseExisting as i32;
             }
         });
-        Update::with_start(&start.client, start.request, name, codec::encode_one(&message))
+        Update::with_start(&start.client, start.request, name, codec::encode_args(&message))
     }
 
     /// Makes the workflow back a Nexus operation, by attaching the caller's completion callback.
@@ -279,7 +285,7 @@ impl<Out, E> Start<Out, E> {
         }
     }
 
-    async fn run(self) -> Result<Handle<Out, E>, ClientError> {
+    async fn run(self) -> Result<Handle<W>, ClientError> {
         let mut request = self.request?;
         self.client.pool.interceptors.request(Request::Start(&mut request));
         let (pool, id) = (&self.client.pool, request.workflow_id.clone());
@@ -301,8 +307,8 @@ impl<Out, E> Start<Out, E> {
     }
 }
 
-impl<Out: 'static, E: 'static> IntoFuture for Start<Out, E> {
-    type Output = Result<Handle<Out, E>, ClientError>;
+impl<W: 'static> IntoFuture for Start<W> {
+    type Output = Result<Handle<W>, ClientError>;
     type IntoFuture = Pin<Box<dyn Future<Output = Self::Output> + Send>>;
 
     fn into_future(self) -> Self::IntoFuture {

@@ -3,8 +3,9 @@
 use std::future::{Future, IntoFuture};
 use std::marker::PhantomData;
 use std::pin::Pin;
+use std::time::Duration;
 
-use everlog_proto::api::common::v1::Payloads;
+use everlog_proto::api::common::v1::{Payloads, WorkflowExecution};
 use everlog_proto::api::enums::v1::UpdateWorkflowExecutionLifecycleStage as Stage;
 use everlog_proto::api::errordetails::v1::MultiOperationExecutionFailure;
 use everlog_proto::api::update::v1::{Input, Meta, Outcome, Request, UpdateRef, WaitPolicy, outcome};
@@ -24,6 +25,9 @@ use super::start::{detail, name_conflict};
 use crate::codec::{self, CodecError};
 use crate::error::{AppError as _, ClientError, Error, UpdateError};
 use crate::{failure, interceptor};
+
+/// The delay before a deferred update is sent again. Everlog's server waits instead of the client.
+const DEFERRAL_DELAY: Duration = Duration::from_millis(200);
 
 /// An update request; `.await` sends it and waits for its result. The update id is generated with the builder, so
 /// retries are idempotent.
@@ -75,7 +79,7 @@ impl<T> Update<T> {
     }
 
     /// Sets the update id. A run executes updates with the same id once, and every caller gets that result.
-    #[doc = example!(r#"let total: u64 = handle.update("add", 250).id("click-31").await?;"#)]
+    #[doc = example!(r#"let total = handle.update(order::add, 250).id("click-31").await?;"#)]
     pub fn id(mut self, id: impl Into<String>) -> Self {
         if let Ok(request) = &mut self.request {
             let meta = request.request.get_or_insert_default().meta.get_or_insert_default();
@@ -84,7 +88,23 @@ impl<T> Update<T> {
         self
     }
 
-    async fn run(self) -> Result<Outcome, ClientError> {
+    /// Sends the update and waits only until the workflow has accepted it. It is then durable.
+    ///
+    /// # Errors
+    /// [`UpdateError::Failed`] if the update was rejected, or has already failed.
+    #[doc = example!(
+        "let accepted = handle.update(order::add, 250).start().await?;",
+        "let total = accepted.result().await?;"
+    )]
+    pub async fn start(self) -> Result<UpdateHandle<T>, UpdateError> {
+        let client = self.chain.client.clone();
+        let (UpdateRef { workflow_execution, update_id }, outcome) = self.send().await?;
+        let result = outcome.map(result_of).transpose()?;
+        Ok(UpdateHandle::new(&client, workflow_execution.unwrap_or_default(), update_id, result))
+    }
+
+    /// Sends the update until it is accepted or rejected.
+    async fn send(self) -> Result<(UpdateRef, Option<Outcome>), ClientError> {
         let mut request = self.request?;
         let mut start = self.start;
         let interceptors = &self.chain.client.pool.interceptors;
@@ -93,7 +113,7 @@ impl<T> Update<T> {
         let plan = Plan::long_poll();
         let pool = &self.chain.client.pool;
         let mut chain = self.chain.clone();
-        let update_ref = loop {
+        loop {
             let response = match start.take() {
                 Some(start) => start_and_update(&mut chain, plan, start, request.clone()).await?,
                 None => {
@@ -103,22 +123,16 @@ impl<T> Update<T> {
                 }
             };
             match response {
-                (Some(outcome), ..) => return Ok(outcome),
-                (None, stage, Some(update_ref)) if stage >= Stage::Accepted as i32 => break update_ref,
+                (Some(Outcome { value: Some(outcome::Value::Failure(failure)), .. }), ..)
+                    if failure::remote(&failure).kind == failure::DEFERRED =>
+                {
+                    tokio::time::sleep(DEFERRAL_DELAY).await;
+                }
+                (outcome, stage, update_ref) if outcome.is_some() || stage >= Stage::Accepted as i32 => {
+                    return Ok((update_ref.unwrap_or_default(), outcome));
+                }
                 // Not accepted yet. Resending is safe: the server deduplicates by update id.
                 _ => {}
-            }
-        };
-        loop {
-            let request = PollWorkflowExecutionUpdateRequest {
-                namespace: self.chain.client.namespace().to_owned(),
-                update_ref: Some(update_ref.clone()),
-                identity: pool.identity.clone(),
-                wait_policy: wait_for(Stage::Completed),
-            };
-            let response = rpc!(pool, plan, poll_workflow_execution_update, request)?;
-            if let Some(outcome) = response.outcome {
-                return Ok(outcome);
             }
         }
     }
@@ -129,20 +143,76 @@ impl<T: DeserializeOwned + 'static> IntoFuture for Update<T> {
     type IntoFuture = Pin<Box<dyn Future<Output = Self::Output> + Send>>;
 
     fn into_future(self) -> Self::IntoFuture {
-        Box::pin(async {
-            match self.run().await?.value {
-                Some(outcome::Value::Failure(failure)) => {
-                    let failure = failure::remote(&failure);
-                    Err(UpdateError::Failed(
-                        Error::restore(&failure, None).unwrap_or_else(|| Error::new(failure.message)),
-                    ))
-                }
-                Some(outcome::Value::Success(value)) => {
-                    Ok(codec::decode_one(Some(&value)).map_err(ClientError::from)?)
-                }
-                None => Ok(codec::decode_one(None).map_err(ClientError::from)?),
-            }
-        })
+        Box::pin(async { self.start().await?.result().await })
+    }
+}
+
+/// An accepted update. Dropping the handle does not affect it.
+#[derive(Clone)]
+pub struct UpdateHandle<T> {
+    client: Client,
+    run: WorkflowExecution,
+    id: String,
+    /// The result, if it came with the acceptance.
+    result: Option<Payloads>,
+    types: PhantomData<fn() -> T>,
+}
+
+impl<T> UpdateHandle<T> {
+    pub(super) fn new(client: &Client, run: WorkflowExecution, id: String, result: Option<Payloads>) -> Self {
+        Self { client: client.clone(), run, id, result, types: PhantomData }
+    }
+
+    /// The update id, for [`Handle::update_handle`](super::Handle::update_handle).
+    #[doc = example!(r#"println!("{}", handle.update(order::add, 250).start().await?.id());"#)]
+    pub fn id(&self) -> &str {
+        &self.id
+    }
+
+    /// The id of the run that accepted the update.
+    #[doc = example!(
+        "let accepted = handle.update(order::add, 250).start().await?;",
+        "let same = handle.run(accepted.run_id()).update_handle(order::add, accepted.id());"
+    )]
+    pub fn run_id(&self) -> &str {
+        &self.run.run_id
+    }
+
+    /// Waits for the result. It remains available for as long as the run is retained.
+    #[doc = example!("let total = handle.update(order::add, 250).start().await?.result().await?;")]
+    pub async fn result(&self) -> Result<T, UpdateError>
+    where
+        T: DeserializeOwned,
+    {
+        let mut result = self.result.clone();
+        while result.is_none() {
+            let request = PollWorkflowExecutionUpdateRequest {
+                namespace: self.client.namespace().to_owned(),
+                update_ref: Some(UpdateRef {
+                    workflow_execution: Some(self.run.clone()),
+                    update_id: self.id.clone(),
+                }),
+                identity: self.client.pool.identity.clone(),
+                wait_policy: wait_for(Stage::Completed),
+            };
+            let response =
+                rpc!(self.client.pool, Plan::long_poll(), poll_workflow_execution_update, request)?;
+            result = response.outcome.map(result_of).transpose()?;
+        }
+        Ok(codec::decode_one(result.as_ref()).map_err(ClientError::from)?)
+    }
+}
+
+fn result_of(outcome: Outcome) -> Result<Payloads, UpdateError> {
+    match outcome.value {
+        Some(outcome::Value::Failure(failure)) => {
+            let failure = failure::remote(&failure);
+            Err(UpdateError::Failed(
+                Error::restore(&failure, None).unwrap_or_else(|| Error::new(failure.message)),
+            ))
+        }
+        Some(outcome::Value::Success(value)) => Ok(value),
+        None => Ok(Payloads::default()),
     }
 }
 

@@ -43,8 +43,9 @@ const TASK_TIMEOUT_DEFAULT: Duration = Duration::from_secs(10);
 const UNREAD_PREFIX: &str = "everlog-unread/";
 /// Header field that carries a cancellation request over continue-as-new.
 const CANCELLED_FIELD: &str = "everlog-unread/cancellation";
-/// The queries that every workflow answers.
+/// The query that returns the published state.
 pub(crate) const STATE_QUERY: &str = "state";
+/// The query that lists what the workflow waits for.
 const STACK_QUERY: &str = "__stack_trace";
 /// The Web UI uses this query to list signal, query and update names.
 const METADATA_QUERY: &str = "__temporal_workflow_metadata";
@@ -88,6 +89,8 @@ pub(crate) struct Run {
     updates: Vec<Update>,
     /// Requests of admitted updates, by update id. Their accepted events do not repeat the request.
     admitted: BTreeMap<String, Request>,
+    /// The current step has updates that a reset reapplies. Nobody would send them again, so the run stays open for them.
+    reapplying: bool,
     /// Rejection messages for updates.
     rejections: Vec<Message>,
     /// Whether the last task delivered no events.
@@ -159,6 +162,7 @@ impl Run {
             before_poll: None,
             updates: Vec::new(),
             admitted: BTreeMap::new(),
+            reapplying: false,
             rejections: Vec::new(),
             had_no_events: false,
             rewind: rewind::Rewind::Impossible,
@@ -290,20 +294,16 @@ impl Run {
         if name == METADATA_QUERY {
             return self.metadata().map_err(|error| error.to_string());
         }
-        let published = self.state.published();
         if let Some(handler) = self.state.query_handler(name) {
-            return catch_unwind(AssertUnwindSafe(|| handler(args, published.as_ref()))).unwrap_or_else(
-                |panic| Err(format!("the query panicked: {}", failure::panic_message(&*panic))),
-            );
+            return catch_unwind(AssertUnwindSafe(|| handler(args).map_err(|error| error.to_string())))
+                .unwrap_or_else(|panic| {
+                    Err(format!("the query panicked: {}", failure::panic_message(&*panic)))
+                });
         }
         if name == STATE_QUERY {
-            return match published {
-                Some(payload) => Ok(Payloads { payloads: vec![payload], ..Default::default() }),
-                None => Err("the workflow has not published its state (yet)".into()),
-            };
+            return Err("the workflow has not published its state (yet)".into());
         }
-        let mut known = self.state.query_names();
-        known.push(STATE_QUERY.into());
+        let known = self.state.query_names();
         Err(format!("unknown query {name:?}; known queries: {}", known.join(", ")))
     }
 
@@ -312,7 +312,7 @@ impl Run {
         let named =
             |names: Vec<String>| names.into_iter().map(|name| json!({ "name": name })).collect::<Vec<_>>();
         let mut queries = self.state.query_names();
-        queries.extend([STATE_QUERY.into(), STACK_QUERY.into()]);
+        queries.push(STACK_QUERY.into());
         let (signals, updates) = self.state.message_names();
         let definition = json!({
             "type": self.definition.name,
@@ -331,6 +331,7 @@ impl Run {
         self.inherited_cancel &= self.last_started_id == 0;
         self.last_started_id = opening.started_event_id;
         self.last_event_id = opening.started_event_id;
+        self.reapplying = opening.events.iter().any(|event| Update::from_admission(event).is_some());
         for event in &opening.events {
             let concerns_code = self.apply(event)?;
             if concerns_code && !self.closed {
@@ -347,6 +348,9 @@ impl Run {
                 updates.retain(|update| sent.iter().all(|other| other.id != update.id));
                 updates.into_iter().chain(sent).try_for_each(|update| self.update(update))?;
             }
+        }
+        if std::mem::take(&mut self.reapplying) && !self.closed {
+            self.poll()?;
         }
         for marker in closing.iter().flat_map(|closing| &closing.commands) {
             self.apply_local_marker(marker)?;
@@ -442,20 +446,19 @@ impl Run {
         if self.closed {
             return Ok(());
         }
-        update.request = update.request.or_else(|| self.admitted.remove(&update.id));
+        let reapplied = self.admitted.remove(&update.id);
+        let has_sender = reapplied.is_none();
+        update.request = update.request.or(reapplied);
         let (name, input) = update.input();
-        let checked = self.state.update_validator(&name).and_then(|check| {
-            catch_unwind(AssertUnwindSafe(|| check(&input))).unwrap_or_else(|panic| {
-                Err(format!("the update validator panicked: {}", failure::panic_message(&*panic)))
-            })
-        });
-        match checked {
-            Ok(()) => self.accept(update),
-            Err(reason) => {
-                self.rejections.push(update.rejected(&reason));
-                Ok(())
-            }
-        }
+        let failure = if has_sender && self.state.defers_update(&name) {
+            failure::deferred()
+        } else if let Err(reason) = self.state.validate_update(&name, &input) {
+            failure::rejected(reason)
+        } else {
+            return self.accept(update);
+        };
+        self.rejections.push(update.rejected(failure));
+        Ok(())
     }
 
     /// Replays an update that the history records as accepted.
@@ -511,7 +514,16 @@ impl Run {
     }
 
     fn poll_until_idle(&mut self) -> Result<(), TaskError> {
+        self.state.invalidate_conditions();
         for _ in 0..SELF_WAKES_MAX {
+            if self.outcome.is_some() || self.state.has_next_run() {
+                if self.state.has_detached() || (self.reapplying && self.outcome.is_none()) {
+                    self.state.emit_cancels();
+                    self.state.fail_orphaned_updates();
+                    return Ok(());
+                }
+                self.finish()?;
+            }
             let Some(future) = &mut self.future else { return Ok(()) };
             self.before_poll.iter().for_each(|hook| hook());
             self.wakes.take_woken();
@@ -523,45 +535,60 @@ impl Run {
                 return Err(TaskError::Divergence(divergence));
             }
             if let Poll::Ready(result) = polled {
-                self.state.emit_final_cancels();
                 self.outcome = Some(Outcome::Returned(result));
-                self.shut_down();
-                return Ok(());
+                self.state.take_next_run();
+                continue;
             }
-            if let Some(next) = self.state.take_next_run() {
-                if self.state.can_carry_unread() {
-                    self.state.emit_final_cancels();
-                    self.outcome = Some(Outcome::NextRun(next));
-                    self.shut_down();
-                    return Ok(());
-                }
-                self.restart(next)?;
+            if self.state.has_next_run() {
                 continue;
             }
             self.state.emit_cancels();
+            self.state.fail_orphaned_updates();
             if self.wakes.take_woken() {
+                self.state.invalidate_conditions();
                 continue;
             }
-            if !self.state.is_waiting() {
-                return Err(TaskError::ForeignAwait { after: self.state.last_call() });
+            self.state.wake_conditions();
+            if !self.wakes.take_woken() {
+                return self.check_waits();
             }
-            return Ok(());
         }
         Err(TaskError::Spinning(SELF_WAKES_MAX))
     }
 
-    /// Restarts the workflow function within this run, in place of continue-as-new, because too many signals are unread
-    /// to carry over.
-    fn restart(&mut self, next: ContinueAsNew) -> Result<(), TaskError> {
-        if next.workflow != self.definition.name {
-            return Err(TaskError::Backlog(next.workflow));
+    /// Fails if no event can resume the idle workflow.
+    fn check_waits(&self) -> Result<(), TaskError> {
+        if self.state.is_waiting() {
+            return Ok(());
         }
-        if !self.state.is_replaying() {
-            let workflow = &self.state.info.workflow_id;
-            tracing::warn!(workflow, "too many unread signals to continue as new; restarting in this run");
+        if !self.state.has_conditions() {
+            return Err(TaskError::ForeignAwait { after: self.state.last_call() });
         }
-        self.drop_future();
-        self.begin(Some(&next.input))
+        self.state.update_in_progress().map_or(Ok(()), |name| Err(TaskError::Unanswered(name)))
+    }
+
+    /// Closes the run after the workflow has returned or has asked to continue as new. If the next run could not receive
+    /// all waiting messages, calls the workflow function again in this run instead.
+    fn finish(&mut self) -> Result<(), TaskError> {
+        if let Some(mut next) = self.state.take_next_run() {
+            let can_carry = self.state.can_carry_unread();
+            // A cancelled workflow would not receive its updates.
+            let has_updates = self.state.has_queued_updates() && !self.state.is_cancelled();
+            if next.workflow == self.definition.name && (has_updates || !can_carry) {
+                let input = std::mem::take(&mut next.input);
+                self.drop_future();
+                self.state.restart(next);
+                return self.begin(Some(&input));
+            }
+            if !can_carry {
+                return Err(TaskError::Backlog(next.workflow));
+            }
+            self.outcome = Some(Outcome::NextRun(next));
+        }
+        self.state.emit_final_cancels();
+        self.shut_down();
+        self.state.fail_orphaned_updates();
+        Ok(())
     }
 
     /// Creates the workflow's future. Decoding the input runs user code, which may panic.
@@ -575,7 +602,8 @@ impl Run {
 
     /// Finishes the step and records the commands that the history must match.
     fn issue(&mut self) {
-        if matches!(self.outcome, Some(Outcome::Returned(_)))
+        let outcome = self.outcome.take_if(|_| self.closed);
+        if matches!(outcome, Some(Outcome::Returned(_)))
             && !self.state.is_replaying()
             && let unread @ 1.. = self.state.take_unread().len()
         {
@@ -585,7 +613,7 @@ impl Run {
                 "workflow closed with unread signals"
             );
         }
-        match self.outcome.take() {
+        match outcome {
             Some(Outcome::Returned(Ok(result))) => self.state.push(Command::Complete(result)),
             Some(Outcome::Returned(Err(failed))) if failed.cancelled && self.state.is_cancelled() => {
                 self.state.push(Command::CancelWorkflow);

@@ -2,10 +2,13 @@
 //!
 //! Workflow code accesses it through `Cx` and its futures; the engine changes it when it applies an event. It is
 //! confined to one thread and needs no lock: each side borrows it for one short operation, and never while user code
-//! runs. `code` has the operations of workflow code, `engine` those of the engine.
+//! runs. `code` has the operations of workflow code, `engine` those of the engine, and `updates` both for updates.
 
 mod code;
 mod engine;
+mod updates;
+
+pub(crate) use updates::Validator;
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -17,10 +20,12 @@ use everlog_proto::api::common::v1::{Header, Payload, Payloads};
 use everlog_proto::api::failure::v1::Failure;
 use prost::Message as _;
 
+use self::updates::Updates;
 use super::check::Divergence;
 use super::command::{CallSite, Command, ContinueAsNew};
 use super::seq::{Counters, Seq};
 use crate::activity::ActivityOptions;
+use crate::codec::CodecError;
 use crate::error::RemoteError;
 use crate::random::Random;
 use crate::workflow::Info;
@@ -30,16 +35,17 @@ const CARRIED_BYTES_MAX: usize = 2 << 20;
 /// Allowance for the header key of a carried signal.
 const MESSAGE_OVERHEAD_BYTES: usize = 64;
 
-/// An update validator. The error is the reason for rejection.
-pub(crate) type UpdateValidator = Rc<dyn Fn(&Payloads) -> Result<(), String>>;
-
 /// A handler of a query.
-pub(crate) type QueryHandler = Rc<dyn Fn(Option<&Payloads>, Option<&Payload>) -> Result<Payloads, String>>;
+pub(crate) type QueryHandler = Rc<dyn Fn(Option<&Payloads>) -> Result<Payloads, CodecError>>;
 
 pub(crate) struct RunState {
     pub(crate) info: Info,
     /// Depth of shielded scopes that are being polled.
     pub(crate) shields: Cell<u32>,
+    /// A logical clock; see [`RunState::tick`].
+    clock: Cell<u64>,
+    /// The logical time of the last change to any `State`.
+    pub(crate) state_changed: Cell<u64>,
     inner: RefCell<Inner>,
 }
 
@@ -53,7 +59,6 @@ struct Inner {
     history_size_bytes: i64,
     suggest_continue_as_new: bool,
     counters: Counters,
-    next_wait: u64,
     /// Commands of the current step, in the order in which their futures were built.
     commands: Vec<Command>,
     /// Futures dropped or cancelled during the current poll. Their cancel commands precede the next command.
@@ -65,6 +70,15 @@ struct Inner {
     /// Signals of the current step whose events are not applied yet, with their event ids, by name.
     upcoming: BTreeMap<String, VecDeque<(i64, Payloads)>>,
     updates: BTreeMap<String, Updates>,
+    /// The number of reasons to defer new updates.
+    drains: u64,
+    /// The time at which draining began, or an update was last answered.
+    drain_progressed: SystemTime,
+    /// The detached calls that keep the run open.
+    detached: BTreeMap<Seq, Until>,
+    conditions: BTreeMap<u64, (CallSite, Waker)>,
+    /// Workflow code has run since the conditions were last evaluated.
+    conditions_stale: bool,
     /// Total size of the unread signals.
     unread_bytes: usize,
     cancel_waits: BTreeMap<u64, Waker>,
@@ -74,7 +88,6 @@ struct Inner {
     next_run: Option<ContinueAsNew>,
     /// The attributes that the next run inherits by default.
     inherited: ContinueAsNew,
-    published: Option<Payload>,
     queries: BTreeMap<String, QueryHandler>,
     random: Random,
     /// Generates default child workflow ids. Separate from `random`, so that starting a child does not shift its
@@ -106,6 +119,9 @@ struct Slot {
 
 #[derive(Debug)]
 enum Phase {
+    /// Created after the workflow was cancelled. It starts only if it is awaited in a shielded scope, or detached.
+    Withheld(Box<Command>),
+    LocalWithheld(Box<LocalTask>),
     /// The command is buffered in the current step and can still be withdrawn.
     Queued,
     /// The command was sent to the server. Cancelling an activity needs its scheduled event id.
@@ -226,11 +242,12 @@ impl<T> Channel<T> {
     }
 }
 
-/// The updates of one name.
-struct Updates {
-    check: UpdateValidator,
-    /// Update ids and arguments.
-    channel: Channel<(String, Payloads)>,
+/// The point up to which a detached call keeps its run open.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Until {
+    /// For a child workflow with a parent close policy.
+    Started,
+    Finished,
 }
 
 /// A future's handle to its slot.
@@ -239,8 +256,6 @@ pub(crate) struct Ticket {
     pub(crate) seq: Seq,
     /// Created in a shielded scope, so workflow cancellation does not affect it.
     pub(crate) shielded: bool,
-    /// Created after cancellation and outside a shielded scope, so no command was produced.
-    pub(crate) rejected: bool,
 }
 
 /// The recorded result of a side effect, or the instruction to compute it.
@@ -261,7 +276,6 @@ impl RunState {
             history_size_bytes: 0,
             suggest_continue_as_new: false,
             counters: Counters::default(),
-            next_wait: 1,
             commands: Vec::new(),
             pending_cancels: BTreeSet::new(),
             slots: BTreeMap::new(),
@@ -269,26 +283,43 @@ impl RunState {
             channels: BTreeMap::new(),
             upcoming: BTreeMap::new(),
             updates: BTreeMap::new(),
+            drains: 0,
+            drain_progressed: UNIX_EPOCH,
+            detached: BTreeMap::new(),
+            conditions: BTreeMap::new(),
+            conditions_stale: false,
             unread_bytes: 0,
             cancel_waits: BTreeMap::new(),
             patches: BTreeMap::new(),
             ahead: LookAhead::default(),
             divergence: None,
             next_run: None,
-            inherited,
-            published: None,
+            inherited: ContinueAsNew { queue: info.task_queue.clone(), ..inherited },
             queries: BTreeMap::new(),
             random,
             child_ids,
             last_call: LastCall::new("none", None),
         };
-        Rc::new(Self { info, shields: Cell::new(0), inner: RefCell::new(inner) })
+        Rc::new(Self {
+            info,
+            shields: Cell::new(0),
+            clock: Cell::new(0),
+            state_changed: Cell::new(0),
+            inner: RefCell::new(inner),
+        })
+    }
+
+    /// Reports a problem that does not fail the workflow task.
+    pub(crate) fn warn(&self, problem: &str) {
+        let workflow = &self.info.workflow_id;
+        tracing::warn!(workflow, "{problem}");
+        crate::print_if_no_subscriber(&format!("workflow {workflow:?}: {problem}"));
     }
 }
 
 impl Inner {
     fn take_message(&mut self, name: &str) -> Option<Payloads> {
-        let input = self.channels.get_mut(name)?.queue.pop_front()?;
+        let input = self.channels.get_mut(name).filter(|_| self.next_run.is_none())?.queue.pop_front()?;
         self.unread_bytes -= carried_size(&input);
         Some(input)
     }
@@ -301,6 +332,16 @@ impl Inner {
 
     fn add_slot(&mut self, seq: Seq, what: String, phase: Phase) {
         self.slots.insert(seq, Slot { what, phase, abandoned: false, stopping: false, waker: None });
+    }
+
+    /// Starts a future if it is withheld.
+    fn release(&mut self, seq: Seq) {
+        let Some(slot) = self.slots.get_mut(&seq) else { return };
+        match std::mem::replace(&mut slot.phase, Phase::Queued) {
+            Phase::Withheld(command) => self.push(*command),
+            Phase::LocalWithheld(task) => slot.phase = Phase::LocalWaiting(task),
+            other => slot.phase = other,
+        }
     }
 
     fn abandon(&mut self, seq: Seq) {
@@ -317,7 +358,11 @@ impl Inner {
                     self.pending_cancels.insert(seq);
                 }
             }
-            Phase::LocalWaiting(_) | Phase::LocalRunning(_) | Phase::Done(_) => {
+            Phase::Withheld(_)
+            | Phase::LocalWithheld(_)
+            | Phase::LocalWaiting(_)
+            | Phase::LocalRunning(_)
+            | Phase::Done(_) => {
                 self.slots.remove(&seq);
             }
         }

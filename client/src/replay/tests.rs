@@ -4,7 +4,9 @@
 //! fresh run, with different hash seeds, and requires the same commands. Every scenario therefore also tests
 //! determinism.
 
+mod cleanup;
 mod divergence;
 mod guards;
 mod scenarios;
 mod sim;
+mod updates;

@@ -13,8 +13,6 @@ use everlog_proto::api::protocol::v1::message::SequencingId;
 use everlog_proto::api::update::v1::{Acceptance, Meta, Outcome, Rejection, Request, Response, outcome};
 use prost::Name;
 
-use crate::failure;
-
 /// An update request.
 #[derive(Debug, Clone)]
 pub(crate) struct Update {
@@ -75,12 +73,12 @@ impl Update {
     }
 
     /// The rejection message. Rejections are not recorded in the history.
-    pub(super) fn rejected(self, reason: &str) -> Message {
+    pub(super) fn rejected(self, failure: Failure) -> Message {
         let rejection = Rejection {
             rejected_request_message_id: self.message_id,
             rejected_request_sequencing_event_id: self.event_id,
             rejected_request: self.request,
-            failure: Some(failure::plain(reason, "Rejected", false)),
+            failure: Some(failure),
         };
         message(self.id, "reject", &rejection)
     }

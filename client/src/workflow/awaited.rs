@@ -13,7 +13,7 @@ use crate::codec::{self, CodecError};
 use crate::error::{AppError, CallError, RemoteError};
 use crate::failure;
 use crate::replay::command::Command;
-use crate::replay::state::{Resolution, RunState, Ticket};
+use crate::replay::state::{Resolution, RunState, Ticket, Until};
 
 /// A durable future with a typed result. Dropping it unfinished cancels it.
 pub(super) struct Awaited<Out, E> {
@@ -36,10 +36,11 @@ impl<Out, E> Awaited<Out, E> {
         }
     }
 
-    pub(super) fn detach(mut self) {
+    pub(super) fn detach(mut self, until: Until) {
         self.is_done = true;
-        if let Ok(ticket) = self.ticket {
-            self.state.detach(ticket);
+        match &self.ticket {
+            Ok(ticket) => self.state.detach(*ticket, until),
+            Err(error) => panic!("cannot detach a call: {error}"),
         }
     }
 }
@@ -85,6 +86,6 @@ fn outcome<Out: DeserializeOwned, E: AppError>(resolution: Resolution) -> Result
     }
 }
 
-fn codec_error(error: &CodecError) -> RemoteError {
+pub(super) fn codec_error(error: &CodecError) -> RemoteError {
     RemoteError { kind: "Codec".into(), message: error.to_string(), retryable: false, cause: None }
 }

@@ -16,6 +16,7 @@ use crate::error::{AppError, CallError, Error};
 use crate::priority::{set_fairness, set_priority};
 use crate::replay::command::{CallSite, Command, ScheduleActivity};
 use crate::replay::seq::Series;
+use crate::replay::state::Until;
 use crate::retry::Retry;
 
 /// A scheduled activity. Dropping it unfinished requests cancellation of the activity.
@@ -110,10 +111,13 @@ impl<Out, E> Call<Out, E> {
         self.configure(|options| options.wait_cancelled = true)
     }
 
-    /// Keeps the activity running without awaiting its result, at most until the workflow closes.
+    /// Runs the activity without awaiting its result, even after a cancellation. A failure is logged.
+    ///
+    /// The run stays open until the activity has finished, unless the workflow is cancelled in the meantime. For an
+    /// activity that should end with the workflow, keep its call in a variable instead.
     #[doc = example!("cx.call(charge, 500).detach();")]
     pub fn detach(self) {
-        self.0.detach();
+        self.0.detach(Until::Finished);
     }
 
     fn configure(self, change: impl FnOnce(&mut ActivityOptions)) -> Self {

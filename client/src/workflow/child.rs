@@ -12,13 +12,14 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::Cx;
-use super::awaited::Awaited;
+use super::awaited::{Awaited, codec_error};
 use crate::client::ReusePolicy;
 use crate::codec::{self, CodecError};
 use crate::error::{AppError, CallError, Error};
 use crate::priority::{set_fairness, set_priority};
 use crate::replay::command::{CallSite, Command, StartChild, to_queue};
 use crate::replay::seq::Series;
+use crate::replay::state::Until;
 use crate::retry::Retry;
 use crate::time::to_wire;
 
@@ -46,9 +47,7 @@ pub enum ParentClosePolicy {
 /// #[workflow]
 /// async fn order(cx: &Cx, parcels: u32) -> Result<u32> {
 ///     let shipped = cx.join_all((0..parcels).map(|n| cx.child(ship, n).id(format!("ship-{n}")))).await;
-///     let mut audit = cx.child(audit, parcels).on_close(ParentClosePolicy::Abandon);
-///     audit.started().await?;
-///     audit.detach();
+///     cx.child(audit, parcels).on_close(ParentClosePolicy::Abandon).detach();
 ///     Ok(shipped.into_iter().filter(|parcel| parcel.is_ok()).count() as u32)
 /// }
 /// ```
@@ -57,7 +56,11 @@ pub enum ParentClosePolicy {
 /// [`CallError::Other`] with the kind `AlreadyStarted` if a workflow with this id is running, or `Terminated` if the
 /// child was terminated.
 #[must_use = "a child that is dropped is cancelled; `.await` it, or `.detach()` it"]
-pub struct Child<Out, E = Error>(Awaited<Out, E>);
+pub struct Child<Out, E = Error> {
+    awaited: Awaited<Out, E>,
+    /// The point up to which the child keeps this run open if it is detached.
+    until: Until,
+}
 
 impl<Out, E> Child<Out, E> {
     pub(super) fn start(cx: &Cx, name: &str, input: Result<Payloads, CodecError>, at: CallSite) -> Self {
@@ -76,7 +79,7 @@ impl<Out, E> Child<Out, E> {
                 Command::StartChild(Box::new(StartChild { seq, attributes, summary: None, at }))
             })
         };
-        Self(Awaited::new(cx, input.map(start)))
+        Self { awaited: Awaited::new(cx, input.map(start)), until: Until::Finished }
     }
 
     /// Sets the workflow id. Defaults to a deterministic random UUID.
@@ -99,7 +102,7 @@ impl<Out, E> Child<Out, E> {
             ParentClosePolicy::Cancel => WirePolicy::RequestCancel,
             ParentClosePolicy::Abandon => WirePolicy::Abandon,
         };
-        self.with(|child| child.parent_close_policy = policy as i32)
+        Self { until: Until::Started, ..self }.with(|child| child.parent_close_policy = policy as i32)
     }
 
     /// Sets the execution timeout, which spans all runs, including retries and continue-as-new.
@@ -135,7 +138,7 @@ impl<Out, E> Child<Out, E> {
     /// Sets a cron schedule, such as `"0 9 * * MON-FRI"`. A cron child never returns a result.
     #[doc = example!(r#"cx.child(order, 500).cron("@hourly").detach();"#)]
     pub fn cron(self, times: impl Into<String>) -> Self {
-        self.with(|child| child.cron_schedule = times.into())
+        Self { until: Until::Started, ..self }.with(|child| child.cron_schedule = times.into())
     }
 
     /// Sets the priority of the child's tasks and activities. Lower numbers are dispatched first. Defaults to the
@@ -177,7 +180,7 @@ impl<Out, E> Child<Out, E> {
     /// Sets a one-line summary, shown in the Web UI.
     #[doc = example!(r#"cx.child(order, 500).summary("Tea for Ada").await?;"#)]
     pub fn summary(self, text: impl Into<String>) -> Self {
-        self.0.configure(|command| {
+        self.awaited.configure(|command| {
             if let Command::StartChild(start) = command {
                 start.summary = Some(text.into());
             }
@@ -192,26 +195,23 @@ impl<Out, E> Child<Out, E> {
     #[doc = example!(
         r#"let mut child = cx.child(order, 500).id("order-7");"#,
         "child.started().await?;",
-        r#"cx.workflow("order-7").send("hurry").await?;"#,
+        r#"cx.workflow("order-7").signal(order::discount, 10).await?;"#,
         "let paid = child.await?;"
     )]
     pub async fn started(&mut self) -> Result<(), CallError<Error>> {
-        let Ok(ticket) = self.0.ticket else { return Ok(()) };
-        poll_fn(|context| self.0.state.poll_started(ticket, context.waker())).await
+        let ticket = *self.awaited.ticket.as_ref().map_err(|error| CallError::Other(codec_error(error)))?;
+        poll_fn(|context| self.awaited.state.poll_started(ticket, context.waker())).await
     }
 
-    /// Keeps the child running without awaiting its result. [`Child::on_close`] applies when this workflow closes.
-    #[doc = example!(
-        "let mut child = cx.child(order, 500).on_close(ParentClosePolicy::Abandon);",
-        "child.started().await?;",
-        "child.detach();"
-    )]
+    /// Runs the child without awaiting its result; see [`Call::detach`](super::Call::detach). This run stays open until
+    /// the child has closed or, with [`Child::on_close`] or [`Child::cron`], until it has started.
+    #[doc = example!("cx.child(order, 500).on_close(ParentClosePolicy::Abandon).detach();")]
     pub fn detach(self) {
-        self.0.detach();
+        self.awaited.detach(self.until);
     }
 
     fn with(self, change: impl FnOnce(&mut StartChildWorkflowExecutionCommandAttributes)) -> Self {
-        self.0.configure(|command| {
+        self.awaited.configure(|command| {
             if let Command::StartChild(start) = command {
                 change(&mut start.attributes);
             }
@@ -224,7 +224,7 @@ impl<Out: DeserializeOwned, E: AppError> Future for Child<Out, E> {
     type Output = Result<Out, CallError<E>>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        Pin::new(&mut self.0).poll(context)
+        Pin::new(&mut self.awaited).poll(context)
     }
 }
 

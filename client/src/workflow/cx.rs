@@ -5,17 +5,19 @@ use std::panic::Location;
 use std::rc::Rc;
 use std::time::{Duration, SystemTime};
 
-use everlog_proto::api::common::v1::{Payload, Payloads};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use super::message::Parameter as _;
 use super::{
-    Call, Child, Each, External, INBOX_SIGNAL, Inbox, Info, JoinAll, Local, NextRun, Operation, SelectAll,
-    Shielded, Sleep, Timeout, Updates, WaitCancelled, Workflow,
+    Call, Child, Each, External, INBOX_SIGNAL, Info, JoinAll, Local, NextRun, Operation, SelectAll, Shielded,
+    Signals, Sleep, State, Timeout, Untyped, Updates, WaitCancelled, WaitUntil, Workflow,
 };
 use crate::activity::{Activity, ActivityOptions};
 use crate::codec::{self, Argument};
-use crate::replay::state::{QueryHandler, Recorded, RunState};
+use crate::error::Cancelled;
+use crate::replay::run::STATE_QUERY;
+use crate::replay::state::{Recorded, RunState};
 
 /// History length at which [`Cx::continue_as_new_if_long`] continues as new even without the server's suggestion.
 const HISTORY_EVENTS_LONG: i64 = 4_096;
@@ -106,13 +108,7 @@ impl Cx {
     }
 
     /// A handle for signalling or cancelling an external workflow.
-    ///
-    /// ```
-    /// # use everlog_client::prelude::*;
-    /// # #[workflow] async fn stop(cx: &Cx) -> Result<()> {
-    /// cx.workflow("subscription-42").send("stop").await?;
-    /// # Ok(()) }
-    /// ```
+    #[doc = example!(r#"cx.workflow("order-7").signal(order::discount, 10).await?;"#)]
     pub fn workflow(&self, id: impl Into<String>) -> External<'_> {
         External::new(self, id.into())
     }
@@ -176,65 +172,67 @@ impl Cx {
         self.sleep(until.duration_since(self.now()).unwrap_or_default())
     }
 
-    /// The default signal channel, which receives what clients send with `handle.send(..)`.
-    #[doc = example!("let message: String = cx.inbox().recv().await?;")]
-    pub fn inbox<M: DeserializeOwned>(&self) -> Inbox<M> {
-        self.signal(INBOX_SIGNAL)
+    /// A receiver of the signal `inbox`, which clients send with `handle.send(..)`.
+    ///
+    /// Written as `cx.inbox::<M>()` in the workflow function itself, it [declares](super::message) the signal, as the
+    /// parameter `inbox: Signals<M>` would.
+    #[doc = example!("let message = cx.inbox::<String>().recv().await?;")]
+    pub fn inbox<M: DeserializeOwned>(&self) -> Signals<M> {
+        self.signals(INBOX_SIGNAL)
     }
 
-    /// The channel of the signals named `name`, including those that arrived before this call.
-    #[doc = example!(r#"let percent: u32 = cx.signal("discount").recv().await?;"#)]
-    pub fn signal<M: DeserializeOwned>(&self, name: &str) -> Inbox<M> {
-        Inbox::new(self, name)
+    /// A receiver of signals that are not [declared](super::message), including those that arrived before this call.
+    /// Only untyped calls can send them.
+    #[doc = example!(r#"let percent: u32 = cx.signals(&format!("vote-{token}")).recv().await?;"#)]
+    pub fn signals<M: DeserializeOwned>(&self, name: &str) -> Signals<M> {
+        Signals::open(self, name)
     }
 
-    /// The channel of the updates named `name`, which clients send with `handle.update(..)`.
+    /// A receiver of updates that are not [declared](super::message). Only untyped calls can send them, and only while
+    /// a receiver exists. All receivers of a name share its queue and its validators.
     #[doc = example!(
-        r#"let (cents, reply) = cx.updates::<u64>("add").recv().await?;"#,
+        r#"let (cents, reply) = cx.updates::<u64>(&format!("bid-{token}")).recv().await?;"#,
         "reply.send(cents + 500);"
     )]
-    pub fn updates<M: DeserializeOwned + 'static>(&self, name: &str) -> Updates<M> {
-        Updates::new(self, name)
+    pub fn updates<In: DeserializeOwned + 'static>(&self, name: &str) -> Updates<In, Untyped> {
+        Updates::open(self, name)
     }
 
-    /// Publishes the workflow's state for queries. It is the result of the built-in query `state`, and the first
-    /// argument of every [`Cx::on_query`] handler.
+    /// Sets the result of the untyped query `state`, for the CLI, the Web UI and `handle.state()`. A [`State`]
+    /// parameter is the typed alternative.
     ///
     /// # Panics
     /// If the value cannot be serialized as JSON. The workflow task then fails until the code is fixed.
     #[doc = example!(r#"cx.publish(&["ordered", "paid"]);"#)]
     pub fn publish<S: Serialize + ?Sized>(&self, state: &S) {
-        match codec::encode(state) {
-            Ok(payload) => self.state.publish(payload),
-            Err(error) => panic!("cx.publish: {error}"),
+        let state = codec::encode_one(state).unwrap_or_else(|error| panic!("cx.publish: {error}"));
+        self.state.add_query(STATE_QUERY.to_owned(), Rc::new(move |_| Ok(state.clone())));
+    }
+
+    /// Creates a variable that concurrent branches, validators and queries share.
+    #[doc = example!("let items = cx.state(Vec::new());", r#"items.modify(|items| items.push("tea"));"#)]
+    pub fn state<T>(&self, value: T) -> State<T> {
+        State::new(self, value)
+    }
+
+    /// Waits until `condition` holds. It is evaluated at once, and again whenever other code of the workflow has run.
+    /// The passing of time alone does not evaluate it; use [`Cx::timeout`] for a deadline.
+    #[doc = example!("cx.wait_until(|| total.get() >= 500).await?;")]
+    #[track_caller]
+    pub fn wait_until<F: Fn() -> bool>(&self, condition: F) -> WaitUntil<F> {
+        WaitUntil::new(self, condition)
+    }
+
+    /// Waits until every update that the workflow has received is answered, for example by [`Updates::serve`]. New
+    /// updates are held back meanwhile, so that steady senders do not prolong the wait.
+    #[doc = example!("cx.all_handlers_finished().await?;")]
+    #[track_caller]
+    pub fn all_handlers_finished(&self) -> impl Future<Output = Result<(), Cancelled>> {
+        let finished = self.wait_until(|| self.state.update_in_progress().is_none());
+        async {
+            let _drain = self.state.drain();
+            finished.await
         }
-    }
-
-    /// Registers a handler for the query `name`. It receives the last published state.
-    #[doc = example!(r#"cx.on_query("total", |prices: &Vec<u64>| prices.iter().sum::<u64>());"#)]
-    pub fn on_query<S, Out>(&self, name: &str, answer: impl Fn(&S) -> Out + 'static)
-    where
-        S: DeserializeOwned,
-        Out: Serialize,
-    {
-        self.on_query_with(name, move |state: &S, (): ()| answer(state));
-    }
-
-    /// Registers a handler for the query `name`. It receives the last published state and the query's argument.
-    #[doc = example!(r#"cx.on_query_with("price", |prices: &Vec<u64>, at: usize| prices.get(at).copied());"#)]
-    pub fn on_query_with<S, In, Out>(&self, name: &str, answer: impl Fn(&S, In) -> Out + 'static)
-    where
-        S: DeserializeOwned,
-        In: DeserializeOwned,
-        Out: Serialize,
-    {
-        let handler: QueryHandler = Rc::new(move |args: Option<&Payloads>, published: Option<&Payload>| {
-            let published = published.ok_or("the workflow has not published its state (yet)")?;
-            let state = codec::decode(published).map_err(|error| error.to_string())?;
-            let args = codec::decode_one(args).map_err(|error| error.to_string())?;
-            codec::encode_one(&answer(&state, args)).map_err(|error| error.to_string())
-        });
-        self.state.add_query(name.to_owned(), handler);
     }
 
     /// Runs a side effect: computes a small value once and records it in the history. A replay returns the recorded
@@ -261,7 +259,10 @@ impl Cx {
     /// Unread signals and a cancellation request carry over. So do the memo, search attributes and retry policy, which
     /// [`NextRun`] can override.
     ///
-    /// If more than 2 MiB of signals are unread, the workflow function restarts within the current run instead.
+    /// The run first waits for [running update handlers](Cx::all_handlers_finished) and detached calls; new updates wait
+    /// for the next run. If accepted updates are still queued, or more than 2 MiB of signals are unread, the workflow
+    /// function starts again with the new input within the current run, and can receive them. That is impossible for a
+    /// different workflow type: its queued updates fail with the kind `Rejected`.
     ///
     /// ```
     /// # use everlog_client::prelude::*;
@@ -275,7 +276,8 @@ impl Cx {
     /// ```
     ///
     /// # Panics
-    /// If the input cannot be serialized as JSON. The workflow task then fails until the code is fixed.
+    /// If the input cannot be serialized as JSON, or if it may be outdated because a handler changed a [`State`] during
+    /// the wait. The workflow task then fails until the code is fixed.
     pub fn continue_as_new<W: Workflow>(
         &self,
         _: impl FnOnce() -> W,
@@ -305,7 +307,9 @@ impl Cx {
     }
 
     /// Whether the workflow should continue as new: the server suggests it, or the history has 4,096 events or more.
-    /// False while more than 2 MiB of signals are unread, because they could not carry over.
+    ///
+    /// False while accepted updates are unanswered, or more than 2 MiB of signals are unread. From then on, new updates
+    /// wait for the next run, unless the workflow is idle without them.
     #[doc = example!(
         "while !cx.is_history_long() {",
         "    cx.call(charge, 500).await?;",
@@ -313,7 +317,13 @@ impl Cx {
     )]
     pub fn is_history_long(&self) -> bool {
         let (events, _, suggested) = self.state.history();
-        (suggested || events >= HISTORY_EVENTS_LONG) && self.state.can_carry_unread()
+        if !suggested && events < HISTORY_EVENTS_LONG {
+            return false;
+        }
+        self.state.drain_until_closed();
+        self.state.can_carry_unread()
+            && !self.state.has_queued_updates()
+            && self.state.update_in_progress().is_none()
     }
 
     /// The length of the history, in events.
@@ -322,14 +332,15 @@ impl Cx {
         self.state.history().0.unsigned_abs()
     }
 
-    /// Runs `work` in a scope that workflow cancellation does not affect, for cleanup.
+    /// Runs `work` in a scope that workflow cancellation does not affect, for cleanup. It covers every future that is
+    /// awaited in it, wherever that was created.
     #[doc = example!(
         "if cx.sleep(MINUTE).await.is_err() {",
-        "    cx.shielded(async { cx.call(charge, 50).await }).await?;",
+        "    cx.shielded(cx.call(charge, 50)).await?;",
         "}"
     )]
-    pub fn shielded<F: Future>(&self, work: F) -> Shielded<F> {
-        Shielded::new(self, work)
+    pub fn shielded<F: IntoFuture>(&self, work: F) -> Shielded<F::IntoFuture> {
+        Shielded::new(self, work.into_future())
     }
 
     /// Waits until cancellation of the workflow is requested.

@@ -1,9 +1,8 @@
 //! Bounded concurrency over many items (a sliding window).
 
 use std::future::{Future, IntoFuture, poll_fn};
-use std::ops::ControlFlow;
 use std::pin::Pin;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 
 use super::join::Group;
 
@@ -31,11 +30,11 @@ where
         each
     }
 
-    /// Folds the values in item order, without collecting them. The first error stops the fold and cancels the futures
-    /// in flight.
+    /// Folds the values in item order, without collecting them. As soon as any item fails, no further item starts,
+    /// and those in flight are cancelled.
     ///
     /// # Errors
-    /// The first error in the order of the items.
+    /// The error that occurred first.
     #[doc = example!(
         "let charges = cx.each(1..=1_000, 100, |cents| cx.call(charge, cents));",
         "let paid = charges.try_fold(0, |sum, cents| sum + cents).await?;"
@@ -44,21 +43,11 @@ where
     where
         T: IntoFuture<Output = Result<V, E>>,
     {
-        let mut sum = Some(initial);
-        let ended = poll_fn(|context| {
-            self.poll_all(context, |_, output| match output {
-                Ok(value) => {
-                    sum = sum.take().map(|sum| add(sum, value));
-                    ControlFlow::Continue(())
-                }
-                Err(error) => ControlFlow::Break(error),
-            })
-        });
-        match (ended.await, sum) {
-            (ControlFlow::Continue(()), Some(sum)) => Ok(sum),
-            (ControlFlow::Break(error), _) => Err(error),
-            (ControlFlow::Continue(()), None) => unreachable!("the sum is put back after each value"),
+        let mut sum = initial;
+        while let Some(output) = poll_fn(|context| self.poll_next(context, Result::is_err)).await {
+            sum = add(sum, output?);
         }
+        Ok(sum)
     }
 
     /// Starts futures until the window is full. Returns whether it started any.
@@ -73,23 +62,23 @@ where
         self.running > before
     }
 
-    /// Passes each output to `take` in item order, until all are done.
-    fn poll_all<B>(
+    /// The next output in item order. A fatal output is returned at once, and must be the last.
+    fn poll_next(
         &mut self,
         context: &mut Context<'_>,
-        mut take: impl FnMut(&mut Vec<T::Output>, T::Output) -> ControlFlow<B>,
-    ) -> Poll<ControlFlow<B>> {
+        is_fatal: fn(&T::Output) -> bool,
+    ) -> Poll<Option<T::Output>> {
         loop {
-            self.running -= self.group.poll(context);
-            while let Some(output) = self.group.take_first() {
-                if let ControlFlow::Break(end) = take(&mut self.outputs, output) {
-                    return Poll::Ready(ControlFlow::Break(end));
-                }
+            match self.group.poll_until(context, is_fatal) {
+                Ok(finished) => self.running -= finished,
+                Err(fatal) => return Poll::Ready(Some(fatal)),
             }
-            if self.fill() {
-                continue;
+            if let Some(output) = self.group.take_first() {
+                return Poll::Ready(Some(output));
             }
-            return if self.running > 0 { Poll::Pending } else { Poll::Ready(ControlFlow::Continue(())) };
+            if !self.fill() {
+                return if self.running > 0 { Poll::Pending } else { Poll::Ready(None) };
+            }
         }
     }
 }
@@ -105,10 +94,9 @@ where
     type Output = Vec<T::Output>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        let polled = self.poll_all(context, |outputs, output| {
-            outputs.push(output);
-            ControlFlow::<()>::Continue(())
-        });
-        polled.map(|_| std::mem::take(&mut self.outputs))
+        while let Some(output) = ready!(self.poll_next(context, |_| false)) {
+            self.outputs.push(output);
+        }
+        Poll::Ready(std::mem::take(&mut self.outputs))
     }
 }

@@ -7,12 +7,14 @@ use std::task::{Context, Poll};
 
 use serde::Serialize;
 
+use super::Cx;
 use super::awaited::Awaited;
-use super::{Cx, INBOX_SIGNAL};
-use crate::codec;
+use super::message::SignalOf;
+use crate::codec::{self, Argument, CodecError, Payloads};
 use crate::error::{CallError, Error};
 use crate::replay::command::{Command, SignalExternal, Target};
 use crate::replay::seq::Series;
+use crate::replay::state::Until;
 
 /// A handle to another workflow in the same namespace.
 pub struct External<'a> {
@@ -35,17 +37,22 @@ impl<'a> External<'a> {
         self
     }
 
-    /// Signals the workflow's default inbox.
-    #[doc = example!(r#"cx.workflow("order-7").send("stop").await?;"#)]
+    /// Sends a signal that the other workflow [declares](super::message).
+    #[doc = example!(r#"cx.workflow("order-7").signal(order::discount, 10).await?;"#)]
     #[track_caller]
-    pub fn send(&self, message: impl Serialize) -> Sent {
-        self.signal(INBOX_SIGNAL, message)
+    pub fn signal<W, S: SignalOf<W>>(&self, signal: S, input: impl Argument<S::Input>) -> Sent {
+        self.signal_encoded(signal.name(), input.with(codec::encode_args))
     }
 
-    /// Sends a named signal.
-    #[doc = example!(r#"cx.workflow("order-7").signal("discount", 10).await?;"#)]
+    /// Sends a signal by its name, without checks at compile time.
+    #[doc = example!(r#"cx.workflow("order-7").signal_named("discount", 10).await?;"#)]
     #[track_caller]
-    pub fn signal(&self, name: &str, message: impl Serialize) -> Sent {
+    pub fn signal_named(&self, name: &str, input: impl Serialize) -> Sent {
+        self.signal_encoded(name, codec::encode_args(&input))
+    }
+
+    #[track_caller]
+    fn signal_encoded(&self, name: &str, input: Result<Payloads, CodecError>) -> Sent {
         let (at, target) = (Location::caller(), self.target.clone());
         let signal = |input| {
             self.cx.state.begin(
@@ -58,7 +65,7 @@ impl<'a> External<'a> {
                 },
             )
         };
-        Sent(Awaited::new(self.cx, codec::encode_one(&message).map(signal)))
+        Sent(Awaited::new(self.cx, input.map(signal)))
     }
 
     /// Requests cancellation of the workflow.
@@ -81,11 +88,10 @@ impl<'a> External<'a> {
 pub struct Sent(Awaited<(), Error>);
 
 impl Sent {
-    /// Sends it without awaiting delivery. The server may drop it if this workflow closes first, so await anything that
-    /// must arrive.
-    #[doc = example!(r#"cx.workflow("order-7").send("hurry").detach();"#)]
+    /// Sends it without awaiting delivery; see [`Call::detach`](super::Call::detach).
+    #[doc = example!(r#"cx.workflow("order-7").signal(order::discount, 10).detach();"#)]
     pub fn detach(self) {
-        self.0.detach();
+        self.0.detach(Until::Finished);
     }
 }
 

@@ -103,6 +103,16 @@ impl<F: Future> Group<F> {
 
     /// Polls the woken futures. Returns how many of them finished.
     pub(super) fn poll(&mut self, context: &mut Context<'_>) -> usize {
+        self.poll_until(context, |_| false).unwrap_or_default()
+    }
+
+    /// Polls the woken futures, but stops at the first output for which `is_fatal` holds, and returns it as the error.
+    /// The group must then be dropped.
+    pub(super) fn poll_until(
+        &mut self,
+        context: &mut Context<'_>,
+        is_fatal: fn(&F::Output) -> bool,
+    ) -> Result<usize, F::Output> {
         let woken = std::mem::take(&mut *self.woken.positions());
         let mut finished = 0;
         for position in woken {
@@ -111,8 +121,17 @@ impl<F: Future> Group<F> {
             let part = Part { position, woken: Arc::clone(&self.woken), whole: context.waker().clone() };
             let is_done = future.poll_done(&mut Context::from_waker(&Waker::from(Arc::new(part))));
             finished += usize::from(is_done);
+            if let MaybeDone::Done(output) = future
+                && let Some(fatal) = output.take_if(|output| is_fatal(output))
+            {
+                return Err(fatal);
+            }
         }
-        finished
+        Ok(finished)
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.futures.is_empty()
     }
 
     /// The result of the first future, if it has finished.

@@ -2,7 +2,6 @@
 
 use std::future::{Future, IntoFuture, pending};
 use std::pin::Pin;
-use std::rc::Rc;
 
 use everlog_proto::api::common::v1::Payload;
 use serde::Serialize;
@@ -10,7 +9,6 @@ use serde::Serialize;
 use super::{Cx, Never};
 use crate::codec;
 use crate::replay::command::ContinueAsNew;
-use crate::replay::state::RunState;
 use crate::retry::Retry;
 
 /// A builder for continue-as-new; `.await` closes the current run and starts the next.
@@ -21,13 +19,13 @@ use crate::retry::Retry;
 /// If a value cannot be serialized as JSON. The workflow task then fails until the code is fixed.
 #[must_use = "the next run starts when this is awaited"]
 pub struct NextRun {
-    state: Rc<RunState>,
+    cx: Cx,
     next: ContinueAsNew,
 }
 
 impl NextRun {
     pub(super) fn new(cx: &Cx, workflow: &str, input: codec::Payloads) -> Self {
-        Self { next: cx.state.next_run_of(workflow, input), state: Rc::clone(&cx.state) }
+        Self { next: cx.state.next_run_of(workflow, input), cx: cx.clone() }
     }
 
     /// Sets a field of the memo.
@@ -64,8 +62,19 @@ impl IntoFuture for NextRun {
     type IntoFuture = Pin<Box<dyn Future<Output = Never>>>;
 
     fn into_future(self) -> Self::IntoFuture {
-        self.state.continue_as_new(self.next);
-        Box::pin(pending())
+        let Self { cx, next } = self;
+        Box::pin(async move {
+            let requested = cx.state.tick();
+            // A shielded wait is never cancelled.
+            let _ = cx.shielded(cx.all_handlers_finished()).await;
+            assert!(
+                next.input.payloads.is_empty() || cx.state.state_changed.get() < requested,
+                "cx.continue_as_new: an update handler has changed a `State` after the input of the next run was \
+                 computed. Await `cx.all_handlers_finished()` before computing it"
+            );
+            cx.state.continue_as_new(next);
+            pending().await
+        })
     }
 }
 

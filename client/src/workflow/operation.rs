@@ -15,6 +15,7 @@ use crate::codec::CodecError;
 use crate::error::{CallError, Error};
 use crate::replay::command::{CallSite, Command, ScheduleOperation};
 use crate::replay::seq::Series;
+use crate::replay::state::Until;
 use crate::time::to_wire;
 
 /// A scheduled Nexus operation. Dropping it unfinished requests its cancellation.
@@ -56,10 +57,10 @@ impl<Out> Operation<Out> {
         self
     }
 
-    /// Keeps the operation running without awaiting its result.
+    /// Runs the operation without awaiting its result; see [`Call::detach`](super::Call::detach).
     #[doc = example!(r#"cx.nexus::<()>("store", "shop", "restock", "tea").detach();"#)]
     pub fn detach(self) {
-        self.0.detach();
+        self.0.detach(Until::Finished);
     }
 }
 

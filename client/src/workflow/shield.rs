@@ -8,8 +8,7 @@ use std::task::{Context, Poll};
 use super::Cx;
 use crate::replay::state::RunState;
 
-/// A scope whose futures are not cancelled with the workflow. A future belongs to the scope in which it was created,
-/// not the one in which it is awaited.
+/// The future of [`Cx::shielded`].
 #[must_use = "futures do nothing unless awaited"]
 pub struct Shielded<F> {
     state: Rc<RunState>,

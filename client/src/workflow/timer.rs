@@ -92,7 +92,7 @@ pub struct WaitCancelled {
 
 impl WaitCancelled {
     pub(super) fn new(cx: &Cx) -> Self {
-        Self { wait: cx.state.next_wait(), state: Rc::clone(&cx.state) }
+        Self { wait: cx.state.tick(), state: Rc::clone(&cx.state) }
     }
 }
 

@@ -1,176 +1,275 @@
 //! Update channels.
 
+use std::cell::Cell;
 use std::fmt::Display;
-use std::future::Future;
+use std::future::{Future, poll_fn};
 use std::marker::PhantomData;
+use std::panic::Location;
 use std::pin::Pin;
 use std::rc::Rc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 
 use everlog_proto::api::common::v1::Payloads;
+use everlog_proto::api::failure::v1::Failure;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::Cx;
-use crate::codec;
-use crate::error::{AppError, Cancelled};
+use super::join::Group;
+use super::message::Parameter;
+use super::{Cx, State, Untyped};
+use crate::codec::{self, Argument};
+use crate::error::{AppError, Cancelled, Result};
 use crate::failure;
-use crate::replay::state::RunState;
+use crate::replay::state::{RunState, Validator};
 
-/// A channel that receives the updates of one name. The caller of an update waits for its result.
+/// A receiver of the updates of one name. As a parameter of a workflow it [declares](super::message) the update.
 ///
-/// An update is rejected if it arrives before the workflow has created this channel, or does not decode as `M`. An
-/// accepted update is durable, but its caller gets an error if the run closes without completing it.
+/// An update is accepted when it arrives, if it decodes as `In` and passes the validators. It is then durable, and is
+/// queued until the workflow receives it. The run does not continue as new before it is answered.
+///
+/// Dropping the last receiver of a name closes the channel: later updates are rejected, and queued ones fail. In both
+/// cases the sender's error has the kind `Rejected`, which always means that the update had no effect.
 ///
 /// ```
 /// # use everlog_client::prelude::*;
-/// #[derive(Serialize, Deserialize)]
-/// struct Decision {
-///     by: String,
-///     approve: bool,
-/// }
-///
 /// #[workflow]
-/// async fn approval(cx: &Cx, approver: String) -> Result<Option<bool>> {
-///     let decisions = cx.updates("decide").validate(move |decision: &Decision| match decision.by == approver {
-///         true => Ok(()),
-///         false => Err("not yours"),
-///     });
-///     select! { cx;
-///         decision = decisions.recv() => {
-///             let (decision, reply) = decision?;
-///             reply.send(decision.approve);
-///             Ok(Some(decision.approve))
-///         }
-///         due = cx.sleep(Duration::from_secs(3 * 86_400)) => { due?; Ok(None) }
-///     }
+/// async fn approval(cx: &Cx, approver: String, sign: Updates<String, String>) -> Result<()> {
+///     let approver = cx.state(approver);
+///     let sign = sign.validate_with(&approver, |approver, by| (by == approver).then_some(()).ok_or("not yours"));
+///     let (by, reply) = sign.recv().await?;
+///     reply.send(format!("thank you, {by}"));
+///     Ok(())
 /// }
 /// ```
-pub struct Updates<M> {
+#[must_use = "updates are rejected once their receiver is dropped"]
+pub struct Updates<In, Out = ()> {
     state: Rc<RunState>,
     name: Rc<str>,
-    types: PhantomData<fn() -> M>,
+    types: PhantomData<fn(Out) -> In>,
 }
 
-impl<M: DeserializeOwned + 'static> Updates<M> {
-    pub(super) fn new(cx: &Cx, name: &str) -> Self {
-        let updates = Self { state: Rc::clone(&cx.state), name: name.into(), types: PhantomData };
-        updates.validate(|_| Ok::<_, &str>(()))
+impl<In: DeserializeOwned + 'static, Out> Parameter for Updates<In, Out> {
+    fn open(cx: &Cx, name: &str) -> Self {
+        cx.state.open_updates(name, |input| decode::<In>(input).map(drop));
+        Self { state: Rc::clone(&cx.state), name: name.into(), types: PhantomData }
+    }
+}
+
+impl<In: DeserializeOwned + 'static, Out> Updates<In, Out> {
+    /// Adds a validator, which applies for the rest of the run. If it returns an error or panics, the update is
+    /// rejected with that message, and nothing is recorded in the history.
+    ///
+    /// A validator cannot capture variables, because it would keep outdated copies of them. To check an update against
+    /// the workflow's state, use [`Updates::validate_with`].
+    #[doc = example!(r#"let add = add.validate(|cents| (*cents > 0).then_some(()).ok_or("nothing to add"));"#)]
+    #[track_caller]
+    pub fn validate<E: Display + 'static>(self, check: fn(&In) -> Result<(), E>) -> Self {
+        self.add_validator(Rc::default(), check)
     }
 
-    /// Sets the validator. If `check` returns an error, the update is rejected, the caller receives the error, and
-    /// nothing is recorded in the history. The validator is not called during replay.
+    /// Adds a validator that also sees the current value of `state`; see [`Updates::validate`].
+    ///
+    /// If the state changes while an accepted update is queued, the validator runs again before the update is received,
+    /// and may fail it. So the check holds whenever [`Updates::recv`] returns. That second call is replayed, like any
+    /// other workflow code.
     #[doc = example!(
-        r#"let adds = cx.updates("add").validate(|cents: &u64| (*cents > 0).then_some(()).ok_or("nothing"));"#
+        r#"let add = add.validate_with(&total, |total, cents| (total + cents <= 900).then_some(()).ok_or("too much"));"#
     )]
-    pub fn validate<R: Display>(self, check: impl Fn(&M) -> Result<(), R> + 'static) -> Self {
-        let check = move |input: &Payloads| {
-            let message = codec::decode_one(Some(input)).map_err(|error| error.to_string())?;
-            check(&message).map_err(|reason| reason.to_string())
-        };
-        self.state.register_updates(&self.name, Rc::new(check));
-        self
+    #[track_caller]
+    pub fn validate_with<S: 'static, E: Display + 'static>(
+        self,
+        state: &State<S>,
+        check: fn(&S, &In) -> Result<(), E>,
+    ) -> Self {
+        let value = Rc::clone(&state.value);
+        self.add_validator(Rc::clone(&state.changed), move |input| check(&value.borrow(), input))
     }
 
     /// Receives the next update, in acceptance order, with the [`Reply`] that completes it.
-    #[doc = example!(
-        r#"let (cents, reply) = cx.updates::<u64>("add").recv().await?;"#,
-        "reply.send(cx.call(charge, cents).await?);"
-    )]
-    pub fn recv(&self) -> ReceiveUpdate<M> {
+    #[doc = example!("let (cents, reply) = add.recv().await?;", "reply.send(cx.call(charge, cents).await?);")]
+    pub fn recv(&self) -> ReceiveUpdate<In, Out> {
         ReceiveUpdate {
-            wait: self.state.next_wait(),
-            shielded: self.state.shields.get() > 0,
-            state: Rc::clone(&self.state),
-            name: Rc::clone(&self.name),
-            types: PhantomData,
+            wait: self.state.tick(),
+            updates: Self::open(&Cx::new(Rc::clone(&self.state)), &self.name),
         }
     }
-}
 
-/// The future of [`Updates::recv`].
-#[must_use = "futures do nothing unless awaited"]
-pub struct ReceiveUpdate<M> {
-    state: Rc<RunState>,
-    name: Rc<str>,
-    wait: u64,
-    shielded: bool,
-    types: PhantomData<fn() -> M>,
-}
+    /// Receives the next update if one is queued.
+    #[doc = example!("while let Some((cents, reply)) = add.try_recv() {", "    reply.send(cents);", "}")]
+    pub fn try_recv(&self) -> Option<(In, Reply<Out>)> {
+        let update = self.take();
+        if update.is_none() {
+            self.state.expect_update(&self.name);
+        }
+        update
+    }
 
-impl<M: DeserializeOwned> Future for ReceiveUpdate<M> {
-    type Output = Result<(M, Reply), Cancelled>;
+    /// Runs `handler` for each update, concurrently, and answers with its result. Returns only after the workflow was
+    /// cancelled, when the handlers have finished.
+    ///
+    /// Dropping the future cancels the running handlers and fails their updates, so await
+    /// [`Cx::all_handlers_finished`] first.
+    #[doc = example!(
+        "select! {",
+        "    cancelled = add.serve(async |cents| Ok(cx.call(charge, cents).await?)) => return Err(cancelled.into()),",
+        "    finished = async {",
+        "        cx.sleep(MINUTE).await?;",
+        "        cx.all_handlers_finished().await",
+        "    } => finished?,",
+        "}"
+    )]
+    pub async fn serve(self, handler: impl AsyncFn(In) -> Result<Out>) -> Cancelled
+    where
+        Out: Serialize,
+    {
+        let (handler, mut handlers, mut next) = (&handler, Group::new(), Some(self.recv()));
+        drop(self);
+        poll_fn(|context| {
+            loop {
+                handlers.poll(context);
+                while handlers.take_first().is_some() {}
+                let Some(receive) = &mut next else {
+                    return if handlers.is_empty() { Poll::Ready(Cancelled) } else { Poll::Pending };
+                };
+                match ready!(Pin::new(receive).poll(context)) {
+                    Ok((input, reply)) => handlers.push(async move {
+                        match handler(input).await {
+                            Ok(output) => reply.complete(&output),
+                            Err(error) => reply.fail(&error),
+                        }
+                    }),
+                    Err(Cancelled) => next = None,
+                }
+            }
+        })
+        .await
+    }
 
-    fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+    #[track_caller]
+    fn add_validator<E: Display>(
+        self,
+        state_changed: Rc<Cell<u64>>,
+        check: impl Fn(&In) -> Result<(), E> + 'static,
+    ) -> Self {
+        let check =
+            Rc::new(move |input: &Payloads| check(&decode(input)?).map_err(|reason| reason.to_string()));
+        let validator = Validator { check, added: self.state.tick(), state_changed, at: Location::caller() };
+        self.state.add_validator(&self.name, validator);
+        self
+    }
+
+    fn take(&self) -> Option<(In, Reply<Out>)> {
         loop {
-            let polled = self.state.poll_update(&self.name, self.wait, self.shielded, context.waker());
-            let (id, input) = match polled {
-                Poll::Pending => return Poll::Pending,
-                Poll::Ready(Err(cancelled)) => return Poll::Ready(Err(cancelled)),
-                Poll::Ready(Ok(update)) => update,
-            };
-            let reply = Reply { state: Rc::clone(&self.state), id: Some(id) };
-            match codec::decode_one(Some(&input)) {
-                Ok(message) => return Poll::Ready(Ok((message, reply))),
-                // An earlier version of the code accepted it with a different type.
-                Err(error) => reply.answer(Err(Box::new(failure::plain(error.to_string(), "Codec", false)))),
+            let (id, input) = self.state.take_update(&self.name)?;
+            let (state, name) = (Rc::clone(&self.state), Rc::clone(&self.name));
+            let mut reply = Reply { state, name, id: Some(id), types: PhantomData };
+            // Decoding fails if an earlier version of the code accepted the update with a different type.
+            match input.and_then(|input| decode(&input)) {
+                Ok(input) => return Some((input, reply)),
+                Err(reason) => reply.answer(Err(failure::rejected(reason))),
             }
         }
     }
 }
 
-impl<M> Drop for ReceiveUpdate<M> {
+impl<In, Out> Drop for Updates<In, Out> {
     fn drop(&mut self) {
-        self.state.forget_update_wait(&self.name, self.wait);
+        self.state.close_updates(&self.name);
     }
 }
 
-/// Completes an update. Dropping it fails the update.
+fn decode<In: DeserializeOwned>(input: &Payloads) -> Result<In, String> {
+    codec::decode_args(Some(input)).map_err(|error| error.to_string())
+}
+
+/// The future of [`Updates::recv`].
+#[must_use = "futures do nothing unless awaited"]
+pub struct ReceiveUpdate<In, Out> {
+    updates: Updates<In, Out>,
+    wait: u64,
+}
+
+impl<In: DeserializeOwned + 'static, Out> Future for ReceiveUpdate<In, Out> {
+    type Output = Result<(In, Reply<Out>), Cancelled>;
+
+    fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+        let Updates { state, name, .. } = &self.updates;
+        state.forget_update_wait(name, self.wait);
+        if state.is_interrupted() {
+            return Poll::Ready(Err(Cancelled));
+        }
+        if let Some(update) = self.updates.take() {
+            return Poll::Ready(Ok(update));
+        }
+        state.wait_for_update(name, self.wait, context.waker());
+        Poll::Pending
+    }
+}
+
+impl<In, Out> Drop for ReceiveUpdate<In, Out> {
+    fn drop(&mut self) {
+        self.updates.state.forget_update_wait(&self.updates.name, self.wait);
+    }
+}
+
+/// Completes an update. Dropping it fails the update with the kind `NoAnswer`.
+///
+/// # Panics
+/// `send` panics if the value cannot be serialized. The workflow task then fails until the code is fixed.
 #[must_use = "the caller of the update waits for a reply"]
-pub struct Reply {
+pub struct Reply<Out = ()> {
     state: Rc<RunState>,
+    name: Rc<str>,
     /// `None` once the update is completed.
     id: Option<String>,
+    types: PhantomData<fn(Out)>,
 }
 
-impl Reply {
+impl<Out: Serialize> Reply<Out> {
     /// Completes the update with a result.
-    ///
-    /// # Panics
-    /// If the value cannot be serialized as JSON. The workflow task then fails until the code is fixed.
-    #[doc = example!(
-        r#"let (name, reply) = cx.updates::<String>("greet").recv().await?;"#,
-        r#"reply.send(format!("Hello, {name}!"));"#
-    )]
-    pub fn send(self, value: impl Serialize) {
-        match codec::encode_one(&value) {
-            Ok(value) => self.answer(Ok(value)),
-            Err(error) => panic!("reply.send: {error}"),
-        }
+    #[doc = example!("let (cents, reply) = add.recv().await?;", "reply.send(total.get() + cents);")]
+    pub fn send(self, value: impl Argument<Out>) {
+        value.with(|value| self.complete(value));
     }
+}
 
+impl Reply<Untyped> {
+    /// Completes an update of [`Cx::updates`] with a result of any type.
+    #[doc = example!(r#"cx.updates::<()>("greet").recv().await?.1.send("Hello!");"#)]
+    pub fn send(self, value: impl Serialize) {
+        self.complete(&value);
+    }
+}
+
+impl<Out> Reply<Out> {
     /// Fails the update.
     #[doc = example!(
-        r#"let (_, reply) = cx.updates::<u64>("add").recv().await?;"#,
+        "let (_, reply) = add.recv().await?;",
         r#"reply.fail(&Error::permanent("the order is closed"));"#
     )]
-    pub fn fail(self, error: &impl AppError) {
-        self.answer(Err(Box::new(failure::of_error(error))));
+    pub fn fail(mut self, error: &impl AppError) {
+        self.answer(Err(failure::of_error(error)));
     }
 
-    fn answer(mut self, outcome: Result<Payloads, Box<everlog_proto::api::failure::v1::Failure>>) {
+    fn complete(mut self, value: &impl Serialize) {
+        self.answer(Ok(codec::encode_one(value).unwrap_or_else(|error| panic!("reply.send: {error}"))));
+    }
+
+    fn answer(&mut self, outcome: Result<Payloads, Failure>) {
         if let Some(id) = self.id.take() {
-            self.state.answer_update(id, outcome);
+            self.state.answer_update(&self.name, id, outcome.map_err(Box::new));
         }
     }
 }
 
-impl Drop for Reply {
+impl<Out> Drop for Reply<Out> {
     fn drop(&mut self) {
-        if let Some(id) = self.id.take() {
-            let failure =
-                failure::plain("the workflow dropped the update without a reply", "NoAnswer", false);
-            self.state.answer_update(id, Err(Box::new(failure)));
+        if self.id.is_some() {
+            self.answer(Err(failure::plain(
+                "the workflow dropped the update without a reply",
+                "NoAnswer",
+                false,
+            )));
         }
     }
 }

@@ -82,7 +82,7 @@ impl Env {
         &self,
         workflow: impl FnOnce() -> W,
         input: impl Argument<W::Input>,
-    ) -> Start<W::Output, W::Error> {
+    ) -> Start<W> {
         let workflow = workflow();
         self.workflow(|| workflow);
         self.client().start(|| workflow, input)

@@ -42,11 +42,11 @@ async fn a_missing_workflow_is_not_found() {
     let client = connect("missing").await;
     let handle = client.handle::<sleeper>(format!("missing-{}", uuid()));
     for error in [
-        handle.send(1).await.unwrap_err(),
+        handle.signal_named("any", 1).await.unwrap_err(),
         handle.cancel().await.unwrap_err(),
         handle.terminate("").await.unwrap_err(),
         handle.describe().await.map(drop).unwrap_err(),
-        handle.query::<u32>("state").await.unwrap_err(),
+        handle.state::<u32>().await.unwrap_err(),
     ] {
         assert!(matches!(error, ClientError::NotFound(_)), "{error:?}");
     }

@@ -23,12 +23,12 @@ async fn parent(cx: &Cx, prefix: String) -> Result<Vec<String>> {
     let id = |number: u32| format!("{prefix}-{number}");
     let mut first = cx.child(child, 0).id(id(0));
     first.started().await?;
-    cx.workflow(id(0)).send(7).await?;
+    cx.workflow(id(0)).signal(child::inbox, 7).await?;
     let mut stopped = cx.child(child, 0).id(id(4));
     stopped.started().await?;
     cx.workflow(id(4)).cancel().await?;
     let others = cx.join_all((1..4).map(|number| cx.child(child, number).id(id(number)))).await;
-    let nobody = cx.workflow(id(9)).send(7).await;
+    let nobody = cx.workflow(id(9)).signal(child::inbox, 7).await;
     let given_up = cx.timeout(Duration::from_millis(50), cx.child(child, 0).id(id(5))).await;
     let all = [first.await, stopped.await].into_iter().chain(others).map(|end| format!("{end:?}"));
     let kind = nobody.map_err(|error| match error {
@@ -54,9 +54,9 @@ async fn a_parent_sees_every_child_outcome() {
 }
 
 #[workflow]
-async fn account(cx: &Cx, balance: i64) -> Result<i64> {
+async fn account(cx: &Cx, balance: i64, change: Updates<i64, i64>) -> Result<i64> {
     let mut balance = balance;
-    let (changes, closed) = (cx.updates("change").validate(positive), cx.inbox::<()>());
+    let (changes, closed) = (change.validate(positive), cx.inbox::<()>());
     loop {
         select! { cx;
             change = changes.recv() => {
@@ -80,13 +80,13 @@ async fn updates_are_rejected_or_answered() {
     for cached in [100, 0] {
         with_worker(&client, |w| w.workflow(account).cached_runs(cached), async {
             let id = uuid();
-            let first = client.start(account, 100).id(&id).update_with::<i64>("change", 1).await;
+            let first = client.start(account, 100).id(&id).update_with(account::change, 1).await;
             assert_eq!(first.unwrap(), 101);
             let handle = client.handle::<account>(&id);
             for round in 1..10 {
-                let rejected = handle.update::<i64>("change", -round).await.unwrap_err();
+                let rejected = handle.update(account::change, -round).await.unwrap_err();
                 assert_eq!(rejected.to_string(), format!("{} is not positive", -round));
-                assert_eq!(handle.update::<i64>("change", 1).await.unwrap(), 101 + round);
+                assert_eq!(handle.update(account::change, 1).await.unwrap(), 101 + round);
             }
             handle.send(()).await.unwrap();
             assert_eq!(handle.result().await.unwrap(), 110);

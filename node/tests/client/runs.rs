@@ -65,13 +65,19 @@ enum Order {
 }
 
 #[workflow]
-async fn adds(cx: &Cx, start: u32) -> Result<u32> {
+async fn adds(
+    cx: &Cx,
+    start: u32,
+    state: State<u32>,
+    doubled: Queries<(), u32>,
+    plus: Queries<u32, u32>,
+) -> Result<u32> {
     let inbox = cx.inbox::<Order>();
     let mut sum = start;
-    cx.on_query("doubled", |sum: &u32| sum * 2);
-    cx.on_query_with("plus", |sum: &u32, more: u32| sum + more);
+    doubled.answer(&state, |sum, ()| sum * 2);
+    plus.answer(&state, |sum, more| sum + more);
     loop {
-        cx.publish(&sum);
+        state.set(sum);
         match inbox.recv().await? {
             Order::Add(n) => sum += n,
             Order::Stop => return Ok(sum),
@@ -87,14 +93,14 @@ async fn adds(cx: &Cx, start: u32) -> Result<u32> {
 async fn messages_survive_continue_as_new_and_queries_see_the_state() {
     let client = connect("adds").await;
     with_worker(&client, |w| w.workflow(adds), async {
-        let handle = client.start(adds, 1).signal_with(Order::Add(1)).await.unwrap();
+        let handle = client.start(adds, 1).signal_with(adds::inbox, Order::Add(1)).await.unwrap();
         eventually("the first message is counted", || async {
-            (handle.query::<u32>("doubled").await.ok()? == 4).then_some(())
+            (handle.query(adds::doubled).await.ok()? == 4).then_some(())
         })
         .await;
-        assert_eq!(handle.query_with::<u32>("plus", 40).await.unwrap(), 42);
+        assert_eq!(handle.query_with(adds::plus, 40).await.unwrap(), 42);
         assert_eq!(handle.state::<u32>().await.unwrap(), 2);
-        let unknown = handle.query::<u32>("nonsense").await.unwrap_err();
+        let unknown = handle.query_named::<u32>("nonsense", ()).await.unwrap_err();
         assert!(unknown.to_string().contains("doubled, plus, state"), "{unknown}");
         for _ in 0..30 {
             handle.send(Order::Add(1)).await.unwrap();
@@ -102,7 +108,7 @@ async fn messages_survive_continue_as_new_and_queries_see_the_state() {
         handle.send(Order::Stop).await.unwrap();
         assert_eq!(handle.result().await.unwrap(), 32);
         // A closed workflow still answers queries.
-        assert_eq!(client.handle::<adds>(handle.id()).query::<u32>("doubled").await.unwrap(), 64);
+        assert_eq!(client.handle::<adds>(handle.id()).query(adds::doubled).await.unwrap(), 64);
     })
     .await;
 }

@@ -2,8 +2,10 @@
 
 import concurrent.futures
 import contextlib
+import os
 import pathlib
 import subprocess
+import sys
 import time
 
 from harness import cargo, servers
@@ -46,8 +48,10 @@ def one(source, server, options) -> Result:
     begun = time.monotonic()
     expected = [line.removeprefix(PRINTS) for line in source.read_text().splitlines() if line.startswith(PRINTS)]
     command = [cargo.beside_server(options, f"examples/{source.stem}"), ",".join(server.addresses)]
+    environment = {**os.environ, "PYTHON": sys.executable}
+    timeout = SECONDS_MAX * options.timeout_scale
     try:
-        ended = subprocess.run(command, capture_output=True, text=True, timeout=SECONDS_MAX * options.timeout_scale)
+        ended = subprocess.run(command, capture_output=True, text=True, env=environment, timeout=timeout)
         is_right = ended.returncode == 0 and expected and all(line.strip("`") in ended.stdout for line in expected)
         complaint = "" if is_right else f"it should print {expected}\n{ended.stdout}{ended.stderr}"
     except subprocess.TimeoutExpired as late:

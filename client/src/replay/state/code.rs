@@ -5,11 +5,10 @@ use std::task::{Poll, Waker};
 use std::time::{Duration, SystemTime};
 
 use everlog_proto::api::common::v1::{Header, Payload, Payloads};
-use everlog_proto::api::failure::v1::Failure;
 
 use super::{
     CARRIED_BYTES_MAX, Kind, LastCall, LocalCall, LocalTask, Phase, QueryHandler, Recorded, Resolution,
-    RunState, Slot, Ticket, UpdateValidator, Updates, carried_size,
+    RunState, Slot, Ticket, Until, carried_size,
 };
 use crate::activity::ActivityOptions;
 use crate::codec;
@@ -18,6 +17,9 @@ use crate::random::Random;
 use crate::replay::check::Divergence;
 use crate::replay::command::{CallSite, Command, ContinueAsNew};
 use crate::replay::seq::{Seq, Series};
+
+const CONFIGURED_LATE: &str =
+    "cannot change the options of a call that has started; set them before the next await";
 
 impl RunState {
     pub(crate) fn start_timer(&self, after: Duration, at: CallSite) -> Ticket {
@@ -37,43 +39,48 @@ impl RunState {
         let ticket = self.ticket(Series::Activity);
         let inner = &mut *self.inner.borrow_mut();
         inner.last_call = LastCall::new(format!("local({})", call.name), Some(call.at));
-        if !ticket.rejected {
-            let what = format!("local activity {}", call.name);
-            let task = LocalTask { seq: ticket.seq, call, options };
-            inner.add_slot(ticket.seq, what, Phase::LocalWaiting(Box::new(task)));
-        }
+        let what = format!("local activity {}", call.name);
+        let phase =
+            if inner.cancelled && !ticket.shielded { Phase::LocalWithheld } else { Phase::LocalWaiting };
+        inner.add_slot(ticket.seq, what, phase(Box::new(LocalTask { seq: ticket.seq, call, options })));
         ticket
     }
 
     /// Changes the command of a future that was built in this step.
     pub(crate) fn configure(&self, ticket: Ticket, change: impl FnOnce(&mut Command)) {
         let inner = &mut *self.inner.borrow_mut();
-        if let Some(command) = inner.commands.iter_mut().find(|c| c.begins() == Some(ticket.seq)) {
-            change(command);
-        }
+        let command = match inner.slots.get_mut(&ticket.seq) {
+            Some(Slot { phase: Phase::Withheld(command), .. }) => Some(&mut **command),
+            _ => inner.commands.iter_mut().rfind(|command| command.begins() == Some(ticket.seq)),
+        };
+        change(command.expect(CONFIGURED_LATE));
     }
 
     /// Changes the options of a local activity that was built in this step.
     pub(crate) fn configure_local(&self, ticket: Ticket, change: impl FnOnce(&mut ActivityOptions)) {
         let inner = &mut *self.inner.borrow_mut();
-        if let Some(Slot { phase: Phase::LocalWaiting(task), .. }) = inner.slots.get_mut(&ticket.seq) {
-            change(&mut task.options);
+        match inner.slots.get_mut(&ticket.seq).map(|slot| &mut slot.phase) {
+            Some(Phase::LocalWaiting(task) | Phase::LocalWithheld(task)) => change(&mut task.options),
+            _ => panic!("{CONFIGURED_LATE}"),
         }
     }
 
     pub(crate) fn poll_slot(&self, ticket: Ticket, waker: &Waker) -> Poll<Result<Resolution, Cancelled>> {
+        let is_interrupted = self.is_interrupted() && !ticket.shielded;
         let inner = &mut *self.inner.borrow_mut();
-        if ticket.rejected {
-            return Poll::Ready(Err(Cancelled));
+        if !is_interrupted {
+            inner.release(ticket.seq);
         }
-        let Some(slot) = inner.slots.get_mut(&ticket.seq) else { return Poll::Pending };
+        let Some(slot) = inner.slots.get_mut(&ticket.seq).filter(|slot| !slot.abandoned) else {
+            return if inner.cancelled { Poll::Ready(Err(Cancelled)) } else { Poll::Pending };
+        };
         if matches!(slot.phase, Phase::Done(_)) {
             let Some(Slot { phase: Phase::Done(resolution), .. }) = inner.slots.remove(&ticket.seq) else {
                 return Poll::Pending;
             };
             return Poll::Ready(Ok(resolution));
         }
-        if inner.cancelled && !ticket.shielded {
+        if is_interrupted {
             if !matches!(&slot.phase, Phase::Issued { kind, .. } if kind.awaits_cancellation()) {
                 inner.abandon(ticket.seq);
                 return Poll::Ready(Err(Cancelled));
@@ -105,12 +112,15 @@ impl RunState {
     }
 
     /// Detaches a future: the operation continues and its outcome is discarded.
-    pub(crate) fn detach(&self, ticket: Ticket) {
+    pub(crate) fn detach(&self, ticket: Ticket, until: Until) {
         let inner = &mut *self.inner.borrow_mut();
-        match inner.slots.get_mut(&ticket.seq) {
-            Some(Slot { phase: Phase::Done(_), .. }) => drop(inner.slots.remove(&ticket.seq)),
-            Some(slot) => slot.abandoned = true,
-            None => {}
+        inner.release(ticket.seq);
+        let Some(slot) = inner.slots.get_mut(&ticket.seq).filter(|slot| !slot.abandoned) else { return };
+        slot.abandoned = true;
+        match slot.phase {
+            Phase::Done(_) => drop(inner.slots.remove(&ticket.seq)),
+            Phase::Issued { kind: Kind::Child { is_started: true, .. }, .. } if until == Until::Started => {}
+            _ => drop(inner.detached.insert(ticket.seq, until)),
         }
     }
 
@@ -124,23 +134,28 @@ impl RunState {
         }
     }
 
-    pub(crate) fn next_wait(&self) -> u64 {
-        let inner = &mut *self.inner.borrow_mut();
-        inner.next_wait += 1;
-        inner.next_wait
+    /// Advances the logical clock. Its values identify waits, and order state changes and update acceptances.
+    pub(crate) fn tick(&self) -> u64 {
+        self.clock.update(|time| time + 1);
+        self.clock.get()
+    }
+
+    /// Whether the workflow is cancelled and the running code is not shielded.
+    pub(crate) fn is_interrupted(&self) -> bool {
+        self.is_cancelled() && self.shields.get() == 0
     }
 
     pub(crate) fn poll_signal(
         &self,
         name: &str,
         wait: u64,
-        shielded: bool,
         waker: &Waker,
     ) -> Poll<Result<Payloads, Cancelled>> {
+        let is_interrupted = self.is_interrupted();
         let inner = &mut *self.inner.borrow_mut();
         let channel = inner.channels.entry(name.to_owned()).or_default();
         channel.waits.remove(&wait);
-        if inner.cancelled && !shielded {
+        if is_interrupted {
             return Poll::Ready(Err(Cancelled));
         }
         if channel.queue.is_empty() {
@@ -155,52 +170,27 @@ impl RunState {
         }
     }
 
-    /// Registers the validator for updates named `name`, and starts accepting them.
-    pub(crate) fn register_updates(&self, name: &str, check: UpdateValidator) {
-        let inner = &mut *self.inner.borrow_mut();
-        let channel = inner.updates.remove(name).map(|updates| updates.channel).unwrap_or_default();
-        inner.updates.insert(name.to_owned(), Updates { check, channel });
-    }
-
-    pub(crate) fn poll_update(
+    pub(crate) fn poll_condition(
         &self,
-        name: &str,
         wait: u64,
-        shielded: bool,
+        holds: bool,
+        at: CallSite,
         waker: &Waker,
-    ) -> Poll<Result<(String, Payloads), Cancelled>> {
+    ) -> Poll<Result<(), Cancelled>> {
+        let is_interrupted = self.is_interrupted();
         let inner = &mut *self.inner.borrow_mut();
-        let Some(Updates { channel, .. }) = inner.updates.get_mut(name) else { return Poll::Pending };
-        channel.waits.remove(&wait);
-        if inner.cancelled && !shielded {
-            return Poll::Ready(Err(Cancelled));
+        if !holds && !is_interrupted {
+            inner.conditions.insert(wait, (at, waker.clone()));
+            return Poll::Pending;
         }
-        match channel.queue.pop_front() {
-            Some(update) => {
-                inner.last_call = LastCall::new(format!("update {name:?} received"), None);
-                Poll::Ready(Ok(update))
-            }
-            None => {
-                channel.waits.insert(wait, waker.clone());
-                Poll::Pending
-            }
-        }
+        inner.conditions.remove(&wait);
+        inner.conditions_stale = true;
+        Poll::Ready(if is_interrupted { Err(Cancelled) } else { Ok(()) })
     }
 
-    pub(crate) fn forget_update_wait(&self, name: &str, wait: u64) {
-        if let Ok(mut inner) = self.inner.try_borrow_mut()
-            && let Some(updates) = inner.updates.get_mut(name)
-        {
-            updates.channel.waits.remove(&wait);
-        }
-    }
-
-    /// Completes an update. Does nothing while the workflow is being dropped: the server fails unfinished updates.
-    pub(crate) fn answer_update(&self, id: String, outcome: Result<Payloads, Box<Failure>>) {
-        if let Ok(mut inner) = self.inner.try_borrow_mut()
-            && !inner.closing
-        {
-            inner.push(Command::AnswerUpdate { id, outcome });
+    pub(crate) fn forget_condition(&self, wait: u64) {
+        if let Ok(mut inner) = self.inner.try_borrow_mut() {
+            inner.conditions.remove(&wait);
         }
     }
 
@@ -231,7 +221,8 @@ impl RunState {
     pub(crate) fn try_signal(&self, name: &str) -> Option<Payloads> {
         let inner = &mut *self.inner.borrow_mut();
         inner.take_message(name).or_else(|| {
-            let (_, input) = inner.upcoming.get_mut(name)?.pop_front()?;
+            let (_, input) =
+                inner.upcoming.get_mut(name).filter(|_| inner.next_run.is_none())?.pop_front()?;
             inner.unread_bytes -= carried_size(&input);
             Some(input)
         })
@@ -325,12 +316,7 @@ impl RunState {
 
     /// The next run, with all inherited attributes.
     pub(crate) fn next_run_of(&self, workflow: &str, input: Payloads) -> ContinueAsNew {
-        ContinueAsNew {
-            workflow: workflow.to_owned(),
-            queue: self.info.task_queue.clone(),
-            input,
-            ..self.inner.borrow().inherited.clone()
-        }
+        ContinueAsNew { workflow: workflow.to_owned(), input, ..self.inner.borrow().inherited.clone() }
     }
 
     pub(crate) fn continue_as_new(&self, next: ContinueAsNew) {
@@ -342,10 +328,6 @@ impl RunState {
     /// Whether all unread signals can be carried over continue-as-new.
     pub(crate) fn can_carry_unread(&self) -> bool {
         self.inner.borrow().unread_bytes <= CARRIED_BYTES_MAX
-    }
-
-    pub(crate) fn publish(&self, state: Payload) {
-        self.inner.borrow_mut().published = Some(state);
     }
 
     pub(crate) fn add_query(&self, name: String, handler: QueryHandler) {
@@ -376,7 +358,7 @@ impl RunState {
     fn ticket(&self, series: Series) -> Ticket {
         let shielded = self.shields.get() > 0;
         let inner = &mut *self.inner.borrow_mut();
-        Ticket { seq: inner.counters.next(series), shielded, rejected: inner.cancelled && !shielded }
+        Ticket { seq: inner.counters.next(series), shielded }
     }
 
     /// Appends a command that starts a future, and allocates its slot.
@@ -390,7 +372,9 @@ impl RunState {
         let ticket = self.ticket(series);
         let inner = &mut *self.inner.borrow_mut();
         inner.last_call = LastCall::new(what.clone(), Some(at));
-        if !ticket.rejected {
+        if inner.cancelled && !ticket.shielded {
+            inner.add_slot(ticket.seq, what, Phase::Withheld(Box::new(make(ticket.seq))));
+        } else {
             inner.push(make(ticket.seq));
             inner.add_slot(ticket.seq, what, Phase::Queued);
         }

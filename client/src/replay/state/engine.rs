@@ -1,21 +1,21 @@
 //! Operations of the engine on the shared state, as it applies events.
 
-use std::rc::Rc;
 use std::task::Waker;
 use std::time::Duration;
 
-use everlog_proto::api::common::v1::{Payload, Payloads};
+use everlog_proto::api::common::v1::Payloads;
 use everlog_proto::api::history::v1::history_event::Attributes;
 
 use super::{
     Channel, Inner, Kind, LocalCall, LocalTask, LookAhead, Phase, QueryHandler, Resolution, RunState, Slot,
-    UpdateValidator, carried_size, generators,
+    Until, carried_size, generators,
 };
+use crate::error::Error;
+use crate::failure;
 use crate::replay::check::Divergence;
 use crate::replay::command::{Command, ContinueAsNew};
 use crate::replay::history::Opening;
 use crate::replay::seq::Seq;
-use crate::replay::update::Update;
 
 impl RunState {
     pub(in crate::replay) fn open(&self, opening: &Opening, replaying: bool, ahead: LookAhead) {
@@ -48,6 +48,18 @@ impl RunState {
         let Some(slot) = inner.slots.get_mut(&seq) else { return false };
         // A resolved future must not be cancelled; the server would reject the command.
         inner.commands.retain(|command| command.cancels() != Some(seq));
+        if inner.detached.remove(&seq).is_some() && !inner.replaying {
+            let error = match &resolution {
+                Resolution::Failed(failure) => {
+                    Some(failure::to_call_error::<Error>(failure.as_deref()).to_string())
+                }
+                Resolution::Rejected(error) => Some(error.to_string()),
+                _ => None,
+            };
+            if let Some(error) = error {
+                self.warn(&format!("the detached {} failed: {error}", slot.what));
+            }
+        }
         if slot.abandoned {
             inner.slots.remove(&seq);
         } else {
@@ -73,6 +85,9 @@ impl RunState {
         if let Phase::Issued { kind: Kind::Child { is_started, .. }, .. } = &mut slot.phase {
             *is_started = true;
         }
+        if inner.detached.get(&seq) == Some(&Until::Started) {
+            inner.detached.remove(&seq);
+        }
         if slot.stopping {
             inner.pending_cancels.insert(seq);
         }
@@ -80,25 +95,6 @@ impl RunState {
             waker.wake();
         }
         true
-    }
-
-    /// The validator for updates named `name`, or a rejection message if none is registered.
-    pub(in crate::replay) fn update_validator(&self, name: &str) -> Result<UpdateValidator, String> {
-        let inner = self.inner.borrow();
-        inner.updates.get(name).map(|updates| Rc::clone(&updates.check)).ok_or_else(|| {
-            let known: Vec<_> = inner.updates.keys().map(String::as_str).collect();
-            format!("unknown update {name:?}; known updates: {}", known.join(", "))
-        })
-    }
-
-    /// Accepts an update and queues it for workflow code, if its name is registered.
-    pub(in crate::replay) fn accept_update(&self, update: Update) {
-        let inner = &mut *self.inner.borrow_mut();
-        let (name, input) = update.input();
-        if let Some(updates) = inner.updates.get_mut(&name) {
-            updates.channel.push((update.id.clone(), input));
-            inner.commands.push(Command::AcceptUpdate(Box::new(update)));
-        }
     }
 
     /// Applies a signal event, unless `try_signal` has already consumed it.
@@ -121,10 +117,34 @@ impl RunState {
     pub(in crate::replay) fn cancel(&self) {
         let inner = &mut *self.inner.borrow_mut();
         inner.cancelled = true;
+        // Otherwise a detached call that never ends would make the workflow impossible to cancel.
+        inner.detached.clear();
         std::mem::take(&mut inner.cancel_waits).into_values().for_each(Waker::wake);
         inner.channels.values_mut().for_each(Channel::wake_all);
         inner.updates.values_mut().for_each(|updates| updates.channel.wake_all());
         inner.slots.values_mut().filter_map(|slot| slot.waker.take()).for_each(Waker::wake);
+    }
+
+    /// Notes that workflow code is about to run, and may make any condition true.
+    pub(in crate::replay) fn invalidate_conditions(&self) {
+        self.inner.borrow_mut().conditions_stale = true;
+    }
+
+    /// Wakes the conditions, unless no workflow code has run since they were last woken.
+    pub(in crate::replay) fn wake_conditions(&self) {
+        let inner = &mut *self.inner.borrow_mut();
+        if std::mem::take(&mut inner.conditions_stale) {
+            inner.conditions.values().for_each(|(_, waker)| waker.wake_by_ref());
+        }
+    }
+
+    pub(in crate::replay) fn has_conditions(&self) -> bool {
+        !self.inner.borrow().conditions.is_empty()
+    }
+
+    /// Whether a detached call keeps the run open.
+    pub(in crate::replay) fn has_detached(&self) -> bool {
+        !self.inner.borrow().detached.is_empty()
     }
 
     /// Whether the code waits for something that an event can resolve.
@@ -241,6 +261,17 @@ impl RunState {
         self.inner.borrow_mut().divergence.take()
     }
 
+    pub(in crate::replay) fn has_next_run(&self) -> bool {
+        self.inner.borrow().next_run.is_some()
+    }
+
+    /// Prepares to call the workflow function again in this run. The options of `next` apply to the next real run.
+    pub(in crate::replay) fn restart(&self, next: ContinueAsNew) {
+        self.remove_validators();
+        self.drain_until_closed();
+        self.inner.borrow_mut().inherited = next;
+    }
+
     pub(in crate::replay) fn take_next_run(&self) -> Option<ContinueAsNew> {
         self.inner.borrow_mut().next_run.take()
     }
@@ -278,10 +309,6 @@ impl RunState {
         (inner.channels.keys().cloned().collect(), inner.updates.keys().cloned().collect())
     }
 
-    pub(in crate::replay) fn published(&self) -> Option<Payload> {
-        self.inner.borrow().published.clone()
-    }
-
     /// One line per pending wait, for the stack trace query.
     pub(in crate::replay) fn waits(&self) -> Vec<String> {
         let inner = self.inner.borrow();
@@ -292,7 +319,10 @@ impl RunState {
         let cancel = (!inner.cancel_waits.is_empty()).then(|| "cancellation".to_owned());
         let updates = inner.updates.iter().filter(|(_, updates)| !updates.channel.waits.is_empty());
         let updates = updates.map(|(name, _)| format!("update {name:?}"));
-        slots.chain(signals).chain(updates).chain(cancel).collect()
+        let conditions = inner.conditions.values().map(|(at, _)| format!("condition at {at}"));
+        let detached =
+            inner.detached.keys().filter_map(|seq| Some(format!("detached {}", inner.slots.get(seq)?.what)));
+        slots.chain(signals).chain(updates).chain(conditions).chain(detached).chain(cancel).collect()
     }
 }
 

@@ -230,20 +230,25 @@ fn unread_signals_carry_over_continue_as_new() {
 }
 
 #[workflow]
-async fn asks(cx: &Cx) -> Result<()> {
-    cx.on_query("double", |n: &u32| n * 2);
-    cx.on_query_with("times", |n: &u32, by: Option<u32>| n * by.unwrap_or(10));
-    let numbers = cx.signal::<u32>("number");
+async fn asks(
+    cx: &Cx,
+    number: Signals<u32>,
+    state: State<u32>,
+    double: Queries<(), u32>,
+    times: Queries<Option<u32>, u32>,
+) -> Result<()> {
+    double.answer(&state, |n, ()| n * 2);
+    times.answer(&state, |n, by| n * by.unwrap_or(10));
     loop {
-        cx.publish(&numbers.recv().await?);
+        state.set(number.recv().await?);
     }
 }
 
 #[test]
-fn queries_are_answered_from_what_was_published() {
+fn queries_are_answered_from_the_current_state() {
     let mut sim = Sim::new(asks, ());
     sim.task();
-    assert!(sim.query("double").unwrap_err().contains("not published"));
+    assert_eq!(sim.query("double"), Ok(json!(0)));
     sim.signal("number", 21);
     sim.task();
     assert_eq!(sim.query("double"), Ok(json!(42)));
@@ -251,7 +256,7 @@ fn queries_are_answered_from_what_was_published() {
     assert_eq!(sim.query("state"), Ok(json!(21)));
     assert_eq!(sim.query("__stack_trace"), Ok(json!("signal \"number\"")));
     let error = sim.query("triple").unwrap_err();
-    assert!(error.contains("double, times, state"), "{error}");
+    assert!(error.contains("double, state, times"), "{error}");
 }
 
 #[workflow]

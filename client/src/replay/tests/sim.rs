@@ -1,5 +1,6 @@
 //! An in-memory server for one workflow.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,6 +10,8 @@ use everlog_proto::api::enums::v1::EventType;
 use everlog_proto::api::failure::v1::Failure;
 use everlog_proto::api::history::v1::history_event::Attributes;
 use everlog_proto::api::history::v1::*;
+use everlog_proto::api::update::v1::{Input, Meta, Rejection, Request};
+use prost::Message as _;
 use prost_types::Timestamp;
 use serde::Serialize;
 
@@ -20,23 +23,36 @@ use crate::replay::command::Command;
 use crate::replay::history::steps;
 use crate::replay::marker;
 use crate::replay::run::{Definition, Identity, Run};
+use crate::replay::update::Update;
 use crate::workflow::{self, Workflow};
 
 pub(super) struct Sim {
     definition: Arc<Definition>,
     pub(super) events: Vec<HistoryEvent>,
     run: Option<Run>,
-    seconds: i64,
+    pub(super) seconds: i64,
+    /// Whether tasks suggest continue-as-new.
+    pub(super) is_long: bool,
+    /// The updates of the next task.
+    updates: Vec<Update>,
+    outcomes: BTreeMap<String, Result<Payloads, Box<Failure>>>,
 }
 
 impl Sim {
-    pub(super) fn new<W: Workflow>(_: impl FnOnce() -> W, input: W::Input) -> Self {
-        let mut sim = Self {
+    fn empty<W: Workflow>() -> Self {
+        Self {
             definition: Arc::new(workflow::definition::<W>()),
             events: Vec::new(),
             run: None,
             seconds: 0,
-        };
+            is_long: false,
+            updates: Vec::new(),
+            outcomes: BTreeMap::new(),
+        }
+    }
+
+    pub(super) fn new<W: Workflow>(_: impl FnOnce() -> W, input: W::Input) -> Self {
+        let mut sim = Self::empty::<W>();
         sim.add(
             EventType::WorkflowExecutionStarted,
             Attributes::WorkflowExecutionStartedEventAttributes(WorkflowExecutionStartedEventAttributes {
@@ -58,12 +74,7 @@ impl Sim {
         else {
             panic!("the run has not continued as new:\n{}", self.history());
         };
-        let mut sim = Self {
-            definition: Arc::new(workflow::definition::<W>()),
-            events: Vec::new(),
-            run: None,
-            seconds: 0,
-        };
+        let mut sim = Self::empty::<W>();
         sim.add(
             EventType::WorkflowExecutionStarted,
             Attributes::WorkflowExecutionStartedEventAttributes(WorkflowExecutionStartedEventAttributes {
@@ -203,6 +214,23 @@ impl Sim {
         );
     }
 
+    /// Sends an update with the next task.
+    pub(super) fn update(&mut self, id: &str, name: &str, input: impl Serialize) {
+        let input = Input { name: name.into(), args: codec::encode_args(&input).ok(), ..Default::default() };
+        self.updates.push(Update::from_history(&accepted(
+            id.into(),
+            Some(Request { input: Some(input), ..Default::default() }),
+        )));
+    }
+
+    /// The result of an update as JSON, or its failure.
+    pub(super) fn outcome(&self, id: &str) -> String {
+        match &self.outcomes[id] {
+            Ok(value) => codec::decode_one::<serde_json::Value>(Some(value)).unwrap().to_string(),
+            Err(failure) => failure::remote(failure).to_string(),
+        }
+    }
+
     pub(super) fn cancel(&mut self) {
         self.add(
             EventType::WorkflowExecutionCancelRequested,
@@ -242,7 +270,12 @@ impl Sim {
         self.start_task();
         let mut run = self.bring_up()?;
         let commands = run.take_commands();
+        for message in run.take_rejections() {
+            let failure = Rejection::decode(&*message.body.unwrap().value).unwrap().failure.unwrap();
+            self.outcomes.insert(message.protocol_instance_id, Err(Box::new(failure)));
+        }
         let mut fresh = self.fresh()?;
+        fresh.expect(std::mem::take(&mut self.updates));
         fresh.advance(steps(self.events.clone(), 0, self.last_id())?)?;
         let again = fresh.take_commands();
         assert_eq!(show(&commands), show(&again), "a replay gives other commands:\n{}", self.history());
@@ -259,6 +292,7 @@ impl Sim {
         self.add(
             EventType::WorkflowTaskStarted,
             Attributes::WorkflowTaskStartedEventAttributes(WorkflowTaskStartedEventAttributes {
+                suggest_continue_as_new: self.is_long,
                 scheduled_event_id,
                 ..Default::default()
             }),
@@ -270,6 +304,7 @@ impl Sim {
             Some(run) => run,
             None => self.fresh()?,
         };
+        run.expect(self.updates.clone());
         run.advance(steps(self.events.clone(), run.last_event_id(), self.last_id())?)?;
         Ok(run)
     }
@@ -368,10 +403,25 @@ impl Sim {
             | Command::CancelExternal { .. }
             | Command::ScheduleOperation(_)
             | Command::CancelOperation { .. }
-            | Command::Memo(_)
-            | Command::AcceptUpdate(_)
-            | Command::AnswerUpdate { .. }) => {
+            | Command::Memo(_)) => {
                 panic!("{command} needs other workflows or clients: see the tests of everlog-testing")
+            }
+            Command::AcceptUpdate(update) => self.add(
+                EventType::WorkflowExecutionUpdateAccepted,
+                Attributes::WorkflowExecutionUpdateAcceptedEventAttributes(accepted(
+                    update.id,
+                    update.request,
+                )),
+            ),
+            Command::AnswerUpdate { id, outcome } => {
+                self.outcomes.insert(id.clone(), outcome);
+                let meta = Some(Meta { update_id: id, ..Default::default() });
+                let completed =
+                    WorkflowExecutionUpdateCompletedEventAttributes { meta, ..Default::default() };
+                self.add(
+                    EventType::WorkflowExecutionUpdateCompleted,
+                    Attributes::WorkflowExecutionUpdateCompletedEventAttributes(completed),
+                );
             }
             Command::SearchAttributes(fields) => self.add(
                 EventType::UpsertWorkflowSearchAttributes,
@@ -436,6 +486,14 @@ impl Sim {
         let RecordMarkerCommandAttributes { marker_name, details, failure, .. } = marker;
         let recorded = MarkerRecordedEventAttributes { marker_name, details, failure, ..Default::default() };
         self.add(EventType::MarkerRecorded, Attributes::MarkerRecordedEventAttributes(recorded));
+    }
+}
+
+fn accepted(id: String, accepted_request: Option<Request>) -> WorkflowExecutionUpdateAcceptedEventAttributes {
+    WorkflowExecutionUpdateAcceptedEventAttributes {
+        protocol_instance_id: id,
+        accepted_request,
+        ..Default::default()
     }
 }
 

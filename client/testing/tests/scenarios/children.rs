@@ -104,15 +104,13 @@ async fn a_cancelled_parent_waits_for_its_child(env: &Env) -> Result<()> {
 
 #[workflow]
 async fn leaves(cx: &Cx) -> Result<()> {
-    let mut child = cx.child(waits, ()).id("free").on_close(ParentClosePolicy::Abandon);
-    child.started().await?;
-    child.detach();
+    cx.child(waits, ()).id("free").on_close(ParentClosePolicy::Abandon).detach();
     Ok(())
 }
 
 #[workflow]
 async fn tells(cx: &Cx, whom: String) -> Result<()> {
-    Ok(cx.workflow(whom).send("enough").await?)
+    Ok(cx.workflow(whom).signal(waits::inbox, "enough").await?)
 }
 
 #[everlog_testing::test]

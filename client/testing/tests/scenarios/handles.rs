@@ -19,7 +19,7 @@ async fn relay(cx: &Cx, number: u32) -> Result<u32> {
 }
 
 /// Sends a signal, and waits for the next run without telling the handle about it.
-async fn advance(env: &Env, handle: &Handle<u32, Error>, signal: &str) -> Result<()> {
+async fn advance(env: &Env, handle: &Handle<relay>, signal: &str) -> Result<()> {
     let unbound = env.client().handle::<relay>(handle.id());
     let before = unbound.describe().await?.execution.run_id;
     handle.send(signal).await?;
@@ -56,7 +56,7 @@ async fn a_handle_follows_its_workflow_and_never_reaches_the_next(env: &Env) -> 
     advance(env, &started, "continue").await?;
     assert_eq!(started.state::<u32>().await?, 3);
     reset(env, id).await?;
-    let signalled = env.start(relay, 0).id(id).signal_with("return").await?;
+    let signalled = env.start(relay, 0).id(id).signal_with(relay::inbox, "return").await?;
     assert_eq!(started.result().await?, 3);
     let last = signalled.history().await?;
 
@@ -69,7 +69,7 @@ async fn a_handle_follows_its_workflow_and_never_reaches_the_next(env: &Env) -> 
         for sent in [old.send("continue").await, old.cancel().await, old.terminate("late").await] {
             assert!(matches!(sent, Err(ClientError::NotFound(_))), "{sent:?}");
         }
-        let updated = old.update::<()>("any", ()).await;
+        let updated = old.update_named::<()>("any", ()).await;
         assert!(matches!(updated, Err(UpdateError::Client(ClientError::NotFound(_)))), "{updated:?}");
         assert_eq!((old.result().await?, old.state::<u32>().await?), (3, 3));
     }

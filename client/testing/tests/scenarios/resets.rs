@@ -12,10 +12,9 @@ async fn note(key: String) -> Result<String> {
 }
 
 #[workflow]
-async fn lottery(cx: &Cx) -> Result<(u32, u64)> {
-    let bets = cx.updates::<u32>("bet");
+async fn lottery(cx: &Cx, bet: Updates<u32>) -> Result<(u32, u64)> {
     cx.call(note, format!("{} {}", cx.info().run_id, cx.random())).await?;
-    let (bet, reply) = bets.recv().await?;
+    let (bet, reply) = bet.recv().await?;
     reply.send(());
     Ok((bet, cx.random()))
 }
@@ -27,7 +26,7 @@ async fn a_reset_run_keeps_its_history_reapplies_updates_and_reseeds(env: &Env) 
     env.skip(hours(1)).await;
     let events = handle.history().await?.events;
     let point = events.iter().rfind(|event| event.event_type() == EventType::WorkflowTaskCompleted);
-    handle.update::<()>("bet", 5).await?;
+    handle.update(lottery::bet, 5).await?;
     let first = handle.result().await?;
     let reset = ResetWorkflowExecutionRequest {
         namespace: "default".into(),

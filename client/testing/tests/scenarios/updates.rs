@@ -1,5 +1,9 @@
 //! Workflow updates.
 
+use everlog_client::api::common::v1::WorkflowExecution;
+use everlog_client::api::enums::v1::UpdateWorkflowExecutionLifecycleStage as Stage;
+use everlog_client::api::update::v1::{Input, Request};
+use everlog_client::api::workflowservice::v1::UpdateWorkflowExecutionRequest;
 use everlog_client::prelude::*;
 use everlog_testing::{Env, days};
 
@@ -14,8 +18,9 @@ fn decision(by: &str, approve: bool) -> Decision {
 }
 
 #[workflow]
-async fn approval(cx: &Cx, approver: String) -> Result<Option<bool>> {
-    let decisions = cx.updates("decide").validate(move |decision: &Decision| match decision.by == approver {
+async fn approval(cx: &Cx, approver: String, decide: Updates<Decision, String>) -> Result<Option<bool>> {
+    let approver = cx.state(approver);
+    let decisions = decide.validate_with(&approver, |approver, decision| match decision.by == *approver {
         true => Ok(()),
         false => Err("not yours"),
     });
@@ -34,15 +39,15 @@ async fn approval(cx: &Cx, approver: String) -> Result<Option<bool>> {
 #[everlog_testing::test]
 async fn an_update_is_validated_and_completed(env: &Env) -> Result<()> {
     let asked = env.start(approval, "ada").await?;
-    let rejected = asked.update::<String>("decide", decision("bob", true)).await;
+    let rejected = asked.update(approval::decide, decision("bob", true)).await;
     assert_eq!(rejected.expect_err("bob may not").to_string(), "not yours");
-    let rejected = asked.update::<String>("decide", 7).await;
+    let rejected = asked.update_named::<String>("decide", 7).await;
     assert!(rejected.expect_err("not a decision").to_string().contains("Decision"));
-    let rejected = asked.update::<String>("paint", 7).await;
+    let rejected = asked.update_named::<String>("paint", 7).await;
     assert!(rejected.expect_err("no such update").to_string().contains("known updates: decide"));
-    let answer: String = asked.update("decide", decision("ada", true)).id("d-1").await?;
+    let answer: String = asked.update(approval::decide, decision("ada", true)).id("d-1").await?;
     assert_eq!(answer, "approved");
-    let again: String = asked.update("decide", decision("ada", false)).id("d-1").await?;
+    let again: String = asked.update(approval::decide, decision("ada", false)).id("d-1").await?;
     assert_eq!(again, "approved", "the update is the same one");
     assert_eq!(asked.result().await?, Some(true));
     Ok(())
@@ -51,21 +56,21 @@ async fn an_update_is_validated_and_completed(env: &Env) -> Result<()> {
 #[everlog_testing::test]
 async fn an_update_may_start_the_workflow(env: &Env) -> Result<()> {
     let start = || env.start(approval, "ada").id("a-7").reuse(everlog_client::client::ReusePolicy::Reject);
-    let answer: String = start().update_with("decide", decision("ada", false)).await?;
+    let answer: String = start().update_with(approval::decide, decision("ada", false)).await?;
     assert_eq!(answer, "declined");
     assert_eq!(env.client().handle::<approval>("a-7").result().await?, Some(false));
-    let late = start().update_with::<String>("decide", decision("ada", true)).await;
+    let late = start().update_with(approval::decide, decision("ada", true)).await;
     assert!(late.expect_err("it has closed").to_string().contains("already started"));
     Ok(())
 }
 
 #[workflow]
-async fn counts(cx: &Cx) -> Result<u64> {
-    let (adds, done) = (cx.updates::<u64>("add"), cx.inbox::<()>());
+async fn counts(cx: &Cx, add: Updates<u64, u64>) -> Result<u64> {
+    let done = cx.inbox::<()>();
     let mut sum = 0;
     loop {
         select! { cx;
-            add = adds.recv() => {
+            add = add.recv() => {
                 let (number, reply) = add?;
                 sum += number;
                 match number {
@@ -83,13 +88,61 @@ async fn counts(cx: &Cx) -> Result<u64> {
 async fn updates_are_answered_in_their_order(env: &Env) -> Result<()> {
     let counting = env.start(counts, ()).await?;
     for (number, sum) in [(1, 1), (2, 3), (3, 6)] {
-        assert_eq!(counting.update::<u64>("add", number).await?, sum);
+        assert_eq!(counting.update(counts::add, number).await?, sum);
     }
-    let unlucky = counting.update::<u64>("add", 13).await;
+    let unlucky = counting.update(counts::add, 13).await;
     assert_eq!(unlucky.expect_err("unlucky").to_string(), "unlucky");
-    let silent = counting.update::<u64>("add", 0).await;
+    let silent = counting.update(counts::add, 0).await;
     assert_eq!(silent.expect_err("no answer").to_string(), "the workflow dropped the update without a reply");
     counting.send(()).await?;
     assert_eq!(counting.result().await?, 19);
+    Ok(())
+}
+
+/// Takes a day for each visitor, and then continues as new.
+#[workflow]
+async fn office(cx: &Cx, before: u32, visit: Updates<(), u32>, served: State<u32>) -> Result<()> {
+    served.set(before);
+    if before == 3 {
+        return Ok(());
+    }
+    let ((), reply) = visit.recv().await?;
+    cx.sleep(days(1)).await?;
+    reply.send(before + 1);
+    match cx.continue_as_new(office, before + 1).await {}
+}
+
+#[everlog_testing::test(nodes = 3, seed = 1)]
+async fn started_updates_and_a_watch_survive_continue_as_new_and_leader_changes(env: &Env) -> Result<()> {
+    let handle = env.start(office, 0).await?;
+    let mut served = handle.watch(office::served);
+    assert_eq!(served.next().await?, Some(0));
+    let first = handle.update(office::visit, ()).start().await?;
+    let second = handle.update(office::visit, ()).start().await?;
+    env.skip(days(1) + days(1) / 2).await;
+    assert_eq!((first.result().await?, served.next().await?), (1, Some(1)));
+    let second = handle.clone().run(second.run_id()).update_handle(office::visit, second.id());
+    assert_eq!(tokio::try_join!(handle.update(office::visit, ()).into_future(), second.result())?, (3, 2));
+    handle.result().await?;
+    assert_eq!((served.next().await?, served.next().await?), (Some(3), None));
+    Ok(())
+}
+
+#[everlog_testing::test]
+async fn a_client_of_any_sdk_is_told_to_repeat_a_deferred_update(env: &Env) -> Result<()> {
+    let handle = env.start(office, 0).id("office").await?;
+    for _ in 0..2 {
+        handle.update(office::visit, ()).start().await?;
+    }
+    env.skip(days(1) + days(1) / 2).await;
+    let input = Some(Input { name: "visit".into(), ..Default::default() });
+    let request = UpdateWorkflowExecutionRequest {
+        namespace: "default".into(),
+        workflow_execution: Some(WorkflowExecution { workflow_id: "office".into(), ..Default::default() }),
+        request: Some(Request { meta: Some(Default::default()), input, ..Default::default() }),
+        ..Default::default()
+    };
+    let response = env.client().service().update_workflow_execution(request).await?.into_inner();
+    assert_eq!((response.stage(), response.outcome), (Stage::Admitted, None));
     Ok(())
 }

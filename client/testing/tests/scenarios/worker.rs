@@ -53,7 +53,7 @@ async fn rejected_updates_cause_no_replay(env: &Env) -> Result<()> {
         env.skip(time).await;
         let before = handle.history().await?.events.len();
         for _ in 0..3 {
-            handle.update::<()>("bid", 1).await.expect_err("an unknown update");
+            handle.update_named::<()>("bid", 1).await.expect_err("an unknown update");
         }
         assert_eq!(handle.history().await?.events.len(), before + events_added);
     }

@@ -19,7 +19,7 @@ use everlog_engine::{
 use everlog_proto::api::{
     common::v1::{Link, WorkflowExecution, link},
     enums::v1::{EventType, UpdateWorkflowExecutionLifecycleStage as Stage},
-    failure::v1::Failure,
+    failure::v1::{Failure, failure::FailureInfo},
     history::v1::{History, history_event::Attributes},
     update::v1::{Outcome, UpdateRef, outcome},
     workflowservice::v1::{
@@ -44,6 +44,10 @@ use crate::{
 
 /// The reason in the link of a rejected update, which has no event to link to.
 const REJECTED: &str = "Update rejected";
+/// The failure type with which a worker rejects an update that should wait for the workflow's next run.
+const DEFERRED: &str = "EverlogUpdateDeferred";
+/// The delay before the caller of a deferred update is told to send it again.
+const DEFERRAL_DELAY: Duration = Duration::from_millis(200);
 
 pub(crate) async fn update(mut scope: Scope, mut request: UpdateWorkflowExecutionRequest) -> CallResult {
     prepare(&scope, &mut request)?;
@@ -171,10 +175,22 @@ impl Timeout {
             Reply::Update(reply) if reply.stage < stage && self.is_client_deadline => {
                 Err(Reject::DeadlineExceeded("context deadline exceeded".into()).into())
             }
+            // Every SDK repeats its request for as long as the update is only admitted.
+            Reply::Update(mut reply) if is_deferred(&reply) => {
+                tokio::time::sleep(DEFERRAL_DELAY).await;
+                (reply.stage, reply.outcome) = (Stage::Admitted, None);
+                Ok(reply)
+            }
             Reply::Update(reply) => Ok(reply),
             _ => Err(unexpected("update").into()),
         }
     }
+}
+
+fn is_deferred(reply: &UpdateReply) -> bool {
+    let Some(UpdateOutcome::Value(outcome)) = &reply.outcome else { return false };
+    let Some(outcome::Value::Failure(failure)) = &outcome.value else { return false };
+    matches!(&failure.failure_info, Some(FailureInfo::ApplicationFailureInfo(info)) if info.r#type == DEFERRED)
 }
 
 /// Builds the response to an update request.

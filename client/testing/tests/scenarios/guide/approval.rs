@@ -16,9 +16,9 @@ async fn remind(approver: String) -> Result<()> {
 }
 
 #[workflow]
-async fn approval(cx: &Cx, approver: String) -> Result<Option<bool>> {
-    let expected = approver.clone();
-    let decisions = cx.updates("decide").validate(move |decision: &Decision| match decision.by == expected {
+async fn approval(cx: &Cx, approver: String, decide: Updates<Decision, String>) -> Result<Option<bool>> {
+    let approver = cx.state(approver);
+    let decisions = decide.validate_with(&approver, |approver, decision| match decision.by == *approver {
         true => Ok(()),
         false => Err("not yours"),
     });
@@ -31,7 +31,7 @@ async fn approval(cx: &Cx, approver: String) -> Result<Option<bool>> {
             }
             slept = cx.sleep(days(1)) => slept?,
         }
-        cx.call(remind, &approver).await?;
+        cx.call(remind, approver.get()).await?;
     }
     Ok(None)
 }
@@ -41,7 +41,7 @@ async fn only_the_approver_decides(env: &Env) -> Result<()> {
     env.activity(remind);
     let asked = env.start(approval, "ada").await?;
     env.skip(days(2) + hours(1)).await;
-    let decide = |by: &str| asked.update::<String>("decide", Decision { by: by.into(), approve: true });
+    let decide = |by: &str| asked.update(approval::decide, Decision { by: by.into(), approve: true });
     assert_eq!(decide("bob").await.expect_err("rejected").to_string(), "not yours");
     assert_eq!(decide("ada").await?, "thank you");
     assert_eq!(asked.result().await?, Some(true));

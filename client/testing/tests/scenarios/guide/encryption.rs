@@ -22,7 +22,11 @@ async fn no_value_and_no_error_is_readable(env: &Env) -> Result<()> {
     let paid = client.start(pay, "4000-1234").memo("card", "4000-1234").await?;
     let scenario = async {
         let keyless = env.client().handle::<pay>(paid.id());
-        (paid.result().await, paid.query::<()>("pin").await, keyless.query::<()>("pin").await)
+        (
+            paid.result().await,
+            paid.query_named::<()>("pin", ()).await,
+            keyless.query_named::<()>("pin", ()).await,
+        )
     };
     let (declined, asked, keyless_query) = worker.run_during(scenario).await?;
     assert!(

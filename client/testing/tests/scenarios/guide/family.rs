@@ -16,8 +16,8 @@ async fn ship(cx: &Cx, parcel: u32) -> Result<u32> {
 }
 
 #[workflow]
-async fn audit(cx: &Cx, parcels: u32) -> Result<u32> {
-    cx.inbox::<u32>().recv().await?;
+async fn audit(cx: &Cx, parcels: u32, lost: Signals<usize>) -> Result<u32> {
+    lost.recv().await?;
     Ok(parcels)
 }
 
@@ -29,7 +29,7 @@ async fn order(cx: &Cx, parcels: u32) -> Result<usize> {
     audited.detach();
     let shipped = cx.join_all((0..parcels).map(|n| cx.child(ship, n).id(format!("ship-{n}")))).await;
     let lost = shipped.iter().filter(|parcel| parcel.is_err()).count();
-    cx.workflow("audit").send(lost).await?;
+    cx.workflow("audit").signal(audit::lost, lost).await?;
     Ok(lost)
 }
 

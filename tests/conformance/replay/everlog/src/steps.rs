@@ -1,6 +1,6 @@
 //! The steps of `../scenarios.py`, as a user of our crate writes them.
 
-use everlog_client::{api::common::v1::WorkflowType, codec::Protobuf, prelude::*, workflow::Updates};
+use everlog_client::{api::common::v1::WorkflowType, codec::Protobuf, prelude::*};
 
 const SHORT: Duration = Duration::from_millis(100);
 const LONG: Duration = Duration::from_secs(3600);
@@ -65,8 +65,8 @@ fn ten_if<T>(outcome: Result<T, CallError<Error>>, kind: &str) -> i64 {
 }
 
 #[workflow]
-pub(crate) async fn program(cx: &Cx, mut at: Program) -> Result<i64> {
-    let updates = cx.updates("add").validate(|more: &i64| if *more < 0 { Err("negative") } else { Ok(()) });
+pub(crate) async fn program(cx: &Cx, mut at: Program, add: Updates<i64, i64>) -> Result<i64> {
+    let updates = add.validate(|more: &i64| if *more < 0 { Err("negative") } else { Ok(()) });
     while !at.steps.is_empty() {
         cx.publish(&at.steps.len());
         let name = at.steps.remove(0);
@@ -75,7 +75,7 @@ pub(crate) async fn program(cx: &Cx, mut at: Program) -> Result<i64> {
     Ok(at.value)
 }
 
-async fn step(cx: &Cx, name: &str, at: &Program, updates: &Updates<i64>) -> Result<i64> {
+async fn step(cx: &Cx, name: &str, at: &Program, updates: &Updates<i64, i64>) -> Result<i64> {
     let value = at.value;
     let child = |steps| cx.child(program, at.other(steps)).id(at.other(steps).id);
     let nexus = |operation, steps| cx.nexus::<i64>(&at.endpoint, "desk", operation, at.other(steps));
@@ -127,7 +127,7 @@ async fn step(cx: &Cx, name: &str, at: &Program, updates: &Updates<i64>) -> Resu
         "child_signalled" => {
             let mut child = child("signal");
             child.started().await?;
-            cx.workflow(at.other("signal").id).send(5).await?;
+            cx.workflow(at.other("signal").id).signal_named("inbox", 5).await?;
             child.await?
         }
         "child_cancelled" => {
@@ -146,7 +146,7 @@ async fn step(cx: &Cx, name: &str, at: &Program, updates: &Updates<i64>) -> Resu
             child.detach();
             value
         }
-        "signal_nobody" => value + ten_if(cx.workflow("nobody").send(5).await, "NotFound"),
+        "signal_nobody" => value + ten_if(cx.workflow("nobody").signal_named("inbox", 5).await, "NotFound"),
         "nexus" => nexus("at_once", "call").await?,
         "nexus_workflow" => nexus("by_workflow", "sleep call").await?,
         "nexus_failing" => value + ten_if(nexus("by_workflow", "fail").await, "Rejected"),
@@ -167,7 +167,7 @@ async fn step(cx: &Cx, name: &str, at: &Program, updates: &Updates<i64>) -> Resu
         "cancelled_call" => cx.call(beat, value).await.map_err(|_| Cancelled)?,
         "cancelled_cleanly" => {
             let slept = cx.sleep(LONG).await;
-            cx.shielded(async { cx.call(add_one, value).await }).await?;
+            cx.shielded(cx.call(add_one, value)).await?;
             slept.map(|()| value)?
         }
         "continue" => match cx.continue_as_new(program, at).await {},

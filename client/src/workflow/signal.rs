@@ -13,6 +13,7 @@ use everlog_proto::api::common::v1::Payloads;
 use serde::de::DeserializeOwned;
 
 use super::Cx;
+use super::message::Parameter;
 use crate::codec;
 use crate::error::Cancelled;
 use crate::replay::state::RunState;
@@ -20,32 +21,34 @@ use crate::replay::state::RunState;
 /// The signal name that `handle.send(..)` uses.
 pub const INBOX_SIGNAL: &str = "inbox";
 
-/// A channel that receives the signals of one name.
-pub struct Inbox<M> {
+/// A receiver of the signals of one name. As a parameter of a workflow it [declares](super::message) the signal.
+pub struct Signals<M> {
     state: Rc<RunState>,
     name: Rc<str>,
     types: PhantomData<fn() -> M>,
 }
 
-impl<M: DeserializeOwned> Inbox<M> {
-    pub(super) fn new(cx: &Cx, name: &str) -> Self {
+impl<M: DeserializeOwned> Parameter for Signals<M> {
+    fn open(cx: &Cx, name: &str) -> Self {
         Self { state: Rc::clone(&cx.state), name: name.into(), types: PhantomData }
     }
+}
 
-    /// Receives the next signal, in the order in which the server accepted them. A signal that does not decode as `M`
-    /// is logged and skipped.
+impl<M: DeserializeOwned> Signals<M> {
+    /// Receives the next signal, in the order in which the server accepted them. An untyped sender may send one that
+    /// does not decode as `M`; it is logged and skipped, as in the official SDKs.
     #[doc = example!("let answer = cx.timeout(MINUTE, cx.inbox::<bool>().recv()).await;")]
     pub fn recv(&self) -> Receive<M> {
         Receive {
-            wait: self.state.next_wait(),
-            shielded: self.state.shields.get() > 0,
+            wait: self.state.tick(),
             state: Rc::clone(&self.state),
             name: Rc::clone(&self.name),
             types: PhantomData,
         }
     }
 
-    /// Receives the next signal if one is buffered. A workflow that returns right after a `None` has missed no signal.
+    /// Receives the next signal if one is buffered. A workflow that returns right after a `None` has missed no signal,
+    /// unless a detached call keeps its run open.
     #[doc = example!(
         "while let Some(cents) = cx.inbox::<u64>().try_recv() {",
         "    cx.call(charge, cents).await?;",
@@ -61,13 +64,12 @@ impl<M: DeserializeOwned> Inbox<M> {
     }
 }
 
-/// The future of [`Inbox::recv`].
+/// The future of [`Signals::recv`].
 #[must_use = "futures do nothing unless awaited"]
 pub struct Receive<M> {
     state: Rc<RunState>,
     name: Rc<str>,
     wait: u64,
-    shielded: bool,
     types: PhantomData<fn() -> M>,
 }
 
@@ -76,7 +78,7 @@ impl<M: DeserializeOwned> Future for Receive<M> {
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         loop {
-            match self.state.poll_signal(&self.name, self.wait, self.shielded, context.waker()) {
+            match self.state.poll_signal(&self.name, self.wait, context.waker()) {
                 Poll::Pending => return Poll::Pending,
                 Poll::Ready(Err(cancelled)) => return Poll::Ready(Err(cancelled)),
                 Poll::Ready(Ok(input)) => {
@@ -96,15 +98,11 @@ impl<M> Drop for Receive<M> {
 }
 
 fn read<M: DeserializeOwned>(state: &RunState, name: &str, input: &Payloads) -> Option<M> {
-    match codec::decode_one(Some(input)) {
+    match codec::decode_args(Some(input)) {
         Ok(message) => Some(message),
         Err(error) => {
             if !state.is_replaying() {
-                let workflow = &state.info.workflow_id;
-                tracing::error!(workflow, signal = name, %error, "skipped a signal that cannot be decoded");
-                crate::print_if_no_subscriber(&format!(
-                    "workflow {workflow:?} skipped a signal {name:?}: {error}"
-                ));
+                state.warn(&format!("skipped a signal {name:?}: {error}"));
             }
             None
         }

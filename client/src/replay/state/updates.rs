@@ -1,0 +1,236 @@
+//! The updates of a run, from validation to their answers.
+//!
+//! An accepted update belongs to its run, so a run **drains** before it continues as new: it answers what it has
+//! accepted, and **defers** new updates. A deferral is a rejection that asks for the update to be sent again. Like any
+//! rejection it leaves no event, so the decision need not be deterministic.
+
+use std::cell::Cell;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::rc::Rc;
+use std::task::Waker;
+use std::time::Duration;
+
+use everlog_proto::api::common::v1::Payloads;
+use everlog_proto::api::failure::v1::Failure;
+
+use super::{Channel, Inner, LastCall, RunState};
+use crate::failure;
+use crate::replay::command::{CallSite, Command};
+use crate::replay::update::Update;
+
+/// A draining run that has answered nothing for this long may need a further update to answer the earlier ones.
+const DRAIN_STALL_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The outcome of validation. The error is the reason for rejection.
+type Verdict = Result<(), String>;
+
+#[derive(Clone)]
+pub(crate) struct Validator {
+    pub(crate) check: Rc<dyn Fn(&Payloads) -> Verdict>,
+    /// The logical times at which it was added, and at which the state that it reads last changed.
+    pub(crate) added: u64,
+    pub(crate) state_changed: Rc<Cell<u64>>,
+    pub(crate) at: CallSite,
+}
+
+/// The updates of one name.
+pub(super) struct Updates {
+    pub(super) channel: Channel<Accepted>,
+    check_type: fn(&Payloads) -> Verdict,
+    validators: Vec<Validator>,
+    receivers: usize,
+    /// The number of updates that were received and are not answered yet.
+    in_progress: usize,
+    /// `try_recv` has found the queue empty, and no update has been accepted since.
+    expected: bool,
+}
+
+pub(super) struct Accepted {
+    id: String,
+    input: Payloads,
+    /// The logical time of its acceptance.
+    at: u64,
+}
+
+/// Drains the run until it is dropped.
+pub(crate) struct Drain(Rc<RunState>);
+
+impl Drop for Drain {
+    fn drop(&mut self) {
+        if let Ok(mut inner) = self.0.inner.try_borrow_mut() {
+            inner.drains -= 1;
+        }
+    }
+}
+
+/// Operations of workflow code.
+impl RunState {
+    /// Adds a receiver.
+    pub(crate) fn open_updates(&self, name: &str, check_type: fn(&Payloads) -> Verdict) {
+        let inner = &mut *self.inner.borrow_mut();
+        let updates = inner.updates.entry(name.to_owned()).or_insert_with(|| Updates {
+            channel: Channel::default(),
+            check_type,
+            validators: Vec::new(),
+            receivers: 0,
+            in_progress: 0,
+            expected: false,
+        });
+        updates.check_type = check_type;
+        updates.receivers += 1;
+    }
+
+    /// Removes a receiver. The queued updates remain until the poll ends, because the code may open the channel again.
+    pub(crate) fn close_updates(&self, name: &str) {
+        self.with_updates(name, |updates| updates.receivers -= 1);
+    }
+
+    /// Adds a validator. It replaces one from the same line of code, so that a loop does not accumulate them.
+    pub(crate) fn add_validator(&self, name: &str, validator: Validator) {
+        self.with_updates(name, |updates| {
+            updates.validators.retain(|other| other.at != validator.at);
+            updates.validators.push(validator);
+        });
+    }
+
+    /// Takes the id of the next queued update, and its input if it still passes the validators.
+    pub(crate) fn take_update(&self, name: &str) -> Option<(String, Result<Payloads, String>)> {
+        let (Accepted { id, input, at }, mut validators) = {
+            let inner = &mut *self.inner.borrow_mut();
+            let updates = inner.updates.get_mut(name).filter(|_| inner.next_run.is_none())?;
+            let accepted = updates.channel.queue.pop_front()?;
+            updates.in_progress += 1;
+            inner.last_call = LastCall::new(format!("update {name:?} received"), None);
+            (accepted, updates.validators.clone())
+        };
+        validators.retain(|validator| validator.added.max(validator.state_changed.get()) > at);
+        let verdict = validators.iter().try_for_each(|validator| run_check(&*validator.check, &input));
+        Some((id, verdict.map(|()| input)))
+    }
+
+    pub(crate) fn expect_update(&self, name: &str) {
+        self.with_updates(name, |updates| updates.expected = true);
+    }
+
+    pub(crate) fn wait_for_update(&self, name: &str, wait: u64, waker: &Waker) {
+        self.with_updates(name, |updates| drop(updates.channel.waits.insert(wait, waker.clone())));
+    }
+
+    pub(crate) fn forget_update_wait(&self, name: &str, wait: u64) {
+        self.with_updates(name, |updates| drop(updates.channel.waits.remove(&wait)));
+    }
+
+    /// Completes a received update. Does nothing while the run is being evicted.
+    pub(crate) fn answer_update(&self, name: &str, id: String, outcome: Result<Payloads, Box<Failure>>) {
+        self.with_updates(name, |updates| updates.in_progress -= 1);
+        if let Ok(mut inner) = self.inner.try_borrow_mut()
+            && !inner.closing
+        {
+            inner.drain_progressed = inner.now;
+            inner.push(Command::AnswerUpdate { id, outcome });
+        }
+    }
+
+    pub(crate) fn has_queued_updates(&self) -> bool {
+        self.inner.borrow().updates.values().any(|updates| !updates.channel.queue.is_empty())
+    }
+
+    /// The name of an update that was received and is not answered yet.
+    pub(crate) fn update_in_progress(&self) -> Option<String> {
+        let inner = self.inner.borrow();
+        inner.updates.iter().find(|(_, updates)| updates.in_progress > 0).map(|(name, _)| name.clone())
+    }
+
+    /// Drains the run for a while.
+    pub(crate) fn drain(self: &Rc<Self>) -> Drain {
+        self.drain_until_closed();
+        Drain(Rc::clone(self))
+    }
+
+    pub(crate) fn drain_until_closed(&self) {
+        let inner = &mut *self.inner.borrow_mut();
+        if inner.drains == 0 {
+            inner.drain_progressed = inner.now;
+        }
+        inner.drains += 1;
+    }
+
+    /// Safe in destructors, which may run while the state is borrowed.
+    fn with_updates(&self, name: &str, change: impl FnOnce(&mut Updates)) {
+        if let Ok(mut inner) = self.inner.try_borrow_mut()
+            && let Some(updates) = inner.updates.get_mut(name)
+        {
+            change(updates);
+        }
+    }
+}
+
+/// Operations of the engine.
+impl RunState {
+    /// Whether a new update must wait for the next run.
+    pub(in crate::replay) fn defers_update(&self, name: &str) -> bool {
+        let inner = self.inner.borrow();
+        if inner.next_run.is_some() {
+            return true;
+        }
+        let Some(updates) = inner.updates.get(name).filter(|updates| updates.receivers > 0) else {
+            return false;
+        };
+        // Earlier answers may depend on an update that the code waits for, such as the release of a lock.
+        let is_awaited = updates.expected || !updates.channel.waits.is_empty();
+        let is_stalled = inner.now >= inner.drain_progressed + DRAIN_STALL_TIMEOUT;
+        inner.drains > 0 && !(is_awaited && (updates.in_progress == 0 || is_stalled))
+    }
+
+    pub(in crate::replay) fn validate_update(&self, name: &str, input: &Payloads) -> Verdict {
+        let (check_type, validators) = {
+            let inner = self.inner.borrow();
+            match inner.updates.get(name) {
+                Some(Updates { receivers: 0, .. }) => return Err(closed(name)),
+                Some(updates) => (updates.check_type, updates.validators.clone()),
+                None => {
+                    let known: Vec<_> = inner.updates.keys().map(String::as_str).collect();
+                    return Err(format!("unknown update {name:?}; known updates: {}", known.join(", ")));
+                }
+            }
+        };
+        run_check(&check_type, input)?;
+        validators.iter().try_for_each(|validator| run_check(&*validator.check, input))
+    }
+
+    /// Accepts an update and queues it for workflow code, if its name is known.
+    pub(in crate::replay) fn accept_update(&self, update: Update) {
+        let at = self.tick();
+        let inner = &mut *self.inner.borrow_mut();
+        let (name, input) = update.input();
+        if let Some(updates) = inner.updates.get_mut(&name) {
+            updates.expected = false;
+            updates.channel.push(Accepted { id: update.id.clone(), input, at });
+            inner.commands.push(Command::AcceptUpdate(Box::new(update)));
+        }
+    }
+
+    /// Fails the queued updates that nothing can receive any more.
+    pub(in crate::replay) fn fail_orphaned_updates(&self) {
+        let Inner { updates, commands, closing, .. } = &mut *self.inner.borrow_mut();
+        for (name, updates) in updates.iter_mut().filter(|(_, updates)| *closing || updates.receivers == 0) {
+            commands.extend(updates.channel.queue.drain(..).map(|Accepted { id, .. }| {
+                Command::AnswerUpdate { id, outcome: Err(Box::new(failure::rejected(closed(name)))) }
+            }));
+        }
+    }
+
+    pub(super) fn remove_validators(&self) {
+        self.inner.borrow_mut().updates.values_mut().for_each(|updates| updates.validators.clear());
+    }
+}
+
+fn run_check(check: &dyn Fn(&Payloads) -> Verdict, input: &Payloads) -> Verdict {
+    catch_unwind(AssertUnwindSafe(|| check(input))).unwrap_or_else(|panic| {
+        Err(format!("the update validator panicked: {}", failure::panic_message(&*panic)))
+    })
+}
+
+fn closed(name: &str) -> String {
+    format!("the workflow no longer receives the update {name:?}")
+}

@@ -1,0 +1,213 @@
+//! Updates, shared state and conditions.
+
+use serde_json::json;
+
+use super::sim::Sim;
+use crate::prelude::*;
+use crate::replay::TaskError;
+
+const DAY: Duration = Duration::from_secs(86_400);
+
+#[activity(start_to_close = "5s")]
+async fn book(cents: u64) -> Result<u64> {
+    Ok(cents)
+}
+
+/// Continues as new after every deposit, or only if the history is long.
+#[workflow]
+async fn account(
+    cx: &Cx,
+    opening: u64,
+    always: bool,
+    deposit: Updates<u64, u64>,
+    balance: State<u64>,
+) -> Result<()> {
+    balance.set(opening);
+    let deposit = deposit
+        .validate_with(&balance, |balance, cents| (balance + cents <= 100).then_some(()).ok_or("full"));
+    loop {
+        let (cents, reply) = deposit.recv().await?;
+        balance.set(balance.get() + cx.call(book, cents).await?);
+        reply.send(balance.get());
+        if always {
+            match cx.continue_as_new(account, (balance.get(), always)).await {}
+        }
+        cx.continue_as_new_if_long(account, (balance.get(), always)).await;
+    }
+}
+
+#[test]
+fn a_run_answers_its_updates_and_defers_later_ones_before_it_continues() {
+    for always in [false, true] {
+        let mut sim = Sim::new(account, (0, always));
+        sim.is_long = true;
+        sim.update("a", "deposit", 1);
+        sim.update("b", "deposit", 2);
+        assert_eq!(sim.task(), "AcceptUpdate(a), ScheduleActivity(book, id 1), AcceptUpdate(b)");
+        sim.done(1, 1);
+        sim.update("c", "deposit", 4);
+        assert_eq!(sim.task(), "CompleteUpdate(a), ScheduleActivity(book, id 2)");
+        assert!(sim.outcome("c").starts_with("EverlogUpdateDeferred"));
+        sim.done(2, 2);
+        assert_eq!(sim.task(), "CompleteUpdate(b), ContinueAsNew(account)");
+        assert_eq!(sim.outcome("b"), "3");
+        sim.replay().unwrap();
+        let mut next = sim.next_run(account);
+        next.task();
+        assert_eq!(next.query("balance"), Ok(json!(3)));
+    }
+}
+
+#[test]
+fn a_validator_sees_the_state_on_arrival_and_again_on_receipt() {
+    let mut sim = Sim::new(account, (0, false));
+    sim.update("a", "deposit", 60);
+    sim.update("b", "deposit", 60);
+    sim.task();
+    sim.done(1, 60);
+    sim.update("c", "deposit", 60);
+    assert_eq!(sim.task(), "CompleteUpdate(a), CompleteUpdate(b)");
+    assert_eq!(["a", "b", "c"].map(|id| sim.outcome(id)), ["60", "Rejected: full", "Rejected: full"]);
+    sim.replay().unwrap();
+}
+
+#[workflow]
+async fn takes_one(cx: &Cx, add: Updates<i64>) -> Result<()> {
+    cx.sleep(DAY).await?;
+    let add = add.validate(|cents| (*cents > 0).then_some(()).ok_or("small"));
+    drop(add.validate(|cents| (*cents < 9).then_some(()).ok_or("large")));
+    cx.updates::<i64>("add").recv().await?.1.send("taken");
+    Ok(cx.sleep(DAY).await?)
+}
+
+#[test]
+fn no_validator_is_bypassed_and_a_closed_channel_leaves_no_sender_waiting() {
+    let mut sim = Sim::new(takes_one, ());
+    for (id, cents) in [("a", -1), ("b", 10), ("c", 5), ("d", 5)] {
+        sim.update(id, "add", cents);
+    }
+    sim.task();
+    sim.fire(1);
+    sim.update("e", "add", 5);
+    assert!(!sim.task().contains("(e)"));
+    let closed = "Rejected: the workflow no longer receives the update \"add\"";
+    let outcomes = ["a", "b", "c", "d", "e"].map(|id| sim.outcome(id));
+    assert_eq!(outcomes, ["Rejected: small", "Rejected: large", "\"taken\"", closed, closed]);
+    sim.replay().unwrap();
+}
+
+#[workflow]
+async fn lock(cx: &Cx, acquire: Updates<()>, release: Updates<()>) -> Result<()> {
+    let is_held = cx.state(false);
+    let acquire = acquire.serve(async |()| {
+        cx.wait_until(|| !is_held.get()).await?;
+        is_held.set(true);
+        Ok(())
+    });
+    let release = release.serve(async |()| {
+        is_held.set(false);
+        Ok(())
+    });
+    select! {
+        finished = async {
+            cx.sleep(DAY).await?;
+            cx.all_handlers_finished().await
+        } => Ok(finished?),
+        cancelled = acquire => Err(cancelled.into()),
+        cancelled = release => Err(cancelled.into()),
+    }
+}
+
+#[test]
+fn a_draining_run_accepts_the_update_that_its_handlers_wait_for() {
+    let mut sim = Sim::new(lock, ());
+    sim.update("a", "acquire", ());
+    sim.update("b", "acquire", ());
+    assert!(sim.task().ends_with("CompleteUpdate(a), AcceptUpdate(b)"));
+    sim.fire(1);
+    sim.update("c", "acquire", ());
+    assert_eq!(sim.task(), "");
+    sim.update("d", "release", ());
+    assert_eq!(sim.task(), "AcceptUpdate(d), CompleteUpdate(d), CompleteUpdate(b), CompleteWorkflow");
+    sim.replay().unwrap();
+}
+
+#[test]
+fn a_stalled_drain_accepts_updates_again_and_a_cancellation_ends_the_handlers() {
+    let mut sim = Sim::new(lock, ());
+    sim.update("a", "acquire", ());
+    sim.update("b", "acquire", ());
+    sim.task();
+    sim.fire(1);
+    sim.task();
+    sim.seconds += 30;
+    sim.update("c", "acquire", ());
+    assert_eq!(sim.task(), "AcceptUpdate(c)");
+    sim.cancel();
+    assert_eq!(sim.task(), "CompleteUpdate(b), CompleteUpdate(c), CancelWorkflow");
+}
+
+#[workflow]
+async fn hasty(cx: &Cx, opening: u64, deposit: Updates<u64>) -> Result<()> {
+    let balance = cx.state(opening);
+    let deposit = deposit.serve(async |cents| {
+        if let booked @ 1.. = cx.call(book, cents).await? {
+            balance.modify(|balance| *balance += booked);
+        }
+        Ok(())
+    });
+    select! {
+        cancelled = deposit => Err(cancelled.into()),
+        failed = async {
+            cx.sleep(DAY).await?;
+            match cx.continue_as_new(hasty, balance.get()).await {}
+        } => failed,
+    }
+}
+
+#[test]
+fn continue_as_new_waits_for_a_handler_but_never_with_an_outdated_input() {
+    let after_booking = |cents: u64| {
+        let mut sim = Sim::new(hasty, 0);
+        sim.update("a", "deposit", cents);
+        sim.task();
+        sim.fire(1);
+        assert_eq!(sim.task(), "");
+        sim.done(1, cents);
+        sim.try_task()
+    };
+    assert_eq!(after_booking(0).unwrap(), "CompleteUpdate(a), ContinueAsNew(hasty)");
+    assert!(after_booking(5).unwrap_err().to_string().contains("all_handlers_finished"));
+}
+
+#[workflow]
+async fn forgets_to_reply(cx: &Cx, add: Updates<()>) -> Result<()> {
+    let _update = add.recv().await?;
+    match cx.continue_as_new(forgets_to_reply, ()).await {}
+}
+
+#[test]
+fn waiting_for_ones_own_reply_fails_the_task() {
+    let mut sim = Sim::new(forgets_to_reply, ());
+    sim.update("a", "add", ());
+    assert!(matches!(sim.try_task(), Err(TaskError::Unanswered(name)) if name == "add"));
+}
+
+#[workflow]
+async fn relay(cx: &Cx, go: Signals<()>) -> Result<u32> {
+    let turn = &cx.state(0);
+    let runners = (1..=5)
+        .rev()
+        .map(|own| async move { cx.wait_until(|| turn.get() == own).await.map(|()| turn.set(own + 1)) });
+    join!(cx.join_all(runners), async { go.recv().await.map(|()| turn.set(1)) }).1?;
+    Ok(turn.get())
+}
+
+#[test]
+fn a_condition_sees_what_later_branches_change_in_the_same_task() {
+    let mut sim = Sim::new(relay, ());
+    assert_eq!(sim.task(), "");
+    sim.signal("go", ());
+    sim.task();
+    assert_eq!(sim.result(), json!(6));
+}
