@@ -138,15 +138,6 @@ pub fn new_id() -> String {
     uuid::Uuid::new_v4().to_string()
 }
 
-/// Writes to stderr if no `tracing` subscriber is installed; otherwise a failing workflow would appear to hang.
-pub(crate) fn print_if_no_subscriber(message: &str) {
-    use std::io::Write as _;
-    if !tracing::dispatcher::has_been_set() {
-        // There is nowhere to report a failure to write to stderr.
-        let _ = writeln!(std::io::stderr(), "{message}");
-    }
-}
-
 /// The name of this crate in histories and in the headers of its calls.
 pub(crate) const SDK_NAME: &str = "everlog-rust";
 pub(crate) const SDK_VERSION: &str = env!("CARGO_PKG_VERSION");

@@ -471,8 +471,13 @@ impl Worker {
     }
 
     fn into_shared(self, completes_polls: bool) -> Result<Arc<Shared>, WorkerError> {
-        let input_warnings = (!self.strict_inputs).then(|| self.problems.clone());
-        let threads = ThreadPool::start(self.registry.clone(), input_warnings, self.threads, self.cache)?;
+        let threads = ThreadPool::start(
+            self.registry.clone(),
+            self.problems.clone(),
+            self.strict_inputs,
+            self.threads,
+            self.cache,
+        )?;
         let instance = uuid::Uuid::new_v4().simple().to_string();
         let sticky_queue = (self.cache.runs > 0).then(|| format!("{}-{instance}", self.queue));
         Ok(Arc::new(Shared {

@@ -178,6 +178,12 @@ impl Run {
         self
     }
 
+    /// Sets the receiver of problems that do not fail the workflow task.
+    pub(crate) fn on_warning(self, warn: impl Fn(&str) + 'static) -> Self {
+        self.state.on_warning.get_or_init(|| Box::new(warn));
+        self
+    }
+
     /// Sets a hook that is called before each poll of the workflow.
     pub(crate) fn before_poll(mut self, hook: impl Fn() + 'static) -> Self {
         self.before_poll = Some(Box::new(hook));
@@ -605,13 +611,9 @@ impl Run {
         let outcome = self.outcome.take_if(|_| self.closed);
         if matches!(outcome, Some(Outcome::Returned(_)))
             && !self.state.is_replaying()
-            && let unread @ 1.. = self.state.take_unread().len()
+            && let unread @ [(name, _), ..] = self.state.take_unread().as_slice()
         {
-            tracing::warn!(
-                workflow = self.state.info.workflow_id,
-                unread,
-                "workflow closed with unread signals"
-            );
+            self.state.warn(&format!("closed with {} unread signals, such as {name:?}", unread.len()));
         }
         match outcome {
             Some(Outcome::Returned(Ok(result))) => self.state.push(Command::Complete(result)),

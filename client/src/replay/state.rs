@@ -10,7 +10,7 @@ mod updates;
 
 pub(crate) use updates::Validator;
 
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
 use std::task::Waker;
@@ -46,6 +46,7 @@ pub(crate) struct RunState {
     clock: Cell<u64>,
     /// The logical time of the last change to any `State`.
     pub(crate) state_changed: Cell<u64>,
+    pub(super) on_warning: OnceCell<Box<dyn Fn(&str)>>,
     inner: RefCell<Inner>,
 }
 
@@ -305,15 +306,14 @@ impl RunState {
             shields: Cell::new(0),
             clock: Cell::new(0),
             state_changed: Cell::new(0),
+            on_warning: OnceCell::new(),
             inner: RefCell::new(inner),
         })
     }
 
-    /// Reports a problem that does not fail the workflow task.
+    /// Reports a problem that does not fail the workflow task. Its text continues "workflow ID".
     pub(crate) fn warn(&self, problem: &str) {
-        let workflow = &self.info.workflow_id;
-        tracing::warn!(workflow, "{problem}");
-        crate::print_if_no_subscriber(&format!("workflow {workflow:?}: {problem}"));
+        self.on_warning.get().inspect(|warn| warn(problem));
     }
 }
 

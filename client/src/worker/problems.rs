@@ -1,6 +1,7 @@
 //! Problem reporting. A worker retries whatever fails, so an unreported problem looks like a workflow that hangs.
 
 use std::collections::HashMap;
+use std::io::Write as _;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -63,7 +64,9 @@ impl Problems {
         }
         match &self.on_error {
             Some(callback) => callback(&message),
-            None => crate::print_if_no_subscriber(&message),
+            None if tracing::dispatcher::has_been_set() => {}
+            // There is nowhere to report a failure to write to stderr.
+            None => drop(writeln!(std::io::stderr(), "{message}")),
         }
     }
 

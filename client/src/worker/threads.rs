@@ -127,8 +127,8 @@ impl Job {
 
 pub(super) struct ThreadPool {
     registry: Registry,
-    /// Receives inputs that differ in a replay. With `None` they fail the task.
-    input_warnings: Option<Problems>,
+    problems: Problems,
+    strict_inputs: bool,
     threads: Vec<Mutex<Arc<ThreadHandle>>>,
     /// The cache capacity of each thread.
     capacity: Capacity,
@@ -205,13 +205,15 @@ impl WorkState {
 impl ThreadPool {
     pub(super) fn start(
         registry: Registry,
-        input_warnings: Option<Problems>,
+        problems: Problems,
+        strict_inputs: bool,
         threads: usize,
         cache: Capacity,
     ) -> std::io::Result<Self> {
         let mut pool = Self {
             registry,
-            input_warnings,
+            problems,
+            strict_inputs,
             threads: Vec::new(),
             capacity: Capacity { runs: cache.runs.div_ceil(threads), bytes: cache.bytes / threads },
             blocked: Arc::default(),
@@ -232,10 +234,10 @@ impl ThreadPool {
         let thread = ThreadHandle { jobs, inbox, work: Arc::default() };
         let (registry, capacity, blocked) = (self.registry.clone(), self.capacity, Arc::clone(&self.blocked));
         let (inbox, work) = (Arc::clone(&thread.inbox), Arc::clone(&thread.work));
-        let input_warnings = self.input_warnings.clone();
+        let (problems, strict_inputs) = (self.problems.clone(), self.strict_inputs);
         // Runs are not `Send`, so the cache is created on its thread.
         std::thread::Builder::new().name("everlog-workflows".into()).spawn(move || {
-            let thread = Thread { registry, input_warnings, cache: Cache::new(capacity), work };
+            let thread = Thread { registry, problems, strict_inputs, cache: Cache::new(capacity), work };
             if let Some(run_id) = thread.run(&inbox) {
                 blocked.runs().remove(&run_id);
             }
@@ -327,7 +329,8 @@ impl ThreadPool {
 
 struct Thread {
     registry: Registry,
-    input_warnings: Option<Problems>,
+    problems: Problems,
+    strict_inputs: bool,
     cache: Cache,
     work: Arc<Work>,
 }
@@ -463,16 +466,24 @@ impl Thread {
         let definition = self.registry.find_workflow(&name).ok_or(TaskError::UnknownWorkflow(name))?;
         let first = job.events.first().ok_or(HistoryError::Empty)?;
         let work = Arc::clone(&self.work);
-        let strictness = self.input_warnings.clone().map_or(Strictness::Inputs, |problems| {
-            let (topic, id) = (format!("input {}", definition.name), job.identity.workflow_id.clone());
+        let (problems, name, id) = (self.problems.clone(), definition.name, job.identity.workflow_id.clone());
+        let warn = move |problem: &str| {
+            problems.report(
+                Severity::Warning,
+                &format!("code of {name}"),
+                &format!("workflow {id:?} {problem}"),
+            );
+        };
+        let strictness = if self.strict_inputs {
+            Strictness::Inputs
+        } else {
+            let warn = warn.clone();
             Strictness::Commands(Box::new(move |difference| {
-                let message =
-                    format!("workflow {id:?} continues with the recorded call, although {difference}");
-                problems.report(Severity::Warning, &topic, &message);
+                warn(&format!("continues with the recorded call, although {difference}"))
             }))
-        });
+        };
         let run = Run::new(definition, job.identity.clone(), first)?;
-        Ok(run.strictness(strictness).before_poll(move || work.reset_timer()))
+        Ok(run.strictness(strictness).on_warning(warn).before_poll(move || work.reset_timer()))
     }
 }
 

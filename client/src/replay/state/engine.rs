@@ -57,7 +57,7 @@ impl RunState {
                 _ => None,
             };
             if let Some(error) = error {
-                self.warn(&format!("the detached {} failed: {error}", slot.what));
+                self.warn(&format!("detached {}, which failed: {error}", slot.what));
             }
         }
         if slot.abandoned {

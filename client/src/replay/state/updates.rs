@@ -20,6 +20,8 @@ use crate::replay::update::Update;
 
 /// A draining run that has answered nothing for this long may need a further update to answer the earlier ones.
 const DRAIN_STALL_TIMEOUT: Duration = Duration::from_secs(30);
+/// The history length from which a run that is still draining is reported. Servers begin to warn here too.
+const DRAIN_WARNING_EVENTS: i64 = 10_240;
 
 /// The outcome of validation. The error is the reason for rejection.
 type Verdict = Result<(), String>;
@@ -143,16 +145,19 @@ impl RunState {
 
     /// Drains the run for a while.
     pub(crate) fn drain(self: &Rc<Self>) -> Drain {
-        self.drain_until_closed();
+        self.inner.borrow_mut().add_drain();
         Drain(Rc::clone(self))
     }
 
+    /// Drains the run because it should continue as new.
     pub(crate) fn drain_until_closed(&self) {
         let inner = &mut *self.inner.borrow_mut();
-        if inner.drains == 0 {
-            inner.drain_progressed = inner.now;
+        if inner.drains > 0 && inner.history_length >= DRAIN_WARNING_EVENTS && !inner.replaying {
+            self.warn(
+                "has a long history, but cannot continue as new until it has handled its updates and signals",
+            );
         }
-        inner.drains += 1;
+        inner.add_drain();
     }
 
     /// Safe in destructors, which may run while the state is borrowed.
@@ -222,6 +227,15 @@ impl RunState {
 
     pub(super) fn remove_validators(&self) {
         self.inner.borrow_mut().updates.values_mut().for_each(|updates| updates.validators.clear());
+    }
+}
+
+impl Inner {
+    fn add_drain(&mut self) {
+        if self.drains == 0 {
+            self.drain_progressed = self.now;
+        }
+        self.drains += 1;
     }
 }
 

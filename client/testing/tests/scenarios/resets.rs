@@ -28,15 +28,46 @@ async fn a_reset_run_keeps_its_history_reapplies_updates_and_reseeds(env: &Env) 
     let point = events.iter().rfind(|event| event.event_type() == EventType::WorkflowTaskCompleted);
     handle.update(lottery::bet, 5).await?;
     let first = handle.result().await?;
-    let reset = ResetWorkflowExecutionRequest {
-        namespace: "default".into(),
-        workflow_execution: Some(WorkflowExecution { workflow_id: "lottery".into(), ..Default::default() }),
-        workflow_task_finish_event_id: point.expect("a task").event_id,
-        request_id: everlog_client::new_id(),
-        ..Default::default()
-    };
-    env.client().service().reset_workflow_execution(reset).await?;
+    reset(env, "lottery", point.expect("a task").event_id).await?;
     let second = env.client().handle::<lottery>("lottery").result().await?;
     assert!(second.0 == 5 && second.1 != first.1, "{first:?}, then {second:?}");
     Ok(())
+}
+
+#[workflow]
+async fn tally(cx: &Cx, before: u32, add: Updates<u32>, sum: State<u32>) -> Result<()> {
+    sum.set(before);
+    // The original run takes all updates. A later one continues as new after each.
+    loop {
+        let (number, reply) = add.recv().await?;
+        sum.set(sum.get() + number);
+        reply.send(());
+        if cx.now() > cx.info().start_time + hours(1) {
+            match cx.continue_as_new(tally, sum.get()).await {}
+        }
+    }
+}
+
+#[everlog_testing::test]
+async fn reapplied_updates_survive_continue_as_new(env: &Env) -> Result<()> {
+    let handle = env.start(tally, 0).id("tally").await?;
+    for number in [1, 2, 4] {
+        handle.update(tally::add, number).await?;
+    }
+    env.skip(hours(2)).await;
+    reset(env, "tally", 4).await?;
+    env.skip(hours(1)).await;
+    assert_eq!(handle.query(tally::sum).await?, 7);
+    Ok(())
+}
+
+async fn reset(env: &Env, id: &str, workflow_task_finish_event_id: i64) -> Result<()> {
+    let reset = ResetWorkflowExecutionRequest {
+        namespace: "default".into(),
+        workflow_execution: Some(WorkflowExecution { workflow_id: id.into(), ..Default::default() }),
+        workflow_task_finish_event_id,
+        request_id: everlog_client::new_id(),
+        ..Default::default()
+    };
+    Ok(env.client().service().reset_workflow_execution(reset).await.map(drop)?)
 }
