@@ -10,8 +10,10 @@
 //! 6. [`server`]: startup, wiring and shutdown.
 //!
 //! Raft is in `everlog-raft`, the public API in `everlog-api`, and the command line (`cli/`) in the binary crate.
+//! Without the Cargo feature `server`, this is the node of `everlog-embedded`.
 
 #![warn(clippy::print_stdout, clippy::print_stderr)]
+#![cfg_attr(not(feature = "server"), allow(dead_code, reason = "its users are left out"))]
 
 pub mod admin;
 mod net;

@@ -40,10 +40,17 @@ pub mod clocks;
 pub mod expiry;
 pub mod health;
 pub mod memory;
+#[cfg(not(feature = "server"))]
+mod no_operations;
+#[cfg(feature = "server")]
+mod operations;
+#[cfg(not(feature = "server"))]
+use no_operations as operations;
 mod peer_monitor;
 pub(crate) mod repair;
 
 use crate::net::connections::ConnectionMetrics;
+pub use crate::net::open_files::raise_open_files_limit;
 use crate::net::port::Port;
 use crate::storage::{
     close_store,
@@ -54,11 +61,12 @@ use expiry::Expiry;
 use memory::Memory;
 pub use repair::NeedsRepair;
 
+/// An embedded node has no reachable HTTP port, so no code is generated for their servers.
+const SERVES_HTTP: bool = cfg!(feature = "server");
 /// Timeouts of the shutdown phases. Their sum is below [`STOP_TIMEOUT`].
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(4);
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
-const TRACES_TIMEOUT: Duration = Duration::from_millis(500);
 /// A longer shutdown is aborted, before a supervisor would kill the process.
 const STOP_TIMEOUT: Duration = Duration::from_secs(9);
 /// Interval of the checks for failed groups and tasks, and for a raised feature level.
@@ -144,7 +152,7 @@ pub struct Addresses {
 }
 
 /// Runs a node until `stop` resolves or a fatal error occurs. `on_listening` is called once all ports are open;
-/// readiness is reported by the health checks.
+/// readiness is reported by the health checks. It changes nothing that the whole process shares.
 pub async fn run(
     config: Config,
     application: Arc<dyn Application>,
@@ -156,7 +164,6 @@ pub async fn run(
     let clock = application.clock();
     let network = application.network();
     let metrics = Metrics::new();
-    let traces = everlog_common::traces::start(config.node_id).context("cannot start the trace exporter")?;
     let (health, cluster_health) = (HealthChecks::default(), HealthChecks::default());
     health.report(&metrics, "everlog_check_failing", "1 while a check of /readyz fails");
     cluster_health.report(&metrics, "everlog_cluster_check_failing", "1 while a check of /clusterz fails");
@@ -183,7 +190,10 @@ pub async fn run(
         config.raft.shards
     );
     dir.check_usable()?;
-    let shares = open_files::Shares::new(&config, open_files::raise_limit());
+    if config.is_api_restricted() {
+        dir.mark_restricted()?;
+    }
+    let shares = open_files::Shares::new(&config, open_files::limit());
     open_files::report(&metrics);
     let connection_metrics = ConnectionMetrics::new(&metrics);
     let api_port = Port::bind(&network, "api", config.api.listen)?;
@@ -212,7 +222,9 @@ pub async fn run(
     let listen =
         |port: Port, share| anyhow::Ok(port.listen(share, &connection_metrics)?.with_cpu_limit(has_roles));
     let connections = listen(metrics_port, shares.metrics)?.with_tls(metrics_tls);
-    tokio::spawn(http::serve_unguarded(connections, health_routes, closed.clone()));
+    if SERVES_HTTP {
+        tokio::spawn(http::serve_unguarded(connections, health_routes, closed.clone()));
+    }
 
     dir.begin_incarnation(everlog_common::random::uuid().to_string())?;
     let identity = Identity::new(config.node_id, &dir);
@@ -314,7 +326,9 @@ pub async fn run(
         let routes = Protection { is_local, requires_tls }.apply(routes);
         let connections = listen(port, share)?.with_age(age).with_tls(web_tls.clone());
         let (stopping, closed) = (stopping.clone(), api_closed.clone());
-        web_servers.push(tokio::spawn(http::serve(connections, routes, stopping, closed)));
+        if SERVES_HTTP {
+            web_servers.push(tokio::spawn(http::serve(connections, routes, stopping, closed)));
+        }
     }
     let coverage = health::Coverage::default();
     health::check_readiness(&node, coverage.clone(), draining.clone());
@@ -431,11 +445,6 @@ pub async fn run(
         close_store(&store, dir.path()).await
     })
     .await;
-    if let Some(traces) = traces {
-        // Losing the last spans is better than a longer wait.
-        let _ = tokio::time::timeout(TRACES_TIMEOUT, tokio::task::spawn_blocking(move || traces.shutdown()))
-            .await;
-    }
     match (failed, stopped) {
         (Some(error), _) => Err(error),
         (None, Ok(closed)) => closed,

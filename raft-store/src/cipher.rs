@@ -18,7 +18,7 @@ use ring::{
 const SALT_BYTES: usize = 16;
 
 /// A 256-bit master key.
-#[derive(Clone, Copy, zeroize::Zeroize)]
+#[derive(Clone, Copy)]
 pub struct Key(pub [u8; 32]);
 
 impl Key {
@@ -53,6 +53,12 @@ impl Key {
     fn derive(&self, salt: &[u8]) -> Result<(LessSafeKey, Nonce), ring::error::Unspecified> {
         let key = Prk::new_less_safe(HKDF_SHA256, &self.0).expand(&[salt], &AES_256_GCM)?.into();
         Ok((LessSafeKey::new(key), Nonce::assume_unique_for_key([0; NONCE_LEN])))
+    }
+}
+
+impl zeroize::Zeroize for Key {
+    fn zeroize(&mut self) {
+        self.0.zeroize();
     }
 }
 

@@ -159,10 +159,19 @@ impl Disk for OsDisk {
         let path = self.root.join(name);
         let file = OpenOptions::new().write(true).create(true).truncate(false).open(path)?;
         match file.try_lock() {
-            Ok(()) => Ok(Box::new(file)),
+            Ok(()) => Ok(Box::new(OsLock(file))),
             Err(TryLockError::WouldBlock) => Err(io::ErrorKind::WouldBlock.into()),
             Err(TryLockError::Error(error)) => Err(error),
         }
+    }
+}
+
+struct OsLock(File);
+
+impl Drop for OsLock {
+    /// Closing the file is not enough: a child process that is being spawned shares it until it calls `exec`.
+    fn drop(&mut self) {
+        let _ = self.0.unlock();
     }
 }
 

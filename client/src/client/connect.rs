@@ -7,8 +7,9 @@ use std::time::Duration;
 
 use everlog_proto::api::workflowservice::v1::GetSystemInfoRequest;
 use tonic::Code;
+use tonic::transport::{Channel, Endpoint};
 
-use super::pool::{Plan, Pool, Settings, Tls, rpc};
+use super::pool::{Plan, Pool, Settings, Tls, Transport, rpc};
 use super::{Client, DEFAULT_QUEUE};
 use crate::codec::{Codecs, PayloadCodec};
 use crate::error::ClientError;
@@ -73,6 +74,7 @@ pub struct Connect {
     interceptors: Interceptors,
     headers: Vec<(String, String)>,
     tls: Tls,
+    transport: Transport,
     lazy: bool,
 }
 
@@ -88,6 +90,7 @@ impl Connect {
             interceptors: Interceptors::default(),
             headers: Vec::new(),
             tls: Tls::default(),
+            transport: Arc::new(Endpoint::connect_lazy),
             lazy: false,
         }
     }
@@ -188,6 +191,13 @@ impl Connect {
         self
     }
 
+    /// Replaces TCP with another transport. For `everlog-embedded` only.
+    #[doc(hidden)]
+    pub fn transport(mut self, channel: impl Fn(&Endpoint) -> Channel + Send + Sync + 'static) -> Self {
+        self.transport = Arc::new(channel);
+        self
+    }
+
     async fn run(self) -> Result<Client, ClientError> {
         let identity = self.identity.unwrap_or_else(|| {
             let random = uuid::Uuid::new_v4().simple().to_string();
@@ -202,6 +212,7 @@ impl Connect {
             interceptors: self.interceptors,
             headers: self.headers,
             tls: self.tls,
+            transport: self.transport,
         })?);
         if !self.lazy {
             match rpc!(pool, Plan::quick(), get_system_info, GetSystemInfoRequest {}) {

@@ -79,7 +79,11 @@ pub(crate) struct Settings {
     /// Extra headers for every call.
     pub(crate) headers: Vec<(String, String)>,
     pub(crate) tls: Tls,
+    pub(crate) transport: Transport,
 }
+
+/// Creates the channel to one node.
+pub(crate) type Transport = Arc<dyn Fn(&Endpoint) -> Channel + Send + Sync>;
 
 struct Node {
     address: String,
@@ -130,11 +134,22 @@ impl Route {
 
 impl Pool {
     pub(crate) fn new(settings: Settings) -> Result<Self, ClientError> {
-        let Settings { addresses, namespace, identity, deadline, codecs, interceptors, headers, tls } =
-            settings;
+        let Settings {
+            addresses,
+            namespace,
+            identity,
+            deadline,
+            codecs,
+            interceptors,
+            headers,
+            tls,
+            transport,
+        } = settings;
         let headers = Headers::new(&namespace, &headers)?;
-        let nodes: Result<Vec<_>, _> =
-            addresses.into_iter().map(|address| Node::new(address, headers.clone(), &tls)).collect();
+        let nodes: Result<Vec<_>, _> = addresses
+            .into_iter()
+            .map(|address| Node::new(address, headers.clone(), &tls, &transport))
+            .collect();
         let nodes = nodes?;
         if nodes.is_empty() {
             return Err(ClientError::Address {
@@ -280,7 +295,7 @@ pub(crate) fn explain(status: &Status) -> String {
 }
 
 impl Node {
-    fn new(address: String, headers: Headers, tls: &Tls) -> Result<Self, ClientError> {
+    fn new(address: String, headers: Headers, tls: &Tls, transport: &Transport) -> Result<Self, ClientError> {
         let bad = |reason: String| ClientError::Address { address: address.clone(), reason };
         let url = if address.contains("://") { address.clone() } else { format!("http://{address}") };
         let endpoint = Endpoint::from_shared(url.clone()).map_err(|error| bad(error.to_string()))?;
@@ -295,7 +310,7 @@ impl Node {
             .user_agent(format!("{SDK_NAME}/{SDK_VERSION}"))
             .map_err(|error| bad(error.to_string()))?;
         let endpoint = if url.starts_with("https://") { secure(endpoint, tls, bad)? } else { endpoint };
-        let channel = endpoint.connect_lazy();
+        let channel = transport(&endpoint);
         let operator = OperatorServiceClient::with_interceptor(channel.clone(), headers.clone());
         let stub = WorkflowServiceClient::with_interceptor(channel, headers)
             .max_decoding_message_size(MESSAGE_BYTES_MAX);
@@ -410,6 +425,7 @@ mod tests {
             interceptors: Interceptors::default(),
             headers: Vec::new(),
             tls: Tls::default(),
+            transport: Arc::new(Endpoint::connect_lazy),
         });
         let pool = pool.unwrap();
         let request = everlog_proto::api::workflowservice::v1::GetSystemInfoRequest {};

@@ -74,7 +74,7 @@ impl Env {
     /// A builder for another client, for example one with a codec. Workflows on other task queues need their own
     /// workers, and are not replayed at the end of the test.
     pub fn connect(&self) -> Connect {
-        Client::connect(&self.server.addresses)
+        self.server.connect()
     }
 
     /// Registers a workflow and starts it. See [`Start`] for the options; `.await` sends the request.

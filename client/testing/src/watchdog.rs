@@ -10,7 +10,7 @@ use everlog_client::{
     Client,
     worker::{Severity, TestHooks},
 };
-use everlog_common::time_skipping::TimeSkipping;
+use everlog_embedded::testing::TimeSkipping;
 use tokio::sync::{oneshot, watch};
 
 use crate::diagnosis;

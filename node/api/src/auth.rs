@@ -5,8 +5,15 @@
 //! log.
 
 pub mod api_key;
+#[cfg(feature = "server")]
 pub(crate) mod jws;
+#[cfg(feature = "server")]
 mod jwt;
+#[cfg(not(feature = "server"))]
+mod no_jwt;
+#[cfg(not(feature = "server"))]
+use no_jwt as jwt;
+#[cfg(feature = "server")]
 pub(crate) mod key_set;
 mod revocation;
 pub mod signature;
@@ -81,7 +88,7 @@ pub enum Credential {
 #[derive(Clone)]
 pub struct SignedToken {
     text: Arc<str>,
-    keys: Arc<key_set::KeySet>,
+    keys: Arc<jwt::KeySet>,
 }
 
 impl Authenticator {

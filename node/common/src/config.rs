@@ -15,10 +15,12 @@ use serde::{Deserialize, Serialize};
 
 use crate::{encryption::Encryption, limits::APPEND_BYTES_MAX, memory::MemoryBudget};
 
+#[cfg(feature = "server")]
 mod load;
 mod security;
 
-pub use load::{ENVIRONMENT_PREFIX, Error, load};
+#[cfg(feature = "server")]
+pub use load::{ENVIRONMENT_PREFIX, load};
 pub use security::{Auth, Jwt, Mode, PEER_NAME, Tls};
 
 /// Maximum number of shards: every node pays for every idle group.
@@ -29,6 +31,22 @@ const BOOTSTRAP_MEMBERS_MAX: usize = 7;
 const LOG_SEGMENTS_MIN: u64 = 4;
 /// With less memory, the fixed costs of a node leave too little for its work.
 const MEMORY_LIMIT_MIN: u64 = 256 << 20;
+
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    #[error("cannot read {path}")]
+    Read { path: PathBuf, source: std::io::Error },
+    #[error("{origin}: {message}")]
+    Parse { origin: String, message: String },
+    #[error("`{0}` is not of the form key=value")]
+    NotAnAssignment(String),
+    #[error("`{key}` from {origin} is invalid: `{part}` is a value, not a section")]
+    NotASection { key: String, origin: &'static str, part: String },
+    #[error("{key} {why}")]
+    Invalid { key: &'static str, why: &'static str },
+    #[error("cannot render the configuration: {0}")]
+    Render(String),
+}
 
 #[derive(Clone, Debug, Deserialize, Serialize, PartialEq)]
 #[serde(deny_unknown_fields, default)]
@@ -185,7 +203,8 @@ pub struct Log {
     pub level: String,
 }
 
-#[derive(Clone, Copy, Debug, Default, Deserialize, Serialize, PartialEq, clap::ValueEnum)]
+#[derive(Clone, Copy, Debug, Default, Deserialize, Serialize, PartialEq)]
+#[cfg_attr(feature = "server", derive(clap::ValueEnum))]
 #[serde(rename_all = "lowercase")]
 pub enum LogFormat {
     #[default]
@@ -437,6 +456,7 @@ impl Config {
     }
 
     /// Renders the whole configuration as an equivalent file.
+    #[cfg(feature = "server")]
     pub fn to_toml(&self) -> Result<String, Error> {
         toml::to_string_pretty(self).map_err(|error| Error::Render(error.to_string()))
     }

@@ -20,25 +20,32 @@ const COMMAND_POLL_EVERY: Duration = Duration::from_millis(10);
 const COMMAND_OUTPUT_BYTES_MAX: u64 = 1 << 20;
 
 /// The source of the master keys. If neither field is set, nothing is encrypted.
-#[derive(Clone, Debug, Default, Deserialize, Serialize, PartialEq, clap::Args)]
+#[derive(Clone, Debug, Default, Deserialize, Serialize, PartialEq)]
+#[cfg_attr(feature = "server", derive(clap::Args))]
 #[serde(deny_unknown_fields, default)]
 pub struct Encryption {
     /// A file with one master key per line: 32 bytes in Base64. The first one encrypts.
-    #[arg(
-        long,
-        global = true,
-        default_value = "",
-        hide_default_value = true,
-        env = "EVERLOG__ENCRYPTION__KEY_FILE"
+    #[cfg_attr(
+        feature = "server",
+        arg(
+            long,
+            global = true,
+            default_value = "",
+            hide_default_value = true,
+            env = "EVERLOG__ENCRYPTION__KEY_FILE"
+        )
     )]
     pub key_file: String,
     /// A shell command that prints the same.
-    #[arg(
-        long,
-        global = true,
-        default_value = "",
-        hide_default_value = true,
-        env = "EVERLOG__ENCRYPTION__KEY_COMMAND"
+    #[cfg_attr(
+        feature = "server",
+        arg(
+            long,
+            global = true,
+            default_value = "",
+            hide_default_value = true,
+            env = "EVERLOG__ENCRYPTION__KEY_COMMAND"
+        )
     )]
     pub key_command: String,
 }

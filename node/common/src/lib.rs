@@ -11,12 +11,18 @@ pub mod limits;
 pub mod memory;
 pub mod metrics;
 pub mod net;
+#[cfg(not(feature = "server"))]
+pub mod no_tls;
 pub mod random;
+mod remote;
 pub mod status;
 pub mod tenant;
 pub mod time_skipping;
 pub mod time_slice;
+#[cfg(feature = "server")]
 pub mod tls;
+#[cfg(not(feature = "server"))]
+pub use no_tls as tls;
 #[cfg(feature = "otlp")]
 pub mod traces;
 

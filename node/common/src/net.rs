@@ -1,6 +1,6 @@
 //! The network as a node sees it: it dials and listens for byte streams.
 //!
-//! [`OsNetwork`] is TCP. Tests substitute the in-memory network of the `testing` feature, which runs on paused time.
+//! [`OsNetwork`] is TCP. Embedded nodes and tests use the network in [`memory`], which also runs on paused time.
 
 use std::{io, net::SocketAddr, time::Duration};
 
@@ -11,7 +11,6 @@ use tokio::{
     net::{TcpListener, TcpSocket, TcpStream},
 };
 
-#[cfg(any(test, feature = "testing"))]
 pub mod memory;
 
 /// Maximum number of connections that wait to be accepted.

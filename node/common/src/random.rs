@@ -5,7 +5,7 @@
 
 use std::{cell::RefCell, time::Duration};
 
-use rand::{Rng as _, RngCore, SeedableRng as _, rngs::StdRng};
+use rand::{Rng, RngExt as _, SeedableRng as _, rngs::StdRng};
 use uuid::Uuid;
 
 thread_local! {
@@ -18,7 +18,7 @@ pub fn seed_thread(seed: u64) {
 }
 
 #[expect(clippy::disallowed_methods, reason = "this is the seam")]
-fn draw<T>(sample: impl FnOnce(&mut dyn RngCore) -> T) -> T {
+fn draw<T>(sample: impl FnOnce(&mut dyn Rng) -> T) -> T {
     SEEDED.with_borrow_mut(|seeded| match seeded {
         Some(seeded) => sample(seeded),
         None => sample(&mut rand::rng()),

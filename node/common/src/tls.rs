@@ -5,7 +5,6 @@ mod names;
 
 use std::{
     io,
-    net::SocketAddr,
     path::Path,
     sync::{
         Arc, Mutex, MutexGuard, Once, PoisonError,
@@ -26,37 +25,12 @@ use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use crate::config::{self, Mode, PEER_NAME};
 use crate::net::{Socket, Stream};
-use crate::tenant::{Account, Slot};
+pub use crate::remote::Remote;
 
-/// The first byte of a TLS connection (RFC 8446, 5.1).
-pub const HANDSHAKE: u8 = 22;
 const READ_EVERY: Duration = Duration::from_secs(1);
 
 /// Counts the calls of [`reload`].
 static RELOADS: AtomicU64 = AtomicU64::new(0);
-
-/// The remote end of a connection. Each request carries it as an extension.
-#[derive(Clone, Debug, Default)]
-pub struct Remote {
-    pub address: Option<SocketAddr>,
-    /// The names in its verified certificate.
-    pub names: Arc<[String]>,
-    /// Can be upgraded until the connection closes, or starts a graceful shutdown.
-    pub connection: std::sync::Weak<()>,
-    pub slot: Arc<Slot>,
-    /// The account of the request that carries this.
-    pub account: Arc<Account>,
-}
-
-impl Remote {
-    pub fn of(extensions: &http::Extensions) -> Remote {
-        extensions.get().cloned().unwrap_or_default()
-    }
-
-    pub fn address_text(&self) -> String {
-        self.address.map(|address| address.to_string()).unwrap_or_default()
-    }
-}
 
 pub struct Tls {
     config: config::Tls,

@@ -113,6 +113,9 @@ struct Identity {
     /// The hash of the data key, if the directory is encrypted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     key_hash: Option<u64>,
+    /// A node has served this directory with authentication.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    restricted: bool,
 }
 
 impl Identity {
@@ -275,6 +278,20 @@ impl DataDir {
 
     pub fn feature_level(&self) -> u32 {
         self.identity().feature_level
+    }
+
+    pub fn node_id(&self) -> u64 {
+        self.identity().node_id
+    }
+
+    /// Whether a node has ever served this directory with authentication.
+    pub fn is_restricted(&self) -> bool {
+        self.identity().restricted
+    }
+
+    /// Records that callers are authenticated, for an embedded node, which has no configuration to learn it from.
+    pub fn mark_restricted(&self) -> Result<(), Error> {
+        self.change(|it| it.restricted = true)
     }
 
     pub fn is_encrypted(&self) -> bool {
@@ -658,6 +675,7 @@ mod tests {
         let identity = Identity {
             feature_level: 1,
             key_hash: None,
+            restricted: false,
             version: FORMAT_VERSION,
             node_id: 2,
             cluster_id: Some("cluster".to_owned()),

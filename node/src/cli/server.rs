@@ -6,6 +6,7 @@ use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
 
+use anyhow::Context as _;
 use clap::Args;
 use sd_notify::NotifyState;
 use tokio::signal::unix::{SignalKind, signal};
@@ -18,6 +19,8 @@ use everlog_node::server::application::Everlog;
 
 /// Keeps a node whose disk can neither be read nor written from restarting in a tight loop.
 const RESTART_AFTER: Duration = Duration::from_millis(500);
+/// Timeout for exporting the last spans.
+const TRACES_TIMEOUT: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Args)]
 pub(crate) struct Options {
@@ -155,7 +158,15 @@ pub(crate) async fn run_node(
         // Do not wait for readiness: it depends on other nodes, which may be started after this one.
         notify_systemd(NotifyState::Ready);
     };
-    server::run(config, Arc::new(application), up, stop).await?;
+    server::raise_open_files_limit();
+    let traces = everlog_common::traces::start(config.node_id).context("cannot start the trace exporter")?;
+    let outcome = server::run(config, Arc::new(application), up, stop).await;
+    if let Some(traces) = traces {
+        // Losing the last spans is better than a longer wait.
+        let _ = tokio::time::timeout(TRACES_TIMEOUT, tokio::task::spawn_blocking(move || traces.shutdown()))
+            .await;
+    }
+    outcome?;
     tracing::info!("node stopped");
     Ok(())
 }

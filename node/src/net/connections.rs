@@ -49,7 +49,7 @@ use super::guard::WatchPermits;
 use super::unauthenticated::{Metered, Unauthenticated, Usage};
 use everlog_common::metrics::Metrics;
 use everlog_common::net::{Listener, Socket, Stream};
-use everlog_common::tls::{self, Remote, Tls};
+use everlog_common::tls::{Remote, Tls};
 use everlog_common::wait_until_set;
 
 /// Maximum time until a new connection has sent its preamble.
@@ -61,6 +61,8 @@ const PEEK_BACKOFF_MIN: Duration = Duration::from_millis(50);
 const PEEK_BACKOFF_MAX: Duration = Duration::from_secs(2);
 /// A longer header counts as complete here; the HTTP server reads and limits the rest.
 const PREAMBLE_BYTES_MAX: usize = 4_096;
+/// The first byte of a TLS connection (RFC 8446, 5.1).
+const TLS_HANDSHAKE: u8 = 22;
 const HTTP2_PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 /// Maximum number of excess connections that are being sent a rejection. Further ones are closed without a response.
 const REJECTIONS_MAX: usize = 16;
@@ -300,7 +302,7 @@ where
             Remote { address: Some(from), ..Remote::default() },
         );
         let accepted = match &self.tls {
-            Some(tls) if first == tls::HANDSHAKE => Box::pin(tls.accept(socket)).await,
+            Some(tls) if first == TLS_HANDSHAKE => Box::pin(tls.accept(socket)).await,
             Some(tls) if tls.is_required() => Err(io::Error::other("the client does not use TLS")),
             _ => return Ok((Box::new(socket), remote)),
         };

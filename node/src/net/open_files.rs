@@ -57,8 +57,8 @@ impl Shares {
     }
 }
 
-/// Raises the soft limit of open files as far as allowed, and returns the resulting limit.
-pub(crate) fn raise_limit() -> u64 {
+/// Raises the soft limit of open files as far as allowed.
+pub fn raise_open_files_limit() {
     let now = getrlimit(Resource::Nofile);
     let wanted = now.maximum.unwrap_or(FILES_MAX).min(FILES_MAX);
     if now.current.is_some_and(|current| current < wanted)
@@ -74,7 +74,6 @@ pub(crate) fn raise_limit() -> u64 {
             "the limit of open files is low, which restricts connections; raise it (`ulimit -Hn`, `LimitNOFILE`)"
         );
     }
-    files
 }
 
 /// Maximum number of concurrent requests to external servers: a quarter of the reserve.
@@ -82,7 +81,7 @@ pub(crate) fn outgoing_max() -> usize {
     ((limit() / RESERVE_DIVISOR).min(RESERVED_MAX) / 4).max(1) as usize
 }
 
-fn limit() -> u64 {
+pub(crate) fn limit() -> u64 {
     getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX)
 }
 

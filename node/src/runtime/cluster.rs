@@ -203,15 +203,7 @@ impl Bootstrap {
         }
         self.namespaces.iter().find_map(|name| {
             let Ok(namespace) = cluster.namespace(name) else {
-                let request = RegisterNamespaceRequest {
-                    namespace: name.clone(),
-                    workflow_execution_retention_period: Some(prost_types::Duration {
-                        seconds: DEFAULT_RETENTION_HOURS * 60 * 60,
-                        nanos: 0,
-                    }),
-                    ..Default::default()
-                };
-                return Some(Request::RegisterNamespace(Proto(request)));
+                return Some(Request::RegisterNamespace(Proto(namespace_request(name))));
             };
             let known = namespace.custom_attributes();
             let is_complete = self.search_attributes.keys().all(|name| known.contains_key(name));
@@ -222,6 +214,18 @@ impl Bootstrap {
 
     pub fn is_complete(&self, cluster: &Cluster) -> bool {
         self.next(cluster).is_none()
+    }
+}
+
+/// The request that registers a namespace with the default retention period.
+pub fn namespace_request(name: &str) -> RegisterNamespaceRequest {
+    RegisterNamespaceRequest {
+        namespace: name.to_owned(),
+        workflow_execution_retention_period: Some(prost_types::Duration {
+            seconds: DEFAULT_RETENTION_HOURS * 60 * 60,
+            nanos: 0,
+        }),
+        ..Default::default()
     }
 }
 

@@ -14,26 +14,24 @@ use everlog_api::{
     auth::Authenticator,
     backend::Backend,
     checks::{dynamic_config::DynamicConfig, quota::Quotas},
-    ui,
 };
-use everlog_common::{clock::Clock, config::Config};
+use everlog_common::{
+    clock::Clock,
+    config::Config,
+    net::{Network, OsNetwork},
+};
 use everlog_engine::shard::ShardMemory;
-use everlog_proto::cluster::operator_server::OperatorServer;
 use everlog_raft::{groups::Leadership, transport};
 use everlog_raft_store::Machine;
 use futures::{FutureExt as _, future::BoxFuture};
 use tokio::{sync::watch, task::JoinHandle};
-use tonic::service::Routes;
 
-use super::{Application, Node, Services, backend::NodeBackend, expiry::Expiring};
+use super::{Application, Node, Services, backend::NodeBackend, expiry::Expiring, operations::Operations};
 use crate::{
     admin::{
-        backup::{self, Backups, target::Target},
-        console::{self, Console},
-        health, import,
+        health,
         membership::{self, Reconciler},
-        operator::Operator,
-        quarantine, upgrade,
+        upgrade,
     },
     runtime::{
         barrier,
@@ -66,6 +64,8 @@ pub struct Everlog {
     /// Set on a time-skipping test server.
     test_clock: Option<TestClock>,
     bootstrap: Bootstrap,
+    /// Set on an embedded node.
+    network: Option<Arc<dyn Network>>,
 }
 
 impl Everlog {
@@ -78,6 +78,11 @@ impl Everlog {
         Everlog { bootstrap, ..self }
     }
 
+    /// Replaces TCP for all ports and peers.
+    pub fn with_network(self, network: Arc<dyn Network>) -> Everlog {
+        Everlog { network: Some(network), ..self }
+    }
+
     fn state_machine(&self, config: &Config) -> Arc<StateMachine> {
         let machine = || Arc::new(StateMachine::new(config.raft.shards as u16, self.test_clock.clone()));
         self.machine.get_or_init(machine).clone()
@@ -88,9 +93,8 @@ impl Everlog {
         node: &Node,
         context: &NodeContext,
         matching: &Matching,
-        backups: &Arc<Backups>,
         dynamic: &Arc<DynamicConfig>,
-    ) -> anyhow::Result<Vec<Task>> {
+    ) -> Vec<Task> {
         let (config, context) = (&node.config, || context.clone());
         let reconciler = Reconciler {
             context: context(),
@@ -133,31 +137,25 @@ impl Everlog {
             let follow = follow_leader(context(), matching.clone(), group.id() as u16, group.leadership());
             tasks.push(("queue ownership", follow.boxed()));
         }
-        if !config.backup.target.is_empty() {
-            let target = Target::new(&config.backup.target, &config.encryption)?;
-            tasks.push((
-                "backup",
-                backup::schedule::run(backups.clone(), target, node.metrics.clone()).boxed(),
-            ));
-        }
-        Ok(tasks.into_iter().map(|(name, task)| (name, tokio::spawn(task))).collect())
+        tasks.into_iter().map(|(name, task)| (name, tokio::spawn(task))).collect()
     }
 }
 
 impl Application for Everlog {
     fn check(&self, config: &Config) -> anyhow::Result<Vec<String>> {
-        Target::new(&config.backup.target, &config.encryption)?;
+        Operations::check(config)?;
         config.encryption.keys()?;
         super::load_tls(config)?;
         Authenticator::new(config.auth.as_ref())?;
-        if config.ui.listen.is_some() {
-            ui::check_variables()?;
-        }
         Ok([dynamic_config(config)?.1, config.security_warnings()].concat())
     }
 
     fn clock(&self) -> Clock {
         self.test_clock.as_ref().map_or_else(Clock::default, |clock| clock.time().clock().clone())
+    }
+
+    fn network(&self) -> Arc<dyn Network> {
+        self.network.clone().unwrap_or_else(|| Arc::new(OsNetwork))
     }
 
     fn machine(&self, config: &Config) -> Arc<dyn Machine> {
@@ -197,8 +195,7 @@ impl Application for Everlog {
         let mut handlers = Handlers::default();
         let matching = matching::start(context.clone(), node.memory.budget, &mut handlers);
         let workers = workers::register(&mut handlers, &context, &matching);
-        let backups = Arc::new(Backups::new(context.clone(), node.config.clone(), &mut handlers));
-        console::register(&mut handlers, &context, &backups);
+        let operations = Operations::register(&mut handlers, &node, &context)?;
         deployments::register(&mut handlers, &context, &matching);
         visibility::register(&mut handlers, &context, &node.metrics);
         for register in [
@@ -210,10 +207,8 @@ impl Application for Everlog {
             drainage::register,
             event_log::register,
             history::register,
-            import::register,
             membership::register,
             messenger::register,
-            quarantine::register,
             schedule_calls::register,
             usage::register,
         ] {
@@ -246,7 +241,7 @@ impl Application for Everlog {
             };
             shard::start(environment, inbox);
         }
-        let mut tasks = self.spawn_tasks(&node, &context, &matching, &backups, &dynamic)?;
+        let mut tasks = self.spawn_tasks(&node, &context, &matching, &dynamic);
 
         let (stop, stopping) = watch::channel(false);
         let backend = Arc::new(NodeBackend {
@@ -266,19 +261,13 @@ impl Application for Everlog {
         let frontend =
             Frontend::new(Backend::new(backend), authenticator, dynamic, quotas, context.metrics.api.clone());
         messenger.install(frontend.system_endpoint());
-        let console =
-            Console { context: context.clone(), admin: node.admin.clone(), backups: backups.clone() };
-        let operator = Operator { context: context.clone(), backups, disk_space: node.disk_space.clone() };
-        let operator = OperatorServer::new(operator).max_decoding_message_size(transport::MESSAGE_BYTES_MAX);
-        let ui = match node.config.ui.listen {
-            Some(_) => frontend.ui(&node.config.ui.assets)?.merge(console::routes(console, &frontend)),
-            None => axum::Router::new(),
-        };
+        let (operator, http, ui) = operations.routes(&node, &context, &frontend)?;
+        tasks.extend(operations.schedule_backups(&node)?.map(|task| ("backup", task)));
         Ok(Services {
             api: frontend.routes()?,
-            http: frontend.http(),
+            http,
             ui,
-            operator: Routes::new(operator),
+            operator,
             handlers: transport::Handlers {
                 internal: handlers,
                 forward: Arc::new(frontend.forwarded_routes()),

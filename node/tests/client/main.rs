@@ -7,6 +7,7 @@
 mod activities;
 mod awaits;
 mod clients;
+mod embedded;
 mod family;
 mod harness;
 mod killed;

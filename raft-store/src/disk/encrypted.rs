@@ -82,7 +82,7 @@ impl DiskFile for EncryptedFile {
 
 #[cfg(test)]
 mod tests {
-    use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
+    use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 
     use super::*;
     use crate::disk::{Disk as _, OsDisk};

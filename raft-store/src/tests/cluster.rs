@@ -24,7 +24,7 @@ use std::{
 
 use bytes::Bytes;
 use openraft::async_runtime::WatchReceiver as _;
-use rand::{Rng, SeedableRng, rngs::StdRng, seq::IndexedRandom};
+use rand::{RngExt, SeedableRng, rngs::StdRng, seq::IndexedRandom};
 use tokio::time::{Instant, advance, sleep, timeout};
 
 use super::support::{World, key, options, prefix, rows};

@@ -12,7 +12,7 @@ use std::{
 use bytes::Bytes;
 use futures::stream;
 use openraft::storage::RaftStateMachine;
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 
 use super::support::{Group, Model, TestMachine, World, entry, expected_rows, options, payload, rows, run};
 use crate::{Batch, Deferred, KeyRange, Machine, Options, Payload, StateMachine, Store, Value};

@@ -15,7 +15,7 @@ use std::{
 
 use futures::FutureExt;
 use openraft::{RaftLogReader, storage::RaftLogStorage};
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 
 use super::support::{
     Durable, Group, World, entry, expected_rows, log_id, options, payload, rows, run, vote,

@@ -2,6 +2,8 @@
 //!
 //! Cargo derives the file name of an artifact from its features and those of its dependencies, so a file that only one
 //! command produces is a second variant of a crate. `scripts/workspace-hack` exists to prevent that.
+//!
+//! The feature `shared-build` of the client does the same for a user's project, whose tests add `everlog-testing`.
 
 use std::collections::BTreeSet;
 
@@ -13,6 +15,8 @@ use crate::{process::output, tally::Tally, tools::artifacts, workspace::Workspac
 /// Packages that do not depend on `workspace-hack`: this one must build quickly, the dependencies of a macro crate are
 /// built for the host, and the benchmarks have no tests.
 const EXEMPT: [&str; 3] = ["everlog-scripts", "everlog-client-macros", "everlog-benches"];
+/// Maximum number of crates that a user of the client and the test kit builds.
+const KIT_CRATES_MAX: usize = 200;
 
 pub fn run(workspace: &Workspace, _: &[String]) -> Result<Tally> {
     let libraries = |arguments: &[&str]| {
@@ -36,7 +40,22 @@ pub fn run(workspace: &Workspace, _: &[String]) -> Result<Tally> {
             format!("features: `cargo {command}` rebuilds {rebuilt_names}; see scripts/workspace-hack");
         tally.check(rebuilt.is_empty(), failure);
     }
+    let (client, kit) = (crates(workspace, "everlog-client")?, crates(workspace, "everlog-testing")?);
+    let changed: Vec<_> = client.difference(&kit).collect();
+    tally.check(
+        changed.is_empty(),
+        format!("features: the test kit rebuilds {changed:?}; see `shared-build`"),
+    );
+    tally.check(kit.len() <= KIT_CRATES_MAX, format!("features: the test kit builds {} crates", kit.len()));
     Ok(tally)
+}
+
+/// The crates that a user of a package builds, each with its features.
+fn crates(workspace: &Workspace, package: &str) -> Result<BTreeSet<String>> {
+    let arguments =
+        ["tree", "--edges=normal,build", "--prefix=none", "--format={p} {f}", "--package", package];
+    let tree = output(&mut workspace.cargo(arguments))?;
+    Ok(tree.lines().map(|line| line.trim_end_matches("(*)").trim_end().to_owned()).collect())
 }
 
 /// The name of a library, and the file in `deps/` that has its hash.

@@ -20,6 +20,9 @@ pub fn run(workspace: &Workspace, _: &[String]) -> Result<Tally> {
     let mut clippy = workspace.cargo(["clippy", "--all-targets", "--keep-going"]);
     let status = stream(clippy.args(EVERYTHING).args(["--", "-D", "warnings"]), BUILD_TIMEOUT, |_| {})?;
     tally.check(status.success(), "lint: clippy");
+    // Selected alone, so that the node is without its feature `server`.
+    let mut lean = workspace.cargo(["clippy", "--package=everlog-testing", "--", "-D", "warnings"]);
+    tally.check(stream(&mut lean, BUILD_TIMEOUT, |_| {})?.success(), "lint: clippy of the embedded node");
     // Private items are included, because a broken link misleads as much there.
     let mut rustdoc = workspace.cargo(["doc", "--no-deps", "--document-private-items", "--keep-going"]);
     let status = stream(rustdoc.args(EVERYTHING).env("RUSTDOCFLAGS", RUSTDOC_FLAGS), BUILD_TIMEOUT, |_| {})?;

@@ -6,7 +6,7 @@ use std::{
     path::Path,
 };
 
-use rand::{Rng, rngs::StdRng};
+use rand::{RngExt, rngs::StdRng};
 
 use crate::record::{Event, FileId, Recording};
 

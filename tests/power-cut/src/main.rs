@@ -44,7 +44,7 @@ use openraft::{
         alias::{EntryOf, LogIdOf},
     },
 };
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 use record::{Event, Recording};
 
 const CUTS: usize = 200;

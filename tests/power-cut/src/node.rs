@@ -16,7 +16,7 @@ use everlog_proto::api::{
         workflow_service_client::WorkflowServiceClient,
     },
 };
-use rand::{Rng, rngs::StdRng};
+use rand::{RngExt, rngs::StdRng};
 use tokio::sync::oneshot;
 use tonic::transport::{Channel, Endpoint};
 

@@ -8,7 +8,8 @@ use serde::Deserialize;
 use serde_json::Value;
 use tonic::Status;
 
-use super::{jws::Token, key_set::KeySet};
+use super::jws::Token;
+pub(super) use super::key_set::KeySet;
 
 /// Tolerated clock skew between the issuer and this node.
 const LEEWAY_SECONDS: f64 = 5.0;

@@ -1,6 +1,7 @@
 //! The allowlist of callback addresses (`callback.allowedAddresses`). It is empty by default.
 
 use serde_json::Value;
+#[cfg(feature = "server")]
 use url::Url;
 
 #[derive(Clone, Debug, PartialEq)]
@@ -26,6 +27,7 @@ pub(super) fn allowed(value: &Value) -> Result<Vec<AllowedAddress>, &'static str
 
 /// Checks a URL against the first rule that matches its host. Callers must request the returned URL, because that is
 /// the one that was checked.
+#[cfg(feature = "server")]
 pub fn check(rules: &[AllowedAddress], written: &str) -> Result<Url, String> {
     let unknown = || format!("invalid url: url does not match any configured callback address: {written}");
     let url = Url::parse(written)
@@ -42,6 +44,16 @@ pub fn check(rules: &[AllowedAddress], written: &str) -> Result<Url, String> {
         return Err(format!("invalid url: callback address does not allow insecure connections: {written}"));
     }
     Ok(url)
+}
+
+/// The reason for which a build without an HTTP client rejects a URL.
+#[cfg(not(feature = "server"))]
+pub const NO_HTTP: &str = "an embedded node makes no HTTP requests; use `everlog server`";
+
+/// Rejects every URL.
+#[cfg(not(feature = "server"))]
+pub fn check(_: &[AllowedAddress], _: &str) -> Result<(), String> {
+    Err(NO_HTTP.to_owned())
 }
 
 /// Whether a text matches a pattern in which `*` stands for any text.

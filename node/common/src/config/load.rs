@@ -1,29 +1,13 @@
 //! Merges the layers of the configuration: file, environment, command line.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use toml::{Table, Value};
 
-use super::Config;
+use super::{Config, Error};
 
 /// The prefix of the environment variables that set configuration keys.
 pub const ENVIRONMENT_PREFIX: &str = "EVERLOG__";
-
-#[derive(Debug, thiserror::Error)]
-pub enum Error {
-    #[error("cannot read {path}")]
-    Read { path: PathBuf, source: std::io::Error },
-    #[error("{origin}: {message}")]
-    Parse { origin: String, message: String },
-    #[error("`{0}` is not of the form key=value")]
-    NotAnAssignment(String),
-    #[error("`{key}` from {origin} is invalid: `{part}` is a value, not a section")]
-    NotASection { key: String, origin: &'static str, part: String },
-    #[error("{key} {why}")]
-    Invalid { key: &'static str, why: &'static str },
-    #[error("cannot render the configuration: {0}")]
-    Render(String),
-}
 
 /// Reads the file if there is one, overrides it with the environment and then with the assignments `a.b=value`, and
 /// validates the result.

@@ -121,12 +121,15 @@ impl Config {
             .is_some_and(|tls| tls.mode == Mode::Required && (has_roles || !tls.names.is_empty()))
     }
 
+    /// Whether the API authenticates its callers.
+    pub fn is_api_restricted(&self) -> bool {
+        self.is_api_protected() || self.auth.iter().any(|auth| auth.mode != Mode::Off)
+    }
+
     /// Returns the ways around authentication that are legal, but probably not intended.
     pub fn security_warnings(&self) -> Vec<String> {
         let mut warnings = Vec::new();
-        let is_api_restricted =
-            self.is_api_protected() || self.auth.iter().any(|auth| auth.mode != Mode::Off);
-        if is_api_restricted && self.peer.tls.as_ref().is_none_or(|tls| tls.mode != Mode::Required) {
+        if self.is_api_restricted() && self.peer.tls.as_ref().is_none_or(|tls| tls.mode != Mode::Required) {
             warnings.push(format!(
                 "the peer port {} does not require TLS, so any process that reaches it can create an \
                  administrator's API key; require `[peer.tls]`",

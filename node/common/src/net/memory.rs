@@ -1,4 +1,4 @@
-//! An in-memory network for tests: no latency, no loss, and hosts that can crash.
+//! An in-memory network for embedded nodes and tests: no latency, no loss, and hosts that can crash.
 
 use std::{
     collections::BTreeMap,

@@ -14,8 +14,8 @@ const EDGES: &[(&str, &[&str])] = &[
     ("everlog-common", &["everlog-engine", "everlog-proto", "everlog-raft-store"]),
     ("everlog-raft", &["everlog-common", "everlog-engine", "everlog-proto", "everlog-raft-store"]),
     ("everlog-api", &["everlog-common", "everlog-engine", "everlog-proto"]),
-    // It embeds a node in the process of a test.
-    ("everlog-testing", &["everlog-client", "everlog-client-macros", "everlog-common", "everlog-node"]),
+    ("everlog-embedded", &["everlog-client", "everlog-common", "everlog-node", "everlog-raft"]),
+    ("everlog-testing", &["everlog-client", "everlog-client-macros", "everlog-embedded"]),
     // It runs nodes as processes, and links none of their code.
     ("everlog-demo", &["everlog-client", "everlog-proto"]),
     (

@@ -1,0 +1,108 @@
+//! Nodes with a time-skipping clock. For `everlog-testing` only.
+
+use std::{net::SocketAddr, path::Path, sync::Arc};
+
+use everlog_client::client::Connect;
+pub use everlog_common::time_skipping::TimeSkipping;
+use everlog_common::{
+    config::{Config, Member},
+    net::memory::MemoryNetwork,
+    time_skipping::Skips,
+};
+use everlog_node::{runtime::time_skipping::TestClock, server::application::Everlog};
+use futures_util::future::select_all;
+use tokio::sync::Mutex;
+
+use crate::{
+    error::Error,
+    network::{self, IP},
+    node::Node,
+};
+
+/// A cluster of one shard in this process. Dropping it stops the nodes.
+pub struct TestCluster {
+    network: MemoryNetwork,
+    ports: Vec<u16>,
+    clock: TestClock,
+    nodes: Mutex<Vec<Node>>,
+}
+
+impl TestCluster {
+    /// Starts `count` nodes in subdirectories of `dir`, and waits until they are ready.
+    pub async fn start(dir: &Path, count: usize) -> Result<TestCluster, Error> {
+        let ids = 1..=count as u16;
+        let (api, peer) = (|id| SocketAddr::new(IP, id), |id| SocketAddr::new(IP, count as u16 + id));
+        let member = |id: u16| Member { id: id.into(), api: api(id).to_string(), peer: peer(id).to_string() };
+        let cluster = TestCluster {
+            network: MemoryNetwork::default(),
+            ports: ids.clone().collect(),
+            clock: TestClock::new(Skips::ForResults),
+            nodes: Mutex::default(),
+        };
+        let mut nodes = Vec::new();
+        for id in ids.clone() {
+            let mut config = Config {
+                node_id: id.into(),
+                data_dir: dir.join(id.to_string()),
+                bootstrap_expect: count,
+                peers: ids.clone().map(member).collect(),
+                ..Config::default()
+            };
+            (config.api.listen, config.peer.listen) = (api(id), peer(id));
+            config.metrics.listen.set_port(0);
+            config.raft.shards = 1;
+            // Disable leader balancing, so that only the test causes leader changes.
+            config.raft.balance_ms = 0;
+            config.store.segment_bytes = 1 << 20;
+            config.store.free_bytes_min = 0;
+            nodes.push(cluster.spawn(config)?);
+        }
+        ready(&nodes).await?;
+        Ok(TestCluster { nodes: Mutex::new(nodes), ..cluster })
+    }
+
+    /// Begins a client of all nodes.
+    pub fn connect(&self) -> Connect {
+        network::connect(&self.network, &self.ports, || "the test server is not running".to_owned())
+    }
+
+    /// The clock that the nodes share.
+    pub fn time(&self) -> &Arc<TimeSkipping> {
+        self.clock.time()
+    }
+
+    /// Crashes the leader, and restarts it once another node is leader.
+    pub async fn restart_leader(&self) -> Result<(), Error> {
+        let mut nodes = self.nodes.lock().await;
+        let (leader, config) = leader(&nodes).await?;
+        nodes.swap_remove(leader);
+        ready(&nodes).await?;
+        nodes.push(self.spawn(config)?);
+        ready(&nodes).await
+    }
+
+    fn spawn(&self, config: Config) -> Result<Node, Error> {
+        let application = Everlog::default().with_time_skipping(self.clock.clone());
+        Node::spawn(config, application.with_network(Arc::new(self.network.host(IP))))
+    }
+}
+
+/// Waits for a leader, and returns its position and configuration.
+async fn leader(nodes: &[Node]) -> Result<(usize, Config), Error> {
+    let elected = nodes.iter().map(|node| {
+        Box::pin(node.until(|node| {
+            let is_leader = node.groups.iter().all(|group| group.leadership().borrow().is_me);
+            is_leader.then(|| Config::clone(&node.config))
+        }))
+    });
+    let (config, position, _) = select_all(elected).await;
+    Ok((position, config?))
+}
+
+async fn ready(nodes: &[Node]) -> Result<(), Error> {
+    leader(nodes).await?;
+    for node in nodes {
+        node.until(|node| node.health.ready().0.then_some(())).await?;
+    }
+    Ok(())
+}
