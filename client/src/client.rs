@@ -10,7 +10,9 @@ mod execution;
 mod handle;
 mod list;
 mod pool;
+mod profile;
 mod schedule;
+mod standalone;
 mod start;
 mod update;
 mod watch;
@@ -18,12 +20,15 @@ mod watch;
 pub use activity::OpenActivity;
 pub use connect::{Addresses, Connect};
 pub use everlog_proto::api::enums::v1::IndexedValueType as AttributeType;
-pub use execution::{Description, Execution, ExecutionStatus, PendingActivity};
+pub use execution::{
+    ActivityDescription, ActivityExecution, Description, Execution, ExecutionStatus, PendingActivity,
+};
 pub use handle::{Handle, Query, Signal};
 pub use list::List;
 pub use pool::{Headers, OperatorService, Service};
 pub(crate) use pool::{Plan, Pool, Route, explain, is_too_large, rpc};
-pub use schedule::{OverlapPolicy, Schedule, ScheduleDescription, ScheduleHandle};
+pub use schedule::{OverlapPolicy, Schedule, ScheduleDescription, ScheduleHandle, ScheduleSummary};
+pub use standalone::{ActivityHandle, StartActivity};
 pub use start::{ReusePolicy, Start};
 pub use update::{Update, UpdateHandle};
 pub use watch::Watch;
@@ -35,8 +40,9 @@ use everlog_proto::api::operatorservice::v1::AddSearchAttributesRequest;
 use everlog_proto::api::workflowservice::v1::CountWorkflowExecutionsRequest;
 
 use self::chain::Chain;
+use crate::activity::{Activity, ActivityOptions};
 use crate::codec::Argument;
-use crate::error::ClientError;
+use crate::error::{ClientError, Error};
 use crate::workflow::{Untyped, Workflow};
 
 /// The default task queue of clients.
@@ -57,6 +63,33 @@ impl Client {
     #[doc = example!(r#"let client = Client::connect(["http://a:7233", "http://b:7233"]).await?;"#)]
     pub fn connect(addresses: impl Into<Addresses>) -> Connect {
         Connect::new(addresses.into())
+    }
+
+    /// Connects with the configuration that the `temporal` CLI and the official SDKs share. In order of precedence:
+    ///
+    /// 1. The methods of the returned builder.
+    /// 2. The variables `TEMPORAL_ADDRESS`, `TEMPORAL_NAMESPACE`, `TEMPORAL_API_KEY`, `TEMPORAL_GRPC_META_*`,
+    ///    `TEMPORAL_TLS`, `TEMPORAL_TLS_SERVER_NAME` and
+    ///    `TEMPORAL_TLS_{CLIENT_CERT,CLIENT_KEY,SERVER_CA_CERT}_{PATH,DATA}`.
+    /// 3. The profile `TEMPORAL_PROFILE`, or `default`, in the file `TEMPORAL_CONFIG_FILE`, or else
+    ///    `temporalio/temporal.toml` in the user's configuration directory (`~/.config` on Linux), if it exists.
+    /// 4. The address `127.0.0.1:7233` and the namespace `default`.
+    ///
+    /// The address may be a comma-separated list. An API key or any TLS setting turns TLS on, unless it is disabled.
+    ///
+    /// # Errors
+    /// [`ClientError::Config`] if a named profile is missing, or a setting is invalid or not supported: `authority`,
+    /// `tls.disable_host_verification`, or `codec.endpoint` without a [`Connect::codec`] in its place.
+    /// [`ClientError::Address`] for TLS without the feature `tls`.
+    #[doc = example!(r#"let client = Client::from_env().queue("orders").await?;"#)]
+    pub fn from_env() -> Connect {
+        Connect::from_profile(None)
+    }
+
+    /// Like [`Client::from_env`], with this profile instead of `TEMPORAL_PROFILE`.
+    #[doc = example!(r#"let client = Client::from_profile("staging").await?;"#)]
+    pub fn from_profile(name: &str) -> Connect {
+        Connect::from_profile(Some(name))
     }
 
     /// Starts a workflow. See [`Start`] for the options; `.await` sends the request.
@@ -98,6 +131,46 @@ impl Client {
         Handle::new(Chain::unbound(self, id.into()))
     }
 
+    /// Starts a standalone activity: a durable job with retries, but without a workflow. See [`StartActivity`] for the
+    /// options; `.await` sends the request.
+    #[doc = example!("let paid = client.start_activity(charge, 500).await?.result().await?;")]
+    pub fn start_activity<A: Activity>(
+        &self,
+        activity: impl FnOnce() -> A,
+        input: impl Argument<A::Input>,
+    ) -> StartActivity<A::Output, A::Error> {
+        StartActivity::new(self, A::NAME, input.with(A::encode), activity().options())
+    }
+
+    /// Starts a standalone activity by type name. `input` is `()`, one argument, or a tuple of several. Set a
+    /// start-to-close or schedule-to-close timeout.
+    #[doc = example!(r#"client.start_activity_named("translate", "tea").start_to_close(MINUTE).await?;"#)]
+    pub fn start_activity_named(
+        &self,
+        name: &str,
+        input: impl serde::Serialize,
+    ) -> StartActivity<serde_json::Value, Error> {
+        StartActivity::new(self, name, crate::codec::encode_args(&input), ActivityOptions::default())
+    }
+
+    /// A typed handle to the latest standalone activity with this id.
+    #[doc = example!(r#"let paid = client.activity_handle::<charge>("charge-7").result().await?;"#)]
+    pub fn activity_handle<A: Activity>(&self, id: impl Into<String>) -> ActivityHandle<A::Output, A::Error> {
+        ActivityHandle::new(self, id.into())
+    }
+
+    /// An untyped handle to the latest standalone activity with this id.
+    #[doc = example!(r#"client.activity_handle_untyped("charge-7").cancel().await?;"#)]
+    pub fn activity_handle_untyped(&self, id: impl Into<String>) -> ActivityHandle<serde_json::Value, Error> {
+        ActivityHandle::new(self, id.into())
+    }
+
+    /// Lists the standalone activities that match a list filter. An empty filter matches all.
+    #[doc = example!(r#"let charges = client.list_activities("ActivityType = 'charge'").collect().await?;"#)]
+    pub fn list_activities(&self, filter: impl Into<String>) -> List<ActivityExecution> {
+        List::activities(self, filter.into())
+    }
+
     /// A handle for completing an activity asynchronously, given its [`Acx::token`](crate::Acx::token).
     #[doc = example!("client.activity(token).complete(true).await?;")]
     pub fn activity(&self, token: impl Into<String>) -> OpenActivity {
@@ -108,7 +181,7 @@ impl Client {
     /// 'Running'`. An empty filter matches all.
     #[doc = example!(r#"let open = client.list("ExecutionStatus = 'Running'").collect().await?;"#)]
     pub fn list(&self, filter: impl Into<String>) -> List {
-        List::new(self, filter.into())
+        List::workflows(self, filter.into())
     }
 
     /// Counts the workflows that match a list filter.
@@ -144,6 +217,12 @@ impl Client {
         input: impl Argument<W::Input>,
     ) -> Schedule {
         Schedule::new(self, id.into(), W::NAME, input.with(W::encode))
+    }
+
+    /// Lists the schedules that match a list filter. An empty filter matches all.
+    #[doc = example!(r#"let paused = client.list_schedules("TemporalSchedulePaused = true").collect().await?;"#)]
+    pub fn list_schedules(&self, filter: impl Into<String>) -> List<ScheduleSummary> {
+        List::schedules(self, filter.into())
     }
 
     /// A handle to an existing schedule.

@@ -14,7 +14,7 @@ mod convert;
 
 pub use app::{AppError, Error, Result};
 pub use call::{CallError, RemoteError, TimeoutKind};
-pub use client::{ClientError, ResultError, UpdateError};
+pub use client::{ActivityError, ClientError, ResultError, UpdateError};
 
 use serde::{Deserialize, Serialize};
 

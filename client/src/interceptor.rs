@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use everlog_proto::api::workflowservice::v1::{
-    QueryWorkflowRequest, SignalWorkflowExecutionRequest, StartWorkflowExecutionRequest,
-    UpdateWorkflowExecutionRequest,
+    QueryWorkflowRequest, SignalWorkflowExecutionRequest, StartActivityExecutionRequest,
+    StartWorkflowExecutionRequest, UpdateWorkflowExecutionRequest,
 };
 
 use crate::activity::{Acx, Outcome};
@@ -66,6 +66,8 @@ impl<I: Interceptor> Interceptor for Arc<I> {
 pub enum Request<'a> {
     /// A workflow start, possibly with a signal or an update.
     Start(&'a mut StartWorkflowExecutionRequest),
+    /// The start of a standalone activity.
+    StartActivity(&'a mut StartActivityExecutionRequest),
     /// A signal.
     Signal(&'a mut SignalWorkflowExecutionRequest),
     /// An update.
@@ -122,6 +124,7 @@ impl Interceptors {
         for interceptor in &self.0 {
             interceptor.request(match &mut request {
                 Request::Start(request) => Request::Start(request),
+                Request::StartActivity(request) => Request::StartActivity(request),
                 Request::Signal(request) => Request::Signal(request),
                 Request::Update(request) => Request::Update(request),
                 Request::Query(request) => Request::Query(request),

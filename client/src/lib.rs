@@ -127,7 +127,9 @@ pub mod prelude {
 
     pub use crate::AppError;
     pub use crate::activity::TestActivity as _;
-    pub use crate::error::{CallError, Cancelled, ClientError, Error, Result, ResultError, UpdateError};
+    pub use crate::error::{
+        ActivityError, CallError, Cancelled, ClientError, Error, Result, ResultError, UpdateError,
+    };
     pub use crate::workflow::{ParentClosePolicy, Queries, Signals, State, Updates};
     pub use crate::{Acx, Client, Cx, Retry, Worker, activity, join, select, workflow};
 }

@@ -223,13 +223,13 @@ impl Acx {
         self.task.attempt
     }
 
-    /// The id of the calling workflow.
+    /// The id of the calling workflow; empty in a standalone activity.
     #[doc = example!(r#"client.handle::<order>(acx.workflow_id()).send("half done").await?;"#)]
     pub fn workflow_id(&self) -> &str {
         &self.task.workflow_id
     }
 
-    /// The run id of the calling workflow.
+    /// The run id of the calling workflow, or of the standalone activity.
     #[doc = example!("let caller = client.handle_untyped(acx.workflow_id()).run(acx.run_id());")]
     pub fn run_id(&self) -> &str {
         &self.task.run_id

@@ -10,7 +10,7 @@ use tonic::Code;
 use tonic::transport::{Channel, Endpoint};
 
 use super::pool::{Plan, Pool, Settings, Tls, Transport, rpc};
-use super::{Client, DEFAULT_QUEUE};
+use super::{Client, DEFAULT_QUEUE, profile};
 use crate::codec::{Codecs, PayloadCodec};
 use crate::error::ClientError;
 use crate::interceptor::{Interceptor, Interceptors};
@@ -76,6 +76,10 @@ pub struct Connect {
     tls: Tls,
     transport: Transport,
     lazy: bool,
+    /// The reason that the profile could not be loaded.
+    bad_profile: Option<String>,
+    /// Whether the profile names a codec server, so that payloads must not be sent unencoded.
+    needs_codec: bool,
 }
 
 impl Connect {
@@ -92,6 +96,27 @@ impl Connect {
             tls: Tls::default(),
             transport: Arc::new(Endpoint::connect_lazy),
             lazy: false,
+            bad_profile: None,
+            needs_codec: false,
+        }
+    }
+
+    pub(super) fn from_profile(name: Option<&str>) -> Self {
+        let config = match profile::load(name, &std::env::vars_os().collect()) {
+            Ok(config) => config,
+            Err(reason) => return Self { bad_profile: Some(reason), ..Self::new(Addresses::default()) },
+        };
+        let defaults = Self::new(config.addresses.into());
+        let connect = Self {
+            namespace: config.namespace.unwrap_or(defaults.namespace),
+            headers: config.headers.into_iter().collect(),
+            tls: config.tls,
+            needs_codec: config.has_codec_server,
+            ..defaults
+        };
+        match config.api_key {
+            Some(key) => connect.api_key(&key),
+            None => connect,
         }
     }
 
@@ -199,6 +224,13 @@ impl Connect {
     }
 
     async fn run(self) -> Result<Client, ClientError> {
+        if let Some(reason) = self.bad_profile {
+            return Err(ClientError::Config(reason));
+        }
+        if self.needs_codec && self.codecs.is_empty() {
+            let reason = "`codec.endpoint` is set, but codec servers are not supported; add `.codec(..)`";
+            return Err(ClientError::Config(reason.into()));
+        }
         let identity = self.identity.unwrap_or_else(|| {
             let random = uuid::Uuid::new_v4().simple().to_string();
             format!("{}@{}", std::process::id(), &random[..8])

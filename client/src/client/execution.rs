@@ -1,12 +1,15 @@
-//! Descriptions of workflow executions.
+//! Descriptions of workflows and activities.
 
 use std::collections::BTreeMap;
 use std::time::SystemTime;
 
-use everlog_proto::api::common::v1::Payload;
-use everlog_proto::api::enums::v1::WorkflowExecutionStatus;
+use everlog_proto::api::activity::v1::ActivityExecutionListInfo;
+use everlog_proto::api::common::v1::{Payload, Payloads};
+use everlog_proto::api::enums::v1::{ActivityExecutionStatus, WorkflowExecutionStatus};
 use everlog_proto::api::workflow::v1::{PendingActivityInfo, WorkflowExecutionInfo};
-use everlog_proto::api::workflowservice::v1::DescribeWorkflowExecutionResponse;
+use everlog_proto::api::workflowservice::v1::{
+    DescribeActivityExecutionResponse, DescribeWorkflowExecutionResponse,
+};
 use serde::de::DeserializeOwned;
 
 use crate::codec;
@@ -14,15 +17,15 @@ use crate::error::RemoteError;
 use crate::failure;
 use crate::time::timestamp_to_system;
 
-/// The status of a run.
+/// The status of a run of a workflow or standalone activity.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ExecutionStatus {
     /// The run is open.
     Running,
-    /// The workflow returned a value.
+    /// The run returned a value.
     Completed,
-    /// The workflow returned an error.
+    /// The run returned an error.
     Failed,
     /// The run was cancelled.
     Cancelled,
@@ -30,8 +33,10 @@ pub enum ExecutionStatus {
     Terminated,
     /// The workflow continued as a new run.
     ContinuedAsNew,
-    /// The run timeout or execution timeout expired.
+    /// A timeout of the run expired.
     TimedOut,
+    /// The run is open, but paused.
+    Paused,
     /// A status unknown to this version of the crate.
     Other(i32),
 }
@@ -46,6 +51,20 @@ impl ExecutionStatus {
             Ok(WorkflowExecutionStatus::Terminated) => Self::Terminated,
             Ok(WorkflowExecutionStatus::ContinuedAsNew) => Self::ContinuedAsNew,
             Ok(WorkflowExecutionStatus::TimedOut) => Self::TimedOut,
+            Ok(WorkflowExecutionStatus::Paused) => Self::Paused,
+            _ => Self::Other(status),
+        }
+    }
+
+    fn of_activity(status: i32) -> Self {
+        match ActivityExecutionStatus::try_from(status) {
+            Ok(ActivityExecutionStatus::Running) => Self::Running,
+            Ok(ActivityExecutionStatus::Completed) => Self::Completed,
+            Ok(ActivityExecutionStatus::Failed) => Self::Failed,
+            Ok(ActivityExecutionStatus::Canceled) => Self::Cancelled,
+            Ok(ActivityExecutionStatus::Terminated) => Self::Terminated,
+            Ok(ActivityExecutionStatus::TimedOut) => Self::TimedOut,
+            Ok(ActivityExecutionStatus::Paused) => Self::Paused,
             _ => Self::Other(status),
         }
     }
@@ -134,6 +153,7 @@ pub struct PendingActivity {
     pub attempt: u32,
     /// The failure of the last attempt.
     pub last_failure: Option<RemoteError>,
+    heartbeat_details: Option<Payloads>,
 }
 
 impl Description {
@@ -154,6 +174,90 @@ impl PendingActivity {
             activity_type: info.activity_type.as_ref().map(|kind| kind.name.clone()).unwrap_or_default(),
             attempt: u32::try_from(info.attempt).unwrap_or(1),
             last_failure: info.last_failure.as_ref().map(failure::remote),
+            heartbeat_details: info.heartbeat_details.clone(),
         }
+    }
+
+    /// The last heartbeat details that reached the server. `None` if there are none or they are not a `T`.
+    #[doc = example!("let page: Option<u32> = handle.describe().await?.pending_activities[0].last_heartbeat();")]
+    pub fn last_heartbeat<T: DeserializeOwned>(&self) -> Option<T> {
+        codec::decode(self.heartbeat_details.as_ref()?.payloads.first()?).ok()
+    }
+}
+
+/// The summary of a standalone activity, as returned by lists.
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct ActivityExecution {
+    /// The activity id.
+    pub id: String,
+    /// The run id.
+    pub run_id: String,
+    /// The activity type name.
+    pub activity_type: String,
+    /// The status. An activity that waits for a worker or a retry is running.
+    pub status: ExecutionStatus,
+    /// The task queue.
+    pub queue: String,
+    /// The time at which a client started it.
+    pub start_time: SystemTime,
+    /// The close time; `None` while the activity is open.
+    pub close_time: Option<SystemTime>,
+}
+
+impl ActivityExecution {
+    pub(super) fn from_wire(info: ActivityExecutionListInfo) -> Self {
+        Self {
+            id: info.activity_id,
+            run_id: info.run_id,
+            activity_type: info.activity_type.unwrap_or_default().name,
+            status: ExecutionStatus::of_activity(info.status),
+            queue: info.task_queue,
+            start_time: timestamp_to_system(info.schedule_time.as_ref()),
+            close_time: info.close_time.as_ref().map(|time| timestamp_to_system(Some(time))),
+        }
+    }
+}
+
+/// The detailed description of a standalone activity.
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct ActivityDescription {
+    /// The summary, as returned by lists.
+    pub execution: ActivityExecution,
+    /// The attempt number, starting at 1.
+    pub attempt: u32,
+    /// The failure of the last attempt that failed.
+    pub last_failure: Option<RemoteError>,
+    /// The full server response, for fields not exposed above.
+    pub raw: Box<DescribeActivityExecutionResponse>,
+}
+
+impl ActivityDescription {
+    pub(super) fn from_wire(response: DescribeActivityExecutionResponse) -> Self {
+        let info = response.info.clone().unwrap_or_default();
+        Self {
+            execution: ActivityExecution::from_wire(ActivityExecutionListInfo {
+                activity_id: info.activity_id,
+                run_id: info.run_id,
+                activity_type: info.activity_type,
+                status: info.status,
+                task_queue: info.task_queue,
+                schedule_time: info.schedule_time,
+                close_time: info.close_time,
+                ..Default::default()
+            }),
+            attempt: u32::try_from(info.attempt).unwrap_or(1),
+            last_failure: info.last_failure.as_ref().map(failure::remote),
+            raw: Box::new(response),
+        }
+    }
+
+    /// The last heartbeat details that reached the server. `None` if there are none or they are not a `T`.
+    #[doc = example!(
+        r#"let page: Option<u32> = client.activity_handle_untyped("scan").describe().await?.last_heartbeat();"#
+    )]
+    pub fn last_heartbeat<T: DeserializeOwned>(&self) -> Option<T> {
+        codec::decode(self.raw.info.as_ref()?.heartbeat_details.as_ref()?.payloads.first()?).ok()
     }
 }

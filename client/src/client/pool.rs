@@ -320,7 +320,7 @@ impl Node {
 
 /// TLS settings.
 #[derive(Clone, Default)]
-#[cfg_attr(not(feature = "tls"), expect(dead_code, reason = "nothing sets them"))]
+#[cfg_attr(not(feature = "tls"), expect(dead_code, reason = "nothing reads them"))]
 pub(crate) struct Tls {
     /// The CA certificate (PEM) that replaces the system's roots.
     pub(crate) authority: Option<String>,

@@ -30,6 +30,10 @@ impl Codecs {
         self.0.push(Arc::new(codec));
     }
 
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
     /// Encodes an outgoing message.
     pub(crate) fn encode<M: prost::Message + Name + Default>(
         &self,

@@ -2,17 +2,17 @@
 
 use std::time::Duration;
 
-use super::{Error, RemoteError};
+use super::{CallError, Error, RemoteError};
 use crate::codec::CodecError;
 
 /// The failure of a request to the server.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ClientError {
-    /// A workflow with this id is running, or the reuse policy forbids another run.
-    #[error("workflow {id:?} is already started as run {run_id}")]
+    /// A workflow or standalone activity with this id is running, or the reuse policy forbids another run.
+    #[error("{id:?} is already started as run {run_id}")]
     AlreadyStarted {
-        /// The workflow id.
+        /// The workflow id or activity id.
         id: String,
         /// The id of the conflicting run.
         run_id: String,
@@ -44,6 +44,9 @@ pub enum ClientError {
         /// The reason it is invalid.
         reason: String,
     },
+    /// A profile or a `TEMPORAL_*` variable is invalid, or cannot take effect.
+    #[error("bad client configuration: {0}")]
+    Config(String),
     /// Any other rejection by the server.
     #[error("{}: {}", .0.code(), .0.message())]
     Rejected(#[from] Box<tonic::Status>),
@@ -66,7 +69,7 @@ impl ClientError {
             ClientError::QueryFailed(_) => Some(tonic::Code::InvalidArgument),
             ClientError::Unreachable { .. } => Some(tonic::Code::Unavailable),
             ClientError::Rejected(status) => Some(status.code()),
-            ClientError::Codec(_) | ClientError::Address { .. } => None,
+            ClientError::Codec(_) | ClientError::Address { .. } | ClientError::Config(_) => None,
         }
     }
 }
@@ -98,6 +101,17 @@ pub enum ResultError<E> {
     /// The run timeout or execution timeout expired.
     #[error("the workflow timed out")]
     TimedOut,
+    /// The result could not be fetched.
+    #[error(transparent)]
+    Client(#[from] ClientError),
+}
+
+/// The reason a standalone activity has no result.
+#[derive(Debug, thiserror::Error)]
+pub enum ActivityError<E> {
+    /// The activity failed, timed out or was cancelled. A termination is [`CallError::Other`] of the kind `Terminated`.
+    #[error(transparent)]
+    Failed(CallError<E>),
     /// The result could not be fetched.
     #[error(transparent)]
     Client(#[from] ClientError),

@@ -113,6 +113,7 @@ mod tests {
     fn every_other_error_type_is_a_standard_error() {
         fn converts<E: Into<Error> + Into<anyhow::Error> + Into<SendError> + Into<Box<dyn StdError>>>() {}
         converts::<CallError<Error>>();
+        converts::<super::super::ActivityError<Error>>();
         converts::<Cancelled>();
         converts::<ClientError>();
         converts::<Elapsed>();

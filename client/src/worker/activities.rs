@@ -213,7 +213,7 @@ fn to_task(polled: &PollActivityTaskQueueResponse) -> Task {
         name: polled.activity_type.as_ref().map(|kind| kind.name.clone()).unwrap_or_default(),
         activity_id: polled.activity_id.clone(),
         workflow_id: execution.workflow_id,
-        run_id: execution.run_id,
+        run_id: if execution.run_id.is_empty() { polled.activity_run_id.clone() } else { execution.run_id },
         attempt: u32::try_from(polled.attempt).unwrap_or(1).max(1),
         scheduled: timestamp_to_system(polled.scheduled_time.as_ref()),
         heartbeat_timeout: from_wire(polled.heartbeat_timeout.as_ref()).filter(|timeout| !timeout.is_zero()),

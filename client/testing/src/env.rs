@@ -99,6 +99,7 @@ impl Env {
     /// Registers an activity with its real implementation.
     pub fn activity<A: Activity>(&self, activity: impl FnOnce() -> A) {
         let (calls, time) = (Arc::clone(&self.calls), Arc::clone(&self.server.time));
+        self.run_worker();
         self.registry.mock(activity, move |acx: Acx, input| {
             calls.add::<A>(&input);
             let (running, time) = (A::run(acx.clone(), input), Arc::clone(&time));
@@ -129,6 +130,7 @@ impl Env {
         A::Error: Send,
     {
         let calls = Arc::clone(&self.calls);
+        self.run_worker();
         self.registry.mock(activity, move |_, input| {
             calls.add::<A>(&input);
             ready(body(input))

@@ -9,6 +9,8 @@ mod handles;
 mod locals;
 mod operations;
 mod resets;
+mod schedules;
+mod standalone;
 mod updates;
 mod watchdog;
 mod worker;
