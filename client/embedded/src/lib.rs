@@ -1,3 +1,5 @@
+//! Durable execution inside your process: see [`Everlog::open`].
+//!
 #![doc = include_str!("../README.md")]
 #![warn(missing_docs, clippy::print_stdout, clippy::print_stderr)]
 
