@@ -70,3 +70,13 @@ pub(crate) fn short_type_name<T: ?Sized>() -> &'static str {
     let plain = full.split('<').next().unwrap_or(full);
     plain.rsplit("::").next().unwrap_or(plain)
 }
+
+/// The severity of a problem.
+#[doc(hidden)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Severity {
+    /// Correct programs meet it too, and a retry may succeed.
+    Warning,
+    /// The code or the configuration is wrong.
+    Error,
+}

@@ -42,7 +42,7 @@ use cache::Capacity;
 use flow::Windows;
 use problems::Problems;
 #[doc(hidden)]
-pub use problems::{Severity, TestHooks};
+pub use problems::TestHooks;
 pub use registry::Registry;
 use scaling::Scaling;
 use shared::{AbortOnDrop, Phase, Shared, Slots};

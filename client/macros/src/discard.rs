@@ -5,6 +5,19 @@ use syn::{Expr, spanned::Spanned as _};
 
 use crate::tail;
 
+/// The methods, other than calls, whose futures have an effect or contain one.
+const REQUESTS: [&str; 9] = [
+    "signal",
+    "signal_named",
+    "cancel",
+    "shielded",
+    "timeout",
+    "each",
+    "try_fold",
+    "join_all",
+    "continue_as_new",
+];
+
 /// Searches tokens, because the statement may be inside a macro such as `select!`.
 pub(crate) fn check(context: &str, code: TokenStream) -> syn::Result<()> {
     let tokens: Vec<_> = code.into_iter().collect();
@@ -31,6 +44,5 @@ pub(crate) fn check(context: &str, code: TokenStream) -> syn::Result<()> {
 
 fn is_request(value: &Expr) -> bool {
     let Expr::MethodCall(last) = value else { return false };
-    let is_external = ["signal", "signal_named", "cancel"].iter().any(|name| last.method == name);
-    last.method != "detach" && (is_external || tail::is_call(value))
+    last.method != "detach" && (REQUESTS.iter().any(|name| last.method == name) || tail::is_call(value))
 }

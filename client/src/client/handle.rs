@@ -132,10 +132,11 @@ impl<W> Handle<W> {
     }
 
     /// A handle to an update that was accepted earlier, for example from another process. It refers to the run of
-    /// [`Handle::run_id`], or else to the current run.
+    /// [`Handle::run`], or else to the latest run.
     #[doc = example!(r#"let total = handle.update_handle(order::add, "click-31").result().await?;"#)]
     pub fn update_handle<U: UpdateOf<W>>(&self, _: U, id: impl Into<String>) -> UpdateHandle<U::Output> {
-        UpdateHandle::new(&self.chain.client, self.chain.execution(&self.run_id), id.into(), None)
+        let run_id = if self.is_pinned { self.run_id.clone() } else { String::new() };
+        UpdateHandle::new(self.chain.clone(), run_id, id.into(), None)
     }
 
     /// Sends a query that has no arguments.

@@ -5,7 +5,7 @@ use std::marker::PhantomData;
 use std::pin::Pin;
 use std::time::Duration;
 
-use everlog_proto::api::common::v1::{Payloads, WorkflowExecution};
+use everlog_proto::api::common::v1::Payloads;
 use everlog_proto::api::enums::v1::UpdateWorkflowExecutionLifecycleStage as Stage;
 use everlog_proto::api::errordetails::v1::MultiOperationExecutionFailure;
 use everlog_proto::api::update::v1::{Input, Meta, Outcome, Request, UpdateRef, WaitPolicy, outcome};
@@ -28,6 +28,8 @@ use crate::{failure, interceptor};
 
 /// The delay before a deferred update is sent again. Everlog's server waits instead of the client.
 const DEFERRAL_DELAY: Duration = Duration::from_millis(200);
+/// Maximum number of times an update is sent again because the server rejected the workflow task that carried it.
+const LOST_TASKS_MAX: u32 = 20;
 
 /// An update request; `.await` sends it and waits for its result. The update id is generated with the builder, so
 /// retries are idempotent.
@@ -78,7 +80,8 @@ impl<T> Update<T> {
         }
     }
 
-    /// Sets the update id. A run executes updates with the same id once, and every caller gets that result.
+    /// Sets the update id. A run executes updates with the same id once, and every caller gets that result. After
+    /// continue-as-new, the next run treats the id as new.
     #[doc = example!(r#"let total = handle.update(order::add, 250).id("click-31").await?;"#)]
     pub fn id(mut self, id: impl Into<String>) -> Self {
         if let Ok(request) = &mut self.request {
@@ -97,10 +100,10 @@ impl<T> Update<T> {
         "let total = accepted.result().await?;"
     )]
     pub async fn start(self) -> Result<UpdateHandle<T>, UpdateError> {
-        let client = self.chain.client.clone();
+        let chain = self.chain.clone();
         let (UpdateRef { workflow_execution, update_id }, outcome) = self.send().await?;
         let result = outcome.map(result_of).transpose()?;
-        Ok(UpdateHandle::new(&client, workflow_execution.unwrap_or_default(), update_id, result))
+        Ok(UpdateHandle::new(chain, workflow_execution.unwrap_or_default().run_id, update_id, result))
     }
 
     /// Sends the update until it is accepted or rejected.
@@ -112,17 +115,22 @@ impl<T> Update<T> {
         interceptors.request(interceptor::Request::Update(&mut request));
         let plan = Plan::long_poll();
         let pool = &self.chain.client.pool;
-        let mut chain = self.chain.clone();
+        let (mut chain, mut lost_tasks) = (self.chain.clone(), 0);
         loop {
-            let response = match start.take() {
-                Some(start) => start_and_update(&mut chain, plan, start, request.clone()).await?,
+            let response = match &start {
+                Some(start) => start_and_update(&mut chain, plan, start.clone(), request.clone()).await,
                 None => {
                     request.first_execution_run_id = chain.first_run().await?;
-                    let response = rpc!(pool, plan, update_workflow_execution, request.clone())?;
-                    (response.outcome, response.stage, response.update_ref)
+                    rpc!(pool, plan, update_workflow_execution, request.clone())
+                        .map(|response| (response.outcome, response.stage, response.update_ref))
                 }
             };
-            match response {
+            if response.as_ref().is_err_and(was_lost_with_task) && lost_tasks < LOST_TASKS_MAX {
+                lost_tasks += 1;
+                continue;
+            }
+            start = None;
+            match response? {
                 (Some(Outcome { value: Some(outcome::Value::Failure(failure)), .. }), ..)
                     if failure::remote(&failure).kind == failure::DEFERRED =>
                 {
@@ -150,8 +158,9 @@ impl<T: DeserializeOwned + 'static> IntoFuture for Update<T> {
 /// An accepted update. Dropping the handle does not affect it.
 #[derive(Clone)]
 pub struct UpdateHandle<T> {
-    client: Client,
-    run: WorkflowExecution,
+    chain: Chain,
+    /// Empty for the latest run.
+    run_id: String,
     id: String,
     /// The result, if it came with the acceptance.
     result: Option<Payloads>,
@@ -159,8 +168,8 @@ pub struct UpdateHandle<T> {
 }
 
 impl<T> UpdateHandle<T> {
-    pub(super) fn new(client: &Client, run: WorkflowExecution, id: String, result: Option<Payloads>) -> Self {
-        Self { client: client.clone(), run, id, result, types: PhantomData }
+    pub(super) fn new(chain: Chain, run_id: String, id: String, result: Option<Payloads>) -> Self {
+        Self { chain, run_id, id, result, types: PhantomData }
     }
 
     /// The update id, for [`Handle::update_handle`](super::Handle::update_handle).
@@ -169,13 +178,13 @@ impl<T> UpdateHandle<T> {
         &self.id
     }
 
-    /// The id of the run that accepted the update.
+    /// The id of the run that accepted the update; empty if the handle was created from the update id alone.
     #[doc = example!(
         "let accepted = handle.update(order::add, 250).start().await?;",
         "let same = handle.run(accepted.run_id()).update_handle(order::add, accepted.id());"
     )]
     pub fn run_id(&self) -> &str {
-        &self.run.run_id
+        &self.run_id
     }
 
     /// Waits for the result. It remains available for as long as the run is retained.
@@ -185,22 +194,32 @@ impl<T> UpdateHandle<T> {
         T: DeserializeOwned,
     {
         let mut result = self.result.clone();
+        let run_id = match self.run_id.as_str() {
+            "" => self.chain.latest().await?.execution.run_id,
+            known => known.to_owned(),
+        };
         while result.is_none() {
             let request = PollWorkflowExecutionUpdateRequest {
-                namespace: self.client.namespace().to_owned(),
+                namespace: self.chain.client.namespace().to_owned(),
                 update_ref: Some(UpdateRef {
-                    workflow_execution: Some(self.run.clone()),
+                    workflow_execution: Some(self.chain.execution(&run_id)),
                     update_id: self.id.clone(),
                 }),
-                identity: self.client.pool.identity.clone(),
+                identity: self.chain.client.pool.identity.clone(),
                 wait_policy: wait_for(Stage::Completed),
             };
             let response =
-                rpc!(self.client.pool, Plan::long_poll(), poll_workflow_execution_update, request)?;
+                rpc!(self.chain.client.pool, Plan::long_poll(), poll_workflow_execution_update, request)?;
             result = response.outcome.map(result_of).transpose()?;
         }
         Ok(codec::decode_one(result.as_ref()).map_err(ClientError::from)?)
     }
+}
+
+/// Whether the server dropped the update with a workflow task, as it does when a signal arrives while a run closes.
+fn was_lost_with_task(error: &ClientError) -> bool {
+    error.code() == Some(Code::FailedPrecondition)
+        && error.to_string().contains("unexpected workflow task failure")
 }
 
 fn result_of(outcome: Outcome) -> Result<Payloads, UpdateError> {

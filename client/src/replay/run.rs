@@ -31,6 +31,7 @@ use super::timers::Timers;
 use super::update::Update;
 use super::waker::WakeTracker;
 use crate::codec::{self, CodecError};
+use crate::error::Severity;
 use crate::failure;
 use crate::time::from_wire;
 use crate::workflow::{Cx, Info};
@@ -179,8 +180,8 @@ impl Run {
     }
 
     /// Sets the receiver of problems that do not fail the workflow task.
-    pub(crate) fn on_warning(self, warn: impl Fn(&str) + 'static) -> Self {
-        self.state.on_warning.get_or_init(|| Box::new(warn));
+    pub(crate) fn on_problem(self, report: impl Fn(Severity, &str) + 'static) -> Self {
+        self.state.on_problem.get_or_init(|| Box::new(report));
         self
     }
 
@@ -390,6 +391,10 @@ impl Run {
                 true
             }
             Some(Attributes::WorkflowExecutionCancelRequestedEventAttributes(_)) => {
+                // The workflow has returned, but its detached calls will now not finish.
+                if let (Some(Outcome::Returned(result @ Ok(_))), false) = (&mut self.outcome, self.closed) {
+                    *result = Err(RunFailure { failure: failure::cancelled(None), cancelled: true });
+                }
                 self.state.cancel();
                 true
             }
@@ -551,7 +556,6 @@ impl Run {
             self.state.emit_cancels();
             self.state.fail_orphaned_updates();
             if self.wakes.take_woken() {
-                self.state.invalidate_conditions();
                 continue;
             }
             self.state.wake_conditions();

@@ -26,7 +26,7 @@ use super::command::{CallSite, Command, ContinueAsNew};
 use super::seq::{Counters, Seq};
 use crate::activity::ActivityOptions;
 use crate::codec::CodecError;
-use crate::error::RemoteError;
+use crate::error::{RemoteError, Severity};
 use crate::random::Random;
 use crate::workflow::Info;
 
@@ -42,11 +42,13 @@ pub(crate) struct RunState {
     pub(crate) info: Info,
     /// Depth of shielded scopes that are being polled.
     pub(crate) shields: Cell<u32>,
+    /// A handler of `Updates::serve` is being polled.
+    pub(crate) in_handler: Cell<bool>,
     /// A logical clock; see [`RunState::tick`].
     clock: Cell<u64>,
     /// The logical time of the last change to any `State`.
     pub(crate) state_changed: Cell<u64>,
-    pub(super) on_warning: OnceCell<Box<dyn Fn(&str)>>,
+    pub(super) on_problem: OnceCell<Box<dyn Fn(Severity, &str)>>,
     inner: RefCell<Inner>,
 }
 
@@ -73,6 +75,8 @@ struct Inner {
     updates: BTreeMap<String, Updates>,
     /// The number of reasons to defer new updates.
     drains: u64,
+    /// The input of the next run is fixed, so signals are kept for that run.
+    holds_signals: bool,
     /// The time at which draining began, or an update was last answered.
     drain_progressed: SystemTime,
     /// The detached calls that keep the run open.
@@ -115,6 +119,8 @@ struct Slot {
     abandoned: bool,
     /// Cancellation was requested, or is about to be.
     stopping: bool,
+    /// It was last awaited in a shielded scope.
+    is_shielded: bool,
     waker: Option<Waker>,
 }
 
@@ -285,6 +291,7 @@ impl RunState {
             upcoming: BTreeMap::new(),
             updates: BTreeMap::new(),
             drains: 0,
+            holds_signals: false,
             drain_progressed: UNIX_EPOCH,
             detached: BTreeMap::new(),
             conditions: BTreeMap::new(),
@@ -306,20 +313,25 @@ impl RunState {
             shields: Cell::new(0),
             clock: Cell::new(0),
             state_changed: Cell::new(0),
-            on_warning: OnceCell::new(),
+            on_problem: OnceCell::new(),
+            in_handler: Cell::new(false),
             inner: RefCell::new(inner),
         })
     }
 
     /// Reports a problem that does not fail the workflow task. Its text continues "workflow ID".
+    pub(crate) fn report(&self, severity: Severity, problem: &str) {
+        self.on_problem.get().inspect(|report| report(severity, problem));
+    }
+
     pub(crate) fn warn(&self, problem: &str) {
-        self.on_warning.get().inspect(|warn| warn(problem));
+        self.report(Severity::Warning, problem);
     }
 }
 
 impl Inner {
     fn take_message(&mut self, name: &str) -> Option<Payloads> {
-        let input = self.channels.get_mut(name).filter(|_| self.next_run.is_none())?.queue.pop_front()?;
+        let input = self.channels.get_mut(name)?.queue.pop_front()?;
         self.unread_bytes -= carried_size(&input);
         Some(input)
     }
@@ -331,7 +343,10 @@ impl Inner {
     }
 
     fn add_slot(&mut self, seq: Seq, what: String, phase: Phase) {
-        self.slots.insert(seq, Slot { what, phase, abandoned: false, stopping: false, waker: None });
+        self.slots.insert(
+            seq,
+            Slot { what, phase, abandoned: false, stopping: false, is_shielded: false, waker: None },
+        );
     }
 
     /// Starts a future if it is withheld.

@@ -21,8 +21,8 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::sync::OwnedSemaphorePermit;
 
-use super::problems::Severity;
 use super::shared::Shared;
+use crate::Severity;
 use crate::client::{Client, Plan, rpc};
 use crate::codec::{self, Argument};
 use crate::error::{AppError, ClientError, Error};

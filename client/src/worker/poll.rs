@@ -17,12 +17,12 @@ use prost::Name;
 use tokio::sync::OwnedSemaphorePermit;
 use tonic::{Code, Request, Response, Status};
 
-use super::problems::Severity;
 use super::scaling::Scaling;
 use super::shared::{Phase, Shared, Slots};
 use super::{
     Version, activities as activity_tasks, operations as operation_tasks, workflows as workflow_tasks,
 };
+use crate::Severity;
 use crate::client::Route;
 use crate::replay::command::to_queue;
 use crate::retry::Backoff;

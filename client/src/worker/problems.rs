@@ -9,7 +9,7 @@ use everlog_proto::api::failure::v1::Failure;
 use tonic::Code;
 
 use crate::activity::Task;
-use crate::error::ClientError;
+use crate::error::{ClientError, Severity};
 use crate::failure;
 
 /// Fixed-window rate limit: at most `MESSAGES_MAX` distinct messages per topic in each window.
@@ -27,16 +27,6 @@ pub trait TestHooks: Send + Sync {
     fn workflow_task(&self, workflow_id: &str);
     /// Called before each attempt of an activity that has neither maximum attempts nor a schedule-to-close timeout.
     fn unlimited_attempt(&self, name: &str, run_id: &str, activity_id: &str);
-}
-
-/// The severity of a problem.
-#[doc(hidden)]
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Severity {
-    /// Correct programs meet it too, and a retry may succeed.
-    Warning,
-    /// The code or the configuration is wrong.
-    Error,
 }
 
 #[derive(Clone, Default)]

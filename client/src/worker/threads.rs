@@ -18,7 +18,8 @@ use tokio::sync::{Notify, oneshot};
 
 use super::Registry;
 use super::cache::{Cache, Capacity, Entry};
-use super::problems::{Problems, Severity};
+use super::problems::Problems;
+use crate::Severity;
 use crate::random::Random;
 use crate::replay::TaskError;
 use crate::replay::check::Strictness;
@@ -467,23 +468,19 @@ impl Thread {
         let first = job.events.first().ok_or(HistoryError::Empty)?;
         let work = Arc::clone(&self.work);
         let (problems, name, id) = (self.problems.clone(), definition.name, job.identity.workflow_id.clone());
-        let warn = move |problem: &str| {
-            problems.report(
-                Severity::Warning,
-                &format!("code of {name}"),
-                &format!("workflow {id:?} {problem}"),
-            );
+        let report = move |severity, problem: &str| {
+            problems.report(severity, &format!("code of {name}"), &format!("workflow {id:?} {problem}"));
         };
         let strictness = if self.strict_inputs {
             Strictness::Inputs
         } else {
-            let warn = warn.clone();
+            let report = report.clone();
             Strictness::Commands(Box::new(move |difference| {
-                warn(&format!("continues with the recorded call, although {difference}"))
+                report(Severity::Warning, &format!("continues with the recorded call, although {difference}"))
             }))
         };
         let run = Run::new(definition, job.identity.clone(), first)?;
-        Ok(run.strictness(strictness).on_warning(warn).before_poll(move || work.reset_timer()))
+        Ok(run.strictness(strictness).on_problem(report).before_poll(move || work.reset_timer()))
     }
 }
 

@@ -22,10 +22,10 @@ use tokio::time::Instant;
 
 use super::flow::TaskInFlight;
 use super::locals::Locals;
-use super::problems::Severity;
 use super::shared::Shared;
 use super::threads::{Done, Handler, Reply, WorkflowJob};
 use super::{Version, activities};
+use crate::Severity;
 use crate::client::{Plan, rpc};
 use crate::error::ClientError;
 use crate::failure;

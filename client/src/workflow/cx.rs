@@ -1,7 +1,8 @@
 //! The workflow context: the only interface between workflow code and the outside.
 
-use std::future::{Future, IntoFuture};
+use std::future::{Future, IntoFuture, poll_fn};
 use std::panic::Location;
+use std::pin::Pin;
 use std::rc::Rc;
 use std::time::{Duration, SystemTime};
 
@@ -15,12 +16,12 @@ use super::{
 };
 use crate::activity::{Activity, ActivityOptions};
 use crate::codec::{self, Argument};
-use crate::error::Cancelled;
 use crate::replay::run::STATE_QUERY;
 use crate::replay::state::{Recorded, RunState};
 
 /// History length at which [`Cx::continue_as_new_if_long`] continues as new even without the server's suggestion.
 const HISTORY_EVENTS_LONG: i64 = 4_096;
+const WAITS_FOR_ITSELF: &str = "an update handler cannot continue as new or wait for all handlers; do that beside `serve`, in a `select!`";
 
 /// The workflow context: activities, child workflows, timers, signals, updates and queries. It is not `Send`.
 #[derive(Clone)]
@@ -141,7 +142,7 @@ impl Cx {
         F: FnMut(I::Item) -> T,
         T: IntoFuture,
     {
-        Each::new(items.into_iter(), window, begin)
+        Each::new(self, items.into_iter(), window, begin)
     }
 
     /// Limits the time spent waiting for a future. On expiry, returns `Err(Elapsed)` and cancels the future.
@@ -224,14 +225,18 @@ impl Cx {
     }
 
     /// Waits until every update that the workflow has received is answered, for example by [`Updates::serve`]. New
-    /// updates are held back meanwhile, so that steady senders do not prolong the wait.
-    #[doc = example!("cx.all_handlers_finished().await?;")]
+    /// updates are held back meanwhile, so that steady senders do not prolong the wait. A cancellation does not end it.
+    ///
+    /// # Panics
+    /// Inside a handler, which would wait for itself.
+    #[doc = example!("cx.all_handlers_finished().await;")]
     #[track_caller]
-    pub fn all_handlers_finished(&self) -> impl Future<Output = Result<(), Cancelled>> {
-        let finished = self.wait_until(|| self.state.update_in_progress().is_none());
-        async {
+    pub fn all_handlers_finished(&self) -> impl Future<Output = ()> {
+        let mut finished = self.wait_until(|| self.state.update_in_progress().is_none());
+        async move {
+            assert!(!self.state.in_handler.get(), "{WAITS_FOR_ITSELF}");
             let _drain = self.state.drain();
-            finished.await
+            poll_fn(|context| self.state.shield(|| Pin::new(&mut finished).poll(context).map(drop))).await;
         }
     }
 
@@ -262,7 +267,8 @@ impl Cx {
     /// The run first waits for [running update handlers](Cx::all_handlers_finished) and detached calls; new updates wait
     /// for the next run. If accepted updates are still queued, or more than 2 MiB of signals are unread, the workflow
     /// function starts again with the new input within the current run, and can receive them. That is impossible for a
-    /// different workflow type: its queued updates fail with the kind `Rejected`.
+    /// different workflow type: its queued updates fail with the kind `Rejected`. As the run id does not always change,
+    /// make ids unique with [`Cx::uuid`] instead.
     ///
     /// ```
     /// # use everlog_client::prelude::*;
@@ -301,6 +307,7 @@ impl Cx {
         workflow: impl FnOnce() -> W,
         input: impl Argument<W::Input>,
     ) {
+        assert!(!self.state.in_handler.get(), "{WAITS_FOR_ITSELF}");
         if self.is_history_long() {
             match self.continue_as_new(workflow, input).await {}
         }
@@ -334,11 +341,15 @@ impl Cx {
 
     /// Runs `work` in a scope that workflow cancellation does not affect, for cleanup. It covers every future that is
     /// awaited in it, wherever that was created.
+    ///
+    /// A `select!` around it still drops it when another branch ends. After a cancellation, its calls in flight are then
+    /// [detached](Call::detach), and a warning is logged. [`Cx::timeout`] cancels them instead.
     #[doc = example!(
         "if cx.sleep(MINUTE).await.is_err() {",
         "    cx.shielded(cx.call(charge, 50)).await?;",
         "}"
     )]
+    #[track_caller]
     pub fn shielded<F: IntoFuture>(&self, work: F) -> Shielded<F::IntoFuture> {
         Shielded::new(self, work.into_future())
     }

@@ -4,15 +4,16 @@ use std::future::{Future, IntoFuture, poll_fn};
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
+use super::Cx;
 use super::join::Group;
 
-/// The future of [`Cx::each`](super::Cx::each).
+/// The future of [`Cx::each`].
 #[must_use = "futures do nothing unless awaited"]
 pub struct Each<I, F, T: IntoFuture> {
+    cx: Cx,
     items: I,
     begin: F,
     window: usize,
-    running: usize,
     group: Group<T::IntoFuture>,
     outputs: Vec<T::Output>,
 }
@@ -23,15 +24,16 @@ where
     F: FnMut(I::Item) -> T,
     T: IntoFuture,
 {
-    pub(super) fn new(items: I, window: usize, begin: F) -> Self {
+    pub(super) fn new(cx: &Cx, items: I, window: usize, begin: F) -> Self {
         let window = window.max(1);
-        let mut each = Self { items, begin, window, running: 0, group: Group::new(), outputs: Vec::new() };
+        let mut each =
+            Self { cx: cx.clone(), items, begin, window, group: Group::new(), outputs: Vec::new() };
         each.fill();
         each
     }
 
     /// Folds the values in item order, without collecting them. As soon as any item fails, no further item starts,
-    /// and those in flight are cancelled.
+    /// and those in flight are cancelled. If the workflow was cancelled, it waits for them to clean up instead.
     ///
     /// # Errors
     /// The error that occurred first.
@@ -45,6 +47,10 @@ where
     {
         let mut sum = initial;
         while let Some(output) = poll_fn(|context| self.poll_next(context, Result::is_err)).await {
+            if output.is_err() && self.cx.state.is_interrupted() {
+                self.window = 0;
+                (&mut self).await;
+            }
             sum = add(sum, output?);
         }
         Ok(sum)
@@ -52,32 +58,30 @@ where
 
     /// Starts futures until the window is full. Returns whether it started any.
     fn fill(&mut self) -> bool {
-        let before = self.running;
-        while self.running < self.window
+        let before = self.group.running();
+        while self.group.running() < self.window
             && let Some(item) = self.items.next()
         {
             self.group.push((self.begin)(item));
-            self.running += 1;
         }
-        self.running > before
+        self.group.running() > before
     }
 
-    /// The next output in item order. A fatal output is returned at once, and must be the last.
+    /// The next output in item order. A fatal output is returned at once.
     fn poll_next(
         &mut self,
         context: &mut Context<'_>,
         is_fatal: fn(&T::Output) -> bool,
     ) -> Poll<Option<T::Output>> {
         loop {
-            match self.group.poll_until(context, is_fatal) {
-                Ok(finished) => self.running -= finished,
-                Err(fatal) => return Poll::Ready(Some(fatal)),
+            if let Some(fatal) = self.group.poll_until(context, is_fatal) {
+                return Poll::Ready(Some(fatal));
             }
             if let Some(output) = self.group.take_first() {
                 return Poll::Ready(Some(output));
             }
             if !self.fill() {
-                return if self.running > 0 { Poll::Pending } else { Poll::Ready(None) };
+                return if self.group.running() > 0 { Poll::Pending } else { Poll::Ready(None) };
             }
         }
     }

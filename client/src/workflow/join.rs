@@ -64,6 +64,7 @@ pub(super) struct Group<F: Future> {
     futures: VecDeque<MaybeDone<F>>,
     /// The length of that prefix.
     taken: usize,
+    running: usize,
     woken: Arc<Woken>,
 }
 
@@ -93,45 +94,47 @@ impl Wake for Part {
 
 impl<F: Future> Group<F> {
     pub(super) fn new() -> Self {
-        Self { futures: VecDeque::new(), taken: 0, woken: Arc::default() }
+        Self { futures: VecDeque::new(), taken: 0, running: 0, woken: Arc::default() }
     }
 
     pub(super) fn push(&mut self, future: impl IntoFuture<IntoFuture = F>) {
         self.woken.positions().insert(self.taken + self.futures.len());
         self.futures.push_back(MaybeDone::new(future));
+        self.running += 1;
     }
 
-    /// Polls the woken futures. Returns how many of them finished.
-    pub(super) fn poll(&mut self, context: &mut Context<'_>) -> usize {
-        self.poll_until(context, |_| false).unwrap_or_default()
+    /// Polls the woken futures.
+    pub(super) fn poll(&mut self, context: &mut Context<'_>) {
+        self.poll_until(context, |_| false);
     }
 
-    /// Polls the woken futures, but stops at the first output for which `is_fatal` holds, and returns it as the error.
-    /// The group must then be dropped.
+    /// Polls the woken futures, but stops at the first output for which `is_fatal` holds, and takes it. The outputs
+    /// after it can then no longer be taken.
     pub(super) fn poll_until(
         &mut self,
         context: &mut Context<'_>,
         is_fatal: fn(&F::Output) -> bool,
-    ) -> Result<usize, F::Output> {
-        let woken = std::mem::take(&mut *self.woken.positions());
-        let mut finished = 0;
-        for position in woken {
+    ) -> Option<F::Output> {
+        let mut woken = std::mem::take(&mut *self.woken.positions());
+        while let Some(position) = woken.pop_first() {
             let Some(index) = position.checked_sub(self.taken) else { continue };
             let Some(future @ MaybeDone::Running(_)) = self.futures.get_mut(index) else { continue };
             let part = Part { position, woken: Arc::clone(&self.woken), whole: context.waker().clone() };
             let is_done = future.poll_done(&mut Context::from_waker(&Waker::from(Arc::new(part))));
-            finished += usize::from(is_done);
+            self.running -= usize::from(is_done);
             if let MaybeDone::Done(output) = future
                 && let Some(fatal) = output.take_if(|output| is_fatal(output))
             {
-                return Err(fatal);
+                self.woken.positions().append(&mut woken);
+                return Some(fatal);
             }
         }
-        Ok(finished)
+        None
     }
 
-    pub(super) fn is_empty(&self) -> bool {
-        self.futures.is_empty()
+    /// The number of unfinished futures.
+    pub(super) fn running(&self) -> usize {
+        self.running
     }
 
     /// The result of the first future, if it has finished.
@@ -147,7 +150,6 @@ impl<F: Future> Group<F> {
 #[must_use = "futures do nothing unless awaited"]
 pub struct JoinAll<F: Future> {
     group: Group<F>,
-    unfinished: usize,
 }
 
 impl<F: Future> JoinAll<F> {
@@ -158,7 +160,7 @@ impl<F: Future> JoinAll<F> {
     {
         let mut group = Group::new();
         futures.into_iter().for_each(|future| group.push(future));
-        Self { unfinished: group.futures.len(), group }
+        Self { group }
     }
 }
 
@@ -168,8 +170,8 @@ impl<F: Future> Future for JoinAll<F> {
     type Output = Vec<F::Output>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        self.unfinished -= self.group.poll(context);
-        if self.unfinished > 0 {
+        self.group.poll(context);
+        if self.group.running() > 0 {
             return Poll::Pending;
         }
         Poll::Ready(std::iter::from_fn(|| self.group.take_first()).collect())

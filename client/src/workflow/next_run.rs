@@ -65,8 +65,14 @@ impl IntoFuture for NextRun {
         let Self { cx, next } = self;
         Box::pin(async move {
             let requested = cx.state.tick();
-            // A shielded wait is never cancelled.
-            let _ = cx.shielded(cx.all_handlers_finished()).await;
+            let _signals = cx.state.hold_signals();
+            if let Some(name) = cx.state.update_in_progress().filter(|_| !cx.is_replaying()) {
+                cx.state.warn(&format!(
+                    "computed the input of its next run while the update {name:?} is being handled; await \
+                     `cx.all_handlers_finished()` first"
+                ));
+            }
+            cx.all_handlers_finished().await;
             assert!(
                 next.input.payloads.is_empty() || cx.state.state_changed.get() < requested,
                 "cx.continue_as_new: an update handler has changed a `State` after the input of the next run was \

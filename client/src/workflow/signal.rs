@@ -15,7 +15,7 @@ use serde::de::DeserializeOwned;
 use super::Cx;
 use super::message::Parameter;
 use crate::codec;
-use crate::error::Cancelled;
+use crate::error::{Cancelled, Severity};
 use crate::replay::state::RunState;
 
 /// The signal name that `handle.send(..)` uses.
@@ -36,7 +36,7 @@ impl<M: DeserializeOwned> Parameter for Signals<M> {
 
 impl<M: DeserializeOwned> Signals<M> {
     /// Receives the next signal, in the order in which the server accepted them. An untyped sender may send one that
-    /// does not decode as `M`; it is logged and skipped, as in the official SDKs.
+    /// does not decode as `M`; it is logged and skipped, as in the official SDKs. In a test it is an error.
     #[doc = example!("let answer = cx.timeout(MINUTE, cx.inbox::<bool>().recv()).await;")]
     pub fn recv(&self) -> Receive<M> {
         Receive {
@@ -102,7 +102,7 @@ fn read<M: DeserializeOwned>(state: &RunState, name: &str, input: &Payloads) -> 
         Ok(message) => Some(message),
         Err(error) => {
             if !state.is_replaying() {
-                state.warn(&format!("skipped a signal {name:?}: {error}"));
+                state.report(Severity::Error, &format!("skipped a signal {name:?}: {error}"));
             }
             None
         }

@@ -58,13 +58,14 @@ impl Drop for Sleep {
 /// The future of [`Cx::timeout`].
 #[must_use = "futures do nothing unless awaited"]
 pub struct Timeout<F> {
-    future: Pin<Box<F>>,
+    /// `None` after the expiry.
+    future: Option<Pin<Box<F>>>,
     sleep: Sleep,
 }
 
 impl<F: Future> Timeout<F> {
     pub(super) fn new(future: F, sleep: Sleep) -> Self {
-        Self { future: Box::pin(future), sleep }
+        Self { future: Some(Box::pin(future)), sleep }
     }
 }
 
@@ -72,14 +73,16 @@ impl<F: Future> Future for Timeout<F> {
     type Output = Result<F::Output, Elapsed>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        if let Poll::Ready(output) = self.future.as_mut().poll(context) {
+        if let Some(Poll::Ready(output)) = self.future.as_mut().map(|future| future.as_mut().poll(context)) {
             return Poll::Ready(Ok(output));
         }
-        match Pin::new(&mut self.sleep).poll(context) {
-            Poll::Ready(Ok(())) => Poll::Ready(Err(Elapsed)),
-            // The inner future sees the cancellation too, and may need time to finish.
-            Poll::Ready(Err(Cancelled)) | Poll::Pending => Poll::Pending,
-        }
+        // The limit also applies to a future that outlasts the cancellation of the workflow.
+        Rc::clone(&self.sleep.state).shield(|| {
+            Pin::new(&mut self.sleep).poll(context).map(|_| {
+                self.future = None;
+                Err(Elapsed)
+            })
+        })
     }
 }
 

@@ -108,14 +108,15 @@ impl<In: DeserializeOwned + 'static, Out> Updates<In, Out> {
     /// cancelled, when the handlers have finished.
     ///
     /// Dropping the future cancels the running handlers and fails their updates, so await
-    /// [`Cx::all_handlers_finished`] first.
+    /// [`Cx::all_handlers_finished`] first, also after a cancellation. A handler itself cannot continue as new.
     #[doc = example!(
         "select! {",
         "    cancelled = add.serve(async |cents| Ok(cx.call(charge, cents).await?)) => return Err(cancelled.into()),",
-        "    finished = async {",
-        "        cx.sleep(MINUTE).await?;",
-        "        cx.all_handlers_finished().await",
-        "    } => finished?,",
+        "    slept = async {",
+        "        let slept = cx.sleep(MINUTE).await;",
+        "        cx.all_handlers_finished().await;",
+        "        slept",
+        "    } => slept?,",
         "}"
     )]
     pub async fn serve(self, handler: impl AsyncFn(In) -> Result<Out>) -> Cancelled
@@ -123,13 +124,16 @@ impl<In: DeserializeOwned + 'static, Out> Updates<In, Out> {
         Out: Serialize,
     {
         let (handler, mut handlers, mut next) = (&handler, Group::new(), Some(self.recv()));
+        let state = Rc::clone(&self.state);
         drop(self);
         poll_fn(|context| {
             loop {
+                let is_nested = state.in_handler.replace(true);
                 handlers.poll(context);
+                state.in_handler.set(is_nested);
                 while handlers.take_first().is_some() {}
                 let Some(receive) = &mut next else {
-                    return if handlers.is_empty() { Poll::Ready(Cancelled) } else { Poll::Pending };
+                    return if handlers.running() == 0 { Poll::Ready(Cancelled) } else { Poll::Pending };
                 };
                 match ready!(Pin::new(receive).poll(context)) {
                     Ok((input, reply)) => handlers.push(async move {

@@ -6,10 +6,7 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use everlog_client::{
-    Client,
-    worker::{Severity, TestHooks},
-};
+use everlog_client::{Client, Severity, worker::TestHooks};
 use everlog_embedded::testing::TimeSkipping;
 use tokio::sync::{oneshot, watch};
 

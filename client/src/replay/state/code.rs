@@ -7,8 +7,8 @@ use std::time::{Duration, SystemTime};
 use everlog_proto::api::common::v1::{Header, Payload, Payloads};
 
 use super::{
-    CARRIED_BYTES_MAX, Kind, LastCall, LocalCall, LocalTask, Phase, QueryHandler, Recorded, Resolution,
-    RunState, Slot, Ticket, Until, carried_size,
+    CARRIED_BYTES_MAX, Inner, Kind, LastCall, LocalCall, LocalTask, Phase, QueryHandler, Recorded,
+    Resolution, RunState, Slot, Ticket, Until, carried_size,
 };
 use crate::activity::ActivityOptions;
 use crate::codec;
@@ -89,6 +89,7 @@ impl RunState {
                 inner.pending_cancels.insert(ticket.seq);
             }
         }
+        slot.is_shielded = ticket.shielded || self.shields.get() > 0;
         slot.waker = Some(waker.clone());
         Poll::Pending
     }
@@ -130,8 +131,42 @@ impl RunState {
         if let Ok(mut inner) = self.inner.try_borrow_mut()
             && !inner.closing
         {
-            inner.abandon(ticket.seq);
+            let is_interrupted = inner.cancelled && self.shields.get() == 0;
+            match inner.slots.get_mut(&ticket.seq) {
+                // The cancellation has ended another branch, and that drops the shielded scope from the outside.
+                Some(slot @ Slot { is_shielded: true, phase: Phase::Queued | Phase::Issued { .. }, .. })
+                    if is_interrupted && ticket.seq.series != Series::Timer =>
+                {
+                    slot.abandoned = true;
+                    inner.detached.insert(ticket.seq, Until::Finished);
+                }
+                _ => inner.abandon(ticket.seq),
+            }
         }
+    }
+
+    /// Runs workflow code in a shielded scope.
+    pub(crate) fn shield<T>(&self, code: impl FnOnce() -> T) -> T {
+        self.shields.update(|depth| depth + 1);
+        let output = code();
+        self.shields.update(|depth| depth - 1);
+        output
+    }
+
+    /// Reports a shielded scope that a cancellation has ended from the outside.
+    pub(crate) fn drop_shield(&self, at: CallSite) {
+        let is_live = |inner: &Inner| inner.cancelled && !inner.closing && !inner.replaying;
+        if self.shields.get() == 0 && self.inner.try_borrow().is_ok_and(|inner| is_live(&inner)) {
+            self.warn(&format!(
+                "dropped the shielded cleanup at {at} before its end; only the calls in flight finish"
+            ));
+        }
+    }
+
+    /// Whether the running code may receive a signal. Its effect must be able to reach the next run.
+    fn delivers_signals(&self) -> bool {
+        let inner = self.inner.borrow();
+        inner.next_run.is_none() && (!inner.holds_signals || self.in_handler.get())
     }
 
     /// Advances the logical clock. Its values identify waits, and order state changes and update acceptances.
@@ -151,15 +186,16 @@ impl RunState {
         wait: u64,
         waker: &Waker,
     ) -> Poll<Result<Payloads, Cancelled>> {
-        let is_interrupted = self.is_interrupted();
+        let (is_interrupted, delivers) = (self.is_interrupted(), self.delivers_signals());
         let inner = &mut *self.inner.borrow_mut();
         let channel = inner.channels.entry(name.to_owned()).or_default();
         channel.waits.remove(&wait);
         if is_interrupted {
             return Poll::Ready(Err(Cancelled));
         }
-        if channel.queue.is_empty() {
+        if channel.queue.is_empty() || !delivers {
             channel.waits.insert(wait, waker.clone());
+            return Poll::Pending;
         }
         match inner.take_message(name) {
             Some(input) => {
@@ -219,10 +255,12 @@ impl RunState {
     /// Takes a signal without waiting. Signals later in the current step are included, because the server allows the
     /// run to close once it has delivered them.
     pub(crate) fn try_signal(&self, name: &str) -> Option<Payloads> {
+        if !self.delivers_signals() {
+            return None;
+        }
         let inner = &mut *self.inner.borrow_mut();
         inner.take_message(name).or_else(|| {
-            let (_, input) =
-                inner.upcoming.get_mut(name).filter(|_| inner.next_run.is_none())?.pop_front()?;
+            let (_, input) = inner.upcoming.get_mut(name)?.pop_front()?;
             inner.unread_bytes -= carried_size(&input);
             Some(input)
         })

@@ -118,7 +118,11 @@ impl RunState {
         let inner = &mut *self.inner.borrow_mut();
         inner.cancelled = true;
         // Otherwise a detached call that never ends would make the workflow impossible to cancel.
-        inner.detached.clear();
+        for seq in std::mem::take(&mut inner.detached).keys().filter(|_| !inner.replaying) {
+            if let Some(slot) = inner.slots.get(seq) {
+                self.warn(&format!("was cancelled, and no longer waits for the detached {}", slot.what));
+            }
+        }
         std::mem::take(&mut inner.cancel_waits).into_values().for_each(Waker::wake);
         inner.channels.values_mut().for_each(Channel::wake_all);
         inner.updates.values_mut().for_each(|updates| updates.channel.wake_all());

@@ -65,6 +65,18 @@ impl Drop for Drain {
     }
 }
 
+/// Keeps signals for the next run until it is dropped.
+pub(crate) struct SignalHold<'a>(&'a RunState);
+
+impl Drop for SignalHold<'_> {
+    fn drop(&mut self) {
+        if let Ok(mut inner) = self.0.inner.try_borrow_mut() {
+            inner.holds_signals = false;
+            inner.channels.values_mut().for_each(Channel::wake_all);
+        }
+    }
+}
+
 /// Operations of workflow code.
 impl RunState {
     /// Adds a receiver.
@@ -143,6 +155,11 @@ impl RunState {
         inner.updates.iter().find(|(_, updates)| updates.in_progress > 0).map(|(name, _)| name.clone())
     }
 
+    pub(crate) fn hold_signals(&self) -> SignalHold<'_> {
+        self.inner.borrow_mut().holds_signals = true;
+        SignalHold(self)
+    }
+
     /// Drains the run for a while.
     pub(crate) fn drain(self: &Rc<Self>) -> Drain {
         self.inner.borrow_mut().add_drain();
@@ -175,16 +192,22 @@ impl RunState {
     /// Whether a new update must wait for the next run.
     pub(in crate::replay) fn defers_update(&self, name: &str) -> bool {
         let inner = self.inner.borrow();
-        if inner.next_run.is_some() {
-            return true;
-        }
-        let Some(updates) = inner.updates.get(name).filter(|updates| updates.receivers > 0) else {
-            return false;
-        };
-        // Earlier answers may depend on an update that the code waits for, such as the release of a lock.
-        let is_awaited = updates.expected || !updates.channel.waits.is_empty();
         let is_stalled = inner.now >= inner.drain_progressed + DRAIN_STALL_TIMEOUT;
-        inner.drains > 0 && !(is_awaited && (updates.in_progress == 0 || is_stalled))
+        // Earlier answers may depend on an update that the code waits for, such as the release of a lock.
+        let is_needed = |updates: &Updates| {
+            let is_awaited = !updates.channel.waits.is_empty();
+            if is_stalled { is_awaited || updates.expected } else { is_awaited && updates.in_progress == 0 }
+        };
+        let open = inner.updates.get(name).filter(|updates| updates.receivers > 0);
+        let defers =
+            inner.next_run.is_some() || (inner.drains > 0 && open.is_some_and(|open| !is_needed(open)));
+        if defers && is_stalled {
+            let waits = self.waits().join(", ");
+            self.warn(&format!(
+                "holds back the update {name:?} for its next run, and still waits for: {waits}"
+            ));
+        }
+        defers
     }
 
     pub(in crate::replay) fn validate_update(&self, name: &str, input: &Payloads) -> Verdict {

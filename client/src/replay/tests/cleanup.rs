@@ -25,7 +25,9 @@ async fn refunds(cx: &Cx, form: u8) -> Result<()> {
             cx.shielded(async { created_outside.await.map(drop) }).await?;
         }
         5 => refund().detach(),
-        6 => drop(cx.shielded(cx.local(pay, 1)).await),
+        6 => select! { _ = cx.shielded(refund()) => {}, _ = cx.sleep(DAY) => {} },
+        7 => drop(cx.timeout(DAY, cx.shielded(refund())).await),
+        8 => drop(cx.shielded(cx.local(pay, 1)).await),
         _ => drop(refund().await),
     }
     Err(Cancelled.into())
@@ -38,15 +40,19 @@ fn a_shielded_or_detached_call_runs_after_a_cancellation_wherever_it_was_created
         sim.cancel();
         sim
     };
-    for mut sim in (0..=5).map(cancelled) {
+    for mut sim in (0..=7).map(cancelled) {
         let first = sim.task();
         assert!(first.starts_with("ScheduleActivity(pay") && !first.contains("Cancel"), "{first}");
         sim.done(1, 1);
         assert!(sim.task().ends_with("CancelWorkflow"));
     }
-    let local = cancelled(6).task_with_locals(|_| Ok(codec::encode(&1).unwrap()));
+    let mut limited = cancelled(7);
+    limited.task();
+    limited.fire(1);
+    assert_eq!(limited.task(), "RequestCancelActivity(id 1), CancelWorkflow");
+    let local = cancelled(8).task_with_locals(|_| Ok(codec::encode(&1).unwrap()));
     assert_eq!(local, "RecordMarker(local activity pay, id 1), CancelWorkflow");
-    assert_eq!(cancelled(7).task(), "CancelWorkflow");
+    assert_eq!(cancelled(9).task(), "CancelWorkflow");
 }
 
 #[workflow]
@@ -71,7 +77,7 @@ fn a_run_stays_open_for_a_detached_call_unless_it_is_cancelled() {
             } else {
                 sim.done(1, 1)
             }
-            assert_eq!(sim.task(), close);
+            assert_eq!(sim.task(), if cancels && !continues { "CancelWorkflow" } else { close });
             sim.replay().unwrap();
         }
     }
@@ -104,4 +110,27 @@ fn an_option_that_comes_too_late_is_not_ignored() {
     sim.task();
     sim.fire(1);
     assert!(sim.try_task().unwrap_err().to_string().contains("before the next await"));
+}
+
+#[workflow]
+async fn refunds_each(cx: &Cx) -> Result<()> {
+    let item = async |payments| {
+        cx.cancelled().await;
+        for _ in 0..payments {
+            cx.shielded(cx.call(pay, 1)).await?;
+        }
+        Err(Cancelled.into())
+    };
+    cx.each([0, 2, 9], 2, item).try_fold((), |(), ()| ()).await
+}
+
+#[test]
+fn a_cancelled_fold_lets_its_items_clean_up() {
+    let mut sim = Sim::new(refunds_each, ());
+    sim.cancel();
+    for id in 1..=2 {
+        assert_eq!(sim.task(), format!("ScheduleActivity(pay, id {id})"));
+        sim.done(id, 1);
+    }
+    assert_eq!(sim.task(), "CancelWorkflow");
 }

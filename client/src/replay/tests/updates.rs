@@ -110,8 +110,9 @@ async fn lock(cx: &Cx, acquire: Updates<()>, release: Updates<()>) -> Result<()>
     });
     select! {
         finished = async {
-            cx.sleep(DAY).await?;
-            cx.all_handlers_finished().await
+            let slept = cx.sleep(DAY).await;
+            cx.all_handlers_finished().await;
+            slept
         } => Ok(finished?),
         cancelled = acquire => Err(cancelled.into()),
         cancelled = release => Err(cancelled.into()),
@@ -158,6 +159,7 @@ async fn hasty(cx: &Cx, opening: u64, deposit: Updates<u64>) -> Result<()> {
     });
     select! {
         cancelled = deposit => Err(cancelled.into()),
+        stopped = cx.inbox::<()>().recv() => Ok(stopped?),
         failed = async {
             cx.sleep(DAY).await?;
             match cx.continue_as_new(hasty, balance.get()).await {}
@@ -172,7 +174,8 @@ fn continue_as_new_waits_for_a_handler_but_never_with_an_outdated_input() {
         sim.update("a", "deposit", cents);
         sim.task();
         sim.fire(1);
-        assert_eq!(sim.task(), "");
+        sim.signal("inbox", ());
+        assert_eq!(sim.task(), "", "the signal is kept for the next run");
         sim.done(1, cents);
         sim.try_task()
     };
@@ -196,10 +199,11 @@ fn waiting_for_ones_own_reply_fails_the_task() {
 #[workflow]
 async fn relay(cx: &Cx, go: Signals<()>) -> Result<u32> {
     let turn = &cx.state(0);
-    let runners = (1..=5)
+    let runners = (1..=40)
         .rev()
         .map(|own| async move { cx.wait_until(|| turn.get() == own).await.map(|()| turn.set(own + 1)) });
-    join!(cx.join_all(runners), async { go.recv().await.map(|()| turn.set(1)) }).1?;
+    // With so many futures, this combinator wakes itself.
+    join!(futures_util::future::join_all(runners), async { go.recv().await.map(|()| turn.set(1)) }).1?;
     Ok(turn.get())
 }
 
@@ -209,5 +213,40 @@ fn a_condition_sees_what_later_branches_change_in_the_same_task() {
     assert_eq!(sim.task(), "");
     sim.signal("go", ());
     sim.task();
-    assert_eq!(sim.result(), json!(6));
+    assert_eq!(sim.result(), json!(41));
+}
+
+#[workflow]
+async fn batches(cx: &Cx, add: Updates<()>) -> Result<()> {
+    loop {
+        cx.sleep(Duration::from_secs(1)).await?;
+        cx.continue_as_new_if_long(batches, ()).await;
+        while let Some(((), reply)) = add.try_recv() {
+            reply.send(());
+        }
+    }
+}
+
+#[test]
+fn a_steady_sender_does_not_keep_a_polling_run_from_continuing() {
+    let mut sim = Sim::new(batches, ());
+    sim.is_long = true;
+    for (round, id) in [(1, "a"), (2, "b")] {
+        sim.update(id, "add", ());
+        sim.task();
+        sim.fire(round);
+    }
+    assert_eq!(sim.task(), "ContinueAsNew(batches)");
+}
+
+#[workflow]
+async fn continues_in_handler(cx: &Cx, add: Updates<()>) -> Result<()> {
+    Err(add.serve(async |()| match cx.continue_as_new(continues_in_handler, ()).await {}).await.into())
+}
+
+#[test]
+fn a_handler_cannot_wait_for_itself() {
+    let mut sim = Sim::new(continues_in_handler, ());
+    sim.update("a", "add", ());
+    assert!(sim.try_task().unwrap_err().to_string().contains("beside `serve`"));
 }
