@@ -21,6 +21,7 @@ mod server;
 mod tally;
 mod tasks;
 mod tools;
+mod tree;
 mod workspace;
 
 type Run = fn(&Workspace, &[String]) -> Result<Tally>;
@@ -34,6 +35,8 @@ const TASKS: &[(&str, &str, Run)] = &[
     ("purity", "the engine has no side effects", tasks::purity::run),
     ("features", "all Cargo commands share one build of each dependency", tasks::features::run),
     ("deny", "licences, sources and advisories of dependencies", tasks::deny::run),
+    ("protos", "regenerate the protobuf code [--check]", tasks::protos::run),
+    ("package", "a new project works with the packaged crates, offline [--short]", tasks::package::run),
     ("power-cut", "power-loss tests on real files [CUTS [SEED]]", tasks::power_cut::run),
     ("sim", "deterministic simulation [--release] [--seeds N] [--seed S]", tasks::sim::run),
     ("mutants", "every injected bug is caught [NAME ...]", tasks::mutants::run),

@@ -13,5 +13,10 @@ fn the_readme_quotes_the_example() {
         },
     );
     assert!(code.contains("#[workflow]"), "the example has a workflow");
-    assert!(readme.contains(&format!("```rust\n{code}```\n")), "the README has another example than\n{code}");
+    for readme in [readme, include_str!("../../README.md")] {
+        assert!(
+            readme.contains(&format!("```rust\n{code}```\n")),
+            "a README has another example than\n{code}"
+        );
+    }
 }

@@ -11,7 +11,10 @@ use anyhow::{Result, bail};
 use crate::{
     Run,
     tally::Tally,
-    tasks::{client, cluster, conformance, deny, features, lint, mutants, power_cut, purity, sim, tidy},
+    tasks::{
+        client, cluster, conformance, deny, features, lint, mutants, package, power_cut, protos, purity, sim,
+        tidy,
+    },
     workspace::Workspace,
 };
 
@@ -23,6 +26,7 @@ pub const SHORT: &str = "--short";
 const PARTS: &[(&str, Run, Option<&[&str]>)] = &[
     ("tidy", tidy::run, Some(&[])),
     ("purity", purity::run, Some(&[])),
+    ("protos", protos::check, Some(&[])),
     ("test", cargo_test, Some(&[])),
     ("features", features::run, Some(&[])),
     ("ignored", cluster::ignored, Some(&[SHORT])),
@@ -31,6 +35,7 @@ const PARTS: &[(&str, Run, Option<&[&str]>)] = &[
     ("sim", sim::run, Some(&[])),
     ("mutants", mutants::run, Some(&[SHORT])),
     ("conformance", conformance::run, Some(&[SHORT])),
+    ("package", package::run, Some(&[SHORT])),
     ("lint", lint::run, Some(&[])),
     ("deny", deny::run, Some(&[])),
 ];

@@ -7,8 +7,9 @@ use anyhow::Result;
 use crate::{process::stream, tally::Tally, tools, workspace::Workspace};
 
 /// The root workspace, and the packages outside it.
-const MANIFESTS: [&str; 5] = [
+const MANIFESTS: [&str; 6] = [
     "Cargo.toml",
+    "proto/generator/Cargo.toml",
     "tests/conformance/sdk/rust/Cargo.toml",
     "tests/fuzz/Cargo.toml",
     "tests/load/restate/Cargo.toml",

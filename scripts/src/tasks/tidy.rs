@@ -4,7 +4,7 @@
 
 use anyhow::Result;
 
-use crate::{tally::Tally, workspace::Workspace};
+use crate::{tally::Tally, tasks::protos::GENERATED, workspace::Workspace};
 
 mod cycles;
 mod dead;
@@ -53,6 +53,8 @@ pub fn run(workspace: &Workspace, _: &[String]) -> Result<Tally> {
         .into_iter()
         // Golden files are binary, although some are valid UTF-8.
         .filter(|path| !path.ends_with(".bin"))
+        // A symbolic link is checked as its target.
+        .filter(|path| !path.starts_with(GENERATED) && !workspace.path(path).is_symlink())
         .filter_map(|path| Some(Text { content: String::from_utf8(read(workspace, &path)?).ok()?, path }))
         .collect();
     let mut tally = Tally::default();

@@ -50,14 +50,14 @@ const WITH_OWN_LINTS: &str = "tests/power-cut/Cargo.toml";
 const INHERITED: &[&str] =
     &["version.workspace = true", "edition.workspace = true", "license.workspace = true"];
 
-/// The crates that are published.
-const PACKAGED: &[&str] = &["proto/Cargo.toml", "client/Cargo.toml", "client/macros/Cargo.toml"];
+/// The directories whose crates are not published.
+const UNPUBLISHED: &[&str] = &["benches/", "scripts/", "tests/"];
 
 pub fn manifests(texts: &[Text]) -> Findings {
     let mut findings = Findings::new();
     for text in members(texts) {
-        let publish =
-            if PACKAGED.contains(&&*text.path) { "publish = true" } else { "publish.workspace = true" };
+        let is_unpublished = UNPUBLISHED.iter().any(|dir| text.path.starts_with(dir));
+        let publish = if is_unpublished { "publish.workspace = true" } else { "publish = true" };
         for line in INHERITED.iter().chain([&publish]).filter(|line| !text.content.contains(**line)) {
             findings.push(format!("{}: lacks `{line}`", text.path));
         }
@@ -128,7 +128,7 @@ mod tests {
 
     #[test]
     fn a_crate_without_the_lints_is_found() {
-        let without = format!("{}\npublish.workspace = true", INHERITED.join("\n"));
+        let without = format!("{}\npublish = true", INHERITED.join("\n"));
         assert_eq!(manifests(&manifest(&without)).len(), 1);
         assert!(manifests(&manifest(&format!("{without}\n[lints]\nworkspace = true\n"))).is_empty());
     }

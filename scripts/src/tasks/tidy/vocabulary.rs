@@ -40,8 +40,8 @@ const RIDDLE_OPENERS: &[&str] = &["What", "Whatever", "Who", "Whoever", "Whom"];
 
 pub fn words(texts: &[Text]) -> Findings {
     let mut findings = Findings::new();
-    let is_checked =
-        |text: &&Text| !text.is_generated() && !text.path.starts_with("LICENSE") && text.path != file!();
+    let is_licence = |path: &str| path.starts_with("LICENSE") || path.ends_with("NOTICE");
+    let is_checked = |text: &&Text| !text.is_generated() && !is_licence(&text.path) && text.path != file!();
     for text in texts.iter().filter(is_checked) {
         findings.extend(avoided(&text.path).map(|advice| format!("{}: {advice}", text.path)));
         // A stored key keeps its name.

@@ -13,7 +13,7 @@ use everlog_cluster_tests::{
 
 const WORKFLOWS: u64 = 12;
 const TIMEOUT: Duration = Duration::from_secs(60);
-const ALERTS: &str = include_str!("../../../../docs/alerts.yml");
+const ALERTS: &str = include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/alerts.yml"));
 /// Metrics that appear with the first fault or the first certificate, and a label.
 const ABSENT: [&str; 3] = ["service_errors", "everlog_expiry_timestamp_seconds", "service_name"];
 
