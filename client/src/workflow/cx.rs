@@ -316,7 +316,7 @@ impl Cx {
     /// Whether the workflow should continue as new: the server suggests it, or the history has 4,096 events or more.
     ///
     /// False while accepted updates are unanswered, or more than 2 MiB of signals are unread. From then on, new updates
-    /// wait for the next run, unless the workflow is idle without them.
+    /// wait for the next run, unless the workflow needs them to proceed or has answered none for 30 seconds.
     #[doc = example!(
         "while !cx.is_history_long() {",
         "    cx.call(charge, 500).await?;",

@@ -108,7 +108,8 @@ impl<In: DeserializeOwned + 'static, Out> Updates<In, Out> {
     /// cancelled, when the handlers have finished.
     ///
     /// Dropping the future cancels the running handlers and fails their updates, so await
-    /// [`Cx::all_handlers_finished`] first, also after a cancellation. A handler itself cannot continue as new.
+    /// [`Cx::all_handlers_finished`] first, also after a cancellation. A handler itself cannot continue as new; let
+    /// another branch do that after `cx.wait_until(|| cx.is_history_long())`.
     #[doc = example!(
         "select! {",
         "    cancelled = add.serve(async |cents| Ok(cx.call(charge, cents).await?)) => return Err(cancelled.into()),",

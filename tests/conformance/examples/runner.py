@@ -17,6 +17,7 @@ SECONDS_MAX = 120
 # Line limits that keep the examples short: whole programs in rustfmt's default layout, without comments.
 LINES_MAX = {
     "hello": 24,
+    "subscription": 123,
     "saga": 58,
     "approval": 92,
     "polling": 43,

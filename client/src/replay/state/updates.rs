@@ -193,10 +193,15 @@ impl RunState {
     pub(in crate::replay) fn defers_update(&self, name: &str) -> bool {
         let inner = self.inner.borrow();
         let is_stalled = inner.now >= inner.drain_progressed + DRAIN_STALL_TIMEOUT;
-        // Earlier answers may depend on an update that the code waits for, such as the release of a lock.
         let is_needed = |updates: &Updates| {
             let is_awaited = !updates.channel.waits.is_empty();
-            if is_stalled { is_awaited || updates.expected } else { is_awaited && updates.in_progress == 0 }
+            if is_stalled {
+                return is_awaited || updates.expected;
+            }
+            // The answer to another kind of update may depend on it, as on the release of a lock.
+            let may_unblock = self.update_in_progress().is_some() || self.has_queued_updates();
+            let is_idle = || inner.slots.values().all(|slot| slot.waker.is_none());
+            is_awaited && updates.in_progress == 0 && (may_unblock || is_idle())
         };
         let open = inner.updates.get(name).filter(|updates| updates.receivers > 0);
         let defers =

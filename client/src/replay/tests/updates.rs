@@ -250,3 +250,30 @@ fn a_handler_cannot_wait_for_itself() {
     sim.update("a", "add", ());
     assert!(sim.try_task().unwrap_err().to_string().contains("beside `serve`"));
 }
+
+#[workflow]
+async fn checks_rarely(cx: &Cx, add: Updates<u64, u64>) -> Result<()> {
+    select! {
+        cancelled = add.serve(async |cents| Ok(cx.call(book, cents).await?)) => Err(cancelled.into()),
+        failed = async {
+            loop {
+                cx.sleep(Duration::from_secs(10)).await?;
+                cx.continue_as_new_if_long(checks_rarely, ()).await;
+            }
+        } => failed,
+    }
+}
+
+#[test]
+fn a_drained_run_stays_drained_until_its_next_check() {
+    let mut sim = Sim::new(checks_rarely, ());
+    sim.is_long = true;
+    sim.update("a", "add", 1);
+    sim.task();
+    sim.fire(1);
+    sim.done(1, 1);
+    sim.update("b", "add", 1);
+    assert_eq!(sim.task(), "StartTimer(id 2, 10s), CompleteUpdate(a)");
+    sim.fire(2);
+    assert_eq!(sim.task(), "ContinueAsNew(checks_rarely)");
+}
