@@ -11,6 +11,7 @@ mod app;
 mod call;
 mod client;
 mod convert;
+pub(crate) mod registry;
 
 pub use app::{AppError, Error, Result};
 pub use call::{CallError, RemoteError, TimeoutKind};

@@ -148,6 +148,10 @@ pub(crate) const SDK_VERSION: &str = env!("CARGO_PKG_VERSION");
 pub mod __private {
     //! For the expansion of macros only.
 
+    pub use inventory::submit;
+
+    pub use crate::error::registry::ErrorType;
+
     /// Converts the error of a call into the workflow's error type.
     #[doc(hidden)]
     pub fn returned<T, E, F: From<E>>(outcome: Result<T, E>) -> Result<T, F> {

@@ -27,7 +27,15 @@ pub(crate) fn derive(item: TokenStream) -> syn::Result<TokenStream> {
             match self { #(#arms)* _ => #otherwise }
         }
     };
+    let private = quote!(::everlog_client::__private);
+    let registration = input
+        .generics
+        .params
+        .is_empty()
+        .then(|| quote!(#private::submit!(#private::ErrorType::of::<#name>());));
     Ok(quote! {
+        #registration
+
         impl #impl_generics ::everlog_client::AppError for #name #type_generics #where_clause {
             fn kind(&self) -> ::std::string::String {
                 #kind.into()

@@ -208,7 +208,12 @@ impl Schedule {
     async fn run(self) -> Result<ScheduleHandle, ClientError> {
         let request = self.request?;
         let id = request.schedule_id.clone();
-        rpc!(self.client.pool, Plan::quick(), create_schedule, request)?;
+        rpc!(self.client.pool, Plan::quick(), create_schedule, request).map_err(|error| {
+            match error.code() {
+                Some(tonic::Code::AlreadyExists) => ClientError::ScheduleExists(id.clone()),
+                _ => error,
+            }
+        })?;
         Ok(ScheduleHandle { client: self.client, id })
     }
 }

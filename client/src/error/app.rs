@@ -6,13 +6,14 @@ use everlog_proto::api::common::v1::Payload;
 use serde::{Deserialize, Serialize};
 
 use super::call::failed_call;
+use super::registry::classify;
 use super::{RemoteError, is_cancelled};
 
 /// An error that a workflow or activity may return; it is transmitted as an application failure.
 ///
 /// Derive it together with `Serialize`, `Deserialize` and `std::error::Error`; the caller then receives the same value
 /// in [`CallError::App`](super::CallError::App). `#[retryable(false)]` on the type or on a variant marks it as
-/// non-retryable.
+/// non-retryable. That also holds after `?` has converted it into an [`Error`], unless the type is generic.
 #[doc = example!(
     "#[derive(Debug, thiserror::Error, AppError, Serialize, Deserialize)]",
     "enum PayError {",
@@ -88,13 +89,17 @@ impl Error {
 
     /// Converts a standard error. A type-erased one has no `type_name`, and takes after the failure that it wraps.
     pub(super) fn of(error: &(dyn std::error::Error + 'static), type_name: Option<&str>) -> Self {
-        let wrapped = || std::iter::successors(error.source(), |&error| error.source()).find_map(failed_call);
-        let (kind, retryable, cause) = match failed_call(error) {
-            Some(call) => (call.kind, call.retryable, call.cause),
-            None => match (type_name, wrapped().map(Box::new)) {
-                (None, Some(call)) => (call.kind.clone(), call.retryable, Some(call)),
-                (_, cause) => (type_name.unwrap_or("Error").into(), true, cause),
-            },
+        let errors = || std::iter::successors(Some(error), |&error| error.source());
+        let (kind, retryable, cause) = if let Some(call) = failed_call(error) {
+            (call.kind, call.retryable, call.cause)
+        } else {
+            let cause = errors().find_map(failed_call).map(Box::new);
+            let (kind, retryable) =
+                errors().find_map(classify).unwrap_or_else(|| match (type_name, &cause) {
+                    (None, Some(call)) => (call.kind.clone(), call.retryable),
+                    _ => (type_name.unwrap_or("Error").into(), true),
+                });
+            (kind, retryable, cause)
         };
         Self { kind, message: chain(error), retryable, cancelled: is_cancelled(error), cause }
     }
@@ -214,6 +219,13 @@ mod tests {
         let received = Error::from(crate::failure::to_call_error::<Error>(Some(&sent)));
         assert_eq!(received.to_string(), "no trip: sold out");
         assert_eq!(received.caused_by().unwrap().to_string(), "SoldOut: sold out");
+    }
+
+    #[test]
+    fn a_typed_error_stays_permanent_when_it_is_converted() {
+        for error in [Error::from(SoldOut), anyhow::Error::from(SoldOut).context("no trip").into()] {
+            assert_eq!((error.kind().as_str(), error.retryable()), ("SoldOut", false));
+        }
     }
 
     #[test]

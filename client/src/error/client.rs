@@ -17,6 +17,9 @@ pub enum ClientError {
         /// The id of the conflicting run.
         run_id: String,
     },
+    /// A schedule with this id exists.
+    #[error("schedule {0:?} already exists; use `client.schedule_handle` to update it")]
+    ScheduleExists(String),
     /// There is no such workflow, or it is already closed.
     #[error("not found: {0}")]
     NotFound(String),
@@ -64,7 +67,9 @@ impl ClientError {
     )]
     pub fn code(&self) -> Option<tonic::Code> {
         match self {
-            ClientError::AlreadyStarted { .. } => Some(tonic::Code::AlreadyExists),
+            ClientError::AlreadyStarted { .. } | ClientError::ScheduleExists(_) => {
+                Some(tonic::Code::AlreadyExists)
+            }
             ClientError::NotFound(_) => Some(tonic::Code::NotFound),
             ClientError::QueryFailed(_) => Some(tonic::Code::InvalidArgument),
             ClientError::Unreachable { .. } => Some(tonic::Code::Unavailable),
