@@ -14,7 +14,7 @@ use tracing::Instrument as _;
 
 use super::heartbeat;
 use super::problems::unknown_activity;
-use super::shared::Shared;
+use super::shared::{Phase, Shared};
 use crate::activity::{Acx, HeartbeatState, Outcome, Task};
 use crate::client::{Plan, rpc};
 use crate::failure;
@@ -37,14 +37,17 @@ pub(super) async fn handle(
         && polled.retry_policy.as_ref().is_some_and(|retry| retry.maximum_attempts == 0)
         && time_to_close(&polled).is_none()
     {
-        test.unlimited_attempt(&task.name, &task.run_id, &task.activity_id);
+        test.unlimited_attempt(&task.name, &task.run_id, &task.activity_id).await;
     }
     let Some(outcome) = run(&shared, &polled, &task, &heartbeats).await else { return };
     if let Outcome::Failed(failed) = &outcome {
         shared.problems.attempt_failed(&task, failed);
     }
     let credits = match event_bytes(&polled, &outcome).filter(|_| !task.workflow_id.is_empty()) {
-        Some(bytes) => window.acquire(bytes, delay_max(&polled, &task, began.elapsed())).await,
+        Some(bytes) => tokio::select! {
+            credits = window.acquire(bytes, delay_max(&polled, &task, began.elapsed())) => credits,
+            () = shared.reached(Phase::Stopping) => None,
+        },
         None => None,
     };
     let details = heartbeats.details.borrow().clone();

@@ -18,6 +18,8 @@ const CREDIT_BYTES: usize = 48 << 10;
 /// worker, and otherwise.
 const HOLD_STICKY: Duration = Duration::from_secs(1);
 const HOLD_REMOTE: Duration = Duration::from_millis(25);
+/// The time for which a window waits for the first of many activities.
+const LINGER: Duration = Duration::from_secs(10);
 
 /// The windows of the runs that have a workflow task or an activity on this worker.
 #[derive(Clone, Default)]
@@ -102,6 +104,17 @@ impl Drop for Window {
 }
 
 impl TaskInFlight {
+    /// Keeps the window, which knows that the run is on this worker, if so many commands could fill it.
+    pub(super) fn expect_results(&self, commands: usize) {
+        if commands > CREDITS {
+            let window = Arc::clone(&self.0);
+            tokio::spawn(async move {
+                tokio::time::sleep(LINGER).await;
+                drop(window);
+            });
+        }
+    }
+
     /// Runs the request that completes a task, and so flushes the results that were acknowledged before it.
     pub(super) async fn complete<T>(&self, request: impl Future<Output = T>) -> T {
         self.0.tasks.send_modify(|tasks| tasks.sent += 1);

@@ -71,7 +71,7 @@ async fn run(
     loop {
         let context = to_task(&execution, &task, attempt, left());
         if let Some(test) = test.filter(|_| retry.is_unlimited()) {
-            test.unlimited_attempt(&context.name, &context.run_id, &context.activity_id);
+            test.unlimited_attempt(&context.name, &context.run_id, &context.activity_id).await;
         }
         let failed = match attempt_once(&shared, &task, context.clone()).await {
             Outcome::Completed(result) => {

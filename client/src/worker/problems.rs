@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use everlog_proto::api::failure::v1::Failure;
+use futures_util::future::BoxFuture;
 use tonic::Code;
 
 use crate::activity::Task;
@@ -25,8 +26,13 @@ pub trait TestHooks: Send + Sync {
     fn problem(&self, severity: Severity, message: &str);
     /// Called before each workflow task.
     fn workflow_task(&self, workflow_id: &str);
-    /// Called before each attempt of an activity that has neither maximum attempts nor a schedule-to-close timeout.
-    fn unlimited_attempt(&self, name: &str, run_id: &str, activity_id: &str);
+    /// Awaited before each attempt of an activity that has neither maximum attempts nor a schedule-to-close timeout.
+    fn unlimited_attempt<'a>(
+        &'a self,
+        name: &'a str,
+        run_id: &'a str,
+        activity_id: &'a str,
+    ) -> BoxFuture<'a, ()>;
 }
 
 #[derive(Clone, Default)]

@@ -115,6 +115,7 @@ async fn handle_one(
                     locals.clear();
                 }
                 notify_interceptors(shared, &task, &execution, received, None);
+                in_flight.expect_results(done.commands.len());
                 return in_flight.complete(complete(shared, handler, &task, &execution, done)).await;
             }
             Reply::Late => {

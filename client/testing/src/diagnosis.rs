@@ -26,7 +26,7 @@ const OPEN: &str = "ExecutionStatus = 'Running'";
 const SHOWN_MAX: usize = 5;
 const QUERY_MAX: Duration = Duration::from_secs(2);
 
-pub(crate) struct OpenRun {
+struct OpenRun {
     description: Description,
     events: Vec<HistoryEvent>,
 }
@@ -35,12 +35,31 @@ pub(crate) async fn runs(client: &Client, filter: &str) -> Result<Vec<Execution>
     client.list(filter).stream().try_collect().await
 }
 
-pub(crate) async fn open_runs(client: &Client) -> Result<Vec<OpenRun>, ClientError> {
+async fn open_runs(client: &Client) -> Result<Vec<OpenRun>, ClientError> {
     let mut open = Vec::new();
     for run in runs(client, OPEN).await? {
         open.push(OpenRun::read(client, &run).await?);
     }
     Ok(open)
+}
+
+/// Whether no timer or timeout of any workflow can end the retries of an activity.
+pub(crate) async fn is_unlimited(
+    client: &Client,
+    run_id: &str,
+    activity_id: &str,
+) -> Result<bool, ClientError> {
+    let runs = open_runs(client).await?;
+    let Some(own) = runs.iter().find(|run| run.description.execution.run_id == run_id) else {
+        return Ok(false);
+    };
+    // A timer may just have fired. A local activity is never listed, and always has a workflow task.
+    let is_ending = own.description.raw.pending_activities.iter().any(|activity| {
+        activity.activity_id == activity_id
+            && (activity.state() == PendingActivityState::CancelRequested
+                || own.description.raw.pending_workflow_task.is_some())
+    });
+    Ok(!is_ending && runs.iter().all(|run| run.next_deadline().is_none()))
 }
 
 /// Describes a task on a queue that no worker polls, unless a timer or timeout is due before `soon`.
@@ -110,7 +129,7 @@ impl OpenRun {
     }
 
     /// The earliest timer or timeout that is pending.
-    pub(crate) fn next_deadline(&self) -> Option<SystemTime> {
+    fn next_deadline(&self) -> Option<SystemTime> {
         let is_pending = |id: &str| self.description.pending_activities.iter().any(|it| it.activity_id == id);
         let mut deadlines = BTreeMap::new();
         for event in &self.events {

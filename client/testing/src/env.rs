@@ -28,10 +28,11 @@ const WORKFLOW_THREADS: usize = 1;
 ///
 /// Time passes normally until the test [skips](Env::skip) some, or waits for the result of a workflow.
 pub struct Env {
+    /// Dropped before the server, so that the worker stops without reporting failed polls.
+    worker: Mutex<Option<oneshot::Sender<()>>>,
     pub(crate) server: Server,
     registry: Registry,
     calls: Arc<Calls>,
-    worker: Mutex<Option<oneshot::Sender<()>>>,
     watchdog: Arc<Watchdog>,
     /// The functions that have been registered under each workflow type name.
     versions: Mutex<HashMap<&'static str, HashSet<&'static str>>>,
@@ -57,7 +58,7 @@ impl Env {
     pub(crate) async fn new(nodes: usize) -> Env {
         let server = Server::start(nodes).await;
         Env {
-            watchdog: Arc::new(Watchdog::new(Arc::clone(&server.time))),
+            watchdog: Arc::new(Watchdog::new(server.client.clone(), Arc::clone(&server.time))),
             server,
             registry: Registry::new(),
             calls: Arc::default(),
@@ -215,7 +216,7 @@ impl Env {
 
     /// Resolves with the reason when the worker reports an error or the test cannot end.
     pub(crate) async fn fails(&self) -> String {
-        self.watchdog.fails(self.client()).await
+        self.watchdog.fails().await
     }
 
     /// Replays every workflow of the test, and stops the server.

@@ -8,6 +8,7 @@ use std::{
 
 use everlog_client::{Client, Severity, worker::TestHooks};
 use everlog_embedded::testing::TimeSkipping;
+use futures_util::future::BoxFuture;
 use tokio::sync::{oneshot, watch};
 
 use crate::diagnosis;
@@ -29,14 +30,13 @@ pub(crate) struct Limits {
 pub(crate) struct Watchdog {
     pub(crate) limits: watch::Sender<Limits>,
     pub(crate) real_time: watch::Sender<Duration>,
+    client: Client,
     time: Arc<TimeSkipping>,
     seen: Mutex<Seen>,
     /// The first error of the worker.
     error: watch::Sender<Option<String>>,
-    /// The id of a workflow that has exceeded its limit.
-    looping: watch::Sender<Option<String>>,
-    /// The name of an activity that has exceeded its limit.
-    retrying: watch::Sender<Option<String>>,
+    /// The description of a loop or of retries that have exceeded their limit.
+    endless: watch::Sender<Option<String>>,
 }
 
 #[derive(Default)]
@@ -49,15 +49,15 @@ struct Seen {
 }
 
 impl Watchdog {
-    pub(crate) fn new(time: Arc<TimeSkipping>) -> Self {
+    pub(crate) fn new(client: Client, time: Arc<TimeSkipping>) -> Self {
         Self {
             limits: watch::Sender::new(LIMITS_DEFAULT),
             real_time: watch::Sender::new(REAL_TIME_DEFAULT),
+            client,
             time,
             seen: Mutex::default(),
             error: watch::Sender::default(),
-            looping: watch::Sender::default(),
-            retrying: watch::Sender::default(),
+            endless: watch::Sender::default(),
         }
     }
 
@@ -72,12 +72,11 @@ impl Watchdog {
     }
 
     /// Resolves with the reason when the test must fail.
-    pub(crate) async fn fails(&self, client: &Client) -> String {
+    pub(crate) async fn fails(&self) -> String {
         let mut report = tokio::select! {
             error = first(&self.error) => return error,
-            why = self.endless_loop() => why,
-            why = self.endless_retries(client) => why,
-            why = self.missing_worker(client) => why,
+            why = first(&self.endless) => why,
+            why = self.missing_worker() => why,
             why = self.out_of_time() => why,
             () = self.time.stalled(STALL_MAX) => {
                 "the test is stalled: it waits for a result, but no timer or task is pending".to_owned()
@@ -88,37 +87,13 @@ impl Watchdog {
             report.extend(["\n  last warning: ", warning.as_str()]);
         }
         tokio::select! {
-            _ = diagnosis::describe(client, &mut report) => {}
+            _ = diagnosis::describe(&self.client, &mut report) => {}
             () = sleep_on_thread(DIAGNOSIS_MAX) => {}
         }
         report
     }
 
-    async fn endless_loop(&self) -> String {
-        let id = first(&self.looping).await;
-        format!(
-            "workflow {id:?} seems to loop forever: it ran more than {} workflow tasks while the test waited for a \
-             result. Use `env.skip` to run it for a limited time, or raise `env.max_workflow_tasks`",
-            self.limits.borrow().workflow_tasks
-        )
-    }
-
-    async fn endless_retries(&self, client: &Client) -> String {
-        loop {
-            let name = first(&self.retrying).await;
-            self.retrying.send_replace(None);
-            let runs = diagnosis::open_runs(client).await.unwrap_or_default();
-            if !runs.is_empty() && runs.iter().all(|run| run.next_deadline().is_none()) {
-                return format!(
-                    "activity {name:?} seems to be retried forever: {} attempts did not succeed. Limit its retry \
-                     policy, return `Error::permanent`, or raise `env.max_attempts`",
-                    self.limits.borrow().attempts
-                );
-            }
-        }
-    }
-
-    async fn missing_worker(&self, client: &Client) -> String {
+    async fn missing_worker(&self) -> String {
         let mut before = None;
         loop {
             tokio::time::sleep(STALL_MAX).await;
@@ -128,7 +103,7 @@ impl Watchdog {
                 continue;
             }
             let soon = SystemTime::UNIX_EPOCH + soon.since(Default::default());
-            match diagnosis::unpolled_task(client, soon).await.unwrap_or_default() {
+            match diagnosis::unpolled_task(&self.client, soon).await.unwrap_or_default() {
                 Some(task) if before.as_ref() == Some(&task) => {
                     return format!("the test is stalled: {task}");
                 }
@@ -173,15 +148,33 @@ impl TestHooks for Watchdog {
         if self.awaits_result()
             && exceeds(self.seen().workflow_tasks.entry(workflow_id.to_owned()).or_default(), limit)
         {
-            self.looping.send_replace(Some(workflow_id.to_owned()));
+            self.endless.send_replace(Some(format!(
+                "workflow {workflow_id:?} seems to loop forever: it ran more than {limit} workflow tasks while \
+                 the test waited for a result. Use `env.skip` to run it for a limited time, or raise \
+                 `env.max_workflow_tasks`"
+            )));
         }
     }
 
-    fn unlimited_attempt(&self, name: &str, run_id: &str, activity_id: &str) {
+    fn unlimited_attempt<'a>(
+        &'a self,
+        name: &'a str,
+        run_id: &'a str,
+        activity_id: &'a str,
+    ) -> BoxFuture<'a, ()> {
         let (key, limit) = ((run_id.to_owned(), activity_id.to_owned()), self.limits.borrow().attempts);
-        if self.awaits_result() && exceeds(self.seen().attempts.entry(key).or_default(), limit) {
-            self.retrying.send_replace(Some(name.to_owned()));
-        }
+        let is_suspect = self.awaits_result() && exceeds(self.seen().attempts.entry(key).or_default(), limit);
+        // The attempt waits for the verdict, and holds the clock meanwhile.
+        Box::pin(async move {
+            if is_suspect && diagnosis::is_unlimited(&self.client, run_id, activity_id).await.unwrap_or(false)
+            {
+                self.endless.send_replace(Some(format!(
+                    "activity {name:?} seems to be retried forever: {limit} attempts did not succeed. Limit its \
+                     retry policy, return `Error::permanent`, or raise `env.max_attempts`"
+)));
+                std::future::pending().await
+            }
+        })
     }
 }
 

@@ -116,6 +116,7 @@ fn a_stall_is_detected() {
     });
     assert!(why.contains("the test is stalled"), "{why}");
     assert!(why.contains("waits_for_nobody \"w\" is open"), "{why}");
+    assert!(why.contains("waits for signal"), "{why}");
 }
 
 #[test]
