@@ -18,8 +18,8 @@ use proc_macro::TokenStream;
 /// `client.start(name, input)`, `client.handle::<name>(id)`. Options: `name = "..."` sets the workflow type name;
 /// `unchecked` disables the compile-time determinism lint.
 ///
-/// Parameters of the types `Signals<_>`, `Updates<_, _>`, `Queries<_, _>` and `State<_>` declare messages, as the module
-/// `workflow::message` describes. The other parameters are the input.
+/// Parameters of the types `Signals<_>`, `Updates<_, _>`, `Queries<_, _>` and `State<_>` declare messages, as the
+/// module `workflow::message` describes. The other parameters are the input.
 ///
 /// A call, or `results.into_iter().collect()`, may be the last expression: its error is converted as by `?`.
 #[proc_macro_attribute]

@@ -90,7 +90,8 @@ pub(crate) struct Run {
     updates: Vec<Update>,
     /// Requests of admitted updates, by update id. Their accepted events do not repeat the request.
     admitted: BTreeMap<String, Request>,
-    /// The current step has updates that a reset reapplies. Nobody would send them again, so the run stays open for them.
+    /// The current step has updates that a reset reapplies. Nobody would send them again, so the run stays open for
+    /// them.
     reapplying: bool,
     /// Rejection messages for updates.
     rejections: Vec<Message>,
@@ -577,8 +578,8 @@ impl Run {
         self.state.update_in_progress().map_or(Ok(()), |name| Err(TaskError::Unanswered(name)))
     }
 
-    /// Closes the run after the workflow has returned or has asked to continue as new. If the next run could not receive
-    /// all waiting messages, calls the workflow function again in this run instead.
+    /// Closes the run after the workflow has returned or has asked to continue as new. If the next run could not
+    /// receive all waiting messages, calls the workflow function again in this run instead.
     fn finish(&mut self) -> Result<(), TaskError> {
         if let Some(mut next) = self.state.take_next_run() {
             let can_carry = self.state.can_carry_unread();

@@ -21,7 +21,8 @@ use crate::replay::state::{Recorded, RunState};
 
 /// History length at which [`Cx::continue_as_new_if_long`] continues as new even without the server's suggestion.
 const HISTORY_EVENTS_LONG: i64 = 4_096;
-const WAITS_FOR_ITSELF: &str = "an update handler cannot continue as new or wait for all handlers; do that beside `serve`, in a `select!`";
+const WAITS_FOR_ITSELF: &str =
+    "an update handler cannot continue as new or wait for all handlers; do that beside `serve`";
 
 /// The workflow context: activities, child workflows, timers, signals, updates and queries. It is not `Send`.
 #[derive(Clone)]
@@ -264,11 +265,11 @@ impl Cx {
     /// Unread signals and a cancellation request carry over. So do the memo, search attributes and retry policy, which
     /// [`NextRun`] can override.
     ///
-    /// The run first waits for [running update handlers](Cx::all_handlers_finished) and detached calls; new updates wait
-    /// for the next run. If accepted updates are still queued, or more than 2 MiB of signals are unread, the workflow
-    /// function starts again with the new input within the current run, and can receive them. That is impossible for a
-    /// different workflow type: its queued updates fail with the kind `Rejected`. As the run id does not always change,
-    /// make ids unique with [`Cx::uuid`] instead.
+    /// The run first waits for [running update handlers](Cx::all_handlers_finished) and detached calls; new updates
+    /// wait for the next run. If accepted updates are still queued, or more than 2 MiB of signals are unread, the
+    /// workflow function starts again with the new input within the current run, and can receive them. That is
+    /// impossible for a different workflow type: its queued updates fail with the kind `Rejected`. As the run id does
+    /// not always change, make ids unique with [`Cx::uuid`] instead.
     ///
     /// ```
     /// # use everlog_client::prelude::*;
@@ -342,8 +343,8 @@ impl Cx {
     /// Runs `work` in a scope that workflow cancellation does not affect, for cleanup. It covers every future that is
     /// awaited in it, wherever that was created.
     ///
-    /// A `select!` around it still drops it when another branch ends. After a cancellation, its calls in flight are then
-    /// [detached](Call::detach), and a warning is logged. [`Cx::timeout`] cancels them instead.
+    /// A `select!` around it still drops it when another branch ends. After a cancellation, its calls in flight are
+    /// then [detached](Call::detach), and a warning is logged. [`Cx::timeout`] cancels them instead.
     #[doc = example!(
         "if cx.sleep(MINUTE).await.is_err() {",
         "    cx.shielded(cx.call(charge, 50)).await?;",
