@@ -10,7 +10,7 @@ use everlog_client::{
     Client, ClientError,
     api::{
         common::v1::WorkflowExecution,
-        enums::v1::{PendingActivityState, TaskQueueType},
+        enums::v1::{PendingActivityState, PendingWorkflowTaskState, TaskQueueType},
         history::v1::{HistoryEvent, history_event::Attributes},
         query::v1::WorkflowQuery,
         taskqueue::v1::TaskQueue,
@@ -63,19 +63,25 @@ pub(crate) async fn is_unlimited(
 }
 
 /// Describes a task on a queue that no worker polls, unless a timer or timeout is due before `soon`.
+///
+/// A clock jump makes the server forget its pollers, so the result counts only if a later call finds the same task.
+/// The text therefore identifies the task, and tasks that are running or backing off are ignored.
 pub(crate) async fn unpolled_task(client: &Client, soon: SystemTime) -> Result<Option<String>, ClientError> {
     let mut waiting = BTreeMap::new();
     for run in runs(client, OPEN).await? {
         let raw = client.handle_untyped(&run.id).run(&run.run_id).describe().await?.raw;
-        if raw.pending_workflow_task.is_some() {
-            let task = format!("workflow {} {:?}", run.workflow_type, run.id);
+        let events = raw.workflow_execution_info.as_ref().map_or(0, |info| info.history_length);
+        let place = format!("workflow {:?}, run {}, event {events}", run.id, run.run_id);
+        if raw.pending_workflow_task.is_some_and(|task| task.state() == PendingWorkflowTaskState::Scheduled) {
+            let task = format!("{place}: a workflow task");
             waiting.insert((run.queue, TaskQueueType::Workflow), task);
         }
         for activity in raw.pending_activities {
             if activity.state() == PendingActivityState::Scheduled
+                && activity.attempt == 1
                 && let Some(queue) = activity.activity_options.and_then(|options| options.task_queue)
             {
-                let task = format!("activity {:?}", activity.activity_type.unwrap_or_default().name);
+                let task = format!("{place}: activity {:?}", activity.activity_type.unwrap_or_default().name);
                 waiting.insert((queue.name, TaskQueueType::Activity), task);
             }
         }
