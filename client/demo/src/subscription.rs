@@ -11,7 +11,6 @@ use super::ledger::{Charge, Ledger};
 pub(super) const WORKFLOW: &str = "subscription";
 /// The activity type name.
 pub(super) const CHARGE: &str = "charge";
-/// The query that returns the number of charged periods.
 
 /// The workflow continues as new after this many charges, which keeps its history short.
 const CHARGES_PER_RUN: u32 = 8;

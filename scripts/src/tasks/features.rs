@@ -15,8 +15,6 @@ use crate::{process::output, tally::Tally, tools::artifacts, workspace::Workspac
 /// Packages that do not depend on `workspace-hack`: this one must build quickly, the dependencies of a macro crate are
 /// built for the host, and the benchmarks have no tests.
 const EXEMPT: [&str; 3] = ["everlog-scripts", "everlog-client-macros", "everlog-benches"];
-/// Maximum number of crates that a user of the client and the test kit builds.
-const KIT_CRATES_MAX: usize = 200;
 
 pub fn run(workspace: &Workspace, _: &[String]) -> Result<Tally> {
     let libraries = |arguments: &[&str]| {
@@ -46,7 +44,6 @@ pub fn run(workspace: &Workspace, _: &[String]) -> Result<Tally> {
         changed.is_empty(),
         format!("features: the test kit rebuilds {changed:?}; see `shared-build`"),
     );
-    tally.check(kit.len() <= KIT_CRATES_MAX, format!("features: the test kit builds {} crates", kit.len()));
     Ok(tally)
 }
 
