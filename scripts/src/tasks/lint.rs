@@ -12,7 +12,7 @@ use crate::{
 
 /// All code, with the build scripts and macros that CI has already compiled for its server.
 const EVERYTHING: [&str; 3] = ["--profile=ci", "--workspace", FULL];
-const RUSTDOC_FLAGS: &str = "-D warnings -A rustdoc::private-intra-doc-links";
+pub const RUSTDOC_FLAGS: &str = "-D warnings -A rustdoc::private-intra-doc-links";
 
 pub fn run(workspace: &Workspace, _: &[String]) -> Result<Tally> {
     let mut tally = fmt::run(workspace, &["--check".to_owned()])?;

@@ -21,6 +21,7 @@ use serde_json::Value;
 use crate::{
     process::{output, shown, stream},
     tally::Tally,
+    tasks::lint::RUSTDOC_FLAGS,
     tools::BUILD_TIMEOUT,
     tree::{Tree, empty_dir},
     workspace::{Workspace, cache_dir},
@@ -74,7 +75,8 @@ pub fn run(workspace: &Workspace, arguments: &[String]) -> Result<Tally> {
     tally.add(Tally::of("package", &mut offline(&project, &["test", "--test=kit"]))?);
     tally.add(restart::run(&target.join("debug"), &root.join("run"))?);
     if is_full {
-        without_warnings(&mut offline(&crates, &["doc", "--workspace", "--no-deps"]))?;
+        let mut rustdoc = offline(&crates, &["doc", "--workspace", "--no-deps"]);
+        without_warnings(rustdoc.env("RUSTDOCFLAGS", RUSTDOC_FLAGS))?;
         verify(workspace, &root)?;
         tally.passed += 2;
     }
