@@ -2575,7 +2575,7 @@ pub mod operator_client {
                 );
             self.inner.unary(req, path, codec).await
         }
-        /// What namespaces keep in the cluster metadata, largest first.
+        /// Lists the entries of namespaces in the cluster metadata, largest first.
         pub async fn list_metadata(
             &mut self,
             request: impl tonic::IntoRequest<super::ListMetadataRequest>,
@@ -2854,7 +2854,7 @@ pub mod operator_server {
             &self,
             request: tonic::Request<super::ChangeQuarantineRequest>,
         ) -> std::result::Result<tonic::Response<super::Done>, tonic::Status>;
-        /// What namespaces keep in the cluster metadata, largest first.
+        /// Lists the entries of namespaces in the cluster metadata, largest first.
         async fn list_metadata(
             &self,
             request: tonic::Request<super::ListMetadataRequest>,
