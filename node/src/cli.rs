@@ -28,6 +28,8 @@ mod cursor_file;
 mod demo;
 mod dev;
 mod events;
+mod format;
+mod inspect;
 mod join;
 mod key;
 mod log;

@@ -5,6 +5,11 @@ pub mod everlog {
             include!("everlog.events.v1.rs");
         }
     }
+    pub mod inspect {
+        pub mod v1 {
+            include!("everlog.inspect.v1.rs");
+        }
+    }
 }
 pub mod google {
     pub mod rpc {

@@ -1,7 +1,7 @@
 //! Generated protobuf messages and gRPC services.
 //!
 //! `api` has the messages of Temporal's API, and with the `clients` feature its gRPC clients. `cluster`, with the
-//! feature of that name, is the protocol between nodes. `events` is Everlog's addition to the API: the event log.
+//! feature of that name, is the protocol between nodes. `events` and `inspect` are Everlog's additions to the API.
 //! The feature `json` adds protobuf JSON, the descriptors and the OpenAPI documents.
 
 #[cfg(feature = "json")]
@@ -16,7 +16,11 @@ mod values;
 pub use maps::encode_ordered;
 pub use prost;
 pub use prost_types;
-pub use public::{everlog::events, google::rpc, temporal::api};
+pub use public::{
+    everlog::{events, inspect},
+    google::rpc,
+    temporal::api,
+};
 #[cfg(feature = "cluster")]
 pub use raw::Raw;
 pub use values::{Value, change_values};

@@ -217,6 +217,10 @@ impl Caller {
         self.has(|permission| permission.allows(Role::Read, Some(namespace)))
     }
 
+    pub fn may_read_cluster(&self) -> bool {
+        self.has(|permission| permission.allows(Role::Read, None))
+    }
+
     pub fn may_write_anywhere(&self) -> bool {
         self.has(|permission| permission.role >= Role::Write)
     }

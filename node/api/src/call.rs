@@ -53,6 +53,15 @@ pub struct Scope {
     pub token: Option<TaskToken>,
 }
 
+/// A read that was admitted to several namespaces.
+pub struct Across {
+    pub call: Call,
+    /// The namespace that the request names, or else all that the caller may read.
+    pub namespaces: Vec<Arc<Namespace>>,
+    /// Whether the caller has a role in the whole cluster.
+    pub is_cluster_wide: bool,
+}
+
 // A header name that is given as text is parsed at each lookup.
 const CLIENT_NAME: HeaderName = HeaderName::from_static("client-name");
 const CLIENT_VERSION: HeaderName = HeaderName::from_static("client-version");

@@ -48,7 +48,7 @@ use self::{
     auth::Authenticator,
     backend::Backend,
     checks::{dynamic_config::DynamicConfig, in_flight::InFlightBytes, pages::PageBuffers, quota::Quotas},
-    grpc::service::{EventApi, OperatorApi, TestApi, WorkflowApi},
+    grpc::service::{EventApi, InspectApi, OperatorApi, TestApi, WorkflowApi},
     shared::{Observer, Shared},
 };
 
@@ -92,6 +92,7 @@ impl Frontend {
             .add_service(WorkflowApi::public(self.shared.clone()))
             .add_service(OperatorApi::public(self.shared.clone()))
             .add_service(EventApi::public(self.shared.clone()))
+            .add_service(InspectApi::public(self.shared.clone()))
             .add_service(TestApi::public(self.shared.clone())))
     }
 
@@ -104,6 +105,7 @@ impl Frontend {
         let mut routes = Routes::builder();
         routes
             .add_service(WorkflowApi::forwarded(self.shared.clone()))
+            .add_service(InspectApi::forwarded(self.shared.clone()))
             .add_service(OperatorApi::forwarded(self.shared.clone()));
         routes.routes()
     }

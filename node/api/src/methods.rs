@@ -12,6 +12,7 @@ pub(crate) mod disabled;
 pub(crate) mod event_log;
 pub(crate) mod events;
 pub(crate) mod history;
+pub(crate) mod inspect;
 pub(crate) mod legacy_versioning;
 pub(crate) mod namespace;
 pub(crate) mod nexus_endpoint;

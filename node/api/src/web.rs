@@ -18,7 +18,7 @@ use crate::{
     Frontend,
     auth::Requirement,
     http::Http,
-    proto::{EVENT_SERVICE, OPERATOR_SERVICE, TEST_SERVICE, WORKFLOW_SERVICE},
+    proto::{EVENT_SERVICE, INSPECT_SERVICE, OPERATOR_SERVICE, TEST_SERVICE, WORKFLOW_SERVICE},
     ui::{self, Ui},
 };
 
@@ -33,6 +33,7 @@ impl Frontend {
                 .with_service_name(WORKFLOW_SERVICE)
                 .with_service_name(OPERATOR_SERVICE)
                 .with_service_name(EVENT_SERVICE)
+                .with_service_name(INSPECT_SERVICE)
                 .with_service_name(TEST_SERVICE)
                 .with_service_name(<HealthServer<HealthService> as NamedService>::NAME)
         };

@@ -21,6 +21,7 @@ pub mod reject;
 pub mod rows;
 pub mod shared;
 pub mod standalone_key;
+pub mod text;
 pub mod time;
 pub mod token;
 pub mod trie;

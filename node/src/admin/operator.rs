@@ -158,6 +158,24 @@ impl operator_server::Operator for Operator {
         done(on_behalf(caller, deleted).await.map_err(of_reject))
     }
 
+    async fn get_setting(&self, _: Request<proto::SettingName>) -> Replied<proto::Setting> {
+        Err(Status::unimplemented("GetSetting"))
+    }
+
+    async fn list_settings(
+        &self,
+        _: Request<proto::ListSettingsRequest>,
+    ) -> Replied<proto::ListSettingsReply> {
+        Err(Status::unimplemented("ListSettings"))
+    }
+
+    async fn change_settings(
+        &self,
+        _: Request<proto::ChangeSettingsRequest>,
+    ) -> Replied<proto::ChangeSettingsReply> {
+        Err(Status::unimplemented("ChangeSettings"))
+    }
+
     async fn list_api_keys(&self, _: Request<proto::ListApiKeysRequest>) -> Replied<proto::ListApiKeysReply> {
         cluster::refresh(&self.context).await.map_err(of_reject)?;
         let key = |key: &Arc<ApiKey>| proto::ApiKey {

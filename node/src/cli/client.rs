@@ -31,8 +31,8 @@ pub(super) struct Server {
     #[arg(env = "TEMPORAL_ADDRESS", default_value = "127.0.0.1:7233")]
     address: Vec<String>,
     /// The namespace on the server.
-    #[arg(long, global = true, env = "TEMPORAL_NAMESPACE", default_value = "default")]
-    pub namespace: String,
+    #[arg(long, global = true, env = "TEMPORAL_NAMESPACE")]
+    pub namespace: Option<String>,
     /// API key or token for the server.
     #[arg(long, global = true, env = "TEMPORAL_API_KEY", hide_env_values = true)]
     api_key: Option<String>,
@@ -81,7 +81,7 @@ impl Server {
                 .with_context(|| format!("`{address}` is not a valid address"))
         };
         Ok(Client {
-            namespace: self.namespace,
+            namespace: self.namespace.unwrap_or_else(|| "default".into()),
             http: http.no_proxy().build()?,
             origins: self.address.iter().map(origin).collect::<Result<_>>()?,
             failures: AtomicUsize::new(0),

@@ -58,7 +58,8 @@ pub(super) struct Export {
 }
 
 pub(super) fn import(options: Import) -> Result<()> {
-    let (address, source_namespace) = (options.node.address()?, options.source.namespace.clone());
+    let (address, source_namespace) =
+        (options.node.address()?, options.source.namespace.clone().unwrap_or_else(|| "default".into()));
     let namespace = options.to_namespace.unwrap_or(source_namespace.clone());
     runtime()?.block_on(async {
         let source = match options.files.is_empty() {

@@ -59,7 +59,8 @@ pub(crate) fn methods() -> BTreeMap<String, MethodDescriptor> {
     let cluster = protox::compile(["cluster.proto"], [concat!(env!("CARGO_MANIFEST_DIR"), "/../proto")]);
     let mut pool = DescriptorPool::decode(PUBLIC_DESCRIPTORS).expect("valid descriptors");
     pool.add_file_descriptor_set(cluster.expect("a valid file")).expect("valid descriptors");
-    let services = ["WorkflowService", "OperatorService", "EventService", "Admin", "Operator"];
+    let services =
+        ["WorkflowService", "OperatorService", "EventService", "InspectService", "Admin", "Operator"];
     let services: Vec<_> = pool.services().filter(|service| services.contains(&service.name())).collect();
     services.iter().flat_map(|service| service.methods()).map(|it| (it.name().to_owned(), it)).collect()
 }

@@ -25,17 +25,18 @@ use tonic_prost_build::Config;
 /// The crate that carries the sources of the public API.
 const PROTOS: &str = "temporalio-protos";
 /// The served services and the error detail types.
-const PUBLIC: [&str; 6] = [
+const PUBLIC: [&str; 7] = [
     "temporal/api/workflowservice/v1/service.proto",
     "temporal/api/operatorservice/v1/service.proto",
     "temporal/api/testservice/v1/service.proto",
     "temporal/api/errordetails/v1/message.proto",
     "google/rpc/status.proto",
     "events.proto",
+    "inspect.proto",
 ];
-/// The packages generated as `api`, `events` and `rpc`. `prost-types` provides protobuf's well-known types; the
-/// remaining packages only define options.
-const GENERATED: [&str; 4] = ["temporal.api.", "everlog.events.", "google.rpc", "google.protobuf"];
+/// The packages generated as `api`, `events`, `inspect` and `rpc`. `prost-types` provides protobuf's well-known types;
+/// the remaining packages only define options.
+const GENERATED: [&str; 4] = ["temporal.api.", "everlog.", "google.rpc", "google.protobuf"];
 /// Message types that carry user data or an arbitrary message.
 const VALUES: [&str; 3] =
     [".temporal.api.common.v1.Payload", ".temporal.api.failure.v1.Failure", ".google.protobuf.Any"];

@@ -35,7 +35,7 @@ use crate::{
     call::{self, Call, CallResult},
     checks::{footprint, nesting},
     grpc::wire::{self, Encoding},
-    proto::{EVENT_SERVICE, OPERATOR_SERVICE, TEST_SERVICE, WORKFLOW_SERVICE},
+    proto::{EVENT_SERVICE, INSPECT_SERVICE, OPERATOR_SERVICE, TEST_SERVICE, WORKFLOW_SERVICE},
     shared::{NoObserver, Observer, Shared},
     status,
 };
@@ -336,6 +336,7 @@ macro_rules! named_service {
 named_service!(WorkflowApi, WORKFLOW_SERVICE);
 named_service!(OperatorApi, OPERATOR_SERVICE);
 named_service!(EventApi, EVENT_SERVICE);
+named_service!(InspectApi, INSPECT_SERVICE);
 named_service!(TestApi, TEST_SERVICE);
 
 #[cfg(test)]

@@ -8,7 +8,7 @@ use prost_reflect::{
 };
 
 use super::json::{Scalar, field_of, scalar_of_text};
-use crate::proto::{EVENT_SERVICE, OPERATOR_SERVICE, POOL, WORKFLOW_SERVICE};
+use crate::proto::{EVENT_SERVICE, INSPECT_SERVICE, OPERATOR_SERVICE, POOL, WORKFLOW_SERVICE};
 
 /// The method option that defines HTTP bindings.
 const ANNOTATION: &str = "google.api.http";
@@ -77,7 +77,7 @@ pub(super) struct Routes {
 impl Routes {
     fn read(pool: &DescriptorPool) -> Result<Routes, String> {
         let mut routes = Routes { by_length: HashMap::new() };
-        for name in [WORKFLOW_SERVICE, OPERATOR_SERVICE, EVENT_SERVICE] {
+        for name in [WORKFLOW_SERVICE, OPERATOR_SERVICE, EVENT_SERVICE, INSPECT_SERVICE] {
             let service = pool.get_service_by_name(name).ok_or_else(|| format!("{name} is unknown"))?;
             for method in service.methods() {
                 for route in of_method(pool, &method)? {

@@ -16,6 +16,7 @@ use everlog_proto::{
         workflowservice::v1::*,
     },
     events::v1::{ReadEventsRequest, UpdateEventLogRequest},
+    inspect::v1::*,
     prost::Message,
 };
 use tonic::Status;
@@ -23,7 +24,7 @@ use tonic::Status;
 use crate::{
     auth::{Caller, Requirement},
     backend::namespace_state,
-    call::{Call, Scope},
+    call::{Across, Call, Scope},
     checks::{
         ids,
         quota::{Charge, Growth},
@@ -193,6 +194,25 @@ pub(super) async fn admit(
         )?;
     }
     Ok((Scope { call, namespace, limits, token }, waiting, charge))
+}
+
+/// Admits a read to the namespace `name` or, if that is empty, to all that the caller may read.
+///
+/// It counts against the rate limit for lists, unless the caller has a cluster-wide role: an operator must be able to
+/// inspect a namespace that is being throttled.
+pub(super) async fn admit_across(call: Call, name: &str) -> Result<Across, Status> {
+    let (shared, is_cluster_wide) = (&call.shared, call.caller.may_read_cluster());
+    let namespaces: Vec<_> = if name.is_empty() {
+        call.caller.check(&shared.backend, Requirement::AnyRole, None)?;
+        shared.cluster().namespaces.values().filter(|it| call.caller.may_read(&it.name)).cloned().collect()
+    } else {
+        call.caller.check(&shared.backend, Requirement::Role(Role::Read), Some(name))?;
+        vec![namespace_of_name(shared, name).await?]
+    };
+    if let Some(namespace) = namespaces.first().filter(|_| !is_cluster_wide) {
+        shared.check_rates(namespace, Class::Visibility)?;
+    }
+    Ok(Across { call, namespaces, is_cluster_wide })
 }
 
 async fn namespace_of_name(shared: &Shared, name: &str) -> Result<Arc<Namespace>, Status> {

@@ -14,17 +14,17 @@ use tonic::Status;
 
 use super::{
     Method,
-    admission::{ApiRequest, NamespaceRequest, admit, authorize, authorize_in},
+    admission::{ApiRequest, NamespaceRequest, admit, admit_across, authorize, authorize_in},
 };
 use crate::{
     auth::Requirement,
-    call::{Call, CallResult, Scope},
+    call::{Across, Call, CallResult, Scope},
     checks::ids,
     methods::{
         activity, activity_execution, activity_operations, batch, deployment, describe, disabled, event_log,
-        history, legacy_versioning, namespace, nexus_endpoint, nexus_operation, nexus_task, operator, pause,
-        poll, query, reset, schedule, start, system, task_queue, test_service, time_skipping, update,
-        update_with_start, visibility, worker, workflow, workflow_task,
+        history, inspect, legacy_versioning, namespace, nexus_endpoint, nexus_operation, nexus_task,
+        operator, pause, poll, query, reset, schedule, start, system, task_queue, test_service,
+        time_skipping, update, update_with_start, visibility, worker, workflow, workflow_task,
     },
     status,
 };
@@ -102,6 +102,16 @@ fn named<R: NamespaceRequest + 'static, F: Future<Output = CallResult> + Send + 
     Ok(run_unscoped(call, name.to_owned(), id.to_owned(), decoded))
 }
 
+/// Dispatches a read of one namespace or, if the request names none, of all that the caller may read.
+fn across<R: NamespaceRequest + 'static, F: Future<Output = CallResult> + Send + 'static>(
+    call: Call,
+    handler: fn(Across, R) -> F,
+) -> Dispatched {
+    let decoded = Decoded::new(&call, handler)?;
+    let name = decoded.request.name_and_id().0.to_owned();
+    Ok(Box::pin(async move { decoded.run(admit_across(call, &name).await?).await }))
+}
+
 fn run_scoped(call: Call, handler: Box<dyn ScopedHandler>) -> BoxFuture<'static, CallResult> {
     Box::pin(async move {
         let audited = authorize(&call, handler.request()).await?;
@@ -153,7 +163,7 @@ macro_rules! methods {
             operation: $name,
             requirement: $requirement,
             run: |call| $dispatch(call, $handler),
-        }),*),*];
+        },)*)*];
     };
 }
 
@@ -304,6 +314,15 @@ methods! {
         "UpdateEventLog" => ADMIN scoped event_log::update,
         "ReadEvents" => READ scoped event_log::read,
         "StreamEvents" => READ scoped event_log::read,
+    ;
+    "everlog.inspect.v1.InspectService":
+        // waits
+
+        // load
+
+        // usage
+
+        // replay
     ;
     "temporal.api.testservice.v1.TestService":
         "LockTimeSkipping" => ADMIN global test_service::lock,

@@ -1,0 +1,1 @@
+//! The `InspectService`: read-only questions about the work in a cluster.

@@ -1,0 +1,61 @@
+//! The commands that answer questions about the work in a cluster, through the `InspectService` of the public API.
+
+use anyhow::{Result, anyhow};
+use clap::Args;
+use everlog_api::proto::{INSPECT_SERVICE, complete_json};
+use prost::{Message, Name};
+
+use super::client::{Client, Server, TIMEOUT};
+
+/// The flags that all these commands share.
+#[derive(Debug, Args)]
+#[group(skip)]
+pub(super) struct Options {
+    #[command(flatten)]
+    server: Server,
+    /// Print the API's response as JSON.
+    #[arg(long)]
+    json: bool,
+}
+
+pub(super) struct Inspector {
+    pub client: Client,
+    pub json: bool,
+    has_namespace: bool,
+}
+
+impl Options {
+    pub(super) fn connect(self) -> Result<Inspector> {
+        let has_namespace = self.server.namespace.is_some();
+        Ok(Inspector { client: self.server.client()?, json: self.json, has_namespace })
+    }
+}
+
+impl Inspector {
+    /// The namespace that the user named, or the default one.
+    pub(super) fn namespace(&self) -> String {
+        self.client.namespace.clone()
+    }
+
+    /// The namespace that the user named, or empty for all that they may read.
+    pub(super) fn namespace_or_all(&self) -> String {
+        if self.has_namespace { self.namespace() } else { String::new() }
+    }
+
+    pub(super) async fn call<Response: Message + Default + 'static>(
+        &self,
+        method: &str,
+        request: &(impl Message + Clone + 'static),
+    ) -> Result<Response> {
+        let response = self.client.call(INSPECT_SERVICE, method, request, TIMEOUT).await;
+        response.map_err(|status| anyhow!("{}", super::format::printable(status.message())))
+    }
+
+    /// Prints a response as JSON or as its `text`.
+    pub(super) fn show<Response: Name>(&self, response: &Response, text: impl FnOnce(&Response) -> String) {
+        match self.json {
+            true => outln!("{:#}", complete_json(response)),
+            false => outln!("{}", text(response).trim_end()),
+        }
+    }
+}
