@@ -7,7 +7,7 @@ use std::io::Write as _;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use clap::{Args, Parser, Subcommand};
+use clap::{Args, CommandFactory as _, Parser, Subcommand};
 
 use everlog_common::config::{self, Config};
 use everlog_node::server::Application as _;
@@ -24,6 +24,7 @@ mod cert;
 mod client;
 mod cluster;
 mod cursor_file;
+mod debug;
 #[cfg(feature = "demo")]
 mod demo;
 mod dev;
@@ -33,20 +34,27 @@ mod inspect;
 mod join;
 mod key;
 mod log;
+mod manual;
 mod migrate;
+mod node_file;
 mod operator;
+mod output;
+mod progress;
 mod reload;
 mod replay;
 mod server;
 mod temporal_compat;
+#[cfg(test)]
+mod tests;
 mod ui;
+mod version;
 
 pub(crate) use log::start_log;
 pub(crate) use server::{run_node, runtime, signalled, stdin_closed};
 
 /// Durable execution in one binary, without a database.
 #[derive(Debug, Parser)]
-#[command(name = "everlog", version, propagate_version = true)]
+#[command(name = "everlog", version = version::VERSION.as_str(), propagate_version = true)]
 struct Cli {
     #[command(subcommand)]
     command: Command,
@@ -68,12 +76,7 @@ enum Command {
     /// Inspect and manage a running cluster.
     Cluster(cluster::Options),
     /// Create, list and verify backups.
-    Backup {
-        #[command(flatten)]
-        keys: everlog_common::encryption::Encryption,
-        #[command(subcommand)]
-        command: backup::Command,
-    },
+    Backup(backup::Options),
     /// Restore a backup as the first node of a new cluster.
     Restore(backup::Restore),
     /// Issue a TLS certificate, creating a certificate authority (CA) if needed.
@@ -90,6 +93,21 @@ enum Command {
     Export(migrate::Export),
     /// Replay recorded histories against a worker to detect nondeterminism.
     Replay(replay::Options),
+    /// Collect information for a bug report.
+    Debug {
+        #[command(subcommand)]
+        command: debug::Command,
+    },
+    /// Print the completion script for a shell.
+    Completion {
+        /// The shell. For example, add `source <(everlog completion bash)` to ~/.bashrc.
+        shell: clap_complete::Shell,
+    },
+    /// Write a man page for each command.
+    Man {
+        /// Output directory, such as ~/.local/share/man/man1.
+        dir: PathBuf,
+    },
     /// Install the Web UI.
     Ui {
         #[command(subcommand)]
@@ -130,6 +148,7 @@ impl Layers {
 
 /// Parses the arguments and runs the command.
 pub(crate) fn main() -> ExitCode {
+    everlog_node::admin::diagnostics::VERSION.get_or_init(|| version::VERSION.as_str());
     let cli = Cli::parse_from(temporal_compat::translate_args(std::env::args_os().collect()));
     let outcome = match cli.command {
         Command::Dev(options) => dev::run(options),
@@ -139,7 +158,7 @@ pub(crate) fn main() -> ExitCode {
         Command::DemoWorker(options) => demo::work(options),
         Command::Server(options) => server::run(options),
         Command::Cluster(options) => cluster::run(options),
-        Command::Backup { command, keys } => backup::run(command, &keys),
+        Command::Backup(options) => backup::run(options),
         Command::Restore(options) => backup::restore(options),
         Command::Cert(options) => cert::run(options),
         Command::Key(options) => key::run(options),
@@ -148,20 +167,32 @@ pub(crate) fn main() -> ExitCode {
         Command::Import(options) => migrate::import(options),
         Command::Export(options) => migrate::export(options),
         Command::Replay(options) => replay::run(options),
+        Command::Debug { command } => debug::run(command),
+        Command::Completion { shell } => manual::completion(Cli::command(), shell),
+        Command::Man { dir } => manual::man(Cli::command(), &dir),
         Command::Ui { command } => ui::run(command),
         Command::Config { command } => show(command),
     };
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            print_error(&format!("{error:#}"));
+            print_error(&describe(&error));
             ExitCode::FAILURE
         }
     }
 }
 
+/// Joins an error and its causes. Some libraries quote the cause in each layer; it is included once.
+fn describe(error: &anyhow::Error) -> String {
+    let causes = error.chain().skip(1).map(ToString::to_string);
+    causes.fold(
+        error.to_string(),
+        |text, cause| if text.contains(&cause) { text } else { format!("{text}: {cause}") },
+    )
+}
+
 pub(crate) fn print_error(what: &str) {
-    let _ = writeln!(std::io::stderr(), "everlog: {what}");
+    progress::print_above(format_args!("everlog: {what}"));
 }
 
 pub(crate) fn print(text: std::fmt::Arguments<'_>) {

@@ -24,6 +24,20 @@ fn invalid_options_give_clear_errors() {
     assert!(!is_ok && text.contains("cannot use the data directory"), "{text}");
     let (is_ok, text) = run(&["cluster", "--peer", "127.0.0.1:1", "status"]);
     assert!(!is_ok && text.contains("cannot reach"), "{text}");
+    let (is_ok, text) = run(&["events", "--address", "127.0.0.1:1,127.0.0.1:2"]);
+    assert!(!is_ok && text.contains("127.0.0.1:2") && !text.contains("retrying"), "{text}");
+}
+
+#[test]
+fn completions_and_man_pages_cover_nested_commands() {
+    for shell in ["bash", "zsh", "fish"] {
+        let output = Command::new(EVERLOG).args(["completion", shell]).output().expect("runs");
+        assert!(String::from_utf8_lossy(&output.stdout).contains("allow-fewer-replicas"), "{shell}");
+    }
+    let dir = tempfile::tempdir().expect("a directory");
+    assert!(Command::new(EVERLOG).arg("man").arg(dir.path()).status().expect("runs").success());
+    let page = std::fs::read_to_string(dir.path().join("everlog-cluster-drain.1")).expect("a page");
+    assert!(page.contains("EVERLOG_PEER"), "{page}");
 }
 
 #[test]

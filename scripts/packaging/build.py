@@ -9,6 +9,7 @@ binary requires, so build it on the oldest system that it must run on:
 
 import argparse
 import base64
+import gzip
 import hashlib
 import json
 import os
@@ -34,6 +35,12 @@ BINARY_MAX_BYTES = 40_000_000
 PROCESSORS = {62: ("amd64", "x86_64", "x64"), 183: ("arm64", "aarch64", "arm64")}
 # The libraries that manylinux allows and `Depends` covers.
 LIBRARIES = re.compile(r"(lib(c|m|dl|rt|pthread|gcc_s)|ld-linux-.+)\.so\.\d")
+# The places below `share` where the shells look for completions.
+COMPLETIONS = {
+    "bash": "bash-completion/completions/everlog",
+    "fish": "fish/vendor_completions.d/everlog.fish",
+    "zsh": "zsh/vendor-completions/_everlog",
+}
 
 
 class Binary(NamedTuple):
@@ -66,12 +73,23 @@ def strip(source, path):
     return Binary(path, glibc_minor, *PROCESSORS[int.from_bytes(data[18:20], "little")])
 
 
+def shared_files(binary, prefix):
+    """The completions and the compressed man pages, by their paths below `prefix`."""
+    files = {name: run(binary.path, "completion", shell) for shell, name in COMPLETIONS.items()}
+    with tempfile.TemporaryDirectory() as pages:
+        run(binary.path, "man", pages)
+        for page in sorted(Path(pages).iterdir()):
+            files[f"man/man1/{page.name}.gz"] = gzip.compress(page.read_bytes(), mtime=0)
+    return {f"{prefix}/{name}": content for name, content in files.items()}
+
+
 def fill(tree, files):
-    """Writes texts and copies of files below `tree`. The executable bit is kept."""
+    """Writes texts, bytes and copies of files below `tree`. The executable bit is kept."""
     for name, source in files.items():
         path = tree / name
         path.parent.mkdir(parents=True, exist_ok=True)
-        path.write_bytes(source.encode() if isinstance(source, str) else source.read_bytes())
+        content = source.read_bytes() if isinstance(source, Path) else source
+        path.write_bytes(content.encode() if isinstance(content, str) else content)
         if isinstance(source, Path) and source.stat().st_mode & 0o100:
             path.chmod(0o755)
 
@@ -97,6 +115,7 @@ Description: {SUMMARY}
         "usr/bin/everlog": binary.path,
         "usr/lib/systemd/system/everlog.service": HERE / "everlog.service",
         "usr/share/doc/everlog/copyright": "\n\n".join([LICENSE, *map(Path.read_text, LICENSES)]),
+        **shared_files(binary, "usr/share"),
     }
     fill(tree, files)
     path = out / f"everlog_{VERSION}_{binary.debian_cpu}.deb"
@@ -109,6 +128,7 @@ def wheel(binary, tree, out):
     info = f"{stem}.dist-info"
     files = {
         f"{stem}.data/scripts/everlog": binary.path,
+        **shared_files(binary, f"{stem}.data/data/share"),
         f"{info}/METADATA": f"Metadata-Version: 2.4\nName: everlog\nVersion: {VERSION}\n"
         f"Summary: {SUMMARY}\nLicense-Expression: {LICENSE}\n"
         + "".join(f"License-File: {file.name}\n" for file in LICENSES),
@@ -128,6 +148,7 @@ def wheel(binary, tree, out):
 
 
 def npm(binary, tree, out):
+    shared = shared_files(binary, "share")
     manifest = {
         "name": "everlog",
         "version": VERSION,
@@ -135,12 +156,13 @@ def npm(binary, tree, out):
         "license": LICENSE,
         # The binary itself: no script has to pass on signals and the exit code.
         "bin": {"everlog": "everlog"},
+        "man": [name for name in shared if name.startswith("share/man/")],
         "os": ["linux"],
         "cpu": [binary.npm_cpu],
         "libc": ["glibc"],
     }
     files = {"package.json": json.dumps(manifest, indent=2), "everlog": binary.path}
-    fill(tree, files | {file.name: file for file in LICENSES})
+    fill(tree, files | shared | {file.name: file for file in LICENSES})
     path = out / f"everlog-{VERSION}.tgz"
     with tarfile.open(path, "w:gz") as archive:
         archive.add(tree, "package")

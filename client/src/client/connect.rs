@@ -9,7 +9,8 @@ use everlog_proto::api::workflowservice::v1::GetSystemInfoRequest;
 use tonic::Code;
 use tonic::transport::{Channel, Endpoint};
 
-use super::pool::{Plan, Pool, Settings, Tls, Transport, rpc};
+use super::pool::{Plan, Pool, Settings, Transport, rpc};
+use super::profile::Tls;
 use super::{Client, DEFAULT_QUEUE, profile};
 use crate::codec::{Codecs, PayloadCodec};
 use crate::error::ClientError;

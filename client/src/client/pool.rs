@@ -22,6 +22,7 @@ use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request, Response, Status};
 
 use super::connect::Addresses;
+use super::profile::Tls;
 use crate::codec::Codecs;
 use crate::error::ClientError;
 use crate::interceptor::Interceptors;
@@ -316,18 +317,6 @@ impl Node {
             .max_decoding_message_size(MESSAGE_BYTES_MAX);
         Ok(Self { address, stub, operator })
     }
-}
-
-/// TLS settings.
-#[derive(Clone, Default)]
-#[cfg_attr(not(feature = "tls"), expect(dead_code, reason = "nothing reads them"))]
-pub(crate) struct Tls {
-    /// The CA certificate (PEM) that replaces the system's roots.
-    pub(crate) authority: Option<String>,
-    /// The client certificate and its private key (PEM).
-    pub(crate) identity: Option<(String, String)>,
-    /// The server name to verify, if it differs from the host of the address.
-    pub(crate) domain: Option<String>,
 }
 
 #[cfg(feature = "tls")]

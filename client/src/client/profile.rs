@@ -1,4 +1,6 @@
 //! Connection settings from `temporal.toml` and `TEMPORAL_*` variables, as the official SDKs and the CLI read them.
+//!
+//! The `everlog` binary compiles this file too, through a symbolic link, so it uses nothing else of this crate.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -6,8 +8,6 @@ use std::io::ErrorKind;
 use std::path::PathBuf;
 
 use serde::Deserialize;
-
-use super::pool::Tls;
 
 const DEFAULT_ADDRESS: &str = "127.0.0.1:7233";
 
@@ -22,6 +22,18 @@ pub(super) struct Config {
     pub(super) headers: BTreeMap<String, String>,
     pub(super) tls: Tls,
     pub(super) has_codec_server: bool,
+}
+
+/// TLS settings.
+#[derive(Clone, Default)]
+#[allow(dead_code, reason = "nothing reads them without the feature `tls`")]
+pub(crate) struct Tls {
+    /// The CA certificate (PEM) that replaces the system's roots.
+    pub(crate) authority: Option<String>,
+    /// The client certificate and its private key (PEM).
+    pub(crate) identity: Option<(String, String)>,
+    /// The server name to verify, if it differs from the host of the address.
+    pub(crate) domain: Option<String>,
 }
 
 #[derive(Default, Deserialize)]

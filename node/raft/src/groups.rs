@@ -191,6 +191,11 @@ impl Groups {
         &self.store
     }
 
+    /// Returns the bytes that have arrived of a group's snapshot in flight; 0 if there is none.
+    pub fn snapshot_received_bytes(&self, group: u64) -> u64 {
+        self.transfers.received_bytes(group)
+    }
+
     /// Returns the nodes of the cluster. Group 0 has them all, as voters or learners.
     pub fn members(&self) -> BTreeMap<u64, Member> {
         self.inner[0].members()

@@ -12,7 +12,12 @@ use clap::Args;
 use everlog_engine::base::time::Time;
 use serde_json::json;
 
-use super::{cluster::call, cursor_file, operator::AnyNode, print_error, server::runtime};
+use super::{
+    cursor_file,
+    operator::{AnyNode, call, fetch_status},
+    print_error,
+    server::runtime,
+};
 use everlog_node::services::audit::AuditCursor;
 use everlog_proto::cluster::{AuditRecord, ReadAuditLogReply, ReadAuditLogRequest};
 
@@ -30,7 +35,7 @@ pub(super) struct Options {
     #[arg(long)]
     since: Option<prost_types::Timestamp>,
     /// Show only records of this namespace.
-    #[arg(long)]
+    #[arg(long, short)]
     namespace: Option<String>,
     /// Keep streaming new records.
     #[arg(long)]
@@ -41,6 +46,9 @@ pub(super) struct Options {
     /// Send the records to this syslog server over TCP, without TLS.
     #[arg(long, value_name = "HOST:PORT")]
     syslog: Option<String>,
+    /// Print one JSON object per record. This is the default.
+    #[arg(long = "json")]
+    _json: bool,
 }
 
 pub(super) fn run(options: Options) -> Result<()> {
@@ -50,6 +58,10 @@ pub(super) fn run(options: Options) -> Result<()> {
     let mut cursor = saved.unwrap_or(AuditCursor { since, ..AuditCursor::default() });
     let mut syslog =
         options.syslog.map(TcpStream::connect).transpose().context("cannot connect to the syslog server")?;
+    if !options.follow {
+        // A wrong address is not worth retrying.
+        runtime.block_on(fetch_status(&address))?;
+    }
     let mut failures = 0;
     loop {
         let request = ReadAuditLogRequest {

@@ -6,21 +6,40 @@ use std::{io::Write, time::Duration};
 use anyhow::{Context, Result, ensure};
 use clap::{Args, Subcommand};
 use everlog_proto::cluster::{BackupRequest, BackupStatusReply, BackupStatusRequest};
+use serde_json::{Value, json};
 use tokio::runtime::Handle;
 
 use super::{
-    cluster::{call, fetch_status, to_anyhow},
-    operator::AnyNode,
+    format,
+    operator::{AnyNode, call, dialer, fetch_status, select, to_anyhow},
+    output::Output,
+    progress::Progress,
     server::{NodeOptions, runtime},
 };
 use everlog_common::{clock::Clock, encryption::Encryption};
-use everlog_node::admin::backup::{self, file::Summary, target::Target};
+use everlog_node::admin::backup::{
+    self,
+    file::{Header, Summary},
+    target::Target,
+};
 
 /// Tolerated clock skew between this machine and a node.
 const CLOCK_SKEW_MAX: Duration = Duration::from_secs(60);
 
+#[derive(Debug, Args)]
+pub(super) struct Options {
+    #[command(flatten)]
+    node: AnyNode,
+    #[command(flatten)]
+    keys: Encryption,
+    #[command(flatten)]
+    output: Output,
+    #[command(subcommand)]
+    command: Command,
+}
+
 #[derive(Debug, Subcommand)]
-pub(super) enum Command {
+enum Command {
     /// Take a consistent snapshot of all shards of a running cluster, as one file.
     Create {
         /// A directory, an object store URL (`s3://`, `gs://`, `az://`), or `-` for standard output.
@@ -28,8 +47,6 @@ pub(super) enum Command {
         /// Write only the changes since the target's latest backup, if the Raft logs still contain them.
         #[arg(long)]
         incremental: bool,
-        #[command(flatten)]
-        node: AnyNode,
     },
     /// List the backups in a directory, oldest first.
     List {
@@ -42,7 +59,7 @@ pub(super) enum Command {
         source: String,
     },
     /// Show the status of scheduled backups. Fails if the last one failed or is overdue.
-    Status(AnyNode),
+    Status,
 }
 
 #[derive(Debug, Args)]
@@ -51,19 +68,29 @@ pub(super) struct Restore {
     source: String,
     #[command(flatten)]
     node: NodeOptions,
+    #[command(flatten)]
+    output: Output,
 }
 
-pub(super) fn run(command: Command, keys: &Encryption) -> Result<()> {
+pub(super) fn run(Options { node, keys, output, command }: Options) -> Result<()> {
     let runtime = runtime()?;
     let _within = runtime.enter();
+    let keys = &match node.node_config()? {
+        Some(config) if keys == Encryption::default() => config.encryption,
+        _ => keys,
+    };
     match command {
-        Command::Create { target, incremental, node } => create(&target, keys, incremental, &node.address()?),
-        Command::List { target } => list(&target, keys),
+        Command::Create { target, incremental } => {
+            create(&target, keys, incremental, &node.address()?, output)
+        }
+        Command::List { target } => list(&target, keys, output),
         Command::Verify { source } => {
             let (mut target, name) = find(&source, keys)?;
-            target.verify(&name).map(|summaries| print_summaries("is intact", &summaries))
+            let (json, text) = describe("is intact", &target.verify(&name)?);
+            output.result(json, text);
+            Ok(())
         }
-        Command::Status(node) => runtime.block_on(status(&node.address()?)),
+        Command::Status => runtime.block_on(status(&node.address()?, output)),
     }
 }
 
@@ -72,17 +99,31 @@ pub(super) fn restore(options: Restore) -> Result<()> {
     let _within = runtime.enter();
     let config = options.node.load()?;
     let (mut target, name) = find(&options.source, &config.encryption)?;
-    let report = |progress: &str| {
-        outln!("{progress}");
-    };
-    print_summaries("is restored", &backup::restore::restore(&config, &mut target, &name, &report)?);
-    outln!(
-        "Start `everlog server` with the same options, and additional nodes with empty directories and `--join`."
-    );
+    let (summaries, keys) = backup::restore::restore(&config, &mut target, &name)?;
+    let (mut json, mut text) = describe("is restored", &summaries);
+    json["api_keys"] = keys.iter().map(|key| json!({ "name": key.name, "roles": key.permissions })).collect();
+    if !keys.is_empty() {
+        text += "These API keys are valid again, even if they were revoked after the backup; \
+                 see `everlog key revoke`:\n";
+        text.extend(keys.iter().map(|key| format!("  {}  {}\n", key.name, key.permissions.join(" "))));
+    }
+    text += "Start `everlog server` with the same options, and additional nodes with empty directories and `--join`.";
+    options.output.result(json, text);
     Ok(())
 }
 
-fn create(target: &str, keys: &Encryption, is_incremental: bool, address: &str) -> Result<()> {
+fn create(
+    target: &str,
+    keys: &Encryption,
+    is_incremental: bool,
+    address: &str,
+    output: Output,
+) -> Result<()> {
+    ensure!(
+        target != "-" || !output.json,
+        "--json cannot be used when the backup is written to standard output"
+    );
+    let address = Handle::current().block_on(select(address))?;
     let status = Handle::current().block_on(fetch_status(address))?;
     ensure!(status.initialized, "the cluster is not bootstrapped yet");
     if target == "-" {
@@ -92,47 +133,68 @@ fn create(target: &str, keys: &Encryption, is_incremental: bool, address: &str) 
         );
         return fetch(address, String::new(), &mut std::io::stdout().lock());
     }
-    let mut target = Target::new(target, keys)?;
+    let mut target = Target::new(target, keys)?.with_progress(show_progress);
     let newest = if is_incremental { target.of_cluster(&status.cluster_id)?.pop() } else { None };
     let base = serde_json::to_string(&newest.filter(|newest| target.can_build_on(newest)))?;
-    target.save(|file| fetch(address, base, file)).map(|summary| print_summaries("is written", &[summary]))
+    let (json, text) = describe("is written", &[target.save(|file| fetch(address, base, file))?]);
+    output.result(json, text);
+    Ok(())
+}
+
+fn show_progress(action: String, total_bytes: u64) -> Box<dyn FnMut(u64)> {
+    let mut progress = Progress::new(action, total_bytes);
+    Box::new(move |bytes| progress.advance(bytes))
 }
 
 fn fetch(address: &str, base: String, to: &mut impl Write) -> Result<()> {
     Handle::current().block_on(async {
-        let mut client = crate::cli::operator::dialer().operator_client(address).await.map_err(to_anyhow)?;
+        let mut client = dialer().operator_client(address).await.map_err(to_anyhow)?;
         let mut chunks = client.backup(BackupRequest { base }).await.map_err(to_anyhow)?.into_inner();
+        let mut progress = Progress::new("receiving the backup", 0);
         while let Some(chunk) = chunks.message().await.map_err(to_anyhow)? {
             to.write_all(&chunk.data)?;
+            progress.advance(chunk.data.len() as u64);
         }
         Ok(to.flush()?)
     })
 }
 
-fn list(location: &str, keys: &Encryption) -> Result<()> {
+fn list(location: &str, keys: &Encryption, output: Output) -> Result<()> {
     let mut target = Target::new(location, keys)?;
     let names = target.names()?;
     ensure!(!names.is_empty(), "there is no backup in {location}");
-    outln!("{:<44} {:>12} {:<11} {:<36} SHARDS  VERSION", "FILE", "BYTES", "KIND", "CLUSTER");
+    let (mut objects, mut rows) = (Vec::new(), Vec::new());
     for (name, bytes) in names {
-        match target.chain(&name).and_then(|_| target.header(&name)) {
+        let mut row = vec![name.clone(), format::bytes(bytes)];
+        let mut object = match target.chain(&name).and_then(|_| target.header(&name)) {
             Ok(it) => {
-                let kind = if it.base.is_some() { "incremental" } else { "full" };
-                outln!(
-                    "{name:<44} {bytes:>12} {kind:<11} {:<36} {:>6}  {}",
-                    it.cluster_id,
-                    it.ends.len(),
-                    it.release
-                );
+                row.extend([
+                    kind(&it).into(),
+                    it.cluster_id.clone(),
+                    it.ends.len().to_string(),
+                    it.release.clone(),
+                ]);
+                to_json(&it)
             }
-            Err(error) => outln!("{name:<44} {bytes:>12} {error:#}"),
-        }
+            Err(error) => {
+                row.extend(["unusable", "-", "-", "-"].map(str::to_owned));
+                row.push(format!("{error:#}"));
+                json!({ "error": format!("{error:#}") })
+            }
+        };
+        object["file"] = json!(name);
+        object["bytes"] = json!(bytes);
+        objects.push(object);
+        rows.push(row);
     }
+    let headers = ["FILE", "SIZE", "KIND", "CLUSTER", "SHARDS", "VERSION"];
+    output.result(json!({ "backups": objects }), format::table(&headers, rows));
     Ok(())
 }
 
 /// Gets the status from the leader of shard 0, which takes the scheduled backups.
-async fn status(address: &str) -> Result<()> {
+async fn status(address: &str, output: Output) -> Result<()> {
+    let address = select(address).await?;
     let status = fetch_status(address).await?;
     let leader = status.groups.first().map(|group| group.leader).filter(|leader| *leader != status.node_id);
     let leader = status.members.iter().find(|member| Some(member.node_id) == leader);
@@ -140,9 +202,13 @@ async fn status(address: &str) -> Result<()> {
     let BackupStatusReply { target, every_seconds, newest_unix_seconds: newest, error } =
         call(address, async |mut it| it.backup_status(BackupStatusRequest {}).await).await?;
     ensure!(!target.is_empty(), "no backups are scheduled; set `backup.target` on all nodes");
-    outln!("a backup is written to {target} every {every_seconds} s");
     let age = newest.map(|newest| Clock::default().time().proto().seconds.abs_diff(newest));
-    age.inspect(|age| outln!("the latest backup is {age} s old"));
+    let duration = |seconds| format::duration(Duration::from_secs(seconds));
+    let mut text = format!("a backup is written to {target} every {}\n", duration(every_seconds));
+    text.extend(age.map(|age| format!("the latest backup is {} old", duration(age))));
+    let json =
+        json!({ "target": target, "every_seconds": every_seconds, "age_seconds": age, "error": error });
+    output.result(json, text);
     ensure!(error.is_none(), "the last attempt failed: {}", error.unwrap_or_default());
     let age = age.context("no backup has been taken yet")?;
     ensure!(age / 2 <= every_seconds.max(CLOCK_SKEW_MAX.as_secs()), "a backup is overdue");
@@ -151,7 +217,8 @@ async fn status(address: &str) -> Result<()> {
 
 /// Resolves a source to one backup. Fails if the latest backup of a directory is ambiguous.
 fn find(source: &str, keys: &Encryption) -> Result<(Target, String)> {
-    let (mut target, name) = Target::of_source(source, keys)?;
+    let (target, name) = Target::of_source(source, keys)?;
+    let mut target = target.with_progress(show_progress);
     if let Some(name) = name {
         return Ok((target, name));
     }
@@ -168,10 +235,29 @@ fn find(source: &str, keys: &Encryption) -> Result<(Target, String)> {
     Ok((target, found.into_iter().max().with_context(|| format!("there is no backup in {source}"))?.1))
 }
 
-fn print_summaries(what: &str, summaries: &[Summary]) {
+fn describe(outcome: &str, summaries: &[Summary]) -> (Value, String) {
+    let (mut objects, mut text) = (Vec::new(), String::new());
     for Summary { header, records } in summaries {
         let (name, time) = (header.name(), header.time.proto());
         let content = if header.base.is_some() { "log entries" } else { "rows" };
-        outln!("{name} {what}: {records} {content} of cluster {}, as of {time}", header.cluster_id);
+        text += &format!(
+            "{name} {outcome}: {records} {content} of cluster {}, as of {time}\n",
+            header.cluster_id
+        );
+        let mut object = to_json(header);
+        object["records"] = json!(records);
+        objects.push(object);
     }
+    (json!({ "backups": objects }), text)
+}
+
+fn to_json(header: &Header) -> Value {
+    json!({
+        "file": header.name(), "kind": kind(header), "base": header.base, "time": header.time.proto().to_string(),
+        "cluster": header.cluster_id, "shards": header.ends.len(), "version": header.release,
+    })
+}
+
+fn kind(header: &Header) -> &'static str {
+    if header.base.is_some() { "incremental" } else { "full" }
 }

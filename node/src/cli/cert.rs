@@ -4,6 +4,8 @@ use std::path::PathBuf;
 
 use clap::{Args, ValueEnum};
 
+use super::output::Output;
+
 #[cfg(feature = "cert")]
 mod issue;
 
@@ -25,6 +27,8 @@ pub(super) struct Options {
     /// Validity period in days.
     #[arg(long, default_value_t = 365)]
     days: u16,
+    #[command(flatten)]
+    output: Output,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]

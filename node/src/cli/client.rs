@@ -1,8 +1,14 @@
 //! A retrying client for the public API of Everlog or of any other Temporal-compatible server.
 
+mod options;
+// A symbolic link into the Rust client, which a server does not depend on.
+#[expect(dead_code, reason = "no command decodes payloads")]
+mod profile;
+
 use std::{
+    net::ToSocketAddrs as _,
     path::PathBuf,
-    sync::atomic::{AtomicUsize, Ordering},
+    sync::atomic::{AtomicBool, AtomicUsize, Ordering},
     time::Duration,
 };
 
@@ -14,10 +20,13 @@ use tokio::time::{self, Instant, sleep};
 use tonic::{Code, Request, Status, client::Grpc, metadata::AsciiMetadataValue};
 use tonic_prost::ProstCodec;
 
-use super::print_error;
-use everlog_common::{limits::PEER_MESSAGE_BYTES_MAX, tls};
+use super::{node_file, print_error};
+use everlog_common::{config::Config, limits::PEER_MESSAGE_BYTES_MAX, tls};
+pub(super) use options::Connection;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+const CONNECT_ADVICE: &str = "Check that the server is running, that --address or the profile names its gRPC port, \
+                              and whether it needs --tls or --tls-ca-path";
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a call is retried, unless the command runs indefinitely.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(30);
@@ -26,75 +35,99 @@ const BACKOFF_MAX: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Args)]
 pub(super) struct Server {
-    /// The server's gRPC address. With several addresses, a failed call is retried on the next one.
-    #[arg(long, global = true, value_name = "HOST:PORT,..", value_delimiter = ',')]
-    #[arg(env = "TEMPORAL_ADDRESS", default_value = "127.0.0.1:7233")]
-    address: Vec<String>,
-    /// The namespace on the server.
-    #[arg(long, global = true, env = "TEMPORAL_NAMESPACE")]
-    pub namespace: Option<String>,
-    /// API key or token for the server.
-    #[arg(long, global = true, env = "TEMPORAL_API_KEY", hide_env_values = true)]
-    api_key: Option<String>,
-    /// Connect with TLS. Implied by --tls-ca-path and --tls-cert-path.
-    #[arg(long, global = true)]
-    tls: bool,
-    /// Path to the server's CA certificate, if it is not in the system's trust store.
+    #[command(flatten)]
+    connection: Connection,
+    /// A node's configuration file, from which the addresses and the CA certificate are taken.
     #[arg(long, global = true, value_name = "FILE")]
-    tls_ca_path: Option<PathBuf>,
-    /// Path to the client certificate.
-    #[arg(long, global = true, value_name = "FILE", requires = "tls_key_path")]
-    tls_cert_path: Option<PathBuf>,
-    /// Path to the client certificate's private key.
-    #[arg(long, global = true, value_name = "FILE", requires = "tls_cert_path")]
-    tls_key_path: Option<PathBuf>,
+    config: Option<PathBuf>,
 }
 
 pub(super) struct Client {
     pub namespace: String,
-    http: reqwest::Client,
-    origins: Vec<http::Uri>,
-    /// The number of failed calls, which selects the origin round-robin.
-    failures: AtomicUsize,
+    /// Whether a flag, a variable or the profile named the namespace.
+    pub has_namespace: bool,
+    endpoints: Vec<Endpoint>,
+    /// The index of the endpoint that a call tries first.
+    preferred: AtomicUsize,
+    /// Whether any endpoint has ever responded. Until then, a wrong address is likelier than an outage.
+    has_connected: AtomicBool,
     authorization: Option<AsciiMetadataValue>,
+}
+
+struct Endpoint {
+    url: String,
+    /// The URL, with the name that TLS verifies as its host.
+    origin: http::Uri,
+    http: reqwest::Client,
 }
 
 impl Server {
     pub(super) fn client(self) -> Result<Client> {
+        self.connection.client(node_file::read(self.config.as_deref())?.as_ref())
+    }
+}
+
+impl Connection {
+    /// Builds a client, which connects on its first call. `node` is the configuration of one of the servers.
+    pub(super) fn client(self, node: Option<&Config>) -> Result<Client> {
         tls::prepare();
-        let read = |path: &PathBuf| std::fs::read(path).with_context(|| path.display().to_string());
-        let has_tls = self.tls || self.tls_ca_path.is_some() || self.tls_cert_path.is_some();
-        let mut http = reqwest::Client::builder().http2_prior_knowledge().connect_timeout(CONNECT_TIMEOUT);
-        if let Some(authority) = &self.tls_ca_path {
-            http = http.tls_certs_only(reqwest::Certificate::from_pem_bundle(&read(authority)?)?);
-        } else if !has_tls {
-            http = http.tls_certs_only([]);
-        }
-        if let (Some(certificate), Some(key)) = (&self.tls_cert_path, &self.tls_key_path) {
-            http =
-                http.identity(reqwest::Identity::from_pem(&[read(certificate)?, read(key)?].join(&b'\n'))?);
-        }
-        let scheme = if has_tls { "https" } else { "http" };
-        let origin = |address: &String| {
-            format!("{scheme}://{address}")
-                .parse::<http::Uri>()
-                .with_context(|| format!("`{address}` is not a valid address"))
+        let config = self.resolve(node, std::env::vars_os().collect())?;
+        let endpoint = |url: &String| {
+            Endpoint::new(url, &config, node).with_context(|| format!("cannot connect to `{url}`"))
         };
+        let endpoints = config.addresses.iter().map(endpoint).collect::<Result<_>>()?;
+        let authorization = config.api_key.map(|key| format!("Bearer {key}").parse::<AsciiMetadataValue>());
         Ok(Client {
-            namespace: self.namespace.unwrap_or_else(|| "default".into()),
-            http: http.no_proxy().build()?,
-            origins: self.address.iter().map(origin).collect::<Result<_>>()?,
-            failures: AtomicUsize::new(0),
-            authorization: self
-                .api_key
-                .map(|key| format!("Bearer {key}").parse::<AsciiMetadataValue>())
-                .transpose()?,
+            has_namespace: config.namespace.is_some(),
+            namespace: config.namespace.unwrap_or_else(|| "default".into()),
+            endpoints,
+            preferred: AtomicUsize::new(0),
+            has_connected: AtomicBool::new(false),
+            authorization: authorization.transpose().context("the API key is malformed")?,
         })
     }
 }
 
+impl Endpoint {
+    fn new(url: &str, config: &profile::Config, node: Option<&Config>) -> Result<Endpoint> {
+        let mut origin: http::Uri = url.parse()?;
+        let mut headers = http::HeaderMap::new();
+        for (name, value) in &config.headers {
+            headers.insert(name.parse::<http::HeaderName>()?, value.parse()?);
+        }
+        let builder = reqwest::Client::builder().http2_prior_knowledge().connect_timeout(CONNECT_TIMEOUT);
+        let mut builder = builder.no_proxy().default_headers(headers);
+        if let Some(authority) = &config.tls.authority {
+            builder = builder.tls_certs_only(reqwest::Certificate::from_pem_bundle(authority.as_bytes())?);
+        } else if origin.scheme_str() != Some("https") {
+            builder = builder.tls_certs_only([]);
+        } else {
+            // The file does not name the issuer of the API's certificate: one of its authorities, or a public one.
+            let sections = node.into_iter().flat_map(|node| [&node.api.tls, &node.peer.tls]).flatten();
+            for path in sections.flat_map(|tls| &tls.authority) {
+                let pem = std::fs::read(path).with_context(|| format!("cannot read {}", path.display()))?;
+                builder = builder.tls_certs_merge(reqwest::Certificate::from_pem_bundle(&pem)?);
+            }
+        }
+        if let Some((certificate, key)) = &config.tls.identity {
+            builder =
+                builder.identity(reqwest::Identity::from_pem(format!("{certificate}\n{key}").as_bytes())?);
+        }
+        if let Some(name) = &config.tls.domain {
+            let (host, port) = (origin.host().unwrap_or_default(), origin.port_u16().unwrap_or(443));
+            // A host that does not resolve fails when it is called, so that the others can be used.
+            let addresses: Vec<_> =
+                format!("{host}:{port}").to_socket_addrs().into_iter().flatten().collect();
+            builder = builder.resolve_to_addrs(name, &addresses);
+            origin = format!("https://{name}:{port}").parse()?;
+        }
+        Ok(Endpoint { url: url.to_owned(), origin, http: builder.build()? })
+    }
+}
+
 impl Client {
-    /// Calls an idempotent method, and retries transient errors until `timeout` has elapsed.
+    /// Calls an idempotent method, and retries transient errors until every address was tried and `timeout` has
+    /// elapsed. If no server has ever responded, it fails after one round, unless `timeout` is [`Duration::MAX`].
     pub(super) async fn call<Response: Message + Default + 'static>(
         &self,
         service: &str,
@@ -103,25 +136,41 @@ impl Client {
         timeout: Duration,
     ) -> Result<Response, Status> {
         let (began, mut backoff) = (Instant::now(), Backoff::default());
+        let (mut index, count) = (self.preferred.load(Ordering::Relaxed), self.endpoints.len());
+        let mut errors = Vec::new();
         loop {
-            let origin = &self.origins[self.failures.load(Ordering::Relaxed) % self.origins.len()];
+            let endpoint = &self.endpoints[index];
             let called = time::timeout(
                 CALL_TIMEOUT,
-                self.attempt(origin, format!("/{service}/{method}"), request.clone()),
+                self.attempt(endpoint, format!("/{service}/{method}"), request.clone()),
             );
-            match called.await.unwrap_or_else(|_| Err(Status::deadline_exceeded("the request timed out"))) {
-                Err(status) if is_transient(status.code()) && began.elapsed() < timeout => {
-                    self.failures.fetch_add(1, Ordering::Relaxed);
-                    backoff.wait(&format!("{origin}: {}", status.message())).await;
-                }
+            let status = match called
+                .await
+                .unwrap_or_else(|_| Err(Status::deadline_exceeded("the request timed out")))
+            {
+                Err(status) if is_transient(status.code()) => status,
                 answer => return answer,
+            };
+            index = (index + 1) % count;
+            self.preferred.store(index, Ordering::Relaxed);
+            errors.push(format!("{}: {}", endpoint.url, status.message()));
+            if errors.len() < count {
+                continue;
             }
+            let why = std::mem::take(&mut errors).join("; ");
+            if timeout != Duration::MAX && !self.has_connected.load(Ordering::Relaxed) {
+                return Err(Status::unavailable(format!("cannot reach {why}. {CONNECT_ADVICE}")));
+            }
+            if began.elapsed() >= timeout {
+                return Err(if count == 1 { status } else { Status::new(status.code(), why) });
+            }
+            backoff.wait(&why).await;
         }
     }
 
     async fn attempt<Response: Message + Default + 'static>(
         &self,
-        origin: &http::Uri,
+        endpoint: &Endpoint,
         path: String,
         message: impl Message + 'static,
     ) -> Result<Response, Status> {
@@ -130,8 +179,9 @@ impl Client {
                 Status::unavailable(anyhow::Error::new(error).root_cause().to_string())
             };
             let (head, body) = request.into_parts();
-            let request = self.http.post(head.uri.to_string()).headers(head.headers);
+            let request = endpoint.http.post(head.uri.to_string()).headers(head.headers);
             let response = request.body(body.collect().await?.to_bytes()).send().await.map_err(lost)?;
+            self.has_connected.store(true, Ordering::Relaxed);
             Ok::<_, Status>(http::Response::<reqwest::Body>::from(response))
         };
         let mut request = Request::new(message);
@@ -143,7 +193,7 @@ impl Client {
                 request.metadata_mut().insert("temporal-namespace", namespace);
             }
         }
-        let grpc = Grpc::with_origin(tower::service_fn(send), origin.clone());
+        let grpc = Grpc::with_origin(tower::service_fn(send), endpoint.origin.clone());
         let mut grpc = grpc.max_decoding_message_size(PEER_MESSAGE_BYTES_MAX);
         let path = path.try_into().map_err(|_| Status::internal("invalid method path"))?;
         Ok(grpc.unary(request, path, ProstCodec::default()).await?.into_inner())

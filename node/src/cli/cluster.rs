@@ -7,35 +7,37 @@ mod members;
 mod metadata;
 mod quarantine;
 mod recover;
+mod transfers;
 mod vouch;
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use anyhow::Context as _;
 use clap::{Args, Subcommand};
 use everlog_proto::cluster as proto;
 use serde_json::json;
 
-use super::{operator::explain, server::runtime};
+pub(super) use super::operator::call;
+use super::{
+    format::{self, table},
+    operator::{connect, fetch_status, select, to_anyhow},
+    output::Output,
+    server::runtime,
+};
 use everlog_node::admin::service::status_json;
-use everlog_proto::cluster::operator_client::OperatorClient;
-use everlog_raft::transport;
-use tonic::transport::Channel;
+use everlog_raft::transport::STATUS_TIMEOUT;
+pub(super) use members::members_json;
 
 /// How long to wait for a newly started node to listen.
 const START_TIMEOUT: Duration = Duration::from_secs(10);
-/// Timeout of one request to a node.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 const START_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Debug, Args)]
 pub(crate) struct Options {
     #[command(flatten)]
     node: super::operator::AnyNode,
-    /// Print the output as JSON.
-    #[arg(long, global = true)]
-    json: bool,
+    #[command(flatten)]
+    output: Output,
     #[command(subcommand)]
     command: Command,
 }
@@ -105,37 +107,55 @@ enum Command {
 }
 
 /// A node's status, or the error from requesting it.
-struct NodeReport {
-    node: u64,
-    address: String,
-    status: Result<proto::StatusReply, String>,
+pub(super) struct NodeReport {
+    pub node: u64,
+    pub address: String,
+    pub status: Result<proto::StatusReply, String>,
+    /// Its entry in the member list, if that is available.
+    member: Option<proto::Member>,
 }
 
-pub(super) fn run(options: Options) -> anyhow::Result<()> {
-    let address = options.node.address()?;
+impl NodeReport {
+    fn state(&self) -> &'static str {
+        let is_drained = self.member.as_ref().is_some_and(|it| it.state() == proto::member::State::Drained);
+        match &self.status {
+            Err(_) => "not responding",
+            Ok(status) if status.draining => "stopping",
+            Ok(_) if is_drained => "drained",
+            Ok(status) if status.ready => "ready",
+            Ok(_) => "not ready",
+        }
+    }
+}
+
+pub(super) fn run(Options { node, output, command }: Options) -> anyhow::Result<()> {
+    let node = if matches!(command, Command::Recover(_)) { node.without_config() } else { node };
+    let address = &node.address()?;
     runtime()?.block_on(async move {
-        match options.command {
-            Command::Recover(options) => recover::run(options).await,
-            Command::Vouch(command) => vouch::run(&address, &command).await,
-            Command::Init => init(&address).await,
-            Command::Status { ignore } => status(&address, options.json, &ignore).await,
-            Command::Members { watch } => members::list(&address, options.json, watch).await,
-            Command::Add { name } => members::add(&address, &name).await,
-            Command::Replace { old, name } => members::replace(&address, &old, &name).await,
-            Command::Replicas { count } => members::set_replicas(&address, count).await,
-            Command::Upgrade => members::upgrade(&address).await,
-            Command::Remove(target) => members::remove(&address, &target).await,
-            Command::Drain(target) => members::drain(&address, &target).await,
-            Command::Resume(target) => members::resume(&address, &target).await,
-            Command::TransferLeader { shard, to } => transfer(&address, shard, to).await,
-            Command::Hashes => hashes(&address, options.json).await,
-            Command::Metadata(command) => metadata::run(&address, options.json, command).await,
-            Command::Quarantine(command) => quarantine::run(&address, options.json, command).await,
+        match command {
+            Command::Recover(options) => recover::run(output, options).await,
+            Command::Vouch(command) => vouch::run(address, output, &command).await,
+            Command::Init => init(address, output).await,
+            Command::Status { ignore } => status(address, output, &ignore).await,
+            Command::Members { watch } => members::list(address, output, watch).await,
+            Command::Add { name } => members::add(address, output, &name).await,
+            Command::Replace { old, name } => members::replace(address, output, &old, &name).await,
+            Command::Replicas { count } => members::set_replicas(address, output, count).await,
+            Command::Upgrade => members::upgrade(address, output).await,
+            Command::Remove(target) => members::remove(address, output, &target).await,
+            Command::Drain(target) => members::drain(address, output, &target).await,
+            Command::Resume(target) => members::resume(address, output, &target).await,
+            Command::TransferLeader { shard, to } => transfer(address, output, shard, to).await,
+            Command::Hashes => hashes(address, output.json).await,
+            Command::Metadata(command) => metadata::run(address, output, command).await,
+            Command::Quarantine(command) => quarantine::run(address, output.json, command).await,
         }
     })
 }
 
-async fn init(address: &str) -> anyhow::Result<()> {
+async fn init(address: &str, output: Output) -> anyhow::Result<()> {
+    // No failover: a bootstrap needs all nodes, and a repeated command must not start a second one on another node.
+    let address = address.split(',').next().unwrap_or(address);
     // A script may run this right after it has started the nodes.
     let deadline = Instant::now() + START_TIMEOUT;
     while let Err(error) = fetch_status(address).await {
@@ -144,20 +164,18 @@ async fn init(address: &str) -> anyhow::Result<()> {
     }
     let mut client = connect(address).await?;
     let reply = client.initialize(proto::InitializeRequest {}).await.map_err(to_anyhow)?.into_inner();
-    outln!("cluster {} is bootstrapped", reply.cluster_id);
+    output.result(
+        json!({ "cluster": reply.cluster_id }),
+        format!("cluster {} is bootstrapped", reply.cluster_id),
+    );
     Ok(())
 }
 
-async fn status(address: &str, as_json: bool, ignored: &[String]) -> anyhow::Result<()> {
+async fn status(address: &str, output: Output, ignored: &[String]) -> anyhow::Result<()> {
     let reports = fetch_statuses(address).await?;
     let problems = problems(&reports);
-    if as_json {
-        let nodes: Vec<_> = reports.iter().map(node_json).collect();
-        let problems: Vec<_> = problems
-            .iter()
-            .map(|((check, message), nodes)| json!({ "check": check, "message": message, "nodes": nodes }))
-            .collect();
-        outln!("{}", serde_json::to_string_pretty(&json!({ "nodes": nodes, "problems": problems }))?);
+    if output.json {
+        outln!("{:#}", to_json(&reports));
     } else {
         print_nodes(&reports);
         print_reasons(&reports);
@@ -189,38 +207,35 @@ fn problems(reports: &[NodeReport]) -> BTreeMap<(&str, &str), Vec<u64>> {
 }
 
 fn print_nodes(reports: &[NodeReport]) {
-    outln!(
-        "{:<5} {:<22} {:<22} {:>7} {:>9} {:>10}  {:<8} state",
-        "NODE",
-        "PEER",
-        "API",
-        "PID",
-        "UPTIME",
-        "SHARDS LED",
-        "VERSION"
-    );
-    for NodeReport { node, address, status } in reports {
-        match status {
-            Ok(status) => {
-                let leads = status.groups.iter().filter(|group| group.role == "leader").count();
-                let state = match (status.draining, status.ready) {
-                    (true, _) => "stopping".to_owned(),
-                    (false, true) => "ready".to_owned(),
-                    (false, false) => "not ready".to_owned(),
-                };
-                outln!(
-                    "{node:<5} {address:<22} {:<22} {:>7} {:>8}s {leads:>10}  {:<8} {state}",
-                    status.api_address,
-                    status.process_id,
-                    status.uptime_seconds,
-                    status.version
-                );
-            }
-            Err(why) => {
-                outln!("{node:<5} {address:<22} {:<22} {:>7} {:>9} {:>10}  {why}", "-", "-", "-", "-")
-            }
+    let row = |report: &NodeReport| {
+        let name = report.member.as_ref().map_or("-", |member| &member.name);
+        let mut row =
+            vec![report.node.to_string(), name.into(), report.state().into(), report.address.clone()];
+        if let Ok(status) = &report.status {
+            let led = status.groups.iter().filter(|group| is_leader(status, group));
+            row.extend([
+                status.api_address.clone(),
+                status.process_id.to_string(),
+                format::duration(Duration::from_secs(status.uptime_seconds)),
+                led.count().to_string(),
+                format!(
+                    "{} of {}",
+                    format::bytes(status.disk_free_bytes),
+                    format::bytes(status.disk_size_bytes)
+                ),
+                status.version.clone(),
+            ]);
         }
-    }
+        row
+    };
+    let headers =
+        ["NODE", "NAME", "STATE", "PEER", "API", "PID", "UPTIME", "SHARDS LED", "DISK FREE", "VERSION"];
+    outln!("{}", table(&headers, reports.iter().map(row)).trim_end());
+}
+
+/// Whether a node is the working leader of a shard. It keeps the role when it loses its quorum.
+fn is_leader(status: &proto::StatusReply, group: &proto::GroupStatus) -> bool {
+    group.role == "leader" && status.shards_served.contains(&group.group)
 }
 
 /// Prints the failing readiness checks of each node, one per line.
@@ -228,27 +243,22 @@ fn print_reasons(reports: &[NodeReport]) {
     for NodeReport { node, status, .. } in reports {
         let reasons =
             status.iter().filter(|status| !status.ready).flat_map(|status| status.not_ready.lines());
-        for reason in reasons {
+        for reason in reasons.chain(status.as_ref().err().map(String::as_str)) {
             outln!("node {node}: {}", reason.trim_start_matches("[-]"));
         }
     }
 }
 
 fn print_shards(reports: &[NodeReport]) {
-    outln!("");
-    outln!(
-        "{:<6} {:>6} {:>5} {:>10}  {:<12} applied on each node",
-        "SHARD",
-        "LEADER",
-        "TERM",
-        "COMMITTED",
-        "VOTERS"
-    );
+    let mut rows = Vec::new();
     for (shard, views) in shards(reports) {
         let term = views.iter().map(|(_, view)| view.term).max().unwrap_or_default();
         let leader = views
             .iter()
-            .find(|(_, view)| view.role == "leader" && view.term == term)
+            .find(|(node, view)| {
+                let mut statuses = reports.iter().flat_map(|report| &report.status);
+                view.term == term && statuses.any(|status| status.node_id == *node && is_leader(status, view))
+            })
             .map_or_else(|| "none".to_owned(), |(node, _)| node.to_string());
         let committed = views.iter().map(|(_, view)| view.commit_index).max().unwrap_or_default();
         let voters = views
@@ -261,8 +271,17 @@ fn print_shards(reports: &[NodeReport]) {
             .filter(|(_, view)| view.role != "observer")
             .map(|(node, view)| format!("{node}:{}", view.applied_index))
             .collect();
-        outln!("{shard:<6} {leader:>6} {term:>5} {committed:>10}  {voters:<12} {}", applied.join(" "));
+        rows.push(vec![
+            shard.to_string(),
+            leader,
+            term.to_string(),
+            committed.to_string(),
+            voters,
+            applied.join(" "),
+        ]);
     }
+    let headers = ["SHARD", "LEADER", "TERM", "COMMITTED", "VOTERS", "APPLIED ON EACH NODE"];
+    outln!("\n{}", table(&headers, rows).trim_end());
 }
 
 /// Groups the nodes' replica statuses by shard.
@@ -276,12 +295,26 @@ fn shards(reports: &[NodeReport]) -> BTreeMap<u64, Vec<(u64, &proto::GroupStatus
     shards
 }
 
-fn node_json(report: &NodeReport) -> serde_json::Value {
-    let NodeReport { node, address, status } = report;
-    status.as_ref().map_or_else(|why| json!({ "node": node, "peer": address, "error": why }), status_json)
+/// The output of `status --json`.
+pub(super) fn to_json(reports: &[NodeReport]) -> serde_json::Value {
+    let problems: Vec<_> = problems(reports)
+        .iter()
+        .map(|((check, message), nodes)| json!({ "check": check, "message": message, "nodes": nodes }))
+        .collect();
+    json!({ "nodes": reports.iter().map(node_json).collect::<Vec<_>>(), "problems": problems })
 }
 
-async fn transfer(address: &str, shard: u64, to: Option<u64>) -> anyhow::Result<()> {
+fn node_json(report: &NodeReport) -> serde_json::Value {
+    let NodeReport { node, address, status, member } = report;
+    let mut object = status
+        .as_ref()
+        .map_or_else(|why| json!({ "node": node, "peer": address, "error": why }), status_json);
+    object["name"] = json!(member.as_ref().map(|member| &member.name));
+    object["state"] = json!(report.state());
+    object
+}
+
+async fn transfer(address: &str, output: Output, shard: u64, to: Option<u64>) -> anyhow::Result<()> {
     let reports = fetch_statuses(address).await?;
     let views = shards(&reports);
     let views = views.get(&shard).ok_or_else(|| anyhow::anyhow!("shard {shard} does not exist"))?;
@@ -295,12 +328,16 @@ async fn transfer(address: &str, shard: u64, to: Option<u64>) -> anyhow::Result<
         reports.iter().find(|report| report.node == leader).map_or(address, |report| report.address.as_str());
     let mut client = connect(at).await?;
     let request = proto::TransferLeaderRequest { group: shard, to: to.unwrap_or_default() };
+    let result = |new: u64| json!({ "shard": shard, "previous_leader": leader, "leader": new });
     if to == Some(leader) {
-        outln!("node {leader} is already the leader of shard {shard}");
+        output.result(result(leader), format!("node {leader} is already the leader of shard {shard}"));
         return Ok(());
     }
     let reply = client.transfer_leader(request).await.map_err(to_anyhow)?.into_inner();
-    outln!("leadership of shard {shard} transferred from node {leader} to node {}", reply.leader);
+    output.result(
+        result(reply.leader),
+        format!("leadership of shard {shard} transferred from node {leader} to node {}", reply.leader),
+    );
     if let Some(to) = to {
         anyhow::ensure!(reply.leader == to, "node {} won the election instead of node {to}", reply.leader);
     }
@@ -338,11 +375,12 @@ async fn hashes(address: &str, as_json: bool) -> anyhow::Result<()> {
             .collect();
         outln!("{}", serde_json::to_string_pretty(&json!({ "shards": shards, "different": different }))?);
     } else {
-        for (shard, views) in &found {
-            let views: Vec<String> =
-                views.iter().map(|(node, index, hash)| format!("{node}: {hash} at {index}")).collect();
-            outln!("{shard:<6} {}", views.join("   "));
-        }
+        let rows = found.iter().flat_map(|(shard, views)| {
+            views.iter().map(move |(node, index, hash)| {
+                vec![shard.to_string(), node.to_string(), index.to_string(), hash.clone()]
+            })
+        });
+        outln!("{}", table(&["SHARD", "NODE", "APPLIED", "HASH"], rows).trim_end());
         let is_compared =
             |views: &&Vec<(u64, u64, String)>| views.windows(2).all(|pair| pair[0].1 == pair[1].1);
         let compared = found.values().filter(is_compared).count();
@@ -359,53 +397,21 @@ async fn hashes(address: &str, as_json: bool) -> anyhow::Result<()> {
 }
 
 /// Fetches the status of one node, and then of every member that it knows.
-async fn fetch_statuses(address: &str) -> anyhow::Result<Vec<NodeReport>> {
+pub(super) async fn fetch_statuses(address: &str) -> anyhow::Result<Vec<NodeReport>> {
+    let address = select(address).await?;
     let first = fetch_status(address).await?;
+    // A node that is repairing its store serves only its status.
+    let listed = call(address, async |mut it| it.list_members(proto::ListMembersRequest {}).await);
+    let listed = tokio::time::timeout(STATUS_TIMEOUT * 2, listed).await;
+    let members = &listed.ok().and_then(Result::ok).unwrap_or_default().members;
     let mut known: BTreeMap<u64, String> =
         first.members.iter().map(|member| (member.node_id, member.peer_address.clone())).collect();
     known.insert(first.node_id, address.to_owned());
     let reports = known.into_iter().map(|(node, address)| async move {
         let status = fetch_status(&address).await.map_err(|error| error.to_string());
-        NodeReport { node, address, status }
+        NodeReport { node, address, status, member: members.iter().find(|it| it.node_id == node).cloned() }
     });
     Ok(futures::future::join_all(reports).await)
-}
-
-/// Connects to the `Operator` service of a node and makes one call, within [`REQUEST_TIMEOUT`].
-pub(super) async fn call<T>(
-    address: &str,
-    method: impl AsyncFnOnce(OperatorClient<Channel>) -> Result<tonic::Response<T>, tonic::Status>,
-) -> anyhow::Result<T> {
-    let client = crate::cli::operator::dialer().operator_client(address).await.map_err(to_anyhow)?;
-    let reply = tokio::time::timeout(REQUEST_TIMEOUT, method(client)).await;
-    Ok(reply.with_context(|| format!("{address} did not reply in time"))?.map_err(to_anyhow)?.into_inner())
-}
-
-pub(super) async fn fetch_status(address: &str) -> anyhow::Result<proto::StatusReply> {
-    let mut client = connect(address).await?;
-    let reply =
-        tokio::time::timeout(transport::STATUS_TIMEOUT * 2, client.status(proto::StatusRequest {})).await;
-    let reply = reply.map_err(|_| anyhow::anyhow!("{address} is not responding"))?;
-    // A node always serves this RPC, so any other error means a wrong address or port, or a rejected caller.
-    let reply = reply.map_err(|status| {
-        let why = explain(&status);
-        let why = if why.is_empty() { status.code().description() } else { why.as_str() };
-        match status.code() {
-            tonic::Code::Unavailable => anyhow::anyhow!("{address} is not responding: {why}"),
-            _ => anyhow::anyhow!(
-                "{address} is not the peer port of a node (`peer.listen`, 7333 by default), or rejected the request: {why}"
-            ),
-        }
-    });
-    Ok(reply?.into_inner())
-}
-
-pub(super) async fn connect(address: &str) -> anyhow::Result<proto::admin_client::AdminClient<Channel>> {
-    crate::cli::operator::dialer().admin_client(address).await.map_err(to_anyhow)
-}
-
-pub(super) fn to_anyhow(status: tonic::Status) -> anyhow::Error {
-    anyhow::anyhow!("{}", explain(&status))
 }
 
 fn list(numbers: &[u64]) -> String {

@@ -19,10 +19,13 @@ use everlog_proto::{
     },
 };
 use serde::{Deserialize, Serialize};
+use serde_json::json;
 
 use super::{
     client::{Client, Server, TIMEOUT},
-    cursor_file, runtime,
+    cursor_file,
+    output::Output,
+    runtime,
 };
 use everlog_api::{checks::dynamic_config, http::json_of_event, proto::EVENT_SERVICE};
 
@@ -30,6 +33,8 @@ use everlog_api::{checks::dynamic_config, http::json_of_event, proto::EVENT_SERV
 pub(super) struct Options {
     #[command(flatten)]
     server: Server,
+    #[command(flatten)]
+    output: Output,
     #[command(subcommand)]
     switch: Option<Switch>,
     /// Start after this cursor, or at `earliest` or `latest`. An existing cursor file takes precedence.
@@ -120,11 +125,11 @@ pub(super) fn run(options: Options) -> Result<()> {
             retention: Some(proto_duration(retention)),
         };
         let UpdateEventLogResponse {} = call(&client, "UpdateEventLog", &request, TIMEOUT).await?;
-        outln!(
-            "the event log of {} is {}",
-            client.namespace,
-            if retention.is_zero() { "disabled" } else { "enabled" }
-        );
+        let (namespace, is_enabled) = (client.namespace, !retention.is_zero());
+        options.output.result(
+ json!({ "namespace": namespace, "enabled": is_enabled, "retention_seconds": retention.as_secs() }),
+ format!("the event log of {namespace} is {}", if is_enabled { "enabled" } else { "disabled" }),
+);
         Ok(())
     })
 }

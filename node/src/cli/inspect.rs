@@ -21,13 +21,11 @@ pub(super) struct Options {
 pub(super) struct Inspector {
     pub client: Client,
     pub json: bool,
-    has_namespace: bool,
 }
 
 impl Options {
     pub(super) fn connect(self) -> Result<Inspector> {
-        let has_namespace = self.server.namespace.is_some();
-        Ok(Inspector { client: self.server.client()?, json: self.json, has_namespace })
+        Ok(Inspector { client: self.server.client()?, json: self.json })
     }
 }
 
@@ -39,7 +37,7 @@ impl Inspector {
 
     /// The namespace that the user named, or empty for all that they may read.
     pub(super) fn namespace_or_all(&self) -> String {
-        if self.has_namespace { self.namespace() } else { String::new() }
+        if self.client.has_namespace { self.namespace() } else { String::new() }
     }
 
     pub(super) async fn call<Response: Message + Default + 'static>(

@@ -6,7 +6,7 @@ use anyhow::ensure;
 use everlog_engine::cluster::NodeInfo;
 use everlog_proto::cluster::JoinRequest;
 
-use super::cluster::{call, fetch_status};
+use super::operator::{call, fetch_status};
 use everlog_common::{config::Config, net::OsNetwork};
 use everlog_node::admin::membership;
 use everlog_raft::data_dir::{DataDir, Origin, Timeline};

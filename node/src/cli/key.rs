@@ -6,8 +6,14 @@ use anyhow::Result;
 use clap::{Args, Subcommand};
 use everlog_engine::base::time::Time;
 use everlog_proto::cluster::{ApiKey, CreateApiKeyRequest, ListApiKeysRequest, RevokeApiKeyRequest};
+use serde_json::{Value, json};
 
-use super::{cluster::call, operator::AnyNode, server::runtime};
+use super::{
+    format::table,
+    operator::{AnyNode, call},
+    output::Output,
+    server::runtime,
+};
 use everlog_api::auth::api_key;
 use everlog_common::clock::Clock;
 
@@ -15,6 +21,8 @@ use everlog_common::clock::Clock;
 pub(super) struct Options {
     #[command(flatten)]
     node: AnyNode,
+    #[command(flatten)]
+    output: Output,
     #[command(subcommand)]
     command: Command,
 }
@@ -48,28 +56,38 @@ pub(super) fn run(options: Options) -> Result<()> {
         Command::Create { name, role, days } => {
             let (secret, expires) =
                 (api_key::generate(&name), Clock::default().time() + Duration::from_hours(24) * days.into());
-            let key = Some(ApiKey { name, roles: role, expires_unix_nanos: expires.0 });
-            let request = CreateApiKeyRequest { key, sha256: api_key::hash(&secret).into() };
+            let key = ApiKey { name, roles: role, expires_unix_nanos: expires.0 };
+            let mut created = to_json(&key);
+            created["key"] = json!(secret);
+            let request = CreateApiKeyRequest { key: Some(key), sha256: api_key::hash(&secret).into() };
             runtime.block_on(call(&address, async |mut it| it.create_api_key(request).await))?;
-            outln!("{secret}");
+            options.output.result(created, secret);
         }
         Command::Revoke { name } => {
             let request = RevokeApiKeyRequest { name: name.clone() };
             runtime.block_on(call(&address, async |mut it| it.revoke_api_key(request).await))?;
-            outln!("the key {name} is revoked");
+            options
+                .output
+                .result(json!({ "name": name, "revoked": true }), format!("the key {name} is revoked"));
         }
         Command::List => {
             let list = call(&address, async |mut it| it.list_api_keys(ListApiKeysRequest {}).await);
             let keys = runtime.block_on(list)?.keys;
-            outln!("{:<24} {:<19}  ROLES", "NAME", "EXPIRES (UTC)");
-            for ApiKey { name, roles, expires_unix_nanos } in keys {
-                outln!(
-                    "{name:<24} {:.19}  {}",
-                    Time(expires_unix_nanos).proto().to_string(),
-                    roles.join(" ")
-                );
-            }
+            let rows = keys
+                .iter()
+                .map(|key| vec![key.name.clone(), format!("{:.19}", expiry(key)), key.roles.join(" ")]);
+            options
+                .output
+                .result(keys.iter().map(to_json).collect(), table(&["NAME", "EXPIRES (UTC)", "ROLES"], rows));
         }
     }
     Ok(())
+}
+
+fn to_json(key: &ApiKey) -> Value {
+    json!({ "name": key.name, "roles": key.roles, "expires": expiry(key) })
+}
+
+fn expiry(key: &ApiKey) -> String {
+    Time(key.expires_unix_nanos).proto().to_string()
 }

@@ -53,7 +53,14 @@ pub(crate) fn start_log(log: &config::Log) -> anyhow::Result<()> {
         LogFormat::Text => lines.with_target(false).boxed(),
         LogFormat::Json => lines.json().boxed(),
     };
-    if tracing_subscriber::registry().with(filter).with(Dedup::default()).with(lines).try_init().is_ok() {
+    if tracing_subscriber::registry()
+        .with(filter)
+        .with(Dedup::default())
+        .with(Warnings)
+        .with(lines)
+        .try_init()
+        .is_ok()
+    {
         FILTER.get_or_init(|| handle);
     }
     Ok(())
@@ -88,6 +95,17 @@ impl Dedup {
 impl<S: Subscriber> Layer<S> for Dedup {
     fn event_enabled(&self, event: &Event<'_>, _: Context<'_, S>) -> bool {
         *event.metadata().level() > Level::WARN || self.is_new(event, Instant::now())
+    }
+}
+
+/// Keeps the warnings and errors that are logged, for debug bundles.
+struct Warnings;
+
+impl<S: Subscriber> Layer<S> for Warnings {
+    fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
+        if *event.metadata().level() <= Level::WARN {
+            everlog_node::admin::diagnostics::record_warning(event);
+        }
     }
 }
 

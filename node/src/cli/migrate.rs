@@ -3,7 +3,7 @@
 mod source;
 
 use std::{
-    cell::RefCell,
+    cell::{Cell, RefCell},
     collections::BTreeMap,
     path::{Path, PathBuf},
     time::Instant,
@@ -11,17 +11,19 @@ use std::{
 
 use anyhow::{Context, Result, ensure};
 use clap::Args;
-use everlog_proto::cluster::{ImportRunRequest, operator_client::OperatorClient};
+use everlog_proto::cluster::{ImportRunRequest, ListMetadataRequest, operator_client::OperatorClient};
 use futures::{StreamExt as _, stream};
 use prost::Message as _;
 use tonic::{Code, transport::Channel};
 
 use super::{
-    client::{Backoff, Server, TIMEOUT},
-    cluster::to_anyhow,
+    client::{Backoff, Connection, Server, TIMEOUT},
     cursor_file,
-    operator::{AnyNode, explain},
-    print_error, runtime,
+    operator::{AnyNode, dialer, explain, select, to_anyhow},
+    output::Output,
+    print_error,
+    progress::Progress,
+    runtime,
 };
 use everlog_api::http::json_line;
 use source::{DESCRIPTION_EXTENSION, Listed, Run, Selection, Source};
@@ -37,7 +39,7 @@ pub(super) struct Import {
     #[arg(value_name = "HISTORY", conflicts_with = "query")]
     files: Vec<PathBuf>,
     #[command(flatten, next_help_heading = "Source server (if no files are given)")]
-    source: Server,
+    source: Connection,
     #[command(flatten)]
     selection: Selection,
     #[command(flatten, next_help_heading = "Destination cluster")]
@@ -45,6 +47,8 @@ pub(super) struct Import {
     /// Destination namespace. Defaults to the source namespace.
     #[arg(long, value_name = "NAME")]
     to_namespace: Option<String>,
+    #[command(flatten)]
+    output: Output,
 }
 
 #[derive(Debug, Args)]
@@ -55,19 +59,29 @@ pub(super) struct Export {
     source: Server,
     #[command(flatten)]
     selection: Selection,
+    #[command(flatten)]
+    output: Output,
 }
 
 pub(super) fn import(options: Import) -> Result<()> {
-    let (address, source_namespace) =
-        (options.node.address()?, options.source.namespace.clone().unwrap_or_else(|| "default".into()));
+    let (address, client) = (options.node.address()?, options.source.client(None)?);
+    let source_namespace = client.namespace.clone();
     let namespace = options.to_namespace.unwrap_or(source_namespace.clone());
     runtime()?.block_on(async {
         let source = match options.files.is_empty() {
-            true => Source::Server(options.source.client()?, options.selection),
+            true => Source::Server(client, options.selection),
             false => Source::Files(options.files, options.selection.workflow_id),
         };
-        let node = crate::cli::operator::dialer().operator_client(&address).await.map_err(to_anyhow)?;
-        for_each_run(&source, async |run: Run| {
+        let mut node = connect(&address).await?;
+        if let Err(status) = node.list_metadata(ListMetadataRequest { namespace: namespace.clone() }).await {
+            ensure!(
+                status.code() != Code::NotFound,
+                "the destination has no namespace {namespace:?}; create it with `temporal operator namespace create`, \
+                 or choose another with --to-namespace"
+            );
+        }
+        let node = RefCell::new(node);
+        for_each_run(&source, options.output, &["imported", "already imported"], async |run: Run| {
             let run = ImportRunRequest {
                 namespace: namespace.clone(),
                 source_namespace: source_namespace.clone(),
@@ -78,7 +92,7 @@ pub(super) fn import(options: Import) -> Result<()> {
                     .map(|it| it.encode_to_vec().into())
                     .collect(),
             };
-            send(node.clone(), run).await
+            send(&address, &node, run).await
         })
         .await
     })
@@ -90,7 +104,7 @@ pub(super) fn export(options: Export) -> Result<()> {
     runtime()?.block_on(async {
         let source = Source::Server(options.source.client()?, options.selection);
         let names = RefCell::new(FileNames::default());
-        for_each_run(&source, async |run: Run| {
+        for_each_run(&source, options.output, &["exported"], async |run: Run| {
             let name = names.borrow_mut().next(&run.execution.run_id)?;
             let write = |extension: &str, json: String| {
                 cursor_file::replace(&dir.join(format!("{name}.{extension}")), json.as_bytes())
@@ -117,13 +131,31 @@ impl FileNames {
 }
 
 /// Processes all runs, and continues after failures. Parents precede their children, which may need to report a result.
-async fn for_each_run(source: &Source, work: impl AsyncFn(Run) -> Result<&'static str>) -> Result<()> {
-    let mut counts = BTreeMap::<&str, usize>::new();
-    for generation in generations(source.list().await?) {
+/// `work` returns one of `outcomes`.
+async fn for_each_run(
+    source: &Source,
+    output: Output,
+    outcomes: &[&str],
+    work: impl AsyncFn(Run) -> Result<&'static str>,
+) -> Result<()> {
+    let (mut counts, runs) = (BTreeMap::<&str, usize>::new(), source.list().await?);
+    let schedules = source.count_schedules().await;
+    if let Some(count @ 1..) = schedules {
+        print_error(&format!(
+            "schedules are not copied, and the source has {count}; see `temporal schedule list`"
+        ));
+    }
+    let (total, done, progress) = (runs.len(), Cell::new(0), RefCell::new(Progress::new("", 0)));
+    for generation in generations(runs) {
         let of_workflow = async |runs: Vec<Listed>| {
             let mut outcomes = Vec::new();
             for listed in runs {
-                let outcome = async { work(source.read(&listed).await?).await }.await;
+                let run = source.read(&listed).await;
+                let bytes = run.as_ref().map_or(0, |run| run.history.encoded_len());
+                let outcome = async { work(run?).await }.await;
+                done.set(done.get() + 1);
+                progress.borrow_mut().action = format!("{} of {total} histories", done.get());
+                progress.borrow_mut().advance(bytes as u64);
                 outcomes.push(outcome.unwrap_or_else(|error| {
                     print_error(&format!("{listed}: {error:#}"));
                     "failed"
@@ -138,7 +170,12 @@ async fn for_each_run(source: &Source, work: impl AsyncFn(Run) -> Result<&'stati
     }
     ensure!(!counts.is_empty(), "no workflow was found");
     let summary: Vec<String> = counts.iter().map(|(outcome, count)| format!("{count} {outcome}")).collect();
-    outln!("runs: {}", summary.join(", "));
+    let bytes = progress.into_inner().bytes;
+    let mut json = serde_json::json!({ "history_bytes": bytes, "skipped_schedules": schedules });
+    for outcome in outcomes.iter().chain(&["failed"]) {
+        json[outcome.replace(' ', "_")] = counts.get(outcome).copied().unwrap_or_default().into();
+    }
+    output.result(json, format!("runs: {}", summary.join(", ")));
     ensure!(!counts.contains_key("failed"), "some runs failed; it is safe to run the command again");
     Ok(())
 }
@@ -159,9 +196,19 @@ fn generations(mut runs: Vec<Listed>) -> Vec<Vec<Vec<Listed>>> {
     generations.into_values().map(|workflows| workflows.into_values().collect()).collect()
 }
 
-async fn send(mut node: OperatorClient<Channel>, run: ImportRunRequest) -> Result<&'static str> {
+async fn connect(address: &str) -> Result<OperatorClient<Channel>> {
+    dialer().operator_client(select(address).await?).await.map_err(to_anyhow)
+}
+
+/// Sends a run over the shared connection, which it replaces after a failure. An import is idempotent.
+async fn send(
+    address: &str,
+    shared: &RefCell<OperatorClient<Channel>>,
+    run: ImportRunRequest,
+) -> Result<&'static str> {
     let (began, mut backoff) = (Instant::now(), Backoff::default());
     loop {
+        let mut node = shared.borrow().clone();
         let status = match node.import_run(run.clone()).await {
             Ok(reply) => return Ok(if reply.into_inner().is_new { "imported" } else { "already imported" }),
             Err(status) => status,
@@ -174,6 +221,9 @@ async fn send(mut node: OperatorClient<Channel>, run: ImportRunRequest) -> Resul
         ensure!(is_transient, "{why}");
         ensure!(began.elapsed() < TIMEOUT, "{why}");
         backoff.wait(&why).await;
+        if let Ok(node) = connect(address).await {
+            shared.replace(node);
+        }
     }
 }
 

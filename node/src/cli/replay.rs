@@ -16,8 +16,10 @@ use std::{
 use anyhow::{Context as _, anyhow, bail, ensure};
 use everlog_proto::api::history::v1::History;
 use rustix::process::{Pid, Signal, kill_process_group};
+use serde_json::json;
 use tokio::{net::TcpListener, process::Command};
 
+use super::output::Output;
 use everlog_api::proto::message_of_json;
 use server::{ReplayServer, Verdict};
 
@@ -35,6 +37,8 @@ pub(crate) struct Options {
     /// Timeout for the worker's startup, and for each history.
     #[arg(long, default_value_t = 60, value_name = "SECONDS")]
     timeout: u32,
+    #[command(flatten)]
+    output: Output,
     /// Command that starts the worker, with TEMPORAL_ADDRESS set. If omitted, start the worker yourself.
     #[arg(last = true, value_name = "WORKER")]
     worker: Vec<OsString>,
@@ -53,7 +57,7 @@ pub(super) fn run(options: Options) -> anyhow::Result<()> {
         tokio::select! {
             checked = check_all(&server, &files, &options) => checked,
             served = server.serve(listener) => served,
-            ended = work(&options.worker, address) => ended,
+            ended = work(&options.worker, address, options.output) => ended,
             () = super::signalled() => bail!("interrupted"),
         }
     })
@@ -73,19 +77,24 @@ pub(super) fn files_in(path: &Path) -> anyhow::Result<Vec<PathBuf>> {
 
 async fn check_all(server: &ReplayServer, files: &[PathBuf], options: &Options) -> anyhow::Result<()> {
     let timeout = Duration::from_secs(options.timeout.into());
-    let mut failed = 0;
+    let (output, mut histories, mut failed) = (options.output, Vec::new(), 0);
     for file in files {
         let verdict: Verdict = match read(file) {
             Ok(history) => server.replay(history, options.task_queue.as_deref(), timeout).await,
             Err(error) => Err(format!("{error:#}")),
         };
         match &verdict {
-            Ok(()) => outln!("ok   {}", file.display()),
-            Err(why) => outln!("FAIL {}: {why}", file.display()),
+            Ok(()) => output.note(format!("ok   {}", file.display())),
+            Err(why) => output.note(format!("FAIL {}: {why}", file.display())),
         }
         failed += usize::from(verdict.is_err());
+        histories.push(json!({ "file": file.to_string_lossy(), "error": verdict.err() }));
     }
-    outln!("{} passed, {failed} failed", files.len() - failed);
+    let passed = files.len() - failed;
+    output.result(
+        json!({ "passed": passed, "failed": failed, "histories": histories }),
+        format!("{passed} passed, {failed} failed"),
+    );
     ensure!(failed == 0, "{failed} of {} histories do not replay", files.len());
     Ok(())
 }
@@ -105,9 +114,9 @@ impl Drop for ProcessGroup {
 }
 
 /// Runs the worker. Returns an error when it exits.
-async fn work(command: &[OsString], address: SocketAddr) -> anyhow::Result<()> {
+async fn work(command: &[OsString], address: SocketAddr, output: Output) -> anyhow::Result<()> {
     let Some((program, arguments)) = command.split_first() else {
-        outln!("waiting for a worker at {address}");
+        output.note(format!("waiting for a worker at {address}"));
         return std::future::pending().await;
     };
     let mut worker = Command::new(program);

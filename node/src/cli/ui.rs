@@ -5,7 +5,10 @@ use std::path::PathBuf;
 use anyhow::{Result, anyhow};
 use clap::Subcommand;
 
-use super::server::{runtime, signalled};
+use super::{
+    output::Output,
+    server::{runtime, signalled},
+};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum Command {
@@ -17,10 +20,12 @@ pub(super) enum Command {
         /// Target directory, to be set as `ui.assets`. Both default to ~/.local/share/everlog.
         #[arg(long, value_name = "DIRECTORY")]
         dir: Option<PathBuf>,
+        #[command(flatten)]
+        output: Output,
     },
 }
 
-pub(super) fn run(Command::Install { temporal, dir }: Command) -> Result<()> {
+pub(super) fn run(Command::Install { temporal, dir, output }: Command) -> Result<()> {
     let dir = dir.unwrap_or_default();
     let path = runtime()?.block_on(async {
         tokio::select! {
@@ -29,6 +34,9 @@ pub(super) fn run(Command::Install { temporal, dir }: Command) -> Result<()> {
             () = signalled() => Err(anyhow!("the installation was interrupted")),
         }
     })?;
-    outln!("the Web UI is installed as {}", path.display());
+    output.result(
+        serde_json::json!({ "path": path.to_string_lossy() }),
+        format!("the Web UI is installed as {}", path.display()),
+    );
     Ok(())
 }

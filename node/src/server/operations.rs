@@ -6,7 +6,7 @@ use anyhow::Result;
 use axum::Router;
 use everlog_api::{Frontend, ui};
 use everlog_common::config::Config;
-use everlog_proto::cluster::operator_server::OperatorServer;
+use everlog_proto::cluster::{diagnostics_server::DiagnosticsServer, operator_server::OperatorServer};
 use everlog_raft::transport;
 use tokio::task::JoinHandle;
 use tonic::service::Routes;
@@ -16,6 +16,7 @@ use crate::{
     admin::{
         backup::{Backups, schedule, target::Target},
         console::{self, Console},
+        diagnostics::Diagnostics,
         import,
         operator::Operator,
         quarantine,
@@ -56,11 +57,16 @@ impl Operations {
             Console { context: context.clone(), admin: node.admin.clone(), backups: backups.clone() };
         let operator = Operator { context: context.clone(), backups, disk_space: node.disk_space.clone() };
         let operator = OperatorServer::new(operator).max_decoding_message_size(transport::MESSAGE_BYTES_MAX);
+        let diagnostics = Diagnostics {
+            context: context.clone(),
+            config: node.config.clone(),
+            metrics: node.metrics.clone(),
+        };
         let ui = match node.config.ui.listen {
             Some(_) => frontend.ui(&node.config.ui.assets)?.merge(console::routes(console, frontend)),
             None => Router::new(),
         };
-        Ok((Routes::new(operator), frontend.http(), ui))
+        Ok((Routes::new(operator).add_service(DiagnosticsServer::new(diagnostics)), frontend.http(), ui))
     }
 
     /// Starts the scheduled backups, if they have a target.

@@ -25,6 +25,20 @@ impl Tables {
             (layers.frozen.clone(), layers.version.clone(), layers.watermarks.clone());
         View { tables: self.clone(), frozen, version, watermarks }
     }
+
+    /// Estimates the size of some ranges on disk, without I/O.
+    pub fn estimated_bytes(&self, ranges: &[KeyRange]) -> u64 {
+        let version = self.version();
+        ranges.iter().map(|range| disk_bytes(&version, range)).sum()
+    }
+}
+
+/// Assumes that the value log is divided like the SSTables.
+fn disk_bytes(version: &Version, range: &KeyRange) -> u64 {
+    let Version { sstables, generations } = version;
+    let bytes: u64 = sstables.iter().map(|table| table.bytes_of(range)).sum();
+    let values: u64 = generations.iter().map(|it| it.disk_bytes().min(it.value_bytes())).sum();
+    bytes + (values as f64 * bytes as f64 / version.sstable_bytes().max(1) as f64) as u64
 }
 
 /// A point-in-time view of all rows.
@@ -42,12 +56,9 @@ impl View {
         self.watermarks.get(&group).filter(|watermark| !watermark.is_metadata_only).and_then(Watermark::index)
     }
 
-    /// The size of a range on disk, roughly. Assumes that the value log is divided like the SSTables.
+    /// The size of a range on disk, roughly.
     pub(crate) fn disk_bytes(&self, range: &KeyRange) -> u64 {
-        let Version { sstables, generations } = &*self.version;
-        let bytes: u64 = sstables.iter().map(|table| table.bytes_of(range)).sum();
-        let values: u64 = generations.iter().map(|it| it.disk_bytes().min(it.value_bytes())).sum();
-        bytes + (values as f64 * bytes as f64 / self.version.sstable_bytes().max(1) as f64) as u64
+        disk_bytes(&self.version, range)
     }
 
     /// Iterates over the rows of some ranges, **in no particular order**: in key order, consecutive values would lie in

@@ -1,5 +1,6 @@
 """Backups in a local S3 server."""
 
+import json
 import os
 import sys
 
@@ -29,7 +30,7 @@ def objects(s3):
 
 
 def kinds(t):
-    return [line.split()[2] for line in t.everlog("backup", "list", TARGET).splitlines()[1:]]
+    return [it["kind"] for it in json.loads(t.everlog("backup", "list", TARGET, "--json"))["backups"]]
 
 
 def history(node, name):

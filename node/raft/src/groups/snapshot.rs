@@ -85,6 +85,10 @@ impl Transfers {
         Some(parts.join(", "))
     }
 
+    pub(super) fn received_bytes(&self, group: u64) -> u64 {
+        lock(&self.receiving).get(&group).map_or(0, |incoming| incoming.bytes)
+    }
+
     /// Sets the groups, which are created after their network.
     pub(super) fn attach(&self, groups: Weak<Vec<Group>>) {
         self.groups.get_or_init(|| groups);

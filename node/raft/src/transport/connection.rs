@@ -3,7 +3,8 @@
 use std::{io, sync::Arc, time::Duration};
 
 use everlog_proto::cluster::{
-    admin_client::AdminClient, operator_client::OperatorClient, peer_client::PeerClient,
+    admin_client::AdminClient, diagnostics_client::DiagnosticsClient, operator_client::OperatorClient,
+    peer_client::PeerClient,
 };
 use hyper_util::rt::TokioIo;
 use tonic::metadata::{Ascii, MetadataValue};
@@ -63,6 +64,11 @@ impl Dialer {
     /// Connects to the operator service at `address`.
     pub async fn operator_client(&self, address: &str) -> Result<OperatorClient<Channel>, Status> {
         Ok(OperatorClient::new(self.connect(address).await?).max_decoding_message_size(MESSAGE_BYTES_MAX))
+    }
+
+    /// Connects to the diagnostics service at `address`.
+    pub async fn diagnostics_client(&self, address: &str) -> Result<DiagnosticsClient<Channel>, Status> {
+        Ok(DiagnosticsClient::new(self.connect(address).await?).max_decoding_message_size(MESSAGE_BYTES_MAX))
     }
 
     async fn connect(&self, address: &str) -> Result<Channel, Status> {

@@ -3,7 +3,6 @@
 //! All methods block on the current Tokio runtime, so they must be called from a blocking thread.
 
 use std::{
-    fs::File,
     io::{self, Read},
     sync::Arc,
 };
@@ -44,14 +43,14 @@ impl Bucket {
         Ok(objects.iter().filter_map(|it| Some((it.location.filename()?.to_owned(), it.size))).collect())
     }
 
-    pub(super) fn put(&self, name: &str, file: File) -> Result<()> {
-        Handle::current().block_on(upload(&self.store, self.key(name), file))
+    pub(super) fn put(&self, name: &str, bytes: u64, file: impl Read) -> Result<()> {
+        Handle::current().block_on(upload(&self.store, self.key(name), bytes, file))
     }
 
-    pub(super) fn get(&self, name: &str) -> Result<Box<dyn Read>> {
+    pub(super) fn get(&self, name: &str) -> Result<(Box<dyn Read>, u64)> {
         let (store, key) = (self.store.clone(), self.key(name));
         let size = Handle::current().block_on(store.head(&key))?.size;
-        Ok(Box::new(Download { store, key, size, at: 0, piece: Bytes::new() }))
+        Ok((Box::new(Download { store, key, size, at: 0, piece: Bytes::new() }), size))
     }
 
     pub(super) fn delete(&self, name: &str) -> Result<()> {
@@ -63,12 +62,18 @@ impl Bucket {
     }
 }
 
-async fn upload(store: &Arc<dyn ObjectStore>, key: Key, mut file: File) -> Result<()> {
-    io::Seek::rewind(&mut file)?;
-    let part = PIECE_BYTES.max(file.metadata()?.len() / PARTS_MAX) as usize;
+async fn upload(store: &Arc<dyn ObjectStore>, key: Key, bytes: u64, mut file: impl Read) -> Result<()> {
+    let part = PIECE_BYTES.max(bytes / PARTS_MAX) as usize;
     let mut object = BufWriter::with_capacity(store.clone(), key, part).with_max_concurrency(2);
-    let mut file = tokio::io::BufReader::with_capacity(part, tokio::fs::File::from_std(file));
-    if let Err(error) = tokio::io::copy_buf(&mut file, &mut object).await {
+    let mut piece = vec![0; PIECE_BYTES as usize];
+    let copy = async {
+        // Reading may block this thread: the parts are uploaded by tasks of their own.
+        while let length @ 1.. = file.read(&mut piece)? {
+            object.write_all(&piece[..length]).await?;
+        }
+        io::Result::Ok(())
+    };
+    if let Err(error) = copy.await {
         // The error of the upload is more useful than an error of the abort.
         let _ = object.abort().await;
         return Err(error.into());

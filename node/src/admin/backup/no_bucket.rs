@@ -1,6 +1,6 @@
 //! The interface of `bucket.rs` in a build without the Cargo feature `object-store`.
 
-use std::{fs::File, io::Read};
+use std::io::Read;
 
 use anyhow::{Result, bail};
 
@@ -19,11 +19,11 @@ impl Bucket {
         match *self {}
     }
 
-    pub(super) fn put(&self, _name: &str, _file: File) -> Result<()> {
+    pub(super) fn put(&self, _name: &str, _bytes: u64, _file: impl Read) -> Result<()> {
         match *self {}
     }
 
-    pub(super) fn get(&self, _name: &str) -> Result<Box<dyn Read>> {
+    pub(super) fn get(&self, _name: &str) -> Result<(Box<dyn Read>, u64)> {
         match *self {}
     }
 

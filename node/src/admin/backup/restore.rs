@@ -3,11 +3,7 @@
 //!
 //! It gets a new cluster id, so it never accepts a member of the old cluster as its own.
 
-use std::{
-    io::{self, Read},
-    path::Path,
-    sync::Arc,
-};
+use std::{path::Path, sync::Arc};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use everlog_engine::cluster::{self, ApiKey, FEATURE_LEVEL};
@@ -22,17 +18,9 @@ use crate::{admin::membership, runtime::state_machine::StateMachine, storage};
 use everlog_common::{clock::Clock, config::Config, encryption::Encryption};
 use everlog_raft::data_dir::{DataDir, FORMAT_VERSION, Origin};
 
-const MEGABYTE: u64 = 1_000_000;
-const REPORT_EVERY_BYTES: u64 = 500 * MEGABYTE;
-
 /// Restores a backup into an empty data directory. Rows are keyed by slot, so the shard count may differ from the
-/// backup's. `report` receives lines about the progress and the restored API keys.
-pub fn restore(
-    config: &Config,
-    target: &mut Target,
-    name: &str,
-    report: &dyn Fn(&str),
-) -> Result<Vec<Summary>> {
+/// backup's. Returns the files that were restored, and the API keys that are valid again.
+pub fn restore(config: &Config, target: &mut Target, name: &str) -> Result<(Vec<Summary>, Vec<Arc<ApiKey>>)> {
     ensure!(
         config.members().len() == 1,
         "restore one node, without `peers`; the others join it with `--join`"
@@ -45,15 +33,9 @@ pub fn restore(
         let is_readable = header.format_version == FORMAT_VERSION && header.feature_level <= FEATURE_LEVEL;
         ensure!(is_readable, "version {} wrote the backup, and this version cannot read it", header.release);
     }
-    // The sizes only serve the reports, and listing may not be permitted.
-    let sizes = target.names().unwrap_or_default();
-    let open = |verb: &str, name: &str| {
-        let (action, total_bytes) = (format!("{verb} {name}"), sizes.get(name).copied());
-        anyhow::Ok(Progress { file: target.open(name)?, action, bytes: 0, total_bytes, report })
-    };
     // A damaged backup must leave the directory empty.
     for name in &chain {
-        file::verify_checksums(open("verifying", name)?).with_context(|| name.clone())?;
+        file::verify_checksums(target.open_for("verifying", name)?).with_context(|| name.clone())?;
     }
     let dir = DataDir::open(data, config.node_id, config.raft.shards)?;
     ensure!(dir.shards() == config.raft.shards, "the data directory {} is not empty", data.display());
@@ -62,7 +44,7 @@ pub fn restore(
     let mut import = |write: &dyn Fn(&mut Batch)| runtime.block_on(opened.groups[0].import(write));
     let mut summaries = Vec::new();
     for name in &chain {
-        let ((header, mut reader), mut records) = (Reader::new(open("restoring", name)?)?, 0);
+        let ((header, mut reader), mut records) = (Reader::new(target.open_for("restoring", name)?)?, 0);
         let machine = StateMachine::new(header.ends.len() as u16, None);
         while let Some((key, value)) = reader.record()? {
             let payload = Payload::new(value);
@@ -76,37 +58,7 @@ pub fn restore(
         }
         summaries.push(Summary { header, records });
     }
-    let keys = runtime.block_on(opened.force_new_cluster(config, &dir))?;
-    if !keys.is_empty() {
-        report(
-            "These API keys are valid again, even if they were revoked after the backup; see `everlog key revoke`:",
-        );
-    }
-    for key in keys {
-        report(&format!("  {}  {}", key.name, key.permissions.join(" ")));
-    }
-    Ok(summaries)
-}
-
-/// A backup file that reports how much of it has been read.
-struct Progress<'a> {
-    file: Box<dyn Read>,
-    action: String,
-    bytes: u64,
-    total_bytes: Option<u64>,
-    report: &'a dyn Fn(&str),
-}
-
-impl Read for Progress<'_> {
-    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
-        let (read, before) = (self.file.read(into)?, self.bytes);
-        self.bytes += read as u64;
-        if self.bytes / REPORT_EVERY_BYTES > before / REPORT_EVERY_BYTES {
-            let total = self.total_bytes.map(|total| format!(" of {}", total / MEGABYTE)).unwrap_or_default();
-            (self.report)(&format!("{}: {}{total} MB", self.action, self.bytes / MEGABYTE));
-        }
-        Ok(read)
-    }
+    Ok((summaries, runtime.block_on(opened.force_new_cluster(config, &dir))?))
 }
 
 /// The kinds of imperfect data that the operator accepts.

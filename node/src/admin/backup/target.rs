@@ -28,11 +28,25 @@ const PARTIAL: &str = ".partial";
 /// A partial file that has not been modified for this long was left by a crashed process.
 const ABANDONED_AFTER: Duration = Duration::from_secs(6 * 3_600);
 
+/// Begins a phase of work, given its description and its size in bytes (0 if unknown). The result is called with the
+/// size of each piece that is done, and dropped at the end.
+pub type Progress = fn(String, u64) -> Box<dyn FnMut(u64)>;
+
+/// A reader that reports its progress.
+struct Counted<R>(R, Box<dyn FnMut(u64)>);
+
+impl<R: Read> Read for Counted<R> {
+    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
+        self.0.read(into).inspect(|bytes| (self.1)(*bytes as u64))
+    }
+}
+
 pub struct Target {
     medium: Medium,
     pub(super) encryption: Encryption,
     /// A cache by file name. Backups are immutable.
     headers: BTreeMap<String, Header>,
+    progress: Progress,
 }
 
 enum Medium {
@@ -48,7 +62,17 @@ impl Target {
         } else {
             Medium::Directory(location.into())
         };
-        Ok(Target { medium, encryption: encryption.clone(), headers: BTreeMap::new() })
+        Ok(Target {
+            medium,
+            encryption: encryption.clone(),
+            headers: BTreeMap::new(),
+            progress: |_, _| Box::new(|_| {}),
+        })
+    }
+
+    /// Reports the progress of every pass over a whole backup.
+    pub fn with_progress(self, progress: Progress) -> Target {
+        Target { progress, ..self }
     }
 
     /// Like [`Target::new`], but `location` may also name one backup, whose file name is then returned.
@@ -70,7 +94,7 @@ impl Target {
                 has_expected_key,
                 "the node's master keys do not match those of --key-file or --key-command"
             );
-            io::Seek::rewind(file)?;
+            let file = self.reread("verifying", file)?;
             file::verify(sealed::reader(file, &self.encryption).context("cannot verify the backup")?)
         };
         match &self.medium {
@@ -92,10 +116,19 @@ impl Target {
             Medium::Bucket(bucket) => {
                 let mut spool = tempfile::tempfile()?;
                 let summary = fill(&mut spool)?;
-                bucket.put(&summary.header.name(), spool)?;
+                bucket.put(
+                    &summary.header.name(),
+                    spool.metadata()?.len(),
+                    self.reread("uploading", &spool)?,
+                )?;
                 Ok(summary)
             }
         }
+    }
+
+    fn reread<'a>(&self, verb: &str, mut file: &'a File) -> Result<Counted<&'a File>> {
+        io::Seek::rewind(&mut file)?;
+        Ok(Counted(file, (self.progress)(format!("{verb} the backup"), file.metadata()?.len())))
     }
 
     /// Lists the file names of all backups, with their sizes in bytes.
@@ -113,13 +146,26 @@ impl Target {
     }
 
     pub fn open(&self, name: &str) -> Result<Box<dyn Read>> {
-        let opened = self.stored(name).and_then(|file| sealed::reader(file, &self.encryption));
+        let opened = self.stored(name).and_then(|(file, _)| sealed::reader(file, &self.encryption));
         opened.with_context(|| format!("cannot read {name}"))
     }
 
-    fn stored(&self, name: &str) -> Result<Box<dyn Read>> {
+    /// Like [`Target::open`], and reports the progress of the reader.
+    pub(super) fn open_for(&self, verb: &str, name: &str) -> Result<Box<dyn Read>> {
+        let opened = self.stored(name).and_then(|(file, bytes)| {
+            sealed::reader(Counted(file, (self.progress)(format!("{verb} {name}"), bytes)), &self.encryption)
+        });
+        opened.with_context(|| format!("cannot read {name}"))
+    }
+
+    /// Opens a file as it is stored, and returns it with its size in bytes.
+    fn stored(&self, name: &str) -> Result<(Box<dyn Read>, u64)> {
         match &self.medium {
-            Medium::Directory(dir) => Ok(Box::new(File::open(dir.join(name))?)),
+            Medium::Directory(dir) => {
+                let file = File::open(dir.join(name))?;
+                let bytes = file.metadata()?.len();
+                Ok((Box::new(file), bytes))
+            }
             Medium::Bucket(bucket) => bucket.get(name),
         }
     }
@@ -142,7 +188,10 @@ impl Target {
         let mut keys = self.encryption.keys()?;
         keys.truncate(1);
         for name in self.chain(&base.name())? {
-            ensure!(sealed::is_wrapped_by(self.stored(&name)?, &keys)?, "{name} has a different master key");
+            ensure!(
+                sealed::is_wrapped_by(self.stored(&name)?.0, &keys)?,
+                "{name} has a different master key"
+            );
         }
         Ok(())
     }
@@ -180,7 +229,10 @@ impl Target {
 
     /// Verifies a backup and its whole chain.
     pub fn verify(&mut self, name: &str) -> Result<Vec<Summary>> {
-        self.chain(name)?.into_iter().map(|name| file::verify(self.open(&name)?).context(name)).collect()
+        self.chain(name)?
+            .into_iter()
+            .map(|name| file::verify(self.open_for("verifying", &name)?).context(name))
+            .collect()
     }
 
     pub(super) fn remove(&self, name: &str) -> Result<()> {

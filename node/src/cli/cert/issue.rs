@@ -20,7 +20,7 @@ const AUTHORITY: &str = "ca";
 const AUTHORITY_DAYS: u16 = 3_650;
 const DAY: Duration = Duration::from_secs(86_400);
 
-pub(in crate::cli) fn run(Options { holder, name, mut hosts, dir, days }: Options) -> Result<()> {
+pub(in crate::cli) fn run(Options { holder, name, mut hosts, dir, days, output }: Options) -> Result<()> {
     ensure!(
         !["", AUTHORITY, PEER_NAME].contains(&&*name) && !name.contains('/'),
         "the name is empty, reserved or contains a slash; choose another name"
@@ -34,6 +34,9 @@ pub(in crate::cli) fn run(Options { holder, name, mut hosts, dir, days }: Option
         authority.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         authority.key_usages = vec![KeyUsagePurpose::KeyCertSign];
         save(&dir, AUTHORITY, &authority.self_signed(&key)?, &key)?;
+        for path in files(&dir, AUTHORITY) {
+            output.note(format!("wrote {}", path.display()));
+        }
     }
     let key = fs::read_to_string(&key).with_context(|| format!("cannot read {}", key.display()))?;
     let issuer = Issuer::from_ca_cert_pem(&fs::read_to_string(certificate)?, KeyPair::from_pem(&key)?)?;
@@ -43,7 +46,14 @@ pub(in crate::cli) fn run(Options { holder, name, mut hosts, dir, days }: Option
     wanted.use_authority_key_identifier_extension = true;
     wanted.extended_key_usages = vec![Purpose::ClientAuth];
     wanted.extended_key_usages.extend((holder == Holder::Node).then_some(Purpose::ServerAuth));
-    save(&dir, &name, &wanted.signed_by(&key, &issuer)?, &key)
+    save(&dir, &name, &wanted.signed_by(&key, &issuer)?, &key)?;
+    let paths = |name: &str| files(&dir, name).map(|path| path.display().to_string());
+    let ([certificate, key], [authority, _]) = (paths(&name), paths(AUTHORITY));
+    output.result(
+        serde_json::json!({ "certificate": certificate, "key": key, "authority": authority }),
+        format!("wrote {certificate}\nwrote {key}"),
+    );
+    Ok(())
 }
 
 fn parameters(name: &str, hosts: Vec<String>, days: u16) -> Result<CertificateParams> {
@@ -64,7 +74,6 @@ fn save(dir: &Path, name: &str, certificate: &rcgen::Certificate, key: &KeyPair)
         let mut file = tempfile::NamedTempFile::new_in(dir)?;
         file.write_all(text.as_bytes())?;
         file.persist(&path)?.sync_all()?;
-        outln!("wrote {}", path.display());
     }
     Ok(())
 }

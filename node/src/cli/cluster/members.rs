@@ -2,17 +2,29 @@
 //!
 //! A command requests a change and then polls its progress. The change continues if the command is interrupted.
 
-use std::time::{Duration, Instant};
+use std::{
+    collections::BTreeSet,
+    time::{Duration, Instant},
+};
 
 use anyhow::{Context, Result, ensure};
 use clap::Args;
 use everlog_engine::cluster::NodeId;
 use everlog_proto::cluster::{
-    self as proto, GroupStatus, ListMembersReply, Member, StatusReply, member::State,
+    self as proto, GroupStatus, ListMembersReply, Member, MemberStatus, StatusReply, member::State,
 };
-use serde_json::json;
+use futures::TryFutureExt as _;
+use serde_json::{Value, json};
 
-use super::{call, fetch_status, fetch_statuses};
+use super::{
+    call, fetch_status, fetch_statuses, select,
+    transfers::{Replica, Transfers, fetch_sizes},
+};
+use crate::cli::{
+    format::table,
+    output::Output,
+    progress::{Progress, print_above},
+};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Interval at which a command without progress checks whether a shard has lost its quorum.
@@ -44,6 +56,7 @@ struct View {
 
 impl View {
     async fn fetch(address: &str) -> Result<View> {
+        let address = select(address).await?;
         let status = fetch_status(address).await?;
         let listed =
             call(address, async |mut it| it.list_members(proto::ListMembersRequest {}).await).await?;
@@ -69,23 +82,30 @@ impl View {
         self.shards_where(|it| wanted.get(it.group as usize).is_none_or(|wanted| wanted.voters != it.voters))
     }
 
-    fn text(&self, as_json: bool) -> String {
+    /// The replicas of the desired placement that are not voters yet.
+    fn missing(&self) -> BTreeSet<Replica> {
+        let mut missing = BTreeSet::new();
+        for (shard, (wanted, group)) in self.listed.placement.iter().zip(&self.status.groups).enumerate() {
+            let nodes = wanted.voters.iter().filter(|node| !group.voters.contains(node));
+            missing.extend(nodes.map(|node| (shard, *node)));
+        }
+        missing
+    }
+
+    fn reached(&self) -> impl Iterator<Item = &MemberStatus> {
+        let StatusReply { node_id, members, reachable_peers, .. } = &self.status;
+        members.iter().filter(move |it| it.node_id == *node_id || reachable_peers.contains(&it.node_id))
+    }
+
+    /// Describes the members as JSON and as text, with the readiness that each reports.
+    async fn describe(&self) -> (Value, String) {
+        let statuses =
+            futures::future::join_all(self.reached().map(|it| fetch_status(&it.peer_address))).await;
         let (View { status, listed }, moving) = (self, self.moving());
         let (cluster, replicas, level) =
             (&status.cluster_id, listed.replication_factor, listed.feature_level);
         let fewest = status.groups.iter().map(|group| group.voters.len()).min().unwrap_or_default();
-        let (mut objects, mut lines) = (
-            Vec::new(),
-            vec![
-                format!(
-                    "cluster {cluster}: {fewest} of {replicas} replicas, {moving} shards moving, feature level {level}"
-                ),
-                format!(
-                    "NODE  {:<22} {:<12} {:<22} {:<22} STATE     VOTES IN",
-                    "NAME", "ZONE", "PEER", "API"
-                ),
-            ],
-        );
+        let (mut objects, mut rows) = (Vec::new(), Vec::new());
         for member in &status.members {
             let (node, peer) = (member.node_id, &member.peer_address);
             let (name, zone, api, state) = match listed.members.iter().find(|it| it.node_id == node) {
@@ -93,19 +113,24 @@ impl View {
                 None => (peer, "", &member.api_address, "bootstrapping"),
             };
             let votes = self.shards_where(|group| group.voters.contains(&node));
-            let is_reached = node == status.node_id || status.reachable_peers.contains(&node);
+            let is_reached = self.reached().any(|it| it.node_id == node);
+            let is_ready = statuses.iter().flatten().find(|it| it.node_id == node).map(|it| it.ready);
             objects.push(json!({
                 "node": node, "name": name, "zone": zone, "peer": peer, "api": api, "state": state, "votes": votes,
-                "reached": is_reached,
+                "reached": is_reached, "ready": is_ready == Some(true),
             }));
-            let (all, note) = (status.groups.len(), if is_reached { "" } else { "; not responding" });
-            lines.push(format!("{node:<5} {name:<22} {zone:<12} {peer:<22} {api:<22} {state:<9} {votes} of {all} shards{note}"));
+            let ready = is_ready.map_or("not responding", |is_ready| if is_ready { "yes" } else { "no" });
+            let (node, votes) = (node.to_string(), format!("{votes} of {} shards", status.groups.len()));
+            let row: [&str; 8] = [&node, name, zone, peer, api, state, ready, &votes];
+            rows.push(row.map(str::to_owned).to_vec());
         }
         let object = json!({
             "cluster": cluster, "replicas": fewest, "replication_factor": replicas, "moving": moving,
             "feature_level": level, "members": objects,
         });
-        if as_json { format!("{object:#}") } else { lines.join("\n") }
+        let title = format!("{fewest} of {replicas} replicas, {moving} shards moving, feature level {level}");
+        let table = table(&["NODE", "NAME", "ZONE", "PEER", "API", "STATE", "READY", "VOTES IN"], rows);
+        (object, format!("cluster {cluster}: {title}\n{table}"))
     }
 }
 
@@ -117,12 +142,20 @@ pub(super) async fn number(address: &str, target: &Target) -> Result<NodeId> {
     }
 }
 
-pub(super) async fn list(address: &str, as_json: bool, is_watching: bool) -> Result<()> {
+/// The output of `members --json`.
+pub(in crate::cli) async fn members_json(address: &str) -> Result<Value> {
+    Ok(View::fetch(address).await?.describe().await.0)
+}
+
+pub(super) async fn list(address: &str, output: Output, is_watching: bool) -> Result<()> {
     let mut shown = String::new();
     loop {
-        let text = View::fetch(address).await?.text(as_json);
+        let (object, text) = View::fetch(address).await?.describe().await;
         if text != shown {
-            outln!("{text}");
+            match output.json && is_watching {
+                true => outln!("{object}"),
+                false => output.result(object, &text),
+            }
             shown = text;
         }
         if !is_watching {
@@ -132,19 +165,20 @@ pub(super) async fn list(address: &str, as_json: bool, is_watching: bool) -> Res
     }
 }
 
-pub(super) async fn add(address: &str, name: &str) -> Result<()> {
+pub(super) async fn add(address: &str, output: Output, name: &str) -> Result<()> {
     await_join(address, name, None).await?;
     await_placement(address).await?;
-    outln!("node {name} has its shards");
+    let node = View::fetch(address).await?.find(name)?.node_id;
+    output.result(json!({ "node": node, "state": "voter" }), format!("node {name} has its shards"));
     Ok(())
 }
 
-pub(super) async fn replace(address: &str, removal: &Removal, name: &str) -> Result<()> {
+pub(super) async fn replace(address: &str, output: Output, removal: &Removal, name: &str) -> Result<()> {
     let old = View::fetch(address).await?.find(&removal.target.node)?.node_id;
-    let other_node = other_node(address, old).await?;
-    check_quorums(&other_node).await?;
-    await_join(&other_node, name, Some(old)).await?;
-    remove(&other_node, &Removal { target: Target { node: old.to_string() }, ..*removal }).await
+    let other_nodes = other_nodes(address, old).await?;
+    check_quorums(&other_nodes).await?;
+    await_join(&other_nodes, name, Some(old)).await?;
+    remove(&other_nodes, output, &Removal { target: Target { node: old.to_string() }, ..*removal }).await
 }
 
 async fn await_join(address: &str, name: &str, not: Option<NodeId>) -> Result<()> {
@@ -164,56 +198,69 @@ async fn await_placement(address: &str) -> Result<()> {
     watch(address, |view| (view.moving() > 0).then(|| format!("{} shards are moving", view.moving()))).await
 }
 
-pub(super) async fn remove(address: &str, removal: &Removal) -> Result<()> {
-    let (node, other_node) = resolve(address, &removal.target).await?;
+pub(super) async fn remove(address: &str, output: Output, removal: &Removal) -> Result<()> {
+    let (node, other_nodes) = resolve(address, &removal.target).await?;
     let request = proto::RemoveRequest { node_id: node, allow_fewer_replicas: removal.allow_fewer_replicas };
-    call(&other_node, async |mut it| it.remove(request).await).await?;
-    watch(&other_node, |view| {
+    call(&other_nodes, async |mut it| it.remove(request).await).await?;
+    watch(&other_nodes, |view| {
         let left = view.shards_where(|group| group.voters.contains(&node) || group.learners.contains(&node));
         (!view.status.removed.contains(&node)).then(|| format!("{left} shards still have node {node}"))
     })
     .await?;
-    outln!("node {node} is removed");
-    await_placement(&other_node).await
+    await_placement(&other_nodes)
+        .await
+        .with_context(|| format!("node {node} is removed, but shards still move"))?;
+    output.result(json!({ "node": node, "state": "removed" }), format!("node {node} is removed"));
+    Ok(())
 }
 
-pub(super) async fn drain(address: &str, target: &Target) -> Result<()> {
-    let (node, other_node) = resolve(address, target).await?;
-    call(&other_node, async |mut it| it.drain(proto::DrainRequest { node_id: node }).await).await?;
-    watch(&other_node, |view| {
+pub(super) async fn drain(address: &str, output: Output, target: &Target) -> Result<()> {
+    let (node, other_nodes) = resolve(address, target).await?;
+    call(&other_nodes, async |mut it| it.drain(proto::DrainRequest { node_id: node }).await).await?;
+    watch(&other_nodes, |view| {
         let left = view.shards_where(|group| [0, node].contains(&group.leader));
         (left > 0).then(|| format!("{left} shards are waiting for a new leader"))
     })
     .await?;
-    outln!("node {node} is drained, and may be stopped");
+    output.result(
+        json!({ "node": node, "state": "drained" }),
+        format!("node {node} is drained, and may be stopped"),
+    );
     Ok(())
 }
 
-pub(super) async fn resume(address: &str, target: &Target) -> Result<()> {
-    let (node, other_node) = resolve(address, target).await?;
-    call(&other_node, async |mut it| it.resume(proto::ResumeRequest { node_id: node }).await).await?;
-    outln!("node {node} is eligible for leadership again");
+pub(super) async fn resume(address: &str, output: Output, target: &Target) -> Result<()> {
+    let (node, other_nodes) = resolve(address, target).await?;
+    call(&other_nodes, async |mut it| it.resume(proto::ResumeRequest { node_id: node }).await).await?;
+    output.result(
+        json!({ "node": node, "state": "voter" }),
+        format!("node {node} is eligible for leadership again"),
+    );
     Ok(())
 }
 
-pub(super) async fn set_replicas(address: &str, count: u8) -> Result<()> {
+pub(super) async fn set_replicas(address: &str, output: Output, count: u8) -> Result<()> {
     call(address, async |mut it| it.set_replicas(proto::SetReplicasRequest { replicas: count.into() }).await)
         .await?;
     await_placement(address).await?;
-    outln!("each shard has {count} replicas, or one on every node if there are fewer nodes");
+    output.result(
+        json!({ "replication_factor": count }),
+        format!("each shard has {count} replicas, or one on every node if there are fewer nodes"),
+    );
     Ok(())
 }
 
-pub(super) async fn upgrade(address: &str) -> Result<()> {
+pub(super) async fn upgrade(address: &str, output: Output) -> Result<()> {
     call(address, async |mut it| it.upgrade(proto::UpgradeRequest {}).await).await?;
-    outln!("the cluster is at feature level {}", View::fetch(address).await?.listed.feature_level);
+    let level = View::fetch(address).await?.listed.feature_level;
+    output.result(json!({ "feature_level": level }), format!("the cluster is at feature level {level}"));
     Ok(())
 }
 
-/// The id of a node, and the address of another node through which a change of it can be requested and watched.
+/// The id of a node, and the addresses of other nodes through which a change of it can be requested and watched.
 async fn resolve(address: &str, target: &Target) -> Result<(NodeId, String)> {
     let node = View::fetch(address).await?.find(&target.node)?.node_id;
-    Ok((node, other_node(address, node).await?))
+    Ok((node, other_nodes(address, node).await?))
 }
 
 fn is_active(member: &Member) -> bool {
@@ -230,11 +277,11 @@ fn state_name(state: State) -> &'static str {
     }
 }
 
-/// Returns the address of a node other than `node`, preferring a ready one.
-async fn other_node(address: &str, node: NodeId) -> Result<String> {
+/// Returns the addresses of the running nodes other than `node`, if there are any.
+async fn other_nodes(address: &str, node: NodeId) -> Result<String> {
     let others = fetch_statuses(address).await?.into_iter().filter(|it| it.node != node);
-    let best = others.filter_map(|it| Some((!it.status.ok()?.ready, it.address))).min();
-    Ok(best.map_or_else(|| address.to_owned(), |(_, address)| address))
+    let running: Vec<String> = others.filter(|it| it.status.is_ok()).map(|it| it.address).collect();
+    Ok(if running.is_empty() { address.to_owned() } else { running.join(",") })
 }
 
 async fn check_quorums(address: &str) -> Result<()> {
@@ -243,24 +290,33 @@ async fn check_quorums(address: &str) -> Result<()> {
 
 /// Polls and prints the remaining work until there is none. Fails if the change is blocked by a lost quorum.
 async fn watch(address: &str, left: impl Fn(&View) -> Option<String>) -> Result<()> {
-    let (mut printed, mut since, mut is_hinted) = (String::new(), Instant::now(), false);
-    let mut checked = since;
+    let (mut progress, mut transfers) = (Progress::new("", 0), Transfers::default());
+    let (mut since, mut checked, mut is_hinted) = (Instant::now(), Instant::now(), false);
     loop {
+        // The second attempt selects another node if this one has just failed.
         let view = View::fetch(address)
+            .or_else(|_| View::fetch(address))
             .await
             .context("cannot poll the progress; a change that has started continues without this command")?;
-        let Some(left) = left(&view) else { return Ok(()) };
-        if left != printed {
-            outln!("{left}");
-            (printed, since, is_hinted) = (left, Instant::now(), false);
+        let (missing, bytes_before) = (view.missing(), progress.bytes);
+        let sizes = if missing.is_empty() { Default::default() } else { fetch_sizes(view.reached()).await };
+        (progress.bytes, progress.total_bytes) = transfers.update(&missing, &sizes);
+        let Some(left) = left(&view) else {
+            progress.action = "copied".to_owned();
+            return Ok(());
+        };
+        let is_next_step = left != progress.action;
+        if is_next_step || progress.bytes > bytes_before {
+            (progress.action, since, is_hinted) = (left, Instant::now(), false);
+            if is_next_step { progress.show() } else { progress.advance(0) }
         } else if since.max(checked).elapsed() > QUORUM_CHECK_INTERVAL {
             check_quorums(address)
                 .await
                 .context("the change is stuck, and continues when quorum is restored")?;
             checked = Instant::now();
         } else if since.elapsed() > HINT_AFTER && !std::mem::replace(&mut is_hinted, true) {
-            outln!(
-                "a shard is waiting for a node that is down, lagging or low on disk space; see `everlog cluster status`"
+            print_above(
+                "a shard is waiting for a node that is down, lagging or low on disk space; see `everlog cluster status`",
             );
         }
         ensure!(since.elapsed() < TIMEOUT, "no progress for an hour; the cluster keeps retrying");

@@ -5,6 +5,7 @@ use everlog_proto::cluster::{DeleteMetadataRequest, ListMetadataRequest, metadat
 use serde_json::json;
 
 use super::call;
+use crate::cli::{format, output::Output};
 
 #[derive(Debug, Args)]
 pub(super) struct Options {
@@ -41,9 +42,9 @@ struct Object {
     batch: Option<String>,
 }
 
-pub(super) async fn run(address: &str, as_json: bool, options: Options) -> anyhow::Result<()> {
+pub(super) async fn run(address: &str, output: Output, options: Options) -> anyhow::Result<()> {
     match options.command.unwrap_or(Command::List { namespace: None }) {
-        Command::List { namespace } => list(address, as_json, namespace.unwrap_or_default()).await,
+        Command::List { namespace } => list(address, output, namespace.unwrap_or_default()).await,
         Command::Delete { namespace, object } => {
             let (kind, name) = match object.batch {
                 Some(job_id) => (Kind::Batch, job_id),
@@ -51,30 +52,23 @@ pub(super) async fn run(address: &str, as_json: bool, options: Options) -> anyho
             };
             let request = DeleteMetadataRequest { namespace, kind: kind.into(), name: name.clone() };
             call(address, async |mut it| it.delete_metadata(request).await).await?;
-            if as_json {
-                outln!("{}", json!({ "kind": label(kind), "name": name }));
-            } else {
-                outln!("deleted the metadata of {} {}", label(kind), name.escape_debug());
-            }
+            output.result(
+                json!({ "kind": label(kind), "name": name }),
+                format!("deleted the metadata of {} {}", label(kind), format::printable(&name)),
+            );
             Ok(())
         }
     }
 }
 
-async fn list(address: &str, as_json: bool, namespace: String) -> anyhow::Result<()> {
+async fn list(address: &str, output: Output, namespace: String) -> anyhow::Result<()> {
     let request = ListMetadataRequest { namespace };
     let objects = call(address, async |mut it| it.list_metadata(request).await).await?.objects;
-    if as_json {
-        let objects =
-            objects.iter().map(|it| json!({ "kind": label(it.kind()), "name": it.name, "bytes": it.bytes }));
-        outln!("{}", serde_json::to_string_pretty(&objects.collect::<Vec<_>>())?);
-        return Ok(());
-    }
-    outln!("{:<10}  {:>9}  NAME", "KIND", "BYTES");
-    for object in objects {
-        // Tenants choose the names, so control characters must not reach the terminal.
-        outln!("{:<10}  {:>9}  {}", label(object.kind()), object.bytes, object.name.escape_debug());
-    }
+    let json =
+        objects.iter().map(|it| json!({ "kind": label(it.kind()), "name": it.name, "bytes": it.bytes }));
+    let rows =
+        objects.iter().map(|it| vec![label(it.kind()).to_owned(), format::bytes(it.bytes), it.name.clone()]);
+    output.result(json.collect(), format::table(&["KIND", "SIZE", "NAME"], rows));
     Ok(())
 }
 

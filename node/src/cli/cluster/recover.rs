@@ -4,7 +4,7 @@ use anyhow::{Context, Result, ensure};
 use clap::Args;
 
 use super::{fetch_status, list};
-use crate::cli::{join, server::NodeOptions};
+use crate::cli::{join, output::Output, server::NodeOptions};
 use everlog_node::admin::backup::restore;
 use everlog_raft::data_dir::{DataDir, Origin};
 
@@ -28,7 +28,7 @@ pub(super) struct Options {
     confirm: bool,
 }
 
-pub(super) async fn run(options: Options) -> Result<()> {
+pub(super) async fn run(output: Output, options: Options) -> Result<()> {
     let config = join::with_assigned_id(options.node.load()?)?;
     let (me, data) = (config.node_id, &config.data_dir);
     ensure!(
@@ -55,33 +55,38 @@ pub(super) async fn run(options: Options) -> Result<()> {
          recovered, join them with an empty directory. Otherwise stop them",
         list(&running)
     );
-    outln!("Node {me} becomes the only node of a new cluster. {} other nodes are removed.", others.len());
-    outln!(
-        "- Acknowledged writes that had not reached this node are lost, and their activities may run again."
+    output.note(format!(
+        "Node {me} becomes the only node of a new cluster. {} other nodes are removed.",
+        others.len()
+    ));
+    output.note(
+        "- Acknowledged writes that had not reached this node are lost, and their activities may run again.",
     );
-    outln!(
+    output.note(
         "- Shards may be recovered to different points in time: a workflow may wait for a child that is lost."
     );
-    outln!(
+    output.note(
         "- The other nodes must never start with their old directories: they would form a second cluster (split brain)."
     );
-    outln!("- A recently revoked API key may be valid again: check `everlog key list`.");
+    output.note("- A recently revoked API key may be valid again: check `everlog key list`.");
     if let Some(why) = dir.recovering() {
-        outln!("- This node may lack much more: {why}.");
+        output.note(format!("- This node may lack much more: {why}."));
     }
     if options.accept_damaged {
-        outln!(
+        output.note(
             "- Unreadable data is dropped. Workflows that had rows there may be missing, outdated or incomplete."
         );
     }
     ensure!(options.confirm, "nothing was changed; keep a copy of the directory, and repeat with --confirm");
     let accepted = restore::Accepted { stale: options.accept_stale, damaged: options.accept_damaged };
-    for damage in restore::recover(&config, &dir, &survivors, accepted).await? {
-        outln!("Damage: {damage}");
-    }
-    outln!(
-        "Done. Start this node as before, and the others with empty directories and `--join {}`.",
-        config.me().peer
+    let damage = restore::recover(&config, &dir, &survivors, accepted).await?;
+    damage.iter().for_each(|damage| output.note(format!("Damage: {damage}")));
+    let peer = config.me().peer;
+    output.result(
+        serde_json::json!({ "node": me, "cluster": dir.cluster_id(), "peer": peer, "damage": damage }),
+        format!(
+            "Done. Start this node as before, and the others with empty directories and `--join {peer}`."
+        ),
     );
     Ok(())
 }

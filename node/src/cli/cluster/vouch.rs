@@ -6,6 +6,7 @@ use clap::Args;
 use everlog_proto::cluster::{VouchRequest, loss::Kind};
 
 use super::{connect, fetch_statuses, members, to_anyhow};
+use crate::cli::output::Output;
 
 #[derive(Debug, Args)]
 pub(super) struct Options {
@@ -16,7 +17,7 @@ pub(super) struct Options {
     confirm: bool,
 }
 
-pub(super) async fn run(address: &str, options: &Options) -> Result<()> {
+pub(super) async fn run(address: &str, output: Output, options: &Options) -> Result<()> {
     let node = members::number(address, &options.target).await?;
     let answer = fetch_statuses(address).await?.into_iter().find(|answer| answer.node == node);
     let answer = answer.with_context(|| format!("node {node} is not a member of the cluster"))?;
@@ -29,16 +30,20 @@ pub(super) async fn run(address: &str, options: &Options) -> Result<()> {
         "cannot vouch for node {node}: its data is gone or damaged. Restore its original directory, or see `everlog \
          cluster recover --help`"
     );
-    outln!("Node {node} is waiting because {}.", loss.reason);
-    outln!(
+    output.note(format!("Node {node} is waiting because {}.", loss.reason));
+    output.note(
         "If you vouch for it, it votes again without waiting for absent nodes, and counts as having lost nothing."
     );
-    outln!(
+    output.note(
         "- That is safe if its directory is a complete copy, made after the node had stopped for the last time."
     );
-    outln!("- If the copy is older, acknowledged writes may be lost, and their activities may run again.");
+    output
+        .note("- If the copy is older, acknowledged writes may be lost, and their activities may run again.");
     ensure!(options.confirm, "nothing was changed; repeat with --confirm");
     connect(&answer.address).await?.vouch(VouchRequest { loss: loss.id }).await.map_err(to_anyhow)?;
-    outln!("Done. `everlog cluster status` shows when node {node} is ready.");
+    output.result(
+        serde_json::json!({ "node": node, "reason": loss.reason }),
+        format!("Done. `everlog cluster status` shows when node {node} is ready."),
+    );
     Ok(())
 }

@@ -18,8 +18,8 @@ use everlog_proto::api::{
     history::v1::{History, history_event::Attributes},
     workflowservice::v1::{
         DescribeWorkflowExecutionRequest, DescribeWorkflowExecutionResponse,
-        GetWorkflowExecutionHistoryRequest, GetWorkflowExecutionHistoryResponse,
-        ListWorkflowExecutionsRequest, ListWorkflowExecutionsResponse,
+        GetWorkflowExecutionHistoryRequest, GetWorkflowExecutionHistoryResponse, ListSchedulesRequest,
+        ListSchedulesResponse, ListWorkflowExecutionsRequest, ListWorkflowExecutionsResponse,
     },
 };
 
@@ -95,6 +95,21 @@ impl Source {
             );
         }
         Ok(listed)
+    }
+
+    /// Counts the schedules of a server. `None` for files, or if the server does not list them.
+    pub(super) async fn count_schedules(&self) -> Option<usize> {
+        let Source::Server(client, _) = self else { return None };
+        let mut request = ListSchedulesRequest { namespace: client.namespace.clone(), ..Default::default() };
+        let mut count = 0;
+        loop {
+            let page: ListSchedulesResponse = call(client, "ListSchedules", &request).await.ok()?;
+            count += page.schedules.len();
+            request.next_page_token = page.next_page_token;
+            if request.next_page_token.is_empty() {
+                return Some(count);
+            }
+        }
     }
 
     pub(super) async fn read(&self, listed: &Listed) -> Result<Run> {
@@ -175,7 +190,7 @@ async fn call<Response: prost::Message + Default + 'static>(
     request: &(impl prost::Message + Clone + 'static),
 ) -> Result<Response> {
     let answer = client.call(WORKFLOW_SERVICE, method, request, TIMEOUT).await;
-    answer.map_err(|status| anyhow!("the source returned an error: {}", status.message()))
+    answer.map_err(|status| anyhow!("cannot read from the source: {}", status.message()))
 }
 
 /// Lists an unreadable file too; the error is reported when the run is read.

@@ -4,6 +4,7 @@ mod backup;
 mod baseline;
 mod batch;
 mod chaos;
+mod commands;
 mod damage;
 mod dir;
 mod disk;
