@@ -9,7 +9,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} is down. Restart or replace it."
       - alert: EverlogNodeNotReady
-        expr: everlog_check_failing{check=~"started|bootstrapped|namespaces|applied"} == 1
+        expr: everlog_check_failing{check=~"started|bootstrapped|namespaces|applied|settings"} == 1
         for: 5m
         labels: { severity: warning }
         annotations:

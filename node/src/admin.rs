@@ -18,4 +18,6 @@ pub mod operator;
 #[cfg(feature = "server")]
 pub mod quarantine;
 pub mod service;
+#[cfg(feature = "server")]
+pub mod settings;
 pub mod upgrade;

@@ -43,6 +43,7 @@ mod progress;
 mod reload;
 mod replay;
 mod server;
+mod settings;
 mod temporal_compat;
 #[cfg(test)]
 mod tests;
@@ -113,7 +114,7 @@ enum Command {
         #[command(subcommand)]
         command: ui::Command,
     },
-    /// Print or validate the configuration.
+    /// Read and change the cluster's settings, or print and validate a node's configuration.
     Config {
         #[command(subcommand)]
         command: ConfigCommand,
@@ -122,9 +123,11 @@ enum Command {
 
 #[derive(Debug, Subcommand)]
 enum ConfigCommand {
-    /// Print the effective configuration, including defaults.
+    #[command(flatten)]
+    Settings(settings::Command),
+    /// Print a node's effective configuration, including defaults.
     Show(Layers),
-    /// Validate the configuration.
+    /// Validate a node's configuration.
     Validate(Layers),
 }
 
@@ -202,6 +205,7 @@ pub(crate) fn print(text: std::fmt::Arguments<'_>) {
 
 fn show(command: ConfigCommand) -> anyhow::Result<()> {
     match command {
+        ConfigCommand::Settings(command) => settings::run(command)?,
         ConfigCommand::Show(layers) => print(format_args!("{}", layers.load(&[])?.to_toml()?)),
         ConfigCommand::Validate(layers) => {
             for warning in Everlog::default().check(&layers.load(&[])?)? {

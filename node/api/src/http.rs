@@ -102,6 +102,9 @@ impl Http {
 
     /// Serves a request to the HTTP port.
     pub async fn serve(self, request: Request<Body>) -> Response<Body> {
+        if let Err(status) = self.shared.wait_for_settings().await {
+            return response::rejection(&status, Style::PLAIN);
+        }
         let host = request.headers().get(header::HOST).and_then(|host| host.to_str().ok());
         let host = request.uri().authority().map(|it| it.as_str()).or(host).unwrap_or_default();
         let is_allowed =

@@ -27,6 +27,9 @@ use crate::{
     status,
 };
 
+/// Long enough to outlast an election in shard 0.
+const SETTINGS_TIMEOUT: Duration = Duration::from_secs(2);
+
 /// Receives the start and end of each call, for `service_requests`, `service_latency` and the error metrics.
 pub trait Observer: Send + Sync + 'static {
     fn began(&self, operation: &'static str);
@@ -57,8 +60,17 @@ pub struct Shared {
 }
 
 impl Shared {
-    pub fn api(&self, namespace: &str) -> &ApiLimits {
+    pub fn api(&self, namespace: &str) -> Arc<ApiLimits> {
         self.dynamic.api(namespace)
+    }
+
+    /// Holds a call back while a starting node may have outdated settings.
+    pub(crate) async fn wait_for_settings(&self) -> Result<(), Status> {
+        if self.dynamic.is_loaded() {
+            return Ok(());
+        }
+        let loaded = Box::pin(tokio::time::timeout(SETTINGS_TIMEOUT, self.dynamic.loaded()));
+        loaded.await.map_err(|_| Status::unavailable(status::NO_LEADER))
     }
 
     /// Returns this node's copy of the cluster state, which may be stale.
@@ -189,7 +201,7 @@ impl Shared {
     pub(crate) fn check_rates(&self, namespace: &Namespace, class: Class) -> Result<(), Status> {
         let (api, now) = (self.api(&namespace.name), self.backend.node.now());
         let admits = |id: &str, class, limit: &RateLimit| {
-            self.rates.admit(id, class, limit.of_node(|| self.cluster().members.len()), now)
+            self.rates.admit(id, class, limit.of_node(|| self.cluster().active_members().count()), now)
         };
         let limit = match class {
             Class::Execution => &api.rate,

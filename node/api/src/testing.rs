@@ -198,6 +198,7 @@ impl Fake {
 
     pub(super) fn serve_with(self, dynamic: DynamicConfig) -> Server {
         let fake = Arc::new(self);
+        dynamic.set_loaded();
         let dynamic = Arc::new(dynamic);
         let quotas = Arc::new(Quotas::new(dynamic.clone()));
         let frontend = Frontend::new(Backend::new(fake.clone()), None, dynamic, quotas, Arc::new(NoObserver));

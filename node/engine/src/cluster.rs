@@ -1,5 +1,5 @@
-//! Cluster metadata: members, the slot map, shard placement, namespaces, search attributes, Nexus endpoints and task
-//! queue settings.
+//! Cluster metadata: members, the slot map, shard placement, namespaces, search attributes, Nexus endpoints, task
+//! queue settings and the dynamic configuration.
 //!
 //! It is small, changes rarely, and every node needs all of it. So it is a single replicated state machine in shard 0:
 //! a [`Request`] is decided into [`Record`]s, which go through the Raft log and are applied on every node. A record
@@ -18,6 +18,7 @@ mod namespace;
 mod objects;
 mod placement;
 pub mod rows;
+mod settings;
 mod signing_key;
 mod slots;
 mod task_queues;
@@ -55,6 +56,7 @@ pub use self::{
     namespace::{BadBinary, Namespace, Restore, SYSTEM_NAMESPACE, SYSTEM_NAMESPACE_ID, SearchAttribute},
     objects::ObjectName,
     placement::{REPLICAS_DEFAULT, ShardPlacement},
+    settings::{SETTINGS_BYTES_MAX, SettingChange, SettingName, SettingValues, SettingsEdit, StoredSettings},
     signing_key::SigningKey,
     slots::{SHARDS_MAX, SlotMap},
     task_queues::{RateSetting, TASK_QUEUES_SET_MAX, TaskQueueId, TaskQueueSettings},
@@ -101,6 +103,8 @@ pub struct Cluster {
     /// By name.
     pub api_keys: Arc<BTreeMap<String, Arc<ApiKey>>>,
     pub signing_key: SigningKey,
+    /// Replaced only when it changes.
+    pub settings: Arc<StoredSettings>,
     /// The ids of the soft-deleted namespaces. Not stored; replaced only when it changes.
     pub soft_deleted: Arc<BTreeSet<String>>,
     /// Indexes from name to id. Not stored.
@@ -228,6 +232,12 @@ pub enum Request {
         namespace: String,
         object: ObjectName,
     },
+    ChangeSettings(SettingsEdit),
+    /// Reports the dynamic configuration in the file of a starting node.
+    AnnounceSettings {
+        node: NodeId,
+        values: SettingValues,
+    },
 }
 
 impl Request {
@@ -265,6 +275,9 @@ impl Request {
             Request::CreateApiKey(key) => format!("key {} for {}", key.name, key.permissions.join(" ")),
             Request::RevokeApiKey { name } => format!("key {name}"),
             Request::DeleteObject { namespace, object } => format!("{object} of {namespace}"),
+            Request::ChangeSettings(SettingsEdit::Set(name, _) | SettingsEdit::Unset(name)) => {
+                format!("setting {name}")
+            }
             _ => String::new(),
         }
     }
@@ -310,6 +323,7 @@ pub enum Record {
     },
     SigningKey(SigningKey),
     TaskQueueDeleted(TaskQueueId),
+    Settings(StoredSettings),
 }
 
 /// The reply to a request, sent once its records are committed.
@@ -320,6 +334,7 @@ pub enum Reply {
     TaskQueue(Box<TaskQueueSettings>),
     Endpoint(Box<Endpoint>),
     Joined(NodeId),
+    Settings(Vec<SettingChange>),
 }
 
 /// Decides a request. A request may be retried after a lost reply, so those that set a desired state are idempotent.
@@ -390,6 +405,8 @@ fn decide_unchecked(
         Request::DeleteEndpoint { id } => endpoints::delete(cluster, id),
         Request::CreateApiKey(key) => api_keys::create(cluster, key),
         Request::RevokeApiKey { name } => api_keys::revoke(cluster, name),
+        Request::ChangeSettings(edit) => settings::edit(cluster, edit),
+        Request::AnnounceSettings { node, values } => settings::announce(cluster, *node, values),
         Request::SetSigningKey(_) if cluster.signing_key.is_set() => Ok((Vec::new(), Reply::Done)),
         Request::SetSigningKey(key) => Ok((vec![Record::SigningKey(*key)], Reply::Done)),
     }
@@ -424,6 +441,7 @@ pub fn apply(cluster: &mut Cluster, record: &Record) {
         Record::ApiKey(key) => cluster.put_api_key(key.clone()),
         Record::ApiKeyRevoked { name } => drop(Arc::make_mut(&mut cluster.api_keys).remove(name)),
         Record::SigningKey(key) => cluster.signing_key = *key,
+        Record::Settings(settings) => cluster.settings = Arc::new(settings.clone()),
     }
 }
 

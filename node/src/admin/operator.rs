@@ -24,7 +24,7 @@ use super::{
     backup::Backups,
     import,
     membership::{self, plan},
-    quarantine, upgrade,
+    quarantine, settings, upgrade,
 };
 use crate::{
     runtime::{cluster, context::NodeContext},
@@ -158,22 +158,26 @@ impl operator_server::Operator for Operator {
         done(on_behalf(caller, deleted).await.map_err(of_reject))
     }
 
-    async fn get_setting(&self, _: Request<proto::SettingName>) -> Replied<proto::Setting> {
-        Err(Status::unimplemented("GetSetting"))
+    async fn get_setting(&self, request: Request<proto::SettingName>) -> Replied<proto::Setting> {
+        settings::get(&self.context, request.into_inner()).await.map(Response::new).map_err(of_reject)
     }
 
     async fn list_settings(
         &self,
-        _: Request<proto::ListSettingsRequest>,
+        request: Request<proto::ListSettingsRequest>,
     ) -> Replied<proto::ListSettingsReply> {
-        Err(Status::unimplemented("ListSettings"))
+        settings::list(&self.context, request.get_ref().include_defaults)
+            .await
+            .map(Response::new)
+            .map_err(of_reject)
     }
 
     async fn change_settings(
         &self,
-        _: Request<proto::ChangeSettingsRequest>,
+        request: Request<proto::ChangeSettingsRequest>,
     ) -> Replied<proto::ChangeSettingsReply> {
-        Err(Status::unimplemented("ChangeSettings"))
+        let change = request.get_ref().change.clone();
+        audited(&request, settings::change(&self.context, change)).await.map(Response::new)
     }
 
     async fn list_api_keys(&self, _: Request<proto::ListApiKeysRequest>) -> Replied<proto::ListApiKeysReply> {

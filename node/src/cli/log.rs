@@ -3,7 +3,7 @@
 use std::{
     collections::HashMap,
     fmt::Write as _,
-    sync::{Mutex, OnceLock, PoisonError},
+    sync::{Arc, Mutex, OnceLock, PoisonError},
     time::{Duration, Instant},
 };
 
@@ -16,6 +16,7 @@ use tracing_subscriber::{
     util::SubscriberInitExt as _,
 };
 
+use everlog_api::checks::dynamic_config::DynamicConfig;
 use everlog_common::config::{self, LogFormat};
 
 /// A line is logged again once it has not occurred for this long.
@@ -23,6 +24,13 @@ const DEDUP_WINDOW: Duration = Duration::from_secs(10);
 const LINES_MAX: usize = 1_000;
 
 static FILTER: OnceLock<reload::Handle<EnvFilter, Registry>> = OnceLock::new();
+static LEVELS: Mutex<Levels> = Mutex::new(Levels { of_node: String::new(), of_cluster: String::new() });
+
+/// The two values of `log.level`. That of the cluster applies, unless it is empty.
+pub(super) struct Levels {
+    pub of_node: String,
+    pub of_cluster: String,
+}
 
 /// Builds the filter for a `log.level`. Noisy dependencies are silenced unless the level names them.
 pub(super) fn filter(level: &str) -> anyhow::Result<EnvFilter> {
@@ -62,12 +70,30 @@ pub(crate) fn start_log(log: &config::Log) -> anyhow::Result<()> {
         .is_ok()
     {
         FILTER.get_or_init(|| handle);
+        LEVELS.lock().unwrap_or_else(PoisonError::into_inner).of_node.clone_from(&log.level);
     }
     Ok(())
 }
 
-pub(super) fn set_filter(filter: EnvFilter) -> anyhow::Result<()> {
-    FILTER.get().map_or(Ok(()), |handle| Ok(handle.reload(filter)?))
+pub(super) fn change_level(change: impl FnOnce(&mut Levels)) -> anyhow::Result<()> {
+    let Some(handle) = FILTER.get() else { return Ok(()) };
+    let mut levels = LEVELS.lock().unwrap_or_else(PoisonError::into_inner);
+    change(&mut levels);
+    Ok(handle.reload(filter(if levels.of_cluster.is_empty() {
+        &levels.of_node
+    } else {
+        &levels.of_cluster
+    })?)?)
+}
+
+/// Applies the cluster's `log.level`. Never returns.
+pub(super) async fn follow_cluster(dynamic: Arc<DynamicConfig>) {
+    let follow = dynamic.follow(|settings| {
+        if let Err(error) = change_level(|levels| levels.of_cluster = settings.log_level.to_string()) {
+            tracing::error!("cannot apply the cluster's log level: {error:#}");
+        }
+    });
+    follow.await;
 }
 
 /// Drops a warning or error that duplicates a recent one, as from a retry or from another shard.

@@ -53,7 +53,8 @@ fn apply(running: &Config, new: &Config) -> anyhow::Result<BTreeSet<String>> {
     let mut keys = BTreeSet::new();
     changed("", Some(&Value::try_from(running)?), Some(&Value::try_from(new)?), &mut keys);
     keys.remove("log.level");
-    log::set_filter(log::filter(&new.log.level)?)?;
+    log::filter(&new.log.level)?;
+    log::change_level(|levels| levels.of_node.clone_from(&new.log.level))?;
     tls::reload();
     Ok(keys)
 }

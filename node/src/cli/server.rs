@@ -158,6 +158,7 @@ pub(crate) async fn run_node(
         // Do not wait for readiness: it depends on other nodes, which may be started after this one.
         notify_systemd(NotifyState::Ready);
     };
+    tokio::spawn(super::log::follow_cluster(application.dynamic()));
     server::raise_open_files_limit();
     let traces = everlog_common::traces::start(config.node_id).context("cannot start the trace exporter")?;
     let outcome = server::run(config, Arc::new(application), up, stop).await;

@@ -143,12 +143,23 @@ async fn commit(
             ));
         }
         if let Some(event) = event {
-            bytes = Envelope { at: ctx.now, events: vec![event], ..Envelope::default() }.wrap(&bytes);
+            bytes = Envelope { at: ctx.now, events: audit_events(event, &reply), ..Envelope::default() }
+                .wrap(&bytes);
         }
         let payload = Payload::new(bytes);
         group.propose(known.term, payload).await.map_err(|_| unavailable())?;
     }
     Ok(reply)
+}
+
+/// The audit events of a change. Each changed setting has its own, with the old and the new value.
+fn audit_events(event: AuditEvent, reply: &Reply) -> Vec<AuditEvent> {
+    let Reply::Settings(changes) = reply else { return vec![event] };
+    let events = changes.iter().map(|change| {
+        let (namespace, entity) = (change.name.namespace.clone(), format!("setting {change}"));
+        AuditEvent { namespace, entity, ..event.clone() }.shortened()
+    });
+    events.collect()
 }
 
 /// Waits until this node's replica has applied every change that was acknowledged before the call.
@@ -171,13 +182,6 @@ pub async fn ensure_caught_up(context: &NodeContext) -> Result<(), Reject> {
         context.has_caught_up.store(true, Ordering::Release);
     }
     Ok(())
-}
-
-/// Catches up after startup even if no worker polls this node, because its semaphores wait for the limits too.
-pub async fn catch_up(context: NodeContext) {
-    while Retry::LEADER_CHANGE.run(|| ensure_caught_up(&context)).await.is_err() {
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    }
 }
 
 /// The initial contents of a new cluster.

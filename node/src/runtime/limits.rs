@@ -15,7 +15,7 @@ use super::context::NodeContext;
 
 pub struct NamespaceLimits {
     context: NodeContext,
-    pub(super) dynamic: Arc<DynamicConfig>,
+    dynamic: Arc<DynamicConfig>,
     skips_time: bool,
     concurrency: Mutex<QueueConcurrency>,
 }

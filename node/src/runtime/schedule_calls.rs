@@ -4,10 +4,7 @@
 
 use std::time::Duration;
 
-use everlog_api::{
-    backend::{HistoryRead, Order},
-    checks::dynamic_config::DynamicConfig,
-};
+use everlog_api::backend::{HistoryRead, Order};
 use everlog_engine::{
     base::{key::WorkflowKey, reject::Reject, rows},
     schedule::outbound::{OutboundReply, OutboundRequest},
@@ -41,21 +38,16 @@ pub fn register(handlers: &mut Handlers, context: &NodeContext) {
 }
 
 /// Sends a call to the leader of the workflow's shard.
-pub async fn send(
-    context: &NodeContext,
-    dynamic: &DynamicConfig,
-    workflow: WorkflowKey,
-    call: OutboundRequest,
-) -> OutboundReply {
+pub async fn send(context: &NodeContext, workflow: WorkflowKey, call: OutboundRequest) -> OutboundReply {
     if let OutboundRequest::Start(start) = &call {
         if context.is_storage_full(&workflow.namespace_id) {
             return OutboundReply::Rejected(Reject::Unavailable("namespace storage limit exceeded".into()));
         }
-        let rate = dynamic
-            .api(&start.namespace)
-            .schedule_start_rate
-            .of_node(|| context.cluster.borrow().members.len());
-        context.schedule_starts.wait(&workflow.namespace_id, rate.calls_per_second).await;
+        let rate = || {
+            let limit = context.machine.dynamic().api(&start.namespace).schedule_start_rate;
+            limit.of_node(|| context.cluster.borrow().active_members().count()).calls_per_second
+        };
+        context.schedule_starts.wait(&workflow.namespace_id, rate).await;
     }
     let timeout = match call {
         OutboundRequest::Watch { timeout_ms, .. } => Duration::from_millis(timeout_ms) + CALL_TIMEOUT,

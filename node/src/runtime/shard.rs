@@ -107,6 +107,8 @@ struct Driver {
 
 impl Driver {
     async fn run(mut self, Inbox(mut inbox): Inbox) {
+        // An outdated limit could terminate a workflow.
+        self.environment.context.machine.dynamic().loaded().await;
         let mut leadership = self.environment.group.leadership();
         let quarantine = self.environment.context.machine.quarantine().clone();
         let Some(mut quarantine_changes) = quarantine.changes(self.environment.id) else { return };
@@ -333,10 +335,7 @@ impl Driver {
                 }
                 Output::CallWorkflow { id, workflow, request } => {
                     let context = self.environment.context.clone();
-                    let dynamic = self.environment.world.limits.dynamic.clone();
-                    let reply = async move {
-                        (id, schedule_calls::send(&context, &dynamic, workflow, request).await)
-                    };
+                    let reply = async move { (id, schedule_calls::send(&context, workflow, request).await) };
                     self.schedule_calls.push(Box::pin(reply));
                 }
                 Output::Send(message) => self.environment.messenger.send(*message),

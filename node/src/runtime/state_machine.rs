@@ -17,6 +17,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use everlog_api::checks::dynamic_config::DynamicConfig;
 use everlog_engine::{
     base::{
         audit::{ENVELOPE_KIND, Envelope},
@@ -48,6 +49,8 @@ pub type ClusterView = watch::Receiver<Arc<Cluster>>;
 pub struct StateMachine {
     shards: u16,
     cluster: watch::Sender<Arc<Cluster>>,
+    /// The parsed settings of `cluster`.
+    dynamic: Arc<DynamicConfig>,
     /// Whether `cluster` has been loaded from the tables.
     is_loaded: Mutex<bool>,
     tables: OnceLock<Tables>,
@@ -68,6 +71,7 @@ impl StateMachine {
         StateMachine {
             shards,
             cluster,
+            dynamic: Arc::default(),
             is_loaded: Mutex::default(),
             tables: OnceLock::new(),
             deployments: Deployments::default(),
@@ -78,6 +82,15 @@ impl StateMachine {
             written: Written::new(),
             test_clock,
         }
+    }
+
+    /// Keeps `dynamic` up to date with the cluster's settings.
+    pub fn with_dynamic(self, dynamic: Arc<DynamicConfig>) -> StateMachine {
+        StateMachine { dynamic, ..self }
+    }
+
+    pub fn dynamic(&self) -> &DynamicConfig {
+        &self.dynamic
     }
 
     pub fn report(&self, metrics: &Metrics) {
@@ -119,10 +132,16 @@ impl StateMachine {
         if !*is_loaded {
             let rows = cluster::rows::range();
             let rows = tables.scan(rows.start, rows.end).map(|(_, value)| value.to_bytes());
-            self.cluster.send_replace(Arc::new(Cluster::of_rows(self.shards, rows)?));
+            self.publish(Arc::new(Cluster::of_rows(self.shards, rows)?));
             *is_loaded = true;
         }
         Ok(self.cluster.borrow().clone())
+    }
+
+    /// Installs the settings first, so that they are in force when their change becomes visible.
+    fn publish(&self, cluster: Arc<Cluster>) {
+        self.dynamic.install(&cluster.settings);
+        self.cluster.send_replace(cluster);
     }
 
     fn is_loaded(&self) -> MutexGuard<'_, bool> {
@@ -255,7 +274,7 @@ impl StateMachine {
                 }
             }
         }
-        self.cluster.send_replace(known);
+        self.publish(known);
         outcome
     }
 }

@@ -13,7 +13,10 @@ use everlog_api::{
     Frontend,
     auth::Authenticator,
     backend::Backend,
-    checks::{dynamic_config::DynamicConfig, quota::Quotas},
+    checks::{
+        dynamic_config::{Document, DynamicConfig},
+        quota::Quotas,
+    },
 };
 use everlog_common::{
     clock::Clock,
@@ -49,7 +52,8 @@ use crate::{
         time_skipping::{self, TestClock},
     },
     services::{
-        audit, batches, deletion, deployments, drainage, event_log, retention, usage, visibility, workers,
+        audit, batches, deletion, deployments, drainage, event_log, history_limit, retention, settings,
+        usage, visibility, workers,
     },
     storage::data_key,
 };
@@ -61,6 +65,7 @@ type Task = (&'static str, JoinHandle<()>);
 #[derive(Default)]
 pub struct Everlog {
     machine: OnceLock<Arc<StateMachine>>,
+    dynamic: Arc<DynamicConfig>,
     /// Set on a time-skipping test server.
     test_clock: Option<TestClock>,
     bootstrap: Bootstrap,
@@ -83,18 +88,17 @@ impl Everlog {
         Everlog { network: Some(network), ..self }
     }
 
-    fn state_machine(&self, config: &Config) -> Arc<StateMachine> {
-        let machine = || Arc::new(StateMachine::new(config.raft.shards as u16, self.test_clock.clone()));
-        self.machine.get_or_init(machine).clone()
+    /// The cluster's settings, as the node applies them.
+    pub fn dynamic(&self) -> Arc<DynamicConfig> {
+        self.dynamic.clone()
     }
 
-    fn spawn_tasks(
-        &self,
-        node: &Node,
-        context: &NodeContext,
-        matching: &Matching,
-        dynamic: &Arc<DynamicConfig>,
-    ) -> Vec<Task> {
+    fn state_machine(&self, config: &Config) -> Arc<StateMachine> {
+        let machine = || StateMachine::new(config.raft.shards as u16, self.test_clock.clone());
+        self.machine.get_or_init(|| Arc::new(machine().with_dynamic(self.dynamic()))).clone()
+    }
+
+    fn spawn_tasks(&self, node: &Node, context: &NodeContext, matching: &Matching) -> Vec<Task> {
         let (config, context) = (&node.config, || context.clone());
         let reconciler = Reconciler {
             context: context(),
@@ -104,7 +108,7 @@ impl Everlog {
         };
         let mut tasks: Vec<(&str, BoxFuture<'static, ()>)> = vec![
             ("bootstrap", cluster::bootstrap(context(), self.bootstrap.clone()).boxed()),
-            ("metadata catch-up", cluster::catch_up(context()).boxed()),
+            ("history limit", history_limit::wake_paused(context()).boxed()),
             ("membership", reconciler.run(node.stopping.clone()).boxed()),
             (
                 "upgrade",
@@ -112,7 +116,7 @@ impl Everlog {
             ),
             ("lost task", matching::return_lost_tasks(context()).boxed()),
             ("backlog metrics", matching.clone().report_backlogs().boxed()),
-            ("drainage", drainage::watch(context(), dynamic.drainage()).boxed()),
+            ("drainage", drainage::watch(context()).boxed()),
             ("drainage report", drainage::report_used_again(context()).boxed()),
             ("workflow metrics", visibility::report_open_workflows(context(), node.metrics.clone()).boxed()),
             ("key rotation", data_key::keep_wrapped(Config::clone(config)).boxed()),
@@ -130,7 +134,7 @@ impl Everlog {
                         time_skipping::skip(clock.clone(), node.groups.clone(), context().shards.clone());
                     ("time skipping", skip.boxed())
                 }
-                None => ("retention", retention::enforce(context(), dynamic.clone()).boxed()),
+                None => ("retention", retention::enforce(context()).boxed()),
             },
         ];
         for group in node.groups.iter() {
@@ -147,7 +151,7 @@ impl Application for Everlog {
         config.encryption.keys()?;
         super::load_tls(config)?;
         Authenticator::new(config.auth.as_ref())?;
-        Ok([dynamic_config(config)?.1, config.security_warnings()].concat())
+        Ok([dynamic_config(config)?.warnings, config.security_warnings()].concat())
     }
 
     fn clock(&self) -> Clock {
@@ -171,11 +175,15 @@ impl Application for Everlog {
         node.health.check("namespaces", initialized.clone());
         node.health.check("joined", membership::has_joined(view.clone(), node.config.node_id));
         watch_health(&node, &view);
-        let (dynamic, warnings) = dynamic_config(&node.config)?;
+        let Document { values, warnings, .. } = dynamic_config(&node.config)?;
         for warning in [warnings, node.config.security_warnings()].concat() {
             tracing::warn!("{warning}");
         }
-        let dynamic = Arc::new(dynamic);
+        let (dynamic, checked) = (self.dynamic(), self.dynamic());
+        node.health.check("settings", move || match checked.is_loaded() {
+            true => Ok(()),
+            false => Err("the node has not caught up with the cluster's settings".to_owned()),
+        });
         machine.report(&node.metrics);
         let (shards, inboxes): (Vec<_>, Vec<_>) =
             node.groups.iter().map(|it| mailbox::channel(it.id() as u16)).unzip();
@@ -207,9 +215,11 @@ impl Application for Everlog {
             drainage::register,
             event_log::register,
             history::register,
+            history_limit::register,
             membership::register,
             messenger::register,
             schedule_calls::register,
+            settings::register,
             usage::register,
         ] {
             register(&mut handlers, &context);
@@ -241,7 +251,8 @@ impl Application for Everlog {
             };
             shard::start(environment, inbox);
         }
-        let mut tasks = self.spawn_tasks(&node, &context, &matching, &dynamic);
+        let mut tasks = self.spawn_tasks(&node, &context, &matching);
+        tasks.push(("settings", tokio::spawn(settings::load(context.clone(), values))));
 
         let (stop, stopping) = watch::channel(false);
         let backend = Arc::new(NodeBackend {
@@ -292,6 +303,8 @@ fn watch_health(node: &Node, view: &ClusterView) {
         let wanted = cluster.borrow().replication_factor();
         health::check_replicas(&groups, &peers, wanted)
     });
+    let cluster = view.clone();
+    node.cluster_health.check("settings", move || settings::check_files(&cluster.borrow()));
     let cluster = view.clone();
     node.expiry.add(move || {
         let keys = cluster.borrow().api_keys.clone();
@@ -346,12 +359,12 @@ async fn first_failure(shards: Vec<ShardHandle>, matching: Matching, tasks: Vec<
 }
 
 /// Reads Temporal's dynamic configuration keys. Unknown keys yield warnings, since they may come from a Temporal setup.
-fn dynamic_config(config: &Config) -> anyhow::Result<(DynamicConfig, Vec<String>)> {
+fn dynamic_config(config: &Config) -> anyhow::Result<Document> {
     let pairs = config.dynamic.iter().map(|(key, value)| {
         let text = value.as_str().map_or_else(|| serde_json::json!(value).to_string(), str::to_owned);
         (key.clone(), text)
     });
-    Ok(DynamicConfig::read(pairs)?)
+    Ok(Document::read(pairs)?)
 }
 
 /// A task queue is owned by the leader of its shard. When that changes, all shards offer the queue's tasks again.

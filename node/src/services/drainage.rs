@@ -9,10 +9,7 @@ use std::time::Duration;
 use everlog_api::backend::ListKind;
 use everlog_engine::{
     base::reject::Reject,
-    deployment::{
-        DeploymentKey, WorkerVersion,
-        request::{DeploymentRequest, DrainageTimes},
-    },
+    deployment::{DeploymentKey, WorkerVersion, request::DeploymentRequest},
     visibility::quoted,
 };
 use everlog_proto::api::enums::v1::VersionDrainageStatus;
@@ -58,18 +55,18 @@ pub async fn report_used_again(context: NodeContext) {
 }
 
 /// Checks the versions that are due, while this node is the leader of shard 0. Runs forever.
-pub async fn watch(context: NodeContext, times: DrainageTimes) {
+pub async fn watch(context: NodeContext) {
     let mut checked_all = context.clock.time();
     loop {
         tokio::time::sleep(CHECK_EVERY).await;
         if !context.router.is_leader(CLUSTER_SHARD) {
             continue;
         }
-        let checks_all = checked_all + times.refresh <= context.clock.time();
+        let checks_all = checked_all + context.machine.dynamic().drainage("").refresh <= context.clock.time();
         if checks_all {
             checked_all = context.clock.time();
         }
-        for (key, build_id) in due(&context, times, checks_all) {
+        for (key, build_id) in due(&context, checks_all) {
             if let Err(reject) = check(&context, &key, &build_id).await {
                 tracing::debug!(?reject, "cannot check the drainage of a version");
             }
@@ -96,13 +93,15 @@ pub async fn check_before(
 }
 
 /// The versions to check. `checks_all` includes the drained and inactive ones.
-fn due(context: &NodeContext, times: DrainageTimes, checks_all: bool) -> Vec<(DeploymentKey, String)> {
+fn due(context: &NodeContext, checks_all: bool) -> Vec<(DeploymentKey, String)> {
     let now = context.clock.time();
     let draining = VersionDrainageStatus::Draining as i32;
-    let soft_deleted = context.cluster.borrow().soft_deleted.clone();
+    let cluster = context.cluster.borrow().clone();
     let directory = context.machine.deployments().read();
     let mut due = Vec::new();
-    for state in directory.all().filter(|state| !soft_deleted.contains(state.key.namespace_id())) {
+    for state in directory.all().filter(|state| !cluster.soft_deleted.contains(state.key.namespace_id())) {
+        let namespace = cluster.namespaces.get(state.key.namespace_id());
+        let times = context.machine.dynamic().drainage(namespace.map_or("", |it| &it.name));
         for (build_id, version) in &state.versions {
             let drainage = version.drainage.as_ref().filter(|drainage| drainage.status == draining);
             let is_due = match drainage {

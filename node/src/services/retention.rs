@@ -3,9 +3,6 @@
 
 mod sweeper;
 
-use std::sync::Arc;
-
-use everlog_api::checks::dynamic_config::DynamicConfig;
 use tokio::time::{Instant, sleep};
 
 use self::sweeper::{Action, Input, Observed, Sweeper};
@@ -16,13 +13,13 @@ use crate::runtime::{
 };
 
 /// Runs forever, on every node.
-pub async fn enforce(context: NodeContext, dynamic: Arc<DynamicConfig>) {
+pub async fn enforce(context: NodeContext) {
     let (started, mut sweeper, mut input) = (Instant::now(), Sweeper::default(), Input::Done);
     loop {
         let cluster = context.cluster.borrow().clone();
         let observed = Observed {
             cluster: &cluster,
-            dynamic: &dynamic,
+            dynamic: context.machine.dynamic(),
             now: context.clock.time(),
             uptime: started.elapsed(),
             may_delete: context.router.is_leader(CLUSTER_SHARD) && context.clock.is_certain(),

@@ -7,9 +7,9 @@ use url::Url;
 #[derive(Clone, Debug, PartialEq)]
 pub struct AllowedAddress {
     /// A host, with its port if the URL has one. `*` matches any text.
-    pattern: String,
+    pub(super) pattern: String,
     /// Whether plain `http` is allowed.
-    allows_insecure: bool,
+    pub(super) allows_insecure: bool,
 }
 
 /// Parses the setting. The error describes the expected format.

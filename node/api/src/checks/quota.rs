@@ -79,6 +79,8 @@ struct Usage {
     is_active: bool,
     /// Whether a task is measuring it.
     is_tracked: bool,
+    /// Whether that task has completed a measurement.
+    is_current: bool,
 }
 
 /// Keeps a request charged across measurements, until it is dropped. Small requests, such as long polls, need none.
@@ -154,6 +156,14 @@ impl Quotas {
         quota > 0 && self.check(namespace, Resource::StoredBytes, |usage| usage.measured >= hard_limit(quota))
     }
 
+    /// Returns whether the usage is known for each quota of the namespace, and starts to measure it otherwise.
+    pub fn is_measured(&self, namespace: &Namespace) -> bool {
+        let api = self.dynamic.api(&namespace.name);
+        [(api.open_workflows_max, Resource::OpenWorkflows), (api.stored_bytes_max, Resource::StoredBytes)]
+            .into_iter()
+            .all(|(quota, resource)| quota == 0 || self.check(namespace, resource, |usage| usage.is_current))
+    }
+
     fn check(
         &self,
         namespace: &Namespace,
@@ -164,6 +174,7 @@ impl Quotas {
         let usage = all.entry((namespace.id.clone(), resource)).or_default();
         usage.is_active = true;
         if !std::mem::replace(&mut usage.is_tracked, true) {
+            usage.is_current = false;
             lock(&self.due).push((namespace.id.clone(), resource));
             self.is_due.notify_one();
         }
@@ -203,6 +214,7 @@ impl Quotas {
                     let mut all = lock(&self.usage);
                     let usage = all.entry(key.clone()).or_default();
                     (usage.measured, usage.admitted) = (amount as usize, usage.admitted - covered);
+                    usage.is_current = true;
                 }
                 Err(error) => {
                     tracing::warn!(?key, ?error, "cannot measure quota usage; using the previous measurement")

@@ -238,6 +238,7 @@ async fn dispatch(
         connection: client.map(|client| client.connection),
     };
     let run = async {
+        shared.wait_for_settings().await?;
         let response = (method.run)(call)?.await?;
         if is_read && response.len() > INCLUDED_BYTES {
             shared.calls.check_unread(&tenant)?;

@@ -105,7 +105,7 @@ fn prepare_start(scope: &Scope, request: &mut StartActivityExecutionRequest) -> 
         ));
     }
     search_attributes::check_new(scope, &mut request.search_attributes)?;
-    let api = scope.call.shared.api(&scope.namespace.name);
+    let api = &scope.call.shared.api(&scope.namespace.name);
     callbacks::prepare(scope, &mut request.completion_callbacks, api.activity_callbacks)?;
     if ActivityIdReusePolicy::try_from(request.id_reuse_policy).is_err() {
         return Err(invalid(format!("unsupported ID reuse policy: {}", request.id_reuse_policy)));

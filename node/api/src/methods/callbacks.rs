@@ -19,7 +19,7 @@ use crate::{
 /// Validates and authorizes callbacks, and converts their header names to lower case.
 pub(crate) fn prepare(scope: &Scope, callbacks: &mut [Callback], is_enabled: bool) -> Result<(), Status> {
     let allowed = &scope.call.shared.api(&scope.namespace.name).callback_addresses;
-    prepare_with(scope, callbacks, is_enabled, Some(allowed))
+    prepare_with(scope, callbacks, is_enabled, Some(&allowed[..]))
 }
 
 /// Like [`prepare`], but accepts any URL, as Temporal does for updates. The delivery checks it in any case.

@@ -310,7 +310,7 @@ impl Read<'_> {
 
 /// Returns whether a long poll should wait for more events. Temporal treats a paused run as closed here.
 fn is_active(execution: &Execution) -> bool {
-    execution.is_running() && !execution.is_paused()
+    execution.is_running() && !execution.is_paused_manually()
 }
 
 /// Presents the close event of a run that a retry or a cron run follows as a continue-as-new. Clients that do not

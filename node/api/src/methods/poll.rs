@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use everlog_common::random;
 use everlog_proto::api::{
-    enums::v1::TaskQueueKind,
+    enums::v1::{TaskQueueKind, TaskQueueType},
     taskqueue::v1::TaskQueue,
     workflowservice::v1::{
         PollActivityTaskQueueRequest, PollActivityTaskQueueResponse, PollNexusTaskQueueRequest,
@@ -42,8 +42,11 @@ pub(crate) async fn workflow_task(scope: Scope, mut request: PollWorkflowTaskQue
     }
     let build_id = stamp.map(|stamp| stamp.build_id).unwrap_or_default();
     let deployment = request.deployment_options;
-    let poll =
-        Poll { build_id, deployment, ..poll(&scope, queue, &request.identity, &request.worker_instance_key) };
+    let poll = Poll {
+        build_id,
+        deployment,
+        ..poll(&scope, queue, TaskQueueType::Workflow, &request.identity, &request.worker_instance_key)
+    };
     let (scope, poll) = (&scope, &poll);
     // The poll's request id makes a retry safe: a task is redelivered only to the same id.
     to_leader(&scope.call, scope.namespace_id(), &poll.queue, Retry::Safe, |_| async move {
@@ -74,7 +77,7 @@ pub(crate) async fn activity_task(scope: Scope, mut request: PollActivityTaskQue
         deployment: request.deployment_options.clone(),
         tasks_per_second_max: tasks_per_second,
         control_queue: control_queue(&scope, &request.worker_control_task_queue),
-        ..poll(&scope, &queue, &request.identity, &request.worker_instance_key)
+        ..poll(&scope, &queue, TaskQueueType::Activity, &request.identity, &request.worker_instance_key)
     };
     let (scope, poll) = (&scope, &poll);
     to_leader(&scope.call, scope.namespace_id(), &poll.queue, Retry::Safe, |_| async move {
@@ -113,7 +116,7 @@ pub(crate) async fn nexus_task(scope: Scope, mut request: PollNexusTaskQueueRequ
     let poll = Poll {
         build_id,
         deployment,
-        ..poll(&scope, &queue, &request.identity, &request.worker_instance_key)
+        ..poll(&scope, &queue, TaskQueueType::Nexus, &request.identity, &request.worker_instance_key)
     };
     let (scope, poll) = (&scope, &poll);
     to_leader(&scope.call, scope.namespace_id(), &poll.queue, Retry::Safe, |_| async move {
@@ -136,9 +139,17 @@ fn check_timeout(scope: &Scope) -> Result<(), Status> {
     }
 }
 
-fn poll(scope: &Scope, queue: &TaskQueue, identity: &str, worker_instance_key: &str) -> Poll {
-    let timeout_max = scope.call.shared.api(&scope.namespace.name).poll_timeout;
-    let timeout_max = timeout_max + LONG_POLL_MARGIN;
+fn poll(
+    scope: &Scope,
+    queue: &TaskQueue,
+    kind: TaskQueueType,
+    identity: &str,
+    worker_instance_key: &str,
+) -> Poll {
+    let sticky = queue.kind == TaskQueueKind::Sticky as i32;
+    let normal_name = if sticky { &queue.normal_name } else { &queue.name };
+    let api = scope.call.shared.dynamic.of_queue(&scope.namespace.name, normal_name, kind);
+    let timeout_max = api.poll_timeout + LONG_POLL_MARGIN;
     let deadline = scope.call.deadline_or(timeout_max).min(Instant::now() + timeout_max);
     let named =
         scope.call.metadata.get(POLL_ID).filter(|_| scope.call.forwarded).and_then(|id| id.to_str().ok());
@@ -146,7 +157,7 @@ fn poll(scope: &Scope, queue: &TaskQueue, identity: &str, worker_instance_key: &
         namespace_id: scope.namespace.id.clone(),
         namespace: scope.namespace.name.clone(),
         queue: queue.name.clone(),
-        sticky: queue.kind == TaskQueueKind::Sticky as i32,
+        sticky,
         normal_queue: queue.normal_name.clone(),
         identity: identity.to_owned(),
         worker_instance_key: worker_instance_key.to_owned(),
@@ -157,7 +168,7 @@ fn poll(scope: &Scope, queue: &TaskQueue, identity: &str, worker_instance_key: &
         sdk_name: scope.call.client.name.clone(),
         sdk_version: scope.call.client.version.clone(),
         tasks_per_second_max: None,
-        listed_for: scope.call.shared.api(&scope.namespace.name).poller_listed,
+        listed_for: api.poller_listed,
         deadline,
     }
 }

@@ -55,7 +55,7 @@ pub(crate) fn check_signals(scope: &Scope, operations: &[PostResetOperation]) ->
     for operation in operations {
         if let Some(Variant::SignalWorkflow(signal)) = &operation.variant {
             validate::signal_name(&signal.signal_name, &scope.limits)?;
-            validate::links(&signal.links, scope.call.shared.api(&scope.namespace.name))?;
+            validate::links(&signal.links, &scope.call.shared.api(&scope.namespace.name))?;
             validate::blob(signal.input.as_ref(), &scope.limits)?;
         }
     }

@@ -96,7 +96,7 @@ pub(crate) fn prepare_start(
     request: &mut StartWorkflowExecutionRequest,
 ) -> Result<(), Status> {
     let limits = &scope.limits;
-    let api = scope.call.shared.api(&scope.namespace.name);
+    let api = &scope.call.shared.api(&scope.namespace.name);
     validate::new_workflow_id(&request.workflow_id, limits)?;
     validate::retry_policy(&mut request.retry_policy, limits)?;
     validate::start_delay(&request.cron_schedule, &mut request.workflow_start_delay)?;
@@ -142,7 +142,7 @@ pub(crate) fn prepare_signal_with_start(
     request: &mut SignalWithStartWorkflowExecutionRequest,
 ) -> Result<(), Status> {
     let limits = &scope.limits;
-    let api = scope.call.shared.api(&scope.namespace.name);
+    let api = &scope.call.shared.api(&scope.namespace.name);
     validate::new_workflow_id(&request.workflow_id, limits)?;
     if request.signal_name.is_empty() {
         return Err(Status::invalid_argument("signal not set"));

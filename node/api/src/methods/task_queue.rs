@@ -70,7 +70,9 @@ pub(crate) async fn describe(scope: Scope, mut request: DescribeTaskQueueRequest
 /// Updates a queue's configuration, which is part of the cluster state and so is replicated to every node.
 pub(crate) async fn configure(scope: Scope, request: UpdateTaskQueueConfigRequest) -> CallResult {
     let (namespace_id, request) = (scope.namespace.id.clone(), Proto(request));
-    let weights_max = scope.call.shared.api(&scope.namespace.name).fairness_weights_max;
+    let (queue, kind) = (&request.task_queue, request.task_queue_type());
+    let weights_max =
+        scope.call.shared.dynamic.of_queue(&scope.namespace.name, queue, kind).fairness_weights_max;
     let change = cluster::Request::ConfigureTaskQueue { namespace_id, request, weights_max };
     let cluster::Reply::TaskQueue(settings) = scope.call.shared.backend.metadata.change(change).await? else {
         return Err(Status::internal("unexpected reply to a task queue configuration request"));
@@ -108,7 +110,7 @@ pub(crate) async fn shutdown_worker(scope: Scope, request: ShutdownWorkerRequest
     if let Some(last) = &request.worker_heartbeat {
         super::worker::record_heartbeats(&scope, std::slice::from_ref(last));
     }
-    let cancels_polls = scope.call.client.has_polls_completed_on_shutdown(shared.api(&scope.namespace.name));
+    let cancels_polls = scope.call.client.has_polls_completed_on_shutdown(&shared.api(&scope.namespace.name));
     let worker = WorkerShutdown {
         namespace_id: scope.namespace.id.clone(),
         sticky_queue: request.sticky_task_queue,

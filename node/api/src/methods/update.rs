@@ -117,7 +117,7 @@ pub(crate) fn prepare(scope: &Scope, request: &mut UpdateWorkflowExecutionReques
     }
     validate::serialization_context(body.propagated_nexus_serialization_context.as_ref(), &scope.limits)?;
     validate::request_id(&body.request_id, &scope.limits)?;
-    let api = scope.call.shared.api(&scope.namespace.name);
+    let api = &scope.call.shared.api(&scope.namespace.name);
     validate::links(&body.links, api)?;
     if body.request_id.is_empty() && !body.completion_callbacks.is_empty() {
         return invalid("invalid *update.Request: request_id is required when completion_callbacks are set");

@@ -34,7 +34,7 @@ pub(crate) async fn signal(scope: Scope, request: SignalWorkflowExecutionRequest
     let execution = validate::execution(request.workflow_execution.as_ref())?.clone();
     validate::signal_name(&request.signal_name, limits)?;
     validate::request_id(&request.request_id, limits)?;
-    validate::links(&request.links, scope.call.shared.api(&scope.namespace.name))?;
+    validate::links(&request.links, &scope.call.shared.api(&scope.namespace.name))?;
     validate::blob(request.input.as_ref(), limits)?;
     // Without a request id, a retried signal cannot be deduplicated.
     let retry = if request.request_id.is_empty() { Retry::Unsafe } else { Retry::Safe };
@@ -54,7 +54,7 @@ pub(crate) async fn signal(scope: Scope, request: SignalWorkflowExecutionRequest
 
 pub(crate) async fn cancel(scope: Scope, request: RequestCancelWorkflowExecutionRequest) -> CallResult {
     let execution = validate::execution(request.workflow_execution.as_ref())?.clone();
-    validate::links(&request.links, scope.call.shared.api(&scope.namespace.name))?;
+    validate::links(&request.links, &scope.call.shared.api(&scope.namespace.name))?;
     // Cancel requests are idempotent.
     submit(&scope, &execution.workflow_id, Retry::Safe, Request::Cancel(Box::new(request))).await?;
     Ok(encode(&RequestCancelWorkflowExecutionResponse {}))
@@ -62,7 +62,7 @@ pub(crate) async fn cancel(scope: Scope, request: RequestCancelWorkflowExecution
 
 pub(crate) async fn terminate(scope: Scope, mut request: TerminateWorkflowExecutionRequest) -> CallResult {
     let execution = validate::execution(request.workflow_execution.as_ref())?.clone();
-    validate::links(&request.links, scope.call.shared.api(&scope.namespace.name))?;
+    validate::links(&request.links, &scope.call.shared.api(&scope.namespace.name))?;
     if request.reason.is_empty() {
         request.reason = TERMINATE_REASON.to_owned();
     }

@@ -49,6 +49,8 @@ pub struct Limits {
     pub history_events_max: i64,
     /// `limit.historySize.error`
     pub history_bytes_max: i64,
+    /// `history.pauseAtLimit`: a run that exceeds one of these two limits is paused instead of terminated.
+    pub pauses_at_history_limit: bool,
     /// `limit.historyCount.suggestContinueAsNew`
     pub suggest_continue_as_new_events: i64,
     /// `limit.historySize.suggestContinueAsNew`
@@ -180,6 +182,7 @@ impl Default for Limits {
             id_bytes_max: 1000,
             history_events_max: 50 * 1024,
             history_bytes_max: 50 * MIB as i64,
+            pauses_at_history_limit: false,
             suggest_continue_as_new_events: 4 * 1024,
             suggest_continue_as_new_bytes: 4 * MIB as i64,
             pending_activities_max: 2000,

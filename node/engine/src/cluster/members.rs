@@ -95,7 +95,10 @@ pub fn force_new_cluster(cluster: &Cluster, node: NodeInfo, shards: u16, now: Ti
     let voters = vec![[node.id].into(); shards.into()];
     let placed = Record::Placed(ShardPlacement { voters, replicas: cluster.placement.replicas });
     let first = Record::Member(Member { info: node, state: MemberState::Voter, joined: now });
-    removed.chain([bootstrapped, first, placed]).collect()
+    // The settings stay, even if the new node reuses an id and has none in its file.
+    let mut settings = (*cluster.settings).clone();
+    settings.announced.clear();
+    removed.chain([bootstrapped, first, placed, Record::Settings(settings)]).collect()
 }
 
 pub(super) fn enroll(cluster: &Cluster, voters: &[NodeInfo], ctx: &DecisionContext) -> Decided {

@@ -5,8 +5,8 @@ use std::{borrow::Cow, ops::Range};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    ApiKey, Cluster, Endpoint, Member, Namespace, Record, ShardPlacement, SigningKey, SlotMap, TaskQueueId,
-    TaskQueueSettings,
+    ApiKey, Cluster, Endpoint, Member, Namespace, Record, ShardPlacement, SigningKey, SlotMap,
+    StoredSettings, TaskQueueId, TaskQueueSettings,
     batches::{self, Batch},
 };
 use crate::base::{
@@ -36,6 +36,7 @@ enum Name {
     Endpoint(String),
     ApiKey(String),
     SigningKey,
+    Settings,
 }
 
 /// The value of a row. Stored: append variants, never modify them.
@@ -51,6 +52,7 @@ enum Object<'a> {
     Endpoint(Cow<'a, Endpoint>),
     ApiKey(Cow<'a, ApiKey>),
     SigningKey(SigningKey),
+    Settings(Cow<'a, StoredSettings>),
 }
 
 /// The key range of all cluster rows.
@@ -89,6 +91,7 @@ fn changed(cluster: &Cluster, record: &Record) -> Vec<Name> {
             vec![Name::ApiKey(name.clone())]
         }
         Record::SigningKey(_) => vec![Name::SigningKey],
+        Record::Settings(_) => vec![Name::Settings],
         Record::EndpointDeleted { id } => vec![Name::Endpoint(id.clone())],
     }
 }
@@ -111,6 +114,7 @@ impl Name {
             Name::Endpoint(id) => (b'e', &[id]),
             Name::ApiKey(name) => (b'k', &[name]),
             Name::SigningKey => (b't', &[]),
+            Name::Settings => (b'd', &[]),
         };
         let mut key = [START, &[letter]].concat();
         texts.iter().for_each(|text| push_text(&mut key, text));
@@ -143,6 +147,8 @@ impl Cluster {
             }
             Name::ApiKey(name) => Object::ApiKey(Cow::Borrowed(self.api_keys.get(name)?)),
             Name::SigningKey => Object::SigningKey(Some(self.signing_key).filter(SigningKey::is_set)?),
+            Name::Settings if *self.settings == StoredSettings::default() => return None,
+            Name::Settings => Object::Settings(Cow::Borrowed(&*self.settings)),
             Name::Endpoint(id) => Object::Endpoint(Cow::Borrowed(self.endpoints.get(id)?)),
         })
     }
@@ -172,6 +178,7 @@ impl Cluster {
                 Object::Batch(batch) => batches::put(&mut cluster, batch.into_owned()),
                 Object::ApiKey(key) => cluster.put_api_key(key.into_owned()),
                 Object::SigningKey(key) => cluster.signing_key = key,
+                Object::Settings(settings) => cluster.settings = settings.into_owned().into(),
                 Object::Endpoint(endpoint) => cluster.put_endpoint(endpoint.into_owned()),
             }
         }
@@ -186,7 +193,7 @@ pub(super) fn whole(cluster: &Cluster) -> std::collections::BTreeMap<Vec<u8>, Ve
     let names = names.chain(cluster.namespaces.keys().cloned().map(Name::Namespace));
     let names = names.chain(cluster.purges.keys().cloned().map(Name::Purge));
     let names = names
-        .chain([Name::Placement, Name::SigningKey])
+        .chain([Name::Placement, Name::SigningKey, Name::Settings])
         .chain(cluster.api_keys.keys().cloned().map(Name::ApiKey));
     let names = names.chain(cluster.task_queues.keys().cloned().map(Name::TaskQueue));
     let names = names.chain(cluster.batches.keys().cloned().map(|(of, job)| Name::Batch(of, job)));
@@ -219,6 +226,7 @@ mod tests {
             Name::Endpoint("endpoint".into()),
             Name::ApiKey("key".into()),
             Name::SigningKey,
+            Name::Settings,
         ];
         let path = concat!(env!("CARGO_MANIFEST_DIR"), "/golden/cluster-keys-1.bin");
         crate::testing::check_golden_keys(path, names.iter().map(Name::key));

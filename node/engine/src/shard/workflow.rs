@@ -205,8 +205,8 @@ impl Workflow {
             let execution = &run.execution;
             let is_satisfied = match &watcher.until {
                 Until::Closed => false,
-                Until::ClosedOrPaused => execution.is_paused(),
-                Until::Events(seen) => execution.is_paused() || execution.history_length() > *seen,
+                Until::ClosedOrPaused => execution.is_paused_manually(),
+                Until::Events(seen) => execution.is_paused_manually() || execution.history_length() > *seen,
                 Until::Forwarded(id) => time_skipping::forwarded(execution, id).is_some(),
             };
             is_satisfied || !execution.is_running()

@@ -14,6 +14,7 @@ pub mod continue_as_new;
 pub mod delete;
 pub mod deliver;
 pub mod external;
+mod history_limit;
 pub mod import;
 pub mod nexus;
 pub mod options;
@@ -188,6 +189,7 @@ fn cause_name(cause: WorkflowTaskFailedCause) -> String {
 /// of a closed run (no workflow task will carry them), and skips time.
 pub fn finish_transaction(tx: &mut Transaction<'_>) {
     enforce_limits(tx);
+    history_limit::pause_if_exceeded(tx);
     update::finish_transaction(tx);
     if !tx.execution.is_running() {
         query::unblock(tx);
@@ -252,6 +254,8 @@ pub fn exceeded_limit(tx: &Transaction<'_>, before: &Before) -> Option<&'static 
     };
     if tx.records.iter().any(grows_state) && execution.state_bytes() > limits.state_bytes_max {
         Some("Workflow mutable state size exceeds limit.")
+    } else if history_limit::applies(tx) {
+        None
     } else if before.history_bytes > limits.history_bytes_max {
         Some("Workflow history size exceeds limit.")
     } else if events > limits.history_events_max {

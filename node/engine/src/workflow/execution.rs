@@ -180,6 +180,17 @@ impl Execution {
         self.status() == WorkflowExecutionStatus::Paused
     }
 
+    /// Whether the server has paused the run at its history limit.
+    pub fn is_paused_at_limit(&self) -> bool {
+        self.is_paused()
+            && self.pauses.workflow.as_ref().is_some_and(|it| it.request_id == Pause::HISTORY_LIMIT)
+    }
+
+    /// Whether a client has paused the run. Only such a pause ends the long polls for its history.
+    pub fn is_paused_manually(&self) -> bool {
+        self.is_paused() && !self.is_paused_at_limit()
+    }
+
     /// Whether the run's tasks may be dispatched.
     pub fn can_dispatch(&self) -> bool {
         self.is_running()

@@ -15,7 +15,7 @@ use std::{
 use everlog_api::{backend::ListKind, checks::dynamic_config::DynamicConfig};
 use everlog_engine::{
     base::{reject::Reject, time::Time},
-    cluster::Cluster,
+    cluster::{Cluster, Namespace},
     visibility::{ALL_DIVISIONS, Part},
 };
 
@@ -34,6 +34,17 @@ pub(super) struct Observed<'a> {
     pub uptime: Duration,
     /// This node is the leader of shard 0, and its clock agrees with those of its peers.
     pub may_delete: bool,
+}
+
+impl Observed<'_> {
+    /// The period after which the sweep deletes closed runs; the maximum unless the namespace opts in.
+    fn period(&self, namespace: &Namespace) -> Duration {
+        if self.dynamic.api(&namespace.name).retention_applies_to_closed {
+            namespace.retention
+        } else {
+            Duration::MAX
+        }
+    }
 }
 
 /// The result of the previous [`Action`].
@@ -135,15 +146,14 @@ impl Sweeper {
             .cluster
             .namespaces
             .iter()
-            .filter(|(_, namespace)| observed.dynamic.api(&namespace.name).retention_applies_to_closed)
-            .map(|(id, namespace)| (id.clone(), namespace.retention))
+            .map(|(id, namespace)| (id.clone(), observed.period(namespace)))
             .collect();
         for (id, period) in &periods {
             if self.is_full_sweep || self.periods.get(id).is_some_and(|before| period < before) {
                 self.pending.insert(id.clone());
             }
         }
-        self.pending.retain(|id| periods.contains_key(id));
+        self.pending.retain(|id| periods.get(id).is_some_and(|period| *period < Duration::MAX));
         self.periods = periods;
     }
 
@@ -159,7 +169,8 @@ impl Sweeper {
     fn list(&mut self, observed: &Observed<'_>, namespace_id: String, after: Vec<u8>) -> Action {
         let namespace =
             observed.cluster.namespace_by_id(&namespace_id).ok().filter(|it| !it.is_soft_deleted());
-        let Some(cutoff) = namespace.and_then(|it| observed.now.since(Time(0)).checked_sub(it.retention))
+        let Some(cutoff) =
+            namespace.and_then(|it| observed.now.since(Time(0)).checked_sub(observed.period(it)))
         else {
             return self.finish(observed, &namespace_id);
         };
@@ -271,6 +282,17 @@ mod tests {
         assert_eq!(node.step(Input::Done), "list 1970-01-06 after [7]");
         assert_eq!(node.step(page(None)), "delete");
         assert_eq!([node.step(Input::Done), node.step(Input::Done)], ["sleep"; 2]);
+    }
+
+    #[test]
+    fn the_setting_starts_and_stops_a_sweep() {
+        let mut node = Node::new(1);
+        let enabled = std::mem::take(&mut node.dynamic);
+        assert_eq!(node.step(Input::Done), "sleep");
+        node.dynamic = enabled;
+        assert_eq!(node.step(Input::Done), "refresh");
+        node.dynamic = DynamicConfig::default();
+        assert_eq!(node.step(Input::Done), "sleep");
     }
 
     #[test]

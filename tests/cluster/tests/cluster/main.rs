@@ -28,4 +28,5 @@ mod restart;
 mod retention;
 mod rounds;
 mod rounds_of_updates;
+mod settings;
 mod worker_shutdown;

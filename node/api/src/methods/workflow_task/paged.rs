@@ -73,7 +73,7 @@ async fn buffer(
 ) -> Result<Bytes, RouteError> {
     let (shared, number) = (&scope.call.shared, page.page_number);
     let timeout = task.deadline.since(task.time);
-    match shared.pages.add(token, timeout, number, &page.commands, shared.api(&scope.namespace.name)) {
+    match shared.pages.add(token, timeout, number, &page.commands, &shared.api(&scope.namespace.name)) {
         Ok(()) => Ok(encode(&RespondWorkflowTaskCompletedResponse::default())),
         Err(Overflow::Budget) => Err(lost(&format!("memory limit reached while buffering page {number}"))),
         Err(Overflow::Task) => {

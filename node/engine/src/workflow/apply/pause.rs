@@ -37,6 +37,7 @@ pub(super) fn update_info(execution: &mut Execution) {
     if let Some(pause) = &execution.pauses.workflow {
         entries.push(format!("Workflow:{}", execution.workflow_id()));
         entries.extend((!pause.reason.is_empty()).then(|| format!("Reason:{}", pause.reason)));
+        entries.extend((pause.request_id == Pause::HISTORY_LIMIT).then(|| pause.request_id.clone()));
     }
     for (_, activity) in execution.activities.flagged(Activity::PAUSED) {
         let entry = format!("property:activityType={}", activity.kind());

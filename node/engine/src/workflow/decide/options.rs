@@ -20,7 +20,7 @@ use everlog_proto::api::{
 use crate::{
     base::reject::Reject,
     workflow::{
-        decide::{Decided, time_skipping},
+        decide::{Decided, history_limit, time_skipping},
         execution::Execution,
         reply::Reply,
         transaction::Transaction,
@@ -32,6 +32,7 @@ pub fn update(tx: &mut Transaction<'_>, request: &UpdateWorkflowExecutionOptions
     if !tx.execution.is_running() {
         return Err(Reject::already_completed());
     }
+    history_limit::check_capacity(tx)?;
     let mut requested = request.workflow_execution_options.clone().unwrap_or_default();
     if let Some(VersioningOverride { r#override: Some(ApiOverride::Pinned(pinned)), .. }) =
         &mut requested.versioning_override

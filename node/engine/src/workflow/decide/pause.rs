@@ -15,7 +15,7 @@ use everlog_proto::api::{
 use crate::{
     base::reject::Reject,
     workflow::{
-        decide::{Decided, workflow_task},
+        decide::{Decided, history_limit, workflow_task},
         record::InternalRecord,
         reply::Reply,
         transaction::Transaction,
@@ -57,6 +57,7 @@ pub fn unpause(tx: &mut Transaction<'_>, request: &UnpauseWorkflowExecutionReque
     if !tx.execution.is_paused() {
         return Err(Reject::FailedPrecondition("workflow is not paused.".into()));
     }
+    history_limit::check_capacity(tx)?;
     let unpaused = WorkflowExecutionUnpausedEventAttributes {
         identity: request.identity.clone(),
         reason: request.reason.clone(),

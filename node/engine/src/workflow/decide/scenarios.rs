@@ -10,6 +10,7 @@ mod children;
 mod clock_rollback;
 mod closed;
 mod core;
+mod history_limit;
 mod imports;
 mod last_task;
 mod matrix;

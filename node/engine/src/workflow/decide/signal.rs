@@ -12,7 +12,7 @@ use crate::{
         reject::Reject,
     },
     workflow::{
-        decide::{Decided, workflow_task},
+        decide::{Decided, history_limit, workflow_task},
         reply::Reply,
         transaction::Transaction,
     },
@@ -59,7 +59,7 @@ pub fn check_capacity(tx: &Transaction<'_>) -> Result<(), Reject> {
     if tx.execution.tasks.close_attempted && tx.leader_state.started.is_some() {
         return Err(Reject::closing());
     }
-    Ok(())
+    history_limit::check_capacity(tx)
 }
 
 /// Adds the signal. Applying its event indexes the request id.

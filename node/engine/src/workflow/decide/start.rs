@@ -328,6 +328,7 @@ fn attach(
     let callbacks =
         if options.attach_completion_callbacks { request.completion_callbacks.clone() } else { Vec::new() };
     super::callback::check_capacity(current, &callbacks)?;
+    super::history_limit::check_capacity(current)?;
     let links = if options.attach_links { request.links.clone() } else { Vec::new() };
     let attributes = Attributes::WorkflowExecutionOptionsUpdatedEventAttributes(
         WorkflowExecutionOptionsUpdatedEventAttributes {

@@ -11,7 +11,7 @@ use crate::{
     base::time::Time,
     workflow::{
         decide::{
-            Decided, activity, continue_as_new, delete, nexus, query,
+            Decided, activity, continue_as_new, delete, history_limit, nexus, query,
             retry::{self, Next},
             terminate::{self, SERVER_IDENTITY},
             time_skipping, timer, workflow_task,
@@ -49,6 +49,7 @@ pub fn wake(tx: &mut Transaction<'_>) -> Decided {
     if tx.execution.is_backing_off() && tx.execution.execution_time <= tx.now() {
         workflow_task::schedule_even_backing_off(tx);
     }
+    history_limit::wake(tx);
     time_skipping::wake(tx);
     let task_ended = workflow_task::wake(tx);
     let fired = timer::wake(tx);

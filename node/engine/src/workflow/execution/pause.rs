@@ -20,3 +20,8 @@ pub struct Pause {
     pub reason: String,
     pub request_id: String,
 }
+
+impl Pause {
+    /// The request id of a pause at the history limit, and its entry in `TemporalPauseInfo`.
+    pub const HISTORY_LIMIT: &str = "Limit:History";
+}

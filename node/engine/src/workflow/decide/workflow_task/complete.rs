@@ -26,7 +26,7 @@ use crate::{
     deployment::WorkerVersion,
     workflow::{
         decide::{
-            BadCommand, Decided, command, query,
+            BadCommand, Decided, command, history_limit, query,
             terminate::{self, SERVER_IDENTITY},
             update::{self, Messages},
         },
@@ -234,6 +234,8 @@ fn finish(
         if tx.unseen == 0 && tx.execution.tasks.buffered.iter().all(|event| is_options(&event.attributes)) {
             tx.flush_buffer();
         }
+        // Before the next task, which may start at once.
+        history_limit::pause_if_exceeded(tx);
         let needs_task = request.force_create_new_workflow_task
             || !tx.execution.tasks.buffered.is_empty()
             || outcome.canceled_unstarted_activity;

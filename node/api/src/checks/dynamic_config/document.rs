@@ -1,0 +1,196 @@
+//! Validation of keys, constraints and values, before they are stored.
+
+use std::collections::BTreeSet;
+
+use everlog_engine::cluster::{SettingName, SettingValues};
+use serde_json::{Value, json};
+
+use super::{
+    keys::{ALWAYS_ON, IGNORED, SETTINGS, Scope, Setting, find, is_unenforced_limit},
+    settings::Settings,
+    values::boolean,
+};
+
+#[derive(Debug, thiserror::Error, PartialEq)]
+pub enum Error {
+    #[error("`{key}` is not a setting of this server")]
+    UnknownKey { key: String },
+    #[error("`{key}` is always true in this server")]
+    AlwaysOn { key: String },
+    #[error("`{key}` is a table, not a setting: put the whole key in quotes, as in \"{key}.name\" = 1")]
+    Unquoted { key: String },
+    #[error("`{key}` is a limit that this server does not enforce: remove it, or see docs/configuration.md")]
+    NotEnforced { key: String },
+    #[error("`{key}` cannot be {value:.200}: {expected} is expected")]
+    Value { key: String, value: String, expected: &'static str },
+    #[error("`{key}` cannot have the constraints {constraints}: {reason}")]
+    Constraints { key: String, constraints: String, reason: &'static str },
+}
+
+/// The valid contents of a configuration file.
+#[derive(Debug, Default)]
+pub struct Document {
+    /// The keys that take effect, including those with an empty list of values.
+    pub keys: BTreeSet<String>,
+    pub values: SettingValues,
+    /// The keys that were skipped.
+    pub warnings: Vec<String>,
+}
+
+impl Document {
+    /// Parses keys with their values as JSON or plain text.
+    ///
+    /// As in Temporal's files, a value may be a list of `{"value": .., "constraints": {..}}`, in which the first of two
+    /// with equal constraints wins. Fails on the first invalid value or constraint.
+    pub fn read<K: AsRef<str>, V: AsRef<str>>(
+        pairs: impl IntoIterator<Item = (K, V)>,
+    ) -> Result<Document, Error> {
+        let mut document = Document::default();
+        for (key, value) in pairs {
+            let (key, value) = (key.as_ref(), json_or_text(value.as_ref()));
+            let Some(setting) = find(key) else {
+                // TOML reads a dotted key without quotes as a table.
+                if value.is_object() && !key.contains('.') {
+                    return Err(Error::Unquoted { key: key.to_owned() });
+                }
+                if is_unenforced_limit(key) && restricts(&value) {
+                    return Err(Error::NotEnforced { key: key.to_owned() });
+                }
+                document.warnings.extend(warning(key, &value).map(|warning| warning.to_string()));
+                continue;
+            };
+            document.keys.insert(setting.key.to_owned());
+            let entries = match value {
+                Value::Array(list) if list.iter().all(|item| item.get("value").is_some()) => list,
+                value => vec![json!({ "value": value })],
+            };
+            for entry in entries {
+                // Constraints that are misspelled or wrongly indented must not leave an unconstrained value.
+                if entry
+                    .as_object()
+                    .is_some_and(|it| it.keys().any(|field| field != "value" && field != "constraints"))
+                {
+                    return Err(invalid(setting, &entry, "an entry with only `value` and `constraints`"));
+                }
+                let value = checked_value(setting, &entry["value"])?;
+                document.values.entry(constrained(setting, &entry["constraints"])?).or_insert(value);
+            }
+        }
+        Ok(document)
+    }
+}
+
+/// Returns a name as it is stored. Fails unless the key takes effect, and can have these constraints.
+pub fn stored_name(name: &SettingName) -> Result<SettingName, Error> {
+    let all =
+        [("namespace", &name.namespace), ("taskQueueName", &name.task_queue), ("taskType", &name.task_type)];
+    let given =
+        all.into_iter().filter(|(_, value)| !value.is_empty()).map(|(field, value)| (field, json!(value)));
+    constrained(known(&name.key)?, &given.collect())
+}
+
+/// Returns a value as it is stored, given JSON or plain text. Fails unless it is valid for the key.
+pub fn stored_value(key: &str, text: &str) -> Result<String, Error> {
+    checked_value(known(key)?, &json_or_text(text))
+}
+
+/// The default of every key.
+pub fn defaults() -> SettingValues {
+    let settings = Settings::default();
+    SETTINGS.iter().map(|setting| (unconstrained(setting), (setting.get)(&settings).to_string())).collect()
+}
+
+fn known(key: &str) -> Result<&'static Setting, Error> {
+    find(key).ok_or_else(|| Error::UnknownKey { key: key.to_owned() })
+}
+
+fn json_or_text(text: &str) -> Value {
+    serde_json::from_str(text).unwrap_or_else(|_| Value::String(text.to_owned()))
+}
+
+fn checked_value(setting: &Setting, value: &Value) -> Result<String, Error> {
+    (setting.set)(&mut Settings::default(), value).map_err(|expected| invalid(setting, value, expected))?;
+    Ok(value.to_string())
+}
+
+fn invalid(setting: &Setting, value: &Value, expected: &'static str) -> Error {
+    Error::Value { key: setting.key.to_owned(), value: value.to_string(), expected }
+}
+
+fn unconstrained(setting: &Setting) -> SettingName {
+    SettingName { key: setting.key.to_owned(), ..SettingName::default() }
+}
+
+/// Parses constraints. Those that no lookup of the key matches are errors; Temporal skips such a value.
+fn constrained(setting: &Setting, constraints: &Value) -> Result<SettingName, Error> {
+    let error = |reason| Error::Constraints {
+        key: setting.key.to_owned(),
+        constraints: constraints.to_string(),
+        reason,
+    };
+    let unsupported = || {
+        error(match setting.scope {
+            Scope::Cluster => "it has one value for the whole cluster",
+            Scope::Namespace => "only `namespace` is supported",
+            Scope::TaskQueue => {
+                "only `namespace`, `taskQueueName`, both, or both with `taskType` are supported"
+            }
+        })
+    };
+    let mut name = unconstrained(setting);
+    if constraints.is_null() {
+        return Ok(name);
+    }
+    for (constraint, value) in constraints.as_object().ok_or_else(unsupported)? {
+        let text = || {
+            value
+                .as_str()
+                .filter(|it| !it.is_empty())
+                .ok_or_else(|| error("a name must be a non-empty string"))
+        };
+        match (constraint.to_ascii_lowercase().as_str(), setting.scope) {
+            ("namespace", Scope::Namespace | Scope::TaskQueue) => name.namespace = text()?.into(),
+            ("taskqueuename", Scope::TaskQueue) => name.task_queue = text()?.into(),
+            ("tasktype", Scope::TaskQueue) => {
+                name.task_type = task_type(value)
+                    .ok_or_else(|| error("a task type is Workflow, Activity or Nexus"))?
+                    .into();
+            }
+            _ => return Err(unsupported()),
+        }
+    }
+    if !name.task_type.is_empty() && (name.namespace.is_empty() || name.task_queue.is_empty()) {
+        return Err(unsupported());
+    }
+    Ok(name)
+}
+
+/// Parses the name or the number of a `TaskQueueType`.
+pub(super) fn task_type(value: &Value) -> Option<&'static str> {
+    let given = value.as_str().unwrap_or_default().trim_start_matches("TASK_QUEUE_TYPE_");
+    let mut types = (1..).zip(["Workflow", "Activity", "Nexus"]);
+    types
+        .find(|(number, name)| value.as_i64() == Some(*number) || name.eq_ignore_ascii_case(given))
+        .map(|it| it.1)
+}
+
+/// Whether the value of a limit is anything but `false` or an empty list.
+fn restricts(value: &Value) -> bool {
+    match value {
+        Value::Array(list) => list.iter().any(|item| item.get("value").is_none_or(restricts)),
+        value => boolean(value) != Ok(false),
+    }
+}
+
+/// Returns the warning for a key that is not in `SETTINGS`, if it needs one.
+fn warning(key: &str, value: &Value) -> Option<Error> {
+    let is_among = |keys: &[&str]| keys.iter().any(|known| known.eq_ignore_ascii_case(key));
+    if is_among(ALWAYS_ON) {
+        let is_on = match value {
+            Value::Array(list) => list.iter().all(|constrained| boolean(&constrained["value"]) == Ok(true)),
+            value => boolean(value) == Ok(true),
+        };
+        return (!is_on).then(|| Error::AlwaysOn { key: key.to_owned() });
+    }
+    (!is_among(IGNORED)).then(|| Error::UnknownKey { key: key.to_owned() })
+}

@@ -1,0 +1,208 @@
+//! Parsers of values, whose errors describe the expected format, and the way back to JSON.
+
+use std::{sync::Arc, time::Duration};
+
+use everlog_engine::base::{
+    limits::{RetryDefaults, ScheduleLimits},
+    time::DURATION_MAX,
+};
+use serde_json::{Value, json};
+
+use crate::checks::addresses::{AllowedAddress, allowed};
+
+pub(super) fn number(value: &Value) -> Result<f64, &'static str> {
+    let number = match value {
+        Value::Number(number) => number.as_f64(),
+        Value::String(text) => text.trim().replace('_', "").parse().ok(),
+        _ => None,
+    };
+    number.filter(|number: &f64| number.is_finite() && *number >= 0.0).ok_or("a non-negative number")
+}
+
+pub(super) fn signed_count(value: &Value) -> Result<i64, &'static str> {
+    let number = match value {
+        Value::Number(number) => number.as_i64(),
+        Value::String(text) => text.trim().replace('_', "").parse().ok(),
+        _ => None,
+    };
+    number.filter(|number| *number >= 0).ok_or("a non-negative integer")
+}
+
+pub(super) fn count(value: &Value) -> Result<usize, &'static str> {
+    usize::try_from(signed_count(value)?).map_err(|_| "a smaller number")
+}
+
+/// Parses a map in which each key overrides one default. Values that no retry policy may have are errors.
+pub(super) fn retry_defaults(value: &Value) -> Result<RetryDefaults, &'static str> {
+    const EXPECTED: &str = "a map with any of InitialIntervalInSeconds (above 0), BackoffCoefficient (at least 1), \
+                            MaximumIntervalCoefficient and MaximumAttempts";
+    let mut defaults = RetryDefaults::default();
+    for (key, value) in value.as_object().ok_or(EXPECTED)? {
+        match key.to_ascii_lowercase().as_str() {
+            "initialintervalinseconds" => defaults.initial_interval = interval(value)?,
+            "backoffcoefficient" => defaults.backoff_coefficient = number(value)?,
+            "maximumintervalcoefficient" => defaults.maximum_interval_coefficient = number(value)?,
+            "maximumattempts" => {
+                defaults.maximum_attempts = count(value)?.try_into().map_err(|_| EXPECTED)?
+            }
+            _ => return Err(EXPECTED),
+        }
+    }
+    let is_valid = !defaults.initial_interval.is_zero() && defaults.backoff_coefficient >= 1.0;
+    is_valid.then_some(defaults).ok_or(EXPECTED)
+}
+
+pub(super) fn url_template(value: &Value) -> Result<Arc<str>, &'static str> {
+    let is_known =
+        |text: &&str| !text.replace("{{.NamespaceName}}", "").replace("{{.NamespaceID}}", "").contains("{{");
+    value
+        .as_str()
+        .filter(is_known)
+        .map(Arc::from)
+        .ok_or("a URL whose only placeholders are {{.NamespaceName}} and {{.NamespaceID}}")
+}
+
+/// Parses `scheduler.tweakables`. Its other fields tune the internals of Temporal's scheduler.
+pub(super) fn schedule_limits(value: &Value) -> Result<ScheduleLimits, &'static str> {
+    let mut limits = ScheduleLimits::default();
+    for (name, value) in value.as_object().ok_or(r#"an object such as {"IdleTime": "24h"}"#)? {
+        match name.to_ascii_lowercase().as_str() {
+            "maxbuffersize" => {
+                limits.buffered_max =
+                    count(value).ok().filter(|size| *size > 0).ok_or("a positive MaxBufferSize")?;
+            }
+            "idletime" => limits.idle_ttl = interval(value)?,
+            "defaultcatchupwindow" => limits.catchup_window = interval(value)?,
+            "mincatchupwindow" => limits.catchup_window_min = interval(value)?,
+            "canceledterminatedcountasfailures" => limits.stops_are_failures = boolean(value)?,
+            _ => {}
+        }
+    }
+    Ok(limits)
+}
+
+pub(super) fn names(value: &Value) -> Result<Arc<[String]>, &'static str> {
+    serde_json::from_value::<Vec<String>>(value.clone()).map(Arc::from).map_err(|_| "a list of names")
+}
+
+pub(super) fn boolean(value: &Value) -> Result<bool, &'static str> {
+    match value {
+        Value::Bool(boolean) => Ok(*boolean),
+        Value::String(text) => text.trim().parse().map_err(|_| "true or false"),
+        _ => Err("true or false"),
+    }
+}
+
+/// Parses a number of seconds, or a duration with units such as `1h30m` or `1.5s`.
+pub fn duration(value: &Value) -> Result<Duration, &'static str> {
+    const EXPECTED: &str = "a duration such as 10s, 500ms or 1h30m";
+    let text = match value {
+        Value::Number(_) => return Duration::try_from_secs_f64(number(value)?).map_err(|_| EXPECTED),
+        Value::String(text) => text.trim(),
+        _ => return Err(EXPECTED),
+    };
+    let mut total = Duration::ZERO;
+    let mut rest = text;
+    while !rest.is_empty() {
+        let digits = rest.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(rest.len());
+        let (amount, tail) = rest.split_at(digits);
+        let letters = tail.find(|c: char| c.is_ascii_digit()).unwrap_or(tail.len());
+        let (unit, tail) = tail.split_at(letters);
+        let amount: f64 = amount.parse().map_err(|_| EXPECTED)?;
+        let seconds = match unit {
+            "d" => 24.0 * 60.0 * 60.0,
+            "h" => 60.0 * 60.0,
+            "m" => 60.0,
+            "s" | "" => 1.0,
+            "ms" => 1e-3,
+            "us" | "µs" => 1e-6,
+            "ns" => 1e-9,
+            _ => return Err(EXPECTED),
+        };
+        let part = Duration::try_from_secs_f64(amount * seconds).map_err(|_| EXPECTED)?;
+        total = total.checked_add(part).ok_or(EXPECTED)?;
+        rest = tail;
+    }
+    if text.is_empty() { Err(EXPECTED) } else { Ok(total) }
+}
+
+/// Parses a duration that can be added to any time.
+pub(super) fn interval(value: &Value) -> Result<Duration, &'static str> {
+    Ok(duration(value)?.min(DURATION_MAX))
+}
+
+pub(super) fn timeout(value: &Value) -> Result<Duration, &'static str> {
+    Some(interval(value)?).filter(|timeout| !timeout.is_zero()).ok_or("a positive duration")
+}
+
+/// Parses a limit that zero disables.
+pub(super) fn optional_limit<T: TryFrom<i64>>(value: &Value) -> Result<T, &'static str> {
+    let limit = Some(signed_count(value)?).filter(|limit| *limit > 0);
+    T::try_from(limit.unwrap_or(i32::MAX.into())).map_err(|_| "a smaller number")
+}
+
+/// Parses the size of a page, which a node holds in memory.
+pub(super) fn page_rows(value: &Value) -> Result<usize, &'static str> {
+    Some(count(value)?).filter(|rows| *rows <= 100_000).ok_or("at most 100000")
+}
+
+pub(super) fn addresses(value: &Value) -> Result<Arc<[AllowedAddress]>, &'static str> {
+    allowed(value).map(Arc::from)
+}
+
+/// Parses a list of `level` and `target=level`, or an empty text.
+pub(super) fn log_filter(value: &Value) -> Result<Arc<str>, &'static str> {
+    let is_level = |level: &str| ["off", "error", "warn", "info", "debug", "trace"].contains(&level);
+    let is_word =
+        |word: &str| !word.is_empty() && word.bytes().all(|it| it.is_ascii_alphanumeric() || it == b'_');
+    let is_directive = |directive: &str| match directive.split_once('=') {
+        Some((target, level)) => target.split("::").all(is_word) && is_level(level),
+        None => is_level(directive),
+    };
+    let filter = value.as_str().filter(|text| text.is_empty() || text.split(',').all(is_directive));
+    filter
+        .map(Arc::from)
+        .ok_or("off, error, warn, info, debug, trace, or a list such as info,everlog_raft=debug")
+}
+
+/// Conversion to a value that the parser of the type accepts.
+pub(super) trait ToValue {
+    fn to_value(&self) -> Value;
+}
+
+macro_rules! to_value {
+    ($($kind:ty: |$it:ident| $value:expr,)*) => {
+        $(impl ToValue for $kind {
+            fn to_value(&self) -> Value {
+                let $it = self;
+                $value
+            }
+        })*
+    };
+}
+
+to_value! {
+    bool: |it| json!(it),
+    usize: |it| json!(it),
+    i64: |it| json!(it),
+    f64: |it| json!(it),
+    str: |it| json!(it),
+    [String]: |it| json!(it),
+    Duration: |it| json!(format!("{}s", it.as_secs_f64())),
+    [AllowedAddress]: |all| {
+        all.iter().map(|it| json!({"Pattern": it.pattern, "AllowInsecure": it.allows_insecure})).collect()
+    },
+    RetryDefaults: |it| json!({
+        "InitialIntervalInSeconds": it.initial_interval.as_secs_f64(),
+        "BackoffCoefficient": it.backoff_coefficient,
+        "MaximumIntervalCoefficient": it.maximum_interval_coefficient,
+        "MaximumAttempts": it.maximum_attempts,
+    }),
+    ScheduleLimits: |it| json!({
+        "MaxBufferSize": it.buffered_max,
+        "IdleTime": it.idle_ttl.to_value(),
+        "DefaultCatchupWindow": it.catchup_window.to_value(),
+        "MinCatchupWindow": it.catchup_window_min.to_value(),
+        "CanceledTerminatedCountAsFailures": it.stops_are_failures,
+    }),
+}

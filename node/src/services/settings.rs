@@ -1,0 +1,132 @@
+//! Keeps the nodes' dynamic configuration equal: at startup, and when an operator changes it.
+
+use std::time::Duration;
+
+use everlog_common::audit::on_behalf;
+use everlog_engine::{
+    base::{
+        access::Principal,
+        audit::{AuditEvent, AuditedCall},
+        context::DecisionContext,
+        limits::Limits,
+        reject::Reject,
+    },
+    cluster::{Cluster, NodeId, Request, SettingChange, SettingValues, decide},
+};
+use futures::future::join_all;
+use serde::{Deserialize, Serialize};
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::runtime::{
+    cluster::{self, CLUSTER_SHARD},
+    context::NodeContext,
+    retry::Retry,
+    rpc::{Handlers, rpcs},
+};
+
+const POLL_EVERY: Duration = Duration::from_millis(20);
+/// How long a starting node waits for shard 0 while other shards have leaders.
+const LOAD_TIMEOUT: Duration = Duration::from_secs(15);
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(5);
+/// Maximum wait for the first measurements of a new quota, and their number. Others begin with the next call.
+const MEASURE_TIMEOUT: Duration = Duration::from_secs(2);
+const MEASURED_NAMESPACES_MAX: usize = 100;
+
+/// Waits until the node has applied all committed settings.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct ConfirmSettings {
+    /// The namespaces whose quotas have changed. An empty name means all.
+    quotas: Vec<String>,
+}
+
+rpcs! { ConfirmSettings => (); }
+
+pub fn register(handlers: &mut Handlers, context: &NodeContext) {
+    handlers.add(context, async |context, ConfirmSettings { quotas }| {
+        cluster::refresh(&context).await?;
+        let began = Instant::now();
+        while unmeasured(&context, &quotas) > 0 && began.elapsed() < MEASURE_TIMEOUT {
+            sleep(POLL_EVERY).await;
+        }
+        Ok(())
+    });
+}
+
+fn unmeasured(context: &NodeContext, names: &[String]) -> usize {
+    let cluster = context.cluster.borrow().clone();
+    let changed =
+        cluster.namespaces.values().filter(|it| names.iter().any(|name| name.is_empty() || *name == it.name));
+    changed.take(MEASURED_NAMESPACES_MAX).filter(|it| !context.quotas.is_measured(it)).count()
+}
+
+/// Waits until all members enforce committed changes. Returns those that did not confirm it in time.
+pub async fn confirm(context: &NodeContext, changes: &[SettingChange]) -> Vec<NodeId> {
+    let quotas = changes.iter().filter(|it| it.name.key.starts_with("quota.")).take(MEASURED_NAMESPACES_MAX);
+    let request = &ConfirmSettings { quotas: quotas.map(|it| it.name.namespace.clone()).collect() };
+    let nodes: Vec<NodeId> = context.cluster.borrow().active_members().map(|it| it.info.id).collect();
+    let unconfirmed = nodes.into_iter().map(|node| async move {
+        let confirmed = Retry::LEADER_CHANGE.run(|| context.rpc.call(node, request.clone()));
+        (timeout(CONFIRM_TIMEOUT, confirmed).await != Ok(Ok(()))).then_some(node)
+    });
+    join_all(unconfirmed).await.into_iter().flatten().collect()
+}
+
+/// Catches up with the cluster's settings, announces those of this node's file, and then lets the node serve.
+pub async fn load(context: NodeContext, values: SettingValues) {
+    let Ok(group) = context.group(CLUSTER_SHARD) else { return };
+    let (dynamic, mut leadership) = (context.machine.dynamic(), group.leadership());
+    let (request, mut since) = (Request::AnnounceSettings { node: context.me(), values }, Instant::now());
+    while let Err(reject) = announce(&context, &request).await {
+        if let Reject::FailedPrecondition(why) = reject {
+            tracing::error!("cannot apply the [dynamic] section: {why}");
+            break;
+        }
+        // The loss of shard 0 must not take the other shards with it.
+        if !lacks_only_metadata(&context) {
+            since = Instant::now();
+        } else if since.elapsed() >= LOAD_TIMEOUT && !dynamic.is_loaded() {
+            tracing::warn!("shard 0 has no leader; serving with the settings that this node applied last");
+            dynamic.set_loaded();
+        }
+        if let Ok(Err(_)) = timeout(POLL_EVERY, leadership.changed()).await {
+            return;
+        }
+    }
+    dynamic.set_loaded();
+    if let Err(why) = check_files(&context.cluster.borrow()) {
+        tracing::warn!("{why}");
+    }
+}
+
+/// Whether the node has metadata from before its start, and knows a leader of another shard but none of shard 0.
+fn lacks_only_metadata(context: &NodeContext) -> bool {
+    let has_leader = |shard| context.router.leader(shard).is_some();
+    let has_metadata = context.cluster.borrow().signing_key.is_set();
+    has_metadata && !has_leader(CLUSTER_SHARD) && context.router.shards().any(has_leader)
+}
+
+async fn announce(context: &NodeContext, request: &Request) -> Result<(), Reject> {
+    cluster::ensure_caught_up(context).await?;
+    // An ordinary restart writes nothing, not even to the audit log.
+    let (view, limits) = (context.cluster.borrow().clone(), Limits::default());
+    let (records, _) = decide(&view, request, &DecisionContext::new(context.clock.time(), 0, &limits))?;
+    if records.is_empty() {
+        return Ok(());
+    }
+    let principal = Principal { kind: "node".to_owned(), name: context.me().to_string() };
+    let call = AuditedCall { event: AuditEvent { principal, ..AuditEvent::default() }, is_routine: false };
+    on_behalf(Some(Box::new(call)), cluster::decide(context, request.clone())).await.map(drop)
+}
+
+/// Fails if a member's file has other values than those that apply.
+pub fn check_files(cluster: &Cluster) -> Result<(), String> {
+    let nodes: Vec<_> =
+        cluster.settings.files(cluster).filter_map(|(node, applies)| (!applies).then_some(node)).collect();
+    if nodes.is_empty() {
+        return Ok(());
+    }
+    Err(format!(
+        "the [dynamic] section of nodes {nodes:?} does not apply, because another node's changed later; see \
+         `everlog config list`, and restart them with the same section or none"
+    ))
+}
