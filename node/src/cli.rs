@@ -92,6 +92,8 @@ enum Command {
     Import(migrate::Import),
     /// Export workflows to files.
     Export(migrate::Export),
+    /// Replay open workflows on the workers of a new build, and name the runs that it would break.
+    CheckVersion(inspect::check_version::Options),
     /// Replay recorded histories against a worker to detect nondeterminism.
     Replay(replay::Options),
     /// Collect information for a bug report.
@@ -169,6 +171,7 @@ pub(crate) fn main() -> ExitCode {
         Command::Events(options) => events::run(options),
         Command::Import(options) => migrate::import(options),
         Command::Export(options) => migrate::export(options),
+        Command::CheckVersion(options) => inspect::check_version::run(options),
         Command::Replay(options) => replay::run(options),
         Command::Debug { command } => debug::run(command),
         Command::Completion { shell } => manual::completion(Cli::command(), shell),

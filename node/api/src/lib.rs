@@ -24,6 +24,7 @@ pub mod http;
 pub mod methods;
 pub mod nexus;
 pub mod proto;
+pub mod replay;
 pub mod route;
 pub mod shared;
 pub mod status;

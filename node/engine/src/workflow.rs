@@ -15,6 +15,7 @@ pub mod message;
 pub mod nexus;
 pub mod pending;
 pub mod record;
+pub mod replay;
 pub mod reply;
 pub mod request;
 pub mod run_rows;

@@ -46,6 +46,8 @@ pub(super) struct Client {
     pub namespace: String,
     /// Whether a flag, a variable or the profile named the namespace.
     pub has_namespace: bool,
+    /// The timeout of each attempt.
+    pub call_timeout: Duration,
     endpoints: Vec<Endpoint>,
     /// The index of the endpoint that a call tries first.
     preferred: AtomicUsize,
@@ -80,6 +82,7 @@ impl Connection {
         Ok(Client {
             has_namespace: config.namespace.is_some(),
             namespace: config.namespace.unwrap_or_else(|| "default".into()),
+            call_timeout: CALL_TIMEOUT,
             endpoints,
             preferred: AtomicUsize::new(0),
             has_connected: AtomicBool::new(false),
@@ -141,7 +144,7 @@ impl Client {
         loop {
             let endpoint = &self.endpoints[index];
             let called = time::timeout(
-                CALL_TIMEOUT,
+                self.call_timeout,
                 self.attempt(endpoint, format!("/{service}/{method}"), request.clone()),
             );
             let status = match called
@@ -185,7 +188,7 @@ impl Client {
             Ok::<_, Status>(http::Response::<reqwest::Body>::from(response))
         };
         let mut request = Request::new(message);
-        request.set_timeout(CALL_TIMEOUT);
+        request.set_timeout(self.call_timeout);
         if let Some(authorization) = &self.authorization {
             request.metadata_mut().insert("authorization", authorization.clone());
             // Temporal Cloud needs this header to route a request with an API key.

@@ -1,5 +1,7 @@
 //! The commands that answer questions about the work in a cluster, through the `InspectService` of the public API.
 
+pub(super) mod check_version;
+
 use anyhow::{Result, anyhow};
 use clap::Args;
 use everlog_api::proto::{INSPECT_SERVICE, complete_json};

@@ -1,7 +1,7 @@
 //! `everlog replay`: checks that a worker's current code is compatible with recorded histories.
 //!
 //! Workflow code lives in the worker, so the worker must do the replay. This command acts as its server, and sends each
-//! history as a query task. A worker answers a query by replaying the history, without side effects.
+//! history in a task without side effects; see [`everlog_api::replay`].
 
 mod server;
 
@@ -21,7 +21,7 @@ use tokio::{net::TcpListener, process::Command};
 
 use super::output::Output;
 use everlog_api::proto::message_of_json;
-use server::{ReplayServer, Verdict};
+use server::ReplayServer;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Options {
@@ -79,7 +79,7 @@ async fn check_all(server: &ReplayServer, files: &[PathBuf], options: &Options) 
     let timeout = Duration::from_secs(options.timeout.into());
     let (output, mut histories, mut failed) = (options.output, Vec::new(), 0);
     for file in files {
-        let verdict: Verdict = match read(file) {
+        let verdict = match read(file) {
             Ok(history) => server.replay(history, options.task_queue.as_deref(), timeout).await,
             Err(error) => Err(format!("{error:#}")),
         };

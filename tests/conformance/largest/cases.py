@@ -145,6 +145,8 @@ case("RespondWorkflowTaskFailed", task, cause="WORKFLOW_TASK_FAILED_CAUSE_WORKFL
 case("RespondQueryTaskCompleted", query_task, completed_type="QUERY_RESULT_TYPE_ANSWERED")
 case("PollWorkflowExecutionUpdate", accepted_update)
 
+case("ReplayWorkflow", started, deployment_name="d", build_id="1")
+
 # These wait for a worker, so they are sent with `answer` beside them.
 case("QueryWorkflow", query)
 case("UpdateWorkflowExecution", lambda t: idle(t) and update(t))

@@ -82,6 +82,12 @@ async def beat(_: int) -> int:
 
 
 @activity.defn
+async def hold(_: int) -> int:
+    print("holding", flush=True)
+    return await asyncio.Future()
+
+
+@activity.defn
 async def lengthen(kind: WorkflowType) -> WorkflowType:
     return WorkflowType(name=kind.name + "c")
 
@@ -114,7 +120,7 @@ class Interpreter:
         self.at = at
         while at["steps"]:
             self.steps_left = len(at["steps"])
-            self.name = at["steps"].pop(0)
+            self.name = at["steps"].pop(0).split("|")[-1 if "CHANGED" in os.environ else 0]
             value = await self.step(at["value"])
             at["value"] = at["value"] if value is None else value
         return at["value"]
@@ -161,6 +167,8 @@ class Interpreter:
 
     async def step(self, value):
         match self.name:
+            case "skip":
+                pass
             case "sleep":
                 await workflow.sleep(SHORT)
             case "sleeps":
@@ -198,6 +206,8 @@ class Interpreter:
                 return value + len((await call(lengthen, WorkflowType(name="ab"))).name)
             case "local":
                 return await local(add_one, value)
+            case "local_held":
+                return await workflow.start_local_activity(hold, value, start_to_close_timeout=LONG)
             case "locals":
                 return sum(await asyncio.gather(*(local(add_one, value + n) for n in range(3))))
             case "local_retried":
@@ -278,10 +288,13 @@ async def work(queue, mode):
         version = common.WorkerDeploymentVersion(queue, "1")
         deployment = WorkerDeploymentConfig(version, True, common.VersioningBehavior.PINNED)
         data, options = SEALED, {"deployment_config": deployment}
+    elif build := os.environ.get("BUILD_ID"):
+        version = common.WorkerDeploymentVersion(queue, build)
+        options = {"deployment_config": WorkerDeploymentConfig(version, True, common.VersioningBehavior.AUTO_UPGRADE)}
     client = await Client.connect(os.environ["TEMPORAL_ADDRESS"], data_converter=data)
     # Many Java workers start with this call, so `everlog replay` must serve it.
     assert await client.service_client.check_health()
-    activities = [add_one, stumble, reject, leave, beat, lengthen]
+    activities = [add_one, stumble, reject, leave, beat, hold, lengthen]
     await Worker(client, task_queue=queue, activities=activities, **WORKFLOWS, **options).run()
 
 

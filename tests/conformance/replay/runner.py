@@ -17,14 +17,15 @@ import sys
 import tempfile
 import time
 
-from harness import cargo, servers
+from harness import cargo, node, servers
 from harness.report import Result, selected
 from harness.servers import die_with_parent
-from sdk import rust
-from sdk.runner import LINES_SHOWN_MAX, parsed
+from sdk import go, java, rust, typescript
+from sdk.runner import LINES_SHOWN_MAX, MISSING, parsed
 
 MODES = ("plain", "sealed")
 SECONDS_MAX = 120
+ROLLOUTS_AT_A_TIME = 2
 FORGED = "forged-"
 # With this flag in a history the official SDKs compare ids and types as well, as they do in their own histories.
 ID_AND_TYPE_CHECKS = 1
@@ -57,6 +58,46 @@ def run(options, report):
             lines = output([*gate, *plain, "--", *program, "work", "gate", "plain"], limit)
             complaints = dict(line[5:].partition(": ")[::2] for line in lines if line[:5] in ("ok   ", "FAIL "))
             check(f"by `everlog replay` with a worker of {sdk}", plain, complaints, begun, report)
+        check_versions(programs, options, directory, report)
+
+
+def check_versions(programs, options, directory, report):
+    """Runs `candidates.py` with these programs, and with the workers of the other SDKs."""
+
+    def name(sdk):
+        return f"replay/check-version with workers of {sdk}"
+
+    def typescript_worker():
+        env, bundle = node.ensure(typescript.DIRECTORY), directory / "bundle.js"
+        typescript.output(env, "node", str(typescript.DIRECTORY / "bundle.js"), str(bundle))
+        return ["env", f"NODE_PATH={env['NODE_PATH']}", "node", typescript.DIRECTORY / "candidate.js", bundle]
+
+    builds = {
+        go: lambda: [go.program(*go.RELEASES[0])],
+        java: lambda: java.program("current", java.VERSIONS["current"], "harness.Candidate"),
+        typescript: typescript_worker,
+    }
+    programs = {sdk: program for sdk, program in programs.items() if selected(name(sdk), options)}
+    for language, build in builds.items():
+        sdk = language.DIRECTORY.name
+        if reason := MISSING[language]():
+            report.skip(name(sdk), reason)
+        elif selected(name(sdk), options):
+            programs[sdk] = build()
+    if options.against_itself or not programs:
+        return
+    everlog, limit = cargo.beside_server(options, "everlog"), SECONDS_MAX * options.timeout_scale
+    children = concurrent.futures.ProcessPoolExecutor(ROLLOUTS_AT_A_TIME, multiprocessing.get_context("spawn"))
+    with servers.under_test(options, nodes=3) as server, children:
+        cases = [(name(sdk), limit, sdk, it, everlog, server.addresses, directory) for sdk, it in programs.items()]
+        for result in children.map(check_version, cases):
+            report.add(result)
+
+
+def check_version(case) -> Result:
+    from . import candidates
+
+    return candidates.check(*case)
 
 
 def output(command, limit) -> list[str]:

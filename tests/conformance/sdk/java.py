@@ -30,7 +30,7 @@ def batches(chosen):
         yield from releases.batches("java", version, program(release, version), chosen)
 
 
-def program(release, version):
+def program(release, version, main="harness.Main"):
     pom = DIRECTORY / "pom.xml"
     sources = sorted(file for name in ("harness", "programs", release) for file in (DIRECTORY / name).glob("*.java"))
     sources = [file for file in sources if release == "current" or file.stem not in ONLY_CURRENT]
@@ -48,4 +48,4 @@ def program(release, version):
 
     classes = environment.cached(f"java-{version}", sources, build)
     programs = ",".join(file.stem for file in sources if file.parent.name == "programs")
-    return ["java", *JVM_FLAGS, f"-Dprograms={programs}", "-cp", f"{classes}{os.pathsep}{jars}", "harness.Main"]
+    return ["java", *JVM_FLAGS, f"-Dprograms={programs}", "-cp", f"{classes}{os.pathsep}{jars}", main]

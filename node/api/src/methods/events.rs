@@ -5,7 +5,13 @@
 //! id are read.
 
 use bytes::Bytes;
-use everlog_engine::{base::key::RunKey, workflow::reply::WorkflowTaskReply};
+use everlog_engine::{
+    base::{
+        key::RunKey,
+        token::{TaskToken, TokenTask},
+    },
+    workflow::reply::WorkflowTaskReply,
+};
 use everlog_proto::api::history::v1::HistoryEvent;
 use prost::{
     Message,
@@ -15,7 +21,9 @@ use tonic::Status;
 
 use crate::{
     backend::{HistoryRead, Order},
+    call::Call,
     methods::history::Token,
+    replay::Technique,
     route::RouteError,
     shared::Shared,
 };
@@ -95,10 +103,17 @@ fn corrupt(run: &RunKey, error: &CorruptRow) -> Status {
 /// Encodes a workflow task with its history. If the history exceeds one page, the response has a token for
 /// `GetWorkflowExecutionHistory`.
 pub(crate) async fn workflow_task(
-    shared: &Shared,
+    call: &Call,
     mut task: Box<WorkflowTaskReply>,
 ) -> Result<Bytes, RouteError> {
     let WorkflowTaskReply { response, history: span } = &mut *task;
+    let is_replay = response.query.is_some()
+        && TaskToken::decode(&response.task_token)
+            .is_ok_and(|it| matches!(it.task, TokenTask::Replay { .. }));
+    if is_replay {
+        span.suffix = Technique::of(&call.client.name).prepare(response, span.to);
+    }
+    let shared = &call.shared;
     shared.signer().sign(&mut response.task_token);
     let mut page = Page::default();
     let mut next = span.from;
@@ -112,7 +127,8 @@ pub(crate) async fn workflow_task(
     if next > span.to {
         span.suffix.iter().for_each(|event| page.push(event));
     } else {
-        response.next_page_token = Token::forward(&span.run.run_id, next).encode();
+        let token = Token::forward(&span.run.run_id, next);
+        response.next_page_token = token.of_replay(is_replay.then_some(span.to)).encode();
     }
     Ok(with_message(response, POLL_HISTORY, Some(&page.history)))
 }

@@ -1,8 +1,7 @@
 //! History reads: pages, long polls, and the close event.
 //!
 //! A page token is bound to the run of the first page, so a reader gets a single history even if the workflow continues
-//! in a new run. Apart from the run it holds only the next event id and the direction, so it survives a change of
-//! leader.
+//! in a new run. Apart from the run it holds only event ids and the direction, so it survives a change of leader.
 //!
 //! The Started event of a running workflow task is stored only when the task completes. Readers get it synthesized,
 //! because in Temporal it is already in the history. The Scheduled and Started events of a retried (transient) task are
@@ -44,6 +43,7 @@ use crate::{
         events::{Page, read_page, with_message},
         workflow::{call_local, call_local_within, unexpected},
     },
+    replay::Technique,
 };
 
 /// The field number of `history` in both responses.
@@ -57,6 +57,8 @@ pub(crate) struct Token {
     run_id: String,
     next: i64,
     order: u8,
+    /// In the history of a replay, the last event to return.
+    replay_end: Option<i64>,
 }
 
 const TOKEN_KIND: u8 = b'P';
@@ -66,11 +68,15 @@ const BACKWARD: u8 = 1;
 
 impl Token {
     pub(crate) fn forward(run_id: &str, next: i64) -> Token {
-        Token { run_id: run_id.to_owned(), next, order: FORWARD }
+        Token { run_id: run_id.to_owned(), next, order: FORWARD, replay_end: None }
+    }
+
+    pub(crate) fn of_replay(self, replay_end: Option<i64>) -> Token {
+        Token { replay_end, ..self }
     }
 
     fn backward(run_id: &str, next: i64) -> Token {
-        Token { run_id: run_id.to_owned(), next, order: BACKWARD }
+        Token { run_id: run_id.to_owned(), next, order: BACKWARD, replay_end: None }
     }
 
     pub(crate) fn encode(&self) -> Vec<u8> {
@@ -203,6 +209,9 @@ impl Read<'_> {
     async fn events(&self, shard: u64) -> Result<Bytes, RouteError> {
         let from = self.token.as_ref().map_or(1, |token| token.next);
         let mut state = self.state(shard).await?;
+        if let Some(end) = self.token.as_ref().and_then(|token| token.replay_end) {
+            return self.replayed_events(&state, from, end).await;
+        }
         let at_end = |state: &StateReply| from > state.execution.history_length();
         if self.waits && at_end(&state) && is_active(&state.execution) {
             state = self.watch(shard, Until::Events(from - 1)).await?;
@@ -220,6 +229,21 @@ impl Read<'_> {
             self.unwritten(&state).iter().for_each(|event| page.push(event));
         }
         let token = (!complete || follows).then(|| Token::forward(execution.run_id(), next));
+        Ok(self.response(execution, token, page))
+    }
+
+    /// Returns a page of the history that a replay sends to a worker.
+    async fn replayed_events(&self, state: &StateReply, from: i64, end: i64) -> Result<Bytes, RouteError> {
+        let execution = &state.execution;
+        if !(from..=execution.history_length()).contains(&end) {
+            return Err(Status::invalid_argument("Invalid NextPageToken.").into());
+        }
+        let mut page = self.page(state, from, end, Order::Forward).await?;
+        let next = page.span.map_or(from, |(_, last)| last + 1);
+        if next > end {
+            Technique::of(&self.scope.call.client.name).suffix(end).iter().for_each(|event| page.push(event));
+        }
+        let token = (next <= end).then(|| Token::forward(execution.run_id(), next).of_replay(Some(end)));
         Ok(self.response(execution, token, page))
     }
 

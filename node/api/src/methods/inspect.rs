@@ -1,1 +1,2 @@
 //! The `InspectService`: read-only questions about the work in a cluster.
+pub(crate) mod replay;

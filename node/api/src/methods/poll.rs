@@ -52,7 +52,7 @@ pub(crate) async fn workflow_task(scope: Scope, mut request: PollWorkflowTaskQue
     to_leader(&scope.call, scope.namespace_id(), &poll.queue, Retry::Safe, |_| async move {
         match scope.call.shared.backend.matching.poll_workflow_task(poll.clone()).await? {
             Some((task, delivery)) => {
-                let response = events::workflow_task(&scope.call.shared, task).await;
+                let response = events::workflow_task(&scope.call, task).await;
                 // Confirm even if the history is unreadable, so that the task times out instead of being redelivered in
                 // a loop.
                 delivery.confirm();

@@ -8,6 +8,7 @@ use everlog_engine::{
 };
 use everlog_proto::api::{
     enums::v1::{QueryRejectCondition, QueryResultType},
+    failure::v1::Failure,
     workflowservice::v1::{
         QueryWorkflowRequest, QueryWorkflowResponse, RespondQueryTaskCompletedRequest,
         RespondQueryTaskCompletedResponse,
@@ -74,11 +75,23 @@ fn timed_out() -> Reject {
     Reject::DeadlineExceeded(TIMED_OUT.into())
 }
 
+/// Whether a call responds to a replay, which some SDKs receive as a workflow task.
+pub(crate) fn is_of_replay(scope: &Scope) -> bool {
+    scope.token.as_ref().is_some_and(|token| matches!(token.task, TokenTask::Replay { .. }))
+}
+
+/// Passes the failure of a replay to its caller, as a query failure without an error message. The run never sees it.
+/// The response is empty, and so valid for any method.
+pub(crate) async fn fail_replay(scope: Scope, failure: Failure) -> CallResult {
+    let (completed_type, failure) = (QueryResultType::Failed.into(), Some(failure));
+    respond(scope, RespondQueryTaskCompletedRequest { completed_type, failure, ..Default::default() }).await
+}
+
 pub(crate) async fn respond(scope: Scope, mut request: RespondQueryTaskCompletedRequest) -> CallResult {
     let Some(token) = scope.token.clone() else {
         return Err(Status::invalid_argument("Error deserializing task token."));
     };
-    if !matches!(token.task, TokenTask::Query { .. }) {
+    if !matches!(token.task, TokenTask::Query { .. } | TokenTask::Replay { .. }) {
         return Err(status::not_found("query task not found, or already expired"));
     }
     if validate::is_too_large(request.query_result.as_ref(), &scope.limits) {

@@ -39,7 +39,7 @@ pub(crate) async fn start(mut scope: Scope, mut request: StartWorkflowExecutionR
             workflow::call_local(scope, shard, key, Request::Start(Box::new(request.clone()))).await?;
         let Reply::Started(mut started) = reply else { return Err(workflow::unexpected("start").into()) };
         let eager = match started.eager_task.take() {
-            Some(task) => Some(events::workflow_task(&scope.call.shared, task).await?),
+            Some(task) => Some(events::workflow_task(&scope.call, task).await?),
             None => None,
         };
         let response = StartWorkflowExecutionResponse {

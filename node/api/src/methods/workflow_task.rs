@@ -36,15 +36,19 @@ use crate::{
     call::{CallResult, Scope, encode},
     checks::validate,
     methods::{
-        events, poll, search_attributes, system_endpoint,
+        events, poll, query, search_attributes, system_endpoint,
         workflow::{call_local, unexpected},
     },
+    replay,
     route::{Retry, RouteError, to_leader},
     status,
 };
 
 pub(crate) async fn completed(scope: Scope, mut request: RespondWorkflowTaskCompletedRequest) -> CallResult {
     validate::identity(&request.identity, &scope.limits)?;
+    if query::is_of_replay(&scope) {
+        return Box::pin(query::fail_replay(scope, replay::failure_of_completion(request))).await;
+    }
     #[allow(deprecated, reason = "older workers name their version only here")]
     if let Some(older) = request.deployment.take().filter(|it| !it.series_name.is_empty()) {
         request.deployment_options.get_or_insert(WorkerDeploymentOptions {
@@ -116,7 +120,7 @@ async fn complete(
         poll::finalize_activity_task(scope, task);
     }
     let next = match completed.workflow_task.take() {
-        Some(task) => Some(events::workflow_task(&scope.call.shared, task).await?),
+        Some(task) => Some(events::workflow_task(&scope.call, task).await?),
         None => None,
     };
     const WORKFLOW_TASK: u32 = 1;
@@ -127,6 +131,9 @@ pub(crate) async fn failed(scope: Scope, mut request: RespondWorkflowTaskFailedR
     validate::identity(&request.identity, &scope.limits)?;
     if validate::is_too_large(request.failure.as_ref(), &scope.limits) {
         request.failure = Some(oversized_failure(request.failure.take()));
+    }
+    if query::is_of_replay(&scope) {
+        return Box::pin(query::fail_replay(scope, request.failure.unwrap_or_default())).await;
     }
     let token = workflow_token(&scope)?;
     let (scope, token, request) = (&scope, &token, &request);

@@ -52,6 +52,11 @@ pub enum TokenTask {
     Nexus {
         id: u64,
     },
+    /// A query that is a replay on candidate workers. They may respond to it as to a workflow task.
+    Replay {
+        id: u64,
+        nonce: u64,
+    },
 }
 
 const TOKEN_KIND: u8 = b'T';
@@ -65,7 +70,10 @@ impl TaskToken {
             TokenTask::Activity { request_id, .. } | TokenTask::StandaloneActivity { request_id, .. } => {
                 Some(request_id)
             }
-            TokenTask::Workflow { .. } | TokenTask::Query { .. } | TokenTask::Nexus { .. } => None,
+            TokenTask::Workflow { .. }
+            | TokenTask::Query { .. }
+            | TokenTask::Nexus { .. }
+            | TokenTask::Replay { .. } => None,
         }
     }
 

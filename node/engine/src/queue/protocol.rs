@@ -109,7 +109,7 @@ pub fn returned(token: TaskToken) -> Option<EntityRequest> {
         TokenTask::StandaloneActivity { .. } => Some(
             (StandaloneKey { kind: Kind::Activity, named }, StandaloneRequest::ReturnActivity(token)).into(),
         ),
-        TokenTask::Query { .. } | TokenTask::Nexus { .. } => None,
+        TokenTask::Query { .. } | TokenTask::Nexus { .. } | TokenTask::Replay { .. } => None,
     }
 }
 

@@ -14,6 +14,10 @@ use crate::{
 /// The [`QueueKey::version`] for a task in this queue, or `None` if the task must leave a sticky queue.
 pub fn place(directory: &Directory, key: &QueueKey, task: &Task) -> Option<Option<Arc<WorkerVersion>>> {
     let placement = &task.placement;
+    // A replay on unversioned workers.
+    if placement.pinned && placement.version.is_none() && task.is_query() {
+        return Some(None);
+    }
     let queue = queue_of(key, task);
     let is_activity = key.kind == QueueKind::Activity;
     let workflow_id = &task.key.run.workflow.workflow_id;

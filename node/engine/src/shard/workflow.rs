@@ -173,7 +173,11 @@ impl Run {
                 let queue = queue.map_or(execution.task_queue(), |sticky| &sticky.queue);
                 let reject_at = execution.wall_time(query.deadline) - NO_POLLER_MARGIN;
                 let deadline = (!sticky).then_some(reject_at);
-                Offer { deadline, ..pending::offer(execution, queue, task, query.offered, None) }
+                let offer = Offer { deadline, ..pending::offer(execution, queue, task, query.offered, None) };
+                match query.replay.as_ref().map(|replay| &replay.candidate) {
+                    Some(to) => Offer { queue: to.queue.clone(), placement: to.placement(), ..offer },
+                    None => offer,
+                }
             })
         });
         task.into_iter().chain(queries).for_each(|offer| proposer.emit(Output::Offer(offer)));
@@ -291,9 +295,10 @@ impl Actor for Workflow {
             Request::Watch { .. } | Request::PollUpdate { .. } => Some(Wait::Poll),
             Request::StartWorkflowTask(_) => Some(Wait::Task),
             Request::Start(start) if start.request_eager_execution => Some(Wait::Task),
-            Request::Query { .. } | Request::Update { .. } | Request::UpdateWithStart { .. } => {
-                Some(Wait::Answer)
-            }
+            Request::Query { .. }
+            | Request::Replay { .. }
+            | Request::Update { .. }
+            | Request::UpdateWithStart { .. } => Some(Wait::Answer),
             _ => None,
         }
     }

@@ -139,6 +139,7 @@ pub fn decide(tx: &mut Transaction<'_>, call: u64, request: &Request) -> Decided
         Request::Query { query, reject, timeout_ms, .. } => {
             query::query(tx, call, query, *reject, *timeout_ms)
         }
+        Request::Replay { replay, timeout_ms, .. } => query::replay(tx, call, replay, *timeout_ms),
         Request::StartQueryTask(request) => query::start_task(tx, request),
         Request::AnswerQuery { token, request } => query::answer(tx, token, request),
 

@@ -24,6 +24,7 @@ use crate::{
     deployment::{WorkerVersion, directory::Target},
     workflow::{
         execution::{AdmittedUpdate, Updates, WorkflowTask},
+        replay::Replay,
         reply::Started,
     },
 };
@@ -88,6 +89,8 @@ pub struct WaitingQuery {
     pub name: Arc<str>,
     /// Shared, because every decision on the run copies all its waiting queries.
     pub query: Arc<WorkflowQuery>,
+    /// Set if the query only serves to replay the run on other workers.
+    pub replay: Option<Arc<Replay>>,
     pub state: QueryState,
     pub deadline: Time,
     /// The time at which it was last offered as a direct query task.

@@ -28,6 +28,7 @@ use crate::{
     workflow::{
         decide::import::Import,
         message::{Body, Message, MessageKey, Outcome},
+        replay::Replay,
     },
 };
 
@@ -60,6 +61,12 @@ pub enum Request {
         run_id: String,
         query: Box<WorkflowQuery>,
         reject: QueryRejectCondition,
+        timeout_ms: u64,
+    },
+    /// Answered like a query, or with `TaskGone` if the run has meanwhile moved to the candidate.
+    Replay {
+        run_id: String,
+        replay: Box<Replay>,
         timeout_ms: u64,
     },
     /// The state of a run, for describe, history reads and results. Empty means the current run.
@@ -341,6 +348,7 @@ impl Request {
             Request::Terminate(_) => "terminate",
             Request::Delete { .. } => "delete",
             Request::Query { .. } => "query",
+            Request::Replay { .. } => "replay",
             Request::Read { .. } => "read",
             Request::Watch { .. } => "watch",
             Request::ResetSticky { .. } => "reset_sticky",

@@ -1,4 +1,4 @@
-//! A minimal server that implements only the RPCs that a worker needs to answer a query.
+//! A minimal server that implements only the RPCs that a worker needs to replay a history.
 
 use std::{
     collections::BTreeSet,
@@ -9,14 +9,14 @@ use std::{
 use bytes::Bytes;
 use everlog_proto::api::{
     common::v1::WorkflowExecution,
-    enums::v1::{EventType, NamespaceState, QueryResultType, TaskQueueKind},
+    enums::v1::{CommandType, EventType, NamespaceState, QueryResultType, TaskQueueKind},
+    failure::v1::Failure,
     history::v1::{History, history_event::Attributes},
     namespace::v1::NamespaceInfo,
-    query::v1::WorkflowQuery,
     workflowservice::v1::{
         DescribeNamespaceRequest, DescribeNamespaceResponse, GetWorkflowExecutionHistoryResponse,
         PollWorkflowTaskQueueRequest, PollWorkflowTaskQueueResponse, RespondQueryTaskCompletedRequest,
-        RespondWorkflowTaskFailedRequest,
+        RespondWorkflowTaskCompletedRequest, RespondWorkflowTaskFailedRequest,
     },
 };
 use tokio::{
@@ -35,17 +35,13 @@ use everlog_api::{
     checks::in_flight::InFlightBytes,
     grpc::wire::{self, Encoding},
     methods::system,
+    replay::{CompletedTask, Outline, Technique, Verdict, failure_of_completion},
     status,
 };
 
-/// A built-in query that every SDK handles.
-const QUERY: &str = "__temporal_workflow_metadata";
 /// Long-poll timeout, shorter than the deadline of any SDK.
 const POLL_MAX: Duration = Duration::from_secs(30);
 const REQUEST_BYTES_MAX: usize = 4 << 20;
-
-/// The result of a replay, with the reason if it failed.
-pub(super) type Verdict = Result<(), String>;
 
 /// Replays one history at a time. Cloning is cheap.
 #[derive(Clone, Default)]
@@ -66,8 +62,31 @@ struct ReplayState {
 struct Replay {
     queue: String,
     task: PollWorkflowTaskQueueResponse,
-    is_dispatched: bool,
-    verdict: oneshot::Sender<Verdict>,
+    last_event_id: i64,
+    /// The command with which the history closes, if it does.
+    close: Option<CommandType>,
+    /// Set when a worker receives the task.
+    technique: Option<Technique>,
+    verdict: oneshot::Sender<(Verdict, Option<Technique>)>,
+}
+
+impl ReplayState {
+    /// Encodes the waiting task for a poller of `queue`.
+    fn dispatch(&mut self, queue: &str, technique: Technique) -> Option<Bytes> {
+        let replay = self.replay.as_mut().filter(|it| it.queue == queue && it.technique.is_none())?;
+        replay.technique = Some(technique);
+        // A worker would answer a query from its cache if the run id repeats, as with two histories of one run or
+        // after a reset.
+        if let Some(run) = &mut replay.task.workflow_execution
+            && (run.run_id.is_empty()
+                || technique == Technique::Query && !self.runs.insert(run.run_id.clone()))
+        {
+            run.run_id = uuid::Uuid::new_v4().to_string();
+        }
+        let suffix = technique.prepare(&mut replay.task, replay.last_event_id);
+        replay.task.history.get_or_insert_default().events.extend(suffix);
+        Some(encode(&replay.task))
+    }
 }
 
 impl ReplayServer {
@@ -85,23 +104,53 @@ impl ReplayServer {
     }
 
     /// Sends a history to the worker of `queue`, or of the history's own task queue, and waits for the result.
-    pub(super) async fn replay(&self, history: History, queue: Option<&str>, timeout: Duration) -> Verdict {
-        let mut task = query_task(history)?;
-        // A worker would answer from its cache if the run id repeats, as with two histories of one run or after a
-        // reset.
-        if let Some(run) = &mut task.workflow_execution
-            && (run.run_id.is_empty() || !self.state().runs.insert(run.run_id.clone()))
+    pub(super) async fn replay(
+        &self,
+        history: History,
+        queue: Option<&str>,
+        timeout: Duration,
+    ) -> Result<(), String> {
+        let mut outline = Outline::default();
+        outline.extend(&history.events);
+        let Some((last, earlier)) = outline.tasks.split_last() else {
+            return Err("no workflow task is completed in this history, so it proves nothing".to_owned());
+        };
+        let technique = self.replay_through(&history, last, queue, timeout).await?;
+        // The Go SDK compares no commands once the workflow has returned.
+        if technique == Some(Technique::Sentinel)
+            && closing_command(&history).is_some()
+            && let Some(previous) = earlier.last()
         {
-            run.run_id = uuid::Uuid::new_v4().to_string();
+            self.replay_through(&history, previous, queue, timeout).await?;
         }
+        Ok(())
+    }
+
+    /// Replays a history up to the end of the task `last`, and returns the technique that its worker needed.
+    async fn replay_through(
+        &self,
+        history: &History,
+        last: &CompletedTask,
+        queue: Option<&str>,
+        timeout: Duration,
+    ) -> Result<Option<Technique>, String> {
+        let last_event_id = last.last_event_id;
+        let events = history.events.iter().take_while(|event| event.event_id <= last_event_id);
+        let history = History { events: events.cloned().collect() };
+        let close = closing_command(&history);
+        let task = task_with(history, last.started_event_id)?;
         let own_queue = task.workflow_execution_task_queue.as_ref().map(|queue| queue.name.as_str());
         let queue = queue.or(own_queue).unwrap_or_default().to_owned();
         let (verdict, receiver) = oneshot::channel();
         if !self.state().without_pollers.contains(&queue) {
-            self.state().replay = Some(Replay { queue: queue.clone(), task, is_dispatched: false, verdict });
+            self.state().replay =
+                Some(Replay { queue: queue.clone(), task, last_event_id, close, technique: None, verdict });
             self.offers.notify_waiters();
-            if let Ok(Ok(verdict)) = time::timeout(timeout, receiver).await {
-                return verdict;
+            if let Ok(Ok((verdict, technique))) = time::timeout(timeout, receiver).await {
+                return match verdict {
+                    Verdict::Compatible => Ok(technique),
+                    Verdict::Incompatible(why) | Verdict::Inconclusive(why) => Err(why),
+                };
             }
         }
         let mut state = self.state();
@@ -142,15 +191,10 @@ impl ReplayServer {
                     ..Default::default()
                 }));
             }
-            "PollWorkflowTaskQueue"
-                if head.headers.get("client-name").is_some_and(|sdk| sdk == "temporal-go") =>
-            {
-                let why =
-                    "the Go SDK compares no commands for a query, so this proves nothing: use its replayer";
-                return Err(Status::invalid_argument(why));
-            }
             "PollWorkflowTaskQueue" => {
-                return Ok(time::timeout(POLL_MAX, self.poll(decode(message)?)).await.unwrap_or_default());
+                let sdk = head.headers.get("client-name").and_then(|name| name.to_str().ok());
+                let poll = self.poll(decode(message)?, Technique::of(sdk.unwrap_or_default()));
+                return Ok(time::timeout(POLL_MAX, poll).await.unwrap_or_default());
             }
             "GetWorkflowExecutionHistory" => {
                 let history = self.state().replay.as_ref().and_then(|replay| replay.task.history.clone());
@@ -161,12 +205,21 @@ impl ReplayServer {
                 let is_answered = answer.completed_type() == QueryResultType::Answered;
                 self.complete(
                     &answer.task_token,
-                    if is_answered { Ok(()) } else { Err(answer.error_message) },
+                    if is_answered { Verdict::Compatible } else { Verdict::of_error(&answer.error_message) },
                 );
             }
             "RespondWorkflowTaskFailed" => {
                 let failed: RespondWorkflowTaskFailedRequest = decode(message)?;
-                self.complete(&failed.task_token, Err(failed.failure.unwrap_or_default().message));
+                self.complete(&failed.task_token, self.verdict_of(&failed.failure.unwrap_or_default()));
+            }
+            "RespondWorkflowTaskCompleted" => {
+                let completion: RespondWorkflowTaskCompletedRequest = decode(message)?;
+                let token = completion.task_token.clone();
+                let verdict = match completion.commands.last() {
+                    Some(command) if Some(command.command_type()) == self.close() => Verdict::Compatible,
+                    _ => self.verdict_of(&failure_of_completion(completion)),
+                };
+                self.complete(&token, verdict);
             }
             "PollActivityTaskQueue" | "PollNexusTaskQueue" => sleep(POLL_MAX).await,
             "RecordWorkerHeartbeat" | "ResetStickyTaskQueue" | "ShutdownWorker" => {}
@@ -179,7 +232,7 @@ impl ReplayServer {
         Ok(Bytes::new())
     }
 
-    async fn poll(&self, request: PollWorkflowTaskQueueRequest) -> Bytes {
+    async fn poll(&self, request: PollWorkflowTaskQueueRequest, technique: Technique) -> Bytes {
         let queue = request.task_queue.unwrap_or_default();
         if queue.kind() != TaskQueueKind::Sticky {
             let mut state = self.state();
@@ -188,35 +241,52 @@ impl ReplayServer {
         }
         loop {
             let offered = self.offers.notified();
-            if let Some(replay) = &mut self.state().replay
-                && replay.queue == queue.name
-                && !std::mem::replace(&mut replay.is_dispatched, true)
-            {
-                return encode(&replay.task);
+            if let Some(task) = self.state().dispatch(&queue.name, technique) {
+                return task;
             }
             offered.await;
+        }
+    }
+
+    /// The command that must close the workflow in the current replay.
+    fn close(&self) -> Option<CommandType> {
+        self.state().replay.as_ref()?.close
+    }
+
+    fn verdict_of(&self, failure: &Failure) -> Verdict {
+        match Verdict::of_failure(failure) {
+            Verdict::Compatible if self.close().is_some() => {
+                Verdict::of_error("the workflow continues at the point where its history closes")
+            }
+            verdict => verdict,
         }
     }
 
     fn complete(&self, token: &[u8], verdict: Verdict) {
         if let Some(replay) = self.state().replay.take_if(|replay| replay.task.task_token == token) {
             // The receiver may just have timed out.
-            let _ = replay.verdict.send(verdict);
+            let _ = replay.verdict.send((verdict, replay.technique));
         }
     }
 }
 
-fn query_task(history: History) -> Result<PollWorkflowTaskQueueResponse, String> {
+fn closing_command(history: &History) -> Option<CommandType> {
+    Some(match history.events.last()?.event_type() {
+        EventType::WorkflowExecutionCompleted => CommandType::CompleteWorkflowExecution,
+        EventType::WorkflowExecutionFailed => CommandType::FailWorkflowExecution,
+        EventType::WorkflowExecutionCanceled => CommandType::CancelWorkflowExecution,
+        EventType::WorkflowExecutionContinuedAsNew => CommandType::ContinueAsNewWorkflowExecution,
+        _ => return None,
+    })
+}
+
+fn task_with(
+    history: History,
+    previous_started_event_id: i64,
+) -> Result<PollWorkflowTaskQueueResponse, String> {
     let first = history.events.first().and_then(|event| event.attributes.clone());
     let Some(Attributes::WorkflowExecutionStartedEventAttributes(started)) = first else {
         return Err("not a history: it does not begin with WorkflowExecutionStarted".to_owned());
-    };
-    let completed =
-        history.events.iter().rfind(|event| event.event_type() == EventType::WorkflowTaskCompleted);
-    let Some(Attributes::WorkflowTaskCompletedEventAttributes(last)) =
-        completed.and_then(|it| it.attributes.as_ref())
-    else {
-        return Err("no workflow task is completed in this history, so it proves nothing".to_owned());
     };
     Ok(PollWorkflowTaskQueueResponse {
         task_token: uuid::Uuid::new_v4().into_bytes().into(),
@@ -226,9 +296,8 @@ fn query_task(history: History) -> Result<PollWorkflowTaskQueueResponse, String>
         }),
         workflow_type: started.workflow_type,
         workflow_execution_task_queue: started.task_queue,
-        previous_started_event_id: last.started_event_id,
+        previous_started_event_id,
         attempt: 1,
-        query: Some(WorkflowQuery { query_type: QUERY.to_owned(), ..Default::default() }),
         history: Some(history),
         ..Default::default()
     })

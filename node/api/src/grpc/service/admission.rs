@@ -293,6 +293,9 @@ requests! {
         fn growth(&self) -> Growth { Growth::NewWork }
     }
     UpdateWorkflowExecutionOptionsRequest {}
+    ReplayWorkflowRequest {
+        fn waits(&self) -> bool { true }
+    }
     QueryWorkflowRequest {
         fn waits(&self) -> bool { true }
     }

@@ -323,6 +323,7 @@ methods! {
         // usage
 
         // replay
+        "ReplayWorkflow" => READ scoped inspect::replay::replay,
     ;
     "temporal.api.testservice.v1.TestService":
         "LockTimeSkipping" => ADMIN global test_service::lock,

@@ -581,6 +581,7 @@ fn named_run(request: &Request) -> &str {
         }
         Request::Delete { run_id }
         | Request::Query { run_id, .. }
+        | Request::Replay { run_id, .. }
         | Request::PollUpdate { run_id, .. }
         | Request::ResetSticky { run_id }
         | Request::Delivered { run_id, .. }

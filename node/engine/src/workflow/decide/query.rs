@@ -28,13 +28,14 @@ use crate::{
         leader_state::{QueryState, WaitingQuery},
         pending,
         record::InternalRecord,
+        replay::Replay,
         reply::{HistorySpan, Reply, WorkflowTaskReply},
         request::StartQueryTask,
         transaction::Transaction,
     },
 };
 
-const NO_POLLER: &str = "no poller seen for task queue recently, worker may be down";
+pub const NO_POLLER: &str = "no poller seen for task queue recently, worker may be down";
 pub const TIMED_OUT: &str = "query timed out before a worker could process it";
 
 /// From this workflow task attempt on, new queries are rejected. Those that wait already keep waiting.
@@ -68,11 +69,30 @@ pub fn query(
             "consistent query buffer is full, cannot accept new consistent queries".into(),
         ));
     }
-    let id = tx.leader_state.next_query_id;
-    tx.leader_state.next_query_id += 1;
     let state = if direct { direct_state(tx) } else { QueryState::Buffered };
     let (name, query) = (tx.ctx.uuid().into(), Arc::new(query.clone()));
-    let waiting = WaitingQuery { name, call, query, state, deadline, offered: tx.now() };
+    let offered = tx.now();
+    wait(tx, WaitingQuery { name, call, query, replay: None, state, deadline, offered })
+}
+
+/// Dispatches a replay. It covers only completed workflow tasks, so neither a pending task nor a pause delays it.
+pub fn replay(tx: &mut Transaction<'_>, call: u64, replay: &Replay, timeout_ms: u64) -> Decided {
+    let waiting = WaitingQuery {
+        call,
+        name: Arc::default(),
+        // The API chooses the query when it knows the worker's SDK.
+        query: Arc::default(),
+        replay: Some(Arc::new(replay.clone())),
+        state: QueryState::Direct { sticky: false },
+        deadline: tx.now() + Duration::from_millis(timeout_ms),
+        offered: tx.now(),
+    };
+    wait(tx, waiting)
+}
+
+fn wait(tx: &mut Transaction<'_>, waiting: WaitingQuery) -> Decided {
+    let id = tx.leader_state.next_query_id;
+    tx.leader_state.next_query_id += 1;
     tx.leader_state.queries.insert(id, waiting);
     Ok(None)
 }
@@ -239,8 +259,22 @@ pub fn start_task(tx: &mut Transaction<'_>, request: &StartQueryTask) -> Decided
     let QueryState::Direct { sticky } = query.state else { return Ok(Some(Reply::TaskGone)) };
     let execution = &tx.execution;
     let key = execution.key().clone();
-    let token =
-        TaskToken { run: key.clone(), task: TokenTask::Query { id: request.query, nonce: query.call } };
+    let (id, nonce) = (request.query, query.call);
+    let started = tx.leader_state.started.as_ref().map(|task| &task.version);
+    let (task, previous_started_event_id, to) = match &query.replay {
+        Some(replay) if replay.candidate.executes(execution, started) => {
+            tx.answers.push((query.call, Ok(Reply::TaskGone)));
+            tx.leader_state.queries.remove(&id);
+            return Ok(Some(Reply::TaskGone));
+        }
+        Some(replay) => (TokenTask::Replay { id, nonce }, replay.started_event_id, replay.last_event_id),
+        None => {
+            // A sticky worker has the state cached; any other replays the full history.
+            let to = if sticky { 0 } else { execution.history_length() };
+            (TokenTask::Query { id, nonce }, execution.tasks.last_completed_started_event_id, to)
+        }
+    };
+    let token = TaskToken { run: key.clone(), task };
     let response = PollWorkflowTaskQueueResponse {
         task_token: token.encode(),
         workflow_execution: Some(WorkflowExecution {
@@ -248,7 +282,7 @@ pub fn start_task(tx: &mut Transaction<'_>, request: &StartQueryTask) -> Decided
             run_id: execution.run_id().to_owned(),
         }),
         workflow_type: Some(WorkflowType { name: execution.workflow_type().to_owned() }),
-        previous_started_event_id: execution.tasks.last_completed_started_event_id,
+        previous_started_event_id,
         attempt: 1,
         query: Some((*query.query).clone()),
         workflow_execution_task_queue: Some(TaskQueue {
@@ -258,8 +292,6 @@ pub fn start_task(tx: &mut Transaction<'_>, request: &StartQueryTask) -> Decided
         }),
         ..Default::default()
     };
-    // A sticky worker has the state cached; any other replays the full history.
-    let to = if sticky { 0 } else { execution.history_length() };
     let history = HistorySpan { run: key, from: 1, to, suffix: Vec::new() };
     Ok(Some(Reply::WorkflowTask(Box::new(WorkflowTaskReply { response, history }))))
 }
@@ -269,7 +301,7 @@ pub fn answer(
     token: &TaskToken,
     request: &RespondQueryTaskCompletedRequest,
 ) -> Decided {
-    let TokenTask::Query { id, nonce } = token.task else {
+    let (TokenTask::Query { id, nonce } | TokenTask::Replay { id, nonce }) = token.task else {
         return Err(Reject::InvalidArgument("Invalid TaskToken.".into()));
     };
     let waits = tx.leader_state.queries.get(&id).is_some_and(|query| query.call == nonce);

@@ -7,7 +7,7 @@ use everlog_client::{
     codec::{CodecError, Payload, PayloadCodec},
     prelude::*,
 };
-use steps::{Program, add_one, beat, leave, lengthen, program, reject, stumble};
+use steps::{Program, add_one, beat, hold, leave, lengthen, program, reject, stumble};
 
 /// Writes the bytes of a value backwards.
 struct Reversed;
@@ -50,6 +50,9 @@ async fn work(queue: &str, is_sealed: bool) -> Result<()> {
         true => {
             Worker::new(&connect.codec(Reversed).await?, queue).cached_runs(0).version(queue, "1").pinned()
         }
+        false if let Ok(build) = std::env::var("BUILD_ID") => {
+            Worker::new(&connect.await?, queue).version(queue, build)
+        }
         false => Worker::new(&connect.await?, queue),
     };
     let worker = worker
@@ -60,6 +63,7 @@ async fn work(queue: &str, is_sealed: bool) -> Result<()> {
         .activity(reject)
         .activity(leave)
         .activity(beat)
+        .activity(hold)
         .activity(lengthen)
         .operation("desk", "at_once", |_, given: Program| async move { Ok(given.value + 1) })
         .workflow_operation("desk", "by_workflow", program, |given| given.id.clone());

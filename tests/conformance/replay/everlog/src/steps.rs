@@ -55,6 +55,18 @@ pub(crate) async fn lengthen(kind: Protobuf<WorkflowType>) -> Result<Protobuf<Wo
     Ok(Protobuf(WorkflowType { name: kind.0.name + "c" }))
 }
 
+#[activity(start_to_close = "1h")]
+pub(crate) async fn hold(_value: i64) -> Result<i64> {
+    println!("holding");
+    std::future::pending().await
+}
+
+/// Of a step `old|new`, the name for this build; see `candidates.py`.
+fn of_build(step: &str) -> &str {
+    let (old, new) = step.split_once('|').unwrap_or((step, step));
+    if std::env::var_os("CHANGED").is_some() { new } else { old }
+}
+
 fn rejection() -> Error {
     Error::permanent("rejected").with_kind("Rejected")
 }
@@ -81,7 +93,8 @@ async fn step(cx: &Cx, name: &str, at: &Program, updates: &Updates<i64, i64>) ->
     let nexus = |operation, steps| cx.nexus::<i64>(&at.endpoint, "desk", operation, at.other(steps));
     let sum = |all: Vec<Result<i64, CallError<Error>>>| all.into_iter().sum::<Result<i64, _>>();
     let inbox = cx.inbox::<i64>();
-    Ok(match name {
+    Ok(match of_build(name) {
+        "skip" => value,
         "sleep" => cx.sleep(SHORT).await.map(|()| value)?,
         "sleeps" => value + cx.join_all((1..=3).map(|n| cx.sleep(SHORT * n))).await.len() as i64,
         "call" => cx.call(add_one, value).await?,
@@ -104,6 +117,7 @@ async fn step(cx: &Cx, name: &str, at: &Program, updates: &Updates<i64, i64>) ->
             value + cx.call(lengthen, Protobuf(WorkflowType { name: "ab".into() })).await?.0.name.len() as i64
         }
         "local" => cx.local(add_one, value).await?,
+        "local_held" => cx.local(hold, value).await?,
         "locals" => sum(cx.join_all((0..3).map(|n| cx.local(add_one, value + n))).await)?,
         "local_retried" => cx.local(stumble, value).await?,
         "local_failing" => value + ten_if(cx.local(reject, value).await, "Rejected"),

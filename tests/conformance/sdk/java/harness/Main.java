@@ -60,7 +60,7 @@ public class Main {
     return cases;
   }
 
-  private static WorkflowServiceStubs connect(String address) {
+  static WorkflowServiceStubs connect(String address) {
     var options = WorkflowServiceStubsOptions.newBuilder().setTarget(address).build();
     return WorkflowServiceStubs.newConnectedServiceStubs(options, Duration.ofMinutes(1));
   }

@@ -55,12 +55,16 @@ pub async fn work(queue: &str, is_sealed: bool) -> Result<()> {
     let mut options = WorkerOptions::new(queue).build();
     options.register_workflow::<Interpreter>()?;
     options.register_activities(Activities);
+    let mut versioning = std::env::var("BUILD_ID").ok().map(|build| (build, VersioningBehavior::AutoUpgrade));
     if is_sealed {
         client.data_converter = sealed();
-        let version = WorkerDeploymentVersion::builder().deployment_name(queue).build_id("1").build();
+        versioning = Some(("1".to_owned(), VersioningBehavior::Pinned));
+    }
+    if let Some((build, behavior)) = versioning {
+        let version = WorkerDeploymentVersion::builder().deployment_name(queue).build_id(build).build();
         options.deployment_options = WorkerDeploymentOptions::new(version)
             .use_worker_versioning(true)
-            .default_versioning_behavior(VersioningBehavior::Pinned)
+            .default_versioning_behavior(behavior)
             .build();
     }
     let client = connect_with(&std::env::var("TEMPORAL_ADDRESS")?, client).await?;

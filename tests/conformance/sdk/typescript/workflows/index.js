@@ -4,6 +4,7 @@
 
 module.exports = {
   ...require('./cancellation'),
+  ...require('./candidate'),
   ...require('./chains'),
   ...require('./children'),
   ...require('./deployments'),

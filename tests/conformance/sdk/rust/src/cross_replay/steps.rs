@@ -46,6 +46,12 @@ fn other(at: &Program, steps: &str) -> Program {
     Program { id, steps: steps.split(' ').map(str::to_owned).collect(), ..at.clone() }
 }
 
+/// Of a step `old|new`, the name for this build; see `candidates.py`.
+fn of_build(step: &str) -> &str {
+    let (old, new) = step.split_once('|').unwrap_or((step, step));
+    if std::env::var_os("CHANGED").is_some() { new } else { old }
+}
+
 fn rejection() -> ApplicationFailure {
     ApplicationFailure::builder(anyhow::anyhow!("rejected"))
         .type_name("Rejected".to_owned())
@@ -91,6 +97,12 @@ impl Activities {
             tokio::time::sleep(SHORT).await;
         }
         Err(ActivityError::cancelled())
+    }
+
+    #[activity(name = "hold")]
+    async fn hold(_ctx: ActivityContext, _value: i64) -> Result<i64, ActivityError> {
+        println!("holding");
+        std::future::pending().await
     }
 
     #[activity(name = "lengthen")]
@@ -163,7 +175,8 @@ async fn step(ctx: &Context, name: &str, at: &Program) -> WorkflowResult<i64> {
     let received = || ctx.wait_condition(|it| !it.received.is_empty());
     let take = || ctx.state_mut(|it| it.received.pop_front());
     let ten_if = |has_failed: bool| value + 10 * i64::from(has_failed);
-    Ok(match name {
+    Ok(match of_build(name) {
+        "skip" => value,
         "sleep" => {
             ctx.timer(SHORT).await;
             value
@@ -217,6 +230,10 @@ async fn step(ctx: &Context, name: &str, at: &Program) -> WorkflowResult<i64> {
             value + i64::from(longer.payloads[0].data[1])
         }
         "local" => local(value).await?,
+        "local_held" => {
+            let options = LocalActivityOptions::builder().start_to_close_timeout(LONG).build();
+            ctx.execute_local_activity(Activities::hold, value, options).await?
+        }
         "locals" => join_all((0..3).map(|n| local(value + n))).await.into_iter().sum::<Result<_, _>>()?,
         "local_retried" => ctx.execute_local_activity(Activities::stumble, value, here()).await?,
         "local_failing" => {
