@@ -74,6 +74,12 @@ enum Command {
     DemoWorker(everlog_demo::WorkerOptions),
     /// Run one node of a cluster.
     Server(server::Options),
+    /// Explain what a workflow waits for, since when, and what would help.
+    Why(inspect::waits::Why),
+    /// List everything that is stuck, grouped by cause, with the filter that selects each group.
+    Problems(inspect::waits::Problems),
+    /// List the holders and waiters of concurrency limits.
+    Limits(inspect::waits::Limits),
     /// Inspect and manage a running cluster.
     Cluster(cluster::Options),
     /// Create, list and verify backups.
@@ -162,6 +168,9 @@ pub(crate) fn main() -> ExitCode {
         #[cfg(feature = "demo")]
         Command::DemoWorker(options) => demo::work(options),
         Command::Server(options) => server::run(options),
+        Command::Why(options) => inspect::waits::why(options),
+        Command::Problems(options) => inspect::waits::problems(options),
+        Command::Limits(options) => inspect::waits::limits(options),
         Command::Cluster(options) => cluster::run(options),
         Command::Backup(options) => backup::run(options),
         Command::Restore(options) => backup::restore(options),

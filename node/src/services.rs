@@ -14,4 +14,5 @@ pub mod retention;
 pub mod settings;
 pub mod usage;
 pub mod visibility;
+pub mod waits;
 pub mod workers;

@@ -10,6 +10,7 @@
 //! | [`Metadata`]   | replicated cluster state: namespaces, endpoints, keys, ... |
 //! | [`Matching`]   | task queues                                                |
 //! | [`Versioning`] | worker deployments                                         |
+//! | [`Waits`]      | the reasons for which work waits                           |
 //! | [`Workers`]    | worker heartbeats and shutdown                             |
 //! | [`Visibility`] | lists and counts across all shards                         |
 //! | [`EventLog`]   | the event log of a namespace                               |
@@ -18,6 +19,7 @@ mod matching;
 mod metadata;
 mod shards;
 mod visibility;
+mod waits;
 mod workers;
 
 use std::sync::Arc;
@@ -31,6 +33,7 @@ pub use self::{
     metadata::{ClusterInfo, DEFAULT_NAMESPACE, Metadata, namespace_state},
     shards::{HistoryRead, Order, Place, Shards},
     visibility::{EventLog, ListKind, ListPage, Visibility},
+    waits::Waits,
     workers::{VersionedQueueStats, Versioning, WorkerFilter, WorkerPage, WorkerShutdown, Workers},
 };
 use crate::status;
@@ -43,6 +46,7 @@ pub struct Backend {
     pub(crate) metadata: Arc<dyn Metadata>,
     pub(crate) matching: Arc<dyn Matching>,
     pub(crate) versioning: Arc<dyn Versioning>,
+    pub(crate) waits: Arc<dyn Waits>,
     pub(crate) workers: Arc<dyn Workers>,
     pub(crate) visibility: Arc<dyn Visibility>,
     pub(crate) event_log: Arc<dyn EventLog>,
@@ -52,13 +56,23 @@ impl Backend {
     /// Creates the handles from one value that has all roles.
     pub fn new<N>(node: Arc<N>) -> Backend
     where
-        N: LocalNode + Shards + Metadata + Matching + Versioning + Workers + Visibility + EventLog + 'static,
+        N: LocalNode
+            + Shards
+            + Metadata
+            + Matching
+            + Versioning
+            + Waits
+            + Workers
+            + Visibility
+            + EventLog
+            + 'static,
     {
         Backend {
             shards: node.clone(),
             metadata: node.clone(),
             matching: node.clone(),
             versioning: node.clone(),
+            waits: node.clone(),
             workers: node.clone(),
             visibility: node.clone(),
             event_log: node.clone(),

@@ -34,6 +34,7 @@ use everlog_engine::{
         request::Request as WorkflowRequest,
     },
 };
+use everlog_proto::inspect::v1 as inspect;
 use everlog_proto::{
     api::{
         enums::v1::{NamespaceState, WorkflowExecutionStatus},
@@ -460,6 +461,25 @@ impl Versioning for Fake {
         _: &PolledQueue,
     ) -> Result<VersionedQueueStats, CallError> {
         Ok(VersionedQueueStats::default())
+    }
+}
+
+#[tonic::async_trait]
+impl Waits for Fake {
+    async fn explain(&self, _: &Namespace, _: &str, _: &str) -> Result<inspect::Explanation, CallError> {
+        Err(CallError::Lost)
+    }
+
+    async fn problems(&self, _: &[Arc<Namespace>], _: Duration) -> inspect::ListProblemsResponse {
+        Default::default()
+    }
+
+    async fn concurrency_limits(
+        &self,
+        _: &[Arc<Namespace>],
+        _: &str,
+    ) -> inspect::ListConcurrencyLimitsResponse {
+        Default::default()
     }
 }
 

@@ -57,6 +57,7 @@ golden! {
     tallies: Tally = "tally-1.bin";
     tasks: Offer = "task-1.bin";
     slots_of_semaphores: semaphore::Slot = "slot-1.bin";
+    problem_counts: crate::workflow::problem::rows::GroupCount = "problem-count-1.bin";
     task_tokens: TaskToken = "task-token-1.bin";
 }
 

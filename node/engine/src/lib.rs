@@ -23,5 +23,6 @@ pub mod task;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
 pub mod visibility;
+pub mod wait;
 pub mod worker;
 pub mod workflow;

@@ -17,6 +17,7 @@ mod poller;
 mod protocol;
 mod rate;
 mod scaling;
+mod status;
 mod task;
 mod unoffered;
 mod versioned;
@@ -51,6 +52,7 @@ pub use self::{
     map::{BacklogStats, Description, Queues},
     poller::{PollId, Poller, RATE_PER_SECOND_DEFAULT},
     protocol::returned,
+    status::Status,
     task::{Task, TaskKey},
     versioned::{place, polled_queue, ramp, routed},
 };
@@ -199,6 +201,7 @@ pub(crate) struct Queue {
     scaling: Scaling,
     /// The last time a poll was waiting here.
     polled_at: Option<Time>,
+    last_poll_got_task: bool,
     used_at: Time,
 }
 
@@ -226,6 +229,7 @@ impl Queue {
             meters: Meters::default(),
             scaling: Scaling::default(),
             polled_at: None,
+            last_poll_got_task: false,
             used_at: now,
         };
         queue.limit(now);
@@ -333,6 +337,7 @@ impl Queue {
             self.polled_at = None;
             self.reject_all(Rejection::NoPoller, out);
         }
+        self.last_poll_got_task = false;
         self.end_rate_of(now, worker_instance_key);
         self.dispatch(now, out);
     }
@@ -447,6 +452,7 @@ impl Queue {
                 return;
             };
             self.seen(now, &poller);
+            self.last_poll_got_task = true;
             self.matched.insert(now, task.key.clone());
             self.meters.dispatched(now, task.priority());
             let backlog_count_hint = (self.backlog.count() + self.unoffered.count(None)) as i64;
@@ -525,7 +531,7 @@ impl Queue {
 
     fn seen(&mut self, now: Time, poller: &Poller) {
         self.used_at = now;
-        self.polled_at = Some(now);
+        (self.polled_at, self.last_poll_got_task) = (Some(now), false);
         self.history.seen(now, poller);
         if let Some(rate) = self.worker_rate.as_mut().filter(|_| poller.max_tasks_per_second.is_some()) {
             rate.until = now + WORKER_RATE_KEPT;

@@ -23,7 +23,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     base::{
         fairness,
-        key::{RunKey, WorkflowKey},
+        key::{RunKey, WorkflowKey, block},
         limits::Limits,
         time::Time,
     },
@@ -126,9 +126,24 @@ pub struct Slot {
     pub is_confirmed: bool,
 }
 
+/// The name of the semaphore of a task queue's activities.
+pub fn limit_of_queue(queue: &str) -> String {
+    format!("{OF_QUEUE}{queue}")
+}
+
+/// The task queue that the semaphore `name` limits, if any.
+pub fn queue_of_limit(name: &str) -> Option<&str> {
+    name.strip_prefix(OF_QUEUE)
+}
+
 impl SemaphoreKey {
     pub fn new(namespace_id: &str, name: &str) -> SemaphoreKey {
         SemaphoreKey(WorkflowKey::new(namespace_id, name))
+    }
+
+    /// The block under which its tickets are stored, so that a list of all semaphores need not scan each slot.
+    pub fn block(&self) -> u16 {
+        block(self.0.slot())
     }
 
     pub fn name(&self) -> &str {
@@ -140,7 +155,7 @@ impl Ticket {
     /// The effective limit for this ticket. If its queue has no limit in `limits`, the ticket's own applies, because
     /// this node's view may be stale. A starting node grants no queue slots until it knows the limits.
     pub fn limit(&self, limits: &Limits) -> usize {
-        match self.semaphore.name().strip_prefix(OF_QUEUE) {
+        match queue_of_limit(self.semaphore.name()) {
             Some(_) if !limits.knows_queue_concurrency => 0,
             Some(queue) => limits.queue_concurrency.get(queue).copied().unwrap_or(self.limit) as usize,
             None => self.limit as usize,
@@ -194,7 +209,7 @@ impl Claim {
         priority_key: i32,
         since: Time,
     ) -> Claim {
-        let semaphore = SemaphoreKey::new(&run.workflow.namespace_id, &format!("{OF_QUEUE}{queue}"));
+        let semaphore = SemaphoreKey::new(&run.workflow.namespace_id, &limit_of_queue(queue));
         let (priority, run) = (fairness::priority(priority_key), run.clone());
         Claim {
             ticket: Ticket { semaphore, priority, since, run, holder, number, limit },

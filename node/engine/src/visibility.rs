@@ -27,14 +27,17 @@ pub(crate) mod syntax;
 mod value;
 
 #[cfg(test)]
-mod bounds;
+pub(crate) mod bounds;
 #[cfg(test)]
 mod property;
 #[cfg(test)]
 mod scenarios;
 
 pub use self::{
-    attributes::{ValueType, is_read_only, predefined_attributes, system_attributes},
+    attributes::{
+        PROBLEM, QUEUED_TASK, REPORTED_PROBLEMS, ValueType, is_read_only, predefined_attributes,
+        system_attributes,
+    },
     datetime::parse as parse_datetime,
     fields::OperationField,
     filter::{ExecutionKind, Filter, FilterError, Purpose},

@@ -14,6 +14,7 @@ pub mod list;
 pub mod message;
 pub mod nexus;
 pub mod pending;
+pub mod problem;
 pub mod record;
 pub mod replay;
 pub mod reply;

@@ -35,7 +35,7 @@ use everlog_engine::{
     deployment::WorkerVersion,
     queue::{
         BacklogStats, Config, Description, Match, Output, PollId, Poller, QueueKey, QueueKind, Queues,
-        Rejection, Task, TaskKey, place, routed,
+        Rejection, Status, Task, TaskKey, place, routed,
     },
     task::{Notice, Offer, OfferedTask},
     workflow::{decide::activity::attach_input, reply::WorkflowTaskReply, request::Request},
@@ -130,15 +130,8 @@ enum Message {
         matched: Box<Match>,
     },
     ShutDownWorker(Arc<WorkerShutdown>),
-    Describe {
-        key: QueueKey,
-        all_versions: bool,
-        reply: oneshot::Sender<Option<Description>>,
-    },
-    DescribeVersions {
-        key: QueueKey,
-        reply: oneshot::Sender<BTreeMap<Option<WorkerVersion>, Description>>,
-    },
+    /// Reads the queues at the current time.
+    Read(Box<dyn FnOnce(&Queues, Time) + Send + Sync>),
     Backlogs {
         reply: oneshot::Sender<Vec<BacklogStats>>,
     },
@@ -277,18 +270,42 @@ impl Matching {
 
     /// Describes all versions of a queue together, or only the key's version.
     pub async fn describe(&self, key: QueueKey, all_versions: bool) -> Option<Description> {
-        let (reply, response) = oneshot::channel();
-        self.inbox(&key)
-            .send(&key.namespace_id.clone(), Message::Describe { key, all_versions, reply })
-            .await;
-        response.await.ok().flatten()
+        self.read_queue(key, move |queues, now, key| queues.describe(now, key, all_versions)).await.flatten()
     }
 
     /// Describes each version of a queue that has been used recently.
     pub async fn describe_versions(&self, key: QueueKey) -> BTreeMap<Option<WorkerVersion>, Description> {
-        let (reply, response) = oneshot::channel();
-        self.inbox(&key).send(&key.namespace_id.clone(), Message::DescribeVersions { key, reply }).await;
-        response.await.unwrap_or_default()
+        self.read_queue(key, Queues::describe_versions).await.unwrap_or_default()
+    }
+
+    pub async fn status(&self, key: QueueKey) -> Option<Status> {
+        self.read_queue(key, Queues::status).await
+    }
+
+    /// See [`Queues::statuses`]. The messages count against the mailbox share of `namespace_id`.
+    pub async fn statuses(
+        &self,
+        namespace_id: &str,
+        is_wanted: impl Fn(&QueueKey) -> bool + Clone + Send + Sync + 'static,
+    ) -> Vec<(QueueKey, Status)> {
+        let mut all = Vec::new();
+        for inbox in self.inboxes.iter() {
+            let is_wanted = is_wanted.clone();
+            all.extend(
+                read(inbox, namespace_id, |queues, now| queues.statuses(now, is_wanted))
+                    .await
+                    .unwrap_or_default(),
+            );
+        }
+        all
+    }
+
+    async fn read_queue<T: Send + 'static>(
+        &self,
+        key: QueueKey,
+        reader: impl FnOnce(&Queues, Time, &QueueKey) -> T + Send + Sync + 'static,
+    ) -> Option<T> {
+        read(self.inbox(&key), &key.namespace_id.clone(), move |queues, now| reader(queues, now, &key)).await
     }
 
     /// Waits for a worker's response to a Nexus request; see [`super::nexus::dispatch`].
@@ -349,6 +366,19 @@ impl Matching {
             tokio::time::sleep(REPORT_EVERY).await;
         }
     }
+}
+
+/// Runs `reader` in a driver. Returns `None` if that has exited.
+async fn read<T: Send + 'static>(
+    inbox: &Sender<Message>,
+    namespace_id: &str,
+    reader: impl FnOnce(&Queues, Time) -> T + Send + Sync + 'static,
+) -> Option<T> {
+    let (reply, response) = oneshot::channel();
+    inbox
+        .send(namespace_id, Message::Read(Box::new(|queues, now| drop(reply.send(reader(queues, now))))))
+        .await;
+    response.await.ok()
 }
 
 struct CancelOnDrop {
@@ -491,12 +521,7 @@ impl Driver {
                 let WorkerShutdown { namespace_id, sticky_queue, worker_instance_key } = &*worker;
                 self.queues.shut_down_worker(now, namespace_id, worker_instance_key, sticky_queue);
             }
-            Message::Describe { key, all_versions, reply } => {
-                let _ = reply.send(self.queues.describe(now, &key, all_versions));
-            }
-            Message::DescribeVersions { key, reply } => {
-                let _ = reply.send(self.queues.describe_versions(now, &key));
-            }
+            Message::Read(read) => read(&self.queues, now),
             Message::Backlogs { reply } => {
                 let _ = reply.send(self.queues.backlogs(now).collect());
             }

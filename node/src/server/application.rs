@@ -53,7 +53,7 @@ use crate::{
     },
     services::{
         audit, batches, deletion, deployments, drainage, event_log, history_limit, retention, settings,
-        usage, visibility, workers,
+        usage, visibility, waits, workers,
     },
     storage::data_key,
 };
@@ -204,6 +204,7 @@ impl Application for Everlog {
         let matching = matching::start(context.clone(), node.memory.budget, &mut handlers);
         let workers = workers::register(&mut handlers, &context, &matching);
         let operations = Operations::register(&mut handlers, &node, &context)?;
+        waits::register(&mut handlers, &context, &matching);
         deployments::register(&mut handlers, &context, &matching);
         visibility::register(&mut handlers, &context, &node.metrics);
         for register in [

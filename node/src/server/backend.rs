@@ -6,12 +6,12 @@ use bytes::Bytes;
 use everlog_api::backend::{
     CallError, ClusterInfo, Delivery, EventLog, HistoryRead, ListKind, ListPage, LocalNode, Matching,
     Metadata, NexusTaskOutcome, POLL_ID, Place, Poll, Shards, VersionedQueueStats, Versioning, Visibility,
-    WorkerFilter, WorkerPage, WorkerShutdown, Workers,
+    Waits, WorkerFilter, WorkerPage, WorkerShutdown, Workers,
 };
 use everlog_common::time_skipping::TimeSkipping;
 use everlog_engine::{
     base::{codec::Proto, key::RunKey, reject::Reject, time::Time},
-    cluster::{self as engine_cluster, TaskQueueSettings},
+    cluster::{self as engine_cluster, Namespace, TaskQueueSettings},
     deployment::{DeploymentKey, DeploymentState, WorkerVersion, state::PolledQueue},
     entity::{EntityRequest, event_log},
     queue::{Description, Poller, QueueKey, QueueKind, RATE_PER_SECOND_DEFAULT, polled_queue},
@@ -33,6 +33,7 @@ use everlog_proto::api::{
         PollNexusTaskQueueResponse, describe_task_queue_response::EffectiveRateLimit,
     },
 };
+use everlog_proto::inspect::v1::{Explanation, ListConcurrencyLimitsResponse, ListProblemsResponse};
 use tokio::time::Instant;
 use tonic::{Status, metadata::MetadataMap};
 
@@ -50,6 +51,7 @@ use crate::{
     services::{
         deployments, drainage,
         visibility::{self, ListQuery},
+        waits,
         workers::{self, WorkerRegistry},
     },
 };
@@ -388,6 +390,30 @@ impl Versioning for NodeBackend {
         queue: &PolledQueue,
     ) -> Result<VersionedQueueStats, CallError> {
         Ok(deployments::describe_queue(&self.context, namespace_id, version, queue).await?)
+    }
+}
+
+#[tonic::async_trait]
+impl Waits for NodeBackend {
+    async fn explain(
+        &self,
+        namespace: &Namespace,
+        workflow_id: &str,
+        run_id: &str,
+    ) -> Result<Explanation, CallError> {
+        Ok(waits::explain(&self.context, namespace, workflow_id, run_id).await?)
+    }
+
+    async fn problems(&self, namespaces: &[Arc<Namespace>], min_age: Duration) -> ListProblemsResponse {
+        waits::problems(&self.context, namespaces, min_age).await
+    }
+
+    async fn concurrency_limits(
+        &self,
+        namespaces: &[Arc<Namespace>],
+        name: &str,
+    ) -> ListConcurrencyLimitsResponse {
+        waits::concurrency_limits(&self.context, namespaces, name).await
     }
 }
 

@@ -23,7 +23,12 @@ use everlog_engine::{
     cluster::Cluster,
     schedule,
     standalone::{self, Kind as StandaloneKind},
-    visibility::{Counts, ExecutionKind, Filter, PageToken, Part, Purpose, Row, Search, SearchError, merge},
+    task::Offer,
+    visibility::{
+        Counts, ExecutionKind, Filter, PageToken, Part, Purpose, QUEUED_TASK, Row, Search, SearchError,
+        Stored, merge,
+    },
+    wait::queued::{self, WithQueuedTasks},
 };
 use futures::future::try_join_all;
 use prometheus_client::metrics::{family::Family, gauge::Gauge};
@@ -272,7 +277,7 @@ impl Scanner {
     async fn scan<T, F>(&self, query: &ListQuery, cursors: Cursors, read: F) -> Result<Vec<(u16, T)>, Reject>
     where
         T: Send + 'static,
-        F: Fn(Search<'_>, &CountingReader<'_>, Option<Vec<Vec<u8>>>) -> Result<T, SearchError>,
+        F: Fn(Search<'_>, &dyn Stored, Option<Vec<Vec<u8>>>) -> Result<T, SearchError>,
         F: Copy + Send + 'static,
     {
         let no_leader = || Reject::Unavailable(NO_LEADER.into());
@@ -287,8 +292,13 @@ impl Scanner {
                     let Scanner { context, metrics } = &scanner;
                     let blocks: Vec<u16> = context.slots().blocks(shard).collect();
                     let tables = CountingReader::new(&context.tables);
+                    let queue_of =
+                        |offer: &Offer| queued::queue_of(&context.machine.deployments().read(), offer);
+                    let with_tasks = WithQueuedTasks { stored: &tables, queue_of: &queue_of };
+                    let stored: &dyn Stored =
+                        if query.text.contains(QUEUED_TASK) { &with_tasks } else { &tables };
                     let found =
-                        read(search(context, &query, &blocks, &after)?, &tables, query.prefixes(&blocks));
+                        read(search(context, &query, &blocks, &after)?, stored, query.prefixes(&blocks));
                     metrics.list_rows_read(tables.rows_read());
                     Ok::<_, Reject>(found?)
                 });

@@ -427,6 +427,8 @@ case("AddSearchAttributes", search_attributes={EACH: 2})
 case("RemoveSearchAttributes", attribute)
 case("UpdateEventLog", retention=DAY)
 case("ReadEvents StreamEvents", event_log)
+case("ExplainWorkflow", started)
+case("ListProblems ListConcurrencyLimits")
 case("RestoreNamespace", soft_deleted)
 case("DescribeNamespaceRestore", after("RestoreNamespace", soft_deleted))
 case(

@@ -21,6 +21,7 @@ mod standalone_operation;
 mod starts;
 mod timers;
 mod updates;
+mod waits;
 mod workflow_tasks;
 
 use std::collections::{BTreeMap, BTreeSet};

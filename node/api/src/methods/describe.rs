@@ -11,6 +11,7 @@ use everlog_engine::{
         decide::activity::pending_info,
         execution::{Child, Execution, Pause, WorkflowTask},
         nexus::callback::is_triggered,
+        problem,
         reply::{Reply, StateReply},
         request::Request,
         versioning,
@@ -146,7 +147,7 @@ fn info(state: &StateReply) -> WorkflowExecutionInfo {
         parent_execution: start.parent_workflow_execution.clone(),
         memo: Some(Memo { fields: payloads(execution.visible.memo.iter()) }),
         search_attributes: Some(SearchAttributes {
-            indexed_fields: payloads(&execution.shown_search_attributes()),
+            indexed_fields: payloads(&problem::search_attributes(execution, &problem::of(execution))),
         }),
         auto_reset_points: Some(ResetPoints { points: execution.shown_reset_points() }),
         task_queue: execution.task_queue().to_owned(),

@@ -1,2 +1,4 @@
 //! The `InspectService`: read-only questions about the work in a cluster.
 pub(crate) mod replay;
+
+pub(crate) mod waits;

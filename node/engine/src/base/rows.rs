@@ -38,6 +38,10 @@ pub enum Kind {
     Tally = b'N',
     /// Runs that a new leader must load: they have pending messages, updates or a sticky task.
     PendingWork = b'O',
+    /// Runs that are stuck, by group and age.
+    Problem = b'P',
+    /// The number of those runs in each group.
+    ProblemCount = b'p',
     /// Tasks that wait for a worker, in dispatch order.
     Task = b'Q',
     /// The number of those tasks in each backlog.
@@ -56,7 +60,7 @@ pub enum Kind {
     Semaphore = b'Y',
     /// Semaphores with waiters or unconfirmed grants.
     SemaphoreWake = b'Z',
-    // Lower-case letters are the corresponding rows of standalone executions.
+    // The corresponding rows of standalone executions.
     /// Id to its latest run.
     StandaloneCurrent = b'c',
     /// Visibility rows, in list order.

@@ -180,6 +180,16 @@ impl Backlog {
         }
     }
 
+    /// The task that was queued first, excluding queries. Reads the first task of each priority and fairness key.
+    pub(super) fn oldest(&self) -> Option<&Task> {
+        let first_from = |position: Position| self.tasks.range(position..).next();
+        let first = first_from((RANK_QUERY + 1, String::new(), Time(i64::MIN), 0));
+        let heads = std::iter::successors(first, |((rank, key, ..), _)| {
+            first_from((*rank, key.clone(), Time::NEVER, u64::MAX))
+        });
+        heads.map(|(_, waiting)| &waiting.task).min_by_key(|task| task.queued_at)
+    }
+
     fn take(&mut self, position: &Position) -> Option<Task> {
         let Waiting { task, .. } = self.tasks.remove(position)?;
         self.unstored_bytes -= task.unstored_bytes();

@@ -12,7 +12,7 @@ use everlog_proto::api::taskqueue::v1::{PollerInfo, TaskQueueStats};
 
 use super::{
     Config, Output, PRIORITY_DEFAULT, PollId, Poller, Queue, QueueKey, QueueKind, Rejection,
-    SHUTDOWN_REMEMBERED, SHUTDOWNS_REMEMBERED_MAX, Task, place,
+    SHUTDOWN_REMEMBERED, SHUTDOWNS_REMEMBERED_MAX, Status, Task, place,
 };
 use crate::{
     base::{budget::Budget, outputs::take_next, time::Time},
@@ -315,6 +315,19 @@ impl Queues {
     /// Whether a worker has polled the queue recently.
     pub fn is_polled(&self, now: Time, key: &QueueKey) -> bool {
         self.queues.get(key).is_some_and(|entry| entry.queue.was_polled(now))
+    }
+
+    pub fn status(&self, now: Time, key: &QueueKey) -> Status {
+        let versions = self.queues.range(key.of_version(None)..).map(|(_, entry)| &entry.queue);
+        Status::of(now, key, versions.take_while(|queue| queue.key.is_same_task_queue(key)))
+    }
+
+    /// The status of each wanted queue in which tasks wait, except sticky ones.
+    pub fn statuses(&self, now: Time, is_wanted: impl Fn(&QueueKey) -> bool) -> Vec<(QueueKey, Status)> {
+        let waiting =
+            self.queues.iter().filter(|(_, entry)| entry.queue.backlog.count() > 0).map(|(key, _)| key);
+        let wanted = waiting.filter(|key| key.kind != QueueKind::Sticky && is_wanted(key));
+        wanted.map(|key| (key.clone(), self.status(now, key))).collect()
     }
 
     /// Reassigns tasks after a routing change. A task that must leave its sticky queue is rejected.

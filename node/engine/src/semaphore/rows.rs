@@ -31,7 +31,7 @@ impl Slot {
 
 /// The key prefix of all tickets of a semaphore.
 pub fn start(key: &SemaphoreKey) -> Vec<u8> {
-    let mut row = rows::namespace_start(key.0.slot(), Kind::Semaphore, &key.0.namespace_id);
+    let mut row = rows::namespace_start(key.block(), Kind::Semaphore, &key.0.namespace_id);
     rows::push_text(&mut row, key.name());
     row
 }

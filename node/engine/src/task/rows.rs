@@ -55,6 +55,11 @@ pub fn namespace_start(block: u16, namespace_id: &str) -> Vec<u8> {
     [rows::kind_start(block, Kind::Task), namespace_hash(namespace_id).to_be_bytes().to_vec()].concat()
 }
 
+/// The key prefix of the counts of a namespace's backlogs in a block.
+pub(crate) fn counts_start(block: u16, namespace_id: &str) -> Vec<u8> {
+    [rows::kind_start(block, Kind::TaskCount), namespace_hash(namespace_id).to_be_bytes().to_vec()].concat()
+}
+
 fn namespace_hash(namespace_id: &str) -> u64 {
     xxh3_64(namespace_id.as_bytes())
 }
@@ -69,9 +74,14 @@ impl BacklogId {
         self.key(Kind::TaskCount, &[], &[])
     }
 
+    /// The key prefix of all tasks.
+    pub fn start(self) -> Vec<u8> {
+        self.key(Kind::Task, &[], &[])
+    }
+
     /// The exclusive upper bound of the keys of all tasks.
     pub fn end(self) -> Vec<u8> {
-        rows::end_of(&self.key(Kind::Task, &[], &[]))
+        rows::end_of(&self.start())
     }
 
     /// The exclusive upper bound of the keys of a flow.
@@ -89,6 +99,11 @@ impl BacklogId {
 
 impl Position {
     pub fn of(offer: &Offer) -> Position {
+        Position::in_block(offer, block(offer.run.workflow.slot()))
+    }
+
+    /// The position that the task would have among those of any block.
+    pub(crate) fn in_block(offer: &Offer, block: u16) -> Position {
         let Offer { run, task, placement, .. } = offer;
         let chain = |seed, text: &str| xxh3_64_with_seed(text.as_bytes(), seed);
         let class =
@@ -99,7 +114,7 @@ impl Position {
         }
         // The namespace has bits of its own, so that no name can collide with the queue of another tenant.
         let hash = u128::from(namespace_hash(&run.workflow.namespace_id)) << u64::BITS | u128::from(queue);
-        let backlog = BacklogId { block: block(run.workflow.slot()), hash };
+        let backlog = BacklogId { block, hash };
         let event_id =
             if let OfferedTask::Activity { scheduled_event_id, .. } = task { *scheduled_event_id } else { 0 };
         let run = xxh3_128_with_seed(run.workflow.workflow_id.as_bytes(), chain(0, &run.run_id));

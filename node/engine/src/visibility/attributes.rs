@@ -48,7 +48,7 @@ const PREDEFINED: [(&str, ValueType); 19] = [
     ("TemporalSchedulePaused", ValueType::Bool),
     ("TemporalNamespaceDivision", ValueType::Keyword),
     ("TemporalPauseInfo", ValueType::KeywordList),
-    ("TemporalReportedProblems", ValueType::KeywordList),
+    (REPORTED_PROBLEMS, ValueType::KeywordList),
     ("TemporalWorkerDeploymentVersion", ValueType::Keyword),
     ("TemporalWorkflowVersioningBehavior", ValueType::Keyword),
     ("TemporalWorkerDeployment", ValueType::Keyword),
@@ -59,6 +59,12 @@ const PREDEFINED: [(&str, ValueType); 19] = [
     (FAIRNESS_KEY, ValueType::Keyword),
 ];
 
+/// The groups of `everlog problems` that a run is in. A keyword list that only filters can see.
+pub const PROBLEM: &str = "EverlogProblem";
+/// The queues in which a run has a task. Like [`PROBLEM`], but computed while a query runs.
+pub const QUEUED_TASK: &str = "EverlogQueuedTask";
+
+pub const REPORTED_PROBLEMS: &str = "TemporalReportedProblems";
 pub(super) const PRIORITY_KEY: &str = "TemporalPriorityKey";
 pub(super) const FAIRNESS_KEY: &str = "TemporalFairnessKey";
 

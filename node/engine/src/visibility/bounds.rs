@@ -17,9 +17,9 @@ const PAGE: usize = 100;
 /// Allows some reads in every block, plus tallies and index rows in addition to the returned rows.
 const READS_MAX: u64 = 40 * 64 + 20 * PAGE as u64;
 
-struct Counted<'a> {
-    tables: &'a MemoryTables,
-    reads: Cell<u64>,
+pub(crate) struct Counted<'a> {
+    pub tables: &'a MemoryTables,
+    pub reads: Cell<u64>,
 }
 
 impl Stored for Counted<'_> {

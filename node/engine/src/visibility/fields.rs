@@ -4,7 +4,11 @@ use std::collections::BTreeMap;
 
 use everlog_proto::api::enums::v1::ActivityExecutionStatus;
 
-use super::{ValueType, predefined_attributes, system_attributes};
+use super::{
+    ValueType,
+    attributes::{PROBLEM, QUEUED_TASK},
+    predefined_attributes, system_attributes,
+};
 use super::{datetime, json, json::Json, row::Row, value::Value};
 
 /// Marks system runs. Lists omit them unless the query mentions this attribute.
@@ -178,6 +182,9 @@ fn system(name: &str) -> Option<(Source, ValueType)> {
 }
 
 fn predefined(name: &str) -> Option<(Source, ValueType)> {
+    if [PROBLEM, QUEUED_TASK].contains(&name) {
+        return Some((Source::Attribute(name.to_owned()), ValueType::KeywordList));
+    }
     let (name, value_type) = predefined_attributes().iter().find(|(predefined, _)| *predefined == name)?;
     Some((Source::Attribute((*name).to_owned()), *value_type))
 }

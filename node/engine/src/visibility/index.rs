@@ -33,7 +33,7 @@ use crate::{
         mutant::{self, Mutant},
         rows::{Kind, Rows, kind_start, namespace_start, push_text, take_text},
     },
-    visibility::predefined_attributes,
+    visibility::{REPORTED_PROBLEMS, predefined_attributes},
 };
 
 /// Maximum number of attribute values of one run that get an index row. Part of the stored format.
@@ -41,7 +41,7 @@ pub(super) const INDEXED_TEXTS_MAX: usize = 256;
 /// Maximum length of the indexed prefix of a workflow id. Part of the stored format.
 const ID_PREFIX_BYTES_MAX: usize = 128;
 /// The only predefined attributes that are indexed. Most runs have the others, and few queries use them.
-const INDEXED_PREDEFINED: [&str; 1] = ["TemporalScheduledById"];
+const INDEXED_PREDEFINED: [&str; 2] = ["TemporalScheduledById", REPORTED_PROBLEMS];
 
 const TALLY_KIND: u8 = b'U';
 const TALLY_VERSION: u8 = 1;

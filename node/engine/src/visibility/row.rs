@@ -1,6 +1,6 @@
 //! The visibility row: the summary of a run that lists filter and return.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use everlog_proto::{
     api::{
@@ -13,7 +13,7 @@ use prost::Message;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    attributes::{FAIRNESS_KEY, PRIORITY_KEY},
+    attributes::{FAIRNESS_KEY, PRIORITY_KEY, PROBLEM, QUEUED_TASK},
     fields::OperationField,
     json::{self, Json},
 };
@@ -71,6 +71,8 @@ impl Row {
     /// Converts the row to an entry of a list response.
     pub fn info(&self) -> WorkflowExecutionInfo {
         let closed = self.closed.unwrap_or_default();
+        let mut attributes = SearchAttributes { indexed_fields: decode_payloads(&self.search_attributes) };
+        attributes.indexed_fields.remove(PROBLEM);
         WorkflowExecutionInfo {
             execution: Some(execution(&self.workflow_id, &self.run_id)),
             r#type: Some(WorkflowType { name: self.workflow_type.clone() }),
@@ -88,9 +90,7 @@ impl Row {
             parent_execution: self.parent.as_ref().map(|p| execution(&p.workflow_id, &p.run_id)),
             root_execution: Some(execution(&self.root_workflow_id, &self.root_run_id)),
             memo: Some(Memo { fields: decode_payloads(&self.memo) }),
-            search_attributes: Some(SearchAttributes {
-                indexed_fields: decode_payloads(&self.search_attributes),
-            }),
+            search_attributes: Some(attributes),
             task_queue: self.task_queue.clone(),
             ..WorkflowExecutionInfo::default()
         }
@@ -109,6 +109,14 @@ impl Row {
             };
         }
         self
+    }
+
+    /// Sets the computed attribute [`QUEUED_TASK`].
+    pub(super) fn set_queued_tasks(&mut self, queues: BTreeSet<String>) {
+        if !queues.is_empty() {
+            self.search_attributes
+                .insert(QUEUED_TASK.to_owned(), encode_ordered(&payload::keywords(queues)).into());
+        }
     }
 
     /// The search attribute of this name, as it was set.

@@ -8,10 +8,11 @@
 
 use std::{
     cmp::Reverse,
-    collections::{BTreeMap, BinaryHeap, VecDeque},
+    collections::{BTreeMap, BTreeSet, BinaryHeap, VecDeque},
 };
 
 use super::{
+    attributes::QUEUED_TASK,
     filter::Filter,
     index::{Tally, Term, ids_start, listed_prefix, sort_key_after_id, tally_prefix, tally_type},
     order,
@@ -30,6 +31,8 @@ const FEW_RUNS: i64 = 64;
 /// Maximum number of runs that a lookup by id prefix collects in a block. With more, a scan in list order finds matches
 /// soon enough.
 const RUNS_BY_PREFIX_MAX: usize = 1_024;
+/// The same for a lookup by task queue, which reads the state of each run.
+const QUEUED_TASKS_MAX: usize = 256;
 
 /// Maximum size of one shard's result, regardless of the page size.
 const PART_BYTES_MAX: usize = 8 << 20;
@@ -60,6 +63,23 @@ pub trait Stored {
     fn get(&self, key: &[u8]) -> Option<Vec<u8>>;
     /// Lazily iterates over the rows of `from..to` in key order.
     fn scan(&self, from: Vec<u8>, to: Vec<u8>) -> Rows<'_>;
+
+    /// A run's values of the computed attribute [`QUEUED_TASK`].
+    fn queued_tasks(&self, _row: &Row) -> BTreeSet<String> {
+        BTreeSet::new()
+    }
+
+    /// The sort keys of a superset of a block's runs that have one of these values, or `None` if finding them would
+    /// read more than `tasks_max` tasks.
+    fn runs_with_queued_tasks(
+        &self,
+        _block: u16,
+        _namespace_id: &str,
+        _names: &[String],
+        _tasks_max: usize,
+    ) -> Option<Vec<Vec<u8>>> {
+        None
+    }
 }
 
 /// A query on one shard.
@@ -223,7 +243,8 @@ impl Search<'_> {
                 };
                 last = Some(sort_key.clone());
                 if let Some(bytes) = row {
-                    let row = Row::decode(&bytes)?;
+                    let mut row = Row::decode(&bytes)?;
+                    row.set_queued_tasks(stream.stored.queued_tasks(&row));
                     if self.filter.matches(&row) && !visit(Found { sort_key, row: bytes }, &row) {
                         return Ok(last);
                     }
@@ -262,6 +283,17 @@ impl Search<'_> {
             && let Some(stream) = self.stream_by_prefix(stored, block, prefix)
         {
             streams.push(stream);
+            return Ok(());
+        }
+        if let AccessPath::Attribute { name, texts } = &plan.path
+            && name == QUEUED_TASK
+        {
+            streams.push(
+                match stored.runs_with_queued_tasks(block, self.namespace_id, texts, QUEUED_TASKS_MAX) {
+                    Some(keys) => self.stream_of(stored, block, keys),
+                    None => self.stream(stored, plan, listed_prefix(block, self.namespace_id), None),
+                },
+            );
             return Ok(());
         }
         let classes = if plan.classes.is_any() || matches!(plan.path, AccessPath::Ids(_)) {
@@ -356,16 +388,18 @@ impl Search<'_> {
     fn stream_by_prefix<'s>(&self, stored: &'s dyn Stored, block: u16, prefix: &str) -> Option<Stream<'s>> {
         let start = ids_start(block, self.namespace_id, prefix);
         let found = stored.scan(start.clone(), end_of(&start)).take(RUNS_BY_PREFIX_MAX + 1);
-        let mut keys: Vec<_> =
+        let keys: Vec<_> =
             found.filter_map(|(key, _)| Some(sort_key_after_id(&key[start.len()..])?.to_vec())).collect();
-        if keys.len() > RUNS_BY_PREFIX_MAX {
-            return None;
-        }
+        (keys.len() <= RUNS_BY_PREFIX_MAX).then(|| self.stream_of(stored, block, keys))
+    }
+
+    /// The runs of a block with these sort keys.
+    fn stream_of<'s>(&self, stored: &'s dyn Stored, block: u16, mut keys: Vec<Vec<u8>>) -> Stream<'s> {
         keys.retain(|key| **key > *self.resume_after());
         keys.sort_unstable();
         let rows: Rows<'s> = Box::new(keys.into_iter().map(|key| (key, Vec::new())));
         let listed = Some(listed_prefix(block, self.namespace_id));
-        Some(Stream { stored, start: Vec::new(), listed, left: VecDeque::new(), rows: Some(rows) })
+        Stream { stored, start: Vec::new(), listed, left: VecDeque::new(), rows: Some(rows) }
     }
 
     /// The position in list order after which to read. A sorted page has to read all candidates again.

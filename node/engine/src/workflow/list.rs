@@ -6,8 +6,11 @@ use everlog_proto::api::common::v1::{Payload, WorkflowExecution};
 
 use crate::{
     base::{codec::Proto, payload},
-    visibility::{Closed, Parent, Row, encode_payloads},
-    workflow::execution::Execution,
+    visibility::{Closed, PROBLEM, Parent, Row, encode_payloads},
+    workflow::{
+        execution::Execution,
+        problem::{self, Group},
+    },
 };
 
 impl Row {
@@ -48,8 +51,8 @@ impl Row {
         .with_priority(start.priority.as_ref())
     }
 
-    /// Whether two states of a run have the same visibility row. Most changes do not affect it, and of the fields from
-    /// the first event only the priority changes.
+    /// Whether two states of a run with the same problems have the same visibility row. Most changes do not affect it,
+    /// and of the fields from the first event only the priority changes.
     pub fn is_same(before: &Execution, after: &Execution) -> bool {
         before.status == after.status
             && before.close_time == after.close_time
@@ -68,7 +71,11 @@ impl Row {
 
 /// The search attributes in lists. Like its history size, the external payloads of a run are listed once it has closed.
 fn search_attributes(execution: &Execution) -> BTreeMap<String, Proto<Payload>> {
-    let (mut all, external) = (execution.shown_search_attributes(), execution.external_payloads);
+    let problems = problem::of(execution);
+    let (mut all, external) = (problem::search_attributes(execution, &problems), execution.external_payloads);
+    if !problems.is_empty() {
+        all.insert(PROBLEM.into(), Proto(payload::keywords(problems.keys().map(Group::id))));
+    }
     if execution.close_time.is_some() && external.count > 0 {
         let int = |value: i64| Proto(payload::attribute("Int", value.to_string()));
         all.insert("TemporalExternalPayloadCount".into(), int(external.count));

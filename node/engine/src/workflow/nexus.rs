@@ -165,6 +165,16 @@ pub enum Outcome {
 }
 
 impl NexusOperation {
+    /// `endpoint/service/operation`.
+    pub(crate) fn name(&self) -> String {
+        format!("{}/{}/{}", self.scheduled.endpoint, self.scheduled.service, self.scheduled.operation)
+    }
+
+    /// The failure of the last attempt, until the operation has started.
+    pub(crate) fn start_failure(&self) -> Option<&Failure> {
+        self.start.last_failure.as_deref().filter(|_| self.started_time.is_none())
+    }
+
     pub fn is_started(&self) -> bool {
         self.started_time.is_some()
     }

@@ -47,7 +47,7 @@ pub fn offer(
 }
 
 /// The offer of a pending or speculative workflow task.
-fn workflow_offer(execution: &Execution, task: &WorkflowTask, sticky: bool) -> Offer {
+pub(crate) fn workflow_offer(execution: &Execution, task: &WorkflowTask, sticky: bool) -> Offer {
     let queue = if sticky { &task.queue } else { execution.task_queue() };
     // Each new leader creates a new speculative task. Using the admission time keeps the updates from moving to the
     // back of a long task queue each time.

@@ -23,6 +23,7 @@ use crate::{
         apply::apply_change,
         execution::Execution,
         pending,
+        problem::{self, Problems},
         record::{Change, EncodedEvent, Event, InternalRecord, Record},
     },
 };
@@ -94,7 +95,13 @@ fn write(
             rows.put_new(wake_key(new, run), wake_value(after));
         }
     }
-    if !before.is_some_and(|before| ListRow::is_same(before, after)) {
+    let problems = (before.map(problem::of).unwrap_or_default(), problem::of(after));
+    if problems.0 != problems.1 {
+        problem::rows::replace(rows, run, &problems.0, &problems.1)?;
+    }
+    if !before
+        .is_some_and(|before| ListRow::is_same(before, after) && problems.0.keys().eq(problems.1.keys()))
+    {
         let old = before.map(ListRow::of);
         index::replace(rows, run.workflow.slot(), old.as_ref(), Some(&ListRow::of(after)))?;
     }
@@ -149,6 +156,7 @@ pub(crate) fn delete(
         rows.delete(run_row(Kind::PendingWork, run));
     }
     if let Some(before) = before {
+        problem::rows::replace(rows, run, &problem::of(before), &Problems::new())?;
         if let Some(wake) = pending::wake_at(before) {
             rows.delete(wake_key(wake, run));
         }

@@ -9,7 +9,18 @@ use everlog_common::metrics::{KindLabel, Metrics};
 const KINDS: [(&str, &[Kind]); 7] = [
     ("state", &[Kind::Execution, Kind::Standalone, Kind::Schedule, Kind::Deployment, Kind::Semaphore]),
     ("history", &[Kind::History]),
-    ("list", &[Kind::Visibility, Kind::Index, Kind::Tally, Kind::ScheduleList, Kind::StandaloneList]),
+    (
+        "list",
+        &[
+            Kind::Visibility,
+            Kind::Index,
+            Kind::Problem,
+            Kind::ProblemCount,
+            Kind::Tally,
+            Kind::ScheduleList,
+            Kind::StandaloneList,
+        ],
+    ),
     ("wake", &[Kind::Wake, Kind::PendingWork, Kind::ScheduleWake, Kind::StandaloneWake, Kind::SemaphoreWake]),
     ("task", &[Kind::Task, Kind::TaskCount]),
     ("event_log", &[Kind::EventLog, Kind::EventLogHead]),

@@ -29,4 +29,5 @@ mod retention;
 mod rounds;
 mod rounds_of_updates;
 mod settings;
+mod why;
 mod worker_shutdown;

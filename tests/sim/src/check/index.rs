@@ -11,7 +11,10 @@ use everlog_engine::{
         Row,
         index::{self, Tally},
     },
-    workflow::pending,
+    workflow::{
+        pending,
+        problem::{self, rows::GroupCount},
+    },
 };
 use std::collections::BTreeMap;
 
@@ -24,7 +27,7 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Checked {
     for (shard, log) in evidence.sim.logs.iter().enumerate() {
         let mut expected: BTreeMap<Vec<u8>, Option<Vec<u8>>> = BTreeMap::new();
         let mut tallies: BTreeMap<Vec<u8>, Tally> = BTreeMap::new();
-        let mut tasks = Vec::new();
+        let (mut tasks, mut groups) = (Vec::new(), BTreeMap::new());
         for run in evidence.runs.iter().filter(|run| run.shard == shard) {
             let (key, execution) = (run.execution.key(), &run.execution);
             expected.insert(rows::execution_key(key), Some(execution.encode()));
@@ -36,6 +39,12 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Checked {
                 expected.insert(pending_key(key), Some(Vec::new()));
             }
             tasks.extend(pending::stored_tasks(execution));
+            for (group, oldest) in problem::of(execution) {
+                expected.insert(problem::rows::run_key(key, &group, oldest.since), Some(Vec::new()));
+                let (slot, namespace_id) = (key.workflow.slot(), &key.workflow.namespace_id);
+                let key = problem::rows::group_key(Kind::ProblemCount, slot, namespace_id, &group);
+                groups.entry(key).or_insert(GroupCount { group, runs: 0 }).runs += 1;
+            }
             let row = Row::of(execution);
             let slot = key.workflow.slot();
             let (listed, encoded) = index::listed(slot, &row);
@@ -44,6 +53,7 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Checked {
             tallies.entry(index::tally_key(slot, &row)).or_default().add(&row, 1);
         }
         expected.extend(tallies.into_iter().map(|(key, tally)| (key, Some(tally.encode()))));
+        expected.extend(groups.into_iter().map(|(key, count)| (key, Some(count.encode()))));
         for wanted in &evidence.sim.schedules {
             if let Some(state) = StateReader::schedule(&log.reference, &wanted.key) {
                 expected.insert(schedule::rows::state_key(&wanted.key), Some(state.encode()));

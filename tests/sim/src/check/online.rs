@@ -36,6 +36,7 @@ pub fn online(sim: &mut Sim, shard: usize, changes: &[Change]) {
     }
     sim.logs[shard].open_runs = sim.logs[shard].open.len();
     super::limits::online(sim, changes);
+    super::waits::online(sim, changes);
     for change in changes {
         count(sim, change);
     }

@@ -92,6 +92,9 @@ namespace_requests! {
     DescribeNamespaceRequest: id,
     UpdateNamespaceRequest,
     DeprecateNamespaceRequest,
+    ExplainWorkflowRequest,
+    ListProblemsRequest,
+    ListConcurrencyLimitsRequest,
     operator::DeleteNamespaceRequest: namespace_id,
     operator::SoftDeleteNamespaceRequest: namespace_id,
     operator::RestoreNamespaceRequest: namespace_id,
@@ -209,6 +212,7 @@ pub(super) async fn admit_across(call: Call, name: &str) -> Result<Across, Statu
         call.caller.check(&shared.backend, Requirement::Role(Role::Read), Some(name))?;
         vec![namespace_of_name(shared, name).await?]
     };
+    ids::check(call.path, &call.message, shared.dynamic.settings(name).limits.id_bytes_max)?;
     if let Some(namespace) = namespaces.first().filter(|_| !is_cluster_wide) {
         shared.check_rates(namespace, Class::Visibility)?;
     }

@@ -316,7 +316,9 @@ methods! {
         "StreamEvents" => READ scoped event_log::read,
     ;
     "everlog.inspect.v1.InspectService":
-        // waits
+        "ExplainWorkflow" => ANY_ROLE across inspect::waits::explain,
+        "ListProblems" => ANY_ROLE across inspect::waits::problems,
+        "ListConcurrencyLimits" => ANY_ROLE across inspect::waits::limits,
 
         // load
 

@@ -5,7 +5,8 @@ use std::time::Duration;
 use everlog_proto::api::{
     activity::v1::ActivityOptions,
     common::v1::{Payloads, RetryPolicy},
-    failure::v1::Failure,
+    enums::v1::ApplicationErrorCategory,
+    failure::v1::{Failure, failure::FailureInfo},
     history::v1::ActivityTaskScheduledEventAttributes,
 };
 use serde::{Deserialize, Serialize};
@@ -92,14 +93,16 @@ impl Item for Activity {
             + self.control_queue().map_or(0, str::len)
             + self.claim.as_ref().map_or(0, |claim| size_of_val(&**claim) + self.queue().len());
         let backoff = self.is_backing_off().then_some(self.scheduled_time);
-        let requests_slot = self.claim().is_some_and(|claim| claim.stage == Stage::Requested);
+        let stage = self.claim().map(|claim| claim.stage);
         let has_control_queue = self.control_queue().is_some();
         Summary {
             heap_bytes,
             payload_bytes,
             due: self.deadline().into_iter().chain(backoff).min().filter(|_| !self.is_paused()),
             flags: u8::from(self.is_paused()) * Activity::PAUSED
-                + u8::from(requests_slot) * Activity::REQUESTS_SLOT
+                + u8::from(stage == Some(Stage::Requested)) * Activity::REQUESTS_SLOT
+                + u8::from(stage == Some(Stage::Queued)) * Activity::QUEUED_FOR_SLOT
+                + u8::from(self.keeps_failing()) * Activity::KEEPS_FAILING
                 + u8::from(has_control_queue) * Activity::HAS_CONTROL_QUEUE
                 + u8::from(has_control_queue && self.cancel_requested()) * Activity::AWAITS_CANCEL_COMMAND,
             names: Names::of(self.id()),
@@ -113,6 +116,28 @@ impl Activity {
     pub(crate) const REQUESTS_SLOT: u8 = 2;
     pub(crate) const HAS_CONTROL_QUEUE: u8 = 4;
     pub(crate) const AWAITS_CANCEL_COMMAND: u8 = 8;
+    pub(crate) const QUEUED_FOR_SLOT: u8 = 16;
+    pub(crate) const KEEPS_FAILING: u8 = 32;
+
+    /// An activity is reported as a problem after this many failures, or as soon as its backoff is this long.
+    pub(crate) const FAILURES_BEFORE_REPORT: i32 = 3;
+    const BACKOFF_BEFORE_REPORT: Duration = Duration::from_secs(60);
+
+    /// The failure of the previous attempt, unless the application marked it as benign, as code that polls does.
+    pub(crate) fn unexpected_failure(&self) -> Option<&Failure> {
+        self.last_failure.as_deref().filter(|failure| match &failure.failure_info {
+            Some(FailureInfo::ApplicationFailureInfo(info)) => {
+                info.category() != ApplicationErrorCategory::Benign
+            }
+            _ => true,
+        })
+    }
+
+    fn keeps_failing(&self) -> bool {
+        self.unexpected_failure().is_some()
+            && (self.attempt > Self::FAILURES_BEFORE_REPORT
+                || self.retry_interval >= Some(Self::BACKOFF_BEFORE_REPORT))
+    }
 
     pub fn id(&self) -> &str {
         &self.scheduled.activity_id

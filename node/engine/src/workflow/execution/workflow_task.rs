@@ -35,6 +35,12 @@ pub struct Problems {
     /// The category and cause of the latest one, as values of the `TemporalReportedProblems` search attribute.
     pub keywords: Vec<String>,
     pub are_reported: bool,
+    /// The time of the first one.
+    pub since: Time,
+    /// The latest error that a worker reported, or else the timeout.
+    pub error: String,
+    /// False after a single timeout, or a race with a new event. The next attempt then usually succeeds.
+    pub is_persistent: bool,
 }
 
 impl Problems {

@@ -25,6 +25,7 @@ use crate::{
             update,
         },
         execution::Problems,
+        problem::error_text,
         record::InternalRecord,
         reply::Reply,
         request::TaskEnd,
@@ -109,6 +110,7 @@ pub fn end_attempt(
     let Some(task) = tx.execution.tasks.pending.clone() else { return };
     query::release(tx);
     let started = tx.leader_state.started.clone();
+    let error = error_text(failed.as_ref().and_then(|failed| failed.failure.as_ref()));
     if task.written {
         let started_event_id = started.as_ref().map_or(0, |started| started.started_event_id);
         if started.is_some() {
@@ -137,7 +139,7 @@ pub fn end_attempt(
     }
     let on_normal_queue = started.is_some_and(|started| !started.sticky);
     if on_normal_queue || tx.execution.tasks.sticky.is_none() {
-        count_problem(tx, &end, task.written);
+        count_problem(tx, &end, error, task.written);
     }
     match end {
         // The task was never started, so it does not count as an attempt.
@@ -147,8 +149,8 @@ pub fn end_attempt(
     update::release(tx);
 }
 
-/// Counts consecutive task failures, for the `TemporalReportedProblems` search attribute.
-fn count_problem(tx: &mut Transaction<'_>, end: &TaskEnd, is_written: bool) {
+/// Counts consecutive task failures, for the `TemporalReportedProblems` search attribute and `everlog problems`.
+fn count_problem(tx: &mut Transaction<'_>, end: &TaskEnd, error: String, is_written: bool) {
     let before = &tx.execution.tasks.problems;
     let of = |category: &str, cause: &str| {
         vec![format!("category={category}"), format!("cause={category}Cause{cause}")]
@@ -164,7 +166,24 @@ fn count_problem(tx: &mut Transaction<'_>, end: &TaskEnd, is_written: bool) {
     };
     let count = before.count + 1;
     let are_reported = (1..=count).contains(&tx.ctx.limits.task_problems_before_report);
-    tx.record(InternalRecord::TaskProblems(Problems { count, keywords, are_reported }));
+    let is_error =
+        matches!(end, TaskEnd::Failed { cause } if *cause != WorkflowTaskFailedCause::UnhandledCommand);
+    let error = match end {
+        TaskEnd::Failed { cause } if error.is_empty() => cause_name(*cause),
+        TaskEnd::Failed { .. } => error,
+        // Most SDKs report only the first failure, and let the later attempts time out.
+        TaskEnd::TimedOut(_) if before.is_persistent => before.error.clone(),
+        TaskEnd::TimedOut(_) => "the worker did not respond within the workflow task timeout".to_owned(),
+    };
+    let (since, is_persistent) = if count == 1 { (tx.now(), is_error) } else { (before.since, true) };
+    tx.record(InternalRecord::TaskProblems(Problems {
+        count,
+        keywords,
+        are_reported,
+        since,
+        error,
+        is_persistent,
+    }));
 }
 
 /// Fails a scheduled task that is not yet started, before the run is paused. A speculative task also gets a Started

@@ -1,0 +1,48 @@
+//! `ExplainWorkflow`, `ListProblems` and `ListConcurrencyLimits`.
+
+use std::time::Duration;
+
+use everlog_engine::base::time::duration;
+use everlog_proto::{
+    api::common::v1::WorkflowExecution,
+    inspect::v1::{
+        ExplainWorkflowRequest, ExplainWorkflowResponse, ListConcurrencyLimitsRequest, ListProblemsRequest,
+    },
+};
+use tonic::Status;
+
+use crate::{
+    call::{Across, CallResult, encode},
+    checks::validate,
+};
+
+const MIN_AGE_DEFAULT: Duration = Duration::from_secs(10);
+/// Longer than the name of any limit.
+const LIMIT_NAME_BYTES_MAX: usize = 16 << 10;
+
+pub(crate) async fn explain(across: Across, request: ExplainWorkflowRequest) -> CallResult {
+    let Some(namespace) = across.namespaces.first().filter(|_| !request.namespace.is_empty()) else {
+        return Err(Status::invalid_argument("Namespace is empty."));
+    };
+    let run = WorkflowExecution { workflow_id: request.workflow_id, run_id: request.run_id };
+    validate::execution(Some(&run))?;
+    let explanation =
+        across.call.shared.backend.waits.explain(namespace, &run.workflow_id, &run.run_id).await?;
+    Ok(encode(&ExplainWorkflowResponse { explanation: Some(explanation) }))
+}
+
+pub(crate) async fn problems(across: Across, request: ListProblemsRequest) -> CallResult {
+    let min_age = request.min_age.map_or(MIN_AGE_DEFAULT, |age| duration(Some(&age)));
+    Ok(encode(&across.call.shared.backend.waits.problems(&across.namespaces, min_age).await))
+}
+
+pub(crate) async fn limits(across: Across, request: ListConcurrencyLimitsRequest) -> CallResult {
+    let name = &request.name;
+    let has_kind = ["queue:", "key:", "type:"].iter().any(|kind| name.starts_with(kind));
+    if !name.is_empty() && !has_kind || name.len() > LIMIT_NAME_BYTES_MAX {
+        return Err(Status::invalid_argument(
+            "invalid name of a limit: expected queue:TASK_QUEUE, key:CONCURRENCY_KEY or type:WORKFLOW_TYPE",
+        ));
+    }
+    Ok(encode(&across.call.shared.backend.waits.concurrency_limits(&across.namespaces, name).await))
+}

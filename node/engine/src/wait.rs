@@ -1,0 +1,260 @@
+//! The reasons for which work waits, for `everlog why`, `problems` and `limits`. Nothing here changes a state.
+//!
+//! [`of_run`] finds what a run's own state says. A task queue, a semaphore or a child may be in another shard, so the
+//! caller completes such a wait through its [`Lookup`]. [`sentence`] then puts it into words.
+
+pub mod limits;
+pub mod problems;
+pub mod queued;
+mod scan;
+#[cfg(test)]
+mod scenarios;
+pub mod sentence;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use everlog_proto::inspect::v1::{Cause, ConcurrencyLimit, Wait};
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    base::{codec::Proto, key::WorkflowKey, text::truncated, time::Time},
+    entity::quarantine::Quarantine,
+    semaphore::{Claim, Ticket},
+    task::Offer,
+    workflow::{
+        execution::{Activity, Child, Execution, Pause},
+        leader_state::LeaderState,
+        nexus::NexusOperation,
+        pending,
+        problem::error_text,
+        reply::StateReply,
+    },
+};
+
+/// Maximum number of waits of a run with the same cause.
+const WAITS_PER_CAUSE_MAX: usize = 8;
+const REASON_BYTES_MAX: usize = 1_000;
+
+/// A wait, as far as its run's state describes it.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct RunWait {
+    pub wait: Proto<Wait>,
+    pub lookup: Option<Lookup>,
+}
+
+/// The place that knows the rest about a wait.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub enum Lookup {
+    /// The cause is `Backlog` until the queue names a more specific one.
+    Queue(Offer),
+    Semaphore(Ticket),
+    Child(WorkflowKey),
+}
+
+/// All that a run waits for, in [`order`]. Empty if it is closed.
+pub fn of_run(state: &StateReply) -> Vec<RunWait> {
+    let run = &*state.execution;
+    let mut waits = Waits { run, all: Vec::new() };
+    if !run.is_running() {
+        return waits.all;
+    }
+    waits.of_workflow();
+    waits.of_workflow_task(state);
+    run.activities.iter().for_each(|(id, activity)| waits.of_activity(*id, activity));
+    run.children.values().for_each(|child| waits.of_child(child));
+    run.nexus.operations.values().for_each(|operation| waits.of_operation(operation));
+    waits.of_messages();
+    for (id, timer) in run.timers.iter() {
+        let wait = Wait { id: id.clone(), until: waits.time(timer.fire_at), ..Wait::default() };
+        waits.add(Cause::Timer, timer.started_time, wait, None);
+    }
+    if waits.all.is_empty() && run.has_completed_task() {
+        waits.add(Cause::Signal, run.latest, Wait::default(), None);
+    }
+    waits.all.sort_by_key(|it| order(&it.wait));
+    waits.all
+}
+
+/// The sort key of a wait: its cause, and then its age. For a child, the cause is the one at the end of the chain.
+pub fn order(wait: &Wait) -> (i32, Option<Time>) {
+    let of_child = wait.child.as_ref().filter(|child| child.cause() != Cause::Unspecified);
+    let cause = of_child.map_or(wait.cause, |child| child.cause.min(wait.cause));
+    let time = if wait.cause() == Cause::Timer { &wait.until } else { &wait.since };
+    (cause, time.as_ref().map(Time::from_proto))
+}
+
+/// Keeps the first waits of each cause, and one for each queue or semaphore. Returns the number of the others.
+pub fn abridge(waits: &mut Vec<RunWait>) -> usize {
+    let (all, mut counts, mut places) = (waits.len(), BTreeMap::new(), BTreeSet::new());
+    waits.retain(|it| {
+        let is_new = match &it.lookup {
+            Some(Lookup::Queue(offer)) => {
+                places.insert((Some(offer.task.is_activity()), offer.queue.clone()))
+            }
+            Some(Lookup::Semaphore(ticket)) => places.insert((None, ticket.semaphore.name().to_owned())),
+            _ => true,
+        };
+        let count = counts.entry(it.wait.cause).or_insert(0);
+        *count += usize::from(is_new);
+        is_new && *count <= WAITS_PER_CAUSE_MAX
+    });
+    all - waits.len()
+}
+
+pub fn of_quarantine(quarantine: &Quarantine) -> Wait {
+    let (kind, _, id) = quarantine.entity.named();
+    Wait {
+        cause: Cause::Quarantined.into(),
+        since: Some(quarantine.at.proto()),
+        error: truncated(&quarantine.reason, REASON_BYTES_MAX),
+        name: kind.to_owned(),
+        id,
+        ..Wait::default()
+    }
+}
+
+/// The wait behind a problem of the run itself, or of its activity or operation `event_id`.
+fn of_problem(run: &Execution, cause: i32, event_id: i64) -> Option<Wait> {
+    let mut waits = Waits { run, all: Vec::new() };
+    match (run.activities.get(&event_id), run.nexus.operations.get(&event_id)) {
+        (Some(activity), _) => waits.of_activity(event_id, activity),
+        (_, Some(operation)) => waits.of_operation(operation),
+        _ => waits.of_workflow(),
+    }
+    waits.all.into_iter().map(|it| it.wait.0).find(|wait| wait.cause == cause)
+}
+
+struct Waits<'a> {
+    run: &'a Execution,
+    all: Vec<RunWait>,
+}
+
+impl Waits<'_> {
+    /// Converts a time on the run's clock.
+    fn time(&self, own: Time) -> Option<prost_types::Timestamp> {
+        Some(self.run.wall_time(own).proto())
+    }
+
+    fn add(&mut self, cause: Cause, since: Time, wait: Wait, lookup: Option<Lookup>) {
+        self.all.push(RunWait {
+            wait: Proto(Wait { cause: cause.into(), since: self.time(since), ..wait }),
+            lookup,
+        });
+    }
+
+    fn add_pause(&mut self, cause: Cause, pause: &Pause, wait: Wait) {
+        let (error, identity) = (truncated(&pause.reason, REASON_BYTES_MAX), pause.identity.clone());
+        self.add(cause, pause.time, Wait { error, identity, ..wait }, None);
+    }
+
+    fn add_claim(&mut self, Claim { ticket, .. }: &Claim, wait: Wait) {
+        let limit = Some(ConcurrencyLimit { name: ticket.semaphore.name().to_owned(), ..Default::default() });
+        self.add(
+            Cause::ConcurrencyLimit,
+            ticket.since,
+            Wait { limit, ..wait },
+            Some(Lookup::Semaphore(ticket.clone())),
+        );
+    }
+
+    fn of_workflow(&mut self) {
+        let run = self.run;
+        if let Some(pause) = &run.pauses.workflow {
+            self.add_pause(Cause::Paused, pause, Wait::default());
+        }
+        let tasks = &run.tasks.problems;
+        if tasks.is_persistent {
+            let wait =
+                Wait { attempt: tasks.count as i32 + 1, error: tasks.error.clone(), ..Wait::default() };
+            self.add(Cause::WorkflowTaskFailing, tasks.since, wait, None);
+        }
+        if run.is_backing_off() {
+            let (until, error) =
+                (self.time(run.execution_time), error_text(run.start.continued_failure.as_ref()));
+            let wait = Wait { until, error, attempt: run.start.attempt, ..Wait::default() };
+            self.add(Cause::StartDelay, run.start_time, wait, None);
+        }
+        let needs_slot = !run.is_paused() && (!run.is_backing_off() || !run.updates.admitted.is_empty());
+        if let Some(claim) = run.claim.as_deref().filter(|claim| claim.waits() && needs_slot) {
+            self.add_claim(claim, Wait::default());
+        }
+    }
+
+    fn of_workflow_task(&mut self, state: &StateReply) {
+        let run = self.run;
+        if let Some(task) = &state.started {
+            let (identity, until) = (task.identity.clone(), self.time(task.deadline));
+            let wait = Wait { identity, until, attempt: task.attempt, ..Wait::default() };
+            self.add(Cause::WorkflowTaskRunning, task.time, wait, None);
+        } else if let Some(task) = state.workflow_task().filter(|_| run.can_dispatch()) {
+            // A sticky task moves to the normal queue within seconds.
+            let lookup = Lookup::Queue(pending::workflow_offer(run, task, false));
+            self.add(Cause::Backlog, task.scheduled_time, Wait::default(), Some(lookup));
+        } else if run.can_dispatch() && pending::lacks_task_for_updates(run, &LeaderState::default()) {
+            // A new leader is about to create the task.
+            self.add(Cause::Backlog, run.latest, Wait::default(), None);
+        }
+    }
+
+    fn of_activity(&mut self, event_id: i64, activity: &Activity) {
+        let (name, id) = (activity.kind().to_owned(), activity.id().to_owned());
+        let wait = Wait { name, id, attempt: activity.attempt, ..Wait::default() };
+        let until = self.time(activity.scheduled_time).filter(|_| activity.is_backing_off());
+        let failure = activity.unexpected_failure();
+        if failure.is_some() {
+            let (error, identity) = (error_text(failure), activity.last_identity.clone());
+            let wait = Wait { error, identity, until, ..wait.clone() };
+            self.add(Cause::ActivityFailing, activity.first_scheduled_time, wait, None);
+        }
+        if let Some(pause) = &activity.pause {
+            self.add_pause(Cause::ActivityPaused, pause, wait);
+        } else if let Some(start) = &activity.started {
+            let (identity, until) =
+                (start.identity.clone(), activity.deadline().and_then(|it| self.time(it)));
+            self.add(Cause::ActivityRunning, start.time, Wait { identity, until, ..wait }, None);
+        } else if let Some(claim) = activity.claim().filter(|claim| claim.waits()) {
+            self.add_claim(claim, wait);
+        } else if let Some(offer) = pending::stored_activity_task(self.run, event_id) {
+            self.add(Cause::Backlog, activity.scheduled_time, wait, Some(Lookup::Queue(offer)));
+        } else if failure.is_none() && !self.run.is_paused() {
+            self.add(Cause::ActivityDelayed, activity.first_scheduled_time, Wait { until, ..wait }, None);
+        }
+    }
+
+    fn of_child(&mut self, child: &Child) {
+        let (initiated, namespace_id) = (&child.initiated, &*self.run.key().workflow.namespace_id);
+        let name = initiated.workflow_type.as_ref().map(|it| it.name.clone()).unwrap_or_default();
+        // The caller may have no role in another namespace.
+        let is_followed = child.is_started() && ["", namespace_id].contains(&&*initiated.namespace_id);
+        let key = WorkflowKey::new(namespace_id, &initiated.workflow_id);
+        let wait = Wait { name, id: initiated.workflow_id.clone(), ..Wait::default() };
+        self.add(Cause::Child, child.initiated_time, wait, is_followed.then_some(Lookup::Child(key)));
+    }
+
+    fn of_operation(&mut self, operation: &NexusOperation) {
+        let (cause, until) = match operation.start_failure() {
+            Some(_) => (Cause::NexusOperationFailing, Some(operation.start.next_time)),
+            None => (Cause::NexusOperation, operation.deadline().map(|(time, _)| time)),
+        };
+        let wait = Wait {
+            name: operation.name(),
+            attempt: operation.start.made + i32::from(operation.started_time.is_none()),
+            error: error_text(operation.start_failure()),
+            until: until.and_then(|it| self.time(it)),
+            ..Wait::default()
+        };
+        self.add(cause, operation.scheduled_time, wait, None);
+    }
+
+    fn of_messages(&mut self) {
+        let run = self.run;
+        let signals = run.externals.signals.values().map(|it| (&it.initiated.workflow_execution, it.since));
+        let cancels = run.externals.cancels.values().map(|it| (&it.initiated.workflow_execution, it.since));
+        let parent =
+            run.parent.awaits_release.then(|| (&run.start.parent_workflow_execution, run.start_time));
+        for (other, since) in signals.chain(cancels).chain(parent) {
+            let id = other.as_ref().map(|it| it.workflow_id.clone()).unwrap_or_default();
+            self.add(Cause::Message, since, Wait { id, ..Wait::default() }, None);
+        }
+    }
+}

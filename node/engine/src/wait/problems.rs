@@ -1,0 +1,199 @@
+//! Groups of stuck work: read from a shard's index, its quarantines and its task queues, and merged over all shards.
+
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+use everlog_proto::inspect::v1::{Cause, Problem, Wait};
+use serde::{Deserialize, Serialize};
+
+use super::{queued, scan};
+use crate::{
+    base::{
+        codec::Proto,
+        rows::{self, Kind},
+        time::Time,
+    },
+    entity::{Entity, quarantine::Quarantine},
+    queue::{QueueKey, QueueKind, Status},
+    visibility::{QUEUED_TASK, Stored, quoted},
+    workflow::problem::{
+        self, Group,
+        rows::{GroupCount, group_key, parse_run},
+    },
+};
+
+/// Maximum number of groups that are read for one cause of one namespace in a block. They are in the order of their
+/// hashes, so all blocks read much the same ones.
+const BLOCK_GROUPS_MAX: usize = 256;
+/// Maximum number of groups of one cause in a result.
+const GROUPS_PER_CAUSE_MAX: usize = 50;
+/// A filter that lists workflow ids is dropped beyond this size.
+const FILTER_BYTES_MAX: usize = 16 << 10;
+
+/// The problems of a part of the cluster. Their `namespace` is still its id, and their waits have no sentences yet.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct Found {
+    pub problems: Vec<Proto<Problem>>,
+    pub is_truncated: bool,
+}
+
+impl Found {
+    /// Reads the problems in the states of runs. The cost depends on the number of groups, not of runs.
+    pub fn in_index(stored: &dyn Stored, blocks: &[u16], namespace_ids: &BTreeSet<String>) -> Found {
+        let (mut found, mut counts) = (Found::default(), BTreeMap::<(String, Group), u64>::new());
+        for &block in blocks {
+            for namespace_id in scan::namespaces(stored, block, Kind::ProblemCount, namespace_ids) {
+                for GroupCount { group, runs } in found.read_counts(stored, block, &namespace_id) {
+                    *counts.entry((namespace_id.clone(), group)).or_default() += runs;
+                }
+            }
+        }
+        let mut counts: Vec<_> = counts.into_iter().collect();
+        found.is_truncated |= keep_largest(&mut counts, |((_, group), runs)| (group.cause, *runs));
+        let problem = |((namespace_id, group), runs)| with_oldest(stored, blocks, namespace_id, group, runs);
+        found.problems.extend(counts.into_iter().map(problem).map(Proto));
+        found
+    }
+
+    fn read_counts(&mut self, stored: &dyn Stored, block: u16, namespace_id: &str) -> Vec<GroupCount> {
+        let start = rows::namespace_start(block, Kind::ProblemCount, namespace_id);
+        let (mut counts, mut scan) = (Vec::new(), scan::with_prefix(stored, &start));
+        let mut per_cause = BTreeMap::new();
+        while let Some((key, row)) = scan.next() {
+            let read = per_cause.entry(key[start.len()]).or_insert(0);
+            *read += 1;
+            if *read > BLOCK_GROUPS_MAX {
+                self.is_truncated = true;
+                scan = stored.scan(rows::end_of(&key[..=start.len()]), rows::end_of(&start));
+            } else {
+                counts.extend(GroupCount::decode(&row));
+            }
+        }
+        counts
+    }
+
+    pub fn add_quarantine(&mut self, quarantine: &Quarantine) {
+        let (kind, namespace_id, id) = quarantine.entity.named();
+        let workflow_id = matches!(quarantine.entity, Entity::Workflow(_)).then_some(id);
+        self.problems.push(Proto(Problem {
+            namespace: namespace_id.to_owned(),
+            cause: Cause::Quarantined.into(),
+            detail: kind.to_owned(),
+            count: 1,
+            filter: workflow_id.as_ref().map(|id| format!("{ID_LIST}{})", quoted(id))).unwrap_or_default(),
+            workflow_id: workflow_id.unwrap_or_default(),
+            wait: Some(super::of_quarantine(quarantine)),
+            ..Problem::default()
+        }));
+    }
+
+    pub fn add_queue(&mut self, key: &QueueKey, Status { cause, state, oldest }: Status) {
+        let Some(task) = oldest else { return };
+        let (detail, is_stored) = (queued::name(key), key.kind != QueueKind::Nexus);
+        let run = (is_stored && !task.key.task.is_standalone()).then_some(&task.key.run);
+        self.problems.push(Proto(Problem {
+            namespace: key.namespace_id.to_string(),
+            cause: cause.into(),
+            count: state.backlog,
+            filter: if is_stored { format!("{QUEUED_TASK} = {}", quoted(&detail)) } else { String::new() },
+            detail,
+            workflow_id: run.map(|run| run.workflow.workflow_id.to_string()).unwrap_or_default(),
+            run_id: run.map(|run| run.run_id.to_string()).unwrap_or_default(),
+            wait: Some(Wait {
+                cause: cause.into(),
+                since: Some(task.queued_at.proto()),
+                queue: Some(state),
+                ..Wait::default()
+            }),
+            ..Problem::default()
+        }));
+    }
+
+    /// Joins equal groups, and keeps the largest of each cause.
+    pub fn merge(parts: impl IntoIterator<Item = Found>) -> Found {
+        let (mut groups, mut is_truncated) = (BTreeMap::new(), false);
+        for part in parts {
+            is_truncated |= part.is_truncated;
+            for Proto(new) in part.problems {
+                let key = (
+                    new.cause,
+                    [&new.namespace, &new.workflow_type, &new.activity, &new.detail].map(String::clone),
+                );
+                let joined = groups.remove(&key).into_iter().fold(new, join);
+                groups.insert(key, joined);
+            }
+        }
+        let mut problems: Vec<_> = groups.into_values().map(Proto).collect();
+        is_truncated |= keep_largest(&mut problems, |it| (it.cause, it.count));
+        Found { problems, is_truncated }
+    }
+
+    /// Drops the groups that only wait for their turn, unless the oldest has done so for `min_age`.
+    pub fn drop_recent(&mut self, now: Time, min_age: Duration) {
+        let takes_turns =
+            |cause| matches!(cause, Cause::Backlog | Cause::RateLimit | Cause::ConcurrencyLimit);
+        self.problems.retain(|it| !takes_turns(it.cause()) || now.since(since(it)) >= min_age);
+    }
+}
+
+/// The start of the filter of quarantined workflows. No attribute marks them, because their rows cannot be changed.
+const ID_LIST: &str = "WorkflowId IN (";
+
+fn join(one: Problem, other: Problem) -> Problem {
+    let (mut older, newer) = if since(&one) <= since(&other) { (one, other) } else { (other, one) };
+    older.count += newer.count;
+    if older.cause() == Cause::Quarantined {
+        let ids = older.filter.strip_suffix(')').zip(newer.filter.strip_prefix(ID_LIST));
+        let filter = ids.map(|(first, rest)| format!("{first}, {rest}"));
+        older.filter = filter.filter(|it| it.len() <= FILTER_BYTES_MAX).unwrap_or_default();
+    }
+    older
+}
+
+fn since(problem: &Problem) -> Time {
+    problem.wait.as_ref().and_then(|wait| wait.since.as_ref()).map_or(Time::NEVER, Time::from_proto)
+}
+
+/// Sorts groups by their cause and count, and keeps the first of each cause. Returns whether any was dropped.
+fn keep_largest<T>(groups: &mut Vec<T>, cause_and_count: impl Fn(&T) -> (i32, u64)) -> bool {
+    let (all, mut kept) = (groups.len(), BTreeMap::new());
+    groups.sort_by_key(|it| (cause_and_count(it).0, Reverse(cause_and_count(it).1)));
+    groups.retain(|it| {
+        *kept.entry(cause_and_count(it).0).and_modify(|n| *n += 1).or_insert(1) <= GROUPS_PER_CAUSE_MAX
+    });
+    groups.len() < all
+}
+
+fn with_oldest(
+    stored: &dyn Stored,
+    blocks: &[u16],
+    namespace_id: String,
+    group: Group,
+    count: u64,
+) -> Problem {
+    let first_of = |block: &u16| {
+        let start = group_key(Kind::Problem, *block, &namespace_id, &group);
+        Some(scan::with_prefix(stored, &start).next()?.0[start.len()..].to_vec())
+    };
+    let oldest = blocks.iter().filter_map(first_of).min().and_then(|rest| parse_run(&namespace_id, &rest));
+    // The run may have gone on since its row was read.
+    let wait = oldest.as_ref().and_then(|run| {
+        let run = scan::execution(stored, run)?;
+        super::of_problem(&run, group.cause, problem::of(&run).get(&group)?.event_id)
+    });
+    Problem {
+        namespace: namespace_id,
+        filter: group.filter(),
+        cause: group.cause,
+        workflow_type: group.workflow_type,
+        activity: group.activity,
+        detail: group.detail,
+        count,
+        workflow_id: oldest.as_ref().map(|run| run.workflow.workflow_id.to_string()).unwrap_or_default(),
+        run_id: oldest.map(|run| run.run_id.to_string()).unwrap_or_default(),
+        wait,
+    }
+}

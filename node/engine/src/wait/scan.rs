@@ -1,0 +1,44 @@
+//! Reads that the modules of `wait` share.
+
+use std::collections::BTreeSet;
+
+use crate::{
+    base::{
+        key::RunKey,
+        rows::{self, Kind},
+    },
+    visibility::{Rows, Stored},
+    workflow::execution::Execution,
+};
+
+pub(super) fn with_prefix<'a>(stored: &'a dyn Stored, prefix: &[u8]) -> Rows<'a> {
+    stored.scan(prefix.to_vec(), rows::end_of(prefix))
+}
+
+/// The distinct strings that follow `prefix` in keys. A skip scan: it reads one row for each.
+pub(super) fn names(stored: &dyn Stored, prefix: Vec<u8>) -> impl Iterator<Item = String> {
+    let mut from = prefix.clone();
+    std::iter::from_fn(move || {
+        let (key, _) = stored.scan(from.clone(), rows::end_of(&prefix)).next()?;
+        let (name, rest) = rows::take_text(&key[prefix.len()..])?;
+        from = rows::end_of(&key[..key.len() - rest.len()]);
+        Some(name.to_owned())
+    })
+}
+
+/// Those of the `wanted` namespaces that may have rows of a kind in a block.
+pub(super) fn namespaces(
+    stored: &dyn Stored,
+    block: u16,
+    kind: Kind,
+    wanted: &BTreeSet<String>,
+) -> Vec<String> {
+    match wanted.len() {
+        0 | 1 => wanted.iter().cloned().collect(),
+        _ => names(stored, rows::kind_start(block, kind)).filter(|id| wanted.contains(id)).collect(),
+    }
+}
+
+pub(super) fn execution(stored: &dyn Stored, run: &RunKey) -> Option<Execution> {
+    Execution::decode(&stored.get(&rows::execution_key(run))?).ok()
+}

@@ -1,0 +1,297 @@
+//! Waits in words: what a workflow waits for, since when, and what would help.
+
+use everlog_proto::{
+    api::enums::v1::TaskQueueType,
+    inspect::v1::{Cause, ConcurrencyLimit, Explanation, QueueState, SlotRequest, Wait},
+};
+
+use crate::{
+    base::{
+        text::{count, duration, shell_word},
+        time::Time,
+    },
+    semaphore::{QUEUE_LIMIT_KEY, queue_of_limit},
+};
+
+/// Writes the sentences about one workflow.
+#[derive(Clone, Copy)]
+pub struct Narrator<'a> {
+    pub namespace: &'a str,
+    pub workflow_id: &'a str,
+    /// The workflows through whose children this one was reached.
+    pub ancestors: &'a [String],
+    pub now: Time,
+}
+
+impl Narrator<'_> {
+    /// Sorts and describes the waits of a run, and takes its summary from the first. Its children must be summarized.
+    pub fn summarize(&self, run: &mut Explanation) {
+        run.waits.sort_by_key(super::order);
+        run.waits.iter_mut().for_each(|wait| self.describe(wait));
+        let Some(first) = run.waits.first() else {
+            run.summary = format!("It waits for nothing: its status is {:?}.", run.status());
+            return;
+        };
+        (run.cause, run.summary, run.advice) =
+            match first.child.as_ref().filter(|child| !child.waits.is_empty()) {
+                Some(child) => {
+                    let last = last_descendant(child);
+                    let summary = format!("{} In {:?}: {}", first.summary, last.workflow_id, last.summary);
+                    (child.cause, summary, child.advice.clone())
+                }
+                None => (first.cause, first.summary.clone(), first.advice.clone()),
+            };
+    }
+
+    /// Sets the summary and the advice of a wait.
+    pub fn describe(&self, wait: &mut Wait) {
+        (wait.summary, wait.advice) = (self.summary(wait), self.advice(wait));
+    }
+
+    fn age(&self, time: Option<prost_types::Timestamp>) -> String {
+        duration(self.now.since(time.as_ref().map_or(self.now, Time::from_proto)))
+    }
+
+    fn summary(&self, wait: &Wait) -> String {
+        let Wait { name, id, attempt, identity, .. } = wait;
+        let age = self.age(wait.since);
+        let until = |verb: &str| match wait.until.as_ref().map(Time::from_proto) {
+            Some(until) => format!("{verb} in {}", duration(until.since(self.now))),
+            None => String::new(),
+        };
+        let error = |label: &str| match wait.error.is_empty() {
+            true => String::new(),
+            false => format!(" {label}: {}", wait.error),
+        };
+        let by = if identity.is_empty() { String::new() } else { format!(" by {identity:?}") };
+        let (last_error, timeout) = (error("Last error"), until(", and times out"));
+        let retry = format!(
+            "has been failing for {age} and is in attempt {attempt}{}.{last_error}",
+            until(", which starts")
+        );
+        match wait.cause() {
+            Cause::Unspecified => String::new(),
+            Cause::Quarantined => {
+                format!("The {name} {id:?} has been quarantined for {age}.{}", error("Reason"))
+            }
+            Cause::Paused => format!("The workflow was paused {age} ago{by}.{}", error("Reason")),
+            Cause::ActivityPaused => {
+                format!("Activity {name:?} was paused {age} ago{by}.{}", error("Reason"))
+            }
+            Cause::WorkflowTaskFailing => format!("The workflow task {retry}"),
+            Cause::ActivityFailing => format!("Activity {name:?} {retry}"),
+            Cause::NexusOperationFailing => format!("The start of Nexus operation {name:?} {retry}"),
+            Cause::NoPollers | Cause::VersionWithoutWorkers | Cause::RateLimit | Cause::Backlog => {
+                let queue =
+                    wait.queue.as_ref().map_or(" for a worker".into(), |queue| self.in_queue(wait, queue));
+                format!("{} has waited {age}{queue}.{}", task(wait), error("Its queue could not be read"))
+            }
+            Cause::ConcurrencyLimit => {
+                let waiter = if name.is_empty() { "The workflow".to_owned() } else { task(wait) };
+                let limit = wait.limit.as_ref().map(|limit| at_limit(wait, limit)).unwrap_or_default();
+                format!("{waiter} has waited {age} for {limit}.{}", error("The limit could not be read"))
+            }
+            Cause::WorkflowTaskRunning | Cause::ActivityRunning => {
+                format!("{} has been running on worker {identity:?} for {age}{timeout}.", task(wait))
+            }
+            Cause::ActivityDelayed if wait.until.is_some() => {
+                format!(
+                    "Activity {name:?} has been pending for {age}; attempt {attempt} {}.",
+                    until("starts")
+                )
+            }
+            Cause::ActivityDelayed => {
+                format!(
+                    "Activity {name:?} has waited {age} for the workflow to move to another worker version."
+                )
+            }
+            Cause::Child => {
+                format!(
+                    "The workflow has waited {age} for its child {id:?} ({name}).{}",
+                    error("It could not be read")
+                )
+            }
+            Cause::NexusOperation => format!("Nexus operation {name:?} has been running for {age}{timeout}."),
+            Cause::Message => format!("A message to the workflow {id:?} has been in flight for {age}."),
+            Cause::StartDelay if *attempt > 1 => {
+                format!("The workflow failed {age} ago; attempt {attempt} {}.{last_error}", until("starts"))
+            }
+            Cause::StartDelay => {
+                format!(
+                    "The workflow has waited {age} for its start delay or cron schedule, and {}.",
+                    until("starts")
+                )
+            }
+            Cause::Timer => {
+                format!("The workflow has waited {age} for timer {id:?}, which {}.", until("fires"))
+            }
+            Cause::Signal => {
+                format!("The workflow has waited {age} for a signal or an update; nothing else is pending.")
+            }
+        }
+    }
+
+    fn in_queue(&self, wait: &Wait, queue: &QueueState) -> String {
+        let polls = match queue.last_poll_time {
+            Some(_) => format!("has polled for {}", self.age(queue.last_poll_time)),
+            None => "polls".to_owned(),
+        };
+        let place = position(wait, queue.backlog);
+        let reason = match (wait.cause(), queue.rate_limit, queue.fairness_key_rate_limit) {
+            (Cause::NoPollers, ..) if queue.other_polled_versions.is_empty() => {
+                format!(", which no worker {polls}")
+            }
+            (Cause::NoPollers, ..) => format!(", which no unversioned worker {polls}"),
+            (Cause::VersionWithoutWorkers, ..) => {
+                format!(", which no worker of version {:?} {polls}", queue.version)
+            }
+            (Cause::RateLimit, of_queue, of_key) => {
+                let of_queue = of_queue.map(|rate| format!("{}/s", rate as f32));
+                let of_key = of_key.map(|rate| format!("{}/s per fairness key", rate as f32));
+                let rates: Vec<_> = of_queue.into_iter().chain(of_key).collect();
+                format!("{place}, behind its rate limit of {}", rates.join(" and "))
+            }
+            _ => format!(
+                "{place}; its workers are busy: they take {:.1} tasks/s, and last polled {} ago",
+                queue.dispatched_per_second,
+                self.age(queue.last_poll_time)
+            ),
+        };
+        format!(" in task queue {:?}{reason}", queue.name)
+    }
+
+    fn advice(&self, wait: &Wait) -> String {
+        let (namespace, id) = (shell_word(self.namespace), shell_word(&wait.id));
+        let workflow = format!("-n {namespace} -w {}", shell_word(self.workflow_id));
+        match wait.cause() {
+            Cause::Quarantined if wait.name == "workflow" => format!(
+                "Remove the cause, then run `everlog cluster quarantine release -n {namespace} --workflow {id}`."
+            ),
+            Cause::Quarantined => "Remove the cause, then release it with `everlog cluster quarantine`.".into(),
+            Cause::Paused => format!("Once the reason is resolved, run `temporal workflow unpause {workflow}`."),
+            Cause::ActivityPaused => format!("Run `temporal activity unpause {workflow} --activity-id {id}`."),
+            Cause::WorkflowTaskFailing => {
+                "Fix or roll back the workflow code, and check the worker's log. The task is retried automatically.".into()
+            }
+            Cause::ActivityFailing => format!(
+                "Fix the cause of the error. To retry at once, run `temporal activity reset {workflow} --activity-id {id}`."
+            ),
+            Cause::NexusOperationFailing => "Check the endpoint and its workers. The call is retried automatically.".into(),
+            Cause::NoPollers | Cause::VersionWithoutWorkers | Cause::RateLimit | Cause::Backlog => {
+                wait.queue.as_ref().map(|queue| self.queue_advice(wait.cause(), queue)).unwrap_or_default()
+            }
+            Cause::ConcurrencyLimit => wait.limit.as_ref().map(|limit| self.limit_advice(limit)).unwrap_or_default(),
+            Cause::Child | Cause::Message if wait.child.is_none() => {
+                format!("If this lasts, run `everlog why -n {namespace} {id}`.")
+            }
+            Cause::Timer => "None is needed. The code may also accept a signal or an update before then.".into(),
+            Cause::Signal => format!("Send it. `temporal workflow stack {workflow}` shows where the code waits."),
+            _ => String::new(),
+        }
+    }
+
+    fn queue_advice(&self, cause: Cause, queue: &QueueState) -> String {
+        let QueueState { name, version, .. } = queue;
+        let others =
+            queue.other_polled_versions.iter().map(|it| if it.is_empty() { "unversioned" } else { it });
+        let others = others.collect::<Vec<_>>().join(", ");
+        let configure = self.configure_queue(name, queue.r#type());
+        match cause {
+            Cause::NoPollers if others.is_empty() => format!(
+                "Start a worker for {} tasks of {name:?} in namespace {:?}, or check the queue's name.",
+                type_name(queue.r#type()),
+                self.namespace
+            ),
+            Cause::NoPollers => format!(
+                "Only versioned workers poll ({others}). Run `temporal worker deployment set-current-version` for one of them."
+            ),
+            Cause::VersionWithoutWorkers => format!(
+                "Start a worker of {version:?}, or route the work to a version that has workers ({}): with `temporal \
+                 workflow update-options` if it is pinned, else with `temporal worker deployment set-current-version`.",
+                if others.is_empty() { "now none" } else { &others }
+            ),
+            Cause::RateLimit if queue.rate_limit.is_none() => {
+                format!("Raise the limit with `{configure} --fairness-key-rps-limit-default RATE`.")
+            }
+            Cause::RateLimit if queue.rate_limit_is_from_worker => {
+                format!(
+                    "Raise the limit in the worker's options, or override it with `{configure} --queue-rps-limit RATE`."
+                )
+            }
+            Cause::RateLimit => format!("Raise the limit with `{configure} --queue-rps-limit RATE`."),
+            _ => format!("Check that the workers of {name:?} are alive, and add workers or task slots."),
+        }
+    }
+
+    fn limit_advice(&self, limit: &ConcurrencyLimit) -> String {
+        let namespace = shell_word(self.namespace);
+        let holders = format!("`everlog limits -n {namespace} {}`", shell_word(&limit.name));
+        let is_ancestor = |holder: &SlotRequest| self.ancestors.contains(&holder.workflow_id);
+        match (queue_of_limit(&limit.name), limit.holders.first()) {
+            (Some(queue), _) => format!(
+                "See the holders with {holders}, or raise the limit with `{} --fairness-key-weight {QUEUE_LIMIT_KEY}=SLOTS`.",
+                self.configure_queue(queue, TaskQueueType::Activity)
+            ),
+            (None, Some(_)) if limit.holders.iter().all(is_ancestor) => {
+                "The holder is an ancestor: if it awaits this workflow, they are deadlocked. Terminate one of them, and \
+                 give children another key."
+                    .into()
+            }
+            (None, Some(holder)) => format!(
+                "A holder must close first. See what it waits for with `everlog why -n {namespace} {}`.",
+                shell_word(&holder.workflow_id)
+            ),
+            (None, None) => format!("See the holders with {holders}."),
+        }
+    }
+
+    fn configure_queue(&self, queue: &str, kind: TaskQueueType) -> String {
+        let (namespace, queue, kind) = (shell_word(self.namespace), shell_word(queue), type_name(kind));
+        format!("temporal task-queue config set -n {namespace} -t {queue} --task-queue-type {kind}")
+    }
+}
+
+/// The open run at the end of the chain of first waits.
+fn last_descendant(run: &Explanation) -> &Explanation {
+    let child = run.waits.first().and_then(|wait| wait.child.as_ref());
+    child.filter(|child| !child.waits.is_empty()).map_or(run, last_descendant)
+}
+
+fn type_name(kind: TaskQueueType) -> &'static str {
+    match kind {
+        TaskQueueType::Activity => "activity",
+        TaskQueueType::Nexus => "nexus",
+        _ => "workflow",
+    }
+}
+
+fn task(wait: &Wait) -> String {
+    match wait.queue.as_ref().map(QueueState::r#type) {
+        _ if !wait.name.is_empty() => format!("Activity {:?}", wait.name),
+        Some(TaskQueueType::Activity) => "An activity".to_owned(),
+        Some(TaskQueueType::Nexus) => "A Nexus request".to_owned(),
+        _ => "The workflow task".to_owned(),
+    }
+}
+
+fn position(wait: &Wait, of: u64) -> String {
+    match wait.position {
+        0 => String::new(),
+        position if wait.position_is_partial => format!(", at position {} or later", count(position)),
+        position => format!(", at position {} of {}", count(position), count(of.max(position))),
+    }
+}
+
+fn at_limit(wait: &Wait, limit: &ConcurrencyLimit) -> String {
+    let mut text = format!("the concurrency limit {:?}{}", limit.name, position(wait, limit.waiter_count));
+    let holders: Vec<_> = limit.holders.iter().map(|it| format!("{:?}", it.workflow_id)).collect();
+    if !holders.is_empty() {
+        let slots =
+            if limit.slots == 1 { "one slot is".to_owned() } else { format!("{} slots are", limit.slots) };
+        text += &format!("; its {slots} held by {}", holders.join(", "));
+    }
+    match limit.holder_count.saturating_sub(holders.len() as u64) {
+        0 => text,
+        more => format!("{text} and {} more", count(more)),
+    }
+}

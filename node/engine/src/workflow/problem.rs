@@ -1,0 +1,219 @@
+//! The problems of a run: the waits in its own state that someone may have to act on.
+//!
+//! They are derived from the state, and indexed with it ([`rows`]), so they add nothing to the log. Their rows change
+//! when a problem begins or ends, and not with each retry. All of this is part of the stored format.
+
+pub mod rows;
+
+use std::collections::BTreeMap;
+
+use everlog_proto::{
+    api::{
+        common::v1::Payload,
+        failure::v1::{Failure, failure::FailureInfo},
+    },
+    inspect::v1::Cause,
+};
+use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::xxh3_64;
+
+use crate::{
+    base::{
+        codec::{self, Proto},
+        payload::keywords,
+        text::truncated,
+        time::Time,
+    },
+    semaphore::{Claim, Stage},
+    visibility::{PROBLEM, REPORTED_PROBLEMS},
+    workflow::execution::{Activity, Execution},
+};
+
+/// The number of a run's failing, paused or waiting activities that are examined, for each of the three.
+const ACTIVITIES_MAX: usize = 32;
+const ERROR_BYTES_MAX: usize = 1_000;
+const DETAIL_BYTES_MAX: usize = 160;
+
+/// The properties that the runs of a group have in common.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Group {
+    /// The API's `Cause`.
+    pub cause: i32,
+    pub workflow_type: String,
+    pub activity: String,
+    pub detail: String,
+}
+
+/// The oldest occurrence of a problem in a run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Occurrence {
+    /// On the wall clock.
+    pub since: Time,
+    /// The scheduled event of the activity or operation, or 0.
+    pub event_id: i64,
+}
+
+pub type Problems = BTreeMap<Group, Occurrence>;
+
+impl Group {
+    fn hash(&self) -> u64 {
+        xxh3_64(&codec::encode(0, 0, self))
+    }
+
+    /// The group's value of the attribute [`PROBLEM`].
+    pub fn id(&self) -> String {
+        format!("{:016x}", self.hash())
+    }
+
+    /// The list filter that selects the group's runs.
+    pub fn filter(&self) -> String {
+        format!("{PROBLEM} = '{}'", self.id())
+    }
+
+    /// The values that the group adds to `TemporalReportedProblems`, beyond those that Temporal has.
+    fn keywords(&self) -> Vec<String> {
+        let (category, name) = match Cause::try_from(self.cause) {
+            Ok(Cause::ActivityFailing) => ("ActivityTaskFailed", "activityType"),
+            Ok(Cause::ConcurrencyLimit) => ("WaitingForConcurrencyLimit", "waitingActivityType"),
+            _ => return Vec::new(),
+        };
+        let activity = (!self.activity.is_empty()).then(|| format!("{name}={}", self.activity));
+        [format!("category={category}"), format!("cause={}", self.detail)]
+            .into_iter()
+            .chain(activity)
+            .collect()
+    }
+}
+
+/// The problems of a run. Allocates nothing if it has none.
+pub fn of(run: &Execution) -> Problems {
+    let mut problems = Problems::new();
+    if !run.is_running() || run.deleted {
+        return problems;
+    }
+    let mut add = |cause: Cause, activity: &str, detail: String, since, event_id| {
+        let (workflow_type, activity) = (run.workflow_type().to_owned(), activity.to_owned());
+        let new = Occurrence { since: run.wall_time(since), event_id };
+        let oldest =
+            problems.entry(Group { cause: cause.into(), workflow_type, activity, detail }).or_insert(new);
+        *oldest = new.min(*oldest);
+    };
+    if let Some(pause) = &run.pauses.workflow {
+        // Nothing else is attempted meanwhile.
+        add(Cause::Paused, "", template(&pause.reason), pause.time, 0);
+        return problems;
+    }
+    let tasks = &run.tasks.problems;
+    if tasks.is_persistent {
+        add(Cause::WorkflowTaskFailing, "", template(&tasks.error), tasks.since, 0);
+    }
+    if let Some(claim) = run.claim.as_deref().filter(|claim| claim.stage == Stage::Queued) {
+        add(Cause::ConcurrencyLimit, "", limit_name(claim), claim.ticket.since, 0);
+    }
+    let flagged = |flag| run.activities.flagged(flag).take(ACTIVITIES_MAX);
+    for (id, activity) in flagged(Activity::KEEPS_FAILING) {
+        let error = template(&error_text(activity.last_failure.as_deref()));
+        add(Cause::ActivityFailing, activity.kind(), error, activity.first_scheduled_time, *id);
+    }
+    for (id, activity) in flagged(Activity::PAUSED) {
+        if let Some(pause) = &activity.pause {
+            add(Cause::ActivityPaused, activity.kind(), template(&pause.reason), pause.time, *id);
+        }
+    }
+    for (id, activity) in flagged(Activity::QUEUED_FOR_SLOT) {
+        if let Some(claim) = activity.claim() {
+            add(Cause::ConcurrencyLimit, activity.kind(), limit_name(claim), claim.ticket.since, *id);
+        }
+    }
+    for (id, operation) in &run.nexus.operations {
+        if let Some(failure) = operation.start_failure()
+            && operation.start.made >= Activity::FAILURES_BEFORE_REPORT
+        {
+            let error = template(&error_text(Some(failure)));
+            add(Cause::NexusOperationFailing, &operation.name(), error, operation.scheduled_time, *id);
+        }
+    }
+    problems
+}
+
+/// The search attributes of a run in lists and descriptions, including its `problems`.
+pub fn search_attributes(run: &Execution, problems: &Problems) -> BTreeMap<String, Proto<Payload>> {
+    let mut shown = run.shown_search_attributes();
+    let mut reported = run.tasks.problems.reported().unwrap_or_default().to_vec();
+    for keyword in problems.keys().flat_map(Group::keywords) {
+        if !reported.contains(&keyword) {
+            reported.push(keyword);
+        }
+    }
+    if !reported.is_empty() {
+        shown.insert(REPORTED_PROBLEMS.into(), Proto(keywords(reported)));
+    }
+    shown
+}
+
+/// Keys are often business ids, and would then make a group each.
+fn limit_name(claim: &Claim) -> String {
+    let name = claim.ticket.semaphore.name();
+    name.strip_prefix("key:").map_or_else(|| name.to_owned(), |key| format!("key:{}", template(key)))
+}
+
+/// The type and message of a failure and of its causes, in one text.
+pub fn error_text(failure: Option<&Failure>) -> String {
+    let mut text = String::new();
+    for failure in std::iter::successors(failure, |failure| failure.cause.as_deref()) {
+        let kind = match &failure.failure_info {
+            Some(FailureInfo::ApplicationFailureInfo(info)) => &*info.r#type,
+            _ => "",
+        };
+        for part in [kind, &failure.message] {
+            // A wrapper often repeats the message of its cause.
+            if text.len() < ERROR_BYTES_MAX && !text.contains(part) {
+                text += if text.is_empty() { "" } else { ": " };
+                text += &truncated(part, ERROR_BYTES_MAX);
+            }
+        }
+        // The cause of a timeout is the failure of an earlier attempt.
+        if matches!(failure.failure_info, Some(FailureInfo::TimeoutFailureInfo(_))) {
+            break;
+        }
+    }
+    truncated(&text, ERROR_BYTES_MAX)
+}
+
+/// The first line of an error, with `*` for the words that probably differ between its occurrences: ids, numbers,
+/// times and addresses. Status codes and names such as `S3` are kept.
+fn template(error: &str) -> String {
+    let error = truncated(error, ERROR_BYTES_MAX);
+    let is_separator = |c: char| c.is_whitespace() || "()[]{}<>,;=\"'`".contains(c);
+    let (mut template, mut previous) = (String::new(), "");
+    for piece in error.trim_start().lines().next().unwrap_or_default().split_inclusive(is_separator) {
+        let word = piece.trim_end_matches(|c| is_separator(c) || c == ':' || c == '.');
+        let digits = word.bytes().filter(u8::is_ascii_digit).count();
+        let is_status = word.len() == 3
+            && ["http", "status", "code", "error"].iter().any(|it| previous.eq_ignore_ascii_case(it));
+        let is_name =
+            digits == 1 && word.starts_with(char::is_uppercase) && word.chars().all(char::is_alphanumeric);
+        let varies = digits > 0 && !is_status && !is_name || word.contains('@');
+        template.extend([if varies { "*" } else { word }, &piece[word.len()..]]);
+        previous = if word.is_empty() { previous } else { word };
+    }
+    truncated(&template, DETAIL_BYTES_MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_template_keeps_what_the_occurrences_of_an_error_share() {
+        for (error, expected) in [
+            ("order 'A-1042' of jo@example.com failed.\n  at line 7", "order '*' of * failed."),
+            ("dial tcp 10.0.0.7:5432: timeout after 3.2s", "dial tcp *: timeout after *"),
+            ("S3Error: HTTP 503 (request=9f2c41aa)", "S3Error: HTTP 503 (request=*)"),
+            ("", ""),
+        ] {
+            assert_eq!(template(error), expected);
+        }
+        assert!(template(&"ü ".repeat(5_000)).len() <= DETAIL_BYTES_MAX);
+    }
+}

@@ -1,0 +1,63 @@
+//! Scatter-gather that tolerates unavailable shards, because these questions matter most during an outage.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
+
+use everlog_engine::{base::reject::Reject, cluster::Namespace, visibility::Stored};
+use futures::future::join_all;
+use tokio::{task::spawn_blocking, time::timeout};
+
+use crate::runtime::{barrier, context::NodeContext, retry::Retry, rpc::Rpc, scan::CountingReader};
+
+/// Outlasts most elections.
+const RETRY: Retry = Retry::within(Duration::from_secs(2));
+const SHARD_TIMEOUT: Duration = Duration::from_secs(5);
+
+pub(super) async fn from_shard<R: Rpc>(
+    context: &NodeContext,
+    shard: u16,
+    request: impl Fn(u16) -> R,
+) -> Result<R::Reply, Reject> {
+    let reply = timeout(SHARD_TIMEOUT, RETRY.run(|| context.rpc.call_leader(shard, request(shard)))).await;
+    reply.map_err(|_| Reject::Unavailable(format!("the leader of shard {shard} did not reply")))?
+}
+
+/// The replies of all shards, and the shards that failed.
+pub(super) async fn from_all<R: Rpc>(
+    context: &NodeContext,
+    request: impl Fn(u16) -> R,
+) -> (Vec<R::Reply>, Vec<u32>) {
+    let replies = join_all(context.router.shards().map(|shard| from_shard(context, shard, &request))).await;
+    let unavailable =
+        (0..).zip(&replies).filter(|(_, reply)| reply.is_err()).map(|(shard, _)| shard).collect();
+    (replies.into_iter().flatten().collect(), unavailable)
+}
+
+/// Runs a linearizable `read` of a shard's blocks on a blocking thread, with a scan permit of the namespace `charged`.
+/// Fails unless this node is the leader.
+pub(super) async fn read_shard<T: Send + 'static>(
+    context: &NodeContext,
+    shard: u16,
+    charged: &str,
+    read: impl FnOnce(&dyn Stored, &[u16]) -> T + Send + 'static,
+) -> Result<T, Reject> {
+    barrier::read_index(context, shard).await?;
+    let (permit, context) = (context.scans.acquire(charged).await, context.clone());
+    let read = spawn_blocking(move || {
+        let _permit = permit;
+        read(&CountingReader::new(&context.tables), &context.slots().blocks(shard).collect::<Vec<_>>())
+    });
+    read.await.map_err(|error| Reject::Internal(error.to_string()))
+}
+
+/// The namespace whose scan permits a read of these takes. Reads of several namespaces have a share of their own.
+pub(super) fn charged(namespace_ids: &BTreeSet<String>) -> String {
+    namespace_ids.first().filter(|_| namespace_ids.len() == 1).cloned().unwrap_or_default()
+}
+
+pub(super) fn names_by_id(namespaces: &[Arc<Namespace>]) -> BTreeMap<String, String> {
+    namespaces.iter().map(|it| (it.id.clone(), it.name.clone())).collect()
+}

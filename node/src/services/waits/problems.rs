@@ -1,0 +1,81 @@
+//! `everlog problems`.
+
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
+
+use everlog_engine::{
+    base::{codec::Proto, reject::Reject},
+    cluster::Namespace,
+    queue::QueueKey,
+    wait::{problems::Found, sentence::Narrator},
+};
+use everlog_proto::inspect::v1::ListProblemsResponse;
+use serde::{Deserialize, Serialize};
+
+use super::gather;
+use crate::runtime::{
+    context::NodeContext,
+    matching::Matching,
+    rpc::{Handlers, rpcs},
+};
+
+/// Requests the problems of a shard's entities, and of the task queues that it owns.
+#[derive(Debug, Serialize, Deserialize)]
+struct FindProblems {
+    shard: u16,
+    namespace_ids: BTreeSet<String>,
+}
+
+rpcs! { FindProblems => Found; }
+
+pub(super) fn register(handlers: &mut Handlers, context: &NodeContext, matching: &Matching) {
+    handlers.add(&(context.clone(), matching.clone()), find);
+}
+
+pub async fn problems(
+    context: &NodeContext,
+    namespaces: &[Arc<Namespace>],
+    min_age: Duration,
+) -> ListProblemsResponse {
+    let names = gather::names_by_id(namespaces);
+    let request = |shard| FindProblems { shard, namespace_ids: names.keys().cloned().collect() };
+    let (parts, unavailable_shards) = gather::from_all(context, request).await;
+    let (mut found, now) = (Found::merge(parts), context.clock.time());
+    found.drop_recent(now, min_age);
+    let problems = found.problems.into_iter().filter_map(|Proto(mut problem)| {
+        problem.namespace = names.get(&problem.namespace)?.clone();
+        let narrator = Narrator {
+            namespace: &problem.namespace,
+            workflow_id: &problem.workflow_id,
+            ancestors: &[],
+            now,
+        };
+        problem.wait.iter_mut().for_each(|wait| narrator.describe(wait));
+        Some(problem)
+    });
+    ListProblemsResponse { problems: problems.collect(), truncated: found.is_truncated, unavailable_shards }
+}
+
+async fn find(
+    (context, matching): (NodeContext, Matching),
+    FindProblems { shard, namespace_ids }: FindProblems,
+) -> Result<Found, Reject> {
+    let (charged, namespace_ids) = (gather::charged(&namespace_ids), Arc::new(namespace_ids));
+    let wanted = namespace_ids.clone();
+    let mut found = gather::read_shard(&context, shard, &charged, move |stored, blocks| {
+        Found::in_index(stored, blocks, &wanted)
+    })
+    .await?;
+    for quarantine in context.machine.quarantine().list(shard) {
+        if namespace_ids.contains(quarantine.entity.named().1) {
+            found.add_quarantine(&quarantine);
+        }
+    }
+    let is_wanted = move |key: &QueueKey| {
+        namespace_ids.contains(&*key.namespace_id)
+            && context.router.shard_of(&key.namespace_id, &key.name) == shard
+    };
+    for (key, status) in matching.statuses(&charged, is_wanted).await {
+        found.add_queue(&key, status);
+    }
+    Ok(Found::merge([found]))
+}

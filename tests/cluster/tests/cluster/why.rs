@@ -1,0 +1,269 @@
+//! `everlog why`, `problems` and `limits` on three nodes, with a workflow in each state.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use anyhow::{Context, Result, anyhow, ensure};
+use everlog_cluster_tests::{
+    api::{self, Api, NAMESPACE},
+    cluster::{Cluster, admin},
+    wait::until,
+};
+use everlog_proto::{api::workflowservice::v1::*, inspect::v1::*};
+use serde_json::{Value, json};
+
+/// Each workflow, its cause, and a part of its sentence. A workflow's task queue has the name of the workflow.
+const EXPECTED: [(&str, Cause, &str); 16] = [
+    ("timer", Cause::Timer, "timer \"nap\", which fires in 23h"),
+    ("signal", Cause::Signal, "a signal"),
+    ("delayed", Cause::StartDelay, "starts in 23h"),
+    ("running", Cause::ActivityRunning, "on worker \"tester\""),
+    ("parent", Cause::NoPollers, "In \"grandchild\""),
+    ("unpolled", Cause::NoPollers, "\"unpolled\", which no worker polls"),
+    ("pinned", Cause::VersionWithoutWorkers, "version \"shop.v1\""),
+    ("second", Cause::Backlog, "position 2 of 2"),
+    ("throttled", Cause::RateLimit, "rate limit of 0/s"),
+    ("waiter", Cause::ConcurrencyLimit, "position 1 of 1; its one slot is held by \"signal\""),
+    ("limited", Cause::ConcurrencyLimit, "\"queue:limited\""),
+    ("failing", Cause::ActivityFailing, "attempt 40, which starts in 23h"),
+    ("failing", Cause::ActivityFailing, "Last error: Declined: card 39 was declined"),
+    ("broken", Cause::WorkflowTaskFailing, "Last error: division by zero"),
+    ("paused", Cause::Paused, "by \"tester\". Reason: audit"),
+    ("quarantined", Cause::Quarantined, "requested by an operator"),
+];
+const DAY: &str = "86400s";
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn why_names_the_cause_of_each_wait() -> Result<()> {
+    let mut cluster = Cluster::start().await?;
+    cluster.wait_balanced().await?;
+    let api = cluster.api()?;
+    wait_in_own_state(&api).await?;
+    wait_for_workers(&api).await?;
+    fail(&api).await?;
+    start(&api, "quarantined", json!({})).await?;
+    admin::run(&cluster, &["quarantine", "add", "--workflow", "quarantined"]).await?;
+
+    let addresses: Vec<_> = cluster.running().map(|node| node.addresses.api.clone()).collect();
+    for (address, expected) in addresses.iter().cycle().zip(EXPECTED) {
+        check_why(address, expected).await?;
+    }
+    check_problems(&api, &addresses[1]).await?;
+    let limits: ListConcurrencyLimitsResponse = command(&addresses[2], &["limits"]).await?;
+    let limits: Vec<_> =
+        limits.limits.iter().map(|it| (&*it.name, it.slots, it.holder_count, it.waiter_count)).collect();
+    ensure!(limits == [("key:account", 1, 1, 1), ("queue:limited", 1, 1, 1)], "{limits:?}");
+
+    // A new owner of a queue has not seen its workers.
+    cluster.node(1).kill();
+    for expected in
+        EXPECTED.into_iter().filter(|(_, cause, _)| !matches!(cause, Cause::Backlog | Cause::RateLimit))
+    {
+        check_why(&addresses[1], expected).await?;
+    }
+    cluster.passed()
+}
+
+async fn wait_in_own_state(api: &Api) -> Result<()> {
+    let attributes = json!({ "searchAttributes": { "EverlogConcurrencyKey": "INDEXED_VALUE_TYPE_KEYWORD" } });
+    let attributes: everlog_proto::api::operatorservice::v1::AddSearchAttributesRequest = request(attributes);
+    api.operator(0).add_search_attributes(attributes).await?;
+    // In base64, `json/plain` and `"account"`.
+    let key = json!({ "metadata": { "encoding": "anNvbi9wbGFpbg==" }, "data": "ImFjY291bnQi" });
+    let with_key = json!({ "searchAttributes": { "indexedFields": { "EverlogConcurrencyKey": key } } });
+    start(api, "signal", with_key.clone()).await?;
+    complete(api, "signal", &[]).await?;
+    start(api, "waiter", with_key).await?;
+
+    let timer = json!({ "timerId": "nap", "startToFireTimeout": DAY });
+    run(
+        api,
+        "timer",
+        &[json!({ "commandType": "COMMAND_TYPE_START_TIMER", "startTimerCommandAttributes": timer })],
+    )
+    .await?;
+    start(api, "delayed", json!({ "workflowStartDelay": DAY })).await?;
+    start(api, "paused", json!({})).await?;
+    let pause: PauseWorkflowExecutionRequest =
+        request(json!({ "workflowId": "paused", "identity": "tester", "reason": "audit" }));
+    api.node(0).pause_workflow_execution(pause).await?;
+
+    start(api, "parent", json!({})).await?;
+    for (parent, child) in [("parent", "child"), ("child", "grandchild")] {
+        let command = json!({
+            "commandType": "COMMAND_TYPE_START_CHILD_WORKFLOW_EXECUTION",
+            "startChildWorkflowExecutionCommandAttributes": workflow(child),
+        });
+        complete(api, parent, &[command]).await?;
+        complete(api, parent, &[]).await?;
+    }
+    Ok(())
+}
+
+async fn wait_for_workers(api: &Api) -> Result<()> {
+    run(api, "unpolled", &[activity("1", "unpolled")]).await?;
+    run(api, "running", &[activity("1", "busy")]).await?;
+    take_activity(api.clone(), "busy").await?;
+    for id in ["first", "second"] {
+        run(api, id, &[activity("1", "busy")]).await?;
+    }
+
+    for (queue, field, limit) in [
+        ("throttled", "updateQueueRateLimit", json!({ "rateLimit": { "requestsPerSecond": 0 } })),
+        ("limited", "setFairnessWeightOverrides", json!({ "everlog.concurrencyLimit": 1 })),
+    ] {
+        let config: UpdateTaskQueueConfigRequest =
+            request(json!({ "taskQueue": queue, "taskQueueType": "TASK_QUEUE_TYPE_ACTIVITY", field: limit }));
+        // The node that answers has applied the change.
+        for node in 0..api.nodes() {
+            api.node(node).update_task_queue_config(config.clone()).await?;
+        }
+        run(api, queue, &[activity("1", queue), activity("2", queue)]).await?;
+        for _ in 0..2 {
+            tokio::spawn(take_activity(api.clone(), queue));
+        }
+    }
+
+    // A worker registers its version, and stops.
+    let version = json!({ "deploymentName": "shop", "buildId": "v1" });
+    let mut options = version.clone();
+    options["workerVersioningMode"] = "WORKER_VERSIONING_MODE_VERSIONED".into();
+    let poll: PollWorkflowTaskQueueRequest =
+        request(json!({ "taskQueue": { "name": "pinned" }, "deploymentOptions": options }));
+    let pinned = json!({ "pinned": { "behavior": "PINNED_OVERRIDE_BEHAVIOR_PINNED", "version": version } });
+    until("the version is known", async || {
+        let polled = api
+            .node(0)
+            .poll_workflow_task_queue(api::with_deadline(poll.clone(), Duration::from_secs(3)))
+            .await;
+        Ok(polled.is_ok() && start(api, "pinned", json!({ "versioningOverride": pinned })).await.is_ok())
+    })
+    .await
+}
+
+async fn fail(api: &Api) -> Result<()> {
+    run(api, "failing", &[activity("1", "failing")]).await?;
+    for attempt in 1..40 {
+        let task_token = take_activity(api.clone(), "failing").await?;
+        let info = json!({ "type": "Declined", "nextRetryDelay": if attempt < 39 { "0.001s" } else { DAY } });
+        let failure =
+            json!({ "message": format!("card {attempt} was declined"), "applicationFailureInfo": info });
+        let failed =
+            RespondActivityTaskFailedRequest { task_token, ..request(json!({ "failure": failure })) };
+        api.node(attempt).respond_activity_task_failed(failed).await?;
+    }
+    start(api, "broken", json!({})).await?;
+    let (task_token, failure) =
+        (take(api, "broken").await?, json!({ "failure": { "message": "division by zero" } }));
+    api.node(0)
+        .respond_workflow_task_failed(RespondWorkflowTaskFailedRequest { task_token, ..request(failure) })
+        .await?;
+    Ok(())
+}
+
+async fn check_why(address: &str, (id, cause, text): (&str, Cause, &str)) -> Result<()> {
+    let mut last = None;
+    let holds = until(id, async || {
+        last = command::<ExplainWorkflowResponse>(address, &["why", id]).await?.explanation;
+        Ok(last.as_ref().is_some_and(|it| it.cause() == cause && it.summary.contains(text)))
+    });
+    holds.await.with_context(|| format!("expected {cause:?} and {text:?}: {last:#?}"))
+}
+
+/// Each stuck workflow is selected by the filter of a group with its cause, and no other workflow is.
+async fn check_problems(api: &Api, address: &str) -> Result<()> {
+    let mut found = BTreeSet::new();
+    for problem in command::<ListProblemsResponse>(address, &["problems", "--min-age", "0s"]).await?.problems
+    {
+        let ids = list(api, &problem.filter).await?;
+        ensure!(ids.contains(&problem.workflow_id), "{ids:?}: {problem:?}");
+        // The retry of the failed task is in a queue too.
+        if problem.detail != "workflow:broken" {
+            found.extend(ids.into_iter().map(|id| (id, problem.cause())));
+        }
+    }
+    let stuck = EXPECTED.into_iter().filter(|(id, cause, _)| *cause <= Cause::Backlog && *id != "parent");
+    let stuck = stuck.chain([("first", Cause::Backlog, ""), ("grandchild", Cause::NoPollers, "")]);
+    ensure!(found == stuck.map(|(id, cause, _)| (id.to_owned(), cause)).collect(), "{found:?}");
+    ensure!(list(api, "TemporalReportedProblems = 'category=ActivityTaskFailed'").await? == ["failing"]);
+
+    let describe: DescribeWorkflowExecutionRequest =
+        request(json!({ "execution": { "workflowId": "waiter" } }));
+    let info = api.node(0).describe_workflow_execution(describe).await?.into_inner().workflow_execution_info;
+    let attributes = info.and_then(|it| it.search_attributes).unwrap_or_default().indexed_fields;
+    ensure!(
+        attributes["TemporalReportedProblems"].data
+            == br#"["category=WaitingForConcurrencyLimit","cause=key:account"]"#
+    );
+    Ok(())
+}
+
+async fn command<M: prost::Name + Default>(address: &str, arguments: &[&str]) -> Result<M> {
+    let output = admin::everlog(&[arguments, &["--json", "--address", address]].concat()).await?;
+    everlog_proto::json::from_str(&output).map_err(|error| anyhow!("{error}: {output}"))
+}
+
+async fn list(api: &Api, query: &str) -> Result<Vec<String>> {
+    let list: ListWorkflowExecutionsRequest = request(json!({ "query": query }));
+    let runs = api.node(2).list_workflow_executions(list).await?.into_inner().executions;
+    Ok(runs.into_iter().filter_map(|it| Some(it.execution?.workflow_id)).collect())
+}
+
+fn request<M: prost::Name + Default>(mut fields: Value) -> M {
+    fields["namespace"] = NAMESPACE.into();
+    everlog_proto::json::from_str(&fields.to_string()).expect("a valid request")
+}
+
+fn workflow(id: &str) -> Value {
+    json!({ "workflowId": id, "workflowType": { "name": "Order" }, "taskQueue": { "name": id } })
+}
+
+fn activity(id: &str, queue: &str) -> Value {
+    json!({
+        "commandType": "COMMAND_TYPE_SCHEDULE_ACTIVITY_TASK",
+        "scheduleActivityTaskCommandAttributes": {
+            "activityId": id, "activityType": { "name": "Charge" },
+            "taskQueue": { "name": queue }, "startToCloseTimeout": DAY,
+        },
+    })
+}
+
+async fn start(api: &Api, id: &str, options: Value) -> Result<()> {
+    let fields = [workflow(id), options].iter().filter_map(Value::as_object).flat_map(Clone::clone).collect();
+    api.node(0).start_workflow_execution(request::<StartWorkflowExecutionRequest>(fields)).await?;
+    Ok(())
+}
+
+/// Starts a workflow, and completes its first task.
+async fn run(api: &Api, id: &str, commands: &[Value]) -> Result<()> {
+    start(api, id, json!({})).await?;
+    complete(api, id, commands).await
+}
+
+async fn complete(api: &Api, id: &str, commands: &[Value]) -> Result<()> {
+    let task_token = take(api, id).await?;
+    let completed =
+        RespondWorkflowTaskCompletedRequest { task_token, ..request(json!({ "commands": commands })) };
+    api.node(1).respond_workflow_task_completed(completed).await?;
+    Ok(())
+}
+
+async fn take(api: &Api, queue: &str) -> Result<Vec<u8>> {
+    let poll: PollWorkflowTaskQueueRequest = request(json!({ "taskQueue": { "name": queue } }));
+    let task =
+        api.node(1).poll_workflow_task_queue(api::with_deadline(poll, Duration::from_secs(60))).await?;
+    Ok(task.into_inner().task_token)
+}
+
+async fn take_activity(api: Api, queue: &str) -> Result<Vec<u8>> {
+    let poll: PollActivityTaskQueueRequest =
+        request(json!({ "taskQueue": { "name": queue }, "identity": "tester" }));
+    loop {
+        let task = api
+            .node(2)
+            .poll_activity_task_queue(api::with_deadline(poll.clone(), Duration::from_secs(60)))
+            .await?;
+        if !task.get_ref().task_token.is_empty() {
+            return Ok(task.into_inner().task_token);
+        }
+    }
+}
