@@ -34,7 +34,8 @@ const DAY: &str = "86400s";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn why_names_the_cause_of_each_wait() -> Result<()> {
-    let mut cluster = Cluster::start().await?;
+    let mut cluster =
+        Cluster::start_with(&["raft.shards=3", "dynamic.\"frontend.WorkflowPauseEnabled\"=true"]).await?;
     cluster.wait_balanced().await?;
     let api = cluster.api()?;
     wait_in_own_state(&api).await?;
