@@ -1,7 +1,7 @@
 //! Misuse of the binary: its error messages and exit codes.
 
-use std::io::Write as _;
-use std::net::TcpListener;
+use std::io::{BufRead as _, BufReader, Read as _, Write as _};
+use std::net::{TcpListener, TcpStream};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
@@ -123,6 +123,42 @@ fn a_closed_pipe_does_not_cause_a_panic() {
     drop(child.stdout.take());
     let output = child.wait_with_output().expect("it exits");
     assert_eq!((output.status.success(), String::from_utf8_lossy(&output.stderr).as_ref()), (true, ""));
+}
+
+#[test]
+fn dev_servers_serve_every_file_of_the_console_side_by_side() {
+    let servers = [(); 2].map(|()| {
+        let data = tempfile::tempdir().expect("a directory");
+        let port = TcpListener::bind("127.0.0.1:0").and_then(|it| it.local_addr()).expect("a port").port();
+        let mut server = Command::new(EVERLOG)
+            .args(["dev", "--peer-port=0", "--metrics-port=0", "--http-port=0", "--set=raft.shards=1"])
+            .args(["--stop-on-stdin-end", "--port", &port.to_string(), "--data-dir"])
+            .arg(data.path())
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .spawn()
+            .expect("runs");
+        let address =
+            BufReader::new(server.stdout.as_mut().expect("a pipe")).lines().map_while(Result::ok).find_map(
+                |line| Some(line.strip_prefix("console http://")?.strip_suffix("/everlog")?.to_owned()),
+            );
+        (server, address.expect("the URL is printed"), data)
+    });
+    for (mut server, address, _data) in servers {
+        for dir in ["", "/views", "/vendor"] {
+            let files = std::fs::read_dir(format!("{}/src/admin/console{dir}", env!("CARGO_MANIFEST_DIR")));
+            for file in files.expect("a directory").flatten().filter(|file| file.path().is_file()) {
+                let path = format!("/everlog{dir}/{}", file.file_name().display()).replace("/index.html", "");
+                let (mut connection, mut response) =
+                    (TcpStream::connect(&address).expect("open"), String::new());
+                write!(connection, "GET {path} HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n")
+                    .expect("sent");
+                connection.read_to_string(&mut response).expect("a response");
+                assert!(response.ends_with(&std::fs::read_to_string(file.path()).expect("text")), "{path}");
+            }
+        }
+        server.wait().expect("it exits when its input is closed");
+    }
 }
 
 /// A port in use must not cause endless restarts.

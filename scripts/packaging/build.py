@@ -27,7 +27,7 @@ HERE = Path(__file__).resolve().parent
 ROOT = HERE.parents[1]
 PACKAGE = tomllib.loads((ROOT / "Cargo.toml").read_text())["workspace"]["package"]
 VERSION, LICENSE = PACKAGE["version"], PACKAGE["license"]
-LICENSES = sorted(ROOT.glob("LICENSE-*"))
+LICENSES = [*sorted(ROOT.glob("LICENSE-*")), ROOT / "node/src/admin/console/vendor/THIRD-PARTY.txt"]
 SUMMARY = "Server for durable workflows that speaks the API of Temporal"
 
 BINARY_MAX_BYTES = 40_000_000

@@ -230,7 +230,8 @@ impl Caller {
         matches!(self, Caller::Checked { event, is_enforced: true, .. } if event.principal.kind.is_empty())
     }
 
-    fn has(&self, suits: impl Fn(&Permission) -> bool) -> bool {
+    /// Returns whether one of the caller's permissions suits, or roles are not enforced.
+    pub(crate) fn has(&self, suits: impl Fn(&Permission) -> bool) -> bool {
         match self {
             Caller::Checked { permissions, is_enforced: true, .. } => permissions.iter().any(suits),
             Caller::Checked { .. } | Caller::Trusted(_) => true,

@@ -3,8 +3,8 @@
 //! The files are not in this repository; they come from a `bundle`, which `install` writes. The UI's API calls go
 //! through the HTTP API, in the style that the UI expects: full payloads, pretty-printed.
 //!
-//! `csrf` blocks cross-site requests, `assets` serves files, `login` implements OpenID Connect, and `markdown` renders
-//! user-written text.
+//! `csrf` blocks cross-site requests, `assets` serves files, `login` implements OpenID Connect, `session` login with a
+//! key, and `markdown` renders user-written text.
 
 use std::{path::Path, sync::Arc};
 
@@ -20,13 +20,15 @@ mod csrf;
 mod install;
 mod login;
 mod markdown;
+mod session;
 mod variables;
 
 use assets::Assets;
-pub use assets::inline_source;
+pub use assets::content_type;
 use bundle::UI_VERSION;
 pub use install::install;
 use login::Login;
+pub use session::CONSOLE;
 pub use variables::check_variables;
 use variables::{is_set, variable};
 
@@ -81,14 +83,24 @@ impl Ui {
     async fn respond(self, request: Request<Body>) -> Response<Body> {
         let path = request.uri().path();
         if path == "/api/v1/settings" {
-            let caller = self.http.caller(&request.into_parts().0.headers).await;
+            let headers = request.into_parts().0.headers;
+            let caller = self.http.caller(&headers).await;
+            let uses_key =
+                self.login.is_none() && self.http.has_roles() && session::uses_key(caller.as_ref(), &headers);
             // The UI requests its settings before it refreshes an expired token.
             let may_write =
                 caller.is_none_or(|caller| caller.is_unauthenticated() || caller.may_write_anywhere());
-            return json(StatusCode::OK, &settings(self.login.is_some(), may_write));
+            return json(StatusCode::OK, &settings(self.login.is_some(), uses_key, may_write));
         }
-        if let Some(login) = self.login.as_ref().filter(|_| path.starts_with("/auth/")) {
-            return login.respond(request.into_parts().0).await;
+        if path == session::PATH {
+            return self.session(request.into_parts().0.headers).await;
+        }
+        if path.starts_with("/auth/") {
+            let head = request.into_parts().0;
+            return match &self.login {
+                Some(login) => login.respond(head).await,
+                None => session::key_login(&head.uri),
+            };
         }
         if path.starts_with(API) {
             return self.call(request).await;
@@ -101,6 +113,17 @@ impl Ui {
             "/render" => markdown::page(request.uri().query().unwrap_or_default()),
             path => self.assets.respond(path),
         }
+    }
+
+    async fn session(&self, headers: HeaderMap) -> Response<Body> {
+        let Some(caller) = self.http.caller(&headers).await else {
+            let message = "the credential cannot be verified now; try again";
+            return json(StatusCode::SERVICE_UNAVAILABLE, &json!({ "message": message }));
+        };
+        let mut session = session::describe(&caller);
+        session["hasProvider"] = self.login.is_some().into();
+        session["hasWebUi"] = self.assets.is_installed().into();
+        json(StatusCode::OK, &session)
     }
 
     async fn call(self, request: Request<Body>) -> Response<Body> {
@@ -152,9 +175,13 @@ fn raw_history(path: &str) -> Option<String> {
 }
 
 /// Returns the settings that the UI loads first, which determine the features that it shows.
-fn settings(has_login: bool, may_write: bool) -> serde_json::Value {
+fn settings(has_login: bool, uses_key: bool, may_write: bool) -> serde_json::Value {
     let mut settings = json!({
-        "Auth": { "Enabled": has_login, "Options": null, "RedirectToProvider": is_set("AUTH_REDIRECT_TO_PROVIDER") },
+        "Auth": {
+            "Enabled": has_login || uses_key,
+            "Options": null,
+            "RedirectToProvider": uses_key || is_set("AUTH_REDIRECT_TO_PROVIDER"),
+        },
         "DefaultNamespace": "",
         "ShowTemporalSystemNamespace": false,
         "NavCollapsedByDefault": false,

@@ -1,10 +1,11 @@
-//! The cluster console, at `/everlog` on the port of the Web UI: a single page, its JSON endpoint, and its actions.
+//! The cluster console, at `/everlog` on the port of the Web UI: its files, the status of the nodes, and
+//! the actions on them. All else that it shows comes from the public API.
 
 use std::{sync::Arc, time::Duration};
 
 use axum::{
     extract::{Path, RawQuery, State},
-    response::{Html, IntoResponse},
+    response::{IntoResponse, Redirect},
     routing::{get, post},
 };
 use everlog_engine::cluster::{Member, Request};
@@ -26,15 +27,47 @@ use everlog_api::{Frontend, status::of_reject, ui};
 
 /// CSRF protection: a browser does not send a custom header in a cross-site request.
 const ACTION_HEADER: &str = "x-everlog-action";
-const PAGE: &str = include_str!("console.html");
+/// Only the console's own files run, and no string is ever parsed as HTML (Trusted Types).
+const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
+     base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'; \
+     trusted-types 'none'";
 const NODE_TIMEOUT: Duration = Duration::from_secs(1);
+
+macro_rules! files {
+    ($($name:literal,)*) => { &[$(($name, include_str!(concat!("console/", $name)))),*] };
+}
+
+/// The names and contents of the console's files.
+const FILES: &[(&str, &str)] = files![
+    "index.html",
+    "console.css",
+    "icon.svg",
+    "api.js",
+    "chart.js",
+    "format.js",
+    "health.js",
+    "main.js",
+    "route.js",
+    "widgets.js",
+    "views/cluster.js",
+    "views/limits.js",
+    "views/login.js",
+    "views/overview.js",
+    "views/problems.js",
+    "views/top.js",
+    "views/usage.js",
+    "views/why.js",
+    "vendor/THIRD-PARTY.txt",
+    "vendor/htm.mjs",
+    "vendor/preact.mjs",
+    "vendor/uPlot.iife.min.js",
+    "vendor/uPlot.min.css",
+];
 
 /// The part of a node's status that only the console shows.
 #[derive(Debug, Serialize, Deserialize)]
 struct NodeOverview {
     backup: BackupStatus,
-    /// Task queues without pollers: namespace, name and backlog.
-    without_workers: Vec<(String, String, u64)>,
     /// How far the machine's clock is ahead of the cluster's time.
     clock_ahead_ms: i64,
 }
@@ -55,23 +88,27 @@ pub fn register(handlers: &mut Handlers, context: &NodeContext, backups: &Arc<Ba
     handlers.add(&(context.clone(), backups.clone()), async |(context, backups), GetOverview| {
         Ok(NodeOverview {
             backup: backups.status().clone(),
-            without_workers: context.metrics.without_workers().clone(),
             clock_ahead_ms: (context.clock.machine_time().0 - context.clock.time().0) / 1_000_000,
         })
     });
 }
 
 pub fn routes(console: Console, frontend: &Frontend) -> axum::Router {
-    let [script, style] = ["script", "style"].map(|tag| ui::inline_source(PAGE, tag));
-    let policy = format!(
-        "default-src 'none'; script-src {script}; style-src {style}; img-src data:; connect-src 'self'; \
-         base-uri 'none'; form-action 'none'; frame-ancestors 'none'"
-    );
-    let page = ([(header::CONTENT_SECURITY_POLICY, policy)], Html(PAGE));
     let api = axum::Router::new()
         .route("/everlog/cluster", get(cluster))
         .route("/everlog/{action}/{node}", post(run_action));
-    frontend.for_operators(api.with_state(console)).route("/everlog", get(page))
+    let mut routes = frontend.for_operators(api.with_state(console));
+    for &(name, content) in FILES {
+        let headers = [
+            (header::CONTENT_TYPE, ui::content_type(name)),
+            (header::CONTENT_SECURITY_POLICY, POLICY),
+            (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
+            (header::CACHE_CONTROL, "no-cache"),
+        ];
+        let path = if name == "index.html" { ui::CONSOLE.to_owned() } else { format!("/everlog/{name}") };
+        routes = routes.route(&path, get((headers, content)));
+    }
+    routes.route("/everlog/", get(Redirect::permanent(ui::CONSOLE)))
 }
 
 async fn cluster(State(Console { context, admin, .. }): State<Console>) -> impl IntoResponse {
@@ -91,8 +128,11 @@ async fn member(context: &NodeContext, admin: &Admin, Member { info, state, .. }
         false => context.peers.status(info.id).await,
     };
     let overview = context.rpc.call_within(info.id, GetOverview, NODE_TIMEOUT).await.ok();
+    let problems = status.iter().flat_map(|status| &status.problems);
+    let checks: Vec<Value> = problems.map(|it| json!([it.check, it.message])).collect();
     let status = status.ok().as_ref().map(service::status_json);
-    json!({ "info": info, "state": membership::state_name(*state), "status": status, "overview": overview })
+    let state = membership::state_name(*state);
+    json!({ "info": info, "state": state, "status": status, "checks": checks, "overview": overview })
 }
 
 async fn run_action(

@@ -6,7 +6,8 @@
 //! Without `--data-dir`, the data is in a temporary directory that is deleted on exit.
 
 use std::{
-    net::{IpAddr, Ipv4Addr, SocketAddr},
+    cell::RefCell,
+    net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener},
     path::{Path, PathBuf},
 };
 
@@ -26,6 +27,9 @@ mod data_dir;
 
 pub(crate) use data_dir::DataDir;
 
+/// The default ports of the API and the Web UI, as in Temporal.
+const API_PORT: u16 = 7233;
+const UI_PORT: u16 = 8233;
 /// Offset from the API port to the peer port, and from the peer port to the metrics port.
 const PORT_STEP: u16 = 100;
 /// Offset from the API port to the HTTP port, as in Temporal.
@@ -44,7 +48,7 @@ const TEST_SERVER_ATTRIBUTES: [(&str, IndexedValueType); 7] = [
 #[derive(Debug, Args)]
 pub(super) struct Options {
     /// Port of the gRPC API. Additional nodes use consecutive ports.
-    #[arg(long, default_value_t = 7233)]
+    #[arg(long, default_value_t = API_PORT)]
     port: u16,
     /// IP address to bind all ports to.
     #[arg(long, default_value_t = Ipv4Addr::LOCALHOST.into())]
@@ -58,11 +62,15 @@ pub(super) struct Options {
     /// Port of the HTTP API. Defaults to --port + 10.
     #[arg(long)]
     http_port: Option<u16>,
-    /// Serve the Web UI on this port, with the cluster status page at `/everlog`.
+    /// Port of the console (at `/everlog`) and the Web UI. Defaults to 8233, or to any free port if that is in use or
+    /// --port is changed.
     #[arg(long)]
     ui_port: Option<u16>,
+    /// Serve neither the console nor the Web UI.
+    #[arg(long, conflicts_with_all = ["ui_port", "ui_assets"])]
+    headless: bool,
     /// Directory of the Web UI, if `everlog ui install` was given --dir.
-    #[arg(long, value_name = "DIRECTORY", requires = "ui_port")]
+    #[arg(long, value_name = "DIRECTORY")]
     ui_assets: Option<PathBuf>,
     /// Data directory. Defaults to a temporary directory that is deleted on exit.
     #[arg(long)]
@@ -154,7 +162,7 @@ pub(crate) fn run(options: Options) -> anyhow::Result<()> {
         }
         outln!("node 1 pid {} {} data {}", std::process::id(), ports(config), config.data_dir.display());
         return runtime.block_on(async {
-            let watch = children::announce_ready(vec![config.peer.listen]);
+            let watch = children::announce_ready(&configs);
             tokio::select! {
                 ran = run_node(config.clone(), application, stopped(options.stop_on_stdin_end)) => ran,
                 never = watch => never,
@@ -193,10 +201,13 @@ fn configs(options: &Options, data: &Path) -> anyhow::Result<Vec<Config>> {
     };
     let address = |port: u16| SocketAddr::new(options.ip, port);
     // Port 0 is resolved now, since the address is needed before the node listens.
-    let chosen = |port: u16| match port {
-        0 => std::net::TcpListener::bind(address(0)).and_then(|port| port.local_addr()),
-        port => Ok(address(port)),
+    // The listeners stay open until all ports are chosen, so that none is chosen twice.
+    let reserved = RefCell::new(Vec::new());
+    let free = |port: u16| {
+        let listener = TcpListener::bind(address(port))?;
+        listener.local_addr().inspect(|_| reserved.borrow_mut().push(listener))
     };
+    let chosen = |port: u16| if port == 0 { free(0) } else { Ok(address(port)) };
     let mut members = Vec::new();
     for node in 0..options.nodes {
         members.push(Member {
@@ -217,7 +228,13 @@ fn configs(options: &Options, data: &Path) -> anyhow::Result<Vec<Config>> {
         config.api.listen = address(port(None, 0, node)?);
         config.api.http_listen = Some(chosen(port(options.http_port, HTTP_PORT_STEP, node)?)?);
         if let Some(ui_port) = options.ui_port {
-            config.ui.listen = Some(address(port(Some(ui_port), 0, node)?));
+            config.ui.listen = Some(chosen(if ui_port == 0 { 0 } else { port(Some(ui_port), 0, node)? })?);
+        } else if !options.headless && config.ui.listen.is_none() {
+            // A port that nobody asked for must not keep this server or another from starting.
+            let ports = [options.peer_port, options.metrics_port, options.http_port];
+            let is_asked_for = ports.iter().flatten().any(|first| first.abs_diff(UI_PORT) < options.nodes);
+            let preferred = if options.port == API_PORT && !is_asked_for { UI_PORT + node } else { 0 };
+            config.ui.listen = Some(free(preferred).or_else(|_| free(0))?);
         }
         if let Some(assets) = &options.ui_assets {
             config.ui.assets = std::path::absolute(assets)?;

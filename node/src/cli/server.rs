@@ -46,7 +46,7 @@ pub(crate) struct NodeOptions {
     /// The rack or availability zone of this node.
     #[arg(long)]
     zone: Option<String>,
-    /// Serve the Web UI at this address, with the cluster status page at `/everlog`.
+    /// Serve the Web UI at this address, with the console at `/everlog`.
     #[arg(long, value_name = "ADDRESS")]
     ui: Option<String>,
     /// ID of this node.

@@ -81,7 +81,7 @@ impl TestServer {
     fn dev_args(self) -> Vec<String> {
         let mut args = vec!["dev".to_owned(), format!("--port={}", self.port), "--http-port=0".to_owned()];
         args.extend(ANY_PORTS.map(str::to_owned));
-        args.push("--time-skipping".to_owned());
+        args.extend(["--headless", "--time-skipping"].map(str::to_owned));
         args.extend(self.enable_time_skipping.then(|| "--unlocked".to_owned()));
         args
     }
@@ -104,6 +104,10 @@ impl StartDev {
             if self.log_level == "never" || self.log_level == "fatal" { "off" } else { &self.log_level };
         all("log-level", vec![level.to_owned()]);
         all("log-format", (self.log_format == "json").then_some(self.log_format).into_iter().collect());
+        match self.headless {
+            true => args.push("--headless".to_owned()),
+            false => args.extend(self.ui_port.map(|port| format!("--ui-port={port}"))),
+        }
         args
     }
 }
@@ -129,7 +133,7 @@ mod tests {
 
     #[test]
     fn a_bare_port_starts_a_time_skipping_server() {
-        let any = "--http-port=0 --peer-port=0 --metrics-port=0 --time-skipping";
+        let any = "--http-port=0 --peer-port=0 --metrics-port=0 --headless --time-skipping";
         assert_eq!(translate("everlog 7234"), format!("everlog dev --port=7234 {any}"));
         let unlocked = translate("everlog 7234 --enable-time-skipping");
         assert_eq!(unlocked, format!("everlog dev --port=7234 {any} --unlocked"));
@@ -142,7 +146,8 @@ mod tests {
         assert_eq!(
             translate(line),
             "everlog dev --port=7234 --ip=127.0.0.1 --peer-port=0 --metrics-port=0 --http-port=0 --namespace=shop \
-             --search-attribute=Kind=Keyword --dynamic-config-value=a.b=false --log-level=warn"
+             --search-attribute=Kind=Keyword --dynamic-config-value=a.b=false --log-level=warn --headless"
         );
+        assert!(translate("everlog server start-dev --ui-port 8080").ends_with(" --ui-port=8080"));
     }
 }

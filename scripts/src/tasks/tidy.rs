@@ -83,11 +83,12 @@ impl Text {
             || self.path.starts_with(".ci/")
     }
 
-    /// Generated files, recordings and fixtures.
+    /// Generated files, recordings, fixtures and vendored libraries.
     fn is_generated(&self) -> bool {
         self.path.ends_with("Cargo.lock")
             || self.path.contains("/golden/")
             || self.path.contains("/testdata/")
+            || self.path.contains("/vendor/")
             || self.path.contains("/transcripts/")
             || self.path.ends_with("package-lock.json")
             || self.path.ends_with(".sum")

@@ -71,6 +71,25 @@ def response_headers(site):
 
 
 @case
+def login_with_a_key(site):
+    def get(caller, path, headers=()):
+        return json.loads(caller.https(site.nodes[0].ui, "GET", path, headers)[1])
+
+    entered = {"authorization-extras": "key"}
+    for who, caller, headers, has_login, rights in (
+        ("no key", site.caller(), {}, True, [False, False, False]),
+        ("a wrong key", site.caller("wrong"), entered, True, [False, False, False]),
+        ("a certificate", site.caller(certificate="read"), {}, False, [True, False, False]),
+        ("a key from a proxy", site.holder("temporal-system:read"), {}, False, [True, True, False]),
+        ("a namespace's key", site.holder("default:admin"), entered, True, [True, False, False]),
+        ("an operator's key", site.holder("temporal-system:admin"), entered, True, [True, True, True]),
+    ):
+        equal(get(caller, "/api/v1/settings", headers)["Auth"]["Enabled"], has_login, who)
+        session = get(caller, "/everlog/session")
+        equal([session[it] for it in ("mayRead", "mayReadCluster", "mayOperate")], rights, who)
+
+
+@case
 def links_in_markdown(site):
     def targets(text):
         page = site.caller().https(site.nodes[0].ui, "GET", f"/render?content={urllib.parse.quote(text)}")[1]
@@ -97,7 +116,8 @@ def ui_files_are_pinned(site):
         bundle.write_bytes(bundle.read_bytes().replace(b"<body>", b"<evil>"))
         assert b"<body>" in send("GET", "/")[2]
     with ui_port(site, "ui.assets=ui") as send:
-        status, _, text = send("GET", "/")
+        equal(send("GET", "/")[1]["location"], "/everlog")
+        status, _, text = send("GET", "/namespaces")
         equal((status, b"everlog ui install" in text), (404, True), text)
 
 

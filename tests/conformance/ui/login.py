@@ -15,7 +15,7 @@ USERS = {"reader": ["default:read"], "writer": ["default:write", "temporal-syste
 
 @case(rejected=("/api/v1/", "/auth/refresh", "/everlog/", "favicon"))
 def login(t):
-    """A reader has no write actions. A writer terminates a workflow, and sees the cluster's page."""
+    """A reader has no write actions. A writer terminates a workflow, and sees the cluster in the console."""
     site, provider = t.stack.enter_context(Site(os.environ["EVERLOG"])), free_address()
     claims = ({"sub": name, "name": name, "permissions": it} for name, it in USERS.items())
     users = (f"--user-claims={json.dumps(it)}" for it in claims)
@@ -48,7 +48,8 @@ def login(t):
     log_in("reader")
     assert not t.page.locator("button:enabled", has_text="Request Cancellation").locator("visible=true").all()
     t.open("/everlog")
-    t.see("This page needs the role")
+    t.see("Busiest workflows")
+    assert not t.page.get_by_role("link", name="Cluster").count()
     t.page.evaluate("localStorage.clear()")
     t.page.context.clear_cookies()
 
@@ -58,4 +59,8 @@ def login(t):
     t.confirm()
     site.until_recorded(principal="jwt:writer", operation="TerminateWorkflowExecution", outcome="done")
     t.open("/everlog")
+    t.see("1 of 1 nodes ready")
+    t.press("Log out")
+    t.page.get_by_role("link", name="Use single sign-on").click()
+    t.press("writer")
     t.see("1 of 1 nodes ready")

@@ -2,12 +2,18 @@
 
 use std::path::Path;
 
-use axum::{body::Body, response::IntoResponse as _};
+use axum::{
+    body::Body,
+    response::{IntoResponse as _, Redirect},
+};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use http::{Response, StatusCode, header};
 use ring::digest::{SHA256, digest};
 
-use super::bundle::{self, Files};
+use super::{
+    bundle::{self, Files},
+    session::CONSOLE,
+};
 
 /// Served for every path that is not a file, because the UI does its own routing.
 pub(super) const INDEX: &str = "index.html";
@@ -33,7 +39,12 @@ impl Assets {
     /// Loads the bundle in `dir`. If it is missing or altered, no file is served.
     pub(super) fn load(dir: &Path) -> Assets {
         Assets::new(bundle::path(dir).and_then(|path| bundle::read(&path)).unwrap_or_else(|error| {
-            tracing::warn!("the Web UI is not served: {error:#}; {ADVICE}");
+            // The port is useful without the Web UI, so it is no fault if that was never installed.
+            if dir.as_os_str().is_empty() && !bundle::path(dir).is_ok_and(|path| path.exists()) {
+                tracing::info!("the Web UI is not installed; {ADVICE}");
+            } else {
+                tracing::warn!("the Web UI is not served: {error:#}; {ADVICE}");
+            }
             Files::new()
         }))
     }
@@ -44,7 +55,14 @@ impl Assets {
         Assets { files, policy }
     }
 
+    pub(super) fn is_installed(&self) -> bool {
+        self.files.contains_key(INDEX)
+    }
+
     pub(super) fn respond(&self, path: &str) -> Response<Body> {
+        if path == "/" && !self.is_installed() {
+            return Redirect::to(CONSOLE).into_response();
+        }
         let name = match path.trim_start_matches('/') {
             name if self.files.contains_key(name) => name,
             name if name.starts_with(FILES_ONLY) => {
@@ -53,8 +71,7 @@ impl Assets {
             _ => INDEX,
         };
         let Some(content) = self.files.get(name) else {
-            let text =
-                format!("The Web UI is not installed: {ADVICE}.\nThe cluster status page is at /everlog.\n");
+            let text = format!("The Web UI is not installed: {ADVICE}.\nThe console is at {CONSOLE}.\n");
             return (StatusCode::NOT_FOUND, text).into_response();
         };
         let headers = [
@@ -67,14 +84,14 @@ impl Assets {
 }
 
 /// Returns the source expression with which a content security policy allows the first `<tag>` element of `page`.
-pub fn inline_source(page: &str, tag: &str) -> String {
+fn inline_source(page: &str, tag: &str) -> String {
     let (_, rest) = page.split_once(&format!("<{tag}>")).unwrap_or_default();
     let (content, _) = rest.split_once(&format!("</{tag}>")).unwrap_or_default();
     format!("'sha256-{}'", STANDARD.encode(digest(&SHA256, content.as_bytes())))
 }
 
 /// Returns the content type for a file extension. Unknown files are served as bytes, which browsers do not render.
-pub(super) fn content_type(name: &str) -> &'static str {
+pub fn content_type(name: &str) -> &'static str {
     match name.rsplit('.').next().unwrap_or_default() {
         "html" => "text/html; charset=utf-8",
         "js" | "mjs" => "text/javascript; charset=utf-8",

@@ -1,7 +1,7 @@
 //! A supervisor that runs several nodes as child processes.
 
 use std::fs;
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
@@ -44,7 +44,7 @@ pub(super) async fn run(
     for config in configs {
         nodes.spawn(supervise(config.clone(), restart, stopping.clone()));
     }
-    let ready = announce_ready(configs.iter().map(|config| config.peer.listen).collect());
+    let ready = announce_ready(configs);
     let outcome = tokio::select! {
         () = &mut shutdown => Ok(()),
         never = ready => never,
@@ -66,12 +66,19 @@ pub(super) async fn run(
     outcome
 }
 
-/// Prints `ready` once all nodes are ready. Never returns.
-pub(super) async fn announce_ready(peers: Vec<SocketAddr>) -> anyhow::Result<()> {
-    for address in peers {
-        while !is_ready(address).await {
+/// Prints the URL of the console and `ready` once all nodes are ready. Never returns.
+pub(super) async fn announce_ready(configs: &[Config]) -> anyhow::Result<()> {
+    for config in configs {
+        while !is_ready(config.peer.listen).await {
             tokio::time::sleep(READY_POLL_INTERVAL).await;
         }
+    }
+    if let Some(mut address) = configs[0].ui.listen {
+        if address.ip().is_unspecified() {
+            address.set_ip(Ipv4Addr::LOCALHOST.into());
+        }
+        let scheme = if configs[0].api.tls.is_some() { "https" } else { "http" };
+        outln!("console {scheme}://{address}{}", everlog_api::ui::CONSOLE);
     }
     outln!("ready");
     std::future::pending().await

@@ -1,0 +1,89 @@
+// The reasons for which one workflow waits, as in `everlog why`.
+
+import { session, sources } from "../api.js";
+import { count, label, plural, printable } from "../format.js";
+import { changed, route, webUi } from "../route.js";
+import {
+  badge, card, causeBadge, causeTone, empty, html, loaded, moment, name, note, properties, prose, webUiButton, workflow,
+} from "../widgets.js";
+import { limitLink, requester } from "./limits.js";
+
+/** An id without a namespace is looked up in at most this many. */
+const SEARCHED_MAX = 20;
+
+function wait(namespace, it, shown) {
+  const { queue, limit, child } = it;
+  const isChild = it.cause === "CAUSE_CHILD";
+  return html`
+    <article class="entry" key=${JSON.stringify([it.cause, it.id])}>
+      <h3>${causeBadge(it.cause)}${name(it.name)}</h3>
+      ${it.summary !== shown.summary && html`<p>${prose(it.summary)}</p>`}
+      ${it.error && html`<pre>${printable(it.error)}</pre>`}
+      ${properties({
+        Id: it.id && (isChild || it.cause === "CAUSE_MESSAGE" ? workflow(namespace, it.id, child?.runId) : name(it.id)),
+        Since: it.since && moment(it.since),
+        Due: it.until && moment(it.until),
+        Attempt: it.attempt,
+        Identity: it.identity && name(it.identity),
+        Position: it.position && count(it.position) + (it.positionIsPartial ? "+" : ""),
+        "Task queue": queue && name(queue.name),
+        Version: queue?.version && name(queue.version),
+        Backlog: queue?.backlog && count(queue.backlog),
+        "Last poll": queue?.lastPollTime && moment(queue.lastPollTime),
+        Limit: limit && limitLink({ namespace, ...limit }),
+        "Held by": limit?.holders?.map((holder, at) => [at > 0 && ", ", requester(namespace, holder)]),
+      })}
+      ${it.advice && it.advice !== shown.advice && html`<p class="advice">${prose(it.advice)}</p>`}
+      ${child?.waits && html`<div class="child">${waits(namespace, child, shown)}</div>`}
+    </article>`;
+}
+
+/** Draws the waits of a run, without the sentences that are already `shown` above them. */
+const waits = (namespace, run, shown) => html`
+  ${run.waits.map(it => wait(namespace, it, shown))}
+  ${run.omittedWaits && note("quiet", `And ${plural(run.omittedWaits, "more wait")}.`)}`;
+
+function explanation(namespace, run) {
+  const { workflowId, runId, status } = run;
+  const page = webUi(namespace, "workflows", workflowId, ...(runId ? [runId, "history"] : []));
+  const install = html`<small>For its history in the Web UI, run <code>everlog ui install</code></small>`;
+  return html`
+    <div class="stack">
+      <section class="card entry" aria-label="Workflow">
+        <h2>
+          ${name(workflowId)}${status && badge("quiet", label(status, "WORKFLOW_EXECUTION_STATUS_"))}
+          <span class="aside">${session().hasWebUi ? webUiButton(page, "Open in Web UI") : install}</span>
+        </h2>
+        <p class="verdict ${causeTone(run.cause)}">${prose(run.summary)}</p>
+        ${run.advice && html`<p class="advice">${prose(run.advice)}</p>`}
+        ${properties({
+          Namespace: name(namespace),
+          Type: run.workflowType && name(run.workflowType),
+          Run: runId && html`${runId} ${route().run && !run.cause && html`<a href=${changed({ run: "" })}>latest</a>`}`,
+          Shard: `${run.shard ?? 0}`,
+          Node: run.node,
+        })}
+      </section>
+      ${run.waits && card("Waits", "Most likely to need attention first", waits(namespace, run, run))}
+    </div>`;
+}
+
+function search(namespaces, workflowId, runId) {
+  if (namespaces.length > SEARCHED_MAX) return empty("Choose the workflow's namespace above.");
+  const found = namespaces
+    .map(namespace => [namespace, sources.why({ namespace, workflowId, runId })])
+    .filter(([, resource]) => resource.error?.status !== 404);
+  if (!found.length) {
+    const place = namespaces.length === 1 ? name(namespaces[0]) : "any namespace";
+    return empty(html`There is no ${runId && "such run of the "}workflow <b>${name(workflowId)}</b> in ${place}.`);
+  }
+  const each = ([namespace, resource]) =>
+    html`<div key=${namespace}>${loaded(resource, it => explanation(namespace, it.explanation))}</div>`;
+  return html`<div class="stack">${found.map(each)}</div>`;
+}
+
+export function Why() {
+  const { namespace, ns = namespace, id, run } = route();
+  if (!id) return empty("Enter a workflow id above.");
+  return ns ? search([ns], id, run) : loaded(sources.namespaces(), all => search(all, id, run));
+}
