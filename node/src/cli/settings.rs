@@ -12,9 +12,9 @@ use everlog_proto::cluster::{
 use serde_json::{Value, json};
 
 use super::{
-    cluster::call,
     format::{printable, table},
-    operator::AnyNode,
+    operator::{AnyNode, call},
+    output::Output,
     print, print_error,
     server::runtime,
 };
@@ -69,9 +69,8 @@ pub(super) enum Command {
 pub(super) struct Options {
     #[command(flatten)]
     node: AnyNode,
-    /// Print JSON.
-    #[arg(long)]
-    json: bool,
+    #[command(flatten)]
+    output: Output,
 }
 
 // An empty name, as from an unset shell variable, would widen the rule.
@@ -101,7 +100,7 @@ pub(super) fn run(command: Command) -> Result<()> {
         Command::Get { key, constraints, options } => {
             let (address, name) = (options.node.address()?, constraints.of(key));
             let setting = runtime()?.block_on(call(&address, async |mut it| it.get_setting(name).await))?;
-            match options.json {
+            match options.output.json {
                 true => outln!("{:#}", setting_json(setting)),
                 false => print_table(vec![setting]),
             }
@@ -110,7 +109,7 @@ pub(super) fn run(command: Command) -> Result<()> {
             let (address, request) = (options.node.address()?, ListSettingsRequest { include_defaults: all });
             let reply =
                 runtime()?.block_on(call(&address, async |mut it| it.list_settings(request).await))?;
-            match options.json {
+            match options.output.json {
                 true => outln!("{:#}", Value::from_iter(reply.settings.into_iter().map(setting_json))),
                 false => print_table(reply.settings),
             }
@@ -142,7 +141,7 @@ fn read_yaml(path: &Path) -> Result<String> {
 fn change(options: Options, change: Change) -> Result<()> {
     let (address, request) = (options.node.address()?, ChangeSettingsRequest { change: Some(change) });
     let reply = runtime()?.block_on(call(&address, async |mut it| it.change_settings(request).await))?;
-    if options.json {
+    if options.output.json {
         let changes: Value = (reply.changes.into_iter())
             .map(|it| {
                 named(it.name, [("old_value", parsed(&it.old_value)), ("new_value", parsed(&it.new_value))])
