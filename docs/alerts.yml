@@ -111,14 +111,25 @@ groups:
         annotations:
           summary: "More than 5 % of calls fail with server-side errors."
       - alert: EverlogQueueWithoutWorkers
-        expr: sum by (namespace, taskqueue) (everlog_backlog_without_workers) > 0
+        expr: sum by (namespace_name, taskqueue_name) (everlog_backlog_without_workers) > 0
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "Task queue {{ $labels.taskqueue }} has a backlog and no pollers. Start workers."
+          summary: "Task queue {{ $labels.taskqueue_name }} in namespace {{ $labels.namespace_name }} has a backlog and no pollers. Start workers."
       - alert: EverlogTaskBacklogOld
-        expr: approximate_backlog_age_seconds > 300 unless everlog_backlog_without_workers > 0
+        expr: max by (namespace_name, taskqueue_name) (approximate_backlog_age_seconds unless everlog_backlog_without_workers > 0) > 300
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "Tasks in {{ $labels.taskqueue }} wait for more than five minutes. Add workers."
+          summary: "Tasks in queue {{ $labels.taskqueue_name }} in namespace {{ $labels.namespace_name }} wait for more than five minutes. `everlog top --task-queue` shows why."
+      - alert: EverlogScheduleActionsLost
+        expr: sum by (namespace_name) (increase(schedule_action_errors[15m]) + increase(schedule_missed_catchup_window[15m]) + increase(schedule_buffer_overruns[15m])) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "Schedules in namespace {{ $labels.namespace_name }} have failed, missed or dropped actions. See `temporal schedule describe`."
+      - alert: EverlogCallbacksFailing
+        expr: sum by (namespace_name) (rate(callback_invocation_events{outcome!="success"}[15m])) / sum by (namespace_name) (rate(callback_invocation_events[15m])) > 0.5
+        for: 20m
+        labels: { severity: warning }
+        annotations:
+          summary: "Most callbacks of namespace {{ $labels.namespace_name }} fail. `temporal workflow describe` shows the last error of each."

@@ -82,6 +82,8 @@ enum Command {
     Limits(inspect::waits::Limits),
     /// Inspect and manage a running cluster.
     Cluster(cluster::Options),
+    /// Show the busiest namespaces, workflow types, task queues and workflows, and the largest histories.
+    Top(inspect::top::Options),
     /// Create, list and verify backups.
     Backup(backup::Options),
     /// Restore a backup as the first node of a new cluster.
@@ -173,6 +175,7 @@ pub(crate) fn main() -> ExitCode {
         Command::Limits(options) => inspect::waits::limits(options),
         Command::Cluster(options) => cluster::run(options),
         Command::Backup(options) => backup::run(options),
+        Command::Top(options) => inspect::top::run(options),
         Command::Restore(options) => backup::restore(options),
         Command::Cert(options) => cert::run(options),
         Command::Key(options) => key::run(options),

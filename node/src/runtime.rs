@@ -10,6 +10,7 @@ pub mod cluster;
 pub mod context;
 pub mod history;
 pub mod limits;
+pub mod load;
 pub mod mailbox;
 pub mod matching;
 pub mod messenger;

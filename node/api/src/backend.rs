@@ -9,12 +9,14 @@
 //! | [`Shards`]     | routing, and requests to workflows and other entities      |
 //! | [`Metadata`]   | replicated cluster state: namespaces, endpoints, keys, ... |
 //! | [`Matching`]   | task queues                                                |
+//! | [`Load`]       | the busiest work, and time series                          |
 //! | [`Versioning`] | worker deployments                                         |
 //! | [`Waits`]      | the reasons for which work waits                           |
 //! | [`Workers`]    | worker heartbeats and shutdown                             |
 //! | [`Visibility`] | lists and counts across all shards                         |
 //! | [`EventLog`]   | the event log of a namespace                               |
 
+mod load;
 mod matching;
 mod metadata;
 mod shards;
@@ -29,6 +31,7 @@ use everlog_engine::base::{audit::AuditEvent, reject::Reject, time::Time};
 use tonic::Status;
 
 pub use self::{
+    load::Load,
     matching::{Delivery, Matching, NexusTaskOutcome, POLL_ID, Poll},
     metadata::{ClusterInfo, DEFAULT_NAMESPACE, Metadata, namespace_state},
     shards::{HistoryRead, Order, Place, Shards},
@@ -45,6 +48,7 @@ pub struct Backend {
     pub(crate) shards: Arc<dyn Shards>,
     pub(crate) metadata: Arc<dyn Metadata>,
     pub(crate) matching: Arc<dyn Matching>,
+    pub(crate) load: Arc<dyn Load>,
     pub(crate) versioning: Arc<dyn Versioning>,
     pub(crate) waits: Arc<dyn Waits>,
     pub(crate) workers: Arc<dyn Workers>,
@@ -60,8 +64,9 @@ impl Backend {
             + Shards
             + Metadata
             + Matching
-            + Versioning
             + Waits
+            + Load
+            + Versioning
             + Workers
             + Visibility
             + EventLog
@@ -71,6 +76,7 @@ impl Backend {
             shards: node.clone(),
             metadata: node.clone(),
             matching: node.clone(),
+            load: node.clone(),
             versioning: node.clone(),
             waits: node.clone(),
             workers: node.clone(),

@@ -32,17 +32,27 @@ const SETTINGS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Receives the start and end of each call, for `service_requests`, `service_latency` and the error metrics.
 pub trait Observer: Send + Sync + 'static {
-    fn began(&self, operation: &'static str);
+    fn began(&self, call: CallLabels<'_>);
     /// `error` is the name of the gRPC code, if the call failed.
-    fn ended(&self, operation: &'static str, took: Duration, error: Option<&'static str>);
+    fn ended(&self, call: CallLabels<'_>, took: Duration, error: Option<&'static str>);
+}
+
+/// The properties of a call by which it is counted.
+#[derive(Clone, Copy, Debug)]
+pub struct CallLabels<'a> {
+    /// `/package.Service/Name`
+    pub path: &'static str,
+    pub operation: &'static str,
+    /// The namespace that the request names, if it exists and the caller has a role in it.
+    pub namespace: Option<&'a str>,
 }
 
 /// An observer that records nothing.
 pub struct NoObserver;
 
 impl Observer for NoObserver {
-    fn began(&self, _operation: &'static str) {}
-    fn ended(&self, _operation: &'static str, _took: Duration, _error: Option<&'static str>) {}
+    fn began(&self, _call: CallLabels<'_>) {}
+    fn ended(&self, _call: CallLabels<'_>, _took: Duration, _error: Option<&'static str>) {}
 }
 
 /// The state that all calls on one node share.

@@ -439,6 +439,22 @@ impl Matching for Fake {
 }
 
 #[tonic::async_trait]
+impl crate::backend::Load for Fake {
+    async fn top(
+        &self,
+        _: &[Arc<everlog_engine::cluster::Namespace>],
+        _: Option<String>,
+        _: usize,
+    ) -> everlog_proto::inspect::v1::GetTopResponse {
+        Default::default()
+    }
+
+    async fn time_series(&self, _: u32) -> everlog_proto::inspect::v1::GetTimeSeriesResponse {
+        Default::default()
+    }
+}
+
+#[tonic::async_trait]
 impl Versioning for Fake {
     fn deployment(&self, _key: &DeploymentKey) -> Option<Arc<DeploymentState>> {
         None

@@ -17,7 +17,9 @@ use prometheus_client::metrics::{
 use prometheus_client::registry::{Metric, Registry};
 
 mod http;
+pub mod limited;
 pub mod process;
+pub mod sample;
 pub mod store;
 
 pub use http::{HealthChecks, routes};
@@ -267,7 +269,7 @@ pub fn durations<L: Clone + Eq + std::hash::Hash>() -> Durations<L> {
 }
 
 /// A histogram of durations from 50 microseconds to about 105 seconds, in seconds.
-fn seconds_histogram() -> Histogram {
+pub fn seconds_histogram() -> Histogram {
     Histogram::new(exponential_buckets(0.000_05, 2.0, 22))
 }
 

@@ -18,6 +18,7 @@ mod protocol;
 mod rate;
 mod scaling;
 mod status;
+mod summary;
 mod task;
 mod unoffered;
 mod versioned;
@@ -53,6 +54,7 @@ pub use self::{
     poller::{PollId, Poller, RATE_PER_SECOND_DEFAULT},
     protocol::returned,
     status::Status,
+    summary::Summary,
     task::{Task, TaskKey},
     versioned::{place, polled_queue, ramp, routed},
 };

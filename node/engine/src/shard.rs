@@ -294,6 +294,11 @@ impl Shard {
         self.kinds.semaphores.len()
     }
 
+    /// The type of a workflow's current run, if that is in memory.
+    pub fn workflow_type(&self, workflow: &WorkflowKey) -> Option<&str> {
+        self.kinds.workflows.get(workflow)?.workflow_type()
+    }
+
     /// Whether a worker holds a workflow task of the current run.
     pub fn holds_task(&self, workflow: &WorkflowKey) -> bool {
         self.kinds.workflows.get(workflow).is_some_and(Workflow::holds_task)

@@ -1,6 +1,7 @@
 //! The commands that answer questions about the work in a cluster, through the `InspectService` of the public API.
 
 pub(super) mod check_version;
+pub(super) mod top;
 pub(super) mod waits;
 
 use anyhow::{Result, anyhow};

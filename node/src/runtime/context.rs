@@ -3,6 +3,7 @@
 use std::{
     ops::Deref,
     sync::{Arc, atomic::AtomicBool},
+    time::Duration,
 };
 
 use everlog_api::checks::quota::Quotas;
@@ -20,6 +21,7 @@ use everlog_raft_store::{Payload, Tables};
 
 use super::{
     audit_buffer::AuditBuffer,
+    load::Load,
     mailbox::ShardHandle,
     metrics::WorkMetrics,
     pacer::Pacer,
@@ -32,6 +34,8 @@ use super::{
 
 /// Maximum concurrent scans for callers: a quarter of the blocking threads, which Raft and the store also need.
 const SCANS_MAX: usize = 128;
+/// The time for which a report waits for a node that may be hung.
+const MEMBER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A cheap handle to the fields of [`Shared`].
 #[derive(Clone)]
@@ -48,6 +52,7 @@ pub struct Shared {
     pub cluster: ClusterView,
     pub clock: Clock,
     pub metrics: Arc<WorkMetrics>,
+    pub load: Load,
     pub audit: AuditBuffer,
     pub quotas: Arc<Quotas>,
     /// Limits the rate at which schedules start workflows.
@@ -92,6 +97,7 @@ impl NodeContext {
             cluster,
             clock,
             metrics,
+            load: Load::new(shards.len()),
             audit: AuditBuffer::default(),
             quotas,
             schedule_starts: Pacer::default(),
@@ -147,6 +153,19 @@ impl NodeContext {
             Some(shard) => shard.call(request).await,
             None => Err(Reject::Unavailable("this node is starting".into())),
         }
+    }
+
+    /// Sends a request to all nodes. Returns their replies, and the ids of the nodes that did not reply in time.
+    pub async fn call_members<R: rpc::Rpc + Clone>(&self, request: R) -> (Vec<R::Reply>, Vec<u64>) {
+        let mut nodes: Vec<u64> = self.cluster.borrow().active_members().map(|it| it.info.id).collect();
+        if !nodes.contains(&self.me()) {
+            nodes.push(self.me());
+        }
+        let call = |node: u64| self.rpc.call_within(node, request.clone(), MEMBER_TIMEOUT);
+        let replies = futures::future::join_all(nodes.clone().into_iter().map(call)).await;
+        let failed = nodes.into_iter().zip(&replies).filter(|(_, reply)| reply.is_err());
+        let failed = failed.map(|(node, _)| node).collect();
+        (replies.into_iter().flatten().collect(), failed)
     }
 
     /// Asks the local shard of `run` to offer the run's pending tasks again soon.

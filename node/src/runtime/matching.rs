@@ -14,7 +14,7 @@ mod queue_rpc;
 mod shard_rpc;
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     sync::{
         Arc, Weak,
         atomic::{AtomicU64, Ordering},
@@ -35,7 +35,7 @@ use everlog_engine::{
     deployment::WorkerVersion,
     queue::{
         BacklogStats, Config, Description, Match, Output, PollId, Poller, QueueKey, QueueKind, Queues,
-        Rejection, Status, Task, TaskKey, place, routed,
+        Rejection, Status, Summary, Task, TaskKey, place, routed,
     },
     task::{Notice, Offer, OfferedTask},
     workflow::{decide::activity::attach_input, reply::WorkflowTaskReply, request::Request},
@@ -134,6 +134,11 @@ enum Message {
     Read(Box<dyn FnOnce(&Queues, Time) + Send + Sync>),
     Backlogs {
         reply: oneshot::Sender<Vec<BacklogStats>>,
+    },
+    Summaries {
+        /// The namespace ids, and the name of the queues if only one is wanted.
+        selection: Arc<(BTreeSet<String>, Option<String>)>,
+        reply: oneshot::Sender<Vec<(QueueKey, Summary)>>,
     },
     Nexus {
         dispatch: Weak<NexusDispatch>,
@@ -353,6 +358,21 @@ impl Matching {
         self.broadcast(|| Message::Drain).await;
     }
 
+    /// Summarizes this node's queues in some namespaces, or only those with `name`.
+    pub async fn summaries(
+        &self,
+        namespace_ids: BTreeSet<String>,
+        name: Option<String>,
+    ) -> Vec<(QueueKey, Summary)> {
+        let (selection, mut summaries) = (Arc::new((namespace_ids, name)), Vec::new());
+        for inbox in self.inboxes.iter() {
+            let (reply, response) = oneshot::channel();
+            inbox.send_reserved(Message::Summaries { selection: selection.clone(), reply }).await;
+            summaries.extend(response.await.unwrap_or_default());
+        }
+        summaries
+    }
+
     /// Updates the backlog metrics from all partitions. Runs forever.
     pub async fn report_backlogs(self) {
         loop {
@@ -468,7 +488,7 @@ impl Driver {
                     let key = QueueKey { version, ..key };
                     self.context.metrics.task_offered(key.kind);
                     if key.kind != QueueKind::Sticky && !self.queues.is_polled(now, &key) {
-                        self.context.metrics.task_unpolled(key.kind);
+                        self.context.metrics.task_unpolled(&key);
                     }
                     self.queues.offer(now, &key, task);
                 }
@@ -488,6 +508,9 @@ impl Driver {
                 self.queues.cancel_poll(now, id);
             }
             Message::Started { matched, task } => {
+                let waited = now.since(matched.task.queued_at);
+                self.context.metrics.task_started(&matched, waited);
+                self.context.load.task_started(&matched, waited);
                 let (id, backlog, poll_delta) =
                     (matched.poller.id, matched.backlog_count_hint, matched.poll_delta);
                 // An SDK that is shutting down ignores all responses after the first empty one, which has been sent.
@@ -524,6 +547,12 @@ impl Driver {
             Message::Read(read) => read(&self.queues, now),
             Message::Backlogs { reply } => {
                 let _ = reply.send(self.queues.backlogs(now).collect());
+            }
+            Message::Summaries { selection, reply } => {
+                let (namespace_ids, name) = &*selection;
+                let summaries =
+                    namespace_ids.iter().flat_map(|id| self.queues.summaries(now, id, name.as_deref()));
+                let _ = reply.send(summaries.collect());
             }
             Message::Nexus { dispatch, reply } => {
                 if let Some((key, task)) = self.nexus.wait(now, &dispatch, reply) {
@@ -595,10 +624,6 @@ impl Driver {
         let mailbox = self.mailbox.clone();
         tokio::spawn(async move {
             let started = start_task(&context, &matched).await;
-            if let Ok(Some(_)) = &started {
-                let waited = context.clock.time().since(matched.task.queued_at);
-                context.metrics.task_started(matched.queue.kind, waited);
-            }
             // The task may still be pending, and its next periodic offer minutes away.
             let in_doubt = started.is_err().then(|| matched.task.key.run.clone());
             let namespace_id = matched.queue.namespace_id.clone();

@@ -159,6 +159,7 @@ impl Messenger {
         let from = known.namespace_by_id(&message.from.workflow.namespace_id).ok()?;
         message.from_namespace = from.name.clone();
         let to = known.namespace_by_id(&message.to.namespace_id).ok();
+        let began = tokio::time::Instant::now();
         let outcome = if let Some(outcome) = self.call_handler(&message).await {
             Ok(outcome)
         } else if let Body::WorkerCommands(commands) = &message.body {
@@ -173,6 +174,11 @@ impl Messenger {
             self.context.offer_again(&message.from);
             return None;
         };
+        if let (Body::Post(_) | Body::NexusCompletion(_), Outcome::Nexus(called)) = (&message.body, &outcome)
+        {
+            let took = matches!(message.body, Body::Post(_)).then(|| began.elapsed());
+            self.context.metrics.callback_attempted(&from.name, called, took);
+        }
         if matches!(message.body, Body::ReleaseChild) {
             return None;
         }

@@ -3,32 +3,47 @@
 //! Only the leader of a shard and the owner of a task queue count, so the sum over all nodes counts everything once.
 
 use std::{
+    collections::BTreeSet,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
 
 use everlog_engine::{
-    base::budget::interleave,
+    base::{budget::interleave, time::Time},
     cluster::Cluster,
-    entity::entry::Entry,
-    queue::{BacklogStats, QueueKind},
+    entity::entry::{Entry, Part},
+    queue::{BacklogStats, Match, QueueKey, QueueKind},
+    schedule::record::{ScheduleChange, ScheduleRecord},
+    semaphore::{SemaphoreChange, SemaphoreRecord},
     shard::ShardMemory,
-    workflow::record::{Event, Record},
+    workflow::{
+        nexus::Outcome,
+        record::{Change, Event, Record},
+    },
 };
 use everlog_proto::api::{
     enums::v1::{EventType, TimeoutType},
     history::v1::history_event::Attributes,
 };
-use prometheus_client::metrics::{counter::Counter, family::Family, gauge::Gauge, histogram::Histogram};
+use prometheus_client::metrics::{
+    counter::Counter,
+    family::Family,
+    gauge::Gauge,
+    histogram::{Histogram, exponential_buckets},
+};
 
 use super::state_machine::ClusterView;
 use everlog_api::grpc::metrics::ApiMetrics;
-use everlog_common::metrics::{Durations, Metrics, durations};
+use everlog_common::metrics::{
+    Durations, Metrics, durations,
+    limited::{LimitedFamily, UNKNOWN, Value, sanitized},
+    sample::Sample,
+    seconds_histogram,
+};
 
 type Label = [(&'static str, &'static str); 1];
-type Named<const N: usize> = [(&'static str, String); N];
 
-/// Limits label cardinality: a node reports only the task queues with the oldest backlogs of each namespace.
+/// Maximum backlogs that a node lists as being without workers.
 const QUEUES_MAX: usize = 500;
 const PERSISTENCE: Label = [("operation", "UpdateWorkflowExecution")];
 
@@ -57,11 +72,21 @@ const TIMEOUTS: [(TimeoutType, &str); 2] = [
     (TimeoutType::StartToClose, "start_to_close_timeout"),
 ];
 const INTERNAL: Label = [("operation", "NodeMessage")];
+const SCHEDULE_COUNTERS: [(&str, &str); 5] = [
+    ("schedule_action_success", "Workflows that schedules started"),
+    ("schedule_action_errors", "Workflows that schedules failed to start"),
+    ("schedule_missed_catchup_window", "Actions that were skipped because they were too late"),
+    ("schedule_overlap_skipped", "Actions that an overlap policy skipped"),
+    ("schedule_buffer_overruns", "Actions that were dropped because a schedule's buffer was full"),
+];
+
+const NAMESPACE: (&str, Value<'static>) = ("namespace", Value::Namespace);
+/// An addition to the metrics that alerts use, so that these can name the namespace as commands expect it.
+const NAMESPACE_NAME: (&str, Value<'static>) = ("namespace_name", Value::ExactNamespace);
 
 pub struct WorkMetrics {
     pub api: Arc<ApiMetrics>,
     commands: [Counter; COMMANDS.len()],
-    command_actions: Counter,
     timeouts: [Counter; TIMEOUTS.len()],
     transitions: Counter,
     /// For workflow tasks and for activity tasks.
@@ -75,59 +100,32 @@ pub struct WorkMetrics {
     /// The backlogs that no worker polls for: namespace, queue and tasks.
     without_workers: Mutex<Vec<(String, String, u64)>>,
     cluster: ClusterView,
-    closed: [Family<Named<3>, Counter>; CLOSE_EVENTS.len()],
+    closed: [LimitedFamily<Counter>; CLOSE_EVENTS.len()],
     commits: Family<Label, Counter>,
     commits_failed: Family<Label, Counter>,
     commit_latency: Durations<Label>,
-    waited: Durations<Label>,
-    unpolled: Family<Label, Counter>,
-    backlog: Family<Named<3>, Gauge>,
-    backlog_age: Family<Named<3>, Gauge>,
-    backlog_unpolled: Family<Named<3>, Gauge>,
+    waited: LimitedFamily<Histogram>,
+    unpolled: LimitedFamily<Counter>,
+    backlog: LimitedFamily<Gauge>,
+    backlog_age: LimitedFamily<Gauge>,
+    backlog_unpolled: LimitedFamily<Gauge>,
+    schedules: [LimitedFamily<Counter>; SCHEDULE_COUNTERS.len()],
+    schedule_delay: LimitedFamily<Histogram>,
+    callbacks: LimitedFamily<Counter>,
+    callback_latency: LimitedFamily<Histogram>,
+    slot_waited: LimitedFamily<Histogram>,
+    /// The hash slots in which a semaphore has changed.
+    changed_limits: Mutex<BTreeSet<u16>>,
     offered_bytes: Gauge,
     cached_bytes: Gauge,
-}
-
-/// The increments that an entry causes once it is committed.
-#[derive(Default)]
-pub struct Tally {
-    /// The runs that it closes: the index of the event in `CLOSE_EVENTS`, and the id of its namespace.
-    closed: Vec<(usize, Arc<str>)>,
-    commands: [u64; COMMANDS.len()],
-    timeouts: [u64; TIMEOUTS.len()],
-    transitions: u64,
-}
-
-impl Tally {
-    pub fn of(entry: &Entry) -> Tally {
-        let mut tally = Tally::default();
-        for change in entry.of_runs() {
-            tally.transitions += 1;
-            for record in &change.records {
-                let Record::Event(Event { event, .. }) = record else { continue };
-                let index_in = |table: &[(EventType, _)]| {
-                    table.iter().position(|(it, _)| *it as i32 == event.event_type)
-                };
-                tally.closed.extend(
-                    index_in(&CLOSE_EVENTS).map(|end| (end, change.run.workflow.namespace_id.clone())),
-                );
-                if let Some(command) = index_in(&COMMANDS) {
-                    tally.commands[command] += 1;
-                } else if let Some(Attributes::WorkflowTaskTimedOutEventAttributes(it)) = &event.attributes
-                    && let Some(timeout) = TIMEOUTS.iter().position(|(kind, _)| *kind == it.timeout_type())
-                {
-                    tally.timeouts[timeout] += 1;
-                }
-            }
-        }
-        tally
-    }
 }
 
 impl WorkMetrics {
     pub fn new(metrics: &Metrics, cluster: ClusterView) -> WorkMetrics {
         let counter = |name, help| metrics.add(name, help, Family::<Label, Counter>::default());
-        let gauge = |name, help| metrics.add(name, help, Family::<Named<3>, Gauge>::default());
+        let gauge = |name, help| metrics.add(name, help, LimitedFamily::<Gauge>::default());
+        let named = |name, help| metrics.add(name, help, LimitedFamily::<Counter>::default());
+        let histogram = |name, help| metrics.add(name, help, LimitedFamily::new(waits_histogram));
         let single = |name, help| metrics.add(name, help, <Counter>::default());
         let (api, history) = (Arc::new(ApiMetrics::new(metrics)), [("service_name", "history")]);
         let timer = [("operation", "TimerActiveTaskWorkflowTimeout")];
@@ -142,7 +140,6 @@ impl WorkMetrics {
             cluster,
             commands: COMMANDS
                 .map(|(_, name)| counter(name, "Commands of this kind").get_or_create_owned(&history)),
-            command_actions: api.actions("RespondWorkflowTaskCompleted"),
             timeouts: TIMEOUTS
                 .map(|(_, name)| counter(name, "Workflow tasks that timed out").get_or_create_owned(&timer)),
             transitions: single("state_transition_count_count", "State transitions of workflows"),
@@ -160,8 +157,7 @@ impl WorkMetrics {
                 .add("client_latency", "Latency of RPCs to other nodes, in seconds", durations())
                 .get_or_create_owned(&INTERNAL),
             without_workers: Mutex::default(),
-            closed: CLOSE_EVENTS
-                .map(|(_, name)| metrics.add(name, "Runs that closed with this status", Family::default())),
+            closed: CLOSE_EVENTS.map(|(_, name)| named(name, "Runs that closed with this status")),
             commits: counter("persistence_requests", "Entries that shards proposed"),
             commits_failed: counter(
                 "persistence_errors",
@@ -172,12 +168,11 @@ impl WorkMetrics {
                 "Latency from proposing an entry to applying it, in seconds",
                 durations(),
             ),
-            waited: metrics.add(
+            waited: histogram(
                 "task_schedule_to_start_latency",
                 "Time that tasks waited for a worker, in seconds",
-                durations(),
             ),
-            unpolled: counter("no_poller_tasks", "Tasks offered to queues without a recent poller"),
+            unpolled: named("no_poller_tasks", "Tasks offered to queues without a recent poller"),
             backlog: gauge("approximate_backlog_count", "Tasks waiting in a queue"),
             backlog_age: gauge(
                 "approximate_backlog_age_seconds",
@@ -187,6 +182,16 @@ impl WorkMetrics {
                 "everlog_backlog_without_workers",
                 "Tasks waiting in a queue without pollers",
             ),
+            schedules: SCHEDULE_COUNTERS.map(|(name, help)| named(name, help)),
+            schedule_delay: histogram("schedule_action_delay", "Delay of schedule actions, in seconds"),
+            callbacks: named("callback_invocation_events", "Attempts to deliver a completion callback"),
+            callback_latency: metrics.add(
+                "callback_outbound_latency",
+                "Latency of callbacks over HTTP, in seconds",
+                LimitedFamily::new(seconds_histogram),
+            ),
+            slot_waited: histogram("everlog_concurrency_limit_wait_seconds", "Time until a slot was granted"),
+            changed_limits: Mutex::default(),
             offered_bytes: metrics.add(
                 "everlog_offered_tasks_bytes",
                 "Memory of the stored tasks that are offered to their queues",
@@ -200,31 +205,140 @@ impl WorkMetrics {
         }
     }
 
-    /// Counts a finished proposal. `tally` is `None` if it was lost.
-    pub fn proposed(&self, took: Duration, tally: Option<Tally>) {
+    /// Counts a finished proposal.
+    pub fn proposed(&self, took: Duration, is_committed: bool) {
         self.commits.get_or_create(&PERSISTENCE).inc();
         self.commit_latency.get_or_create(&PERSISTENCE).observe(took.as_secs_f64());
-        let Some(tally) = tally else {
+        if !is_committed {
             self.commits_failed.get_or_create(&PERSISTENCE).inc();
-            return;
+        }
+    }
+
+    /// Counts the records of an entry that this node has proposed.
+    pub fn committed(&self, entry: &Entry) {
+        let cluster = self.cluster.borrow().clone();
+        for part in &entry.parts {
+            match part {
+                Part::Workflow(changes) => {
+                    changes.iter().for_each(|change| self.run_changed(&cluster, change))
+                }
+                Part::Schedule(change) => self.schedule_changed(&cluster, entry.at, change),
+                Part::Semaphore(change) => self.semaphore_changed(&cluster, entry.at, change),
+                Part::Deployment(_) | Part::Standalone(_) => {}
+            }
+        }
+    }
+
+    fn run_changed(&self, cluster: &Cluster, change: &Change) {
+        let namespace = || namespace_name(cluster, &change.run.workflow.namespace_id);
+        let mut actions = 0;
+        self.transitions.inc();
+        for record in &change.records {
+            let Record::Event(Event { event, .. }) = record else { continue };
+            let index_in =
+                |table: &[(EventType, &str)]| table.iter().position(|(it, _)| *it as i32 == event.event_type);
+            if let Some(end) = index_in(&CLOSE_EVENTS) {
+                let run = change.prepared.as_deref();
+                let labels = [
+                    NAMESPACE,
+                    ("operation", Value::Fixed("CompletionStats")),
+                    ("taskqueue", Value::Name(run.map_or(UNKNOWN, |run| run.task_queue()))),
+                    ("workflowType", Value::Name(run.map_or(UNKNOWN, |run| run.workflow_type()))),
+                    // Temporal's dashboard queries this label, although Temporal exports only the first.
+                    ("temporal_namespace", Value::Namespace),
+                ];
+                self.closed[end].with(namespace(), &labels, Counter::inc);
+            }
+            if let Some(command) = index_in(&COMMANDS) {
+                self.commands[command].inc();
+                actions += 1;
+            } else if let Some(Attributes::WorkflowTaskTimedOutEventAttributes(it)) = &event.attributes
+                && let Some(timeout) = TIMEOUTS.iter().position(|(kind, _)| *kind == it.timeout_type())
+            {
+                self.timeouts[timeout].inc();
+            }
+        }
+        for event in change.records.iter().flat_map(Record::events) {
+            match event.event_type() {
+                EventType::WorkflowExecutionStarted => self.api.sample().workflows_started += 1,
+                EventType::WorkflowExecutionCompleted => self.api.sample().workflows_completed += 1,
+                EventType::WorkflowExecutionFailed | EventType::WorkflowExecutionTimedOut => {
+                    self.api.sample().workflows_failed += 1;
+                }
+                _ => {}
+            }
+        }
+        if actions > 0 {
+            self.api.count_actions(namespace(), "RespondWorkflowTaskCompleted", actions);
+        }
+    }
+
+    fn schedule_changed(&self, cluster: &Cluster, now: Time, change: &ScheduleChange) {
+        let namespace = namespace_name(cluster, &change.key.routing_key().namespace_id);
+        let mut counts = [0_i64; SCHEDULE_COUNTERS.len()];
+        let [started, failed, missed, skipped, dropped] = &mut counts;
+        for record in &change.records {
+            match record {
+                ScheduleRecord::Launched { .. } => *started += 1,
+                ScheduleRecord::LaunchFailed { .. } => *failed += 1,
+                ScheduleRecord::Missed(count) => *missed += count,
+                ScheduleRecord::Skipped(count) => *skipped += count,
+                ScheduleRecord::Dropped(count) => *dropped += count,
+                ScheduleRecord::Launching(launch) if !launch.start.manual => {
+                    let delay = now.since(launch.start.at).as_secs_f64();
+                    self.schedule_delay.with(namespace, &[NAMESPACE], |it| it.observe(delay));
+                }
+                _ => {}
+            }
+        }
+        // Also zeros, because Prometheus sees no increase in a series that starts at one.
+        for (counters, count) in self.schedules.iter().zip(counts) {
+            counters.with(namespace, &[NAMESPACE, NAMESPACE_NAME], |it| it.inc_by(count.unsigned_abs()));
+        }
+    }
+
+    fn semaphore_changed(
+        &self,
+        cluster: &Cluster,
+        now: Time,
+        SemaphoreChange { key, records, .. }: &SemaphoreChange,
+    ) {
+        self.changed_limits.lock().unwrap_or_else(PoisonError::into_inner).insert(key.0.slot());
+        for record in records {
+            if let SemaphoreRecord::Holds(slot) = record
+                && !slot.is_confirmed
+            {
+                let (labels, waited) = ([NAMESPACE, limit_label(key.name())], now.since(slot.ticket.since));
+                let namespace = namespace_name(cluster, &key.0.namespace_id);
+                self.slot_waited.with(namespace, &labels, |it| it.observe(waited.as_secs_f64()));
+            }
+        }
+    }
+
+    /// Returns the hash slots in which a semaphore has changed since the last call.
+    pub fn take_changed_limits(&self) -> BTreeSet<u16> {
+        std::mem::take(&mut *self.changed_limits.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    /// Counts an attempt to deliver a callback. `took` is set if it went to another server.
+    pub fn callback_attempted(&self, namespace: &str, outcome: &Outcome, took: Option<Duration>) {
+        let outcome = match outcome {
+            Outcome::Error { retryable: true, .. } => "retryable_error",
+            Outcome::Error { retryable: false, .. } => "nonretryable_error",
+            _ => "success",
         };
-        self.transitions.inc_by(tally.transitions);
-        self.command_actions.inc_by(tally.commands.iter().sum());
-        let counted =
-            self.commands.iter().zip(tally.commands).chain(self.timeouts.iter().zip(tally.timeouts));
-        for (counter, count) in counted.filter(|(_, count)| *count > 0) {
-            counter.inc_by(count);
+        let labels = [NAMESPACE, NAMESPACE_NAME, ("outcome", Value::Fixed(outcome))];
+        self.callbacks.with(namespace, &labels, Counter::inc);
+        if let Some(took) = took {
+            self.callback_latency.with(namespace, &[NAMESPACE], |it| it.observe(took.as_secs_f64()));
         }
-        for (end, namespace_id) in tally.closed {
-            let namespace = namespace_label(&self.cluster.borrow(), &namespace_id);
-            // Temporal exports the first label, and its dashboard queries the last one.
-            let labels = [
-                namespace.clone(),
-                ("operation", "CompletionStats".into()),
-                ("temporal_namespace", namespace.1),
-            ];
-            self.closed[end].get_or_create(&labels).inc();
-        }
+    }
+
+    /// Returns the sample of the interval that ends now, and begins the next.
+    pub fn take_sample(&self) -> Sample {
+        let mut sample = self.api.sample();
+        let next = Sample { backlog: sample.backlog, backlog_age: sample.backlog_age, ..Sample::default() };
+        std::mem::replace(&mut *sample, next)
     }
 
     pub fn leadership_changed(&self, is_leader: bool) {
@@ -247,13 +361,28 @@ impl WorkMetrics {
         self.offered[usize::from(kind == QueueKind::Activity)].inc_by((kind != QueueKind::Nexus).into());
     }
 
-    pub fn task_started(&self, kind: QueueKind, waited: Duration) {
+    pub fn task_started(&self, matched: &Match, waited: Duration) {
+        let (kind, cluster) = (matched.queue.kind, self.cluster.borrow().clone());
         self.started[usize::from(kind == QueueKind::Activity)].inc_by((kind != QueueKind::Nexus).into());
-        self.waited.get_or_create(&[("task_type", task_type(kind))]).observe(waited.as_secs_f64());
+        self.api.sample().tasks_started += 1;
+        let partition = Value::Fixed(if kind == QueueKind::Sticky { "__sticky__" } else { "__normal__" });
+        let labels = [
+            NAMESPACE,
+            ("taskqueue", Value::Name(matched.task_queue())),
+            task_type(kind),
+            ("partition", partition),
+        ];
+        let namespace = namespace_name(&cluster, &matched.queue.namespace_id);
+        self.waited.with(namespace, &labels, |it| it.observe(waited.as_secs_f64()));
     }
 
-    pub fn task_unpolled(&self, kind: QueueKind) {
-        self.unpolled.get_or_create(&[("task_type", task_type(kind))]).inc();
+    pub fn task_unpolled(&self, queue: &QueueKey) {
+        let labels = [NAMESPACE, ("taskqueue", Value::Name(&queue.name)), task_type(queue.kind)];
+        self.unpolled.with(
+            namespace_name(&self.cluster.borrow(), &queue.namespace_id),
+            &labels,
+            Counter::inc,
+        );
     }
 
     /// Updates one shard's part of the memory metrics.
@@ -268,43 +397,65 @@ impl WorkMetrics {
     pub fn set_backlogs(&self, mut backlogs: Vec<BacklogStats>) {
         backlogs.sort_unstable_by_key(|backlog| std::cmp::Reverse(backlog.age));
         let backlogs = interleave(backlogs, |backlog| backlog.queue.namespace_id.clone());
-        [&self.backlog, &self.backlog_age, &self.backlog_unpolled].into_iter().for_each(Family::clear);
-        let mut without_workers = self.without_workers();
-        without_workers.clear();
-        for BacklogStats { queue, tasks, age, is_polled } in backlogs.into_iter().take(QUEUES_MAX).rev() {
-            if !is_polled
-                && tasks > 0
-                && let Ok(namespace) = self.cluster.borrow().namespace_by_id(&queue.namespace_id)
-            {
-                without_workers.push((namespace.name.clone(), queue.name.to_string(), tasks as u64));
-            }
-            let namespace = namespace_label(&self.cluster.borrow(), &queue.namespace_id);
-            let labels = [
-                namespace,
-                ("taskqueue", sanitized(&queue.name)),
-                ("task_type", task_type(queue.kind).into()),
-            ];
-            self.backlog.get_or_create(&labels).inc_by(tasks as i64);
-            self.backlog_age.get_or_create(&labels).set(age.as_secs() as i64);
-            self.backlog_unpolled.get_or_create(&labels).inc_by(if is_polled { 0 } else { tasks as i64 });
-        }
+        let cluster = self.cluster.borrow().clone();
+        let report = |gauges: &LimitedFamily<Gauge>, update: fn(&Gauge, &BacklogStats) -> i64| {
+            gauges.replace(|gauges| {
+                for backlog @ BacklogStats { queue, .. } in &backlogs {
+                    let labels = [
+                        NAMESPACE,
+                        ("taskqueue", Value::Name(&queue.name)),
+                        task_type(queue.kind),
+                        NAMESPACE_NAME,
+                        ("taskqueue_name", Value::ExactName(&queue.name)),
+                    ];
+                    gauges.with(namespace_name(&cluster, &queue.namespace_id), &labels, |it| {
+                        update(it, backlog)
+                    });
+                }
+            });
+        };
+        report(&self.backlog, |gauge, it| gauge.inc_by(it.tasks as i64));
+        report(&self.backlog_age, |gauge, it| gauge.set(gauge.get().max(it.age.as_secs() as i64)));
+        report(&self.backlog_unpolled, |gauge, it| {
+            gauge.inc_by(if it.is_polled { 0 } else { it.tasks as i64 })
+        });
+        let unpolled = backlogs.iter().filter(|it| !it.is_polled && it.tasks > 0).take(QUEUES_MAX);
+        let unpolled = unpolled.map(|BacklogStats { queue, tasks, .. }| {
+            (namespace_name(&cluster, &queue.namespace_id).to_owned(), queue.name.to_string(), *tasks as u64)
+        });
+        *self.without_workers() = unpolled.collect();
+        let tasks = backlogs.iter().map(|it| it.tasks as u64).sum();
+        let mut sample = self.api.sample();
+        sample.backlog = tasks;
+        sample.backlog_age = backlogs.first().map_or(Duration::ZERO, |oldest| oldest.age);
     }
+}
+
+/// A histogram of waits from half a millisecond to about 30 hours, in seconds.
+fn waits_histogram() -> Histogram {
+    Histogram::new(exponential_buckets(0.000_5, 2.5, 22))
 }
 
 /// The `namespace` label.
 pub fn namespace_label(cluster: &Cluster, id: &str) -> (&'static str, String) {
-    ("namespace", cluster.namespace_by_id(id).map(|namespace| sanitized(&namespace.name)).unwrap_or_default())
+    ("namespace", sanitized(namespace_name(cluster, id)))
 }
 
-/// Sanitizes a label value as Temporal does.
-fn sanitized(name: &str) -> String {
-    name.replace(|letter: char| !letter.is_ascii_alphanumeric(), "_")
+/// The name under which a namespace is counted.
+pub fn namespace_name<'a>(cluster: &'a Cluster, id: &str) -> &'a str {
+    cluster.namespaces.get(id).map_or(UNKNOWN, |namespace| &namespace.name)
 }
 
-fn task_type(kind: QueueKind) -> &'static str {
-    match kind {
+/// The `limit` label of a semaphore. Concurrency keys are often the ids of customers, so they count together.
+pub fn limit_label(name: &str) -> (&'static str, Value<'_>) {
+    ("limit", if name.starts_with("key:") { Value::Fixed("key:*") } else { Value::ExactName(name) })
+}
+
+fn task_type(kind: QueueKind) -> (&'static str, Value<'static>) {
+    let name = match kind {
         QueueKind::Workflow | QueueKind::Sticky => "Workflow",
         QueueKind::Activity => "Activity",
         QueueKind::Nexus => "Nexus",
-    }
+    };
+    ("task_type", Value::Fixed(name))
 }

@@ -37,10 +37,10 @@ pub use world::NodeWorld;
 
 use super::{
     context::NodeContext,
+    load::Requested,
     mailbox::{Inbox, Message},
     matching::Matching,
     messenger::Messenger,
-    metrics::Tally,
     schedule_calls,
 };
 
@@ -113,6 +113,7 @@ impl Driver {
         let quarantine = self.environment.context.machine.quarantine().clone();
         let Some(mut quarantine_changes) = quarantine.changes(self.environment.id) else { return };
         let mut messages = Vec::with_capacity(BATCH_MESSAGES_MAX);
+        let mut requested = Vec::new();
         let mut cluster = self.environment.context.cluster.clone();
         cluster.mark_changed();
         self.follow_leadership(*leadership.borrow_and_update());
@@ -187,6 +188,7 @@ impl Driver {
                             continue;
                         }
                         self.calls.insert(call, reply);
+                        requested.extend(Requested::of(&request));
                         self.spans.extend(span.map(|span| (call, span)));
                         match audited {
                             Some(audited) => Input::AuditedRequest { call, request, audited },
@@ -227,6 +229,8 @@ impl Driver {
                 self.scanning_if(self.shard.is_taking_over(), |shard, now, world| shard.end_tick(now, world));
             }
             self.perform_outputs();
+            self.environment.context.load.requested(began, self.environment.id, &self.shard, &requested);
+            requested.clear();
             let reported = std::mem::replace(&mut self.memory, self.shard.memory());
             self.environment.context.metrics.memory_changed(reported, self.memory);
             time_slice.spend(began).await;
@@ -350,12 +354,13 @@ impl Driver {
         self.environment.metrics.log_entries(1);
         self.environment.context.machine.deployments().note_pinned(&entry);
         entry.at = self.environment.context.clock.time();
-        let (context, tally, began) = (self.environment.context.clone(), Tally::of(&entry), Instant::now());
+        let (context, shard, began) = (self.environment.context.clone(), self.environment.id, Instant::now());
         let (mut bytes, events) = (entry.encode(), std::mem::take(&mut entry.audit_events));
         if !events.is_empty() {
             bytes = Envelope { at: entry.at, events, ..Envelope::default() }.wrap(&bytes);
         }
-        let payload = Payload { bytes: bytes.into(), prepared: Some(Arc::new(entry)) };
+        let entry = Arc::new(entry);
+        let payload = Payload { bytes: bytes.into(), prepared: Some(entry.clone()) };
         let traced = (!self.spans.is_empty()).then(|| (self.environment.group.clone(), SystemTime::now()));
         let outcome = self.environment.group.propose(term, payload);
         self.proposals.push_back(Box::pin(async move {
@@ -366,7 +371,12 @@ impl Driver {
                     outcome.map(|applied| Some(Commit { index: applied.index, proposed, durable }))
                 }
             };
-            context.metrics.proposed(began.elapsed(), outcome.is_ok().then_some(tally));
+            let now = Instant::now();
+            context.metrics.proposed(now - began, outcome.is_ok());
+            if outcome.is_ok() {
+                context.metrics.committed(&entry);
+                context.load.committed(now, shard, &entry);
+            }
             (proposal, outcome)
         }));
     }

@@ -52,8 +52,8 @@ use crate::{
         time_skipping::{self, TestClock},
     },
     services::{
-        audit, batches, deletion, deployments, drainage, event_log, history_limit, retention, settings,
-        usage, visibility, waits, workers,
+        audit, batches, deletion, deployments, drainage, event_log, history_limit, limit_metrics, retention,
+        settings, time_series, top, usage, visibility, waits, workers,
     },
     storage::data_key,
 };
@@ -117,6 +117,7 @@ impl Everlog {
             ("lost task", matching::return_lost_tasks(context()).boxed()),
             ("backlog metrics", matching.clone().report_backlogs().boxed()),
             ("drainage", drainage::watch(context()).boxed()),
+            ("limit metrics", limit_metrics::report(context(), node.metrics.clone()).boxed()),
             ("drainage report", drainage::report_used_again(context()).boxed()),
             ("workflow metrics", visibility::report_open_workflows(context(), node.metrics.clone()).boxed()),
             ("key rotation", data_key::keep_wrapped(Config::clone(config)).boxed()),
@@ -203,6 +204,8 @@ impl Application for Everlog {
         let mut handlers = Handlers::default();
         let matching = matching::start(context.clone(), node.memory.budget, &mut handlers);
         let workers = workers::register(&mut handlers, &context, &matching);
+        top::register(&mut handlers, &context, &matching);
+        let samples = time_series::register(&mut handlers);
         let operations = Operations::register(&mut handlers, &node, &context)?;
         waits::register(&mut handlers, &context, &matching);
         deployments::register(&mut handlers, &context, &matching);
@@ -254,6 +257,7 @@ impl Application for Everlog {
         }
         let mut tasks = self.spawn_tasks(&node, &context, &matching);
         tasks.push(("settings", tokio::spawn(settings::load(context.clone(), values))));
+        tasks.push(("time series", tokio::spawn(samples.record(context.clone(), node.disk_space.clone()))));
 
         let (stop, stopping) = watch::channel(false);
         let backend = Arc::new(NodeBackend {

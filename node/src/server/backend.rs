@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use everlog_api::backend::{
-    CallError, ClusterInfo, Delivery, EventLog, HistoryRead, ListKind, ListPage, LocalNode, Matching,
+    CallError, ClusterInfo, Delivery, EventLog, HistoryRead, ListKind, ListPage, Load, LocalNode, Matching,
     Metadata, NexusTaskOutcome, POLL_ID, Place, Poll, Shards, VersionedQueueStats, Versioning, Visibility,
     Waits, WorkerFilter, WorkerPage, WorkerShutdown, Workers,
 };
@@ -33,7 +33,9 @@ use everlog_proto::api::{
         PollNexusTaskQueueResponse, describe_task_queue_response::EffectiveRateLimit,
     },
 };
-use everlog_proto::inspect::v1::{Explanation, ListConcurrencyLimitsResponse, ListProblemsResponse};
+use everlog_proto::inspect::v1::{
+    Explanation, GetTimeSeriesResponse, GetTopResponse, ListConcurrencyLimitsResponse, ListProblemsResponse,
+};
 use tokio::time::Instant;
 use tonic::{Status, metadata::MetadataMap};
 
@@ -49,7 +51,7 @@ use crate::{
         overrides,
     },
     services::{
-        deployments, drainage,
+        deployments, drainage, time_series, top,
         visibility::{self, ListQuery},
         waits,
         workers::{self, WorkerRegistry},
@@ -362,6 +364,22 @@ impl Matching for NodeBackend {
             });
         }
         Ok(response)
+    }
+}
+
+#[tonic::async_trait]
+impl Load for NodeBackend {
+    async fn top(
+        &self,
+        namespaces: &[Arc<engine_cluster::Namespace>],
+        task_queue: Option<String>,
+        limit: usize,
+    ) -> GetTopResponse {
+        top::get(&self.context, namespaces, task_queue, limit).await
+    }
+
+    async fn time_series(&self, seconds: u32) -> GetTimeSeriesResponse {
+        time_series::get(&self.context, seconds).await
     }
 }
 

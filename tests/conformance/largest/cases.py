@@ -426,6 +426,7 @@ def soft_deleted(t):
 case("AddSearchAttributes", search_attributes={EACH: 2})
 case("RemoveSearchAttributes", attribute)
 case("UpdateEventLog", retention=DAY)
+case("GetTop GetTimeSeries")
 case("ReadEvents StreamEvents", event_log)
 case("ExplainWorkflow", started)
 case("ListProblems ListConcurrencyLimits")

@@ -94,9 +94,10 @@ def a_node_is_drained(t):
 @case
 def a_queue_has_no_workers(t):
     watch, node = Prometheus(t), t.nodes[0]
-    node.start_workflow("waits")
+    node.start_workflow("waits", "pay-ments")
     watch.until_alerts("QueueWithoutWorkers")
-    work(node, "orders", "complete")
+    assert watch.query('ALERTS{namespace_name="default",taskqueue_name="pay-ments"}')
+    work(node, "pay-ments", "complete")
     watch.until_alerts()
 
 
@@ -141,14 +142,23 @@ def the_dashboard_has_its_metrics(t):
         node.start_workflow(end, end)
         work(node, end, end)
     node.start_workflow("late", workflow_run_timeout={"seconds": 1})
-    node.start_workflow("unwanted")
+    node.start_workflow("unwanted", completion_callbacks=[{"nexus": {"url": "temporal://system"}}])
     node.call("TerminateWorkflowExecution", workflow_execution={"workflow_id": "unwanted"})
     node.start_workflow("waits")
+    queue = {"name": "orders"}
+    action = {"start_workflow": {"workflow_id": "due", "workflow_type": {"name": "Order"}, "task_queue": queue}}
+    schedule = {"spec": {"interval": [{"interval": {"seconds": 1}}]}, "action": action}
+    node.call("CreateSchedule", schedule_id="often", request_id="often", schedule=schedule)
+    node.call("AddSearchAttributes", search_attributes={"EverlogConcurrencyLimit": "INDEXED_VALUE_TYPE_INT"})
+    limit = {"EverlogConcurrencyLimit": {"metadata": {"encoding": b"json/plain"}, "data": b"1"}}
+    for name in "holder", "waiter":
+        node.start_workflow(name, search_attributes={"indexed_fields": limit})
     with contextlib.suppress(wire.Failure):
         node.call("DescribeWorkflowExecution", execution={"workflow_id": "none"})
 
     def is_shown(target):
-        found = watch.query(target["expr"].replace("$job", "everlog").replace("$__rate_interval", "1m"))
+        query = target["expr"].replace("$job", "everlog").replace("$namespace", "default")
+        found = watch.query(query.replace("$__rate_interval", "1m"))
         return found and set(re.findall(r"{{(\w+)}}", target["legendFormat"])) <= set(found[0])
 
     until(lambda: [it["expr"] for it in targets if not is_shown(it)], [], "answers to all queries")

@@ -11,6 +11,8 @@ AGE, UNPOLLED = "approximate_backlog_age_seconds", "everlog_backlog_without_work
 ERRORS, CLOCK = 'service_errors service_name="frontend"', 'everlog_node_unhealthy kind="clock"'
 OLD, NEW = 'everlog_build_info version="1"', 'everlog_build_info version="2"'
 EXPIRY = 'everlog_expiry_timestamp_seconds kind="certificate"'
+LOST_ACTIONS = "schedule_action_errors", "schedule_missed_catchup_window", "schedule_buffer_overruns"
+DELIVERED, RETRIED = (f'callback_invocation_events outcome="{it}"' for it in ("success", "retryable_error"))
 LEADERS, REPLICAS = (f'everlog_cluster_check_failing check="{name}"' for name in ("leaders", "replicas"))
 
 
@@ -42,6 +44,9 @@ HEALTHY = {
     OLD: 1,
     AGE: 10,
     UNPOLLED: 0,
+    **dict.fromkeys(LOST_ACTIONS, 0),
+    DELIVERED: "0+10",
+    RETRIED: "0+1",
 }
 # The only alert that fires, and what differs on the first node.
 FAULTS = [
@@ -72,6 +77,8 @@ FAULTS = [
     ("CallsFailing", {ERRORS: "0+20"}),
     ("QueueWithoutWorkers", {UNPOLLED: 5, AGE: "0+60"}),
     ("TaskBacklogOld", {AGE: "0+60"}),
+    *(("ScheduleActionsLost", {name: "0 1"}) for name in LOST_ACTIONS),
+    ("CallbacksFailing", {RETRIED: "0+50"}),
 ]
 
 

@@ -12,7 +12,7 @@ pub(crate) mod stream;
 use std::{
     convert::Infallible,
     panic::AssertUnwindSafe,
-    sync::Arc,
+    sync::{Arc, OnceLock},
     task::{Context, Poll},
     time::Duration,
 };
@@ -24,7 +24,7 @@ use everlog_common::{
     tls::Remote,
     traces,
 };
-use everlog_engine::base::access::Role;
+use everlog_engine::{base::access::Role, cluster::Namespace};
 use futures::{FutureExt, future::BoxFuture, stream::BoxStream};
 use http::{HeaderMap, Request, Response, StatusCode};
 use tokio::time::{Instant, timeout, timeout_at};
@@ -36,7 +36,7 @@ use crate::{
     checks::{footprint, nesting},
     grpc::wire::{self, Encoding},
     proto::{EVENT_SERVICE, INSPECT_SERVICE, OPERATOR_SERVICE, TEST_SERVICE, WORKFLOW_SERVICE},
-    shared::{NoObserver, Observer, Shared},
+    shared::{CallLabels, NoObserver, Observer, Shared},
     status,
 };
 
@@ -99,7 +99,8 @@ impl Api {
         // Only the node that the client called records metrics.
         let shared = self.shared.clone();
         let observer = if self.origin == Origin::Client { &*shared.observer } else { &NoObserver };
-        match observe(observer, method, self.run(method, request, encoding)).await {
+        let observed = Observed::new(observer, method);
+        match observe(&observed, self.run(&observed, request, encoding)).await {
             Ok(message) => wire::response(&message, encoding),
             Err(status) => wire::rejection(&status),
         }
@@ -120,8 +121,8 @@ impl Api {
         stream::pages(self.shared, remote, &head.headers, message.map_err(|_| deadline_exceeded())??).await
     }
 
-    async fn run(self, method: &'static Method, request: Request<Body>, encoding: Encoding) -> CallResult {
-        let (head, body) = request.into_parts();
+    async fn run(self, observed: &Observed<'_>, request: Request<Body>, encoding: Encoding) -> CallResult {
+        let (method, (head, body)) = (observed.method, request.into_parts());
         let arrived = Instant::now();
         let timeout = call::timeout(&head.headers)?;
         let deadline = timeout.map(|timeout| arrived + timeout);
@@ -149,7 +150,7 @@ impl Api {
         }
         // From here on, the message is charged to its namespace.
         drop(reservation);
-        dispatch(self.shared, method, caller, &head.headers, message, deadline, remote).await
+        dispatch(self.shared, observed, caller, &head.headers, message, deadline, remote).await
     }
 }
 
@@ -175,21 +176,44 @@ pub(crate) async fn invoke(
 ) -> CallResult {
     let method = methods::find(path).ok_or_else(|| unknown_method(path))?;
     let arrived = Instant::now();
-    observe(&*shared.observer.clone(), method, async move {
+    let observer = shared.observer.clone();
+    let observed = &Observed::new(&*observer, method);
+    observe(observed, async move {
         let deadline = call::timeout(headers)?.map(|timeout| arrived + timeout);
-        dispatch(shared, method, caller, headers, message, deadline, Some(remote)).await
+        dispatch(shared, observed, caller, headers, message, deadline, Some(remote)).await
     })
     .await
 }
 
+/// A call on its way to its [`Observer`].
+struct Observed<'a> {
+    observer: &'a dyn Observer,
+    method: &'static Method,
+    /// Set when the call is counted: as soon as its namespace is known, or when it fails before that.
+    namespace: OnceLock<Option<Arc<Namespace>>>,
+}
+
+impl<'a> Observed<'a> {
+    fn new(observer: &'a dyn Observer, method: &'static Method) -> Self {
+        Observed { observer, method, namespace: OnceLock::new() }
+    }
+
+    /// Counts the call, unless it is counted already.
+    fn begin(&self, namespace: Option<Arc<Namespace>>) {
+        if self.namespace.set(namespace).is_ok() {
+            self.observer.began(self.labels());
+        }
+    }
+
+    fn labels(&self) -> CallLabels<'_> {
+        let namespace = self.namespace.get().and_then(Option::as_ref).map(|it| &*it.name);
+        CallLabels { path: self.method.path, operation: self.method.operation, namespace }
+    }
+}
+
 /// Records the metrics of a call, and turns a panic into `INTERNAL`.
-async fn observe(
-    observer: &dyn Observer,
-    method: &Method,
-    call: impl Future<Output = CallResult>,
-) -> CallResult {
-    let began = Instant::now();
-    observer.began(method.operation);
+async fn observe(observed: &Observed<'_>, call: impl Future<Output = CallResult>) -> CallResult {
+    let (began, method) = (Instant::now(), observed.method);
     let response = AssertUnwindSafe(call).catch_unwind().await;
     let response = response.unwrap_or_else(|panic| {
         let reason = panic_text(panic.as_ref());
@@ -198,22 +222,26 @@ async fn observe(
     });
     let response = response.map_err(status::with_short_text);
     let error = response.as_ref().err().map(|status| code_name(status.code()));
-    observer.ended(method.operation, began.elapsed(), error);
+    observed.begin(None);
+    observed.observer.ended(observed.labels(), began.elapsed(), error);
     response
 }
 
 /// Runs a method until it returns or the caller's deadline expires.
 async fn dispatch(
     shared: Arc<Shared>,
-    method: &Method,
+    observed: &Observed<'_>,
     caller: Caller,
     headers: &HeaderMap,
     message: Bytes,
     deadline: Option<Instant>,
     client: Option<Remote>,
 ) -> CallResult {
+    let method = observed.method;
     nesting::check(method.path, &message)?;
     let (namespace, decoded_bytes) = footprint::of_request(method.path, &message);
+    let is_labeled = client.is_some() && !namespace.is_empty() && caller.may_read(namespace);
+    observed.begin(if is_labeled { shared.cluster().namespace(namespace).ok().cloned() } else { None });
     let (tenant, bytes) =
         (shared.tenant(&caller, client.as_ref(), namespace)?, message.len() + decoded_bytes);
     let mut reservation = shared.in_flight.begin(tenant.clone());

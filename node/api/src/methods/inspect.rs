@@ -1,4 +1,5 @@
 //! The `InspectService`: read-only questions about the work in a cluster.
 pub(crate) mod replay;
 
+pub(crate) mod load;
 pub(crate) mod waits;

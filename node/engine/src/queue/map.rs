@@ -12,7 +12,7 @@ use everlog_proto::api::taskqueue::v1::{PollerInfo, TaskQueueStats};
 
 use super::{
     Config, Output, PRIORITY_DEFAULT, PollId, Poller, Queue, QueueKey, QueueKind, Rejection,
-    SHUTDOWN_REMEMBERED, SHUTDOWNS_REMEMBERED_MAX, Status, Task, place,
+    SHUTDOWN_REMEMBERED, SHUTDOWNS_REMEMBERED_MAX, Status, Summary, Task, place,
 };
 use crate::{
     base::{budget::Budget, outputs::take_next, time::Time},
@@ -310,6 +310,24 @@ impl Queues {
                 is_polled: queue.was_polled(now),
             })
         })
+    }
+
+    /// Summarizes the non-sticky queues of a namespace, or only those with `name`. The keys have no version.
+    pub fn summaries(
+        &self,
+        now: Time,
+        namespace_id: &str,
+        name: Option<&str>,
+    ) -> BTreeMap<QueueKey, Summary> {
+        let first = QueueKey::unversioned(namespace_id, name.unwrap_or_default(), QueueKind::Workflow);
+        let queues = self.queues.range(first..).take_while(|(key, _)| {
+            *key.namespace_id == *namespace_id && name.is_none_or(|name| *key.name == *name)
+        });
+        let mut summaries = BTreeMap::<QueueKey, Summary>::new();
+        for (key, entry) in queues.filter(|(key, _)| key.kind != QueueKind::Sticky) {
+            summaries.entry(key.of_version(None)).or_default().include(now, &entry.queue);
+        }
+        summaries
     }
 
     /// Whether a worker has polled the queue recently.

@@ -190,6 +190,11 @@ impl PollerHistory {
         self.pollers.len()
     }
 
+    /// The number of pollers that were seen at `time` or later.
+    pub(super) fn count_since(&self, time: Time) -> usize {
+        self.pollers.values().filter(|seen| seen.at >= time).count()
+    }
+
     pub(super) fn remove(&mut self, identity: &str) {
         self.bytes -= self.pollers.remove(identity).map_or(0, |seen| seen.bytes(identity));
     }

@@ -41,6 +41,12 @@ impl Task {
 }
 
 impl Match {
+    /// The name of the task queue as its users know it: for a sticky queue, that of the run's normal queue.
+    pub fn task_queue(&self) -> &str {
+        let normal = &self.task.placement.normal_queue;
+        if self.queue.kind == QueueKind::Sticky && !normal.is_empty() { normal } else { &self.queue.name }
+    }
+
     /// The request to the task's shard to start it for this poller. `routing` describes how it was routed to a version.
     pub fn start_request(&self, routing: TaskRouting) -> EntityRequest {
         let run: &RunKey = &self.task.key.run;

@@ -37,6 +37,11 @@ impl ScheduleKey {
         ScheduleKey(WorkflowKey::new(namespace_id, schedule_id))
     }
 
+    /// The namespace id and the schedule id.
+    pub fn routing_key(&self) -> &WorkflowKey {
+        &self.0
+    }
+
     pub fn namespace_id(&self) -> &str {
         &self.0.namespace_id
     }

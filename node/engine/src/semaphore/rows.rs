@@ -41,6 +41,15 @@ pub fn key(semaphore: &SemaphoreKey, list: List, position: &[u8]) -> Vec<u8> {
     [&start(semaphore)[..], &[list as u8][..], position].concat()
 }
 
+/// The namespace id, the semaphore's name and the list in a row [`key`].
+pub fn split_key(row: &[u8]) -> Option<(&str, &str, List)> {
+    let (namespace_id, rest) = rows::take_text(row.get(size_of::<u16>() + size_of::<Kind>()..)?)?;
+    let (name, rest) = rows::take_text(rest)?;
+    let list =
+        [List::Holding, List::Waiting].into_iter().find(|list| rest.first() == Some(&(*list as u8)))?;
+    Some((namespace_id, name, list))
+}
+
 /// The key suffix of a ticket. It is unique and sorts in waiting order.
 pub fn position(ticket: &Ticket) -> Vec<u8> {
     let mut position = vec![ticket.priority as u8];

@@ -204,6 +204,10 @@ impl Workflow {
         })
     }
 
+    pub(super) fn workflow_type(&self) -> Option<&str> {
+        Some(self.runs.get(self.current.as_ref()?)?.execution.workflow_type())
+    }
+
     fn is_seen(&self, watcher: &Watcher) -> bool {
         self.runs.get(&watcher.run_id).is_none_or(|run| {
             let execution = &run.execution;

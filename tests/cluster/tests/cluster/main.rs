@@ -29,5 +29,6 @@ mod retention;
 mod rounds;
 mod rounds_of_updates;
 mod settings;
+mod top;
 mod why;
 mod worker_shutdown;

@@ -14,8 +14,8 @@ use everlog_cluster_tests::{
 const WORKFLOWS: u64 = 12;
 const TIMEOUT: Duration = Duration::from_secs(60);
 const ALERTS: &str = include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/alerts.yml"));
-/// Metrics that appear with the first fault or the first certificate, and a label.
-const ABSENT: [&str; 3] = ["service_errors", "everlog_expiry_timestamp_seconds", "service_name"];
+/// Prefixes of the metrics that appear with the first fault, certificate, schedule or callback.
+const ABSENT: [&str; 4] = ["service_errors", "everlog_expiry_", "schedule_", "callback_"];
 
 async fn wait_total(cluster: &Cluster, metric: &str, label: &str, expected: u64) -> Result<()> {
     let began = Instant::now();
@@ -55,14 +55,17 @@ async fn metrics_count_everything_once() -> Result<()> {
     let expressions = ALERTS.lines().filter_map(|line| line.trim().strip_prefix("expr:"));
     let words =
         expressions.flat_map(|line| line.split(|letter: char| !letter.is_alphabetic() && letter != '_'));
-    for name in words.filter(|word| word.contains('_') && !ABSENT.contains(word)) {
+    let names = words.filter(|word| word.contains('_') && !word.ends_with("_name"));
+    for name in names.filter(|name| !ABSENT.iter().any(|prefix| name.starts_with(prefix))) {
         ensure!(served.contains(&format!("# TYPE {name} ")), "an alert uses {name}, which no node serves");
     }
 
     let workers = Workers::start(&api, &recorder, 1, 1);
-    wait_total(&cluster, "workflow_success", "default", WORKFLOWS).await?;
+    wait_total(&cluster, "workflow_success", r#"workflowType="program""#, WORKFLOWS).await?;
     wait_total(&cluster, "approximate_backlog_count", "", 0).await?;
-    ensure!(cluster.total("task_schedule_to_start_latency_count", "Workflow").await? >= WORKFLOWS);
+    let waits = async |label: &str| cluster.total("task_schedule_to_start_latency_count", label).await;
+    let queue = format!(r#"namespace="default",taskqueue="{}""#, load::QUEUE);
+    ensure!(waits("Workflow").await? >= WORKFLOWS && waits(&queue).await? == waits("").await?);
     workers.kill().await;
     cluster.passed()
 }

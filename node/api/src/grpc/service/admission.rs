@@ -95,6 +95,7 @@ namespace_requests! {
     ExplainWorkflowRequest,
     ListProblemsRequest,
     ListConcurrencyLimitsRequest,
+    GetTopRequest,
     operator::DeleteNamespaceRequest: namespace_id,
     operator::SoftDeleteNamespaceRequest: namespace_id,
     operator::RestoreNamespaceRequest: namespace_id,

@@ -320,7 +320,8 @@ methods! {
         "ListProblems" => ANY_ROLE across inspect::waits::problems,
         "ListConcurrencyLimits" => ANY_ROLE across inspect::waits::limits,
 
-        // load
+        "GetTop" => ANY_ROLE across inspect::load::top,
+        "GetTimeSeries" => READ global inspect::load::time_series,
 
         // usage
 
