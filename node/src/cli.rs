@@ -78,6 +78,8 @@ enum Command {
     Why(inspect::waits::Why),
     /// List everything that is stuck, grouped by cause, with the filter that selects each group.
     Problems(inspect::waits::Problems),
+    /// Show the stored bytes of namespaces and workflow types, their growth, and when the disks will be full.
+    Usage(inspect::Options),
     /// List the holders and waiters of concurrency limits.
     Limits(inspect::waits::Limits),
     /// Inspect and manage a running cluster.
@@ -172,6 +174,7 @@ pub(crate) fn main() -> ExitCode {
         Command::Server(options) => server::run(options),
         Command::Why(options) => inspect::waits::why(options),
         Command::Problems(options) => inspect::waits::problems(options),
+        Command::Usage(options) => inspect::usage::run(options),
         Command::Limits(options) => inspect::waits::limits(options),
         Command::Cluster(options) => cluster::run(options),
         Command::Backup(options) => backup::run(options),

@@ -9,6 +9,7 @@ pub mod deletion;
 pub mod deployments;
 pub mod drainage;
 pub mod event_log;
+mod gather;
 pub mod history_limit;
 pub mod limit_metrics;
 pub mod retention;

@@ -11,6 +11,7 @@
 //! | [`Matching`]   | task queues                                                |
 //! | [`Load`]       | the busiest work, and time series                          |
 //! | [`Versioning`] | worker deployments                                         |
+//! | [`Usage`]      | stored bytes, and the largest histories                    |
 //! | [`Waits`]      | the reasons for which work waits                           |
 //! | [`Workers`]    | worker heartbeats and shutdown                             |
 //! | [`Visibility`] | lists and counts across all shards                         |
@@ -20,6 +21,7 @@ mod load;
 mod matching;
 mod metadata;
 mod shards;
+mod usage;
 mod visibility;
 mod waits;
 mod workers;
@@ -35,6 +37,7 @@ pub use self::{
     matching::{Delivery, Matching, NexusTaskOutcome, POLL_ID, Poll},
     metadata::{ClusterInfo, DEFAULT_NAMESPACE, Metadata, namespace_state},
     shards::{HistoryRead, Order, Place, Shards},
+    usage::Usage,
     visibility::{EventLog, ListKind, ListPage, Visibility},
     waits::Waits,
     workers::{VersionedQueueStats, Versioning, WorkerFilter, WorkerPage, WorkerShutdown, Workers},
@@ -50,6 +53,7 @@ pub struct Backend {
     pub(crate) matching: Arc<dyn Matching>,
     pub(crate) load: Arc<dyn Load>,
     pub(crate) versioning: Arc<dyn Versioning>,
+    pub(crate) usage: Arc<dyn Usage>,
     pub(crate) waits: Arc<dyn Waits>,
     pub(crate) workers: Arc<dyn Workers>,
     pub(crate) visibility: Arc<dyn Visibility>,
@@ -64,6 +68,7 @@ impl Backend {
             + Shards
             + Metadata
             + Matching
+            + Usage
             + Waits
             + Load
             + Versioning
@@ -78,6 +83,7 @@ impl Backend {
             matching: node.clone(),
             load: node.clone(),
             versioning: node.clone(),
+            usage: node.clone(),
             waits: node.clone(),
             workers: node.clone(),
             visibility: node.clone(),

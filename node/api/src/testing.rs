@@ -481,6 +481,21 @@ impl Versioning for Fake {
 }
 
 #[tonic::async_trait]
+impl Usage for Fake {
+    async fn usage(&self, _: &[Arc<Namespace>], _: bool) -> inspect::GetUsageResponse {
+        Default::default()
+    }
+
+    async fn largest_histories(
+        &self,
+        _: &[Arc<Namespace>],
+        _: usize,
+    ) -> inspect::ListLargestHistoriesResponse {
+        Default::default()
+    }
+}
+
+#[tonic::async_trait]
 impl Waits for Fake {
     async fn explain(&self, _: &Namespace, _: &str, _: &str) -> Result<inspect::Explanation, CallError> {
         Err(CallError::Lost)

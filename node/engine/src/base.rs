@@ -25,3 +25,4 @@ pub mod text;
 pub mod time;
 pub mod token;
 pub mod trie;
+pub mod usage;

@@ -22,6 +22,7 @@ pub mod standalone;
 pub mod task;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
+pub mod usage;
 pub mod visibility;
 pub mod wait;
 pub mod worker;

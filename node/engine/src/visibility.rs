@@ -22,6 +22,7 @@ mod page;
 pub(crate) mod pattern;
 mod plan;
 mod row;
+pub(crate) mod scan;
 mod search;
 pub(crate) mod syntax;
 mod value;

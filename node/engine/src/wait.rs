@@ -6,7 +6,6 @@
 pub mod limits;
 pub mod problems;
 pub mod queued;
-mod scan;
 #[cfg(test)]
 mod scenarios;
 pub mod sentence;
@@ -17,10 +16,17 @@ use everlog_proto::inspect::v1::{Cause, ConcurrencyLimit, Wait};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    base::{codec::Proto, key::WorkflowKey, text::truncated, time::Time},
+    base::{
+        codec::Proto,
+        key::{RunKey, WorkflowKey},
+        rows::execution_key,
+        text::truncated,
+        time::Time,
+    },
     entity::quarantine::Quarantine,
     semaphore::{Claim, Ticket},
     task::Offer,
+    visibility::Stored,
     workflow::{
         execution::{Activity, Child, Execution, Pause},
         leader_state::LeaderState,
@@ -122,6 +128,10 @@ fn of_problem(run: &Execution, cause: i32, event_id: i64) -> Option<Wait> {
         _ => waits.of_workflow(),
     }
     waits.all.into_iter().map(|it| it.wait.0).find(|wait| wait.cause == cause)
+}
+
+fn execution(stored: &dyn Stored, run: &RunKey) -> Option<Execution> {
+    Execution::decode(&stored.get(&execution_key(run))?).ok()
 }
 
 struct Waits<'a> {

@@ -20,6 +20,7 @@ pub mod replay;
 pub mod reply;
 pub mod request;
 pub mod run_rows;
+pub mod size;
 pub mod transaction;
 pub mod versioning;
 pub mod worker_command;

@@ -28,11 +28,13 @@ pub use loss::{Loss, LossKind, Timeline, Waiver, position};
 
 /// The file that holds the [`Identity`].
 const IDENTITY_FILE: &str = "identity.json";
+/// The samples from which `everlog usage` computes growth.
+const USAGE_FILE: &str = "usage.bin";
 /// Locked by the process that uses the directory.
 const LOCK_FILE: &str = "node.lock";
 /// The format version of everything in the directory. It must change with the format of any entry, row or file:
 /// otherwise a node would mistake the data of an earlier build for damage.
-pub const FORMAT_VERSION: u32 = 13;
+pub const FORMAT_VERSION: u32 = 14;
 /// The subdirectories of the store, which are quarantined when it is damaged.
 const STORE_DIRS: [&str; 3] = ["log", "sorted", "history"];
 /// The quarantine directory while it is incomplete.
@@ -487,6 +489,15 @@ impl DataDir {
             .unwrap_or_default()
     }
 
+    /// Returns the saved samples of stored bytes, or nothing if they cannot be read.
+    pub fn usage_samples(&self) -> Vec<u8> {
+        self.disk.read(USAGE_FILE).unwrap_or_default()
+    }
+
+    pub fn save_usage_samples(&self, samples: &[u8]) -> io::Result<()> {
+        replace_file(&*self.disk, USAGE_FILE, samples)
+    }
+
     /// Returns the total size of the store's files in bytes.
     pub fn store_bytes(&self) -> u64 {
         STORE_DIRS.into_iter().map(|dir| self.disk.dir_bytes(dir)).sum()
@@ -666,7 +677,7 @@ mod tests {
     /// A change of this file, or of anything else that is stored, needs a new [`FORMAT_VERSION`].
     #[test]
     fn the_identity_file_matches_its_golden_file() {
-        const GOLDEN: &str = include_str!("../golden/identity-13.json");
+        const GOLDEN: &str = include_str!("../golden/identity-14.json");
         let incarnation = |number, token: &str, before: &str| Incarnation {
             number,
             token: token.to_owned(),

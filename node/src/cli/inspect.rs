@@ -2,9 +2,10 @@
 
 pub(super) mod check_version;
 pub(super) mod top;
+pub(super) mod usage;
 pub(super) mod waits;
 
-use anyhow::{Result, anyhow};
+use anyhow::{Result, anyhow, ensure};
 use clap::Args;
 use everlog_api::proto::{INSPECT_SERVICE, complete_json};
 use prost::{Message, Name};
@@ -60,4 +61,13 @@ impl Inspector {
             false => outln!("{}", text(response).trim_end()),
         }
     }
+}
+
+/// Fails if some shards did not contribute to a response.
+fn check_complete(shards: &[u32]) -> Result<()> {
+    ensure!(
+        shards.is_empty(),
+        "the list is incomplete: shards {shards:?} did not reply; see `everlog cluster status`"
+    );
+    Ok(())
 }

@@ -125,6 +125,12 @@ impl NodeContext {
         self.machine.slots()
     }
 
+    /// The blocks of the shards of which this node is the leader.
+    pub fn led_blocks(&self) -> Vec<u16> {
+        let led = self.router.shards().filter(|shard| self.router.is_leader(*shard));
+        led.flat_map(|shard| self.slots().blocks(shard)).collect()
+    }
+
     pub fn group(&self, shard: u16) -> Result<&Group, Reject> {
         self.groups.get(shard.into()).map_err(|error| Reject::Unavailable(error.to_string()))
     }

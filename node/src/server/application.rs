@@ -120,6 +120,7 @@ impl Everlog {
             ("limit metrics", limit_metrics::report(context(), node.metrics.clone()).boxed()),
             ("drainage report", drainage::report_used_again(context()).boxed()),
             ("workflow metrics", visibility::report_open_workflows(context(), node.metrics.clone()).boxed()),
+            ("usage metrics", usage::report(context(), node.metrics.clone()).boxed()),
             ("key rotation", data_key::keep_wrapped(Config::clone(config)).boxed()),
             ("audit writer", audit::write_buffered(context()).boxed()),
             (
@@ -207,6 +208,13 @@ impl Application for Everlog {
         top::register(&mut handlers, &context, &matching);
         let samples = time_series::register(&mut handlers);
         let operations = Operations::register(&mut handlers, &node, &context)?;
+        let storage = usage::Storage {
+            dir: node.dir.clone(),
+            store: node.store.clone(),
+            space: node.disk_space.clone(),
+            reserve_bytes: node.config.store.free_bytes_min,
+        };
+        let usage = usage::register(&mut handlers, &context, storage);
         waits::register(&mut handlers, &context, &matching);
         deployments::register(&mut handlers, &context, &matching);
         visibility::register(&mut handlers, &context, &node.metrics);
@@ -224,7 +232,6 @@ impl Application for Everlog {
             messenger::register,
             schedule_calls::register,
             settings::register,
-            usage::register,
         ] {
             register(&mut handlers, &context);
         }
@@ -265,10 +272,12 @@ impl Application for Everlog {
             context: context.clone(),
             queues: matching.clone(),
             workers,
+            usage: usage.clone(),
             time: self.test_clock.as_ref().map(|clock| clock.time().clone()),
             stopping,
             check_initialized: Box::new(initialized),
         });
+        tasks.push(("usage samples", tokio::spawn(usage.sample())));
         tasks.push(("quota usage", tokio::spawn(quotas.clone().measure(backend.clone()))));
         let authenticator = Authenticator::new(node.config.auth.as_ref())?;
         if let Some(authenticator) = &authenticator {

@@ -5,8 +5,8 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use bytes::Bytes;
 use everlog_api::backend::{
     CallError, ClusterInfo, Delivery, EventLog, HistoryRead, ListKind, ListPage, Load, LocalNode, Matching,
-    Metadata, NexusTaskOutcome, POLL_ID, Place, Poll, Shards, VersionedQueueStats, Versioning, Visibility,
-    Waits, WorkerFilter, WorkerPage, WorkerShutdown, Workers,
+    Metadata, NexusTaskOutcome, POLL_ID, Place, Poll, Shards, Usage, VersionedQueueStats, Versioning,
+    Visibility, Waits, WorkerFilter, WorkerPage, WorkerShutdown, Workers,
 };
 use everlog_common::time_skipping::TimeSkipping;
 use everlog_engine::{
@@ -34,7 +34,8 @@ use everlog_proto::api::{
     },
 };
 use everlog_proto::inspect::v1::{
-    Explanation, GetTimeSeriesResponse, GetTopResponse, ListConcurrencyLimitsResponse, ListProblemsResponse,
+    Explanation, GetTimeSeriesResponse, GetTopResponse, GetUsageResponse, ListConcurrencyLimitsResponse,
+    ListLargestHistoriesResponse, ListProblemsResponse,
 };
 use tokio::time::Instant;
 use tonic::{Status, metadata::MetadataMap};
@@ -52,6 +53,7 @@ use crate::{
     },
     services::{
         deployments, drainage, time_series, top,
+        usage::{self, UsageMeter},
         visibility::{self, ListQuery},
         waits,
         workers::{self, WorkerRegistry},
@@ -62,6 +64,7 @@ pub struct NodeBackend {
     pub node: Node,
     pub context: NodeContext,
     pub queues: matching::Matching,
+    pub usage: UsageMeter,
     pub workers: WorkerRegistry,
     pub time: Option<Arc<TimeSkipping>>,
     pub stopping: tokio::sync::watch::Receiver<bool>,
@@ -412,6 +415,21 @@ impl Versioning for NodeBackend {
 }
 
 #[tonic::async_trait]
+impl Usage for NodeBackend {
+    async fn usage(&self, namespaces: &[Arc<Namespace>], with_cluster: bool) -> GetUsageResponse {
+        self.usage.usage(namespaces, with_cluster).await
+    }
+
+    async fn largest_histories(
+        &self,
+        namespaces: &[Arc<Namespace>],
+        limit: usize,
+    ) -> ListLargestHistoriesResponse {
+        usage::largest_histories(&self.context, namespaces, limit).await
+    }
+}
+
+#[tonic::async_trait]
 impl Waits for NodeBackend {
     async fn explain(
         &self,
@@ -495,7 +513,7 @@ impl Visibility for NodeBackend {
     }
 
     async fn stored_bytes(&self, namespace_id: &str) -> Result<u64, CallError> {
-        Ok(crate::services::usage::stored_bytes(&self.context, namespace_id).await?)
+        Ok(usage::stored_bytes(&self.context, namespace_id).await?)
     }
 }
 

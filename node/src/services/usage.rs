@@ -1,111 +1,250 @@
-//! Storage usage of a namespace, for its quota. Each measurement scans all its rows, but reads no history.
+//! Stored bytes and their growth, for `everlog usage` and the metrics. They come from the engine's counters.
+//!
+//! The counters estimate the rows around a history. A tenant could exploit that, so [`quota`] measures the rows.
 
-use std::time::Duration;
+mod growth;
+mod histories;
+mod quota;
 
+use std::{
+    cmp::Reverse,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+use everlog_common::metrics::Metrics;
 use everlog_engine::{
-    base::{
-        key::SLOTS_PER_BLOCK,
-        reject::Reject,
-        rows::{self, Kind},
-    },
-    standalone, task,
-    workflow::execution::Execution,
+    base::{reject::Reject, time::proto_duration, usage::Account},
+    cluster::{Cluster, Member, Namespace},
+    usage::Usage,
 };
-use everlog_raft_store::Tables;
+use everlog_proto::inspect::v1::{GetUsageResponse, NamespaceUsage, NodeUsage, WorkflowTypeUsage};
+use everlog_raft::data_dir::DataDir;
+use everlog_raft_store::Store;
+use futures::future::join_all;
+use prometheus_client::metrics::{family::Family, gauge::Gauge};
 use serde::{Deserialize, Serialize};
+use tokio::{task::spawn_blocking, time::sleep};
 
-use crate::runtime::{
-    barrier,
-    context::NodeContext,
-    rpc::{Handlers, rpcs},
+use self::growth::{Disk, Growth, Samples, Series};
+pub use self::{histories::largest_histories, quota::stored_bytes};
+use super::gather;
+use crate::{
+    runtime::{
+        context::NodeContext,
+        metrics::namespace_label,
+        rpc::{Handlers, rpcs},
+        scan::CountingReader,
+    },
+    storage::disk_space::DiskSpace,
 };
 
-const SHARD_TIMEOUT: Duration = Duration::from_secs(120);
-/// The most rows that have the key of an entity: its state, its wake-up time, the pointer to its latest run, and a
-/// ticket of a semaphore. Only the first is scanned.
-const KEY_COPIES: usize = 4;
-/// Each list of a block, with the rows that its entities have in the block's slots.
-const LISTED: [(Kind, &[Kind]); 3] = [
-    (Kind::Visibility, &[Kind::Execution, Kind::History]),
-    (Kind::ScheduleList, &[Kind::Schedule]),
-    (Kind::StandaloneList, &[Kind::Standalone]),
-];
+const NODE_TIMEOUT: Duration = Duration::from_secs(2);
+/// Interval at which a node checks whether a sample is due.
+const SAMPLE_CHECK_EVERY: Duration = Duration::from_secs(3);
+const METRICS_EVERY: Duration = Duration::from_secs(15);
+
+/// Requests the counters of some owners, or of all.
+#[derive(Debug, Serialize, Deserialize)]
+struct ReadUsage {
+    shard: u16,
+    owners: Option<Vec<String>>,
+}
 
 #[derive(Debug, Serialize, Deserialize)]
-struct MeasureUsage {
-    shard: u16,
-    namespace_id: String,
+struct ReadDisk;
+
+rpcs! {
+    ReadUsage => Usage;
+    ReadDisk => Disk;
 }
 
-rpcs! { MeasureUsage => u64; }
-
-pub fn register(handlers: &mut Handlers, context: &NodeContext) {
-    handlers.add(context, measure);
+/// The storage of this node.
+#[derive(Clone)]
+pub struct Storage {
+    pub dir: Arc<DataDir>,
+    pub store: Arc<Store>,
+    pub space: DiskSpace,
+    /// The setting `store.free_bytes_min`.
+    pub reserve_bytes: u64,
 }
 
-/// The size of a namespace's rows and cluster metadata, for one replica and before compression.
-pub async fn stored_bytes(context: &NodeContext, namespace_id: &str) -> Result<u64, Reject> {
-    let mut total = context.cluster.borrow().namespace_bytes(namespace_id) as u64;
-    for shard in context.router.shards() {
-        let request = MeasureUsage { shard, namespace_id: namespace_id.to_owned() };
-        total += context.rpc.call_leader_within(shard, request, SHARD_TIMEOUT).await?;
-    }
-    Ok(total)
-}
-
-async fn measure(
+/// Cheap to clone.
+#[derive(Clone)]
+pub struct UsageMeter {
     context: NodeContext,
-    MeasureUsage { shard, namespace_id }: MeasureUsage,
-) -> Result<u64, Reject> {
-    barrier::read_index(&context, shard).await?;
-    let sum = tokio::task::spawn_blocking(move || {
-        let scanner = Scanner { tables: &context.tables, namespace_id: &namespace_id };
-        context.slots().blocks(shard).map(|block| scanner.block_bytes(block)).sum()
+    storage: Storage,
+    samples: Arc<Mutex<Samples>>,
+}
+
+pub fn register(handlers: &mut Handlers, context: &NodeContext, storage: Storage) -> UsageMeter {
+    quota::register(handlers, context);
+    histories::register(handlers, context);
+    handlers.add(context, async |context, ReadUsage { shard, owners }| {
+        let charged = owners.iter().flatten().next().cloned().unwrap_or_default();
+        gather::read_shard(&context, shard, &charged, move |stored, blocks| {
+            Usage::read(stored, blocks, owners.as_deref())
+        })
+        .await
     });
-    sum.await.map_err(|error| Reject::Internal(error.to_string()))
+    let samples = Arc::new(Mutex::new(Samples::decode(&storage.dir.usage_samples())));
+    let meter = UsageMeter { context: context.clone(), storage, samples };
+    handlers.add(&meter, async |meter, ReadDisk| {
+        spawn_blocking(move || meter.disk()).await.map_err(|error| Reject::Internal(error.to_string()))
+    });
+    meter
 }
 
-/// Sums the sizes of a namespace's rows.
-struct Scanner<'a> {
-    tables: &'a Tables,
-    namespace_id: &'a str,
-}
-
-impl Scanner<'_> {
-    fn block_bytes(&self, block: u16) -> u64 {
-        let shared = [Kind::Index, Kind::Tally, Kind::Task, Kind::EventLog, Kind::Deployment];
-        let mut bytes: u64 = shared.into_iter().map(|kind| self.bytes(block, kind)).sum();
-        for (list, kinds) in LISTED {
-            let listed = self.bytes(block, list);
-            // Most lists of most namespaces are empty, which spares a scan of each slot.
-            if listed > 0 {
-                let slots = block..block + SLOTS_PER_BLOCK;
-                let sizes = slots.flat_map(|slot| kinds.iter().map(move |kind| self.bytes(slot, *kind)));
-                bytes += listed + sizes.sum::<u64>();
-            }
+impl UsageMeter {
+    pub async fn usage(&self, namespaces: &[Arc<Namespace>], with_cluster: bool) -> GetUsageResponse {
+        let owners = (!with_cluster)
+            .then(|| namespaces.iter().flat_map(|it| [it.id.clone(), it.name.clone()]).collect());
+        let (usage, unavailable_shards) = self.read(owners).await;
+        let cluster = self.context.cluster.borrow().clone();
+        // A missing shard would look like a decrease.
+        let growth =
+            self.samples().growth(self.context.clock.time()).filter(|_| unavailable_shards.is_empty());
+        let mut response = GetUsageResponse {
+            namespaces: namespaces
+                .iter()
+                .map(|it| self.of_namespace(&cluster, it, &usage, growth.as_ref()))
+                .collect(),
+            growth_window: growth.as_ref().map(|it| proto_duration(it.window)),
+            unavailable_shards,
+            ..GetUsageResponse::default()
+        };
+        response.namespaces.sort_by_key(|it| Reverse(it.total_bytes));
+        if with_cluster {
+            let others = usage.0.keys().filter(|owner| cluster.namespace(owner).is_err());
+            response.other_audit_bytes = others.map(|owner| usage.amount(owner, Account::Audit).bytes).sum();
+            let bytes = usage.total_bytes();
+            let per_day = growth.map(|it| it.per_day(Series::Cluster, bytes));
+            response.nodes =
+                join_all(cluster.active_members().map(|it| self.of_node(it, bytes, per_day))).await;
         }
-        bytes
+        response
     }
 
-    fn bytes(&self, slot: u16, kind: Kind) -> u64 {
-        let prefixes = match kind {
-            Kind::Standalone | Kind::StandaloneList => {
-                standalone::rows::namespace_starts(slot, kind, self.namespace_id).into()
+    /// Takes the samples from which growth is computed. Runs forever.
+    pub async fn sample(self) {
+        loop {
+            sleep(SAMPLE_CHECK_EVERY).await;
+            if !self.samples().is_due(self.context.clock.time()) {
+                continue;
             }
-            Kind::Task => vec![task::rows::namespace_start(slot, self.namespace_id)],
-            _ => vec![rows::namespace_start(slot, kind, self.namespace_id)],
-        };
-        let scans = prefixes.into_iter().map(|it: Vec<u8>| self.tables.scan(it.clone(), rows::end_of(&it)));
-        if kind == Kind::History {
-            // The state of a run has the size of the values.
-            return scans.flat_map(|scan| scan.keys()).map(|key| key.len() as u64).sum();
+            let (usage, unavailable) = self.read(None).await;
+            if unavailable.is_empty() {
+                let (bytes, dir) = (
+                    self.samples().add(self.context.clock.time(), &usage).encode(),
+                    self.storage.dir.clone(),
+                );
+                if let Ok(Err(error)) = spawn_blocking(move || dir.save_usage_samples(&bytes)).await {
+                    tracing::warn!(%error, "cannot save the samples of stored bytes");
+                }
+            }
         }
-        let is_state = matches!(kind, Kind::Execution | Kind::Schedule | Kind::Standalone);
-        let size = |key: &[u8], value: &[u8]| {
-            let run = (kind == Kind::Execution).then(|| Execution::decode_core(value).ok()).flatten();
-            let keys = if is_state { KEY_COPIES } else { 1 };
-            (keys * key.len() + value.len()) as u64 + run.map_or(0, |run| run.history_bytes.unsigned_abs())
+    }
+
+    async fn read(&self, owners: Option<Vec<String>>) -> (Usage, Vec<u32>) {
+        let (parts, unavailable) =
+            gather::from_all(&self.context, |shard| ReadUsage { shard, owners: owners.clone() }).await;
+        (Usage::merge(parts), unavailable)
+    }
+
+    fn samples(&self) -> MutexGuard<'_, Samples> {
+        self.samples.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn of_namespace(
+        &self,
+        cluster: &Cluster,
+        namespace: &Namespace,
+        usage: &Usage,
+        growth: Option<&Growth>,
+    ) -> NamespaceUsage {
+        let Namespace { id, name, .. } = namespace;
+        let accounts = accounts(namespace)
+            .map(|(_, owner, account)| (Series::Account(owner, account), usage.amount(owner, account)));
+        let [workflows, event_log, audit, other] = accounts.map(|(_, amount)| amount);
+        let other_bytes = other.bytes + cluster.namespace_bytes(id) as u64;
+        let owned = usage.0.get(id).cloned().unwrap_or_default();
+        let types = owned.types.into_iter().map(|(workflow_type, amount)| WorkflowTypeUsage {
+            growth_bytes_per_day: growth.map(|it| it.per_day(Series::Type(id, &workflow_type), amount.bytes)),
+            workflow_type,
+            bytes: amount.bytes,
+            open_workflows: amount.open,
+            closed_workflows: amount.closed,
+        });
+        let mut workflow_types: Vec<_> = types.collect();
+        workflow_types.sort_by_key(|it| Reverse(it.bytes));
+        NamespaceUsage {
+            namespace: name.clone(),
+            total_bytes: workflows.bytes + event_log.bytes + audit.bytes + other_bytes,
+            workflow_bytes: workflows.bytes,
+            event_log_bytes: event_log.bytes,
+            audit_bytes: audit.bytes,
+            other_bytes,
+            open_workflows: workflows.open,
+            closed_workflows: workflows.closed,
+            growth_bytes_per_day: growth
+                .map(|it| accounts.iter().map(|(series, amount)| it.per_day(*series, amount.bytes)).sum()),
+            workflow_types,
+            workflow_types_truncated: owned.has_more_types,
+            quota_bytes: self.context.machine.dynamic().api(name).stored_bytes_max as u64,
+            retention: Some(proto_duration(namespace.retention)),
+        }
+    }
+
+    async fn of_node(&self, Member { info, .. }: &Member, bytes: u64, per_day: Option<i64>) -> NodeUsage {
+        let usage = match self.context.rpc.call_within(info.id, ReadDisk, NODE_TIMEOUT).await {
+            Ok(disk) => disk.forecast(bytes, per_day),
+            Err(_) => NodeUsage { unavailable: true, ..NodeUsage::default() },
         };
-        scans.flatten().map(|(key, value)| size(&key, &value.to_bytes())).sum()
+        NodeUsage { node: info.id, name: info.name.clone(), ..usage }
+    }
+
+    fn disk(&self) -> Disk {
+        let (space, store, groups) =
+            (self.storage.space.local(), self.storage.store.metrics(), &self.context.groups);
+        Disk {
+            data_bytes: self.storage.dir.store_bytes(),
+            table_bytes: store.sstable_bytes + store.history_bytes,
+            free_bytes: space.free,
+            capacity_bytes: space.all,
+            reserve_bytes: space.reserve(self.storage.reserve_bytes),
+            replicas: groups.iter().filter(|group| !group.is_observer()).count(),
+            shards: groups.iter().count(),
+        }
+    }
+}
+
+/// The accounts of a namespace, each with its metric label and its owner.
+fn accounts(Namespace { id, name, .. }: &Namespace) -> [(&'static str, &str, Account); 4] {
+    [
+        ("workflows", id, Account::Workflows),
+        ("event_log", id, Account::EventLog),
+        ("audit", name, Account::Audit),
+        ("other", id, Account::Other),
+    ]
+}
+
+/// Periodically updates `everlog_stored_bytes` for the shards of which this node is the leader.
+pub async fn report(context: NodeContext, metrics: Metrics) {
+    let gauges = Family::<[(&str, String); 2], Gauge>::default();
+    let gauges = metrics.add("everlog_stored_bytes", "Bytes of one replica, before compression", gauges);
+    loop {
+        sleep(METRICS_EVERY).await;
+        let (context, cluster) = (context.clone(), context.cluster.borrow().clone());
+        let usage = spawn_blocking(move || {
+            Usage::read(&CountingReader::new(&context.tables), &context.led_blocks(), None)
+        });
+        let usage = usage.await.unwrap_or_default();
+        gauges.clear();
+        for namespace in cluster.namespaces.values() {
+            for (kind, owner, account) in accounts(namespace) {
+                let labels = [namespace_label(&cluster, &namespace.id), ("kind", kind.to_owned())];
+                gauges.get_or_create(&labels).inc_by(usage.amount(owner, account).bytes as i64);
+            }
+        }
     }
 }

@@ -329,8 +329,7 @@ pub async fn report_open_workflows(context: NodeContext, metrics: Metrics) {
         tokio::time::sleep(OPEN_WORKFLOWS_EVERY).await;
         let (context, cluster) = (context.clone(), context.cluster.borrow().clone());
         let counts = spawn_blocking(move || {
-            let led = context.router.shards().filter(|shard| context.router.is_leader(*shard));
-            let blocks: Vec<u16> = led.flat_map(|shard| context.slots().blocks(shard)).collect();
+            let blocks = context.led_blocks();
             let open = |id: &String| {
                 let query = ListQuery::new(ListKind::Workflows, id, "ExecutionStatus = 'Running'");
                 let counted =

@@ -4,11 +4,11 @@
 //! task queues and semaphores. Each part is current, but together they are not one snapshot.
 
 mod explain;
-mod gather;
 mod limits;
 mod problems;
 
 pub use self::{explain::explain, limits::concurrency_limits, problems::problems};
+use super::gather;
 use crate::runtime::{context::NodeContext, matching::Matching, rpc::Handlers};
 
 pub fn register(handlers: &mut Handlers, context: &NodeContext, matching: &Matching) {

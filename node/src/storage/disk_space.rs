@@ -62,8 +62,13 @@ impl Space {
         })
     }
 
+    /// The free space below which new work is rejected, given the setting `store.free_bytes_min`.
+    pub fn reserve(self, reserve_bytes: u64) -> u64 {
+        reserve_bytes.min(self.all / RESERVE_DIVISOR)
+    }
+
     fn is_low(self, reserve_bytes: u64, was_low: bool) -> bool {
-        self.is_below(reserve_bytes.min(self.all / RESERVE_DIVISOR), was_low)
+        self.is_below(self.reserve(reserve_bytes), was_low)
     }
 
     fn is_below(self, reserve: u64, was_low: bool) -> bool {

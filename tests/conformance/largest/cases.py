@@ -429,7 +429,7 @@ case("UpdateEventLog", retention=DAY)
 case("GetTop GetTimeSeries")
 case("ReadEvents StreamEvents", event_log)
 case("ExplainWorkflow", started)
-case("ListProblems ListConcurrencyLimits")
+case("ListProblems GetUsage ListLargestHistories ListConcurrencyLimits")
 case("RestoreNamespace", soft_deleted)
 case("DescribeNamespaceRestore", after("RestoreNamespace", soft_deleted))
 case(

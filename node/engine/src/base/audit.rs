@@ -10,6 +10,7 @@ use crate::base::{
     reject::Reject,
     rows::{self, Kind, Rows},
     time::Time,
+    usage::{self, Account, Charge},
 };
 
 pub const ENVELOPE_KIND: u8 = b'U';
@@ -78,6 +79,12 @@ pub struct AuditRecord {
 }
 
 impl AuditRecord {
+    /// A denied caller can invent namespaces, which must not get a counter each.
+    fn charge(&self) -> Charge<'_> {
+        let owner = if self.event.outcome.contains("denied") { "" } else { &self.event.namespace };
+        Charge::of_bytes(self.slot, owner, Account::Audit, codec::size(self))
+    }
+
     pub fn decode(bytes: &[u8]) -> Result<AuditRecord, CodecError> {
         codec::decode(RECORD_KIND, VERSION, bytes)
     }
@@ -115,10 +122,16 @@ impl Envelope {
         let mut at = Time(rows.get(&latest).and_then(|it| it.try_into().ok()).map_or(0, i64::from_be_bytes));
         for event in self.events {
             at = self.at.max(Time(at.0.saturating_add(1)));
-            rows.put_new(row_key(slot, at), AuditRecord { at, slot, shard, index, event }.encode());
+            let record = AuditRecord { at, slot, shard, index, event };
+            usage::replace(rows, None, Some(record.charge()));
+            rows.put_new(row_key(slot, at), record.encode());
         }
         rows.put(latest, at.0.to_be_bytes().into());
-        self.expired.into_iter().for_each(|(slot, at)| rows.delete(row_key(slot, at)));
+        for (slot, at) in self.expired {
+            let record = rows.get(&row_key(slot, at)).and_then(|row| AuditRecord::decode(&row).ok());
+            usage::replace(rows, record.as_ref().map(AuditRecord::charge), None);
+            rows.delete(row_key(slot, at));
+        }
     }
 }
 

@@ -18,6 +18,10 @@ use crate::base::{
 pub enum Kind {
     /// Quarantined entities, with the reason.
     Quarantine = b'A',
+    /// Counters of stored bytes.
+    Usage = b'B',
+    /// Open runs with a long or large history, by its size.
+    LargeHistory = b'G',
     /// Workflow id to its latest run.
     Current = b'C',
     /// The state of a worker deployment.
@@ -336,6 +340,12 @@ pub(crate) fn push_text(key: &mut Vec<u8>, text: &str) {
         key.extend((text.len() as u64).to_be_bytes());
     }
     key.extend(text.as_bytes());
+}
+
+/// The run at the end of an index key: eight bytes by which it is ordered, its workflow id and its run id.
+pub(crate) fn parse_ranked_run(namespace_id: &str, rest: &[u8]) -> Option<RunKey> {
+    let (workflow_id, rest) = take_text(rest.get(size_of::<u64>()..)?)?;
+    Some(WorkflowKey::new(namespace_id, workflow_id).run(take_text(rest)?.0))
 }
 
 fn parse_run(mut bytes: &[u8]) -> Option<RunKey> {

@@ -30,6 +30,7 @@ use crate::{
         payload,
         rows::{self, Kind, Rows},
         time::Time,
+        usage::{self, Account, Charge},
     },
     schedule::{
         self,
@@ -155,7 +156,14 @@ impl EventLogCommand {
             EventLogCommand::Expire { namespace_id, block, numbers } => {
                 let mut head = Head::load(rows, *block, namespace_id)?;
                 for number in numbers {
-                    rows.delete(record_key(*block, namespace_id, *number));
+                    let key = record_key(*block, namespace_id, *number);
+                    let bytes = rows.get(&key).map_or(0, |record| record.len());
+                    usage::replace(
+                        rows,
+                        Some(Charge::of_bytes(*block, namespace_id, Account::EventLog, bytes)),
+                        None,
+                    );
+                    rows.delete(key);
                     head.removed = head.removed.max(number + 1);
                 }
                 head.first = head.first.max(head.removed);
@@ -183,8 +191,13 @@ impl Head {
         self.epoch = xxh3_64_with_seed(&at.0.to_be_bytes(), previous_epoch);
         self.next += events.len() as u64;
         self.latest = self.latest.max(at);
-        let record = Record { at: self.latest, previous_epoch, epoch: self.epoch, run, events };
-        rows.put_new(record_key(block, &self.namespace_id, self.next - 1), record.encode());
+        let record = Record { at: self.latest, previous_epoch, epoch: self.epoch, run, events }.encode();
+        usage::replace(
+            rows,
+            None,
+            Some(Charge::of_bytes(block, &self.namespace_id, Account::EventLog, record.len())),
+        );
+        rows.put_new(record_key(block, &self.namespace_id, self.next - 1), record);
         rows.put(head_key(block, &self.namespace_id), self.encode());
     }
 }

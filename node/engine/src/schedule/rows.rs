@@ -12,6 +12,7 @@ use crate::base::{
     key::block,
     rows::{self, ApplyError, Kind, Rows},
     time::Time,
+    usage::{self, Account, Charge},
 };
 
 /// Applies one committed change to the rows, and returns the new state.
@@ -32,12 +33,20 @@ pub fn apply(rows: &mut impl Rows, change: &ScheduleChange) -> Result<Arc<Schedu
     let wake = |state: &ScheduleState| Some((wake_row(state)?, Vec::new()));
     rows::replace(rows, before.and_then(wake), wake(&after));
     rows::replace(rows, before.and_then(list_row), list_row(&after));
+    usage::replace(rows, before.and_then(charge), charge(&after));
     if after.purged {
         rows.delete(key);
     } else {
         rows.put(key, after.encode());
     }
     Ok(after)
+}
+
+/// A schedule's charge to the usage counters.
+pub fn charge(state: &ScheduleState) -> Option<Charge<'_>> {
+    (!state.purged).then(|| {
+        Charge::of_bytes(state.key.slot(), state.key.namespace_id(), Account::Other, state.encode().len())
+    })
 }
 
 /// The key of the schedule's wake-up row, if it has one.
@@ -113,7 +122,9 @@ impl EntityKey for ScheduleKey {
     }
 
     fn remove(&self, rows: &mut impl Rows) {
-        let listed = state(rows, self).as_ref().and_then(list_row).map(|(key, _)| key);
+        let state = state(rows, self);
+        usage::replace(rows, state.as_ref().and_then(charge), None);
+        let listed = state.as_ref().and_then(list_row).map(|(key, _)| key);
         listed.into_iter().chain([state_key(self)]).for_each(|key| rows.delete(key));
     }
 }

@@ -13,9 +13,11 @@ use super::{
 use crate::{
     base::{
         entity::EntityKey,
+        heap::encoded_bytes,
         key::{WorkflowKey, block},
         rows::{self, ApplyError, Kind, Rows},
         time::Time,
+        usage::{self, Account, Charge},
     },
     task::{self, Offer},
 };
@@ -40,6 +42,7 @@ pub fn apply(rows: &mut impl Rows, change: &StandaloneChange) -> Result<Arc<Stan
     }
     let before = before.as_deref();
     task::rows::replace(rows, before.and_then(stored_task).as_ref(), stored_task(&after).as_ref());
+    usage::replace(rows, before.and_then(charge), charge(&after));
     rows::replace(rows, before.and_then(wake_row), wake_row(&after));
     if !before.is_some_and(|before| list::is_same(before, &after)) {
         rows::replace(rows, before.and_then(list_row), list_row(&after));
@@ -56,6 +59,19 @@ pub fn apply(rows: &mut impl Rows, change: &StandaloneChange) -> Result<Arc<Stan
         rows.put_state(key, after.clone());
     }
     Ok(after)
+}
+
+/// A run's charge to the usage counters: its payloads, and an estimate of the rest.
+pub fn charge(state: &Standalone) -> Option<Charge<'_>> {
+    const RUN_BYTES: usize = 1_200;
+    let input = encoded_bytes(state.args.input.as_ref()) + encoded_bytes(state.args.header.as_ref());
+    let outcome = state
+        .outcome
+        .as_ref()
+        .map_or(0, |it| encoded_bytes(it.result.as_ref()) + encoded_bytes(it.failure.as_ref()));
+    let owner = &state.run.run.workflow.namespace_id;
+    (!state.deleted)
+        .then(|| Charge::of_bytes(state.run.slot(), owner, Account::Other, RUN_BYTES + input + outcome))
 }
 
 /// The row by which the run is found when it is due.
@@ -164,6 +180,7 @@ impl EntityKey for StandaloneKey {
 
     fn remove(&self, rows: &mut impl Rows) {
         for (row, state) in states(rows, self) {
+            usage::replace(rows, state.as_ref().and_then(charge), None);
             let listed = state.as_ref().and_then(list_row).map(|(key, _)| key);
             listed.into_iter().chain([row]).for_each(|key| rows.delete(key));
         }

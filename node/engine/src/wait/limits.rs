@@ -4,14 +4,13 @@ use std::{cmp::Reverse, collections::BTreeSet};
 
 use everlog_proto::inspect::v1::{ConcurrencyLimit, SlotRequest};
 
-use super::scan;
 use crate::{
     base::rows::{Kind, namespace_start},
     semaphore::{
         Holder, SemaphoreKey, Slot, Ticket,
         rows::{self, List},
     },
-    visibility::Stored,
+    visibility::{Stored, scan},
 };
 
 /// The number of holders and waiters that are named in an overview, and for a single limit.

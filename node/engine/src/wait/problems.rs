@@ -9,7 +9,7 @@ use std::{
 use everlog_proto::inspect::v1::{Cause, Problem, Wait};
 use serde::{Deserialize, Serialize};
 
-use super::{queued, scan};
+use super::queued;
 use crate::{
     base::{
         codec::Proto,
@@ -18,10 +18,10 @@ use crate::{
     },
     entity::{Entity, quarantine::Quarantine},
     queue::{QueueKey, QueueKind, Status},
-    visibility::{QUEUED_TASK, Stored, quoted},
+    visibility::{QUEUED_TASK, Stored, quoted, scan},
     workflow::problem::{
         self, Group,
-        rows::{GroupCount, group_key, parse_run},
+        rows::{GroupCount, group_key},
     },
 };
 
@@ -178,10 +178,14 @@ fn with_oldest(
         let start = group_key(Kind::Problem, *block, &namespace_id, &group);
         Some(scan::with_prefix(stored, &start).next()?.0[start.len()..].to_vec())
     };
-    let oldest = blocks.iter().filter_map(first_of).min().and_then(|rest| parse_run(&namespace_id, &rest));
+    let oldest = blocks
+        .iter()
+        .filter_map(first_of)
+        .min()
+        .and_then(|rest| rows::parse_ranked_run(&namespace_id, &rest));
     // The run may have gone on since its row was read.
     let wait = oldest.as_ref().and_then(|run| {
-        let run = scan::execution(stored, run)?;
+        let run = super::execution(stored, run)?;
         super::of_problem(&run, group.cause, problem::of(&run).get(&group)?.event_id)
     });
     Problem {

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use super::scan;
 use crate::{
     base::{
         fairness::{self, PRIORITY_MIN},
@@ -14,7 +13,7 @@ use crate::{
         Offer,
         rows::{BacklogId, Position, count_of, counts_start},
     },
-    visibility::{Row, Rows, Stored},
+    visibility::{Row, Rows, Stored, scan},
     workflow::pending,
 };
 
@@ -75,7 +74,7 @@ impl Stored for WithQueuedTasks<'_> {
 
     fn queued_tasks(&self, row: &Row) -> BTreeSet<String> {
         let run = WorkflowKey::new(&row.namespace_id, &row.workflow_id).run(&row.run_id);
-        let run = row.close_time.is_none().then(|| scan::execution(self.stored, &run)).flatten();
+        let run = row.close_time.is_none().then(|| super::execution(self.stored, &run)).flatten();
         run.iter().flat_map(pending::stored_tasks).map(|offer| name(&(self.queue_of)(&offer))).collect()
     }
 
@@ -100,7 +99,7 @@ impl Stored for WithQueuedTasks<'_> {
         }
         Some(
             runs.iter()
-                .filter_map(|run| scan::execution(self.stored, run))
+                .filter_map(|run| super::execution(self.stored, run))
                 .map(|it| Row::of(&it).sort_key())
                 .collect(),
         )

@@ -25,6 +25,7 @@ use crate::{
         pending,
         problem::{self, Problems},
         record::{Change, EncodedEvent, Event, InternalRecord, Record},
+        size,
     },
 };
 
@@ -95,6 +96,7 @@ fn write(
             rows.put_new(wake_key(new, run), wake_value(after));
         }
     }
+    size::replace(rows, before, Some(after));
     let problems = (before.map(problem::of).unwrap_or_default(), problem::of(after));
     if problems.0 != problems.1 {
         problem::rows::replace(rows, run, &problems.0, &problems.1)?;
@@ -157,6 +159,7 @@ pub(crate) fn delete(
     }
     if let Some(before) = before {
         problem::rows::replace(rows, run, &problem::of(before), &Problems::new())?;
+        size::replace(rows, Some(before), None);
         if let Some(wake) = pending::wake_at(before) {
             rows.delete(wake_key(wake, run));
         }

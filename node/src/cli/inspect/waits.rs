@@ -5,12 +5,13 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use anyhow::{Result, ensure};
+use anyhow::Result;
 use clap::Args;
 use everlog_api::checks::dynamic_config;
 use everlog_engine::base::{text::truncated, time::proto_duration};
 use everlog_proto::inspect::v1::*;
 
+use super::check_complete;
 use crate::cli::{
     format::{count, duration, printable, table},
     runtime,
@@ -83,14 +84,6 @@ pub(in crate::cli) fn limits(Limits { name, options }: Limits) -> Result<()> {
     let response = runtime()?.block_on(inspector.call("ListConcurrencyLimits", &request))?;
     inspector.show(&response, |response| limit_list(response, !request.name.is_empty()));
     check_complete(&response.unavailable_shards)
-}
-
-fn check_complete(shards: &[u32]) -> Result<()> {
-    ensure!(
-        shards.is_empty(),
-        "the list is incomplete: shards {shards:?} did not reply; see `everlog cluster status`"
-    );
-    Ok(())
 }
 
 fn explanation(run: &Explanation) -> String {

@@ -14,6 +14,8 @@ const KINDS: [(&str, &[Kind]); 7] = [
         &[
             Kind::Visibility,
             Kind::Index,
+            Kind::Usage,
+            Kind::LargeHistory,
             Kind::Problem,
             Kind::ProblemCount,
             Kind::Tally,

@@ -1,4 +1,4 @@
-//! `everlog why`, `problems` and `limits` on three nodes, with a workflow in each state.
+//! `everlog why`, `problems`, `limits` and `usage` on three nodes, with a workflow in each state.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -53,6 +53,11 @@ async fn why_names_the_cause_of_each_wait() -> Result<()> {
     let limits: Vec<_> =
         limits.limits.iter().map(|it| (&*it.name, it.slots, it.holder_count, it.waiter_count)).collect();
     ensure!(limits == [("key:account", 1, 1, 1), ("queue:limited", 1, 1, 1)], "{limits:?}");
+
+    let usage: GetUsageResponse = command(&addresses[0], &["usage", "-n", NAMESPACE]).await?;
+    let orders = &usage.namespaces[0].workflow_types[0];
+    ensure!(orders.open_workflows == list(&api, "").await?.len() as u64, "{usage:?}");
+    ensure!(usage.nodes.iter().filter(|node| node.free_bytes > 0).count() == 3, "{usage:?}");
 
     // A new owner of a queue has not seen its workers.
     cluster.node(1).kill();

@@ -2,7 +2,10 @@
 //! waiting task has its row, visibility rows are current, and no other row exists.
 
 use everlog_engine::{
-    base::rows::{self, Kind},
+    base::{
+        rows::{self, Kind},
+        usage::{Amount, Charge},
+    },
     deployment, schedule,
     shard::StateReader,
     standalone,
@@ -14,6 +17,7 @@ use everlog_engine::{
     workflow::{
         pending,
         problem::{self, rows::GroupCount},
+        size::{self, Measure},
     },
 };
 use std::collections::BTreeMap;
@@ -28,6 +32,10 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Checked {
         let mut expected: BTreeMap<Vec<u8>, Option<Vec<u8>>> = BTreeMap::new();
         let mut tallies: BTreeMap<Vec<u8>, Tally> = BTreeMap::new();
         let (mut tasks, mut groups) = (Vec::new(), BTreeMap::new());
+        let mut usage = BTreeMap::<_, Amount>::new();
+        let mut count = |charge: Option<Charge<'_>>| {
+            charge.into_iter().for_each(|it| *usage.entry(it.key()).or_default() += it.amount)
+        };
         for run in evidence.runs.iter().filter(|run| run.shard == shard) {
             let (key, execution) = (run.execution.key(), &run.execution);
             expected.insert(rows::execution_key(key), Some(execution.encode()));
@@ -39,6 +47,10 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Checked {
                 expected.insert(pending_key(key), Some(Vec::new()));
             }
             tasks.extend(pending::stored_tasks(execution));
+            count(Some(size::charge(execution)));
+            expected.extend(
+                Measure::ALL.iter().filter_map(|it| it.row(execution)).map(|(key, row)| (key, Some(row))),
+            );
             for (group, oldest) in problem::of(execution) {
                 expected.insert(problem::rows::run_key(key, &group, oldest.since), Some(Vec::new()));
                 let (slot, namespace_id) = (key.workflow.slot(), &key.workflow.namespace_id);
@@ -56,6 +68,7 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Checked {
         expected.extend(groups.into_iter().map(|(key, count)| (key, Some(count.encode()))));
         for wanted in &evidence.sim.schedules {
             if let Some(state) = StateReader::schedule(&log.reference, &wanted.key) {
+                count(schedule::rows::charge(&state));
                 expected.insert(schedule::rows::state_key(&wanted.key), Some(state.encode()));
                 expected.extend(schedule::rows::wake_row(&state).map(|key| (key, Some(Vec::new()))));
                 expected.extend(schedule::rows::list_row(&state).map(|(key, row)| (key, Some(row))));
@@ -70,6 +83,7 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Checked {
                 evidence.sim.activity_state(wanted).filter(|_| is_here(evidence, wanted, shard))
             {
                 tasks.extend(standalone::activity::stored_task(&state));
+                count(standalone::rows::charge(&state));
                 let run_id = state.run_id().as_bytes().to_vec();
                 expected.insert(standalone::rows::current_key(&wanted.key), Some(run_id));
                 expected.insert(standalone::rows::state_key(&state.run), Some(state.encode()));
@@ -82,6 +96,7 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Checked {
                 continue;
             }
             if let Some(state) = evidence.sim.operation_state(wanted) {
+                count(standalone::rows::charge(&state));
                 let run_id = state.run_id().as_bytes().to_vec();
                 expected.insert(standalone::rows::current_key(&wanted.key), Some(run_id));
                 expected.insert(standalone::rows::state_key(&state.run), Some(state.encode()));
@@ -89,6 +104,7 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Checked {
                 expected.extend(standalone::rows::list_row(&state).map(|(key, row)| (key, Some(row))));
             }
         }
+        expected.extend(usage.into_iter().map(|(key, amount)| (key, Some(amount.encode()))));
         let mut counts = BTreeMap::<_, u64>::new();
         for task in tasks {
             expected.insert(Position::of(&task).key(), Some(task.encode()));

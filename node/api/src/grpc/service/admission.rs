@@ -93,6 +93,8 @@ namespace_requests! {
     UpdateNamespaceRequest,
     DeprecateNamespaceRequest,
     ExplainWorkflowRequest,
+    GetUsageRequest,
+    ListLargestHistoriesRequest,
     ListProblemsRequest,
     ListConcurrencyLimitsRequest,
     GetTopRequest,

@@ -323,7 +323,8 @@ methods! {
         "GetTop" => ANY_ROLE across inspect::load::top,
         "GetTimeSeries" => READ global inspect::load::time_series,
 
-        // usage
+        "GetUsage" => ANY_ROLE across inspect::usage::usage,
+        "ListLargestHistories" => ANY_ROLE across inspect::usage::largest_histories,
 
         // replay
         "ReplayWorkflow" => READ scoped inspect::replay::replay,

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::{Group, Problems};
 use crate::base::{
     codec::{self, CodecError},
-    key::{RunKey, WorkflowKey, block},
+    key::{RunKey, block},
     rows::{self, Kind, Rows},
     time::Time,
 };
@@ -49,12 +49,6 @@ pub fn run_key(run: &RunKey, group: &Group, since: Time) -> Vec<u8> {
     rows::push_text(&mut key, &run.workflow.workflow_id);
     rows::push_text(&mut key, &run.run_id);
     key
-}
-
-/// The run in the `rest` of a [`run_key`], after its [`group_key`].
-pub(crate) fn parse_run(namespace_id: &str, rest: &[u8]) -> Option<RunKey> {
-    let (workflow_id, rest) = rows::take_text(rest.get(size_of::<Time>()..)?)?;
-    Some(WorkflowKey::new(namespace_id, workflow_id).run(rows::take_text(rest)?.0))
 }
 
 /// Updates the index for a run whose problems change from `old` to `new`.

@@ -1,22 +1,16 @@
-//! Reads that the modules of `wait` share.
+//! Scans of the rows that are stored by block and namespace.
 
 use std::collections::BTreeSet;
 
-use crate::{
-    base::{
-        key::RunKey,
-        rows::{self, Kind},
-    },
-    visibility::{Rows, Stored},
-    workflow::execution::Execution,
-};
+use super::{Rows, Stored};
+use crate::base::rows::{self, Kind};
 
-pub(super) fn with_prefix<'a>(stored: &'a dyn Stored, prefix: &[u8]) -> Rows<'a> {
+pub(crate) fn with_prefix<'a>(stored: &'a dyn Stored, prefix: &[u8]) -> Rows<'a> {
     stored.scan(prefix.to_vec(), rows::end_of(prefix))
 }
 
 /// The distinct strings that follow `prefix` in keys. A skip scan: it reads one row for each.
-pub(super) fn names(stored: &dyn Stored, prefix: Vec<u8>) -> impl Iterator<Item = String> {
+pub(crate) fn names(stored: &dyn Stored, prefix: Vec<u8>) -> impl Iterator<Item = String> {
     let mut from = prefix.clone();
     std::iter::from_fn(move || {
         let (key, _) = stored.scan(from.clone(), rows::end_of(&prefix)).next()?;
@@ -27,7 +21,7 @@ pub(super) fn names(stored: &dyn Stored, prefix: Vec<u8>) -> impl Iterator<Item 
 }
 
 /// Those of the `wanted` namespaces that may have rows of a kind in a block.
-pub(super) fn namespaces(
+pub(crate) fn namespaces(
     stored: &dyn Stored,
     block: u16,
     kind: Kind,
@@ -37,8 +31,4 @@ pub(super) fn namespaces(
         0 | 1 => wanted.iter().cloned().collect(),
         _ => names(stored, rows::kind_start(block, kind)).filter(|id| wanted.contains(id)).collect(),
     }
-}
-
-pub(super) fn execution(stored: &dyn Stored, run: &RunKey) -> Option<Execution> {
-    Execution::decode(&stored.get(&rows::execution_key(run))?).ok()
 }

@@ -1,0 +1,108 @@
+//! Counters of stored bytes, which are updated with the rows that they count. So `everlog usage` needs no scan.
+//!
+//! ```text
+//! B owner, account, workflow type      bytes, open runs, closed runs
+//! ```
+//!
+//! Each block has its own counters. Everything that computes a [`Charge`] is part of the stored format.
+
+use serde::{Deserialize, Serialize};
+
+use super::{
+    key::block,
+    rows::{self, Kind, Rows},
+};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[repr(u8)]
+pub enum Account {
+    /// Owned by the name of a namespace, because audit records outlive it. The others are owned by its id.
+    Audit = b'a',
+    EventLog = b'e',
+    /// Schedules and standalone executions.
+    Other = b'o',
+    Workflows = b'w',
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Amount {
+    pub bytes: u64,
+    pub open: u64,
+    pub closed: u64,
+}
+
+/// The amount that one stored object adds to a counter.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub struct Charge<'a> {
+    pub slot: u16,
+    pub owner: &'a str,
+    pub account: Account,
+    pub workflow_type: &'a str,
+    pub amount: Amount,
+}
+
+impl Amount {
+    pub fn encode(self) -> Vec<u8> {
+        [self.bytes, self.open, self.closed].map(u64::to_be_bytes).concat()
+    }
+
+    pub fn decode(row: &[u8]) -> Amount {
+        let field = |index: usize| row.as_chunks().0.get(index).copied().map_or(0, u64::from_be_bytes);
+        Amount { bytes: field(0), open: field(1), closed: field(2) }
+    }
+
+    fn zip(self, other: Amount, with: fn(u64, u64) -> u64) -> Amount {
+        Amount {
+            bytes: with(self.bytes, other.bytes),
+            open: with(self.open, other.open),
+            closed: with(self.closed, other.closed),
+        }
+    }
+}
+
+impl std::ops::AddAssign for Amount {
+    fn add_assign(&mut self, other: Amount) {
+        *self = self.zip(other, u64::saturating_add);
+    }
+}
+
+impl<'a> Charge<'a> {
+    pub(crate) fn of_bytes(slot: u16, owner: &'a str, account: Account, bytes: usize) -> Charge<'a> {
+        Charge {
+            slot,
+            owner,
+            account,
+            workflow_type: "",
+            amount: Amount { bytes: bytes as u64, ..Amount::default() },
+        }
+    }
+
+    pub fn key(&self) -> Vec<u8> {
+        let mut key = rows::namespace_start(block(self.slot), Kind::Usage, self.owner);
+        key.push(self.account as u8);
+        key.extend(self.workflow_type.as_bytes());
+        key
+    }
+}
+
+/// The account and the workflow type in the `rest` of a counter's key, after its owner.
+pub(crate) fn parse(rest: &[u8]) -> Option<(Account, &str)> {
+    let (letter, workflow_type) = rest.split_first()?;
+    let all = [Account::Audit, Account::EventLog, Account::Other, Account::Workflows];
+    Some((all.into_iter().find(|it| *it as u8 == *letter)?, str::from_utf8(workflow_type).ok()?))
+}
+
+/// Replaces the charge `old` with `new`, on the same counter. Either may be absent.
+pub(crate) fn replace(rows: &mut impl Rows, old: Option<Charge<'_>>, new: Option<Charge<'_>>) {
+    let [removed, added] = [old, new].map(|charge| charge.map(|it| it.amount).unwrap_or_default());
+    let Some(key) = old.or(new).filter(|_| removed != added).map(|charge| charge.key()) else { return };
+    let mut sum = Amount::decode(&rows.get(&key).unwrap_or_default()).zip(removed, u64::saturating_sub);
+    sum += added;
+    if sum == Amount::default() { rows.delete(key) } else { rows.put(key, sum.encode()) }
+}
+
+/// Rounds a size to four significant bits, and to a multiple of `unit`. So a growing object rarely changes its rows.
+pub(crate) fn rounded(size: u64, unit: u64) -> u64 {
+    let step = (1 << size.max(1).ilog2().saturating_sub(3)).max(unit);
+    (size + step / 2) / step * step
+}

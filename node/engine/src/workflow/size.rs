@@ -1,0 +1,90 @@
+//! The size of a run: its charge to the [usage counters](crate::base::usage), and the index of large open histories.
+//!
+//! ```text
+//! G namespace, measure, rounded size (descending), run      the workflow type
+//! ```
+
+use prost::Message;
+
+use crate::{
+    base::{
+        key::block,
+        rows::{self, Kind, Rows},
+        usage::{self, Account, Amount, Charge, rounded},
+    },
+    workflow::execution::Execution,
+};
+
+/// The typical size of a run's state, visibility row and index rows, and the number of its id's copies in them.
+const RUN_BYTES: usize = 1_800;
+const ID_COPIES: usize = 8;
+const OPEN_RUN_UNIT_BYTES: u64 = 2 << 10;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[repr(u8)]
+pub enum Measure {
+    Events = b'e',
+    Bytes = b'b',
+}
+
+impl Measure {
+    pub const ALL: [Measure; 2] = [Measure::Events, Measure::Bytes];
+
+    /// The rounded size under which a run is indexed, or `None` if it is closed or small.
+    fn class(self, run: &Execution) -> Option<u64> {
+        let (size, unit) = match self {
+            Measure::Events => (run.history_length().unsigned_abs(), 100),
+            Measure::Bytes => (run.history_bytes.unsigned_abs(), 100_000),
+        };
+        (size >= unit && run.is_running()).then(|| rounded(size, unit))
+    }
+
+    /// The key prefix of a namespace's runs in the block of `slot`.
+    pub(crate) fn start(self, slot: u16, namespace_id: &str) -> Vec<u8> {
+        let mut key = rows::namespace_start(block(slot), Kind::LargeHistory, namespace_id);
+        key.push(self as u8);
+        key
+    }
+
+    pub fn row(self, run: &Execution) -> Option<rows::Row> {
+        let (class, workflow) = (self.class(run)?, &run.key().workflow);
+        let mut key = self.start(workflow.slot(), &workflow.namespace_id);
+        key.extend((!class).to_be_bytes());
+        rows::push_text(&mut key, run.workflow_id());
+        rows::push_text(&mut key, run.run_id());
+        Some((key, run.workflow_type().into()))
+    }
+}
+
+/// A run's charge: its history, the payloads in its state, and an estimate of its other rows.
+pub fn charge(run: &Execution) -> Charge<'_> {
+    let visible = run.visible.memo.iter().chain(&run.visible.search_attributes);
+    let visible: usize = visible.map(|(name, value)| name.len() + value.encoded_len()).sum();
+    let others = RUN_BYTES
+        + ID_COPIES * run.workflow_id().len()
+        + 2 * visible
+        + run.activities.summary().payload_bytes;
+    let bytes = run.history_bytes.unsigned_abs() + others as u64;
+    let amount = match run.is_running() {
+        true => Amount { bytes: rounded(bytes, OPEN_RUN_UNIT_BYTES), open: 1, closed: 0 },
+        false => Amount { bytes, open: 0, closed: 1 },
+    };
+    let workflow = &run.key().workflow;
+    Charge {
+        slot: workflow.slot(),
+        owner: &workflow.namespace_id,
+        account: Account::Workflows,
+        workflow_type: run.workflow_type(),
+        amount,
+    }
+}
+
+/// Updates the counter and the index for a run that changes from `old` to `new`.
+pub(super) fn replace(rows: &mut impl Rows, old: Option<&Execution>, new: Option<&Execution>) {
+    usage::replace(rows, old.map(charge), new.map(charge));
+    for measure in Measure::ALL {
+        if old.and_then(|run| measure.class(run)) != new.and_then(|run| measure.class(run)) {
+            rows::replace(rows, old.and_then(|run| measure.row(run)), new.and_then(|run| measure.row(run)));
+        }
+    }
+}

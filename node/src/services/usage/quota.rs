@@ -1,0 +1,111 @@
+//! Storage usage of a namespace, for its quota. Each measurement scans all its rows, but reads no history.
+
+use std::time::Duration;
+
+use everlog_engine::{
+    base::{
+        key::SLOTS_PER_BLOCK,
+        reject::Reject,
+        rows::{self, Kind},
+    },
+    standalone, task,
+    workflow::execution::Execution,
+};
+use everlog_raft_store::Tables;
+use serde::{Deserialize, Serialize};
+
+use crate::runtime::{
+    barrier,
+    context::NodeContext,
+    rpc::{Handlers, rpcs},
+};
+
+const SHARD_TIMEOUT: Duration = Duration::from_secs(120);
+/// The most rows that have the key of an entity: its state, its wake-up time, the pointer to its latest run, and a
+/// ticket of a semaphore. Only the first is scanned.
+const KEY_COPIES: usize = 4;
+/// Each list of a block, with the rows that its entities have in the block's slots.
+const LISTED: [(Kind, &[Kind]); 3] = [
+    (Kind::Visibility, &[Kind::Execution, Kind::History]),
+    (Kind::ScheduleList, &[Kind::Schedule]),
+    (Kind::StandaloneList, &[Kind::Standalone]),
+];
+
+#[derive(Debug, Serialize, Deserialize)]
+struct MeasureUsage {
+    shard: u16,
+    namespace_id: String,
+}
+
+rpcs! { MeasureUsage => u64; }
+
+pub(super) fn register(handlers: &mut Handlers, context: &NodeContext) {
+    handlers.add(context, measure);
+}
+
+/// The size of a namespace's rows and cluster metadata, for one replica and before compression.
+pub async fn stored_bytes(context: &NodeContext, namespace_id: &str) -> Result<u64, Reject> {
+    let mut total = context.cluster.borrow().namespace_bytes(namespace_id) as u64;
+    for shard in context.router.shards() {
+        let request = MeasureUsage { shard, namespace_id: namespace_id.to_owned() };
+        total += context.rpc.call_leader_within(shard, request, SHARD_TIMEOUT).await?;
+    }
+    Ok(total)
+}
+
+async fn measure(
+    context: NodeContext,
+    MeasureUsage { shard, namespace_id }: MeasureUsage,
+) -> Result<u64, Reject> {
+    barrier::read_index(&context, shard).await?;
+    let sum = tokio::task::spawn_blocking(move || {
+        let scanner = Scanner { tables: &context.tables, namespace_id: &namespace_id };
+        context.slots().blocks(shard).map(|block| scanner.block_bytes(block)).sum()
+    });
+    sum.await.map_err(|error| Reject::Internal(error.to_string()))
+}
+
+/// Sums the sizes of a namespace's rows.
+struct Scanner<'a> {
+    tables: &'a Tables,
+    namespace_id: &'a str,
+}
+
+impl Scanner<'_> {
+    fn block_bytes(&self, block: u16) -> u64 {
+        let shared = [Kind::Index, Kind::Tally, Kind::Task, Kind::EventLog, Kind::Deployment];
+        let mut bytes: u64 = shared.into_iter().map(|kind| self.bytes(block, kind)).sum();
+        for (list, kinds) in LISTED {
+            let listed = self.bytes(block, list);
+            // Most lists of most namespaces are empty, which spares a scan of each slot.
+            if listed > 0 {
+                let slots = block..block + SLOTS_PER_BLOCK;
+                let sizes = slots.flat_map(|slot| kinds.iter().map(move |kind| self.bytes(slot, *kind)));
+                bytes += listed + sizes.sum::<u64>();
+            }
+        }
+        bytes
+    }
+
+    fn bytes(&self, slot: u16, kind: Kind) -> u64 {
+        let prefixes = match kind {
+            Kind::Standalone | Kind::StandaloneList => {
+                standalone::rows::namespace_starts(slot, kind, self.namespace_id).into()
+            }
+            Kind::Task => vec![task::rows::namespace_start(slot, self.namespace_id)],
+            _ => vec![rows::namespace_start(slot, kind, self.namespace_id)],
+        };
+        let scans = prefixes.into_iter().map(|it: Vec<u8>| self.tables.scan(it.clone(), rows::end_of(&it)));
+        if kind == Kind::History {
+            // The state of a run has the size of the values.
+            return scans.flat_map(|scan| scan.keys()).map(|key| key.len() as u64).sum();
+        }
+        let is_state = matches!(kind, Kind::Execution | Kind::Schedule | Kind::Standalone);
+        let size = |key: &[u8], value: &[u8]| {
+            let run = (kind == Kind::Execution).then(|| Execution::decode_core(value).ok()).flatten();
+            let keys = if is_state { KEY_COPIES } else { 1 };
+            (keys * key.len() + value.len()) as u64 + run.map_or(0, |run| run.history_bytes.unsigned_abs())
+        };
+        scans.flatten().map(|(key, value)| size(&key, &value.to_bytes())).sum()
+    }
+}
