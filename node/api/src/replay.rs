@@ -1,12 +1,9 @@
 //! Makes an unmodified worker replay a history without side effects, for `ReplayWorkflow` and `everlog replay`.
 //!
-//! The history ends with the commands of a completed workflow task, so the workflow has nothing new to act on. Most
-//! SDKs get it as a query task: they compare its commands, and start no local activity.
-//!
-//! The Go SDK compares commands only in an ordinary workflow task, after which it would start the pending local
-//! activities and cache the run. So its history ends with a sentinel, the event of a command that was never issued.
-//! That task always fails, which prevents both. The SDK reports the first mismatch: if that is the missing command of
-//! the sentinel, all real commands have matched.
+//! The history ends with the commands of a completed workflow task, so the workflow has nothing new to act on. For
+//! most SDKs a sentinel follows, an event that no workflow can replay. The task then always fails, so the worker starts
+//! no local activity and drops the run from its cache. An SDK reports the first error: if that names the sentinel, all
+//! real events have replayed.
 
 use everlog_engine::base::event;
 use everlog_proto::{
@@ -14,69 +11,77 @@ use everlog_proto::{
         command::v1::command::Attributes as CommandAttributes,
         enums::v1::EventType,
         failure::v1::Failure,
-        history::v1::{HistoryEvent, WorkflowPropertiesModifiedEventAttributes, history_event::Attributes},
+        history::v1::{HistoryEvent, history_event::Attributes},
         query::v1::WorkflowQuery,
         workflowservice::v1::{PollWorkflowTaskQueueResponse, RespondWorkflowTaskCompletedRequest},
     },
     inspect::v1::ReplayedEvent,
 };
 
+use crate::checks::version::OWN_SDK;
+
 /// A built-in query that every SDK handles.
 const QUERY: &str = "__temporal_workflow_metadata";
-/// A field value by which an error message identifies the sentinel.
+/// The task id by which an error message identifies the sentinel.
 const SENTINEL_ID: i64 = i64::MAX - 7233;
-const SENTINEL_REACHED: &str = "missing replay command for WorkflowPropertiesModified";
+/// The errors of the Go SDK and of the core at their sentinels.
+const SENTINEL_ERRORS: [&str; 2] =
+    ["missing replay command for WorkflowPropertiesModified", "Event type is unspecified"];
 const MESSAGE_BYTES_MAX: usize = 4 << 10;
 
 /// The way in which the workers of an SDK are made to replay.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Technique {
+    /// A query without a sentinel, for SDKs that safely rebuild or resume a run that a query has cached.
     Query,
-    Sentinel,
+    /// A query whose sentinel has no event type, for the SDKs on Temporal's Rust core. They would resume the cached
+    /// run with its next real task, and can crash then if it has a pending local activity.
+    FailingQuery,
+    /// An ordinary workflow task whose sentinel is the event of a command. The Go SDK compares no commands in a query.
+    FailingTask,
 }
 
 impl Technique {
     /// Selects by the header `client-name`. The workers of the PHP SDK are built on the Go SDK.
     pub fn of(sdk: &str) -> Technique {
-        if sdk == "temporal-go" || sdk.starts_with("temporal-php") {
-            Technique::Sentinel
-        } else {
-            Technique::Query
+        match sdk {
+            "temporal-java" | OWN_SDK => Technique::Query,
+            "temporal-go" | "temporal-php" | "temporal-php-2" => Technique::FailingTask,
+            _ => Technique::FailingQuery,
         }
     }
 
     /// Turns a task whose history ends with `last_event_id` into a replay, and returns its [`Technique::suffix`].
     pub fn prepare(self, task: &mut PollWorkflowTaskQueueResponse, last_event_id: i64) -> Vec<HistoryEvent> {
         let suffix = self.suffix(last_event_id);
-        let query = || WorkflowQuery { query_type: QUERY.to_owned(), ..Default::default() };
-        task.query = (self == Technique::Query).then(query);
-        if let Some(end) = suffix.last() {
+        if let (Technique::FailingTask, Some(end)) = (self, suffix.last()) {
             (task.previous_started_event_id, task.started_event_id) = (end.event_id, end.event_id);
+            task.query = None;
+        } else {
+            task.query = Some(WorkflowQuery { query_type: QUERY.to_owned(), ..Default::default() });
         }
         suffix
     }
 
     /// The events to append to the history.
     pub fn suffix(self, last_event_id: i64) -> Vec<HistoryEvent> {
-        if self == Technique::Query {
-            return Vec::new();
-        }
-        let sentinel = WorkflowPropertiesModifiedEventAttributes {
-            workflow_task_completed_event_id: SENTINEL_ID,
-            ..Default::default()
-        };
-        let attributes = [
-            Attributes::WorkflowPropertiesModifiedEventAttributes(sentinel),
-            // Fails the task even if the new code has added a command that matches the sentinel.
-            Attributes::UpsertWorkflowSearchAttributesEventAttributes(Default::default()),
-        ];
-        let numbered = |(attributes, offset): (Attributes, i64)| HistoryEvent {
+        let after = |offset: i64, attributes: Option<Attributes>| HistoryEvent {
             event_id: last_event_id.saturating_add(offset),
-            event_type: event::type_of(&attributes).into(),
-            attributes: Some(attributes),
+            event_type: attributes.as_ref().map_or(EventType::Unspecified, event::type_of).into(),
+            event_time: Some(Default::default()),
+            task_id: SENTINEL_ID,
+            attributes,
             ..Default::default()
         };
-        attributes.into_iter().zip(1..).map(numbered).collect()
+        match self {
+            Technique::Query => Vec::new(),
+            Technique::FailingQuery => vec![after(1, None)],
+            Technique::FailingTask => vec![
+                after(1, Some(Attributes::WorkflowPropertiesModifiedEventAttributes(Default::default()))),
+                // Fails the task even if the new code has added a command that matches the sentinel.
+                after(2, Some(Attributes::UpsertWorkflowSearchAttributesEventAttributes(Default::default()))),
+            ],
+        }
     }
 }
 
@@ -89,8 +94,17 @@ pub enum Verdict {
 }
 
 impl Verdict {
-    /// Interprets the error of a query task. The Java SDK's includes a stack trace, which is dropped.
+    /// Interprets a worker's error message.
     pub fn of_error(message: &str) -> Verdict {
+        let is_at_end = message.contains(&SENTINEL_ID.to_string());
+        let message = match message.split_once("replay command is ") {
+            None if is_at_end && SENTINEL_ERRORS.iter().any(|it| message.contains(it)) => {
+                return Verdict::Compatible;
+            }
+            Some((_, command)) if is_at_end => &format!("the history lacks the workflow's command {command}"),
+            _ => message,
+        };
+        // Drops the Java SDK's stack trace.
         let lines: Vec<_> = message.lines().filter(|line| !line.starts_with('\t')).map(str::trim).collect();
         let mut message = lines.join(" ");
         message.truncate(message.floor_char_boundary(MESSAGE_BYTES_MAX));
@@ -105,15 +119,7 @@ impl Verdict {
             return Verdict::Inconclusive(why.to_owned());
         }
         let causes = std::iter::successors(Some(failure), |failure| failure.cause.as_deref());
-        let message = causes.map(|failure| failure.message.as_str()).collect::<Vec<_>>().join(": ");
-        let is_at_end = message.contains(&SENTINEL_ID.to_string());
-        match message.split_once("replay command is ") {
-            None if is_at_end && message.contains(SENTINEL_REACHED) => Verdict::Compatible,
-            Some((_, command)) if is_at_end => {
-                Verdict::of_error(&format!("the history lacks the workflow's command {command}"))
-            }
-            _ => Verdict::of_error(&message),
-        }
+        Verdict::of_error(&causes.map(|failure| failure.message.as_str()).collect::<Vec<_>>().join(": "))
     }
 }
 
@@ -204,10 +210,10 @@ mod tests {
     #[test]
     fn only_a_readable_failure_at_the_sentinel_is_a_pass() {
         let failure = |message: String| Failure { message, ..Default::default() };
-        let reached = failure(format!("{SENTINEL_REACHED}: {SENTINEL_ID}"));
+        let reached = failure(format!("{}: {SENTINEL_ID}", SENTINEL_ERRORS[0]));
         let wrapped = Failure { cause: Some(Box::new(reached.clone())), ..failure("policy".into()) };
         assert_eq!(Verdict::of_failure(&wrapped), Verdict::Compatible);
-        let removed_upsert = failure(format!("{SENTINEL_REACHED}: 4"));
+        let removed_upsert = failure(format!("{}: 4", SENTINEL_ERRORS[0]));
         assert!(matches!(Verdict::of_failure(&removed_upsert), Verdict::Incompatible(_)));
         let encoded = Failure { encoded_attributes: Some(Default::default()), ..reached };
         assert!(matches!(Verdict::of_failure(&encoded), Verdict::Inconclusive(_)));

@@ -66,12 +66,10 @@ class Rollout:
         self.work("good", BUILD_ID="good")
         self.work("bad", BUILD_ID="bad", CHANGED="1")
         await self.check_changed_build("--deployment-name", self.queue, "--build-id", "bad")
-        # The second check finds the runs in the worker's cache.
-        for _ in range(2):
-            report = self.check_good_build("--query", "WorkflowType = 'program'")
-            counts = {key: value for key, value in report["workflowTypes"][0].items() if value}
-            assert counts == dict(workflowType="program", open=8, compatible=6, pinned=1, notStarted=1), report
-            assert report["passed"]
+        report = self.check_good_build("--query", "WorkflowType = 'program'")
+        counts = {key: value for key, value in report["workflowTypes"][0].items() if value}
+        assert counts == dict(workflowType="program", open=8, compatible=6, pinned=1, notStarted=1), report
+        assert report["passed"]
         if self.sdk == "everlog":
             await self.check_options()
         assert before == [await self.events(name) for name in WORKFLOWS], "a history has changed"

@@ -23,7 +23,7 @@ const SUPPORTED: [(&str, u64); 8] = [
 ];
 
 /// The name that Everlog's Rust crate sends.
-const OWN_SDK: &str = "everlog-rust";
+pub(crate) const OWN_SDK: &str = "everlog-rust";
 
 /// Clients that read histories for display. All others may read them for replay.
 const READERS: [&str; 2] = ["temporal-cli", "temporal-ui"];

@@ -79,7 +79,7 @@ impl ReplayState {
         // after a reset.
         if let Some(run) = &mut replay.task.workflow_execution
             && (run.run_id.is_empty()
-                || technique == Technique::Query && !self.runs.insert(run.run_id.clone()))
+                || technique != Technique::FailingTask && !self.runs.insert(run.run_id.clone()))
         {
             run.run_id = uuid::Uuid::new_v4().to_string();
         }
@@ -117,7 +117,7 @@ impl ReplayServer {
         };
         let technique = self.replay_through(&history, last, queue, timeout).await?;
         // The Go SDK compares no commands once the workflow has returned.
-        if technique == Some(Technique::Sentinel)
+        if technique == Some(Technique::FailingTask)
             && closing_command(&history).is_some()
             && let Some(previous) = earlier.last()
         {
