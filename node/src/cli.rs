@@ -138,9 +138,19 @@ enum ConfigCommand {
     #[command(flatten)]
     Settings(settings::Command),
     /// Print a node's effective configuration, including defaults.
-    Show(Layers),
+    Show {
+        #[command(flatten)]
+        layers: Layers,
+        #[command(flatten)]
+        output: output::Output,
+    },
     /// Validate a node's configuration.
-    Validate(Layers),
+    Validate {
+        #[command(flatten)]
+        layers: Layers,
+        #[command(flatten)]
+        output: output::Output,
+    },
 }
 
 /// The sources of the configuration.
@@ -224,12 +234,17 @@ pub(crate) fn print(text: std::fmt::Arguments<'_>) {
 fn show(command: ConfigCommand) -> anyhow::Result<()> {
     match command {
         ConfigCommand::Settings(command) => settings::run(command)?,
-        ConfigCommand::Show(layers) => print(format_args!("{}", layers.load(&[])?.to_toml()?)),
-        ConfigCommand::Validate(layers) => {
-            for warning in Everlog::default().check(&layers.load(&[])?)? {
-                print_error(&warning);
-            }
-            outln!("the configuration is valid");
+        ConfigCommand::Show { layers, output } => {
+            let config = layers.load(&[])?;
+            output.result(serde_json::to_value(&config)?, config.to_toml()?);
+        }
+        ConfigCommand::Validate { layers, output } => {
+            let warnings = Everlog::default().check(&layers.load(&[])?)?;
+            warnings.iter().for_each(|warning| print_error(warning));
+            output.result(
+                serde_json::json!({ "valid": true, "warnings": warnings }),
+                "the configuration is valid",
+            );
         }
     }
     Ok(())

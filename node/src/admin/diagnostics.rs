@@ -50,6 +50,7 @@ impl diagnostics_server::Diagnostics for Diagnostics {
         let files = [
             ("system.json", format!("{system:#}\n")),
             ("config.json", format!("{:#}\n", redacted_config(&self.config))),
+            ("settings.json", format!("{:#}\n", redacted_settings(&self.context))),
             ("warnings.json", format!("{warnings:#}\n")),
             ("metrics.txt", metrics.map_err(|_| Status::internal("cannot read the metrics"))?),
         ];
@@ -110,11 +111,21 @@ pub fn redacted_config(config: &Config) -> Value {
     config
 }
 
-/// Shortens every URL in a value to its scheme and host.
-pub fn redact_urls(value: &mut Value) {
-    redact(value, "", true);
+/// The live settings as this node has applied them.
+fn redacted_settings(context: &NodeContext) -> Value {
+    let to_json = |setting: proto::Setting| {
+        let (source, name) = (setting.source().as_str_name(), setting.name.unwrap_or_default());
+        let mut value = serde_json::from_str(&setting.value).unwrap_or(Value::Null);
+        redact(&mut value, "", true);
+        json!({
+            "key": name.key, "namespace": name.namespace, "task_queue": name.task_queue, "task_type": name.task_type,
+            "value": value, "source": source,
+        })
+    };
+    super::settings::applied(context, false).into_iter().map(to_json).collect()
 }
 
+/// Replaces text that is not public, and shortens public URLs to their scheme and host.
 fn redact(value: &mut Value, key: &str, is_public: bool) {
     let is_public = is_public || PUBLIC_KEYS.split(' ').any(|public| public == key);
     match value {

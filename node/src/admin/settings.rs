@@ -32,12 +32,15 @@ pub async fn get(context: &NodeContext, name: proto::SettingName) -> Result<prot
 
 pub async fn list(context: &NodeContext, include_defaults: bool) -> Result<proto::ListSettingsReply, Reject> {
     Retry::LEADER_CHANGE.run(|| cluster::refresh(context)).await?;
+    Ok(proto::ListSettingsReply { settings: applied(context, include_defaults) })
+}
+
+/// Lists the settings that this node has applied, which needs no quorum.
+pub fn applied(context: &NodeContext, include_defaults: bool) -> Vec<proto::Setting> {
     let (stored, defaults) = (context.cluster.borrow().settings.clone(), defaults());
     let mut all: BTreeMap<_, _> = defaults.iter().filter(|_| include_defaults).collect();
     all.extend(stored.merged());
-    Ok(proto::ListSettingsReply {
-        settings: all.into_iter().map(|(name, value)| setting(&stored, name, value)).collect(),
-    })
+    all.into_iter().map(|(name, value)| setting(&stored, name, value)).collect()
 }
 
 pub async fn change(

@@ -17,10 +17,9 @@ use clap::{Args, Subcommand};
 use everlog_proto::cluster as proto;
 use serde_json::json;
 
-pub(super) use super::operator::call;
 use super::{
     format::{self, table},
-    operator::{connect, fetch_status, select, to_anyhow},
+    operator::{call, connect, fetch_status, select, to_anyhow},
     output::Output,
     server::runtime,
 };
@@ -388,7 +387,8 @@ async fn hashes(address: &str, as_json: bool) -> anyhow::Result<()> {
             _ if !different.is_empty() => {}
             0 => outln!("all shards are the same on all nodes"),
             moving => outln!(
-                "{compared} shards are the same on all nodes; {moving} were written to during the check: run the command again to compare them"
+                "{compared} shards are the same on all nodes; {moving} were written to during the check: \
+                 run the command again to compare them"
             ),
         }
     }

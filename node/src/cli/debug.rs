@@ -14,11 +14,8 @@ use anyhow::{Context as _, Result, anyhow, ensure};
 use clap::{Args, Subcommand};
 use everlog_api::proto::{INSPECT_SERVICE, complete_json};
 use everlog_common::{clock::Clock, config::Config};
-use everlog_node::admin::diagnostics::{redact_urls, redacted_config};
-use everlog_proto::{
-    cluster::{ListSettingsRequest, ReportRequest, Setting},
-    inspect::v1 as inspect,
-};
+use everlog_node::admin::diagnostics::redacted_config;
+use everlog_proto::{cluster::ReportRequest, inspect::v1 as inspect};
 use flate2::{Compression, write::GzEncoder};
 use prost::{Message, Name};
 use serde_json::{Value, json};
@@ -27,7 +24,7 @@ use super::{
     client::{Client, Connection},
     cluster::{self, NodeReport},
     format,
-    operator::{AnyNode, call, dialer, to_anyhow},
+    operator::{AnyNode, dialer, to_anyhow},
     output::Output,
     print_error, runtime,
     version::VERSION,
@@ -114,7 +111,6 @@ impl Bundle {
         tokio::join!(
             futures::future::join_all(reports.iter().map(|report| self.add_node(report))),
             self.fetch("members.json", cluster::members_json(address)),
-            self.fetch("settings.json", settings(address)),
             self.fetch("usage.json", counts::<inspect::GetUsageResponse>(client, "GetUsage", usage)),
             self.fetch("top.json", counts::<inspect::GetTopResponse>(client, "GetTop", top)),
             self.fetch(
@@ -170,20 +166,6 @@ impl Bundle {
         std::fs::write(path, &bytes)?;
         Ok(bytes.len() as u64)
     }
-}
-
-async fn settings(address: &str) -> Result<Value> {
-    let listed = call(address, async |mut it| it.list_settings(ListSettingsRequest::default()).await).await?;
-    let to_json = |setting: Setting| {
-        let (source, name) = (setting.source().as_str_name(), setting.name.unwrap_or_default());
-        let mut value = serde_json::from_str(&setting.value).unwrap_or(Value::Null);
-        redact_urls(&mut value);
-        json!({
-            "key": name.key, "namespace": name.namespace, "task_queue": name.task_queue, "task_type": name.task_type,
-            "value": value, "source": source,
-        })
-    };
-    Ok(listed.settings.into_iter().map(to_json).collect())
 }
 
 /// Calls a method of the `InspectService`, and clears all text of the response but the [`PUBLIC_FIELDS`].

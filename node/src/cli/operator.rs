@@ -130,7 +130,7 @@ pub(super) async fn select(address: &str) -> anyhow::Result<&str> {
     {
         return Ok(last);
     }
-    let replies = futures::future::join_all(all.iter().map(|address| status_of(address))).await;
+    let replies = probe(&all).await;
     let running =
         || all.iter().zip(&replies).filter_map(|(address, reply)| Some((*address, reply.as_ref().ok()?)));
     for (address, status) in running().filter(|(_, status)| !status.cluster_id.is_empty()) {
@@ -147,6 +147,22 @@ pub(super) async fn select(address: &str) -> anyhow::Result<&str> {
     };
     *selected() = best.to_owned();
     Ok(best)
+}
+
+/// Requests the status of all nodes. Once one has responded, a node that hangs delays the result only briefly.
+async fn probe(addresses: &[&str]) -> Vec<anyhow::Result<proto::StatusReply>> {
+    let responded = tokio::sync::watch::Sender::new(false);
+    let one = async |address: &str| {
+        let overdue = async {
+            let _ = responded.subscribe().wait_for(|has_responded| *has_responded).await;
+            tokio::time::sleep(transport::STATUS_TIMEOUT).await;
+        };
+        tokio::select! {
+            reply = status_of(address) => reply.inspect(|_| responded.send_modify(|it| *it = true)),
+            () = overdue => Err(anyhow::anyhow!("{address} is not responding")),
+        }
+    };
+    futures::future::join_all(addresses.iter().map(|address| one(address))).await
 }
 
 /// Connects to the `Operator` service of a node and makes one call, within [`REQUEST_TIMEOUT`].
@@ -176,7 +192,8 @@ async fn status_of(address: &str) -> anyhow::Result<proto::StatusReply> {
         match status.code() {
             tonic::Code::Unavailable => anyhow::anyhow!("{address} is not responding: {why}"),
             _ => anyhow::anyhow!(
-                "{address} is not the peer port of a node (`peer.listen`, 7333 by default), or rejected the request: {why}"
+                "{address} is not the peer port of a node (`peer.listen`, 7333 by default), \
+                 or rejected the request: {why}"
             ),
         }
     });

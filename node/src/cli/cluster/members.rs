@@ -316,7 +316,8 @@ async fn watch(address: &str, left: impl Fn(&View) -> Option<String>) -> Result<
             checked = Instant::now();
         } else if since.elapsed() > HINT_AFTER && !std::mem::replace(&mut is_hinted, true) {
             print_above(
-                "a shard is waiting for a node that is down, lagging or low on disk space; see `everlog cluster status`",
+                "a shard is waiting for a node that is down, lagging or low on disk space; \
+                 see `everlog cluster status`",
             );
         }
         ensure!(since.elapsed() < TIMEOUT, "no progress for an hour; the cluster keeps retrying");

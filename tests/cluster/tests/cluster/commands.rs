@@ -20,7 +20,12 @@ use serde_json::Value;
 
 /// Part of everything that must not be in a bundle.
 const SECRET: &str = "hunter2";
-const SETTINGS: [&str; 3] = ["raft.shards=2", "raft.balance_ms=0", "dynamic.token='hunter2'"];
+const SETTINGS: [&str; 4] = [
+    "dynamic.'system.numConsecutiveWorkflowTaskProblemsToTriggerSearchAttribute'=1",
+    "raft.shards=2",
+    "raft.balance_ms=0",
+    "dynamic.token='hunter2'",
+];
 
 /// Runs a command in `dir` with `--json`. Returns its result and its standard error.
 fn run(dir: &Path, command: &str) -> Result<(Value, String)> {
@@ -129,6 +134,7 @@ async fn a_bundle_has_no_secrets_and_needs_no_quorum() -> Result<()> {
 
     [1, 2].into_iter().for_each(|id| cluster.node(id).kill());
     ensure!(bundle()?["missing"]["node-1"].is_string());
+    ensure!(read("*/node-3/settings.json")?.contains("numConsecutive"));
     ensure!(read("*/node-3/metrics.txt")?.contains("everlog_") && read("*/members.json")?.contains("voter"));
     cluster.passed()
 }
