@@ -83,7 +83,7 @@ def console_why(t):
     group.get_by_role("link", name="List in Web UI").click()
     t.page.get_by_role("link", name=t.id[-6:]).first.wait_for()
     t.open("/everlog#/problems")
-    group.locator("dl a").click()
+    group.locator(".oldest a").click()
     card(t, "Workflow").get_by_text("stubborn").first.wait_for()
 
     for workflow_id, expected in (("missing", "There is no workflow"), (stuck, "not yet <b>bold</b>")):
@@ -91,6 +91,11 @@ def console_why(t):
         t.page.keyboard.type(workflow_id + "\n")
         t.see(expected)
     t.page.reload()
+    t.page.locator(".verdict").select_text()
+    selected = t.page.evaluate("String(getSelection())")
+    for _ in range(2):
+        t.page.wait_for_event("requestfinished", lambda request: "/why?namespace=default" in request.url)
+    assert "stubborn" in selected == t.page.evaluate("String(getSelection())"), "the selection is lost"
     t.page.get_by_role("link", name="Open in Web UI").click()
     t.page.get_by_test_id("workflow-id-heading").get_by_text(stuck).wait_for()
 
@@ -128,16 +133,16 @@ def console_views(t):
 def console_refresh(t):
     """A refresh keeps the focus and the selection, and a hidden page makes no calls."""
     names = ["first", "second", "third"]
-    rows = lambda: {"workflows": [{"namespace": "default", "workflowId": it} for it in names]}  # noqa: E731
-    t.page.route("**/inspect/top*", lambda route: route.fulfill(json=rows()))
+    t.page.route("**/inspect/top*", lambda route: route.fulfill(json={"workflows": [{"workflowId": n} for n in names]}))
     t.page.clock.install()
     t.open("/everlog#/top")
     link = t.page.get_by_role("link", name="first")
     link.focus()
     link.select_text()
-    names[:] = ["fourth", "second", "third", "first"]
-    t.see("fourth")
-    assert t.page.evaluate("[document.activeElement.text, String(getSelection())]") == ["first", "first"]
+    for later in (["fourth", "second", "third", "first"], ["fifth"]):
+        names[:] = later
+        t.see(later[0])
+        assert t.page.evaluate("[document.activeElement.text, String(getSelection())]") == ["first", "first"]
 
     t.page.evaluate("""() => {
         Object.defineProperty(document, "hidden", { value: true, configurable: true });

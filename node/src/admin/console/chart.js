@@ -6,6 +6,7 @@ import { card, html } from "./widgets.js";
 
 const HEIGHT_PIXELS = 124;
 const SPAN_SECONDS_MIN = 120;
+const TICK_SECONDS = [60, 120, 300, 600, 900, 1800];
 
 const style = property => getComputedStyle(document.documentElement).getPropertyValue(property);
 const color = (name, alpha = "") => () => style(`--${name}`) + alpha;
@@ -30,7 +31,7 @@ export class Chart extends Component {
   componentDidMount() {
     const { lines, format, floor = 1 } = this.props;
     const axis = { stroke: color("quiet"), font: `11px ${style("font-family")}`, ticks: { show: false } };
-    const times = (_, ticks, _axis, _space, step) => ticks.map(it => clock(it * 1000, step < 60 ? "medium" : "short"));
+    const times = (_, ticks) => ticks.map(it => clock(it * 1000, "short"));
     const grid = { stroke: color("line"), width: 1 };
     const options = {
       ...this.size(),
@@ -42,7 +43,7 @@ export class Chart extends Component {
         y: { range: (_, _min, max) => [0, Math.max(floor, max * 1.1)] },
       },
       axes: [
-        { ...axis, size: 24, space: 60, grid: { show: false }, values: times },
+        { ...axis, size: 24, space: 48, incrs: TICK_SECONDS, grid: { show: false }, values: times },
         { ...axis, size: 60, space: 22, grid, values: (_, ticks) => ticks.map(it => format(it)) },
       ],
       series: [{}, ...lines.map(line => ({

@@ -6,7 +6,7 @@ import { capitalized, duration } from "./format.js";
 export const LAG_MAX = 1000;
 export const CLOCK_OFFSET_MS_MAX = 500;
 
-export const nodeName = ({ info }) => info.name || `node ${info.id}`;
+export const nodeName = ({ info }) => (info.name === info.peer_address ? `node ${info.id}` : info.name);
 export const whyNotReady = status => status.not_ready.replace(/\[-]\S+ failed: /g, "").trim();
 
 /** Returns each shard as the node with the latest term sees it. `leader` is unset without a quorum. */

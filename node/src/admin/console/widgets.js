@@ -24,8 +24,29 @@ export const moment = time => html`<time title=${new Date(time).toLocaleString()
 /** A name that a user chose, cut to one line. */
 export const name = text => html`<bdi class="name" title=${printable(text)}>${printable(text)}</bdi>`;
 
-/** A sentence from the server, with commands in backticks. */
-export const prose = text => printable(text).split("`").map((part, at) => (at % 2 ? html`<code>${part}</code>` : part));
+const isSelected = element => !getSelection().isCollapsed && getSelection().containsNode(element, true);
+
+/** Text that does not change while a part of it is selected. */
+class Selectable extends Component {
+  element = createRef();
+  shouldComponentUpdate = () => !isSelected(this.element.current);
+
+  render({ children }) {
+    return html`<span ref=${this.element}>${children}</span>`;
+  }
+}
+
+/** A sentence from the server. It may hold an age, and so differ after each refresh. */
+export const sentence = text => html`<${Selectable}>${printable(text)}<//>`;
+
+/** A name in double quotes, or a command in backticks. A backtick in a quoted name or argument delimits nothing. */
+const QUOTED = /("(?:\\.|[^"\\])*"|`(?:'[^']*'|\\.|[^`'\\])*`)/;
+
+/** Text with commands in backticks. */
+export const prose = text => printable(text).split(QUOTED)
+  .map((part, at) => (at % 2 && part.startsWith("`") ? html`<code>${part.slice(1, -1)}</code>` : part));
+
+export const advice = text => text && html`<p class="advice"><b>Action</b> ${prose(text)}</p>`;
 
 export const workflow = (ns, id, run) => html`<a href=${link("why", { ns, id, run })}>${name(id)}</a>`;
 
@@ -71,17 +92,20 @@ export const card = (title, aside, content) => html`
     ${content}
   </section>`;
 
-/** An element with keyed children, which keep their order while it holds the focus or a selection. */
+/** An element with keyed children. While one has the focus or a selection, it stays, and all keep their order. */
 export class Steady extends Component {
   element = createRef();
-  order = [];
+  shown = [];
 
   render({ tag, children }) {
-    const [element, selection] = [this.element.current, getSelection()];
-    const isSelected = element && !selection.isCollapsed && selection.containsNode(element, true);
-    const place = child => this.order.indexOf(child.key) + 1 || this.order.length + 1;
-    if (isSelected || element?.querySelector(":focus-visible")) children.sort((a, b) => place(a) - place(b));
-    this.order = children.map(child => child.key);
+    const isHeld = element => isSelected(element) || element.querySelector(":focus-visible");
+    const held = this.shown.filter((_, at) => isHeld(this.element.current.children[at]));
+    if (held.length) {
+      const place = child => this.shown.findIndex(it => it.key === child.key) + 1 || this.shown.length + 1;
+      const gone = held.filter(it => !children.some(child => child.key === it.key));
+      children = [...children, ...gone].sort((a, b) => place(a) - place(b));
+    }
+    this.shown = children;
     return h(tag, { ref: this.element }, children);
   }
 }

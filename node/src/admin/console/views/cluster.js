@@ -62,7 +62,7 @@ const ofStatus = cell => node => (node.status ? cell(node.status) : none());
 
 const nodeTable = cluster => table(cluster.nodes, it => it.info.id, "The cluster is not bootstrapped.", [
   text("Node", it => it.info.id),
-  text("Name", it => html`${name(it.info.name)}<small>${it.info.peer_address}</small>`),
+  text("Name", it => html`${name(nodeName(it))}<small>${it.info.peer_address}</small>`),
   cluster.nodes.some(it => it.info.zone) && text("Zone", it => name(it.info.zone)),
   text("State", it => it.state),
   text("Health", readiness),

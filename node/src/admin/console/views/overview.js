@@ -69,7 +69,7 @@ function problemsTile() {
   const response = fresh(sources.problems());
   const { problems = [], unavailableShards } = response ?? {};
   if (!response || (unavailableShards && !problems.length)) return tile("Problems");
-  const detail = problems.length ? `${count(sum(problems, it => it.count))} affected` : "nothing is stuck";
+  const detail = problems.length ? `${count(sum(problems, it => it.count))} workflows or tasks` : "nothing is stuck";
   return tile("Problems", problems.length, detail, { href: link("problems"), tone: worstTone(problems) });
 }
 

@@ -7,7 +7,7 @@ import {
 } from "../widgets.js";
 import { largestHistories } from "./usage.js";
 
-const ROWS_MAX = 15;
+const ROWS_MAX = 10;
 const IDLE = "No requests in the last 20 seconds.";
 
 /** Requests as many rows as possible, because the overview adds up the namespaces. */

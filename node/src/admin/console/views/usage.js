@@ -70,7 +70,8 @@ function typeTable({ namespaces = [] }) {
 }
 
 const diskTable = nodes => table(nodes, it => it.node, "", [
-  text("Node", it => name(it.name ?? `node ${it.node}`)),
+  text("Node", it => it.node),
+  text("Name", it => name(it.name)),
   number("Data", it => (it.unavailable ? badge("bad", "not responding") : bytes(it.dataBytes))),
   number("Disk", ({ unavailable, freeBytes = 0, capacityBytes }) =>
     unavailable ? none() : fill(1 - freeBytes / capacityBytes, `${bytes(freeBytes)} of ${bytes(capacityBytes)} free`)),

@@ -4,7 +4,8 @@ import { session, sources } from "../api.js";
 import { count, label, plural, printable } from "../format.js";
 import { changed, route, webUi } from "../route.js";
 import {
-  badge, card, causeBadge, causeTone, empty, html, loaded, moment, name, note, properties, prose, webUiButton, workflow,
+  advice, badge, card, causeBadge, causeTone, empty, html, loaded, moment, name, note, properties, sentence,
+  webUiButton, workflow,
 } from "../widgets.js";
 import { limitLink, requester } from "./limits.js";
 
@@ -17,7 +18,7 @@ function wait(namespace, it, shown) {
   return html`
     <article class="entry" key=${JSON.stringify([it.cause, it.id])}>
       <h3>${causeBadge(it.cause)}${name(it.name)}</h3>
-      ${it.summary !== shown.summary && html`<p>${prose(it.summary)}</p>`}
+      ${!shown.summary.includes(it.summary) && html`<p>${sentence(it.summary)}</p>`}
       ${it.error && html`<pre>${printable(it.error)}</pre>`}
       ${properties({
         Id: it.id && (isChild || it.cause === "CAUSE_MESSAGE" ? workflow(namespace, it.id, child?.runId) : name(it.id)),
@@ -33,7 +34,7 @@ function wait(namespace, it, shown) {
         Limit: limit && limitLink({ namespace, ...limit }),
         "Held by": limit?.holders?.map((holder, at) => [at > 0 && ", ", requester(namespace, holder)]),
       })}
-      ${it.advice && it.advice !== shown.advice && html`<p class="advice">${prose(it.advice)}</p>`}
+      ${it.advice !== shown.advice && advice(it.advice)}
       ${child?.waits && html`<div class="child">${waits(namespace, child, shown)}</div>`}
     </article>`;
 }
@@ -54,8 +55,8 @@ function explanation(namespace, run) {
           ${name(workflowId)}${status && badge("quiet", label(status, "WORKFLOW_EXECUTION_STATUS_"))}
           <span class="aside">${session().hasWebUi ? webUiButton(page, "Open in Web UI") : install}</span>
         </h2>
-        <p class="verdict ${causeTone(run.cause)}">${prose(run.summary)}</p>
-        ${run.advice && html`<p class="advice">${prose(run.advice)}</p>`}
+        <p class="verdict ${causeTone(run.cause)}">${sentence(run.summary)}</p>
+        ${advice(run.advice)}
         ${properties({
           Namespace: name(namespace),
           Type: run.workflowType && name(run.workflowType),
