@@ -117,6 +117,7 @@ impl Requested {
                 | Request::NoPoller { .. }
                 | Request::Delivered { .. } => return None,
                 Request::Query { .. }
+                | Request::Replay { .. }
                 | Request::Read { .. }
                 | Request::Watch { .. }
                 | Request::PollUpdate { .. } => (key, true),

@@ -3,7 +3,6 @@
 //! Only the leader of a shard and the owner of a task queue count, so the sum over all nodes counts everything once.
 
 use std::{
-    collections::BTreeSet,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
@@ -114,8 +113,6 @@ pub struct WorkMetrics {
     callbacks: LimitedFamily<Counter>,
     callback_latency: LimitedFamily<Histogram>,
     slot_waited: LimitedFamily<Histogram>,
-    /// The hash slots in which a semaphore has changed.
-    changed_limits: Mutex<BTreeSet<u16>>,
     offered_bytes: Gauge,
     cached_bytes: Gauge,
 }
@@ -191,7 +188,6 @@ impl WorkMetrics {
                 LimitedFamily::new(seconds_histogram),
             ),
             slot_waited: histogram("everlog_concurrency_limit_wait_seconds", "Time until a slot was granted"),
-            changed_limits: Mutex::default(),
             offered_bytes: metrics.add(
                 "everlog_offered_tasks_bytes",
                 "Memory of the stored tasks that are offered to their queues",
@@ -303,7 +299,6 @@ impl WorkMetrics {
         now: Time,
         SemaphoreChange { key, records, .. }: &SemaphoreChange,
     ) {
-        self.changed_limits.lock().unwrap_or_else(PoisonError::into_inner).insert(key.0.slot());
         for record in records {
             if let SemaphoreRecord::Holds(slot) = record
                 && !slot.is_confirmed
@@ -313,11 +308,6 @@ impl WorkMetrics {
                 self.slot_waited.with(namespace, &labels, |it| it.observe(waited.as_secs_f64()));
             }
         }
-    }
-
-    /// Returns the hash slots in which a semaphore has changed since the last call.
-    pub fn take_changed_limits(&self) -> BTreeSet<u16> {
-        std::mem::take(&mut *self.changed_limits.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     /// Counts an attempt to deliver a callback. `took` is set if it went to another server.

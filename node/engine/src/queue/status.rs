@@ -58,7 +58,7 @@ impl Status {
 impl Queue {
     /// Whether the queue seems to have a worker. One whose last poll got a task may have no free slot, and then does not
     /// poll until the task ends.
-    fn has_workers(&self, now: Time) -> bool {
+    pub(super) fn has_workers(&self, now: Time) -> bool {
         let away_max = match self.key.kind {
             _ if !self.last_poll_got_task => REPOLL_MAX,
             QueueKind::Activity => QUEUE_IDLE,

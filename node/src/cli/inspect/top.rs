@@ -351,12 +351,10 @@ fn limits(queue: &TaskQueueLoad) -> String {
 fn diagnose(queue: &TaskQueueLoad) -> (&'static str, &'static str) {
     let is_slow = time::duration(queue.backlog_age.as_ref()) >= SLOW_BACKLOG_AGE;
     let is_stopped = [queue.rate_limit, queue.fairness_key_rate_limit].contains(&Some(0.0));
-    if queue.backlog > 0 && queue.pollers == 0 {
-        ("no pollers", "Start workers, or check whether all their slots are taken.")
+    if queue.unpolled_backlog > 0 {
+        ("no pollers", "Start workers; `everlog problems` names their version.")
     } else if queue.backlog > 0 && (queue.is_rate_limited || is_stopped) {
-        ("rate limited", "Raise the limit: `temporal task-queue config`, or workers.")
-    } else if queue.unpolled_backlog > 0 {
-        ("not polled", "Workers are full, have stopped, or have another version.")
+        ("rate limited", "Raise the rate limit of the queue, or of its workers.")
     } else if is_slow {
         ("workers busy", "Add workers, or give them more slots.")
     } else if queue.concurrency_limit > 0 {
@@ -381,8 +379,8 @@ mod tests {
             diagnose(&queue).0
         };
         assert_eq!(state(|_| {}), "workers busy");
-        assert_eq!(state(|it| it.pollers = 0), "no pollers");
-        assert_eq!(state(|it| it.unpolled_backlog = 1), "not polled");
+        assert_eq!(state(|it| it.pollers = 0), "workers busy");
+        assert_eq!(state(|it| it.unpolled_backlog = 1), "no pollers");
         assert_eq!(state(|it| it.rate_limit = Some(0.0)), "rate limited");
         assert_eq!(state(|it| it.backlog_age = None), "ok");
     }
