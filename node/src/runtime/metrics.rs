@@ -2,10 +2,7 @@
 //!
 //! Only the leader of a shard and the owner of a task queue count, so the sum over all nodes counts everything once.
 
-use std::{
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use everlog_engine::{
     base::{budget::interleave, time::Time},
@@ -42,8 +39,6 @@ use everlog_common::metrics::{
 
 type Label = [(&'static str, &'static str); 1];
 
-/// Maximum backlogs that a node lists as being without workers.
-const QUEUES_MAX: usize = 500;
 const PERSISTENCE: Label = [("operation", "UpdateWorkflowExecution")];
 
 const CLOSE_EVENTS: [(EventType, &str); 6] = [
@@ -96,8 +91,6 @@ pub struct WorkMetrics {
     rpcs: Counter,
     rpcs_failed: Counter,
     rpc_latency: Histogram,
-    /// The backlogs that no worker polls for: namespace, queue and tasks.
-    without_workers: Mutex<Vec<(String, String, u64)>>,
     cluster: ClusterView,
     closed: [LimitedFamily<Counter>; CLOSE_EVENTS.len()],
     commits: Family<Label, Counter>,
@@ -153,7 +146,6 @@ impl WorkMetrics {
             rpc_latency: metrics
                 .add("client_latency", "Latency of RPCs to other nodes, in seconds", durations())
                 .get_or_create_owned(&INTERNAL),
-            without_workers: Mutex::default(),
             closed: CLOSE_EVENTS.map(|(_, name)| named(name, "Runs that closed with this status")),
             commits: counter("persistence_requests", "Entries that shards proposed"),
             commits_failed: counter(
@@ -343,10 +335,6 @@ impl WorkMetrics {
         self.rpc_latency.observe(took.as_secs_f64());
     }
 
-    pub fn without_workers(&self) -> MutexGuard<'_, Vec<(String, String, u64)>> {
-        self.without_workers.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub fn task_offered(&self, kind: QueueKind) {
         self.offered[usize::from(kind == QueueKind::Activity)].inc_by((kind != QueueKind::Nexus).into());
     }
@@ -409,11 +397,6 @@ impl WorkMetrics {
         report(&self.backlog_unpolled, |gauge, it| {
             gauge.inc_by(if it.is_polled { 0 } else { it.tasks as i64 })
         });
-        let unpolled = backlogs.iter().filter(|it| !it.is_polled && it.tasks > 0).take(QUEUES_MAX);
-        let unpolled = unpolled.map(|BacklogStats { queue, tasks, .. }| {
-            (namespace_name(&cluster, &queue.namespace_id).to_owned(), queue.name.to_string(), *tasks as u64)
-        });
-        *self.without_workers() = unpolled.collect();
         let tasks = backlogs.iter().map(|it| it.tasks as u64).sum();
         let mut sample = self.api.sample();
         sample.backlog = tasks;

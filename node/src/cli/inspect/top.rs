@@ -25,6 +25,8 @@ const REFRESH_INTERVAL: Duration = Duration::from_secs(2);
 const REFRESH_TIMEOUT: Duration = Duration::from_secs(15);
 const TABLES: i64 = 5;
 const ROWS_MAX: i64 = 100;
+/// One longer name would make all rows of its table unreadable.
+const CELL_CHARS_MAX: usize = 120;
 /// A younger backlog needs no explanation.
 const SLOW_BACKLOG_AGE: Duration = Duration::from_secs(2);
 const RATE_HEADERS: [&str; 4] = ["READS/S", "WRITES/S", "EVENTS/S", "HISTORY/S"];
@@ -61,7 +63,10 @@ pub(in crate::cli) fn run(Options { task_queue, limit, once, common }: Options) 
             json["histories"] = complete_json(&snapshot.histories);
             outln!("{json:#}");
         } else {
-            outln!("{}", [snapshot.notices(), snapshot.tables(usize::MAX)].concat().join("\n").trim_end());
+            outln!(
+                "{}",
+                [snapshot.notices(), snapshot.tables(CELL_CHARS_MAX)].concat().join("\n").trim_end()
+            );
         }
         Ok(())
     })
