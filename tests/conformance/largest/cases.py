@@ -426,7 +426,7 @@ def soft_deleted(t):
 case("AddSearchAttributes", search_attributes={EACH: 2})
 case("RemoveSearchAttributes", attribute)
 case("UpdateEventLog", retention=DAY)
-case("GetTop GetTimeSeries")
+case("GetTop")
 case("ReadEvents StreamEvents", event_log)
 case("ExplainWorkflow", started)
 case("ListProblems GetUsage ListLargestHistories ListConcurrencyLimits")
@@ -444,7 +444,7 @@ case(
 )
 case(
     """
-    RegisterNamespace ListClusters AddOrUpdateRemoteCluster RemoveRemoteCluster
+    RegisterNamespace ListClusters AddOrUpdateRemoteCluster RemoveRemoteCluster GetTimeSeries
     CreateNexusEndpoint UpdateNexusEndpoint DeleteNexusEndpoint GetNexusEndpoint ListNexusEndpoints
     LockTimeSkipping UnlockTimeSkipping Sleep SleepUntil UnlockTimeSkippingWithSleep GetCurrentTime
     CreateWorkflowRule DescribeWorkflowRule DeleteWorkflowRule ListWorkflowRules TriggerWorkflowRule
