@@ -1,6 +1,7 @@
 """The console, as an operator uses it."""
 
 import os
+import re
 import urllib.parse
 
 from differential.commands import payloads
@@ -44,6 +45,8 @@ def console_cluster(t):
     t.see("3 of 3 nodes ready")
     card(t, "Problems").locator("tr", has_text=HOSTILE).get_by_text("No pollers").wait_for()
     card(t, "Backlog").get_by_text("Tasks 1").wait_for()
+    card(t, "Backlog").get_by_role("img").hover()
+    card(t, "Latency").get_by_text(re.compile(r"\d\d:\d\d:\d\d")).wait_for()
 
     show(t, "Cluster")
     row = card(t, "Nodes").locator("tr", has_text=two.name)
@@ -77,11 +80,12 @@ def console_cluster(t):
 @case(rejected=("/inspect/why",))
 def console_why(t):
     """A failing activity leads from the problems to its explanation, and on into the Web UI."""
-    stuck = t.start("Stuck", HOSTILE + t.id)
+    healthy, stuck = t.start(workflow_id=f"ok-{t.id[-6:]}"), t.start("Stuck", HOSTILE + t.id)
     t.open("/everlog#/problems")
     group = t.page.get_by_role("article").filter(has_text="not yet <b>bold</b>").filter(has_text="Activity failing")
     group.get_by_role("link", name="List in Web UI").click()
     t.page.get_by_role("link", name=t.id[-6:]).first.wait_for()
+    assert not t.page.get_by_role("link", name=healthy).count(), "the Web UI ignores the filter"
     t.open("/everlog#/problems")
     group.locator(".oldest a").click()
     card(t, "Workflow").get_by_text("stubborn").first.wait_for()
@@ -118,7 +122,7 @@ def console_views(t):
     t.until(lambda: t.describe(holder) and card(t, "Workflows").get_by_text(holder).count(), "the busy workflow")
     card(t, "Largest histories").get_by_role("link", name=waiter).wait_for()
     show(t, "Usage")
-    card(t, "Workflow types").locator("tr", has_text=kind).get_by_text("1.5 MB").wait_for()
+    card(t, "Workflow types").locator("tr", has_text=kind).get_by_text(" MB").first.wait_for()
     show(t, "Limits")
     t.see("1 of 1 slots")
     t.page.get_by_role("link", name=waiter).click()

@@ -115,8 +115,8 @@ export const sources = {
   problems: filtered("problems", 5),
   limits: filtered("limits", 5),
   top: filtered("top", 5),
-  usage: filtered("usage", 30),
-  largestHistories: filtered("largest-histories", 30),
+  usage: filtered("usage", 10),
+  largestHistories: filtered("largest-histories", 10),
 };
 
 /** Returns the caller's name and rights, and the features of the node. */

@@ -61,7 +61,7 @@ function page() {
   const [problems, current] = [sources.problems().data?.problems ?? [], state()];
   const content = html`
     ${header(views, problems, current)}
-    <main key=${title + route().namespace}>
+    <main key=${changed({ minutes: "" })}>
       <h1 class="unseen">${title}</h1>
       ${View ? View() : empty("This page does not exist, or needs the role temporal-system:read.")}
     </main>`;

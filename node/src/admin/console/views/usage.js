@@ -82,7 +82,7 @@ const diskTable = nodes => table(nodes, it => it.node, "", [
 export function largestHistories() {
   const share = it => Math.max(it.events / it.eventsLimit || 0, it.bytes / it.bytesLimit || 0);
   const ofLimit = (title, field, format) => number(title, ({ [field]: value, [`${field}Limit`]: limit }) =>
-    fill(value / limit, html`${format(value)} ${limit && toned("quiet", percent(value / limit))}`));
+    fill(value / limit, html`${format(value)} ${limit && toned("quiet", `(${percent(value / limit)})`)}`));
   const draw = ({ longest = [], largest = [] }) => {
     const runs = [...new Map([...longest, ...largest].map(it => [it.runId, it])).values()];
     return table(runs.sort((a, b) => share(b) - share(a)), it => it.runId, "All open runs have short histories.", [
