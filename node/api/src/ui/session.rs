@@ -1,6 +1,6 @@
 //! The browser's session: its identity and rights, and login with a key where there is no identity provider.
 //!
-//! The Web UI cannot ask for a key, so the console takes the place of the provider. It stores the key where the UI keeps
+//! The Web UI cannot ask for a key, so the console stands in for the provider. It stores the key where the UI keeps
 //! its access token, and both send it as `Authorization`. No cookie is involved, so no other site can use the key.
 
 use axum::{
