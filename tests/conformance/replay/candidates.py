@@ -128,8 +128,9 @@ class Rollout:
         report = self.check_version("--deployment-name", self.queue, "--build-id", "old", *only_pinned)
         assert report["workflowTypes"][0]["onCandidate"] == 1, report
         unversioned = ("--task-queue", self.queue, "--candidate-queue", f"{self.queue}-next")
-        report = self.check_version(*unversioned, "--timeout", "3", "--allow-empty")
-        assert not report["passed"] and any(counts["noWorker"] for counts in report["workflowTypes"]), report
+        report = self.check_version(*unversioned, "--timeout", "4", "--allow-empty")
+        program = report["workflowTypes"][0]
+        assert not report["passed"] and program["noWorker"] and program["pinned"] == 1, report
         self.work("unversioned", unversioned[-1], CHANGED="1")
         await self.check_changed_build(*unversioned, "--all")
 

@@ -83,8 +83,9 @@ pub(crate) struct Options {
 struct Stratum {
     workflow_type: String,
     task_queue: String,
-    /// The encoded search attributes with the version and the versioning behavior.
-    versioning: [Option<Vec<u8>>; 2],
+    /// As encoded in its search attribute.
+    version: Option<Vec<u8>>,
+    is_pinned: bool,
     /// An unversioned run has them once it has completed a workflow task.
     has_build_ids: bool,
 }
@@ -124,7 +125,7 @@ async fn check(options: Options) -> Result<()> {
     client.call_timeout = timeout;
     let replayer = &Replayer { client, candidate, without_workers: RefCell::default() };
     let replays = stream::iter(&chosen)
-        .map(|&(stratum, id)| async move { (stratum, id, replayer.replay(&stratum.task_queue, id).await) });
+        .map(|&(stratum, id)| async move { (stratum, id, replayer.replay(stratum, id).await) });
     let mut replays = replays.buffer_unordered(options.concurrency.get()).enumerate();
     while let Some((index, (stratum, id, response))) = replays.next().await {
         report.add(&stratum.workflow_type, id, response?);
@@ -216,8 +217,10 @@ async fn open_workflows(
             let stratum = Stratum {
                 workflow_type: run.r#type.unwrap_or_default().name,
                 task_queue: run.task_queue,
-                versioning: ["TemporalWorkerDeploymentVersion", "TemporalWorkflowVersioningBehavior"]
-                    .map(|name| attributes.remove(name).map(|value| value.data)),
+                version: attributes.remove("TemporalWorkerDeploymentVersion").map(|value| value.data),
+                is_pinned: attributes
+                    .get("TemporalWorkflowVersioningBehavior")
+                    .is_some_and(|value| value.data == b"\"Pinned\""),
                 has_build_ids: attributes.contains_key("BuildIds"),
             };
             strata.entry(stratum).or_default().push(run.execution.unwrap_or_default().workflow_id);
@@ -245,8 +248,9 @@ struct Replayer {
 
 impl Replayer {
     /// Replays the current run of a workflow, which may have continued as new since it was listed.
-    async fn replay(&self, queue: &str, workflow_id: &str) -> Result<ReplayWorkflowResponse> {
-        if let Some(response) = self.without_workers.borrow().get(queue) {
+    async fn replay(&self, stratum: &Stratum, workflow_id: &str) -> Result<ReplayWorkflowResponse> {
+        let queue = &stratum.task_queue;
+        if let Some(response) = self.without_workers.borrow().get(queue).filter(|_| !stratum.is_pinned) {
             return Ok(ReplayWorkflowResponse { run_id: String::new(), ..response.clone() });
         }
         let request = ReplayWorkflowRequest { workflow_id: workflow_id.to_owned(), ..self.candidate.clone() };
@@ -266,7 +270,7 @@ impl Replayer {
             }
         };
         if response.outcome() == ReplayOutcome::NoWorker {
-            self.without_workers.borrow_mut().insert(queue.to_owned(), response.clone());
+            self.without_workers.borrow_mut().insert(queue.clone(), response.clone());
         }
         Ok(response)
     }
