@@ -263,8 +263,10 @@ impl Application for Everlog {
             shard::start(environment, inbox);
         }
         let mut tasks = self.spawn_tasks(&node, &context, &matching);
-        tasks.push(("settings", tokio::spawn(settings::load(context.clone(), values))));
         tasks.push(("time series", tokio::spawn(samples.record(context.clone(), node.disk_space.clone()))));
+        let (groups, peers) = (node.groups.clone(), node.peers.clone());
+        let served = move || health::shards_served(&groups, &peers);
+        tasks.push(("settings", tokio::spawn(settings::load(context.clone(), values, served))));
 
         let (stop, stopping) = watch::channel(false);
         let backend = Arc::new(NodeBackend {

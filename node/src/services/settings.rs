@@ -72,7 +72,7 @@ pub async fn confirm(context: &NodeContext, changes: &[SettingChange]) -> Vec<No
 }
 
 /// Catches up with the cluster's settings, announces those of this node's file, and then lets the node serve.
-pub async fn load(context: NodeContext, values: SettingValues) {
+pub async fn load(context: NodeContext, values: SettingValues, shards_served: impl Fn() -> Vec<u64>) {
     let Ok(group) = context.group(CLUSTER_SHARD) else { return };
     let (dynamic, mut leadership) = (context.machine.dynamic(), group.leadership());
     let (request, mut since) = (Request::AnnounceSettings { node: context.me(), values }, Instant::now());
@@ -82,7 +82,7 @@ pub async fn load(context: NodeContext, values: SettingValues) {
             break;
         }
         // The loss of shard 0 must not take the other shards with it.
-        if !lacks_only_metadata(&context) {
+        if !lacks_only_metadata(&context, &shards_served()) {
             since = Instant::now();
         } else if since.elapsed() >= LOAD_TIMEOUT && !dynamic.is_loaded() {
             tracing::warn!("shard 0 has no leader; serving with the settings that this node applied last");
@@ -98,11 +98,10 @@ pub async fn load(context: NodeContext, values: SettingValues) {
     }
 }
 
-/// Whether the node has metadata from before its start, and knows a leader of another shard but none of shard 0.
-fn lacks_only_metadata(context: &NodeContext) -> bool {
-    let has_leader = |shard| context.router.leader(shard).is_some();
+/// Whether the node has metadata from before its start, and reaches the leader of some shard but not of shard 0.
+fn lacks_only_metadata(context: &NodeContext, served: &[u64]) -> bool {
     let has_metadata = context.cluster.borrow().signing_key.is_set();
-    has_metadata && !has_leader(CLUSTER_SHARD) && context.router.shards().any(has_leader)
+    has_metadata && !served.is_empty() && !served.contains(&CLUSTER_SHARD.into())
 }
 
 async fn announce(context: &NodeContext, request: &Request) -> Result<(), Reject> {
