@@ -4,7 +4,7 @@ use std::{path::Path, process::Command, time::Duration};
 
 use anyhow::{Context, Result, ensure};
 use everlog_cluster_tests::{
-    api::{NAMESPACE, payloads},
+    api::{NAMESPACE, payloads, with_deadline},
     cluster::{Cluster, binary},
     wait::until,
 };
@@ -56,7 +56,9 @@ async fn start_failing_workflow(cluster: &Cluster, dir: &Path) -> Result<()> {
     let (message, problems) =
         (format!("wrong {SECRET}"), format!("problems --address {}", cluster.nodes[0].addresses.api));
     until("the failure is reported", async || {
-        if let Ok(task) = node.poll_workflow_task_queue(poll.clone()).await {
+        if let Ok(task) =
+            node.poll_workflow_task_queue(with_deadline(poll.clone(), Duration::from_secs(10))).await
+        {
             let failed = RespondWorkflowTaskFailedRequest {
                 namespace: NAMESPACE.into(),
                 task_token: task.into_inner().task_token,
