@@ -62,14 +62,17 @@ def grpc_doors():
         assert code != "Unavailable" or "RemoteCluster" in method, f"{method}: {code}"
         return code == DENIED.code
 
-    def knock_for_events(method, caller, namespace):
+    def knock_at_own(path, caller, namespace):
         # The namespace is the first field of each request.
         message = bytes([1 << 3 | 2, len(namespace)]) + namespace.encode()
-        return caller.code(f"/everlog.events.v1.EventService/{method}", message=message) == DENIED.code
+        return caller.code(path, message=message) == DENIED.code
 
-    for method in re.findall(r"rpc (\w+)", PEER_PROTO.with_name("events.proto").read_text()):
-        role = "admin" if method.startswith("Update") else "read"
-        yield "EventService", method, role, True, functools.partial(knock_for_events, method)
+    for package, service in (("events", "EventService"), ("inspect", "InspectService")):
+        for method in re.findall(r"rpc (\w+)", PEER_PROTO.with_name(f"{package}.proto").read_text()):
+            role, named = "admin" if method.startswith("Update") else "read", method != "GetTimeSeries"
+            path = f"/everlog.{package}.v1.{service}/{method}"
+            call = functools.partial(knock_at_own, path) if named else functools.partial(knock, path, False)
+            yield service, method, role, named, call
 
     for module in (wire.workflow, wire.operator, testing):
         [service] = module.DESCRIPTOR.services_by_name.values()
@@ -168,6 +171,21 @@ def only_own_namespaces(site):
         for id_ in (known, "00000000-0000-4000-8000-000000000007"):
             equal(outsider.code("DescribeNamespace", namespace=name, id=id_), DENIED.code)
             equal(outsider.code("DeleteNamespace", namespace=name, namespace_id=id_), DENIED.code)
+
+
+@case
+def inspects_only_own_namespaces(site):
+    def answer(question, *permissions):
+        status, body = site.holder(*permissions).https(site.nodes[0].http, "GET", f"/api/v1/inspect/{question}")
+        equal(status, 200, question)
+        return str(body)
+
+    site.holder("default:write").start("inspected")
+    for question in ("top", "problems", "usage"):
+        until(lambda question=question: "default" in answer(question, "default:read"), True, question)
+        assert "default" not in answer(question, "other:admin"), question
+    assert "freeBytes" in answer("usage", "temporal-system:read")
+    assert "freeBytes" not in answer("usage", "default:admin")
 
 
 def task_token(site, name):

@@ -609,15 +609,15 @@ fn rows_written_by_a_workflow() {
         before = now;
     }
     expect![[r#"
-        start order-1                     9 rows, 1631 bytes,  0 removed
-        signal order-1 name=paid          2 rows,  718 bytes,  0 removed
+        start order-1                    10 rows, 1684 bytes,  0 removed
+        signal order-1 name=paid          2 rows,  735 bytes,  0 removed
         take order-1                      0 rows,    0 bytes,  0 removed
-        finish order-1 activity=charge    5 rows, 1656 bytes,  2 removed
+        finish order-1 activity=charge    5 rows, 1673 bytes,  2 removed
         take-activity order-1             0 rows,    0 bytes,  0 removed
-        complete-activity order-1 charge ok  4 rows, 1133 bytes,  2 removed
+        complete-activity order-1 charge ok  4 rows, 1150 bytes,  2 removed
         take order-1                      0 rows,    0 bytes,  0 removed
-        finish order-1 complete=done      7 rows, 1541 bytes,  6 removed
-        delete order-1                    0 rows,    0 bytes, 12 removed
+        finish order-1 complete=done      8 rows, 1594 bytes,  6 removed
+        delete order-1                    0 rows,    0 bytes, 13 removed
     "#]]
     .assert_eq(&table);
 }

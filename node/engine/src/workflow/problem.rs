@@ -71,17 +71,17 @@ impl Group {
     }
 
     /// The values that the group adds to `TemporalReportedProblems`, beyond those that Temporal has.
-    fn keywords(&self) -> Vec<String> {
+    fn keywords(&self, run: &Execution) -> Vec<String> {
         let (category, name) = match Cause::try_from(self.cause) {
             Ok(Cause::ActivityFailing) => ("ActivityTaskFailed", "activityType"),
             Ok(Cause::ConcurrencyLimit) => ("WaitingForConcurrencyLimit", "waitingActivityType"),
             _ => return Vec::new(),
         };
+        // The group's name for a workflow's limit has no id.
+        let own_limit = run.claim.as_ref().filter(|claim| claim.waits() && self.activity.is_empty());
+        let cause = own_limit.map_or(&*self.detail, |claim| claim.ticket.semaphore.name());
         let activity = (!self.activity.is_empty()).then(|| format!("{name}={}", self.activity));
-        [format!("category={category}"), format!("cause={}", self.detail)]
-            .into_iter()
-            .chain(activity)
-            .collect()
+        [format!("category={category}"), format!("cause={cause}")].into_iter().chain(activity).collect()
     }
 }
 
@@ -140,7 +140,7 @@ pub fn of(run: &Execution) -> Problems {
 pub fn search_attributes(run: &Execution, problems: &Problems) -> BTreeMap<String, Proto<Payload>> {
     let mut shown = run.shown_search_attributes();
     let mut reported = run.tasks.problems.reported().unwrap_or_default().to_vec();
-    for keyword in problems.keys().flat_map(Group::keywords) {
+    for keyword in problems.keys().flat_map(|group| group.keywords(run)) {
         if !reported.contains(&keyword) {
             reported.push(keyword);
         }

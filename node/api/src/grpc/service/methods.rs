@@ -319,14 +319,10 @@ methods! {
         "ExplainWorkflow" => ANY_ROLE across inspect::waits::explain,
         "ListProblems" => ANY_ROLE across inspect::waits::problems,
         "ListConcurrencyLimits" => ANY_ROLE across inspect::waits::limits,
-
         "GetTop" => ANY_ROLE across inspect::load::top,
         "GetTimeSeries" => READ global inspect::load::time_series,
-
         "GetUsage" => ANY_ROLE across inspect::usage::usage,
         "ListLargestHistories" => ANY_ROLE across inspect::usage::largest_histories,
-
-        // replay
         "ReplayWorkflow" => READ scoped inspect::replay::replay,
     ;
     "temporal.api.testservice.v1.TestService":
