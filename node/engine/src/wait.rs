@@ -39,6 +39,10 @@ use crate::{
 
 /// Maximum number of waits of a run with the same cause.
 const WAITS_PER_CAUSE_MAX: usize = 8;
+/// The same for children before they are followed, because only that shows which of them are stuck.
+const CHILDREN_MAX: usize = 128;
+/// The `name` of a pause that ends automatically.
+const HISTORY_LIMIT: &str = "history limit";
 const REASON_BYTES_MAX: usize = 1_000;
 
 /// A wait, as far as its run's state describes it.
@@ -102,7 +106,7 @@ pub fn abridge(waits: &mut Vec<RunWait>) -> usize {
         };
         let count = counts.entry(it.wait.cause).or_insert(0);
         *count += usize::from(is_new);
-        is_new && *count <= WAITS_PER_CAUSE_MAX
+        is_new && *count <= if it.wait.cause() == Cause::Child { CHILDREN_MAX } else { WAITS_PER_CAUSE_MAX }
     });
     all - waits.len()
 }
@@ -170,7 +174,8 @@ impl Waits<'_> {
     fn of_workflow(&mut self) {
         let run = self.run;
         if let Some(pause) = &run.pauses.workflow {
-            self.add_pause(Cause::Paused, pause, Wait::default());
+            let name = if run.is_paused_at_limit() { HISTORY_LIMIT } else { "" };
+self.add_pause(Cause::Paused, pause, Wait { name: name.to_owned(), ..Wait::default() });
         }
         let tasks = &run.tasks.problems;
         if tasks.is_persistent {
@@ -210,7 +215,7 @@ impl Waits<'_> {
         let (name, id) = (activity.kind().to_owned(), activity.id().to_owned());
         let wait = Wait { name, id, attempt: activity.attempt, ..Wait::default() };
         let until = self.time(activity.scheduled_time).filter(|_| activity.is_backing_off());
-        let failure = activity.unexpected_failure();
+        let failure = activity.unexpected_failure().filter(|_| activity.keeps_failing() || activity.is_backing_off());
         if failure.is_some() {
             let (error, identity) = (error_text(failure), activity.last_identity.clone());
             let wait = Wait { error, identity, until, ..wait.clone() };

@@ -44,7 +44,10 @@ use everlog_proto::api::{
     enums::v1::TaskQueueType,
     workflowservice::v1::{PollActivityTaskQueueResponse, PollNexusTaskQueueResponse},
 };
-use tokio::{sync::oneshot, time::Instant};
+use tokio::{
+    sync::{oneshot, watch},
+    time::Instant,
+};
 
 use self::partitions::Partitions;
 pub use self::queue_rpc::QueueName;
@@ -74,6 +77,8 @@ const REMOTE_OFFERS_MAX: usize = 6144;
 const START_RETRY: Retry = Retry::within(Duration::from_millis(1_500)).timed_from_first_failure();
 /// Interval at which the backlog metrics are updated.
 const REPORT_EVERY: Duration = Duration::from_secs(5);
+/// The time in which shards repeat their offers, and workers their polls, after a queue has moved.
+const REFILL_TIME: Duration = Duration::from_millis(2_500);
 /// Maximum time that an idle driver sleeps.
 const IDLE_WAKE: Duration = Duration::from_secs(60);
 
@@ -165,6 +170,8 @@ pub struct Matching {
     inboxes: Arc<[Sender<Message>; PARTITIONS]>,
     partitions: Arc<Partitions>,
     next_poll: Arc<AtomicU64>,
+    /// The time of the last leader change.
+    moved_at: watch::Sender<Instant>,
     remote_offers: SharedBudget,
     /// The memory of the Nexus requests, by the namespace of their handler.
     nexus_bytes: SharedBudget,
@@ -194,8 +201,15 @@ pub fn start(context: NodeContext, memory: MemoryBudget, handlers: &mut Handlers
     }));
     let remote_offers = SharedBudget::new(REMOTE_OFFERS_MAX);
     let nexus_bytes = SharedBudget::new(memory.message_bytes());
-    let matching =
-        Matching { context, inboxes, partitions, next_poll: Arc::default(), remote_offers, nexus_bytes };
+    let matching = Matching {
+        context,
+        inboxes,
+        partitions,
+        next_poll: Arc::default(),
+        moved_at: watch::Sender::new(Instant::now()),
+        remote_offers,
+        nexus_bytes,
+    };
     shard_rpc::register(handlers, &matching.context);
     queue_rpc::register(handlers, &matching);
     handlers.add(&matching, async |matching, dispatch| Ok(matching.dispatch_nexus(dispatch).await));
@@ -345,7 +359,14 @@ impl Matching {
 
     /// Signals that the owners of queues may have changed.
     pub async fn moved(&self) {
+        self.moved_at.send_replace(Instant::now());
         self.broadcast(|| Message::Moved).await;
+    }
+
+    /// Waits until the queues that moved in the last leader change have probably got their tasks and polls again.
+    pub async fn refilled(&self) {
+        let moved_at = *self.moved_at.borrow();
+        tokio::time::sleep_until(moved_at + REFILL_TIME).await;
     }
 
     /// Resolves when a driver has exited, on shutdown or after a panic.

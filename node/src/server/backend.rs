@@ -437,10 +437,12 @@ impl Waits for NodeBackend {
         workflow_id: &str,
         run_id: &str,
     ) -> Result<Explanation, CallError> {
+        self.queues.refilled().await;
         Ok(waits::explain(&self.context, namespace, workflow_id, run_id).await?)
     }
 
     async fn problems(&self, namespaces: &[Arc<Namespace>], min_age: Duration) -> ListProblemsResponse {
+        self.queues.refilled().await;
         waits::problems(&self.context, namespaces, min_age).await
     }
 

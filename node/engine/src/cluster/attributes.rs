@@ -9,7 +9,7 @@ use super::{
 use crate::{
     base::reject::Reject,
     semaphore::{KEY_ATTRIBUTE, LIMIT_ATTRIBUTE},
-    visibility::{ValueType, predefined_attributes, system_attributes},
+    visibility::{PROBLEM, QUEUED_TASK, ValueType, predefined_attributes, system_attributes},
 };
 
 /// Maximum custom search attributes per type and namespace. Field names end in two digits.
@@ -128,6 +128,7 @@ fn find<'a>(
 fn is_reserved(name: &str) -> bool {
     name.starts_with(RESERVED_PREFIX)
         || RESERVED.contains(&name)
+ || [PROBLEM, QUEUED_TASK].contains(&name)
         || system_attributes().iter().chain(predefined_attributes()).any(|(reserved, _)| *reserved == name)
 }
 

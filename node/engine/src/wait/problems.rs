@@ -52,7 +52,7 @@ impl Found {
             }
         }
         let mut counts: Vec<_> = counts.into_iter().collect();
-        found.is_truncated |= keep_largest(&mut counts, |((_, group), runs)| (group.cause, *runs));
+        found.is_truncated |= keep_largest(&mut counts, |((namespace_id, group), runs)| (group.cause, *runs, namespace_id));
         let problem = |((namespace_id, group), runs)| with_oldest(stored, blocks, namespace_id, group, runs);
         found.problems.extend(counts.into_iter().map(problem).map(Proto));
         found
@@ -63,9 +63,7 @@ impl Found {
         let (mut counts, mut scan) = (Vec::new(), scan::with_prefix(stored, &start));
         let mut per_cause = BTreeMap::new();
         while let Some((key, row)) = scan.next() {
-            let read = per_cause.entry(key[start.len()]).or_insert(0);
-            *read += 1;
-            if *read > BLOCK_GROUPS_MAX {
+if increment(&mut per_cause, key[start.len()]) > BLOCK_GROUPS_MAX {
                 self.is_truncated = true;
                 scan = stored.scan(rows::end_of(&key[..=start.len()]), rows::end_of(&start));
             } else {
@@ -127,7 +125,7 @@ impl Found {
             }
         }
         let mut problems: Vec<_> = groups.into_values().map(Proto).collect();
-        is_truncated |= keep_largest(&mut problems, |it| (it.cause, it.count));
+        is_truncated |= keep_largest(&mut problems, |it| (it.cause, it.count, &it.namespace));
         Found { problems, is_truncated }
     }
 
@@ -157,14 +155,23 @@ fn since(problem: &Problem) -> Time {
     problem.wait.as_ref().and_then(|wait| wait.since.as_ref()).map_or(Time::NEVER, Time::from_proto)
 }
 
-/// Sorts groups by their cause and count, and keeps the first of each cause. Returns whether any was dropped.
-fn keep_largest<T>(groups: &mut Vec<T>, cause_and_count: impl Fn(&T) -> (i32, u64)) -> bool {
-    let (all, mut kept) = (groups.len(), BTreeMap::new());
-    groups.sort_by_key(|it| (cause_and_count(it).0, Reverse(cause_and_count(it).1)));
-    groups.retain(|it| {
-        *kept.entry(cause_and_count(it).0).and_modify(|n| *n += 1).or_insert(1) <= GROUPS_PER_CAUSE_MAX
-    });
+/// Keeps the largest groups of each cause, taking them from the namespaces in turn, and sorts them. `describe` returns
+/// the cause, count and namespace of a group. Returns whether any was dropped.
+fn keep_largest<T>(groups: &mut Vec<T>, describe: impl Fn(&T) -> (i32, u64, &String)) -> bool {
+    let order = |group: &T| (describe(group).0, Reverse(describe(group).1));
+    let (all, mut turns, mut kept) = (groups.len(), BTreeMap::new(), BTreeMap::new());
+    groups.sort_by_key(order);
+    let with_turn = |group: T| (increment(&mut turns, (describe(&group).0, describe(&group).2.clone())), group);
+    let mut in_turn: Vec<_> = groups.drain(..).map(with_turn).collect();
+    in_turn.sort_by_key(|(turn, _)| *turn);
+    groups.extend(in_turn.into_iter().map(|(_, group)| group));
+    groups.retain(|group| increment(&mut kept, describe(group).0) <= GROUPS_PER_CAUSE_MAX);
+    groups.sort_by_key(order);
     groups.len() < all
+}
+
+fn increment<K: Ord>(counts: &mut BTreeMap<K, usize>, key: K) -> usize {
+    *counts.entry(key).and_modify(|count| *count += 1).or_insert(1)
 }
 
 fn with_oldest(
@@ -199,5 +206,17 @@ fn with_oldest(
         workflow_id: oldest.as_ref().map(|run| run.workflow.workflow_id.to_string()).unwrap_or_default(),
         run_id: oldest.map(|run| run.run_id.to_string()).unwrap_or_default(),
         wait,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_namespace_with_many_groups_hides_no_other() {
+        let mut groups: Vec<_> = (2..100).map(|count| (count, "loud".to_owned())).chain([(1, "quiet".to_owned())]).collect();
+        assert!(keep_largest(&mut groups, |(count, namespace)| (0, *count, namespace)));
+        assert_eq!((groups.len(), groups[0].0, groups[GROUPS_PER_CAUSE_MAX - 1].0), (GROUPS_PER_CAUSE_MAX, 99, 1));
     }
 }

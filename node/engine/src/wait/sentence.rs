@@ -5,6 +5,7 @@ use everlog_proto::{
     inspect::v1::{Cause, ConcurrencyLimit, Explanation, QueueState, SlotRequest, Wait},
 };
 
+use super::{CHILDREN_MAX, HISTORY_LIMIT, WAITS_PER_CAUSE_MAX};
 use crate::{
     base::{
         text::{count, duration, shell_word},
@@ -27,6 +28,14 @@ impl Narrator<'_> {
     /// Sorts and describes the waits of a run, and takes its summary from the first. Its children must be summarized.
     pub fn summarize(&self, run: &mut Explanation) {
         run.waits.sort_by_key(super::order);
+        let (mut children, mut has_unexamined) = (0, false);
+        run.waits.retain(|wait| {
+            let is_child = wait.cause() == Cause::Child;
+            children += usize::from(is_child);
+            has_unexamined |= is_child && (wait.child.is_none() || children == CHILDREN_MAX);
+            !is_child || children <= WAITS_PER_CAUSE_MAX
+        });
+        run.omitted_waits += children.saturating_sub(WAITS_PER_CAUSE_MAX) as u32;
         run.waits.iter_mut().for_each(|wait| self.describe(wait));
         let Some(first) = run.waits.first() else {
             run.summary = format!("It waits for nothing: its status is {:?}.", run.status());
@@ -41,6 +50,10 @@ impl Narrator<'_> {
                 }
                 None => (first.cause, first.summary.clone(), first.advice.clone()),
             };
+        if has_unexamined && run.cause() > Cause::Backlog && children > 1 {
+            let namespace = shell_word(self.namespace);
+            run.advice = format!("Not all children were examined. `everlog problems -n {namespace}` lists those that are stuck.");
+        }
     }
 
     /// Sets the summary and the advice of a wait.
@@ -164,6 +177,7 @@ impl Narrator<'_> {
         let (namespace, id) = (shell_word(self.namespace), shell_word(&wait.id));
         let workflow = format!("-n {namespace} -w {}", shell_word(self.workflow_id));
         match wait.cause() {
+            Cause::Paused if wait.name == HISTORY_LIMIT => "Raise the limit, and the workflow continues automatically. Then make its code continue as new.".into(),
             Cause::Quarantined if wait.name == "workflow" => format!(
                 "Remove the cause, then run `everlog cluster quarantine release -n {namespace} --workflow {id}`."
             ),

@@ -28,7 +28,7 @@ use crate::runtime::{
 };
 
 /// Maximum number of descendants that one call explains, and of generations among them.
-const CHILDREN_MAX: usize = 64;
+const CHILDREN_MAX: usize = 256;
 const DEPTH_MAX: usize = 20;
 /// Maximum number of tasks whose position one call counts. Each count reads all shards.
 const POSITIONS_MAX: usize = 8;

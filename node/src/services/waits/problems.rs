@@ -23,6 +23,7 @@ use crate::runtime::{
 struct FindProblems {
     shard: u16,
     namespace_ids: BTreeSet<String>,
+    min_age: Duration,
 }
 
 rpcs! { FindProblems => Found; }
@@ -37,7 +38,7 @@ pub async fn problems(
     min_age: Duration,
 ) -> ListProblemsResponse {
     let names = gather::names_by_id(namespaces);
-    let request = |shard| FindProblems { shard, namespace_ids: names.keys().cloned().collect() };
+    let request = |shard| FindProblems { shard, namespace_ids: names.keys().cloned().collect(), min_age };
     let (parts, unavailable_shards) = gather::from_all(context, request).await;
     let (mut found, now) = (Found::merge(parts), context.clock.time());
     found.drop_recent(now, min_age);
@@ -57,7 +58,7 @@ pub async fn problems(
 
 async fn find(
     (context, matching): (NodeContext, Matching),
-    FindProblems { shard, namespace_ids }: FindProblems,
+    FindProblems { shard, namespace_ids, min_age }: FindProblems,
 ) -> Result<Found, Reject> {
     let (charged, namespace_ids) = (gather::charged(&namespace_ids), Arc::new(namespace_ids));
     let wanted = namespace_ids.clone();
@@ -70,12 +71,15 @@ async fn find(
             found.add_quarantine(&quarantine);
         }
     }
+    let (mut queues, now) = (Found::default(), context.clock.time());
     let is_wanted = move |key: &QueueKey| {
         namespace_ids.contains(&*key.namespace_id)
             && context.router.shard_of(&key.namespace_id, &key.name) == shard
     };
     for (key, status) in matching.statuses(&charged, is_wanted).await {
-        found.add_queue(&key, status);
+        queues.add_queue(&key, status);
     }
-    Ok(Found::merge([found]))
+    // The group of a queue is complete here, and recent ones must not displace old ones.
+    queues.drop_recent(now, min_age);
+    Ok(Found::merge([found, queues]))
 }
