@@ -35,7 +35,7 @@ BINARY_MAX_BYTES = 40_000_000
 PROCESSORS = {62: ("amd64", "x86_64", "x64"), 183: ("arm64", "aarch64", "arm64")}
 # The libraries that manylinux allows and `Depends` covers.
 LIBRARIES = re.compile(r"(lib(c|m|dl|rt|pthread|gcc_s)|ld-linux-.+)\.so\.\d")
-# The places below `share` where the shells look for completions.
+# The places below `share` where bash, fish and zsh look for completions.
 COMPLETIONS = {
     "bash": "bash-completion/completions/everlog",
     "fish": "fish/vendor_completions.d/everlog.fish",

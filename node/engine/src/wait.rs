@@ -175,7 +175,7 @@ impl Waits<'_> {
         let run = self.run;
         if let Some(pause) = &run.pauses.workflow {
             let name = if run.is_paused_at_limit() { HISTORY_LIMIT } else { "" };
-self.add_pause(Cause::Paused, pause, Wait { name: name.to_owned(), ..Wait::default() });
+            self.add_pause(Cause::Paused, pause, Wait { name: name.to_owned(), ..Wait::default() });
         }
         let tasks = &run.tasks.problems;
         if tasks.is_persistent {
@@ -215,7 +215,8 @@ self.add_pause(Cause::Paused, pause, Wait { name: name.to_owned(), ..Wait::defau
         let (name, id) = (activity.kind().to_owned(), activity.id().to_owned());
         let wait = Wait { name, id, attempt: activity.attempt, ..Wait::default() };
         let until = self.time(activity.scheduled_time).filter(|_| activity.is_backing_off());
-        let failure = activity.unexpected_failure().filter(|_| activity.keeps_failing() || activity.is_backing_off());
+        let failure =
+            activity.unexpected_failure().filter(|_| activity.keeps_failing() || activity.is_backing_off());
         if failure.is_some() {
             let (error, identity) = (error_text(failure), activity.last_identity.clone());
             let wait = Wait { error, identity, until, ..wait.clone() };

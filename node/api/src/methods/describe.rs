@@ -147,7 +147,7 @@ fn info(state: &StateReply) -> WorkflowExecutionInfo {
         parent_execution: start.parent_workflow_execution.clone(),
         memo: Some(Memo { fields: payloads(execution.visible.memo.iter()) }),
         search_attributes: Some(SearchAttributes {
-            indexed_fields: payloads(&problem::search_attributes(execution, &problem::of(execution))),
+            indexed_fields: payloads(&problem::described_attributes(execution)),
         }),
         auto_reset_points: Some(ResetPoints { points: execution.shown_reset_points() }),
         task_queue: execution.task_queue().to_owned(),

@@ -128,7 +128,7 @@ fn find<'a>(
 fn is_reserved(name: &str) -> bool {
     name.starts_with(RESERVED_PREFIX)
         || RESERVED.contains(&name)
- || [PROBLEM, QUEUED_TASK].contains(&name)
+        || [PROBLEM, QUEUED_TASK].contains(&name)
         || system_attributes().iter().chain(predefined_attributes()).any(|(reserved, _)| *reserved == name)
 }
 

@@ -56,8 +56,8 @@ impl Status {
 }
 
 impl Queue {
-    /// Whether the queue seems to have a worker. One whose last poll got a task may have no free slot, and then does not
-    /// poll until the task ends.
+    /// Whether the queue seems to have a worker. One whose last poll got a task may have no free slot, and then does
+    /// not poll until the task ends.
     pub(super) fn has_workers(&self, now: Time) -> bool {
         let away_max = match self.key.kind {
             _ if !self.last_poll_got_task => REPOLL_MAX,

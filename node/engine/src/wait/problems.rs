@@ -52,7 +52,7 @@ impl Found {
             }
         }
         let mut counts: Vec<_> = counts.into_iter().collect();
-        found.is_truncated |= keep_largest(&mut counts, |((namespace_id, group), runs)| (group.cause, *runs, namespace_id));
+        found.is_truncated |= keep_largest(&mut counts, |((id, group), runs)| (group.cause, *runs, id));
         let problem = |((namespace_id, group), runs)| with_oldest(stored, blocks, namespace_id, group, runs);
         found.problems.extend(counts.into_iter().map(problem).map(Proto));
         found
@@ -63,7 +63,7 @@ impl Found {
         let (mut counts, mut scan) = (Vec::new(), scan::with_prefix(stored, &start));
         let mut per_cause = BTreeMap::new();
         while let Some((key, row)) = scan.next() {
-if increment(&mut per_cause, key[start.len()]) > BLOCK_GROUPS_MAX {
+            if increment(&mut per_cause, key[start.len()]) > BLOCK_GROUPS_MAX {
                 self.is_truncated = true;
                 scan = stored.scan(rows::end_of(&key[..=start.len()]), rows::end_of(&start));
             } else {
@@ -161,7 +161,8 @@ fn keep_largest<T>(groups: &mut Vec<T>, describe: impl Fn(&T) -> (i32, u64, &Str
     let order = |group: &T| (describe(group).0, Reverse(describe(group).1));
     let (all, mut turns, mut kept) = (groups.len(), BTreeMap::new(), BTreeMap::new());
     groups.sort_by_key(order);
-    let with_turn = |group: T| (increment(&mut turns, (describe(&group).0, describe(&group).2.clone())), group);
+    let with_turn =
+        |group: T| (increment(&mut turns, (describe(&group).0, describe(&group).2.clone())), group);
     let mut in_turn: Vec<_> = groups.drain(..).map(with_turn).collect();
     in_turn.sort_by_key(|(turn, _)| *turn);
     groups.extend(in_turn.into_iter().map(|(_, group)| group));
@@ -215,8 +216,12 @@ mod tests {
 
     #[test]
     fn a_namespace_with_many_groups_hides_no_other() {
-        let mut groups: Vec<_> = (2..100).map(|count| (count, "loud".to_owned())).chain([(1, "quiet".to_owned())]).collect();
+        let mut groups: Vec<_> =
+            (2..100).map(|count| (count, "loud".to_owned())).chain([(1, "quiet".to_owned())]).collect();
         assert!(keep_largest(&mut groups, |(count, namespace)| (0, *count, namespace)));
-        assert_eq!((groups.len(), groups[0].0, groups[GROUPS_PER_CAUSE_MAX - 1].0), (GROUPS_PER_CAUSE_MAX, 99, 1));
+        assert_eq!(
+            (groups.len(), groups[0].0, groups[GROUPS_PER_CAUSE_MAX - 1].0),
+            (GROUPS_PER_CAUSE_MAX, 99, 1)
+        );
     }
 }

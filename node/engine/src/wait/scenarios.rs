@@ -62,10 +62,10 @@ fn the_reason_follows_each_step_of_a_run() {
         ("wait 11s; take w; wait 11s", &[WorkflowTaskFailing, Backlog]),
         ("take w; finish w", &[Signal]),
         ("signal w; take w; finish w activity=a timer=t,1000s", &[Backlog, Timer]),
-        ("take-activity w; new-leader", &[ActivityRunning, Timer]),
+        ("new-leader; take-activity w", &[ActivityRunning, Timer]),
         ("fail-activity w a", &[ActivityFailing, Timer]),
         ("wait 2s; take-activity w", &[ActivityRunning, Timer]),
-("complete-activity w a; pause-workflow w", &[Paused, Timer]),
+        ("complete-activity w a; pause-workflow w", &[Paused, Timer]),
         ("unpause-workflow w; take w; finish w child=c cancel-timer=t; take w; finish w", &[Child]),
         ("terminate w", &[]),
     ] {

@@ -52,7 +52,9 @@ impl Narrator<'_> {
             };
         if has_unexamined && run.cause() > Cause::Backlog && children > 1 {
             let namespace = shell_word(self.namespace);
-            run.advice = format!("Not all children were examined. `everlog problems -n {namespace}` lists those that are stuck.");
+            run.advice = format!(
+                "Not all children were examined. `everlog problems -n {namespace}` lists those that are stuck."
+            );
         }
     }
 

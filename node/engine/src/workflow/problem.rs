@@ -136,8 +136,15 @@ pub fn of(run: &Execution) -> Problems {
     problems
 }
 
-/// The search attributes of a run in lists and descriptions, including its `problems`.
-pub fn search_attributes(run: &Execution, problems: &Problems) -> BTreeMap<String, Proto<Payload>> {
+/// The search attributes in a description. That shows failing activities already, so it stays as Temporal has it.
+pub fn described_attributes(run: &Execution) -> BTreeMap<String, Proto<Payload>> {
+    let mut problems = of(run);
+    problems.retain(|group, _| group.cause == Cause::ConcurrencyLimit as i32);
+    search_attributes(run, &problems)
+}
+
+/// The search attributes of a run, including its `problems`.
+pub(super) fn search_attributes(run: &Execution, problems: &Problems) -> BTreeMap<String, Proto<Payload>> {
     let mut shown = run.shown_search_attributes();
     let mut reported = run.tasks.problems.reported().unwrap_or_default().to_vec();
     for keyword in problems.keys().flat_map(|group| group.keywords(run)) {

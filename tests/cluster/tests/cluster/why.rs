@@ -41,7 +41,7 @@ async fn why_names_the_cause_of_each_wait() -> Result<()> {
     wait_in_own_state(&api).await?;
     wait_for_workers(&api).await?;
     fail(&api).await?;
-    start(&api, "quarantined", json!({})).await?;
+    run(&api, "quarantined", &[]).await?;
     admin::run(&cluster, &["quarantine", "add", "--workflow", "quarantined"]).await?;
 
     let addresses: Vec<_> = cluster.running().map(|node| node.addresses.api.clone()).collect();

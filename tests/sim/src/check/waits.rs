@@ -1,4 +1,4 @@
-//! Invariant: after every commit, `everlog why` has a reason for each open run, and it agrees with the run's pending work.
+//! Invariant: after every commit, `everlog why` has a reason for each open run that agrees with its pending work.
 
 use everlog_engine::{
     wait::{self, Lookup},

@@ -61,6 +61,13 @@ impl Document {
             };
             document.keys.insert(setting.key.to_owned());
             let entries = match value {
+                // Otherwise an empty allowlist would leave a wider one in force.
+                Value::Array(ref list) if list.is_empty() && checked_value(setting, &value).is_ok() => {
+                    vec![json!({ "value": [] })]
+                }
+                Value::Object(ref it) if it.contains_key("value") || it.contains_key("constraints") => {
+                    return Err(invalid(setting, &value, "a list of entries, each beginning with a dash"));
+                }
                 Value::Array(list) if list.iter().all(|item| item.get("value").is_some()) => list,
                 value => vec![json!({ "value": value })],
             };
@@ -193,4 +200,17 @@ fn warning(key: &str, value: &Value) -> Option<Error> {
         return (!is_on).then(|| Error::AlwaysOn { key: key.to_owned() });
     }
     (!is_among(IGNORED)).then(|| Error::UnknownKey { key: key.to_owned() })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_slip_neither_widens_a_rule_nor_terminates_workflows() {
+        let without_dash = r#"{"value": {"IdleTime": "1h"}, "constraints": {"namespace": "trial"}}"#;
+        assert!(Document::read([("scheduler.tweakables", without_dash)]).is_err());
+        assert!(Document::read([("limit.historyCount.error", "0")]).is_err());
+        assert!(Document::read([("callback.allowedAddresses", "[]")]).is_ok_and(|it| it.values.len() == 1));
+    }
 }

@@ -141,6 +141,14 @@ pub(super) fn optional_limit<T: TryFrom<i64>>(value: &Value) -> Result<T, &'stat
     T::try_from(limit.unwrap_or(i32::MAX.into())).map_err(|_| "a smaller number")
 }
 
+/// Parses a limit beyond which workflows are terminated. Zero is an error, because it is easily meant as "unlimited".
+pub(super) fn fatal_limit<T: TryFrom<i64>>(value: &Value) -> Result<T, &'static str> {
+    match signed_count(value)? {
+        0 => Err("a positive integer; 0 would terminate every workflow"),
+        limit => T::try_from(limit).map_err(|_| "a smaller number"),
+    }
+}
+
 /// Parses the size of a page, which a node holds in memory.
 pub(super) fn page_rows(value: &Value) -> Result<usize, &'static str> {
     Some(count(value)?).filter(|rows| *rows <= 100_000).ok_or("at most 100000")

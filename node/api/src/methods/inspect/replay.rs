@@ -69,6 +69,14 @@ pub(crate) async fn replay(mut scope: Scope, request: ReplayWorkflowRequest) -> 
                 check.history(execution.history_length()).await?
             }
         };
+        // Such a run gets no replay, but its real tasks show whether the build can execute it.
+        let problems = &execution.tasks.problems;
+        let response = match response.outcome() {
+            ReplayOutcome::OnCandidate if problems.is_persistent => {
+                self::response(ReplayOutcome::Incompatible, &*problems.error)
+            }
+            _ => response,
+        };
         Ok(encode(&ReplayWorkflowResponse { run_id: execution.run_id().to_owned(), ..response }))
     })
     .await

@@ -134,7 +134,8 @@ impl Activity {
     }
 
     pub(crate) fn keeps_failing(&self) -> bool {
-        self.unexpected_failure().is_some() && !self.is_paused()
+        self.unexpected_failure().is_some()
+            && !self.is_paused()
             && (self.attempt > Self::FAILURES_BEFORE_REPORT
                 || self.retry_interval >= Some(Self::BACKOFF_BEFORE_REPORT))
     }
