@@ -8,6 +8,7 @@ pub mod audit_buffer;
 pub mod barrier;
 pub mod cluster;
 pub mod context;
+pub mod decoded;
 pub mod history;
 pub mod limits;
 pub mod load;

@@ -101,7 +101,7 @@ pub fn largest_histories(
     found.sort();
     let read = |(rest, namespace, workflow_type): (Vec<u8>, String, Vec<u8>)| {
         let run = rows::parse_ranked_run(&namespace, &rest)?;
-        let state = Execution::decode_core(&stored.get(&rows::execution_key(&run))?).ok()?;
+        let state = Execution::read(stored, &run, Execution::decode_core)?;
         Some(HistorySize {
             namespace,
             workflow_id: run.workflow.workflow_id.to_string(),

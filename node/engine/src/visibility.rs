@@ -44,7 +44,7 @@ pub use self::{
     filter::{ExecutionKind, Filter, FilterError, Purpose},
     page::{Counts, Found, PAGE_ROWS_DEFAULT, PAGE_ROWS_MAX, PageToken, Part, merge},
     row::{Closed, Parent, Row},
-    search::{Rows, Search, SearchError, Stored},
+    search::{Rows, RunState, Search, SearchError, Stored},
     syntax::check_batch,
 };
 pub(crate) use self::{

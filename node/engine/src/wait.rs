@@ -10,7 +10,10 @@ pub mod queued;
 mod scenarios;
 pub mod sentence;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use everlog_proto::inspect::v1::{Cause, ConcurrencyLimit, Wait};
 use serde::{Deserialize, Serialize};
@@ -19,7 +22,6 @@ use crate::{
     base::{
         codec::Proto,
         key::{RunKey, WorkflowKey},
-        rows::execution_key,
         text::truncated,
         time::Time,
     },
@@ -134,8 +136,8 @@ fn of_problem(run: &Execution, cause: i32, event_id: i64) -> Option<Wait> {
     waits.all.into_iter().map(|it| it.wait.0).find(|wait| wait.cause == cause)
 }
 
-fn execution(stored: &dyn Stored, run: &RunKey) -> Option<Execution> {
-    Execution::decode(&stored.get(&execution_key(run))?).ok()
+fn execution(stored: &dyn Stored, run: &RunKey) -> Option<Arc<Execution>> {
+    Execution::read(stored, run, Execution::decode)
 }
 
 struct Waits<'a> {

@@ -6,14 +6,14 @@ use everlog_engine::{
     base::{key::RunKey, reject::Reject, rows},
     workflow::{execution::Execution, record::Event, run_rows},
 };
-use everlog_raft_store::{Tables, Value};
+use everlog_raft_store::Tables;
 use serde::{Deserialize, Serialize};
 
 use super::{
     context::NodeContext,
     retry::Retry,
     rpc::{Handlers, rpcs},
-    state_machine,
+    scan::CountingReader,
 };
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -91,11 +91,8 @@ fn read_local(context: &NodeContext, run: &RunKey, read: HistoryRead) -> Result<
 }
 
 fn has_applied(tables: &Tables, run: &RunKey, event_id: i64) -> bool {
-    let length = tables.get(&rows::execution_key(run)).map(|state| match state {
-        Value::Bytes(bytes) => Execution::decode_core(&bytes).map(|run| run.history_length()),
-        decoded => state_machine::state_of::<Execution>(decoded).map(|run| run.history_length()),
-    });
-    matches!(length, Some(Ok(length)) if length >= event_id)
+    Execution::read(&CountingReader::new(tables), run, Execution::decode_core)
+        .is_some_and(|run| run.history_length() >= event_id)
 }
 
 fn lagging() -> Reject {

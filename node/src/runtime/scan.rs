@@ -2,8 +2,13 @@
 
 use std::cell::Cell;
 
-use everlog_engine::visibility::{Rows, Stored};
-use everlog_raft_store::Tables;
+use everlog_engine::{
+    visibility::{Rows, RunState, Stored},
+    workflow::execution::Execution,
+};
+use everlog_raft_store::{Tables, Value};
+
+use super::decoded::state_of;
 
 /// Reads the tables, and counts the rows that it touches.
 pub struct CountingReader<'a> {
@@ -25,6 +30,14 @@ impl Stored for CountingReader<'_> {
     fn get(&self, key: &[u8]) -> Option<Vec<u8>> {
         self.reads.set(self.reads.get() + 1);
         self.tables.get(key).map(|value| value.to_bytes().to_vec())
+    }
+
+    fn run_state(&self, key: &[u8]) -> Option<RunState> {
+        self.reads.set(self.reads.get() + 1);
+        match self.tables.get(key)? {
+            Value::Bytes(bytes) => Some(RunState::Encoded(bytes.into())),
+            decoded => Some(RunState::Decoded(state_of::<Execution>(decoded).ok()?)),
+        }
     }
 
     fn scan(&self, from: Vec<u8>, to: Vec<u8>) -> Rows<'_> {

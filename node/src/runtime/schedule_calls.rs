@@ -15,9 +15,9 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     context::NodeContext,
+    decoded::state_of,
     history, overrides,
     rpc::{Handlers, rpcs},
-    state_machine,
 };
 
 /// Timeout of a call, in addition to the duration of its long poll.
@@ -79,7 +79,7 @@ async fn handle(context: &NodeContext, workflow: &WorkflowKey, call: &OutboundRe
         |_| event,
         |run_id| {
             let value = context.tables.get(&rows::execution_key(&workflow.run(run_id)))?;
-            Some(state_machine::state_of::<Execution>(value).ok()?.origin.request_id.clone())
+            Some(state_of::<Execution>(value).ok()?.origin.request_id.clone())
         },
     )
 }

@@ -11,10 +11,7 @@ mod forwarded_polls;
 mod quarantine_index;
 mod written;
 
-use std::{
-    any::Any,
-    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
-};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use bytes::Bytes;
 use everlog_api::checks::dynamic_config::DynamicConfig;
@@ -33,13 +30,18 @@ use everlog_engine::{
         quarantine::{self, LogPosition, Outcome, QuarantineCommand},
     },
 };
-use everlog_raft_store::{Batch, Deferred, KeyRange, Machine, Payload, Tables, Value};
+use everlog_raft_store::{Batch, KeyRange, Machine, Payload, Tables, Value};
 use tokio::sync::watch;
 
 pub use self::{
     deployments::Deployments, forwarded_polls::ForwardedPolls, quarantine_index::QuarantineIndex,
 };
-use super::{scan::CountingReader, slots::ShardSlots, time_skipping::TestClock};
+use super::{
+    decoded::{Decoded, state_of},
+    scan::CountingReader,
+    slots::ShardSlots,
+    time_skipping::TestClock,
+};
 use everlog_common::metrics::Metrics;
 use written::Written;
 
@@ -300,30 +302,6 @@ impl EventLogFlag {
     }
 }
 
-/// A state that stays decoded in the memtable, and is encoded only when it is flushed.
-struct Decoded<S> {
-    state: Arc<S>,
-    heap_bytes: usize,
-}
-
-impl<S: StoredState> Deferred for Decoded<S> {
-    fn to_bytes(&self) -> Vec<u8> {
-        self.state.encode()
-    }
-
-    fn as_any(self: Arc<Self>) -> Arc<dyn Any + Send + Sync> {
-        self
-    }
-
-    fn heap_bytes(&self) -> usize {
-        self.heap_bytes
-    }
-
-    fn digest(&self) -> u64 {
-        self.state.digest()
-    }
-}
-
 struct BatchRows<'a> {
     batch: &'a mut Batch,
     written: &'a Written,
@@ -398,16 +376,5 @@ impl Rows for BatchRows<'_> {
             self.batch.undo();
         }
         done
-    }
-}
-
-/// The state in a row. Decodes it unless it is still in the memtable.
-pub fn state_of<S: StoredState>(value: Value) -> Result<Arc<S>, CodecError> {
-    match value {
-        Value::Deferred(deferred) => match deferred.clone().as_any().downcast::<Decoded<S>>() {
-            Ok(decoded) => Ok(decoded.state.clone()),
-            Err(_) => S::decode(&deferred.to_bytes()).map(Arc::new),
-        },
-        Value::Bytes(bytes) => S::decode(&bytes).map(Arc::new),
     }
 }

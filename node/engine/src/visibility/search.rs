@@ -7,8 +7,10 @@
 //! it rejects the query if that exceeds the read limit.
 
 use std::{
+    any::Any,
     cmp::Reverse,
     collections::{BTreeMap, BTreeSet, BinaryHeap, VecDeque},
+    sync::Arc,
 };
 
 use super::{
@@ -58,11 +60,22 @@ impl From<SearchError> for Reject {
     }
 }
 
+/// The state of a run, as the tables hold it.
+pub enum RunState {
+    Decoded(Arc<dyn Any + Send + Sync>),
+    Encoded(Vec<u8>),
+}
+
 /// Read access to the tables.
 pub trait Stored {
     fn get(&self, key: &[u8]) -> Option<Vec<u8>>;
     /// Lazily iterates over the rows of `from..to` in key order.
     fn scan(&self, from: Vec<u8>, to: Vec<u8>) -> Rows<'_>;
+
+    /// The state of a run. Unlike [`get`](Stored::get), it does not encode one that is still in the memtable.
+    fn run_state(&self, key: &[u8]) -> Option<RunState> {
+        self.get(key).map(RunState::Encoded)
+    }
 
     /// A run's values of the computed attribute [`QUEUED_TASK`].
     fn queued_tasks(&self, _row: &Row) -> BTreeSet<String> {

@@ -75,7 +75,8 @@ impl Stored for WithQueuedTasks<'_> {
     fn queued_tasks(&self, row: &Row) -> BTreeSet<String> {
         let run = WorkflowKey::new(&row.namespace_id, &row.workflow_id).run(&row.run_id);
         let run = row.close_time.is_none().then(|| super::execution(self.stored, &run)).flatten();
-        run.iter().flat_map(pending::stored_tasks).map(|offer| name(&(self.queue_of)(&offer))).collect()
+        let tasks = run.iter().flat_map(|run| pending::stored_tasks(run));
+        tasks.map(|offer| name(&(self.queue_of)(&offer))).collect()
     }
 
     fn runs_with_queued_tasks(

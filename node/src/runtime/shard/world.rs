@@ -18,9 +18,7 @@ use everlog_engine::{
 use everlog_raft_store::Tables;
 
 use crate::runtime::{
-    limits::NamespaceLimits,
-    router::Router,
-    state_machine::{self, StateMachine},
+    decoded::state_of, limits::NamespaceLimits, router::Router, state_machine::StateMachine,
 };
 
 #[derive(Clone)]
@@ -51,12 +49,12 @@ impl StateReader for NodeWorld {
     }
 
     fn execution(&self, run: &RunKey) -> Option<Arc<Execution>> {
-        let state = state_machine::state_of(self.tables.get(&rows::execution_key(run))?);
+        let state = state_of(self.tables.get(&rows::execution_key(run))?);
         state.inspect_err(|error| self.unreadable(run, error)).ok()
     }
 
     fn standalone(&self, run: &StandaloneRun) -> Option<Arc<Standalone>> {
-        let state = state_machine::state_of(self.tables.get(&standalone::rows::state_key(run))?);
+        let state = state_of(self.tables.get(&standalone::rows::state_key(run))?);
         state.inspect_err(|error| self.unreadable(run, error)).ok()
     }
 

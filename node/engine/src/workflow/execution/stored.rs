@@ -3,16 +3,20 @@
 //! Each part has a one-letter tag and a format version. To change a part, give it a new version and keep a match arm
 //! that decodes the old one. A new part needs only a new tag: older states get its default, which is never written.
 
-use std::mem::take;
+use std::{mem::take, sync::Arc};
 
 use prost::Message;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::Execution;
-use crate::base::{
-    codec::{self, CodecError},
-    heap,
-    rows::StoredState,
+use crate::{
+    base::{
+        codec::{self, CodecError},
+        heap,
+        key::RunKey,
+        rows::{StoredState, execution_key},
+    },
+    visibility::{RunState, Stored},
 };
 
 const KIND: u8 = b'X';
@@ -88,6 +92,18 @@ impl Execution {
         all.chain(operations).sum::<usize>()
             + size_of_val(&self.nexus.callbacks[..])
             + self.nexus.callback_bytes()
+    }
+
+    /// Reads the state of a run. One in the memtable is shared; any other is passed to `decode`.
+    pub fn read(
+        stored: &dyn Stored,
+        run: &RunKey,
+        decode: fn(&[u8]) -> Result<Execution, CodecError>,
+    ) -> Option<Arc<Execution>> {
+        match stored.run_state(&execution_key(run))? {
+            RunState::Decoded(state) => state.downcast().ok(),
+            RunState::Encoded(bytes) => decode(&bytes).ok().map(Arc::new),
+        }
     }
 
     /// Decodes only the fields that are in no part, such as the length of the history.
