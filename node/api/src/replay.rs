@@ -37,6 +37,9 @@ pub enum Technique {
     /// A query whose sentinel has no event type, for the SDKs on Temporal's Rust core. They would resume the cached
     /// run with its next real task, and can crash then if it has a pending local activity.
     FailingQuery,
+    /// The same history as an ordinary workflow task. A worker of the official Rust SDK exits if it gets a query for a
+    /// workflow type that it does not have.
+    FailingCoreTask,
     /// An ordinary workflow task whose sentinel is the event of a command. The Go SDK compares no commands in a query.
     FailingTask,
 }
@@ -47,6 +50,7 @@ impl Technique {
         match sdk {
             "temporal-java" | OWN_SDK => Technique::Query,
             "temporal-go" | "temporal-php" | "temporal-php-2" => Technique::FailingTask,
+            "temporal-rust" => Technique::FailingCoreTask,
             _ => Technique::FailingQuery,
         }
     }
@@ -56,10 +60,9 @@ impl Technique {
         let suffix = self.suffix(last_event_id);
         if let (Technique::FailingTask, Some(end)) = (self, suffix.last()) {
             (task.previous_started_event_id, task.started_event_id) = (end.event_id, end.event_id);
-            task.query = None;
-        } else {
-            task.query = Some(WorkflowQuery { query_type: QUERY.to_owned(), ..Default::default() });
         }
+        let is_query = matches!(self, Technique::Query | Technique::FailingQuery);
+        task.query = is_query.then(|| WorkflowQuery { query_type: QUERY.to_owned(), ..Default::default() });
         suffix
     }
 
@@ -75,7 +78,7 @@ impl Technique {
         };
         match self {
             Technique::Query => Vec::new(),
-            Technique::FailingQuery => vec![after(1, None)],
+            Technique::FailingQuery | Technique::FailingCoreTask => vec![after(1, None)],
             Technique::FailingTask => vec![
                 after(1, Some(Attributes::WorkflowPropertiesModifiedEventAttributes(Default::default()))),
                 // Fails the task even if the new code has added a command that matches the sentinel.

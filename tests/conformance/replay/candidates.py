@@ -63,8 +63,7 @@ class Rollout:
         self.client = await Client.connect(self.addresses[0])
         await self.prepare()
         before = [await self.events(name) for name in WORKFLOWS]
-        self.work("good", BUILD_ID="good")
-        self.work("bad", BUILD_ID="bad", CHANGED="1")
+        candidates = [self.work("good", BUILD_ID="good"), self.work("bad", BUILD_ID="bad", CHANGED="1")]
         await self.check_changed_build("--deployment-name", self.queue, "--build-id", "bad")
         report = self.check_good_build("--query", "WorkflowType = 'program'")
         counts = {key: value for key, value in report["workflowTypes"][0].items() if value}
@@ -72,6 +71,7 @@ class Rollout:
         assert report["passed"]
         if self.sdk == "everlog":
             await self.check_options()
+        assert all(worker.poll() is None for worker in candidates), "a worker has exited"
         assert before == [await self.events(name) for name in WORKFLOWS], "a history has changed"
         assert not await self.holds("good") and not await self.holds("bad"), "a local activity has run"
 
