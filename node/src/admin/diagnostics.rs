@@ -10,7 +10,7 @@ use std::{
 
 use everlog_common::{clock::Clock, config::Config, metrics::Metrics};
 use everlog_proto::cluster::{self as proto, diagnostics_server};
-use everlog_raft_store::Machine as _;
+use everlog_raft_store::{Machine as _, threads::spawn_blocking};
 use serde_json::{Value, json};
 use tonic::{Request, Response, Status};
 use tracing::{
@@ -41,7 +41,7 @@ pub struct Diagnostics {
 impl diagnostics_server::Diagnostics for Diagnostics {
     async fn report(&self, _: Request<proto::ReportRequest>) -> Result<Response<proto::ReportReply>, Status> {
         let metrics = self.metrics.clone();
-        let metrics = tokio::task::spawn_blocking(move || metrics.text()).await;
+        let metrics = spawn_blocking(move || metrics.text()).await;
         let warnings = json!(*WARNINGS.lock().unwrap_or_else(PoisonError::into_inner));
         let system = json!({
             "version": VERSION.get(), "os": std::env::consts::OS, "architecture": std::env::consts::ARCH,
@@ -136,6 +136,8 @@ fn redact(value: &mut Value, key: &str, is_public: bool) {
             }
         }
         Value::String(text) if !is_public && !text.is_empty() => *text = REDACTED.to_owned(),
+        // It may be the user information of a URL.
+        Value::String(text) if text.contains('@') && !text.contains("://") => *text = REDACTED.to_owned(),
         Value::String(text) => {
             let Some((scheme, rest)) = text.split_once("://") else { return };
             // A password may contain any delimiter, so the host after it cannot be found reliably.

@@ -84,10 +84,12 @@ pub(super) struct Options {
     /// Start with time skipping unlocked.
     #[arg(long, requires = "time_skipping")]
     unlocked: bool,
-    /// Create this namespace at startup, in addition to `default`. Can be repeated.
+    /// Create this namespace at startup, in addition to `default`. Can be repeated. With --nodes, use `temporal
+    /// operator namespace create` instead.
     #[arg(long, conflicts_with = "nodes")]
     namespace: Vec<String>,
-    /// Register a search attribute in these namespaces, such as `Customer=Keyword`. Can be repeated.
+    /// Register a search attribute in these namespaces, such as `Customer=Keyword`. Can be repeated. With --nodes,
+    /// use `temporal operator search-attribute create` instead.
     #[arg(long, value_name = "NAME=TYPE", value_parser = search_attribute, conflicts_with = "nodes")]
     search_attribute: Vec<(String, i32)>,
     /// Do not restart nodes that exit.

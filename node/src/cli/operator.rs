@@ -206,7 +206,12 @@ pub(super) async fn connect(address: &str) -> anyhow::Result<proto::admin_client
 }
 
 pub(super) fn to_anyhow(status: tonic::Status) -> anyhow::Error {
-    anyhow::anyhow!("{}", explain(&status))
+    match explain(&status) {
+        why if why.starts_with(&format!("cannot reach {DEFAULT_ADDRESS}:")) => {
+            anyhow::anyhow!("{why}; name the peer port of a node with --peer or EVERLOG_PEER")
+        }
+        why => anyhow::anyhow!("{why}"),
+    }
 }
 
 /// Describes a failed call: the node's message, or the root cause of a transport error.

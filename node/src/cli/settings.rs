@@ -139,6 +139,7 @@ fn read_yaml(path: &Path) -> Result<String> {
 }
 
 fn change(options: Options, change: Change) -> Result<()> {
+    let is_unset = matches!(change, Change::Unset(_));
     let (address, request) = (options.node.address()?, ChangeSettingsRequest { change: Some(change) });
     let reply = runtime()?.block_on(call(&address, async |mut it| it.change_settings(request).await))?;
     if options.output.json {
@@ -152,7 +153,10 @@ fn change(options: Options, change: Change) -> Result<()> {
         return Ok(());
     }
     reply.warnings.iter().for_each(|warning| print_error(&format!("warning: {}", printable(warning))));
-    if reply.changes.is_empty() {
+    if reply.changes.is_empty() && is_unset {
+        outln!("nothing changed: no value was set with exactly these constraints; see `everlog config list`");
+        return Ok(());
+    } else if reply.changes.is_empty() {
         outln!("nothing changed");
     }
     for change in reply.changes {

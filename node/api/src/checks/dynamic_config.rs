@@ -335,6 +335,9 @@ mod tests {
         for (key, value) in [
             ("limit.blobSize.error", "-1"),
             ("limit.blobSize.error", "much"),
+            ("limit.blobSize.error", "0"),
+            ("frontend.searchAttributesTotalSizeLimit", "0"),
+            ("matching.longPollExpirationInterval", "0s"),
             ("limit.blobSize.error", "[{\"constraints\": {}}]"),
             ("matching.longPollExpirationInterval", "10 parsecs"),
             ("matching.longPollExpirationInterval", ""),

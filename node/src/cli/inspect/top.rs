@@ -68,7 +68,7 @@ pub(in crate::cli) fn run(Options { task_queue, limit, once, common }: Options) 
                 [snapshot.notices(), snapshot.tables(CELL_CHARS_MAX)].concat().join("\n").trim_end()
             );
         }
-        Ok(())
+        super::check_complete(&snapshot.histories.unavailable_shards)
     })
 }
 

@@ -59,6 +59,11 @@ async fn why_names_the_cause_of_each_wait() -> Result<()> {
     ensure!(orders.open_workflows == list(&api, "").await?.len() as u64, "{usage:?}");
     ensure!(usage.nodes.iter().filter(|node| node.free_bytes > 0).count() == 3, "{usage:?}");
 
+    let peer = cluster.node(2).addresses.peer.clone();
+    admin::everlog(&["config", "set", "frontend.namespaceRPS", "1000", "--peer", &peer]).await?;
+    let advice = admin::everlog(&["why", "signal", "--address", &addresses[1]]).await?;
+    ensure!(advice.contains("throttled (frontend.namespaceRPS is 1000)"), "{advice}");
+
     // A new owner of a queue has not seen its workers.
     cluster.node(1).kill();
     for expected in

@@ -144,7 +144,7 @@ pub(super) fn optional_limit<T: TryFrom<i64>>(value: &Value) -> Result<T, &'stat
 /// Parses a limit beyond which workflows are terminated. Zero is an error, because it is easily meant as "unlimited".
 pub(super) fn fatal_limit<T: TryFrom<i64>>(value: &Value) -> Result<T, &'static str> {
     match signed_count(value)? {
-        0 => Err("a positive integer; 0 would terminate every workflow"),
+        0 => Err("a positive integer; 0 is not unlimited, and would terminate workflows"),
         limit => T::try_from(limit).map_err(|_| "a smaller number"),
     }
 }

@@ -6,14 +6,15 @@ use everlog_engine::base::time::duration;
 use everlog_proto::{
     api::common::v1::WorkflowExecution,
     inspect::v1::{
-        ExplainWorkflowRequest, ExplainWorkflowResponse, ListConcurrencyLimitsRequest, ListProblemsRequest,
+        Cause, ExplainWorkflowRequest, ExplainWorkflowResponse, ListConcurrencyLimitsRequest,
+        ListProblemsRequest,
     },
 };
 use tonic::Status;
 
 use crate::{
     call::{Across, CallResult, encode},
-    checks::validate,
+    checks::{rate::RateLimit, validate},
 };
 
 const MIN_AGE_DEFAULT: Duration = Duration::from_secs(10);
@@ -26,9 +27,28 @@ pub(crate) async fn explain(across: Across, request: ExplainWorkflowRequest) -> 
     };
     let run = WorkflowExecution { workflow_id: request.workflow_id, run_id: request.run_id };
     validate::execution(Some(&run))?;
-    let explanation =
-        across.call.shared.backend.waits.explain(namespace, &run.workflow_id, &run.run_id).await?;
+    let shared = &across.call.shared;
+    let mut explanation = shared.backend.waits.explain(namespace, &run.workflow_id, &run.run_id).await?;
+    if let Some(note) = throttling(explanation.cause(), shared.api(&namespace.name).rate) {
+        explanation.advice = format!("{} {note}", explanation.advice).trim_start().to_owned();
+    }
     Ok(encode(&ExplainWorkflowResponse { explanation: Some(explanation) }))
+}
+
+/// Names the namespace's rate limit if the run waits for a call. A rejected call reaches neither a run nor a queue, so
+/// they see only a missing worker or signal.
+fn throttling(cause: Cause, rate: RateLimit) -> Option<String> {
+    use Cause::*;
+    let waits_for_call = matches!(
+        cause,
+        NoPollers | VersionWithoutWorkers | Backlog | WorkflowTaskRunning | ActivityRunning | Signal
+    );
+    let (key, limit) = [("globalNamespaceRPS", rate.per_cluster), ("namespaceRPS", rate.per_node)]
+        .into_iter()
+        .find(|(_, limit)| waits_for_call && *limit > 0.0)?;
+    Some(format!(
+        "The namespace is throttled (frontend.{key} is {limit}), so calls of its workers and clients may be rejected."
+    ))
 }
 
 pub(crate) async fn problems(across: Across, request: ListProblemsRequest) -> CallResult {
