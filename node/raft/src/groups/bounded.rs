@@ -38,24 +38,7 @@ impl RaftLogReader<C> for Bounded {
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<EntryOf<C>>, io::Error> {
-        let mut found = Vec::new();
-        let mut bytes = 0;
-        let mut next = start;
-        while next < end {
-            let piece = self.log.try_get_log_entries(next..end.min(next + PIECE_ENTRIES)).await?;
-            if piece.is_empty() {
-                break;
-            }
-            next += piece.len() as u64;
-            for entry in piece {
-                bytes += entry_bytes(&entry);
-                found.push(entry);
-                if bytes >= self.bytes_max {
-                    return Ok(found);
-                }
-            }
-        }
-        Ok(found)
+        read_limited(&mut self.log, start, end, self.bytes_max).await
     }
 }
 
@@ -99,10 +82,78 @@ impl RaftLogStorage<C> for Bounded {
     }
 }
 
+/// Reads consecutive entries from `start`.
+async fn read_limited(
+    log: &mut impl RaftLogReader<C>,
+    start: u64,
+    end: u64,
+    bytes_max: usize,
+) -> Result<Vec<EntryOf<C>>, io::Error> {
+    let mut found = Vec::new();
+    let mut bytes = 0;
+    let mut next = start;
+    while next < end {
+        let piece = log.try_get_log_entries(next..end.min(next + PIECE_ENTRIES)).await?;
+        // After a conflict, openraft may purge what a replication stream is about to read. Entries after a gap
+        // would be a fatal storage error on the follower. Without any, openraft sends a heartbeat.
+        if piece.first().is_none_or(|first| first.log_id.index != next) {
+            break;
+        }
+        next += piece.len() as u64;
+        for entry in piece {
+            bytes += entry_bytes(&entry);
+            found.push(entry);
+            if bytes >= bytes_max {
+                return Ok(found);
+            }
+        }
+    }
+    Ok(found)
+}
+
 pub(super) fn entry_bytes(entry: &EntryOf<C>) -> usize {
     ENTRY_BYTES
         + match &entry.payload {
             EntryPayload::Normal(payload) => payload.bytes.len(),
             EntryPayload::Blank | EntryPayload::Membership(_) => 0,
         }
+}
+
+#[cfg(test)]
+mod tests {
+    use openraft::entry::RaftEntry as _;
+
+    use super::*;
+
+    /// A log of 100 entries, whose first index before each read is given.
+    struct Purging(std::vec::IntoIter<u64>);
+
+    impl RaftLogReader<C> for Purging {
+        async fn try_get_log_entries<R: RangeBounds<u64> + Clone + Debug + OptionalSend>(
+            &mut self,
+            range: R,
+        ) -> Result<Vec<EntryOf<C>>, io::Error> {
+            let indexes = (self.0.next().unwrap_or_default()..100).filter(|index| range.contains(index));
+            let leader_id = openraft::vote::RaftLeaderId::new(1, 1);
+            Ok(indexes.map(|index| EntryOf::<C>::new_blank(LogIdOf::<C>::new(leader_id, index))).collect())
+        }
+
+        async fn read_vote(&mut self) -> Result<Option<VoteOf<C>>, io::Error> {
+            Ok(None)
+        }
+    }
+
+    #[tokio::test]
+    async fn a_concurrent_purge_leaves_no_gap() -> Result<(), io::Error> {
+        for (firsts, expected) in
+            [(vec![0, 0], 10..60), (vec![14], 10..10), (vec![0, 45], 10..10 + PIECE_ENTRIES)]
+        {
+            let found = read_limited(&mut Purging(firsts.into_iter()), 10, 60, usize::MAX).await?;
+            assert_eq!(
+                Vec::from_iter(found.iter().map(|entry| entry.log_id.index)),
+                Vec::from_iter(expected)
+            );
+        }
+        Ok(())
+    }
 }
