@@ -218,10 +218,12 @@ impl Pool {
                     self.codecs.decode(&mut answer)?;
                     return Ok(answer);
                 }
-                Ok(Err(status)) if status.code() != Code::DeadlineExceeded || sent.elapsed() < attempt => {
+                Ok(Err(status))
+                    if status.code() != Code::DeadlineExceeded || sent.elapsed() < attempt.mul_f64(0.99) =>
+                {
                     status
                 }
-                // The server has the same deadline, and either side may notice first.
+                // The server has the same deadline, by a clock that may run slightly faster.
                 Ok(Err(_)) | Err(_) => Status::unavailable(format!("no response within {attempt:?}")),
             };
             let verdict = Verdict::of(&status);
