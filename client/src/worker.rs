@@ -82,6 +82,7 @@ pub struct Worker {
     cache: Capacity,
     sticky_timeout: Duration,
     threads: usize,
+    is_lockstep: bool,
     workflow_pollers: Option<usize>,
     activity_pollers: Option<usize>,
     grace: Duration,
@@ -150,6 +151,7 @@ impl Worker {
             cache: CACHE_DEFAULT,
             sticky_timeout: STICKY_TIMEOUT_DEFAULT,
             threads: cores.min(WORKFLOW_THREADS_MAX),
+            is_lockstep: false,
             workflow_pollers: None,
             activity_pollers: None,
             grace: GRACE_DEFAULT,
@@ -305,6 +307,14 @@ impl Worker {
     #[doc = example!("worker.sticky_timeout(Duration::from_secs(2)).run().await?;")]
     pub fn sticky_timeout(mut self, timeout: Duration) -> Self {
         self.sticky_timeout = timeout;
+        self
+    }
+
+    /// Blocks the runtime while workflow code runs, which makes the worker deterministic in a simulation. A workflow
+    /// that blocks its thread is then not detected.
+    #[doc(hidden)]
+    pub fn lockstep(mut self) -> Self {
+        self.is_lockstep = true;
         self
     }
 
@@ -475,6 +485,7 @@ impl Worker {
             self.registry.clone(),
             self.problems.clone(),
             self.strict_inputs,
+            self.is_lockstep,
             self.threads,
             self.cache,
         )?;

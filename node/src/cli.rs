@@ -31,7 +31,6 @@ mod dev;
 mod events;
 mod format;
 mod inspect;
-mod join;
 mod key;
 mod log;
 mod manual;

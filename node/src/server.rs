@@ -39,6 +39,8 @@ pub mod backend;
 pub mod clocks;
 pub mod expiry;
 pub mod health;
+#[cfg(feature = "server")]
+pub mod join;
 pub mod memory;
 #[cfg(not(feature = "server"))]
 mod no_operations;

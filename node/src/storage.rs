@@ -9,7 +9,7 @@ use anyhow::Context as _;
 use everlog_common::config::Config;
 use everlog_engine::base::rows;
 use everlog_raft::data_dir::DataDir;
-use everlog_raft_store::{Error as StoreError, Options, Store, StoreFault};
+use everlog_raft_store::{Error as StoreError, Options, Store, StoreFault, threads::spawn_blocking};
 use tokio::time::Instant;
 
 /// How long a full disk is tolerated. The node then exits, so that other nodes take over and its supervisor notices.
@@ -31,7 +31,7 @@ pub(crate) async fn open_store(
     allow_tail_loss: bool,
 ) -> anyhow::Result<Store> {
     let (directory, options) = (path.to_owned(), Options { allow_tail_loss, ..options(config, dir).await? });
-    match tokio::task::spawn_blocking(move || Store::open(&directory, options)).await? {
+    match spawn_blocking(move || Store::open(&directory, options)).await? {
         Err(error) if error.is_full() => Err(disk_full(&error.to_string(), path)),
         opened => Ok(opened.with_context(|| format!("cannot open the data directory {}", path.display()))?),
     }
@@ -40,7 +40,7 @@ pub(crate) async fn open_store(
 /// Flushes and closes the store.
 pub(crate) async fn close_store(store: &Arc<Store>, dir: &Path) -> anyhow::Result<()> {
     let store = store.clone();
-    match tokio::task::spawn_blocking(move || store.close()).await? {
+    match spawn_blocking(move || store.close()).await? {
         Err(error) if error.is_full() => Err(disk_full(&error.to_string(), dir)),
         closed => Ok(closed?),
     }

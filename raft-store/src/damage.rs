@@ -68,7 +68,7 @@ impl DamageRecord {
     }
 
     fn lock(&self) -> MutexGuard<'_, Option<Damage>> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+        crate::threads::lock(&self.known)
     }
 
     pub(crate) fn known(&self) -> Option<Damage> {

@@ -22,7 +22,7 @@ pub(crate) mod encrypted;
 pub mod sim;
 pub(crate) mod watched;
 
-pub use data::DataDisk;
+pub use data::{DataDisk, Space, at};
 
 /// Background writers sync after this many bytes, so that a log sync on the same disk never queues after more.
 pub(crate) const SYNC_EVERY_BYTES: u64 = 1 << 20;

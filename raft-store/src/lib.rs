@@ -33,6 +33,7 @@ mod state;
 mod store;
 #[cfg(test)]
 mod tests;
+pub mod threads;
 mod types;
 mod wal;
 

@@ -11,7 +11,6 @@ use std::{
         Arc,
         atomic::{AtomicU64, Ordering},
     },
-    thread::JoinHandle,
     time::{Duration, Instant, SystemTime},
 };
 
@@ -21,6 +20,7 @@ use crate::{
         Tables,
         value_log::{self, Verified},
     },
+    threads::{self, JoinHandle},
     wal::{Wal, segment},
 };
 
@@ -49,7 +49,7 @@ struct Closed;
 
 impl Scrub {
     pub(crate) fn start(self) -> std::io::Result<JoinHandle<()>> {
-        std::thread::Builder::new().name("scrub".to_owned()).spawn(move || drop(self.run()))
+        threads::spawn("scrub", move || drop(self.run()))
     }
 
     fn run(self) -> Result<(), Closed> {

@@ -132,7 +132,7 @@ impl RaftStateMachine<Types> for StateMachine {
             let (tables, flusher, metrics) = (&tables, &*flusher, &*metrics);
             Installation { tables, flusher, metrics, group, ranges, watermark }.run(&snapshot)
         };
-        tokio::task::spawn_blocking(work).await.map_err(io::Error::other)??;
+        crate::threads::spawn_blocking(work).await.map_err(io::Error::other)??;
         self.snapshot.store(installed.index().unwrap_or_default(), Ordering::Relaxed);
         self.watermark = installed;
         self.running_hash.interrupt();
@@ -190,7 +190,7 @@ impl RaftSnapshotBuilder<Types> for SnapshotBuilder {
             Some(watermark) => watermark,
             None => {
                 let tables = self.tables.clone();
-                tokio::task::spawn_blocking(move || tables.checkpoint())
+                crate::threads::spawn_blocking(move || tables.checkpoint())
                     .await
                     .map_err(io::Error::other)??;
                 self.watermark.clone()

@@ -15,7 +15,6 @@ use std::{
         Arc, Mutex, MutexGuard, PoisonError,
         atomic::{AtomicBool, AtomicU64},
     },
-    thread::JoinHandle,
     time::Duration,
 };
 
@@ -46,6 +45,7 @@ use crate::{
     scrub::{Scrub, ScrubMetrics},
     snapshot::{SnapshotMetrics, SnapshotWriter},
     state::{self, StateMachine},
+    threads::JoinHandle,
     types::{Machine, Types},
     wal::{self, Recovered, Wal, WalMetrics, WalOptions},
 };
@@ -478,6 +478,10 @@ struct Files {
 
 impl Files {
     fn open(dir: &Path, options: &Options) -> Result<Files, Error> {
+        #[cfg(any(test, feature = "testing"))]
+        if let Some(disk) = crate::disk::sim::mounted(dir) {
+            return Files::over(disk);
+        }
         let disk = OsDisk::open(dir).map_err(Error::io(dir.display().to_string()))?;
         Files::new(Arc::new(disk), |_, waits| SledDatabases::open(dir, options.cache_bytes, waits))
     }

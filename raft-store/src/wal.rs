@@ -28,7 +28,6 @@ use std::{
         Arc, Mutex, MutexGuard, PoisonError,
         atomic::{AtomicU64, Ordering},
     },
-    thread::JoinHandle,
 };
 
 pub(crate) use open::open;
@@ -38,7 +37,11 @@ pub(crate) use segment::Location;
 use segment::Segment;
 use writer::GroupMeta;
 
-use crate::{Error, StoreFault, disk::Disk};
+use crate::{
+    Error, StoreFault,
+    disk::Disk,
+    threads::{self, JoinHandle},
+};
 
 /// The size of the first segment, which keeps a first start fast, and of the segment in which an idle log continues.
 pub(crate) const SMALL_SEGMENT_BYTES: u64 = 4 << 20;
@@ -186,13 +189,11 @@ impl Wal {
 
     /// Blocks until all previously queued records are durable.
     pub(crate) fn barrier(&self) -> Result<(), Error> {
-        let (sender, durable) = std::sync::mpsc::sync_channel(1);
-        let callback = move |outcome: std::io::Result<Location>| {
-            let _ = sender.send(outcome.map(|_| ()));
-        };
+        let (sender, durable) = threads::oneshot();
+        let callback = move |outcome: std::io::Result<Location>| sender.send(outcome.map(drop));
         self.shared.queue.open().submit(Some(Box::new(callback)));
         let closed = || Err(std::io::Error::other("the log is closed"));
-        durable.recv().unwrap_or_else(|_| closed()).map_err(Error::io(segment::DIR))
+        durable.recv().unwrap_or_else(closed).map_err(Error::io(segment::DIR))
     }
 
     /// The fault that has closed the log, or that currently keeps it from growing.

@@ -115,6 +115,8 @@ enum Job {
     /// Completes the task although local activities are still running.
     Flush(String, Handler, oneshot::Sender<Reply>),
     Evict(String, Handler),
+    /// Does nothing. Its sender is dropped once all earlier jobs are done.
+    Barrier(mpsc::Sender<()>),
 }
 
 impl Job {
@@ -122,6 +124,7 @@ impl Job {
         match self {
             Job::Advance(job, _) => &job.identity.run_id,
             Job::Local(run_id, ..) | Job::Flush(run_id, ..) | Job::Evict(run_id, _) => run_id,
+            Job::Barrier(_) => "",
         }
     }
 }
@@ -130,6 +133,8 @@ pub(super) struct ThreadPool {
     registry: Registry,
     problems: Problems,
     strict_inputs: bool,
+    /// See [`Worker::lockstep`](super::Worker::lockstep).
+    is_lockstep: bool,
     threads: Vec<Mutex<Arc<ThreadHandle>>>,
     /// The cache capacity of each thread.
     capacity: Capacity,
@@ -208,6 +213,7 @@ impl ThreadPool {
         registry: Registry,
         problems: Problems,
         strict_inputs: bool,
+        is_lockstep: bool,
         threads: usize,
         cache: Capacity,
     ) -> std::io::Result<Self> {
@@ -215,6 +221,7 @@ impl ThreadPool {
             registry,
             problems,
             strict_inputs,
+            is_lockstep,
             threads: Vec::new(),
             capacity: Capacity { runs: cache.runs.div_ceil(threads), bytes: cache.bytes / threads },
             blocked: Arc::default(),
@@ -243,7 +250,24 @@ impl ThreadPool {
                 blocked.runs().remove(&run_id);
             }
         })?;
+        self.keep_lockstep(&thread);
         Ok(thread)
+    }
+
+    /// Queues a job on its run's thread. Returns false if that has exited.
+    fn send(&self, job: Job) -> bool {
+        let thread = self.thread(job.run_id());
+        let is_sent = thread.jobs.send(job).is_ok();
+        self.keep_lockstep(&thread);
+        is_sent
+    }
+
+    fn keep_lockstep(&self, thread: &ThreadHandle) {
+        if self.is_lockstep {
+            let (barrier, passed) = mpsc::channel();
+            let _ = thread.jobs.send(Job::Barrier(barrier));
+            let _ = passed.recv();
+        }
     }
 
     /// Waits until more threads are blocked than can be replaced.
@@ -266,13 +290,13 @@ impl ThreadPool {
 
     /// Evicts a run, unless another handler has a task in flight on it.
     pub(super) fn evict(&self, run_id: &str, handler: Handler) {
-        let _ = self.thread(run_id).jobs.send(Job::Evict(run_id.to_owned(), handler));
+        self.send(Job::Evict(run_id.to_owned(), handler));
     }
 
     async fn submit(&self, run_id: &str, job: impl FnOnce(oneshot::Sender<Reply>) -> Job) -> Reply {
         let (sender, mut reply) = oneshot::channel();
         // A run that still blocks a thread would block the next one as well.
-        if !self.is_blocked(run_id) && self.thread(run_id).jobs.send(job(sender)).is_ok() {
+        if !self.is_blocked(run_id) && self.send(job(sender)) {
             loop {
                 match tokio::time::timeout(BLOCKED_MAX, &mut reply).await {
                     Ok(Ok(reply)) => return reply,
@@ -352,6 +376,7 @@ impl Thread {
                 Job::Flush(run_id, handler, reply) => drop(reply.send(self.flush(run_id, handler))),
                 Job::Evict(run_id, handler) if self.is_held_by_other(&run_id, handler) => {}
                 Job::Evict(run_id, _) => drop(self.cache.take(&run_id)),
+                Job::Barrier(barrier) => drop(barrier),
             }
             if !self.work.end() {
                 return Some(run_id);

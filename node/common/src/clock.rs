@@ -35,7 +35,7 @@ pub struct Clock {
 struct State {
     origin: Instant,
     /// The machine time at `origin`, if it is simulated.
-    simulated: Option<Nanos>,
+    simulated: Option<AtomicI64>,
     /// Cluster time at `origin`.
     at_origin: AtomicI64,
     latest: AtomicI64,
@@ -66,7 +66,7 @@ impl Clock {
         let at_origin = simulated.unwrap_or_else(wall);
         let state = State {
             origin: Instant::now(),
-            simulated,
+            simulated: simulated.map(AtomicI64::new),
             at_origin: at_origin.into(),
             latest: at_origin.into(),
             skipped: 0.into(),
@@ -78,6 +78,13 @@ impl Clock {
     /// Returns a clock whose machine time starts at `now` and follows tokio's clock, which a test can pause.
     pub fn simulated(now: Time) -> Clock {
         Clock::new(Some(now.0))
+    }
+
+    /// Steps the machine time of a [simulated](Clock::simulated) clock, as an administrator or NTP would.
+    pub fn step_machine_time(&self, by: Nanos) {
+        if let Some(at_origin) = &self.state.simulated {
+            at_origin.fetch_add(by, Ordering::Relaxed);
+        }
     }
 
     /// Returns cluster time. It never decreases, except through [`Clock::set`].
@@ -101,7 +108,8 @@ impl Clock {
 
     /// Returns the system clock's time, for comparison between nodes.
     pub fn machine_time(&self) -> Time {
-        Time(self.state.simulated.map_or_else(wall, |at_origin| at_origin + self.elapsed()))
+        let simulated = self.state.simulated.as_ref();
+        Time(simulated.map_or_else(wall, |at_origin| at_origin.load(Ordering::Relaxed) + self.elapsed()))
     }
 
     /// Returns the monotonic time since this clock was created.

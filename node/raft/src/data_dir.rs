@@ -8,14 +8,13 @@
 //! Every change replaces the identity file atomically, and is durable when the method returns.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
 use std::io;
-use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use everlog_engine::cluster::FEATURE_LEVEL;
-use everlog_raft_store::disk::{DataDisk, Disk, Lock, OsDisk};
+use everlog_raft_store::disk::{self, DataDisk, Disk, Lock};
+use everlog_raft_store::threads;
 use serde::{Deserialize, Serialize};
 
 use everlog_common::config::Config;
@@ -154,19 +153,6 @@ pub enum Origin {
     },
 }
 
-/// Creates a directory that only its owner can access. An existing one is restricted only if it is empty, since the
-/// mode of one in use may be deliberate.
-#[expect(clippy::disallowed_methods, reason = "permissions exist only on a real disk")]
-pub fn create_private(path: &Path) -> io::Result<()> {
-    const MODE: u32 = 0o700;
-    fs::DirBuilder::new().recursive(true).mode(MODE).create(path)?;
-    if fs::read_dir(path)?.flatten().all(|entry| entry.file_name() == "lost+found") {
-        // This fails on a mount point that another user owns. The node then warns about the mode.
-        let _ = fs::set_permissions(path, fs::Permissions::from_mode(MODE));
-    }
-    Ok(())
-}
-
 /// A data directory that this process has locked.
 pub struct DataDir {
     path: PathBuf,
@@ -180,10 +166,9 @@ impl DataDir {
     /// Creates the directory if necessary, locks it, and checks that it belongs to node `me`. Records a loss if it is a
     /// copy. `shards` applies only to a new directory.
     pub fn open(path: &Path, me: u64, shards: u64) -> Result<Self, Error> {
-        let disk = create_private(path)
-            .and_then(|()| OsDisk::open(path))
-            .map_err(|source| Error::Io { path: path.to_owned(), source })?;
-        Self::over(Arc::new(disk), path, me, shards)
+        let disk = disk::at(path);
+        disk.create_private().map_err(|source| Error::Io { path: path.to_owned(), source })?;
+        Self::over(disk, path, me, shards)
     }
 
     /// Like [`DataDir::open`], on any disk. `path` names its root in messages.
@@ -222,14 +207,14 @@ impl DataDir {
 
     /// Opens a directory for whichever node owns it. Returns `None` if it has no identity.
     pub fn open_any(path: &Path) -> Result<Option<Self>, Error> {
-        read(&OsDisk::at(path), path)?
+        read(&*disk::at(path), path)?
             .map(|identity| DataDir::open(path, identity.node_id, identity.shards))
             .transpose()
     }
 
     /// Inspects a directory without locking it.
     pub fn origin(path: &Path) -> Result<Origin, Error> {
-        Ok(match read(&OsDisk::at(path), path)? {
+        Ok(match read(&*disk::at(path), path)? {
             Some(Identity { joined: true, node_id, shards, .. }) => Origin::Joined { node_id, shards },
             Some(it) if it.cluster_id.is_some() || it.initialized || it.is_forcing_new_cluster => {
                 Origin::Configured
@@ -551,7 +536,7 @@ impl DataDir {
     }
 
     fn identity(&self) -> std::sync::MutexGuard<'_, Identity> {
-        self.identity.lock().unwrap_or_else(PoisonError::into_inner)
+        threads::lock(&self.identity)
     }
 }
 
@@ -594,6 +579,7 @@ pub fn replace_file(disk: &dyn Disk, name: &str, content: &[u8]) -> io::Result<(
 #[cfg(test)]
 #[expect(clippy::disallowed_methods, reason = "these tests handle real directories, as an operator would")]
 mod tests {
+    use std::fs;
 
     use super::*;
 

@@ -17,7 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use everlog_raft_store::{Machine, Member, Store};
+use everlog_raft_store::{Machine, Member, Store, threads::spawn_blocking};
 use prometheus_client::metrics::gauge::Gauge;
 use tokio::sync::watch;
 
@@ -183,7 +183,7 @@ impl Groups {
     /// Waits until all earlier appends are durable.
     async fn sync_log(&self) -> Result<(), Error> {
         let store = self.store.clone();
-        let synced = tokio::task::spawn_blocking(move || store.sync_log()).await;
+        let synced = spawn_blocking(move || store.sync_log()).await;
         synced.unwrap_or(Err(everlog_raft_store::Error::Closed)).map_err(Error::Log)
     }
 

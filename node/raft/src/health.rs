@@ -10,7 +10,7 @@ use std::{
     time::Duration,
 };
 
-use everlog_raft_store::{Wait, Waits};
+use everlog_raft_store::{Wait, Waits, threads};
 use prometheus_client::metrics::{family::Family, gauge::Gauge};
 use tokio::{sync::watch, time::Instant};
 
@@ -124,14 +124,13 @@ fn set(causes: &watch::Sender<Causes>, cause: Cause, condition: Option<(Grade, S
 pub fn watch_disk(waits: Waits, node_health: &NodeHealth) -> std::io::Result<()> {
     let causes = Arc::downgrade(&node_health.causes);
     let watch = move || run_watchdog(&waits, &causes);
-    std::thread::Builder::new().name("disk-watch".to_owned()).spawn(watch).map(|_| ())
+    threads::spawn("disk-watch", watch).map(drop)
 }
 
-#[expect(clippy::disallowed_methods, reason = "a hung disk may block every thread of the runtime")]
 fn run_watchdog(waits: &Waits, causes: &Weak<watch::Sender<Causes>>) {
     let mut disk = Watchdog::default();
     loop {
-        std::thread::sleep(DISK_CHECK_EVERY);
+        threads::sleep(DISK_CHECK_EVERY);
         let Some(causes) = causes.upgrade() else { return };
         match disk.sample(waits.longest(), Instant::now()) {
             None => {}

@@ -292,6 +292,14 @@ impl Peers {
         node == self.inner.identity.node_id || self.peer(node).is_ok_and(|peer| peer.link.up_for(at_least))
     }
 
+    /// Resolves when the Raft stream to a node is up. A node without an address is never connected.
+    pub async fn connected(&self, node: u64) {
+        match self.link(node) {
+            Ok(link) if link.wait_until_up().await => {}
+            _ => std::future::pending().await,
+        }
+    }
+
     /// Returns a node whose link task has panicked, if there is one.
     pub fn dead_link(&self) -> Option<u64> {
         self.table().iter().find(|(_, peer)| peer.link.has_exited()).map(|(node, _)| *node)

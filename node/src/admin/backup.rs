@@ -26,6 +26,7 @@ use std::{
 use anyhow::{Context as _, bail, ensure};
 use bytes::Bytes;
 use everlog_engine::base::reject::Reject;
+use everlog_raft_store::threads::{block_on, spawn_blocking};
 use futures::{
     StreamExt as _, TryStreamExt as _,
     future::{join_all, try_join_all},
@@ -34,9 +35,7 @@ use futures::{
 use prometheus_client::metrics::gauge::Gauge;
 use serde::{Deserialize, Serialize};
 use tokio::{
-    runtime::Handle,
     sync::{OwnedMutexGuard, mpsc},
-    task::spawn_blocking,
     time::{Instant, timeout},
 };
 use tokio_stream::wrappers::ReceiverStream;
@@ -250,7 +249,7 @@ impl Cut {
         let mut in_flight = self.cursors.pop_front().map(read);
         while let Some((node, page)) = in_flight {
             let failed = |reject| io::Error::other(format!("node {node}: {}", of_reject(reject).message()));
-            let Page { records, next } = Handle::current().block_on(page)?.map_err(failed)?;
+            let Page { records, next } = block_on(page)?.map_err(failed)?;
             self.cursors.extend(next.map(|next| (node, next)));
             in_flight = self.cursors.pop_front().map(read);
             records.iter().try_for_each(|(key, value)| writer.record(key, value))?;
@@ -271,9 +270,7 @@ struct Chunks(mpsc::Sender<Bytes>);
 impl Write for Chunks {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let sent = self.0.send_timeout(Bytes::copy_from_slice(bytes), READER_TIMEOUT);
-        Handle::current()
-            .block_on(sent)
-            .map_err(|_| io::Error::other("the client stopped reading the backup"))?;
+        block_on(sent).map_err(|_| io::Error::other("the client stopped reading the backup"))?;
         Ok(bytes.len())
     }
 

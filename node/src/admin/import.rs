@@ -24,6 +24,7 @@ use everlog_proto::api::{
     history::v1::{HistoryEvent, history_event::Attributes},
     workflow::v1::PendingActivityInfo,
 };
+use everlog_raft_store::threads::spawn_blocking;
 use prost::Message as _;
 use serde::{Deserialize, Serialize};
 
@@ -58,7 +59,7 @@ rpcs! { ImportRun => bool; }
 pub fn register(handlers: &mut Handlers, context: &NodeContext) {
     handlers.add(context, async |context, mut run: ImportRun| {
         let (cluster, audited) = (metadata_with(&context, &run.namespace).await?, run.audited.take());
-        let decoded = tokio::task::spawn_blocking(move || decode(&cluster, run)).await;
+        let decoded = spawn_blocking(move || decode(&cluster, run)).await;
         let (workflow, import) = decoded.map_err(|error| Reject::Internal(error.to_string()))??;
         let reply = on_behalf(audited, context.call((workflow, Request::Import(Box::new(import))))).await?;
         Ok(matches!(reply, Reply::Imported { is_new: true }))

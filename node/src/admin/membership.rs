@@ -24,7 +24,7 @@ use everlog_raft::{
     health::{Cause, Grade, NodeHealth},
     transport::{self, Source},
 };
-use everlog_raft_store::Payload;
+use everlog_raft_store::{Payload, threads::spawn_blocking};
 use futures::future::{join_all, join3};
 use serde::{Deserialize, Serialize};
 use tokio::{sync::watch, time::sleep};
@@ -224,7 +224,7 @@ impl Reconciler {
         let voters = voters.map(|member| (member.info.id, member.info.peer_address.clone())).collect();
         let removed = cluster.members.values().filter(|member| member.state == MemberState::Removed);
         let (removed, dir) = (removed.map(|member| member.info.id).collect(), self.dir.clone());
-        Ok(tokio::task::spawn_blocking(move || dir.remember_members(voters, removed)).await??)
+        Ok(spawn_blocking(move || dir.remember_members(voters, removed)).await??)
     }
 
     /// Keeps this node's entry in the list correct. It goes through all peers, because a leader cannot reach a node

@@ -78,7 +78,7 @@ impl proto::admin_server::Admin for Admin {
             api_address: self.me.api.clone(),
             peer_address: self.me.peer.clone(),
             uptime_seconds: self.started.elapsed().as_secs(),
-            process_id: u64::from(std::process::id()),
+            process_id: u64::from(everlog_raft_store::threads::process_id()),
             members: members.into_values().collect(),
             ready,
             not_ready,

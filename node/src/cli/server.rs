@@ -11,11 +11,12 @@ use clap::Args;
 use sd_notify::NotifyState;
 use tokio::signal::unix::{SignalKind, signal};
 
-use super::{Layers, join, reload::Hangups, start_log};
+use super::{Layers, reload::Hangups, start_log};
 use everlog_common::config::Config;
+use everlog_common::net::OsNetwork;
 use everlog_common::tls::Tls;
-use everlog_node::server;
 use everlog_node::server::application::Everlog;
+use everlog_node::server::{self, join};
 
 /// Keeps a node whose disk can neither be read nor written from restarting in a tight loop.
 const RESTART_AFTER: Duration = Duration::from_millis(500);
@@ -113,7 +114,7 @@ pub(super) fn run(options: Options) -> anyhow::Result<()> {
         let mut stop = std::pin::pin!(stop);
         tokio::select! {
             biased;
-            joined = join::join(&config) => joined?,
+            joined = join::join(&config, Arc::new(OsNetwork)) => joined?,
             () = &mut stop => return Ok(()),
         }
         run_node(join::with_assigned_id(config)?, Everlog::default(), stop).await

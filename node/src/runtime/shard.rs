@@ -26,7 +26,7 @@ use everlog_engine::{
     workflow::reply::Reply,
 };
 use everlog_raft::groups::{Group, Leadership, ProposeError};
-use everlog_raft_store::{Payload, blocking};
+use everlog_raft_store::{Payload, blocking, threads::spawn_blocking};
 use futures::{
     StreamExt,
     future::BoxFuture,
@@ -197,7 +197,7 @@ impl Driver {
                     }
                     Message::Prefetch { request, permit, reply } => {
                         let world = self.environment.world.clone();
-                        tokio::task::spawn_blocking(move || {
+                        spawn_blocking(move || {
                             let _ = reply.send((prefetch(*request, &world), permit));
                         });
                         continue;

@@ -372,7 +372,10 @@ impl Rows for BatchRows<'_> {
         let done = work(self);
         if done.is_err() {
             // A local read error must not quarantine anything: the other replicas would diverge.
-            assert!(!self.batch.tables().has_failed(), "the tables can't be read");
+            if self.batch.tables().has_failed() {
+                // This is no bug, so it bypasses the panic hook. The node reports the fault when it exits.
+                std::panic::resume_unwind(Box::new("the tables cannot be read"));
+            }
             self.batch.undo();
         }
         done

@@ -71,6 +71,8 @@ pub struct Everlog {
     bootstrap: Bootstrap,
     /// Set on an embedded node.
     network: Option<Arc<dyn Network>>,
+    /// Set in a simulation.
+    clock: Option<Clock>,
 }
 
 impl Everlog {
@@ -86,6 +88,11 @@ impl Everlog {
     /// Replaces TCP for all ports and peers.
     pub fn with_network(self, network: Arc<dyn Network>) -> Everlog {
         Everlog { network: Some(network), ..self }
+    }
+
+    /// Replaces the system clock.
+    pub fn with_clock(self, clock: Clock) -> Everlog {
+        Everlog { clock: Some(clock), ..self }
     }
 
     /// The cluster's settings, as the node applies them.
@@ -157,7 +164,8 @@ impl Application for Everlog {
     }
 
     fn clock(&self) -> Clock {
-        self.test_clock.as_ref().map_or_else(Clock::default, |clock| clock.time().clock().clone())
+        let skipping = self.test_clock.as_ref().map(|clock| clock.time().clock());
+        skipping.or(self.clock.as_ref()).cloned().unwrap_or_default()
     }
 
     fn network(&self) -> Arc<dyn Network> {

@@ -12,6 +12,7 @@ use std::{
     time::Duration,
 };
 
+use everlog_engine::base::mutant::{self, Mutant};
 use everlog_proto::cluster::StatusReply;
 use tokio::time::Instant;
 
@@ -114,7 +115,10 @@ struct CoverageState {
 impl CoverageState {
     /// Whether a node that serves `served` shards should receive traffic.
     fn suffices(&self, served: usize) -> bool {
-        self.has_started && served > 0 && served >= self.better
+        self.has_started
+            && served > 0
+            && served >= self.better
+            && !mutant::is(Mutant::ReadinessNeedsAllShards)
     }
 }
 

@@ -1,20 +1,25 @@
 //! `everlog server --join`: a node with an empty data directory joins a running cluster, which assigns its id.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
-use anyhow::ensure;
+use anyhow::{Context as _, anyhow, ensure};
 use everlog_engine::cluster::NodeInfo;
-use everlog_proto::cluster::JoinRequest;
+use everlog_proto::cluster::{JoinRequest, StatusReply, StatusRequest};
+use tokio::time::timeout;
+use tonic::{Response, Status};
 
-use super::operator::{call, fetch_status};
-use everlog_common::{config::Config, net::OsNetwork};
-use everlog_node::admin::membership;
-use everlog_raft::data_dir::{DataDir, Origin, Timeline};
+use crate::admin::membership;
+use everlog_common::{config::Config, net::Network, tls::Tls};
+use everlog_raft::{
+    data_dir::{DataDir, Origin, Timeline},
+    transport::{Dialer, STATUS_TIMEOUT},
+};
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+const JOIN_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Joins the cluster if necessary. Retries indefinitely.
-pub(super) async fn join(config: &Config) -> anyhow::Result<()> {
+pub async fn join(config: &Config, network: Arc<dyn Network>) -> anyhow::Result<()> {
     if config.join.is_empty() {
         return Ok(());
     }
@@ -27,14 +32,16 @@ pub(super) async fn join(config: &Config) -> anyhow::Result<()> {
         return Ok(());
     }
     // A node that cannot start should not become a member.
-    everlog_node::server::check_ports(config, &OsNetwork)?;
-    let mut logged = vec![String::new(); config.join.len()];
+    super::check_ports(config, &*network)?;
+    let dialer = &Dialer::new(network, Tls::mutual(config.peer.tls.as_ref())?);
+    let addresses = Vec::from_iter(config.join.iter().flat_map(|list| list.split(',')).map(str::trim));
+    let mut logged = vec![String::new(); addresses.len()];
     loop {
-        for (address, logged) in config.join.iter().zip(&mut logged) {
+        for (address, logged) in addresses.iter().zip(&mut logged) {
             let joined = if is_new {
-                join_through(address, config, &dir).await
+                join_through(dialer, address, config, &dir).await
             } else {
-                learn_members(address, &dir).await
+                learn_members(dialer, address, &dir).await
             };
             let Err(error) = joined else { return Ok(()) };
             if error.is::<everlog_raft::data_dir::Error>() {
@@ -49,13 +56,14 @@ pub(super) async fn join(config: &Config) -> anyhow::Result<()> {
     }
 }
 
-async fn join_through(address: &str, config: &Config, dir: &DataDir) -> anyhow::Result<()> {
-    let status = fetch_status(address).await?;
+async fn join_through(dialer: &Dialer, address: &str, config: &Config, dir: &DataDir) -> anyhow::Result<()> {
+    let status = fetch_status(dialer, address).await?;
     ensure!(status.initialized, "the cluster is not bootstrapped yet");
     let NodeInfo { name, zone, peer_address, public_address, feature_level, .. } =
         membership::describe(config);
     let request = JoinRequest { name, zone, peer_address, api_address: public_address, feature_level };
-    let node = call(address, async |mut it| it.join(request).await).await?.node_id;
+    let joining = async { dialer.operator_client(address).await?.join(request).await };
+    let node = reply_within(JOIN_TIMEOUT, joining).await?.node_id;
     dir.enter_timeline(Timeline::of(&status), None)?;
     let others = status.members.into_iter().map(|member| (member.node_id, member.peer_address)).collect();
     dir.join(&status.cluster_id, node, status.groups.len() as u64, others)?;
@@ -63,15 +71,38 @@ async fn join_through(address: &str, config: &Config, dir: &DataDir) -> anyhow::
     Ok(())
 }
 
-async fn learn_members(address: &str, dir: &DataDir) -> anyhow::Result<()> {
-    let status = fetch_status(address).await?;
+async fn learn_members(dialer: &Dialer, address: &str, dir: &DataDir) -> anyhow::Result<()> {
+    let status = fetch_status(dialer, address).await?;
     ensure!(dir.cluster_id() == Some(status.cluster_id), "the node belongs to another cluster");
     let members = status.members.into_iter().map(|member| (member.node_id, member.peer_address)).collect();
     Ok(dir.remember_members(members, status.removed.into_iter().collect())?)
 }
 
+async fn fetch_status(dialer: &Dialer, address: &str) -> anyhow::Result<StatusReply> {
+    let mut admin = dialer.admin_client(address).await.map_err(describe)?;
+    reply_within(2 * STATUS_TIMEOUT, admin.status(StatusRequest {})).await.map_err(|error| {
+        anyhow!("no status from the peer port of a node (`peer.listen`, 7333 by default): {error}")
+    })
+}
+
+async fn reply_within<T>(
+    limit: Duration,
+    call: impl Future<Output = Result<Response<T>, Status>>,
+) -> anyhow::Result<T> {
+    Ok(timeout(limit, call).await.context("the node did not reply in time")?.map_err(describe)?.into_inner())
+}
+
+/// The node's message, or the root cause of a transport error.
+fn describe(status: Status) -> anyhow::Error {
+    match std::iter::successors(std::error::Error::source(&status), |cause| cause.source()).last() {
+        Some(cause) => anyhow!("the connection failed ({cause})"),
+        None if status.message().is_empty() => anyhow!("{}", status.code().description()),
+        None => anyhow!("{}", status.message()),
+    }
+}
+
 /// Applies the node id and the shard count that the node received when it joined.
-pub(super) fn with_assigned_id(config: Config) -> anyhow::Result<Config> {
+pub fn with_assigned_id(config: Config) -> anyhow::Result<Config> {
     Ok(match DataDir::origin(&config.data_dir)? {
         Origin::Joined { node_id, shards } => config.joined(node_id, shards),
         Origin::Configured | Origin::None => config,

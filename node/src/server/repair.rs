@@ -7,13 +7,14 @@
 
 use std::{convert::Infallible, path::Path, sync::Arc, time::Duration};
 
+use everlog_engine::base::mutant::{self, Mutant};
 use everlog_proto::cluster::{GroupStatus, MemberStatus, StatusReply, StatusRequest};
-use everlog_raft_store::{Error as StoreError, Machine, Store};
+use everlog_raft_store::{Error as StoreError, Machine, Store, disk, threads};
 use tokio::sync::watch;
 use tonic::service::Routes;
 
 use crate::net::{connections::ConnectionMetrics, grpc, port::Port};
-use crate::storage::{damage, disk_space::Space, fault_error, is_damage, open_store};
+use crate::storage::{damage, fault_error, is_damage, open_store};
 use everlog_common::{
     config::Config,
     metrics::{HealthChecks, Metrics},
@@ -82,7 +83,9 @@ impl Opening<'_> {
                 let advice = advice(&error, dir.path());
                 return Err(error.context(advice));
             }
-            if self.survey(&others).await.check_replaceable().is_err() {
+            if self.survey(&others).await.check_replaceable().is_err()
+                && !mutant::is(Mutant::DamagedStoreDiscarded)
+            {
                 port = self.stand_by(port, &others, &why).await?;
             }
             let quarantine = dir.quarantine(&why)?;
@@ -98,6 +101,9 @@ impl Opening<'_> {
 
     async fn try_open(&self, others: &[u64], allow_tail_loss: bool) -> anyhow::Result<(Arc<Store>, Groups)> {
         let config = self.config;
+        if mutant::is(Mutant::DamageForgotten) {
+            let _ = disk::at(&config.data_dir).remove("sorted/damage");
+        }
         let store = Arc::new(open_store(config, self.dir, &config.data_dir, allow_tail_loss).await?);
         let applied = |shard| store.position(shard).last_log_id.map_or(0, |last| last.index);
         let own = (0..self.dir.shards())
@@ -172,7 +178,7 @@ impl Opening<'_> {
             cluster_id: self.dir.cluster_id().unwrap_or_default(),
             initialized: self.dir.initialized(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
-            process_id: u64::from(std::process::id()),
+            process_id: u64::from(threads::process_id()),
             members: members.collect(),
             removed: self.dir.removed().into_iter().collect(),
             api_address: me.api,
@@ -236,7 +242,7 @@ pub(super) async fn watch(node: &super::Node) -> anyhow::Error {
 /// Whether the replacement fits next to the quarantined store. A node that still serves is more useful than one that
 /// cannot be resynced.
 fn has_space_for_a_copy(dir: &DataDir) -> bool {
-    Space::of(dir.path()).is_ok_and(|space| space.free > dir.store_bytes())
+    disk::at(dir.path()).space().is_ok_and(|space| space.free > dir.store_bytes())
 }
 
 /// Returns the root cause to report for a failed node. If the store has a fault, it replaces `error`, which it caused.

@@ -9,6 +9,7 @@ use everlog_engine::base::{
     reject::Reject,
     time::Time,
 };
+use everlog_raft_store::threads::spawn_blocking;
 use futures::future::try_join_all;
 use serde::{Deserialize, Serialize};
 use tokio::time::{sleep, timeout};
@@ -109,7 +110,7 @@ async fn page(
     before: Time,
 ) -> Result<Vec<AuditRecord>, Reject> {
     let context = context.clone();
-    let read = tokio::task::spawn_blocking(move || {
+    let read = spawn_blocking(move || {
         // Before a restore with another shard count, any block may have been the first of a shard.
         let rows = context.slots().blocks(shard).flat_map(|slot| {
             let from = cursor.read.get(&slot).map_or(cursor.since, |last| Time(last.0.saturating_add(1)));

@@ -12,6 +12,7 @@ use everlog_engine::{
     },
     visibility::Filter,
 };
+use everlog_raft_store::threads::spawn_blocking;
 use futures::future::try_join_all;
 use serde::{Deserialize, Serialize};
 
@@ -98,7 +99,7 @@ async fn in_tables<T: Send + 'static>(
     read: impl FnOnce(&CountingReader<'_>) -> T + Send + 'static,
 ) -> Result<T, Reject> {
     let tables = context.tables.clone();
-    tokio::task::spawn_blocking(move || read(&CountingReader::new(&tables))).await.map_err(internal)
+    spawn_blocking(move || read(&CountingReader::new(&tables))).await.map_err(internal)
 }
 
 /// Periodically deletes expired events from the shards led by this node.

@@ -7,8 +7,9 @@ use std::{
 };
 
 use everlog_engine::{base::reject::Reject, cluster::Namespace, visibility::Stored};
+use everlog_raft_store::threads::spawn_blocking;
 use futures::future::join_all;
-use tokio::{task::spawn_blocking, time::timeout};
+use tokio::time::timeout;
 
 use crate::runtime::{barrier, context::NodeContext, retry::Retry, rpc::Rpc, scan::CountingReader};
 

@@ -12,6 +12,7 @@ use everlog_engine::{
     base::rows::{self, Kind},
     semaphore::rows::{List, split_key},
 };
+use everlog_raft_store::threads::spawn_blocking;
 use prometheus_client::metrics::gauge::Gauge;
 use tokio::time::Instant;
 
@@ -37,7 +38,7 @@ pub async fn report(context: NodeContext, metrics: Metrics) {
             (context.clone(), holders.clone(), waiters.clone(), Instant::now());
         let pass =
             move || holders.replace(|holders| waiters.replace(|waiters| count(&context, holders, waiters)));
-        if let Err(error) = tokio::task::spawn_blocking(pass).await {
+        if let Err(error) = spawn_blocking(pass).await {
             tracing::debug!(%error, "the concurrency limits were not counted");
         }
         pause = (began.elapsed() * PAUSE_FACTOR).clamp(PAUSE_MIN, PAUSE_MAX);

@@ -20,11 +20,11 @@ use everlog_engine::{
 };
 use everlog_proto::inspect::v1::{GetUsageResponse, NamespaceUsage, NodeUsage, WorkflowTypeUsage};
 use everlog_raft::data_dir::DataDir;
-use everlog_raft_store::Store;
+use everlog_raft_store::{Store, threads::spawn_blocking};
 use futures::future::join_all;
 use prometheus_client::metrics::{family::Family, gauge::Gauge};
 use serde::{Deserialize, Serialize};
-use tokio::{task::spawn_blocking, time::sleep};
+use tokio::time::sleep;
 
 use self::growth::{Disk, Growth, Samples, Series};
 pub use self::{histories::largest_histories, quota::stored_bytes};
@@ -36,7 +36,7 @@ use crate::{
         rpc::{Handlers, rpcs},
         scan::CountingReader,
     },
-    storage::disk_space::DiskSpace,
+    storage::disk_space::{self, DiskSpace},
 };
 
 const NODE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -211,7 +211,7 @@ impl UsageMeter {
             table_bytes: store.sstable_bytes + store.history_bytes,
             free_bytes: space.free,
             capacity_bytes: space.all,
-            reserve_bytes: space.reserve(self.storage.reserve_bytes),
+            reserve_bytes: disk_space::reserve(space, self.storage.reserve_bytes),
             replicas: groups.iter().filter(|group| !group.is_observer()).count(),
             shards: groups.iter().count(),
         }

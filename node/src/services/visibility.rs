@@ -30,10 +30,11 @@ use everlog_engine::{
     },
     wait::queued::{self, WithQueuedTasks},
 };
+use everlog_raft_store::threads::spawn_blocking;
 use futures::future::try_join_all;
 use prometheus_client::metrics::{family::Family, gauge::Gauge};
 use serde::{Deserialize, Serialize};
-use tokio::{task::spawn_blocking, time::Instant};
+use tokio::time::Instant;
 
 use crate::runtime::{
     context::NodeContext,

@@ -2,10 +2,10 @@
 //!
 //! A missing or wrong key stops the node before it opens the store, where the mismatch would look like corruption.
 
-use std::{fs, io::ErrorKind, path::Path, time::Duration};
+use std::{io::ErrorKind, path::Path, time::Duration};
 
 use anyhow::{Context as _, Result, ensure};
-use everlog_raft_store::Key;
+use everlog_raft_store::{Key, disk, threads::spawn_blocking};
 use ring::digest::{SHA256, digest};
 
 use everlog_common::{
@@ -35,7 +35,7 @@ pub(crate) async fn of_dir(config: &Config, dir: &DataDir) -> Result<Option<Key>
 /// Unwraps the data key, and rewraps it with the first master key if another one wraps it.
 async fn unlock(config: &Config) -> Result<Option<Key>> {
     let (dir, encryption) = (config.data_dir.clone(), config.encryption.clone());
-    let key = tokio::task::spawn_blocking(move || unlock_with(&dir, &encryption.keys()?)).await?;
+    let key = spawn_blocking(move || unlock_with(&dir, &encryption.keys()?)).await?;
     key.with_context(|| format!("cannot unlock the data directory {}", config.data_dir.display()))
 }
 
@@ -58,7 +58,8 @@ pub async fn keep_wrapped(config: Config) {
 }
 
 fn unlock_with(dir: &Path, masters: &[Key]) -> Result<Option<Key>> {
-    let key = match fs::read(dir.join(FILE)) {
+    let disk = disk::at(dir);
+    let key = match disk.read(FILE) {
         Ok(wrapped) => {
             let key = encryption::unwrap(masters, &wrapped)?;
             if encryption::unwrap(&masters[..1], &wrapped).is_ok() {
@@ -69,21 +70,29 @@ fn unlock_with(dir: &Path, masters: &[Key]) -> Result<Option<Key>> {
         Err(error) if error.kind() != ErrorKind::NotFound => return Err(error.into()),
         Err(_) if masters.is_empty() => return Ok(None),
         Err(_) => {
+            // `exists` alone would take an I/O error for an empty directory.
+            if let Err(error) = disk.list("log")
+                && error.kind() != ErrorKind::NotFound
+            {
+                return Err(error.into());
+            }
             ensure!(
-                !dir.join("log").try_exists()?,
+                !disk.exists("log"),
                 "it has data and no file `{FILE}`. Encryption requires an empty directory: replace the node, or restore a backup"
             );
             // A secret must not come from `everlog_common::random`, which can be seeded.
             Key(rand::random())
         }
     };
-    replace_file(&everlog_raft_store::disk::OsDisk::at(dir), FILE, &encryption::wrap(&masters[0], &key)?)?;
+    replace_file(&*disk, FILE, &encryption::wrap(&masters[0], &key)?)?;
     tracing::info!("the first master key now protects the data directory");
     Ok(Some(key))
 }
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
 
     #[test]

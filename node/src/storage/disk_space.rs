@@ -6,7 +6,7 @@
 //! more.
 
 use std::{
-    path::{Path, PathBuf},
+    path::PathBuf,
     sync::{
         Arc, Mutex, PoisonError,
         atomic::{AtomicBool, Ordering},
@@ -20,6 +20,10 @@ use everlog_common::metrics::Metrics;
 use everlog_raft::{
     groups::{Group, Groups},
     transport::Peers,
+};
+use everlog_raft_store::{
+    disk::{self, Space},
+    threads::spawn_blocking,
 };
 
 /// Frequent enough for a disk that fills at a few hundred megabytes per second.
@@ -44,36 +48,17 @@ struct Inner {
     local: Mutex<Space>,
 }
 
-/// The space of a file system, in bytes.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct Space {
-    pub free: u64,
-    /// Excludes blocks that are reserved for the superuser.
-    pub all: u64,
+/// The free space below which new work is rejected, given the setting `store.free_bytes_min`.
+pub fn reserve(space: Space, reserve_bytes: u64) -> u64 {
+    reserve_bytes.min(space.all / RESERVE_DIVISOR)
 }
 
-impl Space {
-    pub(crate) fn of(dir: &Path) -> std::io::Result<Space> {
-        let found = rustix::fs::statvfs(dir)?;
-        let bytes = |blocks: u64| blocks.saturating_mul(found.f_frsize);
-        Ok(Space {
-            free: bytes(found.f_bavail),
-            all: bytes(found.f_blocks.saturating_sub(found.f_bfree) + found.f_bavail),
-        })
-    }
+fn is_below(space: Space, threshold: u64, was_below: bool) -> bool {
+    space.free < if was_below { threshold + threshold / HYSTERESIS_DIVISOR } else { threshold }
+}
 
-    /// The free space below which new work is rejected, given the setting `store.free_bytes_min`.
-    pub fn reserve(self, reserve_bytes: u64) -> u64 {
-        reserve_bytes.min(self.all / RESERVE_DIVISOR)
-    }
-
-    fn is_low(self, reserve_bytes: u64, was_low: bool) -> bool {
-        self.is_below(self.reserve(reserve_bytes), was_low)
-    }
-
-    fn is_below(self, reserve: u64, was_low: bool) -> bool {
-        self.free < if was_low { reserve + reserve / HYSTERESIS_DIVISOR } else { reserve }
-    }
+fn is_low(space: Space, reserve_bytes: u64, was_low: bool) -> bool {
+    is_below(space, reserve(space, reserve_bytes), was_low)
 }
 
 impl DiskSpace {
@@ -109,13 +94,12 @@ pub async fn watch(
     let mut is_warned = false;
     loop {
         let (path, was_low) = (dir.clone(), disk_space.is_low_locally());
-        // `statvfs` blocks on a hung disk.
-        match tokio::task::spawn_blocking(move || Space::of(&path)).await {
+        match spawn_blocking(move || disk::at(&path).space()).await {
             Ok(Ok(space)) => {
                 free.set(space.free as i64);
                 size.set(space.all as i64);
                 *disk_space.inner.local.lock().unwrap_or_else(PoisonError::into_inner) = space;
-                let should_warn = space.is_below(space.all / WARNING_DIVISOR, is_warned);
+                let should_warn = is_below(space, space.all / WARNING_DIVISOR, is_warned);
                 if should_warn && !is_warned {
                     tracing::warn!(
                         free_bytes = space.free,
@@ -123,7 +107,7 @@ pub async fn watch(
                     );
                 }
                 is_warned = should_warn;
-                let is_low = space.is_low(reserve_bytes, was_low);
+                let is_low = is_low(space, reserve_bytes, was_low);
                 disk_space.inner.is_low_locally.store(is_low, Ordering::Relaxed);
                 if is_low && !was_low {
                     tracing::error!(free_bytes = space.free, "the disk of the data directory is nearly full");
@@ -157,7 +141,7 @@ mod tests {
 
     #[test]
     fn the_reserve_is_capped_and_has_hysteresis() {
-        let low = |free: u64, all: u64, was_low| Space { free, all }.is_low(1_000, was_low);
+        let low = |free: u64, all: u64, was_low| is_low(Space { free, all }, 1_000, was_low);
         assert!(low(999, 1 << 20, false) && !low(1_000, 1 << 20, false));
         assert!(low(1_249, 1 << 20, true) && !low(1_250, 1 << 20, true));
         assert!(low(99, 1_000, false) && !low(100, 1_000, false));

@@ -3,15 +3,38 @@
 use std::{
     fs::{self, File},
     io,
-    os::unix::fs::MetadataExt as _,
+    os::unix::fs::{DirBuilderExt as _, MetadataExt as _, PermissionsExt as _},
     path::Path,
+    sync::Arc,
     time::UNIX_EPOCH,
 };
 
 use super::{Disk, OsDisk};
 
+/// The data directory at a path, which need not exist.
+pub fn at(path: &Path) -> Arc<dyn DataDisk> {
+    #[cfg(any(test, feature = "testing"))]
+    if let Some(disk) = super::sim::mounted_root(path) {
+        return Arc::new(disk);
+    }
+    Arc::new(OsDisk::at(path))
+}
+
+/// The space of a file system, in bytes.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Space {
+    pub free: u64,
+    /// Excludes blocks that are reserved for the superuser.
+    pub all: u64,
+}
+
 /// A [`Disk`] whose root is a data directory.
 pub trait DataDisk: Disk {
+    /// Creates the root durably, so that only its owner can access it. An existing one is restricted only if it is
+    /// empty, since the mode of one in use may be deliberate.
+    fn create_private(&self) -> io::Result<()>;
+    /// The space of the file system. Blocks on a hung disk.
+    fn space(&self) -> io::Result<Space>;
     /// Whether a file or directory exists.
     fn exists(&self, name: &str) -> bool;
     /// Reads a whole file. Unlike [`Disk::open`], fails with `NotFound` if it is missing.
@@ -42,6 +65,23 @@ fn bytes_below(dir: &Path) -> u64 {
 }
 
 impl DataDisk for OsDisk {
+    fn create_private(&self) -> io::Result<()> {
+        const MODE: u32 = 0o700;
+        fs::DirBuilder::new().recursive(true).mode(MODE).create(&self.root)?;
+        if fs::read_dir(&self.root)?.flatten().all(|entry| entry.file_name() == "lost+found") {
+            // This fails on a mount point that another user owns. The node then warns about the mode.
+            let _ = fs::set_permissions(&self.root, fs::Permissions::from_mode(MODE));
+        }
+        OsDisk::open(&self.root).map(drop)
+    }
+
+    fn space(&self) -> io::Result<Space> {
+        let found = rustix::fs::statvfs(&self.root)?;
+        let bytes = |blocks: u64| blocks.saturating_mul(found.f_frsize);
+        let all = bytes(found.f_blocks.saturating_sub(found.f_bfree) + found.f_bavail);
+        Ok(Space { free: bytes(found.f_bavail), all })
+    }
+
     fn exists(&self, name: &str) -> bool {
         self.root.join(name).exists()
     }

@@ -15,10 +15,17 @@ use std::{
 
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 
-use super::{Disk, DiskFile, Lock};
+use super::{Disk, DiskFile, Lock, Space};
+use crate::threads;
+
+mod mount;
+
+pub(crate) use mount::{mounted, mounted_root};
 
 const SECTOR_BYTES: usize = 512;
-const HANG_POLL_INTERVAL: Duration = Duration::from_micros(200);
+const HANG_POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// The size that a disk without a limit reports.
+const UNLIMITED_BYTES: u64 = 1 << 40;
 
 /// A handle to a simulated disk.
 #[derive(Clone)]
@@ -137,6 +144,27 @@ impl SimDisk {
     /// The total size of all writes so far.
     pub fn bytes_written(&self) -> u64 {
         self.lock_state().bytes_written
+    }
+
+    /// Returns the disk as the next process finds it after this one was killed: unsynced writes are still in the page
+    /// cache. This handle fails from now on.
+    pub fn reopened(&self) -> SimDisk {
+        let next = SimDisk::new(0);
+        std::mem::swap(&mut *self.lock_state(), &mut *next.lock_state());
+        self.cut();
+        next.lock_state().locks.clear();
+        next
+    }
+
+    /// Returns a durable point-in-time copy of all files, which `seed` distinguishes from this disk.
+    pub fn copy(&self, seed: u64) -> SimDisk {
+        let state = self.lock_state();
+        let copied = |number: &u64| {
+            let content = state.files.get(number)?.content.clone();
+            Some((*number, File { durable: content.clone(), content, changes: Vec::new() }))
+        };
+        let files = state.names.values().filter_map(copied).collect();
+        SimDisk::with(seed, state.dirs.clone(), StdRng::seed_from_u64(seed), files, state.names.clone())
     }
 
     /// Returns the disk as it is after power returns. This handle stays powered off.
@@ -493,11 +521,9 @@ impl DiskFile for SimFile {
     fn sync_data(&self) -> io::Result<()> {
         let takes = self.disk.lock_state().sync_latency;
         if !takes.is_zero() {
-            std::thread::sleep(takes);
+            threads::delay(takes);
         }
-        while self.disk.hangs() {
-            std::thread::sleep(HANG_POLL_INTERVAL);
-        }
+        while self.disk.hangs() && threads::delay(HANG_POLL_INTERVAL) {}
         let mut state = self.disk.lock_state();
         let state = &mut *state;
         state.tick()?;
@@ -516,6 +542,10 @@ impl DiskFile for SimFile {
 }
 
 impl super::DataDisk for SimDisk {
+    fn create_private(&self) -> io::Result<()> {
+        self.tick()
+    }
+
     fn exists(&self, name: &str) -> bool {
         let state = self.lock_state();
         state.names.contains_key(name) || state.dirs.contains(name)
@@ -544,6 +574,12 @@ impl super::DataDisk for SimDisk {
         }
         state.dirs = std::mem::take(&mut state.dirs).into_iter().map(moved).collect();
         Ok(())
+    }
+
+    fn space(&self) -> io::Result<Space> {
+        let state = self.lock_state();
+        let all = state.bytes_max.unwrap_or(UNLIMITED_BYTES);
+        Ok(Space { free: all.saturating_sub(state.bytes()), all })
     }
 
     fn fingerprint(&self, _lock: &str) -> io::Result<String> {

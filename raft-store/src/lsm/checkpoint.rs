@@ -10,10 +10,9 @@
 use std::{
     collections::BTreeMap,
     sync::{
-        Arc, Condvar, Mutex, MutexGuard, PoisonError,
+        Arc, Mutex, MutexGuard, PoisonError,
         atomic::{AtomicU64, AtomicUsize, Ordering},
     },
-    thread::JoinHandle,
     time::{Duration, Instant},
 };
 
@@ -26,7 +25,10 @@ use super::{
     table_set::{NewFile, TableSet},
     value_log::{Appended, Appender, is_unreadable},
 };
-use crate::{Error, StoreFault};
+use crate::{
+    Error, StoreFault,
+    threads::{self, Condvar, JoinHandle},
+};
 
 /// Interval at which the checkpointer checks for work.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -106,8 +108,8 @@ impl Checkpoints {
     pub(super) fn new(durable: &Watermarks, memtable_bytes_max: usize) -> Checkpoints {
         Checkpoints {
             progress: Mutex::new(Progress { durable: durable.clone(), ..Progress::default() }),
-            wanted: Condvar::new(),
-            done: Condvar::new(),
+            wanted: Condvar::default(),
+            done: Condvar::default(),
             active_bytes: AtomicUsize::new(0),
             active_bytes_max: memtable_bytes_max,
             shrunk: Notify::new(),
@@ -131,7 +133,7 @@ impl Checkpoints {
     pub(super) fn pause(&self, duration: Duration) {
         let progress = self.lock();
         if !progress.is_closing {
-            drop(self.done.wait_timeout(progress, duration).unwrap_or_else(PoisonError::into_inner));
+            drop(self.done.wait(&self.progress, progress, Some(duration)));
         }
     }
 
@@ -187,7 +189,7 @@ impl Tables {
             if progress.has_ended {
                 return Err(Error::Closed);
             }
-            progress = checkpoints.done.wait(progress).unwrap_or_else(PoisonError::into_inner);
+            progress = checkpoints.done.wait(&checkpoints.progress, progress, None);
         }
         Ok(())
     }
@@ -327,7 +329,7 @@ impl Drop for PanicGuard<'_> {
 
 impl Checkpointer {
     pub(crate) fn start(self) -> std::io::Result<JoinHandle<()>> {
-        std::thread::Builder::new().name("checkpoint".to_owned()).spawn(move || self.run())
+        threads::spawn("checkpoint", move || self.run())
     }
 
     fn run(mut self) {
@@ -338,11 +340,7 @@ impl Checkpointer {
             let mut progress = checkpoints.lock();
             let is_idle = progress.wanted == progress.done && !progress.is_closing && !checkpoints.is_large();
             if is_idle {
-                progress = checkpoints
-                    .wanted
-                    .wait_timeout(progress, POLL_INTERVAL)
-                    .unwrap_or_else(PoisonError::into_inner)
-                    .0;
+                progress = checkpoints.wanted.wait(&checkpoints.progress, progress, Some(POLL_INTERVAL));
             }
             if progress.is_closing {
                 progress.has_ended = true;
@@ -395,8 +393,7 @@ impl Checkpointer {
                     if progress.fault.replace(why.clone()).is_none() {
                         tracing::warn!(error = %why, "cannot write a checkpoint; retrying every second");
                     }
-                    let retry = checkpoints.wanted.wait_timeout(progress, RETRY_AFTER);
-                    drop(retry.unwrap_or_else(PoisonError::into_inner));
+                    drop(checkpoints.wanted.wait(&checkpoints.progress, progress, Some(RETRY_AFTER)));
                 }
             }
         }
@@ -434,7 +431,7 @@ impl Flusher {
     }
 
     fn lock(&self) -> MutexGuard<'_, u64> {
-        self.last.lock().unwrap_or_else(PoisonError::into_inner)
+        threads::lock(&self.last)
     }
 
     pub(crate) fn run(&self, tables: &Tables) -> Result<Watermarks, Failure> {

@@ -26,7 +26,6 @@
 use std::{
     ops::Range,
     sync::{Arc, Weak, atomic::Ordering},
-    thread::JoinHandle,
     time::{Duration, Instant},
 };
 
@@ -38,7 +37,10 @@ use super::{
     table_set::TableSet,
     value_log::gc,
 };
-use crate::Error;
+use crate::{
+    Error,
+    threads::{self, JoinHandle},
+};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Backoff after running out of disk space. It doubles with each consecutive failure.
@@ -82,7 +84,7 @@ impl Compactor {
     }
 
     pub(crate) fn start(self) -> std::io::Result<JoinHandle<()>> {
-        std::thread::Builder::new().name("compaction".to_owned()).spawn(move || self.run())
+        threads::spawn("compaction", move || self.run())
     }
 
     fn run(mut self) {

@@ -9,7 +9,7 @@
 
 use std::{
     io,
-    sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
     thread,
     time::Duration,
 };
@@ -18,7 +18,10 @@ use super::{
     SMALL_SEGMENT_BYTES,
     segment::{self, Segment},
 };
-use crate::disk::{self, Disk};
+use crate::{
+    disk::{self, Disk},
+    threads::{self, Condvar, JoinHandle},
+};
 
 /// Retry interval on a full disk.
 const RETRY_EVERY: Duration = Duration::from_secs(1);
@@ -85,15 +88,15 @@ impl Preallocator {
             waits_for_space,
             is_closing,
         };
-        Preallocator { state: Mutex::new(state), changed: Condvar::new() }
+        Preallocator { state: Mutex::new(state), changed: Condvar::default() }
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn wait<'a>(&self, state: MutexGuard<'a, State>) -> MutexGuard<'a, State> {
-        self.changed.wait(state).unwrap_or_else(PoisonError::into_inner)
+    fn wait<'a>(&'a self, state: MutexGuard<'a, State>) -> MutexGuard<'a, State> {
+        self.changed.wait(&self.state, state, None)
     }
 
     /// Requests a segment without waiting for it.
@@ -199,10 +202,10 @@ pub(crate) fn start(
     preallocator: Arc<Preallocator>,
     disk: Arc<dyn Disk>,
     segment_bytes: u64,
-) -> io::Result<thread::JoinHandle<()>> {
+) -> io::Result<JoinHandle<()>> {
     let guard = PanicGuard(preallocator);
     let run = move || while make_next(&guard.0, &*disk, segment_bytes) {};
-    thread::Builder::new().name("log-prealloc".to_owned()).spawn(run)
+    threads::spawn("log-prealloc", run)
 }
 
 /// Waits for a request and creates one segment. Returns false when the log is closing.
@@ -241,8 +244,7 @@ fn make_next(preallocator: &Preallocator, disk: &dyn Disk, segment_bytes: u64) -
                 preallocator.changed.notify_all();
                 return true;
             }
-            let waited = preallocator.changed.wait_timeout(state, RETRY_EVERY);
-            return !waited.unwrap_or_else(PoisonError::into_inner).0.is_closing;
+            return !preallocator.changed.wait(&preallocator.state, state, Some(RETRY_EVERY)).is_closing;
         }
         Err(error) => {
             state.failed = Some(Failure { kind: error.kind(), why: error.to_string() });

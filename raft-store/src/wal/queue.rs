@@ -6,7 +6,7 @@
 use std::{
     io,
     sync::{
-        Condvar, Mutex, MutexGuard, PoisonError,
+        Mutex, MutexGuard, PoisonError,
         atomic::{AtomicBool, Ordering},
     },
     time::{Duration, Instant},
@@ -18,6 +18,7 @@ use super::{
     record::{self, Head},
     segment::Location,
 };
+use crate::threads::Condvar;
 
 /// A completion callback. Called once and in queue order, with the location of the first record or an error.
 pub(crate) type Callback = Box<dyn FnOnce(Result<Location, io::Error>) + Send>;
@@ -141,7 +142,7 @@ impl Queue {
                 return false;
             }
             state.writer_sleeps = true;
-            state = self.filled.wait(state).unwrap_or_else(PoisonError::into_inner);
+            state = self.filled.wait(&self.state, state, None);
         }
         let until = Instant::now() + timeout;
         while state.pending.records.len() < wanted_bytes && !state.closing {
@@ -151,7 +152,7 @@ impl Queue {
             }
             state.writer_sleeps = true;
             state.writer_wants_bytes = wanted_bytes;
-            state = self.filled.wait_timeout(state, left).unwrap_or_else(PoisonError::into_inner).0;
+            state = self.filled.wait(&self.state, state, Some(left));
         }
         state.writer_sleeps = false;
         std::mem::swap(&mut state.pending, into);
@@ -176,7 +177,7 @@ impl Queue {
     /// Lets the writer exit once the queue is empty.
     pub(crate) fn close(&self) {
         self.lock().closing = true;
-        self.filled.notify_one();
+        self.filled.notify_all();
     }
 
     pub(crate) fn is_closing(&self) -> bool {
@@ -242,7 +243,7 @@ impl Batch<'_> {
         let queue = self.queue;
         drop(self);
         if wakes {
-            queue.filled.notify_one();
+            queue.filled.notify_all();
         }
     }
 }

@@ -14,7 +14,10 @@ use super::{
     record::{self, Head, Kind, NO_GROUP},
     segment::{self, Location, Segment},
 };
-use crate::mutant::{self, Bug};
+use crate::{
+    mutant::{self, Bug},
+    threads::{self, JoinHandle},
+};
 
 /// Maximum commit delay: the time that the writer waits for a batch to fill.
 const COMMIT_DELAY_MAX: Duration = Duration::from_micros(300);
@@ -64,8 +67,8 @@ pub(crate) struct Writer {
 }
 
 impl Writer {
-    pub(crate) fn start(self) -> io::Result<thread::JoinHandle<()>> {
-        thread::Builder::new().name("log-writer".to_owned()).spawn(move || self.run())
+    pub(crate) fn start(self) -> io::Result<JoinHandle<()>> {
+        threads::spawn("log-writer", move || self.run())
     }
 
     fn run(mut self) {

@@ -3,21 +3,22 @@
 //! Builds with debug assertions contain all mutants, disabled until one is enabled by name at startup. In a release
 //! build [`is`] is constant `false`, so the mutants are compiled out.
 
-/// Defines [`Mutant`] and [`MUTANTS`].
+/// Defines [`Mutant`], and lists of mutants with their command-line names and descriptions.
 macro_rules! mutants {
-    ($($mutant:ident $name:literal $about:literal,)*) => {
-        /// A bug that can be injected into the engine.
+    ($($(#[$doc:meta])* $list:ident: $($mutant:ident $name:literal $about:literal,)*;)*) => {
+        /// A bug that can be injected.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         pub enum Mutant {
-            $(#[doc = $about] $mutant,)*
+            $($(#[doc = $about] $mutant,)*)*
         }
 
-        /// Every mutant with its command-line name and a description.
-        pub const MUTANTS: &[(Mutant, &str, &str)] = &[$((Mutant::$mutant, $name, $about),)*];
+        $($(#[$doc])* pub const $list: &[(Mutant, &str, &str)] = &[$((Mutant::$mutant, $name, $about),)*];)*
     };
 }
 
 mutants! {
+    /// The mutants that the simulation of the engine must catch.
+    MUTANTS:
     UnseenEventsDroppedAtClose "unseen_events_dropped_at_close" "a run closes with a signal its worker has not seen",
     StaleTaskTokenAccepted "stale_task_token_accepted" "a task token issued by a former leader is accepted",
     OldAttemptCompletes "old_attempt_completes" "the completion of an attempt that timed out is accepted",
@@ -50,19 +51,31 @@ mutants! {
     PausedRunDispatched "paused_run_dispatched" "tasks that were pending when a run was paused are dispatched",
     SemaphoreHoldersLost "semaphore_holders_lost" "a new leader does not load the holders of a semaphore",
     ReplicaDiffers "replica_differs" "a follower computes a different state than the leader",
+    ;
+    /// The mutants that the simulation of whole nodes must catch. Each restores a bug that Everlog once had.
+    NODE_MUTANTS:
+    ListKeyNotUnique "list_key_not_unique" "imports of one history under several ids share their list rows",
+    DamagedStoreDiscarded "damaged_store_discarded" "a node discards a damaged store that no other can replace",
+    LostQuorumContinues "lost_quorum_continues" "a recovering member trusts members that have lost state too",
+    DamageForgotten "damage_forgotten" "damage that a running node finds is forgotten at its next start",
+    SnapshotForDeadMember "snapshot_for_dead_member" "a leader prepares snapshots for a member that is down",
+    RemovalIgnoresShards "removal_ignores_shards" "a removal is accepted although some shards have no quorum",
+    CursorSurvivesRollback "cursor_survives_rollback" "a cursor of the event log stays valid after a rollback",
+    ReadinessNeedsAllShards "readiness_needs_all_shards" "no node is ready while any shard is unavailable",
+    ;
 }
 
 #[cfg(debug_assertions)]
 mod enabled {
     use std::sync::OnceLock;
 
-    use super::{MUTANTS, Mutant};
+    use super::{MUTANTS, Mutant, NODE_MUTANTS};
 
     static ENABLED: OnceLock<Mutant> = OnceLock::new();
 
     /// Enables a mutant for this process. Returns false if the name is unknown or a mutant is already enabled.
     pub fn enable(name: &str) -> bool {
-        let known = MUTANTS.iter().find(|(_, known, _)| *known == name);
+        let known = MUTANTS.iter().chain(NODE_MUTANTS).find(|(_, known, _)| *known == name);
         known.is_some_and(|(mutant, ..)| ENABLED.set(*mutant).is_ok())
     }
 

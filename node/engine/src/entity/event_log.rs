@@ -27,6 +27,7 @@ use crate::{
         codec::{self, CodecError},
         event::is_close,
         key::block,
+        mutant::{self, Mutant},
         payload,
         rows::{self, Kind, Rows},
         time::Time,
@@ -188,7 +189,9 @@ impl Head {
 
     fn append(&mut self, rows: &mut impl Rows, block: u16, at: Time, run: Row, events: Vec<Logged>) {
         let previous_epoch = self.epoch;
-        self.epoch = xxh3_64_with_seed(&at.0.to_be_bytes(), previous_epoch);
+        if !mutant::is(Mutant::CursorSurvivesRollback) {
+            self.epoch = xxh3_64_with_seed(&at.0.to_be_bytes(), previous_epoch);
+        }
         self.next += events.len() as u64;
         self.latest = self.latest.max(at);
         let record = Record { at: self.latest, previous_epoch, epoch: self.epoch, run, events }.encode();

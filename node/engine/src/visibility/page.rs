@@ -21,7 +21,13 @@ use super::{
     search::SearchError,
     value::Value,
 };
-use crate::base::{codec, payload::keyword, reject::Reject, time::Time};
+use crate::base::{
+    codec,
+    mutant::{self, Mutant},
+    payload::keyword,
+    reject::Reject,
+    time::Time,
+};
 
 /// Maximum page size: Temporal's `frontend.visibilityMaxPageSize`.
 pub const PAGE_ROWS_MAX: usize = 1_000;
@@ -55,7 +61,8 @@ impl Row {
     pub(super) fn push_tiebreaker(&self, key: &mut Vec<u8>) {
         key.extend(latest_first(self.start_time).to_be_bytes());
         key.extend(self.run_id.as_bytes());
-        key.extend(xxh3_64(self.workflow_id.as_bytes()).to_be_bytes());
+        let workflow_id = if mutant::is(Mutant::ListKeyNotUnique) { "" } else { &*self.workflow_id };
+        key.extend(xxh3_64(workflow_id.as_bytes()).to_be_bytes());
     }
 }
 

@@ -10,7 +10,9 @@ use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use everlog_proto::cluster::{Configuration, GroupStatus};
-use everlog_raft_store::{KeyRange, Machine, Member, Payload, StateMachine, Tables, View};
+use everlog_raft_store::{
+    KeyRange, Machine, Member, Payload, StateMachine, Tables, View, threads::spawn_blocking,
+};
 use futures::FutureExt as _;
 use openraft::async_runtime::WatchReceiver as _;
 use openraft::impls::ProgressResponder;
@@ -528,7 +530,7 @@ impl Group {
         });
         let (applied, view) =
             pinned.await.map_err(|_| ProposeError::Fatal)?.map_err(|_| ProposeError::Fatal)?;
-        let hash = tokio::task::spawn_blocking(move || hash_rows(&view, ranges)).await;
+        let hash = spawn_blocking(move || hash_rows(&view, ranges)).await;
         Ok((applied.map_or(0, |log_id| log_id.index), hash.ok().flatten().ok_or(ProposeError::Fatal)?))
     }
 
@@ -573,7 +575,7 @@ impl Group {
     pub(super) async fn condemn(&self, why: String) {
         let tables = self.inner.tables.clone();
         // If this fails, the next start detects the same problem.
-        let _ = tokio::task::spawn_blocking(move || tables.fail_as_diverged(&why)).await;
+        let _ = spawn_blocking(move || tables.fail_as_diverged(&why)).await;
     }
 
     pub(super) fn me(&self) -> u64 {

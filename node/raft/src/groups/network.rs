@@ -34,6 +34,8 @@ const APPEND_TIMEOUT: u32 = 10;
 const COMMIT_TIMEOUT: Duration = Duration::from_millis(25);
 /// The timeout of a large request grows at this rate.
 const APPEND_BYTES_PER_SECOND_MIN: usize = 4 << 20;
+/// Maximum time for which replication waits for a node's connection, before it reports the node as unreachable.
+const CONNECT_WAIT_MAX: Duration = Duration::from_millis(800);
 /// Backoff while a node is unreachable. The last value repeats.
 const BACKOFF_MS: [u64; 5] = [50, 100, 200, 400, 800];
 
@@ -188,8 +190,13 @@ impl RaftNetworkV2<C> for Connection {
                     Err(error) => Some(Err(error)),
                 })
             });
-        let answers: BoxStream<'s, _> = Box::pin(answers);
-        Box::pin(futures::future::ready(Ok(answers)))
+        // Polling `input` reads entries from the log, which each retry would repeat while the node is down.
+        Box::pin(async move {
+            let connected =
+                tokio::time::timeout(CONNECT_WAIT_MAX, connection.peers.connected(connection.target));
+            connected.await.map_err(|_| Unreachable::from_string("the node is not connected"))?;
+            Ok(answers.boxed())
+        })
     }
 
     async fn vote(

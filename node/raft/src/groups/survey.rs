@@ -9,6 +9,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use everlog_engine::base::mutant::{self, Mutant};
 use everlog_proto::cluster::{GroupStatus, StatusReply, loss::Kind};
 
 use crate::data_dir::position;
@@ -115,6 +116,9 @@ impl Survey {
     /// Checks the premise of recovery: all other voters have answered, and no shard is at risk.
     pub(super) fn check_premise(&self) -> Result<(), Obstacle> {
         self.check_complete()?;
+        if mutant::is(Mutant::LostQuorumContinues) {
+            return Ok(());
+        }
         let (mut nodes, mut shards) = (BTreeSet::from([self.me]), Vec::new());
         for shard in 0..self.shards {
             let non_witnesses = |voters: &[u64]| -> Vec<u64> {

@@ -190,6 +190,11 @@ impl Link {
         self.up_for(Duration::ZERO)
     }
 
+    /// Waits until the stream is up. Returns false if its task has exited.
+    pub(super) async fn wait_until_up(&self) -> bool {
+        self.control.state.clone().wait_for(|state| matches!(state, LinkState::Up(_))).await.is_ok()
+    }
+
     /// Resolves when the stream has been up, and a reconnect then gets "connection refused".
     pub async fn process_exited(&self) {
         let mut state = self.control.state.clone();

@@ -7,8 +7,10 @@ use std::{path::Path, sync::Arc};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use everlog_engine::cluster::{self, ApiKey, FEATURE_LEVEL};
-use everlog_raft_store::{Batch, Machine as _, Payload, Salvaged, Store, Value};
-use tokio::runtime::Handle;
+use everlog_raft_store::{
+    Batch, Machine as _, Payload, Salvaged, Store, Value,
+    threads::{block_on, spawn_blocking},
+};
 
 use super::{
     file::{self, EntryKey, Reader, Summary},
@@ -25,7 +27,7 @@ pub fn restore(config: &Config, target: &mut Target, name: &str) -> Result<(Vec<
         config.members().len() == 1,
         "restore one node, without `peers`; the others join it with `--join`"
     );
-    let (data, runtime) = (&config.data_dir, Handle::current());
+    let data = &config.data_dir;
     ensure!(DataDir::origin(data)? == Origin::None, "the data directory {} is not empty", data.display());
     let chain = target.chain(name)?;
     for name in &chain {
@@ -39,9 +41,9 @@ pub fn restore(config: &Config, target: &mut Target, name: &str) -> Result<(Vec<
     }
     let dir = DataDir::open(data, config.node_id, config.raft.shards)?;
     ensure!(dir.shards() == config.raft.shards, "the data directory {} is not empty", data.display());
-    let mut opened = runtime.block_on(Opened::new(config, &dir, dir.path(), false))?;
+    let mut opened = block_on(Opened::new(config, &dir, dir.path(), false))?;
     dir.begin_force_new_cluster()?;
-    let mut import = |write: &dyn Fn(&mut Batch)| runtime.block_on(opened.groups[0].import(write));
+    let mut import = |write: &dyn Fn(&mut Batch)| block_on(opened.groups[0].import(write));
     let mut summaries = Vec::new();
     for name in &chain {
         let ((header, mut reader), mut records) = (Reader::new(target.open_for("restoring", name)?)?, 0);
@@ -58,7 +60,7 @@ pub fn restore(config: &Config, target: &mut Target, name: &str) -> Result<(Vec<
         }
         summaries.push(Summary { header, records });
     }
-    Ok((summaries, runtime.block_on(opened.force_new_cluster(config, &dir))?))
+    Ok((summaries, block_on(opened.force_new_cluster(config, &dir))?))
 }
 
 /// The kinds of imperfect data that the operator accepts.
@@ -155,7 +157,7 @@ impl Opened {
         dir.begin_force_new_cluster()?;
         let options = storage::options(config, dir).await?;
         let directory = path.to_owned();
-        let salvaged = tokio::task::spawn_blocking(move || Store::salvage(&directory, options)).await?;
+        let salvaged = spawn_blocking(move || Store::salvage(&directory, options)).await?;
         let salvaged =
             salvaged.with_context(|| format!("cannot salvage {}; restore a backup", path.display()))?;
         Ok(Opened { salvaged, ..Opened::new(config, dir, path, true).await? })

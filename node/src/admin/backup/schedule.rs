@@ -5,8 +5,9 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use anyhow::{Result, ensure};
 use everlog_common::metrics::Metrics;
+use everlog_raft_store::threads::{block_on, spawn_blocking};
 use prometheus_client::metrics::{counter::Counter, gauge::Gauge};
-use tokio::{runtime::Handle, task::spawn_blocking, time::sleep};
+use tokio::time::sleep;
 
 use super::{BackupStatus, Backups, Cut, file::Header, target::Target};
 use crate::{runtime::cluster::CLUSTER_SHARD, services::audit};
@@ -80,7 +81,7 @@ fn create_backup(backups: &Backups, target: &mut Target, is_forced: bool) -> Res
     let base = newest
         .filter(|(header, chain)| *chain <= config.increments_max && target.can_build_on(header))
         .map(|(header, _)| header);
-    let (cut, _guard) = Handle::current().block_on(Cut::find(backups, base))?;
+    let (cut, _guard) = block_on(Cut::find(backups, base))?;
     let header = target.save(|file| Ok(cut.write(file, &target.encryption)?))?.header;
     tracing::info!(name = header.name(), base = header.base, "backup completed");
     backups.set_newest(Some(&header));

@@ -9,9 +9,9 @@ use std::{
 use anyhow::Context as _;
 use bytes::Bytes;
 use everlog_engine::base::reject::Reject;
-use everlog_raft_store::{KeyRange, View, ViewRows};
+use everlog_raft_store::{KeyRange, View, ViewRows, threads::spawn_blocking};
 use serde::{Deserialize, Serialize};
-use tokio::{task::spawn_blocking, time::Instant};
+use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::{

@@ -7,7 +7,10 @@
 use std::collections::BTreeSet;
 
 use everlog_engine::{
-    base::reject::Reject,
+    base::{
+        mutant::{self, Mutant},
+        reject::Reject,
+    },
     cluster::{Cluster, Member, MemberState, NodeId, NodeInfo, Request},
 };
 use everlog_raft::groups::Wanted;
@@ -84,7 +87,9 @@ impl View<'_> {
                 Request::Drain { node, live }
             }
             Change::Remove { node, allow_fewer_replicas } => {
-                self.check_quorums(&live, &format!("cannot remove node {node}"))?;
+                if !mutant::is(Mutant::RemovalIgnoresShards) {
+                    self.check_quorums(&live, &format!("cannot remove node {node}"))?;
+                }
                 Request::Remove { node, live, allow_fewer_replicas }
             }
         })

@@ -4,8 +4,8 @@ use anyhow::{Context, Result, ensure};
 use clap::Args;
 
 use super::{fetch_status, list};
-use crate::cli::{join, output::Output, server::NodeOptions};
-use everlog_node::admin::backup::restore;
+use crate::cli::{output::Output, server::NodeOptions};
+use everlog_node::{admin::backup::restore, server::join};
 use everlog_raft::data_dir::{DataDir, Origin};
 
 #[derive(Debug, Args)]

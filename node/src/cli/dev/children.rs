@@ -12,7 +12,8 @@ use tokio::task::JoinSet;
 
 use everlog_common::config::{Config, ENVIRONMENT_PREFIX};
 use everlog_common::wait_until_set;
-use everlog_raft::{data_dir::create_private, transport};
+use everlog_raft::transport;
+use everlog_raft_store::disk;
 
 /// The configuration file that is written into each node's data directory.
 const CONFIG_FILE: &str = "everlog.toml";
@@ -35,7 +36,8 @@ pub(super) async fn run(
 ) -> anyhow::Result<()> {
     let mut shutdown = std::pin::pin!(shutdown);
     for config in configs {
-        create_private(&config.data_dir)
+        disk::at(&config.data_dir)
+            .create_private()
             .and_then(|()| fs::write(config.data_dir.join(CONFIG_FILE), config.to_toml().unwrap_or_default()))
             .with_context(|| format!("cannot prepare {}", config.data_dir.display()))?;
     }

@@ -11,7 +11,7 @@ use everlog_engine::{
     standalone, task,
     workflow::execution::Execution,
 };
-use everlog_raft_store::Tables;
+use everlog_raft_store::{Tables, threads::spawn_blocking};
 use serde::{Deserialize, Serialize};
 
 use crate::runtime::{
@@ -58,7 +58,7 @@ async fn measure(
     MeasureUsage { shard, namespace_id }: MeasureUsage,
 ) -> Result<u64, Reject> {
     barrier::read_index(&context, shard).await?;
-    let sum = tokio::task::spawn_blocking(move || {
+    let sum = spawn_blocking(move || {
         let scanner = Scanner { tables: &context.tables, namespace_id: &namespace_id };
         context.slots().blocks(shard).map(|block| scanner.block_bytes(block)).sum()
     });

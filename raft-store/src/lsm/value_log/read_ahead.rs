@@ -3,17 +3,15 @@
 //! Opening a generation takes a dozen dependent reads and syncs, and sled then reads one leaf at a time. So a single
 //! reader would mostly wait for the disk. Here, several threads read the next batches, which are consumed in order.
 
-use std::{
-    collections::VecDeque,
-    ops::Range,
-    panic::resume_unwind,
-    thread::{self, JoinHandle},
-};
+use std::{collections::VecDeque, ops::Range, panic::resume_unwind};
 
 use bytes::Bytes;
 
 use super::{Addresses, DIR, Pointer, Reader};
-use crate::Error;
+use crate::{
+    Error,
+    threads::{self, JoinHandle},
+};
 
 const BATCH_BYTES: u64 = 1 << 20;
 /// The batches in flight. Each keeps a generation open, and the smallest default cache holds this many.
@@ -66,8 +64,7 @@ impl ReadAhead {
                 let mut bytes = Vec::with_capacity(BATCH_BYTES as usize);
                 batch.into_iter().try_for_each(|range| reader.append_to(&mut bytes, range)).map(|()| bytes)
             };
-            let thread = thread::Builder::new().name("read-ahead".to_owned());
-            self.in_flight.push_back(thread.spawn(read).map_err(Error::io(DIR))?);
+            self.in_flight.push_back(threads::spawn("read-ahead", read).map_err(Error::io(DIR))?);
         }
         Ok(())
     }

@@ -5,13 +5,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use everlog_proto::cluster::{SnapshotChunk, SnapshotOffer, SnapshotReply};
-use everlog_raft_store::{SnapshotData, SnapshotWriter};
+use everlog_raft_store::{
+    SnapshotData, SnapshotWriter,
+    threads::{block_on, spawn_blocking},
+};
 use futures::StreamExt as _;
 use futures::stream::BoxStream;
 use openraft::async_runtime::WatchReceiver as _;
 use openraft::type_config::alias::{SnapshotOf, VoteOf};
 use tokio::sync::mpsc;
-use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::{Status, Streaming};
@@ -135,7 +137,7 @@ async fn write(
 ) -> Result<(SnapshotData, u64), Status> {
     let (queue, mut received) = mpsc::channel::<Bytes>(CHUNKS_AHEAD);
     let writing = spawn_blocking(move || {
-        while let Some(data) = received.blocking_recv() {
+        while let Some(data) = block_on(received.recv()) {
             writer.write(&data)?;
         }
         writer.finish()

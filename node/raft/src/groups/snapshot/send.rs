@@ -6,8 +6,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
+use everlog_engine::base::mutant::{self, Mutant};
 use everlog_proto::cluster::{SnapshotChunk, SnapshotOffer, SnapshotReply};
-use everlog_raft_store::SnapshotData;
+use everlog_raft_store::{
+    SnapshotData,
+    threads::{block_on, spawn_blocking},
+};
 use futures::Stream;
 use openraft::RaftLogReader as _;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
@@ -82,6 +86,9 @@ impl CatchUp<'_> {
 
     /// Makes one offer and acts on the reply. Returns the member's vote if no further attempt is needed.
     async fn attempt(&mut self) -> anyhow::Result<Option<VoteOf<C>>> {
+        if mutant::is(Mutant::SnapshotForDeadMember) {
+            self.read_snapshot().await?;
+        }
         ensure!(self.is_connected(), "it is not connected");
         let (group, target) = (self.connection.group, self.connection.target);
         let transfers = self.connection.transfers.clone();
@@ -123,6 +130,14 @@ impl CatchUp<'_> {
         sleep(self.failed).await;
         self.failed = (4 * self.failed).min(BACKOFF_FAILED_MAX);
         Ok(None)
+    }
+
+    /// Reads the group's whole snapshot, for the mutant that does so before it makes an offer.
+    async fn read_snapshot(&self) -> anyhow::Result<()> {
+        let group =
+            self.connection.transfers.group(self.connection.group).context("the group has stopped")?;
+        let snapshot = group.raft().get_snapshot().await?.context("the group has no rows")?;
+        Ok(spawn_blocking(move || snapshot.snapshot.stream(|_| Ok(()))).await??)
     }
 
     /// Returns the member's position if the log has every entry after it.
@@ -221,8 +236,8 @@ impl Transfer {
         timeout(CHUNK_TIMEOUT, chunks.send(SnapshotChunk { header, ..SnapshotChunk::default() })).await??;
 
         let (queue, mut read) = mpsc::channel(CHUNKS_AHEAD);
-        let reading = tokio::task::spawn_blocking(move || {
-            snapshot.snapshot.stream(|data| queue.blocking_send(data).map_err(io::Error::other))
+        let reading = spawn_blocking(move || {
+            snapshot.snapshot.stream(|data| block_on(queue.send(data)).map_err(io::Error::other))
         });
         let mut limiter = RateLimiter::new(self.transfers.bytes_per_second);
         while let Some(data) = read.recv().await {
