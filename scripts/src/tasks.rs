@@ -14,6 +14,7 @@ pub mod fuzz;
 pub mod fuzz_readers;
 pub mod lint;
 pub mod mutants;
+pub mod node_sim;
 pub mod package;
 pub mod power_cut;
 pub mod protos;

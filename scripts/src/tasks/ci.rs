@@ -12,8 +12,8 @@ use crate::{
     Run,
     tally::Tally,
     tasks::{
-        client, cluster, conformance, deny, features, lint, mutants, package, power_cut, protos, purity, sim,
-        tidy,
+        client, cluster, conformance, deny, features, lint, mutants, node_sim, package, power_cut, protos,
+        purity, sim, tidy,
     },
     workspace::Workspace,
 };
@@ -33,6 +33,7 @@ const PARTS: &[(&str, Run, Option<&[&str]>)] = &[
     ("client", client::run, None),
     ("power-cut", power_cut::run, Some(&[])),
     ("sim", sim::run, Some(&[])),
+    ("node-sim", node_sim::run, Some(&[SHORT])),
     ("mutants", mutants::run, Some(&[SHORT])),
     ("conformance", conformance::run, Some(&[SHORT])),
     ("package", package::run, Some(&[SHORT])),

@@ -1,19 +1,19 @@
 //! `cargo x mutants`: mutation testing with hand-written bugs.
 //!
 //! Each mutant is compiled in and inactive until it is selected by name. With a mutant active, the tests that are
-//! meant to catch it must fail. The control, the same programs without a mutant, is `cargo x sim` and `cargo test`.
+//! meant to catch it must fail. The control, the same programs without a mutant, is the rest of `cargo x ci`.
 //!
-//! The engine's mutants are in every build with debug assertions, and the simulation catches them. The store's are in
-//! its unit tests only, and the simulated power cuts catch them.
+//! The mutants of the engine and of the node are in every build with debug assertions, and their simulations catch
+//! them. The store's are in its unit tests only, and the simulated power cuts catch them.
 
-use std::{process::Command, time::Duration};
+use std::{path::Path, process::Command, time::Duration};
 
 use anyhow::{Result, ensure};
 
 use crate::{
     process::{output, stream, watch},
     tally::Tally,
-    tasks::{ci::SHORT, sim},
+    tasks::{ci::SHORT, node_sim, sim},
     tools::{self, BUILD_TIMEOUT},
     workspace::Workspace,
 };
@@ -21,6 +21,18 @@ use crate::{
 /// Mutants that take hundreds of seeds to catch. The short run skips them.
 const RARELY_TRIGGERED: &[&str] = &["message_dedupe_lost"];
 const SIM_TIMEOUT: Duration = Duration::from_secs(600);
+
+/// The plans that can trigger each of the node's mutants. Skipping the others saves time, and changes no check.
+const NODE_PLANS: &[(&str, &[&str])] = &[
+    ("list_key_not_unique", &["3 nodes"]),
+    ("damaged_store_discarded", &["3 nodes", "BitRot on m1 m2 m3"]),
+    ("lost_quorum_continues", &["3 nodes", "EmptyDirectory on m1 m2"]),
+    ("damage_forgotten", &["3 nodes", "BitRot"]),
+    ("snapshot_for_dead_member", &["3 nodes", "every 10 entries", "LongOutage"]),
+    ("removal_ignores_shards", &["5 nodes", "3 replicas", "LostMachine", "CopiedDirectory"]),
+    ("cursor_survives_rollback", &["3 nodes", "RolledBackDirectory on m1 m2 m3"]),
+    ("readiness_needs_all_shards", &["5 nodes", "3 replicas", "Kill"]),
+];
 
 const STORE_MUTANTS: &str = "raft-store/src/mutant.rs";
 const STORE_TESTS: &str = "package(everlog-raft-store) & test(power_cut)";
@@ -34,24 +46,27 @@ pub fn run(workspace: &Workspace, arguments: &[String]) -> Result<Tally> {
     let mut tally = Tally::default();
 
     let simulator = tools::ci_binary(workspace, sim::PROGRAM)?;
-    let list = output(Command::new(&simulator).arg("--list-mutants"))?;
-    // Each line is a name and a description.
-    let of_engine: Vec<&str> = list.lines().filter_map(|line| line.split_whitespace().next()).collect();
+    let node_simulator = tools::ci_binary(workspace, node_sim::PROGRAM)?;
+    let (of_engine, of_node) = (list(&simulator)?, list(&node_simulator)?);
     let source = workspace.read(STORE_MUTANTS)?;
     let of_store = variants(&source);
-    ensure!(!of_engine.is_empty() && !of_store.is_empty(), "a list of mutants is empty");
+    ensure!(
+        !of_engine.is_empty() && !of_node.is_empty() && !of_store.is_empty(),
+        "a list of mutants is empty"
+    );
 
-    for name in of_engine.into_iter().filter(is_selected) {
+    for name in of_engine.iter().map(String::as_str).filter(is_selected) {
         if is_short && RARELY_TRIGGERED.contains(&name) {
             tally.skip(&format!("{name} is part of the full run"));
             continue;
         }
-        // Only a reported violation counts: a simulator that crashes has caught nothing.
-        let (mut is_reported, report) = (false, format!("caught {name} after "));
-        let status = stream(Command::new(&simulator).args(["--mutant", name]), SIM_TIMEOUT, |line| {
-            is_reported |= line.starts_with(&report);
-        })?;
-        tally.check(is_reported && status.success(), format!("mutants: {name} was not caught"));
+        tally.check(catches(&mut Command::new(&simulator), name)?, format!("mutants: {name} was not caught"));
+    }
+    for name in of_node.iter().map(String::as_str).filter(is_selected) {
+        let texts = NODE_PLANS.iter().filter(|(mutant, _)| *mutant == name).flat_map(|(_, texts)| *texts);
+        let mut command = Command::new(&node_simulator);
+        command.args(texts.flat_map(|text| ["--having", text]));
+        tally.check(catches(&mut command, name)?, format!("mutants: {name} was not caught"));
     }
     for name in of_store.into_iter().filter(is_selected) {
         let mut tests = tools::nextest(workspace)?;
@@ -73,6 +88,22 @@ pub fn run(workspace: &Workspace, arguments: &[String]) -> Result<Tally> {
         tally.check(is_caught, format!("mutants: {name} was not caught"));
     }
     Ok(tally)
+}
+
+/// The names of a simulator's mutants.
+fn list(simulator: &Path) -> Result<Vec<String>> {
+    let lines = output(Command::new(simulator).arg("--list-mutants"))?;
+    // Each line is a name and a description.
+    Ok(lines.lines().filter_map(|line| line.split_whitespace().next()).map(str::to_owned).collect())
+}
+
+/// Only a reported violation counts: a simulator that crashes has caught nothing.
+fn catches(simulator: &mut Command, mutant: &str) -> Result<bool> {
+    let (mut is_reported, report) = (false, format!("caught {mutant} after "));
+    let status = stream(simulator.args(["--mutant", mutant]), SIM_TIMEOUT, |line| {
+        is_reported |= line.starts_with(&report);
+    })?;
+    Ok(is_reported && status.success())
 }
 
 /// The variants of the first enum in a source file.

@@ -60,6 +60,11 @@ pub enum Answer<T> {
 impl Api {
     /// Connects lazily, and reconnects whenever a connection is lost.
     pub fn new(addresses: &[String]) -> Result<Self> {
+        Self::over(addresses, Endpoint::connect_lazy)
+    }
+
+    /// Like [`Api::new`], over another transport than TCP.
+    pub fn over(addresses: &[String], transport: impl Fn(&Endpoint) -> Channel) -> Result<Self> {
         let connect = |address: &String| {
             let endpoint = Endpoint::from_shared(format!("http://{address}"))
                 .with_context(|| format!("{address} is not an address"))?
@@ -67,7 +72,7 @@ impl Api {
                 .http2_keep_alive_interval(KEEP_ALIVE_EVERY)
                 .keep_alive_timeout(KEEP_ALIVE_TIMEOUT)
                 .keep_alive_while_idle(true);
-            Ok(endpoint.connect_lazy())
+            Ok(transport(&endpoint))
         };
         Ok(Self { channels: addresses.iter().map(connect).collect::<Result<_>>()?, errors: Arc::default() })
     }

@@ -97,43 +97,53 @@ impl Consumers {
         ensure!(ids.is_sorted_by(|one, next| one < next), "the stream has an id twice");
         ensure!(written == ids, "the file has {} events, the stream {} or others", written.len(), ids.len());
 
-        let (mut of_runs, mut actions) = (BTreeMap::<String, Vec<HistoryEvent>>::new(), Vec::new());
-        for event in streamed {
-            let run_id = event.execution.and_then(|it| it.execution).context("no run")?.run_id;
-            match event.history_event {
-                Some(event) => of_runs.entry(run_id).or_default().push(event),
-                None => actions.push(run_id),
-            }
-        }
-        let (runs, mut scheduled) = (runs(&self.api).await?, BTreeSet::new());
-        let histories = stream::iter(&runs).map(|run| logged(&self.api, run)).buffered(READS_AT_A_TIME);
-        for (run, expected) in runs.iter().zip(histories.try_collect::<Vec<_>>().await?) {
-            let run_id = run.execution.clone().unwrap_or_default().run_id;
-            let found = of_runs.remove(&run_id).unwrap_or_default();
-            ensure!(
-                found == expected,
-                "{:?}: the log has {found:?}, the history {expected:?}",
-                run.execution
-            );
-            let attributes = run.search_attributes.clone().unwrap_or_default().indexed_fields;
-            scheduled.extend(attributes.contains_key("TemporalScheduledById").then_some(run_id));
-        }
-        // The mixed workload deletes some workflows, but their events stay in the log.
-        let deleted = of_runs.len();
-        for (run_id, events) in of_runs {
-            let is_whole = events[0].event_id == 1 && events.is_sorted_by(|a, b| a.event_id < b.event_id);
-            ensure!(is_whole, "the log has {events:?} of the deleted run {run_id}");
-        }
-        actions.sort();
-        ensure!(!actions.is_empty() && actions.iter().eq(&scheduled), "{actions:?} started {scheduled:?}");
+        let Compared { runs, deleted, actions } = compare_with_histories(&self.api, "", streamed).await?;
+        ensure!(actions > 0, "the log has no action of a schedule");
         println!(
-            "{kills} consumers were killed; {} events of {} runs ({deleted} deleted) and {} schedule actions came once",
-            ids.len() - actions.len(),
-            runs.len() + deleted,
-            actions.len()
+            "{kills} consumers were killed; {} events of {} runs ({deleted} deleted) and {actions} schedule actions came once",
+            ids.len() - actions,
+            runs + deleted,
         );
         Ok(())
     }
+}
+
+/// The numbers of runs and of schedule actions in an event log.
+#[derive(Debug)]
+pub struct Compared {
+    pub runs: usize,
+    pub deleted: usize,
+    pub actions: usize,
+}
+
+/// Checks that a log has exactly the events of the runs that a list filter selects.
+pub async fn compare_with_histories(api: &Api, filter: &str, streamed: Vec<Event>) -> Result<Compared> {
+    let (mut of_runs, mut actions) = (BTreeMap::<String, Vec<HistoryEvent>>::new(), Vec::new());
+    for event in streamed {
+        let run_id = event.execution.and_then(|it| it.execution).context("no run")?.run_id;
+        match event.history_event {
+            Some(event) => of_runs.entry(run_id).or_default().push(event),
+            None => actions.push(run_id),
+        }
+    }
+    let (runs, mut scheduled) = (runs(api, filter).await?, BTreeSet::new());
+    let histories = stream::iter(&runs).map(|run| logged(api, run)).buffered(READS_AT_A_TIME);
+    for (run, expected) in runs.iter().zip(histories.try_collect::<Vec<_>>().await?) {
+        let run_id = run.execution.clone().unwrap_or_default().run_id;
+        let found = of_runs.remove(&run_id).unwrap_or_default();
+        ensure!(found == expected, "{:?}: the log has {found:?}, the history {expected:?}", run.execution);
+        let attributes = run.search_attributes.clone().unwrap_or_default().indexed_fields;
+        scheduled.extend(attributes.contains_key("TemporalScheduledById").then_some(run_id));
+    }
+    // The mixed workload deletes some workflows, but their events stay in the log.
+    let deleted = of_runs.len();
+    for (run_id, events) in of_runs {
+        let is_whole = events[0].event_id == 1 && events.is_sorted_by(|a, b| a.event_id < b.event_id);
+        ensure!(is_whole, "the log has {events:?} of the deleted run {run_id}");
+    }
+    actions.sort();
+    ensure!(actions.iter().eq(&scheduled), "{actions:?} started {scheduled:?}");
+    Ok(Compared { runs: runs.len(), deleted, actions: actions.len() })
 }
 
 /// Restarts and kills the file consumer until it is stopped and has written at least one event.
@@ -188,8 +198,12 @@ async fn keep_streaming(api: Api, stopping: watch::Receiver<bool>) -> Result<Vec
     Ok(events)
 }
 
-async fn runs(api: &Api) -> Result<Vec<WorkflowExecutionInfo>> {
-    let mut request = ListWorkflowExecutionsRequest { namespace: NAMESPACE.into(), ..Default::default() };
+async fn runs(api: &Api, filter: &str) -> Result<Vec<WorkflowExecutionInfo>> {
+    let mut request = ListWorkflowExecutionsRequest {
+        namespace: NAMESPACE.into(),
+        query: filter.into(),
+        ..Default::default()
+    };
     let mut runs = Vec::new();
     loop {
         let list = |mut client: crate::api::Client| {

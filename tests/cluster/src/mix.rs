@@ -24,7 +24,7 @@ mod versions;
 
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use tokio::{sync::watch, task::JoinSet};
 
 use self::{
@@ -61,10 +61,6 @@ pub const SETTINGS: [&str; 2] = [
     "dynamic.\"matching.wv.VersionDrainageStatusVisibilityGracePeriod\"='1s'",
     "dynamic.\"matching.wv.VersionDrainageStatusRefreshInterval\"='1s'",
 ];
-const CLIENT_PAUSE: Duration = Duration::from_millis(400);
-/// Pollers of each kind at each node.
-const POLLERS: usize = 4;
-const SEED: u64 = 31;
 
 /// The running workload.
 #[derive(Debug)]
@@ -75,21 +71,49 @@ pub struct Mix {
     stop: watch::Sender<bool>,
     /// Prefix of this run's workflow ids.
     prefix: String,
+    workflows_min: usize,
+}
+
+/// The size and the composition of the workload.
+#[derive(Clone, Copy)]
+pub struct Options<'a> {
+    pub features: &'a [&'static dyn Feature],
+    pub seed: u64,
+    /// Pollers of each kind at each node.
+    pub pollers: usize,
+    /// The pause between two rounds of a client.
+    pub pause: Duration,
+    /// A run with fewer workflows fails as vacuous.
+    pub workflows_min: usize,
 }
 
 impl Mix {
+    /// Starts all features.
     pub fn start(api: &Api) -> Self {
+        let pause = Duration::from_millis(400);
+        Self::start_with(api, Options { features: FEATURES, seed: 31, pollers: 4, pause, workflows_min: 20 })
+    }
+
+    pub fn start_with(
+        api: &Api,
+        Options { features, seed, pollers, pause, workflows_min }: Options<'_>,
+    ) -> Self {
         let prefix = unique("mix");
         let (stop, stopping) = watch::channel(false);
         let mut clients = JoinSet::new();
-        let all = FEATURES.iter().flat_map(|feature| std::iter::repeat_n(feature, feature.clients()));
+        let all = features.iter().flat_map(|feature| std::iter::repeat_n(feature, feature.clients()));
         for (number, feature) in all.enumerate() {
             let client = Client::new(api.clone(), &format!("{prefix}-{}", feature.name()), number);
-            clients.spawn(rounds(*feature, client, stopping.clone(), SEED + number as u64));
+            clients.spawn(rounds(*feature, client, stopping.clone(), seed + 2 * number as u64, pause));
         }
-        let mut workers = Workers::start_on(QUEUE, answer, api, &Recorder::new(), POLLERS, SEED);
-        workers.handle_nexus(QUEUE, nexus::handle, api, POLLERS);
-        Self { api: api.clone(), workers, clients, stop, prefix }
+        let mut workers = Workers::start_on(QUEUE, answer, api, &Recorder::new(), pollers, seed);
+        workers.handle_nexus(QUEUE, nexus::handle, api, pollers);
+        Self { api: api.clone(), workers, clients, stop, prefix, workflows_min }
+    }
+
+    /// Makes the checker read from these nodes, for a cluster whose members have changed.
+    pub fn checked_through(self, api: &Api) -> Self {
+        Self { api: api.clone(), ..self }
     }
 
     /// Lets every client finish its round, waits until all workflows have closed, and runs the checker.
@@ -105,6 +129,11 @@ impl Mix {
             expected.extend(client??);
         }
         meanwhile.await?;
+        ensure!(
+            expected.len() >= self.workflows_min,
+            "only {} workflows were begun: an idle mix",
+            expected.len()
+        );
         let result = checker::check_all(&self.api, &self.prefix, &expected).await;
         self.workers.kill().await;
         result
@@ -116,13 +145,14 @@ async fn rounds(
     client: Client,
     stopping: watch::Receiver<bool>,
     seed: u64,
+    pause: Duration,
 ) -> Result<Vec<Expected>> {
     let mut rng = Rng::new(seed);
     let mut expected = Vec::new();
     while !*stopping.borrow() {
         let round = feature.round(&client, &mut rng).await;
         expected.extend(round.with_context(|| format!("a round of {}", feature.name()))?);
-        tokio::time::sleep(CLIENT_PAUSE).await;
+        tokio::time::sleep(pause).await;
     }
     Ok(expected)
 }

@@ -4,22 +4,19 @@
 //! values without a dependency.
 
 use std::{
-    process,
-    sync::atomic::{AtomicU64, Ordering},
-    time::{SystemTime, UNIX_EPOCH},
+    hash::{BuildHasher as _, RandomState},
+    sync::{
+        LazyLock,
+        atomic::{AtomicU64, Ordering},
+    },
 };
 
+static PREFIX: LazyLock<u64> = LazyLock::new(|| RandomState::new().hash_one(()) >> 16);
 static NEXT: AtomicU64 = AtomicU64::new(1);
 
 /// A value that is unique across calls and test processes.
 pub fn unique(what: &str) -> String {
-    let number = NEXT.fetch_add(1, Ordering::Relaxed);
-    format!("{what}-{:x}-{:x}-{number}", process::id(), started_ms())
-}
-
-fn started_ms() -> u128 {
-    static STARTED: std::sync::OnceLock<u128> = std::sync::OnceLock::new();
-    *STARTED.get_or_init(|| SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis()))
+    format!("{what}-{:012x}-{}", *PREFIX, NEXT.fetch_add(1, Ordering::Relaxed))
 }
 
 /// A small generator (xorshift64*). A seed determines the workload, but not its timing.

@@ -41,6 +41,19 @@ const EDGES: &[(&str, &[&str])] = &[
     ("everlog-cluster-tests", &["everlog-proto"]),
     ("everlog-cross-replay", &["everlog-client"]),
     ("everlog-load", &["everlog-client"]),
+    (
+        "everlog-node-sim",
+        &[
+            "everlog-client",
+            "everlog-cluster-tests",
+            "everlog-common",
+            "everlog-engine",
+            "everlog-node",
+            "everlog-proto",
+            "everlog-raft",
+            "everlog-raft-store",
+        ],
+    ),
     ("everlog-power-cut", &["everlog-common", "everlog-node", "everlog-proto", "everlog-raft-store"]),
 ];
 

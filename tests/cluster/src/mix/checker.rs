@@ -5,7 +5,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, bail};
 use everlog_proto::api::{
     history::v1::{HistoryEvent, history_event::Attributes},
     workflowservice::v1::ListWorkflowExecutionsRequest,
@@ -27,14 +27,11 @@ const READS_AT_A_TIME: usize = 16;
 const LIST_PAGE: i32 = 200;
 /// Maximum number of violations printed.
 const SHOWN_MAX: usize = 10;
-/// A run with fewer workflows fails as vacuous.
-const WORKFLOWS_MIN: usize = 20;
 
 /// The histories of one workflow's runs, oldest first.
 type Runs = Vec<Vec<HistoryEvent>>;
 
 pub async fn check_all(api: &Api, prefix: &str, expected: &[Expected]) -> Result<()> {
-    ensure!(expected.len() >= WORKFLOWS_MIN, "only {} workflows were begun: an idle mix", expected.len());
     wait_finished(api, expected).await?;
     let mut violations = Vec::new();
     let mut events = 0;

@@ -1,0 +1,257 @@
+//! Invariants of the nodes. Those of the work are in [`workload`](crate::workload), and liveness is in
+//! [`Operator::repair`].
+
+use std::{collections::BTreeMap, time::Duration};
+
+use anyhow::{Result, anyhow, bail, ensure};
+use everlog_cluster_tests::api::{Api, CALL_TIMEOUT, NAMESPACE, execution, limited};
+use everlog_proto::{
+    api::workflowservice::v1::DescribeWorkflowExecutionRequest,
+    cluster::{HashesRequest, ListQuarantineRequest, StatusRequest, operator_client::OperatorClient},
+};
+use futures::future::join_all;
+use serde_json::Value;
+use tokio::time::sleep;
+use tonic::Code;
+
+use crate::{
+    operator::{Operator, peer_channel},
+    trace,
+    world::{World, machine::Machine},
+};
+
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
+/// Reported health may lag for this many samples, which is longer than an election and than a liveness timeout.
+const LAG_SAMPLES_MAX: usize = 12;
+/// A node that has just started waits for the leaders of all shards.
+const STARTING: Duration = Duration::from_secs(16);
+/// The number of workflow ids whose reads together reach nearly every shard.
+const PROBES: usize = 8;
+
+/// An idle cluster has a window of this length in which each node stays within the following limits.
+const IDLE_WINDOW: Duration = Duration::from_secs(3);
+const IDLE_WINDOWS_MAX: usize = 15;
+const IDLE_WRITTEN_BYTES_MAX: u64 = 1 << 10;
+/// For each other node: heartbeats, statuses and clock comparisons.
+const IDLE_SENT_BYTES_MAX: u64 = 20 << 10;
+
+/// Samples the nodes throughout the run. Returns only with a violation.
+pub(crate) async fn monitor(operator: &Operator) -> anyhow::Error {
+    let api = match operator.api() {
+        Ok(api) => api,
+        Err(error) => return error,
+    };
+    tokio::select! {
+        error = watch_directories(operator) => error,
+        error = ready_if_serving(&operator.world, &api) => error,
+        error = serving_if_healthy(&operator.world, &api) => error,
+    }
+}
+
+/// Invariant: a majority of the nodes never discards its stores.
+async fn watch_directories(operator: &Operator) -> anyhow::Error {
+    let identity = |machine: &Machine| {
+        serde_json::from_slice::<Value>(&machine.state().disk.content("identity.json")).unwrap_or_default()
+    };
+    loop {
+        sleep(SAMPLE_INTERVAL).await;
+        let identities: Vec<_> =
+            operator.world.deployed().map(|machine| (machine, identity(machine))).collect();
+        for (machine, identity) in &identities {
+            if identity["initialized"] == true && identity["recovering"].is_null() {
+                operator.discard_original(machine);
+            }
+        }
+        let discarded =
+            identities.iter().filter(|(_, it)| it["recovering"]["quarantine"].is_string()).count();
+        if 2 * discarded > identities.len() {
+            return anyhow!(
+                "a quorum of the nodes has discarded its stores: {discarded} of {}",
+                identities.len()
+            );
+        }
+    }
+}
+
+/// The failing checks of `/readyz` and of `/clusterz`, if the node has been running for long enough.
+fn failing_checks(machine: &Machine, running_for: Duration) -> Option<[Vec<&'static str>; 2]> {
+    let state = machine.state();
+    let process = state.process.as_ref().filter(|process| trace::now() >= process.started + running_for)?;
+    let ((readiness, cluster), _clock) = (process.health.as_ref()?, process.runtime.as_ref()?.enter());
+    Some([readiness, cluster].map(|checks| checks.failures().into_iter().map(|(name, _)| name).collect()))
+}
+
+/// Whether a node completes a linearizable read of a workflow that does not exist.
+async fn serves(api: &Api, machine: usize, probe: usize) -> bool {
+    let request = DescribeWorkflowExecutionRequest {
+        namespace: NAMESPACE.into(),
+        execution: Some(execution(&format!("probe-{probe}"), "")),
+    };
+    let reply = limited(SAMPLE_INTERVAL, api.node(machine).describe_workflow_execution(request)).await;
+    reply.is_err_and(|status| matches!(status.code(), Code::NotFound | Code::ResourceExhausted))
+}
+
+/// Invariant: while a sound node serves some calls, some node is ready.
+async fn ready_if_serving(world: &World, api: &Api) -> anyhow::Error {
+    let mut samples = 0;
+    loop {
+        let pause = sleep(SAMPLE_INTERVAL);
+        let is_ready = |machine| failing_checks(machine, Duration::ZERO).is_some_and(|[it, _]| it.is_empty());
+        let is_sound = |machine| failing_checks(machine, STARTING).is_some_and(|[it, _]| it == ["leaders"]);
+        let sound = world.machines.iter().find(|machine| is_sound(machine));
+        samples = match sound.filter(|_| !world.machines.iter().any(|machine| is_ready(machine))) {
+            Some(machine) => {
+                let probes = join_all((0..PROBES).map(|probe| serves(api, machine.index, probe))).await;
+                if probes.contains(&true) { samples + 1 } else { 0 }
+            }
+            None => 0,
+        };
+        if samples > LAG_SAMPLES_MAX {
+            return anyhow!("no node is ready, although calls are served");
+        }
+        pause.await;
+    }
+}
+
+/// Invariant: while `cluster status` reports no problem, every node serves every shard.
+async fn serving_if_healthy(world: &World, api: &Api) -> anyhow::Error {
+    let (mut samples, mut probe) = (0, 0);
+    loop {
+        let pause = sleep(SAMPLE_INTERVAL);
+        let deployed: Vec<_> = world.deployed().collect();
+        let machine = deployed[probe % deployed.len()];
+        let is_healthy =
+            |it| failing_checks(it, Duration::ZERO).is_some_and(|all| all.iter().all(Vec::is_empty));
+        // A slow link or disk makes the probe time out, and is no failure.
+        let is_fast = |it: &Machine| it.state().disk_faults.slow == 0;
+        let is_testable = world.network.is_fast()
+            && world.network.is_intact_among(&[machine.index, world.network.client_host()])
+            && deployed.iter().all(|it| is_healthy(it) && is_fast(it));
+        if is_testable && !serves(api, machine.index, probe).await {
+            samples += 1;
+        } else {
+            (samples, probe) = (0, probe + 1);
+        }
+        if samples > LAG_SAMPLES_MAX {
+            return anyhow!("calls fail, although all nodes report that they are healthy: through {machine}");
+        }
+        pause.await;
+    }
+}
+
+/// Invariant: all replicas of a shard reach the same rows, and nothing is quarantined.
+pub(crate) async fn replicas(operator: &Operator) -> Result<()> {
+    const ATTEMPTS: usize = 40;
+    let first = operator.world.deployed().next().map_or(0, |machine| machine.index);
+    let mut client = OperatorClient::new(peer_channel(&operator.host, first));
+    let quarantined = client.list_quarantine(ListQuarantineRequest {}).await?.into_inner().entities;
+    ensure!(
+        quarantined.is_empty() || operator.has_accepted_damage(),
+        "entities are quarantined: {quarantined:?}"
+    );
+    // A restore changes it.
+    let status =
+        limited(CALL_TIMEOUT, operator.admin(&operator.world.machines[first]).status(StatusRequest {}))
+            .await?;
+    let shard_count = status.into_inner().groups.len() as u64;
+    for _ in 0..ATTEMPTS {
+        let mut shards = BTreeMap::<u64, BTreeMap<u64, _>>::new();
+        let mut replicas = BTreeMap::<u64, usize>::new();
+        for machine in operator.world.deployed() {
+            let hashes = limited(CALL_TIMEOUT, operator.admin(machine).hashes(HashesRequest {})).await?;
+            for it in hashes.into_inner().groups.into_iter().filter(|it| !it.hash.is_empty()) {
+                *replicas.entry(it.group).or_default() += 1;
+                let hash =
+                    shards.entry(it.group).or_default().entry(it.applied_index).or_insert(it.hash.clone());
+                ensure!(
+                    *hash == it.hash,
+                    "replicas differ: shard {} at index {}",
+                    it.group,
+                    it.applied_index
+                );
+            }
+        }
+        if (0..shard_count).all(|shard| replicas.get(&shard) > Some(&1))
+            && shards.values().all(|indexes| indexes.len() == 1)
+        {
+            shards.values().flat_map(BTreeMap::values).for_each(|hash| trace::record(hash.as_ref()));
+            return Ok(());
+        }
+        sleep(SAMPLE_INTERVAL).await;
+    }
+    bail!("a shard has no two replicas, or they do not reach the same index")
+}
+
+/// Invariant: an idle cluster writes and sends a bounded amount.
+pub(crate) async fn idle(operator: &Operator) -> Result<()> {
+    let describe = |[written, sent, snapshots]: [u64; 3]| {
+        format!("{written} bytes written, {sent} bytes sent and {snapshots} snapshots in {IDLE_WINDOW:?}")
+    };
+    // Abandoned work keeps its timers, retries and schedules.
+    if operator.has_abandoned_work() {
+        trace::note("idleness is not checked, because abandoned workflows are still open");
+        return Ok(());
+    }
+    let world = &operator.world;
+    let count = |machine: &Machine| {
+        let state = machine.state();
+        let store = state.process.as_ref().and_then(|process| process.store.upgrade());
+        let snapshots = store.map_or(0, |store| store.metrics().snapshots_written);
+        [state.disk.bytes_written(), world.network.bytes_sent(machine.index), snapshots]
+    };
+    let totals = || Vec::from_iter(world.machines.iter().map(|machine| count(machine)));
+    let limits = [IDLE_WRITTEN_BYTES_MAX, IDLE_SENT_BYTES_MAX * (world.deployed().count() as u64 - 1), 0];
+    let mut most = [0; 3];
+    for _ in 0..IDLE_WINDOWS_MAX {
+        let before = totals();
+        sleep(IDLE_WINDOW).await;
+        let after = totals();
+        let growth =
+            |kind: usize| after.iter().zip(&before).map(|(a, b)| a[kind].saturating_sub(b[kind])).max();
+        most = std::array::from_fn(|kind| growth(kind).unwrap_or_default());
+        if most.iter().zip(limits).all(|(most, limit)| *most <= limit) {
+            trace::note(format_args!("idle, with at most {}", describe(most)));
+            return Ok(());
+        }
+    }
+    bail!("an idle node is busy: {}", describe(most))
+}
+
+/// The number of tasks of the busiest idle node.
+pub(crate) struct Resources {
+    tasks: usize,
+}
+
+impl Resources {
+    /// A node's tasks for each peer and for each shard's replicas, which depend on where the leaders are.
+    const TASKS_PER_REPLICA: usize = 6;
+    /// Long polls outlast their callers by up to this time.
+    const RETURN_WITHIN: Duration = Duration::from_secs(90);
+
+    pub(crate) fn measure(world: &World) -> Resources {
+        let tasks = |machine: &Machine| {
+            Some(machine.state().process.as_ref()?.runtime.as_ref()?.metrics().num_alive_tasks())
+        };
+        Resources {
+            tasks: world.machines.iter().filter_map(|machine| tasks(machine)).max().unwrap_or_default(),
+        }
+    }
+
+    /// Invariant: the number of tasks returns to where it began.
+    pub(crate) async fn check(&self, world: &World) -> Result<()> {
+        let replicas = world.deployed().count() * (world.plan.config.raft.shards as usize + 1);
+        let (limit, began) = (self.tasks + Self::TASKS_PER_REPLICA * replicas, trace::now());
+        loop {
+            let tasks = Resources::measure(world).tasks;
+            if tasks <= limit {
+                trace::note(format_args!(
+                    "a node has at most {tasks} tasks, and had {} at first",
+                    self.tasks
+                ));
+                return Ok(());
+            }
+            ensure!(trace::now() < began + Self::RETURN_WITHIN, "tasks leak: {} became {tasks}", self.tasks);
+            sleep(SAMPLE_INTERVAL).await;
+        }
+    }
+}

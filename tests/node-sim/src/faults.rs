@@ -1,0 +1,201 @@
+//! The steps of a plan. Each undoes its fault when it ends, except for what only an operator can repair.
+
+use std::time::Duration;
+
+use anyhow::Result;
+use everlog_raft_store::disk::{Disk as _, sim::SimDisk};
+use futures::future::join_all;
+use rand::{RngExt as _, SeedableRng as _, rngs::StdRng, seq::IndexedRandom as _};
+use tokio::time::sleep;
+
+use crate::{
+    check,
+    operator::Operator,
+    plan::{Action, Step},
+    trace,
+    workload::Workload,
+    world::{
+        World,
+        machine::{Down, Machine},
+        network::LinkFault,
+    },
+};
+
+/// The time that it takes to exchange a directory.
+const EXCHANGE: Duration = Duration::from_millis(300);
+
+pub(crate) async fn execute(operator: &Operator, step: &Step) -> Result<()> {
+    sleep(step.at).await;
+    trace::note(step);
+    let (world, random) = (&operator.world, &mut StdRng::seed_from_u64(step.seed));
+    let mut side = step.machines.clone();
+    side.extend(random.random_ratio(1, 3).then_some(world.network.client_host()));
+    let from_side = world.network.links_from(&side);
+    let outage = match step.action {
+        Action::Partition => (LinkFault::Hold, from_side),
+        Action::PartialPartition => (LinkFault::Hold, vec![(side[0], side[1])]),
+        Action::OneWayLoss if random.random() => (LinkFault::Loss, from_side),
+        Action::OneWayLoss => (LinkFault::Loss, from_side.into_iter().map(|(a, b)| (b, a)).collect()),
+        Action::Firewall => (LinkFault::Reject, both_ways(&from_side)),
+        Action::SlowNetwork => {
+            (LinkFault::Slow(Duration::from_millis(random.random_range(50..600))), from_side)
+        }
+        _ => {
+            if step.action.loses_state() && random.random() {
+                leave_others_behind(world, step).await;
+            }
+            let on = |index: &usize| on_machine(operator, step, &world.machines[*index]);
+            return join_all(step.machines.iter().map(on)).await.into_iter().collect();
+        }
+    };
+    world.network.begin(outage.clone());
+    sleep(step.lasts).await;
+    world.network.end(&outage);
+    Ok(())
+}
+
+/// Cuts off all nodes that the step's machines do not need for a quorum, so that those alone have the latest writes.
+async fn leave_others_behind(world: &World, step: &Step) {
+    const LAG: Duration = Duration::from_secs(4);
+    let others = (0..world.plan.nodes).filter(|index| !step.machines.contains(index));
+    let behind: Vec<usize> = others.take((world.plan.nodes - 1) / 2).collect();
+    let outage = (LinkFault::Reject, both_ways(&world.network.links_from(&behind)));
+    world.network.begin(outage.clone());
+    sleep(LAG).await;
+    world.network.end(&outage);
+}
+
+fn both_ways(links: &[(usize, usize)]) -> Vec<(usize, usize)> {
+    links.iter().flat_map(|&(from, to)| [(from, to), (to, from)]).collect()
+}
+
+async fn on_machine(operator: &Operator, step: &Step, machine: &Machine) -> Result<()> {
+    let random = &mut StdRng::seed_from_u64(step.seed.wrapping_add(machine.index as u64));
+    let lasting = sleep(step.lasts);
+    match step.action {
+        Action::Stop => keep_down(machine, Down::Stopped, step.lasts).await,
+        Action::Kill => keep_down(machine, Down::Killed, step.lasts).await,
+        Action::PowerCut => keep_down(machine, Down::PowerOff, step.lasts).await,
+        Action::PowerCutWhileWriting => {
+            // Several cuts, so that some interrupt the recovery from the one before.
+            for _ in 0..3 {
+                machine.state().disk.cut_after(random.random_range(1..150));
+                sleep(step.lasts / 3).await;
+            }
+            machine.state().disk.cut();
+        }
+        Action::SlowDisk | Action::HangingDisk => {
+            let change = |by: isize| {
+                machine.change_disk(|state| {
+                    let faults = &mut state.disk_faults;
+                    let count =
+                        if step.action == Action::SlowDisk { &mut faults.slow } else { &mut faults.hanging };
+                    *count = count.saturating_add_signed(by);
+                    // Its shutdown may time out.
+                    state.may_exit = true;
+                })
+            };
+            change(1);
+            lasting.await;
+            change(-1);
+        }
+        Action::FullDisk => {
+            let limit = machine.state().disk.bytes() + random.random_range(0..400_000);
+            machine.change_disk(|state| {
+                state.disk_faults.limits.push(limit);
+                state.may_exit = true;
+            });
+            lasting.await;
+            machine.change_disk(|state| state.disk_faults.limits.retain(|it| *it != limit));
+        }
+        Action::DiskError => {
+            let disk = machine.change_disk(|state| {
+                state.may_exit = true;
+                state.disk.clone()
+            });
+            if random.random() {
+                disk.fail_syncs(1)
+            } else {
+                disk.fail_writes(1)
+            }
+            lasting.await;
+            let disk = machine.state().disk.clone();
+            disk.fail_syncs(0);
+            disk.fail_writes(0);
+        }
+        Action::BitRot => {
+            operator.expect_lost_state(machine);
+            let disk = machine.state().disk.copy(0);
+            if let Some((name, offset)) = stored_byte(&disk, random) {
+                trace::note(format_args!("{machine}: a bit of {name} flips at {offset}"));
+                machine.state().disk.flip_bit(&name, offset, random.random_range(0..8));
+            }
+            // Only a restart reads everything soon.
+            lasting.await;
+            keep_down(machine, Down::Killed, EXCHANGE).await;
+        }
+        Action::ClockStep(millis) => {
+            machine.step_clock(millis * 1_000_000);
+            lasting.await;
+            machine.step_clock(-millis * 1_000_000);
+        }
+        Action::EmptyDirectory => {
+            operator.expect_lost_state(machine);
+            let original = exchange(machine, |_| SimDisk::new(random.random())).await;
+            operator.keep_original(machine, original);
+        }
+        Action::CopiedDirectory => {
+            operator.expect_copy(machine, false);
+            exchange(machine, |disk| disk.copy(random.random())).await;
+        }
+        Action::RolledBackDirectory => {
+            let copy = machine.state().disk.copy(random.random());
+            lasting.await;
+            operator.expect_copy(machine, true);
+            exchange(machine, |_| copy).await;
+        }
+        Action::LostMachine => operator.lose(machine).await,
+        _ => return operator.command(step, machine, random).await,
+    }
+    Ok(())
+}
+
+async fn keep_down(machine: &Machine, how: Down, duration: Duration) {
+    machine.take_down(how).await;
+    sleep(duration).await;
+    machine.bring_up(how);
+}
+
+/// Restarts a node on another directory, and returns the former one.
+async fn exchange(machine: &Machine, other: impl FnOnce(&SimDisk) -> SimDisk) -> SimDisk {
+    machine.take_down(Down::Killed).await;
+    sleep(EXCHANGE).await;
+    let former = machine.change_disk(|state| {
+        let other = other(&state.disk);
+        std::mem::replace(&mut state.disk, other)
+    });
+    machine.bring_up(Down::Killed);
+    former
+}
+
+/// Selects a byte of the store that is in use.
+fn stored_byte(disk: &SimDisk, random: &mut StdRng) -> Option<(String, u64)> {
+    let dir = ["log", "sorted", "sorted", "history"].choose(random)?;
+    let name = format!("{dir}/{}", disk.list(dir).ok()?.choose(random)?);
+    let used = disk.content(&name).iter().rposition(|byte| *byte != 0)?;
+    Some((name, random.random_range(0..=used) as u64))
+}
+
+/// Keeps a node down while the others are written to, and then checks that they become idle.
+pub(crate) async fn long_outage(operator: &Operator, step: &Step) -> Result<()> {
+    const WRITING: Duration = Duration::from_secs(5);
+    trace::note(step);
+    let machine = &operator.world.machines[step.machines[0]];
+    machine.take_down(Down::Killed).await;
+    let workload = Workload::start(operator, &[]).await?;
+    sleep(WRITING).await;
+    workload.conclude(operator).await?;
+    check::idle(operator).await?;
+    machine.bring_up(Down::Killed);
+    operator.repair().await
+}

@@ -1,0 +1,214 @@
+//! The operator, who issues commands at any moment, and repairs the cluster once the faults have ended.
+//!
+//! The operator acts on what the nodes report, and remembers which losses the faults and the commands can explain.
+
+mod commands;
+mod disaster;
+mod inspect;
+mod repair;
+
+use std::{
+    cell::{RefCell, RefMut},
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
+
+use anyhow::Result;
+use everlog_cluster_tests::api::{Api, limited};
+use everlog_proto::cluster::{
+    ListMembersReply, ListMembersRequest, StatusReply, StatusRequest, admin_client::AdminClient, member,
+    operator_client::OperatorClient,
+};
+use everlog_raft_store::disk::sim::SimDisk;
+use futures::future::join_all;
+use tonic::{
+    Response, Status,
+    transport::{Channel, Endpoint},
+};
+
+use crate::world::{
+    World,
+    machine::{Down, Machine},
+    network::{Host, Port},
+};
+pub(crate) use commands::LEDGER;
+pub(crate) use disaster::Backup;
+
+const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(30);
+
+pub(crate) struct Operator {
+    pub(crate) world: Arc<World>,
+    pub(crate) host: Host,
+    notes: RefCell<Notes>,
+}
+
+/// The operator's knowledge. Machines are given by their index.
+#[derive(Default)]
+struct Notes {
+    /// Machines that may have lost acknowledged writes, or cannot prove that they have not.
+    suspects: BTreeSet<usize>,
+    /// Machines that were started on a copy, and whether any of their copies was out of date.
+    copies: BTreeMap<usize, bool>,
+    /// The directories that should have been mounted instead of empty ones.
+    originals: BTreeMap<usize, SimDisk>,
+    lost: BTreeSet<usize>,
+    last_backup: Option<Backup>,
+    has_accepted_loss: bool,
+    /// A new cluster was forced from damaged data, so its rows may be inconsistent.
+    has_accepted_damage: bool,
+    /// The cluster has waited for the operator, possibly for longer than clients do.
+    has_helped: bool,
+}
+
+impl Operator {
+    pub(crate) fn new(world: Arc<World>) -> Operator {
+        let host = world.network.host(world.network.client_host());
+        Operator { world, host, notes: RefCell::default() }
+    }
+
+    fn notes(&self) -> RefMut<'_, Notes> {
+        self.notes.borrow_mut()
+    }
+
+    /// Whether acknowledged writes may be missing, because the operator has confirmed that or has rolled every node
+    /// back.
+    pub(crate) fn has_accepted_loss(&self) -> bool {
+        self.notes().has_accepted_loss
+    }
+
+    pub(crate) fn has_accepted_damage(&self) -> bool {
+        self.notes().has_accepted_damage
+    }
+
+    /// Whether the clients of some workflows were stopped before those had finished.
+    pub(crate) fn has_abandoned_work(&self) -> bool {
+        self.has_accepted_loss() || self.has_helped()
+    }
+
+    pub(crate) fn has_helped(&self) -> bool {
+        self.notes().has_helped
+    }
+
+    pub(crate) fn last_backup(&self) -> Option<Backup> {
+        self.notes().last_backup.clone()
+    }
+
+    pub(crate) fn expect_lost_state(&self, machine: &Machine) {
+        machine.state().may_exit = true;
+        self.notes().suspects.insert(machine.index);
+    }
+
+    pub(crate) fn expect_copy(&self, machine: &Machine, is_old: bool) {
+        self.expect_lost_state(machine);
+        let mut notes = self.notes();
+        *notes.copies.entry(machine.index).or_default() |= is_old;
+        // If all directories are copies, the cluster continues from the best of them without asking.
+        let are_all_copies = (0..self.world.plan.nodes).all(|index| notes.copies.contains_key(&index));
+        notes.has_accepted_loss |= are_all_copies && notes.copies.values().any(|is_old| *is_old);
+    }
+
+    pub(crate) fn keep_original(&self, machine: &Machine, original: SimDisk) {
+        self.notes().originals.entry(machine.index).or_insert(original);
+    }
+
+    /// Discards the original directory of a node that no longer needs it.
+    pub(crate) fn discard_original(&self, machine: &Machine) {
+        self.notes().originals.remove(&machine.index);
+    }
+
+    /// Takes a machine away permanently, unless another one is lost already.
+    pub(crate) async fn lose(&self, machine: &Machine) {
+        if self.notes().lost.is_empty() {
+            self.expect_lost_state(machine);
+            self.notes().lost.insert(machine.index);
+            machine.take_down(Down::PowerOff).await;
+        }
+    }
+
+    /// A client of the public API of every machine, whether or not it runs a node.
+    pub(crate) fn api(&self) -> Result<Api> {
+        self.api_of(0..self.world.machines.len())
+    }
+
+    /// A client of the public API of the running nodes.
+    pub(crate) fn live_api(&self) -> Result<Api> {
+        let running = self.world.machines.iter().filter(|machine| machine.state().process.is_some());
+        self.api_of(running.map(|machine| machine.index))
+    }
+
+    pub(crate) fn api_of(&self, machines: impl IntoIterator<Item = usize>) -> Result<Api> {
+        let addresses: Vec<_> = machines.into_iter().map(|index| Port::Api.of(index).to_string()).collect();
+        Api::over(&addresses, |endpoint| self.host.channel(endpoint))
+    }
+
+    pub(crate) fn admin(&self, machine: &Machine) -> AdminClient<Channel> {
+        AdminClient::new(peer_channel(&self.host, machine.index))
+    }
+
+    /// Calls the `Operator` service of one node.
+    async fn call<T>(
+        &self,
+        machine: &Machine,
+        call: impl AsyncFnOnce(OperatorClient<Channel>) -> Result<Response<T>, Status>,
+    ) -> Result<T, Status> {
+        let client = OperatorClient::new(peer_channel(&self.host, machine.index));
+        Ok(limited(COMMAND_TIMEOUT, call(client)).await?.into_inner())
+    }
+
+    /// The status of each deployed node, or `None` if it does not respond.
+    async fn statuses(&self) -> Vec<(&Machine, Option<StatusReply>)> {
+        let status = async |machine| {
+            let status = limited(STATUS_TIMEOUT, self.admin(machine).status(StatusRequest {})).await;
+            (machine, status.ok().map(Response::into_inner))
+        };
+        join_all(self.world.deployed().map(|machine| status(&**machine))).await
+    }
+
+    /// The node to which commands go: a ready one, or else any that responds.
+    async fn contact(&self) -> Result<&Machine, Status> {
+        let responding = self.statuses().await.into_iter().filter_map(|(machine, it)| Some((machine, it?)));
+        let best = responding.min_by_key(|(_, status)| (!status.ready, status.recovering));
+        best.map(|(machine, _)| machine).ok_or_else(|| Status::unavailable("no node responds"))
+    }
+
+    /// The members that are not removed.
+    async fn members(&self, through: &Machine) -> Result<ListMembersReply, Status> {
+        let mut listed =
+            self.call(through, async |mut it| it.list_members(ListMembersRequest {}).await).await?;
+        listed.members.retain(|member| member.state() != member::State::Removed);
+        Ok(listed)
+    }
+
+    /// The node id of a machine.
+    async fn node_id(&self, through: &Machine, machine: &Machine) -> Result<u64, Status> {
+        let address = Port::Peer.of(machine.index).to_string();
+        let member =
+            self.members(through).await?.members.into_iter().find(|member| member.peer_address == address);
+        member.map(|member| member.node_id).ok_or_else(|| Status::not_found("it is no member"))
+    }
+
+    async fn add_node(&self) {
+        if let Some(spare) = self.world.machines.iter().find(|machine| !machine.state().is_deployed) {
+            self.redeploy(spare).await;
+        }
+    }
+
+    /// Starts a machine on an empty directory, so that it joins the cluster as a new node.
+    async fn redeploy(&self, machine: &Machine) {
+        machine.take_down(Down::Killed).await;
+        self.discard_original(machine);
+        machine.change_disk(|state| {
+            state.config = self.world.joiner_config(machine.index);
+            state.disk = SimDisk::new(everlog_common::random::seed());
+            (state.is_deployed, state.exit_error) = (true, None);
+        });
+        machine.bring_up(Down::Killed);
+    }
+}
+
+pub(crate) fn peer_channel(host: &Host, machine: usize) -> Channel {
+    let url = format!("http://{}", Port::Peer.of(machine));
+    host.channel(&Endpoint::from_shared(url).expect("a valid URL"))
+}

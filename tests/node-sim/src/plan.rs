@@ -1,0 +1,300 @@
+//! The plan of a run, by swarm testing: each seed enables a random subset of the faults and of the features, so that
+//! those few meet often. Limits are tiny, so that snapshots, compactions and purges are common.
+
+use std::{fmt, time::Duration};
+
+use everlog_cluster_tests::mix::{FEATURES, feature::Feature};
+use everlog_common::config::{Config, Raft, Store};
+use rand::{
+    RngExt as _, SeedableRng as _,
+    rngs::StdRng,
+    seq::{IndexedRandom as _, IteratorRandom as _},
+};
+
+/// Machines that only run a node once the operator has added them.
+const SPARES: usize = 2;
+const MACHINES_MAX: usize = 7;
+/// All steps begin within this time.
+const SCHEDULE_MILLIS: u64 = 20_000;
+/// A clock that is wrong by more than any timeout, and than the shortest retention.
+const A_DAY_MILLIS: i64 = 25 * 3_600_000;
+
+pub(crate) struct Plan {
+    pub(crate) seed: u64,
+    /// The number of nodes at the start.
+    pub(crate) nodes: usize,
+    pub(crate) machines: usize,
+    /// The settings that all nodes share.
+    pub(crate) config: Config,
+    pub(crate) is_encrypted: bool,
+    pub(crate) latency_max: Duration,
+    pub(crate) sync_latency: Duration,
+    /// The features of the process tests' workload that run beside the simulation's own.
+    pub(crate) mix: Vec<&'static dyn Feature>,
+    pub(crate) steps: Vec<Step>,
+    pub(crate) has_scheduled_backups: bool,
+}
+
+/// One fault, or one command of the operator.
+#[derive(Clone, Debug)]
+pub(crate) struct Step {
+    /// The position in the seed's whole schedule.
+    pub(crate) number: usize,
+    pub(crate) at: Duration,
+    pub(crate) lasts: Duration,
+    pub(crate) action: Action,
+    /// The affected machines: one, a quorum, or all.
+    pub(crate) machines: Vec<usize>,
+    /// The seed of the step's own choices, which thus do not change when other steps are left out.
+    pub(crate) seed: u64,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) enum Action {
+    /// SIGTERM.
+    Stop,
+    /// SIGKILL. Unsynced writes stay in the page cache.
+    Kill,
+    PowerCut,
+    /// A power cut in the middle of a disk operation.
+    PowerCutWhileWriting,
+    /// Packets between the machines and all others arrive only after the partition.
+    Partition,
+    /// Only the link between two machines is cut.
+    PartialPartition,
+    /// Packets from the machines to all others are lost.
+    OneWayLoss,
+    /// Packets are lost in both directions, and new connections are refused.
+    Firewall,
+    SlowNetwork,
+    SlowDisk,
+    HangingDisk,
+    FullDisk,
+    /// A write or a sync fails.
+    DiskError,
+    BitRot,
+    /// The system clock is wrong by this many milliseconds.
+    ClockStep(i64),
+    /// The node starts on an empty directory, as after a missing mount.
+    EmptyDirectory,
+    /// The node is stopped, and its directory is moved to another disk.
+    CopiedDirectory,
+    /// The directory is replaced by a copy from the beginning of the step.
+    RolledBackDirectory,
+    /// The machine never returns.
+    LostMachine,
+    Join,
+    Drain,
+    Remove,
+    /// The node rejoins with an empty directory, under its old name.
+    Replace,
+    SetReplicas,
+    TransferLeader,
+    ChangeSetting,
+    RotateKey,
+    Upgrade,
+    /// The commands that only read, such as `everlog top`.
+    Inspect,
+    /// A ledger is quarantined and released.
+    Quarantine,
+    Backup,
+    /// After all other steps, every disk is lost, and the last backup is restored.
+    Restore,
+    /// After all other steps, the operator forces a new cluster from the directories of the step's machines.
+    Recover,
+    /// After all checks, one node stays down while the cluster is written to, and then while it is idle.
+    LongOutage,
+}
+
+impl Action {
+    const ALL: &[Action] = {
+        use Action::*;
+        &[
+            Stop,
+            Kill,
+            PowerCut,
+            PowerCutWhileWriting,
+            Partition,
+            PartialPartition,
+            OneWayLoss,
+            Firewall,
+            SlowNetwork,
+            SlowDisk,
+            HangingDisk,
+            FullDisk,
+            DiskError,
+            BitRot,
+            ClockStep(0),
+            EmptyDirectory,
+            CopiedDirectory,
+            RolledBackDirectory,
+            LostMachine,
+            Join,
+            Drain,
+            Remove,
+            Replace,
+            SetReplicas,
+            TransferLeader,
+            ChangeSetting,
+            RotateKey,
+            Upgrade,
+            Inspect,
+            Quarantine,
+            Backup,
+        ]
+    };
+
+    fn affects_one_machine(self) -> bool {
+        use Action::*;
+        matches!(
+            self,
+            LostMachine
+                | Join
+                | Drain
+                | Remove
+                | Replace
+                | SetReplicas
+                | TransferLeader
+                | ChangeSetting
+                | RotateKey
+                | Upgrade
+                | Inspect
+                | Quarantine
+                | Backup
+                | Restore
+                | LongOutage
+        )
+    }
+
+    /// Whether a node loses writes as soon as the step begins.
+    pub(crate) fn loses_state(self) -> bool {
+        use Action::*;
+        matches!(self, PowerCut | EmptyDirectory | LostMachine | Replace)
+    }
+
+    /// Whether the run executes the step at a fixed stage, instead of at its time.
+    pub(crate) fn is_final(self) -> bool {
+        matches!(self, Action::Restore | Action::Recover | Action::LongOutage)
+    }
+}
+
+impl Plan {
+    pub(crate) fn of(seed: u64) -> Plan {
+        let random = &mut StdRng::seed_from_u64(seed);
+        let nodes = one_of(random, &[3, 3, 3, 3, 4, 5, 5, 5, 7]);
+        let mix_size = one_of(random, &[0, 1, 2, 3]);
+        Plan {
+            seed,
+            nodes,
+            machines: MACHINES_MAX.min(nodes + SPARES),
+            config: config(random, nodes),
+            is_encrypted: random.random_ratio(1, 5),
+            latency_max: Duration::from_millis(one_of(random, &[1, 10, 30])),
+            sync_latency: Duration::from_millis(one_of(random, &[0, 1, 4, 12])),
+            mix: FEATURES.sample(random, mix_size).copied().collect(),
+            steps: schedule(random, nodes),
+            has_scheduled_backups: random.random_ratio(1, 6),
+        }
+    }
+
+    pub(crate) fn step(&self, action: Action) -> Option<&Step> {
+        self.steps.iter().find(|step| step.action == action)
+    }
+}
+
+fn one_of<T: Copy>(random: &mut StdRng, values: &[T]) -> T {
+    values[random.random_range(0..values.len())]
+}
+
+fn config(random: &mut StdRng, nodes: usize) -> Config {
+    let snapshot_entries = one_of(random, &[10, 40, 20_000]);
+    let raft = Raft {
+        shards: one_of(random, &[1, 2, 3, 4]) + u64::from(nodes > 3),
+        replicas: if nodes >= 5 { one_of(random, &[3, 3, 5]) } else { 3 },
+        append_entries_max: one_of(random, &[2, 512]),
+        snapshot_entries,
+        snapshot_keep_entries: one_of(random, &[0, 5, 50]),
+        lag_entries_max: 2 * snapshot_entries,
+        balance_ms: one_of(random, &[0, 2_000]),
+        consistency_check_ms: 3_000,
+        ..Raft::default()
+    };
+    let store = Store {
+        segment_bytes: 1 << 20,
+        log_bytes_max: 4 << 20,
+        batch_bytes_max: one_of(random, &[2 << 10, 16 << 20]),
+        checkpoint_bytes: one_of(random, &[32 << 10, 256 << 10, 32 << 20]),
+        checkpoint_seconds: one_of(random, &[1, 2, 4]),
+        scrub_seconds: one_of(random, &[30, 86_400]),
+        ..Store::default()
+    };
+    // All nodes share one process, so its size must not matter to any of them.
+    Config { raft, store, insecure: true, memory_limit: 1 << 36, ..Config::default() }
+}
+
+fn schedule(random: &mut StdRng, nodes: usize) -> Vec<Step> {
+    let kinds = random.random_range(1..=6);
+    let enabled: Vec<Action> = Action::ALL.sample(random, kinds).copied().collect();
+    let mut actions: Vec<Action> =
+        (0..random.random_range(1..=8)).map(|_| one_of(random, &enabled)).collect();
+    match random.random_range(0..12) {
+        0 | 1 => actions.extend([Action::Backup, Action::Backup, Action::Restore]),
+        2 => actions.push(Action::Recover),
+        3 | 4 => actions.push(Action::LongOutage),
+        _ => {}
+    }
+    let clock_steps = actions.iter().filter(|action| matches!(action, Action::ClockStep(_))).count();
+    let mut steps: Vec<Step> =
+        actions.into_iter().map(|action| step(random, action, nodes, clock_steps)).collect();
+    steps.sort_by_key(|step| (step.action.is_final(), step.at));
+    steps.into_iter().enumerate().map(|(number, step)| Step { number, ..step }).collect()
+}
+
+fn step(random: &mut StdRng, mut action: Action, nodes: usize, clock_steps: usize) -> Step {
+    let count = match action {
+        Action::PartialPartition => 2,
+        _ if action.affects_one_machine() => 1,
+        _ => one_of(random, &[1, 1, 1, 2, nodes / 2 + 1, nodes]),
+    };
+    if let Action::ClockStep(millis) = &mut action {
+        // A quorum that agrees on a later day does move the cluster's time there, and retention deletes histories.
+        let largest = if count == 1 && clock_steps == 1 { A_DAY_MILLIS } else { 5_000 };
+        *millis = one_of(random, &[300, 2_000, largest]) * one_of(random, &[-1, 1]);
+    }
+    let mut machines = (0..nodes).sample(random, count);
+    machines.sort_unstable();
+    let longest = one_of(random, &[500, 5_000, 20_000]);
+    Step {
+        number: 0,
+        at: Duration::from_millis(random.random_range(0..SCHEDULE_MILLIS)),
+        lasts: Duration::from_millis(random.random_range(longest / 4..longest)),
+        action,
+        machines,
+        seed: random.random(),
+    }
+}
+
+impl fmt::Display for Step {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let machines: Vec<_> = self.machines.iter().map(|index| format!("m{}", index + 1)).collect();
+        write!(f, "step {}: {:?} on {}", self.number, self.action, machines.join(" "))?;
+        if self.action.is_final() { Ok(()) } else { write!(f, " at {:.1?} for {:.1?}", self.at, self.lasts) }
+    }
+}
+
+impl fmt::Display for Plan {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Raft { shards, replicas, snapshot_entries, .. } = self.config.raft;
+        let mix: Vec<_> = self.mix.iter().map(|feature| feature.name()).collect();
+        write!(
+            f,
+            "seed {}: {} nodes, {shards} shards, {replicas} replicas, a snapshot every {snapshot_entries} entries, \
+             {}encrypted, {}mix {mix:?}",
+            self.seed,
+            self.nodes,
+            if self.is_encrypted { "" } else { "not " },
+            if self.has_scheduled_backups { "scheduled backups, " } else { "" },
+        )?;
+        self.steps.iter().try_for_each(|step| write!(f, "\n{step}"))
+    }
+}

@@ -1,0 +1,130 @@
+//! The work that runs during the faults: clients and a worker of the Rust SDK, and some features of the process
+//! tests' mixed workload.
+
+pub(crate) mod events;
+mod ledger;
+mod pairs;
+
+use std::{future::pending, sync::Arc, time::Duration};
+
+use anyhow::{Context as _, Result, anyhow, ensure};
+use everlog_client::{Client, Worker};
+use everlog_cluster_tests::{
+    api::NAMESPACE,
+    mix::{self, Mix, feature::Feature},
+    unique::unique,
+};
+use everlog_common::random;
+use everlog_proto::api::workflowservice::v1::CountWorkflowExecutionsRequest;
+use tokio::{
+    sync::watch,
+    task::JoinSet,
+    time::{Instant, sleep, timeout},
+};
+
+use self::{ledger::History, pairs::Pairs};
+use crate::{operator::Operator, trace, world::network::Port};
+
+/// Longer than any outage, so that no call of the SDK gives up.
+const CALL_DEADLINE: Duration = Duration::from_secs(900);
+/// On a healthy cluster, all work finishes within this time.
+const FINISH_WITHIN: Duration = Duration::from_secs(150);
+const PAIR_CLIENTS: usize = 2;
+
+pub(crate) struct Workload {
+    client: Client,
+    queue: String,
+    pub(crate) history: Arc<History>,
+    /// Activities need it after the clients have finished.
+    _pairs: Arc<Pairs>,
+    mix: Option<Mix>,
+    clients: JoinSet<Result<()>>,
+    worker: JoinSet<()>,
+    stop: watch::Sender<bool>,
+}
+
+impl Workload {
+    pub(crate) async fn start(operator: &Operator, features: &[&'static dyn Feature]) -> Result<Workload> {
+        let (queue, host, api) = (unique("sim"), operator.host.clone(), operator.api()?);
+        let addresses: Vec<_> =
+            operator.world.machines.iter().map(|it| Port::Api.of(it.index).to_string()).collect();
+        let connect = Client::connect(addresses).identity("simulation").queue(&queue).deadline(CALL_DEADLINE);
+        let client = connect.transport(move |endpoint| host.channel(endpoint)).await?;
+        let pairs = Arc::new(Pairs::prepare(&client, operator).await?);
+
+        let mut worker = JoinSet::new();
+        for polled in [queue.clone(), pairs.limited_queue()] {
+            let runs = Worker::new(&client, polled).threads(1).lockstep().on_error(|_| {});
+            let runs = pairs.register(runs.sticky_timeout(Duration::from_secs(2)).workflow(ledger::ledger));
+            worker.spawn(async move {
+                if let Err(error) = runs.run_until(pending()).await {
+                    trace::violate(format_args!("a worker fails: {error}"));
+                }
+            });
+        }
+        let (stop, mut clients) = (watch::Sender::new(false), JoinSet::new());
+        let history = History::start(&client, &mut clients, &stop).await?;
+        for _ in 0..PAIR_CLIENTS {
+            clients.spawn(pairs.clone().rounds(random::seed(), stop.subscribe()));
+        }
+        let pause = Duration::from_secs(3);
+        let options =
+            mix::Options { features, seed: random::seed() >> 1, pollers: 1, pause, workflows_min: 0 };
+        let mix = (!features.is_empty()).then(|| Mix::start_with(&api, options));
+        Ok(Workload { client, queue, history, _pairs: pairs, mix, clients, worker, stop })
+    }
+
+    /// Resolves if a client finds a violation that no accepted loss explains.
+    pub(crate) async fn failure(&mut self, operator: &Operator) -> anyhow::Error {
+        while let Some(ended) = self.clients.join_next().await {
+            if let Err(error) = ended.unwrap_or_else(|panic| Err(anyhow!(panic)))
+                && !operator.has_accepted_loss()
+            {
+                return error;
+            }
+        }
+        pending().await
+    }
+
+    /// Stops all clients at once, and returns what they have seen.
+    pub(crate) async fn abort(mut self) -> Arc<History> {
+        self.clients.shutdown().await;
+        self.history
+    }
+
+    /// Lets all work finish on a healthy cluster, and checks it.
+    pub(crate) async fn conclude(mut self, operator: &Operator) -> Result<()> {
+        self.stop.send_replace(true);
+        let api = operator.live_api()?;
+        // Its clients give up sooner than the operator helps.
+        let mix = self.mix.take().filter(|_| !operator.has_helped());
+        let mix =
+            async { if let Some(mix) = mix { mix.checked_through(&api).conclude().await } else { Ok(()) } };
+        let own = async {
+            while let Some(ended) = self.clients.join_next().await {
+                ended??;
+            }
+            self.history.conclude(&self.client).await?;
+            let query = format!("TaskQueue = '{}' AND CloseTime IS NULL", self.queue);
+            let request = CountWorkflowExecutionsRequest { namespace: NAMESPACE.into(), query };
+            let count = async |mut node: everlog_cluster_tests::api::Client| {
+                node.count_workflow_executions(request.clone()).await
+            };
+            while api.read(0, Instant::now().into_std() + FINISH_WITHIN, count).await?.count > 0 {
+                sleep(Duration::from_millis(500)).await;
+            }
+            Ok(())
+        };
+        let own = async {
+            match timeout(FINISH_WITHIN, own).await {
+                Ok(outcome) => outcome,
+                Err(_) => {
+                    Err(anyhow!("work does not finish: {}", pairs::explain_open(&self.client, &api).await))
+                }
+            }
+        };
+        tokio::try_join!(own, async { mix.await.context("the mixed workload") })?;
+        ensure!(self.worker.try_join_next().is_none(), "a worker has exited");
+        Ok(())
+    }
+}
