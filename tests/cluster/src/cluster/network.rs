@@ -69,7 +69,7 @@ impl Network {
 }
 
 /// All ordered pairs of nodes.
-pub fn pairs() -> impl Iterator<Item = Direction> {
+fn pairs() -> impl Iterator<Item = Direction> {
     (1..=NODES).flat_map(|from| (1..=NODES).filter(move |to| *to != from).map(move |to| (from, to)))
 }
 

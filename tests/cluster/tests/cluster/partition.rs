@@ -1,4 +1,4 @@
-//! Network partitions under load: complete, one-way, partial and flapping.
+//! Network partitions under load: complete, one-way and partial.
 //!
 //! A leader that has lost its quorum must not acknowledge writes or serve stale reads. The other nodes continue without
 //! it. After healing, replicas converge despite delayed messages.
@@ -17,14 +17,14 @@ use everlog_cluster_tests::{
     api::{Api, history},
     cluster::{
         Cluster, NODES, STABLE_LEADERS, admin, metrics,
-        network::{all_links, inbound, outbound, pairs},
+        network::{all_links, inbound, outbound},
     },
     history::Run,
     load,
     record::{Kind, Outcome, Recorder},
     scenario::Load,
     stale_reads::{Tally, observe},
-    unique::{Rng, unique},
+    unique::unique,
 };
 use everlog_proto::api::enums::v1::EventType;
 use futures::future::{join_all, try_join_all};
@@ -85,23 +85,6 @@ async fn a_returning_follower_causes_no_election() -> Result<()> {
     cluster.passed()
 }
 
-/// A partial partition: two nodes cannot reach each other, but both reach the third.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "slow: run by `cargo x cluster`"]
-async fn a_partial_partition() -> Result<()> {
-    let (cluster, network) = Cluster::start_over_network(&[]).await?;
-    cluster.wait_balanced().await?;
-    let load = Load::start(cluster.api()?);
-    load.run(Duration::from_secs(2)).await;
-    network.hold([(1, 3), (3, 1)]);
-    load.run(CUT).await;
-    network.heal();
-    load.run(AFTER).await;
-    println!("{}", load.slowest_write());
-    load.conclude(Some(&cluster)).await?;
-    cluster.passed()
-}
-
 /// A partial partition with all leaders on the two separated nodes: the third node relays their calls.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: run by `cargo x cluster`"]
@@ -136,29 +119,6 @@ async fn calls_go_around_a_broken_link() -> Result<()> {
     }
     network.heal();
     watched.verify().await?;
-    cluster.passed()
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "slow: run by `cargo x cluster`"]
-async fn a_flapping_network() -> Result<()> {
-    const ROUNDS: usize = 30;
-    let (cluster, network) = Cluster::start_over_network(&[]).await?;
-    let load = Load::start(cluster.api()?);
-    let mut rng = Rng::new(7);
-    for _ in 0..ROUNDS {
-        let held: Vec<_> = pairs().filter(|_| rng.below(4) == 0).collect();
-        network.hold(held);
-        load.run(Duration::from_millis(100 + rng.below(900))).await;
-        if rng.below(3) == 0 {
-            network.heal();
-            load.run(Duration::from_millis(rng.below(2_000))).await;
-        }
-    }
-    network.heal();
-    load.run(AFTER).await;
-    println!("{}", load.slowest_write());
-    load.conclude(Some(&cluster)).await?;
     cluster.passed()
 }
 

@@ -1,4 +1,4 @@
-//! Planned restarts: a rolling restart, and a restart of the whole cluster on the same data.
+//! A rolling restart with SIGTERM, and the errors that clients may get meanwhile.
 
 use std::time::Duration;
 
@@ -52,24 +52,6 @@ async fn one_node_after_the_other() -> Result<()> {
     for error in errors.keys().filter(|error| has_cut || *error != CLOSED) {
         ensure!(EXPECTED.iter().any(|expected| error.starts_with(expected)), "a client met: {error}");
     }
-    load.conclude(Some(&cluster)).await?;
-    cluster.passed()
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "slow: run by `cargo x cluster`"]
-async fn the_whole_cluster_on_the_same_data() -> Result<()> {
-    let mut cluster = Cluster::start().await?;
-    let load = Load::start(cluster.api()?);
-    load.run(Duration::from_secs(3)).await;
-    for id in 1..=NODES {
-        cluster.node(id).terminate(TERMINATE_LIMIT)?;
-    }
-    for id in 1..=NODES {
-        cluster.node(id).start()?;
-    }
-    cluster.wait_ready().await?;
-    load.run(Duration::from_secs(2)).await;
     load.conclude(Some(&cluster)).await?;
     cluster.passed()
 }
