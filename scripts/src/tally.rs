@@ -35,8 +35,16 @@ impl Tally {
     /// Runs a test program and counts its tests. It is a failure if none ran, or if the program fails without
     /// counting a failed test, as after a compile error.
     pub fn of(part: &str, command: &mut Command) -> Result<Self> {
+        Self::observing(part, command, |_| {})
+    }
+
+    /// Like [`Tally::of`], and passes each line of the output to `observe`.
+    pub fn observing(part: &str, command: &mut Command, mut observe: impl FnMut(&str)) -> Result<Self> {
         let mut reader = Reader::default();
-        let status = stream(command, 2 * BUILD_TIMEOUT, |line| reader.line(line))?;
+        let status = stream(command, 2 * BUILD_TIMEOUT, |line| {
+            observe(line);
+            reader.line(line);
+        })?;
         let mut tally = reader.finish(part);
         if !status.success() && tally.failed() == 0 {
             tally.failures.push(format!("{part}: failed with {status}"));

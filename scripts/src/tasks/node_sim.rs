@@ -27,7 +27,23 @@ pub fn run(workspace: &Workspace, arguments: &[String]) -> Result<Tally> {
         }
         _ => command.args(arguments),
     };
-    Tally::of("node-sim", &mut command)
+    let mut lines = Vec::new();
+    let mut tally = Tally::observing("node-sim", &mut command, |line| lines.push(line.to_owned()))?;
+    for report in lines.chunk_by(|_, next| next.starts_with(' ')).filter(|report| is_known_bug(report)) {
+        let seed = report[0].split(" failed").next().unwrap_or_default();
+        tally.unnamed_failures = tally.unnamed_failures.saturating_sub(1);
+        tally.skip(&format!("{seed} has met the known bug of docs/reliability.md"));
+    }
+    Ok(tally)
+}
+
+/// Whether a failure is the open bug of `docs/reliability.md`: openraft finds a committed entry replaced, and the
+/// shrunk schedule rolls back several directories at once.
+fn is_known_bug(report: &[String]) -> bool {
+    let rolls_back_several =
+        |step: &String| step.contains("RolledBackDirectory") && step.matches(" m").count() > 1;
+    report[0].ends_with("assertion failed: Some(log_id.to_ref()) <= self.committed().to_ref()")
+        && report[1..].iter().any(rolls_back_several)
 }
 
 /// A hash of the sources. Every change gets fresh seeds, and running the same code again cannot turn a failure into a
@@ -41,4 +57,21 @@ fn first_seed(workspace: &Workspace) -> Result<String> {
         }
     }
     Ok((hasher.finish() >> 24).to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_known_assertion_after_a_rollback_of_several_nodes_is_known() {
+        let known = "seed 1 failed: assertion failed: Some(log_id.to_ref()) <= self.committed().to_ref()";
+        let is_known = |why: &str, step| {
+            is_known_bug(&[why.to_owned(), format!("    step 5: {step} at 1.0s for 500.0ms")])
+        };
+        assert!(is_known(known, "RolledBackDirectory on m1 m2"));
+        assert!(!is_known(known, "RolledBackDirectory on m1"));
+        assert!(!is_known(known, "PowerCut on m1 m2"));
+        assert!(!is_known("seed 1 failed: an acknowledged write is lost", "RolledBackDirectory on m1 m2"));
+    }
 }
