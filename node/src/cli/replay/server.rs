@@ -193,7 +193,12 @@ impl ReplayServer {
             }
             "PollWorkflowTaskQueue" => {
                 let sdk = head.headers.get("client-name").and_then(|name| name.to_str().ok());
-                let poll = self.poll(decode(message)?, Technique::of(sdk.unwrap_or_default()));
+                let technique = match Technique::of(sdk.unwrap_or_default()) {
+                    // Its worker does not answer every such task for a file, and may exit here without harm.
+                    Technique::FailingCoreTask => Technique::FailingQuery,
+                    technique => technique,
+                };
+                let poll = self.poll(decode(message)?, technique);
                 return Ok(time::timeout(POLL_MAX, poll).await.unwrap_or_default());
             }
             "GetWorkflowExecutionHistory" => {
