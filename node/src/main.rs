@@ -11,7 +11,7 @@ use std::process::ExitCode;
 
 /// With the system allocator, allocation took an eighth of a busy node's CPU time. jemalloc is configured in
 /// `.cargo/config.toml`; the environment variable `_RJEM_MALLOC_CONF` overrides that.
-#[cfg(feature = "jemalloc")]
+#[cfg(all(feature = "jemalloc", target_os = "linux"))]
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 

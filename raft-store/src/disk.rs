@@ -195,10 +195,8 @@ impl DiskFile for OsFile {
         Ok(filled)
     }
 
-    #[cfg(target_os = "linux")]
     fn read_cached(&self, offset: u64, buffer: &mut [u8]) -> bool {
-        let (bytes, flags) = (buffer.len(), rustix::io::ReadWriteFlags::NOWAIT);
-        rustix::io::preadv2(&self.0, &mut [io::IoSliceMut::new(buffer)], offset, flags) == Ok(bytes)
+        crate::platform::read_cached(&self.0, offset, buffer)
     }
 
     fn bytes(&self) -> io::Result<u64> {
@@ -215,8 +213,7 @@ impl DiskFile for OsFile {
 
     fn evict(&self, offset: u64, bytes: u64) {
         if let Some(bytes) = std::num::NonZeroU64::new(bytes) {
-            // The call is only advisory.
-            let _ = rustix::fs::fadvise(&self.0, offset, Some(bytes), rustix::fs::Advice::DontNeed);
+            crate::platform::evict(&self.0, offset, Some(bytes));
         }
     }
 }

@@ -26,6 +26,7 @@ mod force_new_cluster;
 mod group;
 mod lsm;
 mod mutant;
+pub mod platform;
 mod running_hash;
 mod scrub;
 mod snapshot;

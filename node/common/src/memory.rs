@@ -1,6 +1,6 @@
 //! The memory budget of a node: its limit, and the shares of the consumers that grow with the load.
 
-use std::{fs, path::Path};
+use everlog_raft_store::platform;
 
 /// The memory that a node may use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -12,8 +12,8 @@ impl MemoryBudget {
     /// The budget for a `memory_limit`. 0 means the limit of the process's cgroup, or else the physical memory. There
     /// is no limit on a system that reports neither.
     pub fn new(memory_limit: u64) -> MemoryBudget {
-        let detected = || available_bytes(|path| fs::read_to_string(path).ok());
-        let limit_bytes = Some(memory_limit).filter(|limit| *limit > 0).or_else(detected);
+        let limit_bytes =
+            Some(memory_limit).filter(|limit| *limit > 0).or_else(platform::available_memory_bytes);
         MemoryBudget { limit_bytes: limit_bytes.unwrap_or(i64::MAX as u64) }
     }
 
@@ -65,72 +65,4 @@ impl MemoryBudget {
 
 fn saturate(count: u64) -> usize {
     usize::try_from(count).unwrap_or(usize::MAX)
-}
-
-/// The resident memory of this process that no file backs, and that the kernel therefore cannot reclaim. `None` if the
-/// system does not report it.
-pub fn anonymous_bytes() -> Option<u64> {
-    bytes_of(&fs::read_to_string("/proc/self/status").ok()?, "RssAnon:")
-}
-
-/// Parses a line such as `MemTotal: 1024 kB` in a file of `/proc`.
-pub(crate) fn bytes_of(text: &str, name: &str) -> Option<u64> {
-    let kibibytes = text.split_whitespace().skip_while(|word| *word != name).nth(1)?;
-    kibibytes.parse::<u64>().ok()?.checked_mul(1024)
-}
-
-/// The minimum of the physical memory and the limits of the process's cgroup and its ancestors. In a container the
-/// cgroup's own path may not exist; its limit is then at the root.
-fn available_bytes(read: impl Fn(&Path) -> Option<String>) -> Option<u64> {
-    let mut limits =
-        Vec::from_iter(read(Path::new("/proc/meminfo")).and_then(|text| bytes_of(&text, "MemTotal:")));
-    for line in read(Path::new("/proc/self/cgroup")).unwrap_or_default().lines() {
-        let (root, file, cgroup) = match line.splitn(3, ':').collect::<Vec<_>>()[..] {
-            ["0", "", cgroup] => ("/sys/fs/cgroup", "memory.max", cgroup),
-            [_, controllers, cgroup] if controllers.split(',').any(|name| name == "memory") => {
-                ("/sys/fs/cgroup/memory", "memory.limit_in_bytes", cgroup)
-            }
-            _ => continue,
-        };
-        for cgroup in Path::new(cgroup.trim_start_matches('/')).ancestors() {
-            // Without a limit, the file contains `max` in version 2 and a huge number in version 1.
-            let limit = read(&Path::new(root).join(cgroup).join(file));
-            limits.extend(limit.and_then(|text| text.trim().parse::<u64>().ok()));
-        }
-    }
-    limits.into_iter().min()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn available(cgroup: &str, files: &[(&str, &str)]) -> Option<u64> {
-        let of_proc = [("/proc/meminfo", "MemTotal:  8 kB\nMemFree:  1 kB\n"), ("/proc/self/cgroup", cgroup)];
-        available_bytes(|path| {
-            let found = of_proc.iter().chain(files).find(|(name, _)| Path::new(name) == path);
-            found.map(|(_, text)| (*text).to_owned())
-        })
-    }
-
-    #[test]
-    fn the_lowest_limit_of_the_cgroup_and_its_ancestors_applies() {
-        let service = [
-            ("/sys/fs/cgroup/system.slice/everlog.service/memory.max", "max\n"),
-            ("/sys/fs/cgroup/system.slice/memory.max", "5000\n"),
-            ("/sys/fs/cgroup/memory.max", "6000\n"),
-        ];
-        assert_eq!(available("0::/system.slice/everlog.service\n", &service), Some(5_000));
-        assert_eq!(available("0::/\n", &service), Some(6_000));
-        let container = [("/sys/fs/cgroup/memory/memory.limit_in_bytes", "4000\n")];
-        assert_eq!(available("5:cpu:/docker/a\n4:memory:/docker/a\n0::/\n", &container), Some(4_000));
-    }
-
-    #[test]
-    fn physical_memory_applies_without_a_lower_limit() {
-        let unlimited = [("/sys/fs/cgroup/memory/memory.limit_in_bytes", "9223372036854771712\n")];
-        assert_eq!(available("4:memory:/\n", &unlimited), Some(8_192));
-        assert_eq!(available("", &[]), Some(8_192));
-        assert_eq!(available_bytes(|_| None), None);
-    }
 }

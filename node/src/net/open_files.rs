@@ -8,6 +8,7 @@ use prometheus_client::metrics::gauge::Gauge;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use everlog_common::{config::Config, metrics::Metrics};
+use everlog_raft_store::platform;
 
 /// Maximum number of descriptors to request and to budget, since connections also cost memory.
 const FILES_MAX: u64 = 65_536;
@@ -60,7 +61,7 @@ impl Shares {
 /// Raises the soft limit of open files as far as allowed.
 pub fn raise_open_files_limit() {
     let now = getrlimit(Resource::Nofile);
-    let wanted = now.maximum.unwrap_or(FILES_MAX).min(FILES_MAX);
+    let wanted = now.maximum.unwrap_or(platform::DESCRIPTORS_MAX).min(FILES_MAX);
     if now.current.is_some_and(|current| current < wanted)
         && let Err(error) =
             setrlimit(Resource::Nofile, Rlimit { current: Some(wanted), maximum: now.maximum })
@@ -93,9 +94,8 @@ pub(crate) fn report(metrics: &Metrics) {
         registry.register("process_max_fds", "Maximum number of open file descriptors", max.clone());
     });
     metrics.on_scrape(move || {
-        if let Ok(files) = std::fs::read_dir("/proc/self/fd") {
-            // Excludes the descriptor of the directory itself.
-            open.set(files.count() as i64 - 1);
+        if let Some(files) = platform::open_descriptors() {
+            open.set(files as i64);
         }
         max.set(i64::try_from(limit()).unwrap_or(i64::MAX));
     });

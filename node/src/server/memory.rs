@@ -14,10 +14,8 @@ use std::{
     time::Duration,
 };
 
-use everlog_common::{
-    memory::{self, MemoryBudget},
-    metrics::Metrics,
-};
+use everlog_common::{memory::MemoryBudget, metrics::Metrics};
+use everlog_raft_store::platform;
 use prometheus_client::metrics::gauge::Gauge;
 use tokio::time::Instant;
 
@@ -59,7 +57,7 @@ impl Memory {
         let shedding = gauge("everlog_memory_shedding", "1 while new work is rejected, since memory is low");
         let mut breaker = Breaker::new(limit_bytes, Instant::now());
         loop {
-            let resident_bytes = memory::anonymous_bytes().unwrap_or_default();
+            let resident_bytes = platform::resident_memory().unwrap_or_default().anonymous_bytes;
             let is_low = breaker.is_open(Instant::now(), resident_bytes);
             match (self.is_low.swap(is_low, Ordering::Relaxed), is_low) {
                 (false, true) => tracing::warn!(

@@ -148,6 +148,7 @@ fn descriptors(prefix: &str) -> BTreeSet<String> {
 
 /// Runs itself again in a process without other tests, with a low limit of open files and hostile variables.
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs /proc")]
 async fn a_node_leaves_its_process_alone() {
     if std::env::var_os(ISOLATED).is_none() {
         let output = Command::new("sh")

@@ -6,7 +6,6 @@ use std::{
     os::unix::fs::{DirBuilderExt as _, MetadataExt as _, PermissionsExt as _},
     path::Path,
     sync::Arc,
-    time::UNIX_EPOCH,
 };
 
 use super::{Disk, OsDisk};
@@ -101,10 +100,8 @@ impl DataDisk for OsDisk {
     }
 
     fn fingerprint(&self, lock: &str) -> io::Result<String> {
-        let file = fs::metadata(self.root.join(lock))?;
-        // Not every file system records a creation time.
-        let created =
-            file.created().ok().and_then(|at| at.duration_since(UNIX_EPOCH).ok()).unwrap_or_default();
-        Ok(format!("{}-{}", file.ino(), created.as_nanos()))
+        let path = self.root.join(lock);
+        let created = crate::platform::creation_time(&path).unwrap_or_default();
+        Ok(format!("{}-{}", fs::metadata(path)?.ino(), created.as_nanos()))
     }
 }

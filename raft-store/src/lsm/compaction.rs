@@ -88,8 +88,7 @@ impl Compactor {
     }
 
     fn run(mut self) {
-        // Lowering the priority is best effort.
-        let _ = rustix::process::nice(NICENESS);
+        crate::platform::lower_thread_priority(NICENESS);
         let tables = self.tables.clone();
         let checkpoints = &tables.shared.checkpoints;
         let _guard = tables.panic_guard("compaction");

@@ -30,6 +30,7 @@ struct Rule {
 
 const RULES: &[Rule] = &[
     Rule { name: "no registry hosts and no paths of one machine", check: text::foreign_words },
+    Rule { name: "only the platform module is specific to Linux", check: text::linux_only },
     Rule { name: "no markers of unfinished work", check: text::unfinished },
     Rule { name: "no conflict markers, trailing whitespace or missing final newline", check: text::blanks },
     Rule { name: "no long lines", check: text::long_lines },
@@ -92,6 +93,7 @@ impl Text {
             || self.path.contains("/transcripts/")
             || self.path.ends_with("package-lock.json")
             || self.path.ends_with(".sum")
+            || self.path == ".github/workflows/release.yml"
     }
 
     /// A compile-fail test case.

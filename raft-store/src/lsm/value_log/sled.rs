@@ -295,8 +295,7 @@ impl Databases for SledDatabases {
     fn evict(&self, name: &str) {
         self.close_database(name);
         if let Ok(file) = File::open(self.path(name).join(DB_FILE)) {
-            // The call is only advisory.
-            let _ = rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed);
+            crate::platform::evict(&file, 0, None);
         }
     }
 

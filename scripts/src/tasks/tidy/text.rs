@@ -34,6 +34,35 @@ const UNFINISHED: &[&str] = &[
     concat!("assert!(", "true)"),
 ];
 
+/// Interfaces that macOS lacks, or that mean something else there: `fsync` is not durable, and `nice` affects the whole
+/// process. With musl, `created` always fails.
+const NOT_PORTABLE: &[&str] = &[
+    "\"/proc",
+    "\"/sys/",
+    "os::linux",
+    "libc::",
+    "fadvise",
+    "fallocate",
+    "preadv2",
+    "statx",
+    "prctl",
+    "nice(",
+    "fsync(",
+    "fdatasync(",
+    ".created()",
+];
+
+pub fn linux_only(texts: &[Text]) -> Findings {
+    let is_shipped = |path: &str| {
+        ["client/", "node/", "raft-store/"].iter().any(|dir| path.starts_with(dir))
+            && path.contains("/src/")
+            && path.ends_with(".rs")
+    };
+    let is_portable =
+        |text: &&Text| is_shipped(&text.path) && !text.path.starts_with("raft-store/src/platform");
+    containing(texts.iter().filter(is_portable), NOT_PORTABLE)
+}
+
 pub fn foreign_words(texts: &[Text]) -> Findings {
     containing(texts, FOREIGN)
 }
@@ -42,9 +71,9 @@ pub fn unfinished(texts: &[Text]) -> Findings {
     containing(texts, UNFINISHED)
 }
 
-fn containing(texts: &[Text], words: &[&str]) -> Findings {
+fn containing<'a>(texts: impl IntoIterator<Item = &'a Text>, words: &[&str]) -> Findings {
     let mut findings = Findings::new();
-    for text in texts.iter().filter(|text| !text.is_generated()) {
+    for text in texts.into_iter().filter(|text| !text.is_generated()) {
         for (number, line) in text.content.lines().enumerate() {
             findings.extend(
                 words.iter().filter(|word| line.contains(*word)).map(|word| text.finding(number, word)),

@@ -44,10 +44,9 @@ pub fn words(texts: &[Text]) -> Findings {
     let is_checked = |text: &&Text| !text.is_generated() && !is_licence(&text.path) && text.path != file!();
     for text in texts.iter().filter(is_checked) {
         findings.extend(avoided(&text.path).map(|advice| format!("{}: {advice}", text.path)));
-        // A stored key keeps its name.
-        for (number, line) in
-            text.content.lines().enumerate().filter(|(_, line)| !line.contains("#[serde(rename"))
-        {
+        // A stored key keeps its name, and so does a file system.
+        let is_exempt = |line: &str| line.contains("#[serde(rename") || line.contains("mount -t");
+        for (number, line) in text.content.lines().enumerate().filter(|(_, line)| !is_exempt(line)) {
             findings.extend(avoided(line).map(|advice| text.finding(number, advice)));
         }
     }
