@@ -1,7 +1,7 @@
 //! Serves Temporal's Web UI on its own port: its static files, and the routes of Temporal's UI server.
 //!
-//! The files are not in this repository; they come from a `bundle`, which `install` writes. The UI's API calls go
-//! through the HTTP API, in the style that the UI expects: full payloads, pretty-printed.
+//! The files are not in this repository; they come from a `bundle`, which `install` writes and a release embeds.
+//! The UI's API calls go through the HTTP API, in the style that the UI expects: full payloads, pretty-printed.
 //!
 //! `csrf` blocks cross-site requests, `assets` serves files, `login` implements OpenID Connect, `session` login with a
 //! key, and `markdown` renders user-written text.
@@ -26,6 +26,7 @@ mod variables;
 use assets::Assets;
 pub use assets::content_type;
 use bundle::UI_VERSION;
+pub use bundle::is_available;
 pub use install::install;
 use login::Login;
 pub use session::CONSOLE;

@@ -36,11 +36,11 @@ pub(super) struct Assets {
 }
 
 impl Assets {
-    /// Loads the bundle in `dir`. If it is missing or altered, no file is served.
+    /// Loads the embedded bundle, or the one in `dir`. If it is missing or altered, no file is served.
     pub(super) fn load(dir: &Path) -> Assets {
-        Assets::new(bundle::path(dir).and_then(|path| bundle::read(&path)).unwrap_or_else(|error| {
+        Assets::new(bundle::load(dir).unwrap_or_else(|error| {
             // The port is useful without the Web UI, so it is no fault if that was never installed.
-            if dir.as_os_str().is_empty() && !bundle::path(dir).is_ok_and(|path| path.exists()) {
+            if dir.as_os_str().is_empty() && !bundle::is_available(dir) {
                 tracing::info!("the Web UI is not installed; {ADVICE}");
             } else {
                 tracing::warn!("the Web UI is not served: {error:#}; {ADVICE}");

@@ -23,6 +23,12 @@ const PINNED_SHA256: &str = "ec40487f68b13ad8078c1c78201ee7c97913654ed194cf1e6fc
 /// The most that is read from a source before it is verified.
 pub(super) const BYTES_MAX: usize = 32 << 20;
 
+/// The bundle that is part of this binary; see `build.rs`.
+#[cfg(web_ui)]
+pub(super) static EMBEDDED: Option<&[u8]> = Some(include_bytes!(env!("EVERLOG_WEB_UI")));
+#[cfg(not(web_ui))]
+pub(super) static EMBEDDED: Option<&[u8]> = None;
+
 /// Contents by relative path.
 pub(super) type Files = BTreeMap<String, Bytes>;
 
@@ -37,13 +43,30 @@ pub(super) fn path(dir: &Path) -> Result<PathBuf> {
     Ok(data.context("the user has no home directory")?.join("everlog").join(name))
 }
 
+/// Returns the embedded files, or else those that are installed in `dir`.
+pub(super) fn load(dir: &Path) -> Result<Files> {
+    match EMBEDDED {
+        Some(bundle) => unpack(Bytes::from_static(bundle)).context("cannot use the embedded bundle"),
+        None => read(&path(dir)?),
+    }
+}
+
+/// Whether a node with this `ui.assets` has a Web UI to serve. Does not verify it.
+pub fn is_available(dir: &Path) -> bool {
+    EMBEDDED.is_some() || path(dir).is_ok_and(|path| path.exists())
+}
+
 pub(super) fn read(path: &Path) -> Result<Files> {
     let mut bundle = Vec::new();
     File::open(path)
         .and_then(|file| file.take(BYTES_MAX as u64).read_to_end(&mut bundle))
         .with_context(|| format!("cannot read {}", path.display()))?;
-    verify(&bundle).with_context(|| format!("cannot use {}", path.display()))?;
-    decode(bundle.into()).context("the pinned bundle is malformed")
+    unpack(bundle.into()).with_context(|| format!("cannot use {}", path.display()))
+}
+
+fn unpack(bundle: Bytes) -> Result<Files> {
+    verify(&bundle)?;
+    decode(bundle).context("the pinned bundle is malformed")
 }
 
 pub(super) fn verify(bundle: &[u8]) -> Result<()> {

@@ -48,6 +48,9 @@ pub async fn install(cli: &Path, dir: &Path) -> Result<PathBuf> {
 
 /// Returns the verified bundle.
 async fn extract(cli: &Path) -> Result<Vec<u8>> {
+    if let Some(embedded) = bundle::EMBEDDED {
+        return bundle::verify(embedded).map(|()| embedded.to_vec());
+    }
     let free = || std::net::TcpListener::bind("127.0.0.1:0")?.local_addr().map(|it| it.port().to_string());
     let (port, ui_port) = (free()?, free()?);
     let mut server = Command::new(cli)

@@ -68,7 +68,7 @@ pub(super) async fn run(
     outcome
 }
 
-/// Prints the URL of the console and `ready` once all nodes are ready. Never returns.
+/// Prints the URLs of the Web UI and the console, and `ready`, once all nodes are ready. Never returns.
 pub(super) async fn announce_ready(configs: &[Config]) -> anyhow::Result<()> {
     for config in configs {
         while !is_ready(config.peer.listen).await {
@@ -80,6 +80,9 @@ pub(super) async fn announce_ready(configs: &[Config]) -> anyhow::Result<()> {
             address.set_ip(Ipv4Addr::LOCALHOST.into());
         }
         let scheme = if configs[0].api.tls.is_some() { "https" } else { "http" };
+        if everlog_api::ui::is_available(&configs[0].ui.assets) {
+            outln!("web ui  {scheme}://{address}");
+        }
         outln!("console {scheme}://{address}{}", everlog_api::ui::CONSOLE);
     }
     outln!("ready");
