@@ -14,15 +14,17 @@ use prometheus_client::metrics::{
     gauge::Gauge,
     histogram::{Histogram, exponential_buckets},
 };
-use prometheus_client::registry::{Metric, Registry};
+use prometheus_client::registry::Metric;
 
 mod http;
 pub mod limited;
 pub mod process;
+mod registry;
 pub mod sample;
 pub mod store;
 
 pub use http::{HealthChecks, routes};
+pub use registry::Registry;
 
 /// The metrics registry of one node. Clones share it.
 #[derive(Clone)]
@@ -144,7 +146,7 @@ impl Metrics {
         }
         let mut text = String::new();
         let registry = self.inner.registry.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Err(error) = encode(&mut text, &registry) {
+        if let Err(error) = encode(&mut text, &registry.0) {
             // A partial page would be mistaken for a complete one.
             text.clear();
             let _ = writeln!(text, "# {error}");

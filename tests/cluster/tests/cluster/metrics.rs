@@ -14,8 +14,6 @@ use everlog_cluster_tests::{
 const WORKFLOWS: u64 = 12;
 const TIMEOUT: Duration = Duration::from_secs(60);
 const ALERTS: &str = include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/alerts.yml"));
-/// Prefixes of the metrics that appear with the first fault, certificate, schedule or callback.
-const ABSENT: [&str; 4] = ["service_errors", "everlog_expiry_", "schedule_", "callback_"];
 
 async fn wait_total(cluster: &Cluster, metric: &str, label: &str, expected: u64) -> Result<()> {
     let began = Instant::now();
@@ -56,7 +54,7 @@ async fn metrics_count_everything_once() -> Result<()> {
     let words =
         expressions.flat_map(|line| line.split(|letter: char| !letter.is_alphabetic() && letter != '_'));
     let names = words.filter(|word| word.contains('_') && !word.ends_with("_name"));
-    for name in names.filter(|name| !ABSENT.iter().any(|prefix| name.starts_with(prefix))) {
+    for name in names {
         ensure!(served.contains(&format!("# TYPE {name} ")), "an alert uses {name}, which no node serves");
     }
 
