@@ -46,7 +46,7 @@ mod timeline;
 mod wire;
 
 pub use balance::{accepts_leadership, balance, transfer_all_leadership, transfer_leadership_to};
-pub use bootstrap::{Bootstrap, Obstacles, activate_groups, bootstrap};
+pub use bootstrap::{Bootstrap, Obstacles, activate_groups, bootstrap, is_superseded};
 pub use compare::check_consistency;
 pub use failover::fail_over;
 pub use group::{Group, Leadership, ReadError, TransferError};
@@ -84,6 +84,11 @@ pub enum Error {
     UnknownGroup(u64),
     #[error("{0}")]
     Rejected(String),
+    /// See [`is_superseded`].
+    #[error(
+        "the cluster no longer has the configured `peers`; this node restarts, and joins it under a new id"
+    )]
+    Superseded,
     #[error(transparent)]
     DataDir(#[from] crate::data_dir::Error),
     #[error("the log could not be written")]

@@ -98,6 +98,14 @@ pub(super) fn restore(options: Restore) -> Result<()> {
     let runtime = runtime()?;
     let _within = runtime.enter();
     let config = options.node.load()?;
+    for other in config.peers.iter().filter(|peer| peer.id != config.node_id) {
+        ensure!(
+            !runtime.block_on(fetch_status(&other.peer)).is_ok_and(|status| !status.cluster_id.is_empty()),
+            "cannot restore: a cluster is running at {}. To join it, start this node with an empty directory. To \
+             replace it, stop all its nodes, and restore on only one",
+            other.peer
+        );
+    }
     let (mut target, name) = find(&options.source, &config.encryption)?;
     let (summaries, keys) = backup::restore::restore(&config, &mut target, &name)?;
     let (mut json, mut text) = describe("is restored", &summaries);
@@ -107,7 +115,7 @@ pub(super) fn restore(options: Restore) -> Result<()> {
                  see `everlog key revoke`:\n";
         text.extend(keys.iter().map(|key| format!("  {}  {}\n", key.name, key.permissions.join(" "))));
     }
-    text += "Start `everlog server` with the same options, and additional nodes with empty directories and `--join`.";
+    text += "Start `everlog server` with the same options, and then the other nodes with empty directories. Those that are not in `peers` need `--join`.";
     options.output.result(json, text);
     Ok(())
 }

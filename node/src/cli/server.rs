@@ -17,6 +17,7 @@ use everlog_common::net::OsNetwork;
 use everlog_common::tls::Tls;
 use everlog_node::server::application::Everlog;
 use everlog_node::server::{self, join};
+use everlog_raft::groups;
 
 /// Keeps a node whose disk can neither be read nor written from restarting in a tight loop.
 const RESTART_AFTER: Duration = Duration::from_millis(500);
@@ -123,6 +124,7 @@ pub(super) fn run(options: Options) -> anyhow::Result<()> {
     runtime.shutdown_background();
     match outcome {
         Err(error) if error.is::<server::NeedsRepair>() => Err(restart(error)),
+        Err(error) if matches!(error.downcast_ref(), Some(groups::Error::Superseded)) => Err(restart(error)),
         outcome => outcome,
     }
 }

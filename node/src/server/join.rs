@@ -5,6 +5,7 @@ use std::{sync::Arc, time::Duration};
 use anyhow::{Context as _, anyhow, ensure};
 use everlog_engine::cluster::NodeInfo;
 use everlog_proto::cluster::{JoinRequest, StatusReply, StatusRequest};
+use futures::future::join_all;
 use tokio::time::timeout;
 use tonic::{Response, Status};
 
@@ -12,6 +13,7 @@ use crate::admin::membership;
 use everlog_common::{config::Config, net::Network, tls::Tls};
 use everlog_raft::{
     data_dir::{DataDir, Origin, Timeline},
+    groups,
     transport::{Dialer, STATUS_TIMEOUT},
 };
 
@@ -20,7 +22,11 @@ const JOIN_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Joins the cluster if necessary. Retries indefinitely.
 pub async fn join(config: &Config, network: Arc<dyn Network>) -> anyhow::Result<()> {
-    if config.join.is_empty() {
+    let mut addresses = Vec::from_iter(config.join.iter().flat_map(|list| list.split(',')).map(str::trim));
+    if addresses.is_empty() {
+        addresses = superseded_peers(config, network.clone()).await?;
+    }
+    if addresses.is_empty() {
         return Ok(());
     }
     let (is_new, config) =
@@ -34,7 +40,6 @@ pub async fn join(config: &Config, network: Arc<dyn Network>) -> anyhow::Result<
     // A node that cannot start should not become a member.
     super::check_ports(config, &*network)?;
     let dialer = &Dialer::new(network, Tls::mutual(config.peer.tls.as_ref())?);
-    let addresses = Vec::from_iter(config.join.iter().flat_map(|list| list.split(',')).map(str::trim));
     let mut logged = vec![String::new(); addresses.len()];
     loop {
         for (address, logged) in addresses.iter().zip(&mut logged) {
@@ -54,6 +59,21 @@ pub async fn join(config: &Config, network: Arc<dyn Network>) -> anyhow::Result<
         }
         tokio::time::sleep(RETRY_INTERVAL).await;
     }
+}
+
+/// The addresses of the other `peers`, if this node is empty and [superseded](groups::is_superseded). Joining through
+/// them lets every node keep its configuration after a restore.
+async fn superseded_peers(config: &Config, network: Arc<dyn Network>) -> anyhow::Result<Vec<&str>> {
+    let others = Vec::from_iter(config.peers.iter().filter(|peer| peer.id != config.node_id));
+    if others.is_empty() || DataDir::origin(&config.data_dir)? != Origin::None {
+        return Ok(Vec::new());
+    }
+    let dialer = Dialer::new(network, Tls::mutual(config.peer.tls.as_ref())?);
+    let requests = others.iter().map(|other| timeout(STATUS_TIMEOUT, fetch_status(&dialer, &other.peer)));
+    let answers = others.iter().zip(join_all(requests).await);
+    let (addresses, found): (Vec<_>, Vec<_>) =
+        answers.filter_map(|(other, answer)| Some((other.peer.as_str(), answer.ok()?.ok()?))).unzip();
+    Ok(if groups::is_superseded(config.node_id, &config.peers, &found) { addresses } else { Vec::new() })
 }
 
 async fn join_through(dialer: &Dialer, address: &str, config: &Config, dir: &DataDir) -> anyhow::Result<()> {

@@ -119,6 +119,17 @@ pub async fn activate_groups(dir: &DataDir, groups: &Groups, has_others: bool) -
     Ok(())
 }
 
+/// Whether the nodes that were `found` are of one cluster, which has removed node `me` or all the other initial
+/// members, as a restore and a recovery do. An empty node then cannot recover under its configured id, and joins under
+/// a new one.
+pub fn is_superseded(me: u64, initial: &[config::Member], found: &[proto::StatusReply]) -> bool {
+    let clusters = BTreeSet::from_iter(found.iter().map(|it| &it.cluster_id).filter(|id| !id.is_empty()));
+    let supersedes = |removed: &[u64]| {
+        removed.contains(&me) || initial.iter().all(|it| it.id == me || removed.contains(&it.id))
+    };
+    clusters.len() == 1 && found.iter().any(|status| supersedes(&status.removed))
+}
+
 /// The result of polling the other nodes.
 enum Found {
     /// All are reachable, and none is part of a bootstrapped cluster.
@@ -159,7 +170,7 @@ impl Bootstrap {
                 }
             }
             if others.is_empty() {
-                return Ok(());
+                return self.check_no_other_cluster(&ours).await;
             }
             if let Some((id, (address, theirs))) = foreign.first_key_value()
                 && foreign.len() * 2 > others.len()
@@ -174,6 +185,27 @@ impl Bootstrap {
         }
     }
 
+    /// Keeps a restored or recovered node from serving beside its former cluster, or beside another restored node. A
+    /// load balancer would divide the writes between them.
+    async fn check_no_other_cluster(&self, ours: &str) -> Result<(), Error> {
+        match self.neighbours().await.iter().find(|it| !it.cluster_id.is_empty() && it.cluster_id != ours) {
+            None => Ok(()),
+            Some(other) => Err(Error::Rejected(format!(
+                "this node is the only member of cluster {ours}, but node {} of another cluster, {}, runs at an \
+                 address in `peers`; empty the data directories of the cluster that you do not want to keep",
+                other.node_id, other.cluster_id
+            ))),
+        }
+    }
+
+    /// The nodes that respond at the addresses of the other initial members, whatever their ids.
+    async fn neighbours(&self) -> Vec<proto::StatusReply> {
+        let others = self.members.iter().filter(|member| member.id != self.me);
+        let answers =
+            futures::future::join_all(others.map(|other| status_at(&self.peers, &other.peer))).await;
+        answers.into_iter().flatten().collect()
+    }
+
     /// Whether every group knows its members.
     fn is_bootstrapped(&self) -> bool {
         self.groups.iter().all(|group| !group.voters().is_empty())
@@ -183,6 +215,10 @@ impl Bootstrap {
         let others = self.members.iter().filter(|member| member.id != self.me);
         let answers = others.map(|member| async move { (member, self.peers.status(member.id).await) });
         let answers = futures::future::join_all(answers).await;
+        if self.dir.cluster_id().is_none() && is_superseded(self.me, &self.members, &self.neighbours().await)
+        {
+            return Err(Error::Superseded);
+        }
         // Read after the answers: this node may have received its id just before another one reported the cluster as
         // bootstrapped.
         let ours = self.dir.cluster_id().unwrap_or_default();

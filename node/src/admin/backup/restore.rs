@@ -6,7 +6,7 @@
 use std::{path::Path, sync::Arc};
 
 use anyhow::{Context as _, Result, bail, ensure};
-use everlog_engine::cluster::{self, ApiKey, FEATURE_LEVEL};
+use everlog_engine::cluster::{self, ApiKey, FEATURE_LEVEL, Member, MemberState, Record};
 use everlog_raft_store::{
     Batch, Machine as _, Payload, Salvaged, Store, Value,
     threads::{block_on, spawn_blocking},
@@ -23,10 +23,6 @@ use everlog_raft::data_dir::{DataDir, FORMAT_VERSION, Origin};
 /// Restores a backup into an empty data directory. Rows are keyed by slot, so the shard count may differ from the
 /// backup's. Returns the files that were restored, and the API keys that are valid again.
 pub fn restore(config: &Config, target: &mut Target, name: &str) -> Result<(Vec<Summary>, Vec<Arc<ApiKey>>)> {
-    ensure!(
-        config.members().len() == 1,
-        "restore one node, without `peers`; the others join it with `--join`"
-    );
     let data = &config.data_dir;
     ensure!(DataDir::origin(data)? == Origin::None, "the data directory {} is not empty", data.display());
     let chain = target.chain(name)?;
@@ -182,7 +178,15 @@ impl Opened {
         self.machine.restored(0);
         let (me, old, clock) =
             (membership::describe(config), self.machine.cluster().borrow().clone(), Clock::default());
-        let records = cluster::force_new_cluster(&old, me.clone(), self.groups.len() as u16, clock.time());
+        let mut records =
+            cluster::force_new_cluster(&old, me.clone(), self.groups.len() as u16, clock.time());
+        // The ids of all other `peers` are retired below, so the cluster must not assign those that it never had.
+        for peer in config.peers.iter().filter(|peer| peer.id != me.id && !old.members.contains_key(&peer.id))
+        {
+            let info =
+                membership::describe(&Config { node_id: peer.id, name: String::new(), ..config.clone() });
+            records.push(Record::Member(Member { info, state: MemberState::Removed, joined: clock.time() }));
+        }
         // Shard 0 comes first, and stores the cluster state.
         let mut last = Some(Payload::new(cluster::encode_records(&records)));
         for group in &mut self.groups {

@@ -114,7 +114,13 @@ impl Target {
                 Ok(summary)
             }
             Medium::Bucket(bucket) => {
-                let mut spool = tempfile::tempfile()?;
+                let mut spool = tempfile::tempfile().with_context(|| {
+                    let dir = std::env::temp_dir();
+                    format!(
+                        "cannot create a file in {}; set TMPDIR to a directory with space for a backup",
+                        dir.display()
+                    )
+                })?;
                 let summary = fill(&mut spool)?;
                 bucket.put(
                     &summary.header.name(),

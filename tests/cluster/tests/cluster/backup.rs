@@ -15,8 +15,10 @@ use everlog_cluster_tests::{
     cluster::{
         Cluster,
         admin::{self, back_up, everlog, grow, rejected, restore},
+        metrics,
     },
     mix::{Mix, SETTINGS, checker::list, client::Client},
+    wait::until,
 };
 use tokio::{task::JoinSet, time::sleep};
 
@@ -89,6 +91,53 @@ async fn all_features_continue_from_a_backup() -> Result<()> {
     })
     .await?;
     admin::compare_replicas(&cluster).await?;
+    cluster.passed()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: run by `cargo x cluster`"]
+async fn nodes_keep_their_configuration_across_a_restore() -> Result<()> {
+    let mut cluster = Cluster::stopped(&["raft.shards=2"])?;
+    // The backup is of a single node, which has never assigned the ids of the other `peers`.
+    cluster.node(1).arguments = ["--set=peers=[]", "--bootstrap-expect=1"].map(str::to_owned).into();
+    cluster.node(1).start()?;
+    let first = cluster.node(1).addresses.metrics.clone();
+    until("node 1 is ready", async || Ok(metrics::get(&first, "/readyz").await.is_ok_and(|it| it.0 == 200)))
+        .await?;
+    Client::new(cluster.api()?, "kept", 0).start("waits", "kept", "").await?;
+    let dir = cluster.node(1).dir.join("backups");
+    back_up(&cluster, 1, &dir).await?;
+    cluster.node(1).lose_disk()?;
+    cluster.node(1).arguments = vec!["--set=raft.shards=3".to_owned()];
+
+    // One node starts before the restored one, and waits for a bootstrap.
+    cluster.node(3).start()?;
+    let early = cluster.node(3).addresses.metrics.clone();
+    until("node 3 runs", async || Ok(metrics::get(&early, "/livez").await.is_ok())).await?;
+    cluster.node(1).offline(&["restore", &dir.to_string_lossy()]).await?;
+    cluster.node(1).start()?;
+    cluster.node(2).start()?;
+    for lost in [None, Some(1), Some(2)] {
+        if let Some(id) = lost {
+            cluster.node(id).lose_disk()?;
+            cluster.node(id).start()?;
+        }
+        cluster.wait_ready().await?;
+        admin::wait_voters(&cluster).await?;
+    }
+    ensure!(list(&cluster.api()?, "kept").await?.len() == 1, "the workflow is lost");
+    admin::compare_replicas(&cluster).await?;
+
+    // No second cluster runs beside this one, even if its restore has missed the others.
+    let (third, restore) = (cluster.node(3), ["restore", &dir.to_string_lossy()]);
+    third.lose_disk()?;
+    rejected(third.offline(&restore).await, "a cluster is running")?;
+    [1, 2].into_iter().try_for_each(|id| cluster.node(id).suspend())?;
+    cluster.node(3).offline(&restore).await?;
+    [1, 2].into_iter().try_for_each(|id| cluster.node(id).resume())?;
+    until("the others respond", async || Ok(admin::members(&cluster).await.is_ok())).await?;
+    cluster.node(3).start()?;
+    rejected(cluster.node(3).wait_exited(TIMEOUT).map(|_| String::new()), "of another cluster")?;
     cluster.passed()
 }
 
