@@ -30,6 +30,7 @@ mod demo;
 mod dev;
 mod events;
 mod format;
+mod init;
 mod inspect;
 mod key;
 mod log;
@@ -71,6 +72,8 @@ enum Command {
     #[cfg(feature = "demo")]
     #[command(hide = true)]
     DemoWorker(everlog_demo::WorkerOptions),
+    /// Write the certificates, configuration, systemd units and load balancer file of a secure three-node cluster.
+    Init(init::Options),
     /// Run one node of a cluster.
     Server(server::Options),
     /// Explain what a workflow waits for, since when, and what would help.
@@ -120,7 +123,7 @@ enum Command {
         /// Output directory, such as ~/.local/share/man/man1.
         dir: PathBuf,
     },
-    /// Install the Web UI.
+    /// Install the Web UI, for a binary that was built from source. Packages include it.
     Ui {
         #[command(subcommand)]
         command: ui::Command,
@@ -180,6 +183,7 @@ pub(crate) fn main() -> ExitCode {
         Command::Demo(options) => demo::run(&options),
         #[cfg(feature = "demo")]
         Command::DemoWorker(options) => demo::work(options),
+        Command::Init(options) => init::run(options),
         Command::Server(options) => server::run(options),
         Command::Why(options) => inspect::waits::why(options),
         Command::Problems(options) => inspect::waits::problems(options),

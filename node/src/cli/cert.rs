@@ -10,7 +10,10 @@ use super::output::Output;
 mod issue;
 
 #[cfg(feature = "cert")]
-pub(super) use issue::run;
+pub(super) use issue::{issue, run};
+
+/// The default validity period of a certificate.
+pub(super) const DAYS: u16 = 365;
 
 #[derive(Debug, Args)]
 pub(super) struct Options {
@@ -25,14 +28,14 @@ pub(super) struct Options {
     #[arg(long, default_value = "certs")]
     dir: PathBuf,
     /// Validity period in days.
-    #[arg(long, default_value_t = 365)]
+    #[arg(long, default_value_t = DAYS)]
     days: u16,
     #[command(flatten)]
     output: Output,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-enum Holder {
+pub(super) enum Holder {
     /// A server certificate for all ports, and a client certificate for calling other nodes.
     Node,
     /// A client certificate for the peer port, which grants full administrative access.
@@ -42,6 +45,6 @@ enum Holder {
 }
 
 #[cfg(not(feature = "cert"))]
-pub(super) fn run(_: Options) -> anyhow::Result<()> {
+pub(super) fn run(_: impl Args) -> anyhow::Result<()> {
     anyhow::bail!("this binary was built without the Cargo feature `cert`; build it with `--features full`")
 }

@@ -11,6 +11,7 @@ mod transfers;
 mod vouch;
 
 use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use clap::{Args, Subcommand};
@@ -44,7 +45,11 @@ pub(crate) struct Options {
 #[derive(Debug, Subcommand)]
 enum Command {
     /// Bootstrap a new cluster from the configured peers. Run it once.
-    Init,
+    Init {
+        /// Also register the administrator's API key, from the file that `everlog init` has written.
+        #[arg(long, value_name = "FILE")]
+        admin_key: Option<PathBuf>,
+    },
     /// Show all nodes and the leader of each shard. Exits with 1 unless all nodes are ready and the cluster is healthy.
     Status {
         /// Exclude a cluster health check, such as `expiry`, from the exit code. Can be repeated.
@@ -134,7 +139,7 @@ pub(super) fn run(Options { node, output, command }: Options) -> anyhow::Result<
         match command {
             Command::Recover(options) => recover::run(output, options).await,
             Command::Vouch(command) => vouch::run(address, output, &command).await,
-            Command::Init => init(address, output).await,
+            Command::Init { admin_key } => init(address, output, admin_key.as_deref()).await,
             Command::Status { ignore } => status(address, output, &ignore).await,
             Command::Members { watch } => members::list(address, output, watch).await,
             Command::Add { name } => members::add(address, output, &name).await,
@@ -152,17 +157,41 @@ pub(super) fn run(Options { node, output, command }: Options) -> anyhow::Result<
     })
 }
 
-async fn init(address: &str, output: Output) -> anyhow::Result<()> {
+/// Retries an idempotent call to a node that has just been started.
+async fn while_starting<T>(attempt: impl AsyncFn() -> anyhow::Result<T>) -> anyhow::Result<T> {
+    let deadline = Instant::now() + START_TIMEOUT;
+    loop {
+        match attempt().await {
+            Err(_) if Instant::now() < deadline => tokio::time::sleep(START_POLL_INTERVAL).await,
+            outcome => return outcome,
+        }
+    }
+}
+
+async fn init(address: &str, output: Output, admin_key: Option<&Path>) -> anyhow::Result<()> {
+    let admin_key = admin_key.map(super::key::administrator_from).transpose()?;
     // No failover: a bootstrap needs all nodes, and a repeated command must not start a second one on another node.
     let address = address.split(',').next().unwrap_or(address);
     // A script may run this right after it has started the nodes.
-    let deadline = Instant::now() + START_TIMEOUT;
-    while let Err(error) = fetch_status(address).await {
-        anyhow::ensure!(Instant::now() < deadline, error);
-        tokio::time::sleep(START_POLL_INTERVAL).await;
-    }
+    while_starting(async || fetch_status(address).await).await?;
     let mut client = connect(address).await?;
-    let reply = client.initialize(proto::InitializeRequest {}).await.map_err(to_anyhow)?.into_inner();
+    let initialized = async {
+        let reply = client.initialize(proto::InitializeRequest {}).await.map_err(to_anyhow)?.into_inner();
+        // Only with the bootstrap, so that a repeated command cannot revive a revoked key.
+        if let Some(request) = &admin_key {
+            let create =
+                async || call(address, async |mut it| it.create_api_key(request.clone()).await).await;
+            while_starting(create).await?;
+        }
+        anyhow::Ok(reply)
+    };
+    let reply = initialized.await.map_err(|error| match admin_key {
+        Some(_) => anyhow::anyhow!(
+            "{error:#}. If the cluster is bootstrapped and `everlog key list` lacks `admin`, run \
+             `everlog key create admin --role temporal-system:admin > admin.key`"
+        ),
+        None => error,
+    })?;
     output.result(
         json!({ "cluster": reply.cluster_id }),
         format!("cluster {} is bootstrapped", reply.cluster_id),

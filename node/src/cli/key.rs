@@ -1,8 +1,8 @@
 //! `everlog key`: manages API keys. A key is generated locally, and only its hash is sent to the cluster.
 
-use std::time::Duration;
+use std::{path::Path, time::Duration};
 
-use anyhow::Result;
+use anyhow::{Context as _, Result, ensure};
 use clap::{Args, Subcommand};
 use everlog_engine::base::time::Time;
 use everlog_proto::cluster::{ApiKey, CreateApiKeyRequest, ListApiKeysRequest, RevokeApiKeyRequest};
@@ -16,6 +16,11 @@ use super::{
 };
 use everlog_api::auth::api_key;
 use everlog_common::clock::Clock;
+
+/// The name of the key that `everlog init` generates.
+pub(super) const ADMINISTRATOR: &str = "admin";
+/// The default validity period of a key.
+const DAYS: u16 = 365;
 
 #[derive(Debug, Args)]
 pub(super) struct Options {
@@ -38,7 +43,7 @@ enum Command {
         #[arg(long, required = true, value_name = "NAMESPACE:read|worker|write|admin")]
         role: Vec<String>,
         /// Number of days until the key expires.
-        #[arg(long, default_value_t = 365)]
+        #[arg(long, default_value_t = DAYS)]
         days: u16,
     },
     /// List all API keys with their expiry times and roles.
@@ -54,12 +59,10 @@ pub(super) fn run(options: Options) -> Result<()> {
     let (address, runtime) = (options.node.address()?, runtime()?);
     match options.command {
         Command::Create { name, role, days } => {
-            let (secret, expires) =
-                (api_key::generate(&name), Clock::default().time() + Duration::from_hours(24) * days.into());
-            let key = ApiKey { name, roles: role, expires_unix_nanos: expires.0 };
+            let (secret, key) = (api_key::generate(&name), new_key(name, role, days));
             let mut created = to_json(&key);
             created["key"] = json!(secret);
-            let request = CreateApiKeyRequest { key: Some(key), sha256: api_key::hash(&secret).into() };
+            let request = creation(key, &secret);
             runtime.block_on(call(&address, async |mut it| it.create_api_key(request).await))?;
             options.output.result(created, secret);
         }
@@ -82,6 +85,27 @@ pub(super) fn run(options: Options) -> Result<()> {
         }
     }
     Ok(())
+}
+
+/// The request that registers the key in a file from `everlog init`.
+pub(super) fn administrator_from(path: &Path) -> Result<CreateApiKeyRequest> {
+    let text = std::fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))?;
+    let secret = text.trim();
+    ensure!(
+        api_key::is_well_formed(secret, ADMINISTRATOR),
+        "{} is not the admin.key that `everlog init` has written",
+        path.display()
+    );
+    Ok(creation(new_key(ADMINISTRATOR.into(), vec!["temporal-system:admin".into()], DAYS), secret))
+}
+
+fn new_key(name: String, roles: Vec<String>, days: u16) -> ApiKey {
+    let expires = Clock::default().time() + Duration::from_hours(24) * days.into();
+    ApiKey { name, roles, expires_unix_nanos: expires.0 }
+}
+
+fn creation(key: ApiKey, secret: &str) -> CreateApiKeyRequest {
+    CreateApiKeyRequest { key: Some(key), sha256: api_key::hash(secret).into() }
 }
 
 fn to_json(key: &ApiKey) -> Value {

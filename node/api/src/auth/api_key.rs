@@ -17,6 +17,12 @@ pub fn generate(name: &str) -> String {
     format!("{PREFIX}{name}.{}", secret())
 }
 
+/// Whether [`generate`] can have returned `key` for `name`.
+pub fn is_well_formed(key: &str, name: &str) -> bool {
+    let secret = key.strip_prefix(&format!("{PREFIX}{name}."));
+    secret.and_then(|secret| URL_SAFE_NO_PAD.decode(secret).ok()).is_some_and(|bytes| bytes.len() == 32)
+}
+
 /// Returns 256 random bits in URL-safe base64.
 fn secret() -> String {
     URL_SAFE_NO_PAD.encode(rand::random::<[u8; 32]>())

@@ -20,33 +20,14 @@ const AUTHORITY: &str = "ca";
 const AUTHORITY_DAYS: u16 = 3_650;
 const DAY: Duration = Duration::from_secs(86_400);
 
-pub(in crate::cli) fn run(Options { holder, name, mut hosts, dir, days, output }: Options) -> Result<()> {
-    ensure!(
-        !["", AUTHORITY, PEER_NAME].contains(&&*name) && !name.contains('/'),
-        "the name is empty, reserved or contains a slash; choose another name"
-    );
-    ensure!(holder == Holder::Node || hosts.is_empty(), "only node certificates can have hosts");
-    fs::create_dir_all(&dir)?;
-    let [certificate, key] = files(&dir, AUTHORITY);
-    if !certificate.exists() {
-        let (mut authority, key) =
-            (parameters("Everlog authority", Vec::new(), AUTHORITY_DAYS)?, KeyPair::generate()?);
-        authority.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
-        authority.key_usages = vec![KeyUsagePurpose::KeyCertSign];
-        save(&dir, AUTHORITY, &authority.self_signed(&key)?, &key)?;
+pub(in crate::cli) fn run(Options { holder, name, hosts, dir, days, output }: Options) -> Result<()> {
+    let had_authority = files(&dir, AUTHORITY)[0].exists();
+    issue(&dir, holder, &name, hosts, days)?;
+    if !had_authority {
         for path in files(&dir, AUTHORITY) {
             output.note(format!("wrote {}", path.display()));
         }
     }
-    let key = fs::read_to_string(&key).with_context(|| format!("cannot read {}", key.display()))?;
-    let issuer = Issuer::from_ca_cert_pem(&fs::read_to_string(certificate)?, KeyPair::from_pem(&key)?)?;
-    hosts.extend((holder == Holder::Node).then(|| name.clone()));
-    hosts.extend((holder != Holder::Client).then(|| PEER_NAME.to_owned()));
-    let (mut wanted, key) = (parameters(&name, hosts, days)?, KeyPair::generate()?);
-    wanted.use_authority_key_identifier_extension = true;
-    wanted.extended_key_usages = vec![Purpose::ClientAuth];
-    wanted.extended_key_usages.extend((holder == Holder::Node).then_some(Purpose::ServerAuth));
-    save(&dir, &name, &wanted.signed_by(&key, &issuer)?, &key)?;
     let paths = |name: &str| files(&dir, name).map(|path| path.display().to_string());
     let ([certificate, key], [authority, _]) = (paths(&name), paths(AUTHORITY));
     output.result(
@@ -54,6 +35,39 @@ pub(in crate::cli) fn run(Options { holder, name, mut hosts, dir, days, output }
         format!("wrote {certificate}\nwrote {key}"),
     );
     Ok(())
+}
+
+/// Writes `NAME.pem` and `NAME.key` to the directory of a certificate authority.
+pub(in crate::cli) fn issue(
+    dir: &Path,
+    holder: Holder,
+    name: &str,
+    mut hosts: Vec<String>,
+    days: u16,
+) -> Result<()> {
+    ensure!(
+        !["", AUTHORITY, PEER_NAME].contains(&name) && !name.contains('/'),
+        "the name is empty, reserved or contains a slash; choose another name"
+    );
+    ensure!(holder == Holder::Node || hosts.is_empty(), "only node certificates can have hosts");
+    fs::create_dir_all(dir)?;
+    let [certificate, key] = files(dir, AUTHORITY);
+    if !certificate.exists() {
+        let (mut authority, key) =
+            (parameters("Everlog authority", Vec::new(), AUTHORITY_DAYS)?, KeyPair::generate()?);
+        authority.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+        authority.key_usages = vec![KeyUsagePurpose::KeyCertSign];
+        save(dir, AUTHORITY, &authority.self_signed(&key)?, &key)?;
+    }
+    let key = fs::read_to_string(&key).with_context(|| format!("cannot read {}", key.display()))?;
+    let issuer = Issuer::from_ca_cert_pem(&fs::read_to_string(certificate)?, KeyPair::from_pem(&key)?)?;
+    hosts.extend((holder == Holder::Node).then(|| name.to_owned()));
+    hosts.extend((holder != Holder::Client).then(|| PEER_NAME.to_owned()));
+    let (mut wanted, key) = (parameters(name, hosts, days)?, KeyPair::generate()?);
+    wanted.use_authority_key_identifier_extension = true;
+    wanted.extended_key_usages = vec![Purpose::ClientAuth];
+    wanted.extended_key_usages.extend((holder == Holder::Node).then_some(Purpose::ServerAuth));
+    save(dir, name, &wanted.signed_by(&key, &issuer)?, &key)
 }
 
 fn parameters(name: &str, hosts: Vec<String>, days: u16) -> Result<CertificateParams> {
