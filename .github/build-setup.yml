@@ -1,0 +1,14 @@
+# Steps that `dist generate` copies into workflows/release.yml, before the build of each archive.
+- name: Install Python
+  uses: actions/setup-python@v6
+  with:
+    python-version: "3.12"
+- name: Install Rust
+  run: rustup toolchain install 1.95 --profile minimal && rustup default 1.95
+- name: Prepare the Web UI and the licence notices
+  run: |
+    bundle=$(scripts/packaging/build.py prepare)
+    echo "EVERLOG_WEB_UI=$bundle" >> "$GITHUB_ENV"
+# GCC's out-of-line atomics need glibc, so jemalloc's `configure` would find no atomics with musl.
+- name: Use inline atomics in C code for ARM64
+  run: echo CFLAGS_aarch64_unknown_linux_musl=-mno-outline-atomics >> "$GITHUB_ENV"
