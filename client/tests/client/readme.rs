@@ -1,8 +1,8 @@
-//! The README's example equals the one that is compiled and run.
+//! The example of the README and the guide equals the one that is compiled and run.
 
 #[test]
 fn the_readme_quotes_the_example() {
-    let readme = include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/../README.md"));
+    let guide = include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/rust.md"));
     let example = include_str!("../../examples/hello.rs");
     let code: String = example.lines().skip_while(|line| line.starts_with("//!") || line.is_empty()).fold(
         String::new(),
@@ -13,7 +13,7 @@ fn the_readme_quotes_the_example() {
         },
     );
     assert!(code.contains("#[workflow]"), "the example has a workflow");
-    for readme in [readme, include_str!("../../README.md")] {
+    for readme in [guide, include_str!("../../README.md")] {
         assert!(
             readme.contains(&format!("```rust\n{code}```\n")),
             "a README has another example than\n{code}"

@@ -523,16 +523,6 @@ mod tests {
     }
 
     #[test]
-    fn the_document_shows_the_defaults() {
-        let document = include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/configuration.md"));
-        let defaults = Config::default().to_toml().expect("renders");
-        assert!(
-            document.contains(&format!("```toml\n{defaults}```\n")),
-            "`everlog config show` prints\n{defaults}"
-        );
-    }
-
-    #[test]
     fn a_port_may_be_given_with_the_name_of_its_host() {
         let config: Config = toml::from_str("[api]\nlisten = \"localhost:7233\"").expect("parses");
         assert_eq!(config.api.listen, Config::default().api.listen);

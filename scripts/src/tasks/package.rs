@@ -1,6 +1,6 @@
 //! `cargo x package`: the published crates work without this repository and without a network.
 //!
-//! It packages them, and builds a new project from the `.crate` files: the README's embedded example, which it kills
+//! It packages them, and builds a new project from the `.crate` files: the guide's embedded example, which it kills
 //! and restarts, and one test with `everlog-testing`. Without `--short` it also builds the documentation of the
 //! packaged crates, and runs Cargo's own verification of each.
 //!
@@ -29,8 +29,6 @@ use crate::{
 
 mod restart;
 
-/// The section of the README with the project's dependencies and its `main.rs`.
-const SECTION: &str = "\n## The server as a library\n";
 const KIT_TEST: &str = "client/testing/tests/scenarios/guide/subscription.rs";
 /// Every crate contains these files, and they are not empty.
 const DOCUMENTS: [&str; 3] = ["README.md", "LICENSE-APACHE", "LICENSE-MIT"];
@@ -115,35 +113,28 @@ fn unpack(workspace: &Workspace, root: &Path, crates: &Path) -> Result<String> {
     Ok(patches)
 }
 
-/// The files of the project, with versions in the place of the README's paths into a checkout.
+/// The files of the project, as the documents show them.
 fn new_project(workspace: &Workspace, patches: &str) -> Result<Tree> {
-    const VERSION: &str = env!("CARGO_PKG_VERSION");
-    let readme = workspace.read("README.md")?;
-    let block = |language: &str| {
-        code_block(&readme, language).with_context(|| format!("README.md has no {language} in {SECTION:?}"))
-    };
-    let mut manifest = "[package]\nname = \"example\"\nedition = \"2024\"\n[workspace]\n".to_owned();
-    for line in block("toml")?.lines() {
-        match line.split_once(" = { path = ") {
-            Some((name, _)) => writeln!(manifest, "{name} = \"{VERSION}\"")?,
-            None => writeln!(manifest, "{line}")?,
-        }
-    }
-    write!(manifest, "[dev-dependencies]\neverlog-testing = \"{VERSION}\"\n{patches}")?;
+    let manifest = format!(
+        "[package]\nname = \"example\"\nedition = \"2024\"\n[workspace]\n{}{}{patches}",
+        first_block(workspace, "docs/embedded.md", "toml")?,
+        first_block(workspace, "docs/testing.md", "toml")?,
+    );
 
     let mut tree = Tree::default();
     tree.insert("Cargo.toml", manifest);
     // These versions have been fetched.
     tree.insert("Cargo.lock", workspace.read("Cargo.lock")?);
-    tree.insert("src/main.rs", block("rust")?);
+    tree.insert("src/main.rs", first_block(workspace, "docs/embedded.md", "rust")?);
     tree.insert("src/bin/events.rs", restart::EVENTS);
     tree.insert("tests/kit.rs", workspace.read(KIT_TEST)?);
     Ok(tree)
 }
 
-fn code_block<'a>(readme: &'a str, language: &str) -> Option<&'a str> {
-    let section = readme.split_once(SECTION)?.1.split("\n## ").next()?;
-    Some(section.split_once(&format!("```{language}\n"))?.1.split_once("```")?.0)
+fn first_block(workspace: &Workspace, document: &str, language: &str) -> Result<String> {
+    let text = workspace.read(document)?;
+    let block = text.split_once(&format!("```{language}\n")).and_then(|(_, rest)| rest.split_once("```"));
+    Ok(block.with_context(|| format!("{document} has no block of {language}"))?.0.to_owned())
 }
 
 /// Checks the output of `cargo tree`, whose first line is the project.

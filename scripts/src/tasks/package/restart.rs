@@ -1,4 +1,4 @@
-//! Kills the README's embedded example in its durable sleep, and runs it again.
+//! Kills the example of `docs/embedded.md` in its durable sleep, and runs it again.
 //!
 //! The example does not show when its timer is durable. So the history in a copy of its data directory decides whether
 //! the kill came during the sleep, and an attempt that came too early or too late is repeated.

@@ -1,0 +1,164 @@
+"""The README's quick start, the tutorials and the other programs of the documents, each from an empty directory."""
+
+import contextlib
+import os
+import pathlib
+import re
+import textwrap
+import time
+
+from harness.environment import cache_dir
+from playwright.sync_api import expect, sync_playwright
+from support import ROOT, tools
+from support.documents import blocks, blocks_of
+from support.terminal import READY, terminal  # noqa: F401  (a fixture)
+from ui.runner import FLAGS
+
+INSTALLED = "/usr/local/bin/everlog"
+
+
+def test_quick_start(terminal, packages, capsys):
+    terminal.run("python -m venv venv; source venv/bin/activate")
+    with blocks_of("README.md", "test_quick_start") as take:
+        began = time.monotonic()
+        # With the wheel installed, pip does not look for its name in the registry.
+        terminal.run(f"pip install --no-index --find-links {packages} everlog")
+        installed = time.monotonic()
+        terminal.run(take("pip install"))
+        terminal.isolate()
+        assert web_ui("README.md") in terminal.start(take("everlog dev"), until=READY)
+        terminal.save("hello.py", take("import"))
+        assert "Hello, world!" in terminal.run(take("python hello.py"))
+    see_completed(terminal, web_ui("README.md"), "hello-1", "Hello, world!")
+    with capsys.disabled():
+        print(f" wheel: {installed - began:.0f} s; from there to the Web UI: {time.monotonic() - installed:.0f} s ")
+
+
+def web_ui(document: str) -> str:
+    return re.search("Web UI at <(.*?)>", (ROOT / document).read_text())[1]
+
+
+def see_completed(terminal, url: str, workflow: str, result: str) -> None:
+    chromium = terminal.wrapped(os.environ.get("CHROMIUM") or tools.system("chromium", "chromium"))
+    with sync_playwright() as driver:
+        page = driver.chromium.launch(executable_path=chromium, args=FLAGS).new_page()
+        page.set_default_timeout(180_000)
+        page.goto(url)
+        page.get_by_role("row").filter(has_text="Completed").get_by_role("link", name=workflow).click()
+        expect(page.locator("body")).to_contain_text(result, timeout=180_000)
+
+
+@contextlib.contextmanager
+def tutorial(language: str, terminal, everlog: pathlib.Path):
+    """Lets the caller build the project, and then follows the steps that all tutorials share."""
+    document = f"docs/tutorials/{language}.md"
+    (result,) = (block.text.strip() for block in blocks(document) if block.language == "text")
+    terminal.install(everlog, "everlog")
+    with blocks_of(document, "tutorial") as take:
+        terminal.run(take("cd orders"))
+        yield take
+        terminal.isolate()
+        # The binary under test may lack the Web UI that the packages have.
+        terminal.run("everlog ui install")
+        terminal.run(take("everlog dev"), until=READY)
+        terminal.run(take("start"), until="Charged for a book")
+        terminal.poll(take("everlog why"), until="signal")
+        terminal.run(take("kill -9"), until=READY)
+        resumed = terminal.run(take("ship"))
+        assert result in resumed and "Charged" not in resumed
+        see_completed(terminal, web_ui(document), "order-1", result)
+        terminal.run(take("kill"))
+
+
+def test_python_tutorial(terminal, everlog):
+    with tutorial("python", terminal, everlog) as take:
+        terminal.save("orders.py", take("import"))
+
+
+def test_typescript_tutorial(terminal, everlog):
+    tools.system("npm", "npm")
+    with tutorial("typescript", terminal, everlog) as take:
+        for file, function in ("activities.ts", "charge"), ("workflows.ts", "order"), ("main.ts", "main"):
+            terminal.save(file, take(f"function {function}"))
+        terminal.run(take("tsc"))
+
+
+def test_go_tutorial(terminal, everlog):
+    tools.system("go", "golang")
+    # As in the conformance suite, so that both use the same compiled packages.
+    terminal.run("export CGO_ENABLED=0")
+    with tutorial("go", terminal, everlog) as take:
+        terminal.save("main.go", take("package main"))
+        terminal.run(take("go build"))
+
+
+def test_java_tutorial(terminal, everlog):
+    tools.system("mvn", "maven")
+    with tutorial("java", terminal, everlog) as take:
+        terminal.save("pom.xml", take("<project>"))
+        terminal.save("Orders.java", take("class Orders"))
+        terminal.run(take("javac"))
+
+
+def test_rust_tutorial(terminal, everlog):
+    with tutorial("rust", terminal, everlog) as take:
+        depend_on_checkout(terminal, take("everlog-client"))
+        terminal.save("src/main.rs", take("fn main"))
+        terminal.run(take("cargo build"))
+
+
+def depend_on_checkout(terminal, dependencies: str) -> None:
+    """Completes a new Cargo project. All projects enable the same features, to share one cached build."""
+    features = '[features]\ndefault = ["everlog-client/compression", "everlog-client/encryption", "everlog-client/tls"]'
+    patch = f'[patch.crates-io]\neverlog-client.path = "{ROOT}/client"'
+    terminal.save("Cargo.toml", f"{dependencies}{features}\n{patch}\n", append=True)
+    terminal.run(f"cp {ROOT}/Cargo.lock .")
+    terminal.run(f"export CARGO_TARGET_DIR={cache_dir()}/documents-target")
+    terminal.run("export CARGO_PROFILE_DEV_DEBUG=false CARGO_INCREMENTAL=0")
+
+
+RUST_GUIDE = """
+use everlog_client::{codec::{Compression, Encryption}, prelude::*};
+%(workflow)s
+#[tokio::main]
+async fn main() -> Result<()> {
+    let (key, secret) = (String::from("key"), [7; 32]);
+    %(connect)s
+    let calls = async { %(calls)s Result::<()>::Ok(()) };
+    Worker::new(&client, client.queue()).workflow(account).run_during(calls).await?
+}
+"""
+
+
+def test_rust_guide(terminal, everlog):
+    terminal.install(everlog, "everlog")
+    terminal.run("cargo new guide; cd guide")
+    depend_on_checkout(terminal, next(it.text for it in blocks("docs/tutorials/rust.md") if it.language == "toml"))
+    with blocks_of("docs/rust.md", "test_rust_guide") as take:
+        workflow, calls = take("fn account").split("\n\n")
+        connect = take("Client::connect", {"cluster.example.com": "localhost"})
+    terminal.save("src/main.rs", RUST_GUIDE % {"workflow": workflow, "connect": connect, "calls": calls})
+    terminal.run("cargo build; everlog cert node node localhost")
+    terminal.isolate()
+    tls = "--set api.tls.certificate=certs/node.pem --set api.tls.key=certs/node.key"
+    terminal.start(f"everlog dev --namespace billing {tls}", until=READY)
+    terminal.run("SSL_CERT_FILE=certs/ca.pem cargo run")
+
+
+def test_python_test_environments(terminal, everlog):
+    with blocks_of("docs/testing.md", "test_python_test_environments") as take:
+        body = take("start_local", {INSTALLED: everlog}) + "await skipping.sleep(86400)\nawait local.shutdown()\n"
+    # A thread of the SDK can abort an interpreter that exits normally right after a call.
+    body = textwrap.indent(f"{body}os._exit(0)", "    ")
+    terminal.save("main.py", f"import asyncio, os\nasync def main():\n{body}\nasyncio.run(main())")
+    terminal.isolate()
+    terminal.run("python main.py")
+
+
+def test_typescript_test_environment(terminal, everlog):
+    tools.system("npm", "npm")
+    terminal.run(f"cp {ROOT}/tests/conformance/sdk/typescript/package*.json .; npm ci")
+    with blocks_of("docs/testing.md", "test_typescript_test_environment") as take:
+        terminal.save("main.mjs", take("import", {INSTALLED: everlog}) + "await env.sleep('1d'); await env.teardown();")
+    terminal.isolate()
+    terminal.run("node main.mjs")
