@@ -16,6 +16,7 @@ use crate::{
     workspace::Workspace,
 };
 
+mod chart;
 mod process;
 mod server;
 mod tally;
@@ -47,7 +48,13 @@ const TASKS: &[(&str, &str, Run)] = &[
     ("fuzz-readers", "coverage-guided fuzzing of parsers [SECONDS [TARGET ...]]", tasks::fuzz_readers::run),
     ("client", "the tests of the Rust client against three nodes [TEST ...]", tasks::client::run),
     ("conformance", "the official SDKs and CLI, and comparison with Temporal", tasks::conformance::run),
-    ("upgrade", "a rolling upgrade and a rollback", tasks::upgrade::run),
+    ("upgrade", "rolling upgrades and rollbacks, from the latest release [--short]", tasks::upgrade::run),
+    (
+        "release",
+        "build the packages, and test them, the chart and the documents [--short]",
+        tasks::release::run,
+    ),
+    ("soak", "two hours of load and crashes on the packaged binary [--minutes N]", tasks::soak::run),
     ("ui", "the Web UI in a browser [--only CASE]", tasks::ui::run),
     ("bench-wal", "the log against a bare fdatasync loop [DIRECTORY] [SECONDS]", tasks::bench_wal::run),
     ("bench", "end-to-end benchmarks against Temporal and Restate [--help]", tasks::bench::run),

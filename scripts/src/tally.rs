@@ -4,7 +4,7 @@
 //! that exited with zero. There are three formats: libtest's `test result:` line per binary, nextest's `Summary` line,
 //! and the final `N passed, N failed` of our own programs.
 
-use std::{collections::VecDeque, fmt, process::Command};
+use std::{collections::VecDeque, fmt, process::Command, time::Duration};
 
 use anyhow::Result;
 
@@ -39,9 +39,19 @@ impl Tally {
     }
 
     /// Like [`Tally::of`], and passes each line of the output to `observe`.
-    pub fn observing(part: &str, command: &mut Command, mut observe: impl FnMut(&str)) -> Result<Self> {
+    pub fn observing(part: &str, command: &mut Command, observe: impl FnMut(&str)) -> Result<Self> {
+        Self::within(2 * BUILD_TIMEOUT, part, command, observe)
+    }
+
+    /// Like [`Tally::observing`], with another timeout.
+    pub fn within(
+        timeout: Duration,
+        part: &str,
+        command: &mut Command,
+        mut observe: impl FnMut(&str),
+    ) -> Result<Self> {
         let mut reader = Reader::default();
-        let status = stream(command, 2 * BUILD_TIMEOUT, |line| {
+        let status = stream(command, timeout, |line| {
             observe(line);
             reader.line(line);
         })?;

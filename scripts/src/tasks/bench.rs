@@ -21,7 +21,6 @@ use anyhow::{Context, Result, bail, ensure};
 use crate::{process::stream, tally::Tally, tools, workspace::Workspace};
 
 mod backlog;
-mod chart;
 mod client;
 mod load;
 mod peers;

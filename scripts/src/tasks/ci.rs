@@ -13,7 +13,7 @@ use crate::{
     tally::Tally,
     tasks::{
         client, cluster, conformance, deny, features, lint, mutants, node_sim, package, power_cut, protos,
-        purity, sim, tidy,
+        purity, release, sim, tidy,
     },
     workspace::Workspace,
 };
@@ -37,6 +37,7 @@ const PARTS: &[(&str, Run, Option<&[&str]>)] = &[
     ("mutants", mutants::run, Some(&[SHORT])),
     ("conformance", conformance::run, Some(&[SHORT])),
     ("package", package::run, Some(&[SHORT])),
+    ("release", release::short, Some(&[])),
     ("lint", lint::run, Some(&[])),
     ("deny", deny::run, Some(&[])),
 ];

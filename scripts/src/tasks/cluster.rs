@@ -17,6 +17,8 @@ use crate::{
 const PROCESS_TESTS: &str = "binary_id(everlog-node::cluster)";
 /// The tests that mount a tmpfs in a user namespace, which many containers forbid.
 const NEED_USER_NAMESPACES: &str = "binary_id(everlog-node::cluster) & test(/^(disk|drill)::/)";
+/// The tests that only `cargo x upgrade` can run.
+const NEED_A_RELEASE: &str = "binary_id(everlog-node::cluster) & test(/^upgrade::/)";
 /// A test function that is only the entry point of a child process.
 const ENTRY_POINTS: &str = "test(=killed::worker_process)";
 
@@ -43,7 +45,7 @@ pub fn campaign(workspace: &Workspace, server: &Path, name: &str) -> Command {
 /// Runs the tests that match `filter`. Those that the profile or this machine rules out are counted as skipped.
 fn nextest(workspace: &Workspace, part: &str, filter: &str, arguments: &[&str]) -> Result<Tally> {
     let server = tools::ci_binary(workspace, "everlog")?;
-    let mut possible = filter.to_owned();
+    let mut possible = format!("{filter} & not ({NEED_A_RELEASE})");
     if !can_mount_tmpfs() {
         println!("    skipped: {NEED_USER_NAMESPACES}, because this machine allows no user namespaces");
         possible += &format!(" & not ({NEED_USER_NAMESPACES})");
@@ -78,7 +80,8 @@ mod tests {
                 |line: &&str| ["mod ", "fn ", "async fn "].iter().any(|it| line.starts_with(it));
             declarations.extend(workspace.read(file)?.lines().filter(is_declaration));
         }
-        let filters = workspace.read(".config/nextest.toml")? + NEED_USER_NAMESPACES + ENTRY_POINTS;
+        let filters =
+            workspace.read(".config/nextest.toml")? + NEED_USER_NAMESPACES + NEED_A_RELEASE + ENTRY_POINTS;
         let patterns = filters.split("test(").skip(1).filter_map(|rest| rest.split(')').next());
         let names = patterns.flat_map(|pattern| pattern.split(|it: char| !it.is_alphanumeric() && it != '_'));
         let unknown: Vec<&str> = names.filter(|name| !declarations.contains(name)).collect();

@@ -6,7 +6,7 @@
 use std::{
     collections::BTreeMap,
     future::Future,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex, OnceLock, PoisonError},
     time::{Duration, Instant},
 };
 
@@ -23,6 +23,8 @@ use tonic::{
     Code, Request, Response, Status,
     transport::{Channel, Endpoint},
 };
+
+use crate::unique::Rng;
 
 pub const NAMESPACE: &str = "default";
 /// Timeout of one attempt. A suspended process neither replies nor closes the connection.
@@ -231,9 +233,23 @@ pub fn duration(length: Duration) -> prost_types::Duration {
     prost_types::Duration { seconds: length.as_secs() as i64, nanos: length.subsec_nanos() as i32 }
 }
 
+static PADDING: OnceLock<Mutex<Rng>> = OnceLock::new();
+
+/// Adds random hex digits to all later [`payloads`] of this process: 1 to 8 KiB, or 32 KiB for one in fifty.
+pub fn pad_payloads() {
+    PADDING.get_or_init(|| Mutex::new(Rng::new(0)));
+}
+
+fn padding() -> Option<(String, Vec<u8>)> {
+    let mut rng = PADDING.get()?.lock().unwrap_or_else(PoisonError::into_inner);
+    let bytes = if rng.below(50) == 0 { 32 << 10 } else { (1 << 10) + rng.below(7 << 10) };
+    let digits = (0..bytes / 16).flat_map(|_| format!("{:016x}", rng.draw()).into_bytes());
+    Some(("padding".to_owned(), digits.collect()))
+}
+
 /// One payload of JSON.
 pub fn payloads(json: &str) -> Payloads {
-    let metadata = [("encoding".to_owned(), b"json/plain".to_vec())].into();
+    let metadata = [("encoding".to_owned(), b"json/plain".to_vec())].into_iter().chain(padding()).collect();
     Payloads {
         payloads: vec![Payload { metadata, data: json.as_bytes().to_vec(), ..Default::default() }],
         ..Default::default()

@@ -31,6 +31,9 @@ pub const STABLE_LEADERS: [&str; 3] =
 const READY_LIMIT: Duration = Duration::from_secs(120);
 /// Maximum time until leaders are balanced. Initially the first node is the leader of all shards.
 const BALANCE_LIMIT: Duration = Duration::from_secs(120);
+const EXIT_LIMIT: Duration = Duration::from_secs(60);
+/// The time for which each state of a rolling restart serves the load.
+const ROLL_PAUSE: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The nodes and their temporary directory. Dropping it kills the processes. The directory, with the logs, is kept
@@ -196,6 +199,18 @@ impl Cluster {
                 }
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
+        }
+        Ok(())
+    }
+
+    /// Restarts these nodes gracefully with another binary, one after the other.
+    pub async fn roll(&mut self, ids: &[usize], binary: &Path) -> Result<()> {
+        for &id in ids {
+            self.node(id).terminate(EXIT_LIMIT)?;
+            self.node(id).binary = binary.to_owned();
+            self.node(id).start()?;
+            self.wait_ready().await?;
+            tokio::time::sleep(ROLL_PAUSE).await;
         }
         Ok(())
     }

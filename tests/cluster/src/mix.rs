@@ -134,7 +134,7 @@ impl Mix {
             "only {} workflows were begun: an idle mix",
             expected.len()
         );
-        let result = checker::check_all(&self.api, &self.prefix, &expected).await;
+        let result = checker::check_all(&self.api, &format!("{}-", self.prefix), &expected).await;
         self.workers.kill().await;
         result
     }

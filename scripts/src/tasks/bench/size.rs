@@ -9,13 +9,13 @@ use anyhow::Result;
 
 use super::{
     Bench, GIGABYTE, MEGABYTE,
-    chart::{self, Series},
     load::{Limit, Work},
     report::{Page, Target},
     run_to_end,
     subject::{Kind, Subject},
     usage::{device_bytes, dir_bytes, dirtied_bytes, resident_bytes, sequential_bytes_per_second},
 };
+use crate::chart::{self, Series};
 use crate::process::output;
 
 const PAYLOAD_BYTES: u64 = 8192;

@@ -121,29 +121,18 @@ async fn start_a_copy(cluster: &mut Cluster, of: usize) -> Result<()> {
 
 async fn upgrade(cluster: &mut Cluster, ids: &[usize]) -> Result<()> {
     let old = binary()?;
-    let Some(new) = std::env::var_os("EVERLOG_NEXT_BIN") else { return roll(cluster, ids, &old).await };
+    let Some(new) = std::env::var_os("EVERLOG_NEXT_BIN") else { return cluster.roll(ids, &old).await };
     let new = Path::new(&new);
-    roll(cluster, ids, new).await?;
-    roll(cluster, ids, &old).await?;
-    roll(cluster, &ids[1..], new).await?;
+    cluster.roll(ids, new).await?;
+    cluster.roll(ids, &old).await?;
+    cluster.roll(&ids[1..], new).await?;
     rejected(admin::run(cluster, &["upgrade"]).await, "upgrade all nodes first")?;
-    roll(cluster, &ids[..1], new).await?;
+    cluster.roll(&ids[..1], new).await?;
     ensure!(admin::run(cluster, &["upgrade"]).await?.contains("level 2"));
     tokio::time::sleep(3 * A_WHILE).await;
-    rejected(roll(cluster, &ids[..1], &old).await.map(|()| String::new()), "downgrade is not possible")?;
+    rejected(cluster.roll(&ids[..1], &old).await.map(|()| String::new()), "downgrade is not possible")?;
     cluster.nodes.iter_mut().for_each(|node| node.binary = new.to_owned());
     cluster.node(ids[0]).kill();
     cluster.node(ids[0]).start()?;
     wait_healthy(cluster).await
-}
-
-async fn roll(cluster: &mut Cluster, ids: &[usize], binary: &Path) -> Result<()> {
-    for &id in ids {
-        cluster.node(id).terminate(EXIT_LIMIT)?;
-        cluster.node(id).binary = binary.to_owned();
-        cluster.node(id).start()?;
-        cluster.wait_ready().await?;
-        tokio::time::sleep(A_WHILE).await;
-    }
-    Ok(())
 }

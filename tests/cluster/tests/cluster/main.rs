@@ -30,5 +30,6 @@ mod rounds;
 mod rounds_of_updates;
 mod settings;
 mod top;
+mod upgrade;
 mod why;
 mod worker_shutdown;

@@ -48,6 +48,17 @@ pub fn svg(all: &[Series], x_title: &str, y_title: &str) -> String {
     lines.join("\n")
 }
 
+/// Arranges charts from [`svg`] in two columns.
+pub fn grid(charts: &[String]) -> String {
+    let (width, height) = (2.0 * WIDTH, charts.len().div_ceil(2) as f64 * HEIGHT);
+    let mut text = format!("<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"0 0 {width} {height}\">\n");
+    for (place, chart) in (0..).zip(charts) {
+        let (x, y) = (f64::from(place % 2) * WIDTH, f64::from(place / 2) * HEIGHT);
+        text += &format!("<g transform=\"translate({x} {y})\">\n{chart}</g>\n");
+    }
+    text + "</svg>\n"
+}
+
 /// Round values from zero to at least `max`, in steps of 1, 2 or 5 times a power of ten.
 fn ticks(max: f64) -> Vec<f64> {
     let max = if max > 0.0 { max } else { 1.0 };
