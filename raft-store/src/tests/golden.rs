@@ -20,8 +20,7 @@ pub(crate) fn check(name: &str, written: &[u8]) -> Vec<u8> {
     assert!(
         golden == written,
         "{name}: the encoding has changed. Data stored by a release must stay readable: give the new format \
-         a new version and a golden file of its own, and keep reading the old one (see docs/internals/). Before \
-         the first release: delete the file, run with UPDATE_EXPECT=1, and raise `FORMAT_VERSION` in `everlog-raft`."
+         a new version and a golden file of its own, and keep reading the old one (see docs/internals/)."
     );
     golden
 }

@@ -83,8 +83,7 @@ pub fn check_golden_keys(path: &str, keys: impl IntoIterator<Item = Vec<u8>>) {
 }
 
 const CHANGED: &str = "the stored format has changed. Data that a release has written must stay readable: give the \
-    new format a new version and its own golden file, and keep reading the old one. Before the first release: delete \
-    the file, run with UPDATE_EXPECT=1, and raise `FORMAT_VERSION` in `node/raft/src/data_dir.rs`. After a mere \
+    new format a new version and its own golden file, and keep reading the old one. After a mere \
     rename, keep the old name for serde (`#[serde(rename)]`).";
 
 /// Enough samples to cover every variant, and the shapes of their types.
