@@ -260,7 +260,7 @@ def restore(cluster, load: Load):
             cluster.env["BACKUP"] = step(cluster, take("backup create")).split()[0]
         load.record.write_text(backed_up)
         command = take("node restore")
-        assert "not empty" in cluster.shell(command, code=1)
+        assert "a cluster is running" in cluster.shell(command, code=1)
 
         cluster.shell("helm uninstall everlog && kubectl delete pvc --all")
         step(cluster, f"helm install everlog {CHART} --values values.yaml")
