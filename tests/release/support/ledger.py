@@ -13,6 +13,7 @@ import datetime
 import os
 import signal
 import sys
+import traceback
 import uuid
 
 from temporalio import activity, workflow
@@ -114,4 +115,9 @@ async def main(action: str, path: str):
 
 
 if __name__ == "__main__":
-    asyncio.run(main(*sys.argv[1:]))
+    # The SDK can deadlock when the interpreter shuts down with calls in flight.
+    try:
+        asyncio.run(main(*sys.argv[1:]))
+    except Exception:
+        traceback.print_exc()
+        os._exit(1)
