@@ -9,6 +9,7 @@ use crate::{tally::Tally, tasks::protos::GENERATED, workspace::Workspace};
 mod cycles;
 mod dead;
 mod layers;
+mod locations;
 mod text;
 mod vocabulary;
 
@@ -29,7 +30,8 @@ struct Rule {
 }
 
 const RULES: &[Rule] = &[
-    Rule { name: "no registry hosts and no paths of one machine", check: text::foreign_words },
+    Rule { name: "no absolute paths of one machine", check: locations::paths },
+    Rule { name: "no unlisted hosts", check: locations::hosts },
     Rule { name: "only the platform module is specific to Linux", check: text::linux_only },
     Rule { name: "no markers of unfinished work", check: text::unfinished },
     Rule { name: "no conflict markers, trailing whitespace or missing final newline", check: text::blanks },
@@ -40,7 +42,7 @@ const RULES: &[Rule] = &[
     Rule { name: "no dead files", check: dead::files },
     Rule { name: "every crate takes the lints and the version of the workspace", check: layers::manifests },
     Rule { name: "every crate depends only on what lies below it", check: layers::edges },
-    Rule { name: "no import cycles between modules", check: cycles::modules },
+    Rule { name: "no unlisted import cycles between modules", check: cycles::modules },
     Rule { name: "standard vocabulary", check: vocabulary::words },
     Rule { name: "doc comments start with a noun phrase or a verb", check: vocabulary::doc_comments },
 ];

@@ -8,18 +8,6 @@ const LINE_CHARS_MAX: usize = 120;
 const FILE_LINES_MAX: usize = 900;
 const SELF_EVIDENT_LINES_MAX: usize = 3;
 
-/// Strings that tie the project to one machine or mirror. Concatenated, so that this file does not contain them.
-const FOREIGN: &[&str] = &[
-    concat!("static.", "crates.io"),
-    concat!("index.", "crates.io"),
-    concat!("files.", "pythonhosted"),
-    concat!("registry.", "npmjs"),
-    concat!("/wo", "rk/"),
-    concat!("/ro", "ot/"),
-    concat!("/ho", "me/"),
-    concat!("/fa", "rm/"),
-];
-
 const EXPECTATION_BEGINS: &str = "expect![[";
 const EXPECTATION_ENDS: &str = "]]";
 
@@ -61,10 +49,6 @@ pub fn linux_only(texts: &[Text]) -> Findings {
     let is_portable =
         |text: &&Text| is_shipped(&text.path) && !text.path.starts_with("raft-store/src/platform");
     containing(texts.iter().filter(is_portable), NOT_PORTABLE)
-}
-
-pub fn foreign_words(texts: &[Text]) -> Findings {
-    containing(texts, FOREIGN)
 }
 
 pub fn unfinished(texts: &[Text]) -> Findings {
@@ -192,8 +176,7 @@ mod tests {
     #[test]
     fn each_rule_finds_its_fault_and_passes_its_absence() {
         let good = text("a/src/lib.rs", "//! The idea.\nfn f() {}\n");
-        let rules: [(Check, String); 8] = [
-            (foreign_words, format!("//! See {}x\n", FOREIGN[4])),
+        let rules: [(Check, String); 7] = [
             (unfinished, format!("//! {} later\n", UNFINISHED[0])),
             (blanks, "//! x \n".into()),
             (blanks, "//! x".into()),
