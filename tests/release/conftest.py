@@ -27,6 +27,11 @@ def path_option(request, name: str) -> pathlib.Path:
 def pytest_unconfigure(config):
     if reporter := config.pluginmanager.get_plugin("terminalreporter"):
         passed, failed, errors, skipped = (reporter.stats.get(it, []) for it in ("passed", "failed", "error", "skipped"))
+        for report in skipped:
+            _file, _line, message = report.longrepr
+            # The reason may quote several lines of a program's output.
+            reason = " ".join(message.removeprefix("Skipped: ").split())
+            print(f"skipped: release: {report.nodeid}: {reason}")
         for report in failed + errors:
             print(f"failed: release: {report.nodeid}")
         print(f"{len(passed)} passed, {len(failed + errors)} failed, {len(skipped)} skipped")

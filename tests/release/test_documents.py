@@ -22,9 +22,14 @@ def test_every_block_names_a_test_that_exists():
     assert not orphans, f"no test runs {', '.join(orphans)}; see support/documents.py"
 
 
-@pytest.mark.parametrize("block", [block for block in BLOCKS if block.untested], ids=str)
+def stable_id(block) -> str:
+    """The page and the first word of a block. Unlike its line, they survive an edit elsewhere on the page."""
+    return f"{block.document}-{block.text.split()[0]}"
+
+
+@pytest.mark.parametrize("block", [block for block in BLOCKS if block.untested], ids=stable_id)
 def test_untested_block(block):
-    pytest.skip(f"{block}: {block.untested}")
+    pytest.skip(block.untested)
 
 
 def test_the_guide_quotes_the_test_of_the_kit():
