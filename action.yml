@@ -23,6 +23,7 @@ runs:
     - name: Install Everlog
       shell: bash
       env:
+        REPOSITORY: ${{ github.action_repository }}
         VERSION: ${{ inputs.version }}
       run: |
         case "$RUNNER_OS $RUNNER_ARCH" in
@@ -32,7 +33,7 @@ runs:
           "macOS ARM64") name=everlog-aarch64-apple-darwin ;;
           *) echo "::error::Everlog has no release for $RUNNER_OS on $RUNNER_ARCH"; exit 1 ;;
         esac
-        url=${EVERLOG_DOWNLOAD_URL:-https://github.com/everlog-dev/everlog/releases/download/v${VERSION#v}}
+        url=${EVERLOG_DOWNLOAD_URL:-https://github.com/${REPOSITORY:?}/releases/download/v${VERSION#v}}
         cd "$(mktemp -d "$RUNNER_TEMP/everlog.XXXXXX")"
         for file in "$name.tar.gz" SHA256SUMS; do
           curl --fail --silent --show-error --location --retry 3 --remote-name "$url/$file"

@@ -2,7 +2,7 @@
 name: everlog
 
 x-node: &node
-  image: ghcr.io/everlog-dev/everlog:0.1.0
+  image: localhost/everlog:0.1.0
   environment:
     EVERLOG__PEERS: >-
       [{ id = 1, peer = "node-1:7333", api = "node-1:7233" },

@@ -1,4 +1,4 @@
-"""Installs each artifact of a release as docs/install.md says, and runs it."""
+"""Installs each artifact of a release as the documents say, and runs it."""
 
 import hashlib
 import json
@@ -18,6 +18,8 @@ from support.disposable import DisposableMachine, disposable_machine
 from support.documents import blocks_of
 
 INSTALL = "docs/install.md"
+# The page with the instructions for published packages.
+PUBLISHED = "docs/internals/releasing.md"
 VERSION = tomllib.loads((ROOT / "Cargo.toml").read_text())["workspace"]["package"]["version"]
 DIST = tomllib.loads((ROOT / "dist-workspace.toml").read_text())["dist"]
 RELEASE = f"https://github.com/everlog-dev/everlog/releases/download/v{VERSION}"
@@ -84,8 +86,9 @@ def publish_to_npm(machine: DisposableMachine, directory: str = "."):
 
 
 def test_archive(machine):
-    with blocks_of(INSTALL, "test_archive") as take:
+    with blocks_of(PUBLISHED, "test_archive") as take:
         machine.run(take("tar", {RELEASE: MIRROR, "sudo ": "", "x86_64": platform.machine()}))
+    with blocks_of(INSTALL, "test_archive") as take:
         machine.run(take("completion"))
     machine.run("test -s .local/share/man/man1/everlog.1; source .bashrc; complete -p everlog")
     check_notices(machine, f"{STEM}/THIRD-PARTY.txt")
@@ -98,7 +101,7 @@ def test_binary_needs_no_other_file(machine):
 
 
 def test_installer(machine):
-    with blocks_of(INSTALL, "test_installer") as take:
+    with blocks_of(PUBLISHED, "test_installer") as take:
         check_serves(machine, take("curl", {RELEASE: MIRROR}))
     assert machine.run("source .profile; command -v everlog") == f"{machine.home}/.local/bin/everlog\n"
 
@@ -112,8 +115,11 @@ def test_debian_package(machine):
     cpu = run(tools.system("dpkg", "dpkg"), "--print-architecture").strip()
     # Container images configure dpkg to omit man pages.
     machine.run("rm -f /etc/dpkg/dpkg.cfg.d/* /var/lib/man-db/auto-update")
-    with blocks_of(INSTALL, "test_debian_package") as take:
+    with blocks_of(PUBLISHED, "test_debian_package") as take:
         machine.run(take("apt", {RELEASE: MIRROR, "sudo ": "", "amd64": cpu}))
+    machine.run("dpkg --purge everlog; mkdir -p target/distrib; mv everlog_*.deb target/distrib")
+    with blocks_of(INSTALL, "test_debian_package") as take:
+        machine.run(take("apt", {"sudo ": "", "amd64": cpu}))
     machine.run("ls /usr/lib/systemd/system/everlog.service /usr/share/man/man1/everlog-dev.1.gz")
     check_notices(machine, "/usr/share/doc/everlog/copyright")
 
@@ -133,17 +139,18 @@ def test_debian_package(machine):
 def test_wheel(machine):
     machine.run("python -m venv venv")
     machine.env["PATH"] = f"{machine.home}/venv/bin:{machine.env['PATH']}"
-    with blocks_of(INSTALL, "test_wheel") as take:
+    with blocks_of(PUBLISHED, "test_wheel") as take:
         check_serves(machine, take("everlog dev"))
-        machine.run("pip uninstall --yes everlog; test ! -e venv/bin/everlog")
-        machine.run("pip download --dest target/distrib everlog")
+    machine.run("pip uninstall --yes everlog; test ! -e venv/bin/everlog")
+    machine.run("pip download --dest target/distrib everlog")
+    with blocks_of(INSTALL, "test_wheel") as take:
         machine.run(take(".whl"))
     check_notices(machine, "venv/lib/*/site-packages/everlog-*/licenses/THIRD-PARTY.txt")
 
 
 def test_npm(machine):
     publish_to_npm(machine)
-    with blocks_of(INSTALL, "test_npm") as take:
+    with blocks_of(PUBLISHED, "test_npm") as take:
         check_serves(machine, take("npx"))
     check_notices(machine, "node_modules/@everlog-dev/*/THIRD-PARTY.txt")
 
@@ -178,7 +185,7 @@ def test_image(machine, packages):
         machine.run(f"cd {ROOT}; " + take("docker build", build))
         dev = take("docker run", {"docker run": f"{podman_run} --name=everlog"})
     check_serves(machine, dev)
-    inside = f"{podman_run} --rm --entrypoint= ghcr.io/everlog-dev/everlog:{VERSION}"
+    inside = f"{podman_run} --rm --entrypoint= localhost/everlog:{VERSION}"
     assert machine.run(f"{inside} sh -c 'touch /var/lib/everlog/file && stat -c %u:%g file'") == "7233:7233\n"
     check_notices(machine, f"<({inside} cat /usr/share/doc/everlog/THIRD-PARTY.txt)")
 
@@ -188,6 +195,7 @@ def run_action(machine: DisposableMachine, **inputs: str) -> dict[str, str]:
     action = yaml.safe_load((ROOT / "action.yml").read_text())
     assert action["inputs"]["version"]["default"] == VERSION
     context = {f"inputs.{name}": inputs.get(name, it["default"]) for name, it in action["inputs"].items()}
+    context["github.action_repository"] = "everlog-dev/everlog"
     paths, outputs = machine.home / "paths", machine.home / "outputs"
     machine.env |= {"RUNNER_OS": "Linux", "RUNNER_ARCH": {"x86_64": "X64", "aarch64": "ARM64"}[platform.machine()]}
     machine.env |= {"RUNNER_TEMP": "/var/tmp", "GITHUB_PATH": str(paths), "GITHUB_OUTPUT": str(outputs)}
@@ -205,7 +213,7 @@ def evaluate(expressions: dict[str, str], context: dict[str, str]) -> dict[str, 
 
 
 def test_action(machine):
-    with blocks_of(INSTALL, "test_action") as take:
+    with blocks_of(PUBLISHED, "test_action") as take:
         start, test = yaml.safe_load(take(f"everlog-dev/everlog@v{VERSION}"))["steps"]
     outputs = run_action(machine, **start["with"])
     assert outputs["address"] == "127.0.0.1:7233"

@@ -110,8 +110,8 @@ def test_rust_tutorial(terminal, everlog):
 def depend_on_checkout(terminal, dependencies: str) -> None:
     """Completes a new Cargo project. All projects enable the same features, to share one cached build."""
     features = '[features]\ndefault = ["everlog-client/compression", "everlog-client/encryption", "everlog-client/tls"]'
-    patch = f'[patch.crates-io]\neverlog-client.path = "{ROOT}/client"'
-    terminal.save("Cargo.toml", f"{dependencies}{features}\n{patch}\n", append=True)
+    dependencies = dependencies.replace("../everlog", str(ROOT))
+    terminal.save("Cargo.toml", f"{dependencies}{features}\n", append=True)
     terminal.run(f"cp {ROOT}/Cargo.lock .")
     terminal.run(f"export CARGO_TARGET_DIR={cache_dir()}/documents-target")
     terminal.run("export CARGO_PROFILE_DEV_DEBUG=false CARGO_INCREMENTAL=0")

@@ -117,8 +117,8 @@ fn unpack(workspace: &Workspace, root: &Path, crates: &Path) -> Result<String> {
 fn new_project(workspace: &Workspace, patches: &str) -> Result<Tree> {
     let manifest = format!(
         "[package]\nname = \"example\"\nedition = \"2024\"\n[workspace]\n{}{}{patches}",
-        first_block(workspace, "docs/embedded.md", "toml")?,
-        first_block(workspace, "docs/testing.md", "toml")?,
+        with_versions(&first_block(workspace, "docs/embedded.md", "toml")?),
+        with_versions(&first_block(workspace, "docs/testing.md", "toml")?),
     );
 
     let mut tree = Tree::default();
@@ -129,6 +129,15 @@ fn new_project(workspace: &Workspace, patches: &str) -> Result<Tree> {
     tree.insert("src/bin/events.rs", restart::EVENTS);
     tree.insert("tests/kit.rs", workspace.read(KIT_TEST)?);
     Ok(tree)
+}
+
+/// Replaces path dependencies with versions, so that the `[patch]` table selects the packaged crates.
+fn with_versions(dependencies: &str) -> String {
+    let replace = |line: &str| match line.split_once(" = { path = ") {
+        Some((name, _)) => format!("{name} = \"{}\"\n", env!("CARGO_PKG_VERSION")),
+        None => format!("{line}\n"),
+    };
+    dependencies.lines().map(replace).collect()
 }
 
 fn first_block(workspace: &Workspace, document: &str, language: &str) -> Result<String> {

@@ -30,7 +30,7 @@ exec nsenter --target "$pid" --mount --uts --ipc --net --pid --root \
 """
 SCP = """#!/bin/bash
 target=${*: -1}; path=${target#*:}
-exec cp -L "${@:1:$#-1}" "/proc/$(cat "$(dirname "$0")/$(cut -d@ -f2 <<< "${target%:*}").pid")/root${path:-/root}"
+exec cp -L "${@:1:$#-1}" "/proc/$(cat "$(dirname "$0")/$(cut -d@ -f2 <<< "${target%:*}").pid")/root${path:-$(echo ~root)}"
 """
 
 

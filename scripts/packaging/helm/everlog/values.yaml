@@ -7,7 +7,8 @@ replicas: 3
 maintenance: false
 
 image:
-  repository: ghcr.io/everlog-dev/everlog
+  # No image is published yet: build it as docs/install.md says, and push it to your own registry.
+  repository: localhost/everlog
   # Empty: the chart's appVersion.
   tag: ""
   pullPolicy: IfNotPresent
