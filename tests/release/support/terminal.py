@@ -69,7 +69,8 @@ class Terminal:
     def run(self, script: str, until: str = "") -> str:
         """Runs a script, which must succeed, and waits for output that matches `until`. Returns the new output."""
         start, done = len(self.output()), self.home / "done"
-        self.enter(f"{{ {script}\n}} < /dev/null; : > {shlex.quote(str(done))}")
+        # `errexit` alone ignores the failure of `! a`, and of `a` in `a && b`.
+        self.enter(f"{{ {script}\n}} < /dev/null; test $? = 0; : > {shlex.quote(str(done))}")
         while not done.exists():
             assert self.bash.poll() is None, f"failed:\n{script}\n{self.output()[start:]}"
             time.sleep(0.05)
@@ -85,7 +86,7 @@ class Terminal:
         """Repeats a command that changes nothing, until it succeeds with output that matches `until`."""
 
         def attempt():
-            output = self.run(f"{{ {script}\n}} && echo '(succeeded)'")
+            output = self.run(f"{{ {script}\n}} && echo '(succeeded)' || true")
             assert "(succeeded)" in output and re.search(until, output), output
             return output
 
