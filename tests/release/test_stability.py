@@ -1,7 +1,7 @@
 """The promise of docs/stability.md: every build reads the data of each release, and keeps its names.
 
 `testdata/MAJOR.MINOR` has the fixtures of a release. `UPDATE_EXPECT=1` writes them for a new one, and never changes
-those that exist.
+those that exist. Before the first tagged release they may be recorded again; see docs/internals/formats.md.
 """
 
 import asyncio

@@ -31,8 +31,8 @@ const IDENTITY_FILE: &str = "identity.json";
 const USAGE_FILE: &str = "usage.bin";
 /// Locked by the process that uses the directory.
 const LOCK_FILE: &str = "node.lock";
-/// The format version of everything in the directory. Release 0.1 writes 14, so every later build must read it. A new
-/// layout of an entry, row or file gets a new feature level instead; see `docs/internals/formats.md`.
+/// The format version of everything in the directory. Until the first tagged release, each new layout of an entry, row
+/// or file raises it. After that, a new layout gets a feature level instead; see `docs/internals/formats.md`.
 pub const FORMAT_VERSION: u32 = 14;
 /// The subdirectories of the store, which are quarantined when it is damaged.
 const STORE_DIRS: [&str; 3] = ["log", "sorted", "history"];
@@ -660,7 +660,7 @@ mod tests {
         assert_eq!(fs::read_to_string(temporary.path().join(IDENTITY_FILE)).expect("read"), "{ torn");
     }
 
-    /// Release 0.1 writes this file, and rejects unknown fields in it.
+    /// Every build of this format version reads this file, and rejects unknown fields in it.
     #[test]
     fn the_identity_file_matches_its_golden_file() {
         const GOLDEN: &str = include_str!("../golden/identity-14.json");
